@@ -25,7 +25,7 @@ func BenchmarkCallEcho(b *testing.B) {
 		b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "calls/s")
 	})
 	b.Run("engine", func(b *testing.B) {
-		in, err := p.start(b.Context())
+		in, err := p.startInstance(b.Context())
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -39,11 +39,11 @@ func BenchmarkCallEcho(b *testing.B) {
 					b.Fatal(err)
 				}
 			}
-			v, err := st.invoke(ctx, &env, "echo", args)
+			v, err := st.invokeExport(ctx, &env, "echo", args)
 			if err != nil {
 				b.Fatal(err)
 			}
-			if _, err := in.text(ctx, &env, v, 100); err != nil {
+			if _, err := in.copyString(ctx, &env, v, 100); err != nil {
 				b.Fatal(err)
 			}
 			_, _ = in.call(ctx, fnFreeValue, uint64(env.context), v)
@@ -51,7 +51,7 @@ func BenchmarkCallEcho(b *testing.B) {
 		b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "calls/s")
 	})
 	b.Run("restore", func(b *testing.B) {
-		in, err := p.start(b.Context())
+		in, err := p.startInstance(b.Context())
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -120,7 +120,7 @@ func plain(b *testing.B) {
 	for i, name := range exportNames {
 		in.fns[i] = mod.ExportedFunction(name)
 	}
-	ctx := context.WithValue(b.Context(), stateKey{}, &state{in: in, now: time.Unix(0, 0)})
+	ctx := context.WithValue(b.Context(), stateKey{}, &callState{in: in, now: time.Unix(0, 0)})
 	if _, err := in.call(ctx, fnInitialize); err != nil {
 		b.Fatal(err)
 	}

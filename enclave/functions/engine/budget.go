@@ -2,18 +2,19 @@ package engine
 
 import "sync"
 
-// Budget is a number of bytes that several keepers of memory share: an Engine takes from it for idle instances, its owner
-// for the snapshots of programs and for whatever else it holds. It counts; those who keep memory make room. It is safe for
-// concurrent use; the nil Budget has no bytes to give.
+// Budget is a memory limit, in bytes, that several users share. An Engine reserves bytes from it for instances, and the
+// Engine's owner reserves bytes for the snapshots of programs and anything else that it holds. A Budget only counts:
+// its users must free memory themselves when it runs out. It is safe for concurrent use. A nil Budget refuses every
+// reservation.
 type Budget struct {
 	mu          sync.Mutex
 	limit, used int64
 }
 
-// NewBudget returns a budget of limit bytes; a negative limit is none.
+// NewBudget returns a budget of limit bytes. A negative limit counts as zero.
 func NewBudget(limit int64) *Budget { return &Budget{limit: max(0, limit)} }
 
-// Reserve takes n bytes, all or none, and reports whether it did. A negative n is refused.
+// Reserve reserves either all n bytes or none, and reports whether it succeeded. It refuses a negative n.
 func (b *Budget) Reserve(n int64) bool {
 	if b == nil || n < 0 {
 		return false
@@ -27,8 +28,8 @@ func (b *Budget) Reserve(n int64) bool {
 	return true
 }
 
-// room reports whether n bytes are free at the moment.
-func (b *Budget) room(n int64) bool {
+// hasFree reports whether n bytes are free at the moment.
+func (b *Budget) hasFree(n int64) bool {
 	if b == nil {
 		return false
 	}
@@ -37,7 +38,7 @@ func (b *Budget) room(n int64) bool {
 	return n <= b.limit-b.used
 }
 
-// Release gives back n bytes that Reserve took.
+// Release returns n bytes that were reserved with Reserve.
 func (b *Budget) Release(n int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -54,5 +55,5 @@ func (b *Budget) Used() int64 {
 	return b.used
 }
 
-// Limit returns the bytes there are.
+// Limit returns the size of the budget in bytes.
 func (b *Budget) Limit() int64 { return b.limit }

@@ -58,13 +58,13 @@ func TestBudget(t *testing.T) {
 // TestChargesAreExact: the last call and the last byte are had, and no more.
 func TestChargesAreExact(t *testing.T) {
 	t.Parallel()
-	st := &state{limits: &Limits{HostCalls: 3, HostBytes: 10}}
+	st := &callState{limits: &Limits{HostCalls: 3, HostBytes: 10}}
 	for i, c := range []struct {
 		n  int
 		ok bool
 	}{{11, false}, {4, true}, {7, false}, {6, true}, {1, false}, {0, true}, {0, false}} {
-		if st.charge(c.n) != c.ok {
-			t.Errorf("step %d: %d bytes, %d calls and %d bytes before", i, c.n, st.calls, st.moved)
+		if st.chargeHostCall(c.n) != c.ok {
+			t.Errorf("step %d: %d bytes, %d calls and %d bytes before", i, c.n, st.hostCalls, st.hostBytes)
 		}
 	}
 }
@@ -135,10 +135,10 @@ func TestIdleInstancesKeepToTheBudget(t *testing.T) {
 		}
 		small.put(t.Context(), p, in)
 	}
-	if small.count(p) != 2 || small.ended != 2 || small.budget.Used() != 2*size {
-		t.Errorf("%d instances idle, %d ended, %d bytes; want 2, 2, %d", small.count(p), small.ended, small.budget.Used(), 2*size)
+	if small.count(p) != 2 || small.evicted != 2 || small.budget.Used() != 2*size {
+		t.Errorf("%d instances idle, %d ended, %d bytes; want 2, 2, %d", small.count(p), small.evicted, small.budget.Used(), 2*size)
 	}
-	if !small.budget.Reserve(size/2) || !small.trim(t.Context()) || !small.trim(t.Context()) || small.trim(t.Context()) {
+	if !small.budget.Reserve(size/2) || !small.evictOldest(t.Context()) || !small.evictOldest(t.Context()) || small.evictOldest(t.Context()) {
 		t.Error("trim does not end the two instances")
 	}
 	if !small.budget.Reserve(2 * size) { // somebody else's

@@ -1,23 +1,24 @@
 package engine
 
-// Caller says on whose behalf a function runs.
+// Caller identifies on whose behalf a function runs.
 type Caller struct {
-	Name     string // of the caller's key, where there are keys
-	Schedule string // when the function runs by itself, if that is why it does
+	Name     string // the name of the caller's key, if the project requires caller keys
+	Schedule string // the schedule that triggered the call, if any
 }
 
-// Callers is a Host that knows who calls. With a Host that is none, nobody has a name.
+// Callers is an optional interface of a Host that can identify the caller. If the Host does not implement it, every
+// caller is anonymous.
 type Callers interface {
 	Caller() Caller
 }
 
-// caller answers with the name, or with the schedule.
-func (c *hostCall) caller() value {
-	which := c.integer(1)
-	if c.bad {
+// callerInfo implements opCaller. It returns the schedule if argument 1 is 1, and otherwise the caller's name.
+func (c *hostCall) callerInfo() value {
+	which := c.intArg(1)
+	if c.badArgs {
 		return c.refuse(refuseInvalid)
 	}
-	if !c.st.charge(0) {
+	if !c.st.chargeHostCall(0) {
 		return c.refuse(refuseQuota)
 	}
 	var who Caller
@@ -25,7 +26,7 @@ func (c *hostCall) caller() value {
 		who = host.Caller()
 	}
 	if which == 1 {
-		return c.give([]byte(who.Schedule))
+		return c.newBytes([]byte(who.Schedule))
 	}
-	return c.give([]byte(who.Name))
+	return c.newBytes([]byte(who.Name))
 }

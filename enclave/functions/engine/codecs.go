@@ -11,74 +11,80 @@ import (
 	"iter"
 )
 
-// Bounds of the codecs behind CompressionStream and DecompressionStream.
+// Limits of the codecs that implement CompressionStream and DecompressionStream.
 const (
-	maxCodecs  = 8       // of one call: a compressor takes more than a megabyte
-	codecInput = 1 << 20 // bytes of one step
-	codecPiece = 1 << 20 // bytes of output, about, before the script is asked to take them
+	maxCodecs        = 8       // open codecs per call; a compressor needs more than a megabyte
+	maxCodecInput    = 1 << 20 // input bytes per step
+	codecOutputChunk = 1 << 20 // approximate output bytes after which a step returns to the script
 )
 
-// errJunk: something follows the end of what was compressed.
-var errJunk = errors.New("engine: trailing bytes after the compressed data")
+// errTrailingBytes reports input that continues after the end of the compressed data.
+var errTrailingBytes = errors.New("engine: trailing bytes after the compressed data")
 
-// codecs are those of one call, by number, that have not ended.
+// codecs holds the open codecs of one call, by ID.
 type codecs struct {
-	last int32
-	open map[int32]*codec
+	lastID int32
+	open   map[int32]*codec
 }
 
-// end gives up all of them.
-func (c *codecs) end() {
+// stopAll stops and removes all open codecs.
+func (c *codecs) stopAll() {
 	for id, x := range c.open {
 		x.stop()
 		delete(c.open, id)
 	}
 }
 
-// codec compresses or decompresses piece by piece. It runs as a coroutine: a step gives it input and returns when it wants
-// more, or when there is enough output to be taken first.
+// codec compresses or decompresses a stream incrementally. It runs as a coroutine. Each step passes it input, and
+// returns when the codec needs more input, or has produced a chunk of output that the script must consume first.
 type codec struct {
-	input []byte
-	last  bool // no more input comes
-	out   bytes.Buffer
-	more  bool // there is more output without further input
-	ended bool
-	err   error
-	next  func() (struct{}, bool)
-	stop  func()
-	yield func(struct{}) bool
+	input      []byte
+	lastInput  bool // no input follows the current one
+	out        bytes.Buffer
+	moreOutput bool // the next step yields more output, even without new input
+	ended      bool
+	err        error
+	next       func() (struct{}, bool)
+	stop       func()
+	yield      func(struct{}) bool
 }
 
 var errStopped = errors.New("engine: the call has ended")
 
+// newCodec returns a codec whose coroutine runs work. The work starts with the first step.
 func newCodec(work func(io.Reader, io.Writer) error) *codec {
 	c := &codec{}
 	c.next, c.stop = iter.Pull(func(yield func(struct{}) bool) {
 		c.yield = yield
 		c.err = work(codecReader{c}, codecWriter{c})
-		c.more, c.ended = false, true
+		c.moreOutput = false
+		c.ended = true
 	})
 	return c
 }
 
-// step gives input and returns the output that there is.
+// step resumes the codec with input, and returns the output that it produced. The argument last marks the end of the
+// input. The result more reports whether further output is available without new input.
 func (c *codec) step(input []byte, last bool) (out []byte, more bool, err error) {
-	c.input, c.last = input, last
+	c.input = input
+	c.lastInput = last
 	c.next()
 	out = bytes.Clone(c.out.Bytes())
 	c.out.Reset()
-	return out, c.more, c.err
+	return out, c.moreOutput, c.err
 }
 
+// codecReader is the input side of a codec. It suspends the coroutine when the input is used up.
 type codecReader struct{ *codec }
 
 // Read implements io.Reader.
 func (r codecReader) Read(p []byte) (int, error) {
 	for len(r.input) == 0 {
-		if r.last {
+		if r.lastInput {
 			return 0, io.EOF
 		}
-		if r.more = false; !r.yield(struct{}{}) {
+		r.moreOutput = false
+		if !r.yield(struct{}{}) {
 			return 0, errStopped
 		}
 	}
@@ -87,20 +93,22 @@ func (r codecReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
+// codecWriter is the output side of a codec. It suspends the coroutine when a chunk of output is ready.
 type codecWriter struct{ *codec }
 
 // Write implements io.Writer.
 func (w codecWriter) Write(p []byte) (int, error) {
 	w.out.Write(p)
-	if w.out.Len() >= codecPiece {
-		if w.more = true; !w.yield(struct{}{}) {
+	if w.out.Len() >= codecOutputChunk {
+		w.moreOutput = true
+		if !w.yield(struct{}{}) {
 			return 0, errStopped
 		}
 	}
 	return len(p), nil
 }
 
-// codecFormats are what the streams can be made for.
+// codecFormats maps each supported format name to the constructors of its compressor and decompressor.
 var codecFormats = map[string]struct {
 	compress   func(io.Writer) io.WriteCloser
 	decompress func(*bufio.Reader) (io.Reader, error)
@@ -131,7 +139,7 @@ var codecFormats = map[string]struct {
 	},
 }
 
-func compressor(format string) *codec {
+func newCompressor(format string) *codec {
 	return newCodec(func(r io.Reader, w io.Writer) error {
 		z := codecFormats[format].compress(w)
 		_, err := io.Copy(z, r)
@@ -139,9 +147,9 @@ func compressor(format string) *codec {
 	})
 }
 
-func decompressor(format string) *codec {
+func newDecompressor(format string) *codec {
 	return newCodec(func(r io.Reader, w io.Writer) error {
-		from := bufio.NewReader(r) // flate reads no further than it has to from one of these
+		from := bufio.NewReader(r) // with a bufio.Reader, flate does not read past the end of its stream
 		z, err := codecFormats[format].decompress(from)
 		if err != nil {
 			return err
@@ -150,60 +158,66 @@ func decompressor(format string) *codec {
 			return err
 		}
 		if _, err := from.ReadByte(); !errors.Is(err, io.EOF) {
-			return errJunk
+			return errTrailingBytes
 		}
 		return nil
 	})
 }
 
-// codec makes a codec, with a format and whether it compresses, or steps one, with its number, input and whether that is the
-// last. The answer of a step begins with whether there is more output.
-func (c *hostCall) codec() value {
+// runCodec implements opCodec. If argument 1 is not an integer, it opens a codec (see openCodec). Otherwise it runs one
+// step, and the arguments are the codec's ID, the input, and whether this input is the last. The result is a flag
+// byte, which is 1 if more output is available, followed by the output.
+func (c *hostCall) runCodec() value {
 	if tagOf(c.arg(1)) != tagInt {
 		return c.openCodec()
 	}
-	id, input, last := c.integer(1), c.copied(2, codecInput), c.integer(3) != 0
+	id := c.intArg(1)
+	input := c.copyBytesArg(2, maxCodecInput)
+	last := c.intArg(3) != 0
 	x := c.st.codecs.open[id]
-	if c.bad || x == nil {
+	if c.badArgs || x == nil {
 		return c.refuse(refuseInvalid)
 	}
 	out, more, err := x.step(input, last)
 	if x.ended {
 		delete(c.st.codecs.open, id)
 	}
-	if err != nil || (x.ended && !last && len(x.input) > 0) {
+	hasUnusedInput := x.ended && !last && len(x.input) > 0
+	if err != nil || hasUnusedInput {
 		return c.refuse(refuseCodec)
 	}
-	if !c.st.charge(len(input) + len(out)) {
+	if !c.st.chargeHostCall(len(input) + len(out)) {
 		return c.refuse(refuseQuota)
 	}
 	flag := byte(0)
 	if more {
 		flag = 1
 	}
-	return c.give(append([]byte{flag}, out...))
+	return c.newBytes(append([]byte{flag}, out...))
 }
 
+// openCodec creates a codec and returns its ID. The arguments are the format, and whether to compress.
 func (c *hostCall) openCodec() value {
-	format, compresses := string(c.text(1, 16)), c.integer(2) != 0
-	if _, known := codecFormats[format]; c.bad || !known {
+	format := string(c.textArg(1, 16))
+	compresses := c.intArg(2) != 0
+	if _, known := codecFormats[format]; c.badArgs || !known {
 		return c.refuse(refuseInvalid)
 	}
 	all := &c.st.codecs
 	if len(all.open) >= maxCodecs {
-		return c.tooMany(maxCodecs, "open compression streams", "close one first")
+		return c.refuseTooMany(maxCodecs, "open compression streams", "close one first")
 	}
-	if !c.st.charge(0) {
+	if !c.st.chargeHostCall(0) {
 		return c.refuse(refuseQuota)
 	}
-	open := decompressor
+	open := newDecompressor
 	if compresses {
-		open = compressor
+		open = newCompressor
 	}
 	if all.open == nil {
 		all.open = map[int32]*codec{}
 	}
-	all.last++
-	all.open[all.last] = open(format)
-	return mkInt(all.last)
+	all.lastID++
+	all.open[all.lastID] = open(format)
+	return mkInt(all.lastID)
 }

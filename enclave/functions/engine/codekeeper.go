@@ -7,48 +7,55 @@ import (
 	"unicode/utf8"
 )
 
-// CodeKeeper is a Host that keeps a key and data for each version of a project's code.
+// CodeKeeper is an optional interface of a Host that keeps a separate key and separate data for each version of a
+// project's code.
 type CodeKeeper interface {
-	// CodeKey returns a key that only the running code has, 16 to 64 bytes. The engine wipes what it is given.
+	// CodeKey returns a key of 16 to 64 bytes that only the running code can obtain. The engine wipes the returned
+	// slice.
 	CodeKey(ctx context.Context) ([]byte, error)
-	// KVRelease lets the code with that hash, 64 lower-case hexadecimal digits, take over the keys that start with prefix.
+	// KVRelease lets another version of the code take over the kv keys that start with prefix. The argument code is
+	// the hash of that version, as 64 lower-case hexadecimal digits.
 	KVRelease(ctx context.Context, code, prefix string) error
 }
 
-// errNoCodeKeeper: the host knows the project only.
+// errNoCodeKeeper reports a Host that does not implement CodeKeeper.
 var errNoCodeKeeper = errors.New("engine: the host does not support storage per code version")
 
+// codeKey implements opCodeKey. It returns the key of the running version of the code.
 func (c *hostCall) codeKey() value {
-	if !c.st.charge(0) {
+	if !c.st.chargeHostCall(0) {
 		return c.refuse(refuseQuota)
 	}
 	host, ok := c.st.host.(CodeKeeper)
 	if !ok {
-		return c.failed(errNoCodeKeeper)
+		return c.refuseWithHostError(errNoCodeKeeper)
 	}
 	k, err := host.CodeKey(c.st.ctx)
 	if err != nil {
-		return c.failed(err)
+		return c.refuseWithHostError(err)
 	}
 	defer clear(k)
-	return c.give(k)
+	return c.newBytes(k)
 }
 
-func (c *hostCall) release() value {
-	code, prefix := string(c.text(1, 64)), c.text(2, maxKey)
-	raw, err := hex.DecodeString(code)
-	if c.bad || err != nil || len(raw) != 32 || hex.EncodeToString(raw) != code || !utf8.Valid(prefix) {
+// kvRelease implements opKVRelease. The arguments are a code hash and a key prefix; see CodeKeeper.KVRelease.
+func (c *hostCall) kvRelease() value {
+	code := string(c.textArg(1, 64))
+	prefix := c.textArg(2, maxKey)
+	hash, err := hex.DecodeString(code)
+	isCanonicalHash := err == nil && len(hash) == 32 && hex.EncodeToString(hash) == code
+	if c.badArgs || !isCanonicalHash || !utf8.Valid(prefix) {
 		return c.refuse(refuseInvalid)
 	}
-	if !c.st.charge(len(prefix)) {
+	if !c.st.chargeHostCall(len(prefix)) {
 		return c.refuse(refuseQuota)
 	}
 	host, ok := c.st.host.(CodeKeeper)
 	if !ok {
-		return c.failed(errNoCodeKeeper)
+		return c.refuseWithHostError(errNoCodeKeeper)
 	}
 	if err := host.KVRelease(c.st.ctx, code, string(prefix)); err != nil {
-		return c.failed(err)
+		return c.refuseWithHostError(err)
 	}
 	return jsUndefined
 }

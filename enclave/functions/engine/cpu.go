@@ -9,162 +9,203 @@ import (
 	"time"
 )
 
-// Compiled code returns to Go's scheduler only when it refuels. Go polls the network only when a processor is idle, or every 10 ms.
-// So no more calls compute at once than there are processors, and one spare processor is for short calls. Long calls borrow it while
-// no other program makes short calls. A borrower polls the network, and gives the processor back at its next refuel.
+// Parameters of the scheduler.
 const (
-	shortTime = 2 * time.Millisecond   // of its own that makes a call a long one
-	coldTime  = time.Millisecond       // what a new instance takes
-	halfLife  = 500 * time.Millisecond // after which wanted time counts half
-	calmTime  = 350 * time.Millisecond // wanted lately, all calls of a program are long: about half of a processor
-	turnTime  = 5 * time.Millisecond   // after which a long call makes way for others that want more than half as much
-	waitTime  = time.Millisecond       // the most that counts of a host call which may have waited
-	longPause = 20 * time.Millisecond  // without any long call, after which one gets a turn before short ones
-	lendAfter = 20 * time.Millisecond  // without a short call of another program, after which a long call may borrow the spare processor
-	yieldTime = 150 * time.Microsecond // after which a call lets other goroutines run, while the spare processor is lent
-	pollTime  = 300 * time.Microsecond // after which a borrower polls the network
+	// shortCallLimit is the processor time after which a short call becomes a long call.
+	shortCallLimit = 2 * time.Millisecond
+	// coldStartCost is the processor time that is charged in advance to a call that needs a new instance.
+	coldStartCost = time.Millisecond
+	// demandHalfLife is the time in which a program's recorded demand decays to half.
+	demandHalfLife = 500 * time.Millisecond
+	// busyDemand is the demand from which all calls of a program count as long. It corresponds to the steady use of
+	// about half a processor.
+	busyDemand = 350 * time.Millisecond
+	// timeSlice is how long a long call may run before it yields to a long call with a similar or higher demand.
+	timeSlice = 5 * time.Millisecond
+	// maxChargedWait is the most time that is charged for a host call that may have blocked.
+	maxChargedWait = time.Millisecond
+	// starvationLimit is how long short calls may keep all long calls from running. After that, one long call goes
+	// first.
+	starvationLimit = 20 * time.Millisecond
+	// lendAfter is how long other programs must have made no short call before a long call may borrow the spare
+	// processor.
+	lendAfter = 20 * time.Millisecond
+	// yieldInterval is how often a call yields to other goroutines while the spare processor is lent.
+	yieldInterval = 150 * time.Microsecond
+	// pollInterval is how often the borrower of the spare processor polls the network.
+	pollInterval = 300 * time.Microsecond
 )
 
-// cpu is the processors that programs share.
-type cpu struct {
-	mu      sync.Mutex
-	free    int // for any call
-	spare   int // for short calls
-	waiting []*turn
-	long    time.Time // when a long call computed last
-	alone   bool      // there is one processor, which has to be given up for anything else to run
+// scheduler shares the processors among the calls of all programs.
+//
+// Compiled code returns to Go's scheduler only when it refuels, and Go polls the network only when a processor is idle,
+// or every 10 ms. The scheduler therefore runs no more calls at once than there are processors, and reserves one spare
+// processor for short calls. A long call may borrow the spare processor while no other program makes short calls. The
+// borrower polls the network, and returns the processor at its next refuel once it is needed.
+type scheduler struct {
+	mu              sync.Mutex
+	free            int // unused processors that any call may take
+	spare           int // 1 if the spare processor exists and is unused, otherwise 0
+	waiting         []*cpuTask
+	lastLongRun     time.Time // when a long call last ran
+	singleProcessor bool      // GOMAXPROCS is 1, so a call must yield for any other goroutine to run
 
-	shorts   [2]shortCall // the latest short call, and the latest one of another program
-	borrower *turn        // the long call on the spare processor, or nil
-	poll     func()       // polls the network; may be nil
-	polled   time.Time
+	latestShort [2]shortCall // the latest short call, and the latest one of a different program
+	borrower    *cpuTask     // the long call on the spare processor, or nil
+	poll        func()       // polls the network; may be nil
+	lastPoll    time.Time
 }
 
-// shortCall says when a program last had a short call.
+// shortCall records when a program last made a short call.
 type shortCall struct {
-	share *share
-	at    time.Time
-}
-
-func newCPU() *cpu {
-	n := runtime.GOMAXPROCS(0)
-	return &cpu{free: max(1, n-1), spare: min(1, n-1), alone: n == 1, poll: pollNetwork}
-}
-
-// share is the time for which a program has lately had a processor, or its long calls have waited for one: a crowd of programs that
-// get little each does not look like one that wants little. cpu.mu guards it.
-type share struct {
-	wanted float64 // seconds
+	demand *cpuDemand // identifies the program
 	at     time.Time
 }
 
-// now lets the wanted time age.
-func (s *share) now(t time.Time) float64 {
-	if d := t.Sub(s.at); d > 0 {
-		s.wanted *= math.Exp2(-float64(d) / float64(halfLife))
-		s.at = t
+func newScheduler() *scheduler {
+	n := runtime.GOMAXPROCS(0)
+	return &scheduler{free: max(1, n-1), spare: min(1, n-1), singleProcessor: n == 1, poll: pollNetwork}
+}
+
+// cpuDemand measures how much processor time a program has asked for recently. It is an exponentially decaying sum of
+// the time that the program's calls ran, and the time that its long calls waited for a processor. Waiting counts so
+// that busy programs do not look undemanding when there are so many that each gets little time. The scheduler's mutex
+// guards it.
+type cpuDemand struct {
+	seconds   float64
+	decayedAt time.Time
+}
+
+// decay applies the exponential decay up to time t, and returns the remaining demand in seconds.
+func (s *cpuDemand) decay(t time.Time) float64 {
+	if d := t.Sub(s.decayedAt); d > 0 {
+		s.seconds *= math.Exp2(-float64(d) / float64(demandHalfLife))
+		s.decayedAt = t
 	}
-	return s.wanted
+	return s.seconds
 }
 
-// turn is a call's use of the processors. One goroutine uses it.
-type turn struct {
-	cpu     *cpu
-	share   *share
-	took    time.Duration // by the call itself, or about to be
-	since   time.Time     // up to which its time is accounted for
-	began   time.Time     // holding a processor
-	yielded time.Time     // to other goroutines
-	held    bool
-	spare   bool          // it holds the one for short calls
-	owed    bool          // it has it for turnTime, though short calls may wait
-	ready   chan struct{} // closed when it has been given one
+// cpuTask is the scheduler's record of one call. One goroutine drives it, and the scheduler updates it while it waits.
+type cpuTask struct {
+	sched        *scheduler
+	demand       *cpuDemand    // shared by all calls of the program
+	used         time.Duration // processor time of this call, including coldStartCost
+	chargedUntil time.Time     // the time up to which the call has been charged
+	runningSince time.Time     // when the call got its current processor
+	lastYield    time.Time     // when the call last yielded to other goroutines
+	running      bool          // the call holds a processor
+	onSpare      bool          // that processor is the spare one
+	guaranteed   bool          // the call keeps its processor for a whole timeSlice, even if short calls wait
+	ready        chan struct{} // closed when a waiting call is granted a processor
 }
 
-// short reports whether the call is one that others make way for. The caller holds cpu.mu.
-func (t *turn) short() bool { return t.took < shortTime && t.share.wanted < calmTime.Seconds() }
+// isShort reports whether the call is short, and so has priority. The caller holds the scheduler's mutex.
+func (t *cpuTask) isShort() bool {
+	return t.used < shortCallLimit && t.demand.seconds < busyDemand.Seconds()
+}
 
-// before reports whether the call goes first: short ones by what they took, others by what their programs want. Many programs with short
-// calls would keep out all long ones, if these had no part of their own. The caller holds cpu.mu.
-func (t *turn) before(other *turn, now time.Time) bool {
-	if a, b := t.short(), other.short(); a != b {
-		return a != t.cpu.owes(now)
-	} else if a {
-		return t.took < other.took
+// goesBefore reports whether t should run before other. Short calls go before long ones, unless the long calls are
+// starving: otherwise many programs with short calls could block all long calls. Among short calls, the one that has
+// used less time goes first. Among long calls, the one whose program has the lower demand goes first. The caller holds
+// the scheduler's mutex.
+func (t *cpuTask) goesBefore(other *cpuTask, now time.Time) bool {
+	short := t.isShort()
+	if short != other.isShort() {
+		if t.sched.longCallsStarve(now) {
+			return !short
+		}
+		return short
 	}
-	return t.share.wanted < other.share.wanted
-}
-
-// owes reports whether a long call's turn has come. The caller holds c.mu.
-func (c *cpu) owes(now time.Time) bool { return now.Sub(c.long) > longPause }
-
-// noteShort records that a program has a short call. The caller holds c.mu.
-func (c *cpu) noteShort(s *share, now time.Time) {
-	if c.shorts[0].share != s {
-		c.shorts[1] = c.shorts[0]
+	if short {
+		return t.used < other.used
 	}
-	c.shorts[0] = shortCall{s, now}
+	return t.demand.seconds < other.demand.seconds
 }
 
-// mayUseSpare reports whether the call may have the spare processor. The caller holds cpu.mu.
-func (t *turn) mayUseSpare(now time.Time) bool {
-	other := t.cpu.shorts[0]
-	if other.share == t.share {
-		other = t.cpu.shorts[1]
+// longCallsStarve reports whether no long call has run for more than starvationLimit. The caller holds c.mu.
+func (c *scheduler) longCallsStarve(now time.Time) bool {
+	return now.Sub(c.lastLongRun) > starvationLimit
+}
+
+// noteShort records that the program with demand s is making a short call. The caller holds c.mu.
+func (c *scheduler) noteShort(s *cpuDemand, now time.Time) {
+	if c.latestShort[0].demand != s {
+		c.latestShort[1] = c.latestShort[0]
 	}
-	return t.short() || now.Sub(other.at) >= lendAfter
+	c.latestShort[0] = shortCall{s, now}
 }
 
-// begin waits for a processor. A call that needs a new instance goes behind short ones that have theirs.
-func (c *cpu) begin(ctx context.Context, s *share, cold bool) (*turn, error) {
-	t := &turn{cpu: c, share: s, since: time.Now()}
+// mayUseSpare reports whether the call may run on the spare processor. A short call always may, and a long call may if
+// no other program has made a short call recently. The caller holds the scheduler's mutex.
+func (t *cpuTask) mayUseSpare(now time.Time) bool {
+	other := t.sched.latestShort[0]
+	if other.demand == t.demand {
+		other = t.sched.latestShort[1]
+	}
+	return t.isShort() || now.Sub(other.at) >= lendAfter
+}
+
+// startTask registers a call and waits until it has a processor. A cold call, which needs a new instance, is charged
+// for that in advance, so it queues behind short calls that already have an instance.
+func (c *scheduler) startTask(ctx context.Context, s *cpuDemand, cold bool) (*cpuTask, error) {
+	t := &cpuTask{sched: c, demand: s, chargedUntil: time.Now()}
 	if cold {
-		t.took = coldTime
+		t.used = coldStartCost
 	}
-	if err := t.next(ctx); err != nil {
+	if err := t.reschedule(ctx); err != nil {
 		t.end()
 		return nil, err
 	}
 	return t, nil
 }
 
-// account adds the time since the last account. The caller holds cpu.mu.
-func (t *turn) account(now time.Time) {
-	d := now.Sub(t.since)
-	t.share.now(now)
-	if t.held || !t.short() {
-		t.share.wanted += d.Seconds()
+// chargeTime charges the time since the previous charge to the call and to its program's demand. The caller holds the
+// scheduler's mutex.
+func (t *cpuTask) chargeTime(now time.Time) {
+	d := now.Sub(t.chargedUntil)
+	t.demand.decay(now)
+	if t.running || !t.isShort() {
+		t.demand.seconds += d.Seconds()
 	}
-	if t.held {
-		t.took += d
-		if !t.short() {
-			t.cpu.long = now
+	if t.running {
+		t.used += d
+		if !t.isShort() {
+			t.sched.lastLongRun = now
 		}
 	}
-	if t.short() {
-		t.cpu.noteShort(t.share, now)
+	if t.isShort() {
+		t.sched.noteShort(t.demand, now)
 	}
-	t.since = now
+	t.chargedUntil = now
 }
 
-// next accounts for the call's time, and makes way for others if it must.
-func (t *turn) next(ctx context.Context) error {
-	if t.stay() {
+// reschedule charges the call's time, and waits for a processor if the call has none or must give it up.
+func (t *cpuTask) reschedule(ctx context.Context) error {
+	if t.tryContinue() {
 		return nil
 	}
-	return t.wait(ctx)
+	return t.awaitProcessor(ctx)
 }
 
-// stay is next without the waiting: if it returns false, wait must follow.
-func (t *turn) stay() bool {
-	c, now := t.cpu, time.Now()
+// tryContinue is the non-blocking part of reschedule. It reports whether the call has a processor. If not, it has
+// queued the call, and the caller must call awaitProcessor.
+func (t *cpuTask) tryContinue() bool {
+	c := t.sched
+	now := time.Now()
 	c.mu.Lock()
-	t.account(now)
-	if (t.held && t.stays(now)) || (!t.held && c.take(t, now)) {
-		if c.spare > 0 && c.grant(true, now) { // the last short call may be long ago by now
+	t.chargeTime(now)
+	var mayRun bool
+	if t.running {
+		mayRun = t.keepsProcessor(now)
+	} else {
+		mayRun = c.takeFreeProcessor(t, now)
+	}
+	if mayRun {
+		// Enough time may have passed since the last short call for a waiting long call to borrow the spare processor.
+		if c.spare > 0 && c.grantToWaiter(true, now) {
 			c.spare--
 		}
-		yield, poll := t.duties(now)
+		yield, poll := t.yieldDuties(now)
 		c.mu.Unlock()
 		if poll {
 			c.poll()
@@ -174,9 +215,10 @@ func (t *turn) stay() bool {
 		}
 		return true
 	}
-	if t.held {
-		t.release(now)
-		if c.take(t, now) { // a processor for long calls was free
+
+	if t.running {
+		t.releaseProcessor(now)
+		if c.takeFreeProcessor(t, now) { // the call has moved from the spare processor to a free one
 			c.mu.Unlock()
 			return true
 		}
@@ -187,124 +229,144 @@ func (t *turn) stay() bool {
 	return false
 }
 
-// stays reports whether the call keeps its processor. The caller holds cpu.mu.
-func (t *turn) stays(now time.Time) bool {
-	if t.short() {
+// keepsProcessor reports whether a running call may keep its processor. The caller holds the scheduler's mutex.
+func (t *cpuTask) keepsProcessor(now time.Time) bool {
+	if t.isShort() {
 		return true
 	}
-	if t.spare && !t.mayUseSpare(now) {
+	if t.onSpare && !t.mayUseSpare(now) {
 		return false
 	}
-	if t.owed && now.Sub(t.began) < turnTime {
+	if t.guaranteed && now.Sub(t.runningSince) < timeSlice {
 		return true
 	}
-	other := t.cpu.first(now, false)
-	return other == nil || (!other.short() && other.share.wanted > t.share.wanted/2 && now.Sub(t.began) < turnTime)
+	other := t.sched.firstWaiter(now, false)
+	if other == nil {
+		return true
+	}
+	// A waiting call preempts this one at once if it is short, or if its program has at most half the demand.
+	preempts := other.isShort() || other.demand.seconds <= t.demand.seconds/2
+	return !preempts && now.Sub(t.runningSince) < timeSlice
 }
 
-// take gives the call a processor if one is free for it. The caller holds c.mu.
-func (c *cpu) take(t *turn, now time.Time) bool {
+// takeFreeProcessor assigns an unused processor to t, and reports whether there was one that t may use. The caller
+// holds c.mu.
+func (c *scheduler) takeFreeProcessor(t *cpuTask, now time.Time) bool {
 	switch {
 	case c.free > 0:
 		c.free--
-		t.spare = false
+		t.onSpare = false
 	case c.spare > 0 && t.mayUseSpare(now):
 		c.spare--
-		t.spare = true
+		t.onSpare = true
 	default:
 		return false
 	}
-	t.held, t.owed, t.began, t.yielded = true, false, now, now
+	t.running = true
+	t.guaranteed = false
+	t.runningSince = now
+	t.lastYield = now
 	return true
 }
 
-func (t *turn) wait(ctx context.Context) error {
+// awaitProcessor blocks until the queued call is granted a processor or ctx ends. It returns the error of ctx.
+func (t *cpuTask) awaitProcessor(ctx context.Context) error {
 	select {
 	case <-t.ready:
 	case <-ctx.Done():
-		t.cpu.mu.Lock()
-		defer t.cpu.mu.Unlock()
-		if i := slices.Index(t.cpu.waiting, t); i >= 0 {
-			t.cpu.waiting = slices.Delete(t.cpu.waiting, i, i+1)
+		t.sched.mu.Lock()
+		defer t.sched.mu.Unlock()
+		if i := slices.Index(t.sched.waiting, t); i >= 0 {
+			t.sched.waiting = slices.Delete(t.sched.waiting, i, i+1)
 		}
 	}
 	return ctx.Err()
 }
 
-// duties says what a call must do for other goroutines because no processor is idle. The caller holds cpu.mu.
-func (t *turn) duties(now time.Time) (yield, poll bool) {
-	c := t.cpu
-	if t.spare && !t.short() {
+// yieldDuties reports whether the call must yield to other goroutines now, and whether it must poll the network. Both
+// are needed only when calls occupy all processors. The caller holds the scheduler's mutex.
+func (t *cpuTask) yieldDuties(now time.Time) (yield, poll bool) {
+	c := t.sched
+	if t.onSpare && !t.isShort() {
 		c.borrower = t
 	}
-	if c.borrower == nil || now.Sub(t.yielded) < yieldTime {
-		return c.alone, false
+	if c.borrower == nil || now.Sub(t.lastYield) < yieldInterval {
+		return c.singleProcessor, false
 	}
-	t.yielded = now
-	if poll = c.borrower == t && c.poll != nil && now.Sub(c.polled) >= pollTime; poll {
-		c.polled = now
+	t.lastYield = now
+	poll = c.borrower == t && c.poll != nil && now.Sub(c.lastPoll) >= pollInterval
+	if poll {
+		c.lastPoll = now
 	}
 	return true, poll
 }
 
-// first returns the waiting call that goes first, or nil. With spare, only calls count that may have that processor. The caller holds c.mu.
-func (c *cpu) first(now time.Time, spare bool) (best *turn) {
+// firstWaiter returns the waiting call that should run next, or nil. If spare is set, it considers only calls that may
+// use the spare processor. The caller holds c.mu.
+func (c *scheduler) firstWaiter(now time.Time, spare bool) (best *cpuTask) {
 	for _, t := range c.waiting {
-		t.account(now)
-		if (!spare || t.mayUseSpare(now)) && (best == nil || t.before(best, now)) {
+		t.chargeTime(now)
+		eligible := !spare || t.mayUseSpare(now)
+		if eligible && (best == nil || t.goesBefore(best, now)) {
 			best = t
 		}
 	}
 	return best
 }
 
-// grant gives a processor to the first waiting call, and reports whether there was one. The caller holds c.mu.
-func (c *cpu) grant(spare bool, now time.Time) bool {
-	next := c.first(now, spare)
+// grantToWaiter hands a processor to the waiting call that should run next, and reports whether there was one. The
+// argument spare says whether it is the spare processor. The caller holds c.mu.
+func (c *scheduler) grantToWaiter(spare bool, now time.Time) bool {
+	next := c.firstWaiter(now, spare)
 	if next == nil {
 		return false
 	}
 	i := slices.Index(c.waiting, next)
 	c.waiting = slices.Delete(c.waiting, i, i+1)
-	next.held, next.spare, next.owed = true, spare, !spare && !next.short() && c.owes(now)
-	next.began, next.yielded = now, now
+	next.running = true
+	next.onSpare = spare
+	next.guaranteed = !spare && !next.isShort() && c.longCallsStarve(now)
+	next.runningSince = now
+	next.lastYield = now
 	close(next.ready)
 	return true
 }
 
-// release gives up the call's processor. The caller holds cpu.mu.
-func (t *turn) release(now time.Time) {
-	c := t.cpu
-	t.held = false
-	if t.spare {
+// releaseProcessor hands the call's processor to a waiting call, or marks it as unused. The caller holds the
+// scheduler's mutex.
+func (t *cpuTask) releaseProcessor(now time.Time) {
+	c := t.sched
+	t.running = false
+	if t.onSpare {
 		c.borrower = nil
 	}
-	switch {
-	case c.grant(t.spare, now):
-	case t.spare:
+	if c.grantToWaiter(t.onSpare, now) {
+		return
+	}
+	if t.onSpare {
 		c.spare++
-	default:
+	} else {
 		c.free++
 	}
 }
 
-// pause gives up the processor for a while in which the call may wait.
-func (t *turn) pause() {
+// pause releases the call's processor before an operation that may block.
+func (t *cpuTask) pause() {
 	now := time.Now()
-	t.cpu.mu.Lock()
-	defer t.cpu.mu.Unlock()
-	t.account(now)
-	if t.held {
-		t.release(now)
+	t.sched.mu.Lock()
+	defer t.sched.mu.Unlock()
+	t.chargeTime(now)
+	if t.running {
+		t.releaseProcessor(now)
 	}
 }
 
-// resume ends a pause; next follows it.
-func (t *turn) resume() {
-	if now := time.Now(); now.Sub(t.since) > waitTime {
-		t.since = now.Add(-waitTime)
+// resume ends a pause, of which at most maxChargedWait is charged. The caller must then reschedule the call.
+func (t *cpuTask) resume() {
+	if now := time.Now(); now.Sub(t.chargedUntil) > maxChargedWait {
+		t.chargedUntil = now.Add(-maxChargedWait)
 	}
 }
 
-// end accounts for the rest.
-func (t *turn) end() { t.pause() }
+// end charges the call's remaining time and releases its processor.
+func (t *cpuTask) end() { t.pause() }

@@ -16,11 +16,13 @@ import (
 )
 
 // busy is a program that has wanted a processor for so long lately.
-func busy(wanted time.Duration) *share { return &share{wanted: wanted.Seconds(), at: time.Now()} }
+func busy(wanted time.Duration) *cpuDemand {
+	return &cpuDemand{seconds: wanted.Seconds(), decayedAt: time.Now()}
+}
 
-func begin(t *testing.T, c *cpu, s *share) *turn {
+func begin(t *testing.T, c *scheduler, s *cpuDemand) *cpuTask {
 	t.Helper()
-	turn, err := c.begin(t.Context(), s, false)
+	turn, err := c.startTask(t.Context(), s, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,7 +30,7 @@ func begin(t *testing.T, c *cpu, s *share) *turn {
 }
 
 // unused checks that all processors are free again.
-func unused(t *testing.T, c *cpu) {
+func unused(t *testing.T, c *scheduler) {
 	t.Helper()
 	if c.free != 1 || c.spare != 1 || len(c.waiting) != 0 {
 		t.Errorf("%d and %d processors are free, %d calls wait", c.free, c.spare, len(c.waiting))
@@ -40,8 +42,8 @@ func unused(t *testing.T, c *cpu) {
 func TestShortCallsDoNotWait(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := &cpu{free: 1, spare: 1}
-		begin(t, c, &share{}).end()
+		c := &scheduler{free: 1, spare: 1}
+		begin(t, c, &cpuDemand{}).end()
 		long := begin(t, c, busy(time.Second))
 		var order []string
 		var all sync.WaitGroup
@@ -65,7 +67,7 @@ func TestShortCallsDoNotWait(t *testing.T) {
 		if !slices.Equal(order, []string{"short"}) {
 			t.Fatalf("%q run, want the short one", order)
 		}
-		if err := long.next(t.Context()); err != nil || !long.held || long.spare {
+		if err := long.reschedule(t.Context()); err != nil || !long.running || long.onSpare {
 			t.Fatalf("the long call does not get the processor back: %v", err)
 		}
 		long.end()
@@ -81,24 +83,24 @@ func TestShortCallsDoNotWait(t *testing.T) {
 func TestLongCallsLeaveTheSpareProcessor(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := &cpu{free: 1, spare: 1}
-		one, other := begin(t, c, &share{}), begin(t, c, &share{})
-		if one.spare || !other.spare {
+		c := &scheduler{free: 1, spare: 1}
+		one, other := begin(t, c, &cpuDemand{}), begin(t, c, &cpuDemand{})
+		if one.onSpare || !other.onSpare {
 			t.Fatal("they do not have both processors")
 		}
-		time.Sleep(shortTime / 2)
-		if err := other.next(t.Context()); err != nil || !other.spare {
+		time.Sleep(shortCallLimit / 2)
+		if err := other.reschedule(t.Context()); err != nil || !other.onSpare {
 			t.Errorf("a short call lost its processor: %v", err)
 		}
-		time.Sleep(shortTime)
+		time.Sleep(shortCallLimit)
 		moved := make(chan error, 1)
-		go func() { moved <- other.next(t.Context()) }()
+		go func() { moved <- other.reschedule(t.Context()) }()
 		synctest.Wait()
 		if c.spare != 1 || len(c.waiting) != 1 {
 			t.Error("a long call keeps the processor for short ones")
 		}
 		one.end()
-		if err := <-moved; err != nil || other.spare {
+		if err := <-moved; err != nil || other.onSpare {
 			t.Errorf("it does not go on: %v", err)
 		}
 		other.end()
@@ -114,20 +116,20 @@ func TestBusyProgramBorrowsTheSpareProcessor(t *testing.T) {
 	for _, processors := range []int{2, 4} {
 		synctest.Test(t, func(t *testing.T) {
 			var refuels, polls atomic.Int64
-			c, s := &cpu{free: processors - 1, spare: 1, poll: func() { polls.Add(1) }}, &share{}
+			c, s := &scheduler{free: processors - 1, spare: 1, poll: func() { polls.Add(1) }}, &cpuDemand{}
 			ctx, cancel := context.WithCancel(t.Context())
 			var all sync.WaitGroup
 			for range 16 {
 				all.Go(func() {
 					for ctx.Err() == nil {
-						turn, err := c.begin(ctx, s, false)
+						turn, err := c.startTask(ctx, s, false)
 						if err != nil {
 							return
 						}
 						for i := 0; i < 50 && err == nil; i++ {
 							time.Sleep(refuel)
 							refuels.Add(1)
-							err = turn.next(ctx)
+							err = turn.reschedule(ctx)
 						}
 						turn.end()
 					}
@@ -142,14 +144,14 @@ func TestBusyProgramBorrowsTheSpareProcessor(t *testing.T) {
 				if used := float64(refuels.Load()) * float64(refuel) / float64(took); math.Abs(used-float64(want)) > 0.05 {
 					t.Errorf("%s: the program uses %.2f of %d processors, want %d", when, used, processors, want)
 				}
-				if want == processors && polls.Load() < int64(took/(pollTime+refuel)) {
+				if want == processors && polls.Load() < int64(took/(pollInterval+refuel)) {
 					t.Errorf("%s: %d polls of the network in %v", when, polls.Load(), took)
 				}
 			}
 			idle := func() { time.Sleep(100 * time.Millisecond) }
 			expect("alone", processors, idle)
 			expect("beside a neighbour", processors-1, func() {
-				neighbour := &share{}
+				neighbour := &cpuDemand{}
 				for i := range 50 {
 					start := time.Now()
 					turn := begin(t, c, neighbour)
@@ -176,7 +178,7 @@ func TestBusyProgramBorrowsTheSpareProcessor(t *testing.T) {
 func BenchmarkNetworkBesideLongCalls(b *testing.B) {
 	for _, way := range []string{"spare idle", "spare lent", "spare lent without polls"} {
 		b.Run(way, func(b *testing.B) {
-			c := newCPU()
+			c := newScheduler()
 			switch way {
 			case "spare idle":
 				c.spare = 0
@@ -189,12 +191,12 @@ func BenchmarkNetworkBesideLongCalls(b *testing.B) {
 			defer cancel()
 			for range 2 * runtime.GOMAXPROCS(0) {
 				all.Go(func() {
-					turn, err := c.begin(ctx, busy(time.Second), false)
+					turn, err := c.startTask(ctx, busy(time.Second), false)
 					if err != nil {
 						return
 					}
 					defer turn.end()
-					for ctx.Err() == nil && turn.next(ctx) == nil {
+					for ctx.Err() == nil && turn.reschedule(ctx) == nil {
 						for start := time.Now(); time.Since(start) < 200*time.Microsecond; {
 						}
 					}
@@ -222,7 +224,7 @@ func BenchmarkNetworkBesideLongCalls(b *testing.B) {
 func TestCallsOfOneProgramTakeTurns(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, s := &cpu{free: 1}, busy(time.Second)
+		c, s := &scheduler{free: 1}, busy(time.Second)
 		var ran [2]int
 		var all sync.WaitGroup
 		for i := range ran {
@@ -232,10 +234,10 @@ func TestCallsOfOneProgramTakeTurns(t *testing.T) {
 				for range 100 {
 					time.Sleep(time.Millisecond) // it computes
 					ran[i]++
-					if err := turn.next(t.Context()); err != nil {
+					if err := turn.reschedule(t.Context()); err != nil {
 						t.Error(err)
 					}
-					if other := ran[1-i]; ran[i]-other > 2*int(turnTime/time.Millisecond) && other < 100 {
+					if other := ran[1-i]; ran[i]-other > 2*int(timeSlice/time.Millisecond) && other < 100 {
 						t.Errorf("one is %d steps ahead", ran[i]-other)
 					}
 				}
@@ -249,12 +251,12 @@ func TestCallsOfOneProgramTakeTurns(t *testing.T) {
 func TestWaitingForAProcessorEnds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := &cpu{free: 1, spare: 1}
+		c := &scheduler{free: 1, spare: 1}
 		long := begin(t, c, busy(time.Second))
 		borrower := begin(t, c, busy(time.Second))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if _, err := c.begin(ctx, busy(time.Minute), false); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := c.startTask(ctx, busy(time.Minute), false); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("got %v", err)
 		}
 		long.pause()
@@ -262,8 +264,8 @@ func TestWaitingForAProcessorEnds(t *testing.T) {
 		borrower.end()
 		time.Sleep(time.Minute)
 		long.resume()
-		if err := long.next(t.Context()); err != nil || long.share.wanted > 2*waitTime.Seconds() {
-			t.Errorf("after waiting for a minute it has wanted %v s, %v", long.share.wanted, err)
+		if err := long.reschedule(t.Context()); err != nil || long.demand.seconds > 2*maxChargedWait.Seconds() {
+			t.Errorf("after waiting for a minute it has wanted %v s, %v", long.demand.seconds, err)
 		}
 		long.end()
 		unused(t, c)
@@ -276,16 +278,16 @@ func TestNeighboursOfCrowds(t *testing.T) {
 	t.Parallel()
 	for name, long := range map[string]time.Duration{"until the deadline": time.Second, "again and again": 20 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
-			c := &cpu{free: 1, spare: 1}
+			c := &scheduler{free: 1, spare: 1}
 			ctx, cancel := context.WithCancel(t.Context())
 			var all sync.WaitGroup
 			for i := range 29 {
-				s := &share{}
+				s := &cpuDemand{}
 				all.Go(func() {
 					time.Sleep(time.Duration(i) * 10 * time.Microsecond)
 					for ctx.Err() == nil {
-						turn, err := c.begin(ctx, s, true)
-						for start := time.Now(); err == nil && time.Since(start) < long; err = turn.next(ctx) {
+						turn, err := c.startTask(ctx, s, true)
+						for start := time.Now(); err == nil && time.Since(start) < long; err = turn.reschedule(ctx) {
 							time.Sleep(200 * time.Microsecond)
 						}
 						if err == nil {
@@ -294,12 +296,12 @@ func TestNeighboursOfCrowds(t *testing.T) {
 					}
 				})
 			}
-			s, late := &share{}, 0
+			s, late := &cpuDemand{}, 0
 			for i := range 2000 {
 				start := time.Now()
 				turn := begin(t, c, s)
 				waited := time.Since(start)
-				if waited > 2*shortTime {
+				if waited > 2*shortCallLimit {
 					t.Errorf("%s: call %d waits for %v", name, i, waited)
 				}
 				if i > 500 && waited > 0 {
@@ -322,13 +324,13 @@ func TestNeighboursOfCrowds(t *testing.T) {
 // keep out a call that computes for 50 ms.
 func TestShortCallsLeaveTimeToLongOnes(t *testing.T) {
 	t.Parallel()
-	for _, c := range []*cpu{{free: 1, spare: 1}, {free: 1}} {
+	for _, c := range []*scheduler{{free: 1, spare: 1}, {free: 1}} {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			var all sync.WaitGroup
-			compute := func(s *share, long time.Duration) error {
-				turn, err := c.begin(ctx, s, false)
-				for ; err == nil && long > 0; err = turn.next(ctx) {
+			compute := func(s *cpuDemand, long time.Duration) error {
+				turn, err := c.startTask(ctx, s, false)
+				for ; err == nil && long > 0; err = turn.reschedule(ctx) {
 					time.Sleep(200 * time.Microsecond)
 					long -= 200 * time.Microsecond
 				}
@@ -338,7 +340,7 @@ func TestShortCallsLeaveTimeToLongOnes(t *testing.T) {
 				return err
 			}
 			for range 8 {
-				s := &share{}
+				s := &cpuDemand{}
 				for i := range 4 {
 					all.Go(func() {
 						time.Sleep(time.Duration(i) * 10 * time.Microsecond)
@@ -350,7 +352,7 @@ func TestShortCallsLeaveTimeToLongOnes(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 			start := time.Now()
-			if err := compute(&share{}, 50*time.Millisecond); err != nil {
+			if err := compute(&cpuDemand{}, 50*time.Millisecond); err != nil {
 				t.Error(err)
 			}
 			if took := time.Since(start); took > 500*time.Millisecond {

@@ -8,43 +8,49 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 )
 
-// patience times its limit is the longest that a call goes on, however much of it was waiting for a processor or for memory.
-const patience = 3
+// maxWaitFactor bounds the duration of a call, including its waits for a processor or for memory, as a multiple of its
+// time limit.
+const maxWaitFactor = 3
 
-// deadline ends a call's context when its time is over. Time in which other calls have the processors, or the places that it needs, does
-// not count: a busy host would fail correct calls. A wait that the Host marks with engineapi.StopDeadline has only the Host's own bound.
+// deadline cancels a call's context when the call exceeds its time limit.
+//
+// Time that the call spends waiting for a processor or for a slot does not count against the limit, because a busy host
+// would otherwise fail correct calls. A second countdown includes these waits, and so bounds them. A wait that the Host
+// marks with engineapi.StopDeadline stops both countdowns, so the Host must bound that wait itself.
 type deadline struct {
-	own, withWaits countdown
+	own       countdown // the call's time limit, without waits
+	withWaits countdown // maxWaitFactor times the limit, including waits
 
-	mu     sync.Mutex // guards the rest
-	marked int        // waits that the Host has marked
-	idle   bool       // the script waits for the Host. Otherwise it may compute while a request waits
-	resume func()     // not nil while a marked wait stops the time
+	mu          sync.Mutex // guards the fields below
+	markedWaits int        // number of waits in progress that the Host has marked
+	idle        bool       // the script is blocked in a host call; otherwise it may be computing while a request waits
+	resume      func()     // restarts the countdowns; non-nil while a marked wait has stopped them
 }
 
-// withDeadline returns a context that ends at the deadline. cancel must be called.
+// withDeadline returns a context that is cancelled when the deadline expires. The caller must call cancel.
 func withDeadline(ctx context.Context, limit time.Duration) (ended context.Context, d *deadline, cancel context.CancelFunc) {
 	ctx, end := context.WithCancel(ctx)
 	now := time.Now()
 	d = &deadline{
-		own:       countdown{at: now.Add(limit), timer: time.AfterFunc(limit, end)},
-		withWaits: countdown{at: now.Add(patience * limit), timer: time.AfterFunc(patience*limit, end)},
+		own:       countdown{expiresAt: now.Add(limit), timer: time.AfterFunc(limit, end)},
+		withWaits: countdown{expiresAt: now.Add(maxWaitFactor * limit), timer: time.AfterFunc(maxWaitFactor*limit, end)},
 	}
 	return engineapi.WithDeadlineStop(ctx, d.markWait), d, func() {
-		d.stopWholly()
+		d.stopAllTime()
 		end()
 	}
 }
 
-func (d *deadline) over() bool { return d.own.over() || d.withWaits.over() }
+func (d *deadline) expired() bool { return d.own.expired() || d.withWaits.expired() }
 
-// stop lets the call's own time stand still until start is called.
-func (d *deadline) stop() (start func()) {
+// stopOwnTime stops the countdown of the call's time limit until start is called.
+func (d *deadline) stopOwnTime() (start func()) {
 	d.own.stop()
 	return d.own.start
 }
 
-func (d *deadline) stopWholly() (start func()) {
+// stopAllTime stops both countdowns until start is called.
+func (d *deadline) stopAllTime() (start func()) {
 	d.own.stop()
 	d.withWaits.stop()
 	return func() {
@@ -53,56 +59,67 @@ func (d *deadline) stopWholly() (start func()) {
 	}
 }
 
-// markWait lets all time stand still until end is called, but only while the script is idle.
+// markWait marks a wait of the Host, which lasts until end is called. During the wait, both countdowns are stopped
+// whenever the script is idle.
 func (d *deadline) markWait() (end func()) {
-	d.change(func() { d.marked++ })
-	return func() { d.change(func() { d.marked-- }) }
+	d.update(func() { d.markedWaits++ })
+	return func() { d.update(func() { d.markedWaits-- }) }
 }
 
-func (d *deadline) setIdle(idle bool) { d.change(func() { d.idle = idle }) }
+func (d *deadline) setIdle(idle bool) { d.update(func() { d.idle = idle }) }
 
-func (d *deadline) change(apply func()) {
+// update calls apply under the lock, and then stops or restarts the countdowns to match the new state.
+func (d *deadline) update(apply func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	apply()
-	if stands := d.marked > 0 && d.idle; stands && d.resume == nil {
-		d.resume = d.stopWholly()
-	} else if !stands && d.resume != nil {
+	shouldStop := d.markedWaits > 0 && d.idle
+	if shouldStop && d.resume == nil {
+		d.resume = d.stopAllTime()
+	} else if !shouldStop && d.resume != nil {
 		d.resume()
 		d.resume = nil
 	}
 }
 
-// countdown is a timer that stands still while any goroutine has stopped it.
+// countdown is a timer that can be paused. Calls of stop nest: the timer runs again when each has been matched by a
+// call of start.
 type countdown struct {
-	mu    sync.Mutex
-	timer *time.Timer
-	at    time.Time     // while it runs
-	left  time.Duration // while it stands still
-	stops int
+	mu        sync.Mutex
+	timer     *time.Timer
+	expiresAt time.Time     // valid while the timer runs
+	left      time.Duration // valid while the timer is stopped
+	stops     int
 }
 
-func (c *countdown) over() bool {
+func (c *countdown) expired() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return (c.stops == 0 && time.Until(c.at) <= 0) || (c.stops > 0 && c.left <= 0)
+	if c.stops == 0 {
+		return time.Until(c.expiresAt) <= 0
+	}
+	return c.stops > 0 && c.left <= 0
 }
 
 func (c *countdown) stop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.stops++; c.stops == 1 {
-		if c.left = time.Until(c.at); c.left > 0 {
-			c.timer.Stop()
-		}
+	c.stops++
+	if c.stops != 1 {
+		return
+	}
+	c.left = time.Until(c.expiresAt)
+	if c.left > 0 {
+		c.timer.Stop()
 	}
 }
 
 func (c *countdown) start() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.stops--; c.stops == 0 {
-		c.at = time.Now().Add(c.left)
+	c.stops--
+	if c.stops == 0 {
+		c.expiresAt = time.Now().Add(c.left)
 		c.timer.Reset(c.left)
 	}
 }

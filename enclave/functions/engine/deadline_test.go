@@ -15,10 +15,10 @@ import (
 func TestWaitingForAProcessorIsNotACallsTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := &cpu{free: 1}
+		c := &scheduler{free: 1}
 		ctx, deadline, cancel := withDeadline(t.Context(), time.Second)
 		defer cancel()
-		st := &state{ctx: ctx, deadline: deadline, in: &instance{engine: &Engine{life: t.Context()}}, turn: begin(t, c, busy(time.Second))}
+		st := &callState{ctx: ctx, deadline: deadline, in: &instance{engine: &Engine{lifetime: t.Context()}}, task: begin(t, c, busy(time.Second))}
 		compete := func(long time.Duration) {
 			go func() {
 				other := begin(t, c, busy(0))
@@ -29,24 +29,24 @@ func TestWaitingForAProcessorIsNotACallsTime(t *testing.T) {
 		}
 		start := time.Now()
 		compete(1500 * time.Millisecond)
-		st.next()
+		st.yieldProcessor()
 		if waited := time.Since(start); waited != 1500*time.Millisecond {
 			t.Fatalf("the call waits for %v", waited)
 		}
 		time.Sleep(999 * time.Millisecond)
-		if err := st.overdue(); err != nil || ctx.Err() != nil {
+		if err := st.overdueError(); err != nil || ctx.Err() != nil {
 			t.Fatalf("after 999 ms of its own: %v, %v", err, ctx.Err())
 		}
 		time.Sleep(time.Millisecond)
 		synctest.Wait()
-		if err := st.overdue(); !errors.Is(err, ErrDeadline) || ctx.Err() == nil {
+		if err := st.overdueError(); !errors.Is(err, ErrDeadline) || ctx.Err() == nil {
 			t.Errorf("after a second of its own: %v, %v", err, ctx.Err())
 		}
-		st.turn.end()
+		st.task.end()
 
 		ctx, deadline, cancel = withDeadline(t.Context(), time.Second)
 		defer cancel()
-		st.ctx, st.deadline, st.turn = ctx, deadline, begin(t, c, busy(time.Second))
+		st.ctx, st.deadline, st.task = ctx, deadline, begin(t, c, busy(time.Second))
 		start = time.Now()
 		compete(time.Minute)
 		func() {
@@ -55,12 +55,12 @@ func TestWaitingForAProcessorIsNotACallsTime(t *testing.T) {
 					t.Errorf("after waiting for too long: %v", err)
 				}
 			}()
-			st.next()
+			st.yieldProcessor()
 		}()
-		if waited := time.Since(start); waited != patience*time.Second {
-			t.Errorf("it waits for %v, want %v", waited, patience*time.Second)
+		if waited := time.Since(start); waited != maxWaitFactor*time.Second {
+			t.Errorf("it waits for %v, want %v", waited, maxWaitFactor*time.Second)
 		}
-		st.turn.end()
+		st.task.end()
 		time.Sleep(time.Minute)
 	})
 }
@@ -97,17 +97,17 @@ func TestWaitingForTheHostIsNotACallsTime(t *testing.T) {
 		defer cancel()
 		time.Sleep(400 * time.Millisecond)
 		deadline.setIdle(true)
-		for _, start := range []func(){engineapi.StopDeadline(ctx), deadline.stop(), engineapi.StopDeadline(ctx)} {
+		for _, start := range []func(){engineapi.StopDeadline(ctx), deadline.stopOwnTime(), engineapi.StopDeadline(ctx)} {
 			time.Sleep(time.Minute)
 			start()
 		}
 		time.Sleep(599 * time.Millisecond)
-		if deadline.over() || ctx.Err() != nil {
+		if deadline.expired() || ctx.Err() != nil {
 			t.Fatal("the call has ended after 999 ms of its own")
 		}
 		time.Sleep(time.Millisecond)
 		synctest.Wait()
-		if engineapi.StopDeadline(ctx); !deadline.over() || ctx.Err() == nil {
+		if engineapi.StopDeadline(ctx); !deadline.expired() || ctx.Err() == nil {
 			t.Error("the call goes on after a second of its own")
 		}
 	})

@@ -16,7 +16,8 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// encodingOf finds an encoding by a label of the WHATWG's Encoding Standard, and its name there. UTF-8 is the prelude's own.
+// encodingOf looks up a label of the WHATWG Encoding Standard, and returns the encoding and its standard name. It
+// returns nil for an unsupported label. The prelude recognises UTF-8 by itself.
 func encodingOf(label string) (encoding.Encoding, string) {
 	e, err := htmlindex.Get(label)
 	if err != nil {
@@ -28,18 +29,19 @@ func encodingOf(label string) (encoding.Encoding, string) {
 	}
 	switch name {
 	case "gbk":
-		e = simplifiedchinese.GB18030 // which the standard decodes GBK with
+		e = simplifiedchinese.GB18030 // the standard specifies this decoder for GBK
 	case "iso-8859-8-i":
 		e = charmap.ISO8859_8
 	}
 	return e, name
 }
 
-// encoding answers with the name of the encoding that a label means or, if there are bytes too, with how many at their end begin a
-// character of which more may come.
-func (c *hostCall) encoding() value {
-	label := string(c.text(1, 64))
-	if c.bad {
+// encodingInfo implements opEncoding. Given only a label, it returns the standard name of the encoding. Given a label
+// and bytes, it returns the number of trailing bytes that a streaming decoder must hold back, because they start a
+// character that is not yet complete.
+func (c *hostCall) encodingInfo() value {
+	label := string(c.textArg(1, 64))
+	if c.badArgs {
 		return c.refuse(refuseInvalid)
 	}
 	e, name := encodingOf(label)
@@ -47,16 +49,16 @@ func (c *hostCall) encoding() value {
 		return c.refuse(refuseInvalid)
 	}
 	if tagOf(c.arg(2)) == tagUndefined {
-		return c.make(fnNewStringLen, []byte(name))
+		return c.newValue(fnNewStringLen, []byte(name))
 	}
-	src := c.copied(2, maxCodec)
-	if c.bad {
+	src := c.copyBytesArg(2, maxCodec)
+	if c.badArgs {
 		return c.refuse(refuseLarge)
 	}
-	if name == "iso-2022-jp" { // what its bytes mean depends on all before them
+	if name == "iso-2022-jp" { // this encoding is stateful, so all bytes must be held back
 		return mkInt(int32(len(src)))
 	}
-	_, rest := c.transcode(decoderOf(e, name), src)
+	_, rest := c.decodeComplete(decoderOf(e, name), src)
 	return mkInt(int32(rest))
 }
 
@@ -70,7 +72,8 @@ func decoderOf(e encoding.Encoding, name string) transform.Transformer {
 	return e.NewDecoder()
 }
 
-// utf16Decoder writes one U+FFFD for each lone surrogate. The decoder of x/text takes two low surrogates for one error.
+// utf16Decoder decodes UTF-16, and writes one U+FFFD for each lone surrogate. The decoder of x/text cannot be used,
+// because it treats two consecutive low surrogates as a single error.
 type utf16Decoder struct {
 	transform.NopResetter
 	order binary.ByteOrder
@@ -83,56 +86,64 @@ func (d utf16Decoder) Transform(dst, src []byte, _ bool) (written, read int, err
 			return written, read, transform.ErrShortDst
 		}
 		r := rune(d.order.Uint16(src[read:]))
-		if isHigh := r&0xfc00 == 0xd800; isHigh && read+4 > len(src) {
-			break
-		} else if isHigh && d.order.Uint16(src[read+2:])&0xfc00 == 0xdc00 {
-			read += 2
-			r = utf16.DecodeRune(r, rune(d.order.Uint16(src[read:])))
+		if isHighSurrogate := r&0xfc00 == 0xd800; isHighSurrogate {
+			if read+4 > len(src) {
+				break
+			}
+			next := rune(d.order.Uint16(src[read+2:]))
+			if isLowSurrogate := next&0xfc00 == 0xdc00; isLowSurrogate {
+				read += 2
+				r = utf16.DecodeRune(r, next)
+			}
 		}
 		written += utf8.EncodeRune(dst[written:], r)
 	}
 	return written, read, nil
 }
 
-// transcode decodes src up to the bytes at its end that begin a character and do not complete it. It gives way to other calls.
-func (c *hostCall) transcode(decoder transform.Transformer, src []byte) (out []byte, rest int) {
-	piece := make([]byte, min(64<<10, 3*len(src)+16)) // pieces of a stream can be small
+// decodeComplete decodes all complete characters in src to UTF-8. The result rest is the number of trailing bytes that
+// belong to an incomplete character. It yields to other calls between pieces of output.
+func (c *hostCall) decodeComplete(decoder transform.Transformer, src []byte) (out []byte, rest int) {
+	piece := make([]byte, min(64<<10, 3*len(src)+16)) // a chunk of a stream may be small, and then needs no large buffer
 	for {
 		n, read, err := decoder.Transform(piece, src, false)
-		out, src = append(out, piece[:n]...), src[read:]
-		c.st.pause()
+		out = append(out, piece[:n]...)
+		src = src[read:]
+		c.st.checkpoint()
 		if !errors.Is(err, transform.ErrShortDst) {
 			return out, len(src)
 		}
 	}
 }
 
-// decodeAs is decode for other encodings than UTF-8. The last argument has the label.
+// decodeAs implements opDecode for encodings other than UTF-8. Argument 3 is the label of the encoding. If fatal is set,
+// it refuses invalid input.
 func (c *hostCall) decodeAs(b []byte, fatal bool) value {
-	e, name := encodingOf(string(c.text(3, 64)))
-	if c.bad || e == nil {
+	e, name := encodingOf(string(c.textArg(3, 64)))
+	if c.badArgs || e == nil {
 		return c.refuse(refuseInvalid)
 	}
 	var out []byte
-	wrong := 0
+	invalid := 0
 	if table, ok := e.(*charmap.Charmap); ok {
-		out, wrong = c.decodeBytes(table, b)
+		out, invalid = c.decodeSingleByte(table, b)
 	} else {
 		var rest int
-		if out, rest = c.transcode(decoderOf(e, name), b); rest > 0 {
-			out = append(out, replacement...) // one for all of it
+		out, rest = c.decodeComplete(decoderOf(e, name), b)
+		if rest > 0 {
+			out = append(out, replacementChar...) // the incomplete character counts as one error
 		}
-		wrong = bytes.Count(out, replacement) - replacements(name, b)
+		invalid = bytes.Count(out, replacementChar) - countReplacements(name, b)
 	}
-	if fatal && wrong > 0 {
+	if fatal && invalid > 0 {
 		return c.refuse(refuseEncoding)
 	}
-	return c.make(fnNewStringLen, out)
+	return c.newValue(fnNewStringLen, out)
 }
 
-// decodeBytes decodes an encoding of single bytes, and counts the errors. Where the table has no character for one of 0x80 to 0x9F, the
-// standard has the control character of that number.
-func (c *hostCall) decodeBytes(table *charmap.Charmap, src []byte) (out []byte, wrong int) {
+// decodeSingleByte decodes a single-byte encoding to UTF-8, and counts the invalid bytes. If the table has no character
+// for a byte from 0x80 to 0x9F, the standard maps it to the control character with the same number.
+func (c *hostCall) decodeSingleByte(table *charmap.Charmap, src []byte) (out []byte, invalid int) {
 	out = make([]byte, 0, len(src)+len(src)/8)
 	for piece := range slices.Chunk(src, 64<<10) {
 		for _, b := range piece {
@@ -140,24 +151,25 @@ func (c *hostCall) decodeBytes(table *charmap.Charmap, src []byte) (out []byte, 
 			if r == utf8.RuneError && b >= 0x80 && b <= 0x9f {
 				r = rune(b)
 			} else if r == utf8.RuneError {
-				wrong++
+				invalid++
 			}
 			out = utf8.AppendRune(out, r)
 		}
-		c.st.pause()
+		c.st.checkpoint()
 	}
-	return out, wrong
+	return out, invalid
 }
 
-var replacement = []byte("\uFFFD")
+var replacementChar = []byte("\uFFFD")
 
-// replacements counts the characters U+FFFD that b really has. A decoder writes one for each error too.
-func replacements(name string, b []byte) (n int) {
+// countReplacements counts the U+FFFD characters that the encoded input b itself contains. A decoder also writes U+FFFD
+// for each error, so these must be subtracted to count the errors.
+func countReplacements(name string, b []byte) (n int) {
 	switch {
 	case name == "gbk" || name == "gb18030":
 		return bytes.Count(b, []byte{0x84, 0x31, 0xa4, 0x37})
 	case strings.HasPrefix(name, "utf-16"):
-		low := 0
+		low := 0 // index of the low byte in a code unit
 		if name == "utf-16be" {
 			low = 1
 		}

@@ -16,43 +16,47 @@ import (
 	"github.com/tetratelabs/wazero/api"
 )
 
-// Mode says how WebAssembly runs. There is no automatic choice: inside EGo the compiler ends the process unless the enclave was
-// signed with executable heap. A build with the tag aot needs neither for JavaScript: see [Engine.Translated].
+// Mode selects how WebAssembly runs. It is not chosen automatically, because under EGo the compiler crashes the process
+// unless the enclave was signed with an executable heap. A build with the tag aot uses neither the compiler nor the
+// interpreter for JavaScript: see [Engine.Translated].
 type Mode int
 
 // The modes. The zero Mode is refused.
 const (
-	Compiler    Mode = 1 // machine code made at start-up; for TDs and the simulator
-	Interpreter Mode = 2 // no executable memory, roughly 30 times slower; recursion is limited to some hundred frames
+	Compiler    Mode = 1 // generates machine code at start-up; for TDs and the simulator
+	Interpreter Mode = 2 // needs no executable memory, but is roughly 30 times slower and limits recursion to a few hundred frames
 )
 
 // Config configures an Engine.
 type Config struct {
 	Mode   Mode
-	Limits Limits // the most that a program may be given, and what it is given by default
-	// Concurrency is the number of instances that may exist at once, hence of calls that run at once; others wait.
-	// Default: 16 for each processor.
+	Limits Limits // the maximum and the default limits of a program
+	// Concurrency is the number of calls that may run at once, each in its own instance. Further calls wait. The
+	// default is 16 per processor.
 	Concurrency int
-	// Large is how many calls at once may take more than 2 MiB beside their program's snapshot, or recurse deeply. Others wait when
-	// they come to that. One program has at most half, and one place is for calls that others wait for in kv. At least 2. Default: two
-	// for each processor, or Concurrency if that is set.
+	// Large is the number of slots for large calls. A call is large if it needs more than 2 MiB beyond its program's
+	// snapshot, or recurses deeply. A call that becomes large waits for a free slot. One program gets at most half of
+	// the slots, and one slot is reserved for calls whose kv transaction may be blocking others. The minimum is 2. The
+	// default is Concurrency if that is set, and otherwise two per processor.
 	Large int
-	// Idle is the number of clean instances kept for later calls, over all programs; the longest unused is given up
-	// first. The compiled module of a closed program counts as one. Default: Concurrency.
+	// Idle is the number of clean instances that are kept for later calls, across all programs. The least recently
+	// used one is evicted first. The compiled module of a closed program counts as one instance. The default is
+	// Concurrency.
 	Idle int
-	// Budget is where the bytes of instances come from, some MiB each. Calls take up to half of it, and idle instances make room for
-	// them. A call for which there is no room waits for a place among the large ones. Default: a budget of the Engine's own with 16 MiB
-	// for each processor, or Idle × 8 MiB if Idle or Concurrency is set.
+	// Budget supplies the memory of instances, which need a few MiB each. Running calls use up to half of it, and idle
+	// instances are evicted to make room for them. A call that does not fit waits for a slot for large calls. By
+	// default the Engine has its own budget of 16 MiB per processor, or of Idle × 8 MiB if Idle or Concurrency is set.
 	//
-	// Memory is bounded by the budget, the large calls, and the programs, which their loader accounts for. A large call has Limits.Memory,
-	// and half as much or 32 MiB for its native stack and a module's blocks.
+	// Total memory use is bounded by the budget, plus the large calls, plus the programs, which the caller of Load must
+	// account for. A large call uses up to Limits.Memory. Its native stack and a module's Extism blocks add half of
+	// that or 32 MiB, whichever is more.
 	Budget *Budget
-	// Code is a directory in which the Compiler leaves its machine code, so that the next Engine starts in a tenth of the time. Who can
-	// write there decides what runs: it is for tools and the simulator, see KeptCode, and never for an enclave, whose disk is its
-	// adversary's. None by default.
+	// Code is a directory in which the Compiler caches its machine code, so that the next Engine starts in a tenth of
+	// the time. Anyone who can write to it controls what runs. Use it only for tools and the simulator (see KeptCode),
+	// and never in an enclave, whose disk the adversary controls. By default there is no cache.
 	Code string
 
-	untranslated bool // tests compare the translation with the Mode
+	untranslated bool // use the Mode even in a build with the tag aot, so that tests can compare the two
 }
 
 func (c Config) withDefaults() (Config, error) {
@@ -60,12 +64,15 @@ func (c Config) withDefaults() (Config, error) {
 	if c.Limits.LoadDeadline == 0 && c.Mode == Interpreter {
 		c.Limits.LoadDeadline = 30 * time.Second
 	}
-	if c.Limits, err = defaultedLimits(c.Limits); err != nil {
+	c.Limits, err = defaultedLimits(c.Limits)
+	if err != nil {
 		return c, err
 	}
-	cores, kept := runtime.GOMAXPROCS(0), 0
+
+	cores := runtime.GOMAXPROCS(0)
+	budgetedInstances := 0 // the size of the default budget; 0 stands for c.Idle
 	if c.Concurrency == 0 && c.Idle == 0 {
-		kept = 2 * cores
+		budgetedInstances = 2 * cores
 	}
 	if c.Large == 0 {
 		c.Large = max(2, orValue(c.Concurrency, 2*cores))
@@ -76,6 +83,7 @@ func (c Config) withDefaults() (Config, error) {
 	if c.Idle == 0 {
 		c.Idle = c.Concurrency
 	}
+
 	if c.Large < 2 || c.Large > maxInstances {
 		return c, fmt.Errorf("%w: Large is %d, want 2 to %d", ErrConfig, c.Large, maxInstances)
 	}
@@ -86,54 +94,70 @@ func (c Config) withDefaults() (Config, error) {
 		return c, fmt.Errorf("%w: Idle is %d, want 1 to %d", ErrConfig, c.Idle, maxInstances)
 	}
 	if c.Budget == nil {
-		c.Budget = NewBudget(int64(orValue(kept, c.Idle)) * 8 << 20)
+		c.Budget = NewBudget(int64(orValue(budgetedInstances, c.Idle)) * 8 << 20)
 	}
 	return c, nil
 }
 
 // Engine compiles the JavaScript engine once and serves any number of programs from it. It is safe for concurrent use.
 type Engine struct {
-	runtime     wazero.Runtime
-	mode        Mode
-	compiled    wazero.CompiledModule // with a translation, only its memory
-	translation *aot.Engine           // nil if wazero runs the JavaScript engine
-	limits      Limits
-	maxDepth    int
-	callSlot    uint32    // of the host primitive, a C function pointer
-	rejects     uint32    // the same of trackRejection
-	sizes       uint32    // the same of a function that tells the size of a block of memory
-	base        *snapshot // a context with the prelude evaluated, from which every bundle starts
-	identity    [32]byte  // of module, mode and base, for images
-	permits     chan struct{}
-	large       *fairqueue.Shares[*share] // of calls that take more than most
-	cpu         *cpu
-	spaces      spaces
-	pool        pool
-	pythons     interpreters
-	modules     *moduleCache
-	keptDir     string          // Config.Code, for the Compiler
-	life        context.Context // ended by Close
-	end         context.CancelFunc
-	closeOnce   sync.Once
-	calls       sync.RWMutex // held for reading by every call: one that sleeps has no permit
+	runtime      wazero.Runtime
+	mode         Mode
+	compiled     wazero.CompiledModule // with a translation, this module only provides the memory
+	translation  *aot.Engine           // nil if wazero runs the JavaScript engine
+	limits       Limits
+	maxDepth     int
+	callSlot     uint32                        // C function pointer to the host primitive
+	rejectSlot   uint32                        // C function pointer to trackRejection
+	sizeSlot     uint32                        // C function pointer to the function that returns the size of a heap block
+	base         *snapshot                     // a context in which the prelude has been evaluated; every bundle starts from it
+	identity     [32]byte                      // hash of the module, the mode and base, to which images are bound
+	permits      chan struct{}                 // semaphore that enforces Config.Concurrency
+	largeSlots   *fairqueue.Shares[*cpuDemand] // slots for large calls, shared fairly among programs
+	sched        *scheduler
+	mappings     mappingCache
+	pool         pool
+	pythons      interpreters
+	modules      *moduleCache
+	codeCacheDir string          // Config.Code in Compiler mode, otherwise empty
+	lifetime     context.Context // cancelled by Close
+	endLifetime  context.CancelFunc
+	closeOnce    sync.Once
+	calls        sync.RWMutex // read-locked by every call, because a suspended call holds no permit for Close to wait for
 }
 
-// New compiles and boots the JavaScript engine: about 0.7 s in Compiler mode. The context bounds that work only.
+// maxInterpreterFrames limits the call depth in wazero's interpreter, whose own limit is 2000 frames.
+const maxInterpreterFrames = 1900
+
+// New compiles and boots the JavaScript engine, which takes about 0.7 s in Compiler mode. The context applies only to
+// that work, not to the lifetime of the Engine.
 func New(ctx context.Context, cfg Config) (*Engine, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
 	}
-	limits := cfg.Limits
-	e := &Engine{mode: cfg.Mode, pool: pool{max: cfg.Idle, budget: cfg.Budget}, limits: limits, cpu: newCPU(), spaces: spaces{most: cfg.Large}, permits: make(chan struct{}, cfg.Concurrency), large: fairqueue.NewUrgentShares[*share](cfg.Large)}
-	e.modules, e.pythons.unpacking = newModuleCache(&e.pool), make(chan struct{}, 1)
-	e.life, e.end = context.WithCancel(context.Background())
+	e := &Engine{
+		mode:       cfg.Mode,
+		pool:       pool{max: cfg.Idle, budget: cfg.Budget},
+		limits:     cfg.Limits,
+		sched:      newScheduler(),
+		mappings:   mappingCache{maxIdle: cfg.Large},
+		permits:    make(chan struct{}, cfg.Concurrency),
+		largeSlots: fairqueue.NewUrgentShares[*cpuDemand](cfg.Large),
+	}
+	e.modules = newModuleCache(&e.pool)
+	e.pythons.unpacking = make(chan struct{}, 1)
+	e.lifetime, e.endLifetime = context.WithCancel(context.Background())
+
 	var rc wazero.RuntimeConfig
 	switch cfg.Mode {
 	case Compiler:
-		rc, e.maxDepth, e.keptDir = wazero.NewRuntimeConfigCompiler(), maxFrames, cfg.Code
+		rc = wazero.NewRuntimeConfigCompiler()
+		e.maxDepth = maxFrames
+		e.codeCacheDir = cfg.Code
 	case Interpreter:
-		rc, e.maxDepth = wazero.NewRuntimeConfigInterpreter(), 1900 // its own ceiling is 2000 frames
+		rc = wazero.NewRuntimeConfigInterpreter()
+		e.maxDepth = maxInterpreterFrames
 	default:
 		return nil, fmt.Errorf("%w: Mode is %d, want Compiler or Interpreter", ErrConfig, cfg.Mode)
 	}
@@ -141,27 +165,34 @@ func New(ctx context.Context, cfg Config) (*Engine, error) {
 	if err != nil {
 		return nil, fmt.Errorf("engine: instrument the JavaScript engine: %w", err)
 	}
-	rc = rc.WithDebugInfoEnabled(false).WithMemoryLimitPages(uint32(limits.Memory / pageSize))
-	module, translated := rewritten.Compilable, aot.Linked && !cfg.untranslated
-	if translated {
-		module, e.maxDepth = aot.MemoryModule(rewritten.MemoryMin), maxFrames
-	}
-	err = withKeptCode(e.keptDir, module, rc, func(rc wazero.RuntimeConfig) (err error) {
-		e.runtime = wazero.NewRuntimeWithConfig(ctx, rc)
-		e.compiled, err = e.runtime.CompileModule(ctx, module)
-		return err
-	})
-	if err != nil {
-		err = fmt.Errorf("engine: compile the JavaScript engine: %w", err)
-	} else {
-		err = e.boot(ctx, rewritten, translated)
-	}
-	if err != nil {
+	rc = rc.WithDebugInfoEnabled(false).WithMemoryLimitPages(uint32(e.limits.Memory / pageSize))
+
+	translated := aot.Linked && !cfg.untranslated
+	if err := e.compileAndBoot(ctx, rc, rewritten, translated); err != nil {
 		_ = e.runtime.Close(ctx)
-		e.spaces.close()
+		e.mappings.close()
 		return nil, err
 	}
 	return e, nil
+}
+
+// compileAndBoot creates the runtime, compiles the JavaScript engine in it, and boots that engine. If translated is
+// set, it only compiles the module that provides the translation's memory. It sets e.runtime even if it fails.
+func (e *Engine) compileAndBoot(ctx context.Context, rc wazero.RuntimeConfig, rewritten *meter.Result, translated bool) error {
+	wasm := rewritten.Compilable
+	if translated {
+		wasm = aot.MemoryModule(rewritten.MemoryMin)
+		e.maxDepth = maxFrames
+	}
+	err := withCodeCache(e.codeCacheDir, wasm, rc, func(rc wazero.RuntimeConfig) (err error) {
+		e.runtime = wazero.NewRuntimeWithConfig(ctx, rc)
+		e.compiled, err = e.runtime.CompileModule(ctx, wasm)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("engine: compile the JavaScript engine: %w", err)
+	}
+	return e.boot(ctx, rewritten, translated)
 }
 
 // Concurrency returns how many calls run at once.
@@ -170,112 +201,128 @@ func (e *Engine) Concurrency() int { return cap(e.permits) }
 // Limits returns the limits in force, with defaults filled in.
 func (e *Engine) Limits() Limits { return e.limits }
 
-// Trim ends the longest unused idle instance or module, for those who need its bytes of the budget, and reports whether there was one.
-func (e *Engine) Trim(ctx context.Context) bool { return e.pool.trim(ctx) }
+// Trim evicts the least recently used idle instance or module, and reports whether there was one. Other users of the
+// budget call it when they need memory.
+func (e *Engine) Trim(ctx context.Context) bool { return e.pool.evictOldest(ctx) }
 
-// Ended returns how many idle instances and modules were given up so far to make room.
+// Ended returns how many idle instances and modules have been evicted to make room.
 func (e *Engine) Ended() int64 {
 	e.pool.mu.Lock()
 	defer e.pool.mu.Unlock()
-	return e.pool.ended
+	return e.pool.evicted
 }
 
-// Close stops running calls, waits for them (a call inside a host function ends when that returns) and frees the compiled
-// code. Programs are useless afterwards.
+// Close stops running calls, waits for them to end, and frees the compiled code. A call that is inside a host function
+// ends when that function returns. The Engine's programs cannot be used afterwards.
 func (e *Engine) Close(ctx context.Context) error {
 	var err error
 	e.closeOnce.Do(func() {
-		e.end()
-		for range cap(e.permits) { // compiled code must not be unmapped under a call
+		e.endLifetime()
+		for range cap(e.permits) { // take all permits, because compiled code must not be unmapped while a call runs
 			e.permits <- struct{}{}
 		}
 		e.calls.Lock()
 		defer e.calls.Unlock()
 		e.pool.mu.Lock()
-		e.pool.max = 0 // programs may close later
+		e.pool.max = 0 // keep the pool empty, even if programs are closed later
 		e.pool.mu.Unlock()
-		for e.pool.trim(ctx) { // modules have runtimes of their own
+		for e.pool.evictOldest(ctx) { // modules have their own runtimes, which closing e.runtime does not free
 		}
 		err = e.runtime.Close(ctx)
-		e.spaces.close()
+		e.mappings.close()
 	})
 	return err
 }
 
-func (e *Engine) acquire(ctx context.Context) error {
+// acquirePermit waits until fewer than Config.Concurrency calls are running, and takes a permit.
+func (e *Engine) acquirePermit(ctx context.Context) error {
 	select {
 	case e.permits <- struct{}{}:
-	case <-e.life.Done():
+	case <-e.lifetime.Done():
 		return ErrClosed
 	case <-ctx.Done():
 		return fmt.Errorf("%w: no instance became free: %w", ErrDeadline, ctx.Err())
 	}
-	if e.closing() { // both were possible
-		e.release()
+	// The select may have taken a permit although the engine is closing or the call was cancelled. Neither may run.
+	if e.isClosing() {
+		e.releasePermit()
 		return ErrClosed
 	}
-	if err := ctx.Err(); err != nil { // so were these: a call that was given up does not run
-		e.release()
+	if err := ctx.Err(); err != nil {
+		e.releasePermit()
 		return fmt.Errorf("%w: %w", ErrDeadline, err)
 	}
 	return nil
 }
 
-// tooLate is the error of a call that has waited for memory in vain.
-func (e *Engine) tooLate(err error) error {
-	if e.closing() {
+// memoryWaitError returns the error for a call whose wait for memory failed with err.
+func (e *Engine) memoryWaitError(err error) error {
+	if e.isClosing() {
 		return ErrClosed
 	}
 	return fmt.Errorf("%w: no memory became free: %w", ErrDeadline, err)
 }
 
-// closing reports whether Close was called.
-func (e *Engine) closing() bool { return e.life.Err() != nil }
+// isClosing reports whether Close was called.
+func (e *Engine) isClosing() bool { return e.lifetime.Err() != nil }
 
-func (e *Engine) release() { <-e.permits }
+func (e *Engine) releasePermit() { <-e.permits }
 
-// boot provides the module's imports, and takes the base snapshot.
+// boot provides the imports of the JavaScript engine's module, and takes the base snapshot.
 func (e *Engine) boot(ctx context.Context, rewritten *meter.Result, translated bool) error {
-	e.callSlot, e.rejects, e.sizes = rewritten.CallSlot, rewritten.RejectSlot, rewritten.SizeSlot
+	e.callSlot = rewritten.CallSlot
+	e.rejectSlot = rewritten.RejectSlot
+	e.sizeSlot = rewritten.SizeSlot
 	if err := instantiateWASI(ctx, e.runtime); err != nil {
 		return fmt.Errorf("engine: host module: %w", err)
 	}
-	i32, i64 := api.ValueTypeI32, api.ValueTypeI64
-	b := e.runtime.NewHostModuleBuilder(meter.ModuleName)
-	b.NewFunctionBuilder().WithGoModuleFunction(api.GoModuleFunc(refuel), nil, nil).Export(meter.ImportRefuel)
-	b.NewFunctionBuilder().WithGoModuleFunction(api.GoModuleFunc(trap), []api.ValueType{i32}, nil).Export(meter.ImportTrap)
-	b.NewFunctionBuilder().WithGoModuleFunction(api.GoModuleFunc(dispatchHost), []api.ValueType{i32, i64, i32, i32},
-		[]api.ValueType{i64}).Export(meter.ImportCall)
-	b.NewFunctionBuilder().WithGoModuleFunction(api.GoModuleFunc(trackRejection), []api.ValueType{i32, i64, i64, i32, i32},
-		nil).Export(meter.ImportReject)
-	if _, err := b.Instantiate(ctx); err != nil {
+	if err := instantiateMeterImports(ctx, e.runtime); err != nil {
 		return fmt.Errorf("engine: host module: %w", err)
 	}
-	if err := e.link(rewritten.Wasm, translated); err != nil {
+	if err := e.linkScriptEngine(rewritten.Wasm, translated); err != nil {
 		return err
 	}
+
 	in, err := e.newInstance(ctx)
 	if err != nil {
 		return err
 	}
 	defer in.close(ctx)
-	// LoadDeadline limits the code of users. The engine's own start runs none, and must also succeed on a busy machine.
+	// LoadDeadline is meant for tenants' code. The engine's own start runs none, and must succeed on a busy machine too.
 	st, ctx, cancel := newState(ctx, in, nil, &e.limits, time.Hour)
 	defer cancel()
-	if e.base, err = e.bootstrap(ctx, in); err != nil {
-		return fmt.Errorf("engine: start the JavaScript engine: %w", st.failure(err))
+	e.base, err = e.createBaseSnapshot(ctx, in)
+	if err != nil {
+		return fmt.Errorf("engine: start the JavaScript engine: %w", st.classifyFailure(err))
 	}
 	e.identity = e.base.fingerprint(rewritten.Wasm, preludeFiles, e.scriptMode())
 	return nil
 }
 
-// bootstrap makes the JavaScript context: C library, guarded stack, runtime with its limits, prelude. No module loader
-// and none of QuickJS's std, os and bjson modules exist: an import statement of a bundle fails.
-func (e *Engine) bootstrap(ctx context.Context, in *instance) (*snapshot, error) {
+// instantiateMeterImports provides the four imports that package meter adds to the JavaScript engine.
+func instantiateMeterImports(ctx context.Context, r wazero.Runtime) error {
+	const i32, i64 = api.ValueTypeI32, api.ValueTypeI64
+	b := r.NewHostModuleBuilder(meter.ModuleName)
+	define := func(name string, f api.GoModuleFunc, params, results []api.ValueType) {
+		b.NewFunctionBuilder().WithGoModuleFunction(f, params, results).Export(name)
+	}
+	define(meter.ImportRefuel, refuel, nil, nil)
+	define(meter.ImportTrap, trap, []api.ValueType{i32}, nil)
+	define(meter.ImportCall, dispatchHost, []api.ValueType{i32, i64, i32, i32}, []api.ValueType{i64})
+	define(meter.ImportReject, trackRejection, []api.ValueType{i32, i64, i64, i32, i32}, nil)
+	_, err := b.Instantiate(ctx)
+	return err
+}
+
+// createBaseSnapshot initialises the C library, a guarded stack, the QuickJS runtime with its limits, a JavaScript
+// context and the prelude, and returns a snapshot of the result. It installs no module loader and none of QuickJS's
+// modules std, os and bjson, so an import statement in a bundle fails.
+func (e *Engine) createBaseSnapshot(ctx context.Context, in *instance) (*snapshot, error) {
 	if _, err := in.call(ctx, fnInitialize); err != nil {
 		return nil, err
 	}
-	// The module's own stack is 64 KiB, right above its constants. Ours is a block of its heap, with a guard.
+	// The module's own stack has only 64 KiB, and lies directly above its constants. Replace it with a guarded block of
+	// the module's heap.
 	block, err := in.call(ctx, fnMalloc, stackSize)
 	if err != nil || uint32(block) == 0 {
 		return nil, errorOr(err, ErrMemory)
@@ -283,23 +330,25 @@ func (e *Engine) bootstrap(ctx context.Context, in *instance) (*snapshot, error)
 	low := uint32(block)
 	in.sp.Set(uint64((low + stackSize) &^ 15))
 	in.setStack(low+redZone, low+redZone)
+
 	rt, err := in.call(ctx, fnNewRuntime)
 	if err != nil || uint32(rt) == 0 {
 		return nil, errorOr(err, ErrMemory)
 	}
-	if err := e.countMemory(ctx, in, uint32(rt)); err != nil {
+	if err := e.enableMemoryAccounting(ctx, in, uint32(rt)); err != nil {
 		return nil, err
 	}
-	// The limit is that of linear memory, which counts everything.
+	// Disable QuickJS's own memory limit. The limit on linear memory applies instead, because it covers everything.
 	if _, err := in.call(ctx, fnSetMemoryLimit, rt, math.MaxUint32); err != nil {
 		return nil, err
 	}
 	if err := setStackLimit(ctx, in, uint32(rt), low); err != nil {
 		return nil, err
 	}
-	if _, err := in.call(ctx, fnSetRejectionTracker, rt, uint64(e.rejects), 0); err != nil {
+	if _, err := in.call(ctx, fnSetRejectionTracker, rt, uint64(e.rejectSlot), 0); err != nil {
 		return nil, err
 	}
+
 	js, err := in.call(ctx, fnNewContext, rt)
 	if err != nil || uint32(js) == 0 {
 		return nil, errorOr(err, ErrMemory)
@@ -308,22 +357,22 @@ func (e *Engine) bootstrap(ctx context.Context, in *instance) (*snapshot, error)
 	if err := e.installPrelude(ctx, in, &env); err != nil {
 		return nil, err
 	}
-	if err := in.collect(ctx, env.runtime); err != nil {
+	if err := in.collectGarbage(ctx, env.runtime); err != nil {
 		return nil, err
 	}
 	return in.takeSnapshot(env, uint32(e.limits.Memory/pageSize), maxMemory)
 }
 
-// Fields of JSRuntime in the pinned build, in bytes.
+// Byte offsets of fields of JSRuntime in the pinned build of QuickJS.
 const (
 	runtimeStackSize  = 120
 	runtimeStackTop   = 124
 	runtimeStackLimit = 128
 )
 
-// setStackLimit makes QuickJS throw a RangeError when the stack is nearly used up. Its checks are compiled in, but on
-// WASI JS_SetMaxStackSize sets their limit to zero ("no limit"), so the host writes the field itself. The two fields
-// before it show that the build is laid out as expected.
+// setStackLimit makes QuickJS throw a RangeError when the stack is nearly exhausted. QuickJS's stack checks are compiled
+// in, but on WASI JS_SetMaxStackSize sets their limit to zero ("no limit"), so the host writes that field itself. It
+// first checks the two preceding fields, to confirm that the build has the expected layout.
 func setStackLimit(ctx context.Context, in *instance, rt, low uint32) error {
 	if _, err := in.call(ctx, fnSetMaxStackSize, uint64(rt), jsStackSize); err != nil {
 		return err
@@ -331,7 +380,10 @@ func setStackLimit(ctx context.Context, in *instance, rt, low uint32) error {
 	size, ok1 := in.mem.ReadUint32Le(rt + runtimeStackSize)
 	top, ok2 := in.mem.ReadUint32Le(rt + runtimeStackTop)
 	limit, ok3 := in.mem.ReadUint32Le(rt + runtimeStackLimit)
-	if !ok1 || !ok2 || !ok3 || size != jsStackSize || top <= low || top > low+stackSize || limit != 0 {
+	readable := ok1 && ok2 && ok3
+	topInStack := top > low && top <= low+stackSize
+	expectedValues := size == jsStackSize && topInStack && limit == 0
+	if !readable || !expectedValues {
 		return fmt.Errorf("%w: the JavaScript engine's runtime is laid out differently", ErrConfig)
 	}
 	if !in.mem.WriteUint32Le(rt+runtimeStackLimit, low+stackSize-jsStackSize) {
@@ -340,9 +392,10 @@ func setStackLimit(ctx context.Context, in *instance, rt, low uint32) error {
 	return nil
 }
 
+// installPrelude creates the host primitive, runs the prelude with it, and stores the prelude's entry points in env.
 func (e *Engine) installPrelude(ctx context.Context, in *instance, env *environment) error {
 	js := uint64(env.context)
-	name, err := in.put(ctx, []byte("host"))
+	name, err := in.copyIn(ctx, []byte("host"))
 	if err != nil {
 		return err
 	}
@@ -350,7 +403,7 @@ func (e *Engine) installPrelude(ctx context.Context, in *instance, env *environm
 	if err != nil {
 		return err
 	}
-	f, err := in.eval(ctx, env, prelude(), "prelude", evalGlobal)
+	f, err := in.eval(ctx, env, preludeSource(), "prelude", evalGlobal)
 	if err != nil {
 		return err
 	}
@@ -358,20 +411,29 @@ func (e *Engine) installPrelude(ctx context.Context, in *instance, env *environm
 	if err != nil {
 		return err
 	}
-	if _, err := in.call(ctx, fnFreeValue, js, f); err != nil { // with the whole source text
+	if _, err := in.call(ctx, fnFreeValue, js, f); err != nil { // this also frees the prelude's source text
 		return err
 	}
-	for _, f := range []struct { // in this order at each start: saved programs are bound to the result
+
+	// The order must be the same at every start, because images are bound to the resulting memory.
+	for _, f := range []struct {
 		key string
 		v   *value
 	}{
-		{"dispatch", &env.dispatch}, {"later", &env.later}, {"result", &env.result}, {"hold", &env.hold}, {"describe", &env.describe}, {"timers", &env.timers}, {"collect", &env.collect},
+		{"dispatch", &env.dispatch},
+		{"later", &env.later},
+		{"result", &env.result},
+		{"hold", &env.hold},
+		{"describe", &env.describe},
+		{"timers", &env.timers},
+		{"collect", &env.collect},
 	} {
-		p, err := in.put(ctx, []byte(f.key))
+		p, err := in.copyIn(ctx, []byte(f.key))
 		if err != nil {
 			return err
 		}
-		if *f.v, err = in.call(ctx, fnGetPropertyStr, js, api, uint64(p)); err != nil {
+		*f.v, err = in.call(ctx, fnGetPropertyStr, js, api, uint64(p))
+		if err != nil {
 			return err
 		}
 		if tagOf(*f.v) != tagObject {
@@ -381,6 +443,7 @@ func (e *Engine) installPrelude(ctx context.Context, in *instance, env *environm
 	return nil
 }
 
+// errorOr returns err if it is not nil, and otherwise other.
 func errorOr(err, other error) error {
 	if err != nil {
 		return err

@@ -7,18 +7,19 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 )
 
-// Errors of Load and Call, matched with errors.Is. None of them carries arguments, values, keys or the text of the
-// bundle; what the tenant's own code threw is in ScriptError and belongs to the caller and the owner only.
+// Errors of Load and Call, to be matched with errors.Is. None of them contains arguments, values, keys or the bundle's
+// source. An exception from the tenant's code is a ScriptError, which only the function's caller and the project's
+// owner may see.
 var (
 	// ErrConfig reports a Config that New does not accept.
 	ErrConfig = errors.New("engine: invalid configuration")
 	// ErrClosed reports a call on an engine after Close.
 	ErrClosed = errors.New("engine: closed")
-	// ErrDeadline reports code that ran longer than its time limit or than the caller's context.
+	// ErrDeadline reports code that exceeded its time limit, or whose caller's context ended.
 	ErrDeadline = engineapi.ErrDeadline
 	// ErrMemory reports code that needed more memory than its limit.
 	ErrMemory = engineapi.ErrMemory
-	// ErrSnapshot reports a bundle that leaves more data behind when it is evaluated than a snapshot may hold.
+	// ErrSnapshot reports a bundle whose evaluation leaves more data in memory than a snapshot may hold.
 	ErrSnapshot = engineapi.ErrSnapshot
 	// ErrStack reports code that recursed too deep.
 	ErrStack = engineapi.ErrStack
@@ -32,30 +33,30 @@ var (
 	ErrTooLarge = errors.New("engine: too large")
 	// ErrUnsettled reports a promise that can never settle: it is pending and nothing is left to run.
 	ErrUnsettled = engineapi.ErrUnsettled
-	// ErrTrap reports that the JavaScript engine itself stopped abnormally; its instance was thrown away.
+	// ErrTrap reports that the JavaScript engine itself stopped abnormally. Its instance was discarded.
 	ErrTrap = errors.New("engine: the JavaScript engine trapped")
-	// ErrHost reports that the host behind kv or the project key failed; its own error is wrapped beside it.
+	// ErrHost reports that the Host failed, for example in a kv operation. The Host's own error is wrapped as well.
 	ErrHost = errors.New("engine: the host failed")
 )
 
-// Bounds on what a ScriptError holds, in bytes.
+// Maximum lengths of the fields of a ScriptError, in bytes.
 const (
 	maxErrorName    = 128
 	maxErrorMessage = 2048
 	maxErrorStack   = 4096
 )
 
-// ScriptError is a value that the tenant's code threw and did not catch. All texts are the tenant's: bounded, valid
-// UTF-8, otherwise arbitrary.
+// ScriptError is a value that the tenant's code threw and did not catch. The tenant controls all its strings. They are
+// bounded and valid UTF-8, but otherwise arbitrary.
 type ScriptError struct {
-	Name    string // of an Error; empty when something else was thrown
+	Name    string // the name of an Error object; empty if another kind of value was thrown
 	Message string
 	Stack   string // frames as "at f (bundle:line:column)"; may be empty
 	cause   error
-	logs    *[]LogLine // a pointer, so that errors compare
+	logs    *[]LogLine // a pointer, so that ScriptError stays comparable
 }
 
-// Logs returns what a bundle logged that did not load. The lines of a call are in its Result.
+// Logs returns the log of a bundle that failed to load. The log of a call is in its Result instead.
 func (e *ScriptError) Logs() []LogLine {
 	if e.logs == nil {
 		return nil
@@ -65,7 +66,7 @@ func (e *ScriptError) Logs() []LogLine {
 
 func (e *ScriptError) Error() string { return "engine: the function threw " + e.describe() }
 
-// describe is the exception on one line, with its place.
+// describe formats the exception with its line and column in the bundle, but without its stack.
 func (e *ScriptError) describe() string {
 	s := e.Message
 	if e.Name != "" {
@@ -77,9 +78,9 @@ func (e *ScriptError) describe() string {
 	return s
 }
 
-// Place returns the line and the column of the bundle, both from 1, where the innermost of its frames in a stack stands.
+// Place returns the position of the innermost stack frame that lies in the bundle. Line and column count from 1.
 func Place(stack string) (line, column int, ok bool) { return engineapi.Place(stack) }
 
-// Unwrap gives the limit or host error behind the exception, if there is one: errors.Is(err, ErrMemory) holds for an
-// uncaught out-of-memory exception.
+// Unwrap returns the limit error or host error that caused the exception, if any. For example,
+// errors.Is(err, ErrMemory) holds for an uncaught out-of-memory exception.
 func (e *ScriptError) Unwrap() error { return e.cause }

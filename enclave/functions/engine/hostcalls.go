@@ -15,7 +15,8 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// Operations of the prelude's host primitive; prelude/start.js has the same numbers.
+// Operations of the host primitive, the one function through which the prelude calls the host. The numbers must match
+// those in prelude/start.js.
 const (
 	opLog = iota
 	opRandom
@@ -52,7 +53,7 @@ const (
 	opCause
 )
 
-// refusal is a negative answer; prelude/start.js turns each into an exception.
+// refusal is the negative number that an operation returns when it fails. prelude/start.js turns each into an exception.
 type refusal int32
 
 const (
@@ -69,25 +70,27 @@ const (
 	refuseEncoding refusal = -10
 )
 
-// hostCall reads one operation's arguments out of the instance and writes its answer back. Scripts may reach it with
-// any arguments: each accessor checks tag and bounds, and none of them can run script code.
+// hostCall is one invocation of the host primitive. It reads the arguments from the instance, and creates the result
+// there. A script may reach the primitive with arbitrary arguments, so each accessor checks the type and the bounds,
+// and none can run script code. An accessor that fails sets badArgs and returns a zero value, so an operation can read
+// all its arguments and then check once.
 type hostCall struct {
-	st   *state
-	ctx  context.Context
-	in   *instance
-	js   uint64 // JSContext
-	argc uint32
-	argv uint32
-	bad  bool  // an argument was missing, of another type, or out of bounds
-	exc  value // the engine's own exception, pending
+	st        *callState
+	ctx       context.Context
+	in        *instance
+	js        uint64 // JSContext
+	argc      uint32
+	argv      uint32
+	badArgs   bool  // an argument was missing, had the wrong type, or was out of bounds
+	exception value // jsException if reading an argument made QuickJS throw, otherwise 0
 
-	operands *operands // of a module; nil for a script
+	operands *operands // the arguments and the result if the caller is a module; nil for a script
 
 	op    int32
 	cause string // why the operation is refused, for the script's exception
 }
 
-// dispatchHost is the C function behind the prelude's primitive: (ctx, this, argc, argv) → JSValue.
+// dispatchHost implements the host primitive as a QuickJS C function: (ctx, this, argc, argv) → JSValue.
 func dispatchHost(ctx context.Context, _ api.Module, stack []uint64) {
 	st := stateOf(ctx)
 	if uint32(stack[2]) == patternCall {
@@ -100,78 +103,94 @@ func dispatchHost(ctx context.Context, _ api.Module, stack []uint64) {
 	stack[0] = c.perform()
 }
 
-// perform runs the operation that the first argument names.
+// perform runs the operation whose number is argument 0. It releases the processor during an operation that may block.
 func (c *hostCall) perform() (v value) {
-	st, op := c.st, c.integer(0)
+	st := c.st
+	op := c.intArg(0)
 	c.op = op
-	if waiting := st.turn != nil && waits[op]; waiting {
-		st.turn.pause()
-		st.place.stored = st.place.stored || (op >= opKVGet && op <= opKVList) || op == opKVRelease || op == opKVEntries
+	if st.task != nil && blockingOps[op] {
+		st.task.pause()
+		if isKVOp(op) {
+			st.admission.usedKV = true
+		}
 		st.deadline.setIdle(true)
 		v = c.run(op)
 		st.deadline.setIdle(false)
-		st.turn.resume()
+		st.task.resume()
 	} else {
 		v = c.run(op)
 	}
-	st.check() // the host may have taken its time
-	st.next()
+	st.haltIfOverdue() // the operation may have taken long
+	st.yieldProcessor()
 	return v
 }
 
-// waits are the operations in which a call may wait for others.
-var waits = map[int32]bool{
-	opKVGet: true, opKVPut: true, opKVDelete: true, opKVList: true, opKVEntries: true, opKVRelease: true, opProjectKey: true, opCodeKey: true,
-	opKeyVersion: true, opFetch: true, opRead: true, opWait: true,
+func isKVOp(op int32) bool {
+	return (op >= opKVGet && op <= opKVList) || op == opKVRelease || op == opKVEntries
 }
 
-// whileLoading are the operations that a bundle may use while it is evaluated: their answers depend on nothing outside, or are
-// random numbers, which are noted: see evaluate.
-var whileLoading = map[int32]bool{opTimer: true, opAdvance: true, opRandom: true, opDigest: true, opHMAC: true, opSeal: true, opOpen: true, opWebCrypto: true}
+// blockingOps are the operations that may block.
+var blockingOps = map[int32]bool{
+	opKVGet: true, opKVPut: true, opKVDelete: true, opKVList: true, opKVEntries: true, opKVRelease: true,
+	opProjectKey: true, opCodeKey: true, opKeyVersion: true,
+	opFetch: true, opRead: true, opWait: true,
+}
 
+// allowedWhileLoading are the operations that a bundle may use during its evaluation, in addition to those in the first
+// switch of hostCall.run. Their results either depend on nothing outside the sandbox, or are random numbers, whose use
+// is recorded: see evaluateBundle.
+var allowedWhileLoading = map[int32]bool{
+	opTimer: true, opAdvance: true, opRandom: true,
+	opDigest: true, opHMAC: true, opSeal: true, opOpen: true, opWebCrypto: true,
+}
+
+// run dispatches an operation to its implementation.
 func (c *hostCall) run(op int32) value {
-	if c.bad {
+	if c.badArgs {
 		return c.refuse(refuseInvalid)
 	}
+
+	// These operations do not use the Host, and do not advance the script's clock.
 	switch op {
 	case opLog:
-		return c.log()
+		return c.writeLog()
 	case opEncode:
-		return c.encode()
+		return c.encodeText()
 	case opDecode:
-		return c.decode()
+		return c.decodeText()
 	case opPart:
-		return c.part()
+		return c.compilePart()
 	case opEncoding:
-		return c.encoding()
+		return c.encodingInfo()
 	case opURL:
 		return c.parseURL()
 	case opURLSet:
 		return c.setURL()
 	case opLocale:
-		return c.localized()
+		return c.runLocale()
 	case opWorker:
-		return c.worker()
+		return c.convertWorkerBody()
 	case opCause:
 		return c.lastCause()
 	case opPast:
-		return mkInt(int32(c.st.past))
+		return mkInt(int32(c.st.legacy))
 	}
-	if c.st.host == nil && !whileLoading[op] {
+
+	if c.st.host == nil && !allowedWhileLoading[op] {
 		return c.refuse(refuseLoading)
 	}
 	if op != opTimer && op != opAdvance {
-		defer c.st.tick()
+		defer c.st.refreshClock()
 	}
 	switch op {
 	case opTimer:
-		return mkInt(int32(min((c.st.ahead+c.st.slept)/time.Millisecond, 1<<31-1)))
+		return mkInt(int32(min((c.st.clockSkip+c.st.waited)/time.Millisecond, 1<<31-1)))
 	case opAdvance:
-		return c.advance()
+		return c.advanceClock()
 	case opRandom:
-		return c.random()
+		return c.randomBytes()
 	case opKVGet, opKVPut, opKVDelete, opKVList, opKVEntries:
-		return c.kv(op)
+		return c.runKV(op)
 	case opProjectKey:
 		return c.projectKey()
 	case opKeyVersion:
@@ -179,115 +198,123 @@ func (c *hostCall) run(op int32) value {
 	case opCodeKey:
 		return c.codeKey()
 	case opKVRelease:
-		return c.release()
+		return c.kvRelease()
 	case opDigest, opHMAC, opSeal, opOpen:
-		return c.crypto(op)
+		return c.runCrypto(op)
 	case opWebCrypto:
 		return c.webCrypto()
 	case opCodec:
-		return c.codec()
+		return c.runCodec()
 	case opFetch:
-		return c.fetch()
+		return c.startFetch()
 	case opRead:
-		return c.read()
+		return c.startRead()
 	case opCancel:
-		return c.cancel()
+		return c.cancelFetch()
 	case opWait:
-		return c.wait()
+		return c.awaitFetch()
 	case opResult:
-		return c.result()
+		return c.fetchResult()
 	case opCaller:
-		return c.caller()
+		return c.callerInfo()
 	case opSecret:
-		return c.secret()
+		return c.readSecret()
 	}
 	return c.refuse(refuseInvalid)
 }
 
+// refuse returns the result of a failed operation, and records the cause for opCause. If QuickJS already has an
+// exception pending, that exception takes precedence.
 func (c *hostCall) refuse(r refusal) value {
-	if c.exc != 0 {
-		return c.exc
+	if c.exception != 0 {
+		return c.exception
 	}
-	if c.st.cause = c.cause; c.cause == "" && r == refuseQuota {
-		c.st.cause = c.st.quotaCause()
+	c.st.refusalCause = c.cause
+	if c.cause == "" && r == refuseQuota {
+		c.st.refusalCause = c.st.quotaCause()
 	}
 	return mkInt(int32(r))
 }
 
-// failed notes an error of the host; the script learns only that there was one.
-func (c *hostCall) failed(err error) value {
+// refuseWithHostError records an error of the Host and refuses the operation. The script does not see the error's text.
+func (c *hostCall) refuseWithHostError(err error) value {
 	if c.st.hostErr == nil {
 		c.st.hostErr = err
 	}
 	return c.refuse(refuseHost)
 }
 
+// arg returns argument i as a raw value.
 func (c *hostCall) arg(i uint32) value {
 	if c.operands != nil {
 		return c.operands.arg(i)
 	}
 	if i >= c.argc || c.argc > 64 {
-		c.bad = true
+		c.badArgs = true
 		return jsUndefined
 	}
 	v, ok := c.in.mem.ReadUint64Le(c.argv + 8*i)
 	if !ok {
-		c.bad = true
+		c.badArgs = true
 		return jsUndefined
 	}
 	return v
 }
 
-func (c *hostCall) integer(i uint32) int32 {
+// intArg returns argument i, which must be an integer.
+func (c *hostCall) intArg(i uint32) int32 {
 	v := c.arg(i)
 	if tagOf(v) != tagInt {
-		c.bad = true
+		c.badArgs = true
 		return 0
 	}
 	return int32(uint32(v))
 }
 
-// text copies a string argument of at most max bytes of UTF-8.
-func (c *hostCall) text(i uint32, max int) (text []byte) {
-	c.withText(i, max, func(_ uint32, b []byte) { text = append([]byte(nil), b...) })
+// textArg returns a UTF-8 copy of argument i, which must be a string of at most max bytes.
+func (c *hostCall) textArg(i uint32, max int) (text []byte) {
+	c.withTextArg(i, max, func(_ uint32, b []byte) { text = append([]byte(nil), b...) })
 	return text
 }
 
-// withText lets use see a string argument of at most max bytes as UTF-8, and its address.
-func (c *hostCall) withText(i uint32, max int, use func(p uint32, b []byte)) {
+// withTextArg calls use with the address and the UTF-8 bytes of argument i, which must be a string of at most max bytes.
+// The bytes are valid only until use returns.
+func (c *hostCall) withTextArg(i uint32, max int, use func(p uint32, b []byte)) {
 	if c.operands != nil {
-		use(0, c.operand(i, max))
+		use(0, c.operandBytes(i, max))
 		return
 	}
 	v := c.arg(i)
-	if c.bad || (tagOf(v) != tagString && tagOf(v) != tagStringRope) {
-		c.bad = true
+	if c.badArgs || (tagOf(v) != tagString && tagOf(v) != tagStringRope) {
+		c.badArgs = true
 		return
 	}
 	sp := c.in.sp.Get()
 	defer c.in.sp.Set(sp)
-	lenPtr := c.scratch(sp)
+	lenPtr := c.reserveScratch(sp)
 	p := uint32(c.in.reenter(c.ctx, fnToCStringLen2, c.js, uint64(lenPtr), v, 0))
 	if p == 0 {
-		c.bad, c.exc = true, jsException
+		c.badArgs = true
+		c.exception = jsException
 		return
 	}
 	defer c.in.reenter(c.ctx, fnFreeCString, c.js, uint64(p))
 	n, ok := c.in.mem.ReadUint32Le(lenPtr)
 	b, ok2 := c.in.mem.Read(p, n)
 	if !ok || !ok2 {
-		c.bad = true
+		c.badArgs = true
 		return
 	}
 	if len(b) > max {
-		c.oversize(i, len(b), max)
+		c.markOversized(i, len(b), max)
 		return
 	}
 	use(p, b)
 }
 
-// scratch reserves 16 bytes below the stack pointer, which the running C frames own nothing of.
-func (c *hostCall) scratch(sp uint64) uint32 {
+// reserveScratch moves the stack pointer down by 16 bytes and returns their address. The running C frames do not use
+// that memory. The caller must restore the stack pointer.
+func (c *hostCall) reserveScratch(sp uint64) uint32 {
 	p := uint32(sp) - 16
 	if p < uint32(c.in.stackLow.Get()) {
 		c.st.halt(ErrStack)
@@ -296,55 +323,59 @@ func (c *hostCall) scratch(sp uint64) uint32 {
 	return p
 }
 
-// bytes returns a view of a Uint8Array argument of at most max bytes. It is valid until the engine runs again.
-func (c *hostCall) bytes(i uint32, max int) []byte {
-	_, b := c.array(i, max)
+// bytesArg returns a view of argument i, which must be a Uint8Array of at most max bytes. The view is valid only until
+// the JavaScript engine runs again.
+func (c *hostCall) bytesArg(i uint32, max int) []byte {
+	_, b := c.arrayArg(i, max)
 	return b
 }
 
-// array is bytes with their address.
-func (c *hostCall) array(i uint32, max int) (uint32, []byte) {
+// arrayArg is like bytesArg, but also returns the address of the bytes.
+func (c *hostCall) arrayArg(i uint32, max int) (uint32, []byte) {
 	if c.operands != nil {
-		return 0, c.operand(i, max)
+		return 0, c.operandBytes(i, max)
 	}
 	v := c.arg(i)
-	if c.bad || tagOf(v) != tagObject || uint32(c.in.reenter(c.ctx, fnTypedArrayType, v)) != uint8Array {
-		c.bad = true
+	if c.badArgs || tagOf(v) != tagObject || uint32(c.in.reenter(c.ctx, fnTypedArrayType, v)) != uint8Array {
+		c.badArgs = true
 		return 0, nil
 	}
 	sp := c.in.sp.Get()
 	defer c.in.sp.Set(sp)
-	lenPtr := c.scratch(sp)
+	lenPtr := c.reserveScratch(sp)
 	p := uint32(c.in.reenter(c.ctx, fnGetUint8Array, c.js, uint64(lenPtr), v))
-	if p == 0 { // detached, or empty
+	if p == 0 { // the array is detached or empty
 		if uint32(c.in.reenter(c.ctx, fnHasException, c.js)) != 0 {
-			c.bad, c.exc = true, jsException
+			c.badArgs = true
+			c.exception = jsException
 		}
 		return 0, nil
 	}
 	n, ok := c.in.mem.ReadUint32Le(lenPtr)
 	b, ok2 := c.in.mem.Read(p, n)
 	if !ok || !ok2 {
-		c.bad = true
+		c.badArgs = true
 		return 0, nil
 	}
 	if len(b) > max {
-		c.oversize(i, len(b), max)
+		c.markOversized(i, len(b), max)
 		return 0, nil
 	}
 	return p, b
 }
 
-// give makes a Uint8Array of b in the engine; out of memory is the engine's own exception.
-func (c *hostCall) give(b []byte) value { return c.make(fnNewUint8ArrayCopy, b) }
+// newBytes creates a Uint8Array with a copy of b. If memory is exhausted, it returns QuickJS's own exception.
+func (c *hostCall) newBytes(b []byte) value { return c.newValue(fnNewUint8ArrayCopy, b) }
 
-func (c *hostCall) make(fn export, b []byte) value {
+// newValue copies b into the instance, and calls the QuickJS constructor fn on the copy. For a module, it stores b as
+// the result of the operation instead.
+func (c *hostCall) newValue(fn export, b []byte) value {
 	if c.operands != nil {
-		return c.operands.give(b)
+		return c.operands.setAnswer(b)
 	}
 	p := uint32(c.in.reenter(c.ctx, fnMalloc, uint64(len(b)+1)))
 	if p == 0 {
-		// Let the engine raise its own out-of-memory exception, by asking for what it cannot have either.
+		// Make QuickJS raise its own out-of-memory exception, by requesting an array that it cannot allocate either.
 		return c.in.reenter(c.ctx, fnNewUint8ArrayCopy, c.js, 0, uint64(uint32(1<<31-1)))
 	}
 	if !c.in.mem.Write(p, b) {
@@ -355,129 +386,140 @@ func (c *hostCall) make(fn export, b []byte) value {
 	return v
 }
 
-func (c *hostCall) log() value {
-	level, text := c.integer(1), c.text(2, 4*maxLogLine)
+// writeLog implements opLog. The arguments are the log level and the text.
+func (c *hostCall) writeLog() value {
+	level := c.intArg(1)
+	text := c.textArg(2, 4*maxLogLine)
 	names := [...]string{"debug", "info", "log", "warn", "error"}
-	if c.bad || level < 0 || int(level) >= len(names) {
+	if c.badArgs || level < 0 || int(level) >= len(names) {
 		return c.refuse(refuseInvalid)
 	}
 	c.st.logs.add(names[level], text)
 	return jsUndefined
 }
 
-func (c *hostCall) advance() value {
-	ms := c.integer(1)
-	if c.bad || ms < 0 || c.st.ahead > (1<<31)*time.Millisecond {
+// advanceClock implements opAdvance. It moves the script's virtual clock forward by a number of milliseconds.
+func (c *hostCall) advanceClock() value {
+	ms := c.intArg(1)
+	if c.badArgs || ms < 0 || c.st.clockSkip > (1<<31)*time.Millisecond {
 		return c.refuse(refuseInvalid)
 	}
-	c.st.ahead += time.Duration(ms) * time.Millisecond
+	c.st.clockSkip += time.Duration(ms) * time.Millisecond
 	return jsUndefined
 }
 
-func (c *hostCall) random() value {
-	n := c.integer(1)
-	if c.bad || n < 1 || n > maxRandom {
+// randomBytes implements opRandom. During a load there is no Host, so it uses crypto/rand and records that the bundle
+// drew random numbers.
+func (c *hostCall) randomBytes() value {
+	n := c.intArg(1)
+	if c.badArgs || n < 1 || n > maxRandom {
 		return c.refuse(refuseInvalid)
 	}
 	b := make([]byte, n)
 	if c.st.host == nil {
-		c.st.drawn = true
+		c.st.drewRandom = true
 		_, _ = rand.Read(b) // it never fails
-		return c.give(b)
+		return c.newBytes(b)
 	}
 	if err := c.st.host.Random(b); err != nil {
-		return c.failed(err)
+		return c.refuseWithHostError(err)
 	}
-	return c.give(b)
+	return c.newBytes(b)
 }
 
-func (c *hostCall) kv(op int32) value {
-	key := c.text(1, maxKey)
-	if c.bad {
+// runKV implements the kv operations that get, put, delete and list. Argument 1 is the key or, for a list, the prefix.
+func (c *hostCall) runKV(op int32) value {
+	key := c.textArg(1, maxKey)
+	if c.badArgs {
 		return c.refuse(refuseLarge)
 	}
-	if !utf8.Valid(key) || (len(key) == 0 && op != opKVList && op != opKVEntries) {
+	isList := op == opKVList || op == opKVEntries
+	if !utf8.Valid(key) || (len(key) == 0 && !isList) {
 		return c.refuse(refuseInvalid)
 	}
-	if !c.st.charge(len(key)) {
+	if !c.st.chargeHostCall(len(key)) {
 		return c.refuse(refuseQuota)
 	}
 	switch op {
 	case opKVGet:
 		v, found, err := c.st.host.KVGet(c.st.ctx, string(key))
 		if err != nil {
-			return c.failed(err)
+			return c.refuseWithHostError(err)
 		}
 		if !found {
 			return jsUndefined
 		}
-		return c.answer(v)
+		return c.returnBytes(v)
 	case opKVPut:
 		return c.kvPut(string(key))
 	case opKVDelete:
 		if err := c.st.host.KVDelete(c.st.ctx, string(key)); err != nil {
-			return c.failed(err)
+			return c.refuseWithHostError(err)
 		}
 		return jsUndefined
 	}
 	return c.kvList(string(key), op == opKVEntries)
 }
 
-// answer charges for what the host returned and hands it over.
-func (c *hostCall) answer(b []byte) value {
-	if len(b) > c.st.limits.HostBytes-c.st.moved {
+// returnBytes charges b against the call's limit of host bytes, and returns it as a Uint8Array.
+func (c *hostCall) returnBytes(b []byte) value {
+	if len(b) > c.st.limits.HostBytes-c.st.hostBytes {
 		return c.refuse(refuseQuota)
 	}
-	c.st.moved += len(b)
-	return c.give(b)
+	c.st.hostBytes += len(b)
+	return c.newBytes(b)
 }
 
+// kvPut stores argument 2 under key. The optional argument 3 is the expiry time.
 func (c *hostCall) kvPut(key string) value {
-	v := c.bytes(2, maxValue)
-	if c.bad {
+	v := c.bytesArg(2, maxValue)
+	if c.badArgs {
 		return c.refuse(refuseLarge)
 	}
-	if len(v) > c.st.limits.HostBytes-c.st.moved {
+	if len(v) > c.st.limits.HostBytes-c.st.hostBytes {
 		return c.refuse(refuseQuota)
 	}
-	c.st.moved += len(v)
+	c.st.hostBytes += len(v)
 	v = append([]byte(nil), v...)
 	if c.argc > 3 && c.arg(3) != jsUndefined {
 		return c.kvPutUntil(key, v)
 	}
 	if err := c.st.host.KVPut(c.st.ctx, key, v); err != nil {
-		return c.failed(err)
+		return c.refuseWithHostError(err)
 	}
 	return jsUndefined
 }
 
-// errNoExpiry: the host keeps all entries.
+// errNoExpiry reports a Host that does not implement Expirer.
 var errNoExpiry = errors.New("engine: the host does not support expiring entries")
 
-// kvPutUntil puts an entry that expires at the Unix time, in milliseconds, that the last argument has in digits.
+// kvPutUntil stores an entry that expires. Argument 3 is the Unix time in milliseconds, as a decimal string.
 func (c *hostCall) kvPutUntil(key string, v []byte) value {
-	expires, err := strconv.ParseInt(string(c.text(3, 20)), 10, 64)
-	if c.bad || err != nil {
+	expires, err := strconv.ParseInt(string(c.textArg(3, 20)), 10, 64)
+	if c.badArgs || err != nil {
 		return c.refuse(refuseInvalid)
 	}
 	host, ok := c.st.host.(Expirer)
 	if !ok {
-		return c.failed(errNoExpiry)
+		return c.refuseWithHostError(errNoExpiry)
 	}
 	if err := host.KVPutUntil(c.st.ctx, key, v, time.UnixMilli(expires)); err != nil {
-		return c.failed(err)
+		return c.refuseWithHostError(err)
 	}
 	return jsUndefined
 }
 
+// kvList lists the keys that start with prefix. Argument 2 is the limit, and argument 3 is the cursor. The result is a
+// JSON array of keys or, if values is set, the result of kvEntries.
 func (c *hostCall) kvList(prefix string, values bool) value {
-	limit, after := int(c.integer(2)), c.text(3, maxKey)
-	if c.bad || limit < 1 || limit > maxList || !utf8.Valid(after) {
+	limit := int(c.intArg(2))
+	after := c.textArg(3, maxKey)
+	if c.badArgs || limit < 1 || limit > maxList || !utf8.Valid(after) {
 		return c.refuse(refuseInvalid)
 	}
-	keys, err := c.st.list(prefix, string(after), limit)
+	keys, err := c.st.listKeys(prefix, string(after), limit)
 	if err != nil {
-		return c.failed(err)
+		return c.refuseWithHostError(err)
 	}
 	keys = keys[:min(limit, len(keys))]
 	if values {
@@ -488,20 +530,20 @@ func (c *hostCall) kvList(prefix string, values bool) value {
 	}
 	b, err := json.Marshal(keys)
 	if err != nil {
-		return c.failed(err)
+		return c.refuseWithHostError(err)
 	}
-	return c.answer(b)
+	return c.returnBytes(b)
 }
 
-// kvEntries answers with keys and their values, each behind its length in four bytes. The first byte says whether there was no room for
-// all of them.
+// kvEntries returns the keys with their values. The first byte of the result is 1 if not all entries fitted. Then each
+// key and each value follows, prefixed with its length in four bytes.
 func (c *hostCall) kvEntries(keys []string) value {
 	out := []byte{0}
 	for _, key := range keys {
-		c.st.check()
+		c.st.haltIfOverdue()
 		v, _, err := c.st.host.KVGet(c.st.ctx, key)
 		if err != nil {
-			return c.failed(err)
+			return c.refuseWithHostError(err)
 		}
 		if len(out) > 1 && len(out)+len(key)+len(v) > maxValue {
 			out[0] = 1
@@ -509,13 +551,13 @@ func (c *hostCall) kvEntries(keys []string) value {
 		}
 		out = framing.Append(framing.Append(out, []byte(key)), v)
 	}
-	return c.answer(out)
+	return c.returnBytes(out)
 }
 
-// errNoPages: the host lists the first keys only.
+// errNoPages reports a Host that does not implement Pager.
 var errNoPages = errors.New("engine: the host does not support paginated key lists")
 
-func (st *state) list(prefix, after string, limit int) ([]string, error) {
+func (st *callState) listKeys(prefix, after string, limit int) ([]string, error) {
 	if after == "" {
 		return st.host.KVList(st.ctx, prefix, limit)
 	}
@@ -526,57 +568,63 @@ func (st *state) list(prefix, after string, limit int) ([]string, error) {
 }
 
 func (c *hostCall) projectKey() value {
-	if !c.st.charge(0) {
+	if !c.st.chargeHostCall(0) {
 		return c.refuse(refuseQuota)
 	}
 	k, err := c.st.host.ProjectKey(c.st.ctx)
 	if err != nil {
-		return c.failed(err)
+		return c.refuseWithHostError(err)
 	}
 	defer clear(k)
-	return c.give(k)
+	return c.newBytes(k)
 }
 
-func (c *hostCall) encode() (v value) {
-	c.withText(1, maxCodec, func(p uint32, b []byte) {
+// encodeText implements opEncode. It converts a string to UTF-8 bytes.
+func (c *hostCall) encodeText() (v value) {
+	c.withTextArg(1, maxCodec, func(p uint32, b []byte) {
 		v = c.in.reenter(c.ctx, fnNewUint8ArrayCopy, c.js, uint64(p), uint64(len(b)))
 	})
-	if c.bad {
+	if c.badArgs {
 		return c.refuse(refuseLarge)
 	}
 	return v
 }
 
-func (c *hostCall) decode() value {
-	p, b := c.array(1, maxCodec)
-	fatal := c.integer(2)
+// decodeText implements opDecode. It converts bytes to a string. Argument 2 says whether invalid input is an error, and
+// the optional argument 3 names an encoding other than UTF-8.
+func (c *hostCall) decodeText() value {
+	p, b := c.arrayArg(1, maxCodec)
+	fatal := c.intArg(2)
 	switch {
-	case c.bad:
+	case c.badArgs:
 		return c.refuse(refuseLarge)
 	case c.arg(3) != jsUndefined:
-		return c.decodeAs(bytes.Clone(b), fatal != 0) // a view does not outlive what the engine allocates
+		return c.decodeAs(bytes.Clone(b), fatal != 0) // clone, because an allocation in the instance invalidates the view
 	case utf8.Valid(b):
 		return c.in.reenter(c.ctx, fnNewStringLen, c.js, uint64(p), uint64(len(b)))
 	case fatal != 0:
 		return c.refuse(refuseUTF8)
 	}
-	return c.make(fnNewStringLen, replaceInvalid(b))
+	return c.newValue(fnNewStringLen, replaceInvalid(b))
 }
 
-// replaceInvalid puts U+FFFD in the place of each maximal invalid part, as the WHATWG Encoding Standard's UTF-8 decoder
-// does (Go's own conversion replaces each byte).
+// replaceInvalid replaces each maximal invalid subsequence with U+FFFD, as the UTF-8 decoder of the WHATWG Encoding
+// Standard does. Go's own conversion would replace each byte separately.
 func replaceInvalid(b []byte) []byte {
 	out := make([]byte, 0, len(b)+16)
 	for len(b) > 0 {
 		if r, n := utf8.DecodeRune(b); r != utf8.RuneError || n > 1 {
-			out, b = append(out, b[:n]...), b[n:]
+			out = append(out, b[:n]...)
+			b = b[n:]
 			continue
 		}
-		n := 1 // FullRune is false for a valid but incomplete beginning only
+		// Find the longest valid but incomplete prefix. FullRune is false only for such prefixes.
+		n := 1
 		for n < len(b) && !utf8.FullRune(b[:n]) && !utf8.FullRune(b[:n+1]) {
 			n++
 		}
-		out, b = utf8.AppendRune(out, utf8.RuneError), b[n:]
+		out = utf8.AppendRune(out, utf8.RuneError)
+		b = b[n:]
 	}
 	return out
 }

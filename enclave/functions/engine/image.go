@@ -14,18 +14,20 @@ import (
 	"github.com/claviger/claviger/internal/canonical"
 )
 
-// An image is a program's evaluated snapshot as bytes, so that a restart costs no second evaluation:
+// An image is the serialised snapshot of a program. It saves evaluating the bundle again after a restart. The format is:
 //
-//	magic                   8 bytes, the last is the version
+//	magic                   8 bytes, of which the last is the version
 //	length of the header    uint32, big endian
-//	header                  deterministic CBOR: imageHeader
-//	zeros                   to the next multiple of runSize
-//	memory                  the pieces that the header lists, one after the other
+//	header                  imageHeader in deterministic CBOR
+//	zeros                   padding to the next multiple of runSize
+//	memory                  the runs that the header lists, concatenated
 //
-// It holds no keys, but the code and what the bundle computed: its keeper seals it. What is not in it, such as the addresses
-// that Go enters by, is the engine's own, to which the image is bound.
+// An image contains no keys, but it contains the code and whatever the bundle computed, so it must be encrypted and
+// authenticated when it is stored. Everything else, such as the addresses of the prelude's entry points, comes from the
+// engine, and the image is bound to that engine.
 
-// ErrImage reports bytes that are no image of this bundle for this engine and these limits: evaluate the bundle again.
+// ErrImage reports data that is not an image of this bundle for this engine and these limits. The caller should evaluate
+// the bundle again.
 var ErrImage = errors.New("engine: not an image of this bundle for this engine and its limits")
 
 const (
@@ -35,17 +37,18 @@ const (
 
 type imageHeader struct {
 	Binding [32]byte    `cbor:"1,keyasint"`
-	Pages   uint32      `cbor:"2,keyasint"` // of linear memory, 64 KiB each
+	Pages   uint32      `cbor:"2,keyasint"` // size of linear memory, in pages of 64 KiB
 	Exports []string    `cbor:"3,keyasint"`
 	Logs    [][2]string `cbor:"4,keyasint"`           // level and text
-	Runs    [][2]uint32 `cbor:"5,keyasint"`           // where a piece begins and how long it is, in units of runSize
-	Anew    uint64      `cbor:"6,keyasint,omitempty"` // the compiled bundle, if each call evaluates it
+	Runs    [][2]uint32 `cbor:"5,keyasint"`           // start and length of each run, in units of runSize
+	Anew    uint64      `cbor:"6,keyasint,omitempty"` // see Program.compiledBundle
 }
 
 var imageCodec = canonical.NewWithNull(maxMemory / runSize)
 
-// fingerprint identifies the engine that programs start from: its rewritten module and mode, and the memory and globals
-// that its C library and the prelude left behind. The prelude's parts are not in that memory, but an image has those that its bundle uses.
+// fingerprint identifies the engine from which programs start. It hashes the rewritten module, the mode, and the memory
+// and globals of the base snapshot s. It also hashes the source of the prelude's lazily built parts. They are not in the
+// base snapshot, but an image contains those that its bundle uses.
 func (s *snapshot) fingerprint(wasm []byte, prelude fs.FS, mode Mode) [32]byte {
 	h := sha256.New()
 	module := sha256.Sum256(wasm)
@@ -56,8 +59,10 @@ func (s *snapshot) fingerprint(wasm []byte, prelude fs.FS, mode Mode) [32]byte {
 		h.Write(part[:])
 	}
 	e := &s.env
-	_ = binary.Write(h, binary.BigEndian, []uint64{uint64(mode), uint64(s.pages), uint64(s.maxPages), uint64(s.sp), uint64(s.stackLow),
-		uint64(e.runtime), uint64(e.context), e.dispatch, e.later, e.result, e.hold, e.describe, e.timers, e.collect})
+	_ = binary.Write(h, binary.BigEndian, []uint64{
+		uint64(mode), uint64(s.pages), uint64(s.maxPages), uint64(s.sp), uint64(s.stackLow),
+		uint64(e.runtime), uint64(e.context), e.dispatch, e.later, e.result, e.hold, e.describe, e.timers, e.collect,
+	})
 	for _, r := range s.runs {
 		_ = binary.Write(h, binary.BigEndian, []uint64{uint64(r.at), uint64(len(r.data))})
 		h.Write(r.data)
@@ -65,8 +70,9 @@ func (s *snapshot) fingerprint(wasm []byte, prelude fs.FS, mode Mode) [32]byte {
 	return [32]byte(h.Sum(nil))
 }
 
-// binding says what an image belongs to: the engine, the bundle, and the limits that an evaluation notices.
-func (e *Engine) binding(bundle *Bundle, l *Limits) [32]byte {
+// imageBinding returns the hash of everything that an image depends on: the engine, the bundle, and the limits that can
+// affect an evaluation.
+func (e *Engine) imageBinding(bundle *Bundle, l *Limits) [32]byte {
 	b := append([]byte("claviger/functions/engine/image/v1"), e.identity[:]...)
 	hash := sha256.Sum256(bundle.Code)
 	b = append(b, hash[:]...)
@@ -84,13 +90,13 @@ func (e *Engine) binding(bundle *Bundle, l *Limits) [32]byte {
 	return sha256.Sum256(b)
 }
 
-// ImageID names what the Image of a bundle's program is for: engines that give the same id take each other's images.
+// ImageID returns the identifier of the image of a bundle. Engines that return the same ID accept each other's images.
 func (e *Engine) ImageID(b Bundle) (id [32]byte, err error) {
 	limits, err := limitsWithin(b.Limits, e.limits)
 	if err != nil {
 		return id, err
 	}
-	return e.binding(&b, &limits), nil
+	return e.imageBinding(&b, &limits), nil
 }
 
 // Image returns the program's evaluated snapshot for [Engine.LoadImage].
@@ -102,7 +108,7 @@ func (p *Program) Image() ([]byte, error) {
 	if p.snap.sp != base.sp || p.snap.stackLow != base.stackLow || p.snap.env != base.env {
 		return nil, fmt.Errorf("%w: the program is not idle", ErrImage)
 	}
-	h := imageHeader{Binding: p.binding, Pages: p.snap.pages, Exports: p.exports, Anew: p.anew}
+	h := imageHeader{Binding: p.binding, Pages: p.snap.pages, Exports: p.exports, Anew: p.compiledBundle}
 	for _, l := range p.logs {
 		h.Logs = append(h.Logs, [2]string{l.Level, l.Text})
 	}
@@ -113,7 +119,7 @@ func (p *Program) Image() ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("engine: encoding an image: %w", err)
 	}
-	start := padded(imagePrefix + len(raw))
+	start := roundUpToRun(imagePrefix + len(raw))
 	out := make([]byte, start, start+p.snap.size())
 	copy(out, imageMagic)
 	binary.BigEndian.PutUint32(out[len(imageMagic):], uint32(len(raw)))
@@ -124,11 +130,12 @@ func (p *Program) Image() ([]byte, error) {
 	return out, nil
 }
 
-// padded is the next multiple of runSize.
-func padded(n int) int { return (n + runSize - 1) / runSize * runSize }
+// roundUpToRun rounds n up to a multiple of runSize.
+func roundUpToRun(n int) int { return (n + runSize - 1) / runSize * runSize }
 
-// LoadImage makes a program of an image without running a line of the bundle. The image must be what Image returned for the
-// same bundle, limits and build of the engine: ErrImage. The program keeps the bytes, which nobody may change any more.
+// LoadImage creates a program from an image, without running any of the bundle's code. It returns ErrImage unless the
+// image came from Program.Image for the same bundle, limits and build of the engine. The program retains image, so the
+// caller must not modify it afterwards.
 func (e *Engine) LoadImage(b Bundle, image []byte) (*Program, error) {
 	limits, err := limitsWithin(b.Limits, e.limits)
 	if err != nil {
@@ -141,45 +148,62 @@ func (e *Engine) LoadImage(b Bundle, image []byte) (*Program, error) {
 	if err != nil {
 		return nil, err
 	}
-	if h.Binding != e.binding(&b, &limits) {
+	if h.Binding != e.imageBinding(&b, &limits) {
 		return nil, ErrImage
 	}
 	if h.Pages < e.base.pages || h.Pages > uint32(limits.Memory/pageSize) || len(data) > limits.Snapshot {
 		return nil, fmt.Errorf("%w: its memory has %d pages, %d bytes in use", ErrImage, h.Pages, len(data))
 	}
-	runs, err := h.runs(data)
+	runs, err := h.parseRuns(data)
 	if err != nil {
 		return nil, err
 	}
+
 	snap := *e.base
-	snap.runs, snap.pages, snap.maxPages = runs, h.Pages, uint32(limits.Memory/pageSize)
-	p := &Program{engine: e, share: &share{}, code: javaScript{}, snap: &snap, limits: limits, binding: h.Binding, exports: h.Exports, anew: h.Anew, past: b.past()}
+	snap.runs = runs
+	snap.pages = h.Pages
+	snap.maxPages = uint32(limits.Memory / pageSize)
+	p := &Program{
+		engine:         e,
+		demand:         &cpuDemand{},
+		code:           javaScript{},
+		snap:           &snap,
+		limits:         limits,
+		binding:        h.Binding,
+		exports:        h.Exports,
+		compiledBundle: h.Anew,
+		legacy:         b.legacyFlags(),
+	}
 	for _, l := range h.Logs {
 		p.logs = append(p.logs, LogLine{Level: l[0], Text: l[1]})
 	}
 	return p, nil
 }
 
-// parseImage takes an image apart and checks its names. Each image has one encoding.
+// parseImage splits an image into its header and its memory, and validates the export names and the log. It accepts only
+// the canonical encoding.
 func parseImage(image []byte) (*imageHeader, []byte, error) {
 	if len(image) < imagePrefix || string(image[:len(imageMagic)]) != imageMagic {
 		return nil, nil, fmt.Errorf("%w: another format", ErrImage)
 	}
 	n := int64(binary.BigEndian.Uint32(image[len(imageMagic):]))
 	end := int64(imagePrefix) + n
-	if end > int64(len(image)) || padded(int(end)) > len(image) {
+	if end > int64(len(image)) || roundUpToRun(int(end)) > len(image) {
 		return nil, nil, fmt.Errorf("%w: cut short", ErrImage)
 	}
-	raw, data := image[imagePrefix:end], image[padded(int(end)):]
+	raw := image[imagePrefix:end]
+	data := image[roundUpToRun(int(end)):]
 	h := &imageHeader{}
 	if err := imageCodec.Unmarshal(raw, h); err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", ErrImage, err)
 	}
-	if !allZero(image[end:padded(int(end))]) {
+	if !allZero(image[end:roundUpToRun(int(end))]) {
 		return nil, nil, fmt.Errorf("%w: %w", ErrImage, canonical.ErrEncoding)
 	}
-	if len(h.Exports) == 0 || len(h.Exports) > maxExports || !slices.IsSorted(h.Exports) ||
-		slices.ContainsFunc(h.Exports, func(n string) bool { return !exportName.MatchString(n) }) {
+
+	validCount := len(h.Exports) > 0 && len(h.Exports) <= maxExports
+	isInvalidName := func(name string) bool { return !exportName.MatchString(name) }
+	if !validCount || !slices.IsSorted(h.Exports) || slices.ContainsFunc(h.Exports, isInvalidName) {
 		return nil, nil, fmt.Errorf("%w: its exports", ErrImage)
 	}
 	for _, l := range h.Logs {
@@ -190,10 +214,12 @@ func parseImage(image []byte) (*imageHeader, []byte, error) {
 	return h, data, nil
 }
 
-// runs checks that the pieces are those that a snapshot of this memory has, and that data is exactly them.
-func (h *imageHeader) runs(data []byte) ([]run, error) {
-	runs := make([]run, 0, len(h.Runs))
-	next, end := uint64(0), uint64(h.Pages)*pageSize/runSize
+// parseRuns splits data into the runs that the header lists. It accepts only what takeSnapshot could have produced: runs
+// that are ascending, separate, inside the memory and free of all-zero units, and that use up data exactly.
+func (h *imageHeader) parseRuns(data []byte) ([]memoryRun, error) {
+	runs := make([]memoryRun, 0, len(h.Runs))
+	next := uint64(0) // the earliest start of the next run
+	end := uint64(h.Pages) * pageSize / runSize
 	for _, r := range h.Runs {
 		at, n := uint64(r[0]), uint64(r[1])
 		if at < next || n == 0 || at+n > end || n*runSize > uint64(len(data)) {
@@ -205,8 +231,9 @@ func (h *imageHeader) runs(data []byte) ([]run, error) {
 				return nil, fmt.Errorf("%w: it holds empty memory", ErrImage)
 			}
 		}
-		runs = append(runs, run{at: uint32(at * runSize), data: piece})
-		data, next = data[n*runSize:], at+n+1 // pieces that touch are one
+		runs = append(runs, memoryRun{at: uint32(at * runSize), data: piece})
+		data = data[n*runSize:]
+		next = at + n + 1 // adjacent runs would have been merged
 	}
 	if len(data) != 0 {
 		return nil, fmt.Errorf("%w: trailing bytes", ErrImage)
@@ -216,5 +243,5 @@ func (h *imageHeader) runs(data []byte) ([]run, error) {
 
 var zeros [runSize]byte
 
-// allZero reports whether at most runSize bytes are all zero.
+// allZero reports whether b contains only zeros. The length of b must not exceed runSize.
 func allZero(b []byte) bool { return bytes.Equal(b, zeros[:len(b)]) }

@@ -78,7 +78,7 @@ func TestImageIsBound(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	header := padded(imagePrefix + int(binary.BigEndian.Uint32(raw[len(imageMagic):])))
+	header := roundUpToRun(imagePrefix + int(binary.BigEndian.Uint32(raw[len(imageMagic):])))
 	empty := slices.Clone(raw)
 	clear(empty[header : header+runSize])
 	for name, bad := range map[string][]byte{
@@ -105,7 +105,7 @@ func TestImageIsBound(t *testing.T) {
 func FuzzImage(f *testing.F) {
 	e, code := engineFor(f), []byte(echo)
 	raw := image(f, load(f, echo))
-	header := padded(imagePrefix + int(binary.BigEndian.Uint32(raw[len(imageMagic):])))
+	header := roundUpToRun(imagePrefix + int(binary.BigEndian.Uint32(raw[len(imageMagic):])))
 	f.Add(raw[:header], 97)
 	f.Add(raw[:header], 0)
 	f.Add([]byte(imageMagic), 0)

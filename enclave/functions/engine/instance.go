@@ -54,7 +54,7 @@ var exportNames = [fnCount]string{
 	"JS_IsJobPending",
 }
 
-// value is a JSValue of the 32-bit engine: the tag in the upper half, a pointer or an integer in the lower.
+// value is a JSValue of the 32-bit engine. The upper half is the tag, and the lower half is a pointer or an integer.
 type value = uint64
 
 // Tags of quickjs.h.
@@ -99,30 +99,38 @@ type instance struct {
 	mod    api.Module
 	mem    linearMemory
 	guest  *guest // nil for JavaScript
-	// A wazero function keeps its own native stack and must not be entered twice, so host functions that call back into
-	// the engine have a second set. A third level cannot occur: those calls never run script code. Each is made on first use,
-	// since most calls need few of them.
-	fns, nested [fnCount]api.Function
-	// The arguments and the result of a call, for each of the two: an array of the call's own would be on the heap.
+	// fns and nestedFns cache the exported functions, which are looked up on first use because most calls need few of
+	// them. A wazero function owns its native stack and is not reentrant, so host functions that call back into the
+	// engine use nestedFns. A third level cannot occur, because those callbacks never run script code.
+	fns, nestedFns [fnCount]api.Function
+	// stack and nestedStack hold the arguments and the result at each of the two levels. A local array would escape to
+	// the heap.
 	stack, nestedStack [6]uint64
 
-	stackBottom uint32 // how far down stackLow may go
-	grown       bool   // the native stacks may take deepStacks
+	stackBottom   uint32 // the lowest value that stackLow may reach
+	hasDeepStacks bool   // the native stacks may have grown to deepStackBytes
 
+	// These are the globals that package meter exports.
 	sp, stackLow, stackSize, fuel, depth, maxDepth, pages, maxPages, denied api.MutableGlobal
 }
 
+// newInstance creates an uninitialised instance of the JavaScript engine.
 func (e *Engine) newInstance(ctx context.Context) (*instance, error) {
-	mod, err := e.instantiate(ctx)
+	mod, err := e.instantiateScriptEngine(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("engine: instantiate: %w", err)
 	}
 	in := &instance{engine: e, mod: mod, mem: mod.Memory()}
 	for name, g := range map[string]*api.MutableGlobal{
-		meter.GlobalStackPointer: &in.sp, meter.GlobalStackLow: &in.stackLow,
-		meter.GlobalStackSize: &in.stackSize, meter.GlobalFuel: &in.fuel,
-		meter.GlobalDepth: &in.depth, meter.GlobalMaxDepth: &in.maxDepth, meter.GlobalPages: &in.pages,
-		meter.GlobalMaxPages: &in.maxPages, meter.GlobalDenied: &in.denied,
+		meter.GlobalStackPointer: &in.sp,
+		meter.GlobalStackLow:     &in.stackLow,
+		meter.GlobalStackSize:    &in.stackSize,
+		meter.GlobalFuel:         &in.fuel,
+		meter.GlobalDepth:        &in.depth,
+		meter.GlobalMaxDepth:     &in.maxDepth,
+		meter.GlobalPages:        &in.pages,
+		meter.GlobalMaxPages:     &in.maxPages,
+		meter.GlobalDenied:       &in.denied,
 	} {
 		m, ok := mod.ExportedGlobal(name).(api.MutableGlobal)
 		if !ok {
@@ -135,10 +143,11 @@ func (e *Engine) newInstance(ctx context.Context) (*instance, error) {
 	return in, nil
 }
 
-// close ends an instance and wipes memory on Go's heap, which the collector would otherwise keep as it is for a while. The next instance
-// may have the same memory. So a mistaken use of this one has to panic, or it would read and write what belongs to another program.
+// close destroys the instance. If its memory is on Go's heap, close wipes it, because the garbage collector would leave
+// the contents there for a while. It also zeroes the struct, so that any later use panics. The next instance may get the
+// same memory, and a stale use would otherwise read and write another program's data.
 func (in *instance) close(ctx context.Context) {
-	if !in.engine.linear() {
+	if !in.engine.usesMappings() {
 		if view, ok := in.mem.Read(0, uint32(in.pages.Get())*pageSize); ok {
 			clear(view)
 		}
@@ -148,26 +157,27 @@ func (in *instance) close(ctx context.Context) {
 	_ = mod.Close(ctx)
 }
 
-// Beside its memory an instance has some tables and the functions' native stacks, which grow with recursion, doubling, up to
-// many megabytes, and never shrink by themselves. A call that went deeper than shallow frames may have grown them beyond the
-// overhead. Growing them again is most of the work of such a call, so they stay if there is room.
+// In addition to its linear memory, an instance has some tables, and the native stacks of its functions. These stacks
+// double as the code recurses, up to many megabytes, and never shrink. A call that nested deeper than shallowDepth may
+// have grown them beyond instanceOverhead. Growing them again would be most of the work of the next such call, so an
+// idle instance keeps them if the budget allows.
 const (
-	instanceOverhead = 3 << 20
-	deepStacks       = 32 << 20 // two, as large as recursion makes them
-	shallow          = 400
+	instanceOverhead = 3 << 20  // bytes of the tables and of shallow native stacks
+	deepStackBytes   = 32 << 20 // two native stacks at their largest
+	shallowDepth     = 400      // frames
 )
 
-// nest lets a call go deeper than shallow.
-func (in *instance) nest() { in.maxDepth.Set(uint64(in.engine.maxDepth)) }
+// allowDeepCalls raises the limit on the call depth from shallowDepth to the engine's maximum.
+func (in *instance) allowDeepCalls() { in.maxDepth.Set(uint64(in.engine.maxDepth)) }
 
-// deep reports whether a call has gone beyond shallow since the last restore.
-func (in *instance) deep() bool { return in.maxDepth.Get() != shallow }
+// isDeep reports whether a call has exceeded shallowDepth since the instance was last reset.
+func (in *instance) isDeep() bool { return in.maxDepth.Get() != shallowDepth }
 
-// size is what an idle instance is accounted for, in bytes: the buffer behind its memory may be a quarter larger.
+// size returns the number of bytes that an idle instance is charged against the budget.
 func (in *instance) size() int64 {
-	n := sizeWith(int64(in.mem.Size()))
-	if in.grown {
-		n += deepStacks
+	n := instanceBytes(int64(in.mem.Size()))
+	if in.hasDeepStacks {
+		n += deepStackBytes
 	}
 	if in.guest != nil {
 		n += int64(in.guest.module.InstanceBytes)
@@ -175,24 +185,27 @@ func (in *instance) size() int64 {
 	return n
 }
 
-func sizeWith(memory int64) int64 { return memory + memory/4 + instanceOverhead }
+// instanceBytes estimates the size of an instance with the given bytes of linear memory. The buffer behind that memory
+// may be a quarter larger.
+func instanceBytes(memory int64) int64 { return memory + memory/4 + instanceOverhead }
 
-// shedStacks replaces the functions by which scripts run, and so their native stacks.
-func (in *instance) shedStacks() {
-	in.grown = false
+// dropNativeStacks frees the native stacks that scripts can grow, by discarding the functions that own them.
+func (in *instance) dropNativeStacks() {
+	in.hasDeepStacks = false
 	for _, fn := range []export{fnCall, fnExecutePendingJob} {
 		in.fns[fn] = nil
 	}
 }
 
-// call enters the engine from outside. An error means a trap or a halt: the instance is spoilt.
+// call calls an exported function of the JavaScript engine from outside any host function. An error means that the
+// instance trapped or was halted, and must not be used again.
 func (in *instance) call(ctx context.Context, fn export, args ...uint64) (uint64, error) {
 	return in.invoke(ctx, &in.fns, &in.stack, fn, args)
 }
 
-// reenter calls back into the engine from a host function; a trap in there unwinds the outer call as well.
+// reenter calls back into the JavaScript engine from a host function. A trap in the callback also ends the outer call.
 func (in *instance) reenter(ctx context.Context, fn export, args ...uint64) uint64 {
-	v, err := in.invoke(ctx, &in.nested, &in.nestedStack, fn, args)
+	v, err := in.invoke(ctx, &in.nestedFns, &in.nestedStack, fn, args)
 	if err != nil {
 		stateOf(ctx).halt(ErrTrap)
 	}
@@ -203,15 +216,17 @@ func (in *instance) invoke(ctx context.Context, set *[fnCount]api.Function, stac
 	if set[fn] == nil {
 		set[fn] = in.mod.ExportedFunction(exportNames[fn])
 	}
-	clear(stack[copy(stack[:], args):])
+	n := copy(stack[:], args)
+	clear(stack[n:])
 	if err := set[fn].CallWithStack(ctx, stack[:]); err != nil {
 		return 0, err
 	}
 	return stack[0], nil
 }
 
-// put copies b and a final NUL into fresh memory of the engine; the caller frees it. It returns 0 when memory is out.
-func (in *instance) put(ctx context.Context, b []byte) (uint32, error) {
+// copyIn copies b and a terminating NUL into a new heap block of the instance, and returns its address. The caller frees
+// the block. The address is 0 if memory is exhausted.
+func (in *instance) copyIn(ctx context.Context, b []byte) (uint32, error) {
 	p, err := in.call(ctx, fnMalloc, uint64(len(b)+1))
 	if err != nil || uint32(p) == 0 {
 		return 0, err

@@ -58,7 +58,7 @@ func TestNothingStays(t *testing.T) {
 		}
 	}
 	// And below JavaScript: an instance at rest is byte for byte its snapshot and holds no argument of any call.
-	in := p.engine.pool.take(p)
+	in := p.engine.pool.takeInstance(p)
 	view, _ := in.mem.Read(0, in.mem.Size())
 	if bytes.Contains(view, []byte("marker-of-call-")) {
 		t.Error("an idle instance still holds a call's argument")
@@ -83,12 +83,12 @@ func TestNothingStays(t *testing.T) {
 func TestEndedInstanceIsOutOfReach(t *testing.T) {
 	t.Parallel()
 	p := loadAlone(t, echo)
-	old, err := p.start(t.Context())
+	old, err := p.startInstance(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	old.close(t.Context())
-	next, err := p.start(t.Context())
+	next, err := p.startInstance(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -186,10 +186,10 @@ func TestPoolIsBounded(t *testing.T) {
 	if small.count(programs[0]) != 0 || small.count(programs[1]) != 1 || small.count(programs[2]) != 1 {
 		t.Error("the oldest instance is not the one given up")
 	}
-	if small.take(programs[0]) != nil {
+	if small.takeInstance(programs[0]) != nil {
 		t.Error("a program got another's instance")
 	}
-	small.drop(t.Context(), programs[1])
+	small.closeInstances(t.Context(), programs[1])
 	if small.count(programs[1]) != 0 || small.count(programs[2]) != 1 {
 		t.Error("drop is not exact")
 	}

@@ -5,36 +5,38 @@ import (
 	"errors"
 )
 
-// KeyVersions is a Host whose project key has versions. With a Host that is none, crypto.getProjectKeyAt and crypto.newestKeyVersion fail.
+// KeyVersions is an optional interface of a Host whose project key has versions. If the Host does not implement it,
+// crypto.getProjectKeyAt and crypto.newestKeyVersion fail.
 type KeyVersions interface {
-	// NewestKeyVersion returns the newest version, from 1.
+	// NewestKeyVersion returns the number of the newest version. Versions start at 1.
 	NewestKeyVersion() uint64
-	// ProjectKeyAt returns one version of the project's key. The engine wipes what it is given.
+	// ProjectKeyAt returns one version of the project's key. The engine wipes the returned slice.
 	ProjectKeyAt(ctx context.Context, version uint64) ([]byte, error)
 }
 
 var errNoKeyVersions = errors.New("this host does not support key versions")
 
-// keyVersion gives a version of the project's key, or for 0 the number of the newest one.
+// keyVersion implements opKeyVersion. It returns the requested version of the project's key. For version 0, it returns
+// the number of the newest version instead.
 func (c *hostCall) keyVersion() value {
-	version := c.integer(1)
-	if c.bad || version < 0 {
+	version := c.intArg(1)
+	if c.badArgs || version < 0 {
 		return c.refuse(refuseInvalid)
 	}
-	if !c.st.charge(0) {
+	if !c.st.chargeHostCall(0) {
 		return c.refuse(refuseQuota)
 	}
 	host, ok := c.st.host.(KeyVersions)
 	if !ok {
-		return c.failed(errNoKeyVersions)
+		return c.refuseWithHostError(errNoKeyVersions)
 	}
 	if version == 0 {
-		return c.number(int32(host.NewestKeyVersion()))
+		return c.intOrRefusal(int32(host.NewestKeyVersion())) // at least 1, so never a refusal
 	}
 	k, err := host.ProjectKeyAt(c.st.ctx, uint64(version))
 	if err != nil {
-		return c.failed(err)
+		return c.refuseWithHostError(err)
 	}
 	defer clear(k)
-	return c.give(k)
+	return c.newBytes(k)
 }

@@ -38,9 +38,9 @@ func crowded(t *testing.T, calls int64) *Program {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e.pool.budget.limit = 2 * calls * sizeWith(int64(p.snap.pages*pageSize+small))
+	e.pool.budget.limit = 2 * calls * instanceBytes(int64(p.snap.pages*pageSize+smallCallBytes))
 	t.Cleanup(func() {
-		if e.large.Held(p.share) != 0 {
+		if e.largeSlots.Held(p.demand) != 0 {
 			t.Error("a call has ended and keeps its place")
 		}
 		if err := e.Close(context.Background()); err != nil {

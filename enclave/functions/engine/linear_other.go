@@ -4,13 +4,13 @@ package engine
 
 import "context"
 
-// spaces are memories outside Go's heap, which this system does not have.
-type spaces struct{ most int }
+// mappingCache is a stub. On this system, the linear memory of instances is on Go's heap; see linear_unix.go.
+type mappingCache struct{ maxIdle int }
 
-func (s *spaces) close() {}
+func (s *mappingCache) close() {}
 
-// linear reports whether instances have memory of that kind.
-func (e *Engine) linear() bool { return false }
+// usesMappings reports whether linear memory is mapped outside Go's heap, which it never is on this system.
+func (e *Engine) usesMappings() bool { return false }
 
-// withMemory says where a new instance takes its memory.
-func (e *Engine) withMemory(ctx context.Context) context.Context { return ctx }
+// withAllocator returns ctx unchanged, so that wazero allocates linear memory on Go's heap.
+func (e *Engine) withAllocator(ctx context.Context) context.Context { return ctx }

@@ -10,56 +10,60 @@ import (
 	"github.com/tetratelabs/wazero/experimental"
 )
 
-// spaces are instances' memories outside Go's heap. They grow in place: copying one would stop everybody else for as long
-// as that takes, because Go cannot interrupt a copy, and the collector waits for it. Small ones are used again, which
-// spares the next instance the operating system's work for every page.
-type spaces struct {
-	mu   sync.Mutex
-	kept []*space
-	most int
+// mappingCache allocates the linear memory of instances as anonymous mappings outside Go's heap. A mapping grows in
+// place. Growing by copying would stall all other goroutines, because Go cannot interrupt a copy and the garbage
+// collector waits for it. Mappings that were little used are cached, which saves the next instance a page fault for every
+// page.
+type mappingCache struct {
+	mu      sync.Mutex
+	idle    []*mapping
+	maxIdle int
 }
 
-// keptSize is the most bytes that a space may have had in use to be kept.
-const keptSize = 8 << 20
+// maxCachedMapping limits which mappings are cached. A mapping of which more bytes were used is unmapped instead.
+const maxCachedMapping = 8 << 20
 
-type space struct {
-	from *spaces
-	all  []byte
-	used int // bytes that may not be zero
+// mapping is the linear memory of one instance.
+type mapping struct {
+	cache *mappingCache
+	all   []byte
+	used  int // length of the prefix that may contain non-zero bytes
 }
 
-// linear reports whether instances have memory of that kind. The interpreter gains nothing from it and keeps to Go's heap.
-func (e *Engine) linear() bool { return e.mode == Compiler }
+// usesMappings reports whether linear memory is mapped outside Go's heap. The interpreter gains nothing from that, and
+// uses Go's heap.
+func (e *Engine) usesMappings() bool { return e.mode == Compiler }
 
-// withMemory says where a new instance takes its memory.
-func (e *Engine) withMemory(ctx context.Context) context.Context {
-	if !e.linear() {
+// withAllocator returns the context for creating an instance. It tells wazero where to allocate linear memory.
+func (e *Engine) withAllocator(ctx context.Context) context.Context {
+	if !e.usesMappings() {
 		return ctx
 	}
-	// All spaces have one size, whatever maximum a module declares, because any instance may get a kept one.
-	take := func(initial, _ uint64) experimental.LinearMemory {
-		return e.spaces.take(initial, uint64(e.limits.Memory))
+	// All mappings have the same size, whatever maximum a module declares, because any instance may get a cached one.
+	allocate := func(initial, _ uint64) experimental.LinearMemory {
+		return e.mappings.allocate(initial, uint64(e.limits.Memory))
 	}
-	return experimental.WithMemoryAllocator(ctx, experimental.MemoryAllocatorFunc(take))
+	return experimental.WithMemoryAllocator(ctx, experimental.MemoryAllocatorFunc(allocate))
 }
 
-func (s *spaces) take(_, most uint64) experimental.LinearMemory {
+// allocate returns a cached mapping, or a new one of maxSize bytes. If mmap fails, it falls back to Go's heap.
+func (s *mappingCache) allocate(_, maxSize uint64) experimental.LinearMemory {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if n := len(s.kept); n > 0 {
-		last := s.kept[n-1]
-		s.kept = s.kept[:n-1]
+	if n := len(s.idle); n > 0 {
+		last := s.idle[n-1]
+		s.idle = s.idle[:n-1]
 		return last
 	}
-	all, err := syscall.Mmap(-1, 0, int(most), syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_ANON|syscall.MAP_PRIVATE)
+	all, err := syscall.Mmap(-1, 0, int(maxSize), syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_ANON|syscall.MAP_PRIVATE)
 	if err != nil {
 		return &heapMemory{}
 	}
-	return &space{from: s, all: all}
+	return &mapping{cache: s, all: all}
 }
 
 // Reallocate implements experimental.LinearMemory.
-func (s *space) Reallocate(size uint64) []byte {
+func (s *mapping) Reallocate(size uint64) []byte {
 	if size > uint64(len(s.all)) {
 		return nil
 	}
@@ -67,32 +71,33 @@ func (s *space) Reallocate(size uint64) []byte {
 	return s.all[:size]
 }
 
-// Free implements experimental.LinearMemory.
-func (s *space) Free() {
-	if s.used <= keptSize {
+// Free implements experimental.LinearMemory. It either wipes and caches the mapping, or unmaps it.
+func (s *mapping) Free() {
+	if s.used <= maxCachedMapping {
 		clear(s.all[:s.used])
 		s.used = 0
-		s.from.mu.Lock()
-		defer s.from.mu.Unlock()
-		if len(s.from.kept) < s.from.most {
-			s.from.kept = append(s.from.kept, s)
+		s.cache.mu.Lock()
+		defer s.cache.mu.Unlock()
+		if len(s.cache.idle) < s.cache.maxIdle {
+			s.cache.idle = append(s.cache.idle, s)
 			return
 		}
 	}
-	_ = syscall.Munmap(s.all) // whole, as it was mapped
+	_ = syscall.Munmap(s.all) // Munmap needs the whole slice that Mmap returned
 }
 
-// close gives back what is kept.
-func (s *spaces) close() {
+// close unmaps the cached mappings, and stops caching.
+func (s *mappingCache) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, k := range s.kept {
+	for _, k := range s.idle {
 		_ = syscall.Munmap(k.all)
 	}
-	s.kept, s.most = nil, 0
+	s.idle = nil
+	s.maxIdle = 0
 }
 
-// heapMemory is memory on Go's heap, where the operating system gives none.
+// heapMemory is linear memory on Go's heap. It is the fallback if mmap fails.
 type heapMemory struct{ b []byte }
 
 // Reallocate implements experimental.LinearMemory.

@@ -7,48 +7,62 @@ import (
 	"slices"
 )
 
-// evaluate makes a program of a bundle. If it has drawn random numbers, the snapshot is of the compiled bundle, and each call evaluates
-// it: packages seed generators and make keys while they load, which a snapshot would repeat in every call.
-func (e *Engine) evaluate(ctx context.Context, st *state, b Bundle) (*Program, error) {
+// evaluateBundle compiles and runs a bundle, and returns a program with the resulting snapshot. If the bundle drew random
+// numbers, the snapshot holds only the compiled bundle, and each call evaluates it again. Libraries seed generators and
+// create keys while they load, and a snapshot would repeat those values in every call.
+func (e *Engine) evaluateBundle(ctx context.Context, st *callState, b Bundle) (*Program, error) {
 	env := e.base.env
-	p := &Program{engine: e, share: &share{}, code: javaScript{}, binding: e.binding(&b, st.limits), limits: *st.limits, past: b.past()}
-	f, err := st.compile(ctx, &env, b.Code)
+	p := &Program{
+		engine:  e,
+		demand:  &cpuDemand{},
+		code:    javaScript{},
+		binding: e.imageBinding(&b, st.limits),
+		limits:  *st.limits,
+		legacy:  b.legacyFlags(),
+	}
+	f, err := st.compileBundle(ctx, &env, b.Code)
 	if err != nil {
 		return nil, err
 	}
-	if p.exports, err = st.execute(ctx, &env, f); err != nil {
+	p.exports, err = st.executeBundle(ctx, &env, f)
+	if err != nil {
 		return nil, err
 	}
-	p.logs = st.logs.all()
-	if st.drawn {
+	p.logs = st.logs.allLines()
+
+	if st.drewRandom {
 		if err := st.in.restore(e.base); err != nil {
 			return nil, err
 		}
-		if p.anew, err = st.compile(ctx, &env, b.Code); err != nil {
+		p.compiledBundle, err = st.compileBundle(ctx, &env, b.Code)
+		if err != nil {
 			return nil, err
 		}
 	}
-	if err := st.in.collect(ctx, env.runtime); err != nil {
+	if err := st.in.collectGarbage(ctx, env.runtime); err != nil {
 		return nil, err
 	}
 	p.snap, err = st.in.takeSnapshot(env, uint32(st.limits.Memory/pageSize), st.limits.Snapshot)
 	return p, err
 }
 
-// evaluateAgain does for one call what Load did. Host calls are off as they were then, but the clock is the call's. Load has logged what
-// the bundle says.
-func (st *state) evaluateAgain(ctx context.Context, env *environment, f value) error {
-	host, logs := st.host, st.logs
+// evaluateAgain evaluates the compiled bundle f at the start of a call. Host calls are disabled, as they were during Load,
+// but the clock is that of the call. The log output is discarded, because Load has already recorded it.
+func (st *callState) evaluateAgain(ctx context.Context, env *environment, f value) error {
+	host := st.host
+	logs := st.logs
 	st.host = nil
-	if _, err := st.execute(ctx, env, f); err != nil {
+	if _, err := st.executeBundle(ctx, env, f); err != nil {
 		return err
 	}
-	st.host, st.logs = host, logs
+	st.host = host
+	st.logs = logs
 	return nil
 }
 
-// compile reads the source text as a script or, when it does not parse as one, as a module.
-func (st *state) compile(ctx context.Context, env *environment, code []byte) (value, error) {
+// compileBundle compiles the source as a script or, if that fails, as an ES module. If both fail, it reports the module's
+// error if the source has import or export statements, and otherwise the script's.
+func (st *callState) compileBundle(ctx context.Context, env *environment, code []byte) (value, error) {
 	if err := st.hideEnv(ctx, env); err != nil {
 		return 0, err
 	}
@@ -65,52 +79,61 @@ func (st *state) compile(ctx context.Context, env *environment, code []byte) (va
 	}
 	m, err := st.in.eval(ctx, env, code, "bundle", evalModule|evalCompileOnly)
 	if errors.Is(err, errException) && !moduleSyntax.Match(code) {
-		return 0, st.thrown(ctx, env, scriptErr)
+		return 0, st.describeThrown(ctx, env, scriptErr)
 	}
-	if err == nil && tagOf(m) != tagModule {
-		err = ErrTrap
+	if err != nil {
+		return m, err
 	}
-	return m, err
+	if tagOf(m) != tagModule {
+		return m, ErrTrap
+	}
+	return m, nil
 }
 
-// execute evaluates a compiled bundle, with all that it leaves to run later, and returns the sorted names of its exports.
-func (st *state) execute(ctx context.Context, env *environment, f value) ([]string, error) {
+// executeBundle runs a compiled bundle and the jobs that it queues, and returns the sorted names of its exports.
+func (st *callState) executeBundle(ctx context.Context, env *environment, f value) ([]string, error) {
 	v, err := st.evalFunction(ctx, env, f)
 	if err != nil {
 		return nil, err
 	}
 	var exports value
 	if tagOf(f) == tagModule {
-		if _, err := st.settle(ctx, env, v); err != nil {
+		if _, err := st.awaitPromise(ctx, env, v); err != nil {
 			return nil, err
 		}
 		exports, err = st.in.call(ctx, fnModuleNamespace, uint64(env.context), uint64(uint32(f)))
-	} else { // in the global scope, so that var, let, const and plain assignment are all found
+	} else {
+		// Evaluate the name in the global scope, which finds it whether it was declared with var, let or const, or
+		// just assigned.
 		exports, err = st.in.eval(ctx, env, []byte("typeof cclexports === 'undefined' ? undefined : cclexports"), "exports", evalGlobal)
 	}
 	if err != nil {
 		return nil, err
 	}
-	names, err := st.exported(ctx, env, exports)
+	names, err := st.registerExports(ctx, env, exports)
 	if err != nil {
 		return nil, err
 	}
-	for { // now, so that calls do not repeat it; timers wait for a call that waits
-		if ran, err := st.job(ctx, env); err != nil {
+
+	// Run the pending jobs now, so that calls do not repeat them. Timers stay pending until a call waits for them.
+	for {
+		ran, err := st.runPendingJob(ctx, env)
+		if err != nil {
 			return nil, err
-		} else if !ran {
-			return names, st.report(ctx, env)
+		}
+		if !ran {
+			return names, st.logRejections(ctx, env)
 		}
 	}
 }
 
-// exported tells the prelude of an object with exports, and returns the names that can be called.
-func (st *state) exported(ctx context.Context, env *environment, exports value) (names []string, err error) {
+// registerExports passes the bundle's exports object to the prelude, and returns the names of the callable functions.
+func (st *callState) registerExports(ctx context.Context, env *environment, exports value) (names []string, err error) {
 	list, err := st.in.callValue(ctx, env, env.collect, exports)
 	if err != nil {
 		return nil, err
 	}
-	text, err := st.in.text(ctx, env, list, 1<<20)
+	text, err := st.in.copyString(ctx, env, list, 1<<20)
 	if err != nil {
 		return nil, err
 	}
@@ -120,14 +143,15 @@ func (st *state) exported(ctx context.Context, env *environment, exports value) 
 	return sortedExports(names)
 }
 
-// sortedExports returns the names that can be called.
+// sortedExports removes the names that are not valid function names, and sorts the rest. It fails if none or too many
+// remain.
 func sortedExports(names []string) ([]string, error) {
 	names = slices.DeleteFunc(names, func(n string) bool { return !exportName.MatchString(n) })
 	slices.Sort(names)
 	switch {
 	case len(names) == 0:
 		return nil, ErrNoExports
-	case len(names) > maxExports: // the prelude counts too, inside the sandbox
+	case len(names) > maxExports: // the prelude checks this too, but it runs inside the sandbox
 		return nil, overLimit(ErrTooLarge, ": the bundle exports %d functions, and the limit is %d; split the project", len(names), maxExports)
 	}
 	return names, nil

@@ -6,45 +6,74 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine/locale"
 )
 
-// opLocale is an operation of the prelude's primitive; prelude/locale.js has the same number.
+// opLocale is an operation of the host primitive. The number must match the one in prelude/parts/locale.js.
 const opLocale = 64
 
-// maxLocale bounds a locale and its options, in bytes.
+// maxLocale bounds the name of a locale and its options, in bytes each.
 const maxLocale = 4 << 10
 
-// localized does what methods with a locale do: (which, locale, options as JSON, value, other text). It answers a text, behind an
-// exclamation mark if it says why there is none; for a comparison a number.
-func (c *hostCall) localized() value {
-	which, name, options := c.integer(1), string(c.text(2, maxLocale)), c.text(3, maxLocale)
+// Methods of opLocale. The numbers must match those in prelude/parts/locale.js.
+const (
+	localeCompare = iota
+	localeNumber
+	localeDateTime
+	localeDate
+	localeTime
+)
+
+// localeDateFields maps each date method to the argument "what" of locale.Date.
+var localeDateFields = map[int32]string{localeDateTime: "both", localeDate: "date", localeTime: "time"}
+
+// runLocale implements opLocale, which backs JavaScript's locale-aware methods. The arguments are the method, the
+// locale, the options as JSON, and up to two operands. The result is a number for a comparison, and otherwise the
+// formatted string. An error is returned as a string that starts with an exclamation mark.
+func (c *hostCall) runLocale() value {
+	method := c.intArg(1)
+	name := string(c.textArg(2, maxLocale))
+	options := c.textArg(3, maxLocale)
+	if c.badArgs {
+		return c.refuse(refuseInvalid)
+	}
+
 	var text string
 	var err error
-	switch {
-	case c.bad:
-	case which == 0:
-		a, b := c.text(4, maxCodec), c.text(5, maxCodec)
-		if c.bad {
-			return c.refuse(refuseLarge)
+	switch method {
+	case localeCompare:
+		return c.compareInLocale(name, options)
+	case localeNumber:
+		number := string(c.textArg(4, maxCodec))
+		if c.badArgs {
+			return c.refuse(refuseInvalid)
 		}
-		order, err := c.st.collator.Compare(name, options, string(a), string(b))
-		if err == nil {
-			return mkInt(int32(order + 1)) // negative answers are refusals
+		text, err = locale.Number(name, options, number)
+	case localeDateTime, localeDate, localeTime:
+		days := c.intArg(4) // since the Unix epoch
+		ms := c.intArg(5)   // since the start of that day
+		if c.badArgs {
+			return c.refuse(refuseInvalid)
 		}
-		return c.make(fnNewStringLen, []byte("!"+err.Error()))
-	case which == 1:
-		number := string(c.text(4, maxCodec))
-		if !c.bad {
-			text, err = locale.Number(name, options, number)
-		}
-	case which <= 4:
-		days, ms := c.integer(4), c.integer(5)
-		what := map[int32]string{2: "both", 3: "date", 4: "time"}[which]
-		text, err = locale.Date(name, options, what, time.Unix(int64(days)*86400, int64(ms)*int64(time.Millisecond)))
-	}
-	if c.bad || which < 0 || which > 4 {
+		at := time.Unix(int64(days)*86400, int64(ms)*int64(time.Millisecond))
+		text, err = locale.Date(name, options, localeDateFields[method], at)
+	default:
 		return c.refuse(refuseInvalid)
 	}
 	if err != nil {
 		text = "!" + err.Error()
 	}
-	return c.make(fnNewStringLen, []byte(text))
+	return c.newValue(fnNewStringLen, []byte(text))
+}
+
+// compareInLocale compares the strings in arguments 4 and 5. It returns 0, 1 or 2 instead of -1, 0 or 1, because a
+// negative result would be a refusal.
+func (c *hostCall) compareInLocale(name string, options []byte) value {
+	a := c.textArg(4, maxCodec)
+	b := c.textArg(5, maxCodec)
+	if c.badArgs {
+		return c.refuse(refuseLarge)
+	}
+	order, err := c.st.collator.Compare(name, options, string(a), string(b))
+	if err != nil {
+		return c.newValue(fnNewStringLen, []byte("!"+err.Error()))
+	}
+	return mkInt(int32(order + 1))
 }

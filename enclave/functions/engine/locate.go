@@ -9,13 +9,14 @@ import (
 	"unicode/utf8"
 )
 
-// locate gives a syntax error of a bundle its place where the JavaScript engine has none: faults in regular expressions. The
-// shortest beginning of the code that has the fault ends with the expression.
-func (st *state) locate(ctx context.Context, env *environment, code []byte, e *ScriptError) {
+// locateSyntaxError adds a line and column to a syntax error for which QuickJS reports none, which happens for invalid
+// regular expressions. It does a binary search for the shortest prefix of the code that causes the same error. That
+// prefix ends with the invalid expression.
+func (st *callState) locateSyntaxError(ctx context.Context, env *environment, code []byte, e *ScriptError) {
 	if _, _, ok := Place(e.Stack); ok || e.Name != "SyntaxError" {
 		return
 	}
-	failed := false // the time may be over
+	failed := false // a compilation was aborted, for example at the deadline
 	end := sort.Search(len(code)+1, func(n int) bool {
 		if failed {
 			return true
@@ -28,11 +29,11 @@ func (st *state) locate(ctx context.Context, env *environment, code []byte, e *S
 			failed = true
 			return true
 		}
-		script, ok := errors.AsType[*ScriptError](st.explain(ctx, env, err))
+		script, ok := errors.AsType[*ScriptError](st.explainFailure(ctx, env, err))
 		failed = !ok
 		return failed || (script.Stack == e.Stack && script.Message == e.Message)
 	})
-	if failed || end > len(code) { // thrown by the script itself
+	if failed || end > len(code) { // if no prefix causes the error, the script threw it at run time
 		return
 	}
 	before := code[:max(0, end-1)]

@@ -7,40 +7,44 @@ import (
 	"unicode/utf8"
 )
 
-// logBuffer keeps a bounded number of lines and bytes. A line that is cut says so, and so does a last line when others were
-// dropped.
+// logBuffer collects the log of a call, up to a limit of lines and bytes. It marks truncated lines, and reports the number
+// of dropped lines in a final line.
 type logBuffer struct {
 	lines     []LogLine
-	notes     []LogLine // the runtime's own, few, kept in any case
+	notes     []LogLine // the runtime's own lines, which are few and are never dropped
 	maxLines  int
 	bytesLeft int
 	dropped   int
 	truncated bool
 }
 
-// cutMark ends a text that was longer.
+// cutMark is appended to a truncated text.
 const cutMark = "… (cut)"
 
+// add appends a line from the tenant's code, or drops it if the buffer is full.
 func (l *logBuffer) add(level string, raw []byte) {
 	if len(l.lines) >= l.maxLines || l.bytesLeft <= len(cutMark) {
 		l.dropped++
 		l.truncated = true
 		return
 	}
-	text, most := strings.ToValidUTF8(string(bytes.TrimRight(raw, "\n")), "\uFFFD"), min(maxLogLine, l.bytesLeft)
-	l.truncated = l.truncated || len(text) > most
-	line := clip(text, most)
+	text := strings.ToValidUTF8(string(bytes.TrimRight(raw, "\n")), "\uFFFD")
+	limit := min(maxLogLine, l.bytesLeft)
+	if len(text) > limit {
+		l.truncated = true
+	}
+	line := truncateText(text, limit)
 	l.bytesLeft -= len(line)
 	l.lines = append(l.lines, LogLine{Level: level, Text: line})
 }
 
-// note adds a line of the runtime's own.
-func (l *logBuffer) note(level, text string) {
-	l.notes = append(l.notes, LogLine{Level: level, Text: clip(text, maxLogLine)})
+// addNote appends a line from the runtime, which does not count against the limits.
+func (l *logBuffer) addNote(level, text string) {
+	l.notes = append(l.notes, LogLine{Level: level, Text: truncateText(text, maxLogLine)})
 }
 
-// all returns the script's lines and the runtime's.
-func (l *logBuffer) all() []LogLine {
+// allLines returns the script's lines, followed by the runtime's.
+func (l *logBuffer) allLines() []LogLine {
 	lines := l.lines
 	if l.dropped > 0 {
 		lines = append(lines, LogLine{Level: "engine", Text: fmt.Sprintf("%d more lines were dropped", l.dropped)})
@@ -48,8 +52,9 @@ func (l *logBuffer) all() []LogLine {
 	return append(lines, l.notes...)
 }
 
-// clip bounds a tenant's text and makes it valid UTF-8. A text that is cut ends with cutMark.
-func clip(s string, max int) string {
+// truncateText makes a tenant's text valid UTF-8, and shortens it to at most max bytes. A shortened text ends with
+// cutMark.
+func truncateText(s string, max int) string {
 	s = strings.ToValidUTF8(s, "\uFFFD")
 	if len(s) <= max {
 		return s

@@ -5,28 +5,33 @@ import (
 	"fmt"
 )
 
-// Fields of JSRuntime in the pinned build, in bytes, and what a new one has there.
+// Byte offsets of fields of JSRuntime in the pinned build of QuickJS.
 const (
-	runtimeBlockSize = 16  // the function that tells the size of a block
-	runtimeBlocks    = 20  // their number
-	runtimeAllocated = 24  // their bytes, with blockOverhead for each
-	runtimeCollectAt = 116 // allocated bytes at which the search for garbage begins
-
-	blockOverhead  = 8
-	firstCollectAt = 256 << 10
+	runtimeBlockSize = 16  // pointer to the function that returns the size of a heap block
+	runtimeBlocks    = 20  // number of allocated blocks
+	runtimeAllocated = 24  // allocated bytes, including blockOverhead for each block
+	runtimeCollectAt = 116 // allocated bytes at which the next garbage collection starts
 )
 
-// minGarbage is what a call may leave before the first search, in bytes. Most calls end earlier.
+const (
+	blockOverhead  = 8         // bytes that QuickJS counts for each block, in addition to its size
+	firstCollectAt = 256 << 10 // value of the field at runtimeCollectAt in a new runtime
+)
+
+// minGarbage is how many bytes a call may allocate before its first garbage collection. Most calls end before that.
 const minGarbage = 4 << 20
 
-// countMemory lets the JavaScript engine know how much memory its values take. On WASI it takes every block for empty, and so
-// looks for garbage after a number of allocations, however large they are.
-func (e *Engine) countMemory(ctx context.Context, in *instance, rt uint32) error {
+// enableMemoryAccounting lets QuickJS track how much memory its values use. On WASI, QuickJS assumes that every block has
+// size zero, so it would collect garbage after a fixed number of allocations, however large they are. The function
+// first checks that the runtime and the allocator have the expected layout.
+func (e *Engine) enableMemoryAccounting(ctx context.Context, in *instance, rt uint32) error {
 	blocks, ok1 := in.mem.ReadUint32Le(rt + runtimeBlocks)
 	bytes, ok2 := in.mem.ReadUint32Le(rt + runtimeAllocated)
 	at, ok3 := in.mem.ReadUint32Le(rt + runtimeCollectAt)
-	// The size of a block stands before it.
-	block, err := in.call(ctx, fnMalloc, 1000)
+
+	// Allocate a probe, to check that the allocator stores the size of a block in the word before it.
+	const probeSize = 1000
+	block, err := in.call(ctx, fnMalloc, probeSize)
 	if err != nil || uint32(block) == 0 {
 		return errorOr(err, ErrMemory)
 	}
@@ -34,19 +39,23 @@ func (e *Engine) countMemory(ctx context.Context, in *instance, rt uint32) error
 	if _, err := in.call(ctx, fnFree, block); err != nil {
 		return err
 	}
-	if !ok1 || !ok2 || !ok3 || !ok4 || bytes != blockOverhead*blocks || at != firstCollectAt || size < 1000 || size > 1100 {
+	readable := ok1 && ok2 && ok3 && ok4
+	isNewRuntime := bytes == blockOverhead*blocks && at == firstCollectAt
+	plausibleSize := size >= probeSize && size <= probeSize+100
+	if !readable || !isNewRuntime || !plausibleSize {
 		return fmt.Errorf("%w: the JavaScript engine's runtime is laid out differently", ErrConfig)
 	}
-	// What is there already was not counted. It is less than all memory beside the stack.
+
+	// The existing blocks were not counted. Use an upper bound for them: all memory except the stack.
 	used := uint32(in.pages.Get())*pageSize - stackSize
-	if !in.mem.WriteUint32Le(rt+runtimeBlockSize, e.sizes) || !in.mem.WriteUint32Le(rt+runtimeAllocated, used) {
+	if !in.mem.WriteUint32Le(rt+runtimeBlockSize, e.sizeSlot) || !in.mem.WriteUint32Le(rt+runtimeAllocated, used) {
 		return ErrTrap
 	}
 	return nil
 }
 
-// collect removes all garbage, and lets short calls do without another search.
-func (in *instance) collect(ctx context.Context, rt uint32) error {
+// collectGarbage runs QuickJS's garbage collector, and raises its threshold so that short calls need no collection.
+func (in *instance) collectGarbage(ctx context.Context, rt uint32) error {
 	if _, err := in.call(ctx, fnRunGC, uint64(rt)); err != nil {
 		return err
 	}

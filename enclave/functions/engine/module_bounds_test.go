@@ -154,21 +154,21 @@ func TestIdleModulesKeepNoStacks(t *testing.T) {
 	}
 	names := []string{"a", "b", "c"}
 	for _, name := range names {
-		m.Functions = append(m.Functions, descend(name, shallow-10))
+		m.Functions = append(m.Functions, descend(name, shallowDepth-10))
 	}
-	m.Functions = append(m.Functions, descend("deep", shallow+10))
+	m.Functions = append(m.Functions, descend("deep", shallowDepth+10))
 	p := load(t, string(m.Bytes()))
 	before := int64(heap())
 	call(t, p, "deep", "[]", newHost())
 	for _, name := range names {
 		call(t, p, name, "[]", newHost())
 	}
-	kept, in := int64(heap())-before, p.engine.pool.take(p)
+	kept, in := int64(heap())-before, p.engine.pool.takeInstance(p)
 	if in == nil {
 		t.Fatal("no instance is idle")
 	}
 	defer in.close(t.Context())
-	if in.grown || kept > in.size() {
+	if in.hasDeepStacks || kept > in.size() {
 		t.Errorf("the instance keeps %d bytes, and counts as %d", kept, in.size())
 	}
 }

@@ -13,23 +13,26 @@ import (
 	"github.com/claviger/claviger/internal/python"
 )
 
-// moduleCache shares compiled modules. Holders pay for a module: loads and open programs. After the last of them the
-// pool pays. The cache forgets a module that the pool gives up. If it waited for the garbage collector, lookups could keep the module alive.
+// moduleCache shares compiled modules among programs with the same code. While a module has holders, which are loads and
+// open programs, they are charged for its memory. After the last holder releases it, the module moves to the pool, which
+// is charged instead. When the pool evicts the module, the cache removes its entry at once. If the cache waited for the
+// garbage collector, lookups could keep the module alive without anyone being charged.
 type moduleCache struct {
-	compiler *fairqueue.Shares[string] // has one place, for the owners of bundles
+	compiler *fairqueue.Shares[string] // a single slot for compiling, shared fairly among the owners of bundles
 	pool     *pool
 	mu       sync.Mutex
-	compiled map[[32]byte]weak.Pointer[module] // weak, because a program need not be closed
+	compiled map[[32]byte]weak.Pointer[module] // by the bundle's hash; weak, because a program may be dropped without Close
 }
 
 func newModuleCache(p *pool) *moduleCache {
 	return &moduleCache{compiler: fairqueue.NewShares[string](1), pool: p, compiled: map[[32]byte]weak.Pointer[module]{}}
 }
 
-// hold returns the module with this hash, or nil. The caller is a holder until it calls release.
+// hold returns the cached module with this hash, or nil. The caller is a holder of the module until it calls release.
 func (c *moduleCache) hold(hash [32]byte) (m *module, release func()) {
 	c.mu.Lock()
-	if m = c.compiled[hash].Value(); m == nil {
+	m = c.compiled[hash].Value()
+	if m == nil {
 		c.mu.Unlock()
 		return nil, nil
 	}
@@ -39,16 +42,17 @@ func (c *moduleCache) hold(hash [32]byte) (m *module, release func()) {
 	return m, sync.OnceFunc(cachedModule{c, hash, m}.release)
 }
 
-// add makes the caller the first holder of a module.
+// add caches a newly compiled module. The caller is its first holder, until it calls release.
 func (c *moduleCache) add(hash [32]byte, m *module) (release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.compiled[hash], m.holders = weak.Make(m), 1
+	c.compiled[hash] = weak.Make(m)
+	m.holders = 1
 	runtime.AddCleanup(m, func(entry weak.Pointer[module]) { c.forget(hash, entry) }, c.compiled[hash])
 	return sync.OnceFunc(cachedModule{c, hash, m}.release)
 }
 
-// forget removes an entry, unless its module has a holder.
+// forget removes an entry, unless it has been replaced or its module has a holder.
 func (c *moduleCache) forget(hash [32]byte, entry weak.Pointer[module]) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -57,7 +61,7 @@ func (c *moduleCache) forget(hash [32]byte, entry weak.Pointer[module]) {
 	}
 }
 
-// cachedModule implements poolItem.
+// cachedModule is an entry of the cache. It implements poolItem.
 type cachedModule struct {
 	cache  *moduleCache
 	hash   [32]byte
@@ -67,7 +71,8 @@ type cachedModule struct {
 func (c cachedModule) size() int64           { return int64(c.module.size) }
 func (c cachedModule) close(context.Context) { c.cache.forget(c.hash, weak.Make(c.module)) }
 
-// release ends one hold. The last holder leaves the module to the pool: a retry or a changed secret soon loads the same code again.
+// release ends one hold. After the last one, the module goes into the pool, because a retry or a changed secret often
+// loads the same code again soon.
 func (c cachedModule) release() {
 	c.cache.mu.Lock()
 	c.module.holders--
@@ -78,8 +83,8 @@ func (c cachedModule) release() {
 	}
 }
 
-// Compile does ahead what takes longest when Load gets a WebAssembly module or Python. The result is kept until release is called. For
-// JavaScript it does nothing.
+// Compile compiles a WebAssembly module or a Python interpreter in advance, which is the slowest part of Load. The result
+// stays cached until release is called. For JavaScript, Compile does nothing.
 func (e *Engine) Compile(ctx context.Context, b Bundle) (release func(), err error) {
 	switch {
 	case engineapi.IsModule(b.Code):
@@ -93,19 +98,22 @@ func (e *Engine) Compile(ctx context.Context, b Bundle) (release func(), err err
 	return func() {}, nil
 }
 
-// holdModule returns the compiled form of a bundle that is a module, and reserves its bytes. One such module compiles at a time, and the
-// meter bounds that work. Owners take turns.
+// holdModule returns the compiled module of a WebAssembly bundle, and reserves its memory. The caller must call release.
+// Only one such module is compiled at a time, and package meter bounds how long that takes. Owners take turns.
 func (e *Engine) holdModule(ctx context.Context, b Bundle) (m *module, release func(), err error) {
 	hash := sha256.Sum256(b.Code)
-	if m, release = e.modules.hold(hash); m == nil {
+	m, release = e.modules.hold(hash)
+	if m == nil {
 		if err := e.awaitCompiler(ctx, b.Owner); err != nil {
 			return nil, nil, err
 		}
-		defer e.modules.compiler.Leave(b.Owner) // after the reservation, or the next compilation could take the room
-		m, release = e.modules.hold(hash)
+		// Keep the slot until after the reservation below. Otherwise the next compilation could take the memory.
+		defer e.modules.compiler.Leave(b.Owner)
+		m, release = e.modules.hold(hash) // another load may have compiled the module during the wait
 	}
 	if m == nil {
-		if m, err = e.newModule(context.WithoutCancel(ctx), b, false); err != nil {
+		m, err = e.newModule(context.WithoutCancel(ctx), b, false)
+		if err != nil {
 			return nil, nil, err
 		}
 		release = e.modules.add(hash, m)
@@ -117,14 +125,16 @@ func (e *Engine) holdModule(ctx context.Context, b Bundle) (m *module, release f
 	return m, release, nil
 }
 
+// awaitCompiler waits for the slot for compiling, until ctx ends or the engine is closed.
 func (e *Engine) awaitCompiler(ctx context.Context, owner string) error {
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(e.life, cancel)()
-	switch err := e.modules.compiler.Wait(waiting, owner); {
-	case err == nil:
+	stop := context.AfterFunc(e.lifetime, cancel)
+	defer stop()
+	if err := e.modules.compiler.Wait(waiting, owner); err == nil {
 		return nil
-	case e.closing():
+	}
+	if e.isClosing() {
 		return ErrClosed
 	}
 	return fmt.Errorf("%w: other modules were compiling: %w", ErrDeadline, ctx.Err())

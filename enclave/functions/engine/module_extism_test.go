@@ -45,8 +45,8 @@ func TestSecondFreeHitsNoOtherBlock(t *testing.T) {
 	first := b.add([]byte("first"))
 	b.free(first)
 	second := b.add([]byte("second"))
-	if b.free(first); string(b.at(second)) != "second" || b.size != len("second")+blockCost {
-		t.Errorf("%q is left, and %d bytes are counted", b.at(second), b.size)
+	if b.free(first); string(b.bytesFrom(second)) != "second" || b.size != len("second")+blockCost {
+		t.Errorf("%q is left, and %d bytes are counted", b.bytesFrom(second), b.size)
 	}
 }
 

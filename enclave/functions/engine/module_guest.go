@@ -14,71 +14,74 @@ import (
 	"github.com/tetratelabs/wazero/api"
 )
 
-// guest is what the instance of a module has beside that of a script.
+// guest is the additional state of an instance that runs a WebAssembly module instead of the JavaScript engine.
 type guest struct {
 	module  *module
-	globals []api.MutableGlobal
-	used    bool
+	globals []api.MutableGlobal // the module's own mutable globals
+	used    bool                // a load or a call has run in this instance
 	guestCall
 }
 
-// guestCall lasts for one load or call.
+// guestCall is the part of a guest that lasts for one load or one call.
 type guestCall struct {
 	ctx     context.Context
-	st      *state
+	st      *callState
 	process wasi.Process
-	stack   nativeStack // of the export that runs
+	stack   nativeStack // of the export that is running
 	blocks  blocks
 	vars    map[string][]byte
 	varSize int
 
 	function      string
 	input, output []byte
-	inputBlock    uint64
-	outputAt      uint64 // the address of output while it lies in a block, or 0
+	inputBlock    uint64 // the address of input
+	outputAt      uint64 // the address of output while it is still in a block, otherwise 0
 	thrown        *ScriptError
-	refusal       string    // of the last operation that was refused
+	refusal       string    // why the last refused operation failed, for last_error
 	lines         [2][]byte // the unfinished lines of standard output and error
 	response      responseHead
-	ignoreRandom  bool
+	ignoreRandom  bool // random numbers drawn during the load do not prevent a snapshot; set by ignore_random
 }
 
-func (g *guest) begin(ctx context.Context, st *state, process wasi.Process) {
-	g.used, g.guestCall = true, guestCall{ctx: ctx, st: st, process: process}
+func (g *guest) beginCall(ctx context.Context, st *callState, process wasi.Process) {
+	g.used = true
+	g.guestCall = guestCall{ctx: ctx, st: st, process: process}
 }
 
-func (g *guest) end() {
+func (g *guest) endCall() {
 	g.blocks.freeAll()
 	g.guestCall = guestCall{}
 }
 
-func (g *guest) runAll(exports []string) error {
+func (g *guest) runExports(exports []string) error {
 	for _, name := range exports {
-		if err := g.run(name); err != nil {
+		if err := g.runExport(name); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// errExited reports proc_exit(0), which Extism takes for the end of a function.
+// errExited reports a call of proc_exit(0), which Extism treats as a normal return from the function.
 var errExited = errors.New("engine: the module exited")
 
-// run calls an export. It fails as Extism's do: by an error that it sets, or by a result other than 0.
-func (g *guest) run(export string) error {
+// runExport calls an exported function. As in Extism, the function fails by setting an error or by returning a non-zero
+// status.
+func (g *guest) runExport(export string) error {
 	st := g.st
-	// The function is not kept. It owns a native stack, which large frames grow to megabytes before a call counts as deep.
+	// Do not cache the function. It owns a native stack, which large frames can grow to megabytes before the call counts
+	// as deep.
 	f := st.in.mod.ExportedFunction(export)
 	g.stack = nativeStackOf(f)
 	var status [1]uint64
 	err := f.CallWithStack(g.ctx, status[:])
 	g.copyOutput()
-	g.flush(0)
-	g.flush(1)
+	g.flushLine(0)
+	g.flushLine(1)
 	switch {
 	case err != nil:
-		st.stop = g.explain(err)
-		return st.stop
+		st.haltErr = g.explainTrap(err)
+		return st.haltErr
 	case g.thrown != nil:
 		g.thrown.cause = st.hostCause()
 		return g.thrown
@@ -88,57 +91,65 @@ func (g *guest) run(export string) error {
 	return nil
 }
 
-// explain turns a trap or a halt into the error for the caller.
-func (g *guest) explain(err error) error {
+// explainTrap converts the error of a trapped or halted export into the error for the caller.
+func (g *guest) explainTrap(err error) error {
 	st := g.st
 	reason, _, _ := strings.Cut(err.Error(), "\n")
 	reason, trapped := strings.CutPrefix(reason, "wasm error: ")
-	// Most compilers keep a stack pointer in the first mutable global. Only this message relies on that.
-	underflow := reason == "out of bounds memory access" && len(g.globals) > 0 && g.globals[0].Type() == api.ValueTypeI32 && int32(g.globals[0].Get()) < 0
+	overflowed := reason == "stack overflow" || (reason == "out of bounds memory access" && g.stackPointerUnderflowed())
 	switch {
-	case st.stop == ErrStack, st.stop == nil && (reason == "stack overflow" || underflow):
+	case st.haltErr == ErrStack, st.haltErr == nil && overflowed:
 		return overLimit(ErrStack, "; use a loop instead of recursion")
-	case st.stop == errExited && (st.host == nil || g.thrown != nil):
-		return errorOr(g.failure(), badModule("RuntimeError", "the module exited while it started; build a library, not a command"))
-	case st.stop != nil:
-		return st.stop
+	case st.haltErr == errExited && (st.host == nil || g.thrown != nil): // it exited during the load, or after an error
+		return errorOr(g.thrownError(), badModule("RuntimeError", "the module exited while it started; build a library, not a command"))
+	case st.haltErr != nil:
+		return st.haltErr
 	case !trapped:
 		return ErrTrap
 	case g.module.isCommand() && g.function != exportMain:
 		reason += "; it is a command, whose other exports may need a library: " + howToBuildLibrary
 	}
-	return g.crashed("the module trapped: " + reason)
+	return g.crashError("the module trapped: " + reason)
 }
 
-func (g *guest) failure() error {
+// stackPointerUnderflowed reports whether the module's stack in linear memory seems to have grown past address 0. Most
+// compilers keep the stack pointer in the first mutable global. Only the choice of an error message relies on that.
+func (g *guest) stackPointerUnderflowed() bool {
+	return len(g.globals) > 0 && g.globals[0].Type() == api.ValueTypeI32 && int32(g.globals[0].Get()) < 0
+}
+
+// thrownError returns the error that the module has set, or an untyped nil.
+func (g *guest) thrownError() error {
 	if g.thrown == nil {
 		return nil
 	}
 	return g.thrown
 }
 
-// crashed is the error of a module that gave up. Runtimes do that when they get no more memory.
-func (g *guest) crashed(message string) error {
+// crashError returns the error for a module that trapped or aborted. Language runtimes abort when they cannot get more
+// memory, so it returns ErrMemory if growing the memory was refused.
+func (g *guest) crashError(message string) error {
 	if g.st.in.denied.Get() != 0 {
 		return ErrMemory
 	}
-	return errorOr(g.failure(), &ScriptError{Name: "RuntimeError", Message: message + "; the log may say why", cause: g.st.hostCause()})
+	return errorOr(g.thrownError(), &ScriptError{Name: "RuntimeError", Message: message + "; the log may say why", cause: g.st.hostCause()})
 }
 
-// fault ends the call because the module has misused an import.
-func (g *guest) fault(format string, args ...any) {
+// haltForMisuse ends the call because the module has misused an import.
+func (g *guest) haltForMisuse(format string, args ...any) {
 	g.st.halt(badModule("RuntimeError", format, args...))
 }
 
-// memory returns what memory.size reports. The instance may have more.
+// memory returns the linear memory, up to the size that memory.size reports. The real memory may be larger.
 func (g *guest) memory() []byte {
 	view, _ := g.st.in.mem.Read(0, uint32(g.st.in.pages.Get())*pageSize)
 	return view
 }
 
+// wasiImport adapts a WASI function to the signature of hostFunction.run.
 func wasiImport(f wasi.Function) func(*guest, []uint64) {
 	return func(g *guest, stack []uint64) {
-		g.st.pause()
+		g.st.checkpoint()
 		stack[0] = f.Call(&g.process, g, g.memory(), stack)
 	}
 }
@@ -146,21 +157,22 @@ func wasiImport(f wasi.Function) func(*guest, []uint64) {
 // Now implements wasi.System.
 func (g *guest) Now() time.Time { return g.st.clock() }
 
-// Sleep implements wasi.System. The clock jumps, as it does for a script's timers.
+// Sleep implements wasi.System. It advances the virtual clock without waiting, as a script's timers do.
 func (g *guest) Sleep(d time.Duration) {
 	const longest = 1 << 31 * time.Millisecond
-	if d > longest-g.st.ahead {
+	if d > longest-g.st.clockSkip {
 		g.st.halt(overLimit(ErrUnsettled, "; the module waits for more than 24 days"))
 	}
-	g.st.ahead += d
+	g.st.clockSkip += d
 }
 
 // Random implements wasi.System.
 func (g *guest) Random(p []byte) {
 	st := g.st
 	for piece := range slices.Chunk(p, maxRandom) {
-		if st.pause(); st.host == nil {
-			st.drawn = st.drawn || !g.ignoreRandom
+		st.checkpoint()
+		if st.host == nil { // the module is loading
+			st.drewRandom = st.drewRandom || !g.ignoreRandom
 			_, _ = rand.Read(piece) // it never fails
 		} else if err := st.host.Random(piece); err != nil {
 			st.halt(errors.Join(ErrHost, err))
@@ -168,21 +180,26 @@ func (g *guest) Random(p []byte) {
 	}
 }
 
-// Print implements wasi.System. It logs by line.
+// Print implements wasi.System. It writes each complete line to the log.
 func (g *guest) Print(fd uint32, text []byte) {
 	line := &g.lines[fd-1]
 	for part := range bytes.Lines(text) {
-		*line = append(*line, part[:min(len(part), maxLogLine+1-len(*line))]...)
+		room := maxLogLine + 1 - len(*line) // one extra byte makes the log mark the line as truncated
+		*line = append(*line, part[:min(len(part), room)]...)
 		if part[len(part)-1] == '\n' {
-			g.flush(fd - 1)
-			g.st.pause()
+			g.flushLine(fd - 1)
+			g.st.checkpoint()
 		}
 	}
 }
 
-func (g *guest) flush(stream uint32) {
+// streamLogLevels are the log levels of standard output and standard error.
+var streamLogLevels = [2]string{"log", "error"}
+
+// flushLine logs the buffered line of standard output (stream 0) or standard error (stream 1).
+func (g *guest) flushLine(stream uint32) {
 	if len(g.lines[stream]) > 0 {
-		g.st.logs.add([]string{"log", "error"}[stream], g.lines[stream])
+		g.st.logs.add(streamLogLevels[stream], g.lines[stream])
 		g.lines[stream] = g.lines[stream][:0]
 	}
 }
@@ -192,5 +209,5 @@ func (g *guest) Exit(code uint32) {
 	if code == 0 {
 		g.st.halt(errExited)
 	}
-	g.st.halt(g.crashed(fmt.Sprintf("the module exited with code %d", code)))
+	g.st.halt(g.crashError(fmt.Sprintf("the module exited with code %d", code)))
 }

@@ -7,10 +7,11 @@ import (
 	"github.com/tetratelabs/wazero/api"
 )
 
-// The shape of a module says little about its machine code and its frames: where branches meet, each local can need a copy. wazero does
-// not report either size, so this file reads the lengths of its private fields. Most tests of modules fail if a release renames them.
+// The size of a module's machine code and stack frames cannot be predicted well from its WebAssembly, because each local
+// variable may need a copy wherever branches merge. wazero reports neither size, so this file reads the lengths of its
+// private fields by reflection. Most tests of modules fail if a release of wazero renames those fields.
 
-// machineCodeBytes returns the size of all machine code in the runtime of a module that the Compiler has compiled.
+// machineCodeBytes returns the size of all machine code in a module's runtime. It works only in Compiler mode.
 func machineCodeBytes(compiled wazero.CompiledModule) (n int) {
 	engine := reflect.ValueOf(compiled).Elem().FieldByName("compiledEngine").Elem().Elem()
 	for _, module := range engine.FieldByName("sortedCompiledModules").Seq2() {
@@ -32,30 +33,39 @@ func nativeStackOf(f api.Function) nativeStack {
 
 func (s nativeStack) bytes() int { return s.slice.Cap() * s.itemBytes }
 
-// shallowStack is the most native stack of a module that has not gone deep, in bytes.
-const shallowStack = 3 << 20
+// shallowStackBytes is the largest native stack that a module may use unless its call counts as deep.
+const shallowStackBytes = 3 << 20
 
-// checkStack ends a module's call whose native stack is too large. It runs wherever a call can wait, so only calls that have a processor can be
-// above the limit. The stack of a deep call shares its room with the blocks.
-func (st *state) checkStack() {
-	if g := st.in.guest; g != nil {
-		size := g.stack.bytes() - shallowStack
-		if size > 0 && (!st.in.deep() || size+g.blocks.size > max(deepStacks, st.in.engine.limits.Memory/2)) {
-			st.halt(ErrStack)
-		}
+// checkStack halts a module's call if its native stack is too large. It runs at every point where a call can block, so
+// only calls that hold a processor can be over the limit. In a deep call, the stack and the Extism blocks share one
+// allowance.
+func (st *callState) checkStack() {
+	g := st.in.guest
+	if g == nil {
+		return
+	}
+	excess := g.stack.bytes() - shallowStackBytes
+	if excess <= 0 {
+		return
+	}
+	allowance := max(deepStackBytes, st.in.engine.limits.Memory/2)
+	if !st.in.isDeep() || excess+g.blocks.size > allowance {
+		st.halt(ErrStack)
 	}
 }
 
-// callBytes is what a small call of the module holds beside a script's: blocks, a native stack, and tables.
-func (m *module) callBytes() int64 { return int64(2*small + m.InstanceBytes) }
+// callBytes returns how much more memory a small call of this module needs than one of a script. It covers the Extism
+// blocks, the native stack and the tables.
+func (m *module) callBytes() int64 { return int64(2*smallCallBytes + m.InstanceBytes) }
 
-// heldBytes is what a running call holds now. All bytes that host calls have moved may still be in a buffer.
-func (st *state) heldBytes() int64 {
+// heldBytes returns an upper estimate of the memory that the running call holds now. For a module, it includes all bytes
+// that host calls have transferred, because they may still be in a buffer.
+func (st *callState) heldBytes() int64 {
 	n := st.in.size()
 	if g := st.in.guest; g != nil {
-		n += int64(g.blocks.heldBytes() + len(g.output) + g.varSize + g.stack.bytes() + st.moved)
-	} else if st.in.deep() && !st.in.grown {
-		n += deepStacks
+		n += int64(g.blocks.heldBytes() + len(g.output) + g.varSize + g.stack.bytes() + st.hostBytes)
+	} else if st.in.isDeep() && !st.in.hasDeepStacks {
+		n += deepStackBytes
 	}
 	return n
 }

@@ -128,7 +128,7 @@ func TestCopiesOfLocalsAreCounted(t *testing.T) {
 	const locals, blocks = 100, 100
 	const recurse = "\x20\x00\x04\x40\x20\x00\x41\x01\x6b\x10\x03\x05" + measureHeap + "\x0b" // n != 0 ? self(n-1) : project_key()
 	m := w.Module{Imports: sleeperImports, Functions: []w.Function{
-		w.Merging(locals, blocks, recurse), {Name: "few", Code: "\x41\x05\x10\x03"}, {Name: "many", Code: "\x41" + w.U(shallow-10) + "\x10\x03"},
+		w.Merging(locals, blocks, recurse), {Name: "few", Code: "\x41\x05\x10\x03"}, {Name: "many", Code: "\x41" + w.U(shallowDepth-10) + "\x10\x03"},
 	}}
 	var most, last int64
 	p := must(engineFor(t).Load(t.Context(), Bundle{Code: m.Bytes(), Reserve: func(kept, compiling int64) error {

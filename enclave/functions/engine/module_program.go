@@ -14,49 +14,52 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wasi"
 )
 
-// A module with these exports names its functions itself, as an interpreter does.
+// A module with these two exports defines its functions at run time, as an interpreter does. The first export outputs the
+// names of the functions, and the second receives every call.
 const exportLoad, exportCall = "claviger_load", "claviger_call"
 
-// exportMain runs the main function of a command.
+// exportMain is the entry point of a WASI command, which is a module that was built as a program and not as a library.
 const exportMain = "_start"
 
 const howToBuildLibrary = "-buildmode=c-shared (Go), crate-type cdylib (Rust) or -mexec-model=reactor (clang)"
 
-func (m *module) isCommand() bool { return m.callable(exportMain) && !m.callable(initializers[0]) }
+func (m *module) isCommand() bool { return m.isCallable(exportMain) && !m.isCallable(initializers[0]) }
 
 // moduleProgram implements runnable for a module.
 type moduleProgram struct {
 	*module
-	at    moduleState
-	again [][]string // the steps of the load that each call repeats, as names of exports
+	initial       moduleState // the state in which each call starts
+	repeatedSteps [][]string  // the start steps that each call must repeat from there, as lists of export names
 }
 
-// moduleState is all that an instance is between two steps, unless the module is SingleUse.
+// moduleState is the complete state of an instance between two start steps. For a SingleUse module it is incomplete,
+// because tables and segments are missing.
 type moduleState struct {
-	runs    []run
+	runs    []memoryRun
 	pages   uint32
 	globals []uint64
 	process wasi.Process
 }
 
-// steps returns the exports that start the module. A snapshot can be taken between two steps.
-func (m *module) steps() (steps [][]string) {
+// startSteps returns the exports that initialise the module, grouped into steps. A snapshot can be taken between steps.
+func (m *module) startSteps() (steps [][]string) {
 	var first []string
 	if m.Start {
 		first = append(first, meter.ExportStart)
 	}
-	if i := slices.IndexFunc(initializers, m.callable); i >= 0 {
+	if i := slices.IndexFunc(initializers, m.isCallable); i >= 0 {
 		first = append(first, initializers[i])
 	}
-	if m.callable(exportLoad) {
+	if m.isCallable(exportLoad) {
 		return [][]string{first, {exportLoad}}
 	}
 	return [][]string{first}
 }
 
+// initializers are the names under which toolchains export a library's constructors, in order of preference.
 var initializers = []string{"_initialize", "__wasm_call_ctors"}
 
-// loadWasm is Load for a bundle that is a module.
+// loadWasm implements Load for a bundle that is a WebAssembly module.
 func (e *Engine) loadWasm(ctx context.Context, b Bundle) (*Program, error) {
 	limits, err := limitsWithin(b.Limits, e.limits)
 	if err != nil {
@@ -75,79 +78,96 @@ func (e *Engine) loadWasm(ctx context.Context, b Bundle) (*Program, error) {
 	return p, nil
 }
 
-// loadModule starts a module with host calls off, and takes its snapshot.
+// loadModule initialises a module with host calls disabled, and takes its snapshot.
 func (e *Engine) loadModule(ctx context.Context, m *module, limits Limits, system wasi.Config) (*Program, error) {
 	if int(m.MemoryMin) > limits.Memory/pageSize {
-		return nil, m.startsTooLarge(limits)
+		return nil, m.initialMemoryError(limits)
 	}
-	at := &place{engine: e, owner: &share{}}
-	if err := at.enter(ctx); err != nil {
+	adm := &admission{engine: e, owner: &cpuDemand{}}
+	if err := adm.acquireSlots(ctx); err != nil {
 		return nil, err
 	}
-	defer at.leave()
-	if err := at.reserve(ctx, sizeWith(int64(m.MemoryMin)*pageSize+small)+m.callBytes()); err != nil {
+	defer adm.releaseAll()
+	if err := adm.reserveMemory(ctx, instanceBytes(int64(m.MemoryMin)*pageSize+smallCallBytes)+m.callBytes()); err != nil {
 		return nil, err
 	}
-	turn, err := e.cpu.begin(ctx, at.owner, true)
+	task, err := e.sched.startTask(ctx, adm.owner, true)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDeadline, err)
 	}
-	defer turn.end()
+	defer task.end()
+
 	in, err := m.instantiate(ctx, e)
 	if err != nil {
 		return nil, err
 	}
 	defer in.close(ctx)
-	in.maxPages.Set(uint64(min(limits.Memory/pageSize, int(m.MemoryMin)+small/pageSize)))
-	in.maxDepth.Set(shallow)
+	in.maxPages.Set(uint64(min(limits.Memory/pageSize, int(m.MemoryMin)+smallCallBytes/pageSize)))
+	in.maxDepth.Set(shallowDepth)
 	st, ctx, cancel := newState(ctx, in, nil, &limits, limits.LoadDeadline)
 	defer cancel()
-	st.place, st.turn = at, turn
-	in.guest.begin(ctx, st, wasi.NewProcess(system))
-	defer in.guest.end()
+	st.admission = adm
+	st.task = task
+
+	in.guest.beginCall(ctx, st, wasi.NewProcess(system))
+	defer in.guest.endCall()
 	p, err := in.guest.load()
 	if script, ok := errors.AsType[*ScriptError](err); ok {
-		logs := st.logs.all()
+		logs := st.logs.allLines()
 		script.logs = &logs
 	}
 	return p, withLimit(limits, err, limits.LoadDeadline, true)
 }
 
-// load runs the steps. The snapshot is from before the first step whose effect must not or cannot be in one: a seed of random numbers,
-// a variable, a table. Each call repeats the steps from there.
+// load runs the start steps, and returns the program. It takes the snapshot after the last step that can be captured. A
+// step cannot be captured if it draws random numbers, which must not repeat across calls, or if it leaves state outside
+// the snapshot, in an Extism variable or a table. Each call repeats the steps that follow the snapshot.
 func (g *guest) load() (*Program, error) {
-	st, code := g.st, &moduleProgram{module: g.module}
-	for i, step := range append(g.module.steps(), nil) {
-		var err error
-		if i == 0 || (!st.drawn && !g.module.SingleUse && g.vars == nil) {
-			code.again = nil
-			if code.at, err = g.state(); err != nil {
+	st := g.st
+	code := &moduleProgram{module: g.module}
+	steps := append(g.module.startSteps(), nil) // the empty last step allows a snapshot after all real steps
+	for i, step := range steps {
+		capturable := !st.drewRandom && !g.module.SingleUse && g.vars == nil
+		if i == 0 || capturable {
+			initial, err := g.captureState()
+			if err != nil {
 				return nil, err
 			}
+			code.initial = initial
+			code.repeatedSteps = nil
 		}
-		code.again = append(code.again, step)
-		if err := g.runAll(step); err != nil {
+		code.repeatedSteps = append(code.repeatedSteps, step)
+		if err := g.runExports(step); err != nil {
 			return nil, err
 		}
 	}
-	exports, err := g.exports()
+	exports, err := g.functionNames()
 	if err != nil {
 		return nil, err
 	}
-	// Calls get room for the pages of the whole load, which they may repeat.
-	snap := &snapshot{runs: code.at.runs, pages: uint32(st.in.pages.Get()), maxPages: uint32(st.limits.Memory / pageSize)}
+
+	// The snapshot records the memory size after the whole load, because a call may have to repeat the load.
+	snap := &snapshot{runs: code.initial.runs, pages: uint32(st.in.pages.Get()), maxPages: uint32(st.limits.Memory / pageSize)}
 	return &Program{
-		engine: st.in.engine, share: &share{}, code: code, snap: snap, limits: *st.limits, exports: exports, logs: st.logs.all(),
-		codeSize: g.module.size, callBytes: g.module.callBytes(),
+		engine:    st.in.engine,
+		demand:    &cpuDemand{},
+		code:      code,
+		snap:      snap,
+		limits:    *st.limits,
+		exports:   exports,
+		logs:      st.logs.allLines(),
+		codeSize:  g.module.size,
+		callBytes: g.module.callBytes(),
 	}, nil
 }
 
-// functionName is the name that callers use for an export. Extism's plug-ins often have hyphens, which a call cannot carry.
+// functionName returns the name by which callers invoke an export. The exports of Extism plug-ins often contain hyphens,
+// which are not allowed in the name of a function.
 func functionName(export string) string { return strings.ReplaceAll(export, "-", "_") }
 
-// exportOf is the inverse of functionName. An export with exactly that name comes first.
+// exportOf is the inverse of functionName. It prefers an export whose name matches exactly.
 func (m *module) exportOf(function string) string {
-	if !m.callable(function) {
+	if !m.isCallable(function) {
 		for _, f := range m.Exports {
 			if functionName(f.Name) == function && hasExtismType(f) {
 				return f.Name
@@ -157,28 +177,46 @@ func (m *module) exportOf(function string) string {
 	return function
 }
 
-// exports returns the sorted names of the functions, after the load.
-func (g *guest) exports() (names []string, err error) {
-	if m := g.module; !m.callable(exportLoad) {
-		for _, f := range m.Exports {
-			switch {
-			case !hasExtismType(f) || (strings.HasPrefix(f.Name, "_") && (f.Name != exportMain || !m.isCommand())):
-			case exportName.MatchString(functionName(f.Name)) && f.Name[0] != '-':
-				names = append(names, functionName(f.Name))
-			default:
-				g.st.logs.add("engine", fmt.Appendf(nil, "the export %.100q cannot be called: use letters, digits, _ and - in its name", f.Name))
-			}
+// functionNames returns the sorted names of the module's functions. The start steps must have run.
+func (g *guest) functionNames() ([]string, error) {
+	var names []string
+	if g.module.isCallable(exportLoad) {
+		if !g.module.isCallable(exportCall) || json.Unmarshal(g.output, &names) != nil {
+			return nil, badModule("LinkError", "%s must output a JSON array of names, and needs the export %s", exportLoad, exportCall)
 		}
+	} else {
+		names = g.namesOfExports()
 		if len(names) == 0 {
 			return nil, badModule("LinkError", "the module exports no function without parameters that returns an i32; build a library: %s", howToBuildLibrary)
 		}
-	} else if !m.callable(exportCall) || json.Unmarshal(g.output, &names) != nil {
-		return nil, badModule("LinkError", "%s must output a JSON array of names, and needs the export %s", exportLoad, exportCall)
 	}
-	return sortedExports(slices.Compact(slices.Sorted(slices.Values(names))))
+	slices.Sort(names)
+	return sortedExports(slices.Compact(names))
 }
 
-func (g *guest) state() (moduleState, error) {
+// namesOfExports returns the function names of the module's callable exports. It skips exports that start with an
+// underscore, except the entry point of a command, and logs exports whose names are invalid.
+func (g *guest) namesOfExports() (names []string) {
+	for _, f := range g.module.Exports {
+		if !hasExtismType(f) {
+			continue
+		}
+		isCommandEntry := f.Name == exportMain && g.module.isCommand()
+		if strings.HasPrefix(f.Name, "_") && !isCommandEntry {
+			continue
+		}
+		name := functionName(f.Name)
+		if !exportName.MatchString(name) || f.Name[0] == '-' {
+			g.st.logs.add("engine", fmt.Appendf(nil, "the export %.100q cannot be called: use letters, digits, _ and - in its name", f.Name))
+			continue
+		}
+		names = append(names, name)
+	}
+	return names
+}
+
+// captureState copies the instance's memory, globals and WASI state.
+func (g *guest) captureState() (moduleState, error) {
 	s := moduleState{pages: uint32(g.st.in.pages.Get()), process: g.process.Clone()}
 	for _, global := range g.globals {
 		s.globals = append(s.globals, global.Get())
@@ -194,11 +232,16 @@ func (c *moduleProgram) instantiate(ctx context.Context, e *Engine) (*instance, 
 
 var errSingleUse = errors.New("engine: the instance cannot be reset")
 
-// reset writes every byte of memory and every mutable global. Memory cannot shrink, and loads reach all of it. So a tenant's module
-// always starts with the same real size. Python's code has no such loads.
+// reset implements runnable. It overwrites every byte of memory and every mutable global.
+//
+// Real memory cannot shrink, and load instructions can reach all of it, even beyond the size that memory.size reports. So
+// reset refuses an instance of a tenant's module whose memory has grown, and such a module always starts with the same
+// real size. The Python interpreter, which the host provides, makes no such loads.
 func (c *moduleProgram) reset(p *Program, in *instance) error {
 	have := in.mem.Size() / pageSize
-	if (c.SingleUse && in.guest.used) || (have > p.snap.pages && c.size > 0) {
+	isTenantModule := c.size > 0
+	hasGrown := have > p.snap.pages
+	if (c.SingleUse && in.guest.used) || (isTenantModule && hasGrown) {
 		return errSingleUse
 	}
 	if have < p.snap.pages {
@@ -207,44 +250,54 @@ func (c *moduleProgram) reset(p *Program, in *instance) error {
 		}
 	}
 	view, _ := in.mem.Read(0, in.mem.Size())
-	writeRuns(view, c.at.runs, gap{})
+	writeRuns(view, c.initial.runs, memoryGap{})
 	for i, global := range in.guest.globals {
-		global.Set(c.at.globals[i])
+		global.Set(c.initial.globals[i])
 	}
 	in.resetMeter(p.snap)
-	in.pages.Set(uint64(c.at.pages))
+	in.pages.Set(uint64(c.initial.pages))
 	return nil
 }
 
-func (c *moduleProgram) run(ctx context.Context, _ *Program, st *state, function string, args []byte) ([]byte, error) {
+// run implements runnable.
+func (c *moduleProgram) run(ctx context.Context, _ *Program, st *callState, function string, args []byte) ([]byte, error) {
 	g := st.in.guest
-	g.begin(ctx, st, c.at.process.Clone())
-	defer g.end()
-	host, logs := st.host, st.logs // as in evaluateAgain
+	g.beginCall(ctx, st, c.initial.process.Clone())
+	defer g.endCall()
+
+	// Repeat the start steps that are not in the snapshot, with host calls disabled and the log discarded.
+	host := st.host
+	logs := st.logs
 	st.host = nil
-	for _, step := range c.again {
-		if err := g.runAll(step); err != nil {
+	for _, step := range c.repeatedSteps {
+		if err := g.runExports(step); err != nil {
 			return nil, err
 		}
 	}
-	st.host, st.logs = host, logs
-	g.function, g.output, g.thrown = function, nil, nil
-	if c.callable(exportLoad) {
-		function = exportCall
-	} else {
-		function, args = c.exportOf(function), inputOf(args)
+	st.host = host
+	st.logs = logs
+
+	g.function = function
+	g.output = nil
+	g.thrown = nil
+	export := exportCall
+	input := args
+	if !c.isCallable(exportLoad) {
+		export = c.exportOf(function)
+		input = inputOf(args)
 	}
-	g.input = bytes.Clone(args)
+	g.input = bytes.Clone(input)
 	g.inputBlock = g.blocks.add(g.input)
-	if err := g.run(function); err != nil && !errors.Is(err, errExited) {
+	if err := g.runExport(export); err != nil && !errors.Is(err, errExited) {
 		return nil, err
 	}
 	return resultOf(g.output, st.limits.Response)
 }
 
-// inputOf turns arguments into Extism's input. One string is its text, one other value is its JSON, and several are their array.
+// inputOf converts the JSON array of arguments into Extism's input. A single string becomes its text, any other single
+// value becomes its JSON, and several values stay an array.
 func inputOf(args []byte) []byte {
-	var list [2]json.RawMessage // further ones are skipped
+	var list [2]json.RawMessage // Unmarshal discards any further elements
 	if json.Unmarshal(args, &list) != nil || list[1] != nil {
 		return args
 	}
@@ -255,7 +308,8 @@ func inputOf(args []byte) []byte {
 	return list[0]
 }
 
-// resultOf turns Extism's output into a result. JSON stays as it is, other text becomes a string, and nothing becomes null.
+// resultOf converts Extism's output into a JSON result. Valid JSON is kept, other text becomes a string, and empty output
+// becomes null.
 func resultOf(output []byte, limit int) ([]byte, error) {
 	switch {
 	case len(output) == 0:

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// partGlobals has the parts of the prelude that are built on first use, prelude/parts/NAME.js, with the globals of each. A
-// snapshot is copied for each call, so it holds only what its bundle names.
+// partGlobals maps each part of the prelude to the globals that it defines. A part is a file prelude/parts/NAME.js that is
+// built only when needed. The snapshot is copied for every call, so it contains only the parts that its bundle mentions.
 var partGlobals = map[string][]string{
 	"url":   {"URL", "URLSearchParams"},
 	"event": {"Event", "CustomEvent", "EventTarget", "AbortSignal", "AbortController"},
@@ -19,14 +19,14 @@ var partGlobals = map[string][]string{
 	"fetch":        {"fetch", "Headers", "Request", "Response"},
 	"subtle":       {"CryptoKey"},
 	"compression":  {"CompressionStream", "DecompressionStream"},
-	"locale":       {}, // of methods
+	"locale":       {}, // implements methods of built-in objects
 	"later":        {},
 	"worker":       {"ClavigerWorker"},
 	"namespace":    {},
-	"workerstream": {}, // only workers have its globals
+	"workerstream": {}, // its globals exist only in workers
 }
 
-// partOf is the part of each global.
+// partOf maps a name in a bundle's source to the part that is built in advance if the name occurs.
 var partOf = func() map[string]string {
 	of := map[string]string{}
 	for part, globals := range partGlobals {
@@ -34,14 +34,15 @@ var partOf = func() map[string]string {
 			of[name] = part
 		}
 	}
-	of["subtle"] = "subtle" // of crypto
+	of["subtle"] = "subtle" // as in crypto.subtle
 	for _, name := range []string{"IdentityTransformStream", "FixedLengthStream", "DigestStream"} {
-		of[name] = "stream" // the larger part below workerstream
+		of[name] = "stream" // workerstream defines these, but it builds on stream, which is larger
 	}
 	return of
 }()
 
-// partsIn returns the parts that a bundle names, sorted. Names in comments and texts count too: that costs some memory.
+// partsIn returns the sorted names of the parts whose globals a bundle mentions. A mention in a comment or a string counts
+// too, which only costs some memory.
 func partsIn(code []byte) []string {
 	found := map[string]bool{}
 	for i := 0; i < len(code); i++ {
@@ -59,12 +60,16 @@ func partsIn(code []byte) []string {
 	return slices.Sorted(maps.Keys(found))
 }
 
+// isNamePart reports whether c is an ASCII character that can occur in a JavaScript identifier.
 func isNamePart(c byte) bool {
-	return ('a' <= c|0x20 && c|0x20 <= 'z') || ('0' <= c && c <= '9') || c == '_' || c == '$'
+	isLetter := ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z')
+	isDigit := '0' <= c && c <= '9'
+	return isLetter || isDigit || c == '_' || c == '$'
 }
 
-// buildParts makes parts before a bundle runs, so that its calls find them made.
-func (st *state) buildParts(ctx context.Context, env *environment, parts []string) error {
+// buildParts builds parts of the prelude before the bundle runs, so that they are in the snapshot. Reading any global of a
+// part builds it.
+func (st *callState) buildParts(ctx context.Context, env *environment, parts []string) error {
 	if len(parts) == 0 {
 		return nil
 	}
@@ -76,11 +81,11 @@ func (st *state) buildParts(ctx context.Context, env *environment, parts []strin
 	return err
 }
 
-// part compiles one part and returns its function. Evaluating the text makes that function and runs nothing else, so it may
-// happen inside a host call.
-func (c *hostCall) part() value {
-	name := string(c.text(1, 32))
-	if _, ok := partGlobals[name]; c.bad || !ok {
+// compilePart implements opPart. It compiles the part whose name is argument 1, and returns it as a function.
+// Evaluating the source only creates that function and runs no script code, so it is safe inside a host call.
+func (c *hostCall) compilePart() value {
+	name := string(c.textArg(1, 32))
+	if _, ok := partGlobals[name]; c.badArgs || !ok {
 		return c.refuse(refuseInvalid)
 	}
 	file, err := preludeFiles.ReadFile("prelude/parts/" + name + ".js")

@@ -6,8 +6,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine/pattern"
 )
 
-// patternCall is the number of arguments by which the compiler of regular expressions calls the host (package jsmodule). No call of a
-// script has as many.
+// patternCall is the argument count with which QuickJS's regular expression compiler calls the host primitive; package
+// jsmodule patches in that call. No call from a script can have that many arguments.
 const patternCall = 1<<32 - 1
 
 // Flags of libregexp.h.
@@ -19,31 +19,41 @@ const (
 	regexpSets       = 1 << 8
 )
 
-// compilePattern is called with (ctx, flags, patternCall, pointer to text and length) and returns the text to compile, whose length it
-// puts in the place of the old one. What cannot be translated becomes a text that the compiler refuses.
-func (st *state) compilePattern(ctx context.Context, stack []uint64) {
-	js, flags, at := stack[0], stack[1], uint32(stack[3])
+// compilePattern translates newer regular expression syntax into syntax that QuickJS can compile. The stack holds (ctx,
+// flags, patternCall, argv), where argv points to the address and the length of the pattern. The function returns the
+// address of the pattern to compile, and overwrites the length. A pattern that cannot be translated is replaced with an
+// invalid one, so that QuickJS throws a syntax error.
+func (st *callState) compilePattern(ctx context.Context, stack []uint64) {
+	js := stack[0]
+	flags := stack[1]
+	at := uint32(stack[3])
 	text, _ := st.in.mem.ReadUint32Le(at)
-	stack[0] = uint64(text)
+	stack[0] = uint64(text) // by default, QuickJS compiles the original
 	n, _ := st.in.mem.ReadUint32Le(at + 4)
 	old, ok := st.in.mem.Read(text, n)
 	if !ok {
 		st.halt(ErrTrap)
 	}
 	translated, err := pattern.Translate(old, pattern.Flags{
-		IgnoreCase: flags&regexpIgnoreCase != 0, Multiline: flags&regexpMultiline != 0, DotAll: flags&regexpDotAll != 0,
-		Unicode: flags&regexpUnicode != 0, Sets: flags&regexpSets != 0,
+		IgnoreCase: flags&regexpIgnoreCase != 0,
+		Multiline:  flags&regexpMultiline != 0,
+		DotAll:     flags&regexpDotAll != 0,
+		Unicode:    flags&regexpUnicode != 0,
+		Sets:       flags&regexpSets != 0,
 	})
 	if err != nil {
 		translated = []byte("(?")
 	}
-	if len(translated) == len(old) && (len(old) == 0 || &translated[0] == &old[0]) {
+	unchanged := len(translated) == len(old) && (len(old) == 0 || &translated[0] == &old[0])
+	if unchanged {
 		return
 	}
-	if st.inHost { // the prelude's own parts
+	if st.inHost { // only the prelude's parts are compiled inside a host call, and they need no translation
 		st.halt(ErrTrap)
 	}
-	st.pause() // the work is the call's
+	st.checkpoint() // the translation counts as the call's own time
+
+	// Replace the original with a C string that QuickJS owns, because QuickJS frees it after compiling.
 	leave := st.enterHost()
 	defer leave()
 	p := uint32(st.in.reenter(ctx, fnMalloc, uint64(len(translated)+1)))

@@ -6,19 +6,20 @@ import (
 	"sync"
 )
 
-// pool keeps clean instances for the next calls, and compiled modules for the next loads: a bounded number and, from a budget,
-// of bytes over all programs. The longest unused is given up first.
+// pool keeps clean instances for later calls, and compiled modules for later loads. It is shared by all programs. The
+// number of items is limited by max, and their size by the budget. The least recently used item is evicted first.
 type pool struct {
-	mu     sync.Mutex
-	items  []idle // oldest first
-	max    int
-	budget *Budget
-	ended  int64 // items given up to make room
+	mu      sync.Mutex
+	items   []idleEntry // oldest first
+	max     int
+	budget  *Budget
+	evicted int64 // number of items that were evicted to make room
 }
 
-// idle is an instance that equals its program's snapshot, or a module without a holder.
-type idle struct {
-	owner any // a *Program, or the *module
+// idleEntry is an item in the pool: an instance that has been reset to its program's snapshot, or a module without
+// holders.
+type idleEntry struct {
+	owner any // the *Program of an instance, or the *module itself
 	item  poolItem
 	bytes int64
 }
@@ -28,12 +29,13 @@ type poolItem interface {
 	close(context.Context)
 }
 
-// take removes the program's most recently used instance, or returns nil.
-func (p *pool) take(owner *Program) *instance {
+// takeInstance removes and returns the program's most recently used instance. It returns nil if there is none.
+func (p *pool) takeInstance(owner *Program) *instance {
 	in, _ := p.remove(owner).(*instance)
 	return in
 }
 
+// remove removes and returns the owner's most recently used item. It returns nil if there is none.
 func (p *pool) remove(owner any) poolItem {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -47,18 +49,18 @@ func (p *pool) remove(owner any) poolItem {
 	return nil
 }
 
-// put adds an item and ends the oldest while there are too many or they are too large. When others use up the budget,
-// the item itself ends.
+// put adds an item, and evicts the oldest items until both the number and the size fit. If other users have exhausted the
+// budget, put closes the new item instead.
 func (p *pool) put(ctx context.Context, owner any, item poolItem) {
-	it := idle{owner, item, item.size()}
+	it := idleEntry{owner, item, item.size()}
 	var out []poolItem
 	p.mu.Lock()
 	for len(p.items) >= p.max && len(p.items) > 0 {
-		out = append(out, p.oldest())
+		out = append(out, p.removeOldest())
 	}
 	kept := p.max > 0 && p.budget.Reserve(it.bytes)
 	for !kept && p.max > 0 && len(p.items) > 0 {
-		out = append(out, p.oldest())
+		out = append(out, p.removeOldest())
 		kept = p.budget.Reserve(it.bytes)
 	}
 	if kept {
@@ -66,49 +68,53 @@ func (p *pool) put(ctx context.Context, owner any, item poolItem) {
 	} else {
 		out = append(out, item)
 	}
-	p.ended += int64(len(out))
+	p.evicted += int64(len(out))
 	p.mu.Unlock()
 	for _, item := range out {
 		item.close(ctx)
 	}
 }
 
-// oldest removes the longest unused item. The caller holds p.mu.
-func (p *pool) oldest() poolItem {
+// removeOldest removes and returns the least recently used item. The caller holds p.mu.
+func (p *pool) removeOldest() poolItem {
 	it := p.items[0]
 	p.items = slices.Delete(p.items, 0, 1)
 	p.budget.Release(it.bytes)
 	return it.item
 }
 
-// trim ends the longest unused item and reports whether there was one.
-func (p *pool) trim(ctx context.Context) bool {
+// evictOldest closes the least recently used item, and reports whether there was one.
+func (p *pool) evictOldest(ctx context.Context) bool {
 	p.mu.Lock()
 	if len(p.items) == 0 {
 		p.mu.Unlock()
 		return false
 	}
-	item := p.oldest()
-	p.ended++
+	item := p.removeOldest()
+	p.evicted++
 	p.mu.Unlock()
 	item.close(ctx)
 	return true
 }
 
-// spare takes n bytes of the budget for a call, and reports whether it did. Half of the budget stays free for what its owner needs
-// meanwhile. Idle modules may have half of that, so that calls seldom undo a compilation. The oldest idle items make room if that is enough.
-func (p *pool) spare(ctx context.Context, n int64) bool {
-	for half := p.budget.Limit() / 2; ; {
+// reserveForCall reserves n bytes of the budget for a call, and reports whether it succeeded. It keeps half of the budget
+// free for the budget's owner. Idle modules may occupy half of that headroom, so that calls rarely evict a compiled
+// module. The function evicts the oldest idle items, but only if evicting can free enough.
+func (p *pool) reserveForCall(ctx context.Context, n int64) bool {
+	headroom := p.budget.Limit() / 2
+	for {
 		all, modules := p.idleBytes()
-		if p.budget.room(n + half - min(modules, half/2)) {
+		if p.budget.hasFree(n + headroom - min(modules, headroom/2)) {
 			return p.budget.Reserve(n)
 		}
-		if !p.budget.room(n+half-all) || !p.trim(ctx) {
+		evictionCanHelp := p.budget.hasFree(n + headroom - all)
+		if !evictionCanHelp || !p.evictOldest(ctx) {
 			return false
 		}
 	}
 }
 
+// idleBytes returns the size of all idle items, and the size of the modules among them.
 func (p *pool) idleBytes() (all, modules int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -121,9 +127,9 @@ func (p *pool) idleBytes() (all, modules int64) {
 	return all, modules
 }
 
-// drop ends the program's instances.
-func (p *pool) drop(ctx context.Context, owner *Program) {
-	for in := p.take(owner); in != nil; in = p.take(owner) {
+// closeInstances closes all idle instances of a program.
+func (p *pool) closeInstances(ctx context.Context, owner *Program) {
+	for in := p.takeInstance(owner); in != nil; in = p.takeInstance(owner) {
 		in.close(ctx)
 	}
 }

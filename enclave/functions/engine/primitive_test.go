@@ -96,17 +96,17 @@ func withPrimitive(t *testing.T, host Host, f string) []byte {
 	check := func(v value, err error) value {
 		t.Helper()
 		if err != nil {
-			t.Fatal(st.explain(ctx, &env, err))
+			t.Fatal(st.explainFailure(ctx, &env, err))
 		}
 		return v
 	}
-	name, err := in.put(ctx, []byte("host"))
+	name, err := in.copyIn(ctx, []byte("host"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	primitive := check(in.call(ctx, fnNewCFunction2, uint64(env.context), uint64(e.callSlot), uint64(name), 6, 0, 0))
 	answer := check(in.callValue(ctx, &env, check(in.eval(ctx, &env, []byte("("+f+")"), "test", evalGlobal)), primitive))
-	text, err := in.text(ctx, &env, answer, 1<<20)
+	text, err := in.copyString(ctx, &env, answer, 1<<20)
 	if err != nil {
 		t.Fatal(err)
 	}

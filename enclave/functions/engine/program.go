@@ -14,44 +14,48 @@ import (
 	"github.com/claviger/claviger/internal/python"
 )
 
-// Bundle is the code of one deployment: an ES module, a script that assigns the global cclexports, a WebAssembly module, or a project in Python.
+// Bundle is the code of one deployment: an ES module, a script that assigns the global cclexports, a WebAssembly module,
+// or a Python project.
 type Bundle struct {
-	Code []byte // UTF-8, or WebAssembly that may be in gzip
-	// Limits of this program: a zero field takes the engine's, and none may exceed it. Code has no effect.
+	Code []byte // UTF-8 source, or WebAssembly that may be compressed with gzip
+	// Limits are the limits of this program. A zero field selects the engine's limit, and no field may exceed that.
+	// Limits.Code has no effect here.
 	Limits Limits
-	// Lenient bundles were deployed when the engine passed over what it does not know, and owners had no reason to write them otherwise.
-	// For them it still does: results, values and logs have what JSON.stringify gives, so nobody reads more than before, and locales
-	// and unknown options of kv have no effect.
+	// Lenient marks a bundle that was deployed when the engine still ignored what it did not support, so that its owner
+	// had no reason to avoid that. It keeps the old behaviour. Results, stored values and logs contain what
+	// JSON.stringify produces, so they reveal no more than before. Locales and unknown kv options have no effect.
 	Lenient bool
-	// ByCodePoint bundles were deployed when localeCompare without a locale compared code points. For them, and for Lenient ones, it still
-	// does: they may keep lists that were sorted so.
+	// ByCodePoint marks a bundle that was deployed when localeCompare without a locale compared code points. Such bundles,
+	// and Lenient ones, keep that order, because they may have stored lists that are sorted by it.
 	ByCodePoint bool
-	// WithoutEnv bundles were deployed before there was the global env, and do not find it. They may use that name for something else.
+	// WithoutEnv marks a bundle that was deployed before the global env existed. The global is hidden from it, because it
+	// may use that name for something else.
 	WithoutEnv bool
-	// Interpreter returns the archive of the interpreter that a bundle in Python names. Load asks only if the engine has not compiled
-	// that one, and checks its hash.
+	// Interpreter returns the archive of the interpreter that a Python bundle requires. Load calls it only if the engine
+	// has not compiled that interpreter yet, and verifies the archive's hash.
 	Interpreter func() ([]byte, error)
-	// Owner names who deployed the bundle. Owners take turns at the compiler of modules.
+	// Owner identifies who deployed the bundle. Owners take turns at compiling modules.
 	Owner string
-	// Reserve, if set, learns how many bytes a module needs from now on: for its code, and beside that while it compiles. It is called
-	// before each step of the compilation, and at the end. It may wait. An error ends the load.
+	// Reserve, if set, is told how many bytes a module needs from now on: kept for its code, and compiling in addition
+	// while it is being compiled. It is called before each step of the compilation, and once at the end. It may block.
+	// If it returns an error, the load fails.
 	Reserve func(kept, compiling int64) error
 }
 
-// Program is a bundle that was evaluated once: a snapshot from which every call starts. It is safe for concurrent use.
+// Program is an evaluated bundle. It holds the snapshot from which every call starts, and is safe for concurrent use.
 type Program struct {
-	engine    *Engine
-	code      runnable
-	codeSize  int   // bytes of compiled code that the program pays for
-	callBytes int64 // that each call of a module holds beside its instance
-	snap      *snapshot
-	binding   [32]byte // of its image
-	limits    Limits
-	exports   []string
-	logs      []LogLine
-	share     *share // apart, or the scheduler's records would keep a closed program in memory
-	anew      value  // the compiled bundle, if each call evaluates it; else 0
-	past      past
+	engine         *Engine
+	code           runnable
+	codeSize       int   // bytes of compiled code that are charged to the program
+	callBytes      int64 // bytes that each call of a module needs in addition to its instance
+	snap           *snapshot
+	binding        [32]byte // see Engine.imageBinding
+	limits         Limits
+	exports        []string
+	logs           []LogLine
+	demand         *cpuDemand // allocated separately, or the scheduler's records would keep a closed program in memory
+	compiledBundle value      // set if each call must evaluate the bundle again, otherwise 0; see Engine.evaluateBundle
+	legacy         legacyFlags
 
 	releaseModule func() // nil unless the bundle is a module
 }
@@ -59,9 +63,9 @@ type Program struct {
 // runnable is the part of a program that depends on its language.
 type runnable interface {
 	instantiate(ctx context.Context, e *Engine) (*instance, error)
-	// reset makes an instance equal to the snapshot. An instance for which that fails is closed.
+	// reset restores an instance to the program's snapshot. If it fails, the caller must close the instance.
 	reset(p *Program, in *instance) error
-	run(ctx context.Context, p *Program, st *state, function string, args []byte) ([]byte, error)
+	run(ctx context.Context, p *Program, st *callState, function string, args []byte) ([]byte, error)
 }
 
 // javaScript implements runnable for a script.
@@ -73,46 +77,50 @@ func (javaScript) instantiate(ctx context.Context, e *Engine) (*instance, error)
 
 func (javaScript) reset(p *Program, in *instance) error { return in.restore(p.snap) }
 
-func (javaScript) run(ctx context.Context, p *Program, st *state, function string, args []byte) (out []byte, err error) {
-	st.runScript(ctx, func() { out, err = st.call(ctx, p.snap.env, p.anew, function, args) })
+func (javaScript) run(ctx context.Context, p *Program, st *callState, function string, args []byte) (out []byte, err error) {
+	st.runScript(ctx, func() { out, err = st.callFunction(ctx, p.snap.env, p.compiledBundle, function, args) })
 	return out, err
 }
 
-// past says what a bundle finds as it was in earlier releases. The numbers are known to prelude/start.js.
-type past int32
+// legacyFlags selects behaviour of earlier releases for a bundle; see the fields of Bundle. The values must match those in
+// prelude/start.js.
+type legacyFlags int32
 
 const (
-	pastLenient past = 1 << iota
-	pastOrder
-	pastEnv
+	legacyLenient legacyFlags = 1 << iota
+	legacyOrder
+	legacyNoEnv
 )
 
-func (b *Bundle) past() (p past) {
+func (b *Bundle) legacyFlags() (p legacyFlags) {
 	if b.Lenient {
-		p |= pastLenient
+		p |= legacyLenient
 	}
 	if b.Lenient || b.ByCodePoint {
-		p |= pastOrder
+		p |= legacyOrder
 	}
 	if b.WithoutEnv {
-		p |= pastEnv
+		p |= legacyNoEnv
 	}
 	return p
 }
 
 var exportName = regexp.MustCompile(`^[A-Za-z_$][A-Za-z0-9_$]{0,127}$`)
 
-// moduleSyntax finds text that only a module can have; it chooses between two error messages, nothing else.
+// moduleSyntax matches statements that only an ES module can contain. It is used only to choose between two error
+// messages.
 var moduleSyntax = regexp.MustCompile(`(?m)^\s*(export|import)\b`)
 
-// Load evaluates a bundle with host calls off: kv, fetch and keys of the project throw, and the clock stands at the epoch, so
-// the snapshot holds nothing that a later call must not share. A bundle that draws random numbers meanwhile is evaluated again for
-// each call. Its errors are those of Call and ErrNoExports.
+// Load evaluates a bundle and returns its program. Host calls are disabled during the evaluation: kv, fetch and the
+// project's keys throw exceptions, and the clock reports the epoch. So the snapshot contains nothing that later calls
+// must not share. A bundle that draws random numbers during the evaluation is evaluated again for each call. Load
+// returns the same errors as Call, and also ErrNoExports.
 func (e *Engine) Load(ctx context.Context, b Bundle) (*Program, error) {
-	if engineapi.IsModule(b.Code) { // it has a limit of its own
+	// Modules and Python bundles have their own size limits.
+	if engineapi.IsModule(b.Code) {
 		return e.loadWasm(ctx, b)
 	}
-	if python.IsBundle(b.Code) { // so has Python
+	if python.IsBundle(b.Code) {
 		return e.loadPython(ctx, b)
 	}
 	if len(b.Code) > e.limits.Code {
@@ -125,19 +133,26 @@ func (e *Engine) Load(ctx context.Context, b Bundle) (*Program, error) {
 	if err != nil {
 		return nil, err
 	}
-	at := &place{engine: e, owner: &share{}}
-	if err := at.enter(ctx); err != nil {
+	return e.loadScript(ctx, b, limits)
+}
+
+// loadScript evaluates a JavaScript bundle in a new instance. It waits for a permit, memory and a processor as a call
+// does.
+func (e *Engine) loadScript(ctx context.Context, b Bundle, limits Limits) (*Program, error) {
+	adm := &admission{engine: e, owner: &cpuDemand{}}
+	if err := adm.acquireSlots(ctx); err != nil {
 		return nil, err
 	}
-	defer at.leave()
-	if err := at.reserve(ctx, sizeWith(int64(e.base.pages*pageSize+small))); err != nil {
+	defer adm.releaseAll()
+	if err := adm.reserveMemory(ctx, instanceBytes(int64(e.base.pages*pageSize+smallCallBytes))); err != nil {
 		return nil, err
 	}
-	turn, err := e.cpu.begin(ctx, at.owner, true)
+	task, err := e.sched.startTask(ctx, adm.owner, true)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDeadline, err)
 	}
-	defer turn.end()
+	defer task.end()
+
 	in, err := e.newInstance(ctx)
 	if err != nil {
 		return nil, err
@@ -148,18 +163,22 @@ func (e *Engine) Load(ctx context.Context, b Bundle) (*Program, error) {
 	}
 	st, ctx, cancel := newState(ctx, in, nil, &limits, limits.LoadDeadline)
 	defer cancel()
-	st.place, st.turn, st.past = at, turn, b.past()
+	st.admission = adm
+	st.task = task
+	st.legacy = b.legacyFlags()
+
 	var p *Program
 	st.runScript(ctx, func() {
-		if p, err = e.evaluate(ctx, st, b); err == nil {
+		p, err = e.evaluateBundle(ctx, st, b)
+		if err == nil {
 			return
 		}
 		env := e.base.env
-		err = st.explain(ctx, &env, err)
+		err = st.explainFailure(ctx, &env, err)
 		if script, ok := errors.AsType[*ScriptError](err); ok {
-			logs := st.logs.all()
+			logs := st.logs.allLines()
 			script.logs = &logs
-			st.locate(ctx, &env, b.Code, script)
+			st.locateSyntaxError(ctx, &env, b.Code, script)
 		}
 	})
 	if err != nil {
@@ -168,12 +187,16 @@ func (e *Engine) Load(ctx context.Context, b Bundle) (*Program, error) {
 	return p, nil
 }
 
-func (st *state) evalFunction(ctx context.Context, env *environment, f value) (value, error) {
+// evalFunction runs the compiled script or ES module f. If it throws, the error is errException.
+func (st *callState) evalFunction(ctx context.Context, env *environment, f value) (value, error) {
 	v, err := st.in.call(ctx, fnEvalFunction, uint64(env.context), f)
-	if err == nil && tagOf(v) == tagException {
-		err = errException
+	if err != nil {
+		return v, err
 	}
-	return v, err
+	if tagOf(v) == tagException {
+		return v, errException
+	}
+	return v, nil
 }
 
 // Exports returns the names that Call accepts, sorted.
@@ -182,70 +205,80 @@ func (p *Program) Exports() []string { return slices.Clone(p.exports) }
 // Logs returns what the bundle logged while it was evaluated.
 func (p *Program) Logs() []LogLine { return slices.Clone(p.logs) }
 
-// Size is the number of bytes that the program's snapshot and compiled module occupy.
+// Size returns the number of bytes that the program's snapshot and compiled module occupy.
 func (p *Program) Size() int { return p.snap.size() + p.codeSize }
 
 // Limits returns the limits of the program's calls.
 func (p *Program) Limits() Limits { return p.limits }
 
-// Close gives up the program's idle instances. Calls still running finish, and later ones work, only slower. A compiled module becomes
-// idle, and may serve a later load.
+// Close frees the program's idle instances. Running calls finish normally, and later calls still work, but are slower. The
+// program's compiled module, if any, becomes idle, and a later load may reuse it.
 func (p *Program) Close(ctx context.Context) {
-	p.engine.pool.drop(ctx, p)
+	p.engine.pool.closeInstances(ctx, p)
 	if p.releaseModule != nil {
 		p.releaseModule()
 	}
 }
 
-// Call runs one exported function on a fresh copy of the snapshot and returns its result as JSON (undefined becomes
-// null). args is a JSON array. Host errors, limits and exceptions are typed; Result holds logs and usage in any case.
+// Call runs one exported function on a fresh copy of the snapshot. The argument args is a JSON array. The result is JSON,
+// with null for undefined. Host errors, exceeded limits and exceptions can be matched with errors.Is and errors.As. The
+// Result contains the log and the usage even if the function fails.
 func (p *Program) Call(ctx context.Context, function string, args []byte, host Host) (Result, error) {
 	if err := p.checkCall(function, args, host); err != nil {
 		return Result{}, err
 	}
-	if p.engine.closing() {
+	if p.engine.isClosing() {
 		return Result{}, ErrClosed
 	}
 	p.engine.calls.RLock()
 	defer p.engine.calls.RUnlock()
-	at := &place{engine: p.engine, owner: p.share}
-	if err := at.enter(ctx); err != nil {
+
+	// Obtain a permit, memory, a processor and an instance, in that order.
+	adm := &admission{engine: p.engine, owner: p.demand}
+	if err := adm.acquireSlots(ctx); err != nil {
 		return Result{}, err
 	}
-	defer at.leave()
-	in, err := p.take(ctx, at)
+	defer adm.releaseAll()
+	in, err := p.reserveInstance(ctx, adm)
 	if err != nil {
 		return Result{}, err
 	}
-	turn, err := p.engine.cpu.begin(ctx, p.share, in == nil)
+	task, err := p.engine.sched.startTask(ctx, p.demand, in == nil)
 	if err != nil {
 		if in != nil {
 			p.engine.pool.put(ctx, p, in)
 		}
 		return Result{}, fmt.Errorf("%w: %w", ErrDeadline, err)
 	}
-	defer turn.end()
+	defer task.end()
 	if in == nil {
-		if in, err = p.start(ctx); err != nil {
+		in, err = p.startInstance(ctx)
+		if err != nil {
 			return Result{}, err
 		}
 	}
+
 	start := time.Now()
 	st, runCtx, cancel := newState(ctx, in, host, &p.limits, p.limits.Deadline)
 	defer cancel()
-	st.place, st.turn, st.past = at, turn, p.past
+	st.admission = adm
+	st.task = task
+	st.legacy = p.legacy
 	out, err := p.code.run(runCtx, p, st, function, args)
 	err = withLimit(p.limits, err, p.limits.Deadline, false)
-	st.out.end()
-	st.codecs.end()
-	res := Result{Value: out, Logs: st.logs.all(), LogsTruncated: st.logs.truncated, Usage: st.usage(start)}
-	// What a script throws leaves the instance as sound as what it returns. One that was halted or trapped is not used again.
-	if err != nil && (st.stop != nil || !isScriptError(err)) {
+	st.requests.closeAll()
+	st.codecs.stopAll()
+	res := Result{Value: out, Logs: st.logs.allLines(), LogsTruncated: st.logs.truncated, Usage: st.usage(start)}
+
+	// An exception leaves the instance as usable as a normal return does. An instance that was halted or trapped is
+	// never reused.
+	if err != nil && (st.haltErr != nil || !isScriptError(err)) {
 		in.close(ctx)
 		return res, err
 	}
-	at.free()                                     // an idle instance needs less
-	p.keep(ctx, in, in.guest == nil && in.deep()) // a module keeps no native stack
+	adm.releaseMemory()                          // the pool makes its own, smaller reservation for an idle instance
+	grewStacks := in.guest == nil && in.isDeep() // a module's instance retains no native stack
+	p.recycleInstance(ctx, in, grewStacks)
 	return res, err
 }
 
@@ -265,34 +298,38 @@ func (p *Program) checkCall(function string, args []byte, host Host) error {
 	return nil
 }
 
-// call enters the prelude's dispatch and waits for its promise.
-func (st *state) call(ctx context.Context, env environment, anew value, function string, args []byte) ([]byte, error) {
-	if anew != 0 {
-		if err := st.evaluateAgain(ctx, &env, anew); err != nil {
-			return nil, st.explain(ctx, &env, err)
+// callFunction calls an exported JavaScript function, awaits its result, and returns that as JSON. It then runs the
+// jobs that the function left behind, and logs unhandled rejections.
+func (st *callState) callFunction(ctx context.Context, env environment, compiledBundle value, function string, args []byte) ([]byte, error) {
+	if compiledBundle != 0 {
+		if err := st.evaluateAgain(ctx, &env, compiledBundle); err != nil {
+			return nil, st.explainFailure(ctx, &env, err)
 		}
 	}
-	v, err := st.invoke(ctx, &env, function, args)
+	v, err := st.invokeExport(ctx, &env, function, args)
 	if err != nil {
-		if err = st.explain(ctx, &env, err); isScriptError(err) {
-			_ = st.report(ctx, &env) // what failed first counts
+		err = st.explainFailure(ctx, &env, err)
+		if isScriptError(err) {
+			_ = st.logRejections(ctx, &env) // the first error takes precedence
 		}
 		return nil, err
 	}
-	out, err := st.in.text(ctx, &env, v, st.limits.Response)
-	if err == nil {
-		err = st.finish(ctx, &env)
-	}
-	if err == nil {
-		err = st.report(ctx, &env)
-	}
+	out, err := st.in.copyString(ctx, &env, v, st.limits.Response)
 	if err != nil {
-		return nil, st.explain(ctx, &env, err)
+		return nil, st.explainFailure(ctx, &env, err)
+	}
+	if err := st.runLeftoverJobs(ctx, &env); err != nil {
+		return nil, st.explainFailure(ctx, &env, err)
+	}
+	if err := st.logRejections(ctx, &env); err != nil {
+		return nil, st.explainFailure(ctx, &env, err)
 	}
 	return out, nil
 }
 
-func (st *state) invoke(ctx context.Context, env *environment, function string, args []byte) (value, error) {
+// invokeExport calls a function through the prelude, and returns the string value that holds its result as JSON.
+// Awaiting a promise costs as much as a small call, so invokeExport avoids that if the result is available immediately.
+func (st *callState) invokeExport(ctx context.Context, env *environment, function string, args []byte) (value, error) {
 	name, err := st.in.newString(ctx, env, []byte(function))
 	if err != nil {
 		return 0, err
@@ -305,35 +342,42 @@ func (st *state) invoke(ctx context.Context, env *environment, function string, 
 	if err != nil {
 		return 0, err
 	}
-	v, there, err := st.there(ctx, env, v)
+	v, available, err := st.immediateResult(ctx, env, v)
 	if err != nil {
 		return 0, err
 	}
-	f, of := env.later, []value(nil)
-	if there {
-		json, err := st.in.callValue(ctx, env, env.result, v)
-		if err != nil {
-			return 0, err
-		}
-		if idle, err := st.idle(ctx, env); err != nil || (idle && isText(json)) {
-			return json, err
-		}
-		f, of = env.hold, []value{json}
+	if !available {
+		return st.callAndAwait(ctx, env, env.later)
 	}
-	promise, err := st.in.callValue(ctx, env, f, of...)
+
+	// Encoding the result may itself yield a promise, or run script code that queues jobs.
+	encoded, err := st.in.callValue(ctx, env, env.result, v)
 	if err != nil {
 		return 0, err
 	}
-	return st.settle(ctx, env, promise)
+	idle, err := st.noJobPending(ctx, env)
+	if err != nil || (idle && isText(encoded)) {
+		return encoded, err
+	}
+	return st.callAndAwait(ctx, env, env.hold, encoded)
 }
 
-// there returns what a function's result is, if to await it would change nothing: it is no promise, or one that is fulfilled, and no
-// other work is waiting, which would come first.
-func (st *state) there(ctx context.Context, env *environment, v value) (value, bool, error) {
-	if tagOf(v) == tagSymbol {
+// callAndAwait calls the async function f, and returns the result of its promise.
+func (st *callState) callAndAwait(ctx context.Context, env *environment, f value, args ...value) (value, error) {
+	promise, err := st.in.callValue(ctx, env, f, args...)
+	if err != nil {
+		return 0, err
+	}
+	return st.awaitPromise(ctx, env, promise)
+}
+
+// immediateResult returns the result of a function and true, if awaiting its return value v would change nothing. That
+// is the case if v is not a promise or is already fulfilled, and if no job is pending, which would have to run first.
+func (st *callState) immediateResult(ctx context.Context, env *environment, v value) (value, bool, error) {
+	if tagOf(v) == tagSymbol { // the prelude's dispatch returns a symbol if the result must be awaited
 		return 0, false, nil
 	}
-	if idle, err := st.idle(ctx, env); err != nil || !idle {
+	if idle, err := st.noJobPending(ctx, env); err != nil || !idle {
 		return 0, false, err
 	}
 	if tagOf(v) != tagObject {
@@ -350,36 +394,39 @@ func (st *state) there(ctx context.Context, env *environment, v value) (value, b
 	case promisePending, promiseRejected:
 		return 0, false, nil
 	}
-	return v, true, nil
+	return v, true, nil // an object that is not a promise
 }
 
-// idle reports whether no work is waiting.
-func (st *state) idle(ctx context.Context, env *environment) (bool, error) {
+// noJobPending reports whether QuickJS's job queue is empty.
+func (st *callState) noJobPending(ctx context.Context, env *environment) (bool, error) {
 	n, err := st.in.call(ctx, fnIsJobPending, uint64(env.runtime))
 	return uint32(n) == 0, err
 }
 
-// take finds memory for a call, in the budget or else among the large calls, and an idle instance if there is one.
-func (p *Program) take(ctx context.Context, at *place) (*instance, error) {
-	pool, bytes := &p.engine.pool, sizeWith(int64(p.snap.pages*pageSize+small))+p.callBytes
-	in := pool.take(p)
-	if in != nil && in.grown {
-		bytes += deepStacks
+// reserveInstance obtains memory for a call, either from the budget or by waiting for a large slot. It returns an idle
+// instance of the program, or nil if there is none.
+func (p *Program) reserveInstance(ctx context.Context, adm *admission) (*instance, error) {
+	pool := &p.engine.pool
+	bytes := instanceBytes(int64(p.snap.pages*pageSize+smallCallBytes)) + p.callBytes
+	in := pool.takeInstance(p)
+	if in != nil && in.hasDeepStacks {
+		bytes += deepStackBytes
 	}
-	if at.fits(ctx, bytes) {
+	if adm.tryReserve(ctx, bytes) {
 		return in, nil
 	}
-	if in != nil {
+
+	if in != nil { // do not hold an instance while waiting
 		pool.put(ctx, p, in)
 	}
-	if err := at.enlarge(ctx); err != nil {
-		return nil, p.engine.tooLate(err)
+	if err := adm.acquireLargeSlot(ctx); err != nil {
+		return nil, p.engine.memoryWaitError(err)
 	}
-	return pool.take(p), nil
+	return pool.takeInstance(p), nil
 }
 
-// start makes an instance that is equal to the snapshot, as idle ones already are.
-func (p *Program) start(ctx context.Context) (*instance, error) {
+// startInstance creates a new instance and restores the program's snapshot in it.
+func (p *Program) startInstance(ctx context.Context) (*instance, error) {
 	in, err := p.code.instantiate(ctx, p.engine)
 	if err != nil {
 		return nil, err
@@ -391,16 +438,24 @@ func (p *Program) start(ctx context.Context) (*instance, error) {
 	return in, nil
 }
 
-// keep recycles an instance after a clean call, or ends it. Either way nothing of the call is left in memory. A call may
-// have been deep on the native stacks.
-func (p *Program) keep(ctx context.Context, in *instance, deep bool) {
-	if in.mem.Size() <= p.snap.pages*pageSize+small && !p.engine.closing() && p.code.reset(p, in) == nil {
-		in.grown = in.grown || deep
-		if in.grown && !p.engine.pool.budget.room(in.size()) {
-			in.shedStacks()
-		}
-		p.engine.pool.put(ctx, p, in)
+// recycleInstance resets an instance after a call and puts it into the pool, or closes it if it cannot be reused. Either
+// way, nothing of the call remains in memory. The argument grewStacks says whether the call may have grown the native
+// stacks.
+func (p *Program) recycleInstance(ctx context.Context, in *instance, grewStacks bool) {
+	stayedSmall := in.mem.Size() <= p.snap.pages*pageSize+smallCallBytes
+	if !stayedSmall || p.engine.isClosing() {
+		in.close(ctx)
 		return
 	}
-	in.close(ctx)
+	if err := p.code.reset(p, in); err != nil {
+		in.close(ctx)
+		return
+	}
+	if grewStacks {
+		in.hasDeepStacks = true
+	}
+	if in.hasDeepStacks && !p.engine.pool.budget.hasFree(in.size()) {
+		in.dropNativeStacks()
+	}
+	p.engine.pool.put(ctx, p, in)
 }

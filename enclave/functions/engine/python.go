@@ -13,34 +13,37 @@ import (
 	"github.com/claviger/claviger/internal/python"
 )
 
-// interpreter is a compiled Python with its library. All programs that name its hash share it.
+// interpreter is a compiled Python interpreter with its standard library. All programs that require its hash share it.
 type interpreter struct {
 	module  *module
 	library map[string][]byte
 }
 
-// interpreters stay until the engine closes. Only an operator brings new ones, so there are few.
+// interpreters caches the compiled interpreters until the engine is closed. Only an operator can add interpreters, so
+// there are few.
 type interpreters struct {
 	byHash    sync.Map      // python.Hash → *interpreter
-	unpacking chan struct{} // has one place: an unpacked archive takes much memory
+	unpacking chan struct{} // semaphore with one slot, because an unpacked archive needs much memory
 }
 
-// openPython reads a bundle, and compiles its interpreter if this engine has not yet.
+// openPython parses a Python bundle, and compiles its interpreter unless the engine has already done so.
 func (e *Engine) openPython(ctx context.Context, b Bundle) (code *python.Bundle, in *interpreter, err error) {
-	if most := max(e.limits.Code, python.MaxBundle); len(b.Code) > most {
-		return nil, nil, tooLarge("the bundle has", len(b.Code), most, "bundle")
+	if limit := max(e.limits.Code, python.MaxBundle); len(b.Code) > limit {
+		return nil, nil, tooLarge("the bundle has", len(b.Code), limit, "bundle")
 	}
-	if code, err = python.ParseBundle(b.Code); err != nil {
+	code, err = python.ParseBundle(b.Code)
+	if err != nil {
 		return code, nil, &ScriptError{Name: "SyntaxError", Message: err.Error()}
 	}
-	in, err = e.interpreter(ctx, code.Interpreter, b.Interpreter)
+	in, err = e.loadInterpreter(ctx, code.Interpreter, b.Interpreter)
 	return code, in, err
 }
 
-// importDeadline replaces the default of Limits.LoadDeadline. Python compiles packages while it imports them, which takes seconds.
+// importDeadline is the default of Limits.LoadDeadline for Python. Python compiles packages while it imports them,
+// which takes seconds.
 const importDeadline = 15 * time.Second
 
-// loadPython imports the entry of a bundle in the interpreter that the bundle names.
+// loadPython implements Load for a Python bundle. It starts the bundle's interpreter, which imports the entry module.
 func (e *Engine) loadPython(ctx context.Context, b Bundle) (*Program, error) {
 	limits, err := limitsWithin(b.Limits, e.limits)
 	if err != nil {
@@ -69,11 +72,14 @@ func (e *Engine) loadPython(ctx context.Context, b Bundle) (*Program, error) {
 	if err != nil {
 		return nil, withLimit(limits, pythonError(err), limits.LoadDeadline, true)
 	}
-	p.code, p.codeSize = pythonProgram{p.code}, len(b.Code)+pathBytes*(len(in.library)+paths)
+	p.code = pythonProgram{p.code}
+	p.codeSize = len(b.Code) + pathBytes*(len(in.library)+paths)
 	return p, nil
 }
 
-func (e *Engine) interpreter(ctx context.Context, hash python.Hash, read func() ([]byte, error)) (*interpreter, error) {
+// loadInterpreter returns the compiled interpreter with the given hash. If it is not cached, loadInterpreter calls read to
+// get its archive, and then verifies and compiles it.
+func (e *Engine) loadInterpreter(ctx context.Context, hash python.Hash, read func() ([]byte, error)) (*interpreter, error) {
 	if in, ok := e.pythons.byHash.Load(hash); ok {
 		return in.(*interpreter), nil
 	}
@@ -83,7 +89,7 @@ func (e *Engine) interpreter(ctx context.Context, hash python.Hash, read func() 
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%w: a Python interpreter was compiling: %w", ErrDeadline, ctx.Err())
 	}
-	if in, ok := e.pythons.byHash.Load(hash); ok {
+	if in, ok := e.pythons.byHash.Load(hash); ok { // another load may have compiled it during the wait
 		return in.(*interpreter), nil
 	}
 	if read == nil {
@@ -107,44 +113,47 @@ func (e *Engine) interpreter(ctx context.Context, hash python.Hash, read func() 
 }
 
 const (
-	pathBytes = 256     // that a program keeps for each file or folder beside its content, by estimate
+	pathBytes = 256     // estimated bytes that a program keeps for each file or folder, excluding the content
 	maxPaths  = 1 << 15 // files and folders of a bundle
 )
 
-// countPaths returns the number of files and folders.
+// countPaths returns the number of files, plus the number of distinct folders that contain them.
 func countPaths(files map[string][]byte) (n int) {
-	before := ""
+	previous := ""
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		common := 0
-		for common < min(len(name), len(before)) && name[common] == before[common] {
+		for common < min(len(name), len(previous)) && name[common] == previous[common] {
 			common++
 		}
-		n, before = n+1+strings.Count(name[common:], "/"), name
+		// In sorted order, each slash after the prefix shared with the previous name ends a new folder.
+		n += 1 + strings.Count(name[common:], "/")
+		previous = name
 	}
 	return n
 }
 
-// pythonProgram is a module whose exceptions can stand for limits.
+// pythonProgram wraps a module's runnable, and maps Python's exceptions to the engine's limit errors.
 type pythonProgram struct{ runnable }
 
-func (c pythonProgram) run(ctx context.Context, p *Program, st *state, function string, args []byte) ([]byte, error) {
+func (c pythonProgram) run(ctx context.Context, p *Program, st *callState, function string, args []byte) ([]byte, error) {
 	out, err := c.runnable.run(ctx, p, st, function, args)
 	return out, pythonError(err)
 }
 
-// pythonError adds the limit that an exception reports. A function can raise the same, and is told the same.
+// pythonError sets the cause of an exception that reports an exceeded limit. If a function raises such an exception
+// itself, the caller gets the same error.
 func pythonError(err error) error {
 	if script, ok := err.(*ScriptError); ok {
 		switch script.Name {
 		case "MemoryError":
 			script.cause = ErrMemory
-		case "SystemError": // CPython drops a MemoryError if it has no room for the traceback's frames (take_ownership in frame.c)
+		case "SystemError": // CPython loses a MemoryError if it cannot allocate the traceback's frames (take_ownership in frame.c)
 			if script.Message == "error return without exception set" {
 				script.cause = ErrMemory
 			}
 		case "RecursionError":
 			script.cause = overLimit(ErrStack, " (RecursionError); use a loop instead of recursion")
-		case "Deadlock": // of claviger._loop
+		case "Deadlock": // raised by the event loop in claviger._loop
 			script.cause = ErrUnsettled
 		}
 	}

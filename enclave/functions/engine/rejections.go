@@ -9,36 +9,43 @@ import (
 	"github.com/tetratelabs/wazero/api"
 )
 
-// Bounds on what a call is told of promises that were rejected and that nobody awaited.
+// Limits on the handling of asynchronous work that a function did not await.
 const (
-	maxRejections = 256    // kept with their reasons
-	maxReported   = 8      // told with their reasons
-	maxLeftover   = 10_000 // jobs that run after the function's own promise is settled
+	maxRejections = 256    // unhandled rejections that are tracked with their reasons
+	maxReported   = 8      // unhandled rejections that are logged with their reasons
+	maxLeftover   = 10_000 // jobs that may run after the function's own promise has settled
 )
 
-// rejection is a promise that was rejected without a handler. The state holds a reference to both values.
+// rejection is a promise that was rejected without a handler. It owns a QuickJS reference to each of the two values.
 type rejection struct{ promise, reason value }
 
-// rejections are those that have no handler yet.
+// rejections are the rejected promises of a call that have no handler yet.
 type rejections struct {
-	kept []rejection
-	more int // others, of which only the number is known
+	tracked   []rejection
+	untracked int // number of further rejections, beyond maxRejections
 }
 
-// trackRejection is told by the JavaScript engine of each promise that is rejected without a handler, and again when it
-// gets one.
+// trackRejection is QuickJS's promise rejection tracker. QuickJS calls it when a promise is rejected without a handler,
+// and again when that promise gets a handler.
 func trackRejection(ctx context.Context, _ api.Module, stack []uint64) {
 	st := stateOf(ctx)
 	leave := st.enterHost()
 	defer leave()
-	js, promise, reason, handled := stack[0], stack[1], stack[2], uint32(stack[3]) != 0
+	js := stack[0]
+	promise := stack[1]
+	reason := stack[2]
+	handled := uint32(stack[3]) != 0
+
 	r := &st.rejected
-	if !handled && len(r.kept) == maxRejections {
-		r.more++
+	if !handled && len(r.tracked) == maxRejections {
+		r.untracked++
 		return
 	}
 	if !handled {
-		r.kept = append(r.kept, rejection{st.in.reenter(ctx, fnDupValue, js, promise), st.in.reenter(ctx, fnDupValue, js, reason)})
+		r.tracked = append(r.tracked, rejection{
+			promise: st.in.reenter(ctx, fnDupValue, js, promise),
+			reason:  st.in.reenter(ctx, fnDupValue, js, reason),
+		})
 		return
 	}
 	if gone, ok := r.forget(promise); ok {
@@ -47,56 +54,62 @@ func trackRejection(ctx context.Context, _ api.Module, stack []uint64) {
 	}
 }
 
-// forget removes a promise. It returns what was kept of it, whose values the caller owns.
+// forget removes a promise that has been handled. If the promise was tracked, forget returns its entry, and the caller
+// then owns the entry's references.
 func (r *rejections) forget(promise value) (rejection, bool) {
-	for i, k := range slices.Backward(r.kept) { // most get their handlers at once
+	for i, k := range slices.Backward(r.tracked) { // most promises get their handler right after the rejection
 		if k.promise == promise {
-			r.kept = slices.Delete(r.kept, i, i+1)
+			r.tracked = slices.Delete(r.tracked, i, i+1)
 			return k, true
 		}
 	}
-	if r.more > 0 { // a promise of the snapshot was not counted here
-		r.more--
+	if r.untracked > 0 { // it may be 0, because a promise from the snapshot was never counted
+		r.untracked--
 	}
 	return rejection{}, false
 }
 
-// finish runs the work that the function began and did not await, as far as it goes on by itself: it belongs to the call.
-// Timers that are still waiting never run.
-func (st *state) finish(ctx context.Context, env *environment) error {
+// runLeftoverJobs runs the jobs that the function queued and did not await, because they are part of the call. It stops
+// when the job queue is empty. Pending timers never fire.
+func (st *callState) runLeftoverJobs(ctx context.Context, env *environment) error {
 	for range maxLeftover {
-		ran, err := st.job(ctx, env)
+		ran, err := st.runPendingJob(ctx, env)
 		if errors.Is(err, errException) {
-			if err = st.explain(ctx, env, err); isScriptError(err) {
-				st.logs.note("error", "thrown after the function had returned: "+text(err))
+			err = st.explainFailure(ctx, env, err)
+			if isScriptError(err) {
+				st.logs.addNote("error", "thrown after the function had returned: "+exceptionText(err))
 				continue
 			}
 		}
-		if n := st.out.unanswered(); err == nil && !ran && n > 0 {
-			st.logs.note("error", fmt.Sprintf("requests cancelled because the function returned before they finished: %d; await fetch", n))
-		}
-		if err != nil || !ran {
+		if err != nil {
 			return err
 		}
+		if !ran {
+			if n := st.requests.countUnanswered(); n > 0 {
+				st.logs.addNote("error", fmt.Sprintf("requests cancelled because the function returned before they finished: %d; await fetch", n))
+			}
+			return nil
+		}
 	}
-	st.logs.note("error", "the function returned before its asynchronous work finished: await it")
+	st.logs.addNote("error", "the function returned before its asynchronous work finished: await it")
 	return nil
 }
 
-// report writes the rejections that are left into the log.
-func (st *state) report(ctx context.Context, env *environment) error {
+// logRejections logs the rejections that are still unhandled, and frees them. It describes the first maxReported of
+// them, and only counts the rest.
+func (st *callState) logRejections(ctx context.Context, env *environment) error {
 	left := st.rejected
 	st.rejected = rejections{}
-	for i, r := range left.kept {
+	for i, r := range left.tracked {
 		if i == maxReported {
-			left.more += len(left.kept) - i
+			left.untracked += len(left.tracked) - i
 		}
 		if i < maxReported {
-			err := st.thrown(ctx, env, r.reason)
+			err := st.describeThrown(ctx, env, r.reason)
 			if !isScriptError(err) {
 				return err
 			}
-			st.logs.note("error", "unhandled promise rejection: "+text(err))
+			st.logs.addNote("error", "unhandled promise rejection: "+exceptionText(err))
 		}
 		for _, v := range []value{r.promise, r.reason} {
 			if _, err := st.in.call(ctx, fnFreeValue, uint64(env.context), v); err != nil {
@@ -104,10 +117,10 @@ func (st *state) report(ctx context.Context, env *environment) error {
 			}
 		}
 	}
-	if left.more > 0 {
-		st.logs.note("error", fmt.Sprintf("%d more unhandled rejections", left.more))
+	if left.untracked > 0 {
+		st.logs.addNote("error", fmt.Sprintf("%d more unhandled rejections", left.untracked))
 	}
-	st.rejected = rejections{} // describing a reason may run the script's code
+	st.rejected = rejections{} // describing a reason can run script code, which may have added rejections
 	return nil
 }
 
@@ -116,8 +129,8 @@ func isScriptError(err error) bool {
 	return ok
 }
 
-// text is what a log line says of an exception.
-func text(err error) string {
+// exceptionText formats an exception for a log line.
+func exceptionText(err error) string {
 	e, ok := errors.AsType[*ScriptError](err)
 	if !ok {
 		return err.Error()

@@ -22,7 +22,7 @@ func flatten(s *snapshot, size int) []byte {
 
 func TestSnapshotCopiesEachPart(t *testing.T) {
 	t.Parallel()
-	s := &snapshot{runs: []run{{2, []byte{1, 2, 3}}, {5, []byte{4}}, {9, []byte{5, 6}}}}
+	s := &snapshot{runs: []memoryRun{{2, []byte{1, 2, 3}}, {5, []byte{4}}, {9, []byte{5, 6}}}}
 	want := flatten(s, 14)
 	for at := range len(want) {
 		for end := at; end <= len(want); end++ {
@@ -78,7 +78,7 @@ func TestResetLeavesNothingOfGeneratedPrograms(t *testing.T) {
 		}
 		p, host := load(t, source), newHost()
 		host.kv["bytes"] = bytes.Repeat([]byte{7}, 2000)
-		in, err := p.start(t.Context())
+		in, err := p.startInstance(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -25,13 +25,14 @@ const (
 // errException says that a JavaScript exception is pending in the context.
 var errException = errors.New("engine: exception pending")
 
-// eval evaluates source text in the global scope. The caller owns the value; errException leaves the exception pending.
+// eval evaluates source text in the global scope. The caller owns the returned value. If the code throws, eval returns
+// errException and leaves the exception pending.
 func (in *instance) eval(ctx context.Context, env *environment, code []byte, name string, flags int) (value, error) {
-	src, err := in.put(ctx, code)
+	src, err := in.copyIn(ctx, code)
 	if err != nil {
 		return 0, err
 	}
-	file, err := in.put(ctx, []byte(name))
+	file, err := in.copyIn(ctx, []byte(name))
 	if err != nil {
 		return 0, err
 	}
@@ -53,7 +54,7 @@ func (in *instance) eval(ctx context.Context, env *environment, code []byte, nam
 	return v, nil
 }
 
-// callValue calls a function value with this undefined.
+// callValue calls the JavaScript function f, with undefined as its this value.
 func (in *instance) callValue(ctx context.Context, env *environment, f value, args ...value) (value, error) {
 	p, err := in.call(ctx, fnMalloc, uint64(8*len(args)+8))
 	if err != nil {
@@ -78,9 +79,9 @@ func (in *instance) callValue(ctx context.Context, env *environment, f value, ar
 	return v, nil
 }
 
-// newString makes a string value of valid UTF-8.
+// newString creates a JavaScript string from s, which must be valid UTF-8.
 func (in *instance) newString(ctx context.Context, env *environment, s []byte) (value, error) {
-	p, err := in.put(ctx, s)
+	p, err := in.copyIn(ctx, s)
 	if err != nil {
 		return 0, err
 	}
@@ -102,10 +103,10 @@ func (in *instance) newString(ctx context.Context, env *environment, s []byte) (
 
 func isText(v value) bool { return tagOf(v) == tagString || tagOf(v) == tagStringRope }
 
-// text copies a string value of at most max bytes out of the instance.
-func (in *instance) text(ctx context.Context, env *environment, v value, max int) ([]byte, error) {
+// copyString copies a JavaScript string of at most max bytes out of the instance, as UTF-8.
+func (in *instance) copyString(ctx context.Context, env *environment, v value, max int) ([]byte, error) {
 	if !isText(v) {
-		return nil, ErrTrap // the prelude's own functions return strings
+		return nil, ErrTrap // callers pass results of the prelude's own functions, which are always strings
 	}
 	lenPtr, err := in.call(ctx, fnMalloc, 8)
 	if err != nil {
@@ -135,9 +136,9 @@ func (in *instance) text(ctx context.Context, env *environment, v value, max int
 	return append([]byte(nil), b...), nil
 }
 
-// settle runs pending jobs, then timers, until the promise is settled, and returns its result. A rejection is a
-// *ScriptError; a promise that nothing is left to settle is ErrUnsettled.
-func (st *state) settle(ctx context.Context, env *environment, promise value) (value, error) {
+// awaitPromise runs pending jobs and timers until the promise settles, and returns its value. It returns a *ScriptError
+// if the promise is rejected, and ErrUnsettled if nothing is left that could settle it.
+func (st *callState) awaitPromise(ctx context.Context, env *environment, promise value) (value, error) {
 	for {
 		status, err := st.in.call(ctx, fnPromiseState, uint64(env.context), promise)
 		if err != nil {
@@ -150,15 +151,15 @@ func (st *state) settle(ctx context.Context, env *environment, promise value) (v
 				return 0, err
 			}
 			if int32(status) == promiseRejected {
-				st.rejected.forget(promise) // the caller is told
-				return 0, st.thrown(ctx, env, v)
+				st.rejected.forget(promise) // the caller gets this rejection as an error, so it is not unhandled
+				return 0, st.describeThrown(ctx, env, v)
 			}
 			return v, nil
 		case promisePending:
 		default:
 			return 0, ErrTrap
 		}
-		ran, err := st.step(ctx, env)
+		ran, err := st.runJobOrTimer(ctx, env)
 		if err != nil {
 			return 0, err
 		}
@@ -168,20 +169,22 @@ func (st *state) settle(ctx context.Context, env *environment, promise value) (v
 	}
 }
 
-// step runs one pending job or, without any, the next timer; false means that there was neither.
-func (st *state) step(ctx context.Context, env *environment) (bool, error) {
-	if ran, err := st.job(ctx, env); ran || err != nil {
+// runJobOrTimer runs one pending job. If there is none, it lets the prelude fire the next timer or deliver the next
+// network result. It reports false if there was nothing to run.
+func (st *callState) runJobOrTimer(ctx context.Context, env *environment) (bool, error) {
+	if ran, err := st.runPendingJob(ctx, env); ran || err != nil {
 		return ran, err
 	}
 	v, err := st.in.callValue(ctx, env, env.timers)
 	if err != nil {
 		return false, err
 	}
-	return v == value(tagBool)<<32|1, nil
+	const jsTrue = value(tagBool)<<32 | 1
+	return v == jsTrue, nil
 }
 
-// job runs one pending job and reports whether there was one.
-func (st *state) job(ctx context.Context, env *environment) (bool, error) {
+// runPendingJob runs one pending job and reports whether there was one.
+func (st *callState) runPendingJob(ctx context.Context, env *environment) (bool, error) {
 	out, err := st.in.call(ctx, fnMalloc, 8)
 	if err != nil {
 		return false, err
@@ -202,87 +205,103 @@ func (st *state) job(ctx context.Context, env *environment) (bool, error) {
 	return int32(n) > 0, nil
 }
 
-// explain turns what ended a script into the error for the caller.
-func (st *state) explain(ctx context.Context, env *environment, err error) error {
+// explainFailure converts the error that ended a script into the error for the caller. For errException, it retrieves and
+// describes the pending exception.
+func (st *callState) explainFailure(ctx context.Context, env *environment, err error) error {
 	if !errors.Is(err, errException) {
-		return st.failure(err)
+		return st.classifyFailure(err)
 	}
 	v, err := st.in.call(ctx, fnGetException, uint64(env.context))
 	if err != nil {
-		return st.failure(err)
+		return st.classifyFailure(err)
 	}
-	return st.failure(st.thrown(ctx, env, v))
+	return st.classifyFailure(st.describeThrown(ctx, env, v))
 }
 
-// thrown describes a thrown value. Describing may run the script's code (a getter, a proxy), under the same limits.
-func (st *state) thrown(ctx context.Context, env *environment, v value) error {
+// describeThrown converts a thrown value into an error, usually a *ScriptError. This may run the script's code, such as a
+// getter or a proxy, under the same limits as the call.
+func (st *callState) describeThrown(ctx context.Context, env *environment, v value) error {
 	if tagOf(v) == tagNull && st.in.denied.Get() != 0 {
 		return ErrMemory // QuickJS throws null when it cannot even allocate the exception
 	}
-	d, err := st.in.callValue(ctx, env, env.describe, v)
+	description, err := st.descriptionOf(ctx, env, v)
 	if err == nil {
-		var b []byte
-		if b, err = st.in.text(ctx, env, d, 64<<10); err == nil {
-			return st.scriptError(b)
-		}
+		return st.parseScriptError(description)
 	}
-	if err = st.failure(err); errors.Is(err, errException) {
-		// Even the description threw: memory or stack is used up to the last.
-		if st.in.denied.Get() != 0 {
-			return ErrMemory
-		}
-		return &ScriptError{Message: "a value that cannot be described", cause: st.hostCause()}
+	err = st.classifyFailure(err)
+	if !errors.Is(err, errException) {
+		return err
 	}
-	return err
+	// Even describing the value threw an exception, so memory or the stack is completely exhausted.
+	if st.in.denied.Get() != 0 {
+		return ErrMemory
+	}
+	return &ScriptError{Message: "a value that cannot be described", cause: st.hostCause()}
 }
 
-func (st *state) scriptError(description []byte) error {
+// descriptionOf asks the prelude for the name, message and stack of a thrown value, as JSON.
+func (st *callState) descriptionOf(ctx context.Context, env *environment, v value) ([]byte, error) {
+	description, err := st.in.callValue(ctx, env, env.describe, v)
+	if err != nil {
+		return nil, err
+	}
+	return st.in.copyString(ctx, env, description, 64<<10)
+}
+
+// parseScriptError builds a *ScriptError from the result of descriptionOf.
+func (st *callState) parseScriptError(description []byte) error {
 	var d struct{ Name, Message, Stack string }
 	if err := json.Unmarshal(description, &d); err != nil {
 		return ErrTrap
 	}
 	e := &ScriptError{
-		Name:    clip(d.Name, maxErrorName),
-		Message: clip(d.Message, maxErrorMessage),
-		Stack:   clip(ownFrames(d.Stack), maxErrorStack),
+		Name:    truncateText(d.Name, maxErrorName),
+		Message: truncateText(d.Message, maxErrorMessage),
+		Stack:   truncateText(ownFrames(d.Stack), maxErrorStack),
 		cause:   st.hostCause(),
 	}
-	// The engine's own exceptions for its limits. A script can throw the same and be told the same.
+	// Recognise the exceptions that QuickJS throws at its limits. If a script throws the same exception itself, the caller
+	// gets the same error.
 	switch {
 	case e.Name == "InternalError" && e.Message == "out of memory":
 		e.cause = ErrMemory
 	case e.Name == "RangeError" && e.Message == "Maximum call stack size exceeded",
-		e.Name == "SyntaxError" && e.Message == "stack overflow": // of a regular expression
+		e.Name == "SyntaxError" && e.Message == "stack overflow": // thrown for a regular expression
 		e.cause = ErrStack
 	}
 	return e
 }
 
-// ownFrames removes the frames of the prelude from a stack, with the calls of built-in functions that it makes.
+// ownFrames removes the prelude's frames from a stack trace, and the frames of the built-in apply when the prelude
+// called it.
 func ownFrames(stack string) string {
 	lines := strings.Split(strings.TrimRight(stack, "\n"), "\n")
-	prelude := func(line string) bool { return strings.Contains(line, "(prelude:") }
+	inPrelude := func(line string) bool { return strings.Contains(line, "(prelude:") }
 	var own []string
 	for i, line := range lines {
-		last := i+1 == len(lines)
-		if !prelude(line) && (last || !prelude(lines[i+1]) || line != "    at apply (native)") {
+		calledByPrelude := i+1 < len(lines) && inPrelude(lines[i+1])
+		isPreludeApply := calledByPrelude && line == "    at apply (native)"
+		if !inPrelude(line) && !isPreludeApply {
 			own = append(own, line)
 		}
 	}
 	return strings.Join(own, "\n")
 }
 
-func (st *state) hostCause() error {
+// hostCause returns the first error of the Host, wrapped with ErrHost, or nil if the Host has not failed.
+func (st *callState) hostCause() error {
 	if st.hostErr == nil {
 		return nil
 	}
 	return fmt.Errorf("%w: %w", ErrHost, st.hostErr)
 }
 
-// failure replaces what wazero reports with the reason that halted the instance, or ErrTrap.
-func (st *state) failure(err error) error {
-	if st.stop != nil {
-		return st.stop
+// classifyFailure replaces an error from wazero with one of this package's errors. If the instance was halted, it
+// returns the reason. It passes on the package's own errors. Anything else is ErrMemory if growing the memory was
+// refused, and otherwise ErrTrap.
+func (st *callState) classifyFailure(err error) error {
+	if st.haltErr != nil {
+		return st.haltErr
 	}
 	var script *ScriptError
 	for _, known := range []error{ErrMemory, ErrStack, ErrDeadline, ErrUnsettled, ErrTooLarge, ErrSnapshot, ErrTrap, ErrNoExports, errException} {
@@ -294,7 +313,7 @@ func (st *state) failure(err error) error {
 		return err
 	}
 	if st.in.denied.Get() != 0 {
-		return ErrMemory // the engine does not survive every failed allocation
+		return ErrMemory // QuickJS can trap after a failed allocation
 	}
 	return ErrTrap
 }

@@ -5,7 +5,8 @@ import (
 	"encoding/json"
 )
 
-// Secrets is a Host with the secrets of a project. They stay the same during a call. A Host that is none has no secrets.
+// Secrets is an optional interface of a Host that provides the project's secrets. They do not change during a call. If
+// the Host does not implement it, the project has no secrets.
 type Secrets interface {
 	// SecretNames returns the names in ascending order.
 	SecretNames() []string
@@ -27,32 +28,33 @@ func secretOf(h Host, name string) ([]byte, bool) {
 	return nil, false
 }
 
-// opSecret is an operation of the prelude's primitive; prelude/env.js has the same number. It is off while a bundle loads, so no snapshot
-// or image has a secret.
+// opSecret is an operation of the host primitive. The number must match the one in prelude/env.js. The operation is
+// disabled while a bundle loads, so no snapshot or image contains a secret.
 const opSecret = 65
 
-// secret answers with the value of a name. Without a name it answers with all names, as JSON.
-func (c *hostCall) secret() value {
-	if !c.st.charge(0) {
+// readSecret implements opSecret. It returns the value of the secret whose name is argument 1, or undefined if there is
+// none. Without an argument, it returns all names as a JSON array.
+func (c *hostCall) readSecret() value {
+	if !c.st.chargeHostCall(0) {
 		return c.refuse(refuseQuota)
 	}
 	if c.arg(1) == jsUndefined {
 		names, _ := json.Marshal(append([]string{}, secretNames(c.st.host)...)) // strings always encode
-		return c.answer(names)
+		return c.returnBytes(names)
 	}
-	name := c.text(1, maxKey)
-	if c.bad {
+	name := c.textArg(1, maxKey)
+	if c.badArgs {
 		return c.refuse(refuseInvalid)
 	}
 	if v, found := secretOf(c.st.host, string(name)); found {
-		return c.answer(v)
+		return c.returnBytes(v)
 	}
 	return jsUndefined
 }
 
-// hideEnv takes the global env from a bundle that is Bundle.WithoutEnv.
-func (st *state) hideEnv(ctx context.Context, env *environment) (err error) {
-	if st.past&pastEnv != 0 {
+// hideEnv deletes the global env if the bundle has Bundle.WithoutEnv set.
+func (st *callState) hideEnv(ctx context.Context, env *environment) (err error) {
+	if st.legacy&legacyNoEnv != 0 {
 		_, err = st.in.eval(ctx, env, []byte("delete globalThis.env"), "prelude", evalGlobal)
 	}
 	return err

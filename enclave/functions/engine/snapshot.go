@@ -9,10 +9,10 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine/internal/aot"
 )
 
-// snapshot is everything an instance is, at rest: memory and the mutable globals (package meter makes sure that there
-// is no other state), with the addresses of the few values that Go enters by.
+// snapshot is the complete state of an idle instance: its memory and its mutable globals. Package meter ensures that
+// there is no other state. A snapshot also records the JavaScript values through which Go calls the prelude.
 type snapshot struct {
-	runs     []run // what is not zero, in ascending order
+	runs     []memoryRun // the non-zero parts of memory, in ascending order
 	pages    uint32
 	maxPages uint32
 	sp       uint32
@@ -20,71 +20,83 @@ type snapshot struct {
 	env      environment
 }
 
-// run is a piece of memory that is not all zero.
-type run struct {
+// memoryRun is a contiguous piece of memory that is not all zero.
+type memoryRun struct {
 	at   uint32
 	data []byte
 }
 
-// runSize is the granularity of a snapshot, in bytes: much of memory is the unused part of the stack.
+// runSize is the granularity of a snapshot, in bytes. Snapshots omit zeros, because much of the memory is unused stack.
 const runSize = 4 << 10
 
-// environment are addresses inside the snapshot's memory.
+// environment holds the addresses of the QuickJS runtime and context, and the entry points that prelude/entry.js
+// returns. All of them point into the snapshot's memory.
 type environment struct {
 	runtime, context uint32
-	dispatch         value // (name, arguments JSON) → result, a promise of it, or a symbol: ask later
-	later            value // () → promise of result JSON
+	dispatch         value // (name, arguments JSON) → the result, a promise of it, or a symbol if the caller must use later
+	later            value // () → promise of the JSON of the last dispatch's result
 	result           value // (result) → result JSON, or a promise of it
 	hold             value // (result JSON or a promise of it) → promise of result JSON
 	describe         value // (thrown value) → JSON of name, message, stack
-	timers           value // () → whether a timer ran
+	timers           value // () → whether a timer fired or a network result was delivered
 	collect          value // (exports) → JSON of names
 }
 
-// takeSnapshot copies what is not zero, at most limit bytes: ErrSnapshot comes before anything is copied. What is below the
-// stack pointer is nothing any more.
+// takeSnapshot copies the non-zero memory of the instance. If that exceeds limit bytes, it returns ErrSnapshot before
+// it copies anything. It first zeroes the unused part of the stack and the free heap blocks, whose contents no longer
+// matter.
 func (in *instance) takeSnapshot(env environment, maxPages uint32, limit int) (*snapshot, error) {
 	pages := uint32(in.pages.Get())
 	view, ok := in.mem.Read(0, pages*pageSize)
 	if !ok {
 		return nil, ErrTrap
 	}
-	s := &snapshot{pages: pages, maxPages: maxPages, sp: uint32(in.sp.Get()), stackLow: in.bottom(), env: env}
+	s := &snapshot{
+		pages:    pages,
+		maxPages: maxPages,
+		sp:       uint32(in.sp.Get()),
+		stackLow: in.lowestStackAddress(),
+		env:      env,
+	}
 	clear(view[s.stackLow-redZone : s.sp-redZone])
-	wipeFree(view, s.stackLow-redZone-blockOverhead)
-	var err error
-	if s.runs, err = copyNonZero(view, limit); err != nil {
+	wipeFree(view, s.stackLow-redZone-blockOverhead) // start at the header of the heap block that holds the stack
+	runs, err := copyNonZero(view, limit)
+	if err != nil {
 		return nil, err
 	}
+	s.runs = runs
 	return s, nil
 }
 
-func copyNonZero(view []byte, limit int) (runs []run, err error) {
+// copyNonZero copies the non-zero runs of view. It returns ErrSnapshot if they exceed limit bytes.
+func copyNonZero(view []byte, limit int) (runs []memoryRun, err error) {
 	total := 0
 	for at, end := range nonZero(view) {
 		total += end - at
 	}
 	if total > limit {
-		return nil, overLimit(ErrSnapshot, ": it has %d bytes, and the limit is %s", total, amount(limit))
+		return nil, overLimit(ErrSnapshot, ": it has %d bytes, and the limit is %s", total, formatBytes(limit))
 	}
 	for at, end := range nonZero(view) {
-		runs = append(runs, run{at: uint32(at), data: bytes.Clone(view[at:end])})
+		runs = append(runs, memoryRun{at: uint32(at), data: bytes.Clone(view[at:end])})
 	}
 	return runs, nil
 }
 
-// wipeFree zeroes the blocks that the module's allocator, dlmalloc, has free from one block upwards. They keep what was in them, such as
-// the source text of a bundle, and each call would start with copying it.
+// wipeFree zeroes the free blocks of the module's allocator, dlmalloc, starting with the block whose header is at the
+// address at. Free blocks keep their old contents, such as the bundle's source text, which every call would otherwise
+// have to copy.
 func wipeFree(view []byte, at uint32) {
 	const (
-		inUse, flags = 2, 7
-		links        = 32 // bytes at the beginning of a free block
+		inUse = 2  // flag in the size field of the header
+		flags = 7  // mask of all flags in that field
+		links = 32 // bytes at the start of a free block that the allocator still uses
 	)
 	for int(at)+blockOverhead <= len(view) {
 		head := binary.LittleEndian.Uint32(view[at+4:])
 		size := head &^ flags
 		if size < blockOverhead || int(size) > len(view)-int(at) {
-			return // the heap ends here, or the bundle has damaged its own
+			return // this is the end of the heap, or the bundle has corrupted its own heap
 		}
 		if head&inUse == 0 && size > links {
 			clear(view[at+links : at+size])
@@ -93,7 +105,7 @@ func wipeFree(view []byte, at uint32) {
 	}
 }
 
-// nonZero yields where the pieces of memory that are not zero begin and end, in steps of runSize.
+// nonZero yields the start and the end of each non-zero run of memory. Both are multiples of runSize.
 func nonZero(view []byte) iter.Seq2[int, int] {
 	return func(yield func(at, end int) bool) {
 		for at := 0; at < len(view); {
@@ -109,7 +121,7 @@ func nonZero(view []byte) iter.Seq2[int, int] {
 	}
 }
 
-// size is the number of bytes that the snapshot holds.
+// size returns the number of bytes that the snapshot holds.
 func (s *snapshot) size() (n int) {
 	for _, r := range s.runs {
 		n += len(r.data)
@@ -120,28 +132,31 @@ func (s *snapshot) size() (n int) {
 // CopyTo implements aot.Snapshot.
 func (s *snapshot) CopyTo(part []byte, at uint32) {
 	first := sort.Search(len(s.runs), func(i int) bool { return s.runs[i].at+uint32(len(s.runs[i].data)) > at })
-	done := 0
+	done := 0 // length of the prefix of part that has been written
 	for _, r := range s.runs[first:] {
-		start := int(r.at) - int(at) // in part
+		start := int(r.at) - int(at) // relative to part; negative if the run begins before it
 		if start >= len(part) {
 			break
 		}
-		clear(part[done:max(0, start)])
-		done = max(0, start) + copy(part[max(0, start):], r.data[max(0, -start):])
+		to := max(0, start)
+		from := max(0, -start)
+		clear(part[done:to])
+		done = to + copy(part[to:], r.data[from:])
 	}
 	clear(part[done:])
 }
 
-// restore makes the instance equal to the snapshot, whatever it was before. It writes every mutable global. A translated instance
-// knows which memory was written. In others, restore writes all memory except the part of the stack that the last call has not
-// reached. Nothing is there, and deepen wipes it before any call gets that far.
+// restore resets the instance to the snapshot, whatever its previous state. It sets every mutable global. A translated
+// instance tracks which memory was written, and restores only that. In other instances, restore overwrites all memory
+// except the part of the stack that the last call did not reach. That part should be empty, and growStack wipes it
+// before any call uses it.
 func (in *instance) restore(s *snapshot) error {
 	if have := in.mem.Size() / pageSize; have < s.pages {
 		if _, ok := in.mem.Grow(s.pages - have); !ok {
 			return ErrMemory
 		}
 	}
-	low := max(s.stackLow, s.sp-firstStack)
+	low := max(s.stackLow, s.sp-initialStackBytes)
 	if marked, ok := in.mem.(*aot.Memory); ok {
 		marked.Reset(s)
 	} else {
@@ -149,11 +164,11 @@ func (in *instance) restore(s *snapshot) error {
 		if !ok {
 			return ErrTrap
 		}
-		var rest gap
+		var unreached memoryGap
 		if reached := uint32(in.stackLow.Get()); reached > s.stackLow {
-			rest = gap{s.stackLow - redZone, min(low, reached) - redZone}
+			unreached = memoryGap{from: s.stackLow - redZone, to: min(low, reached) - redZone}
 		}
-		writeRuns(view, s.runs, rest)
+		writeRuns(view, s.runs, unreached)
 	}
 	in.sp.Set(uint64(s.sp))
 	in.setStack(s.stackLow, low)
@@ -161,30 +176,31 @@ func (in *instance) restore(s *snapshot) error {
 	return nil
 }
 
-// writeRuns writes the runs, and zeroes all other memory outside the gap.
-func writeRuns(view []byte, runs []run, rest gap) {
+// writeRuns copies the runs into view, and zeroes all other memory except the gap.
+func writeRuns(view []byte, runs []memoryRun, gap memoryGap) {
 	at := uint32(0)
 	for _, r := range runs {
-		rest.clear(view, at, r.at)
+		gap.clearAround(view, at, r.at)
 		at = r.at + uint32(copy(view[r.at:], r.data))
 	}
-	rest.clear(view, at, uint32(len(view)))
+	gap.clearAround(view, at, uint32(len(view)))
 }
 
+// resetMeter sets the globals of package meter for a new call, which starts as a small and shallow one.
 func (in *instance) resetMeter(s *snapshot) {
 	in.pages.Set(uint64(s.pages))
-	in.maxPages.Set(uint64(min(s.maxPages, s.pages+small/pageSize)))
+	in.maxPages.Set(uint64(min(s.maxPages, s.pages+smallCallBytes/pageSize)))
 	in.depth.Set(0)
-	in.maxDepth.Set(shallow)
+	in.maxDepth.Set(shallowDepth)
 	in.denied.Set(0)
 	in.fuel.Set(0)
 }
 
-// gap is memory that is left as it is; none if its end is before its start.
-type gap struct{ from, to uint32 }
+// memoryGap is a range of memory that a reset does not clear. It is empty unless from is less than to.
+type memoryGap struct{ from, to uint32 }
 
-// clear zeroes view[at:end] without the gap.
-func (g gap) clear(view []byte, at, end uint32) {
+// clearAround zeroes view[at:end], except for the part that lies in the gap.
+func (g memoryGap) clearAround(view []byte, at, end uint32) {
 	if g.from < g.to && at < g.to && g.from < end {
 		clear(view[at:max(at, g.from)])
 		at = min(g.to, end)

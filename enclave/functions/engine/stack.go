@@ -1,22 +1,26 @@
 package engine
 
-// The JavaScript engine's stack has 1 MiB of linear memory, and most calls use little of it. So a call begins with a part,
-// which is all that has to be wiped after it, and gets more when it goes deeper.
-const firstStack = 64 << 10
+// initialStackBytes is how much of the stack a call may use at first. The JavaScript engine's stack occupies 1 MiB of
+// linear memory, but most calls use little of it, and only the part that a call was allowed to use must be wiped
+// afterwards. A call that needs more gets it from growStack.
+const initialStackBytes = 64 << 10
 
-// setStack places the guard: the stack goes down to low now, and to bottom at most.
+// setStack places the stack guard. The stack may now grow down to low, and growStack may later extend it down to bottom.
 func (in *instance) setStack(bottom, low uint32) {
 	in.stackBottom = bottom
 	in.stackLow.Set(uint64(low))
 	in.stackSize.Set(uint64(bottom + stackSize - redZone - low))
 }
 
-// bottom returns how far down the stack may go at most.
-func (in *instance) bottom() uint32 { return in.stackBottom }
+// lowestStackAddress returns the lowest address to which the stack can be extended.
+func (in *instance) lowestStackAddress() uint32 { return in.stackBottom }
 
-// deepen gives the stack twice the room, or more where one frame needs it, and reports whether that was possible.
-func (in *instance) deepen() bool {
-	sp, low, top := uint32(in.sp.Get()), uint32(in.stackLow.Get()), in.stackBottom+stackSize-redZone
+// growStack extends the usable stack to twice its size, or further if a large frame requires that. It reports whether
+// the stack could be extended.
+func (in *instance) growStack() bool {
+	sp := uint32(in.sp.Get())
+	low := uint32(in.stackLow.Get())
+	top := in.stackBottom + stackSize - redZone
 	if low <= in.stackBottom || sp < in.stackBottom || sp > top {
 		return false
 	}
@@ -28,7 +32,7 @@ func (in *instance) deepen() bool {
 	if !ok {
 		return false
 	}
-	clear(view) // whatever a call has left there that wrote where it should not
+	clear(view) // a stray write of an earlier call may have left data here
 	in.setStack(in.stackBottom, next)
 	return true
 }

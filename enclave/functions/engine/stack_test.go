@@ -10,7 +10,7 @@ import (
 func TestStackIsWiped(t *testing.T) {
 	t.Parallel()
 	p := load(t, `export function deep(n) { return n === 0 ? 0 : 1 + deep(n - 1) } export const endless = () => 1 + endless()`)
-	in, err := p.start(t.Context())
+	in, err := p.startInstance(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -19,7 +19,7 @@ func TestStackIsWiped(t *testing.T) {
 		t.Helper()
 		st, ctx, cancel := newState(t.Context(), in, newHost(), &p.limits, p.limits.Deadline)
 		defer cancel()
-		if _, err := st.call(ctx, p.snap.env, p.anew, "deep", []byte(depth)); err != nil {
+		if _, err := st.callFunction(ctx, p.snap.env, p.compiledBundle, "deep", []byte(depth)); err != nil {
 			t.Fatal(err)
 		}
 		if err := in.restore(p.snap); err != nil {
@@ -50,7 +50,7 @@ func TestStackIsWiped(t *testing.T) {
 	if err := in.restore(p.snap); err != nil {
 		t.Fatal(err)
 	}
-	for in.deepen() {
+	for in.growStack() {
 		low := uint32(in.stackLow.Get())
 		if used := stack()[low-bottom:]; !bytes.Equal(used, clean[low-bottom:]) {
 			t.Fatalf("the stack from %d on has what an earlier call wrote there", low)

@@ -10,70 +10,76 @@ import (
 	"github.com/tetratelabs/wazero/api"
 )
 
-// fuelSlice is how much fuel is handed out at a time: about a fifth of a millisecond of work, so deadlines are kept to that, and
-// short calls, Go's scheduler and its collector get a turn as often.
+// fuelSlice is the amount of fuel that a call gets at a time. It lasts about a fifth of a millisecond. That is the
+// precision of deadlines, and the interval at which short calls, Go's scheduler and its garbage collector get a chance
+// to run.
 const fuelSlice = 20_000
 
-// state is what one load or one call owns on the Go side. Host functions find it through their context, never through
-// the instance: an instance at rest has none.
-type state struct {
-	ctx      context.Context
-	in       *instance
-	host     Host // nil while a bundle loads: host calls are off
-	limits   *Limits
-	deadline *deadline
-	logs     logBuffer
-	now      time.Time     // as the host last said; the epoch while a bundle loads
-	ahead    time.Duration // how far timers moved the script's clock
-	slept    time.Duration // how long it waited for what is outside; Date has it already
-	calls    int
-	moved    int // bytes moved by host calls
-	inHost   bool
-	rejected rejections
-	stop     error  // why the instance was halted
-	hostErr  error  // the first error of the host
-	cause    string // of the last refusal of a host call
-	slices   int64
-	turn     *turn
-	place    *place   // that the call has among those that run
-	out      *outside // nil before the first request
-	ended    answer   // what wait has announced
-	codecs   codecs
-	grew     bool // the call has taken more than a small one may
-	drawn    bool // the bundle that is evaluated has drawn random numbers
-	collator locale.Collators
-	past     past
+// callState is the Go side of one load or one call. Host functions get it from their context, never from the instance, so
+// an idle instance has no reference to it.
+type callState struct {
+	ctx          context.Context
+	in           *instance
+	host         Host // nil while a bundle loads, which disables host calls
+	limits       *Limits
+	deadline     *deadline
+	logs         logBuffer
+	now          time.Time     // the last result of Host.Now; the epoch while a bundle loads
+	clockSkip    time.Duration // how far timers have advanced the script's clock
+	waited       time.Duration // time spent waiting for the network; it counts for timers, and is already part of now
+	hostCalls    int
+	hostBytes    int  // bytes that host calls have transferred
+	inHost       bool // a host function is running
+	rejected     rejections
+	haltErr      error  // why the instance was halted
+	hostErr      error  // the first error of the Host
+	refusalCause string // why the last host call was refused
+	fuelSlices   int64
+	task         *cpuTask    // nil while the engine boots
+	admission    *admission  // nil while the engine boots
+	requests     *requestSet // nil before the first request
+	completed    completion  // the network operation that opWait last reported
+	codecs       codecs
+	grew         bool // the call has exceeded the memory or the depth of a small call
+	drewRandom   bool // the bundle drew random numbers while it was evaluated
+	collator     locale.Collators
+	legacy       legacyFlags
 }
 
 type stateKey struct{}
 
-// stateOf returns the state of the running call. Every entry into an instance carries one.
-func stateOf(ctx context.Context) *state { return ctx.Value(stateKey{}).(*state) }
+// stateOf returns the state of the running call. Every call into an instance must use a context that carries one.
+func stateOf(ctx context.Context) *callState { return ctx.Value(stateKey{}).(*callState) }
 
-// newState starts a load (host nil) or a call. The returned context carries it into the host functions and ends at the
-// deadline; cancel must be called.
-func newState(ctx context.Context, in *instance, host Host, l *Limits, limit time.Duration) (*state, context.Context, context.CancelFunc) {
-	st := &state{in: in, host: host, limits: l, now: time.Unix(0, 0)}
-	st.logs.maxLines, st.logs.bytesLeft = l.LogLines, l.LogBytes
+// newState starts a call or, if host is nil, a load. The returned context carries the state to the host functions, and
+// ends at the deadline. The caller must call the returned cancel function.
+func newState(ctx context.Context, in *instance, host Host, l *Limits, limit time.Duration) (*callState, context.Context, context.CancelFunc) {
+	st := &callState{in: in, host: host, limits: l, now: time.Unix(0, 0)}
+	st.logs.maxLines = l.LogLines
+	st.logs.bytesLeft = l.LogBytes
 	hostCtx, deadline, cancel := withDeadline(ctx, limit)
-	st.ctx, st.deadline = hostCtx, deadline
-	st.tick()
+	st.ctx = hostCtx
+	st.deadline = deadline
+	st.refreshClock()
 	in.fuel.Set(fuelSlice)
-	st.slices = 1
+	st.fuelSlices = 1
 	return st, context.WithValue(hostCtx, stateKey{}, st), cancel
 }
 
-func (st *state) clock() time.Time { return st.now.Add(st.ahead) }
+// clock returns the time that the script sees.
+func (st *callState) clock() time.Time { return st.now.Add(st.clockSkip) }
 
-func (st *state) tick() {
+// refreshClock reads the Host's clock.
+func (st *callState) refreshClock() {
 	if st.host != nil {
-		st.now = st.host.Now().Truncate(time.Millisecond) // a finer clock would be a stopwatch for side channels
+		st.now = st.host.Now().Truncate(time.Millisecond) // a finer clock would help timing side channels
 	}
 }
 
-// enterHost marks that a host function runs, and returns what ends it. Host functions call back into the engine, and a
-// second one inside would enter a wazero function twice; nothing that they call runs script code.
-func (st *state) enterHost() (leave func()) {
+// enterHost records that a host function is running, and returns a function that clears the record. It halts the
+// instance if host functions nest. They call back into the JavaScript engine, so a nested one would reenter a wazero
+// function, which is not allowed. Nesting should not occur, because those callbacks never run script code.
+func (st *callState) enterHost() (leave func()) {
 	if st.inHost {
 		st.halt(ErrTrap)
 	}
@@ -81,26 +87,28 @@ func (st *state) enterHost() (leave func()) {
 	return func() { st.inHost = false }
 }
 
-// halt stops the instance from inside a host function: wazero recovers the panic at the outermost call and returns it.
-func (st *state) halt(err error) {
-	if st.stop == nil {
-		st.stop = err
+// halt stops the instance from inside a host function, and does not return. It panics, and wazero recovers the panic at
+// the outermost call and returns it as an error.
+func (st *callState) halt(err error) {
+	if st.haltErr == nil {
+		st.haltErr = err
 	}
-	panic(st.stop)
+	panic(st.haltErr)
 }
 
-// check halts the instance when its time is over or the caller went away.
-func (st *state) check() {
-	if err := st.overdue(); err != nil {
+// haltIfOverdue halts the instance if overdueError reports an error.
+func (st *callState) haltIfOverdue() {
+	if err := st.overdueError(); err != nil {
 		st.halt(err)
 	}
 }
 
-func (st *state) overdue() error {
-	if st.in.engine.closing() {
+// overdueError returns an error if the engine is closing, the deadline has expired, or the caller has cancelled the call.
+func (st *callState) overdueError() error {
+	if st.in.engine.isClosing() {
 		return ErrClosed
 	}
-	if st.deadline.over() {
+	if st.deadline.expired() {
 		return ErrDeadline
 	}
 	if err := st.ctx.Err(); err != nil {
@@ -109,75 +117,80 @@ func (st *state) overdue() error {
 	return nil
 }
 
-// next lets other calls use the processor.
-func (st *state) next() {
-	if st.turn == nil || st.turn.stay() {
+// yieldProcessor lets other calls use the processor if the scheduler requires that. The wait does not count against the
+// call's time limit.
+func (st *callState) yieldProcessor() {
+	if st.task == nil || st.task.tryContinue() {
 		return
 	}
-	start := st.deadline.stop()
-	err := st.turn.wait(st.ctx)
+	start := st.deadline.stopOwnTime()
+	err := st.task.awaitProcessor(st.ctx)
 	start()
 	if err != nil {
-		st.check()
+		st.haltIfOverdue()
 	}
 }
 
-// pause is for host functions that work long: it gives way to other calls, and ends this one when its time is over.
-func (st *state) pause() {
-	st.check()
-	st.next()
+// checkpoint halts the call if it is overdue, and yields to other calls. Long-running host functions must call it
+// regularly.
+func (st *callState) checkpoint() {
+	st.haltIfOverdue()
+	st.yieldProcessor()
 }
 
 // refuel is called by the instrumented code whenever its fuel is used up.
 func refuel(ctx context.Context, _ api.Module, _ []uint64) {
 	st := stateOf(ctx)
 	st.checkStack()
-	st.pause()
-	st.slices++
+	st.checkpoint()
+	st.fuelSlices++
 	st.in.fuel.Set(fuelSlice)
 }
 
-// trap is called by the instrumented code when a stack limit is exceeded.
+// trap is called by the instrumented code when it reaches the current limit of its stack, call depth or memory. If the
+// call may have more, trap raises the limit and returns. Otherwise it halts the call or, for memory, lets memory.grow
+// fail.
 func trap(ctx context.Context, _ api.Module, stack []uint64) {
 	st := stateOf(ctx)
 	st.checkStack()
 	switch meter.Trap(stack[0]) {
 	case meter.TrapStack:
-		if st.in.deepen() {
+		if st.in.growStack() {
 			return
 		}
 		st.halt(ErrStack)
 	case meter.TrapDepth:
-		if !st.in.deep() {
-			st.enlarge() // the native stacks take as much as memory may
-			st.in.nest()
+		if !st.in.isDeep() {
+			st.becomeLarge() // deep native stacks can use as much memory as a large call
+			st.in.allowDeepCalls()
 			return
 		}
 		st.halt(ErrStack)
 	case meter.TrapPages:
 		if st.in.maxPages.Get() < uint64(st.limits.Memory/pageSize) {
-			st.enlarge()
+			st.becomeLarge()
 		}
 		return
 	}
 	st.halt(ErrTrap)
 }
 
-// charge accounts for one host call that moves n bytes; false means that the call is over its limits.
-func (st *state) charge(n int) bool {
-	if st.calls >= st.limits.HostCalls || n > st.limits.HostBytes-st.moved {
+// chargeHostCall counts one host call that transfers n bytes. It reports false, and counts nothing, if that would
+// exceed the call's limits.
+func (st *callState) chargeHostCall(n int) bool {
+	if st.hostCalls >= st.limits.HostCalls || n > st.limits.HostBytes-st.hostBytes {
 		return false
 	}
-	st.calls++
-	st.moved += n
+	st.hostCalls++
+	st.hostBytes += n
 	return true
 }
 
-func (st *state) usage(start time.Time) Usage {
+func (st *callState) usage(start time.Time) Usage {
 	return Usage{
-		Fuel:      st.slices * fuelSlice,
+		Fuel:      st.fuelSlices * fuelSlice,
 		Memory:    int(st.in.pages.Get()) * pageSize,
-		HostCalls: st.calls,
+		HostCalls: st.hostCalls,
 		Duration:  time.Since(start),
 	}
 }

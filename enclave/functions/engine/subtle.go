@@ -17,34 +17,37 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine/webcrypto"
 )
 
-// maxCrypto bounds the data of one crypto.subtle operation, in bytes: a few milliseconds of work. Digests and HMACs pause, and take more.
+// maxCrypto bounds the data of one crypto.subtle operation, in bytes, so that it takes only a few milliseconds. Digests
+// and HMACs yield while they work, and so accept more.
 const maxCrypto = 8 << 20
 
 // maxIV bounds an initialisation vector of AES-GCM, in bytes.
 const maxIV = 128
 
-// crypto answers the operations behind crypto.subtle with Go's own implementations: constant-time, and fast enough that
-// their time is negligible beside the deadline.
-func (c *hostCall) crypto(op int32) value {
+// runCrypto implements the digest, HMAC and AES-GCM operations of crypto.subtle. It uses Go's implementations, which
+// run in constant time, and are so fast that their duration is negligible compared with the deadline.
+func (c *hostCall) runCrypto(op int32) value {
 	var out []byte
 	var r refusal
 	switch op {
 	case opDigest:
-		out, r = c.digest()
+		out, r = c.computeDigest()
 	case opHMAC:
-		out, r = c.hmac()
+		out, r = c.computeHMAC()
 	default:
-		out, r = c.gcm(op == opSeal)
+		out, r = c.runGCM(op == opSeal)
 	}
 	if r != 0 {
 		return c.refuse(r)
 	}
-	return c.give(out)
+	return c.newBytes(out)
 }
 
-func hashOf(bits int32) func() hash.Hash {
-	switch bits {
-	case 5: // for workers
+// hashOf returns the hash function that the prelude identifies by id, or nil. The ID is the number in the algorithm's
+// name.
+func hashOf(id int32) func() hash.Hash {
+	switch id {
+	case 5: // only workers can use MD5
 		return md5.New
 	case 1:
 		return sha1.New
@@ -58,52 +61,65 @@ func hashOf(bits int32) func() hash.Hash {
 	return nil
 }
 
-func (c *hostCall) digest() ([]byte, refusal) {
-	newHash, data := hashOf(c.integer(1)), c.bytes(2, c.st.limits.HostBytes)
-	if c.bad || newHash == nil {
+// computeDigest implements opDigest. The arguments are the hash ID and the data.
+func (c *hostCall) computeDigest() ([]byte, refusal) {
+	newHash := hashOf(c.intArg(1))
+	data := c.bytesArg(2, c.st.limits.HostBytes)
+	if c.badArgs || newHash == nil {
 		return nil, refuseInvalid
 	}
-	if !c.st.charge(len(data)) {
+	if !c.st.chargeHostCall(len(data)) {
 		return nil, refuseQuota
 	}
-	return c.hash(newHash(), data), 0
+	return c.hashInPieces(newHash(), data), 0
 }
 
-// hash gives way to others between two pieces of data. Go cannot interrupt the hashing of one.
-func (c *hostCall) hash(h hash.Hash, data []byte) []byte {
+// hashInPieces hashes data, and yields to other calls after each piece, because Go cannot interrupt the hashing of a
+// piece.
+func (c *hostCall) hashInPieces(h hash.Hash, data []byte) []byte {
 	for piece := range slices.Chunk(data, 64<<10) {
 		h.Write(piece)
-		c.st.pause()
+		c.st.checkpoint()
 	}
 	return h.Sum(nil)
 }
 
-func (c *hostCall) hmac() ([]byte, refusal) {
-	newHash, key, data := hashOf(c.integer(1)), c.copied(2, 1024), c.bytes(3, c.st.limits.HostBytes)
-	if c.bad || newHash == nil {
+// computeHMAC implements opHMAC. The arguments are the hash ID, the key and the data.
+func (c *hostCall) computeHMAC() ([]byte, refusal) {
+	newHash := hashOf(c.intArg(1))
+	key := c.copyBytesArg(2, 1024)
+	data := c.bytesArg(3, c.st.limits.HostBytes)
+	if c.badArgs || newHash == nil {
 		return nil, refuseInvalid
 	}
-	if !c.st.charge(len(data)) {
+	if !c.st.chargeHostCall(len(data)) {
 		return nil, refuseQuota
 	}
 	defer clear(key)
-	return c.hash(hmac.New(newHash, key), data), 0
+	return c.hashInPieces(hmac.New(newHash, key), data), 0
 }
 
-// copied is bytes for an argument that is needed while later ones are read.
-func (c *hostCall) copied(i uint32, max int) []byte { return append([]byte(nil), c.bytes(i, max)...) }
+// copyBytesArg is like bytesArg, but returns a copy. Reading a later argument runs the JavaScript engine, which would
+// invalidate a view.
+func (c *hostCall) copyBytesArg(i uint32, max int) []byte {
+	return append([]byte(nil), c.bytesArg(i, max)...)
+}
 
-func (c *hostCall) gcm(seal bool) ([]byte, refusal) {
-	tag := 0
+// runGCM implements opSeal and opOpen with AES-GCM. The arguments are the key, the IV, the additional data and the data.
+func (c *hostCall) runGCM(seal bool) ([]byte, refusal) {
+	tagSize := 0
 	if !seal {
-		tag = 16 // the largest plaintext can be decrypted again
+		tagSize = 16 // allow for the tag, so that the largest plaintext can be decrypted again
 	}
-	key, iv, aad, data := c.copied(1, 32), c.copied(2, maxIV), c.copied(3, maxCrypto), c.bytes(4, maxCrypto+tag)
+	key := c.copyBytesArg(1, 32)
+	iv := c.copyBytesArg(2, maxIV)
+	aad := c.copyBytesArg(3, maxCrypto)
+	data := c.bytesArg(4, maxCrypto+tagSize)
 	defer clear(key)
-	if c.bad || len(iv) == 0 {
+	if c.badArgs || len(iv) == 0 {
 		return nil, refuseInvalid
 	}
-	if !c.st.charge(len(data) + len(aad)) {
+	if !c.st.chargeHostCall(len(data) + len(aad)) {
 		return nil, refuseQuota
 	}
 	block, err := aes.NewCipher(key)
@@ -124,17 +140,18 @@ func (c *hostCall) gcm(seal bool) ([]byte, refusal) {
 	return plain, 0
 }
 
-// pauser gives way to other calls, and ends a call whose time is over.
-type pauser struct{ st *state }
+// pauser implements webcrypto.Pauser. It yields to other calls, and halts a call that is overdue.
+type pauser struct{ st *callState }
 
-func (p pauser) Pause() { p.st.pause() }
+func (p pauser) Pause() { p.st.checkpoint() }
 
-// exception is what the prelude throws, as a DOMException.
+// exception describes a DOMException that the prelude throws.
 type exception struct {
 	Name    string `json:"name"`
 	Message string `json:"message"`
 }
 
+// cryptoFailure maps an error of package webcrypto to the exception that the Web Crypto API specifies.
 func cryptoFailure(err error) exception {
 	name := "OperationError"
 	switch {
@@ -143,34 +160,42 @@ func cryptoFailure(err error) exception {
 	case errors.Is(err, webcrypto.ErrUnsupported):
 		name = "NotSupportedError"
 	}
-	return exception{name, strings.TrimPrefix(clip(err.Error(), maxErrorMessage), "webcrypto: ")}
+	return exception{name, strings.TrimPrefix(truncateText(err.Error(), maxErrorMessage), "webcrypto: ")}
 }
 
-// webCrypto does what needs more than the operations above: its first argument says what, in JSON.
+// webCrypto implements opWebCrypto, which covers the remaining operations of crypto.subtle. Argument 1 is a
+// webcrypto.Request as JSON, and the other three are the inputs of webcrypto.Run. The result is bytes or, after a
+// failure, an exception as JSON.
 func (c *hostCall) webCrypto() value {
 	var r webcrypto.Request
-	text := c.text(1, 1<<10)
-	if err := json.Unmarshal(text, &r); err != nil && !c.bad {
-		c.bad, c.cause = true, "an algorithm's length, saltLength and iterations must be integers, and its namedCurve must be a string"
+	text := c.textArg(1, 1<<10)
+	if err := json.Unmarshal(text, &r); err != nil && !c.badArgs {
+		c.badArgs = true
+		c.cause = "an algorithm's length, saltLength and iterations must be integers, and its namedCurve must be a string"
 	}
 	padding := 0
 	if r.Do == "decrypt" && r.Algorithm == "AES-CBC" {
 		padding = aes.BlockSize
 	}
-	key, data, third := c.copied(2, maxCrypto), c.copied(3, maxCrypto+padding), c.copied(4, maxCrypto)
+	key := c.copyBytesArg(2, maxCrypto)
+	data := c.copyBytesArg(3, maxCrypto+padding)
+	third := c.copyBytesArg(4, maxCrypto)
 	defer clear(key)
-	if c.bad {
+	if c.badArgs {
 		return c.refuse(refuseInvalid)
 	}
-	c.st.drawn = c.st.drawn || r.Do == "generate"
-	if !c.st.charge(len(key) + len(data) + len(third)) {
+
+	if r.Do == "generate" {
+		c.st.drewRandom = true
+	}
+	if !c.st.chargeHostCall(len(key) + len(data) + len(third)) {
 		return c.refuse(refuseQuota)
 	}
 	r.Pauser = pauser{c.st}
 	out, err := webcrypto.Run(&r, key, data, third)
 	if err != nil {
-		return c.json(cryptoFailure(err))
+		return c.returnJSON(cryptoFailure(err))
 	}
 	defer clear(out)
-	return c.give(out)
+	return c.newBytes(out)
 }

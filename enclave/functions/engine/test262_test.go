@@ -126,7 +126,7 @@ func (r *standardRunner) close() {
 }
 
 // start gives a clean context with the harness evaluated.
-func (r *standardRunner) start(ctx context.Context, includes []string) (*state, *snapshot, context.Context, func(), error) {
+func (r *standardRunner) start(ctx context.Context, includes []string) (*callState, *snapshot, context.Context, func(), error) {
 	if r.in != nil && r.in.mem.Size() > 24<<20 {
 		r.close()
 	}
@@ -166,7 +166,7 @@ func (r *standardRunner) prepare(ctx context.Context, includes []string) (*snaps
 	defer cancel()
 	env := base.env
 	if _, err := r.in.eval(ctx, &env, []byte(standardHost), "host", evalGlobal); err != nil {
-		return nil, st.explain(ctx, &env, err)
+		return nil, st.explainFailure(ctx, &env, err)
 	}
 	for _, name := range includes {
 		code, err := os.ReadFile(filepath.Join(r.dir, "harness", name))
@@ -174,7 +174,7 @@ func (r *standardRunner) prepare(ctx context.Context, includes []string) (*snaps
 			return nil, err
 		}
 		if _, err := r.in.eval(ctx, &env, code, name, evalGlobal); err != nil {
-			return nil, st.explain(ctx, &env, err)
+			return nil, st.explainFailure(ctx, &env, err)
 		}
 	}
 	return r.in.takeSnapshot(env, uint32(r.e.limits.Memory/pageSize), maxMemory)
@@ -211,8 +211,8 @@ func (r *standardRunner) runMode(ctx context.Context, test *standardTest, includ
 	env := base.env
 	phase, err := r.evaluate(ctx, st, &env, code, test.is("module"))
 	if err != nil {
-		err = st.explain(ctx, &env, err)
-		if st.stop != nil || !isScriptError(err) {
+		err = st.explainFailure(ctx, &env, err)
+		if st.haltErr != nil || !isScriptError(err) {
 			defer r.close()
 		}
 	}
@@ -229,7 +229,7 @@ func (r *standardRunner) runMode(ctx context.Context, test *standardTest, includ
 	if err != nil || !test.is("async") {
 		return err
 	}
-	for _, line := range st.logs.all() {
+	for _, line := range st.logs.allLines() {
 		if line.Text == "Test262:AsyncTestComplete" {
 			return nil
 		}
@@ -240,7 +240,7 @@ func (r *standardRunner) runMode(ctx context.Context, test *standardTest, includ
 	return errors.New("it does not end")
 }
 
-func (r *standardRunner) evaluate(ctx context.Context, st *state, env *environment, code string, module bool) (phase string, err error) {
+func (r *standardRunner) evaluate(ctx context.Context, st *callState, env *environment, code string, module bool) (phase string, err error) {
 	flags := evalGlobal
 	if module {
 		flags = evalModule
@@ -254,12 +254,12 @@ func (r *standardRunner) evaluate(ctx context.Context, st *state, env *environme
 		return "run", err
 	}
 	if module {
-		if _, err := st.settle(ctx, env, v); err != nil {
+		if _, err := st.awaitPromise(ctx, env, v); err != nil {
 			return "run", err
 		}
 	}
 	for {
-		if ran, err := st.step(ctx, env); err != nil || !ran {
+		if ran, err := st.runJobOrTimer(ctx, env); err != nil || !ran {
 			return "run", err
 		}
 	}

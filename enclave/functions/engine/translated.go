@@ -11,18 +11,20 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 )
 
-// maxFrames is how deep the JavaScript engine's functions may nest, when they are compiled or translated. A frame takes up to some
-// kilobytes. wazero's native stack ends at 50 MB, and Go's at 1 GB.
+// maxFrames limits the call depth of the JavaScript engine when it is compiled or translated. A frame needs up to a few
+// kilobytes. wazero's native stack is limited to 50 MB, and Go's stack to 1 GB.
 const maxFrames = 20_000
 
-// Translated reports whether JavaScript runs as code that was translated ahead of time. A build with the tag aot has that code, and
-// uses it in every Mode.
+// Translated reports whether the JavaScript engine runs as Go code that was translated from WebAssembly ahead of time.
+// A build with the tag aot contains that code, and uses it in every Mode.
 func (e *Engine) Translated() bool { return e.translation != nil }
 
-// link checks that the JavaScript engine and the host modules fit together.
-func (e *Engine) link(wasm []byte, translated bool) (err error) {
+// linkScriptEngine connects the translated JavaScript engine to the host modules. Without a translation, it only checks
+// that the compiled module has all required exports.
+func (e *Engine) linkScriptEngine(wasm []byte, translated bool) (err error) {
 	if translated {
-		if e.translation, err = aot.Link(e.runtime, wasm); err != nil {
+		e.translation, err = aot.Link(e.runtime, wasm)
+		if err != nil {
 			return fmt.Errorf("engine: %w", err)
 		}
 		return nil
@@ -35,9 +37,11 @@ func (e *Engine) link(wasm []byte, translated bool) (err error) {
 	return nil
 }
 
-// instantiate makes an instance of the JavaScript engine's module.
-func (e *Engine) instantiate(ctx context.Context) (api.Module, error) {
-	mod, err := e.runtime.InstantiateModule(e.withMemory(ctx), e.compiled, wazero.NewModuleConfig().WithName("").WithStartFunctions())
+// instantiateScriptEngine creates an instance of the JavaScript engine's module. With a translation, wazero's instance
+// only provides the memory.
+func (e *Engine) instantiateScriptEngine(ctx context.Context) (api.Module, error) {
+	config := wazero.NewModuleConfig().WithName("").WithStartFunctions()
+	mod, err := e.runtime.InstantiateModule(e.withAllocator(ctx), e.compiled, config)
 	if err != nil || !e.Translated() {
 		return mod, err
 	}
@@ -48,20 +52,24 @@ func (e *Engine) instantiate(ctx context.Context) (api.Module, error) {
 	return translated, err
 }
 
-// runScript calls run, which runs a tenant's JavaScript. Translated code recurses on Go's stack, which can grow to some MiB and
-// shrinks only slowly. So it gets a stack of its own. Otherwise the goroutine of each idle connection could keep a large one.
-func (st *state) runScript(ctx context.Context, run func()) {
+// runScript calls run, which executes a tenant's JavaScript. Translated code recurses on the Go stack, which can grow
+// to several MiB and shrinks only slowly. It therefore runs in a coroutine with its own stack. Otherwise the goroutine
+// of every idle connection could retain a large stack.
+func (st *callState) runScript(ctx context.Context, run func()) {
 	if !st.in.engine.Translated() {
 		run()
 		return
 	}
 	engineapi.OnOwnStack(ctx, func() bool {
 		run()
-		return st.host != nil && !st.in.deep() // a load may reset its instance, which then forgets its depth
+		// Report whether the stack stayed small enough to keep. After a load that is unknown, because a load may reset its
+		// instance, which erases the record of its depth.
+		return st.host != nil && !st.in.isDeep()
 	})
 }
 
-// scriptMode is the Mode whose images the Engine writes and reads. The translation computes what the Compiler does.
+// scriptMode returns the Mode to which the Engine's images are bound. The translation behaves exactly like the
+// Compiler, so the two share images.
 func (e *Engine) scriptMode() Mode {
 	if e.Translated() {
 		return Compiler

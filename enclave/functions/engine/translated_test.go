@@ -137,8 +137,8 @@ func TestFramesOfTheTranslation(t *testing.T) {
 	const hostFunctions = 1 << 20
 	largest, wrapper := slices.Max(frames), slices.Max(wrappers)
 	t.Logf("%d frames, the largest has %d bytes, and the largest of a wrapper %d", len(frames), largest, wrapper)
-	if (largest+wrapper)*maxFrames+hostFunctions > deepStacks {
-		t.Errorf("%d frames can take more than %d bytes", maxFrames, deepStacks)
+	if (largest+wrapper)*maxFrames+hostFunctions > deepStackBytes {
+		t.Errorf("%d frames can take more than %d bytes", maxFrames, deepStackBytes)
 	}
 }
 

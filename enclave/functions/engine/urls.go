@@ -6,30 +6,35 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine/weburl"
 )
 
-// maxURL bounds a URL and each value that is put into one, in bytes.
+// maxURL bounds a URL, and each value that is assigned to a part of one, in bytes.
 const maxURL = 1 << 20
 
-// urlParts are what parseURL and setURL answer: one line each, in the order that prelude/parts/url.js has.
+// urlParts returns the parts of u as one string with a line for each part, in the order that prelude/parts/url.js expects.
 func (c *hostCall) urlParts(u *weburl.URL) value {
-	return c.make(fnNewStringLen, []byte(strings.Join([]string{u.String(), u.Origin(), u.Protocol(), u.Username(), u.Password(),
-		u.Host(), u.Hostname(), u.Port(), u.Pathname(), u.Search(), u.Hash()}, "\n")))
+	parts := []string{
+		u.String(), u.Origin(), u.Protocol(), u.Username(), u.Password(),
+		u.Host(), u.Hostname(), u.Port(), u.Pathname(), u.Search(), u.Hash(),
+	}
+	return c.newValue(fnNewStringLen, []byte(strings.Join(parts, "\n")))
 }
 
-// parseURL answers undefined for a text that is no URL.
+// parseURL implements opURL. The arguments are a URL and an optional base URL. It returns the parts of the result, or
+// undefined if either URL is invalid.
 func (c *hostCall) parseURL() value {
-	input := c.text(1, maxURL)
+	input := c.textArg(1, maxURL)
 	var base *weburl.URL
-	if !c.bad && tagOf(c.arg(2)) != tagUndefined {
-		text := c.text(2, maxURL)
-		if c.bad {
+	if !c.badArgs && tagOf(c.arg(2)) != tagUndefined {
+		text := c.textArg(2, maxURL)
+		if c.badArgs {
 			return c.refuse(refuseLarge)
 		}
 		var err error
-		if base, err = weburl.Parse(string(text), nil); err != nil {
+		base, err = weburl.Parse(string(text), nil)
+		if err != nil {
 			return jsUndefined
 		}
 	}
-	if c.bad {
+	if c.badArgs {
 		return c.refuse(refuseLarge)
 	}
 	u, err := weburl.Parse(string(input), base)
@@ -39,13 +44,26 @@ func (c *hostCall) parseURL() value {
 	return c.urlParts(u)
 }
 
-// urlSettable are the parts by their place in the answer.
-var urlSettable = map[int32]weburl.Part{2: weburl.Protocol, 3: weburl.Username, 4: weburl.Password, 5: weburl.Host,
-	6: weburl.Hostname, 7: weburl.Port, 8: weburl.Pathname, 9: weburl.Search, 10: weburl.Hash}
+// urlSettable maps the index of a line in the result of urlParts to the part of the URL, for the parts that can be set.
+var urlSettable = map[int32]weburl.Part{
+	2:  weburl.Protocol,
+	3:  weburl.Username,
+	4:  weburl.Password,
+	5:  weburl.Host,
+	6:  weburl.Hostname,
+	7:  weburl.Port,
+	8:  weburl.Pathname,
+	9:  weburl.Search,
+	10: weburl.Hash,
+}
 
+// setURL implements opURLSet. The arguments are a URL, the index of a part, and the new value of that part. It returns the
+// parts of the changed URL.
 func (c *hostCall) setURL() value {
-	href, part, text := c.text(1, 4*maxURL), c.integer(2), c.text(3, maxURL)
-	if c.bad {
+	href := c.textArg(1, 4*maxURL)
+	part := c.intArg(2)
+	text := c.textArg(3, maxURL)
+	if c.badArgs {
 		return c.refuse(refuseLarge)
 	}
 	u, err := weburl.Parse(string(href), nil)

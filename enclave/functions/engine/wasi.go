@@ -9,28 +9,47 @@ import (
 	"github.com/tetratelabs/wazero/api"
 )
 
-// instantiateWASI provides the imports of the JavaScript engine's C library. Each use gets a new process without files, so the host keeps
-// no state for it.
+// instantiateWASI provides the WASI imports that the JavaScript engine's C library needs.
 func instantiateWASI(ctx context.Context, r wazero.Runtime) error {
 	b := r.NewHostModuleBuilder(wasi.Module)
 	for name, f := range wasi.Functions {
-		run := func(ctx context.Context, m api.Module, stack []uint64) {
-			at, size := uint32(0), m.Memory().Size()
-			if name == "clock_time_get" { // Date.now is common, and the next reset copies all memory that a function gets here
-				at, size, stack[2] = uint32(stack[2]), 8, 0
-			}
-			memory, _ := m.Memory().Read(at, size)
-			stack[0] = f.Call(&wasi.Process{}, scriptSystem{ctx}, memory, stack)
+		run := scriptWASIFunction(f)
+		if name == "clock_time_get" {
+			run = scriptClockFunction(f)
 		}
-		types, _ := findImport(wasi.Module, name)
-		b.NewFunctionBuilder().WithGoModuleFunction(api.GoModuleFunc(run), valueTypes(types.params), valueTypes(types.results)).Export(name)
+		signature, _ := findImport(wasi.Module, name)
+		b.NewFunctionBuilder().
+			WithGoModuleFunction(run, valueTypes(signature.params), valueTypes(signature.results)).
+			Export(name)
 	}
 	_, err := b.Instantiate(ctx)
 	return err
 }
 
-// scriptSystem implements wasi.System for the JavaScript engine. That engine reads the clock, and prints before it aborts. It needs
-// nothing else.
+// scriptWASIFunction adapts the WASI function f for the JavaScript engine. Each invocation uses a new, empty wasi.Process,
+// so a script has no files, and the host keeps no WASI state for it.
+func scriptWASIFunction(f wasi.Function) api.GoModuleFunc {
+	return func(ctx context.Context, m api.Module, stack []uint64) {
+		memory, _ := m.Memory().Read(0, m.Memory().Size())
+		stack[0] = f.Call(&wasi.Process{}, scriptSystem{ctx}, memory, stack)
+	}
+}
+
+// scriptClockFunction is like scriptWASIFunction, but is specialised for clock_time_get, which every Date.now calls.
+//
+// A translated instance treats all memory that the host reads as modified, and restores it after the call. Passing the
+// whole memory to f would make that restore slow. So f gets only the 8 bytes in which it stores the time.
+func scriptClockFunction(f wasi.Function) api.GoModuleFunc {
+	const resultParam, resultSize = 2, 8 // the third parameter is the address of the 64-bit result
+	return func(ctx context.Context, m api.Module, stack []uint64) {
+		result, _ := m.Memory().Read(uint32(stack[resultParam]), resultSize)
+		stack[resultParam] = 0 // f sees result as the whole memory, so the address becomes 0
+		stack[0] = f.Call(&wasi.Process{}, scriptSystem{ctx}, result, stack)
+	}
+}
+
+// scriptSystem implements wasi.System for the JavaScript engine. QuickJS uses WASI only to read the clock, and to print a
+// message before it aborts. The other methods are never needed, so they halt the call.
 type scriptSystem struct{ ctx context.Context }
 
 func (s scriptSystem) Now() time.Time              { return stateOf(s.ctx).clock() }

@@ -24,7 +24,7 @@ func TestWASI(t *testing.T) {
 	env := e.base.env
 
 	for _, name := range []string{"/etc/passwd", "bundle", ".", "/dev/stdin"} {
-		path, err := in.put(ctx, []byte(name))
+		path, err := in.copyIn(ctx, []byte(name))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -53,7 +53,7 @@ func TestWASI(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Without QuickJS's own check the guard stops the recursion.
-	if _, err := in.eval(ctx, &env, []byte("(function f() { f() })()"), "x", evalGlobal); !errors.Is(st.failure(err), ErrStack) || st.stop == nil {
+	if _, err := in.eval(ctx, &env, []byte("(function f() { f() })()"), "x", evalGlobal); !errors.Is(st.classifyFailure(err), ErrStack) || st.haltErr == nil {
 		t.Errorf("%v", err)
 	}
 }

@@ -2,25 +2,26 @@ package engine
 
 import "encoding/base64"
 
-// opWorker is an operation of the prelude's primitive; prelude/parts/worker.js has the same number.
+// opWorker is an operation of the host primitive. The number must match the one in prelude/parts/worker.js.
 const opWorker = 66
 
-// worker converts the bodies of a worker, which JavaScript does slowly: Base64 to bytes, and bytes to Base64. Without an argument it
-// answers with the size of the largest result.
-func (c *hostCall) worker() value {
+// convertWorkerBody implements opWorker. It converts the request and response bodies of a Cloudflare-style worker to
+// and from Base64, which would be slow in JavaScript. It decodes a string argument, and encodes a byte array. Without
+// an argument, it returns the maximum size of a result.
+func (c *hostCall) convertWorkerBody() value {
 	switch arg := c.arg(1); {
 	case arg == jsUndefined:
 		return mkInt(int32(min(c.st.limits.Response, maxCodec)))
 	case isText(arg):
-		raw, err := base64.StdEncoding.AppendDecode(nil, c.text(1, maxCodec))
-		if c.bad || err != nil {
+		raw, err := base64.StdEncoding.AppendDecode(nil, c.textArg(1, maxCodec))
+		if c.badArgs || err != nil {
 			return c.refuse(refuseInvalid)
 		}
-		return c.give(raw)
+		return c.newBytes(raw)
 	}
-	raw := c.bytes(1, maxCodec)
-	if c.bad {
+	raw := c.bytesArg(1, maxCodec)
+	if c.badArgs {
 		return c.refuse(refuseLarge)
 	}
-	return c.make(fnNewStringLen, base64.StdEncoding.AppendEncode(nil, raw))
+	return c.newValue(fnNewStringLen, base64.StdEncoding.AppendEncode(nil, raw))
 }

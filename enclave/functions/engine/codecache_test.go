@@ -22,7 +22,7 @@ func answering(n byte) []byte {
 func codeRuns(t *testing.T, module []byte, dir string) (result uint64, attempts int) {
 	t.Helper()
 	var m api.Module
-	err := withKeptCode(dir, module, wazero.NewRuntimeConfigCompiler(), func(rc wazero.RuntimeConfig) (err error) {
+	err := withCodeCache(dir, module, wazero.NewRuntimeConfigCompiler(), func(rc wazero.RuntimeConfig) (err error) {
 		attempts++
 		m, err = wazero.NewRuntimeWithConfig(t.Context(), rc).Instantiate(t.Context(), module)
 		return err
@@ -64,7 +64,7 @@ func TestKeptCode(t *testing.T) {
 
 func TestUnusedCodeIsRemoved(t *testing.T) {
 	t.Parallel()
-	dir, long := t.TempDir(), time.Now().Add(-2*unusedCode)
+	dir, long := t.TempDir(), time.Now().Add(-2*codeCacheMaxAge)
 	codeRuns(t, answering(7), dir)
 	used := must(filepath.Glob(filepath.Join(dir, "*")))
 	codeRuns(t, answering(8), dir)
