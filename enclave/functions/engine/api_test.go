@@ -15,7 +15,7 @@ func eval(t *testing.T, body string, h Host) string {
 	return call(t, load(t, "export async function f() {"+body+"\n}"), "f", "[]", h)
 }
 
-func TestLoggedErrorHasItsPlace(t *testing.T) {
+func TestLoggedErrorIncludesItsStack(t *testing.T) {
 	t.Parallel()
 	p := load(t, `function inner() { return new RangeError("r") }
 		export function f() { const e = new Error("e", {cause: inner()}); e.cause.cause = e; console.error(e); console.log("%o", e); reportError(e) }`)

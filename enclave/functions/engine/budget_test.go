@@ -69,7 +69,7 @@ func TestChargesAreExact(t *testing.T) {
 	}
 }
 
-func TestPiecesOfMemory(t *testing.T) {
+func TestNonZeroFindsRuns(t *testing.T) {
 	t.Parallel()
 	view := make([]byte, 6*runSize)
 	count := func() (n int, last [2]int) {
@@ -250,8 +250,8 @@ func TestBulkMemoryIsPaidFor(t *testing.T) {
 	}
 }
 
-// TestGarbageIsFound makes far more garbage in cycles than there is memory, in a few large pieces and in many small ones.
-func TestGarbageIsFound(t *testing.T) {
+// TestCyclicGarbageIsCollected makes far more garbage in cycles than there is memory, in a few large pieces and in many small ones.
+func TestCyclicGarbageIsCollected(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	p := load(t, `export function f(n, bytes) { for (; n > 0; n--) { const a = { b: new Uint8Array(bytes) }; a.a = a } return n }

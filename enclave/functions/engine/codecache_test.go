@@ -80,7 +80,7 @@ func TestUnusedCodeIsRemoved(t *testing.T) {
 }
 
 // Where no code can be kept, it is compiled each time.
-func TestNoPlaceForCode(t *testing.T) {
+func TestUnusableCodeCacheIsIgnored(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {

@@ -241,8 +241,8 @@ func TestScriptErrors(t *testing.T) {
 	}
 }
 
-// TestLimitsAreNotMessages: an error that only reads like one of a limit is the script's own.
-func TestLimitsAreNotMessages(t *testing.T) {
+// TestSimilarMessagesAreNotLimitErrors: an error that only reads like one of a limit is the script's own.
+func TestSimilarMessagesAreNotLimitErrors(t *testing.T) {
 	t.Parallel()
 	p := load(t, `export function f(name, text) { const e = new Error(text); e.name = name; throw e }`)
 	const stack = "Maximum call stack size exceeded"

@@ -139,8 +139,8 @@ func TestFetchesAtOnce(t *testing.T) {
 	}
 }
 
-// TestBodiesEnd: whatever a function does with a response, its body is closed when the call has ended.
-func TestBodiesEnd(t *testing.T) {
+// TestResponseBodiesAreClosedAfterTheCall: whatever a function does with a response, its body is closed when the call has ended.
+func TestResponseBodiesAreClosedAfterTheCall(t *testing.T) {
 	t.Parallel()
 	for name, script := range map[string]string{
 		"unread": `await fetch("https://a")`, "not awaited": `fetch("https://a"); await kv.get("x")`, "thrown": `await fetch("https://a"); throw 1`,

@@ -79,8 +79,8 @@ func TestNothingStays(t *testing.T) {
 	p.engine.pool.put(t.Context(), p, in)
 }
 
-// TestEndedInstanceIsOutOfReach: the next instance may have its memory.
-func TestEndedInstanceIsOutOfReach(t *testing.T) {
+// TestClosedInstanceCannotBeUsed: the next instance may have its memory.
+func TestClosedInstanceCannotBeUsed(t *testing.T) {
 	t.Parallel()
 	p := loadAlone(t, echo)
 	old, err := p.startInstance(t.Context())
@@ -109,9 +109,9 @@ func TestEndedInstanceIsOutOfReach(t *testing.T) {
 	}
 }
 
-// TestMemoryIsTheSame checks that a recycled instance, whose real memory does not shrink, gives a script neither more nor
+// TestRecycledInstanceOffersTheSameMemory checks that a recycled instance, whose real memory does not shrink, gives a script neither more nor
 // less than a new one: otherwise one call could signal to the next.
-func TestMemoryIsTheSame(t *testing.T) {
+func TestRecycledInstanceOffersTheSameMemory(t *testing.T) {
 	t.Parallel()
 	p := loadAlone(t, `export function grow(n) { const b = new Uint8Array(n); b.fill(255); return b.length }
 		export function fits() { let n = 0; const a = []; try { for (;;) { a.push(new ArrayBuffer(1 << 20)); n++ } } catch { a.length = 0; return n } }`)

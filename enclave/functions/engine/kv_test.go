@@ -63,9 +63,9 @@ func TestKVExpiry(t *testing.T) {
 	}
 }
 
-// TestKVTakesWhatItMeans: an option that has no effect here, a time in another unit, and a key that would become another one in UTF-8
+// TestKVRefusesUnsupportedOptionsAndKeys: an option that has no effect here, a time in another unit, and a key that would become another one in UTF-8
 // are errors.
-func TestKVTakesWhatItMeans(t *testing.T) {
+func TestKVRefusesUnsupportedOptionsAndKeys(t *testing.T) {
 	t.Parallel()
 	h := newHost()
 	for body, want := range map[string]string{

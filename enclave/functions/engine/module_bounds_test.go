@@ -73,7 +73,7 @@ func TestNamesOfAnInterpreterAreBounded(t *testing.T) {
 	}
 }
 
-func TestRefusedRoomEndsTheLoad(t *testing.T) {
+func TestFailedReservationEndsTheLoad(t *testing.T) {
 	t.Parallel()
 	e, full := engineFor(t), errors.New("full")
 	for step := range 3 { // the meter, the compiler, the result
@@ -228,7 +228,7 @@ func (h nanosecondHost) Now() time.Time {
 	return time.Unix(1_800_000_000, 7**h.looks)
 }
 
-func TestModulesHaveNoStopwatch(t *testing.T) {
+func TestModulesHaveNoFineGrainedClock(t *testing.T) {
 	now := func(at string) string { return "\x41\x01\x42\x00\x41" + at + "\x10\x00\x1a" } // clock_time_get(monotonic, 0, at)
 	const cancel = "\x42\x00\x10\x01\x1a"                                                 // fetch_cancel(0)
 	const difference = "\x41\x08\x29\x03\x00\x41\x00\x29\x03\x00\x7d\xa7"                 // the function fails with it, unless it is 0

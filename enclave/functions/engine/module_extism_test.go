@@ -50,7 +50,7 @@ func TestSecondFreeHitsNoOtherBlock(t *testing.T) {
 	}
 }
 
-func TestFunctionsOfTheKernelThatNoKitUses(t *testing.T) {
+func TestExtismImportsThatNoPDKUses(t *testing.T) {
 	t.Parallel()
 	var imports []w.Function
 	use := map[string]string{}

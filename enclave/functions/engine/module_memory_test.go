@@ -183,7 +183,7 @@ func (h sleepHost) Sleep() func(context.Context) error {
 	return h.webHost.Sleep()
 }
 
-func TestSleeperKeepsNothingUncountedOfFreedBlocks(t *testing.T) {
+func TestSuspendedCallIsChargedForFreedBlocks(t *testing.T) {
 	testtier.Long(t) // alone, because it measures the heap
 	budget := NewBudget(512 << 20)
 	e := must(New(t.Context(), Config{Mode: Compiler, Budget: budget, Code: KeptCode(), Limits: Limits{Deadline: time.Minute}}))

@@ -98,8 +98,8 @@ func runCases(t *testing.T, name string) (lines []string, results int) {
 
 var nodeVersion = regexp.MustCompile(`^v([2-9]\d|\d{3,})\.`)
 
-// TestNodeAnswersSo runs the generator again where there is Node.
-func TestNodeAnswersSo(t *testing.T) {
+// TestRecordedResultsMatchNode runs the generator again where there is Node.
+func TestRecordedResultsMatchNode(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	node, err := exec.LookPath("node")

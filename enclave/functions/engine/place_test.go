@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestPlaces: an error names the line and the column, marked with § in the code, whatever went wrong there.
-func TestPlaces(t *testing.T) {
+// TestErrorsReportLineAndColumn: an error names the line and the column, marked with § in the code, whatever went wrong there.
+func TestErrorsReportLineAndColumn(t *testing.T) {
 	t.Parallel()
 	for name, code := range map[string]string{
 		"types":                 "export const a = () => 1;\nexport const b = (§x: string) => 1;",
@@ -53,7 +53,7 @@ func TestPlaces(t *testing.T) {
 	}
 }
 
-func TestPlaceOfAForeignStack(t *testing.T) {
+func TestStackWithoutBundleFramesHasNoPosition(t *testing.T) {
 	t.Parallel()
 	for _, stack := range []string{"", "at f", "at f (index.js:1:2)", "bundle:", "bundle:1", "bundle:1:x", "bundle:99999999:1", "mybundle:1:2"} {
 		if line, column, ok := Place(stack); ok || line != 0 || column != 0 {

@@ -70,7 +70,7 @@ def _served(kind, body): return fetch("https://a/?" + urllib.parse.urlencode({"t
 	})
 }
 
-func TestPythonSocketsNameFetch(t *testing.T) {
+func TestPythonSocketErrorsSuggestFetch(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	var cases [][2]string

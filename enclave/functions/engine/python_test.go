@@ -371,7 +371,7 @@ func TestPythonRunsOnlyThePinnedInterpreter(t *testing.T) {
 }
 
 // A slow store holds up the first use of an interpreter. Other callers still end at their own time.
-func TestCallerDoesNotOutwaitAnInterpreter(t *testing.T) {
+func TestWaitForAnInterpreterEndsWithTheContext(t *testing.T) {
 	e, code := engineFor(t), (&python.Bundle{Entry: "main.py", Files: map[string][]byte{"main.py": nil}}).Encode()
 	var second error
 	slowStore := func() ([]byte, error) {

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestNobodyAwaits: the caller is told of what failed when nobody waited for it, and of nothing else.
-func TestNobodyAwaits(t *testing.T) {
+// TestUnhandledRejectionsAreLogged: the caller is told of what failed when nobody waited for it, and of nothing else.
+func TestUnhandledRejectionsAreLogged(t *testing.T) {
 	t.Parallel()
 	const rejected = "unhandled promise rejection: "
 	for name, tc := range map[string]struct {

@@ -20,7 +20,7 @@ func flatten(s *snapshot, size int) []byte {
 	return all
 }
 
-func TestSnapshotCopiesEachPart(t *testing.T) {
+func TestSnapshotCopiesAnyRange(t *testing.T) {
 	t.Parallel()
 	s := &snapshot{runs: []memoryRun{{2, []byte{1, 2, 3}}, {5, []byte{4}}, {9, []byte{5, 6}}}}
 	want := flatten(s, 14)

@@ -61,8 +61,8 @@ func TestNewRegularExpressions(t *testing.T) {
 	}
 }
 
-// TestStackOfACaller: a caller is told frames, and name and message beside them.
-func TestStackOfACaller(t *testing.T) {
+// TestScriptErrorSeparatesMessageFromStack: a caller is told frames, and name and message beside them.
+func TestScriptErrorSeparatesMessageFromStack(t *testing.T) {
 	t.Parallel()
 	p := load(t, "export function f() {\n  throw new Error('    at home (bundle:9:9)\\nand more');\n}")
 	_, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
