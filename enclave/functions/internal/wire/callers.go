@@ -11,19 +11,23 @@ import (
 // CallerKeySize is the size of a caller's key, in bytes.
 const CallerKeySize = 32
 
-// Caller may call a project that lists its callers. Such a project refuses all others.
+// maxCallerLimit is the largest value of Caller.PerMinute and Caller.AtOnce.
+const maxCallerLimit = 1_000_000
+
+// Caller is an entry in a project's list of authorized callers. A project with such a list refuses all other callers.
 type Caller struct {
-	Name      string    // 1 to MaxName bytes; functions learn it
-	Key       [32]byte  // HashCallerKey of CallerKeySize random bytes, which go to nobody but the caller
-	Functions []string  // the functions that it may call; empty allows all
-	PerMinute int       // calls that it may make in a minute; 0 is no limit of its own
-	AtOnce    int       // calls that it may have in flight; 0 is no limit of its own
-	Until     time.Time // whole seconds; zero is for ever. The machine's host controls the clock
+	Name      string    // 1 to MaxName bytes; functions can read it
+	Key       [32]byte  // the HashCallerKey of CallerKeySize random bytes, which only the caller knows
+	Functions []string  // the functions that it may call; an empty list allows all
+	PerMinute int       // how many calls it may make in a minute; 0 sets no limit for this caller
+	AtOnce    int       // how many calls it may have in flight; 0 sets no limit for this caller
+	Until     time.Time // the expiry in whole seconds, or zero for none. The untrusted host controls the clock
 }
 
-// HashCallerKey returns the hash that stands for a caller's key in Settings.
+// HashCallerKey returns the hash that represents a caller's key in Settings.
 func HashCallerKey(key []byte) [32]byte { return sha256.Sum256(key) }
 
+// callerDocument is the JSON form of a Caller.
 type callerDocument struct {
 	Name      string   `json:"name"`
 	Key       string   `json:"key"`
@@ -35,7 +39,13 @@ type callerDocument struct {
 
 func callerDocuments(list []Caller) (docs []callerDocument) {
 	for _, c := range list {
-		doc := callerDocument{Name: c.Name, Key: hex.EncodeToString(c.Key[:]), Functions: slices.Sorted(slices.Values(c.Functions)), PerMinute: c.PerMinute, AtOnce: c.AtOnce}
+		doc := callerDocument{
+			Name:      c.Name,
+			Key:       hex.EncodeToString(c.Key[:]),
+			Functions: slices.Sorted(slices.Values(c.Functions)),
+			PerMinute: c.PerMinute,
+			AtOnce:    c.AtOnce,
+		}
 		if !c.Until.IsZero() {
 			doc.Until = c.Until.Unix()
 		}
@@ -44,7 +54,7 @@ func callerDocuments(list []Caller) (docs []callerDocument) {
 	return docs
 }
 
-func (d callerDocument) caller() (Caller, error) {
+func (d callerDocument) toCaller() (Caller, error) {
 	key, err := parseHash(d.Key)
 	c := Caller{Name: d.Name, Key: key, Functions: d.Functions, PerMinute: d.PerMinute, AtOnce: d.AtOnce}
 	if d.Until != 0 {
@@ -54,7 +64,8 @@ func (d callerDocument) caller() (Caller, error) {
 }
 
 func checkCallers(list []Caller) error {
-	keys, names := map[[32]byte]bool{}, map[string]bool{}
+	keys := map[[32]byte]bool{}
+	names := map[string]bool{}
 	for _, c := range list {
 		switch {
 		case len(c.Name) == 0 || len(c.Name) > MaxName:
@@ -63,7 +74,7 @@ func checkCallers(list []Caller) error {
 			return fmt.Errorf("%w: two callers are called %q", ErrFormat, c.Name)
 		case c.Key == [32]byte{} || keys[c.Key]:
 			return fmt.Errorf("%w: caller %q needs a key of its own", ErrFormat, c.Name)
-		case c.PerMinute < 0 || c.PerMinute > 1e6 || c.AtOnce < 0 || c.AtOnce > 1e6:
+		case c.PerMinute < 0 || c.PerMinute > maxCallerLimit || c.AtOnce < 0 || c.AtOnce > maxCallerLimit:
 			return fmt.Errorf("%w: caller %q: a limit must be a number of calls up to one million", ErrFormat, c.Name)
 		case !c.Until.IsZero() && (c.Until.Unix() <= 0 || c.Until.Nanosecond() != 0):
 			return fmt.Errorf("%w: caller %q: until must be a time after 1970, in whole seconds", ErrFormat, c.Name)
@@ -73,7 +84,8 @@ func checkCallers(list []Caller) error {
 				return fmt.Errorf("caller %q: %w", c.Name, err)
 			}
 		}
-		keys[c.Key], names[c.Name] = true, true
+		keys[c.Key] = true
+		names[c.Name] = true
 	}
 	return nil
 }

@@ -10,23 +10,30 @@ import (
 	"unicode"
 )
 
-// CodeUnknown is the code of an answer that is no problem document.
+// CodeUnknown is the code of an error response whose body is not a problem document.
 const CodeUnknown Code = "unknown"
 
-// ParseProblem returns the *Problem in the body of a response, whatever the body is.
+const (
+	maxProblemSize = 64 << 10 // bytes of a problem document
+	maxProblemText = 1 << 10  // bytes that are kept of its code and of its detail
+)
+
+// ParseProblem returns the *Problem in the body of an error response. Any other body gives a *Problem with CodeUnknown.
 func ParseProblem(status int, raw []byte) error {
 	p := &Problem{}
-	if len(raw) > 64<<10 || json.Unmarshal(raw, p) != nil || p.Code == "" {
+	if len(raw) > maxProblemSize || json.Unmarshal(raw, p) != nil || p.Code == "" {
 		p = &Problem{Code: CodeUnknown, Detail: "the response did not come from a function host"}
 	}
 	p.Status = status
-	p.Code, p.Detail = Code(printable(string(p.Code))), printable(p.Detail)
+	p.Code = Code(sanitizeText(string(p.Code)))
+	p.Detail = sanitizeText(p.Detail)
 	return p
 }
 
-// printable keeps a hostile host from writing control sequences to a terminal.
-func printable(text string) string {
-	text = text[:min(len(text), 1<<10)]
+// sanitizeText truncates text and replaces its unprintable characters, so that a malicious host cannot write control
+// sequences to a terminal.
+func sanitizeText(text string) string {
+	text = text[:min(len(text), maxProblemText)]
 	return strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
 			return '?'
@@ -35,8 +42,9 @@ func printable(text string) string {
 	}, text)
 }
 
-// ParseDocument parses a JSON object that has each of the given members once, with a string value. All bodies of this protocol have that
-// form. The standard decoder would accept duplicates and names in another case. Other members are refused, unless open is set.
+// ParseDocument parses a JSON object that contains each of the given members exactly once, with a string value. All bodies
+// of this protocol have that form. It is stricter than the standard decoder, which accepts duplicates and names in a
+// different case. Other members are refused, unless open is set.
 func ParseDocument(raw []byte, members map[string]*string, open bool) error {
 	if len(raw) > MaxDocument {
 		return fmt.Errorf("%w: the document has %d bytes, and the limit is %d", ErrTooLarge, len(raw), MaxDocument)
@@ -47,12 +55,13 @@ func ParseDocument(raw []byte, members map[string]*string, open bool) error {
 	return parseAny(raw, members, open)
 }
 
-// parseAny is ParseDocument for every form that JSON allows.
+// parseAny is the slow path of ParseDocument, which handles every form that JSON allows.
 func parseAny(raw []byte, members map[string]*string, open bool) error {
 	d := json.NewDecoder(bytes.NewReader(raw))
 	if t, err := d.Token(); err != nil || t != json.Delim('{') {
 		return fmt.Errorf("%w: a JSON object is expected", ErrFormat)
 	}
+
 	seen := make(map[string]bool, len(members))
 	for d.More() {
 		name, err := d.Token()
@@ -77,6 +86,7 @@ func parseAny(raw []byte, members map[string]*string, open bool) error {
 		}
 		*members[key] = text
 	}
+
 	if _, err := d.Token(); err != nil {
 		return fmt.Errorf("%w: %w", ErrFormat, err)
 	}
@@ -91,45 +101,66 @@ func parseAny(raw []byte, members map[string]*string, open bool) error {
 	return nil
 }
 
-// parsePlain is a fast ParseDocument for the usual form: exactly these members in any order, no spaces, and plain ASCII values. For any
-// other form it returns false and sets nothing.
+// parsePlain is the fast path of ParseDocument. It handles the usual form: exactly these members in any order, no spaces,
+// and plain ASCII values. For any other form it returns false and sets nothing.
 func parsePlain(raw []byte, members map[string]*string) bool {
 	type member struct {
 		to    *string
 		value []byte
 	}
 	rest, ok := bytes.CutPrefix(bytes.TrimSuffix(raw, []byte("\n")), []byte("{"))
+	if !ok {
+		return false
+	}
+
 	found := make([]member, 0, 4)
-	for i := 0; ok && i < len(members); i++ {
+	for i := range len(members) {
 		var name, value []byte
-		if name, rest, ok = plainText(rest); ok {
-			rest, ok = bytes.CutPrefix(rest, []byte(":"))
-		}
-		if ok {
-			value, rest, ok = plainText(rest)
-		}
-		to := members[string(name)]
-		if !ok || to == nil || slices.ContainsFunc(found, func(m member) bool { return m.to == to }) {
+		name, value, rest, ok = cutPlainMember(rest)
+		if !ok {
 			return false
 		}
+		to := members[string(name)]
+		if to == nil || slices.ContainsFunc(found, func(m member) bool { return m.to == to }) {
+			return false // unknown or repeated
+		}
 		found = append(found, member{to, value})
+
 		end := byte(',')
 		if i == len(members)-1 {
 			end = '}'
 		}
 		rest, ok = bytes.CutPrefix(rest, []byte{end})
+		if !ok {
+			return false
+		}
 	}
-	if !ok || len(rest) > 0 {
+	if len(rest) > 0 {
 		return false
 	}
+
 	for _, m := range found {
 		*m.to = string(m.value)
 	}
 	return true
 }
 
-// plainText reads a JSON string that stands for itself.
-func plainText(raw []byte) (text, rest []byte, ok bool) {
+// cutPlainMember cuts "name":"value" from the start of raw.
+func cutPlainMember(raw []byte) (name, value, rest []byte, ok bool) {
+	name, rest, ok = cutPlainString(raw)
+	if !ok {
+		return nil, nil, nil, false
+	}
+	rest, ok = bytes.CutPrefix(rest, []byte(":"))
+	if !ok {
+		return nil, nil, nil, false
+	}
+	value, rest, ok = cutPlainString(rest)
+	return name, value, rest, ok
+}
+
+// cutPlainString cuts a JSON string from the start of raw. The string must be printable ASCII without escapes.
+func cutPlainString(raw []byte) (text, rest []byte, ok bool) {
 	if len(raw) == 0 || raw[0] != '"' {
 		return nil, nil, false
 	}
@@ -144,9 +175,10 @@ func plainText(raw []byte) (text, rest []byte, ok bool) {
 	return nil, nil, false
 }
 
+// Base64Strict is the standard Base64 encoding, which also requires the padding bits to be zero.
 var Base64Strict = base64.StdEncoding.Strict()
 
-// ParseBase64 decodes a member of a document. The name is for the error.
+// ParseBase64 decodes a member of a document. The member's name appears in the error.
 func ParseBase64(name, text string) ([]byte, error) {
 	raw, err := Base64Strict.DecodeString(text)
 	if err != nil {
@@ -158,21 +190,21 @@ func ParseBase64(name, text string) ([]byte, error) {
 // CallDocument is the body of a call.
 type CallDocument struct {
 	CodeHash string `json:"code_hash"`
-	Request  []byte `json:"request"` // the sealed callMessage, in Base64
+	Request  []byte `json:"request"` // the encrypted CallMessage, in Base64
 }
 
 // DeployDocument is the body of a deployment.
 type DeployDocument struct {
-	Request []byte `json:"request"` // the sealed deployMessage, in Base64
+	Request []byte `json:"request"` // the encrypted DeployMessage, in Base64
 }
 
-// ReplyDocument is the body of every sealed answer.
+// ReplyDocument is the body of every encrypted reply.
 type ReplyDocument struct {
-	Reply []byte `json:"reply"` // the sealed replyMessage, in Base64
+	Reply []byte `json:"reply"` // the encrypted ReplyMessage, in Base64
 }
 
-// RuntimeDocument describes a runtime. The host can forge it. So a client takes the key and the constraint from the key service, and only
-// the session from here. A false session makes the runtime refuse.
+// RuntimeDocument describes a runtime. The untrusted host can forge it, so a client gets the key and the constraint from
+// the key service, and uses only the session from this document. A forged session only makes the runtime refuse the request.
 type RuntimeDocument struct {
 	Constraint string `json:"constraint"`
 	PublicKey  string `json:"public_key"` // Base64, 32 bytes

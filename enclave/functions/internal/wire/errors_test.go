@@ -34,7 +34,7 @@ func TestProblemsAreBounded(t *testing.T) {
 	if p := ParseProblem(http.StatusTeapot, []byte(`{"detail":"no code"}`)).(*Problem); p.Code != "unknown" {
 		t.Errorf("a document without a code: %v", p)
 	}
-	if got := printable(strings.Repeat("é", 600)); !strings.HasPrefix(got, "éé") || len(got) > 1<<10+2 {
+	if got := sanitizeText(strings.Repeat("é", 600)); !strings.HasPrefix(got, "éé") || len(got) > 1<<10+2 {
 		t.Errorf("%d bytes are shown", len(got))
 	}
 }

@@ -5,15 +5,17 @@ import (
 	"math/bits"
 )
 
-// Errors of a host that have no sealed reply. The request has not run.
+// Errors for which a host sends no encrypted reply. The request has not run.
 var (
-	// ErrCannotOpen says that a request is not sealed to this runtime, or not for the names that came with it.
+	// ErrCannotOpen means that a request was not encrypted to this runtime, or not for the project, function and code that
+	// came with it in the clear.
 	ErrCannotOpen = errors.New("functions: the request cannot be decrypted: it was altered, or encrypted for another function, project, code, runtime or key, such as a retired key")
-	// ErrUnreached says that the host cannot find out what the newest state is.
+	// ErrUnreached means that the host cannot find out what the newest state is.
 	ErrUnreached = errors.New("this function host cannot reach its database or the cluster; try again")
 )
 
-// RoundUp returns the least power of two that is n or more. The machine's host learns sizes and times only in these steps.
+// RoundUp returns the smallest power of two that is at least n. Sizes and durations are rounded like this before the
+// untrusted host learns them.
 func RoundUp(n int64) int64 {
 	if n <= 1 {
 		return 1

@@ -15,32 +15,30 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// Session is a runtime's session id, 16 bytes. It is public, and a false one only
-// makes the runtime refuse.
+// Session is a runtime's session id. It is public, and a forged one only makes the runtime refuse the request.
 type Session [IDSize]byte
 
 // Limits of the protocol.
 const (
-	MaxCode     = 1 << 20 // bytes of a bundle, unless the project has other Limits
-	MaxArgs     = 1 << 20 // bytes of a call's JSON arguments, unless the project has other Limits
-	MostCode    = 3 << 20 // bytes of a bundle, whatever the project's Limits
-	MostArgs    = 3 << 20 // bytes of a call's JSON arguments, whatever the project's Limits
-	MaxName     = 128     // bytes of a project's or function's name
-	MaxRuntime  = 4 << 10 // bytes of a runtime's constraint
-	IDSize      = 16      // bytes of session and invocation ids
-	MaxMessage  = MostCode + 64<<10
-	MaxDocument = 6 << 20 // bytes of an HTTP body: the largest sealed message in Base64
+	MaxCode     = 1 << 20           // bytes of a bundle, unless the project has other Limits
+	MaxArgs     = 1 << 20           // bytes of a call's JSON arguments, unless the project has other Limits
+	MostCode    = 3 << 20           // bytes of a bundle, regardless of the project's Limits
+	MostArgs    = 3 << 20           // bytes of a call's JSON arguments, regardless of the project's Limits
+	MaxName     = 128               // bytes of a project's or function's name
+	MaxRuntime  = 4 << 10           // bytes of a runtime's constraint
+	IDSize      = 16                // bytes of session and invocation ids
+	MaxMessage  = MostCode + 64<<10 // bytes of a message before encryption
+	MaxDocument = 6 << 20           // bytes of an HTTP body, enough for the largest encrypted message in Base64
 )
 
-// ProjectID is the identity of a project: a hash that only the owner's key and
-// the project's name have. It prints as 64 hexadecimal digits.
+// ProjectID identifies a project. It is a hash of the owner's key and the project's name, and prints as 64 hexadecimal digits.
 type ProjectID [32]byte
 
-// CodeHash is the identity of a bundle. It prints as 64 hexadecimal digits.
+// CodeHash identifies a bundle. It prints as 64 hexadecimal digits.
 type CodeHash [32]byte
 
-// ProjectIDOf returns SHA-256 over the framed label, the owner's public key and
-// the project's name, 1 to MaxName bytes.
+// ProjectIDOf returns the id of a project: SHA-256 over a label, the owner's public key and the project's name, each
+// framed. The name has 1 to MaxName bytes.
 func ProjectIDOf(owner ed25519.PublicKey, name string) (ProjectID, error) {
 	if len(owner) != ed25519.PublicKeySize {
 		return ProjectID{}, fmt.Errorf("%w: the owner's key has %d bytes", ErrFormat, len(owner))
@@ -51,11 +49,11 @@ func ProjectIDOf(owner ed25519.PublicKey, name string) (ProjectID, error) {
 	return sha256.Sum256(framing.Fields("claviger/functions/project/v1", owner, []byte(name))), nil
 }
 
-// HashCode returns the identity of a bundle: SHA-256 over the framed label and
-// the code. A WebAssembly module in gzip has the hash of the module, because compressors differ.
+// HashCode returns the hash that identifies a bundle: SHA-256 over a label and the code, each framed. A gzipped WebAssembly
+// module is hashed after decompression, because the output of compressors differs.
 func HashCode(code []byte) CodeHash {
 	const label = "claviger/functions/code/v1"
-	// Other content must not get the hash of its plain form: a script in gzip does not run as that script.
+	// Only modules are decompressed. A gzipped script does not run like the plain script, so it must not get the same hash.
 	size, isModule := copyModule(io.Discard, code)
 	if !isModule {
 		return sha256.Sum256(framing.Fields(label, code))
@@ -66,8 +64,8 @@ func HashCode(code []byte) CodeHash {
 	return CodeHash(h.Sum(nil))
 }
 
-// copyModule writes what engineapi.Unpack returns for gzip, and reports whether that is a module. It holds little of it at a time, because
-// many deployments are checked at once.
+// copyModule decompresses packed into w, as engineapi.Unpack does, and reports whether it is a gzipped WebAssembly module.
+// It streams the data to save memory, because many deployments can be checked at once.
 func copyModule(w io.Writer, packed []byte) (size int64, isModule bool) {
 	r, err := gzip.NewReader(bytes.NewReader(packed))
 	if err != nil {
@@ -115,29 +113,40 @@ func parseHash(text string) (h [32]byte, err error) {
 	return h, nil
 }
 
-// CheckFunction admits the names that a URL path carries as they are.
+// CheckFunction checks a function name. It accepts only names that need no escaping in a URL path.
 func CheckFunction(name string) error {
-	ok := len(name) > 0 && len(name) <= MaxName
-	for _, c := range []byte(name) {
-		ok = ok && (('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9') || c == '_' || c == '$')
-	}
-	if !ok {
+	if !isFunctionName(name) {
 		return fmt.Errorf("%w: a function name must have 1 to %d characters from A-Z, a-z, 0-9, _ and $", ErrFormat, MaxName)
 	}
 	return nil
 }
 
-// CallInfo binds a sealed call to its runtime, project, function and code.
+func isFunctionName(name string) bool {
+	if len(name) == 0 || len(name) > MaxName {
+		return false
+	}
+	for _, c := range []byte(name) {
+		isLetter := ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z')
+		isDigit := '0' <= c && c <= '9'
+		if !isLetter && !isDigit && c != '_' && c != '$' {
+			return false
+		}
+	}
+	return true
+}
+
+// CallInfo returns the context that binds an encrypted call to its runtime, project, function and code.
 func CallInfo(runtime string, project ProjectID, function string, code CodeHash) []byte {
 	return framing.Fields("claviger/functions/call/v1", []byte(runtime), project[:], []byte(function), code[:])
 }
 
-// DeployInfo binds a sealed deployment to its runtime and project.
+// DeployInfo returns the context that binds an encrypted deployment to its runtime and project.
 func DeployInfo(runtime string, project ProjectID) []byte {
 	return framing.Fields("claviger/functions/deploy/v1", []byte(runtime), project[:])
 }
 
-// Invocation names a call that its caller does not wait for. The id alone gives access to the result. It prints as 32 hexadecimal digits.
+// Invocation is the id of a call. For an asynchronous call, the id alone gives access to the result. It prints as 32
+// hexadecimal digits.
 type Invocation [IDSize]byte
 
 // NewInvocation returns a random id.

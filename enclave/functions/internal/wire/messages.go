@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/internal/canonical"
 )
 
-// OpenReply opens and decodes a sealed reply. A refusal in it is no error here; see RefusalOf.
+// OpenReply decrypts and decodes a reply. It returns no error for a reply that holds a refusal; see RefusalOf.
 func OpenReply(opener *mail.ReplyOpener, sealed []byte) (*ReplyMessage, error) {
 	raw, err := opener.Open(nil, sealed)
 	if err != nil {
@@ -24,40 +24,43 @@ func OpenReply(opener *mail.ReplyOpener, sealed []byte) (*ReplyMessage, error) {
 // LogLine is one line that a function has logged.
 type LogLine = engineapi.LogLine
 
-// The sealed messages, in deterministic CBOR with integer keys. Reader is the
-// revision that the reply may have; see revision.go.
+// The messages below are encoded in deterministic CBOR with integer keys, and then encrypted. In a request, Reader is the
+// highest protocol revision that the sender can read in the reply; see revision.go.
 
-// CallMessage is the content of a sealed call.
+// CallMessage is the plaintext of an encrypted call.
 type CallMessage struct {
 	Session    [IDSize]byte `cbor:"1,keyasint"`
 	Invocation [IDSize]byte `cbor:"2,keyasint"`
 	Args       []byte       `cbor:"3,keyasint"` // JSON array
 	Reader     uint64       `cbor:"4,keyasint,omitempty" since:"2,hint"`
-	// Promise is the least that Settings.Data must say. Trusted lists the versions whose data the code may have taken over.
+	// Promise is the weakest Settings.Data that the caller accepts. Trusted lists the code versions whose data the deployed
+	// code may have inherited.
 	Promise string     `cbor:"5,keyasint,omitempty" since:"3"`
 	Trusted []CodeHash `cbor:"6,keyasint,omitempty" since:"3"`
 	// Key is the caller's key, if the project lists its callers. TellOwner lets the owner read the call's log and error.
 	Key       []byte `cbor:"7,keyasint,omitempty" since:"4"`
 	TellOwner bool   `cbor:"8,keyasint,omitempty" since:"4,hint"`
-	// Later starts a call without waiting. A second call asks for its result, with the first one's Invocation in Result.
+	// Later makes the call asynchronous. To fetch its result, the caller sends a second call that has the first one's
+	// Invocation in Result.
 	Later  bool   `cbor:"9,keyasint,omitempty" since:"4"`
 	Result []byte `cbor:"10,keyasint,omitempty" since:"4"`
-	// Seen are marks of the newest states of the project's data that the caller has seen.
+	// Seen holds the state tokens (see State in ReplyMessage) of the newest states that the caller has seen.
 	Seen [][]byte `cbor:"11,keyasint,omitempty" since:"6"`
-	// Registered demands that the project's store has a register.
+	// Registered requires the project's store to have a rollback register.
 	Registered bool `cbor:"12,keyasint,omitempty" since:"6"`
 }
 
-// DeployMessage is the content of a sealed deployment.
+// DeployMessage is the plaintext of an encrypted deployment.
 type DeployMessage struct {
 	Deployment Deployment `cbor:"1,keyasint"`
 	Code       []byte     `cbor:"2,keyasint"`
 	Reader     uint64     `cbor:"3,keyasint,omitempty" since:"2,hint"`
-	// Anew is an orderMessage: the project may begin here without data, although another host has it. With OrderReceive it waits for that data.
+	// Anew is an optional encoded OrderMessage. OrderAnew lets the project start here without data, although another host has
+	// its data. With OrderReceive, the project waits for that data to arrive.
 	Anew []byte `cbor:"4,keyasint,omitempty" since:"7"`
 }
 
-// ReplyMessage answers both. An empty Code is success.
+// ReplyMessage is the plaintext of the reply to any request. An empty Code means success.
 type ReplyMessage struct {
 	Code      Code         `cbor:"1,keyasint"`
 	Value     []byte       `cbor:"2,keyasint,omitempty"` // JSON
@@ -66,12 +69,13 @@ type ReplyMessage struct {
 	Stack     string       `cbor:"5,keyasint,omitempty"`
 	Logs      []LogMessage `cbor:"6,keyasint,omitempty"`
 	Truncated bool         `cbor:"7,keyasint,omitempty"`
-	Sequence  uint64       `cbor:"8,keyasint,omitempty"` // deployments: the one in force
-	// With CodeHashMismatch and CodePromise, when nothing has run: the code in force.
+	Sequence  uint64       `cbor:"8,keyasint,omitempty"` // for a deployment, the current sequence number
+	// InForce is the hash of the deployed code. It is set with CodeHashMismatch and CodePromise, when nothing has run.
 	InForce []byte `cbor:"9,keyasint,omitempty" since:"3"`
-	// Origins answers a deployment. It lists the versions whose data the code has taken over.
+	// Origins is set in the reply to a deployment. It lists the code versions whose data the new code has inherited.
 	Origins []CodeHash `cbor:"10,keyasint,omitempty" since:"3"`
-	// State is a mark of the project's data that the answer comes from. A call that has not looked at any has none.
+	// State is an opaque token ("mark") for the state of the project's data that the reply is based on. Callers send it back to
+	// detect a rollback. It is empty if the call has not accessed any data.
 	State []byte `cbor:"11,keyasint,omitempty" since:"6"`
 	// Fetched is set on a refusal if the call has sent a request with fetch.
 	Fetched bool `cbor:"12,keyasint,omitempty" since:"9"`
@@ -109,9 +113,10 @@ func UnpackLogs(lines []LogMessage) []LogLine {
 	return out
 }
 
+// Codec is the canonical CBOR encoding of all messages.
 var Codec = canonical.NewWithNull(4096)
 
-// Decode parses one whole CBOR message in its one encoding.
+// Decode parses exactly one CBOR message, which must be in the canonical encoding.
 func Decode[T any](raw []byte) (T, error) {
 	var v, zero T
 	if err := Codec.Unmarshal(raw, &v); err != nil {
@@ -120,8 +125,8 @@ func Decode[T any](raw []byte) (T, error) {
 	return v, nil
 }
 
-// DecodeOpen parses a message that may be of a later revision, and drops the fields that T lacks. Use it only for a message that is
-// authenticated by its seal, and is never hashed.
+// DecodeOpen parses a message that may be of a later revision, and drops the fields that T does not have. Use it only for
+// a message that its encryption authenticates, and that is never hashed.
 func DecodeOpen[T any](raw []byte) (T, error) {
 	var v, zero T
 	if err := Codec.UnmarshalOpen(raw, &v); err != nil {

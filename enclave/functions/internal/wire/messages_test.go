@@ -19,7 +19,7 @@ func TestPlainText(t *testing.T) {
 		`"a ~"rest`: {"a ~", "rest", true}, `""`: {"", "", true},
 		`"a\n"`: {}, "\"a\nb\"": {}, "\"\x7f\"": {}, `"ü"`: {}, `"open`: {}, `a"b"`: {}, "": {},
 	} {
-		text, rest, ok := plainText([]byte(raw))
+		text, rest, ok := cutPlainString([]byte(raw))
 		if ok != want.ok || string(text) != want.text || string(rest) != want.rest {
 			t.Errorf("%q is read as %q and %q, %t", raw, text, rest, ok)
 		}

@@ -2,27 +2,27 @@ package wire
 
 import "errors"
 
-// Outcome says what became of a call, an order or a deployment.
+// Outcome says whether a call, an order or a deployment has taken effect.
 type Outcome string
 
 // The three outcomes.
 const (
-	// OutcomeHappened: the request has taken effect.
+	// OutcomeHappened means that the request has taken effect.
 	OutcomeHappened Outcome = "happened"
-	// OutcomeNotHappened: the request had no effect, and never will have one. It is safe to make it again.
+	// OutcomeNotHappened means that the request had no effect, and never will have one. It is safe to repeat it.
 	OutcomeNotHappened Outcome = "not_happened"
-	// OutcomeUnknown: the request may have had an effect, or may have one later.
+	// OutcomeUnknown means that the request may have had an effect, or may have one later.
 	OutcomeUnknown Outcome = "unknown"
 )
 
-// outcomes says what a sealed refusal proves. A missing code proves nothing. The TypeScript client has the first column too, and
-// testdata/outcomes.json keeps the two equal.
+// outcomes maps the code of an encrypted refusal to the outcome that it proves. A code that is not listed proves nothing.
+// The TypeScript client has a copy of the first column, and testdata/outcomes.json keeps the two equal.
 //
-// A call or an order is for one use. A runtime may send a code with OutcomeNotHappened only if it has used the request up, or if every
-// runtime refuses that request. Otherwise the host could deliver it again.
+// A call or an order can be used only once. A runtime may send a code with OutcomeNotHappened only if it has consumed the
+// request, or if every runtime refuses that request. Otherwise the untrusted host could deliver the request again.
 //
-// A deployment is not for one use. The host can deliver it until another one with the same or a higher sequence is in force. So its
-// refusal is final only if the reason lies in the deployment itself, or can never change.
+// A deployment can be used repeatedly: the host can deliver it until one with the same or a higher sequence number is
+// deployed. So its refusal is final only if the reason lies in the deployment itself, or can never change.
 var outcomes = map[Code]struct{ call, deployment Outcome }{
 	CodeBadBundle:    {OutcomeNotHappened, OutcomeNotHappened},
 	CodeBadSignature: {OutcomeNotHappened, OutcomeNotHappened},
@@ -71,7 +71,7 @@ type RequestKind int
 const (
 	KindCall       RequestKind = iota // a call or an order
 	KindDeployment                    // a deployment
-	KindResult                        // a question for the result of an earlier call
+	KindResult                        // a query for the result of an asynchronous call
 )
 
 // RefusalOf returns the refusal in a reply as a *CallError, or nil if the request has succeeded.
@@ -79,31 +79,41 @@ func RefusalOf(m *ReplyMessage, kind RequestKind) error {
 	if m.Code == "" {
 		return nil
 	}
-	e := &CallError{Code: m.Code, Message: m.Message, Name: m.Name, Stack: m.Stack, Logs: UnpackLogs(m.Logs), LogsTruncated: m.Truncated, Fetched: m.Fetched}
+	e := &CallError{
+		Code:          m.Code,
+		Message:       m.Message,
+		Name:          m.Name,
+		Stack:         m.Stack,
+		Logs:          UnpackLogs(m.Logs),
+		LogsTruncated: m.Truncated,
+		Fetched:       m.Fetched,
+	}
 	copy(e.InForce[:], m.InForce)
 	switch kind {
 	case KindDeployment:
-		e.open = outcomes[m.Code].deployment != OutcomeNotHappened
+		e.outcomeUnknown = outcomes[m.Code].deployment != OutcomeNotHappened
 	case KindResult:
-		// Only a stored result comes with a state. Any other refusal is about the question, and says nothing about the call.
-		e.open = len(m.State) == 0
+		// Only the stored result of the call comes with a state token. Any other refusal concerns the query itself, and says
+		// nothing about the call.
+		e.outcomeUnknown = len(m.State) == 0
 	}
 	return e
 }
 
-// Is matches ErrUnknown if the outcome is unknown, and ErrRefused if this delivery of the request has stored nothing. Both can hold.
+// Is matches ErrUnknown if the outcome is unknown, and ErrRefused if this delivery of the request has stored nothing. An
+// error can match both.
 func (e *CallError) Is(target error) bool {
 	final := outcomes[e.Code].call == OutcomeNotHappened
 	switch target {
 	case ErrUnknown:
-		return !final || e.Fetched || e.open
+		return !final || e.Fetched || e.outcomeUnknown
 	case ErrRefused:
 		return final && e.Code != CodeBusy // programs give up after ErrRefused, and try again after ErrBusy
 	}
 	return false
 }
 
-// OutcomeOf returns the outcome of the request that has returned err. It is OutcomeUnknown unless something proves another one.
+// OutcomeOf returns the outcome of the request that returned err. It is OutcomeUnknown unless err proves otherwise.
 func OutcomeOf(err error) Outcome {
 	_, refused := errors.AsType[*CallError](err)
 	_, unsent := errors.AsType[unsentError](err)
@@ -118,29 +128,33 @@ func OutcomeOf(err error) Outcome {
 	return OutcomeUnknown
 }
 
-// NotSent marks an error that came before the request left the client.
+// NotSent wraps an error that occurred before the request left the client, so that its outcome is OutcomeNotHappened.
 func NotSent(err error) error { return unsentError{err} }
 
 type unsentError struct{ error }
 
 func (e unsentError) Unwrap() error { return e.error }
 
-// BeforeRequest marks the error of a question that has kept a request from being sent. The question's own outcome does not count.
+// BeforeRequest is like NotSent, for the error of a preliminary request whose failure kept the actual request from being
+// sent. It hides the outcome of the preliminary request, which is irrelevant to the caller.
 func BeforeRequest(err error) error {
-	if open, ok := err.(unknownError); ok {
-		err = open.error
+	if unknown, ok := err.(unknownError); ok {
+		err = unknown.error
 	}
-	return NotSent(questionError{err})
+	return NotSent(preliminaryError{err})
 }
 
-type questionError struct{ error }
+// preliminaryError matches everything that the wrapped error matches, except ErrUnknown.
+type preliminaryError struct{ error }
 
-func (e questionError) Is(target error) bool {
+func (e preliminaryError) Is(target error) bool {
 	return target != ErrUnknown && errors.Is(e.error, target)
 }
-func (e questionError) As(target any) bool { return errors.As(e.error, target) }
 
-// MayHaveRun marks an error that came after a request was sent, and that proves nothing about the request.
+func (e preliminaryError) As(target any) bool { return errors.As(e.error, target) }
+
+// MayHaveRun wraps an error that occurred after a request was sent and proves nothing about it, so that its outcome is
+// OutcomeUnknown.
 func MayHaveRun(err error) error {
 	if _, marked := errors.AsType[unknownError](err); marked {
 		return err

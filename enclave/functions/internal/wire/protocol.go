@@ -2,20 +2,21 @@ package wire
 
 import "time"
 
-// AskAgain is how long a Client with Once relies on a session: one that ends in this time costs an error.
+// AskAgain is how long a Client with Once uses a session before it asks the host again. If the session ends within this
+// time, a call fails.
 const AskAgain = 5 * time.Second
 
-// VersionParameter is the query parameter by which a client says which version of the key it knows of.
+// VersionParameter is the query parameter in which a client sends the newest version of the invocation key that it knows.
 const VersionParameter = "key_version"
 
-// Limits of the marks of states that callers keep.
+// Limits on marks, the state tokens that callers keep to detect a rollback. See ReplyMessage.State.
 const (
-	MaxMark  = 256 // bytes that a client takes, of whatever release
-	MaxMarks = 64  // in one call
+	MaxMark  = 256 // bytes of a token that a client accepts, from any software release
+	MaxMarks = 64  // tokens in one call
 )
 
-// ProjectParameter is the query parameter by which a client says which project it wants a session for.
+// ProjectParameter is the query parameter in which a client names the project that it wants a session for.
 const ProjectParameter = "project"
 
-// KeyInvoke names the key that opens calls.
+// KeyInvoke is the name of the invocation key, with which the runtime decrypts requests.
 const KeyInvoke = "functions/invoke"

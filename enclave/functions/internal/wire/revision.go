@@ -8,31 +8,33 @@ import (
 	"github.com/claviger/claviger/internal/revision"
 )
 
-// Speaks is the revision of this protocol that this build speaks. A later field
-// gets the tag since; package internal/revision has the rules.
+// Speaks is the protocol revision of this build. A field that was added after revision 1 has the struct tag "since".
+// Package internal/revision describes the rules. The revisions added the following:
 //
-//	1  the first release
-//	2  Reader in the sealed requests, and CodeOutdated
+//	1  the first software release
+//	2  Reader in encrypted requests, and CodeOutdated
 //	3  Settings of deployments
-//	4  keys of callers, calls whose result comes later, orders of owners, calls on a mail.Line
-//	5  a project's key that comes with its data from another runtime
-//	6  states of a project's data, which callers keep
-//	7  projects that begin anew at another host
-//	8  code that finds texts in the order of a locale
-//	9  refusals say whether the call has used fetch
+//	4  caller keys, asynchronous calls, orders of owners, and calls on a mail.Line
+//	5  importing a project's key together with its data from another runtime
+//	6  state tokens, with which callers detect a rollback
+//	7  projects that start again without data at another host
+//	8  locale-aware ordering of strings in deployed code
+//	9  refusals that say whether the call has used fetch
 //	10 secrets of projects, and the global env
-//	11 moves by the runtime, and deletions that name their copy
+//	11 migration of projects by the runtime, and deletions that name their copy
 const Speaks = 11
 
-// Request is a sealed message that says which revision its sender reads.
+// Request is a request message. Its Revision method returns the highest revision that the sender can read.
 type Request interface{ Revision() uint64 }
 
+// Revision implements Request.
 func (m CallMessage) Revision() uint64 { return max(1, m.Reader) }
 
+// Revision implements Request.
 func (m DeployMessage) Revision() uint64 { return max(1, m.Reader) }
 
-// EncodeRequest encodes a request for a runtime that speaks a revision. Nothing
-// that a runtime has to understand is left out: ErrOutdated.
+// EncodeRequest encodes a request for a runtime with the given protocol revision. It leaves out optional fields that the
+// runtime does not know. It returns ErrOutdated if the runtime does not know a field that it has to understand.
 func EncodeRequest(m Request, runtime uint64) ([]byte, error) {
 	if revision.Knows(runtime, m) {
 		return Codec.Marshal(m)
@@ -47,39 +49,40 @@ func EncodeRequest(m Request, runtime uint64) ([]byte, error) {
 	return Codec.Marshal(known)
 }
 
-// ParseRequest reads a request. Fields that this runtime does not know are refused:
-// ErrOutdated if they are later ones, and else ErrFormat. The message is for the
-// reader of the reply, whatever the error.
+// ParseRequest decodes a request, and refuses fields that this runtime does not know. The error is ErrOutdated if the sender
+// has a later revision, and ErrFormat otherwise. Even with an error, the returned message can be passed to SealReply.
 func ParseRequest[T Request](raw []byte) (T, error) {
 	m, err := Decode[T](raw)
 	if err == nil {
 		return m, nil
 	}
-	if later, open := DecodeOpen[T](raw); open == nil && later.Revision() > Speaks {
+	if later, laterErr := DecodeOpen[T](raw); laterErr == nil && later.Revision() > Speaks {
 		return later, ErrOutdated
 	}
 	return m, err
 }
 
-// SealReply seals a reply without the fields that came after its reader's revision.
+// SealReply encrypts the reply to a request. It leaves out the fields that are too new for the request's sender.
 func SealReply(sealer *mail.ReplySealer, reply any, to Request) ([]byte, error) {
 	known, err := revision.For(reply, to.Revision())
-	if err == nil {
-		var raw []byte
-		if raw, err = Codec.Marshal(known); err == nil {
-			return sealer.Seal(nil, raw)
-		}
+	if err != nil {
+		return nil, fmt.Errorf("functions: encoding a reply: %w", err)
 	}
-	return nil, fmt.Errorf("functions: encoding a reply: %w", err)
+	raw, err := Codec.Marshal(known)
+	if err != nil {
+		return nil, fmt.Errorf("functions: encoding a reply: %w", err)
+	}
+	return sealer.Seal(nil, raw)
 }
 
-// RefuseRequest is the answer to a request that parseRequest refused.
+// RefuseRequest returns the refusal for an error of ParseRequest. Unless err is ErrOutdated, it has the given code and message.
 func RefuseRequest(err error, code Code, format string, args ...any) *CallError {
 	if errors.Is(err, ErrOutdated) {
-		return Refuse(CodeOutdated, "this runtime uses protocol revision %d, but the request needs a later one; ask the function host's operator to update it", Speaks)
+		return Refuse(CodeOutdated,
+			"this runtime uses protocol revision %d, but the request needs a later one; ask the function host's operator to update it", Speaks)
 	}
 	return Refuse(code, format, args...)
 }
 
-// SinceStates is the revision from which on runtimes know states.
+// SinceStates is the first protocol revision in which runtimes support state tokens.
 const SinceStates = 6

@@ -6,17 +6,17 @@ import (
 	"time"
 )
 
-// SinceSecrets is the revision from which on runtimes keep secrets, and deployed code has the global env.
+// SinceSecrets is the first protocol revision in which runtimes store secrets, and deployed code has the global env.
 const SinceSecrets = 10
 
 // Limits of a project's secrets.
 const (
 	MaxSecret      = 64 << 10  // bytes of one value
-	MaxSecrets     = 128       // names
+	MaxSecrets     = 128       // number of secrets
 	MaxSecretBytes = 256 << 10 // bytes of all values
 )
 
-// Secret is a name with its value, in an order. An order to delete has no values.
+// Secret is a name and its value in an OrderMessage. An order to delete secrets has only their names.
 type Secret struct {
 	Name  string `cbor:"1,keyasint"`
 	Value []byte `cbor:"2,keyasint,omitempty"`
@@ -32,17 +32,18 @@ type SecretInfo struct {
 	Changed time.Time `json:"changed"` // by the host's clock
 }
 
-// SecretList answers OrderSecrets.
+// SecretList is the result of OrderSecrets.
 type SecretList struct {
-	// Version rises with each change and each deployment. An order to change secrets names it, and is refused under any other version.
-	// So the machine's host cannot hold an order back, and deliver it after a later one.
+	// Version increases with each change and each deployment. An order that changes secrets names the version, and is refused
+	// under any other. So the untrusted host cannot hold an order back and deliver it after a later one.
 	Version uint64       `json:"version"`
 	Secrets []SecretInfo `json:"secrets"`
 }
 
 var secretName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]{0,127}$`)
 
-// CheckSecret refuses a bad name or a large value. The error quotes no bad name, because that may be a value in the wrong place.
+// CheckSecret refuses an invalid name or a value that is too large. The error does not quote an invalid name, because the
+// user may have entered the secret value in its place.
 func CheckSecret(s Secret) error {
 	if !secretName.MatchString(s.Name) {
 		return fmt.Errorf(`%w: a secret name must have 1 to 128 ASCII letters, digits and "_", and must not start with a digit`, ErrFormat)
@@ -53,7 +54,7 @@ func CheckSecret(s Secret) error {
 	return nil
 }
 
-// CheckSecrets refuses an empty list, and one that no project can hold.
+// CheckSecrets refuses a list that is empty, has an invalid secret, or exceeds the limits of a project.
 func CheckSecrets(list []Secret) error {
 	if len(list) == 0 {
 		return fmt.Errorf("%w: no secret is specified", ErrFormat)
@@ -66,7 +67,8 @@ func CheckSecrets(list []Secret) error {
 		total += len(s.Value)
 	}
 	if len(list) > MaxSecrets || total > MaxSecretBytes {
-		return fmt.Errorf("%w: a project can have at most %d secrets with %d bytes in all, not %d with %d", ErrTooLarge, MaxSecrets, MaxSecretBytes, len(list), total)
+		return fmt.Errorf("%w: a project can have at most %d secrets with %d bytes in all, not %d with %d",
+			ErrTooLarge, MaxSecrets, MaxSecretBytes, len(list), total)
 	}
 	return nil
 }

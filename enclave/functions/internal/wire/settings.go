@@ -14,29 +14,30 @@ import (
 // MaxSettings bounds encoded settings, in bytes.
 const MaxSettings = 16 << 10
 
-// Settings are signed by the owner together with the code. A deployment of the first release has the zero Settings.
+// Settings are signed by the owner together with the code. A deployment from the first software release has the zero Settings.
 type Settings struct {
 	// Data says which code can read the stored data; see the constants.
 	Data string
-	// Continues names code whose data this code takes over, as far as that code has
-	// released it to this one with kv.release. The zero CodeHash stands for the data
-	// that all code of the project shares, which needs no release.
+	// Continues lists the code versions whose data this code inherits, provided that they have released it to this code with
+	// kv.release. The zero CodeHash means the data that all code of the project shares, which needs no kv.release.
 	Continues []CodeHash
-	// Discards names code whose data is deleted: it takes room until then. The zero
-	// CodeHash is as in Continues.
+	// Discards lists the code versions whose data is to be deleted. Until then, that data uses storage. The zero CodeHash has
+	// the same meaning as in Continues.
 	Discards []CodeHash
 	// Fetch lists the origins that functions may call, as egress.ParseList reads them.
 	Fetch []string
 	// Limits replace DefaultLimits for this project.
 	Limits Limits
-	// Logs is empty if only the caller reads a call's log. With LogsOwner the owner reads it too, if the caller agrees; see Target.TellOwner.
+	// Logs is empty if only the caller may read a call's log. With LogsOwner the owner can read it too, if the caller agrees;
+	// see Target.TellOwner.
 	Logs string
 	// Schedules are the calls that the runtime makes by itself. The owner reads their outcomes.
 	Schedules []Schedule
 	// Callers lists the allowed callers. If it is empty, everybody may call.
 	Callers []Caller
 
-	// webAssembly is signed with every module. Hosts that do not know modules then refuse the deployment as too new, also a stored one.
+	// webAssembly is set, and so signed, whenever the code is a module. A host without support for modules then refuses the
+	// deployment as too new, even if it finds the deployment in its store.
 	webAssembly bool
 }
 
@@ -45,14 +46,14 @@ const LogsOwner = "owner"
 
 // Values of Settings.Data.
 const (
-	DataProject = "project" // all code that the owner deploys has the same data; so has the empty text
+	DataProject = "project" // all code that the owner deploys shares the same data; an empty Data means the same
 	DataCode    = "code"    // each code hash has data of its own
-	DataSealed  = "sealed"  // as DataCode, and no other code is ever deployed in this project
-	DataNone    = "none"    // functions store nothing, and so every function host can have the project
+	DataSealed  = "sealed"  // like DataCode, and the project is immutable: it never accepts other code
+	DataNone    = "none"    // functions store nothing, so any function host can serve the project
 )
 
-// settingsDocument is the one encoding of Settings: JSON without spaces, members in
-// this order, lists sorted, and nothing that is zero.
+// settingsDocument is the canonical encoding of Settings: JSON without spaces, with the members in this order, with sorted
+// lists, and without zero values.
 type settingsDocument struct {
 	Data      string             `json:"data,omitempty"`
 	Continues []string           `json:"continues,omitempty"`
@@ -66,7 +67,7 @@ type settingsDocument struct {
 	WebAssembly bool `json:"webassembly,omitempty"`
 }
 
-// Encode returns the bytes that are signed: none for the zero Settings.
+// Encode returns the bytes that the owner signs. They are empty for the zero Settings.
 func (s Settings) Encode() ([]byte, error) {
 	if err := s.check(); err != nil {
 		return nil, err
@@ -76,11 +77,19 @@ func (s Settings) Encode() ([]byte, error) {
 		return nil, fmt.Errorf("%w: %w", ErrFormat, err)
 	}
 	doc := settingsDocument{
-		Data: s.Data, Continues: versions(s.Continues), Discards: versions(s.Discards), Fetch: list.Strings(), Limits: s.Limits.document(),
-		Logs: s.Logs, Schedules: scheduleDocuments(s.Schedules), Callers: callerDocuments(s.Callers), WebAssembly: s.webAssembly,
+		Data:        s.Data,
+		Continues:   formatVersions(s.Continues),
+		Discards:    formatVersions(s.Discards),
+		Fetch:       list.Strings(),
+		Limits:      s.Limits.toDocument(),
+		Logs:        s.Logs,
+		Schedules:   scheduleDocuments(s.Schedules),
+		Callers:     callerDocuments(s.Callers),
+		WebAssembly: s.webAssembly,
 	}
 	slices.Sort(doc.Fetch)
 	doc.Fetch = slices.Compact(doc.Fetch)
+
 	var out bytes.Buffer
 	e := json.NewEncoder(&out)
 	e.SetEscapeHTML(false)
@@ -97,19 +106,20 @@ func (s Settings) Encode() ([]byte, error) {
 	return raw, nil
 }
 
-// Promised ranks the promises of Settings.Data; a later one includes those before it.
+// Promised ranks a value of Settings.Data by the strength of its guarantee: 0 for DataCode, 1 for DataSealed, and -1 for all
+// others. A higher rank includes the guarantees of the lower ones.
 func Promised(data string) int { return slices.Index([]string{DataCode, DataSealed}, data) }
 
 // OwnData reports whether each version of the code has data of its own.
 func OwnData(s *Settings) bool { return Promised(s.Data) >= 0 }
 
-// shared is how settings write the zero CodeHash.
-const shared = "project"
+// sharedDataName represents the zero CodeHash in encoded settings.
+const sharedDataName = "project"
 
-func versions(list []CodeHash) (texts []string) {
+func formatVersions(list []CodeHash) (texts []string) {
 	for _, h := range list {
 		if h == (CodeHash{}) {
-			texts = append(texts, shared)
+			texts = append(texts, sharedDataName)
 			continue
 		}
 		texts = append(texts, h.String())
@@ -121,7 +131,7 @@ func versions(list []CodeHash) (texts []string) {
 func parseVersions(texts []string) (list []CodeHash, err error) {
 	for _, text := range texts {
 		var h CodeHash
-		if text != shared {
+		if text != sharedDataName {
 			if h, err = ParseCodeHash(text); err != nil {
 				return nil, err
 			}
@@ -131,8 +141,8 @@ func parseVersions(texts []string) (list []CodeHash, err error) {
 	return list, nil
 }
 
-// errSetting: settings have a member that this program does not know.
-var errSetting = errors.New("functions: unknown setting")
+// errUnknownSetting means that the settings have a member that this build does not know.
+var errUnknownSetting = errors.New("functions: unknown setting")
 
 // ParseSettings is the strict inverse of Encode.
 func ParseSettings(raw []byte) (Settings, error) {
@@ -147,33 +157,37 @@ func ParseSettings(raw []byte) (Settings, error) {
 	d.DisallowUnknownFields()
 	if err := d.Decode(&doc); err != nil {
 		if name, unknown := strings.CutPrefix(err.Error(), "json: unknown field "); unknown {
-			return Settings{}, fmt.Errorf("%w: %w: %s", ErrFormat, errSetting, name)
+			return Settings{}, fmt.Errorf("%w: %w: %s", ErrFormat, errUnknownSetting, name)
 		}
 		return Settings{}, fmt.Errorf("%w: the settings: %w", ErrFormat, err)
 	}
-	s := Settings{Data: doc.Data, Fetch: doc.Fetch, Limits: doc.Limits.limits(), Logs: doc.Logs, webAssembly: doc.WebAssembly}
+
+	s := Settings{Data: doc.Data, Fetch: doc.Fetch, Limits: doc.Limits.toLimits(), Logs: doc.Logs, webAssembly: doc.WebAssembly}
 	for _, d := range doc.Schedules {
-		s.Schedules = append(s.Schedules, d.schedule())
+		s.Schedules = append(s.Schedules, d.toSchedule())
 	}
-	var err error
 	for _, d := range doc.Callers {
-		c, err := d.caller()
+		c, err := d.toCaller()
 		if err != nil {
 			return Settings{}, err
 		}
 		s.Callers = append(s.Callers, c)
 	}
-	if s.Continues, err = parseVersions(doc.Continues); err != nil {
-		return Settings{}, err
-	}
-	if s.Discards, err = parseVersions(doc.Discards); err != nil {
-		return Settings{}, err
-	}
-	again, err := s.Encode()
+	var err error
+	s.Continues, err = parseVersions(doc.Continues)
 	if err != nil {
 		return Settings{}, err
 	}
-	if !bytes.Equal(again, raw) {
+	s.Discards, err = parseVersions(doc.Discards)
+	if err != nil {
+		return Settings{}, err
+	}
+
+	canonical, err := s.Encode()
+	if err != nil {
+		return Settings{}, err
+	}
+	if !bytes.Equal(canonical, raw) {
 		return Settings{}, fmt.Errorf("%w: the settings are not in their canonical encoding", ErrFormat)
 	}
 	return s, nil
@@ -210,12 +224,14 @@ func (s *Settings) check() error {
 	return CheckLimits(s.Limits)
 }
 
-// checkFor refuses settings that are invalid with this code.
-func (s *Settings) checkFor(code CodeHash) error {
-	for _, gone := range s.Discards {
-		if (OwnData(s) && gone == code) || (!OwnData(s) && gone == (CodeHash{})) {
-			return fmt.Errorf("%w: discards must not list the code that is being deployed", ErrFormat)
-		}
+// checkForCode refuses settings that are invalid with this code.
+func (s *Settings) checkForCode(code CodeHash) error {
+	var usedData CodeHash // the zero hash means the shared data
+	if OwnData(s) {
+		usedData = code
+	}
+	if slices.Contains(s.Discards, usedData) {
+		return fmt.Errorf("%w: discards must not list the code that is being deployed", ErrFormat)
 	}
 	if slices.Contains(s.Continues, code) {
 		return fmt.Errorf("%w: continues must not list the code that is being deployed", ErrFormat)
