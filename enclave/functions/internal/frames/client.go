@@ -17,39 +17,42 @@ import (
 )
 
 const (
-	upgradeTime = 10 * time.Second
-	answerTime  = time.Minute // from the first byte of a frame to its last
+	upgradeTimeout = 10 * time.Second
+	frameTimeout   = time.Minute // from the first byte of a frame to its last
 )
 
 var (
-	// ErrNotTaken says that the host has not begun with a call. The caller sends it over HTTP.
+	// ErrNotTaken means that the host has not started the call, so the caller can safely send it over HTTP.
 	ErrNotTaken = errors.New("functions: the call was not accepted on the framed connection")
 
-	errRefused = errors.New("functions: no upgrade")
+	errUpgradeRefused = errors.New("functions: no upgrade")
 )
 
 // clientConn is the client's end of a connection. No goroutine reads it while it is idle.
 type clientConn struct {
 	net.Conn
-	socket  net.Conn // below TLS
-	in      *exchange.Input
-	silent  func() bool // reports that the socket is open, and has nothing to read
-	last    uint32
-	used    time.Time // when it became idle
-	expired bool      // guarded by routes.mu
+	socket    net.Conn // the connection below any TLS layer
+	in        *exchange.Input
+	isQuiet   func() bool // reports whether the socket is open and has nothing to read
+	lastID    uint32      // the id of the last call that was sent
+	idleSince time.Time   // when it last became idle
+	expired   bool        // guarded by routes.mu
 }
 
-// upgrade opens a connection with the settings of a transport. A ping shows that the proxies on the way pass frames.
-func upgrade(settings *http.Transport, address string) (*clientConn, error) {
+// dialUpgraded opens a connection with the settings of the given transport, and upgrades it to frames. It then sends a ping
+// to check that all proxies on the way forward frames.
+func dialUpgraded(settings *http.Transport, address string) (*clientConn, error) {
 	transport := settings.Clone()
 	defer transport.CloseIdleConnections()
-	transport.Protocols, transport.TLSNextProto = new(http.Protocols), nil
+	transport.Protocols = new(http.Protocols)
+	transport.TLSNextProto = nil
 	transport.Protocols.SetHTTP1(true) // HTTP/2 has no upgrade
 	if transport.TLSClientConfig != nil {
 		transport.TLSClientConfig.NextProtos = nil
 	}
+
 	c := &clientConn{}
-	ctx, cancel := context.WithTimeout(context.Background(), upgradeTime)
+	ctx, cancel := context.WithTimeout(context.Background(), upgradeTimeout)
 	defer cancel()
 	trace := &httptrace.ClientTrace{GotConn: func(got httptrace.GotConnInfo) { c.Conn = got.Conn }}
 	r, err := gateway.NewRequest(httptrace.WithClientTrace(ctx, trace), http.MethodGet, address, nil)
@@ -57,30 +60,39 @@ func upgrade(settings *http.Transport, address string) (*clientConn, error) {
 		return nil, err
 	}
 	r.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {Protocol}}
-	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	resp, err := (&http.Client{Transport: transport, CheckRedirect: stay}).Do(r)
+	noRedirects := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	client := &http.Client{Transport: transport, CheckRedirect: noRedirects}
+	resp, err := client.Do(r)
 	if err != nil {
 		return nil, err
 	}
-	if resp.StatusCode != http.StatusSwitchingProtocols || resp.Header.Get("Upgrade") != Protocol || c.Conn == nil || !c.ping(ctx) {
-		return nil, errors.Join(errRefused, resp.Body.Close())
+
+	upgraded := resp.StatusCode == http.StatusSwitchingProtocols && resp.Header.Get("Upgrade") == Protocol
+	if !upgraded || c.Conn == nil || !c.initAndPing(ctx) {
+		return nil, errors.Join(errUpgradeRefused, resp.Body.Close())
 	}
 	return c, nil
 }
 
-// ping prepares a new connection, and reports whether it carries frames.
-func (c *clientConn) ping(ctx context.Context) bool {
-	c.socket, c.in = belowTLS(c.Conn), exchange.NewInput(c.Conn, answerTime)
-	if c.silent = silenceOf(c.socket); c.silent == nil {
+// initAndPing initializes a new connection, and reports whether the host answers a ping on it.
+func (c *clientConn) initAndPing(ctx context.Context) bool {
+	c.socket = belowTLS(c.Conn)
+	c.in = exchange.NewInput(c.Conn, frameTimeout)
+	c.isQuiet = newQuietCheck(c.socket)
+	if c.isQuiet == nil {
 		return false
 	}
+
 	stop := context.AfterFunc(ctx, c.hangUp)
 	defer stop()
 	if _, err := c.Write(exchange.AppendFrame(nil, exchange.KindPing, 0)); err != nil {
 		return false
 	}
-	kind, _, _, err := c.next(0)
-	return err == nil && kind == exchange.KindPong && stop()
+	kind, _, _, err := c.readFrame(0)
+	if err != nil || kind != exchange.KindPong {
+		return false
+	}
+	return stop() // false if ctx has ended, which closes the connection
 }
 
 func belowTLS(c net.Conn) net.Conn {
@@ -90,56 +102,60 @@ func belowTLS(c net.Conn) net.Conn {
 	return c
 }
 
-// hangUp does not wait, as the Close of TLS may.
+// hangUp closes the socket directly, because closing a TLS connection can block.
 func (c *clientConn) hangUp() { _ = c.socket.Close() }
 
-// next reads a frame that has up to so many bytes after its id.
-func (c *clientConn) next(most int) (kind uint8, id uint32, rest []byte, err error) {
+// readFrame reads the next frame, which may have up to maxSize bytes after its id.
+func (c *clientConn) readFrame(maxSize int) (kind uint8, id uint32, rest []byte, err error) {
 	kind, n, err := c.in.Head()
 	if err != nil {
 		return 0, 0, nil, err
 	}
-	if n-exchange.IDSize > int64(most) {
+	if n-exchange.IDSize > int64(maxSize) {
 		return 0, 0, nil, fmt.Errorf("%w: the response is too long", wire.ErrFormat)
 	}
 	id, rest, err = c.in.Contents(int(n))
 	return kind, id, rest, err
 }
 
-// call sends a call, and returns the sealed reply. The connection stays in step only without an error, or with a *wire.Problem.
-func (c *clientConn) call(code wire.CodeHash, function string, sealed []byte) ([]byte, error) {
-	c.last++
+// roundTrip sends a call and returns the encrypted reply. The connection can be reused only if the error is nil or a
+// *wire.Problem.
+func (c *clientConn) roundTrip(code wire.CodeHash, function string, sealed []byte) ([]byte, error) {
+	c.lastID++
 	buffer := frameBuffers.Get().(*frameBuffer)
-	frame := appendCall(buffer[:0], c.last, code, function, sealed)
+	frame := appendCall(buffer[:0], c.lastID, code, function, sealed)
 	n, err := c.Write(frame)
-	if frameBuffers.Put(buffer); err != nil && n < len(frame) { // a host runs no part of a call
+	frameBuffers.Put(buffer)
+	if err != nil && n < len(frame) { // a host never runs a call that it has not received completely
 		return nil, ErrNotTaken
 	}
 	return c.readAnswer()
 }
 
+// readAnswer reads the answer to the last call. That is either one reply frame, or an HTTP body in several frames.
 func (c *clientConn) readAnswer() ([]byte, error) {
 	var document []byte
 	for {
-		kind, id, rest, err := c.next(wire.MaxDocument - len(document))
+		kind, id, rest, err := c.readFrame(wire.MaxDocument - len(document))
 		switch {
 		case err != nil:
 			return nil, err
-		case kind == exchange.KindClosing && id == c.last-1 && document == nil:
-			return nil, ErrNotTaken
-		case id == c.last && kind == kindReply && document == nil:
+		case kind == exchange.KindClosing && id == c.lastID-1 && document == nil:
+			return nil, ErrNotTaken // the last call that the host accepted is the one before ours
+		case id == c.lastID && kind == kindReply && document == nil:
 			return rest, nil
-		case id == c.last && kind == kindPart && len(rest) > 0:
+		case id == c.lastID && kind == kindPart && len(rest) > 0:
 			document = append(document, rest...)
-		case id == c.last && kind == kindEnd && len(rest) >= 2:
-			return parseDocument(int(binary.BigEndian.Uint16(rest)), append(document, rest[2:]...))
+		case id == c.lastID && kind == kindEnd && len(rest) >= 2:
+			status := int(binary.BigEndian.Uint16(rest))
+			return parseDocument(status, append(document, rest[2:]...))
 		default:
 			return nil, fmt.Errorf("%w: a frame of kind %d matches no call", wire.ErrFormat, kind)
 		}
 	}
 }
 
-// parseDocument reads a refusal in the clear, or the response that a host has relayed.
+// parseDocument parses an HTTP body, which is either an unencrypted refusal or a response that the host has relayed.
 func parseDocument(status int, raw []byte) ([]byte, error) {
 	if status != http.StatusOK {
 		return nil, wire.ParseProblem(status, raw)

@@ -1,5 +1,6 @@
-// Package frames carries sealed calls on a connection that was upgraded from HTTP. A host calls [Serve], and a client uses a [Route].
-// The frames are those of package exchange. DESIGN.md of package functions has their kinds and the reasons.
+// Package frames carries encrypted function calls on a connection that was upgraded from HTTP. A host calls [Serve], and a
+// client uses a [Route]. The frame format is that of package exchange. The DESIGN.md of package functions lists the kinds
+// of frames, and gives the rationale.
 package frames
 
 import (
@@ -10,17 +11,19 @@ import (
 	"github.com/claviger/claviger/internal/exchange"
 )
 
-// Protocol is the value of the header Upgrade.
+// Protocol is the value of the Upgrade header.
 const Protocol = "claviger-calls/1"
 
-// Path is the resource that upgrades. It begins like the path of a call, so a load balancer sends both to the same host.
+// Path returns the URL path at which a client upgrades a connection for a project. It is a prefix of the path of the
+// project's calls, so a load balancer sends both to the same host.
 func Path(id wire.ProjectID) string { return "/v1/functions/" + id.String() }
 
+// The kinds of frames, and their contents after the id.
 const (
-	kindCall  uint8 = 7  // code hash, the length of the function's name in one byte, that name, the sealed call
-	kindReply uint8 = 8  // the sealed reply
-	kindPart  uint8 = 9  // a part of the body that HTTP would have
-	kindEnd   uint8 = 10 // the status in two bytes, and the rest of that body
+	kindCall  uint8 = 7  // the code hash, the length of the function's name in one byte, that name, and the encrypted call
+	kindReply uint8 = 8  // the encrypted reply
+	kindPart  uint8 = 9  // a part of an HTTP response body
+	kindEnd   uint8 = 10 // the HTTP status in two bytes, and the rest of that body
 )
 
 // frameBuffer holds the frame of a small call or answer while it is written. A larger frame gets a buffer of its own.
@@ -32,9 +35,9 @@ func appendCall(b []byte, id uint32, code wire.CodeHash, function string, sealed
 	return exchange.AppendFrame(b, kindCall, id, code[:], []byte{byte(len(function))}, []byte(function), sealed)
 }
 
-// ParseCall parses the contents of a call after its id.
+// ParseCall parses the contents of a call frame after its id.
 func ParseCall(raw []byte) (code wire.CodeHash, function string, sealed []byte, err error) {
-	const nameAt = len(code) + 1
+	const nameAt = len(code) + 1 // after the code hash and the length byte
 	if len(raw) < nameAt || len(raw) < nameAt+int(raw[nameAt-1]) {
 		return code, "", nil, fmt.Errorf("%w: the frame ends before its encrypted call", wire.ErrFormat)
 	}

@@ -29,7 +29,7 @@ func FuzzFrames(f *testing.F) {
 		ours, theirs := net.Pipe()
 		defer ours.Close()
 		theirs.Close()
-		c := &clientConn{in: exchange.NewInput(ours, time.Second), last: 1}
+		c := &clientConn{in: exchange.NewInput(ours, time.Second), lastID: 1}
 		c.in.Reset(bytes.NewReader(raw))
 		reply, err := c.readAnswer()
 		if len(reply) > len(raw) || err != nil && reply != nil || err == ErrNotTaken && raw[4] != exchange.KindClosing {

@@ -17,28 +17,33 @@ import (
 )
 
 const (
-	// lifeTime ends a connection before usual proxies find it idle, and lets a load balancer choose again.
-	lifeTime = 50 * time.Second
-	// restTime is the longest pause between two calls on a connection. A load balancer needs about as long to find a frozen host. Then it sends
-	// requests elsewhere, but it cannot move an upgraded connection.
-	restTime   = 2 * time.Second
-	mostConns  = 256  // of a process; further calls go over HTTP
-	mostRoutes = 4096 // that are remembered
-	firstPause = 4 * time.Second
-	lastPause  = 20 * time.Minute
+	// connLifetime is the age at which a connection is closed. It is shorter than the idle timeout of common proxies, and
+	// lets a load balancer choose a host again.
+	connLifetime = 50 * time.Second
+	// maxIdleTime is the longest time between two calls on a connection. A load balancer needs about as long to detect a
+	// frozen host. It then sends requests elsewhere, but it cannot redirect an upgraded connection.
+	maxIdleTime = 2 * time.Second
+
+	maxConns  = 256  // per process; further calls use HTTP
+	maxRoutes = 4096 // at this number, routes without connections are dropped
+
+	// After a failure, calls stay on HTTP for a time between these two bounds.
+	minBackoff = 4 * time.Second
+	maxBackoff = 20 * time.Minute
 )
 
-// Route has the connections to one project at one endpoint. All clients of a process share it. A nil Route takes no call.
+// Route is the pool of connections to one project at one endpoint. All clients in a process share it. A nil Route is valid,
+// and refuses every call with ErrNotTaken.
 type Route struct {
 	routeKey
 
 	// Guarded by routes.mu:
 	idle      []*clientConn
-	open      int // connections, and the upgrade in progress
+	open      int // counts connections, including one that is being upgraded
 	upgrading bool
-	lastHTTP  time.Time     // when Grow was called
-	pause     time.Duration // after the last failure
-	retry     time.Time     // no upgrade before
+	lastHTTP  time.Time     // when Grow was last called
+	backoff   time.Duration // the length of the last backoff
+	retryAt   time.Time     // no upgrade starts before this time
 }
 
 type routeKey struct {
@@ -47,25 +52,32 @@ type routeKey struct {
 	project   wire.ProjectID
 }
 
+// routes holds all routes of the process, and the total number of their connections.
 var routes = struct {
 	mu   sync.Mutex
 	all  map[routeKey]*Route
 	open int
 }{all: map[routeKey]*Route{}}
 
-// RouteTo returns nil for a client whose transport must see each request, or has rules for each request or connection. It also returns nil for a
-// client with cookies, because other clients of its transport must not get its login at a proxy.
+// RouteTo returns the route to a project at an endpoint. It returns nil if the client must stay on HTTP.
 func RouteTo(client *http.Client, endpoint string, project wire.ProjectID) *Route {
 	t, ok := gateway.Transport(client).(*http.Transport)
-	if !ok || t.DisableKeepAlives || t.MaxConnsPerHost > 0 || t.ResponseHeaderTimeout > 0 || cmp.Or(client, http.DefaultClient).Jar != nil {
-		return nil
+	if !ok {
+		return nil // a custom transport must see every request
 	}
+	if t.DisableKeepAlives || t.MaxConnsPerHost > 0 || t.ResponseHeaderTimeout > 0 {
+		return nil // frames would bypass these rules for requests and connections
+	}
+	if cmp.Or(client, http.DefaultClient).Jar != nil {
+		return nil // other clients with the same transport must not share this client's login at a proxy
+	}
+
 	key := routeKey{t, endpoint, project}
 	routes.mu.Lock()
 	defer routes.mu.Unlock()
 	r := routes.all[key]
 	if r == nil {
-		if len(routes.all) >= mostRoutes {
+		if len(routes.all) >= maxRoutes {
 			maps.DeleteFunc(routes.all, func(_ routeKey, r *Route) bool { return r.open == 0 })
 		}
 		r = &Route{routeKey: key}
@@ -74,7 +86,8 @@ func RouteTo(client *http.Client, endpoint string, project wire.ProjectID) *Rout
 	return r
 }
 
-// Grow follows a call that has succeeded over HTTP. If calls are frequent, it upgrades one more connection. No call waits for that.
+// Grow is called after a call has succeeded over HTTP. If calls are frequent, it upgrades one more connection in the
+// background.
 func (r *Route) Grow() {
 	if r == nil {
 		return
@@ -82,99 +95,115 @@ func (r *Route) Grow() {
 	routes.mu.Lock()
 	defer routes.mu.Unlock()
 	now := time.Now()
-	frequent := now.Sub(r.lastHTTP) < restTime
-	if r.lastHTTP = now; !frequent || r.upgrading || len(r.idle) > 0 || now.Before(r.retry) || routes.open >= mostConns {
+	frequent := now.Sub(r.lastHTTP) < maxIdleTime
+	r.lastHTTP = now
+	needsConn := frequent && !r.upgrading && len(r.idle) == 0
+	if !needsConn || now.Before(r.retryAt) || routes.open >= maxConns {
 		return
 	}
 	r.upgrading = true
-	r.count(1)
-	go r.connect()
+	r.addOpen(1)
+	go r.addConn()
 }
 
-// count changes the number of connections. The caller holds routes.mu.
-func (r *Route) count(more int) { r.open, routes.open = r.open+more, routes.open+more }
+// addOpen adjusts the connection counts of the route and of the process. The caller holds routes.mu.
+func (r *Route) addOpen(delta int) {
+	r.open += delta
+	routes.open += delta
+}
 
-func (r *Route) connect() {
-	c, err := upgrade(r.transport, gateway.Join(r.endpoint, Path(r.project)))
+// addConn upgrades a new connection and adds it to the pool.
+func (r *Route) addConn() {
+	c, err := dialUpgraded(r.transport, gateway.Join(r.endpoint, Path(r.project)))
 	routes.mu.Lock()
 	defer routes.mu.Unlock()
-	if r.upgrading = false; err != nil {
-		r.count(-1)
+	r.upgrading = false
+	if err != nil {
+		r.addOpen(-1)
 		r.backOff()
 		return
 	}
-	r.idle, c.used = append(r.idle, c), time.Now()
-	time.AfterFunc(lifeTime, func() { r.expire(c) })
+	c.idleSince = time.Now()
+	r.idle = append(r.idle, c)
+	time.AfterFunc(connLifetime, func() { r.expireConn(c) })
 }
 
-// backOff keeps calls on HTTP, for longer after each failure in a row. The caller holds routes.mu.
+// backOff closes the idle connections and suspends upgrades, for longer after each consecutive failure. The caller holds
+// routes.mu.
 func (r *Route) backOff() {
-	if now := time.Now(); !now.Before(r.retry) { // connections that break together are one failure
-		if now.Sub(r.retry) > lifeTime {
-			r.pause = 0
+	if now := time.Now(); !now.Before(r.retryAt) { // connections that break together count as one failure
+		if now.Sub(r.retryAt) > connLifetime {
+			r.backoff = 0
 		}
-		r.pause = min(max(4*r.pause, firstPause), lastPause)
-		r.retry = now.Add(r.pause)
+		r.backoff = min(max(4*r.backoff, minBackoff), maxBackoff)
+		r.retryAt = now.Add(r.backoff)
 	}
 	for _, c := range r.idle {
 		c.hangUp()
 	}
-	r.count(-len(r.idle))
+	r.addOpen(-len(r.idle))
 	r.idle = nil
 }
 
-// expire ends a connection now, or after its call.
-func (r *Route) expire(c *clientConn) {
+// expireConn closes a connection if it is idle. Otherwise releaseConn closes it after its current call.
+func (r *Route) expireConn(c *clientConn) {
 	routes.mu.Lock()
 	defer routes.mu.Unlock()
 	c.expired = true
 	if i := slices.Index(r.idle, c); i >= 0 {
 		r.idle = slices.Delete(r.idle, i, i+1)
-		r.count(-1)
+		r.addOpen(-1)
 		c.hangUp()
 	}
 }
 
-// take returns a connection that was used lately and that the other end has not closed, or nil.
-func (r *Route) take() *clientConn {
-	for r != nil {
+// takeIdleConn removes a connection from the pool that was used recently and that the host has not closed. It returns nil
+// if there is none.
+func (r *Route) takeIdleConn() *clientConn {
+	if r == nil {
+		return nil
+	}
+	for {
 		routes.mu.Lock()
 		n := len(r.idle)
 		if n == 0 {
 			routes.mu.Unlock()
-			break
+			return nil
 		}
 		c := r.idle[n-1]
 		r.idle = slices.Delete(r.idle, n-1, n)
 		routes.mu.Unlock()
-		if time.Since(c.used) < restTime && c.in.Buffered() == 0 && c.silent() {
+		if time.Since(c.idleSince) < maxIdleTime && c.in.Buffered() == 0 && c.isQuiet() {
 			return c
 		}
-		r.release(c, false, false)
+		r.releaseConn(c, false, false)
 	}
-	return nil
 }
 
-// release keeps a connection for the next call, or ends it. Broken says that a call was lost on it.
-func (r *Route) release(c *clientConn, keep, broken bool) {
+// releaseConn returns a connection to the pool if keep is set and it has not expired. Otherwise it closes the connection,
+// and also backs off if broken is set, which means that a call was lost on it.
+func (r *Route) releaseConn(c *clientConn, keep, broken bool) {
 	routes.mu.Lock()
 	defer routes.mu.Unlock()
 	if keep && !c.expired {
-		r.idle, c.used = append(r.idle, c), time.Now()
+		c.idleSince = time.Now()
+		r.idle = append(r.idle, c)
 		return
 	}
 	c.hangUp()
-	if r.count(-1); broken {
+	r.addOpen(-1)
+	if broken {
 		r.backOff()
 	}
 }
 
-// Call sends a sealed call, and returns its sealed reply. It keeps to the client's Timeout. The error is ErrNotTaken if no connection is ready.
+// Call sends an encrypted call and returns the encrypted reply, within the client's Timeout. It returns ErrNotTaken if no
+// connection is ready.
 func (r *Route) Call(ctx context.Context, client *http.Client, code wire.CodeHash, function string, sealed []byte) ([]byte, error) {
 	if ctx.Err() != nil {
 		return nil, ErrNotTaken
 	}
-	c := r.take()
+	c := r.takeIdleConn()
 	if c == nil {
 		return nil, ErrNotTaken
 	}
@@ -187,16 +216,22 @@ func (r *Route) Call(ctx context.Context, client *http.Client, code wire.CodeHas
 	if ctx.Done() != nil {
 		stop = context.AfterFunc(ctx, c.hangUp)
 	}
-	reply, err := c.call(code, function, sealed)
+
+	reply, err := c.roundTrip(code, function, sealed)
 	_, refused := err.(*wire.Problem)
-	answered, left := err == nil || refused, !stop()
-	r.release(c, answered && !left, !answered && !left && err != ErrNotTaken)
-	switch {
-	case answered, err == ErrNotTaken && !left:
+	answered := err == nil || refused
+	notTaken := err == ErrNotTaken
+	canceled := !stop()
+	reusable := answered && !canceled
+	lost := !answered && !notTaken && !canceled
+	r.releaseConn(c, reusable, lost)
+
+	if answered || (notTaken && !canceled) {
 		return reply, err
-	case left:
+	}
+	if canceled {
 		err = context.Cause(ctx)
 	}
-	// Programs find a failure of the network by this type, as over HTTP.
+	// Programs recognize a network failure by the type *url.Error, as they do over HTTP.
 	return nil, fmt.Errorf("functions: %w", &url.Error{Op: "asking", URL: redact.URL(r.endpoint), Err: err})
 }

@@ -15,16 +15,21 @@ import (
 )
 
 const (
-	headTime   = 10 * time.Second       // for the head of a frame, as for a header of HTTP
-	watchAfter = 100 * time.Millisecond // at the latest, a running call begins to look whether its caller has left
-	lingerTime = 500 * time.Millisecond // for a client to read the last frame. A close with unread bytes could destroy it
-	partSize   = 4 << 10                // bytes of a document from which on a part is sent
+	// headerTimeout bounds the time to read a frame's header, like the timeout for an HTTP header.
+	headerTimeout = 10 * time.Second
+	// watchAfter is the longest time that a call runs before the host starts to watch for its caller to disconnect.
+	watchAfter = 100 * time.Millisecond
+	// lingerTime is how long a client has to read the last frame. Closing a socket with unread input could discard that frame.
+	lingerTime = 500 * time.Millisecond
+	// partSize is the number of buffered body bytes at which Call.Write sends a frame.
+	partSize = 4 << 10
 )
 
+// longAgo is a deadline in the past, which interrupts a blocked read.
 var longAgo = time.Unix(1, 0)
 
-// Call is a call that has begun to arrive. Read returns its Length bytes. The answer is Reply, or a document that is written as to an
-// http.ResponseWriter, without the headers.
+// Call is an incoming call whose frame header has been read. Read returns its Length bytes. The handler answers either with
+// Reply, or by using the Call as an http.ResponseWriter, whose headers are discarded.
 type Call struct {
 	Length int64
 
@@ -32,9 +37,9 @@ type Call struct {
 	id       uint32
 	unread   int64
 	status   int
-	document []byte // not sent yet
+	document []byte // the part of the body that has not been sent yet
 	replied  bool
-	err      error // of a write
+	err      error // the first write error
 }
 
 // serverConn is the host's end of a connection.
@@ -42,53 +47,68 @@ type serverConn struct {
 	*httpserver.Upgraded
 	in     *exchange.Input
 	cancel context.CancelFunc
-	last   uint32 // the id of the last call that was taken
+	lastID uint32 // the id of the last call that was accepted
 
-	mu      sync.Mutex // guards the rest
-	idle    bool       // it waits for a frame
-	running bool       // a call is whole, and its answer has not begun
-	armed   bool
-	timer   *time.Timer
-	watched chan struct{} // not nil while a second goroutine reads; closed when that has ended
+	mu          sync.Mutex // guards the fields below
+	idle        bool       // the connection is waiting for a frame
+	running     bool       // a call has been read completely, and its answer has not started
+	timerArmed  bool
+	timer       *time.Timer   // runs watchForDisconnect
+	watcherDone chan struct{} // not nil while watchForDisconnect reads; closed when it returns
 }
 
-// Serve reads, runs and answers the calls of a connection, one after the other. A call's context ends when its caller leaves.
+// Serve reads, runs and answers the calls on a connection, one after the other. A call's context ends when its caller
+// disconnects.
 func Serve(ctx context.Context, u *httpserver.Upgraded, serve func(context.Context, *Call)) {
-	c := &serverConn{Upgraded: u, in: exchange.NewInput(u, headTime)}
+	c := &serverConn{Upgraded: u, in: exchange.NewInput(u, headerTimeout)}
 	ctx, c.cancel = context.WithCancel(ctx)
 	defer c.cancel()
-	defer context.AfterFunc(u.Ending, c.wake)()
+	stop := context.AfterFunc(u.Ending, c.interruptIdleRead)
+	defer stop()
+
 	for ctx.Err() == nil && c.awaitFrame() {
 		kind, n, err := c.in.Head()
-		if err != nil || (kind != kindCall && (kind != exchange.KindPing || n != exchange.IDSize)) {
+		isPing := kind == exchange.KindPing && n == exchange.IDSize
+		if err != nil || (kind != kindCall && !isPing) {
 			return
 		}
 		id, _, err := c.in.Contents(exchange.IDSize)
-		if err == nil && kind == exchange.KindPing {
-			err = c.say(exchange.KindPong, id, httpserver.Stall)
-		} else if err == nil && id != c.last+1 {
-			err = exchange.ErrFrame
-		}
 		if err != nil {
 			return
 		}
-		if n -= exchange.IDSize; kind == kindCall && !c.answer(ctx, &Call{Length: n, conn: c, id: id, unread: n, status: http.StatusOK}, serve) {
+		if isPing {
+			if err := c.sendControl(exchange.KindPong, id, httpserver.Stall); err != nil {
+				return
+			}
+			continue
+		}
+
+		if id != c.lastID+1 {
+			return // the ids of calls must be consecutive
+		}
+		length := n - exchange.IDSize
+		call := &Call{Length: length, conn: c, id: id, unread: length, status: http.StatusOK}
+		if !c.serveCall(ctx, call, serve) {
 			break
 		}
 	}
-	if c.say(exchange.KindClosing, c.last, lingerTime) == nil {
+
+	// Tell the client which call was accepted last, so that it can send a later one over HTTP.
+	if c.sendControl(exchange.KindClosing, c.lastID, lingerTime) == nil {
 		_ = c.SetReadDeadline(time.Now().Add(lingerTime))
 		_, _ = io.Copy(io.Discard, c.in)
 	}
 }
 
-func (c *serverConn) say(kind uint8, id uint32, within time.Duration) error {
-	_ = c.SetWriteDeadline(time.Now().Add(within))
+// sendControl sends a frame that has only a kind and an id.
+func (c *serverConn) sendControl(kind uint8, id uint32, timeout time.Duration) error {
+	_ = c.SetWriteDeadline(time.Now().Add(timeout))
 	_, err := c.Write(exchange.AppendFrame(nil, kind, id))
 	return err
 }
 
-// awaitFrame waits for the first byte of a frame, until the connection is idle for too long or the server ends.
+// awaitFrame waits for the first byte of a frame. It returns false if the connection fails or is idle for too long, or if
+// the server shuts down.
 func (c *serverConn) awaitFrame() bool {
 	_ = c.SetReadDeadline(time.Now().Add(c.Idle))
 	c.setIdle(true)
@@ -106,8 +126,8 @@ func (c *serverConn) setIdle(idle bool) {
 	c.idle = idle
 }
 
-// wake ends awaitFrame.
-func (c *serverConn) wake() {
+// interruptIdleRead makes a waiting awaitFrame return.
+func (c *serverConn) interruptIdleRead() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.idle {
@@ -115,60 +135,67 @@ func (c *serverConn) wake() {
 	}
 }
 
-// answer serves a call, and reports whether the connection can carry another one.
-func (c *serverConn) answer(ctx context.Context, call *Call, serve func(context.Context, *Call)) bool {
+// serveCall serves one call, and reports whether the connection can carry another one.
+func (c *serverConn) serveCall(ctx context.Context, call *Call, serve func(context.Context, *Call)) bool {
 	if c.Ending.Err() != nil || !c.Ready() || !c.Begin(call.Length) {
 		return false
 	}
 	defer c.End(call.Length)
-	c.last = call.id
+	c.lastID = call.id
 	serve(ctx, call)
 	if !call.replied {
-		call.send(kindEnd, binary.BigEndian.AppendUint16(nil, uint16(call.status)), call.document)
+		call.sendFrame(kindEnd, binary.BigEndian.AppendUint16(nil, uint16(call.status)), call.document)
 	}
 	c.Answered(call.status)
 	return call.err == nil && call.unread == 0
 }
 
-// Watch ends the context of the call if its caller leaves. The call must have been read to its end.
+// Watch arranges for the call's context to be canceled if the caller disconnects. The call must have been read to its end.
 //
-// Looking needs a second goroutine, so a timer begins it. The timer stays set between calls, and most calls pay nothing for it.
+// Detecting a disconnect needs a second goroutine, which a timer starts. The timer stays armed between calls, so most calls
+// pay nothing for it.
 func (call *Call) Watch() {
 	c := call.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.timer == nil {
-		c.timer = time.AfterFunc(watchAfter, c.watch)
-	} else if !c.armed {
+		c.timer = time.AfterFunc(watchAfter, c.watchForDisconnect)
+	} else if !c.timerArmed {
 		c.timer.Reset(watchAfter)
 	}
-	c.running, c.armed = true, true
+	c.running = true
+	c.timerArmed = true
 }
 
-func (c *serverConn) watch() {
+// watchForDisconnect blocks in a read while a call is running, until the caller disconnects or stopWatching interrupts it.
+func (c *serverConn) watchForDisconnect() {
 	c.mu.Lock()
-	if c.armed = false; !c.running {
+	c.timerArmed = false
+	if !c.running {
 		c.mu.Unlock()
 		return
 	}
-	c.watched = make(chan struct{})
-	defer close(c.watched)
+	c.watcherDone = make(chan struct{})
+	defer close(c.watcherDone)
 	_ = c.SetReadDeadline(time.Time{})
 	c.mu.Unlock()
-	if _, err := c.in.Peek(1); !errors.Is(err, os.ErrDeadlineExceeded) { // a caller that waits sends nothing
+
+	// A caller sends nothing while it waits, so any result but the interruption means that it has given up.
+	if _, err := c.in.Peek(1); !errors.Is(err, os.ErrDeadlineExceeded) {
 		c.cancel()
 	}
 }
 
-// unwatch returns when no other goroutine reads.
-func (c *serverConn) unwatch() {
+// stopWatching interrupts watchForDisconnect, and waits until it no longer reads from the connection.
+func (c *serverConn) stopWatching() {
 	c.mu.Lock()
-	watched := c.watched
-	c.running, c.watched = false, nil
+	done := c.watcherDone
+	c.watcherDone = nil
+	c.running = false
 	c.mu.Unlock()
-	if watched != nil {
+	if done != nil {
 		_ = c.SetReadDeadline(longAgo)
-		<-watched
+		<-done
 	}
 }
 
@@ -178,15 +205,17 @@ func (call *Call) Read(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 	n, err := call.conn.in.Read(p[:min(int64(len(p)), call.unread)])
-	if call.unread -= int64(n); call.unread == 0 {
+	call.unread -= int64(n)
+	if call.unread == 0 {
 		return n, io.EOF
-	} else if err == io.EOF {
+	}
+	if err == io.EOF {
 		err = io.ErrUnexpectedEOF
 	}
 	return n, err
 }
 
-// SetReadDeadline bounds Read. A call that has arrived whole needs no deadline.
+// SetReadDeadline sets the deadline for Read. It does nothing if the rest of the call is already buffered.
 func (call *Call) SetReadDeadline(t time.Time) error {
 	if call.unread <= int64(call.conn.in.Buffered()) {
 		return nil
@@ -194,13 +223,13 @@ func (call *Call) SetReadDeadline(t time.Time) error {
 	return call.conn.SetReadDeadline(t)
 }
 
-// SetWriteDeadline bounds the answer.
+// SetWriteDeadline sets the deadline for writing the answer.
 func (call *Call) SetWriteDeadline(t time.Time) error { return call.conn.SetWriteDeadline(t) }
 
-// Reply answers with a sealed reply.
+// Reply answers the call with an encrypted reply.
 func (call *Call) Reply(sealed []byte) {
 	call.replied = true
-	call.send(kindReply, sealed)
+	call.sendFrame(kindReply, sealed)
 }
 
 // Header implements http.ResponseWriter.
@@ -214,17 +243,18 @@ func (call *Call) Write(b []byte) (int, error) {
 	if len(call.document)+len(b) < partSize {
 		call.document = append(call.document, b...)
 	} else {
-		call.send(kindPart, call.document, b)
+		call.sendFrame(kindPart, call.document, b)
 		call.document = nil
 	}
 	return len(b), call.err
 }
 
-func (call *Call) send(kind uint8, parts ...[]byte) {
-	call.conn.unwatch()
-	if call.err == nil {
-		buffer := frameBuffers.Get().(*frameBuffer)
-		defer frameBuffers.Put(buffer)
-		_, call.err = call.conn.Write(exchange.AppendFrame(buffer[:0], kind, call.id, parts...))
+func (call *Call) sendFrame(kind uint8, parts ...[]byte) {
+	call.conn.stopWatching()
+	if call.err != nil {
+		return
 	}
+	buffer := frameBuffers.Get().(*frameBuffer)
+	defer frameBuffers.Put(buffer)
+	_, call.err = call.conn.Write(exchange.AppendFrame(buffer[:0], kind, call.id, parts...))
 }

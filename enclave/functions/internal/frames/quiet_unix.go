@@ -7,9 +7,9 @@ import (
 	"syscall"
 )
 
-// silenceOf returns a function that reports, without waiting, whether a socket is open and has nothing to read. It may consume a byte.
-// It is nil for a connection that is no socket.
-func silenceOf(c net.Conn) func() bool {
+// newQuietCheck returns a function that reports, without blocking, whether a socket is open and has nothing to read. That
+// function may consume a byte. newQuietCheck returns nil if c is not a socket.
+func newQuietCheck(c net.Conn) func() bool {
 	socket, ok := c.(syscall.Conn)
 	if !ok {
 		return nil
