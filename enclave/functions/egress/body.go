@@ -11,67 +11,70 @@ import (
 	"strings"
 )
 
-var errBody = refuse("the response's body exceeds 64 MiB")
+var errBodyTooLarge = fetchError("the response's body exceeds 64 MiB")
 
-// bounded reads up to so many bytes and fails if there are more.
-type bounded struct {
+// boundedReader reads up to left bytes, and fails with errBodyTooLarge if there are more.
+type boundedReader struct {
 	io.Reader
 	left int64
 }
 
-func (b *bounded) Read(p []byte) (int, error) {
+func (b *boundedReader) Read(p []byte) (int, error) {
 	if int64(len(p)) > b.left+1 {
 		p = p[:b.left+1]
 	}
 	n, err := b.Reader.Read(p)
-	if b.left -= int64(n); b.left < 0 {
-		return 0, errBody
+	b.left -= int64(n)
+	if b.left < 0 {
+		return 0, errBodyTooLarge
 	}
 	return n, err
 }
 
-// body is a response's body as the script sees it: decompressed, and bounded before
-// and after that.
-type body struct {
+// responseBody is a response body as the script sees it. It is decompressed, and its size is bounded both before and after
+// decompression.
+type responseBody struct {
 	io.Reader
-	ctx   context.Context // of the call
-	to    origin
-	raw   *ahead
-	fault error
+	ctx context.Context // of the call
+	to  origin
+	raw *readAheadBody
+	err error // the first error, which all later reads return
 }
 
-func newBody(ctx context.Context, to origin, h http.Header, raw *ahead) *body {
-	b := &body{Reader: raw, ctx: ctx, to: to, raw: raw}
-	if codings := codings(h); len(codings) > 0 {
-		b.Reader = &bounded{&decoder{from: bufio.NewReader(raw), codings: codings}, MaxResponseBody}
+func newBody(ctx context.Context, to origin, h http.Header, raw *readAheadBody) *responseBody {
+	b := &responseBody{Reader: raw, ctx: ctx, to: to, raw: raw}
+	if codings := contentCodings(h); len(codings) > 0 {
+		decoded := &decoder{from: bufio.NewReader(raw), codings: codings}
+		b.Reader = &boundedReader{decoded, MaxResponseBody}
 	}
 	return b
 }
 
-func (b *body) Read(p []byte) (int, error) {
-	if b.fault == nil {
-		// What is decompressed from bytes that are here already ends with the call, too.
-		b.fault = context.Cause(b.ctx)
+func (b *responseBody) Read(p []byte) (int, error) {
+	if b.err == nil {
+		// Check the context here, so that decompressing data that has already arrived also stops when the call ends.
+		b.err = context.Cause(b.ctx)
 	}
-	if b.fault != nil {
-		return 0, b.fault
+	if b.err != nil {
+		return 0, b.err
 	}
 	n, err := b.Reader.Read(p)
 	if err != nil && err != io.EOF {
-		err = explain(b.ctx, b.to, err)
+		err = explainFailure(b.ctx, b.to, err)
 	}
-	b.fault = err
+	b.err = err
 	return n, err
 }
 
-func (b *body) Close() error { return b.raw.Close() }
+func (b *responseBody) Close() error { return b.raw.Close() }
 
-// codings returns the codings that the body has, the outermost last; none if one of
-// them is unknown, as then the script gets the bytes as they are. Some stores write
-// there what is no compression, such as aws-chunked.
-func codings(h http.Header) (list []string) {
+// contentCodings returns the content codings of a body, with the outermost last. If one of them is unknown, it returns none,
+// and the script gets the bytes unchanged. Some object stores put values into that header that are no compression, such as
+// aws-chunked.
+func contentCodings(h http.Header) (list []string) {
 	for _, name := range strings.Split(strings.Join(h["Content-Encoding"], ","), ",") {
-		switch name = strings.ToLower(strings.TrimSpace(name)); name {
+		name = strings.ToLower(strings.TrimSpace(name))
+		switch name {
 		case "", "identity":
 		case "gzip", "x-gzip", "deflate", "br", "zstd", "compress", "x-compress", "dcb", "dcz":
 			list = append(list, name)
@@ -82,49 +85,65 @@ func codings(h http.Header) (list []string) {
 	return list
 }
 
-// decoder undoes codings. It begins with the first byte, since a response without a
-// body may name codings all the same.
+// decoder decompresses a body. It sets up its decompressors only when the first byte arrives, because a response without a
+// body may still name codings.
 type decoder struct {
 	from    *bufio.Reader
 	codings []string
 	out     io.Reader
 }
 
-var errCodings = refuse("the response's body is compressed more than twice")
+var errTooManyCodings = fetchError("the response's body is compressed more than twice")
 
 func (d *decoder) Read(p []byte) (int, error) {
 	if d.out == nil {
-		if _, err := d.from.Peek(1); err != nil {
+		if err := d.openDecompressors(); err != nil {
 			return 0, err
-		}
-		if len(d.codings) > 2 {
-			return 0, errCodings
-		}
-		d.out = d.from
-		for len(d.codings) > 0 {
-			var err error
-			if d.out, err = undo(d.codings[len(d.codings)-1], d.out); err != nil {
-				return 0, err
-			}
-			d.codings = d.codings[:len(d.codings)-1]
 		}
 	}
 	return d.out.Read(p)
 }
 
-// undo decompresses one coding. Some servers send deflate without its zlib header,
-// which browsers accept.
-func undo(coding string, r io.Reader) (io.Reader, error) {
+// openDecompressors waits for the first byte, and sets d.out to a chain of decompressors, from the outermost coding inwards.
+func (d *decoder) openDecompressors() error {
+	if _, err := d.from.Peek(1); err != nil {
+		return err
+	}
+	if len(d.codings) > 2 {
+		return errTooManyCodings
+	}
+	d.out = d.from
+	for len(d.codings) > 0 {
+		last := len(d.codings) - 1
+		var err error
+		d.out, err = newDecompressor(d.codings[last], d.out)
+		if err != nil {
+			return err
+		}
+		d.codings = d.codings[:last]
+	}
+	return nil
+}
+
+// newDecompressor returns a reader that decompresses one coding.
+func newDecompressor(coding string, r io.Reader) (io.Reader, error) {
 	switch coding {
 	case "gzip", "x-gzip":
 		return gzip.NewReader(r)
 	case "deflate":
-	default: // nobody has asked for it: the server keeps it so
-		return nil, refuse("the response body is compressed with " + coding + ", but fetch supports only gzip and deflate")
+		// Some servers send deflate without its zlib header, which browsers accept.
+		b := bufio.NewReader(r)
+		if head, err := b.Peek(2); err == nil && isZlibHeader(head) {
+			return zlib.NewReader(b)
+		}
+		return flate.NewReader(b), nil
 	}
-	b := bufio.NewReader(r)
-	if head, err := b.Peek(2); err == nil && head[0]&0x0f == 8 && (int(head[0])<<8+int(head[1]))%31 == 0 {
-		return zlib.NewReader(b)
-	}
-	return flate.NewReader(b), nil
+	// The request did not offer this coding, but a server may store the resource in it.
+	return nil, fetchError("the response body is compressed with " + coding + ", but fetch supports only gzip and deflate")
+}
+
+// isZlibHeader reports whether two bytes name the deflate method and have a valid check value (RFC 1950, section 2.2).
+func isZlibHeader(head []byte) bool {
+	const deflateMethod = 8
+	return head[0]&0x0f == deflateMethod && (int(head[0])<<8+int(head[1]))%31 == 0
 }

@@ -13,34 +13,32 @@ import (
 	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
-// Resolver finds the addresses of a name, as net.Resolver does. Its answers are the
-// host's word.
+// Resolver finds the addresses of a name, as net.Resolver does. Its answers come from the untrusted host.
 type Resolver interface {
 	LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error)
 }
 
-// Config assembles a Client. The zero Config reaches public servers over HTTPS.
+// Config configures a Client. The zero Config allows public servers over HTTPS.
 type Config struct {
 	Permissions
-	// Resolver and Dial are how the network is reached: default the machine's.
-	// Dial gets an address and a port, never a name.
+	// Resolver and Dial provide network access, and default to those of package net. Dial gets an IP address and a port, never
+	// a name.
 	Resolver Resolver
 	Dial     func(ctx context.Context, network, address string) (net.Conn, error)
-	// Roots vouch for servers: default those that Mozilla trusts, as they were when
-	// this program was built. The machine's own are never asked.
+	// Roots are the CAs that servers' certificates must chain to. The default is the set that Mozilla trusted when this program
+	// was built. The machine's own trust store is never used.
 	Roots *x509.CertPool
-	// Clock judges certificates: default time.Now.
+	// Clock gives the time for checking certificates. The default is time.Now.
 	Clock func() time.Time
 }
 
-// Client is one machine's way out, shared by all projects. It is safe for concurrent
-// use.
+// Client makes the outbound requests of one machine. All projects share it. It is safe for concurrent use.
 type Client struct {
-	cfg    Config
-	places *fairqueue.Shares[*Project] // of requests under way
+	cfg          Config
+	requestSlots *fairqueue.Shares[*Project] // one for each request in flight
 }
 
-// New assembles a Client. It reaches for nothing.
+// New creates a Client. It opens no connection.
 func New(cfg Config) *Client {
 	if cfg.Resolver == nil {
 		cfg.Resolver = net.DefaultResolver
@@ -48,16 +46,16 @@ func New(cfg Config) *Client {
 	if cfg.Dial == nil {
 		cfg.Dial = new(net.Dialer).DialContext
 	}
-	return &Client{cfg: cfg, places: fairqueue.NewShares[*Project](maxClientRequests)}
+	return &Client{cfg: cfg, requestSlots: fairqueue.NewShares[*Project](maxClientRequests)}
 }
 
-// roots are parsed when the first project calls somebody.
-var roots = sync.OnceValue(func() *x509.CertPool {
+// bundledRoots returns the default roots. They are parsed when they are first needed.
+var bundledRoots = sync.OnceValue(func() *x509.CertPool {
 	pool := x509.NewCertPool()
 	for r := range bundle.Roots() {
 		c, err := x509.ParseCertificate(r.Certificate)
 		if err != nil {
-			continue // of no use to anybody
+			continue // skip a root that cannot be parsed
 		}
 		if r.Constraint == nil {
 			pool.AddCert(c)
@@ -68,8 +66,8 @@ var roots = sync.OnceValue(func() *x509.CertPool {
 	return pool
 })
 
-// Project is one project's way out: its list, and connections that no other project
-// uses. It keeps no cookies.
+// Project makes the outbound requests of one project. It has the project's list of origins, and connections that no other
+// project uses. It keeps no cookies.
 type Project struct {
 	client    *Client
 	list      List
@@ -77,7 +75,7 @@ type Project struct {
 	transport *http.Transport
 }
 
-// Project returns the way out of a project with this list. Close it when done.
+// Project returns a Project that may reach the origins in list. Close it when done.
 func (c *Client) Project(list List) *Project {
 	p := &Project{client: c, list: list, permits: make(permits, maxProjectRequests)}
 	p.transport = &http.Transport{
@@ -86,8 +84,8 @@ func (c *Client) Project(list List) *Project {
 		DisableCompression:     true, // see decoder
 		MaxIdleConns:           idleConnections,
 		MaxIdleConnsPerHost:    idleConnections,
-		IdleConnTimeout:        idleTime,
-		ResponseHeaderTimeout:  headerTime,
+		IdleConnTimeout:        idleTimeout,
+		ResponseHeaderTimeout:  headerTimeout,
 		MaxResponseHeaderBytes: MaxResponseHeader,
 		Protocols:              new(http.Protocols),
 	}
@@ -95,5 +93,5 @@ func (c *Client) Project(list List) *Project {
 	return p
 }
 
-// Close ends the idle connections; those of requests under way end with them.
+// Close closes the idle connections. A connection that is in use is closed when its request ends.
 func (p *Project) Close() { p.transport.CloseIdleConnections() }

@@ -8,24 +8,23 @@ import (
 	"net/netip"
 )
 
-// hop is what dial has to know of the request that it is for. The transport dials
-// under a context that has the request's values and not its end.
-type hop struct {
-	ctx     context.Context
-	project *Project
-	to      origin
-	named   bool
+// dialTarget is what the dial functions need to know about a request. It is passed as a context value. It includes the
+// request's own context, because the transport dials under a context that has the request's values but not its cancellation.
+type dialTarget struct {
+	ctx           context.Context
+	project       *Project
+	to            origin
+	listedExactly bool // the project lists the origin without a wildcard
 }
 
-type hopKey struct{}
+type dialTargetKey struct{}
 
 var errNoAddress = errors.New("egress: the name has no address")
 
-// dialTLS is dial for https: TLS ends here, and nobody else vouches for the server than
-// the roots.
+// dialTLS is like dial, for https. TLS terminates here in the enclave, and only the configured roots are trusted.
 func (p *Project) dialTLS(ctx context.Context, network, address string) (net.Conn, error) {
-	h := ctx.Value(hopKey{}).(hop)
-	ctx, cancel := h.begin(ctx)
+	h := ctx.Value(dialTargetKey{}).(dialTarget)
+	ctx, cancel := h.dialContext(ctx)
 	defer cancel()
 	conn, err := p.dial(ctx, network, address)
 	if err != nil {
@@ -33,9 +32,14 @@ func (p *Project) dialTLS(ctx context.Context, network, address string) (net.Con
 	}
 	cfg := p.client.cfg
 	if cfg.Roots == nil {
-		cfg.Roots = roots()
+		cfg.Roots = bundledRoots()
 	}
-	secure := tls.Client(conn, &tls.Config{MinVersion: tls.VersionTLS12, ServerName: h.to.Host, RootCAs: cfg.Roots, Time: cfg.Clock})
+	secure := tls.Client(conn, &tls.Config{
+		MinVersion: tls.VersionTLS12,
+		ServerName: h.to.Host,
+		RootCAs:    cfg.Roots,
+		Time:       cfg.Clock,
+	})
 	if err := secure.HandshakeContext(ctx); err != nil {
 		conn.Close()
 		return nil, err
@@ -43,27 +47,30 @@ func (p *Project) dialTLS(ctx context.Context, network, address string) (net.Con
 	return secure, nil
 }
 
-// begin returns the context for reaching the server: it ends with the request, so that
-// requests which were given up leave no connections behind that still open.
-func (h hop) begin(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithTimeout(ctx, dialTime)
+// dialContext returns the context for connecting to the server. It ends after dialTimeout, or together with the request, so
+// that an abandoned request leaves no connection attempt behind.
+func (h dialTarget) dialContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	stop := context.AfterFunc(h.ctx, cancel)
-	return ctx, func() { stop(); cancel() }
+	return ctx, func() {
+		stop()
+		cancel()
+	}
 }
 
-// dial finds the server's addresses, judges each, and connects to one that passed.
-// The name is not looked up again, so an answer that changes gains nothing.
+// dial resolves the server's name, checks each address, and connects to an allowed one. It dials the address that it has
+// checked without another lookup, so DNS rebinding has no effect.
 func (p *Project) dial(ctx context.Context, network, _ string) (net.Conn, error) {
-	h := ctx.Value(hopKey{}).(hop)
-	ctx, cancel := h.begin(ctx)
+	h := ctx.Value(dialTargetKey{}).(dialTarget)
+	ctx, cancel := h.dialContext(ctx)
 	defer cancel()
-	found, err := p.client.resolve(ctx, h)
+	found, err := p.client.resolveAllowed(ctx, h)
 	if err != nil {
 		return nil, err
 	}
 	for i, a := range found {
 		var conn net.Conn
-		conn, err = p.client.connect(ctx, network, netip.AddrPortFrom(a, h.to.Port), i == len(found)-1)
+		conn, err = p.client.dialAddress(ctx, network, netip.AddrPortFrom(a, h.to.Port), i == len(found)-1)
 		if err == nil {
 			return conn, nil
 		}
@@ -71,35 +78,38 @@ func (p *Project) dial(ctx context.Context, network, _ string) (net.Conn, error)
 	return nil, err
 }
 
-// connect gives all addresses but the last a part of the time only.
-func (c *Client) connect(ctx context.Context, network string, to netip.AddrPort, last bool) (net.Conn, error) {
+// dialAddress connects to one address. Unless it is the last one, the attempt gets only a part of the time.
+func (c *Client) dialAddress(ctx context.Context, network string, to netip.AddrPort, last bool) (net.Conn, error) {
 	if !last {
-		one, cancel := context.WithTimeout(ctx, oneDial)
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, perAddressTimeout)
 		defer cancel()
-		ctx = one
 	}
 	return c.cfg.Dial(ctx, network, to.String())
 }
 
-// resolve returns the addresses that may be dialled, at least one.
-func (c *Client) resolve(ctx context.Context, h hop) ([]netip.Addr, error) {
+// resolveAllowed returns the addresses of the target that may be dialled. Without an error, there is at least one.
+func (c *Client) resolveAllowed(ctx context.Context, h dialTarget) ([]netip.Addr, error) {
 	var found []netip.Addr
 	if a, err := netip.ParseAddr(h.to.Host); err == nil {
 		found = []netip.Addr{a}
-	} else if found, err = c.cfg.Resolver.LookupNetIP(ctx, "ip", h.to.Host); err != nil {
-		return nil, err
+	} else {
+		found, err = c.cfg.Resolver.LookupNetIP(ctx, "ip", h.to.Host)
+		if err != nil {
+			return nil, err
+		}
 	}
 	if len(found) == 0 {
 		return nil, errNoAddress
 	}
-	var good []netip.Addr
+	var allowed []netip.Addr
 	for _, a := range found {
-		if a, err := c.cfg.admit(a, h.to, h.named); err == nil && len(good) < maxAddress {
-			good = append(good, a)
+		if a, err := c.cfg.checkAddress(a, h.to, h.listedExactly); err == nil && len(allowed) < maxAddresses {
+			allowed = append(allowed, a)
 		}
 	}
-	if len(good) == 0 {
+	if len(allowed) == 0 {
 		return nil, errPrivate
 	}
-	return good, nil
+	return allowed, nil
 }

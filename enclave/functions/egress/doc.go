@@ -1,33 +1,30 @@
-// Package egress, for Claviger's own daemons, is what stands behind fetch: an HTTP client inside the enclave that
-// goes where a project's owner has listed, as far as the machine's operator allows.
+// Package egress implements fetch for functions. It is an HTTP client inside the enclave that reaches only the origins that
+// a project's owner has listed and the machine's operator allows. It is meant for Claviger's own daemons.
 //
 //	client := egress.New(egress.Config{Permissions: permissions}) // one for the machine
 //	list, err := egress.ParseList([]string{"https://api.example.org"})
 //	project := client.Project(list) // one for each project
 //	response, err := project.Call().Fetch(ctx, &engine.FetchRequest{URL: "https://api.example.org/x"})
 //
-// # Who decides what
+// # Access control
 //
-// The owner signs the list: it says whom the function may tell something, and nothing
-// leads beyond it, redirects included. The operator's [Permissions] protect the
-// operator's network: public servers over HTTPS are allowed. Plain HTTP, and addresses
-// that are not public, need the same origin in the operator's list and the project's.
+// The owner signs the list of origins to which a function may send data. No request can go elsewhere, not even through a
+// redirect. The operator's [Permissions] protect the operator's network. They allow public servers over HTTPS. Plain HTTP
+// and non-public addresses require the same origin in both the operator's list and the project's.
 //
-// # What the machine's host can do
+// # What the untrusted host can do
 //
-// It carries the packets, answers DNS and sets the clock. TLS, at least 1.2, ends in
-// the enclave, under roots that are part of the measured program, so a wrong DNS
-// answer leads to a certificate that does not fit. Every address is judged, and that
-// very address is dialled. With a clock that is set back, the host can have a
-// certificate accepted that has expired; it needs its private key for that. Revocation
-// lists are not asked. Over plain HTTP the host reads and changes everything. It always
-// sees to which server a project talks, when and how much.
+// The host carries the packets, answers DNS queries and sets the clock. TLS 1.2 or later terminates in the enclave, with
+// roots that are part of the measured program, so a forged DNS answer leads to a certificate error. Every resolved address
+// is checked, and exactly that address is dialled. By setting the clock back, the host can get an expired certificate
+// accepted, if it has that certificate's private key. Revocation lists are not checked. Over plain HTTP, the host can read
+// and change everything. It always sees which server a project contacts, when, and how much data they exchange.
 //
-// # What stays apart
+// # Isolation
 //
-// Each project has connections of its own. There are no cookies, no cache, no proxies
-// from the environment and no sessions that TLS resumes.
+// Each project has its own connections. There are no cookies, no cache, no proxies from the environment and no TLS session
+// resumption.
 //
-// Requests are HTTP/1.1. Bodies are decompressed (gzip, deflate) and bounded before and
-// after that; the other bounds are constants here.
+// Requests use HTTP/1.1. Response bodies are decompressed (gzip, deflate), and their size is bounded both before and after
+// that. The constants of this package give the other limits.
 package egress

@@ -11,15 +11,15 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"syscall"
 
 	"github.com/claviger/claviger/enclave/functions/engine"
 )
 
-// explain says why a request to a listed server failed, so that its developer can do
-// something, and tells nothing of the machine's network: no addresses, and nothing at
-// all of those that may not be reached.
-func explain(ctx context.Context, to origin, err error) error {
+// explainFailure converts the error of a request to a listed server into one that the script's developer can act on. It
+// reveals nothing about the machine's network: it contains no addresses, and no details about those that are not allowed.
+func explainFailure(ctx context.Context, to origin, err error) error {
 	if refusal, ok := errors.AsType[*engine.FetchError](err); ok {
 		return refusal
 	}
@@ -29,19 +29,20 @@ func explain(ctx context.Context, to origin, err error) error {
 		}
 		return cause
 	}
-	return refuse(to.String() + " " + reason(err))
+	return fetchError(to.String() + " " + describeError(err))
 }
 
-func reason(err error) string {
-	if text := certificate(err); text != "" {
+// describeError returns the rest of a sentence whose subject is the server.
+func describeError(err error) string {
+	if text := describeCertificateError(err); text != "" {
 		return text
 	}
 	var (
-		dns    *net.DNSError
-		record tls.RecordHeaderError
-		alert  tls.AlertError
-		flated flate.CorruptInputError
-		wait   interface{ Timeout() bool }
+		dns     *net.DNSError
+		record  tls.RecordHeaderError
+		alert   tls.AlertError
+		corrupt flate.CorruptInputError
+		timeout interface{ Timeout() bool }
 	)
 	switch {
 	case errors.Is(err, errPrivate):
@@ -52,15 +53,15 @@ func reason(err error) string {
 		return "could not be looked up: the function host's DNS server failed"
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return "refuses connections"
-	case errors.As(err, &wait) && wait.Timeout(), errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
+	case errors.As(err, &timeout) && timeout.Timeout(), isAnyOf(err, context.DeadlineExceeded, os.ErrDeadlineExceeded):
 		return "did not respond in time"
 	case errors.As(err, &record):
 		return "does not speak TLS at this port"
 	case errors.As(err, &alert):
 		return "aborted the TLS handshake: it may require TLS below 1.2 or a client certificate"
-	case errors.Is(err, gzip.ErrHeader), errors.Is(err, gzip.ErrChecksum), errors.Is(err, zlib.ErrHeader), errors.Is(err, zlib.ErrChecksum), errors.As(err, &flated):
+	case isAnyOf(err, gzip.ErrHeader, gzip.ErrChecksum, zlib.ErrHeader, zlib.ErrChecksum), errors.As(err, &corrupt):
 		return "sent a body that does not decompress"
-	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE), errors.Is(err, net.ErrClosed):
+	case isAnyOf(err, io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE, net.ErrClosed):
 		return "closed the connection before its response was complete"
 	}
 	if _, ok := errors.AsType[*net.OpError](err); ok {
@@ -69,8 +70,12 @@ func reason(err error) string {
 	return "sent no HTTP/1.1 response with at most 64 KiB of headers"
 }
 
-// certificate says what is wrong with the server's certificate, if that is the reason.
-func certificate(err error) string {
+func isAnyOf(err error, targets ...error) bool {
+	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
+}
+
+// describeCertificateError is describeError for an invalid server certificate. It returns "" for any other error.
+func describeCertificateError(err error) string {
 	var (
 		name    x509.HostnameError
 		unknown x509.UnknownAuthorityError

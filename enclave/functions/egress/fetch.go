@@ -15,124 +15,146 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/allowlist"
 )
 
-// Call is one call of a function, which may ask for a number of things, and for some
-// of them at once.
+// Call makes the outbound requests of one function call. It limits their total number, and how many are in flight at once.
 type Call struct {
-	project *Project
-	permits permits
-	left    atomic.Int64 // requests
+	project      *Project
+	permits      permits
+	requestsLeft atomic.Int64
 }
 
-// Call returns the way out of one call.
+// Call returns the Call for one function call of the project.
 func (p *Project) Call() *Call {
 	c := &Call{project: p, permits: make(permits, maxCallRequests)}
-	c.left.Store(MaxRequests)
+	c.requestsLeft.Store(MaxRequests)
 	return c
 }
 
-// Fetch implements engine.Fetcher. ctx bounds the whole request, the response's body
-// included. What the script may know of a failure is an *engine.FetchError.
+// Fetch implements engine.Fetcher. The context bounds the whole request, including reading the response's body. An error that
+// the script may see is an *engine.FetchError.
 func (c *Call) Fetch(ctx context.Context, r *engine.FetchRequest) (*engine.FetchResponse, error) {
 	q, err := newRequest(r)
 	if err != nil {
 		return nil, err
 	}
-	leave, err := c.enter(ctx)
+	release, err := c.acquireSlots(ctx)
 	if err != nil {
 		return nil, err
 	}
-	own, cancel := context.WithCancel(ctx)
-	end := func() { cancel(); leave() }
-	defer func() { end() }() // whatever happens, others find room again
-	resp, redirected, err := c.follow(own, q)
+	requestCtx, cancel := context.WithCancel(ctx)
+	bodyOwnsRequest := false
+	defer func() { // frees the slots after an error or a panic
+		if !bodyOwnsRequest {
+			cancel()
+			release()
+		}
+	}()
+
+	resp, redirected, err := c.followRedirects(requestCtx, q)
 	if err != nil {
-		return nil, explain(ctx, q.to, err)
+		return nil, explainFailure(ctx, q.to, err)
 	}
-	end = func() {}
-	to := r.URL
+	bodyOwnsRequest = true
+	finalURL := r.URL
 	if redirected {
-		to = q.url.String()
+		finalURL = q.url.String()
 	}
-	raw := readOn(resp.Body, cancel, leave)
-	context.AfterFunc(ctx, func() { _ = raw.Close() }) // a body that nobody closes ends with the call
+	raw := startReadAhead(resp.Body, cancel, release)
+	context.AfterFunc(ctx, func() { _ = raw.Close() }) // in case the script never closes the body
 	return &engine.FetchResponse{
-		Status: resp.StatusCode, StatusText: statusText(resp), URL: to, Redirected: redirected,
-		Header: responseHeader(resp.Header), Body: newBody(ctx, q.to, resp.Header, raw),
+		Status:     resp.StatusCode,
+		StatusText: statusText(resp),
+		URL:        finalURL,
+		Redirected: redirected,
+		Header:     responseHeader(resp.Header),
+		Body:       newBody(ctx, q.to, resp.Header, raw),
 	}, nil
 }
 
-// permits has a token for each request under way.
+// permits is a semaphore that holds a token for each request in flight.
 type permits chan struct{}
 
-// enter waits for the request's turn. One call gets a part of the project's requests,
-// and one project a part of the machine's, so that others find room.
-func (c *Call) enter(ctx context.Context) (leave func(), err error) {
-	own := []permits{c.permits, c.project.permits}
+// acquireSlots waits until the limits of the call, of the project and of the machine all allow another request. So one call
+// cannot use all of its project's capacity, and one project cannot use all of the machine's.
+func (c *Call) acquireSlots(ctx context.Context) (release func(), err error) {
+	semaphores := []permits{c.permits, c.project.permits}
 	free := func(taken []permits) {
 		for _, s := range taken {
 			<-s
 		}
 	}
-	for i, s := range own {
+	for i, s := range semaphores {
 		select {
 		case s <- struct{}{}:
 		case <-ctx.Done():
-			free(own[:i])
-			return nil, errCrowded
+			free(semaphores[:i])
+			return nil, errQueueTimeout
 		}
 	}
-	machine := c.project.client.places
+	machine := c.project.client.requestSlots
 	if err := machine.Wait(ctx, c.project); err != nil {
-		free(own)
-		return nil, errCrowded
+		free(semaphores)
+		return nil, errQueueTimeout
 	}
-	return func() { machine.Leave(c.project); free(own) }, nil
+	return func() {
+		machine.Leave(c.project)
+		free(semaphores)
+	}, nil
 }
 
-var errCrowded = refuse("the request waited too long for others: read the bodies of their responses, or cancel them")
+var errQueueTimeout = fetchError("the request waited too long for others: read the bodies of their responses, or cancel them")
 
-// follow sends the request and goes where the answers lead.
-func (c *Call) follow(ctx context.Context, q *request) (resp *http.Response, redirected bool, err error) {
+// followRedirects sends the request, and follows redirects as far as its redirect mode allows.
+func (c *Call) followRedirects(ctx context.Context, q *request) (resp *http.Response, redirected bool, err error) {
 	for n := 0; ; n++ {
-		if resp, err = c.send(ctx, q); err != nil {
+		resp, err = c.sendOnce(ctx, q)
+		if err != nil {
 			return nil, false, err
 		}
-		location := resp.Header.Get("Location")
-		if !isRedirect(resp.StatusCode) || q.mode == "manual" || (q.mode != "error" && location == "") {
+		if !isRedirect(resp.StatusCode) || q.redirectMode == "manual" {
 			return resp, n > 0, nil
 		}
-		if resp.ContentLength >= 0 && resp.ContentLength <= 2<<10 {
+		location := resp.Header.Get("Location")
+		if location == "" && q.redirectMode != "error" {
+			return resp, n > 0, nil
+		}
+
+		const maxDrainBytes = 2 << 10
+		if resp.ContentLength >= 0 && resp.ContentLength <= maxDrainBytes {
 			_, _ = io.Copy(io.Discard, resp.Body) // so that the connection can be used again
 		}
 		resp.Body.Close()
 		switch {
-		case q.mode == "error":
-			return nil, false, refuse(q.to.String() + " redirects, which the request forbids")
+		case q.redirectMode == "error":
+			return nil, false, fetchError(q.to.String() + " redirects, which the request forbids")
 		case n == MaxRedirects:
-			return nil, false, refuse("more than 20 redirects")
+			return nil, false, fetchError("more than 20 redirects")
 		}
-		if err := q.redirect(resp.StatusCode, location); err != nil {
+		if err := q.applyRedirect(resp.StatusCode, location); err != nil {
 			return nil, false, err
 		}
 	}
 }
 
-// send makes one request to one server, if project and operator allow it.
-func (c *Call) send(ctx context.Context, q *request) (*http.Response, error) {
+// sendOnce makes one request to one server, if both the project and the operator allow it.
+func (c *Call) sendOnce(ctx context.Context, q *request) (*http.Response, error) {
 	p := c.project
-	permitted := &p.client.cfg.Permissions
-	listed, named := allowlist.Find(p.list, q.to)
+	permissions := &p.client.cfg.Permissions
+	listed, listedExactly := allowlist.Find(p.list, q.to)
 	switch {
-	case permitted.Off:
-		return nil, refuse("the operator of this function host has disabled fetch")
+	case permissions.Off:
+		return nil, fetchError("the operator of this function host has disabled fetch")
 	case !listed:
-		return nil, refuse(q.name() + " is not listed: add it to `fetch` in project.yaml, as in `fetch: [" + q.to.String() + "]`, and deploy again")
-	case q.to.Scheme == "http" && !permitted.plain(q.to):
-		return nil, refuse(q.name() + " has no TLS: use https, or ask the operator of this function host to add it to `fetch.plain`")
-	case c.left.Add(-1) < 0:
-		return nil, refuse("a call can make at most 256 requests, including redirects")
+		return nil, fetchError(q.describeTarget() +
+			" is not listed: add it to `fetch` in project.yaml, as in `fetch: [" + q.to.String() + "]`, and deploy again")
+	case q.to.Scheme == "http" && !permissions.allowsPlainHTTP(q.to):
+		return nil, fetchError(q.describeTarget() + " has no TLS: use https, or ask the operator of this function host to add it to `fetch.plain`")
 	}
-	r, err := q.http(context.WithValue(ctx, hopKey{}, hop{ctx: ctx, project: p, to: q.to, named: named}))
+	if c.requestsLeft.Add(-1) < 0 {
+		return nil, fetchError("a call can make at most 256 requests, including redirects")
+	}
+
+	target := dialTarget{ctx: ctx, project: p, to: q.to, listedExactly: listedExactly}
+	r, err := q.toHTTPRequest(context.WithValue(ctx, dialTargetKey{}, target))
 	if err != nil {
 		return nil, err
 	}
@@ -153,32 +175,45 @@ func isRedirect(status int) bool {
 	return slices.Contains([]int{301, 302, 303, 307, 308}, status)
 }
 
-// redirect turns the request into the next one, as the Fetch standard's HTTP-redirect
-// fetch does.
-func (q *request) redirect(status int, location string) error {
+// applyRedirect turns the request into the next one, as "HTTP-redirect fetch" in the Fetch Standard does.
+func (q *request) applyRedirect(status int, location string) error {
 	next, to, err := parseURL(q.url, location)
 	if err != nil {
 		refusal, _ := errors.AsType[*engine.FetchError](err)
-		return refuse("a redirect of " + q.to.String() + ": " + refusal.Reason)
+		return fetchError("a redirect of " + q.to.String() + ": " + refusal.Reason)
 	}
-	if ((status == 301 || status == 302) && q.method == http.MethodPost) ||
-		(status == 303 && q.method != http.MethodGet && q.method != http.MethodHead) {
-		q.method, q.body = http.MethodGet, nil
+	if redirectsToGet(status, q.method) {
+		q.method = http.MethodGet
+		q.body = nil
 		for _, name := range []string{"Content-Encoding", "Content-Language", "Content-Location", "Content-Type"} {
 			q.header.Del(name)
 		}
 	}
 	if to != q.to {
-		// They were meant for the other server.
+		// These credentials were meant for the previous server.
 		q.header.Del("Authorization")
 		q.header.Del("Cookie")
 	}
-	q.url, q.from, q.to = next, q.to.String(), to
+	q.url = next
+	q.from = q.to.String()
+	q.to = to
 	return nil
 }
 
-// name is the server, and what led there if the script does not know it.
-func (q *request) name() string {
+// redirectsToGet reports whether a redirect with this status changes the method to GET.
+func redirectsToGet(status int, method string) bool {
+	switch status {
+	case http.StatusMovedPermanently, http.StatusFound:
+		return method == http.MethodPost
+	case http.StatusSeeOther:
+		return method != http.MethodGet && method != http.MethodHead
+	}
+	return false
+}
+
+// describeTarget names the server for an error message. After a redirect, it also names the server that redirected, because
+// the script does not know how the request got there.
+func (q *request) describeTarget() string {
 	if q.from == "" {
 		return q.to.String()
 	}

@@ -192,7 +192,7 @@ func TestEndlessRedirects(t *testing.T) {
 func TestUnreadBodies(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, map[string]http.Handler{"a.example": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = w.Write(make([]byte, 4*r.ContentLength*readAhead+1))
+		_, _ = w.Write(make([]byte, 4*r.ContentLength*readAheadBytes+1))
 	})})
 	c := w.call(t, w.config(), "https://a.example")
 	for range 3 * maxCallRequests {
@@ -220,7 +220,7 @@ func TestUnreadBodies(t *testing.T) {
 	if _, err := get(t, c, "https://a.example"); err != nil {
 		t.Errorf("after one was closed: %v", err)
 	}
-	if n, err := io.Copy(io.Discard, held[1].Body); err != nil || n != 4*readAhead+1 {
+	if n, err := io.Copy(io.Discard, held[1].Body); err != nil || n != 4*readAheadBytes+1 {
 		t.Errorf("the body that waited: %d bytes, %v", n, err)
 	}
 }

@@ -67,7 +67,7 @@ func TestInterceptedTLS(t *testing.T) {
 // TestEmbeddedRoots: there are some, and they are parsed.
 func TestEmbeddedRoots(t *testing.T) {
 	t.Parallel()
-	if roots().Equal(x509.NewCertPool()) {
+	if bundledRoots().Equal(x509.NewCertPool()) {
 		t.Error("there are no embedded roots")
 	}
 }
@@ -121,9 +121,9 @@ func TestSilentServer(t *testing.T) {
 		url, answer string
 		most        time.Duration
 	}{
-		"no TLS handshake":  {"https://a.example", "", dialTime},
-		"no answer":         {"http://a.example", "", headerTime},
-		"an endless header": {"http://a.example", "HTTP/1.1 200 OK\r\nX: ", headerTime},
+		"no TLS handshake":  {"https://a.example", "", dialTimeout},
+		"no answer":         {"http://a.example", "", headerTimeout},
+		"an endless header": {"http://a.example", "HTTP/1.1 200 OK\r\nX: ", headerTimeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			w := &world{names: map[string][]string{"a.example": {"1.2.3.4"}}}

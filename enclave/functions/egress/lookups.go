@@ -8,28 +8,28 @@ import (
 	"github.com/claviger/claviger/enclave/internal/queue"
 )
 
-// maxLookups is how many names are looked up at a time by FewLookups.
+// maxLookups is how many lookups FewLookups runs at a time.
 const maxLookups = 8
 
-// FewLookups returns a Resolver for programs in EGo, whose C library looks names
-// up: each lookup holds a thread until it has its answer, also when nobody waits
-// for it any more, and an enclave has some thirty. A project whose servers of names
-// are silent leaves places to others.
+// FewLookups returns a Resolver that limits concurrent lookups. It is for programs in EGo, where the C library resolves names.
+// Each lookup there blocks a thread until it is answered, even if its caller has given up, and an enclave has only about thirty
+// threads. The slots are shared fairly, so a project whose name servers do not answer cannot take all of them.
 func FewLookups(r Resolver) Resolver { return fewLookups{r, fairqueue.NewShares[*Project](maxLookups)} }
 
 type fewLookups struct {
-	names  Resolver
-	places *fairqueue.Shares[*Project]
+	resolver Resolver
+	slots    *fairqueue.Shares[*Project]
 }
 
-// LookupNetIP waits for its turn. Who gives up does not end the lookup, which
-// keeps its place until it has ended.
+// LookupNetIP waits for a slot, and then looks the name up. If ctx ends, it returns at once, but the lookup continues and keeps
+// its slot until it has finished.
 func (f fewLookups) LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error) {
-	h, _ := ctx.Value(hopKey{}).(hop) // without one, it is for no project
-	if err := f.places.Wait(ctx, h.project); err != nil {
+	target, _ := ctx.Value(dialTargetKey{}).(dialTarget) // without a target, the lookup counts for the nil project
+	if err := f.slots.Wait(ctx, target.project); err != nil {
 		return nil, err
 	}
-	return queue.Finish(ctx, func() { f.places.Leave(h.project) }, func() ([]netip.Addr, error) {
-		return f.names.LookupNetIP(context.WithoutCancel(ctx), network, host)
+	release := func() { f.slots.Leave(target.project) }
+	return queue.Finish(ctx, release, func() ([]netip.Addr, error) {
+		return f.resolver.LookupNetIP(context.WithoutCancel(ctx), network, host)
 	})
 }

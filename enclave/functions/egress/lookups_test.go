@@ -54,7 +54,7 @@ func TestSilentNames(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		few, start := FewLookups(new(slowNames)), time.Now()
 		lookUp := func(p *Project) error {
-			_, err := few.LookupNetIP(context.WithValue(t.Context(), hopKey{}, hop{project: p}), "ip", "slow.example")
+			_, err := few.LookupNetIP(context.WithValue(t.Context(), dialTargetKey{}, dialTarget{project: p}), "ip", "slow.example")
 			return err
 		}
 		var all sync.WaitGroup

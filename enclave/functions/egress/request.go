@@ -16,17 +16,18 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/allowlist"
 )
 
-func refuse(reason string) error { return &engine.FetchError{Reason: reason} }
+// fetchError returns an error whose reason the script may see.
+func fetchError(reason string) error { return &engine.FetchError{Reason: reason} }
 
-// request is what is left to do of a fetch: redirects change it.
+// request is the next HTTP request of a fetch. Each redirect updates it.
 type request struct {
-	method string
-	url    *url.URL // without a fragment
-	to     origin
-	from   string // which origin redirected here, if one did
-	header http.Header
-	body   []byte
-	mode   string
+	method       string
+	url          *url.URL // without a fragment
+	to           origin
+	from         string // the origin that redirected here, if any
+	header       http.Header
+	body         []byte
+	redirectMode string
 }
 
 func newRequest(r *engine.FetchRequest) (*request, error) {
@@ -35,18 +36,20 @@ func newRequest(r *engine.FetchRequest) (*request, error) {
 		return nil, err
 	}
 	if len(r.Body) > MaxRequestBody {
-		return nil, refuse("the request's body exceeds 16 MiB")
+		return nil, fetchError("the request's body exceeds 16 MiB")
 	}
-	q := &request{method: method, body: r.Body, mode: r.Redirect}
+	q := &request{method: method, body: r.Body, redirectMode: r.Redirect}
 	switch r.Redirect {
 	case "", "follow", "error", "manual":
 	default:
-		return nil, refuse("redirect must be follow, error or manual")
+		return nil, fetchError("redirect must be follow, error or manual")
 	}
-	if q.header, err = requestHeader(r.Header); err != nil {
+	q.header, err = requestHeader(r.Header)
+	if err != nil {
 		return nil, err
 	}
-	if q.url, q.to, err = parseURL(nil, r.URL); err != nil {
+	q.url, q.to, err = parseURL(nil, r.URL)
+	if err != nil {
 		return nil, err
 	}
 	return q, nil
@@ -60,19 +63,18 @@ func parseMethod(method string) (string, error) {
 	case "GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS":
 		return upper, nil
 	case "CONNECT", "TRACE", "TRACK":
-		return "", refuse("the method " + upper + " is not allowed")
+		return "", fetchError("the method " + upper + " is not allowed")
 	}
 	if len(method) > 64 || !httpguts.ValidHeaderFieldName(method) {
-		return "", refuse("the method is not a valid HTTP token")
+		return "", fetchError("the method is not a valid HTTP token")
 	}
 	return method, nil
 }
 
-// own are the headers that make up the connection and the message, which are not the
-// script's. As in browsers they are left out without a word, since code sets them in
-// good faith. What browsers keep for themselves beyond that, such as Cookie and Origin,
-// guards their user's session; there is none here.
-var own = []string{
+// reservedHeaders control the connection and the framing of the message, so a script cannot set them. As in browsers, they are
+// dropped silently, because ordinary code often sets them. Browsers reserve further headers, such as Cookie and Origin, to
+// protect their user's session. There is no such session here, so scripts may set those.
+var reservedHeaders = []string{
 	"Accept-Charset", "Accept-Encoding", "Connection", "Content-Length", "Expect", "Host", "Http2-Settings", "Keep-Alive",
 	"Te", "Trailer", "Transfer-Encoding", "Upgrade", "Via",
 }
@@ -81,32 +83,35 @@ func requestHeader(list [][2]string) (http.Header, error) {
 	h := http.Header{}
 	size := 0
 	for _, field := range list {
-		name, value := http.CanonicalHeaderKey(field[0]), strings.Trim(field[1], "\t\r\n ")
-		if size += len(name) + len(value) + 4; size > MaxRequestHeader {
-			return nil, refuse("the request's headers exceed 32 KiB")
+		name := http.CanonicalHeaderKey(field[0])
+		value := strings.Trim(field[1], "\t\r\n ")
+		size += len(name) + len(value) + 4 // with the colon, the space and CRLF
+		if size > MaxRequestHeader {
+			return nil, fetchError("the request's headers exceed 32 KiB")
 		}
 		raw, ok := toBytes(value)
 		if !ok || !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(raw) {
-			return nil, refuse("a header's name or value has characters that HTTP does not allow there")
+			return nil, fetchError("a header's name or value has characters that HTTP does not allow there")
 		}
-		if !slices.Contains(own, name) && !strings.HasPrefix(name, "Proxy-") {
+		if !slices.Contains(reservedHeaders, name) && !strings.HasPrefix(name, "Proxy-") {
 			h.Add(name, raw)
 		}
 	}
+
 	for name, value := range map[string]string{"Accept": "*/*", "User-Agent": "claviger"} {
 		if _, set := h[name]; !set {
 			h.Set(name, value)
 		}
 	}
 	h.Set("Accept-Encoding", "gzip, deflate")
-	if _, part := h["Range"]; part {
+	if _, isRangeRequest := h["Range"]; isRangeRequest {
 		h.Set("Accept-Encoding", "identity") // a part of a compressed body does not decompress
 	}
 	return h, nil
 }
 
-// toBytes and toText convert between HTTP's bytes and JavaScript's code points, which
-// are the same numbers.
+// toBytes converts a header value from JavaScript to HTTP, where each code point up to U+00FF becomes one byte. It reports
+// false if the text has a higher code point.
 func toBytes(text string) (string, bool) {
 	raw := make([]byte, 0, len(text))
 	for _, r := range text {
@@ -118,6 +123,7 @@ func toBytes(text string) (string, bool) {
 	return string(raw), true
 }
 
+// toText is the inverse of toBytes.
 func toText(raw string) string {
 	text := make([]rune, len(raw))
 	for i := range len(raw) {
@@ -126,63 +132,71 @@ func toText(raw string) string {
 	return string(text)
 }
 
-// parseURL reads an absolute URL, or with a base any reference, as browsers do.
+// parseURL parses a URL as browsers do. The URL must be absolute, unless there is a base.
 func parseURL(base *url.URL, text string) (*url.URL, origin, error) {
 	if len(text) > MaxURL {
-		return nil, origin{}, refuse("the URL exceeds 8 KiB")
+		return nil, origin{}, fetchError("the URL exceeds 8 KiB")
 	}
 	var from *weburl.URL
 	if base != nil {
-		from, _ = weburl.Parse(base.String(), nil) // it was read here
+		from, _ = weburl.Parse(base.String(), nil) // base is a result of parseURL, so it is valid
 	}
 	u, err := weburl.Parse(text, from)
 	if err != nil {
-		return nil, origin{}, refuse("the URL is malformed")
+		return nil, origin{}, fetchError("the URL is malformed")
 	}
 	scheme := strings.TrimSuffix(u.Protocol(), ":")
 	if scheme != "https" && scheme != "http" {
-		return nil, origin{}, refuse("the URL is neither https nor http")
+		return nil, origin{}, fetchError("the URL is neither https nor http")
 	}
 	if u.Username() != "" || u.Password() != "" {
-		return nil, origin{}, refuse("the URL has a user name or password: send them in a header")
+		return nil, origin{}, fetchError("the URL has a user name or password: send them in a header")
 	}
 	to, err := allowlist.ParseOrigin(scheme, u.Host())
 	if err != nil {
-		return nil, origin{}, refuse("the URL " + err.Error())
+		return nil, origin{}, fetchError("the URL " + err.Error())
 	}
+
+	// Build the URL from the parsed origin, so that the origin that is checked is also the one that is dialled, named to the
+	// server, and reported to the script.
 	u.Set(weburl.Hash, "")
 	path, query, hasQuery := strings.Cut(strings.TrimPrefix(u.String(), u.Origin()), "?")
-	// What is checked is what is dialled, named to the server, and told to the script.
-	out := &url.URL{Scheme: to.Scheme, Host: to.Authority(), RawPath: strict(path), RawQuery: query, ForceQuery: hasQuery}
-	if out.Path, err = url.PathUnescape(out.RawPath); err != nil {
-		return nil, origin{}, refuse("the URL is malformed")
+	out := &url.URL{Scheme: to.Scheme, Host: to.Authority(), RawPath: escapeForNetURL(path), RawQuery: query, ForceQuery: hasQuery}
+	out.Path, err = url.PathUnescape(out.RawPath)
+	if err != nil {
+		return nil, origin{}, fetchError("the URL is malformed")
 	}
 	return out, to, nil
 }
 
-// strict escapes what browsers leave in a path, a percent sign that begins no escape among it: package url would refuse it, or
-// write it in its own way.
-func strict(path string) string {
+// escapeForNetURL escapes the characters that browsers leave unescaped in a path, but that package net/url would refuse or
+// re-encode. One of them is a percent sign that does not begin an escape.
+func escapeForNetURL(path string) string {
 	var out strings.Builder
 	for i := range len(path) {
-		switch c := path[i]; {
-		case c == '|' || c == '^' || (c == '%' && !(i+2 < len(path) && isHex(path[i+1]) && isHex(path[i+2]))):
+		c := path[i]
+		strayPercent := c == '%' && !startsWithHexPair(path[i+1:])
+		if c == '|' || c == '^' || strayPercent {
 			fmt.Fprintf(&out, "%%%02X", c)
-		default:
+		} else {
 			out.WriteByte(c)
 		}
 	}
 	return out.String()
 }
 
+func startsWithHexPair(s string) bool { return len(s) >= 2 && isHex(s[0]) && isHex(s[1]) }
+
 func isHex(c byte) bool { return (c >= '0' && c <= '9') || (c|0x20 >= 'a' && c|0x20 <= 'f') }
 
-// http makes the request for the transport.
-func (q *request) http(ctx context.Context) (*http.Request, error) {
+// toHTTPRequest builds the request for the transport.
+func (q *request) toHTTPRequest(ctx context.Context) (*http.Request, error) {
 	r, err := http.NewRequestWithContext(ctx, q.method, "", bytes.NewReader(q.body))
 	if err != nil {
 		return nil, err
 	}
-	r.URL, r.Host, r.Header = q.url, q.url.Host, q.header.Clone()
+	r.URL = q.url
+	r.Host = q.url.Host
+	r.Header = q.header.Clone()
 	return r, nil
 }

@@ -17,17 +17,17 @@ func TestReadingAheadEnds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		from := &flood{}
-		a := readOn(from, func() {}, func() {})
+		a := startReadAhead(from, func() {}, func() {})
 		synctest.Wait()
-		if from.taken != readAhead {
-			t.Errorf("%d bytes were read ahead, want %d", from.taken, readAhead)
+		if from.taken != readAheadBytes {
+			t.Errorf("%d bytes were read ahead, want %d", from.taken, readAheadBytes)
 		}
-		if _, err := io.ReadFull(a, make([]byte, readAhead)); err != nil {
+		if _, err := io.ReadFull(a, make([]byte, readAheadBytes)); err != nil {
 			t.Error(err)
 		}
 		synctest.Wait()
-		if from.taken != 2*readAhead {
-			t.Errorf("%d bytes were taken after half of them was read, want %d", from.taken, 2*readAhead)
+		if from.taken != 2*readAheadBytes {
+			t.Errorf("%d bytes were taken after half of them was read, want %d", from.taken, 2*readAheadBytes)
 		}
 		if err := a.Close(); err != nil {
 			t.Error(err)
