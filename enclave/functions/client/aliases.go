@@ -8,23 +8,23 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// Callers and hosts share these names. Package wire defines them, and documents their fields.
+// These types are shared by callers and hosts. Package wire defines them, and documents their fields.
 type (
 	// ProjectID identifies a project. It is a hash of the owner's key and the project's name.
 	ProjectID = wire.ProjectID
 	// CodeHash identifies a bundle of code.
 	CodeHash = wire.CodeHash
-	// Session is the id of a runtime's session. It is public. A false one only makes the runtime refuse.
+	// Session is the id of a runtime's session. It is public, and a forged one only makes the runtime refuse the request.
 	Session = wire.Session
-	// Invocation names a call from Client.Start. Everybody who knows it can get the result.
+	// Invocation is the id of an asynchronous call from Client.Start. Everybody who knows it can get the result.
 	Invocation = wire.Invocation
 	// Code says why a request has failed. Codes are stable and meant for programs.
 	Code = wire.Code
-	// CallError is a refusal of the enclave, or an exception of the function. It comes sealed to the caller.
+	// CallError is a refusal by the enclave, or an exception of the function. It is encrypted to the caller.
 	CallError = wire.CallError
-	// Problem is a refusal in the clear. The host can forge it, so it proves nothing.
+	// Problem is an unencrypted refusal. The untrusted host can forge it, so it proves nothing.
 	Problem = wire.Problem
-	// Deployment is the owner's signed statement that a bundle is in force.
+	// Deployment is the owner's signed statement that a bundle is the project's current code.
 	Deployment = wire.Deployment
 	// Settings are signed by the owner together with the code.
 	Settings = wire.Settings
@@ -32,7 +32,7 @@ type (
 	Limits = wire.Limits
 	// Schedule says when a function runs without a caller.
 	Schedule = wire.Schedule
-	// Caller may call a project that lists its callers.
+	// Caller is an entry in a project's list of authorized callers.
 	Caller = wire.Caller
 	// Deleted is the answer to Client.Delete.
 	Deleted = wire.Deleted
@@ -67,7 +67,7 @@ const (
 	DataNone    = wire.DataNone
 )
 
-// Codes of a CallError. They come sealed from the enclave.
+// Codes of a CallError, which the enclave encrypts to the caller.
 const (
 	CodeHashMismatch      = wire.CodeHashMismatch
 	CodeStaleSession      = wire.CodeStaleSession
@@ -105,7 +105,7 @@ const (
 	CodeInternal          = wire.CodeInternal
 )
 
-// Codes of a Problem. They come in the clear from the host. CodeBusy also comes sealed.
+// Codes of a Problem, which the host sends in the clear. CodeBusy can also be the code of a CallError.
 const (
 	CodeBadRequest  = wire.CodeBadRequest
 	CodeCannotOpen  = wire.CodeCannotOpen
@@ -167,7 +167,7 @@ func ProjectIDOf(owner ed25519.PublicKey, name string) (ProjectID, error) {
 // HashCode returns the hash that identifies a bundle.
 func HashCode(code []byte) CodeHash { return wire.HashCode(code) }
 
-// HashCallerKey returns the hash that stands for a caller's key in Settings.
+// HashCallerKey returns the hash that represents a caller's key in Settings.
 func HashCallerKey(key []byte) [32]byte { return wire.HashCallerKey(key) }
 
 // ParseProjectID is the strict inverse of String.
@@ -182,12 +182,13 @@ func ParseInvocation(text string) (Invocation, error) { return wire.ParseInvocat
 // ParseSettings is the strict inverse of Settings.Encode.
 func ParseSettings(raw []byte) (Settings, error) { return wire.ParseSettings(raw) }
 
-// SignDeployment signs code with the owner's Ed25519 key. The key may sit in hardware.
+// SignDeployment signs code with the owner's Ed25519 key. The crypto.Signer may keep that key in hardware.
 func SignDeployment(owner crypto.Signer, project, runtime string, code []byte, sequence uint64) (Deployment, error) {
 	return wire.SignDeployment(owner, project, runtime, code, sequence)
 }
 
-// SignDeploymentWith is SignDeployment with settings. Runtimes that know no settings refuse it with ErrOutdated.
+// SignDeploymentWith is like SignDeployment, and also signs settings. Runtimes that predate settings refuse such a
+// deployment with ErrOutdated.
 func SignDeploymentWith(owner crypto.Signer, project, runtime string, code []byte, sequence uint64, settings Settings) (Deployment, error) {
 	return wire.SignDeploymentWith(owner, project, runtime, code, sequence, settings)
 }

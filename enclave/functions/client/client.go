@@ -15,130 +15,143 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Client calls the functions of one project on one function host, which it does not trust. The host can tell which calls of a minute come
-// from one Client. The zero Client refuses. It is safe for concurrent use.
+// Client calls the functions of one project on one function host, which it does not trust. The host can tell which calls
+// within the same minute come from the same Client. The zero Client refuses all requests. A Client is safe for concurrent use.
 type Client struct {
 	// Endpoint is the host's base URL, such as http://fn.example:8080.
 	Endpoint string
-	// HTTP defaults to http.DefaultClient, with a larger pool of connections. The first request copies the settings of http.DefaultTransport.
-	// Redirects 307 and 308 are followed: the answer opens only if the runtime sealed it. Others would drop the call, and are a Problem.
+	// HTTP defaults to http.DefaultClient, with a larger connection pool. The first request copies the settings of
+	// http.DefaultTransport. Redirects 307 and 308 are followed, which is safe because only the runtime can encrypt a valid
+	// reply. Other redirects would drop the request body, so they are returned as a Problem.
 	//
-	// Frequent calls go in frames, on connections that are upgraded from HTTP. They use Timeout and the settings of the Transport.
-	// Every call is an HTTP request if the client has a Jar, or a Transport that is no *http.Transport.
+	// Frequent calls are sent in frames, on connections that are upgraded from HTTP. They use Timeout and the settings of the
+	// Transport. If the client has a Jar, or a Transport that is not an *http.Transport, every call is an HTTP request.
 	HTTP *http.Client
 	// Target has the values that the caller pins. Deployments need no Code.
 	Target Target
-	// Once keeps Call and Start from repeating a call that may have run. A restarted runtime does not remember earlier calls. So a host can
-	// let a call run, restart the runtime, deliver the call again, and show the refusal. With Once, the outcome of such a refusal is unknown,
-	// also if the host is honest. Open sets it.
+	// Once keeps Call and Start from repeating a call that may have run. A restarted runtime does not remember earlier calls. So
+	// a malicious host can let a call run, restart the runtime, deliver the call again, and return only the refusal. With Once,
+	// the outcome of such a refusal is reported as unknown, even if the host is honest. Open sets it.
 	Once bool
-	// AskKey sends KeyRequest to the cluster. With it, a Client follows the rotations of a runtime under a policy: it asks before a request
-	// if it has not for a minute, and when the host cannot open a request. While the cluster does not answer, requests go to the last
-	// key. Without AskKey they go to Target.RuntimeKey until that is retired. Open sets it.
+	// AskKey sends KeyRequest to the cluster. With it, a Client follows the key rotations of a runtime that is bound to a
+	// policy. The Client calls it before a request if the last call was over a minute ago, and when the host cannot decrypt a
+	// request. While the cluster does not answer, the Client uses the last key. Without AskKey, it uses Target.RuntimeKey until
+	// that key is retired. Open sets it.
 	AskKey func(context.Context) (api.PublicKeyReply, error)
 
 	once  sync.Once
-	state *knowledge // see known
+	state *clientState // use sharedState to access it
 }
 
-// Share returns a Client with the same fields that shares all that c has learned, and will learn: session, key and states. Change its fields
-// before you use it, for example HTTP or Once. The project and the runtime must stay.
+// Share returns a Client with the same fields, which shares the session, the key and the seen data states with c, now and in
+// the future. You can change its fields, such as HTTP or Once, before you use it. The project and the runtime must stay the same.
 func (c *Client) Share() *Client {
-	return &Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target, Once: c.Once, AskKey: c.AskKey, state: c.known()}
+	return &Client{
+		Endpoint: c.Endpoint,
+		HTTP:     c.HTTP,
+		Target:   c.Target,
+		Once:     c.Once,
+		AskKey:   c.AskKey,
+		state:    c.sharedState(),
+	}
 }
 
-func (c *Client) known() *knowledge {
+// sharedState returns the Client's state, which it creates on first use.
+func (c *Client) sharedState() *clientState {
 	c.once.Do(func() {
 		if c.state == nil {
-			c.state = &knowledge{asking: make(chan struct{}, 1)}
+			c.state = &clientState{sessionLock: make(chan struct{}, 1)}
 		}
 	})
 	return c.state
 }
 
-// knowledge is what a Client has learned from the cluster and the host.
-type knowledge struct {
-	newest askedKey
-	seen   markSet
-	asking chan struct{} // has a token while a caller looks for a session
+// clientState is what a Client has learned from the cluster and the host.
+type clientState struct {
+	keyCache    cachedKey
+	seen        markSet
+	sessionLock chan struct{} // holds a token while a goroutine fetches a session
 
-	mu      sync.Mutex
-	runtime *runtimeSays
-	asked   time.Time // when it was asked for
-	code    CodeHash  // the accepted code that was last in force, if that is known
-	line    *mail.Line
-	lineKey []byte    // that line goes to
-	until   time.Time // when line is given up
-	least   uint64    // revision that the runtime has proved
-	marked  uint64    // version of the keys when the newest mark came
+	mu                sync.Mutex // guards the fields below
+	runtime           *runtimeInfo
+	runtimeFetchedAt  time.Time  // when runtime was requested
+	code              CodeHash   // the accepted code that was last deployed, if known
+	line              *mail.Line // lets many calls share one key agreement
+	lineKey           []byte     // the public key that line encrypts to
+	lineExpiry        time.Time  // when line is replaced
+	provenMinRevision uint64     // the runtime has proved that it has at least this revision
+	markKeyVersion    uint64     // the key version at the time of the newest state token
 }
 
-// currentLine returns the line to seal calls with. It returns nil if the runtime is older than lines.
-func (c *Client) currentLine(runtime uint64, key []byte) (*mail.Line, error) {
-	if runtime < 4 {
+// sinceLines is the first protocol revision in which runtimes accept calls on a mail.Line.
+const sinceLines = 4
+
+// currentLine returns the mail.Line to encrypt calls with. It returns nil if the runtime does not support lines.
+func (c *Client) currentLine(runtimeRevision uint64, key []byte) (*mail.Line, error) {
+	if runtimeRevision < sinceLines {
 		return nil, nil
 	}
-	known := c.known()
-	known.mu.Lock()
-	defer known.mu.Unlock()
-	if known.line != nil && bytes.Equal(known.lineKey, key) && time.Now().Before(known.until) {
-		return known.line, nil
+	state := c.sharedState()
+	state.mu.Lock()
+	defer state.mu.Unlock()
+	if state.line != nil && bytes.Equal(state.lineKey, key) && time.Now().Before(state.lineExpiry) {
+		return state.line, nil
 	}
 	to, err := mail.ParseRecipient(key)
 	if err != nil {
 		return nil, fmt.Errorf("functions: the runtime's key: %w", err)
 	}
-	if known.line, err = mail.NewLine(to); err != nil {
+	state.line, err = mail.NewLine(to)
+	if err != nil {
 		return nil, err
 	}
-	known.lineKey, known.until = key, time.Now().Add(mail.LineTime)
-	return known.line, nil
+	state.lineKey = key
+	state.lineExpiry = time.Now().Add(mail.LineTime)
+	return state.line, nil
 }
 
-// Call runs one function with its arguments, a JSON array, and returns its result. OutcomeOf says what became of a call that has failed.
+// Call runs one function with its arguments, a JSON array, and returns its result. After an error, OutcomeOf says whether
+// the call has taken effect.
 //
-// Call repeats a call only after a sealed refusal: for its session, for its revision, or because other code that Target accepts is in
-// force. Without Once, a hostile host can use this to get a call made up to three times. A call from Start happens twice only if the
-// host also sets its clock ahead by a day.
+// Call retries only after an encrypted refusal, for one of three reasons: the session is stale, the runtime is older than
+// the client assumed, or other code that Target accepts is deployed. Without Once, a malicious host can exploit this to run
+// a call up to three times. A call from Start runs twice only if the host also sets its clock ahead by a day.
 func (c *Client) Call(ctx context.Context, function string, args []byte) (Result, error) {
-	return c.call(ctx, function, wire.CallMessage{Invocation: wire.NewInvocation(), Args: args})
+	return c.callWithRetry(ctx, function, wire.CallMessage{Invocation: wire.NewInvocation(), Args: args})
 }
 
-// Start hands a call to the runtime without waiting for it, and returns the id for Result. A call that was taken runs to its end, also
-// after a crash. Its changes happen once, and its requests with fetch may happen again. The id is valid beside an error whose outcome
-// is unknown. Results are kept for a day.
+// Start begins an asynchronous call, and returns the id to pass to Result. Once the runtime has accepted the call, it runs to
+// its end, even after a crash. Its changes are applied once, but its fetch requests may be repeated. The id is also valid
+// with an error whose outcome is unknown. Results are kept for a day.
 func (c *Client) Start(ctx context.Context, function string, args []byte) (Invocation, error) {
 	id := wire.NewInvocation()
-	_, err := c.call(ctx, function, wire.CallMessage{Invocation: id, Args: args, Later: true})
+	_, err := c.callWithRetry(ctx, function, wire.CallMessage{Invocation: id, Args: args, Later: true})
 	return id, err
 }
 
-// Result returns the result of a call from Start, or ErrPending while the call has not ended. The outcome of an error is that of the
-// started call.
+// Result returns the result of a call from Start, or ErrPending while that call has not ended. For an error, OutcomeOf
+// returns the outcome of the started call.
 func (c *Client) Result(ctx context.Context, id Invocation) (Result, error) {
-	var answer *wire.ReplyMessage
 	runtime, err := c.currentRuntime(ctx, false)
-	if err == nil {
-		answer, err = c.callOnce(ctx, runtime, "result", wire.CallMessage{Invocation: wire.NewInvocation(), Args: []byte("[]"), Result: id[:]})
+	if err != nil {
+		return Result{}, wire.MayHaveRun(err)
 	}
+	query := wire.CallMessage{Invocation: wire.NewInvocation(), Args: []byte("[]"), Result: id[:]}
+	answer, err := c.callOnce(ctx, runtime, "result", query)
 	if err != nil {
 		return Result{}, wire.MayHaveRun(err)
 	}
 	return resultOf(answer, wire.KindResult)
 }
 
-func (c *Client) call(ctx context.Context, function string, m wire.CallMessage) (result Result, err error) {
-	const attempts = 3
-	newSession, mayHaveRun := false, false
-	known := c.known()
+// callWithRetry makes a call, and retries it in the cases that the documentation of Call lists.
+func (c *Client) callWithRetry(ctx context.Context, function string, m wire.CallMessage) (Result, error) {
+	const maxAttempts = 3
+	state := c.sharedState()
+	newSession := false
+	mayHaveRun := false // an earlier attempt has an unknown outcome
 	for attempt := 1; ; attempt++ {
-		var runtime runtimeSays
-		var answer *wire.ReplyMessage
-		if runtime, err = c.currentRuntime(ctx, newSession); err != nil {
-			err = wire.NotSent(err)
-		} else if answer, err = c.callOnce(ctx, runtime, function, m); err == nil {
-			result, err = resultOf(answer, wire.KindCall)
-		}
+		result, runtime, err := c.attemptCall(ctx, function, m, newSession)
 		if err != nil && mayHaveRun {
 			err = wire.MayHaveRun(err)
 		}
@@ -146,61 +159,86 @@ func (c *Client) call(ctx context.Context, function string, m wire.CallMessage) 
 		if !ok || refused.Fetched {
 			return result, err
 		}
-		otherCode := refused.Code != CodePromise && c.Target.accepts(refused.InForce)
+
+		otherCode := refused.Code != CodePromise && c.Target.acceptsCode(refused.InForce)
 		if otherCode {
-			known.mu.Lock()
-			known.code = refused.InForce
-			known.mu.Unlock()
+			state.mu.Lock()
+			state.code = refused.InForce
+			state.mu.Unlock()
 		}
-		if newSession = refused.Code == CodeStaleSession || refused.Code == CodeOutdated; newSession {
-			c.forget(runtime)
+		newSession = refused.Code == CodeStaleSession || refused.Code == CodeOutdated
+		if newSession {
+			c.forgetSession(runtime)
 		}
 		mayHaveRun = mayHaveRun || OutcomeOf(refused) == OutcomeUnknown
-		// Once holds for Start too. A stored result prevents a second run, but the host's clock can let that result expire.
-		if (!newSession && !otherCode) || (mayHaveRun && c.Once) || attempt == attempts {
+
+		retryable := newSession || otherCode
+		// Once also applies to Start. A stored result prevents a second run, but the host's clock can make that result expire.
+		forbidden := mayHaveRun && c.Once
+		if !retryable || forbidden || attempt == maxAttempts {
 			return result, err
 		}
 	}
 }
 
-// callOnce makes one attempt, with the accepted code that was last in force.
-func (c *Client) callOnce(ctx context.Context, runtime runtimeSays, function string, m wire.CallMessage) (*wire.ReplyMessage, error) {
-	to := c.Target
-	known := c.known()
-	known.mu.Lock()
-	if to.accepts(known.code) && known.code != to.Code {
-		to.Code, to.Codes = known.code, append(slices.Clone(to.Codes), to.Code)
+// attemptCall gets a session and sends the call once. It also returns the session that it has used.
+func (c *Client) attemptCall(ctx context.Context, function string, m wire.CallMessage, newSession bool) (Result, runtimeInfo, error) {
+	runtime, err := c.currentRuntime(ctx, newSession)
+	if err != nil {
+		return Result{}, runtime, wire.NotSent(err)
 	}
-	known.mu.Unlock()
-	m.Session, m.Seen = runtime.session, known.seen.marks()
-	speaks, err := c.provenRevision(ctx, runtime, function)
+	answer, err := c.callOnce(ctx, runtime, function, m)
+	if err != nil {
+		return Result{}, runtime, err
+	}
+	result, err := resultOf(answer, wire.KindCall)
+	return result, runtime, err
+}
+
+// callOnce sends a call in the given session, for the accepted code that was last deployed.
+func (c *Client) callOnce(ctx context.Context, runtime runtimeInfo, function string, m wire.CallMessage) (*wire.ReplyMessage, error) {
+	to := c.Target
+	state := c.sharedState()
+	state.mu.Lock()
+	if to.acceptsCode(state.code) && state.code != to.Code {
+		to.Codes = append(slices.Clone(to.Codes), to.Code)
+		to.Code = state.code
+	}
+	state.mu.Unlock()
+	m.Session = runtime.session
+	m.Seen = state.seen.snapshot()
+
+	runtimeRevision, err := c.provenRevision(ctx, runtime, function)
 	if err != nil {
 		return nil, wire.NotSent(err)
 	}
 	if len(m.Seen) > 0 {
-		if speaks == 1 {
-			return nil, wire.NotSent(fmt.Errorf("%w: it runs the first software release, which cannot detect a rollback of data that this caller has seen", ErrOutdated))
+		if runtimeRevision == 1 {
+			return nil, wire.NotSent(fmt.Errorf(
+				"%w: it runs the first software release, which cannot detect a rollback of data that this caller has seen", ErrOutdated))
 		}
-		speaks = max(speaks, wire.SinceStates) // an older runtime refuses the call itself
+		// Send the state tokens whatever revision the host claims. A runtime that is really too old refuses the call.
+		runtimeRevision = max(runtimeRevision, wire.SinceStates)
 	}
-	answer, err := c.exchangeBy(ctx, c.callSender(&to, function), func(key []byte) (any, *mail.ReplyOpener, error) {
+
+	answer, err := c.exchangeWith(ctx, c.callSender(&to, function), func(key []byte) (any, *mail.ReplyOpener, error) {
 		line, err := c.currentLine(runtime.revision, key)
 		if err != nil {
 			return nil, nil, err
 		}
 		to.RuntimeKey = key
-		return callDocument(to, function, m, speaks, line)
+		return callDocument(to, function, m, runtimeRevision, line)
 	})
 	if err != nil {
 		return nil, err
 	}
-	if err := known.seen.learn(m.Seen, answer); err != nil {
+	if err := state.seen.updateFromReply(m.Seen, answer); err != nil {
 		return nil, wire.MayHaveRun(err)
 	}
 	return c.noteKeyVersion(answer), nil
 }
 
-// callDocument seals a call, and returns the body of its HTTP request.
+// callDocument encrypts a call, and returns the body of its HTTP request.
 func callDocument(to Target, function string, m wire.CallMessage, revision uint64, line *mail.Line) (any, *mail.ReplyOpener, error) {
 	sealed, opener, err := sealCall(to, function, m, revision, line)
 	if err != nil {

@@ -157,13 +157,13 @@ func TestConcurrentAnswersKeepBothMarks(t *testing.T) {
 	t.Parallel()
 	var c markSet
 	c.add("old")
-	shown := c.marks()
+	shown := c.snapshot()
 	for _, mark := range []string{"one", "two"} {
-		if err := c.learn(shown, &wire.ReplyMessage{State: []byte(mark)}); err != nil {
+		if err := c.updateFromReply(shown, &wire.ReplyMessage{State: []byte(mark)}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if got := string(bytes.Join(c.marks(), []byte(" "))); got != "one two" {
+	if got := string(bytes.Join(c.snapshot(), []byte(" "))); got != "one two" {
 		t.Errorf("the client knows %q", got)
 	}
 }

@@ -11,46 +11,59 @@ import (
 	"github.com/claviger/claviger/enclave/mail"
 )
 
-// Deploy signs code as the owner and deploys it under a sequence number. It returns the sequence number in force. After ErrStaleSequence,
-// the next deployment must exceed that number. Owner and name must give Target.Project.
+// Deploy signs code as the owner and deploys it under a sequence number. It returns the project's current sequence number.
+// After ErrStaleSequence, the next deployment must exceed that number. The owner's key and the project's name must hash to
+// Target.Project.
 func (c *Client) Deploy(ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64) (uint64, error) {
 	d, err := c.DeployWith(ctx, owner, project, code, sequence, Settings{})
 	return d.Sequence, err
 }
 
-// DeployWith is Deploy with settings. It returns ErrOutdated if the runtime does not know them.
-func (c *Client) DeployWith(ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings) (Deployed, error) {
+// DeployWith is like Deploy, with settings. It returns ErrOutdated if the runtime does not support them.
+func (c *Client) DeployWith(
+	ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings,
+) (Deployed, error) {
 	return c.deploy(ctx, owner, project, code, sequence, settings, nil)
 }
 
-// DeployAnew is for a deployment that DeployWith has refused with ErrElsewhere. The project begins at this host without data, although
-// another host has some. Its functions get another project key, unless Adopt follows. The sequence number must exceed all earlier ones,
-// or the host could deliver an earlier deployment afterwards.
-func (c *Client) DeployAnew(ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings) (Deployed, error) {
+// DeployAnew repeats a deployment that DeployWith has refused with ErrElsewhere. The project starts at this host without data,
+// although another host has data for it. Its functions get a different project key, unless you call Adopt afterwards. The
+// sequence number must exceed all earlier ones, or the untrusted host could replay an earlier deployment.
+func (c *Client) DeployAnew(
+	ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings,
+) (Deployed, error) {
 	return c.deploy(ctx, owner, project, code, sequence, settings, &wire.OrderMessage{Do: wire.OrderAnew})
 }
 
-func (c *Client) deploy(ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings, anew *wire.OrderMessage) (Deployed, error) {
+// deploy signs and sends a deployment. If anew is not nil, that order is signed too and accompanies the deployment.
+func (c *Client) deploy(
+	ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings, anew *wire.OrderMessage,
+) (Deployed, error) {
 	d, err := SignDeploymentWith(owner, project, c.Target.Runtime, code, sequence, settings)
 	if err != nil {
 		return Deployed{}, wire.NotSent(err)
 	}
-	if id, _ := d.ProjectID(); id != c.Target.Project { // signing has checked owner and name
+	if id, _ := d.ProjectID(); id != c.Target.Project { // signing has already validated the owner and the name
 		return Deployed{}, wire.NotSent(fmt.Errorf("%w: the owner and name identify project %s, not %s", ErrConfig, id, c.Target.Project))
 	}
-	// The order to begin anew is never repeated, so it needs a fresh session; see order.
+
+	// An accompanying order is never retried, so it needs a fresh session; see sendOrder.
 	runtime, err := c.currentRuntime(ctx, anew != nil)
 	if err != nil {
 		return Deployed{}, wire.NotSent(err)
 	}
 	m := wire.DeployMessage{Deployment: d, Code: code}
 	if anew != nil {
-		anew.Project, anew.After = project, sequence
-		if m.Anew, err = signOrder(owner, c.Target.Runtime, runtime.session, *anew); err != nil {
+		anew.Project = project
+		anew.After = sequence
+		m.Anew, err = signOrder(owner, c.Target.Runtime, runtime.session, *anew)
+		if err != nil {
 			return Deployed{}, wire.NotSent(err)
 		}
 	}
-	answer, err := c.exchange(ctx, "/v1/projects/"+c.Target.Project.String()+"/deployments", func(key []byte) (any, *mail.ReplyOpener, error) {
+
+	path := "/v1/projects/" + c.Target.Project.String() + "/deployments"
+	answer, err := c.exchangeOverHTTP(ctx, path, func(key []byte) (any, *mail.ReplyOpener, error) {
 		sealed, opener, err := sealDeployment(key, m, runtime.revision)
 		if err != nil {
 			return nil, nil, err
@@ -61,7 +74,7 @@ func (c *Client) deploy(ctx context.Context, owner crypto.Signer, project string
 		return Deployed{}, err
 	}
 	deployed, err := deployedOf(answer)
-	// Hosts without modules hash the gzip itself, before they read the settings.
+	// A host without support for modules hashes the gzipped bytes before it reads the settings, so it reports a hash mismatch.
 	if refused, ok := errors.AsType[*CallError](err); ok && refused.Code == wire.CodeHashMismatch && engineapi.IsModule(code) {
 		err = wire.Refuse(wire.CodeOutdated, "the function host does not support WebAssembly modules; ask its operator to update it")
 	}

@@ -15,17 +15,17 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// Response is a worker's own response, with its log. Its Body is in memory.
+// Response is the HTTP response of a worker, with the call's log. Its Body is already in memory.
 type Response struct {
 	*http.Response
 	Logs          []LogLine
 	LogsTruncated bool
 }
 
-// workerMessage is the argument and the result of a worker's function fetch. In headers, a code point up to U+00FF stands for one byte,
-// as in the Fetch Standard.
+// workerMessage is the argument and the result of a worker's fetch function. In headers, each code point up to U+00FF
+// represents one byte, as in the Fetch Standard.
 type workerMessage struct {
-	Worker     int         `json:"worker"` // 1. It tells a response from the result of an ordinary function that is called fetch.
+	Worker     int         `json:"worker"` // always 1; distinguishes a response from the result of an ordinary function named fetch
 	Method     string      `json:"method,omitempty"`
 	URL        string      `json:"url,omitempty"`
 	Status     int         `json:"status,omitempty"`
@@ -34,12 +34,15 @@ type workerMessage struct {
 	Body       []byte      `json:"body,omitempty"`
 }
 
-// Fetch sends a request to a project that is a worker, as one sealed call under the request's context. It closes the request's body.
+// Fetch sends an HTTP request to a project that is a worker (a Cloudflare-style fetch handler). It makes one encrypted call
+// under the request's context, and closes the request's body.
 //
-// The URL says only what the worker sees, and can be a path alone; the worker then sees http://localhost. Fetch follows no redirects, and
-// decompresses nothing. Bodies travel as Base64, so they can have three quarters of the project's limits for arguments and results.
+// The URL only determines what the worker sees. It can be just a path, and the worker then sees http://localhost. Fetch
+// neither follows redirects nor decompresses bodies. Bodies are sent as Base64, so they can use three quarters of the
+// project's limits for arguments and results.
 //
-// Every Response is the worker's own, also one with status 500. A refusal of the runtime and an uncaught exception are errors, as for Call.
+// Every Response comes from the worker, even one with status 500. A refusal by the runtime and an uncaught exception are
+// returned as errors, as for Call.
 func (c *Client) Fetch(req *http.Request) (*Response, error) {
 	args, err := workerArguments(req, min(cmp.Or(c.Target.Arguments, MaxArgs), MostArgs))
 	if err != nil {
@@ -56,31 +59,36 @@ func (c *Client) Fetch(req *http.Request) (*Response, error) {
 	if !m.hasValidHead() {
 		return nil, fmt.Errorf("%w: the worker's status text or headers have characters that HTTP does not allow", ErrResult)
 	}
-	return &Response{m.response(req), result.Logs, result.LogsTruncated}, nil
+	return &Response{m.toResponse(req), result.Logs, result.LogsTruncated}, nil
 }
 
 // Fetch is Client.Fetch.
 func (p *Project) Fetch(req *http.Request) (*Response, error) { return p.Client.Fetch(req) }
 
-// workerArguments encodes a request, for a project that takes so many bytes of arguments.
+// workerArguments encodes a request as the arguments of a call. The project accepts limit bytes of arguments.
 func workerArguments(req *http.Request, limit int64) (_ []byte, err error) {
 	m := workerMessage{Worker: 1, Method: cmp.Or(req.Method, http.MethodGet)}
-	most := limit / 4 * 3
+	maxBody := limit / 4 * 3 // what fits after Base64 encoding
 	if req.Body != nil {
 		defer req.Body.Close()
-		if m.Body, err = io.ReadAll(io.LimitReader(req.Body, most+1)); err != nil {
+		m.Body, err = io.ReadAll(io.LimitReader(req.Body, maxBody+1))
+		if err != nil {
 			return nil, fmt.Errorf("functions: reading the request's body: %w", err)
 		}
 	}
 	switch {
 	case req.URL == nil:
 		return nil, fmt.Errorf("%w: the request has no URL", ErrFormat)
-	case int64(len(m.Body)) > most:
-		return nil, fmt.Errorf("%w: the request's body has more than %d bytes; send it in parts, or raise limits.arguments in the project's settings", ErrTooLarge, most)
+	case int64(len(m.Body)) > maxBody:
+		return nil, fmt.Errorf("%w: the request's body has more than %d bytes; send it in parts, or raise limits.arguments in the project's settings",
+			ErrTooLarge, maxBody)
 	case len(m.Body) > 0 && (m.Method == http.MethodGet || m.Method == http.MethodHead):
 		return nil, fmt.Errorf("%w: a %s request cannot have a body", ErrFormat, m.Method)
 	}
-	m.URL = cmp.Or(req.URL.Scheme, "http") + "://" + cmp.Or(req.Host, req.URL.Host, "localhost") + "/" + strings.TrimPrefix(req.URL.RequestURI(), "/")
+
+	scheme := cmp.Or(req.URL.Scheme, "http")
+	host := cmp.Or(req.Host, req.URL.Host, "localhost")
+	m.URL = scheme + "://" + host + "/" + strings.TrimPrefix(req.URL.RequestURI(), "/")
 	for _, name := range slices.Sorted(maps.Keys(req.Header)) {
 		for _, value := range req.Header[name] {
 			if !strings.EqualFold(name, "Content-Length") {
@@ -94,19 +102,28 @@ func workerArguments(req *http.Request, limit int64) (_ []byte, err error) {
 	return json.Marshal([]workerMessage{m})
 }
 
-// hasValidHead repeats a check of the class Response, which a worker can bypass. Callers write status and headers into lines.
+// hasValidHead reports whether the status text and the headers are safe to write into HTTP header lines, as callers do. The
+// JavaScript class Response makes the same check, but a worker can bypass it.
 func (m *workerMessage) hasValidHead() bool {
 	invalid := func(text string) bool {
 		return strings.ContainsFunc(text, func(r rune) bool { return r == 0 || r == '\r' || r == '\n' || r > 0xff })
 	}
-	return !invalid(m.StatusText) && !slices.ContainsFunc(m.Headers, func(field [2]string) bool { return invalid(field[0]) || invalid(field[1]) })
+	invalidField := func(field [2]string) bool { return invalid(field[0]) || invalid(field[1]) }
+	return !invalid(m.StatusText) && !slices.ContainsFunc(m.Headers, invalidField)
 }
 
-func (m *workerMessage) response(req *http.Request) *http.Response {
+func (m *workerMessage) toResponse(req *http.Request) *http.Response {
+	statusText := cmp.Or(toLatin1(m.StatusText), http.StatusText(m.Status))
 	r := &http.Response{
-		StatusCode: m.Status, Status: strings.TrimSpace(fmt.Sprint(m.Status, " ", cmp.Or(toLatin1(m.StatusText), http.StatusText(m.Status)))),
-		Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, Header: http.Header{},
-		Body: io.NopCloser(bytes.NewReader(m.Body)), ContentLength: int64(len(m.Body)), Request: req,
+		StatusCode:    m.Status,
+		Status:        strings.TrimSpace(fmt.Sprint(m.Status, " ", statusText)),
+		Proto:         "HTTP/1.1",
+		ProtoMajor:    1,
+		ProtoMinor:    1,
+		Header:        http.Header{},
+		Body:          io.NopCloser(bytes.NewReader(m.Body)),
+		ContentLength: int64(len(m.Body)),
+		Request:       req,
 	}
 	for _, field := range m.Headers {
 		r.Header.Add(field[0], toLatin1(field[1]))

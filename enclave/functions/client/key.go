@@ -11,88 +11,94 @@ import (
 )
 
 const (
-	keyTime    = time.Minute     // how long a Client relies on the runtime's key
-	askKeyTime = 5 * time.Second // for Client.AskKey
+	keyMaxAge     = time.Minute     // how long a Client uses the runtime's key before it asks the cluster again
+	askKeyTimeout = 5 * time.Second // for Client.AskKey
 )
 
-// runtimeKey is one version of the public key that requests are sealed to.
+// runtimeKey is one version of the public key that requests are encrypted to.
 type runtimeKey struct {
 	public  []byte
-	version uint64 // 0: not known
+	version uint64 // 0 if unknown
 }
 
-// askedKey is the last answer of Client.AskKey.
-type askedKey struct {
-	asking sync.Mutex // one question at a time; guards at
-	at     time.Time
-	key    *runtimeKey // guarded by Client.mu; nil means the key of the Target
+// cachedKey holds the last result of Client.AskKey.
+type cachedKey struct {
+	fetchMu   sync.Mutex // allows one call of AskKey at a time, and guards fetchedAt
+	fetchedAt time.Time
+	key       *runtimeKey // guarded by clientState.mu; nil means the key of the Target
 }
 
-// rotates reports whether the keys of a runtime can be rotated.
-func rotates(runtime string) bool { return strings.HasPrefix(runtime, "POLICY:") }
+// supportsRotation reports whether the keys of a runtime can be rotated, which only a policy allows.
+func supportsRotation(runtime string) bool { return strings.HasPrefix(runtime, "POLICY:") }
 
-// knownKey returns the newest key that the Client knows. The caller holds knowledge.mu.
+// knownKey returns the newest key that the Client knows. The caller holds clientState.mu.
 func (c *Client) knownKey() runtimeKey {
-	known := c.known()
-	if known.newest.key != nil {
-		return *known.newest.key
+	state := c.sharedState()
+	if state.keyCache.key != nil {
+		return *state.keyCache.key
 	}
 	return runtimeKey{c.Target.RuntimeKey, c.Target.KeyVersion}
 }
 
-// currentKey returns the key to seal to. It asks the cluster first, unless it has done so after since. The key is valid beside an error.
+// currentKey returns the key to encrypt to. It first asks the cluster, unless it has already asked after the time since. If
+// that fails, it returns the last known key together with the error.
 func (c *Client) currentKey(ctx context.Context, since time.Time) (_ runtimeKey, err error) {
-	if c.AskKey != nil && rotates(c.Target.Runtime) {
-		err = c.askKey(ctx, since)
+	if c.AskKey != nil && supportsRotation(c.Target.Runtime) {
+		err = c.refreshKey(ctx, since)
 	}
-	known := c.known()
-	known.mu.Lock()
-	defer known.mu.Unlock()
+	state := c.sharedState()
+	state.mu.Lock()
+	defer state.mu.Unlock()
 	return c.knownKey(), err
 }
 
-func (c *Client) askKey(ctx context.Context, since time.Time) error {
-	known := c.known()
-	known.newest.asking.Lock()
-	defer known.newest.asking.Unlock()
-	if known.newest.at.After(since) {
+// refreshKey calls AskKey and caches the result, unless AskKey was already called after the time since.
+func (c *Client) refreshKey(ctx context.Context, since time.Time) error {
+	state := c.sharedState()
+	state.keyCache.fetchMu.Lock()
+	defer state.keyCache.fetchMu.Unlock()
+	if state.keyCache.fetchedAt.After(since) {
 		return nil
 	}
-	limited, cancel := context.WithTimeout(ctx, askKeyTime)
+	limited, cancel := context.WithTimeout(ctx, askKeyTimeout)
 	defer cancel()
 	began := time.Now()
 	reply, err := c.AskKey(limited)
-	if ctx.Err() == nil { // a caller that has given up must not make the others go without
-		known.newest.at = began
+	// A failed attempt also counts, unless this caller has given up. That must not keep other callers from asking.
+	if ctx.Err() == nil {
+		state.keyCache.fetchedAt = began
 	}
 	if err != nil {
 		return err
 	}
-	known.mu.Lock()
-	defer known.mu.Unlock()
-	known.newest.key = &runtimeKey{reply.PublicKey, reply.Version.Counter}
+	state.mu.Lock()
+	defer state.mu.Unlock()
+	state.keyCache.key = &runtimeKey{reply.PublicKey, reply.Version.Counter}
 	return nil
 }
 
-// withKey sends a request with the runtime's key. If the host cannot open it and the cluster has another key, it sends the request again.
+// withKey calls send with the runtime's key. If the host cannot decrypt the request and the cluster has a different key, it
+// calls send again with that key.
 //
-// The host's refusal proves nothing. So send must seal the same message both times: the runtime takes it once, as any request
-// that is delivered twice.
+// The host's refusal proves nothing, so send must encrypt the same message both times. The runtime then runs it at most once,
+// like any request that is delivered twice.
 func (c *Client) withKey(ctx context.Context, send func(key []byte) error) error {
-	key, _ := c.currentKey(ctx, time.Now().Add(-keyTime)) // calls go on while the cluster is away
+	key, _ := c.currentKey(ctx, time.Now().Add(-keyMaxAge)) // calls continue while the cluster is unreachable
 	err := send(key.public)
-	if p, ok := errors.AsType[*Problem](err); !ok || p.Code != CodeCannotOpen || !rotates(c.Target.Runtime) {
+	p, ok := errors.AsType[*Problem](err)
+	cannotDecrypt := ok && p.Code == CodeCannotOpen
+	if !cannotDecrypt || !supportsRotation(c.Target.Runtime) {
 		return err
 	}
 	if c.AskKey == nil {
 		return fmt.Errorf("%w; if the policy's keys were retired, ask the cluster for Target.RuntimeKey again, or set Client.AskKey", err)
 	}
-	newest, asking := c.currentKey(ctx, time.Now())
+	newest, askErr := c.currentKey(ctx, time.Now())
 	switch {
 	case !bytes.Equal(newest.public, key.public):
 		return send(newest.public)
-	case asking != nil:
-		return fmt.Errorf("%w; the runtime's key may have been retired, and the cluster did not return the newest one: %v", err, asking)
+	case askErr != nil:
+		return fmt.Errorf("%w; the runtime's key may have been retired, and the cluster did not return the newest one: %v", err, askErr)
 	}
 	return err
 }

@@ -12,46 +12,49 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// Copy describes what one host, or all hosts of one database, have of a project.
+// Copy describes the copy of a project at one host, or at all hosts that share a database.
 type Copy = wire.Copy
 
-// The values of Copy.Role. It is empty for a copy that has had no part in a move.
+// The values of Copy.Role. It is empty for a copy that has never taken part in a migration.
 const (
-	RoleFrozen   = wire.RoleFrozen   // the project moves away, or has done so
-	RoleThawed   = wire.RoleThawed   // its move was given up
-	RoleArriving = wire.RoleArriving // pages are missing
-	RoleArrived  = wire.RoleArrived
-	RoleScript   = wire.RoleScript  // it has entries of the script that moves projects between earlier runtimes
-	RoleDeleted  = wire.RoleDeleted // only its sequence number is left
+	RoleFrozen   = wire.RoleFrozen   // the project is migrating to another host, or has done so
+	RoleThawed   = wire.RoleThawed   // the migration was abandoned, and this copy serves again
+	RoleArriving = wire.RoleArriving // some pages of data have not been imported yet
+	RoleArrived  = wire.RoleArrived  // all pages have been imported
+	RoleScript   = wire.RoleScript   // the copy has entries of the script that migrates projects between older runtimes
+	RoleDeleted  = wire.RoleDeleted  // only the sequence number is left
 )
 
-// Copy describes the copy of a project that the host has. Runtimes from before revision 11 answer ErrOutdated.
+// Copy describes the host's copy of a project. Runtimes before revision 11 answer ErrOutdated.
 func (c *Client) Copy(ctx context.Context, owner crypto.Signer, project string) (Copy, error) {
-	return order[Copy](ctx, c, owner, wire.OrderMessage{Do: wire.OrderCopy, Project: project, Move: &wire.MoveOrder{Runtime: c.Target.Runtime}})
+	m := wire.OrderMessage{Do: wire.OrderCopy, Project: project, Move: &wire.MoveOrder{Runtime: c.Target.Runtime}}
+	return sendOrder[Copy](ctx, c, owner, m)
 }
 
-// DeleteCopy deletes the copy of a project with this Copy.Name. Every other copy refuses the order.
+// DeleteCopy deletes the copy of a project whose Copy.Name is name. Every other copy refuses the command.
 func (c *Client) DeleteCopy(ctx context.Context, owner crypto.Signer, project, name string) (Deleted, error) {
-	return order[Deleted](ctx, c, owner, wire.OrderMessage{Do: wire.OrderDelete, Project: project, Move: &wire.MoveOrder{Copy: name}})
+	m := wire.OrderMessage{Do: wire.OrderDelete, Project: project, Move: &wire.MoveOrder{Copy: name}}
+	return sendOrder[Deleted](ctx, c, owner, m)
 }
 
-// Move takes a project with DataProject to another host. Call Inspect, then Begin unless Old is frozen, and then Finish. After an error, do the
-// same again: the hosts remember how far the move is.
+// Move migrates a project with DataProject to another host. Call Inspect, then Begin unless Old is frozen, and then Finish.
+// After an error, repeat these steps: the hosts remember the progress of the migration.
 //
-// Entries, secrets and all versions of the project's key go along. Within one runtime, so do accepted calls, results, the owner's log and the
-// keys of code. The old host keeps a frozen copy, for Back or DeleteCopy.
+// Entries, secrets and all versions of the project's key are migrated. If both hosts have the same runtime, so are
+// asynchronous calls, their results, the owner's log and the code keys. The old host keeps a frozen copy, which you can
+// reactivate with Back, or delete with DeleteCopy.
 type Move struct {
 	From, To *Client // the Target of To names the project
 	Owner    crypto.Signer
 	Project  string
-	Step     time.Duration // for each request; zero is no limit
+	Step     time.Duration // the timeout of each request; zero means none
 
-	// Old and New are the copies as the last step has found or left them. New is zero if To has none.
+	// Old and New describe the copies at From and To after the last step. New is zero if To has no copy.
 	Old, New Copy
 }
 
-// step gives one request its time, and names the host in an error.
-func (m *Move) step(ctx context.Context, c *Client, request func(context.Context) error) error {
+// runStep runs one request under the timeout m.Step, and adds the host's URL to an error.
+func (m *Move) runStep(ctx context.Context, c *Client, request func(context.Context) error) error {
 	if m.Step > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, m.Step)
@@ -63,96 +66,118 @@ func (m *Move) step(ctx context.Context, c *Client, request func(context.Context
 	return nil
 }
 
-// moveOrder gives an order of a move. The result stays as it is after an error.
-func moveOrder[T any](ctx context.Context, m *Move, c *Client, do string, o wire.MoveOrder, result *T) error {
-	return m.step(ctx, c, func(ctx context.Context) error {
-		answer, err := order[T](ctx, c, m.Owner, wire.OrderMessage{Do: do, Project: m.Project, Move: &o})
-		if err == nil {
-			*result = answer
+// sendMoveOrder sends one order of the migration to the host c, and stores its result. After an error, result is unchanged.
+func sendMoveOrder[T any](ctx context.Context, m *Move, c *Client, do string, o wire.MoveOrder, result *T) error {
+	return m.runStep(ctx, c, func(ctx context.Context) error {
+		answer, err := sendOrder[T](ctx, c, m.Owner, wire.OrderMessage{Do: do, Project: m.Project, Move: &o})
+		if err != nil {
+			return err
 		}
-		return err
+		*result = answer
+		return nil
 	})
 }
 
-// Inspect sets Old and New, and changes nothing. It returns ErrOutdated if a host is of an earlier release, unless the move has begun.
+// Inspect sets Old and New, and changes nothing at the hosts. It returns ErrOutdated if a host is too old to migrate
+// projects, unless the migration has already begun.
 func (m *Move) Inspect(ctx context.Context) error {
-	m.Old, m.New = Copy{}, Copy{}
-	if err := moveOrder(ctx, m, m.From, wire.OrderCopy, wire.MoveOrder{Runtime: m.To.Target.Runtime}, &m.Old); err != nil {
+	m.Old = Copy{}
+	m.New = Copy{}
+	if err := sendMoveOrder(ctx, m, m.From, wire.OrderCopy, wire.MoveOrder{Runtime: m.To.Target.Runtime}, &m.Old); err != nil {
 		return err
 	}
-	if err := moveOrder(ctx, m, m.To, wire.OrderCopy, wire.MoveOrder{}, &m.New); err != nil && !errors.Is(err, ErrProjectNotFound) {
+	err := sendMoveOrder(ctx, m, m.To, wire.OrderCopy, wire.MoveOrder{}, &m.New)
+	if err != nil && !errors.Is(err, ErrProjectNotFound) {
 		return err
 	}
-	for _, c := range []*Client{m.From, m.To} { // such a host may have relayed the order to a later one
-		if runtime, ok := c.keptRuntime(); ok && runtime.revision < wire.SinceMoves && m.Old.Role != RoleFrozen {
+	// Success does not show that both hosts are new enough, because an old host may have relayed the order to a newer one.
+	for _, c := range []*Client{m.From, m.To} {
+		if runtime, ok := c.cachedRuntime(); ok && runtime.revision < wire.SinceMoves && m.Old.Role != RoleFrozen {
 			return fmt.Errorf("%w: %s uses protocol revision %d, which cannot migrate projects", ErrOutdated, redact.URL(c.Endpoint), runtime.revision)
 		}
 	}
 	return nil
 }
 
-// Begin deploys the code at the new host, which then waits for the data. Only then does it freeze the project at the old host. It replaces the part
-// that an earlier move has left at the new host.
+// Begin deploys the code at the new host, which then waits for the data. Only then does it freeze the project at the old
+// host. It replaces any partial copy that an earlier migration has left at the new host.
 func (m *Move) Begin(ctx context.Context, code []byte, settings Settings) error {
 	if m.Old.Obstacle != "" {
 		return wire.NotSent(wire.Refuse(wire.CodeBadOrder, "%s", m.Old.Obstacle))
 	}
-	id, sequence := rand.Text(), max(m.Old.Sequence, m.New.Sequence)+1
-	if err := m.deletePart(ctx); err != nil {
+	id := rand.Text()
+	sequence := max(m.Old.Sequence, m.New.Sequence) + 1
+	if err := m.deletePartialCopy(ctx); err != nil {
 		return err
 	}
-	err := m.step(ctx, m.To, func(ctx context.Context) error {
-		receive := &wire.OrderMessage{Do: wire.OrderReceive, Move: &wire.MoveOrder{ID: id, Runtime: m.From.Target.Runtime, Bytes: m.Old.Bytes}}
+
+	err := m.runStep(ctx, m.To, func(ctx context.Context) error {
+		receive := &wire.OrderMessage{
+			Do:   wire.OrderReceive,
+			Move: &wire.MoveOrder{ID: id, Runtime: m.From.Target.Runtime, Bytes: m.Old.Bytes},
+		}
 		answer, err := m.To.deploy(ctx, m.Owner, m.Project, code, sequence, settings, receive)
-		if errors.Is(err, ErrStaleSequence) { // a project that once had no data counts at all hosts
+		// If the project once had DataNone, all hosts share its sequence number, which may then be higher than both copies show.
+		if errors.Is(err, ErrStaleSequence) {
 			_, err = m.To.deploy(ctx, m.Owner, m.Project, code, answer.Sequence+1, settings, receive)
 		}
 		return err
 	})
-	if err == nil {
-		err = moveOrder(ctx, m, m.To, wire.OrderCopy, wire.MoveOrder{}, &m.New)
-	}
 	if err != nil {
 		return err
 	}
-	if m.New.Move != id {
-		return wire.NotSent(fmt.Errorf("%w: %s presented a different copy of the project than the target of this migration", ErrConfig, redact.URL(m.To.Endpoint)))
+	if err := sendMoveOrder(ctx, m, m.To, wire.OrderCopy, wire.MoveOrder{}, &m.New); err != nil {
+		return err
 	}
-	return moveOrder(ctx, m, m.From, wire.OrderFreeze, wire.MoveOrder{Copy: m.Old.Name, ID: id, Runtime: m.To.Target.Runtime, Host: redact.URL(m.To.Endpoint)}, &m.Old)
+	if m.New.Move != id {
+		return wire.NotSent(fmt.Errorf("%w: %s presented a different copy of the project than the target of this migration",
+			ErrConfig, redact.URL(m.To.Endpoint)))
+	}
+
+	freeze := wire.MoveOrder{Copy: m.Old.Name, ID: id, Runtime: m.To.Target.Runtime, Host: redact.URL(m.To.Endpoint)}
+	return sendMoveOrder(ctx, m, m.From, wire.OrderFreeze, freeze, &m.Old)
 }
 
-func (m *Move) deletePart(ctx context.Context) error {
+// deletePartialCopy deletes the copy at the new host, if it is incomplete.
+func (m *Move) deletePartialCopy(ctx context.Context) error {
 	if m.New.Role != RoleArriving {
 		return nil
 	}
-	err := moveOrder(ctx, m, m.To, wire.OrderDelete, wire.MoveOrder{Copy: m.New.Name}, new(Deleted))
-	if err == nil {
-		m.New.Role = RoleDeleted
+	if err := sendMoveOrder(ctx, m, m.To, wire.OrderDelete, wire.MoveOrder{Copy: m.New.Name}, new(Deleted)); err != nil {
+		return err
 	}
-	return err
+	m.New.Role = RoleDeleted
+	return nil
 }
 
-// Joined reports whether Old is frozen for the move that New waits for, or has come from.
+// Joined reports whether both copies belong to the same migration: Old is frozen for it, and New is receiving or has
+// received its data.
 func (m *Move) Joined() bool {
 	return m.Old.Role == RoleFrozen && m.New.Move == m.Old.Move && (m.New.Role == RoleArriving || m.New.Role == RoleArrived)
 }
 
-// Finish brings the pages that the new host lacks. That host serves the project when it has the last one.
-func (m *Move) Finish(ctx context.Context) (err error) {
+// Finish transfers the remaining pages of data. The new host serves the project once it has the last page.
+func (m *Move) Finish(ctx context.Context) error {
 	if !m.Joined() {
 		return wire.NotSent(fmt.Errorf("%w: the new host is not expecting this migration", ErrConfig))
 	}
-	for err == nil && m.New.Role == RoleArriving {
+	for m.New.Role == RoleArriving {
 		var page []byte
-		if err = moveOrder(ctx, m, m.From, wire.OrderExport, wire.MoveOrder{Copy: m.Old.Name, Cursor: m.New.Cursor}, &page); err == nil {
-			err = moveOrder(ctx, m, m.To, wire.OrderImport, wire.MoveOrder{Copy: m.New.Name, Page: page}, &m.New)
+		err := sendMoveOrder(ctx, m, m.From, wire.OrderExport, wire.MoveOrder{Copy: m.Old.Name, Cursor: m.New.Cursor}, &page)
+		if err != nil {
+			return err
+		}
+		err = sendMoveOrder(ctx, m, m.To, wire.OrderImport, wire.MoveOrder{Copy: m.New.Name, Page: page}, &m.New)
+		if err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
-// Back lets the old host serve again. It needs only Old. It first deletes the part that has arrived, so that no late page completes it. New.Role
-// is RoleDeleted if that has succeeded. Otherwise the new host may serve too, and may have newer data.
+// Back abandons the migration, and lets the old host serve again. Only Old has to be set. Back first deletes the partial
+// copy at the new host, so that no delayed page can complete it. If that has succeeded, New.Role is RoleDeleted. Otherwise
+// the new host may serve the project too, and may have newer data.
 func (m *Move) Back(ctx context.Context) error {
 	if m.Old.Role != RoleFrozen {
 		return nil
@@ -160,6 +185,6 @@ func (m *Move) Back(ctx context.Context) error {
 	if !m.Joined() {
 		m.New = Copy{}
 	}
-	_ = m.deletePart(ctx) // a dead host is a reason to go back
-	return moveOrder(ctx, m, m.From, wire.OrderThaw, wire.MoveOrder{Copy: m.Old.Name}, &m.Old)
+	_ = m.deletePartialCopy(ctx) // the new host may be down, which is a reason to go back
+	return sendMoveOrder(ctx, m, m.From, wire.OrderThaw, wire.MoveOrder{Copy: m.Old.Name}, &m.Old)
 }

@@ -18,7 +18,8 @@ import (
 
 // Options say which project to call, and whom to trust with the arguments. Cluster, Deployment, Host, and Code or Runtime are required.
 type Options struct {
-	// Cluster is the file that says which cluster to believe. The first node of a cluster writes it, and so does 'claviger dev'.
+	// Cluster is the path of the cluster file, which says which cluster to trust. The first node of a cluster writes it, and so
+	// does 'claviger dev'.
 	Cluster string
 	// Deployment is the file deployment.json. 'claviger fn deploy' writes it, and the owner of the project gives it to callers.
 	Deployment string
@@ -27,45 +28,47 @@ type Options struct {
 
 	// Code is the hash of the code that you trust, as 'claviger fn hash' prints it. The enclave runs no other code for you.
 	Code string
-	// Runtime is the constraint of the runtimes that you trust, such as POLICY:<id>. Only they can open what you send.
+	// Runtime is the constraint of the runtimes that you trust, such as POLICY:<id>. Only they can decrypt what you send.
 	//
-	// If you leave out Code or Runtime, it comes from Deployment. Set both if you do not trust the owner of the project. Then the owner
-	// cannot read the logs of your calls either; see Target.TellOwner.
+	// If you leave out Code or Runtime, it comes from Deployment. Set both if you do not trust the owner of the project. Then the
+	// owner cannot read the logs of your calls either; see Target.TellOwner.
 	Runtime string
 
-	// Root is the root of a simulated cluster's world. See sim.OpenWorld.
+	// Root is the root of trust of a simulated cluster. See sim.OpenWorld.
 	Root attest.Root
 }
 
 // Project is a deployed project whose functions can be called. It is safe for concurrent use.
 type Project struct {
-	// Client makes the calls. It also offers logs, calls without waiting, and further demands in its Target.
+	// Client makes the calls. It also offers logs, asynchronous calls, and further requirements in its Target.
 	Client *Client
 }
 
-// Open reads the files, and asks the cluster for the key that only the trusted runtimes have. It does not ask the host.
-// The Project follows rotations of that key; see Client.AskKey.
+// Open reads the files, and asks the cluster for the public key of the trusted runtimes. It does not contact the function
+// host. The Project follows rotations of that key; see Client.AskKey.
 func Open(ctx context.Context, o Options) (*Project, error) {
-	to, err := o.target()
+	to, err := o.loadTarget()
 	if err != nil {
 		return nil, err
 	}
 	if o.Host == "" {
 		return nil, fmt.Errorf("%w: Host is missing: set it to the URL of the function host", ErrConfig)
 	}
-	key, err := o.askKey(ctx, to.Runtime)
+	key, err := o.fetchRuntimeKey(ctx, to.Runtime)
 	if err != nil {
 		return nil, err
 	}
-	to.RuntimeKey, to.KeyVersion = key.PublicKey, key.Version.Counter
+	to.RuntimeKey = key.PublicKey
+	to.KeyVersion = key.Version.Counter
+
 	c := &Client{Endpoint: o.Host, Target: to, Once: true}
-	c.AskKey = func(ctx context.Context) (api.PublicKeyReply, error) { return o.askKey(ctx, to.Runtime) }
-	c.known().newest.at = time.Now()
+	c.AskKey = func(ctx context.Context) (api.PublicKeyReply, error) { return o.fetchRuntimeKey(ctx, to.Runtime) }
+	c.sharedState().keyCache.fetchedAt = time.Now()
 	return &Project{c}, nil
 }
 
-// askKey keeps no connection, because a Project is never closed.
-func (o *Options) askKey(ctx context.Context, runtime string) (api.PublicKeyReply, error) {
+// fetchRuntimeKey asks the cluster for the runtime's public key. It keeps no connection open, because a Project is never closed.
+func (o *Options) fetchRuntimeKey(ctx context.Context, runtime string) (api.PublicKeyReply, error) {
 	cluster, err := kdsclient.Open(o.Cluster, kdsclient.Config{Root: o.Root})
 	if err != nil {
 		return api.PublicKeyReply{}, err
@@ -78,26 +81,31 @@ func (o *Options) askKey(ctx context.Context, runtime string) (api.PublicKeyRepl
 	return key, nil
 }
 
-// maxTargetFile is the size of a deployment file, in bytes.
+// maxTargetFile is the largest size of a deployment file, in bytes.
 const maxTargetFile = 16 << 10
 
-func (o *Options) target() (to Target, err error) {
+// loadTarget reads the deployment file, and overrides its values with those that the caller has pinned.
+func (o *Options) loadTarget() (to Target, err error) {
 	raw, err := durable.ReadStart(o.Deployment, maxTargetFile+1)
 	if err != nil {
 		return to, fmt.Errorf("%w: Deployment: %w", ErrConfig, err)
 	}
-	if to, err = ParseTarget(raw); err != nil {
+	to, err = ParseTarget(raw)
+	if err != nil {
 		return Target{}, fmt.Errorf("%s: %w", o.Deployment, err)
 	}
 	if o.Code == "" && o.Runtime == "" {
-		return Target{}, fmt.Errorf("%w: no trusted code is specified: set Code to the hash of the code that you have reviewed ('claviger fn hash' prints it), or Runtime to a constraint. %s specifies code %s and runtime %s",
+		return Target{}, fmt.Errorf(
+			"%w: no trusted code is specified: set Code to the hash of the code that you have reviewed ('claviger fn hash' prints it), or Runtime to a constraint. %s specifies code %s and runtime %s",
 			ErrConfig, o.Deployment, to.Code, to.Runtime)
 	}
+
 	if o.Code != "" {
-		if to.Code, err = ParseCodeHash(o.Code); err != nil {
+		to.Code, err = ParseCodeHash(o.Code)
+		if err != nil {
 			return Target{}, fmt.Errorf("%w: Code: %w", ErrConfig, err)
 		}
-		to.Codes = nil // the file's word
+		to.Codes = nil // do not trust the other versions that the file lists
 	}
 	if o.Runtime != "" {
 		c, err := policy.ParseConstraint(o.Runtime)
@@ -106,11 +114,13 @@ func (o *Options) target() (to Target, err error) {
 		}
 		to.Runtime = c.String()
 	}
-	to.TellOwner = to.TellOwner && (o.Code == "" || o.Runtime == "")
+	if o.Code != "" && o.Runtime != "" { // the caller does not trust the owner
+		to.TellOwner = false
+	}
 	return to, nil
 }
 
-// ParseTarget reads the content of deployment.json. The target lacks the runtime's key; see KeyRequest.
+// ParseTarget parses the content of deployment.json. The result does not include the runtime's key; see KeyRequest.
 func ParseTarget(deployment []byte) (to Target, err error) {
 	var file struct {
 		Project   string   `json:"project_id"`
@@ -127,17 +137,26 @@ func ParseTarget(deployment []byte) (to Target, err error) {
 	if err := statefile.Read(deployment, 1, &file); err != nil {
 		return to, err
 	}
-	project, bad := ParseProjectID(file.Project)
-	code, wrong := ParseCodeHash(file.Code)
-	runtime, unclear := policy.ParseConstraint(file.Runtime)
-	if err := errors.Join(bad, wrong, unclear); err != nil {
+
+	project, projectErr := ParseProjectID(file.Project)
+	code, codeErr := ParseCodeHash(file.Code)
+	runtime, runtimeErr := policy.ParseConstraint(file.Runtime)
+	if err := errors.Join(projectErr, codeErr, runtimeErr); err != nil {
 		return to, err
 	}
-	to = Target{Project: project, Code: code, Runtime: runtime.String(), Promise: file.Data, Arguments: file.Arguments, TellOwner: file.Logs == LogsOwner}
+	to = Target{
+		Project:   project,
+		Code:      code,
+		Runtime:   runtime.String(),
+		Promise:   file.Data,
+		Arguments: file.Arguments,
+		TellOwner: file.Logs == LogsOwner,
+	}
 	for _, text := range file.Continues {
-		var h CodeHash // zero stands for the data that all code shares
+		var h CodeHash // the zero hash means the data that all code shares
 		if text != DataProject {
-			if h, err = ParseCodeHash(text); err != nil {
+			h, err = ParseCodeHash(text)
+			if err != nil {
 				return Target{}, fmt.Errorf("continues: %w", err)
 			}
 		}
@@ -146,21 +165,28 @@ func ParseTarget(deployment []byte) (to Target, err error) {
 	return to, nil
 }
 
-// KeyRequest asks a cluster for the public key that calls are sealed to. Only runtimes that satisfy the constraint get its other half.
+// KeyRequest returns the request that asks a cluster for the public key that calls are encrypted to. Only runtimes that
+// satisfy the constraint can obtain the private key.
 func KeyRequest(runtime string) api.PublicKeyRequest {
-	return api.PublicKeyRequest{Constraint: runtime, Name: wire.KeyInvoke, Purpose: "x25519", Version: api.Version{Generation: api.FirstGeneration}}
+	return api.PublicKeyRequest{
+		Constraint: runtime,
+		Name:       wire.KeyInvoke,
+		Purpose:    "x25519",
+		Version:    api.Version{Generation: api.FirstGeneration},
+	}
 }
 
-// Call calls a function with its arguments, and decodes what it returns into result, as encoding/json does. A nil result is for functions
-// that return nothing of interest.
+// Call calls a function with its arguments, and decodes the return value into result, as encoding/json does. Pass a nil
+// result to discard the value.
 //
-// The call happens once or not at all, and OutcomeOf says which, or that this is unknown. A refusal of the runtime and an exception of
-// the function are a *CallError.
+// The call runs at most once. After an error, OutcomeOf says whether it has taken effect, or that this is unknown. A refusal
+// by the runtime and an exception of the function are returned as a *CallError.
 func (p *Project) Call(ctx context.Context, function string, args []any, result any) error {
 	raw := []byte("[]")
 	if len(args) > 0 {
 		var err error
-		if raw, err = json.Marshal(args); err != nil {
+		raw, err = json.Marshal(args)
+		if err != nil {
 			return wire.NotSent(fmt.Errorf("%w: the arguments of %s: %w", ErrFormat, function, err))
 		}
 	}

@@ -27,14 +27,14 @@ func TestOwnersFileDecidesLittle(t *testing.T) {
 		"the owner is trusted for the runtime": {code: good, tells: true},
 		"the owner is not trusted":             {code: good, runtime: "C:" + good},
 	} {
-		to, err := (&Options{Deployment: file, Code: c.code, Runtime: c.runtime}).target()
+		to, err := (&Options{Deployment: file, Code: c.code, Runtime: c.runtime}).loadTarget()
 		if err != nil {
 			t.Fatal(err)
 		}
 		if to.TellOwner != c.tells {
 			t.Errorf("%s: the owner reads the logs: %t", name, to.TellOwner)
 		}
-		if c.code != "" && (to.Code.String() != good || to.accepts(HashCode(nil)) || len(to.Codes) > 0) {
+		if c.code != "" && (to.Code.String() != good || to.acceptsCode(HashCode(nil)) || len(to.Codes) > 0) {
 			t.Errorf("%s: calls go to code that the caller has not named: %+v", name, to)
 		}
 		if c.runtime != "" && !strings.Contains(to.Runtime, good) {

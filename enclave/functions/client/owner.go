@@ -13,42 +13,46 @@ import (
 
 // Projects lists the projects of an owner. The Target needs only the runtime and its key.
 func (c *Client) Projects(ctx context.Context, owner crypto.Signer) (Projects, error) {
-	return order[Projects](ctx, c, owner, wire.OrderMessage{Do: wire.OrderList})
+	return sendOrder[Projects](ctx, c, owner, wire.OrderMessage{Do: wire.OrderList})
 }
 
-// Delete deletes the copy of a project that the host shows now, with all its data. There is no way back. After a move, use DeleteCopy: the old host
-// could show the new host's copy.
+// Delete irreversibly deletes the copy of a project that the host currently presents, with all its data. After a migration,
+// use DeleteCopy instead, because the old host could present the new host's copy.
 func (c *Client) Delete(ctx context.Context, owner crypto.Signer, project string) (Deleted, error) {
 	found, err := c.Copy(ctx, owner, project)
-	if errors.Is(err, ErrOutdated) { // later runtimes refuse this order
-		return order[Deleted](ctx, c, owner, wire.OrderMessage{Do: wire.OrderDelete, Project: project})
-	} else if err != nil {
+	if errors.Is(err, ErrOutdated) {
+		// The runtime is too old to name its copies. Newer runtimes refuse a deletion without a name.
+		return sendOrder[Deleted](ctx, c, owner, wire.OrderMessage{Do: wire.OrderDelete, Project: project})
+	}
+	if err != nil {
 		return Deleted{}, wire.BeforeRequest(err)
 	}
 	return c.DeleteCopy(ctx, owner, project, found.Name)
 }
 
-// OwnerLog returns the entries of a project's log after a number, in order. The log has scheduled calls, and the calls of callers who
-// agree. The runtime keeps the last thousand entries, up to 1 MiB.
+// OwnerLog returns the entries of a project's log whose number is greater than after, in order. The log contains scheduled
+// calls, and the calls of callers who have set Target.TellOwner. The runtime keeps the last thousand entries, up to 1 MiB.
 func (c *Client) OwnerLog(ctx context.Context, owner crypto.Signer, project string, after uint64) ([]LogEntry, error) {
-	return order[[]LogEntry](ctx, c, owner, wire.OrderMessage{Do: wire.OrderLogs, Project: project, After: after})
+	return sendOrder[[]LogEntry](ctx, c, owner, wire.OrderMessage{Do: wire.OrderLogs, Project: project, After: after})
 }
 
-// Adopt gives a project the key that its functions had on another runtime, so that they can decrypt their moved data. The project must be
-// deployed and have no data yet.
+// Adopt gives a project the key that its functions had on another runtime, so that they can decrypt their migrated data. The
+// project must be deployed and have no data yet.
 func (c *Client) Adopt(ctx context.Context, owner crypto.Signer, project string, key []byte) error {
-	_, err := order[struct{}](ctx, c, owner, wire.OrderMessage{Do: wire.OrderAdopt, Project: project, Key: key})
+	_, err := sendOrder[struct{}](ctx, c, owner, wire.OrderMessage{Do: wire.OrderAdopt, Project: project, Key: key})
 	return err
 }
 
-// order gives one order. It repeats a read-only order once if the session was stale.
+// sendOrder signs and sends one order (a command of the project's owner), and decodes its result. It retries a read-only order
+// once if the session was stale.
 //
-// Any other order is never repeated. The refusal may come from one process while another one runs the first copy, now or later. Such
-// an order gets a fresh session instead, so that an honest host has no reason to refuse it.
-func order[T any](ctx context.Context, c *Client, owner crypto.Signer, m wire.OrderMessage) (result T, err error) {
-	raw, err := c.orderOnce(ctx, owner, m, !m.ReadOnly())
+// It never retries any other order, because one process may have refused the first delivery while another one runs it, now or
+// later. Such an order gets a fresh session instead, so that an honest host has no reason to refuse it.
+func sendOrder[T any](ctx context.Context, c *Client, owner crypto.Signer, m wire.OrderMessage) (result T, err error) {
+	newSession := !m.ReadOnly()
+	raw, err := c.sendOrderOnce(ctx, owner, m, newSession)
 	if errors.Is(err, ErrStaleSession) && m.ReadOnly() {
-		raw, err = c.orderOnce(ctx, owner, m, true)
+		raw, err = c.sendOrderOnce(ctx, owner, m, true)
 	}
 	if err != nil {
 		return result, err
@@ -59,7 +63,7 @@ func order[T any](ctx context.Context, c *Client, owner crypto.Signer, m wire.Or
 	return result, nil
 }
 
-func (c *Client) orderOnce(ctx context.Context, owner crypto.Signer, m wire.OrderMessage, newSession bool) ([]byte, error) {
+func (c *Client) sendOrderOnce(ctx context.Context, owner crypto.Signer, m wire.OrderMessage, newSession bool) ([]byte, error) {
 	runtime, err := c.currentRuntime(ctx, newSession)
 	if err != nil {
 		return nil, wire.NotSent(err)
@@ -71,13 +75,14 @@ func (c *Client) orderOnce(ctx context.Context, owner crypto.Signer, m wire.Orde
 	if err != nil {
 		return nil, wire.NotSent(err)
 	}
-	answer, err := c.exchange(ctx, "/v1/orders", func(key []byte) (any, *mail.ReplyOpener, error) {
+
+	answer, err := c.exchangeOverHTTP(ctx, "/v1/orders", func(key []byte) (any, *mail.ReplyOpener, error) {
 		to, err := mail.ParseRecipient(key)
 		if err != nil {
 			return nil, nil, fmt.Errorf("functions: the runtime's key: %w", err)
 		}
 		sealed, opener, err := mail.SealRequest(to, wire.OrderInfo(c.Target.Runtime), nil, body)
-		return wire.DeployDocument{Request: sealed}, opener, err
+		return wire.DeployDocument{Request: sealed}, opener, err // an order has the same body as a deployment
 	})
 	if err != nil {
 		return nil, err
@@ -85,7 +90,7 @@ func (c *Client) orderOnce(ctx context.Context, owner crypto.Signer, m wire.Orde
 	return answer.Value, answer.Err()
 }
 
-// signOrder returns the encoding of an order for one session.
+// signOrder signs an order for one session, and returns its encoding.
 func signOrder(owner crypto.Signer, runtime string, session Session, m wire.OrderMessage) ([]byte, error) {
 	m, err := wire.SignOrder(owner, runtime, session, m)
 	if err != nil {
@@ -94,10 +99,10 @@ func signOrder(owner crypto.Signer, runtime string, session Session, m wire.Orde
 	return wire.Codec.Marshal(m)
 }
 
-// History returns the history of a project's data. Pass it to Inherit when you move the data to another function host. Otherwise callers
-// refuse the moved data as too old.
+// History returns the history of a project's data. Pass it to Inherit when you migrate the data to another function host.
+// Otherwise callers refuse the migrated data as a rollback.
 func (c *Client) History(ctx context.Context, owner crypto.Signer, project string) ([]byte, error) {
-	return order[[]byte](ctx, c, owner, wire.OrderMessage{Do: wire.OrderHistory, Project: project})
+	return sendOrder[[]byte](ctx, c, owner, wire.OrderMessage{Do: wire.OrderHistory, Project: project})
 }
 
 // Inherit gives a project the history that its data had on another function host.
@@ -105,6 +110,6 @@ func (c *Client) Inherit(ctx context.Context, owner crypto.Signer, project strin
 	if len(history) == 0 {
 		return wire.NotSent(fmt.Errorf("%w: the history is empty", ErrFormat))
 	}
-	_, err := order[struct{}](ctx, c, owner, wire.OrderMessage{Do: wire.OrderInherit, Project: project, Past: history})
+	_, err := sendOrder[struct{}](ctx, c, owner, wire.OrderMessage{Do: wire.OrderInherit, Project: project, Past: history})
 	return err
 }

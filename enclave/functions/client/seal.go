@@ -10,47 +10,51 @@ import (
 	"github.com/claviger/claviger/internal/revision"
 )
 
-// Result has a function's return value and its log.
+// Result holds a function's return value and its log.
 type Result struct {
 	Value         json.RawMessage
 	Logs          []LogLine
 	LogsTruncated bool
 }
 
-// SealCall seals a call of one function with its arguments, a JSON array, under a
-// fresh invocation id. Sending the sealed call twice runs it at most once. Every
-// runtime understands it, or answers that it is too old for a promise. The call is
-// for Target.Code, and takes the project's data as it is: only a Client notices older data.
+// SealCall encrypts a call of one function with its arguments, a JSON array, under a fresh invocation id. The call runs at
+// most once, even if it is sent twice. Every runtime either understands it, or answers that it is too old for Target.Promise.
+//
+// The call is for Target.Code only. It accepts the project's data in any state, because only a Client detects a rollback.
 func SealCall(t Target, session Session, function string, args []byte) (sealed []byte, reply *CallOpener, err error) {
-	needs, _ := revision.Of(t.demands(wire.CallMessage{}))
-	return sealCall(t, function, wire.CallMessage{Session: session, Invocation: wire.NewInvocation(), Args: args}, needs, nil)
+	needs, _ := revision.Of(t.withRequirements(wire.CallMessage{}))
+	m := wire.CallMessage{Session: session, Invocation: wire.NewInvocation(), Args: args}
+	return sealCall(t, function, m, needs, nil)
 }
 
-// sealCall seals a call for a runtime that speaks a revision; on a line, if there is one.
-func sealCall(t Target, function string, m wire.CallMessage, runtime uint64, line *mail.Line) (sealed []byte, reply *CallOpener, err error) {
+// sealCall encrypts a call for a runtime with the given protocol revision. It uses line, unless that is nil.
+func sealCall(t Target, function string, m wire.CallMessage, runtimeRevision uint64, line *mail.Line) (sealed []byte, reply *CallOpener, err error) {
 	if err := wire.CheckFunction(function); err != nil {
 		return nil, nil, err
 	}
-	if most := min(cmp.Or(t.Arguments, MaxArgs), MostArgs); int64(len(m.Args)) > most {
-		return nil, nil, fmt.Errorf("%w: arguments can have at most %d bytes, not %d; raise limits.arguments in the project's settings", ErrTooLarge, most, len(m.Args))
+	if limit := min(cmp.Or(t.Arguments, MaxArgs), MostArgs); int64(len(m.Args)) > limit {
+		return nil, nil, fmt.Errorf("%w: arguments can have at most %d bytes, not %d; raise limits.arguments in the project's settings",
+			ErrTooLarge, limit, len(m.Args))
 	}
 	if len(t.Key) != 0 && len(t.Key) != CallerKeySize {
 		return nil, nil, fmt.Errorf("%w: a caller key must have %d bytes, not %d", ErrFormat, CallerKeySize, len(t.Key))
 	}
-	m = t.demands(m)
+
+	m = t.withRequirements(m)
 	m.Reader = wire.Speaks
-	body, err := wire.EncodeRequest(m, runtime)
+	body, err := wire.EncodeRequest(m, runtimeRevision)
 	if err != nil {
 		return nil, nil, fmt.Errorf("functions: encoding the call: %w", err)
 	}
+
 	var opener *mail.ReplyOpener
 	info := wire.CallInfo(t.Runtime, t.Project, function, t.Code)
 	if line != nil {
 		sealed, opener, err = line.SealRequest(info, nil, body)
 	} else {
-		to, kerr := mail.ParseRecipient(t.RuntimeKey)
-		if kerr != nil {
-			return nil, nil, fmt.Errorf("functions: the runtime's key: %w", kerr)
+		to, keyErr := mail.ParseRecipient(t.RuntimeKey)
+		if keyErr != nil {
+			return nil, nil, fmt.Errorf("functions: the runtime's key: %w", keyErr)
 		}
 		sealed, opener, err = mail.SealRequest(to, info, nil, body)
 	}
@@ -60,7 +64,7 @@ func sealCall(t Target, function string, m wire.CallMessage, runtime uint64, lin
 	return sealed, &CallOpener{opener}, nil
 }
 
-// CallOpener opens the reply to one sealed call.
+// CallOpener decrypts the reply to one call from SealCall.
 type CallOpener struct{ reply *mail.ReplyOpener }
 
 // OpenReply returns the function's result, or the enclave's refusal as a CallError. ErrReply means that the answer did not come from the
@@ -80,14 +84,14 @@ func resultOf(m *wire.ReplyMessage, kind wire.RequestKind) (Result, error) {
 	return Result{Value: m.Value, Logs: wire.UnpackLogs(m.Logs), LogsTruncated: m.Truncated}, nil
 }
 
-// SealDeployment seals a signed deployment with its code to a runtime. Every
-// runtime understands it, or answers that it is too old for the settings.
+// SealDeployment encrypts a signed deployment and its code to a runtime. Every runtime either understands it, or answers that
+// it is too old for the settings.
 func SealDeployment(runtimeKey []byte, d Deployment, code []byte) (sealed []byte, reply *DeployOpener, err error) {
 	needs, _ := revision.Of(d)
 	return sealDeployment(runtimeKey, wire.DeployMessage{Deployment: d, Code: code}, needs)
 }
 
-func sealDeployment(runtimeKey []byte, m wire.DeployMessage, runtime uint64) (sealed []byte, reply *DeployOpener, err error) {
+func sealDeployment(runtimeKey []byte, m wire.DeployMessage, runtimeRevision uint64) (sealed []byte, reply *DeployOpener, err error) {
 	d := &m.Deployment
 	id, err := d.ProjectID()
 	if err != nil {
@@ -98,7 +102,7 @@ func sealDeployment(runtimeKey []byte, m wire.DeployMessage, runtime uint64) (se
 		return nil, nil, fmt.Errorf("functions: the runtime's key: %w", err)
 	}
 	m.Reader = wire.Speaks
-	body, err := wire.EncodeRequest(m, runtime)
+	body, err := wire.EncodeRequest(m, runtimeRevision)
 	if err != nil {
 		return nil, nil, fmt.Errorf("functions: encoding the deployment: %w", err)
 	}
@@ -112,11 +116,11 @@ func sealDeployment(runtimeKey []byte, m wire.DeployMessage, runtime uint64) (se
 	return sealed, &DeployOpener{opener}, nil
 }
 
-// DeployOpener opens the reply to one sealed deployment.
+// DeployOpener decrypts the reply to one deployment from SealDeployment.
 type DeployOpener struct{ reply *mail.ReplyOpener }
 
-// OpenReply returns the sequence number in force, which beside ErrStaleSequence is
-// the one to exceed, or the enclave's refusal as a CallError.
+// OpenReply returns the project's current sequence number, and the enclave's refusal as a CallError if there is one. With
+// ErrStaleSequence, the next deployment must exceed that number.
 func (o *DeployOpener) OpenReply(sealed []byte) (sequence uint64, err error) {
 	d, err := o.Open(sealed)
 	return d.Sequence, err
@@ -124,9 +128,9 @@ func (o *DeployOpener) OpenReply(sealed []byte) (sequence uint64, err error) {
 
 // Deployed is the runtime's answer to a deployment.
 type Deployed struct {
-	// Sequence is the number in force; beside ErrStaleSequence it is the one to exceed.
+	// Sequence is the project's current sequence number. With ErrStaleSequence, the next deployment must exceed it.
 	Sequence uint64
-	// Origins are all versions whose data the code has ever taken over. Callers with a Promise must list them in Target.Codes.
+	// Origins are all code versions whose data the code has ever inherited. Callers with a Promise must list them in Target.Codes.
 	Origins []CodeHash
 }
 

@@ -21,80 +21,85 @@ import (
 	"github.com/claviger/claviger/internal/revision"
 )
 
-// runtimeSays is the host's description of its runtime. A false session makes the runtime refuse. A false revision does too, or makes the
-// client go without later features.
-type runtimeSays struct {
-	session  Session
-	revision uint64
-	first    bool // the runtime itself says that it is of the first release
+// runtimeInfo is the untrusted host's description of its runtime. A forged session makes the runtime refuse the request. A
+// forged revision either does the same, or makes the client do without later features.
+type runtimeInfo struct {
+	session        Session
+	revision       uint64
+	isFirstRelease bool // the runtime itself has confirmed that it is the first software release
 }
 
-// currentRuntime returns the session and revision to seal requests for. It asks the host if it has none, or if again is set.
-func (c *Client) currentRuntime(ctx context.Context, again bool) (runtimeSays, error) {
-	known := c.known()
-	if runtime, ok := c.keptRuntime(); ok && !again {
+// currentRuntime returns the session and revision to use for requests. It asks the host if none are cached, or if refresh is set.
+func (c *Client) currentRuntime(ctx context.Context, refresh bool) (runtimeInfo, error) {
+	state := c.sharedState()
+	if runtime, ok := c.cachedRuntime(); ok && !refresh {
 		return runtime, nil
 	}
-	if err := known.takeTurn(ctx); err != nil {
-		return runtimeSays{}, fmt.Errorf("functions: waiting for a session of %s: %w", redact.URL(c.Endpoint), err)
+	if err := state.lockSession(ctx); err != nil {
+		return runtimeInfo{}, fmt.Errorf("functions: waiting for a session of %s: %w", redact.URL(c.Endpoint), err)
 	}
-	defer func() { <-known.asking }()
-	if runtime, ok := c.keptRuntime(); ok && !again { // another caller has asked meanwhile
+	defer func() { <-state.sessionLock }()
+	if runtime, ok := c.cachedRuntime(); ok && !refresh { // another goroutine has fetched a session meanwhile
 		return runtime, nil
 	}
-	asked := time.Now()
+
+	fetchedAt := time.Now()
 	var doc wire.RuntimeDocument
 	members := map[string]*string{"constraint": &doc.Constraint, "public_key": &doc.PublicKey, "session": &doc.Session}
-	says, err := c.do(ctx, http.MethodGet, c.runtimePath(), nil, members)
+	hostRevision, err := c.roundTrip(ctx, http.MethodGet, c.runtimePath(), nil, members)
 	if err != nil {
-		return runtimeSays{}, err
+		return runtimeInfo{}, err
 	}
-	// Told early and clearly instead of by a request that does not open.
+	// Report a wrong runtime here. Otherwise the caller would only learn that its request cannot be decrypted.
 	if doc.Constraint != c.Target.Runtime {
-		return runtimeSays{}, fmt.Errorf("%w: %s runs %q, the pinned runtime is %q", ErrWrongRuntime, redact.URL(c.Endpoint), doc.Constraint, c.Target.Runtime)
+		return runtimeInfo{}, fmt.Errorf("%w: %s runs %q, the pinned runtime is %q", ErrWrongRuntime, redact.URL(c.Endpoint), doc.Constraint, c.Target.Runtime)
 	}
 	raw, err := wire.ParseBase64("session", doc.Session)
 	if err != nil || len(raw) != wire.IDSize {
-		return runtimeSays{}, fmt.Errorf("%w: the session", ErrFormat)
+		return runtimeInfo{}, fmt.Errorf("%w: the session", ErrFormat)
 	}
-	known.mu.Lock()
-	defer known.mu.Unlock()
-	known.runtime, known.asked = &runtimeSays{session: Session(raw), revision: says}, asked
-	return *known.runtime, nil
+
+	state.mu.Lock()
+	defer state.mu.Unlock()
+	state.runtime = &runtimeInfo{session: Session(raw), revision: hostRevision}
+	state.runtimeFetchedAt = fetchedAt
+	return *state.runtime, nil
 }
 
-// takeTurn waits while another caller asks for a session. The host decides how long that takes, so a mutex would not do.
-func (k *knowledge) takeTurn(ctx context.Context) error {
+// lockSession acquires sessionLock, or fails when ctx ends. A mutex would not do, because the host decides how long another
+// goroutine holds the lock.
+func (s *clientState) lockSession(ctx context.Context) error {
 	select {
-	case k.asking <- struct{}{}:
+	case s.sessionLock <- struct{}{}:
 		return nil
-	default: // only a caller that has to wait gives up here
+	default: // ctx is checked only if the lock is taken
 	}
 	select {
-	case k.asking <- struct{}{}:
+	case s.sessionLock <- struct{}{}:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-// keptRuntime returns the host's last answer, if calls can still rely on it.
-func (c *Client) keptRuntime() (runtimeSays, bool) {
-	known := c.known()
-	known.mu.Lock()
-	defer known.mu.Unlock()
-	if known.runtime == nil || (c.Once && time.Since(known.asked) > wire.AskAgain) {
-		return runtimeSays{}, false
+// cachedRuntime returns the host's last description of its runtime, if calls can still rely on it.
+func (c *Client) cachedRuntime() (runtimeInfo, bool) {
+	state := c.sharedState()
+	state.mu.Lock()
+	defer state.mu.Unlock()
+	if state.runtime == nil || (c.Once && time.Since(state.runtimeFetchedAt) > wire.AskAgain) {
+		return runtimeInfo{}, false
 	}
-	return *known.runtime, true
+	return *state.runtime, true
 }
 
-// runtimePath names the project, so that a site can hand out a session of the host that serves it. It also names the newest known
-// version of the key, in case the host has not noticed a rotation. Older hosts ignore both.
+// runtimePath returns the path at which the client asks for a session. Its query names the project, so that the session comes
+// from the host that owns the project. It also names the newest known key version, in case the host has not noticed a
+// rotation. Older hosts ignore both.
 func (c *Client) runtimePath() string {
-	known := c.known()
-	known.mu.Lock()
-	defer known.mu.Unlock()
+	state := c.sharedState()
+	state.mu.Lock()
+	defer state.mu.Unlock()
 	query := url.Values{}
 	if c.Target.Project != (ProjectID{}) {
 		query.Set(wire.ProjectParameter, c.Target.Project.String())
@@ -105,26 +110,29 @@ func (c *Client) runtimePath() string {
 	return (&url.URL{Path: "/v1/runtime", RawQuery: query.Encode()}).String()
 }
 
-// forget has the next call ask for another session.
-func (c *Client) forget(runtime runtimeSays) {
-	known := c.known()
-	known.mu.Lock()
-	defer known.mu.Unlock()
-	if known.runtime != nil && known.runtime.session == runtime.session {
-		known.runtime = nil
+// forgetSession drops the given session from the cache, so that the next call fetches a new one.
+func (c *Client) forgetSession(runtime runtimeInfo) {
+	state := c.sharedState()
+	state.mu.Lock()
+	defer state.mu.Unlock()
+	if state.runtime != nil && state.runtime.session == runtime.session {
+		state.runtime = nil
 	}
 }
 
-// exchange sends one sealed request and opens its reply. seal returns the HTTP body for a key of the runtime. All calls, orders and
-// deployments go through here, so each error says whether the request has left the client.
-func (c *Client) exchange(ctx context.Context, path string, seal func(key []byte) (any, *mail.ReplyOpener, error)) (*wire.ReplyMessage, error) {
-	return c.exchangeBy(ctx, func(ctx context.Context, doc any) ([]byte, error) { return c.post(ctx, path, doc) }, seal)
+// sealer encrypts a request to a key of the runtime. It returns the HTTP body, and the opener for the reply.
+type sealer func(key []byte) (doc any, opener *mail.ReplyOpener, err error)
+
+// exchangeOverHTTP is exchangeWith for a request that is posted to path.
+func (c *Client) exchangeOverHTTP(ctx context.Context, path string, seal sealer) (*wire.ReplyMessage, error) {
+	post := func(ctx context.Context, doc any) ([]byte, error) { return c.postDocument(ctx, path, doc) }
+	return c.exchangeWith(ctx, post, seal)
 }
 
-// sender delivers the body of a request, and returns the sealed reply.
+// sender delivers the body of a request, and returns the encrypted reply.
 type sender func(ctx context.Context, doc any) ([]byte, error)
 
-// callSender sends a call in a frame if a connection is ready, and else over HTTP.
+// callSender returns a sender that sends a call in a frame if a connection is ready, and otherwise over HTTP.
 func (c *Client) callSender(to *Target, function string) sender {
 	return func(ctx context.Context, doc any) ([]byte, error) {
 		route := frames.RouteTo(c.HTTP, c.Endpoint, to.Project)
@@ -132,14 +140,17 @@ func (c *Client) callSender(to *Target, function string) sender {
 		if err != frames.ErrNotTaken {
 			return reply, err
 		}
-		if reply, err = c.post(ctx, to.callPath(function), doc); err == nil {
+		reply, err = c.postDocument(ctx, to.callPath(function), doc)
+		if err == nil {
 			route.Grow()
 		}
 		return reply, err
 	}
 }
 
-func (c *Client) exchangeBy(ctx context.Context, send sender, seal func(key []byte) (any, *mail.ReplyOpener, error)) (answer *wire.ReplyMessage, err error) {
+// exchangeWith encrypts and sends one request, and decrypts its reply. All calls, orders and deployments go through here, so
+// that each error says whether the request has left the client.
+func (c *Client) exchangeWith(ctx context.Context, send sender, seal sealer) (answer *wire.ReplyMessage, err error) {
 	sent := false
 	err = c.withKey(ctx, func(key []byte) error {
 		doc, opener, err := seal(key)
@@ -148,9 +159,10 @@ func (c *Client) exchangeBy(ctx context.Context, send sender, seal func(key []by
 		}
 		sent = true
 		reply, err := send(ctx, doc)
-		if err == nil {
-			answer, err = wire.OpenReply(opener, reply)
+		if err != nil {
+			return err
 		}
+		answer, err = wire.OpenReply(opener, reply)
 		return err
 	})
 	switch {
@@ -162,21 +174,21 @@ func (c *Client) exchangeBy(ctx context.Context, send sender, seal func(key []by
 	return nil, wire.NotSent(err)
 }
 
-func (c *Client) post(ctx context.Context, path string, doc any) ([]byte, error) {
+func (c *Client) postDocument(ctx context.Context, path string, doc any) ([]byte, error) {
 	raw, err := json.Marshal(doc)
 	if err != nil {
 		return nil, fmt.Errorf("functions: encoding the request: %w", err)
 	}
 	var reply string
-	if _, err := c.do(ctx, http.MethodPost, path, raw, map[string]*string{"reply": &reply}); err != nil {
+	if _, err := c.roundTrip(ctx, http.MethodPost, path, raw, map[string]*string{"reply": &reply}); err != nil {
 		return nil, err
 	}
 	return wire.ParseBase64("reply", reply)
 }
 
-// do exchanges one document, and returns the revision that the host says. A refusal
-// in the clear is a Problem.
-func (c *Client) do(ctx context.Context, method, path string, body []byte, members map[string]*string) (says uint64, err error) {
+// roundTrip sends one HTTP request, and parses the response into members. It returns the protocol revision that the host
+// states. An unencrypted refusal is returned as a *Problem.
+func (c *Client) roundTrip(ctx context.Context, method, path string, body []byte, members map[string]*string) (hostRevision uint64, err error) {
 	if c.Endpoint == "" {
 		return 0, fmt.Errorf("%w: set Endpoint", ErrConfig)
 	}
@@ -193,8 +205,11 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte, membe
 		return 0, fmt.Errorf("functions: asking %s: %w", redact.URL(c.Endpoint), err)
 	}
 	defer resp.Body.Close()
+
+	const maxPreallocation = 64 << 10 // the host could state any length
+	expected := int(max(0, min(resp.ContentLength, maxPreallocation)))
 	var raw bytes.Buffer
-	raw.Grow(int(max(0, min(resp.ContentLength, 64<<10))) + bytes.MinRead) // ReadFrom wants this much room to find the end
+	raw.Grow(expected + bytes.MinRead) // ReadFrom needs MinRead spare bytes to detect the end without growing
 	if _, err := raw.ReadFrom(io.LimitReader(resp.Body, wire.MaxDocument+1)); err != nil {
 		return 0, fmt.Errorf("functions: reading the response of %s: %w", redact.URL(c.Endpoint), err)
 	}
@@ -205,11 +220,14 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte, membe
 		}
 		return 0, err
 	}
-	if says, err = revision.Parse(resp.Header.Values(revision.Header)); err != nil {
+
+	hostRevision, err = revision.Parse(resp.Header.Values(revision.Header))
+	if err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrFormat, err)
 	}
-	if err = wire.ParseDocument(raw.Bytes(), members, true); err != nil && gateway.Explain(resp) != "" {
+	err = wire.ParseDocument(raw.Bytes(), members, true)
+	if err != nil && gateway.Explain(resp) != "" {
 		err = fmt.Errorf("%w: %s", ErrFormat, gateway.Explain(resp))
 	}
-	return says, err
+	return hostRevision, err
 }
