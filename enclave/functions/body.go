@@ -12,54 +12,55 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// A connection holds its own small buffer; what is larger comes out of a budget
-// for all, byte by byte as it arrives: declaring a body takes nothing. A body has a
-// deadline that its declared size prolongs. So connections that send slowly take
-// neither a call's permit nor memory, and those that send much cannot keep out
-// small calls.
-const bodyBytes = 64 << 20 // the budget
+// bodyBudgetBytes is the memory that all request bodies share. Each connection has a small buffer of its own. Bytes beyond
+// that are reserved from this budget as they arrive, so a large Content-Length alone reserves nothing. Slow senders therefore
+// hold neither a call's permit nor much memory, and large bodies cannot block small calls.
+const bodyBudgetBytes = 64 << 20 // the budget
 
+// bodyPace gives the deadline of a body, which grows with its declared size.
 var bodyPace = httpserver.Pace{Grace: 5 * time.Second, Rate: 256 << 10}
 
 var (
-	errLength  = errors.New("functions: the request needs a Content-Length")
-	errTimeout = errors.New("functions: timed out reading the request body")
-	errBodies  = errors.New("functions: the memory for request bodies is exhausted")
+	errNoContentLength = errors.New("functions: the request needs a Content-Length")
+	errBodyTimeout     = errors.New("functions: timed out reading the request body")
+	errBodyBudget      = errors.New("functions: the memory for request bodies is exhausted")
 )
 
-// readBody reads the whole body, at most maxDocument bytes. The caller gives its
-// bytes back with free, also after an error.
-func readBody(w http.ResponseWriter, r *http.Request, room *engine.Budget) (body []byte, free func(), err error) {
-	return readPaced(http.NewResponseController(w), http.MaxBytesReader(w, r.Body, wire.MaxDocument), r.ContentLength, wire.MaxDocument, room)
+// readBody reads the whole body, up to wire.MaxDocument bytes. The caller must call free to return the memory to the budget,
+// even after an error.
+func readBody(w http.ResponseWriter, r *http.Request, budget *engine.Budget) (body []byte, free func(), err error) {
+	limited := http.MaxBytesReader(w, r.Body, wire.MaxDocument)
+	return readPaced(http.NewResponseController(w), limited, r.ContentLength, wire.MaxDocument, budget)
 }
 
-// readPaced is readBody for any transport.
-func readPaced(control interface{ SetReadDeadline(time.Time) error }, from io.Reader, length, most int64, room *engine.Budget) (body []byte, free func(), err error) {
-	taken := int64(0)
-	free = func() { room.Release(taken) }
+type readDeadliner interface{ SetReadDeadline(time.Time) error }
+
+// readPaced is like readBody, for any transport. The body has the declared length, which must not exceed limit.
+func readPaced(control readDeadliner, from io.Reader, length, limit int64, budget *engine.Budget) (body []byte, free func(), err error) {
+	reserved := int64(0)
+	free = func() { budget.Release(reserved) }
 	if length < 0 {
-		return nil, free, errLength
+		return nil, free, errNoContentLength
 	}
-	// Writers without deadlines are those of tests.
+	// Only the response writers of tests do not support deadlines.
 	_ = control.SetReadDeadline(time.Now().Add(bodyPace.Time(length)))
-	body, err = httpserver.ReadBounded(from, length, most, func(more int64) bool {
-		if !room.Reserve(more) {
+	body, err = httpserver.ReadBounded(from, length, limit, func(more int64) bool {
+		if !budget.Reserve(more) {
 			return false
 		}
-		taken += more
+		reserved += more
 		return true
 	})
 	switch {
 	case err == nil:
-		// The connection is now watched for the caller going away, which must not end
-		// with the body's deadline.
+		// From now on, the server reads from the connection only to detect a disconnect. The body's deadline must not end that read.
 		_ = control.SetReadDeadline(time.Time{})
 	case errors.Is(err, httpserver.ErrTooLarge):
-		err = fmt.Errorf("%w: the body has %d bytes, and the limit is %d", ErrTooLarge, length, most)
+		err = fmt.Errorf("%w: the body has %d bytes, and the limit is %d", ErrTooLarge, length, limit)
 	case errors.Is(err, httpserver.ErrSlow):
-		err = errTimeout
+		err = errBodyTimeout
 	case errors.Is(err, httpserver.ErrNoRoom):
-		err = errBodies
+		err = errBodyBudget
 	default:
 		err = fmt.Errorf("%w: %w", ErrFormat, err)
 	}

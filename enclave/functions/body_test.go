@@ -146,7 +146,7 @@ func TestLargeBodiesDoNotKeepOutSmallOnes(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.deploy("p", "v1", 1)
-	if !w.host.bodies.Reserve(bodyBytes) {
+	if !w.host.bodies.Reserve(bodyBudgetBytes) {
 		t.Fatal("bytes are taken while nothing runs")
 	}
 	c := w.client("p", "v1")
@@ -157,7 +157,7 @@ func TestLargeBodiesDoNotKeepOutSmallOnes(t *testing.T) {
 	if p, ok := errors.AsType[*Problem](err); !ok || p.Code != CodeBusy || p.Status != http.StatusServiceUnavailable {
 		t.Errorf("a large call: %v, want busy", err)
 	}
-	w.host.bodies.Release(bodyBytes)
+	w.host.bodies.Release(bodyBudgetBytes)
 	if got := call(t, c, "echo", strings.Repeat("x", 200_000)); len(got) != 200_004 {
 		t.Errorf("a large call afterwards: %d bytes", len(got))
 	}

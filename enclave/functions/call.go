@@ -9,15 +9,18 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// Call answers one sealed call of a function. The other arguments came beside it in the clear. An error is for the machine's host, and means that
-// nothing ran. Every other outcome is in the sealed reply. Call runs the function on this Host; only [Host.Handler] relays to a project's owner.
+// Call answers one encrypted function call. The other arguments are the values that came with it in the clear. An error is
+// visible to the untrusted host, and means that nothing ran. Every other outcome is in the encrypted reply.
+//
+// Call runs the function on this Host. Only [Host.Handler] relays a call to the host that owns the project.
 func (h *Host) Call(ctx context.Context, id ProjectID, function string, code CodeHash, sealed []byte) ([]byte, error) {
 	return h.call(ctx, wire.ProjectID(id), function, wire.CodeHash(code), sealed)
 }
 
-// call is the way of one call through a host.
+// call implements Call. It shows all steps of a call through a host.
 func (h *Host) call(ctx context.Context, id wire.ProjectID, function string, code wire.CodeHash, sealed []byte) ([]byte, error) {
-	// 1. The request opens only for this runtime, project, function and code. So the names in the clear are the caller's.
+	// 1. Decrypt. This succeeds only for this runtime, project, function and code, so it also authenticates the values that
+	// came in the clear.
 	if err := wire.CheckFunction(function); err != nil {
 		return nil, err
 	}
@@ -30,28 +33,35 @@ func (h *Host) call(ctx context.Context, id wire.ProjectID, function string, cod
 		h.calls.Called(refused.Code, 0)
 		return wire.SealReply(sealer, wire.ReplyOf(refused), r.CallMessage)
 	}
-	if r.CallMessage, err = wire.ParseRequest[wire.CallMessage](body); err != nil {
+	r.CallMessage, err = wire.ParseRequest[wire.CallMessage](body)
+	if err != nil {
 		return refuse(wire.RefuseRequest(err, wire.CodeBadArguments, "the encrypted call is malformed"))
 	}
 
-	// 2. The project gets as many permits as are left for others, and at most half. An invented project gets no place among the open ones.
+	// 2. Acquire the project. It may use as many permits as are left for other projects, and at most half of all. A project id
+	// that does not exist must not displace an open project, so it is not acquired.
 	known, err := h.pool.Known(ctx, id)
 	if err != nil {
 		return nil, fmt.Errorf("functions: looking for the project: %w", err)
 	}
 	var p *project.Project
 	if known {
-		if p, err = h.pool.Acquire(ctx, id, max(1, min(h.cfg.MaxCalls/2, 1+cap(h.permits)-len(h.permits)))); err != nil {
+		freePermits := cap(h.permits) - len(h.permits)
+		maxUses := max(1, min(h.cfg.MaxCalls/2, 1+freePermits))
+		p, err = h.pool.Acquire(ctx, id, maxUses)
+		if err != nil {
 			return nil, err
 		}
 		defer p.Release()
 	}
 
-	// 3. The invocation is taken before any other refusal. So a refused call never runs, also if the machine's host delivers it again later.
-	// A question about a result changes nothing, and needs no session.
+	// 3. Consume the invocation id, before any other refusal. So a refused call never runs, even if the untrusted host delivers
+	// it again later. A query for a result changes nothing, and needs no session.
 	if len(r.Result) == 0 {
-		refused, ours := h.pool.Site().Take(ctx, r.Session, deliveryOf(r.Invocation, code), r.Later)
-		r.Foreign = known && ours && refused != nil && refused.Code == wire.CodeStaleSession // a project without data may run it all the same
+		refused, sameRuntime := h.pool.Site().Take(ctx, r.Session, deliveryID(r.Invocation, code), r.Later)
+		staleSession := refused != nil && refused.Code == wire.CodeStaleSession
+		// A project without data may still run a call whose session comes from another process of this runtime.
+		r.Foreign = known && sameRuntime && staleSession
 		if refused != nil && !r.Foreign {
 			return refuse(refused)
 		}
@@ -63,12 +73,13 @@ func (h *Host) call(ctx context.Context, id wire.ProjectID, function string, cod
 	// 4. The project checks the call, runs it, and waits for its commit.
 	reply := p.Call(ctx, r)
 
-	// 5. Only the caller can open the reply.
+	// 5. Encrypt the reply, so that only the caller can read it.
 	return wire.SealReply(sealer, reply, r.CallMessage)
 }
 
-// deliveryOf names a sealed call. A client that is told of other code makes the same invocation for that code.
-func deliveryOf(invocation wire.Invocation, code wire.CodeHash) wire.Invocation {
+// deliveryID returns the id under which a call is consumed. It includes the code hash, because a client that learns that
+// other code is deployed retries with the same invocation id for that code.
+func deliveryID(invocation wire.Invocation, code wire.CodeHash) wire.Invocation {
 	sum := sha256.Sum256(append(code[:], invocation[:]...))
 	return wire.Invocation(sum[:])
 }

@@ -21,113 +21,119 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// KeySource gives the runtime the keys that the key service binds to its own
-// measurement. Purposes are those of the key service: "x25519" gives the raw
-// private key, "raw/32" and "aes-256" give 32 bytes.
+// KeySource gives the runtime the keys that the key service binds to the runtime's measurement. The purposes are those of the
+// key service: "x25519" returns a raw private key, and "raw/32" and "aes-256" return 32 bytes.
 type KeySource interface {
 	Key(ctx context.Context, name, purpose string) (secret.Key, error)
 }
 
-// Config assembles a Host. Fields without a default are required.
+// Config configures a Host. Fields without a default are required.
 //
-// Code behind a field, other than Runner, must undo its runtime.LockOSThread before it returns. Otherwise Go ends a process that was
-// built with the tag aot, because calls share coroutines.
+// If a callback or interface in a field other than Runner calls runtime.LockOSThread, it must unlock the thread before it
+// returns. Otherwise Go terminates a process that was built with the tag aot, because calls share coroutines.
 type Config struct {
-	// Keys is where all keys come from.
+	// Keys is the source of all keys.
 	Keys KeySource
-	// Runtime is the canonical constraint of this runtime, to which Keys binds
-	// them; callers and deployments name it.
+	// Runtime is the canonical constraint of this runtime, to which Keys binds its keys. Calls and deployments name it.
 	Runtime string
-	// KeyStatement is a JSON document in which the key service states the public key
-	// of the invocation key, for callers who cannot ask it: browsers. Default: none.
+	// KeyStatement is the key service's signed JSON statement of the public invocation key. It is for callers that cannot ask
+	// the key service, such as browsers. Default: none.
 	KeyStatement json.RawMessage
 	// Runner runs the bundles.
 	Runner Runner
-	// Python lists folders with Python interpreters, called claviger-python*.tar.gz. The folders need no trust, because code names its
-	// interpreter by a hash. Only a project's first deployment with an interpreter needs the file.
+	// Python lists folders that contain Python interpreters, named claviger-python*.tar.gz. The folders need not be trusted,
+	// because code names its interpreter by a hash. Only a project's first deployment with an interpreter needs the file.
 	Python []string
-	// Files holds the projects' stores, two files and a lock each.
+	// Files holds the projects' stores. Each store has two files and a lock.
 	Files persist.Files
-	// Table holds the stores instead, where several Hosts serve the same projects. Files then has only what this Host keeps to be
-	// faster. The limits are for all Hosts of a Table, except DiskBytes.
+	// Table is a database that holds the stores instead, so that several Hosts can serve the same projects. Files then holds only
+	// this Host's caches. The limits apply to all Hosts of a Table together, except DiskBytes.
 	Table persist.Table
-	// Address is the URL at which the other Hosts of the Table reach the Handler of this one, and no other.
+	// Address is the URL at which the other Hosts of the Table reach this Host's Handler. It must lead to this Host only.
 	Address string
-	// Peers sends requests to them: default one without a proxy.
+	// Peers sends requests to the other Hosts. Default: a transport without a proxy.
 	Peers http.RoundTripper
-	// Registers gives the freshness register of a project's store. Each project
-	// needs its own. Nil says that there are none yet: then only stores open that never had one.
+	// Registers returns the rollback register of a project's store. Each project needs its own. A nil result means that the
+	// cluster has no registers yet, and then only stores that never had one can be opened.
 	Registers func(ProjectID) persist.Register
-	// NoFreshnessUnsafe must be set when Registers is nil. It accepts that the
-	// machine's host can bring back an older state of a project, its deployment
-	// included. Callers who have seen a newer one are then refused.
+	// NoFreshnessUnsafe must be set if Registers is nil. It accepts that the untrusted host can roll back a project, including
+	// its deployment. Calls from clients that have seen a newer state are then refused.
 	NoFreshnessUnsafe bool
-	// Owners are the Ed25519 public keys whose deployments are taken. No owners,
-	// no deployments, unless OpenToAnyOwner. Who writes the list decides who may
-	// use this machine, and about nothing else: it is not what keeps projects
-	// apart, and projects already here go on when their owner leaves the list.
+	// Owners are the Ed25519 public keys whose deployments are accepted. If it is empty, nobody can deploy, unless OpenToAnyOwner
+	// is set. The list only decides who may use this machine. The isolation of projects does not depend on it, and existing
+	// projects keep running when their owner is removed from it.
 	Owners []ed25519.PublicKey
-	// OpenToAnyOwner takes deployments of whoever has a key, up to the quotas:
-	// every stranger may then fill them. Owners must be empty.
+	// OpenToAnyOwner accepts deployments that are signed with any key, so anybody can use up the quotas. Owners must be empty.
 	OpenToAnyOwner bool
-	// Budget is where the bytes of all that is kept between calls come from:
-	// snapshots of programs, open stores, idle instances of the Runner if it
-	// shares the budget. At least ProjectBytes, up to 64 MiB, and one program must fit. Default:
-	// one of its own with 512 MiB.
+	// Budget limits the memory of everything that is kept between calls: snapshots of programs, open stores, and the Runner's
+	// idle instances if it shares the budget. It must fit one program, plus ProjectBytes or 64 MiB, whichever is less.
+	// Default: a separate budget of 512 MiB.
 	Budget *engine.Budget
-	// ProjectBytes bounds the data of one project, code included, as persist
-	// accounts for it: default 64 MiB. Of more than that the rest is on the disk. Its files may take four times as
-	// much and 32 MiB, because old and new are beside each other for a while.
+	// ProjectBytes bounds the data of one project, including its code, as package persist counts it. Default: 64 MiB. Data beyond
+	// 64 MiB is kept only on disk. The project's files may use four times ProjectBytes plus 32 MiB, because old and new data
+	// coexist for a while.
 	ProjectBytes int64
-	// DiskBytes bounds the files of all projects: default 8 GiB.
+	// DiskBytes bounds the files of all projects. Default: 8 GiB.
 	DiskBytes int64
-	// TableBytes bounds the data of all projects in the Table. Each project counts with its size rounded up to a power of two. Default: none,
-	// other than what the Table has room for.
+	// TableBytes bounds the data of all projects in the Table. Each project counts with its size rounded up to a power of two.
+	// Default: only the capacity of the Table.
 	//
-	// A database keeps replaced pages for ten minutes. So one project may write about TableBytes in that time, or DiskBytes without it, and
-	// at least what its files could take. The first 32 KiB of each commit do not count. Further writes are refused as busy.
+	// It also limits writes, because a database keeps replaced pages for ten minutes. In that time, one project may write about
+	// TableBytes (or DiskBytes, if TableBytes is zero), and at least as much as its files could use. The first 32 KiB of each
+	// commit do not count. Further writes are refused as busy.
 	TableBytes int64
-	// MaxProjects bounds how many projects there are: default 256. Those beyond
-	// it that are here already stay.
+	// MaxProjects bounds the number of projects. Existing projects beyond the limit are kept. Default: 256.
 	MaxProjects int
-	// MaxOpen bounds how many projects are open at once; the longest unused are
-	// closed. Default 64.
+	// MaxOpen bounds how many projects are open at once. The least recently used ones are closed. Default: 64.
 	MaxOpen int
-	// MaxCalls bounds the calls in flight; others are refused as busy. One project
-	// gets as many as are left for others, at most half. Default 64.
+	// MaxCalls bounds the calls in flight. Further calls are refused as busy. One project may have as many calls as are left
+	// for other projects, and at most half of MaxCalls. Default: 64.
 	MaxCalls int
-	// Egress is the way out for functions that call fetch: default none. A project gets
-	// as far as its own list says.
+	// Egress is the HTTP client for functions that call fetch. A project can reach only the origins in its own list. Default: none.
 	Egress *egress.Client
-	// Largest are the most that a project may ask for in its Settings: default
-	// DefaultLimits. If it is set, the Runner has to allow it, as Limits.Engine says.
+	// Largest are the highest limits that a project may request in its Settings. If it is set, the Runner must allow them; see
+	// Limits.Engine. Default: DefaultLimits.
 	Largest Limits
-	// Registerer gets the metrics: default none.
+	// Registerer receives the metrics. Default: none.
 	Registerer prometheus.Registerer
-	// Clock is what functions see as the time: default time.Now. Nothing here
-	// depends on it.
+	// Clock returns the time that functions see. No guarantee of the Host depends on it. Default: time.Now.
 	Clock func() time.Time
-	// Logger gets what the machine's host may know: default none.
+	// Logger receives only information that the untrusted host may know. Default: none.
 	Logger *slog.Logger
 }
 
-func (c *Config) withDefaults() (Config, error) {
-	d := *c
-	for name, missing := range map[string]bool{
-		"Keys": d.Keys == nil, "Runner": d.Runner == nil, "Files": d.Files == nil,
-		"Address, for a Table":                 (d.Table == nil) != (d.Address == ""),
-		"Runtime (1 to 4096 bytes)":            len(d.Runtime) == 0 || len(d.Runtime) > MaxRuntime,
-		"Registers, or NoFreshnessUnsafe":      (d.Registers == nil) != d.NoFreshnessUnsafe,
-		"Owners, or OpenToAnyOwner (not both)": d.OpenToAnyOwner && len(d.Owners) > 0,
-		"Owners (Ed25519 public keys)":         slices.ContainsFunc(d.Owners, func(k ed25519.PublicKey) bool { return len(k) != ed25519.PublicKeySize }),
-		"limits that are not negative":         d.ProjectBytes < 0 || d.DiskBytes < 0 || d.TableBytes < 0 || d.MaxProjects < 0 || d.MaxOpen < 0 || d.MaxCalls < 0,
+func (c *Config) check() error {
+	badOwnerKey := slices.ContainsFunc(c.Owners, func(k ed25519.PublicKey) bool { return len(k) != ed25519.PublicKeySize })
+	negativeLimit := min(c.ProjectBytes, c.DiskBytes, c.TableBytes) < 0 || min(c.MaxProjects, c.MaxOpen, c.MaxCalls) < 0
+	for _, field := range []struct {
+		name    string
+		invalid bool
+	}{
+		{"Keys", c.Keys == nil},
+		{"Runner", c.Runner == nil},
+		{"Files", c.Files == nil},
+		{"Address, for a Table", (c.Table == nil) != (c.Address == "")},
+		{"Runtime (1 to 4096 bytes)", len(c.Runtime) == 0 || len(c.Runtime) > MaxRuntime},
+		{"Registers, or NoFreshnessUnsafe", (c.Registers == nil) != c.NoFreshnessUnsafe},
+		{"Owners, or OpenToAnyOwner (not both)", c.OpenToAnyOwner && len(c.Owners) > 0},
+		{"Owners (Ed25519 public keys)", badOwnerKey},
+		{"limits that are not negative", negativeLimit},
 	} {
-		if missing {
-			return d, fmt.Errorf("%w: set %s", ErrConfig, name)
+		if field.invalid {
+			return fmt.Errorf("%w: set %s", ErrConfig, field.name)
 		}
 	}
-	if err := wire.CheckLimits(wire.Limits(d.Largest)); err != nil {
-		return d, fmt.Errorf("%w: Largest: %w", ErrConfig, err)
+	if err := wire.CheckLimits(wire.Limits(c.Largest)); err != nil {
+		return fmt.Errorf("%w: Largest: %w", ErrConfig, err)
+	}
+	return nil
+}
+
+// withDefaults checks the configuration, and returns a copy with the defaults filled in.
+func (c *Config) withDefaults() (Config, error) {
+	d := *c
+	if err := d.check(); err != nil {
+		return d, err
 	}
 	d.ProjectBytes = cmp.Or(d.ProjectBytes, 64<<20)
 	d.DiskBytes = cmp.Or(d.DiskBytes, 8<<30)
@@ -136,8 +142,9 @@ func (c *Config) withDefaults() (Config, error) {
 	if d.Budget == nil {
 		d.Budget = engine.NewBudget(512 << 20)
 	}
-	if most := min(project.MostPages, d.ProjectBytes) + project.StoreBytes + 2*d.Runner.Largest(); d.Budget.Limit() < most {
-		return d, fmt.Errorf("%w: a Budget of %d bytes is too small for one project, which needs %d", ErrConfig, d.Budget.Limit(), most)
+	needed := min(project.MostPages, d.ProjectBytes) + project.StoreBytes + 2*d.Runner.Largest()
+	if d.Budget.Limit() < needed {
+		return d, fmt.Errorf("%w: a Budget of %d bytes is too small for one project, which needs %d", ErrConfig, d.Budget.Limit(), needed)
 	}
 	d.MaxCalls = cmp.Or(d.MaxCalls, 64)
 	if d.Clock == nil {
@@ -149,7 +156,7 @@ func (c *Config) withDefaults() (Config, error) {
 	return d, nil
 }
 
-// Runner loads bundles. NewRunner makes one of the JavaScript engine.
+// Runner loads bundles. NewRunner returns one that uses the JavaScript engine.
 type Runner interface {
 	project.Runner
 	Load(ctx context.Context, code []byte) (Program, error)
@@ -158,7 +165,7 @@ type Runner interface {
 // Program is a loaded bundle. Every call starts from the same state.
 type Program interface{ project.Program }
 
-// NewRunner adapts the engine. The caller closes the engine after the Host. Both should share a budget.
+// NewRunner returns a Runner that uses e. The caller closes the engine after the Host. Both should share one budget.
 func NewRunner(e *engine.Engine) Runner { return engineRunner{project.EngineRunner{Engine: e}} }
 
 type engineRunner struct{ project.EngineRunner }

@@ -12,10 +12,15 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// maxFrame is the largest sealed call with its names. A larger frame could be relayed as a document that its owner does not read.
+// maxFrame is the size of the largest encrypted call with its code hash and function name. A larger frame, once relayed as a
+// JSON document, could exceed what the owning host reads.
 const maxFrame = mail.MaxSealed + 1<<10
 
-var errNoFrames = &wire.Problem{Status: http.StatusBadRequest, Code: wire.CodeBadRequest, Detail: "this request cannot be upgraded to " + frames.Protocol + "; send calls with POST"}
+var errNoFrames = &wire.Problem{
+	Status: http.StatusBadRequest,
+	Code:   wire.CodeBadRequest,
+	Detail: "this request cannot be upgraded to " + frames.Protocol + "; send calls with POST",
+}
 
 // serveFrames upgrades a connection for the calls of one project.
 func (s server) serveFrames(w http.ResponseWriter, r *http.Request) error {
@@ -24,10 +29,11 @@ func (s server) serveFrames(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	serve := func(ctx context.Context, u *httpserver.Upgraded) {
-		if _, ours := s.host.cfg.Runner.(engineRunner); ours { // another Runner might lock this goroutine to its thread
-			var leave func()
-			ctx, leave = s.host.stacks.Use(ctx)
-			defer leave()
+		// Share coroutine stacks only with the built-in Runner. Another Runner might lock this goroutine to its thread.
+		if _, builtIn := s.host.cfg.Runner.(engineRunner); builtIn {
+			var release func()
+			ctx, release = s.host.stacks.Use(ctx)
+			defer release()
 		}
 		frames.Serve(ctx, u, func(ctx context.Context, c *frames.Call) {
 			if err := s.serveFrame(ctx, id, c); err != nil {
@@ -47,34 +53,37 @@ func (s server) serveFrame(ctx context.Context, id wire.ProjectID, c *frames.Cal
 	if err != nil {
 		return err
 	}
-	r := &frameRequest{server: s, answer: c, project: id}
-	if r.code, r.function, r.sealed, err = frames.ParseCall(body); err != nil {
+	r := &frameRequest{server: s, frame: c, project: id}
+	r.code, r.function, r.sealed, err = frames.ParseCall(body)
+	if err != nil {
 		return err
 	}
 	c.Watch()
 	return s.dispatch(ctx, id, r)
 }
 
-// frameRequest is a call in a frame.
+// frameRequest is a request that has arrived in a frame.
 type frameRequest struct {
 	server
-	answer   *frames.Call
+	frame    *frames.Call
 	project  wire.ProjectID
 	code     wire.CodeHash
 	function string
 	sealed   []byte
 }
 
-// relay sends the call over HTTP, which owners of every release take.
-func (f *frameRequest) relay(ctx context.Context, id wire.ProjectID) (bool, error) {
-	if at, _ := f.host.pool.SiteOf(id); !at.Elsewhere(ctx, id) {
+// tryRelay relays the call over HTTP, which hosts of every software release accept.
+func (f *frameRequest) tryRelay(ctx context.Context, id wire.ProjectID) (bool, error) {
+	if projectSite, _ := f.host.pool.SiteOf(id); !projectSite.Elsewhere(ctx, id) {
 		return false, nil
 	}
-	beyond := max(0, 2*int64(len(f.sealed))-httpserver.Own) // for the document
-	if !f.host.bodies.Reserve(beyond) {
-		return false, errBodies
+	// Reserve memory for the JSON document, as far as it exceeds the connection's own allowance.
+	extra := max(0, 2*int64(len(f.sealed))-httpserver.Own)
+	if !f.host.bodies.Reserve(extra) {
+		return false, errBodyBudget
 	}
-	defer f.host.bodies.Release(beyond)
+	defer f.host.bodies.Release(extra)
+
 	body, err := json.Marshal(wire.CallDocument{CodeHash: f.code.String(), Request: f.sealed})
 	if err != nil {
 		return false, err
@@ -83,16 +92,16 @@ func (f *frameRequest) relay(ctx context.Context, id wire.ProjectID) (bool, erro
 	if err != nil {
 		return false, err
 	}
-	return f.server.relay(f.answer, r, id, body)
+	return f.server.relayToOwner(f.frame, r, id, body)
 }
 
 func (f *frameRequest) run(ctx context.Context) ([]byte, error) {
-	reply, _, err := f.call(ctx, f.project, f.function, f.code, f.sealed)
+	reply, _, err := f.callLocally(ctx, f.project, f.function, f.code, f.sealed)
 	return reply, err
 }
 
 func (f *frameRequest) writeReply(reply []byte, deadline time.Time) error {
-	_ = f.answer.SetWriteDeadline(deadline)
-	f.answer.Reply(reply)
+	_ = f.frame.SetWriteDeadline(deadline)
+	f.frame.Reply(reply)
 	return nil
 }

@@ -132,10 +132,10 @@ func TestFramesCarryLargeBodies(t *testing.T) {
 				t.Errorf("the result has %d bytes", len(got))
 			}
 		})
-		if n := w.host.bodies.Used(); n != 0 || !w.host.bodies.Reserve(bodyBytes) {
+		if n := w.host.bodies.Used(); n != 0 || !w.host.bodies.Reserve(bodyBudgetBytes) {
 			t.Fatalf("%d bytes are still taken", n)
 		}
-		defer w.host.bodies.Release(bodyBytes)
+		defer w.host.bodies.Release(bodyBudgetBytes)
 		s.expect(t, "without room for bodies", 2, 0, func() {
 			call(t, c, "echo", "small")
 			if _, err := c.Call(t.Context(), "echo", args(large)); !errors.Is(err, ErrBusy) {

@@ -18,152 +18,193 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
-// HeirRegister is the register by which people hand the projects of a runtime that is one build to a policy. It belongs to the constraint of the
-// build, and holds the policy's id. Only the cluster's operators can write it.
+// HeirRegister is the name of the register in which operators name the policy that inherits the projects of a single build.
+// The register belongs to the build's constraint, and holds the policy's id. Only the cluster's operators can write it.
 const HeirRegister = "enclave/functions/readable-by-policy"
 
-// Binding is what the projects of a runtime are bound to.
+// Binding is a runtime constraint, together with the keys and registers that belong to it.
 type Binding struct {
-	Runtime string // constraint
+	Runtime string // the constraint
 	Keys    KeySource
-	// Registers gives the freshness register of a project's store, as in Config. It is nil for a host without.
+	// Registers returns the rollback register of a project's store, as in Config. It is nil for a host without registers.
 	Registers func(ProjectID) persist.Register
 }
 
-// Handover gives the projects of a runtime that is one build to a runtime that people have named. Only the build can do it, before it makes a
-// Host. Everything goes along: data, code, settings, accepted calls and results, logs, and the keys that functions encrypt with. The key of a
-// version of the code goes along if that version is in force, was in force, or has data.
+// Handover migrates projects from the keys of a single build to the keys of a policy that operators have named. Only that
+// build can do it, and it must do so before it creates a Host.
+//
+// Everything is migrated: data, code, settings, asynchronous calls and their results, logs, and the keys that functions
+// encrypt with. The key of a code version is migrated if that version is deployed, was deployed, or has data.
 type Handover struct {
 	Files    persist.Files
-	From, To Binding // the registers of From are persist.RemovableRegisters
-	// Copied gives another register of From for each project; nil without registers.
+	From, To Binding // the registers of From must implement persist.RemovableRegister
+	// Copied returns a second register of From for each project, which holds the digest of the project's copy. It is nil if From
+	// has no registers.
 	Copied func(ProjectID) persist.Register
-	// Table, if it is set, has projects of From, too. They come into Files, which needs room for all of them. The Host of To moves them back. All
-	// Hosts of the Table must have ended, and only one Handover may run.
+	// Table, if it is set, also holds projects of From. They are migrated into Files, which needs space for all of them, and the
+	// Host of To later migrates them back. All Hosts of the Table must have stopped, and only one Handover may run.
 	Table  persist.Table
 	Logger *slog.Logger
 }
 
-const handoverCache = 8 << 20 // bytes
+const handoverCacheBytes = 8 << 20
 
-// handover is one run of a Handover.
-type handover struct {
+// handoverRun is the state of one call of Handover.Run.
+type handoverRun struct {
 	*Handover
 	from, to    catalog.Config
 	moved, left int
 }
 
-// Run moves what belongs to From. It can be stopped anywhere, and goes on when it is called again. Left is how many projects could not move; the
-// log says why.
+// Run migrates the projects that belong to From. It can be interrupted at any point, and resumes when it is called again.
+// It returns how many projects it has migrated, and how many it could not. The log gives the reasons.
 func (h *Handover) Run(ctx context.Context) (moved, left int, err error) {
 	if h.From.Registers != nil && h.To.Registers == nil {
 		return 0, 0, fmt.Errorf("%w: projects with rollback registers need To.Registers", ErrConfig)
 	}
-	pages := persist.NewCache(handoverCache)
-	r := &handover{
+	pages := persist.NewCache(handoverCacheBytes)
+	r := &handoverRun{
 		Handover: h,
 		from:     catalog.Config{Keys: workloadkeys.Of(h.From.Keys), Registers: byWireID(h.From.Registers), Pages: pages},
 		to:       catalog.Config{Keys: workloadkeys.Of(h.To.Keys), Registers: byWireID(h.To.Registers), Pages: pages},
 	}
 	keys, err := keyring.Open(ctx, r.to.Keys)
-	if err == nil && h.Table != nil {
-		err = r.emptyTable(ctx)
+	if err != nil {
+		return 0, 0, err
 	}
-	if err == nil {
-		err = r.moveFiles(ctx, catalog.NewEntryFiles(h.Files, keys))
+	if h.Table != nil {
+		if err := r.drainTable(ctx); err != nil {
+			return r.moved, r.left, err
+		}
 	}
+	err = r.moveFiles(ctx, catalog.NewEntryFiles(h.Files, keys))
 	return r.moved, r.left, err
 }
 
-// count notes what has become of a project, and reports whether it is left.
-func (r *handover) count(ctx context.Context, id wire.ProjectID, err error) (left bool) {
+// recordOutcome counts and logs the result of one project's handover. It reports whether the project was left behind.
+func (r *handoverRun) recordOutcome(ctx context.Context, id wire.ProjectID, err error) (left bool) {
 	switch {
 	case errors.Is(err, persist.ErrNotFound):
 		return false
 	case ctx.Err() != nil:
+		return err != nil // an interruption is neither counted nor logged
 	case err != nil:
 		r.left++
 		r.Logger.Error("a project could not be handed over to the policy; restart this build to retry", "project", id.String(), "error", err)
-	default:
-		r.moved++
-		r.Logger.Info("a project was handed over to the policy: make a new backup, because older backups can no longer be opened", "project", id.String(), "policy", r.To.Runtime)
+		return true
 	}
-	return err != nil
+	r.moved++
+	r.Logger.Info("a project was handed over to the policy: make a new backup, because older backups can no longer be opened",
+		"project", id.String(), "policy", r.To.Runtime)
+	return false
 }
 
-func (r *handover) moveFiles(ctx context.Context, entries *catalog.EntryFiles) error {
-	ids, err := catalog.ReadList(r.Files)
+// moveFiles hands over the projects whose stores are in files. The entries are those of the new runtime's catalog.
+func (r *handoverRun) moveFiles(ctx context.Context, entries *catalog.EntryFiles) error {
+	ids, listErr := catalog.ReadList(r.Files)
 	for _, id := range ids {
-		there, err := persist.Exists(r.Files, catalog.StoreName(id))
-		if (err == nil && !there) || entries.Read(id) != nil { // the new runtime has opened a project that has an entry
+		exists, existsErr := persist.Exists(r.Files, catalog.StoreName(id))
+		if existsErr == nil && !exists {
 			continue
 		}
-		named, nerr := catalog.NamedInFiles(r.Files, id)
-		if err = cmp.Or(err, nerr); err == nil {
-			err = r.of(id, named).Move(ctx)
+		if entries.Read(id) != nil {
+			continue // the new runtime has already opened this project
 		}
-		if !errors.Is(err, persist.ErrWrongKey) { // else it does not belong to From, or it was moved before
-			r.count(ctx, id, err)
+		named, namedErr := catalog.NamedInFiles(r.Files, id)
+		if err := cmp.Or(existsErr, namedErr); err != nil {
+			r.recordOutcome(ctx, id, err)
+			continue
 		}
+		err := r.newStoreHandover(id, named).Move(ctx)
+		if errors.Is(err, persist.ErrWrongKey) {
+			continue // the project does not belong to From, or was handed over before
+		}
+		r.recordOutcome(ctx, id, err)
 	}
-	return cmp.Or(err, ctx.Err())
+	return cmp.Or(listErr, ctx.Err())
 }
 
-// of returns the handover of one project in files.
-func (r *handover) of(id, named wire.ProjectID) *stores.Handover {
+// newStoreHandover prepares the handover of one project in files. The id named appears in the names of the project's key
+// and register. It differs from id if the project is a branch.
+func (r *handoverRun) newStoreHandover(id, named wire.ProjectID) *stores.Handover {
 	s := &stores.Handover{
-		From: r.from.StoreOptions(catalog.StoreName(id), named), To: r.to.StoreOptions(catalog.StoreName(id), named),
-		Arriving: arrivingFiles{r.Files}, Arrive: func(file string) error { return r.Files.Rename(arriving+file, file) },
+		From:     r.from.StoreOptions(catalog.StoreName(id), named),
+		To:       r.to.StoreOptions(catalog.StoreName(id), named),
+		Arriving: arrivingFiles{r.Files},
+		Arrive:   func(file string) error { return r.Files.Rename(arrivingPrefix+file, file) },
 		Begin: func(ctx context.Context, to *persist.Map) error {
 			return to.Update(ctx, func(tx *persist.Tx) error { return tx.Put([]byte(records.KeyHalf), nil) })
 		},
-		End: func(ctx context.Context, to *persist.Map) error { return r.complete(ctx, to, id, named) },
+		End: func(ctx context.Context, to *persist.Map) error { return r.completeCopy(ctx, to, id, named) },
 	}
-	if s.From.Files, s.To.Files = r.Files, r.Files; r.Copied != nil {
+	s.From.Files = r.Files
+	s.To.Files = r.Files
+	if r.Copied != nil {
 		s.Copied = r.Copied(ProjectID(named))
 	}
 	return s
 }
 
-// complete adds to a copy what only the old runtime can get, and makes it whole.
-func (r *handover) complete(ctx context.Context, to *persist.Map, id, named wire.ProjectID) error {
-	keys := map[string]string{} // keys in the store → names of keys in the cluster
-	var d wire.Deployment       // in force
-	var receipt []byte
-	err := to.View(ctx, func(tx *persist.Tx) error {
-		codes, err := records.Codes(tx)
-		for code := range codes {
-			keys[string(records.CodeKeyCopy(code))] = records.CodeKeyName(id, code)
+// inheritance lists what a project needs from the old runtime, apart from the contents of its store.
+type inheritance struct {
+	keyNames   map[string]string // maps the entry in the store that will hold a key to that key's name in the cluster
+	deployment wire.Deployment   // the current one; zero if the project was deleted
+	receipt    []byte            // of the register that records the newest deployment
+}
+
+// readInheritance reads a project's inheritance from the copy of its store.
+func readInheritance(tx *persist.Tx, id, named wire.ProjectID) (inheritance, error) {
+	codes, err := records.Codes(tx)
+	if err != nil {
+		return inheritance{}, err
+	}
+	in := inheritance{keyNames: map[string]string{}}
+	for code := range codes {
+		in.keyNames[string(records.CodeKeyCopy(code))] = records.CodeKeyName(id, code)
+	}
+
+	// The read errors that are ignored below also fail the transaction.
+	if deployed, _ := records.HasCode(tx); !deployed {
+		return in, nil
+	}
+	in.receipt, _, _ = tx.Get([]byte(records.KeyReceipt))
+	keyID, _ := records.ProjectKeyID(tx, id, named)
+	in.keyNames[records.KeyAdopted] = records.ProjectKeyName(keyID)
+	in.keyNames[string(records.InheritedKey(1))] = records.ProjectKeyName(keyID)
+	for entry := range in.keyNames {
+		if stored, _, _ := tx.Get([]byte(entry)); len(stored) > 0 {
+			delete(in.keyNames, entry) // keep a key that was imported from another host
 		}
-		if deployed, _ := records.HasCode(tx); err != nil || !deployed {
-			return err
-		}
-		receipt, _, _ = tx.Get([]byte(records.KeyReceipt)) // an error ends the transaction
-		shared, _ := records.ProjectKeyID(tx, id, named)
-		keys[records.KeyAdopted], keys[string(records.InheritedKey(1))] = records.ProjectKeyName(shared), records.ProjectKeyName(shared)
-		for at := range keys {
-			if brought, _, _ := tx.Get([]byte(at)); len(brought) > 0 { // by a move
-				delete(keys, at)
-			}
-		}
-		d, err = records.Deployment(tx)
+	}
+	in.deployment, err = records.Deployment(tx)
+	return in, err
+}
+
+// completeCopy adds the keys that only the old runtime can obtain to the copy of a store, and marks the copy as complete.
+func (r *handoverRun) completeCopy(ctx context.Context, to *persist.Map, id, named wire.ProjectID) error {
+	var in inheritance
+	err := to.View(ctx, func(tx *persist.Tx) (err error) {
+		in, err = readInheritance(tx, id, named)
 		return err
 	})
-	settings, _ := wire.ParseSettings(d.Settings)
-	if err == nil && settings.Data == DataNone {
-		err = lastdeploy.Pass(ctx, r.from.Register, r.to.Register, id, receipt)
-	}
 	if err != nil {
 		return err
 	}
+	settings, _ := wire.ParseSettings(in.deployment.Settings)
+	if settings.Data == DataNone {
+		if err := lastdeploy.Pass(ctx, r.from.Register, r.to.Register, id, in.receipt); err != nil {
+			return err
+		}
+	}
+
 	values := map[string][]byte{records.KeyFormer: []byte(r.From.Runtime)}
-	for at, name := range keys {
+	for entry, name := range in.keyNames {
 		key, err := r.From.Keys.Key(ctx, name, "raw/32")
 		if err != nil {
 			return fmt.Errorf("functions: getting a key of the project: %w", err)
 		}
 		defer key.Destroy()
-		values[at] = key.Reveal()
+		values[entry] = key.Reveal()
 		if settings.Data == DataNone { // hosts that get the project later must not derive the policy's key instead
 			shared := workloadkeys.Shared{Source: r.to.Keys, Name: name, First: r.to.Keys.Live().Newest}
 			if err := shared.Publish(ctx, key, 0); err != nil && !errors.Is(err, workloadkeys.ErrOtherKey) {
@@ -171,89 +212,110 @@ func (r *handover) complete(ctx context.Context, to *persist.Map, id, named wire
 			}
 		}
 	}
+
 	return to.Update(ctx, func(tx *persist.Tx) (err error) {
-		for at, value := range values {
-			err = errors.Join(err, tx.Put([]byte(at), value))
+		for entry, value := range values {
+			err = errors.Join(err, tx.Put([]byte(entry), value))
 		}
 		return errors.Join(err, tx.Delete([]byte(records.KeyHalf)))
 	})
 }
 
-// emptyTable takes all projects of From out of the Table, and removes the hosts' store last. A Table has only one, and that belongs to one runtime.
-func (r *handover) emptyTable(ctx context.Context) (err error) {
-	var endings uint64 // how often a Handover has come as far as removing the hosts' store
+// drainTable migrates all projects of From out of the Table, and then removes the store that the hosts share. A Table has
+// only one such store, which belongs to one runtime.
+func (r *handoverRun) drainTable(ctx context.Context) (err error) {
+	var removals uint64 // how often a Handover has reached the step that removes the hosts' store
 	if r.Copied != nil {
-		if endings, _, err = r.Copied(ProjectID(catalog.HostsID)).Read(ctx); err != nil {
+		removals, _, err = r.Copied(ProjectID(catalog.HostsID)).Read(ctx)
+		if err != nil {
 			return err
 		}
 	}
 	table, err := catalog.OpenTable(ctx, &r.from, r.Table, false)
-	if errors.Is(err, persist.ErrWrongKey) || errors.Is(err, persist.ErrNotFound) { // To has it, or gets it
-		return nil
+	if errors.Is(err, persist.ErrWrongKey) || errors.Is(err, persist.ErrNotFound) {
+		return nil // the hosts' store already belongs to To, or To will create it
 	}
 	if err != nil {
 		return err
 	}
 	defer table.Store.Close()
-	if err := r.takeProjects(ctx, table); err != nil {
+	if err := r.moveAllFromTable(ctx, table); err != nil {
 		return err
 	}
-	if r.Copied != nil { // if another Handover runs as well, only one removes a hosts' store
-		var mine [32]byte
-		_, _ = rand.Read(mine[:]) // never fails
-		if err := r.Copied(ProjectID(catalog.HostsID)).Swap(ctx, endings+1, mine); err != nil {
+
+	// If another Handover runs concurrently, the swap lets only one of them remove the hosts' store.
+	if r.Copied != nil {
+		var nonce [32]byte
+		_, _ = rand.Read(nonce[:]) // never fails
+		if err := r.Copied(ProjectID(catalog.HostsID)).Swap(ctx, removals+1, nonce); err != nil {
 			return fmt.Errorf("functions: retiring this build's shared host store; if another host has already done that, restart this one: %w", err)
 		}
 	}
 	return r.Table.Remove(ctx, catalog.HostsStore)
 }
 
-// takeProjects fails unless all projects have left the Table.
-func (r *handover) takeProjects(ctx context.Context, table *catalog.Table) error {
-	disk, err := catalog.OpenDisk(r.Files, catalog.MaxListed, 0, 1<<62)
-	tried, left := map[wire.ProjectID]bool{}, 0
-	for more := true; more && err == nil; { // a host that still runs may have made another project
-		var names []string
-		if names, err = table.Stores(ctx); err != nil {
-			break
+// moveAllFromTable migrates the projects in the Table into files. It fails if any project is left behind.
+func (r *handoverRun) moveAllFromTable(ctx context.Context, table *catalog.Table) error {
+	const unlimitedBytes = 1 << 62
+	disk, err := catalog.OpenDisk(r.Files, catalog.MaxListed, 0, unlimitedBytes)
+	if err != nil {
+		return err
+	}
+
+	// Repeat until a pass finds nothing new, because a host that is still running may have created another project.
+	tried := map[wire.ProjectID]bool{}
+	left := 0
+	for foundNew := true; foundNew; {
+		names, err := table.Stores(ctx)
+		if err != nil {
+			return err
 		}
-		more = false
+		foundNew = false
 		for _, name := range names {
-			if id, isProject := catalog.ProjectOf(name); isProject && !tried[id] {
-				if tried[id], more = true, true; r.count(ctx, id, r.takeProject(ctx, table, disk, id)) {
-					left++
-				}
+			id, isProject := catalog.ProjectOf(name)
+			if !isProject || tried[id] {
+				continue
+			}
+			tried[id] = true
+			foundNew = true
+			err := r.moveFromTable(ctx, table, disk, id)
+			if r.recordOutcome(ctx, id, err) {
+				left++
 			}
 		}
 	}
-	if err == nil && left > 0 {
-		err = errors.Join(ctx.Err(), fmt.Errorf("functions: %d projects in the database still belong to this build: see the log for the cause", left))
+	if left > 0 {
+		return errors.Join(ctx.Err(), fmt.Errorf("functions: %d projects in the database still belong to this build: see the log for the cause", left))
 	}
-	return err
+	return nil
 }
 
-func (r *handover) takeProject(ctx context.Context, table *catalog.Table, disk *catalog.Disk, id wire.ProjectID) error {
+// moveFromTable hands over one project from the Table into files, and then removes it from the Table.
+func (r *handoverRun) moveFromTable(ctx context.Context, table *catalog.Table, disk *catalog.Disk, id wire.ProjectID) error {
 	branch, err := table.Branch(ctx, id)
 	if err != nil {
 		return err
 	}
-	named, name := catalog.BranchOf(id, branch), catalog.StoreName(id)
-	s := r.of(id, named)
+	named := catalog.BranchOf(id, branch)
+	name := catalog.StoreName(id)
+	s := r.newStoreHandover(id, named)
+	s.From = table.Options(id, named, nil)
 	rename := s.Arrive
-	s.From, s.Arrive = table.Options(id, named, nil), func(file string) error {
-		_, err := disk.Admit(id)
-		if err == nil {
-			_, err = stores.SetAside(r.Files, name, catalog.Apart)
+	s.Arrive = func(file string) error {
+		if _, err := disk.Admit(id); err != nil {
+			return err
 		}
-		if err == nil {
-			err = catalog.SetBranch(r.Files, id, branch)
+		if _, err := stores.SetAside(r.Files, name, catalog.Apart); err != nil {
+			return err
 		}
-		if err != nil {
+		if err := catalog.SetBranch(r.Files, id, branch); err != nil {
 			return err
 		}
 		return rename(file)
 	}
-	if err = s.Move(ctx); errors.Is(err, stores.ErrOutdated) { // its copy has arrived before
+
+	err = s.Move(ctx)
+	if errors.Is(err, stores.ErrOutdated) { // an earlier run has already copied the project, here or at another host
 		if here, _ := persist.Exists(r.Files, name); !here {
 			return fmt.Errorf("another host has started the handover and has the project in its files: start that host first: %w", err)
 		}
@@ -263,26 +325,31 @@ func (r *handover) takeProject(ctx context.Context, table *catalog.Table, disk *
 	return errors.Join(table.Images().Forget(ctx, id), r.Table.Remove(ctx, name))
 }
 
-// arriving begins the names of files that take the place of others when they are whole.
-const arriving = "arriving-"
+// arrivingPrefix is the name prefix of an incomplete copy. When the copy is complete, it replaces the file without the prefix.
+const arrivingPrefix = "arriving-"
 
+// arrivingFiles is a view of a directory that adds arrivingPrefix to all names.
 type arrivingFiles struct{ persist.Files }
 
 // Open implements persist.Files.
-func (f arrivingFiles) Open(name string) (persist.File, error) { return f.Files.Open(arriving + name) }
+func (f arrivingFiles) Open(name string) (persist.File, error) {
+	return f.Files.Open(arrivingPrefix + name)
+}
 
 // Create implements persist.Files.
 func (f arrivingFiles) Create(name string) (persist.File, error) {
-	return f.Files.Create(arriving + name)
+	return f.Files.Create(arrivingPrefix + name)
 }
 
 // Rename implements persist.Files.
 func (f arrivingFiles) Rename(from, to string) error {
-	return f.Files.Rename(arriving+from, arriving+to)
+	return f.Files.Rename(arrivingPrefix+from, arrivingPrefix+to)
 }
 
-// Lock implements persist.Files. The old store is open while its copy is made, and keeps others out.
+// Lock implements persist.Files, and does nothing. The old store is open while it is copied, and its lock excludes others.
 func (arrivingFiles) Lock(string) (func() error, error) { return func() error { return nil }, nil }
 
 // Remove implements persist.Remover.
-func (f arrivingFiles) Remove(name string) error { return catalog.RemoveFile(f.Files, arriving+name) }
+func (f arrivingFiles) Remove(name string) error {
+	return catalog.RemoveFile(f.Files, arrivingPrefix+name)
+}

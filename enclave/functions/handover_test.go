@@ -233,7 +233,7 @@ func stopAt(t *testing.T, fresh bool, n int) (stopped, half bool) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	copied := disk.Bytes(arriving + store)
+	copied := disk.Bytes(arrivingPrefix + store)
 	if half = copied != nil && version == 0; half {
 		forged := disk.Clone()
 		forged.Set(store, copied)

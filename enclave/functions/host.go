@@ -25,78 +25,117 @@ import (
 type Host struct {
 	cfg      Config
 	keys     *keyring.Ring
-	local    *site.Single // all that is in Config.Files
+	local    *site.Single // the projects in Config.Files
 	pool     *project.Pool
 	calls    *status.Calls
 	permits  chan struct{}    // one token for each request in flight
-	bodies   *engine.Budget   // for HTTP bodies
-	stacks   engineapi.Stacks // for calls in frames
+	bodies   *engine.Budget   // memory for request and response bodies
+	stacks   engineapi.Stacks // coroutines that calls in frames share
 	handler  http.Handler
 	shared   atomic.Pointer[sharedSite] // nil without a Table
 	rotation atomic.Pointer[rotation]
 }
 
-// sharedSite is the site of a Host with a Table.
+// sharedSite is the group of Hosts that share a Table, with this Host's address in it.
 type sharedSite struct {
 	*site.Shared
 	address string
 }
 
-// pagesShare is the part of the budget that the pages of stores may have in memory. Each store has reserved as much as it could have there.
-const pagesShare = 8
+// pageCacheDivisor limits the cache for the pages of stores to an eighth of the budget. The cache needs no reservation of its
+// own, because each open store has reserved as much as it could use there.
+const pageCacheDivisor = 8
 
-// New gets the invocation key and assembles a Host. A project is opened when it gets a request, or has work.
+// New fetches the invocation key and creates a Host. It opens no project: a project is opened when it gets a request, or has
+// a job or schedule to run.
 func New(ctx context.Context, cfg Config) (*Host, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
 	}
-	h := &Host{cfg: cfg, calls: status.NewCalls(), permits: make(chan struct{}, cfg.MaxCalls), bodies: engine.NewBudget(bodyBytes)}
+	h := &Host{
+		cfg:     cfg,
+		calls:   status.NewCalls(),
+		permits: make(chan struct{}, cfg.MaxCalls),
+		bodies:  engine.NewBudget(bodyBudgetBytes),
+	}
 	source := workloadkeys.Of(cfg.Keys)
-	if h.keys, err = keyring.Open(ctx, source); err != nil {
+	h.keys, err = keyring.Open(ctx, source)
+	if err != nil {
 		return nil, err
 	}
 	files, err := catalog.OpenFiles(catalog.Config{
-		Files: cfg.Files, Keys: source, Registers: byWireID(cfg.Registers), Clock: cfg.Clock, Logger: cfg.Logger,
-		Pages:       persist.NewCache(int(min(project.MostPages, cfg.Budget.Limit()/pagesShare))),
-		MaxProjects: cfg.MaxProjects, ProjectBytes: cfg.ProjectBytes, DiskBytes: cfg.DiskBytes, TableBytes: cfg.TableBytes,
+		Files:        cfg.Files,
+		Keys:         source,
+		Registers:    byWireID(cfg.Registers),
+		Clock:        cfg.Clock,
+		Logger:       cfg.Logger,
+		Pages:        persist.NewCache(int(min(project.MostPages, cfg.Budget.Limit()/pageCacheDivisor))),
+		MaxProjects:  cfg.MaxProjects,
+		ProjectBytes: cfg.ProjectBytes,
+		DiskBytes:    cfg.DiskBytes,
+		TableBytes:   cfg.TableBytes,
 	}, h.keys)
 	if err != nil {
 		return nil, err
 	}
 	h.local = &site.Single{Files: files, Sessions: site.NewSessions(h.keys, site.SessionCalls)}
-	h.pool = project.NewPool(project.Config{
-		Runtime: cfg.Runtime, Runner: cfg.Runner, Egress: cfg.Egress, Largest: wire.Limits(cfg.Largest), Budget: cfg.Budget, MaxOpen: cfg.MaxOpen, MaxCalls: cfg.MaxCalls,
-		Evaluate: func(ctx context.Context, code []byte) (project.Program, error) { return cfg.Runner.Load(ctx, code) },
-		Python:   cfg.Python,
-		Keys:     h.keys, Local: h.local, Calls: h.calls, Opened: func(store string, needs uint64) { h.rotation.Load().Opened(store, needs) },
-	})
-	h.handler = h.routes()
+	h.pool = h.newPool()
+	h.handler = h.newHandler()
 	h.watchKeys()
+
 	if cfg.Table != nil {
-		if err := h.join(ctx, cfg.Table, cfg.Address, nil); err != nil {
+		if err := h.joinTable(ctx, cfg.Table, cfg.Address, nil); err != nil {
 			return nil, errors.Join(err, h.pool.Close())
 		}
 	}
-	if err := h.registerMetrics(); err != nil { // only now, so that New can be called again after the Table has failed
+	// Register the metrics last, so that New can be called again if joining the Table has failed.
+	if err := h.registerMetrics(); err != nil {
 		return nil, errors.Join(err, h.Close())
 	}
-	if cfg.Table != nil {
-		return h, nil
+	if cfg.Table == nil {
+		h.startRotation(func() (string, error) { return files.Disk.Holder(true) })
+		h.resumeJobs(files)
 	}
-	h.startRotation(func() (string, error) { return files.Disk.Holder(true) })
-	here := files.Disk.Projects()
-	h.pool.Worker.Go(func(ctx context.Context) { // there may be very many
-		for i := 0; i < len(here) && ctx.Err() == nil; i++ {
-			if e := files.Read(here[i]); e == nil || e.Works {
-				h.pool.Worker.Wake(here[i])
-			}
-		}
-	})
 	return h, nil
 }
 
-// byWireID keeps nil.
+func (h *Host) newPool() *project.Pool {
+	cfg := h.cfg
+	return project.NewPool(project.Config{
+		Runtime:  cfg.Runtime,
+		Runner:   cfg.Runner,
+		Egress:   cfg.Egress,
+		Largest:  wire.Limits(cfg.Largest),
+		Budget:   cfg.Budget,
+		MaxOpen:  cfg.MaxOpen,
+		MaxCalls: cfg.MaxCalls,
+		Evaluate: func(ctx context.Context, code []byte) (project.Program, error) { return cfg.Runner.Load(ctx, code) },
+		Python:   cfg.Python,
+		Keys:     h.keys,
+		Local:    h.local,
+		Calls:    h.calls,
+		Opened:   func(store string, needs uint64) { h.rotation.Load().Opened(store, needs) },
+	})
+}
+
+// resumeJobs wakes the worker for each project in files that may have jobs or schedules. It reads their catalog entries in
+// the background, because there may be very many.
+func (h *Host) resumeJobs(files *catalog.Files) {
+	ids := files.Disk.Projects()
+	h.pool.Worker.Go(func(ctx context.Context) {
+		for _, id := range ids {
+			if ctx.Err() != nil {
+				return
+			}
+			if entry := files.Read(id); entry == nil || entry.Works {
+				h.pool.Worker.Wake(id)
+			}
+		}
+	})
+}
+
+// byWireID adapts Config.Registers for the internal packages. A nil function stays nil.
 func byWireID(registers func(ProjectID) persist.Register) func(wire.ProjectID) persist.Register {
 	if registers == nil {
 		return nil
@@ -104,25 +143,30 @@ func byWireID(registers func(ProjectID) persist.Register) func(wire.ProjectID) p
 	return func(id wire.ProjectID) persist.Register { return registers(ProjectID(id)) }
 }
 
-// PublicKey returns the newest raw X25519 key that calls are sealed to. Clients get it from the key service, and not from here.
+// PublicKey returns the newest raw X25519 key that calls are encrypted to. Clients must get it from the key service instead.
 func (h *Host) PublicKey() []byte { return h.keys.Newest().Identity.Recipient().Bytes() }
 
-// ErrLeaving says that the Host is about to end, and that its callers go to others.
+// ErrLeaving means that the Host is shutting down, and that callers should use other Hosts.
 var ErrLeaving = site.ErrLeaving
 
-// Ready says why the Host refuses calls as busy, or is about to end.
+// Ready returns nil if the Host accepts calls. Otherwise the error says why it refuses calls as busy, or that it is
+// shutting down.
 func (h *Host) Ready() error { return h.pool.Site().Ready() }
 
-// Leave lets the other Hosts of the Table take over, and returns when clients have had the time to go there. Close then ends no session that
-// a client relies on. Without other Hosts there is nothing to do.
+// Leave lets the other Hosts of the Table take over, and returns when clients have had time to switch to them. After that,
+// Close ends no session that a client relies on. Without other Hosts, Leave does nothing.
 func (h *Host) Leave(ctx context.Context) { h.pool.Site().Leave(ctx) }
 
-// Close closes all stores. Calls in flight end first, and later ones fail. Calls from Client.Start run again after the next start.
+// Close closes all stores. Calls that are writing finish first, and later calls fail. Unfinished calls from Client.Start
+// run again after the next start.
 func (h *Host) Close() error { return errors.Join(h.pool.Close(), h.pool.Site().Close()) }
 
-// Backup adds all projects to a backup, as they are at one moment, while calls go on. A project that does not open is left out, with the reason.
+// Backup adds a point-in-time copy of all projects to a backup, while calls continue. A project that cannot be opened is left
+// out, and the backup records the reason.
 func (h *Host) Backup(ctx context.Context, w *backup.Writer) error {
-	if live := h.local.Keys.Live(); live.Oldest < live.Newest { // a store can be under a new version before it has copies of the functions' keys
+	// During a rotation, a store can be encrypted under the new key version before it has copies of its functions' old keys.
+	// So the backup must record the version that the projects still need.
+	if live := h.local.Keys.Live(); live.Oldest < live.Newest {
 		needs, err := h.rotation.Load().Recorded(ctx)
 		if err != nil {
 			return fmt.Errorf("functions: looking up the key version that the projects need: %w", err)
@@ -131,10 +175,13 @@ func (h *Host) Backup(ctx context.Context, w *backup.Writer) error {
 	}
 	if h.shared.Load() != nil {
 		for _, id := range h.InFiles() {
-			if err := h.MoveProject(ctx, id); ctx.Err() != nil || errors.Is(err, ErrNoTable) {
+			err := h.MoveProject(ctx, id)
+			if ctx.Err() != nil || errors.Is(err, ErrNoTable) {
 				return cmp.Or(ctx.Err(), err)
-			} else if err != nil {
-				w.LeaveOut(catalog.StoreName(wire.ProjectID(id)), fmt.Errorf("it is still in this host's files, and has not been migrated into the database: %w", err))
+			}
+			if err != nil {
+				reason := fmt.Errorf("it is still in this host's files, and has not been migrated into the database: %w", err)
+				w.LeaveOut(catalog.StoreName(wire.ProjectID(id)), reason)
 			}
 		}
 	}

@@ -19,19 +19,19 @@ import (
 	"github.com/claviger/claviger/internal/revision"
 )
 
-// Handler serves the protocol over plain HTTP. The machine's host is the adversary, so TLS that ends in front of the enclave would add nothing
-// to the seals.
+// Handler serves the protocol over plain HTTP. Requests and replies are end-to-end encrypted, and the machine's host is the
+// adversary, so TLS that terminates outside the enclave would add nothing.
 //
-//	GET  /v1/runtime                          constraint, public key, session
+//	GET  /v1/runtime                          the constraint, the public key and a session
 //	GET  /v1/runtime/key                      the key service's signed statement of that key
-//	POST /v1/projects/{project}/deployments   a sealed deployment
-//	POST /v1/functions/{project}/{name}       a sealed call
+//	POST /v1/projects/{project}/deployments   an encrypted deployment
+//	POST /v1/functions/{project}/{name}       an encrypted call
 //	GET  /v1/functions/{project}              an upgrade to frames for calls, which only Claviger's daemons accept
-//	POST /v1/orders                           a sealed order of an owner: list, delete, logs, secrets, the steps of a move
-//	POST /v1/peers                            sealed questions of other Hosts of the Table
+//	POST /v1/orders                           an owner's encrypted order: list, delete, logs, secrets, or a migration step
+//	POST /v1/peers                            encrypted requests from other Hosts of the Table
 //
-// Both GET routes take ?key_version=N, by which a client tells the host of a rotation. With ?project=ID, the session is one of the Host that
-// serves that project. Hosts of a Table relay the requests of a project to that Host.
+// Both /v1/runtime routes accept ?key_version=N, with which a client tells the Host about a key rotation. With ?project=ID,
+// the session comes from the Host that owns that project. The Hosts of a Table relay a project's requests to that Host.
 func (h *Host) Handler() http.Handler { return h.handler }
 
 const keyPath = "/v1/runtime/key"
@@ -39,9 +39,10 @@ const keyPath = "/v1/runtime/key"
 // server is the HTTP side of a Host.
 type server struct{ host *Host }
 
-func (h *Host) routes() http.Handler {
-	s, mux := server{h}, http.NewServeMux()
-	for _, route := range []struct {
+func (h *Host) newHandler() http.Handler {
+	s := server{h}
+	mux := http.NewServeMux()
+	routes := []struct {
 		method, path string
 		serve        func(http.ResponseWriter, *http.Request) error
 	}{
@@ -52,7 +53,8 @@ func (h *Host) routes() http.Handler {
 		{http.MethodGet, "/v1/functions/{project}", s.serveFrames},
 		{http.MethodPost, "/v1/orders", s.serveOrder},
 		{http.MethodPost, site.PeersPath, s.servePeer},
-	} {
+	}
+	for _, route := range routes {
 		mux.HandleFunc(route.method+" "+route.path, func(w http.ResponseWriter, r *http.Request) {
 			if err := route.serve(w, r); err != nil {
 				s.writeError(w, err)
@@ -71,46 +73,55 @@ func (h *Host) routes() http.Handler {
 }
 
 var (
-	errNoResource = &wire.Problem{Status: http.StatusNotFound, Code: wire.CodeNotFound, Detail: "there is no such resource"}
-	errInFlight   = errors.New("functions: too many calls are in flight")
+	errNoResource   = &wire.Problem{Status: http.StatusNotFound, Code: wire.CodeNotFound, Detail: "there is no such resource"}
+	errTooManyCalls = errors.New("functions: too many calls are in flight")
 )
 
-// catchUp gets the version of the key that a client knows of. If that fails, the client gets the one that the host has.
-func (s server) catchUp(r *http.Request) {
+// refreshKeyIfBehind fetches the invocation key again if the client knows a newer version. If that fails, the client gets the
+// version that the Host has.
+func (s server) refreshKeyIfBehind(r *http.Request) {
 	version, err := strconv.ParseUint(r.URL.Query().Get(wire.VersionParameter), 10, 64)
 	if err == nil && version > s.host.keys.Newest().Version {
 		_ = s.host.keys.Refresh(r.Context())
 	}
 }
 
-// serveKey passes the key service's statement to callers that cannot ask for it. The statement proves itself.
+// serveKey passes the key service's statement on to callers that cannot ask the key service. The statement is signed, so
+// they need not trust this host.
 func (s server) serveKey(w http.ResponseWriter, r *http.Request) error {
-	s.catchUp(r)
+	s.refreshKeyIfBehind(r)
 	statement := s.host.keys.Newest().Statement
 	if statement == nil {
 		statement = s.host.cfg.KeyStatement
 	}
 	if len(statement) == 0 {
-		return &wire.Problem{Status: http.StatusNotFound, Code: wire.CodeNotFound, Detail: "this function host has no signed key statement from the cluster"}
+		return &wire.Problem{
+			Status: http.StatusNotFound,
+			Code:   wire.CodeNotFound,
+			Detail: "this function host has no signed key statement from the cluster",
+		}
 	}
 	return writeJSON(w, statement)
 }
 
 func (s server) serveRuntime(w http.ResponseWriter, r *http.Request) error {
-	s.catchUp(r)
-	var of *wire.ProjectID
+	s.refreshKeyIfBehind(r)
+	var projectID *wire.ProjectID
 	if id, err := wire.ParseProjectID(r.URL.Query().Get(wire.ProjectParameter)); err == nil {
-		of = &id
+		projectID = &id
 	}
-	session, speaks := s.host.pool.Site().Session(r.Context(), of)
-	w.Header().Set(revision.Header, strconv.FormatUint(speaks, 10))
-	reader, err := revision.Parse(r.Header.Values(revision.Header))
+	session, runtimeRevision := s.host.pool.Site().Session(r.Context(), projectID)
+	w.Header().Set(revision.Header, strconv.FormatUint(runtimeRevision, 10))
+
+	clientRevision, err := revision.Parse(r.Header.Values(revision.Header))
 	if err != nil {
-		reader = 1
+		clientRevision = 1
 	}
 	doc, err := revision.For(wire.RuntimeDocument{
-		Constraint: s.host.cfg.Runtime, PublicKey: base64.StdEncoding.EncodeToString(s.host.PublicKey()), Session: base64.StdEncoding.EncodeToString(session[:]),
-	}, reader)
+		Constraint: s.host.cfg.Runtime,
+		PublicKey:  base64.StdEncoding.EncodeToString(s.host.PublicKey()),
+		Session:    base64.StdEncoding.EncodeToString(session[:]),
+	}, clientRevision)
 	if err != nil {
 		return err
 	}
@@ -118,13 +129,14 @@ func (s server) serveRuntime(w http.ResponseWriter, r *http.Request) error {
 }
 
 func (s server) serveCall(w http.ResponseWriter, r *http.Request) error {
-	var hash string
-	return s.serveProject(w, r, map[string]*string{"code_hash": &hash}, func(ctx context.Context, id wire.ProjectID, sealed []byte) ([]byte, error) {
+	var hash string // set when the body is parsed, before the handler runs
+	members := map[string]*string{"code_hash": &hash}
+	return s.serveProject(w, r, members, func(ctx context.Context, id wire.ProjectID, sealed []byte) ([]byte, error) {
 		code, err := wire.ParseCodeHash(hash)
 		if err != nil {
 			return nil, err
 		}
-		reply, anyHost, err := s.call(ctx, id, r.PathValue("name"), code, sealed)
+		reply, anyHost, err := s.callLocally(ctx, id, r.PathValue("name"), code, sealed)
 		if anyHost && r.Header.Get(site.RelayHeader) != "" {
 			w.Header().Set(site.AnyHostHeader, "1")
 		}
@@ -132,11 +144,15 @@ func (s server) serveCall(w http.ResponseWriter, r *http.Request) error {
 	})
 }
 
-// call runs a call here. AnyHost says that its project needs no owner.
-func (s server) call(ctx context.Context, id wire.ProjectID, function string, code wire.CodeHash, sealed []byte) (reply []byte, anyHost bool, err error) {
+// callLocally runs a call on this host. The result anyHost reports that the project needs no owning host, so that other
+// hosts can serve it without relaying.
+func (s server) callLocally(
+	ctx context.Context, id wire.ProjectID, function string, code wire.CodeHash, sealed []byte,
+) (reply []byte, anyHost bool, err error) {
 	reply, err = s.host.call(ctx, id, function, code, sealed)
 	if shared := s.host.shared.Load(); shared != nil {
-		if anyHost = s.host.pool.Stateless(id); !anyHost {
+		anyHost = s.host.pool.Stateless(id)
+		if !anyHost {
 			shared.NeedsOwner(id)
 		}
 	}
@@ -145,25 +161,25 @@ func (s server) call(ctx context.Context, id wire.ProjectID, function string, co
 
 // request is a request whose body has arrived, over HTTP or in a frame.
 type request interface {
-	// relay passes it to the owner of the project, if that is another host.
-	relay(ctx context.Context, id wire.ProjectID) (relayed bool, err error)
-	// run returns the sealed reply, or none if it has written the response itself.
+	// tryRelay forwards the request to the host that owns the project, unless that is this host.
+	tryRelay(ctx context.Context, id wire.ProjectID) (relayed bool, err error)
+	// run executes the request and returns the encrypted reply. The reply is nil if run has written the response itself.
 	run(ctx context.Context) ([]byte, error)
 	writeReply(reply []byte, deadline time.Time) error
 }
 
-// documentRequest is a request over HTTP.
+// documentRequest is a request that has arrived over HTTP, as a JSON document.
 type documentRequest struct {
 	server
 	w       http.ResponseWriter
 	r       *http.Request
 	body    []byte
-	members map[string]*string // of the body, beside "request"
+	members map[string]*string // where to store the body's members other than "request"
 	handle  func(ctx context.Context, sealed []byte) ([]byte, error)
 }
 
-func (d *documentRequest) relay(_ context.Context, id wire.ProjectID) (bool, error) {
-	return d.server.relay(d.w, d.r, id, d.body)
+func (d *documentRequest) tryRelay(_ context.Context, id wire.ProjectID) (bool, error) {
+	return d.server.relayToOwner(d.w, d.r, id, d.body)
 }
 
 func (d *documentRequest) run(ctx context.Context) ([]byte, error) {
@@ -187,8 +203,11 @@ func (s server) serveDeploy(w http.ResponseWriter, r *http.Request) error {
 	return s.serveProject(w, r, map[string]*string{}, s.host.deploy)
 }
 
+// projectHandler answers an encrypted request for a project.
+type projectHandler func(ctx context.Context, id wire.ProjectID, sealed []byte) ([]byte, error)
+
 // serveProject serves a request whose path names a project.
-func (s server) serveProject(w http.ResponseWriter, r *http.Request, members map[string]*string, run func(context.Context, wire.ProjectID, []byte) ([]byte, error)) error {
+func (s server) serveProject(w http.ResponseWriter, r *http.Request, members map[string]*string, run projectHandler) error {
 	id, err := wire.ParseProjectID(r.PathValue("project"))
 	if err != nil {
 		return err
@@ -198,41 +217,45 @@ func (s server) serveProject(w http.ResponseWriter, r *http.Request, members map
 	if err != nil {
 		return err
 	}
-	return s.dispatch(r.Context(), id, &documentRequest{s, w, r, body, members, func(ctx context.Context, sealed []byte) ([]byte, error) { return run(ctx, id, sealed) }})
+	handle := func(ctx context.Context, sealed []byte) ([]byte, error) { return run(ctx, id, sealed) }
+	return s.dispatch(r.Context(), id, &documentRequest{server: s, w: w, r: r, body: body, members: members, handle: handle})
 }
 
-// dispatch answers a request of a project, here or at its owner. The body is whole before the request takes a permit, so slow senders keep nobody
-// out. A relayed request takes a permit only at the owner.
+// dispatch answers a request for a project, either here or at the host that owns the project. The body has arrived completely
+// before the request takes a permit, so slow senders cannot block others. A relayed request takes a permit only at the
+// owning host.
 func (s server) dispatch(ctx context.Context, id wire.ProjectID, r request) error {
 	done, err := s.host.pool.Await(ctx, id)
 	if err != nil {
 		return err
 	}
 	defer done()
-	if relayed, err := r.relay(ctx, id); relayed || err != nil {
+	if relayed, err := r.tryRelay(ctx, id); relayed || err != nil {
 		return err
 	}
-	return s.answer(ctx, r)
+	return s.runAndReply(ctx, r)
 }
 
-// serveOrder opens an order to learn its project. An order on another host would make calls fail that have used fetch.
+// serveOrder decrypts an order to find its project, and relays it to the host that owns that project. If it ran on another
+// host, it would make concurrent calls fail that have used fetch, because those cannot be retried.
 func (s server) serveOrder(w http.ResponseWriter, r *http.Request) error {
 	body, free, err := readBody(w, r, s.host.bodies)
 	defer free()
 	if err != nil {
 		return err
 	}
-	return s.answer(r.Context(), &documentRequest{s, w, r, body, map[string]*string{}, func(ctx context.Context, sealed []byte) ([]byte, error) {
+	handle := func(ctx context.Context, sealed []byte) ([]byte, error) {
 		if id, ok := s.host.projectOfOrder(ctx, sealed); ok {
-			if relayed, err := s.relay(w, r, id, body); relayed || err != nil {
+			if relayed, err := s.relayToOwner(w, r, id, body); relayed || err != nil {
 				return nil, err
 			}
 		}
 		return s.host.Order(ctx, sealed)
-	}})
+	}
+	return s.runAndReply(r.Context(), &documentRequest{server: s, w: w, r: r, body: body, members: map[string]*string{}, handle: handle})
 }
 
-// servePeer takes no permit, because hosts that are full would wait for each other.
+// servePeer answers another Host of the Table. It takes no permit, because Hosts at their limit would wait for each other.
 func (s server) servePeer(w http.ResponseWriter, r *http.Request) error {
 	shared := s.host.shared.Load()
 	if shared == nil {
@@ -250,10 +273,11 @@ func (s server) servePeer(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, wire.ReplyDocument{Reply: reply})
 }
 
-// relay copies the response of the project's owner, and keeps none of it in memory.
-func (s server) relay(w http.ResponseWriter, r *http.Request, id wire.ProjectID, body []byte) (bool, error) {
-	at, _ := s.host.pool.SiteOf(id)
-	return at.Relay(r, id, body, func(resp *http.Response) {
+// relayToOwner forwards a request if another host owns the project, and reports whether it did. It streams the response
+// without buffering it.
+func (s server) relayToOwner(w http.ResponseWriter, r *http.Request, id wire.ProjectID, body []byte) (bool, error) {
+	projectSite, _ := s.host.pool.SiteOf(id)
+	return projectSite.Relay(r, id, body, func(resp *http.Response) {
 		s.host.calls.Relayed()
 		size := int64(wire.MaxDocument)
 		if resp.ContentLength >= 0 && resp.ContentLength < size {
@@ -264,60 +288,64 @@ func (s server) relay(w http.ResponseWriter, r *http.Request, id wire.ProjectID,
 		w.Header().Set("Cache-Control", "no-store")
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(bodyPace.Time(size)))
-		_, _ = io.Copy(struct{ io.Writer }{w}, io.LimitReader(resp.Body, size)) // a reply that is cut short does not open
+		_, _ = io.Copy(struct{ io.Writer }{w}, io.LimitReader(resp.Body, size)) // the client cannot decrypt a truncated reply
 	})
 }
 
-// answer runs a request under a permit, and writes its reply.
-func (s server) answer(ctx context.Context, r request) error {
+// runAndReply runs a request under a permit, and writes its reply.
+func (s server) runAndReply(ctx context.Context, r request) error {
 	h := s.host
 	select {
 	case h.permits <- struct{}{}:
 	default:
-		return errInFlight
+		return errTooManyCalls
 	}
-	permitted := true
-	leave := func() {
-		if permitted {
-			permitted = false
+	holdsPermit := true
+	releasePermit := func() {
+		if holdsPermit {
+			holdsPermit = false
 			<-h.permits
 		}
 	}
-	defer leave()
+	defer releasePermit()
+
 	ctx, cancel := h.pool.WithCallTime(ctx)
 	defer cancel()
 	reply, err := r.run(ctx)
 	if err != nil || reply == nil {
 		return err
 	}
-	// A slow reader keeps no permit, unless other bodies leave no room for the JSON and the buffer that it is made in.
+
+	// Release the permit before writing, so that a slow reader does not hold it. That requires reserving memory for the JSON
+	// and its encoding buffer. If the budget is exhausted, the request keeps its permit instead.
 	size := int64(base64.StdEncoding.EncodedLen(len(reply)))
-	if beyond := max(0, 2*size-httpserver.Own); h.bodies.Reserve(beyond) {
-		defer h.bodies.Release(beyond)
-		leave()
+	extra := max(0, 2*size-httpserver.Own)
+	if h.bodies.Reserve(extra) {
+		defer h.bodies.Release(extra)
+		releasePermit()
 	}
 	return r.writeReply(reply, time.Now().Add(bodyPace.Time(size)))
 }
 
-// writeError answers in the clear.
+// writeError answers with an unencrypted problem document.
 func (s server) writeError(w http.ResponseWriter, err error) {
 	is := func(target error) bool { return errors.Is(err, target) }
-	p, decided := err.(*wire.Problem)
+	p, isProblem := err.(*wire.Problem)
 	switch {
-	case decided:
+	case isProblem: // send it as it is
 	case is(ErrTooLarge), is(mail.ErrTooLarge):
 		p = &wire.Problem{Status: http.StatusRequestEntityTooLarge, Code: wire.CodeTooLarge, Detail: err.Error()}
 	case is(wire.ErrCannotOpen):
 		p = &wire.Problem{Status: http.StatusBadRequest, Code: wire.CodeCannotOpen, Detail: err.Error()}
-	case is(project.ErrBusy), is(project.ErrCrowded), is(project.ErrHeld), is(errInFlight), is(errBodies):
+	case is(project.ErrBusy), is(project.ErrCrowded), is(project.ErrHeld), is(errTooManyCalls), is(errBodyBudget):
 		s.host.calls.Busy(true)
 		p = &wire.Problem{Status: http.StatusServiceUnavailable, Code: wire.CodeBusy, Detail: err.Error() + "; try again"}
-	case is(wire.ErrUnreached): // without the cause, which may name addresses of the site
+	case is(wire.ErrUnreached): // omit the cause, which may contain internal addresses
 		s.host.calls.Busy(false)
 		p = &wire.Problem{Status: http.StatusServiceUnavailable, Code: wire.CodeBusy, Detail: wire.ErrUnreached.Error()}
-	case is(errLength):
+	case is(errNoContentLength):
 		p = &wire.Problem{Status: http.StatusLengthRequired, Code: wire.CodeBadRequest, Detail: err.Error()}
-	case is(errTimeout):
+	case is(errBodyTimeout):
 		w.Header().Set("Connection", "close")
 		p = &wire.Problem{Status: http.StatusRequestTimeout, Code: wire.CodeTimeout, Detail: err.Error()}
 	case is(project.ErrClosed):
@@ -336,8 +364,9 @@ func (s server) writeError(w http.ResponseWriter, err error) {
 
 func writeJSON(w http.ResponseWriter, v any) error {
 	raw, err := json.Marshal(v)
-	if err == nil {
-		httpserver.Write(w, http.StatusOK, "application/json", append(raw, '\n'))
+	if err != nil {
+		return err
 	}
-	return err
+	httpserver.Write(w, http.StatusOK, "application/json", append(raw, '\n'))
+	return nil
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/ed25519"
 	"encoding/json"
-	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -15,8 +14,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// Deploy answers one sealed deployment, as Call does. The code goes into force only if it loads, and if the project's owner has signed it for
-// this runtime under a sequence number above the last one.
+// Deploy answers one encrypted deployment, and reports errors as Call does. The code is deployed only if it loads, and if the
+// project's owner has signed it for this runtime with a higher sequence number than the last one.
 func (h *Host) Deploy(ctx context.Context, id ProjectID, sealed []byte) ([]byte, error) {
 	return h.deploy(ctx, wire.ProjectID(id), sealed)
 }
@@ -34,7 +33,7 @@ func (h *Host) deploy(ctx context.Context, id wire.ProjectID, sealed []byte) ([]
 	if err != nil {
 		return answer(wire.ReplyOf(wire.RefuseRequest(err, wire.CodeBadBundle, "the encrypted deployment is malformed")))
 	}
-	if refused := h.admit(ctx, id, &m); refused != nil {
+	if refused := h.admitDeployment(ctx, id, &m); refused != nil {
 		return answer(wire.ReplyOf(refused))
 	}
 	p, err := h.pool.Acquire(ctx, id, h.cfg.MaxCalls)
@@ -42,26 +41,27 @@ func (h *Host) deploy(ctx context.Context, id wire.ProjectID, sealed []byte) ([]
 		return nil, err
 	}
 	defer p.Release()
-	anew, refused := h.takeAnewOrder(ctx, &m)
+	anew, refused := h.consumeAnewOrder(ctx, &m)
 	if refused != nil {
 		return answer(wire.ReplyOf(refused))
 	}
 	return answer(p.Deploy(ctx, &m, anew))
 }
 
-// admit checks the signature, the owner and the quotas, before any of the code is evaluated.
-func (h *Host) admit(ctx context.Context, id wire.ProjectID, m *wire.DeployMessage) *wire.CallError {
+// admitDeployment checks the signature, the owner and the quotas, before any of the code is evaluated.
+func (h *Host) admitDeployment(ctx context.Context, id wire.ProjectID, m *wire.DeployMessage) *wire.CallError {
 	d := &m.Deployment
 	if refused := wire.VerifyOwner(d, id, h.cfg.Runtime, m.Code); refused != nil {
 		return refused
 	}
 	if !h.cfg.OpenToAnyOwner && !slices.ContainsFunc(h.cfg.Owners, func(k ed25519.PublicKey) bool { return k.Equal(d.Owner) }) {
-		return wire.Refuse(wire.CodeOwnerNotAllowed, "this function host accepts deployments only from listed owners; ask its operator to list %x", []byte(d.Owner))
+		return wire.Refuse(wire.CodeOwnerNotAllowed,
+			"this function host accepts deployments only from listed owners; ask its operator to list %x", []byte(d.Owner))
 	}
 	if refused := wire.VerifyCode(d, m.Code); refused != nil {
 		return refused
 	}
-	settings, _ := wire.ParseSettings(d.Settings) // verified
+	settings, _ := wire.ParseSettings(d.Settings) // VerifyCode has checked them
 	if refused := wire.AllowedBy(settings.Limits, h.pool.Largest); refused != nil {
 		return refused
 	}
@@ -71,21 +71,31 @@ func (h *Host) admit(ctx context.Context, id wire.ProjectID, m *wire.DeployMessa
 	return nil
 }
 
-// takeAnewOrder checks the owner's order to begin a project here that another site has, if a deployment has one. It counts once.
-func (h *Host) takeAnewOrder(ctx context.Context, m *wire.DeployMessage) (*wire.OrderMessage, *wire.CallError) {
+// consumeAnewOrder verifies and consumes the order that may accompany a deployment. With such an order, the owner starts the
+// project here although another site has its data. It returns nil if the deployment has no order.
+func (h *Host) consumeAnewOrder(ctx context.Context, m *wire.DeployMessage) (*wire.OrderMessage, *wire.CallError) {
 	if len(m.Anew) == 0 {
 		return nil, nil
 	}
 	order, err := wire.Decode[wire.OrderMessage](m.Anew)
-	begins := (order.Do == wire.OrderAnew && order.Move == nil) || (order.Do == wire.OrderReceive && order.Move != nil)
-	if d := &m.Deployment; err != nil || !begins || order.Project != d.Project || order.After != d.Sequence || !d.Owner.Equal(order.Owner) {
+	if err != nil || !matchesDeployment(&order, &m.Deployment) {
 		return nil, wire.Refuse(wire.CodeBadOrder, "the command to reset the project does not match this deployment")
 	}
-	return &order, h.takeOrder(ctx, &order)
+	return &order, h.consumeOrder(ctx, &order)
 }
 
-// takeOrder lets an order with its owner's signature pass, once.
-func (h *Host) takeOrder(ctx context.Context, m *wire.OrderMessage) *wire.CallError {
+// matchesDeployment reports whether an order is of a kind that accompanies a deployment, and was made for d.
+func matchesDeployment(order *wire.OrderMessage, d *wire.Deployment) bool {
+	startsEmpty := order.Do == wire.OrderAnew && order.Move == nil
+	startsMigration := order.Do == wire.OrderReceive && order.Move != nil
+	if !startsEmpty && !startsMigration {
+		return false
+	}
+	return order.Project == d.Project && order.After == d.Sequence && d.Owner.Equal(order.Owner)
+}
+
+// consumeOrder verifies the owner's signature and consumes the order's invocation id, so that the order runs at most once.
+func (h *Host) consumeOrder(ctx context.Context, m *wire.OrderMessage) *wire.CallError {
 	if len(m.Owner) != ed25519.PublicKeySize || !ed25519.Verify(m.Owner, m.Signed(h.cfg.Runtime), m.Signature) {
 		return wire.Refuse(wire.CodeBadSignature, "the signature does not verify with the owner's key")
 	}
@@ -93,7 +103,7 @@ func (h *Host) takeOrder(ctx context.Context, m *wire.OrderMessage) *wire.CallEr
 	return refused
 }
 
-// Order answers one sealed order of an owner, as Call does.
+// Order answers one encrypted order (a command that an owner has signed), and reports errors as Call does.
 func (h *Host) Order(ctx context.Context, sealed []byte) ([]byte, error) {
 	body, sealer, err := h.keys.OpenRequest(ctx, wire.OrderInfo(h.cfg.Runtime), sealed)
 	if err != nil {
@@ -101,14 +111,16 @@ func (h *Host) Order(ctx context.Context, sealed []byte) ([]byte, error) {
 	}
 	m, err := wire.ParseRequest[wire.OrderMessage](body)
 	if err != nil {
-		return wire.SealReply(sealer, wire.ReplyOf(wire.RefuseRequest(err, wire.CodeBadOrder, "the encrypted command is malformed")), m)
+		refused := wire.RefuseRequest(err, wire.CodeBadOrder, "the encrypted command is malformed")
+		return wire.SealReply(sealer, wire.ReplyOf(refused), m)
 	}
-	var result any
-	refused := h.takeOrder(ctx, &m)
-	if refused == nil {
-		if result, refused, err = h.obey(ctx, &m); err != nil {
-			return nil, err
-		}
+	if refused := h.consumeOrder(ctx, &m); refused != nil {
+		return wire.SealReply(sealer, wire.ReplyOf(refused), m)
+	}
+
+	result, refused, err := h.executeOrder(ctx, &m)
+	if err != nil {
+		return nil, err
 	}
 	if refused != nil {
 		return wire.SealReply(sealer, wire.ReplyOf(refused), m)
@@ -120,17 +132,25 @@ func (h *Host) Order(ctx context.Context, sealed []byte) ([]byte, error) {
 	return wire.SealReply(sealer, &wire.ReplyMessage{Value: value}, m)
 }
 
-// projectOfOrder returns the project that a sealed order is about, if it is about one. It checks nothing else.
+// projectOfOrder returns the project that an encrypted order names, if any. It does not verify the order.
 func (h *Host) projectOfOrder(ctx context.Context, sealed []byte) (wire.ProjectID, bool) {
 	body, _, err := h.keys.OpenRequest(ctx, wire.OrderInfo(h.cfg.Runtime), sealed)
-	m, perr := wire.DecodeOpen[wire.OrderMessage](body)
-	id, ierr := wire.ProjectIDOf(m.Owner, m.Project)
-	return id, errors.Join(err, perr, ierr) == nil
+	if err != nil {
+		return wire.ProjectID{}, false
+	}
+	m, err := wire.DecodeOpen[wire.OrderMessage](body)
+	if err != nil {
+		return wire.ProjectID{}, false
+	}
+	id, err := wire.ProjectIDOf(m.Owner, m.Project)
+	return id, err == nil
 }
 
-func (h *Host) obey(ctx context.Context, m *wire.OrderMessage) (result any, refused *wire.CallError, err error) {
+// executeOrder runs a verified order. A refusal is encrypted to the owner, whereas an error is reported in the clear.
+func (h *Host) executeOrder(ctx context.Context, m *wire.OrderMessage) (result any, refused *wire.CallError, err error) {
 	if m.Do == wire.OrderList {
-		if result, err = h.projectsOf(ctx, m.Owner); err != nil {
+		result, err = h.projectsOf(ctx, m.Owner)
+		if err != nil {
 			return nil, h.pool.Refusal(wire.ProjectID{}, err), nil
 		}
 		return result, nil, nil
@@ -154,15 +174,24 @@ func (h *Host) obey(ctx context.Context, m *wire.OrderMessage) (result any, refu
 func (h *Host) projectsOf(ctx context.Context, owner ed25519.PublicKey) (list wire.Projects, err error) {
 	list.Projects = []wire.ProjectInfo{}
 	add := func(id wire.ProjectID, e *catalog.Entry) {
-		info := wire.ProjectInfo{Name: e.Project, ID: id.String(), CodeHash: e.Code.String(), Sequence: e.Sequence, DiskBytes: cmp.Or(e.Bytes, h.local.Disk.Size(id)), Deleted: e.Deleted}
+		info := wire.ProjectInfo{
+			Name:      e.Project,
+			ID:        id.String(),
+			CodeHash:  e.Code.String(),
+			Sequence:  e.Sequence,
+			DiskBytes: cmp.Or(e.Bytes, h.local.Disk.Size(id)),
+			Deleted:   e.Deleted,
+		}
 		if e.Deployed != 0 {
 			info.Deployed = new(time.UnixMilli(e.Deployed).UTC())
 		}
 		list.Projects = append(list.Projects, info)
 	}
-	staying := h.pool.Staying() // first, so that a project which moves meanwhile is in one list at least
+
+	// List the projects in files first, so that a project that migrates into the Table meanwhile is in at least one list.
+	inFiles := h.pool.Staying()
 	list.Unread, err = h.pool.Site().Owned(ctx, owner, add)
-	list.Unread += h.local.OwnedAmong(staying, owner, add)
+	list.Unread += h.local.OwnedAmong(inFiles, owner, add)
 	slices.SortStableFunc(list.Projects, func(a, b wire.ProjectInfo) int { return strings.Compare(a.Name, b.Name) })
 	list.Projects = slices.CompactFunc(list.Projects, func(a, b wire.ProjectInfo) bool { return a.ID == b.ID })
 	return list, err

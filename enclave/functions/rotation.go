@@ -13,39 +13,61 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// tableHolder names the projects of a Table for approvers. A runtime has one Table, because the hosts' store has one register.
+// tableHolder is the name under which approvers see a Table's projects in the cluster's list of key consumers (holders). One
+// name is enough: a runtime can have only one Table, because the hosts' shared store has only one rollback register.
 const tableHolder = "functions/database"
 
-// rotation moves the stores of one site to the newest version of the keys.
+// rotation re-encrypts the stores of one site under the newest key version.
 type rotation struct {
 	*stores.Rotation
 	stop context.CancelFunc
 }
 
-// startRotation follows rotations and recoveries for the Host's site, in place of the site before. The cluster keeps the version of that one until releaseFiles.
+// startRotation starts the background tasks that follow key rotations and cluster recoveries for the Host's current site,
+// and stops those of the previous site. The cluster keeps the previous site's key version until releaseFilesHold.
 func (h *Host) startRotation(holder func() (string, error)) {
-	stopped, stop := context.WithCancel(context.Background())
-	r := &rotation{&stores.Rotation{Keys: h.local.Keys, Holder: holder, List: h.pool.Site().Stores, Rekey: h.rekey, Log: h.cfg.Logger}, stop}
-	if before := h.rotation.Swap(r); before != nil {
-		before.stop()
+	rotationCtx, stop := context.WithCancel(context.Background())
+	r := &rotation{
+		Rotation: &stores.Rotation{
+			Keys:   h.local.Keys,
+			Holder: holder,
+			List:   h.pool.Site().Stores,
+			Rekey:  h.rekeyStore,
+			Log:    h.cfg.Logger,
+		},
+		stop: stop,
 	}
+	if previous := h.rotation.Swap(r); previous != nil {
+		previous.stop()
+	}
+
+	// A task ends when the worker stops, or when the next call of startRotation replaces it.
 	runUntilStopped := func(run func(context.Context)) {
 		h.pool.Worker.Go(func(ctx context.Context) {
-			defer context.AfterFunc(ctx, stop)()
-			run(stopped)
+			unlink := context.AfterFunc(ctx, stop)
+			defer unlink()
+			run(rotationCtx)
 		})
 	}
 	if workloadkeys.Rotates(h.local.Keys) {
 		runUntilStopped(r.Run)
 	}
-	if unused := h.local.Register(unusedID); unused != nil {
-		reopening := &stores.Reopening{Keys: h.local.Keys, Unused: unused, Holder: holder, List: h.listAllStores, Open: h.presentReceipts, Log: h.cfg.Logger}
+	if unused := h.local.Register(unusedRegisterID); unused != nil {
+		reopening := &stores.Reopening{
+			Keys:   h.local.Keys,
+			Unused: unused,
+			Holder: holder,
+			List:   h.listAllStores,
+			Open:   h.presentReceipts,
+			Log:    h.cfg.Logger,
+		}
 		runUntilStopped(reopening.Run)
 	}
 }
 
-// unusedID names a register that nobody writes.
-var unusedID = wire.ProjectID(sha256.Sum256([]byte("claviger/functions/unused/v1")))
+// unusedRegisterID names a register that nobody writes. Its state shows whether a recovery of the cluster has left the
+// registers unconfirmed; see stores.Reopening.
+var unusedRegisterID = wire.ProjectID(sha256.Sum256([]byte("claviger/functions/unused/v1")))
 
 // listAllStores returns the stores of the site, and those that have not been migrated into its Table yet.
 func (h *Host) listAllStores(ctx context.Context) ([]string, error) {
@@ -60,6 +82,7 @@ func (h *Host) listAllStores(ctx context.Context) ([]string, error) {
 	return slices.Compact(all), nil
 }
 
+// presentReceipts brings a store's rollback registers up to date after a recovery of the cluster.
 func (h *Host) presentReceipts(ctx context.Context, store string) error {
 	if id, isProject := catalog.ProjectOf(store); isProject {
 		return h.pool.PresentReceipts(ctx, id)
@@ -67,46 +90,64 @@ func (h *Host) presentReceipts(ctx context.Context, store string) error {
 	return stores.PresentReceipt(ctx, h.shared.Load().Store)
 }
 
-func (h *Host) rekey(ctx context.Context, store string) error {
+func (h *Host) rekeyStore(ctx context.Context, store string) error {
 	if id, isProject := catalog.ProjectOf(store); isProject {
 		return h.pool.Rekey(ctx, id)
 	}
 	return h.shared.Load().Store.Rekey(ctx)
 }
 
-// releaseFiles takes the files out of the cluster's list of holders, when all their projects are in the Table.
-func (h *Host) releaseFiles(ctx context.Context) {
-	for {
-		name, err := h.local.Disk.Holder(false)
-		if err == nil && (name == "" || (len(h.InFiles()) == 0 && h.local.Keys.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Store, Name: name}, 0) == nil)) {
-			return
-		}
+// releaseFilesHold waits until all projects have been migrated from the files into the Table, and then removes the files
+// from the cluster's list of key consumers.
+func (h *Host) releaseFilesHold(ctx context.Context) {
+	for !h.tryReleaseFilesHold(ctx) {
 		if pause.For(ctx, site.Pulse) != nil {
 			return
 		}
 	}
 }
 
-// watchKeys lets the invocation key follow rotations and retirements, until the Host closes.
+// tryReleaseFilesHold makes one attempt, and reports whether the files no longer hold a key version.
+func (h *Host) tryReleaseFilesHold(ctx context.Context) bool {
+	name, err := h.local.Disk.Holder(false)
+	if err != nil {
+		return false
+	}
+	if name == "" {
+		return true // the files were never registered as a key consumer
+	}
+	if len(h.InFiles()) > 0 {
+		return false
+	}
+	return h.local.Keys.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Store, Name: name}, 0) == nil
+}
+
+// watchKeys keeps the invocation key up to date with rotations and retirements, until the Host closes.
 func (h *Host) watchKeys() {
 	if !workloadkeys.Rotates(h.local.Keys) {
 		return
 	}
-	var failed workloadkeys.Span // one warning for each change
+	var warnedFor workloadkeys.Span // so that each change of the live versions causes at most one warning
 	follow := func(ctx context.Context, live workloadkeys.Span) {
-		limited, cancel := context.WithTimeout(ctx, catalog.StoreTime)
-		defer cancel()
-		err := h.keys.Follow(limited)
-		if err == nil {
-			_, err = h.local.KeepOldKeys()
-		}
-		if err != nil && ctx.Err() == nil && live != failed {
-			failed = live
+		err := h.updateInvocationKeys(ctx)
+		if err != nil && ctx.Err() == nil && live != warnedFor {
+			warnedFor = live
 			h.cfg.Logger.Warn("the invocation key could not be updated after a rotation; retrying", "error", err)
 		}
 	}
-	follow(context.Background(), h.local.Keys.Live()) // before the first entry of the catalog is read
+	follow(context.Background(), h.local.Keys.Live()) // this must happen before the first catalog entry is read
 	h.pool.Worker.Go(func(ctx context.Context) {
 		workloadkeys.Watch(ctx, h.local.Keys, func(live workloadkeys.Span) { follow(ctx, live) })
 	})
+}
+
+// updateInvocationKeys fetches the live versions of the invocation key, and updates the catalog's file of old keys.
+func (h *Host) updateInvocationKeys(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, catalog.StoreTime)
+	defer cancel()
+	if err := h.keys.Follow(ctx); err != nil {
+		return err
+	}
+	_, err := h.local.KeepOldKeys()
+	return err
 }
