@@ -18,7 +18,7 @@ func TestHostWithoutBackups(t *testing.T) {
 	t.Parallel()
 	var log bytes.Buffer
 	f := newFrontend([]string{"kds.example:7443"}, nil, slog.New(slog.NewTextHandler(&log, nil)))
-	f.offerBackups(filepath.Join(t.TempDir(), "missing"), &net.TCPAddr{Port: 1}, api.ID{1})
+	f.enableBackups(filepath.Join(t.TempDir(), "missing"), &net.TCPAddr{Port: 1}, api.ID{1})
 	w := httptest.NewRecorder()
 	f.withBackups(http.RedirectHandler("/", http.StatusFound)).ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/backup", nil))
 	if w.Code != http.StatusFound || !strings.Contains(log.String(), "claviger backup create") {

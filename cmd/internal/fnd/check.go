@@ -14,19 +14,19 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Check is claviger-fn --check: it prints what Start would find wrong, wherever it runs.
+// Check implements claviger-fn --check. It prints the problems that Start would find, and also works outside an enclave.
 func Check(s *cli.Streams, file, pinned string) error {
 	return daemon.Check(s, file, func(c *Config) daemon.Log { return c.Log }, func(c *Config, f *daemon.Faults) {
 		root := attest.IntelRoot()
-		id, err := pin(pinned)
+		id, err := parsePinnedClusterID(pinned)
 		f.Add("", err)
 		f.Collateral(&c.Collateral, root, time.Now())
 		c.Check(f, Platform{Place: &platform.Place{Root: root}, Pinned: id})
 	})
 }
 
-// pin reads the cluster id that the binary has.
-func pin(text string) (api.ID, error) {
+// parsePinnedClusterID parses the cluster id that was compiled into the binary.
+func parsePinnedClusterID(text string) (api.ID, error) {
 	id, err := api.ParseID(text)
 	if err != nil {
 		return id, fmt.Errorf("%w (%w): build it with -ldflags \"-X main.clusterID=<64 hex digits>\"", daemon.ErrNoCluster, err)
@@ -34,21 +34,25 @@ func pin(text string) (api.ID, error) {
 	return id, nil
 }
 
-// Check notes what a start would find wrong. Of the place only the root of trust counts.
+// Check adds the problems that a start would find to f. Of p.Place, only the root of trust has to be set.
 func (c *Config) Check(f *daemon.Faults, p Platform) {
 	f.Listen("listen.api", c.Listen.API)
 	f.Listen("listen.admin", c.Listen.Admin)
 	f.Directory("data", c.Data)
-	file, err := clusterfile.ReadPinned(c.Cluster, p.Pinned)
-	if errors.Is(err, fs.ErrNotExist) {
-		err = errNoCluster(c.Cluster)
-	}
-	if err == nil {
-		err = p.Join(file)
-	}
-	f.Add("cluster", err)
+	f.Add("cluster", c.checkClusterFile(p))
 }
 
-func errNoCluster(name string) error {
+func (c *Config) checkClusterFile(p Platform) error {
+	file, err := clusterfile.ReadPinned(c.Cluster, p.Pinned)
+	if errors.Is(err, fs.ErrNotExist) {
+		return missingClusterFileError(c.Cluster)
+	}
+	if err != nil {
+		return err
+	}
+	return p.Join(file)
+}
+
+func missingClusterFileError(name string) error {
 	return cli.Usagef("%s does not exist; copy the cluster file here, or bootstrap a cluster with clavigerd --genesis", name)
 }

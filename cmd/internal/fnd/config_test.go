@@ -18,20 +18,20 @@ func valid() Config {
 func TestNobodyDeploysUnlessNamed(t *testing.T) {
 	t.Parallel()
 	c := valid()
-	if a, err := c.access(); err != nil || a.Anyone || len(a.Owners) != 0 {
+	if a, err := c.parseAccess(); err != nil || a.Anyone || len(a.Owners) != 0 {
 		t.Errorf("the zero access: %+v, %v", a, err)
 	}
 	key := strings.Repeat("ab", 32)
 	c.Owners = []string{key, strings.ToUpper(key)}
-	if a, err := c.access(); err != nil || a.Anyone || len(a.Owners) != 2 || a.Owners[0][0] != 0xab {
+	if a, err := c.parseAccess(); err != nil || a.Anyone || len(a.Owners) != 2 || a.Owners[0][0] != 0xab {
 		t.Errorf("two owners: %+v, %v", a, err)
 	}
 	c.OpenToAnyOwner = true
-	if a, err := c.access(); !errors.Is(err, daemon.ErrConfig) || a.Anyone {
+	if a, err := c.parseAccess(); !errors.Is(err, daemon.ErrConfig) || a.Anyone {
 		t.Errorf("owners and anybody: %+v, %v", a, err)
 	}
 	c.Owners = nil
-	if a, err := c.access(); err != nil || !a.Anyone {
+	if a, err := c.parseAccess(); err != nil || !a.Anyone {
 		t.Errorf("anybody: %+v, %v", a, err)
 	}
 	for _, bad := range []string{"", "ab", key + "ab", strings.Repeat("xy", 32), " " + key[1:]} {
@@ -83,12 +83,12 @@ func TestLimits(t *testing.T) {
 	}
 	for memory, want := range map[int]int{81: 8, 100: 17, 120: 24} { // whoever has configured only the memory keeps a host that starts
 		l := Limits{MemoryMiB: memory}
-		if err := l.check(); err != nil || l.SnapshotMiB != want {
+		if err := l.applyDefaultsAndCheck(); err != nil || l.SnapshotMiB != want {
 			t.Errorf("with %d MiB a snapshot has %d, %v; want %d", memory, l.SnapshotMiB, err, want)
 		}
 	}
 	small := Limits{MemoryMiB: 32, SnapshotMiB: 4, ProjectMiB: 16}
-	if err := small.check(); err != nil {
+	if err := small.applyDefaultsAndCheck(); err != nil {
 		t.Errorf("a small host: %v", err)
 	}
 }
@@ -104,7 +104,7 @@ func TestRuntimeNamesNoOtherCode(t *testing.T) {
 		signer + " SNP:" + launch + " KERNEL_HASHES":                       false,
 		signer + " SNPKEY:" + launch + " KERNEL_HASHES":                    false,
 	} {
-		if got, err := runtimeOf(text); (err == nil) != good || (got != "") != good || !good && !errors.Is(err, daemon.ErrConfig) {
+		if got, err := parseRuntimeConstraint(text); (err == nil) != good || (got != "") != good || !good && !errors.Is(err, daemon.ErrConfig) {
 			t.Errorf("%s: %q, %v", text, got, err)
 		}
 	}
@@ -120,7 +120,7 @@ func TestSharedStore(t *testing.T) {
 	} {
 		c := valid()
 		c.Listen.API, c.Store, c.Address = good.listen, good.store, good.address
-		if s, err := c.shared(); err != nil || s.Address != good.want || s.Store != good.store {
+		if s, err := c.sharedStore(); err != nil || s.Address != good.want || s.Store != good.store {
 			t.Errorf("%+v: %+v, %v", good, s, err)
 		}
 	}

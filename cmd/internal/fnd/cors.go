@@ -9,12 +9,12 @@ import (
 	"github.com/claviger/claviger/internal/revision"
 )
 
-// allowOrigins lets pages of the listed origins read the answers of the API.
+// allowOrigins lets web pages from the listed origins read the API's responses.
 func allowOrigins(list []string, api http.Handler) http.Handler {
 	return cors.Allow(list, []string{revision.Header}, []string{revision.Header}, api)
 }
 
-// checkOrigins refuses what no browser would ever send.
+// checkOrigins refuses entries that are not origins as a browser sends them.
 func checkOrigins(list []string) error {
 	if err := cors.Check(list); err != nil {
 		return fmt.Errorf("%w: cors: %w", daemon.ErrConfig, err)

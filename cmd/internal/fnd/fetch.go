@@ -7,21 +7,23 @@ import (
 	"github.com/claviger/claviger/enclave/functions/egress"
 )
 
-// Fetch says what functions may reach from this machine, as far as their projects list it: public servers over HTTPS, unless it is
-// off, and the origins here.
+// Fetch says which servers functions may reach from this machine. Unless it is Off, it allows public servers over HTTPS, and
+// the origins that are listed here. A function can reach a server only if its project lists that server too.
 type Fetch struct {
 	Off     bool     `yaml:"off"`
 	Plain   []string `yaml:"plain"`   // origins that may be called over plain HTTP
 	Private []string `yaml:"private"` // origins, http or https, whose addresses need not be public
 }
 
-// Permissions returns what the lists mean.
+// Permissions parses the lists.
 func (f *Fetch) Permissions() (p egress.Permissions, err error) {
 	p.Off = f.Off
-	if p.Plain, err = egress.ParseList(f.Plain); err != nil {
+	p.Plain, err = egress.ParseList(f.Plain)
+	if err != nil {
 		return p, fmt.Errorf("%w: fetch.plain: %w", daemon.ErrConfig, err)
 	}
-	if p.Private, err = egress.ParseList(f.Private); err != nil {
+	p.Private, err = egress.ParseList(f.Private)
+	if err != nil {
 		return p, fmt.Errorf("%w: fetch.private: %w", daemon.ErrConfig, err)
 	}
 	return p, nil

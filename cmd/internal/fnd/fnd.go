@@ -1,6 +1,6 @@
-// Package fnd is the function runtime as a process: a configuration file on one side, enclave/functions on the other, with
-// keys from a cluster. What differs between hardware and simulator comes in as a Platform, so that the production binary
-// and the simulated one run the same code.
+// Package fnd implements the function host daemon. It reads a configuration file, gets keys from a cluster, and serves the
+// runtime of package enclave/functions. Everything that differs between real hardware and the simulator is passed in as a
+// Platform, so that the production binary and the simulated one run the same code.
 package fnd
 
 import (
@@ -40,44 +40,45 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Platform is where a runtime runs, and what only some binaries have there.
+// Platform is the machine that a runtime runs on, together with the settings that depend on the binary.
 type Platform struct {
 	*platform.Place
 	// Pinned is the cluster id in the measured binary. If it is set, the cluster file must agree.
 	Pinned api.ID
-	// Code is where compiled code is kept, see engine.Config: on a simulated machine only.
+	// Code is the directory that caches compiled code; see engine.Config. It is set only on a simulated machine.
 	Code string
 
-	managed func(f *frontend, admin http.Handler) // called when the host listens; may be nil
+	// onListening, if it is set, is called when the host has started to listen. Setup uses it to connect the management API.
+	onListening func(f *frontend, admin http.Handler)
 }
 
-// keyTimeout bounds what Open asks of the cluster: the runtime cannot serve before it has its invocation key.
+// keyTimeout bounds each request that Open makes to the cluster. The runtime cannot serve until it has its invocation key.
 const keyTimeout = time.Minute
 
-// Params assemble a Service.
+// Params configure a Service.
 type Params struct {
-	Platform Platform // of a cluster
-	Data     string   // directory of the projects' stores; made if it does not exist
+	Platform Platform // must have joined a cluster
+	Data     string   // the directory of the projects' stores; created if it does not exist
 	Mode     engine.Mode
 	MaxCalls int
 	Access   Access
 	Limits   Limits
-	Runtime  string // see Config; empty: exactly the running code
+	Runtime  string // see Config; empty means exactly the running build
 	Fetch    egress.Permissions
-	Resolver egress.Resolver // nil: the machine's
+	Resolver egress.Resolver // nil means the machine's resolver
 	CORS     []string        // origins; see Config
 	Shared   Shared
 
 	NoFreshnessUnsafe bool // see Config
 	Log               *slog.Logger
 
-	// Waiting is told why the cluster does not answer, again and again, while Open waits for it until ctx ends. Without Waiting, Open
-	// gives up after a minute.
+	// Waiting, if it is set, makes Open keep retrying until ctx ends. It is called with the reason after each failed attempt.
+	// Without Waiting, Open gives up after a minute.
 	Waiting func(error)
-	// Moving, if it is set, is told when projects begin to move to a policy, and when that has ended.
+	// Moving, if it is set, is called with true when a handover of the projects to a policy begins, and with false when it ends.
 	Moving func(bool)
 
-	registry *prometheus.Registry // nil: a new one
+	registry *prometheus.Registry // nil means a new registry
 }
 
 // Service is a running function runtime without its listeners. Close it when done.
@@ -85,25 +86,26 @@ type Service struct {
 	// Constraint is the canonical constraint that the runtime's keys are bound to.
 	Constraint string
 
-	host     *functions.Host
-	engine   *engine.Engine
-	client   *client.Client
-	keys     *workloadkeys.Keys
-	registry *prometheus.Registry
-	origins  []string
-	log      *slog.Logger
-	table    *postgres.Table // nil: the stores are files
-	bound    *bound
+	host        *functions.Host
+	engine      *engine.Engine
+	client      *client.Client
+	keys        *workloadkeys.Keys
+	registry    *prometheus.Registry
+	origins     []string
+	log         *slog.Logger
+	table       *postgres.Table // nil if the stores are in files
+	constraints *runtimeConstraints
 }
 
 // Open starts the engine and gets the runtime's invocation key from the cluster.
 func Open(ctx context.Context, p Params) (*Service, error) {
 	build, err := holder.Constraint(ctx, p.Platform.Place)
-	// An SEV-SNP guest cannot name its own build, and needs no such name with a configured runtime.
-	if err != nil && (p.Runtime == "" || !errors.Is(err, policy.ErrUnknownKernel)) {
+	// An SEV-SNP guest cannot determine its own build, but it does not need to if a runtime is configured.
+	buildNotNeeded := p.Runtime != "" && errors.Is(err, policy.ErrUnknownKernel)
+	if err != nil && !buildNotNeeded {
 		return nil, err
 	}
-	configured, err := runtimeOf(p.Runtime)
+	configured, err := parseRuntimeConstraint(p.Runtime)
 	if err != nil {
 		return nil, err
 	}
@@ -111,107 +113,154 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 		return nil, err
 	}
 	if configured == "" {
-		if configured, err = remembered(p.Data); err != nil {
+		configured, err = readRuntimeFile(p.Data)
+		if err != nil {
 			return nil, err
 		}
 	}
-	if err := p.Limits.check(); err != nil {
+	if err := p.Limits.applyDefaultsAndCheck(); err != nil {
 		return nil, err
 	}
+
 	s := &Service{registry: p.registry, origins: p.CORS, log: p.Log}
 	if s.registry == nil {
 		s.registry = prometheus.NewRegistry()
 	}
-	if s.client, err = holder.Client(p.Platform.Place, 0); err != nil {
+	s.client, err = holder.Client(p.Platform.Place, 0)
+	if err != nil {
 		return nil, err
 	}
-	// One budget for all that is kept between calls: what projects need, idle instances give up.
+	// The engine and the host share one memory budget, so that idle instances are evicted when projects need the memory.
 	budget := engine.NewBudget(int64(p.Limits.MemoryMiB) << 20)
-	largest := p.Limits.largest()
-	limits := largest.Engine()
+	limits := p.Limits.callLimits().Engine()
 	s.engine, err = engine.New(ctx, engine.Config{Mode: p.Mode, Budget: budget, Limits: limits, Code: p.Platform.Code})
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
-	s.bound = &bound{build: build, runtime: cmp.Or(configured, build)}
-	ask := func(ctx context.Context) (api.PublicKeyReply, error) { // any answer shows that the cluster is there, and knows the runtime
-		key, err := s.client.PublicKey(ctx, functions.KeyRequest(s.bound.runtime))
-		if err != nil {
-			err = fmt.Errorf("asking the cluster for the runtime's public key: %w", err)
-		}
-		return key, err
-	}
-	_, err = await(ctx, p.Waiting, ask)
-	if err == nil {
-		err = s.learnHeir(ctx, p.Waiting)
-	}
-	if err == nil && configured == "" && s.bound.heir != "" { // the configuration comes first: with another runtime, the projects stay closed
-		s.bound.runtime = s.bound.heir
-		_, err = await(ctx, p.Waiting, ask)
-	}
-	s.Constraint = s.bound.runtime
-	s.keys = workloadkeys.New(s.client, s.Constraint)
-	if err == nil {
-		s.table, err = p.Shared.open(ctx, &p)
-	}
-	if err == nil {
-		err = s.awaitAcceptance(ctx, &p) // an old state does not move
-	}
-	if err == nil && s.bound.hands() {
-		err = s.handOver(ctx, &p)
-	}
-	if err != nil {
-		return nil, errors.Join(s.bound.admission(err), s.Close())
-	}
-	var table persist.Table
-	if s.table != nil {
-		table = s.table
-	}
-	s.host, err = newHost(ctx, p.Waiting, functions.Config{
-		Table: table, Address: p.Shared.Address,
-		Keys: s.keys, Runtime: s.Constraint, Runner: functions.NewRunner(s.engine),
-		Files: persist.Dir(p.Data), Registers: s.registers(p.NoFreshnessUnsafe), NoFreshnessUnsafe: p.NoFreshnessUnsafe,
-		MaxCalls: p.MaxCalls, Logger: p.Log, Clock: p.Platform.Clock,
-		Largest: largest, Python: append([]string{filepath.Join(p.Data, "python")}, python.Folders(os.Getenv)...),
-		Egress: egress.New(egress.Config{Permissions: p.Fetch, Resolver: p.Resolver, Clock: p.Platform.Clock}),
-		Owners: p.Access.Owners, OpenToAnyOwner: p.Access.Anyone, Budget: budget, Registerer: s.registry,
-		ProjectBytes: int64(p.Limits.ProjectMiB) << 20, DiskBytes: int64(p.Limits.DiskMiB) << 20, MaxProjects: p.Limits.Projects,
-		TableBytes: int64(p.Limits.StoreMiB) << 20,
-	})
-	if err != nil {
-		return nil, errors.Join(s.bound.admission(err), s.Close())
+
+	s.constraints = &runtimeConstraints{build: build, runtime: cmp.Or(configured, build)}
+	if err := s.startHost(ctx, &p, configured != "", budget); err != nil {
+		return nil, errors.Join(s.constraints.explainRefusal(err), s.Close())
 	}
 	return s, nil
 }
 
-// askApprovers is the time between two tries to open a database that waits for approvers.
-const askApprovers = 5 * time.Second
+// startHost runs the steps of Open that need the cluster or the database, and sets s.host.
+func (s *Service) startHost(ctx context.Context, p *Params, runtimeConfigured bool, budget *engine.Budget) (err error) {
+	// 1. Decide which constraint the keys are bound to. If operators have handed this build's projects over to a policy (its
+	// heir), use that policy. But a configured runtime takes precedence, and with a different one those projects stay closed.
+	if err := s.awaitCluster(ctx, p.Waiting); err != nil {
+		return err
+	}
+	if err := s.fetchHeir(ctx, p.Waiting); err != nil {
+		return err
+	}
+	if !runtimeConfigured && s.constraints.heir != "" {
+		s.constraints.runtime = s.constraints.heir
+		if err := s.awaitCluster(ctx, p.Waiting); err != nil {
+			return err
+		}
+	}
+	s.Constraint = s.constraints.runtime
+	s.keys = workloadkeys.New(s.client, s.Constraint)
 
-// waitsForApprovers reports whether a store opens when approvers have enabled its key, or have signed a lost rotation again.
+	// 2. Connect to the database, if there is one.
+	s.table, err = p.Shared.openDatabase(ctx, p)
+	if err != nil {
+		return err
+	}
+
+	// 3. Hand the projects over to the policy. A restored backup is an outdated state, so it must be accepted first.
+	if err := s.awaitRestoreAcceptance(ctx, p); err != nil {
+		return err
+	}
+	if s.constraints.needsHandover() {
+		if err := s.handOver(ctx, p); err != nil {
+			return err
+		}
+	}
+
+	// 4. Create the host, which fetches the invocation key.
+	s.host, err = newHost(ctx, p.Waiting, s.hostConfig(p, budget))
+	return err
+}
+
+// awaitCluster waits until the cluster returns the runtime's public key. That shows that the cluster is reachable, and knows
+// the runtime's constraint.
+func (s *Service) awaitCluster(ctx context.Context, waiting func(error)) error {
+	_, err := retryOnTimeout(ctx, waiting, func(ctx context.Context) (api.PublicKeyReply, error) {
+		key, err := s.client.PublicKey(ctx, functions.KeyRequest(s.constraints.runtime))
+		if err != nil {
+			return key, fmt.Errorf("asking the cluster for the runtime's public key: %w", err)
+		}
+		return key, nil
+	})
+	return err
+}
+
+func (s *Service) hostConfig(p *Params, budget *engine.Budget) functions.Config {
+	var table persist.Table // must stay a nil interface without a database
+	if s.table != nil {
+		table = s.table
+	}
+	return functions.Config{
+		Table:             table,
+		Address:           p.Shared.Address,
+		Keys:              s.keys,
+		Runtime:           s.Constraint,
+		Runner:            functions.NewRunner(s.engine),
+		Files:             persist.Dir(p.Data),
+		Registers:         s.storeRegisters(p.NoFreshnessUnsafe),
+		NoFreshnessUnsafe: p.NoFreshnessUnsafe,
+		MaxCalls:          p.MaxCalls,
+		Logger:            p.Log,
+		Clock:             p.Platform.Clock,
+		Largest:           p.Limits.callLimits(),
+		Python:            append([]string{filepath.Join(p.Data, "python")}, python.Folders(os.Getenv)...),
+		Egress:            egress.New(egress.Config{Permissions: p.Fetch, Resolver: p.Resolver, Clock: p.Platform.Clock}),
+		Owners:            p.Access.Owners,
+		OpenToAnyOwner:    p.Access.Anyone,
+		Budget:            budget,
+		Registerer:        s.registry,
+		ProjectBytes:      int64(p.Limits.ProjectMiB) << 20,
+		DiskBytes:         int64(p.Limits.DiskMiB) << 20,
+		MaxProjects:       p.Limits.Projects,
+		TableBytes:        int64(p.Limits.StoreMiB) << 20,
+	}
+}
+
+// approvalRetryInterval is the pause between two attempts of newHost.
+const approvalRetryInterval = 5 * time.Second
+
+// waitsForApprovers reports whether err will go away once approvers have acted, by enabling a disabled key version or by
+// repeating a rotation that a recovery has lost.
 func waitsForApprovers(err error) bool {
 	return errors.Is(err, workloadkeys.ErrDisabled) || errors.Is(err, persist.ErrLostRotation)
 }
 
-// newHost waits while the cluster is silent, or does not give a version of the keys that the database needs. Without waiting, it tries once.
+// newHost creates the host. It retries while the cluster does not answer, or while the database needs a key version that
+// approvers have to make available. If waiting is nil, it makes only one attempt.
 func newHost(ctx context.Context, waiting func(error), cfg functions.Config) (*functions.Host, error) {
 	for {
-		limited, cancel := context.WithTimeout(ctx, keyTimeout)
-		host, err := functions.New(limited, cfg)
-		silent := err != nil && limited.Err() != nil && ctx.Err() == nil
-		if cancel(); waiting == nil || (!silent && !waitsForApprovers(err)) {
+		attemptCtx, cancel := context.WithTimeout(ctx, keyTimeout)
+		host, err := functions.New(attemptCtx, cfg)
+		timedOut := err != nil && attemptCtx.Err() != nil && ctx.Err() == nil
+		cancel()
+		retryable := timedOut || waitsForApprovers(err)
+		if waiting == nil || !retryable {
 			return host, err
 		}
 		waiting(err)
-		if err := pause.For(ctx, askApprovers); err != nil {
+		if err := pause.For(ctx, approvalRetryInterval); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// Handler returns the API.
+// Handler returns the handler of the API for callers and owners.
 func (s *Service) Handler() http.Handler { return allowOrigins(s.origins, s.host.Handler()) }
 
-// Close ends the calls in flight and closes the stores.
+// Close ends the calls in flight, and closes the stores, the engine and the connection to the cluster.
 func (s *Service) Close() error {
 	var errs []error
 	if s.host != nil {
@@ -229,9 +278,10 @@ func (s *Service) Close() error {
 	return errors.Join(errs...)
 }
 
-// runtimeOf reads what a configuration binds the runtime's keys to. It takes what lets later builds in by somebody's word, and no
-// list of measurements: with one in it that its owners have not read, another program would have their keys.
-func runtimeOf(text string) (string, error) {
+// parseRuntimeConstraint parses the setting "runtime", and returns it in canonical form. It accepts only a policy or a single
+// SGX signer. It refuses a list of measurements, because the host could add a build that the project owners have not reviewed,
+// and that build would get their keys.
+func parseRuntimeConstraint(text string) (string, error) {
 	if text == "" {
 		return "", nil
 	}
@@ -239,23 +289,25 @@ func runtimeOf(text string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("%w: runtime: %w", daemon.ErrConfig, err)
 	}
-	_, governed := c.Governed()
-	signer := strings.HasPrefix(c.String(), "S:") && strings.Count(c.String(), "S:") == 1 && !strings.Contains(c.String(), "TD:") && !c.OtherMakers()
-	if (!governed && !signer) || c.Insecure() {
+	canonical := c.String()
+	_, isPolicy := c.Governed()
+	singleSigner := strings.HasPrefix(canonical, "S:") && strings.Count(canonical, "S:") == 1
+	sgxOnly := !strings.Contains(canonical, "TD:") && !c.OtherMakers()
+	allowed := isPolicy || (singleSigner && sgxOnly)
+	if !allowed || c.Insecure() {
 		return "", fmt.Errorf("%w: runtime %.100q: write POLICY:<id>, or S:<signer> PROD:<n>, or leave it out for exactly this build", daemon.ErrConfig, text)
 	}
-	return c.String(), nil
+	return canonical, nil
 }
 
-// garbagePart is the part of limits.memory_mib by which the heap may grow before Go collects.
-const garbagePart = 4
+// garbageDivisor lets the heap grow by a quarter of limits.memory_mib before Go collects garbage.
+const garbageDivisor = 4
 
 // Run opens the service and serves it on the configured addresses until ctx ends.
 func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
-	params := Params{Platform: p, Data: c.Data, MaxCalls: c.MaxCalls, Limits: c.Limits, Runtime: c.Runtime, CORS: c.CORS, Log: log, NoFreshnessUnsafe: c.NoFreshnessUnsafe}
 	file, err := clusterfile.ReadPinned(c.Cluster, p.Pinned)
 	if errors.Is(err, fs.ErrNotExist) {
-		return errNoCluster(c.Cluster)
+		return missingClusterFileError(c.Cluster)
 	}
 	if err != nil {
 		return err
@@ -264,33 +316,11 @@ func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
 		return cli.Usagef("%s: %w", c.Cluster, err)
 	}
 	p.Data = c.Data
-	if params.Mode, err = c.mode(); err != nil {
+	params, err := newParams(c, p, log)
+	if err != nil {
 		return &cli.UsageError{Err: err}
 	}
-	if p.TEE.Kind() == enclave.SGX {
-		params.Resolver = egress.FewLookups(net.DefaultResolver)
-	}
-	if params.Mode == engine.Compiler && p.TEE.Kind() == enclave.SGX {
-		log.Warn("the compiler needs an enclave that is signed with an executable heap; otherwise EGo now terminates this process: write engine: interpreter")
-	}
-	if params.Fetch, err = c.Fetch.Permissions(); err != nil {
-		return &cli.UsageError{Err: err}
-	}
-	if params.Access, err = c.access(); err != nil {
-		return &cli.UsageError{Err: err}
-	}
-	if params.Shared, err = c.shared(); err != nil {
-		return &cli.UsageError{Err: err}
-	}
-	if c.NoFreshnessUnsafe {
-		log.Warn("no_freshness_unsafe: this machine's host can roll back the data of all projects; only callers who have seen newer data can detect it")
-	}
-	switch {
-	case params.Access.Anyone:
-		log.Warn("open_to_any_owner: anyone who can reach this function host may deploy projects, up to its limits")
-	case len(params.Access.Owners) == 0:
-		log.Warn("owners is empty: nobody may deploy; list owners in the configuration")
-	}
+
 	listener, err := net.Listen("tcp", c.Listen.API)
 	if err != nil {
 		return err
@@ -301,26 +331,84 @@ func Run(ctx context.Context, c *Config, p Platform, log *slog.Logger) error {
 		return err
 	}
 	defer admin.Close()
-	defer heappace.Start(int64(c.Limits.MemoryMiB) << 20 / garbagePart)()
+	memoryBytes := int64(c.Limits.MemoryMiB) << 20
+	stopPacing := heappace.Start(memoryBytes / garbageDivisor)
+	defer stopPacing()
+
+	// The frontend answers on both listeners while Open is still waiting for the cluster.
+	f := newFrontend(file.Endpoints, c.CORS, log)
+	f.config = c
+	f.maxCalls = c.MaxCalls
+	f.onListening = p.onListening
 	params.registry = prometheus.NewRegistry()
-	d := newFrontend(file.Endpoints, c.CORS, log)
-	params.Waiting, params.Moving = d.waits, d.moving.Store
+	params.Waiting = f.reportWaiting
+	params.Moving = f.handingOver.Store
 	if err := durable.MkdirAll(c.Data, 0o700); err != nil {
 		return err
 	}
-	d.offerBackups(c.Data, admin.Addr(), file.ClusterID)
-	d.config, d.maxCalls, d.managed = c, c.MaxCalls, p.managed
-	c.tellStore(log)
-	return d.serve(ctx, listener, admin, params.registry, func(ctx context.Context) (*Service, error) {
+	f.enableBackups(c.Data, admin.Addr(), file.ClusterID)
+	c.logStoreLocation(log)
+
+	return f.serve(ctx, listener, admin, params.registry, func(ctx context.Context) (*Service, error) {
 		s, err := Open(ctx, params)
-		if err == nil {
-			s.bound.advise(log)
-			if params.Mode == engine.Interpreter && !s.engine.Translated() {
-				log.Warn("JavaScript is interpreted: a build with the tag aot runs it about 100 times as fast, see docs/how-to/install.md")
-			}
-			d.open.Store(s) // scripts call as soon as they read the next line
-			log.Info("ready", "api", listener.Addr(), "admin", admin.Addr(), "constraint", s.Constraint, "cluster", file.ClusterID)
+		if err != nil {
+			return nil, err
 		}
-		return s, err
+		s.constraints.warnAboutUpgrades(log)
+		if params.Mode == engine.Interpreter && !s.engine.Translated() {
+			log.Warn("JavaScript is interpreted: a build with the tag aot runs it about 100 times as fast, see docs/how-to/install.md")
+		}
+		// Start serving before logging "ready", because scripts send calls as soon as they see that line.
+		f.service.Store(s)
+		log.Info("ready", "api", listener.Addr(), "admin", admin.Addr(), "constraint", s.Constraint, "cluster", file.ClusterID)
+		return s, nil
 	})
+}
+
+// newParams converts a configuration into Params, and logs warnings about risky settings.
+func newParams(c *Config, p Platform, log *slog.Logger) (params Params, err error) {
+	params = Params{
+		Platform:          p,
+		Data:              c.Data,
+		MaxCalls:          c.MaxCalls,
+		Limits:            c.Limits,
+		Runtime:           c.Runtime,
+		CORS:              c.CORS,
+		Log:               log,
+		NoFreshnessUnsafe: c.NoFreshnessUnsafe,
+	}
+	params.Mode, err = c.engineMode()
+	if err != nil {
+		return Params{}, err
+	}
+	if p.TEE.Kind() == enclave.SGX {
+		params.Resolver = egress.FewLookups(net.DefaultResolver)
+		if params.Mode == engine.Compiler {
+			log.Warn(
+				"the compiler needs an enclave that is signed with an executable heap; otherwise EGo now terminates this process: write engine: interpreter")
+		}
+	}
+	params.Fetch, err = c.Fetch.Permissions()
+	if err != nil {
+		return Params{}, err
+	}
+	params.Access, err = c.parseAccess()
+	if err != nil {
+		return Params{}, err
+	}
+	params.Shared, err = c.sharedStore()
+	if err != nil {
+		return Params{}, err
+	}
+
+	if c.NoFreshnessUnsafe {
+		log.Warn("no_freshness_unsafe: this machine's host can roll back the data of all projects; only callers who have seen newer data can detect it")
+	}
+	switch {
+	case params.Access.Anyone:
+		log.Warn("open_to_any_owner: anyone who can reach this function host may deploy projects, up to its limits")
+	case len(params.Access.Owners) == 0:
+		log.Warn("owners is empty: nobody may deploy; list owners in the configuration")
+	}
+	return params, nil
 }

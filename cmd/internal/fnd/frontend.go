@@ -28,185 +28,206 @@ import (
 )
 
 const (
-	firstAsk = 5 * time.Second // for the first question to the cluster; each further one has twice the time, up to keyTimeout
-	sayTime  = time.Minute     // between two lines of the log that say the same
+	firstAttemptTimeout = 5 * time.Second // for retryOnTimeout; it doubles with each attempt, up to keyTimeout
+	waitLogInterval     = time.Minute     // the least time between two log lines about waiting
 )
 
-// await asks the cluster until it answers: machines that boot together are not ready together. An error that came in time is an
-// answer. Without waiting, it asks once.
-func await[T any](ctx context.Context, waiting func(error), ask func(context.Context) (T, error)) (T, error) {
-	patience := firstAsk
+// retryOnTimeout repeats a request for as long as it times out, because machines that boot together do not become ready
+// together. It returns any error that arrives in time, and passes each timeout to waiting. If waiting is nil, it makes only
+// one attempt.
+func retryOnTimeout[T any](ctx context.Context, waiting func(error), request func(context.Context) (T, error)) (T, error) {
+	timeout := firstAttemptTimeout
 	if waiting == nil {
-		patience = keyTimeout
+		timeout = keyTimeout
 	}
 	for {
-		asking, cancel := context.WithTimeout(ctx, patience)
-		v, err := ask(asking)
-		silent := asking.Err() != nil
+		attemptCtx, cancel := context.WithTimeout(ctx, timeout)
+		v, err := request(attemptCtx)
+		timedOut := attemptCtx.Err() != nil
 		cancel()
-		if err == nil || waiting == nil || !silent || ctx.Err() != nil {
+		if err == nil || waiting == nil || !timedOut || ctx.Err() != nil {
 			return v, err
 		}
 		waiting(err)
-		patience = min(2*patience, keyTimeout)
+		timeout = min(2*timeout, keyTimeout)
 	}
 }
 
-// frontend answers for a function host from its first moment on, when it has no keys yet: operators see why it is not ready, and callers
-// go elsewhere.
+// frontend serves a function host's listeners from the start of the process, before the Service has its keys. So operators can
+// see why the host is not ready, and callers are told to try another host.
 type frontend struct {
-	endpoints string
-	log       *slog.Logger
-	closed    http.Handler
-	started   time.Time
-	maxCalls  int                           // as configured; 0 is the default
-	managed   func(*frontend, http.Handler) // see Platform
-	open      atomic.Pointer[Service]
-	door      *backup.Door                   // nil without backups
-	moving    atomic.Bool                    // projects, to a policy
-	outage    atomic.Pointer[readiness.Lack] // of the cluster, while the service is open
+	endpoints   string // the cluster's addresses, for messages
+	log         *slog.Logger
+	unavailable http.Handler // refuses API requests until the service is open
+	started     time.Time
+	maxCalls    int                            // as configured; 0 means the default
+	onListening func(*frontend, http.Handler)  // see Platform
+	service     atomic.Pointer[Service]        // nil until Open has succeeded
+	backups     *backup.Door                   // the backup endpoint; nil if it could not be created
+	handingOver atomic.Bool                    // projects are being handed over to a policy
+	outage      atomic.Pointer[readiness.Lack] // the cluster's current outage, if any, once the service is open
 
-	moves  sync.Mutex // held while the projects move into a database, which replaces the service
-	config *Config    // guarded by moves; nil: they cannot move
+	migrationMu sync.Mutex // held while the projects migrate into a database, which replaces the service
+	config      *Config    // guarded by migrationMu; nil disables that migration
 
-	mu     sync.Mutex
-	reason error     // the last one
-	said   time.Time // in the log
+	mu         sync.Mutex // guards the fields below
+	waitReason error      // why Open last had to wait
+	lastLogged time.Time  // when reportWaiting last wrote to the log
 }
 
 func newFrontend(endpoints, origins []string, log *slog.Logger) *frontend {
 	f := &frontend{endpoints: strings.Join(endpoints, ", "), log: log, started: time.Now()}
-	f.closed = allowOrigins(origins, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	f.unavailable = allowOrigins(origins, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Retry-After", "5")
-		httpserver.Refuse(w, http.StatusServiceUnavailable, client.CodeUnavailable, f.whyClosed())
+		httpserver.Refuse(w, http.StatusServiceUnavailable, client.CodeUnavailable, f.unavailableDetail())
 	}))
 	return f
 }
 
-// whyClosed is for callers. It leaves out other reasons, which may name addresses of the site.
-func (f *frontend) whyClosed() string {
+// unavailableDetail returns the explanation that callers get while the service is not open. It names only reasons that concern
+// key versions, because other errors may contain internal addresses.
+func (f *frontend) unavailableDetail() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if problem, ok := errors.AsType[*api.Problem](f.reason); ok && problem.Code == api.CodeDisabled {
+	if problem, ok := errors.AsType[*api.Problem](f.waitReason); ok && problem.Code == api.CodeDisabled {
 		return "the database of this function host needs an earlier key, and " + problem.Detail
 	}
-	if errors.Is(f.reason, persist.ErrLostRotation) {
+	if errors.Is(f.waitReason, persist.ErrLostRotation) {
 		return "a recovery may have lost a rotation, but no data: this function host waits until the approvers repeat 'claviger key rotate'"
 	}
 	return "this function host is starting; try again, or another host"
 }
 
-// waits is [Params.Waiting].
-func (f *frontend) waits(err error) {
+// reportWaiting implements [Params.Waiting]. It records the reason, and logs it at most once per waitLogInterval.
+func (f *frontend) reportWaiting(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.reason = err
-	if time.Since(f.said) >= sayTime {
-		f.said = time.Now()
-		if errors.Is(err, errDatabase) {
-			f.log.Warn("waiting for the database", "reason", err)
-			return
-		}
-		if errors.Is(err, backup.ErrNotAccepted) || waitsForApprovers(err) {
-			f.log.Warn("waiting for approval", "reason", err)
-			return
-		}
+	f.waitReason = err
+	if time.Since(f.lastLogged) < waitLogInterval {
+		return
+	}
+	f.lastLogged = time.Now()
+	switch {
+	case errors.Is(err, errDatabase):
+		f.log.Warn("waiting for the database", "reason", err)
+	case errors.Is(err, backup.ErrNotAccepted) || waitsForApprovers(err):
+		f.log.Warn("waiting for approval", "reason", err)
+	default:
 		f.log.Warn("waiting for the cluster", "at", f.endpoints, "reason", err)
 	}
 }
 
-// ready reports whether calls are taken, and stored data can be written.
-func (f *frontend) ready(context.Context) error {
-	if s := f.open.Load(); s != nil {
+// checkReady returns nil if the host accepts calls and can write stored data. Otherwise it returns the reason.
+func (f *frontend) checkReady(context.Context) error {
+	if s := f.service.Load(); s != nil {
 		if out := f.outage.Load(); out != nil {
 			return out
 		}
-		return s.reaches()
+		return s.checkDatabase()
 	}
-	if f.moving.Load() {
+	if f.handingOver.Load() {
 		return errors.New("the projects are migrating to the policy that the operators named; see the log for progress")
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.reason == nil {
+	if f.waitReason == nil {
 		return &readiness.Lack{Part: readiness.PartCluster, Err: errors.New("starting: the cluster has not given the runtime its keys yet")}
 	}
-	if errors.Is(f.reason, backup.ErrNotAccepted) || waitsForApprovers(f.reason) {
-		return &readiness.Lack{Part: readiness.PartOperators, Err: f.reason}
+	if errors.Is(f.waitReason, backup.ErrNotAccepted) || waitsForApprovers(f.waitReason) {
+		return &readiness.Lack{Part: readiness.PartOperators, Err: f.waitReason}
 	}
-	if errors.Is(f.reason, errDatabase) {
-		return &readiness.Lack{Part: readiness.PartDatabase, Err: fmt.Errorf("waiting for %w", f.reason)}
+	if errors.Is(f.waitReason, errDatabase) {
+		return &readiness.Lack{Part: readiness.PartDatabase, Err: fmt.Errorf("waiting for %w", f.waitReason)}
 	}
-	return &readiness.Lack{Part: readiness.PartCluster, Err: fmt.Errorf("waiting for the cluster at %s: %w", f.endpoints, f.reason)}
+	return &readiness.Lack{Part: readiness.PartCluster, Err: fmt.Errorf("waiting for the cluster at %s: %w", f.endpoints, f.waitReason)}
 }
 
 // ServeHTTP implements http.Handler.
 func (f *frontend) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if s := f.open.Load(); s != nil {
+	if s := f.service.Load(); s != nil {
 		s.Handler().ServeHTTP(w, r)
 		return
 	}
-	f.closed.ServeHTTP(w, r)
+	f.unavailable.ServeHTTP(w, r)
 }
 
-// lingers returns a context that ends after ctx, when callers have gone to the hosts that stay.
-func (f *frontend) lingers(ctx context.Context) (context.Context, context.CancelFunc) {
-	later, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
-	end := context.AfterFunc(ctx, func() {
-		if s := f.open.Load(); s != nil {
-			s.host.Leave(later)
+// withGracefulLeave returns a context that ends some time after ctx, once callers have switched to the remaining hosts.
+func (f *frontend) withGracefulLeave(ctx context.Context) (context.Context, context.CancelFunc) {
+	delayed, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	unlink := context.AfterFunc(ctx, func() {
+		if s := f.service.Load(); s != nil {
+			s.host.Leave(delayed)
 		}
 		cancel(context.Cause(ctx))
 	})
-	return later, func() {
-		end()
+	return delayed, func() {
+		unlink()
 		cancel(nil)
 	}
 }
 
-// serve runs both listeners, and the service as soon as it opens, until ctx ends or one of them fails.
-func (f *frontend) serve(ctx context.Context, listener, admin net.Listener, registry *prometheus.Registry, open func(context.Context) (*Service, error)) error {
-	ctx, stop := f.lingers(ctx)
-	defer stop()
+// registerMetrics registers the daemon's own metrics, and returns the counter of API requests.
+func (f *frontend) registerMetrics(registry *prometheus.Registry) *prometheus.CounterVec {
 	requests := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "claviger_fn_http_requests_total", Help: "Requests to the function API by method and HTTP status.",
+		Name: "claviger_fn_http_requests_total",
+		Help: "Requests to the function API by method and HTTP status.",
 	}, []string{"method", "code"})
-	registry.MustRegister(requests, readiness.ClockMetric(time.Now), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
-		prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name: "claviger_fn_instances_ended_total", Help: "Idle instances and modules evicted to free capacity.",
-		}, func() float64 {
-			if s := f.open.Load(); s != nil {
-				return float64(s.engine.Ended())
-			}
-			return 0
-		}))
+	instancesEnded := prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name: "claviger_fn_instances_ended_total",
+		Help: "Idle instances and modules evicted to free capacity.",
+	}, func() float64 {
+		if s := f.service.Load(); s != nil {
+			return float64(s.engine.Ended())
+		}
+		return 0
+	})
+	registry.MustRegister(
+		requests,
+		readiness.ClockMetric(time.Now),
+		collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
+		instancesEnded,
+	)
+	return requests
+}
+
+// serve runs both listeners and opens the service concurrently. It returns when ctx ends or one of the three fails.
+func (f *frontend) serve(
+	ctx context.Context, listener, admin net.Listener, registry *prometheus.Registry, open func(context.Context) (*Service, error),
+) error {
+	ctx, stop := f.withGracefulLeave(ctx)
+	defer stop()
+	requests := f.registerMetrics(registry)
 	frames := httpserver.Upgrades{
-		Ready:    func() bool { return f.ready(context.Background()) == nil },
+		Ready:    func() bool { return f.checkReady(context.Background()) == nil },
 		Answered: func(status int) { requests.WithLabelValues("frame", strconv.Itoa(status)).Inc() },
 	}
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error {
 		return daemon.ServeCalls(ctx, listener, promhttp.InstrumentHandlerCounter(requests, f), f.maxCalls, frames, f.log)
 	})
-	readOnly := f.withStatus(readiness.Admin(f.ready, registry, f.log))
-	if f.managed != nil {
-		f.managed(f, readOnly)
+
+	readOnly := f.withStatus(readiness.Admin(f.checkReady, registry, f.log))
+	if f.onListening != nil {
+		f.onListening(f, readOnly)
 	}
-	forOperators := f.withMoves(ctx, f.withBackups(readOnly))
-	forOperators = httpserver.RefuseRebinding(forOperators, "/healthz", "/readyz")
-	group.Go(func() error { return daemon.Serve(ctx, admin, forOperators, f.log) })
+	adminHandler := f.withMoves(ctx, f.withBackups(readOnly))
+	adminHandler = httpserver.RefuseRebinding(adminHandler, "/healthz", "/readyz")
+	group.Go(func() error { return daemon.Serve(ctx, admin, adminHandler, f.log) })
+
 	group.Go(func() error {
 		s, err := open(ctx)
-		f.open.Store(s)
+		f.service.Store(s)
 		if err == nil && s.client != nil {
-			f.watch(ctx, s.decides)
+			f.watchCluster(ctx, s.checkCluster)
 		}
 		return err
 	})
 	err := group.Wait()
-	f.moves.Lock()
-	defer f.moves.Unlock()
-	if s := f.open.Load(); s != nil {
+
+	f.migrationMu.Lock()
+	defer f.migrationMu.Unlock()
+	if s := f.service.Load(); s != nil {
 		err = errors.Join(err, s.Close())
 	}
 	return err

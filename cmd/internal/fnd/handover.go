@@ -21,88 +21,100 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// runtimeFile lies in the data directory of a host whose projects were handed to a policy. It takes the place of Config.Runtime where that is
-// empty: the next build, and other machines that get the directory, go on under the policy. It is the machine's host that writes either.
+// runtimeFile is a file in the data directory that names the policy to which the projects were handed over. It is used if
+// Config.Runtime is empty, so that the next build, and other machines that get the directory, continue under that policy. It
+// needs no protection, because the untrusted host also writes the configuration.
 const runtimeFile = "runtime"
 
-// bound says what the keys of the projects are bound to.
-type bound struct {
-	build   string // constraint of the running code; empty if the machine cannot tell
-	runtime string // what callers pin
-	heir    string // the policy that operators have named for the build; may be empty
+// runtimeConstraints are the constraints that the projects' keys can be bound to.
+type runtimeConstraints struct {
+	build   string // the constraint of the running code; empty if the machine cannot determine it
+	runtime string // the constraint in use, which callers pin
+	heir    string // the policy that operators have named to inherit the build's projects; may be empty
 }
 
-// hands reports whether the build's own projects have to go to the runtime.
-func (b *bound) hands() bool { return b.heir != "" && b.heir == b.runtime }
+// needsHandover reports whether projects that are bound to the build must be handed over to the runtime in use.
+func (c *runtimeConstraints) needsHandover() bool { return c.heir != "" && c.heir == c.runtime }
 
-// learnHeir asks the cluster whether operators have named a policy for the build's own projects.
-func (s *Service) learnHeir(ctx context.Context, waiting func(error)) error {
-	if s.bound.build == "" {
+// fetchHeir asks the cluster whether operators have named a policy to inherit the build's projects.
+func (s *Service) fetchHeir(ctx context.Context, waiting func(error)) error {
+	if s.constraints.build == "" {
 		return nil
 	}
-	r, err := s.client.Register(s.bound.build, functions.HeirRegister)
+	r, err := s.client.Register(s.constraints.build, functions.HeirRegister)
 	if err != nil {
 		return err
 	}
-	s.bound.heir, err = awaitHeir(ctx, r, waiting, s.log)
+	s.constraints.heir, err = awaitHeir(ctx, r, waiting, s.log)
 	return err
 }
 
-// awaitHeir waits for an answer, because the answer decides which keys the projects get. A refusal does not stop the host: a policy may
-// accept a machine that the build's constraint refuses, and nodes of earlier releases have no registers.
+// awaitHeir reads the heir from its register. It waits for the cluster's answer, because that decides which keys the projects
+// get. If the cluster refuses, the host starts without an heir: a policy may accept a machine that the build's constraint
+// refuses, and nodes of earlier software releases have no registers.
 func awaitHeir(ctx context.Context, r persist.Register, waiting func(error), log *slog.Logger) (string, error) {
-	heir, err := await(ctx, waiting, func(ctx context.Context) (string, error) { return stores.Heir(ctx, r) })
+	heir, err := retryOnTimeout(ctx, waiting, func(ctx context.Context) (string, error) { return stores.Heir(ctx, r) })
 	switch {
-	case err == nil, tooEarly(err):
+	case err == nil, isClusterOutdated(err):
 		return heir, nil
 	case !isRefusedRegister(err):
 		return "", fmt.Errorf("asking the cluster whether this build's projects were handed over to a policy: %w", err)
 	}
-	log.Warn("could not learn from the cluster whether this build's projects were handed over to a policy; they are unchanged until the next start", "error", err)
+	log.Warn("could not learn from the cluster whether this build's projects were handed over to a policy; they are unchanged until the next start",
+		"error", err)
 	return "", nil
 }
 
 // isRefusedRegister reports whether the cluster has answered that this machine cannot use a register.
 func isRefusedRegister(err error) bool {
 	refusals := []error{
-		persist.ErrUnconfirmed, persist.ErrRemoved,
-		&api.Problem{Code: api.CodePolicyDenied}, &api.Problem{Code: api.CodeEvidenceRefused}, &api.Problem{Code: api.CodeBadRequest},
+		persist.ErrUnconfirmed,
+		persist.ErrRemoved,
+		&api.Problem{Code: api.CodePolicyDenied},
+		&api.Problem{Code: api.CodeEvidenceRefused},
+		&api.Problem{Code: api.CodeBadRequest},
 	}
 	return slices.ContainsFunc(refusals, func(refusal error) bool { return errors.Is(err, refusal) })
 }
 
-// admission explains a refusal of the policy.
-func (b *bound) admission(err error) error {
-	if b.build == "" {
+// explainRefusal extends a refusal by the policy with the command that would allow this build.
+func (c *runtimeConstraints) explainRefusal(err error) error {
+	if c.build == "" {
 		return err
 	}
-	return stores.Admission(err, b.runtime, func() (string, error) { return b.build, nil }, "KEY")
+	return stores.Admission(err, c.runtime, func() (string, error) { return c.build, nil }, "KEY")
 }
 
-// handOver moves the build's own projects to the policy.
+// handOver migrates the projects that are bound to this build to the policy.
 func (s *Service) handOver(ctx context.Context, p *Params) error {
 	if p.Moving != nil {
 		p.Moving(true)
 		defer p.Moving(false)
 	}
-	b, unsafe := s.bound, p.NoFreshnessUnsafe
-	h := &functions.Handover{Files: persist.Dir(p.Data), From: s.binding(b.build, unsafe), To: s.binding(b.runtime, unsafe), Logger: s.log}
-	if !unsafe {
-		h.Copied = s.registersOf(b.build, "functions/copied/")
+	c := s.constraints
+	h := &functions.Handover{
+		Files:  persist.Dir(p.Data),
+		From:   s.newBinding(c.build, p.NoFreshnessUnsafe),
+		To:     s.newBinding(c.runtime, p.NoFreshnessUnsafe),
+		Logger: s.log,
+	}
+	if !p.NoFreshnessUnsafe {
+		h.Copied = s.registersOf(c.build, "functions/copied/")
 	}
 	if s.table != nil {
 		h.Table = s.table
 	}
+
 	moved, left, err := h.Run(ctx)
 	if err != nil {
 		return fmt.Errorf("handing the projects to the policy: %w", err)
 	}
-	if err := remember(p.Data, b.runtime); err != nil {
+	if err := writeRuntimeFile(p.Data, c.runtime); err != nil {
 		return err
 	}
 	if moved > 0 {
 		s.log.Info("the projects belong to the policy now. Owners and callers must pin it: set runtime in project.yaml, and deploy again",
-			"policy", b.runtime, "moved", moved)
+			"policy", c.runtime, "moved", moved)
 	}
 	if left > 0 {
 		s.log.Error("some projects are still bound to this build: see the errors above, and restart this build before you replace it", "left", left)
@@ -110,9 +122,9 @@ func (s *Service) handOver(ctx context.Context, p *Params) error {
 	return nil
 }
 
-func (s *Service) binding(constraint string, unsafe bool) functions.Binding {
+func (s *Service) newBinding(constraint string, noRegisters bool) functions.Binding {
 	b := functions.Binding{Runtime: constraint, Keys: workloadkeys.New(s.client, constraint)}
-	if !unsafe {
+	if !noRegisters {
 		b.Registers = s.registersOf(constraint, "functions/store/")
 	}
 	return b
@@ -122,14 +134,14 @@ func (s *Service) registersOf(constraint, prefix string) func(functions.ProjectI
 	return func(id functions.ProjectID) persist.Register {
 		r, err := s.client.Register(constraint, prefix+id.String())
 		if err != nil {
-			return noRegister{err}
+			return failingRegister{err}
 		}
 		return r
 	}
 }
 
-// remembered returns the policy that the projects in a directory were handed to, or nothing.
-func remembered(data string) (string, error) {
+// readRuntimeFile returns the policy to which the projects in a data directory were handed over, or "" if there is none.
+func readRuntimeFile(data string) (string, error) {
 	name := filepath.Join(data, runtimeFile)
 	f, err := os.Open(name)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -143,30 +155,34 @@ func remembered(data string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	constraint, err := runtimeOf(string(raw))
-	if err == nil && constraint == "" {
-		err = fmt.Errorf("%w: it is empty", daemon.ErrConfig)
-	}
+	constraint, err := parseRuntimeConstraint(string(raw))
 	if err != nil {
-		return "", cli.Usagef("%s does not say what the projects are bound to: %w; write the runtime into the configuration, and delete the file", name, err)
+		return "", invalidRuntimeFileError(name, err)
+	}
+	if constraint == "" {
+		return "", invalidRuntimeFileError(name, fmt.Errorf("%w: it is empty", daemon.ErrConfig))
 	}
 	return constraint, nil
 }
 
-func remember(data, constraint string) error {
-	if was, err := remembered(data); err == nil && was == constraint {
+func invalidRuntimeFileError(name string, cause error) error {
+	return cli.Usagef("%s does not say what the projects are bound to: %w; write the runtime into the configuration, and delete the file", name, cause)
+}
+
+func writeRuntimeFile(data, constraint string) error {
+	if was, err := readRuntimeFile(data); err == nil && was == constraint {
 		return nil
 	}
 	return durable.Replace(filepath.Join(data, runtimeFile), []byte(constraint+"\n"), 0o600)
 }
 
-// advise says what operators do for the next build, if this one is the only one that can open the projects.
-func (b *bound) advise(log *slog.Logger) {
+// warnAboutUpgrades logs a warning if projects are bound to this build alone, so that the next build could not open them.
+func (c *runtimeConstraints) warnAboutUpgrades(log *slog.Logger) {
 	switch {
-	case b.runtime == b.build:
-		stores.WarnWithoutPolicy(log, b.build, functions.HeirRegister, "functions", "stop all function hosts of these projects, then start one of them")
-	case b.heir != "" && b.heir != b.runtime:
+	case c.runtime == c.build:
+		stores.WarnWithoutPolicy(log, c.build, functions.HeirRegister, "functions", "stop all function hosts of these projects, then start one of them")
+	case c.heir != "" && c.heir != c.runtime:
 		log.Warn("the operators handed this build's projects to a policy other than the configured runtime, so these projects stay closed",
-			"runtime", b.runtime, "policy", b.heir)
+			"runtime", c.runtime, "policy", c.heir)
 	}
 }

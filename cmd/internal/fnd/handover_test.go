@@ -20,22 +20,22 @@ import (
 func TestRememberedRuntime(t *testing.T) {
 	t.Parallel()
 	dir, policy := t.TempDir(), "POLICY:"+strings.Repeat("91", 32)
-	if got, err := remembered(dir); got != "" || err != nil {
+	if got, err := readRuntimeFile(dir); got != "" || err != nil {
 		t.Errorf("without a file: %q, %v", got, err)
 	}
 	for range 2 {
-		if err := remember(dir, policy); err != nil {
+		if err := writeRuntimeFile(dir, policy); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if got, err := remembered(dir); got != policy || err != nil {
+	if got, err := readRuntimeFile(dir); got != policy || err != nil {
 		t.Errorf("%q, %v", got, err)
 	}
 	for _, text := range []string{"", "\n", "C:" + strings.Repeat("ab", 32), policy + " SEC:INSECURE", strings.Repeat(policy, 1000)} {
 		if err := os.WriteFile(filepath.Join(dir, runtimeFile), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := remembered(dir); got != "" || !errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), "delete the file") {
+		if got, err := readRuntimeFile(dir); got != "" || !errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), "delete the file") {
 			t.Errorf("%.80q: %q, %v", text, got, err)
 		}
 	}
@@ -46,14 +46,14 @@ func TestAdvice(t *testing.T) {
 	t.Parallel()
 	policy := "POLICY:" + strings.Repeat("91", 32)
 	for name, c := range map[string]struct {
-		bound
+		runtimeConstraints
 		want, not string
 	}{
-		"a build":  {bound{build: "C:1", runtime: "C:1"}, "claviger cluster registers", "fn move"},
-		"a policy": {bound{build: "C:1", runtime: policy}, "", "claviger"},
+		"a build":  {runtimeConstraints{build: "C:1", runtime: "C:1"}, "claviger cluster registers", "fn move"},
+		"a policy": {runtimeConstraints{build: "C:1", runtime: policy}, "", "claviger"},
 	} {
 		var log bytes.Buffer
-		c.advise(slog.New(slog.NewTextHandler(&log, nil)))
+		c.warnAboutUpgrades(slog.New(slog.NewTextHandler(&log, nil)))
 		if got := log.String(); !strings.Contains(got, c.want) || strings.Contains(got, c.not) {
 			t.Errorf("%s: %s", name, got)
 		}
@@ -62,7 +62,7 @@ func TestAdvice(t *testing.T) {
 
 // lateRegister names a policy, but answers only from a certain time on.
 type lateRegister struct {
-	noRegister
+	failingRegister
 	from   time.Time
 	policy api.ID
 }
@@ -84,11 +84,11 @@ func TestOnlyAnAnswerDecidesTheRuntime(t *testing.T) {
 			t.Errorf("after an outage: %q, %v", heir, err)
 		}
 		unknown := errors.New("unknown")
-		if _, err := awaitHeir(t.Context(), noRegister{unknown}, waiting, log); !errors.Is(err, unknown) {
+		if _, err := awaitHeir(t.Context(), failingRegister{unknown}, waiting, log); !errors.Is(err, unknown) {
 			t.Errorf("after an unknown error: %v", err)
 		}
 		for _, refusal := range []error{&api.Problem{Code: api.CodePolicyDenied}, &api.Problem{Code: api.CodeNodeOutdated}} {
-			if heir, err := awaitHeir(t.Context(), noRegister{refusal}, waiting, log); err != nil || heir != "" {
+			if heir, err := awaitHeir(t.Context(), failingRegister{refusal}, waiting, log); err != nil || heir != "" {
 				t.Errorf("after %v: %q, %v", refusal, heir, err)
 			}
 		}

@@ -17,18 +17,19 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// managedHost implements manage.Daemon.
+// managedHost is a function host that operators control through the management API. It implements manage.Daemon.
 type managedHost struct {
 	folder   manageapi.Folder
 	streams  *cli.Streams
 	settings *manage.Settings
 	open     Opener
 
-	running   atomic.Pointer[runningHost] // nil while the host waits
+	running   atomic.Pointer[runningHost] // nil until a start has opened the listeners
 	problem   atomic.Value                // why the last start failed, as a string
 	restoring sync.Mutex                  // held during an upload
 }
 
+// runningHost is what the management API needs from a host that is listening.
 type runningHost struct {
 	*frontend
 	admin     http.Handler
@@ -36,7 +37,7 @@ type runningHost struct {
 	usesFiles bool
 }
 
-func (h *managedHost) path(name string) string { return filepath.Join(string(h.folder), name) }
+func (h *managedHost) pathOf(name string) string { return filepath.Join(string(h.folder), name) }
 
 // Status implements manage.Daemon.
 func (h *managedHost) Status() manageapi.Status {
@@ -62,7 +63,7 @@ func (h *managedHost) hasData() bool {
 	return h.running.Load() != nil || slices.ContainsFunc([]string{uploadDir, restoredDir, manageapi.DataDir}, h.folder.Has)
 }
 
-// postClaim makes the caller's key the setup key of an empty host.
+// postClaim makes the caller's key the setup key of a host that has no data and no configuration.
 func (h *managedHost) postClaim(w http.ResponseWriter, r *http.Request) (any, error) {
 	var o manageapi.Order
 	if err := manage.ReadJSON(w, r, 1<<10, &o); err != nil {
@@ -70,15 +71,18 @@ func (h *managedHost) postClaim(w http.ResponseWriter, r *http.Request) (any, er
 	}
 	h.settings.Lock()
 	defer h.settings.Unlock()
-	switch key := manage.CallerKey(r.TLS); {
-	case key == "" || o.Start != manageapi.Waiting || len(o.Config)+len(o.Cluster)+len(o.JoinKey) > 0:
+	key := manage.CallerKey(r.TLS)
+	hasPayload := len(o.Config) > 0 || len(o.Cluster) > 0 || len(o.JoinKey) > 0
+	switch {
+	case key == "" || o.Start != manageapi.Waiting || hasPayload:
 		return nil, errors.New("this is a function host, where a setup request can only register the caller's key as the setup key")
 	case h.settings.RoleOf(key) == manageapi.Admin:
 		return true, nil
 	case !h.Claimable():
 		return nil, errors.New("this function host already has data or a configuration, and does not accept your key. " + manage.ReplaceKeyAdvice)
 	case h.settings.Claimed() && !o.TakeOver:
-		return nil, errors.New("another key has claimed this empty function host. Ask the other operators, or take it back with 'claviger cluster apply --take-over'")
+		return nil, errors.New(
+			"another key has claimed this empty function host. Ask the other operators, or take it back with 'claviger cluster apply --take-over'")
 	default:
 		return true, h.settings.Claim(key)
 	}
@@ -86,44 +90,59 @@ func (h *managedHost) postClaim(w http.ResponseWriter, r *http.Request) (any, er
 
 func (h *managedHost) postBackup(w http.ResponseWriter, r *http.Request) (any, error) {
 	running := h.running.Load()
-	if running == nil || running.door == nil {
+	if running == nil || running.backups == nil {
 		return nil, errors.New("this function host has not started, or cannot write to its disk; 'claviger cluster logs' shows why")
 	}
-	running.door.ServeAuthorized(w, r)
+	running.backups.ServeAuthorized(w, r)
 	return nil, nil
 }
 
-// checkConfig accepts a configuration that names only the management API's own files.
+// remoteConfigRule begins the errors of checkConfig.
+const remoteConfigRule = "a configuration that comes over the network must have "
+
+// checkConfig checks a configuration that was uploaded through the management API. It may name only files that the API
+// itself manages. The result lists the files that it needs.
 func (h *managedHost) checkConfig(raw []byte) (needs manage.Needs, err error) {
 	c, err := config.Parse[SetupConfig](raw)
 	if err != nil {
 		return needs, err
 	}
-	const must = "a configuration that comes over the network must have "
 	if c.Data != manageapi.DataDir || c.Cluster != manageapi.ClusterFile {
-		return needs, errors.New(must + "data: data and cluster: cluster.json")
+		return needs, errors.New(remoteConfigRule + "data: data and cluster: cluster.json")
 	}
 	if !manage.AllowsCollateral(c.Collateral) {
-		return needs, errors.New(must + manage.CollateralRule)
+		return needs, errors.New(remoteConfigRule + manage.CollateralRule)
 	}
 	needs = manage.Needs{Files: []string{c.Collateral.CAFile}, Update: c.Collateral.Update}
-	if base, query, has := strings.Cut(c.Store, "?"); has {
+
+	if base, query, hasQuery := strings.Cut(c.Store, "?"); hasQuery {
 		var kept []string
 		for pair := range strings.SplitSeq(query, "&") {
-			switch key, _, _ := strings.Cut(pair, "="); {
-			case pair == "sslrootcert="+manageapi.StoreCAFile: // Resolve would read the file, which may come in the same request
+			switch {
+			case pair == "sslrootcert="+manageapi.StoreCAFile:
+				// Drop this parameter, because Resolve would read the file, which may only arrive with the same request.
 				needs.Files = append(needs.Files, manageapi.StoreCAFile)
-			case !plainParameter.MatchString(key) || (fileParameter.MatchString("?"+pair) && pair != "sslrootcert=system"):
-				return needs, errors.New(must + "a store that names no file but sslrootcert=" + manageapi.StoreCAFile)
+			case mayNameFile(pair):
+				return needs, errors.New(remoteConfigRule + "a store that names no file but sslrootcert=" + manageapi.StoreCAFile)
 			default:
 				kept = append(kept, pair)
 			}
 		}
 		c.Store = base + "?" + strings.Join(kept, "&")
 	}
-	_, err = c.Log.Logger(&cli.Streams{})
-	return needs, errors.Join(err, c.Resolve(string(h.folder)))
+
+	_, logErr := c.Log.Logger(&cli.Streams{})
+	return needs, errors.Join(logErr, c.Resolve(string(h.folder)))
 }
 
-// plainParameter matches names without escapes, which could hide a fileParameter.
+// mayNameFile reports whether a key=value pair of a database URL could make the driver read a file.
+func mayNameFile(pair string) bool {
+	key, _, _ := strings.Cut(pair, "=")
+	if !plainParameter.MatchString(key) {
+		return true
+	}
+	return fileParameter.MatchString("?"+pair) && pair != "sslrootcert=system"
+}
+
+// plainParameter matches parameter names without escapes. An escape could hide a name from fileParameter.
 var plainParameter = regexp.MustCompile(`^[a-z_]*$`)

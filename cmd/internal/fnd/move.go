@@ -17,134 +17,161 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
-// reachTime bounds the first connection to the database: somebody waits for the answer.
-const reachTime = 10 * time.Second
+// connectTimeout bounds the first connection to the database. It is short, because an operator is waiting for the result.
+const connectTimeout = 10 * time.Second
 
-// withMoves lets whoever can read the data directory move the host into a database. A move lasts until it is done or ctx ends, also if its
-// command is interrupted.
+// withMoves adds the endpoint of 'claviger store move' to the admin handler. With it, a client that can read the data directory
+// migrates the host's projects into a database. A migration runs until it is done or ctx ends, even if the command is interrupted.
 func (f *frontend) withMoves(ctx context.Context, admin http.Handler) http.Handler {
-	if f.door == nil || f.config == nil {
+	if f.backups == nil || f.config == nil {
 		return admin
 	}
-	return stores.ServeMoves(f.door, f.config.Data, f.log, admin, func(o *stores.MoveOrder, news *stores.MoveNews, say func(stores.MoveNews)) error {
-		f.moves.Lock()
-		defer f.moves.Unlock()
-		s, err := f.overTo(ctx, o)
+	migrate := func(o *stores.MoveOrder, progress *stores.MoveNews, report func(stores.MoveNews)) error {
+		f.migrationMu.Lock()
+		defer f.migrationMu.Unlock()
+		s, err := f.switchToDatabase(ctx, o)
 		if err != nil {
 			return err
 		}
-		return s.moveProjects(ctx, f.config.Data, news, say)
-	})
+		return s.moveProjects(ctx, f.config.Data, progress, report)
+	}
+	return stores.ServeMoves(f.backups, f.config.Data, f.log, admin, migrate)
 }
 
-// overTo returns a service with the database of the order. After an error the host is as it was. The caller holds f.moves.
-func (f *frontend) overTo(ctx context.Context, o *stores.MoveOrder) (*Service, error) {
-	s, c := f.open.Load(), *f.config
+// switchToDatabase makes the host use the database that o names, and returns the service that uses it. After an error, the
+// host is unchanged. The caller holds f.migrationMu.
+func (f *frontend) switchToDatabase(ctx context.Context, o *stores.MoveOrder) (*Service, error) {
+	s := f.service.Load()
+	c := *f.config // a copy, which replaces f.config on success
 	o.Store = resolveStore(o.Store, c.dir)
+	otherStore := o.Store != "" && o.Store != c.Store
+	otherAddress := o.Address != "" && o.Address != c.Address
 	switch {
 	case ctx.Err() != nil:
 		return nil, errors.New("the function host is shutting down")
 	case s == nil:
-		return nil, fmt.Errorf("the function host is not ready: %w", f.ready(ctx))
-	case s.table != nil && ((o.Store != "" && o.Store != c.Store) || (o.Address != "" && o.Address != c.Address)):
-		return nil, errors.New("the function host already has a database, with another URL or address. Leave both out to keep using it. To change them, set store and address in its configuration, and restart it")
+		return nil, fmt.Errorf("the function host is not ready: %w", f.checkReady(ctx))
+	case s.table != nil && (otherStore || otherAddress):
+		return nil, errors.New(
+			"the function host already has a database, with another URL or address. Leave both out to keep using it. To change them, set store and address in its configuration, and restart it")
 	case s.table != nil:
 		return s, nil
 	case o.Store == "":
 		return nil, errors.New("the function host has no database yet: name its URL")
 	case c.NoFreshnessUnsafe:
-		return nil, errors.New("migrating projects requires rollback registers: delete no_freshness_unsafe from the configuration, and restart the function host")
+		return nil, errors.New(
+			"migrating projects requires rollback registers: delete no_freshness_unsafe from the configuration, and restart the function host")
 	}
-	c.Store, c.Address = o.Store, o.Address
-	to, err := c.shared()
+
+	c.Store = o.Store
+	c.Address = o.Address
+	to, err := c.sharedStore()
 	if errors.Is(err, errNoAddress) {
 		return nil, errors.New("listen.api does not say where other function hosts reach this one: add --address, such as http://10.0.0.7:7401")
 	}
 	if err != nil {
 		return nil, err
 	}
-	next, err := s.successor(ctx, to, func() error {
-		if err := (stores.Note{Store: o.Store, Address: o.Address}).Write(c.Data); err != nil {
-			return fmt.Errorf("%w. Correct that, and run the command again with the same database. Do not delete that database: function hosts of this runtime now refuse any other", err)
+	// The note in the data directory makes the next start use the database too.
+	writeNote := func() error {
+		note := stores.Note{Store: o.Store, Address: o.Address}
+		if err := note.Write(c.Data); err != nil {
+			return fmt.Errorf(
+				"%w. Correct that, and run the command again with the same database. Do not delete that database: function hosts of this runtime now refuse any other",
+				err)
 		}
 		return nil
-	})
+	}
+	next, err := s.withDatabase(ctx, to, writeNote)
 	if err != nil {
 		return nil, err
 	}
 	f.config = &c
-	f.open.Store(next)
+	f.service.Store(next)
 	f.log.Info("this function host now uses the database, including after a restart", "file", filepath.Join(c.Data, stores.NoteFile), "address", to.Address)
 	return next, nil
 }
 
-// successor returns the service that takes the place of s, with a database. See [functions.Host.MoveTo].
-func (s *Service) successor(ctx context.Context, to Shared, decide func() error) (*Service, error) {
-	reaching, cancel := context.WithTimeout(ctx, reachTime)
+// withDatabase attaches a database to the host, and returns the service that replaces s. See [functions.Host.MoveTo] for decide.
+func (s *Service) withDatabase(ctx context.Context, to Shared, decide func() error) (*Service, error) {
+	connectCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	table, err := postgres.Open(reaching, postgres.Config{URL: to.Store, Schema: schema, Logger: s.log})
+	table, err := postgres.Open(connectCtx, postgres.Config{URL: to.Store, Schema: schema, Logger: s.log})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errDatabase, err)
 	}
-	joining, cancel := context.WithTimeout(ctx, keyTimeout)
+	joinCtx, cancel := context.WithTimeout(ctx, keyTimeout)
 	defer cancel()
-	if _, err := s.host.MoveTo(joining, table, to.Address, decide); err != nil {
+	if _, err := s.host.MoveTo(joinCtx, table, to.Address, decide); err != nil {
 		table.Close()
 		outdated := errors.Is(err, persist.ErrRolledBack) && !stores.IsNewer(err)
-		if outdated || errors.Is(err, persist.ErrExists) { // the latter in an empty database
+		if outdated || errors.Is(err, persist.ErrExists) { // an empty database gives ErrExists
 			err = fmt.Errorf("function hosts of this runtime have used another database, or a newer state of this one: %w; name that database", err)
 		}
 		return nil, err
 	}
-	next := *s // requests read s without a lock
+	next := *s // change a copy, because requests read s without a lock
 	next.table = table
 	return &next, nil
 }
 
-// moveProjects moves one project after the other, and says how far it is.
-func (s *Service) moveProjects(ctx context.Context, data string, news *stores.MoveNews, say func(stores.MoveNews)) error {
-	news.Begun = true
-	ids, err := projectFiles(data, "project-") // the host knows nothing of files that were copied here, until somebody calls
+// moveProjects migrates the projects into the database one at a time, and reports the progress.
+func (s *Service) moveProjects(ctx context.Context, data string, progress *stores.MoveNews, report func(stores.MoveNews)) error {
+	progress.Begun = true
+	// Scan the directory too, because the host does not know about files that were copied here until their project is called.
+	ids, err := projectFiles(data, "project-")
 	if err != nil {
 		return err
 	}
 	ids = append(ids, s.host.InFiles()...)
 	slices.SortFunc(ids, func(a, b functions.ProjectID) int { return slices.Compare(a[:], b[:]) })
 	ids = slices.Compact(ids)
-	news.Of = len(ids)
-	say(*news)
-	leave := func(id functions.ProjectID, reason string) { say(news.Leaving(id.String(), reason)) }
+	progress.Of = len(ids)
+	report(*progress)
+
+	reportLeft := func(id functions.ProjectID, reason string) { report(progress.Leaving(id.String(), reason)) }
 	for _, id := range ids {
-		switch err := s.host.MoveProject(ctx, id); {
+		err := s.host.MoveProject(ctx, id)
+		switch {
 		case ctx.Err() != nil:
 			return errors.New("the function host is shutting down")
 		case errors.Is(err, functions.ErrNoTable):
 			return err
 		case err != nil:
-			leave(id, err.Error())
-		default:
-			if _, err := os.Stat(filepath.Join(data, apartFile+id.String()+".a")); err != nil {
-				news.Moved++
-				say(*news)
-			}
+			reportLeft(id, err.Error())
+		case !isSetAside(data, id):
+			progress.Moved++
+			report(*progress)
 		}
 	}
-	ids, err = projectFiles(data, apartFile) // also those of an earlier command, and of a start
-	for _, id := range ids {
-		leave(id, fmt.Sprintf("another function host has already migrated different data or an older deployment of it, which takes precedence. Ask the project's owner, and then remove %s%s.a from the data directory", apartFile, id))
+
+	// Report all projects that were set aside, including those from an earlier command or from a start of the host.
+	setAside, err := projectFiles(data, setAsidePrefix)
+	for _, id := range setAside {
+		reportLeft(id, fmt.Sprintf(
+			"another function host has already migrated different data or an older deployment of it, which takes precedence. Ask the project's owner, and then remove %s%s.a from the data directory",
+			setAsidePrefix, id))
 	}
 	return err
 }
 
-// apartFile begins the name of a project's file whose data the database has not taken.
-const apartFile = "apart-project-"
+// setAsidePrefix begins the name of a project's file that was set aside, because the database has other data of that project.
+const setAsidePrefix = "apart-project-"
 
-// projectFiles lists the projects that have a store in a directory, under a name with a prefix.
+func isSetAside(data string, id functions.ProjectID) bool {
+	_, err := os.Stat(filepath.Join(data, setAsidePrefix+id.String()+".a"))
+	return err == nil
+}
+
+// projectFiles lists the projects that have a store in the data directory whose name is prefix followed by the project's id.
 func projectFiles(data, prefix string) (ids []functions.ProjectID, err error) {
 	names, err := stores.InDirectory(data)
 	for _, name := range names {
-		text, begins := strings.CutPrefix(name, prefix)
-		if id, err := functions.ParseProjectID(text); begins && err == nil {
+		text, hasPrefix := strings.CutPrefix(name, prefix)
+		if !hasPrefix {
+			continue
+		}
+		if id, err := functions.ParseProjectID(text); err == nil {
 			ids = append(ids, id)
 		}
 	}

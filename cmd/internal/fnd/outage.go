@@ -8,22 +8,23 @@ import (
 	"github.com/claviger/claviger/internal/readiness"
 )
 
-// watch asks again and again whether the cluster decides, until ctx ends. Calls that write stored data fail without it, so another host may
-// be the better one to ask.
-func (f *frontend) watch(ctx context.Context, look func(context.Context) *readiness.Lack) {
-	outage.Watch(ctx, look, func(lack *readiness.Lack) {
-		if lack != nil {
-			what := "the cluster does not answer at %s; calls that write data are refused: %w"
-			if lack.Part == readiness.PartQuorum {
-				what = "too few nodes of the cluster at %s answer; calls that write data are refused: %w"
-			}
-			lack = &readiness.Lack{Part: lack.Part, Err: fmt.Errorf(what, f.endpoints, lack.Err)}
+// watchCluster runs check periodically until ctx ends, and makes the host unready during an outage of the cluster. Calls that
+// write stored data fail without the cluster, so callers may be better served by another host.
+func (f *frontend) watchCluster(ctx context.Context, check func(context.Context) *readiness.Lack) {
+	outage.Watch(ctx, check, func(failure *readiness.Lack) {
+		if failure == nil {
+			f.outage.Store(nil)
+			return
 		}
-		f.outage.Store(lack)
+		format := "the cluster does not answer at %s; calls that write data are refused: %w"
+		if failure.Part == readiness.PartQuorum {
+			format = "too few nodes of the cluster at %s answer; calls that write data are refused: %w"
+		}
+		f.outage.Store(&readiness.Lack{Part: failure.Part, Err: fmt.Errorf(format, f.endpoints, failure.Err)})
 	})
 }
 
-// decides says what is missing if the cluster does not decide.
-func (s *Service) decides(ctx context.Context) *readiness.Lack {
+// checkCluster returns a readiness failure if the cluster is unreachable or has no quorum, and nil otherwise.
+func (s *Service) checkCluster(ctx context.Context) *readiness.Lack {
 	return outage.Cluster(ctx, s.keys, "functions/ready")
 }

@@ -23,9 +23,9 @@ func TestOutageOfTheCluster(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		f := newFrontend([]string{"kds.example:7443"}, nil, slog.New(slog.DiscardHandler))
-		f.open.Store(&Service{})
+		f.service.Store(&Service{})
 		var now atomic.Pointer[error]
-		go f.watch(t.Context(), func(context.Context) *readiness.Lack { return outage.OfCluster(*now.Load()) })
+		go f.watchCluster(t.Context(), func(context.Context) *readiness.Lack { return outage.OfCluster(*now.Load()) })
 		for _, c := range []struct {
 			err  error
 			wait time.Duration
@@ -40,7 +40,7 @@ func TestOutageOfTheCluster(t *testing.T) {
 			now.Store(&c.err)
 			time.Sleep(c.wait)
 			synctest.Wait()
-			err := f.ready(t.Context())
+			err := f.checkReady(t.Context())
 			if (err == nil) != (c.want == "") || err != nil && !strings.HasPrefix(err.Error(), c.want) {
 				t.Errorf("%v: %v, want %q", c.err, err, c.want)
 			}
@@ -61,11 +61,11 @@ func TestLackOf(t *testing.T) {
 		{errors.New("refused"), "not ready: database: calls are refused as busy until the database answers"},
 		{functions.ErrLeaving, "functions: this host is shutting down"},
 	} {
-		if got := lackOf(c.err); got == nil || !strings.HasPrefix(got.Error(), c.want) {
+		if got := toReadinessFailure(c.err); got == nil || !strings.HasPrefix(got.Error(), c.want) {
 			t.Errorf("%v: %v, want %q", c.err, got, c.want)
 		}
 	}
-	if err := lackOf(nil); err != nil {
+	if err := toReadinessFailure(nil); err != nil {
 		t.Error(err)
 	}
 }

@@ -12,48 +12,53 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// askTime bounds the question whether the cluster has registers.
-const askTime = 10 * time.Second
+// registerProbeTimeout bounds the read that finds out whether the cluster supports registers.
+const registerProbeTimeout = 10 * time.Second
 
-// registers returns where the newest state of each project is written down: in the cluster, whose word the host cannot take back.
-// Until all nodes of the cluster have been updated there are none. Projects go on without then, and begin with theirs when they are
-// opened next.
-func (s *Service) registers(without bool) func(functions.ProjectID) persist.Register {
-	if without {
+// storeRegisters returns the value of functions.Config.Registers. Each project's newest state is recorded in a rollback register
+// in the cluster, where the untrusted host cannot revert it.
+//
+// The cluster has no registers until all of its nodes have been updated. Until then, projects run without one, and each starts
+// to use its register the next time it is opened.
+func (s *Service) storeRegisters(disabled bool) func(functions.ProjectID) persist.Register {
+	if disabled {
 		return nil
 	}
-	var registered atomic.Bool // the cluster has registers
+	var supported atomic.Bool // the cluster is known to support registers
 	return func(id functions.ProjectID) persist.Register {
 		r, err := s.keys.Register("functions/store/" + id.String())
 		if err != nil {
-			return noRegister{err}
+			return failingRegister{err}
 		}
-		if registered.Load() {
+		if supported.Load() {
 			return r
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), askTime)
+		ctx, cancel := context.WithTimeout(context.Background(), registerProbeTimeout)
 		defer cancel()
-		if _, _, err := r.Read(ctx); tooEarly(err) {
-			s.log.Warn("the cluster does not support rollback registers yet: update all of its nodes; until then this machine's host can roll back data", "project", id.String())
+		_, _, err = r.Read(ctx)
+		if isClusterOutdated(err) {
+			s.log.Warn("the cluster does not support rollback registers yet: update all of its nodes; until then this machine's host can roll back data",
+				"project", id.String())
 			return nil
-		} else if err == nil {
-			registered.Store(true)
+		}
+		if err == nil {
+			supported.Store(true)
 		}
 		return r
 	}
 }
 
-// tooEarly reports whether nodes say that they, or others, have to be updated first.
-func tooEarly(err error) bool {
+// isClusterOutdated reports whether err says that some nodes of the cluster have to be updated first.
+func isClusterOutdated(err error) bool {
 	p, ok := errors.AsType[*api.Problem](err)
 	return errors.Is(err, client.ErrOutdated) || (ok && p.Code == api.CodeNodeOutdated)
 }
 
-// noRegister stands for a register that there cannot be.
-type noRegister struct{ err error }
+// failingRegister replaces a register that could not be created. All its operations return that error.
+type failingRegister struct{ err error }
 
 // Read implements persist.Register.
-func (r noRegister) Read(context.Context) (uint64, [32]byte, error) { return 0, [32]byte{}, r.err }
+func (r failingRegister) Read(context.Context) (uint64, [32]byte, error) { return 0, [32]byte{}, r.err }
 
 // Swap implements persist.Register.
-func (r noRegister) Swap(context.Context, uint64, [32]byte) error { return r.err }
+func (r failingRegister) Swap(context.Context, uint64, [32]byte) error { return r.err }

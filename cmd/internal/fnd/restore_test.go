@@ -87,7 +87,7 @@ func TestBadUploadLeavesNothing(t *testing.T) {
 	}
 
 	// A project that is deployed before the next start stays.
-	err := errors.Join(h.folder.Write("data/project-1.a", strings.NewReader("x")), h.installRestored(&Config{Data: h.path(manageapi.DataDir)}))
+	err := errors.Join(h.folder.Write("data/project-1.a", strings.NewReader("x")), h.installRestored(&Config{Data: h.pathOf(manageapi.DataDir)}))
 	if err != nil || !h.folder.Has("data/project-1.a") {
 		t.Fatal("the project is gone:", err)
 	}

@@ -74,7 +74,7 @@ func TestServe(t *testing.T) {
 		return resp.StatusCode, string(body)
 	}
 	// Without the cluster the host lives, says what it waits for, and takes no calls.
-	d.waits(errors.New("connection refused"))
+	d.reportWaiting(errors.New("connection refused"))
 	for _, c := range []struct {
 		url, says string
 		status    int
@@ -88,13 +88,13 @@ func TestServe(t *testing.T) {
 			t.Errorf("%s before the keys are there: %d %s", c.url, status, body)
 		}
 	}
-	d.moving.Store(true)
+	d.handingOver.Store(true)
 	if status, body := get(web.Get("http://" + at[1] + "/readyz")); status != http.StatusServiceUnavailable || !strings.Contains(body, "migrating to the policy") {
 		t.Errorf("while projects move: %d %s", status, body)
 	}
-	d.moving.Store(false)
+	d.handingOver.Store(false)
 	close(keys)
-	for d.open.Load() == nil {
+	for d.service.Load() == nil {
 		runtime.Gosched()
 	}
 	var idle []net.Conn
@@ -166,7 +166,7 @@ func TestStartWaitsForTheCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		asked, told := 0, 0
 		began := time.Now()
-		v, err := await(t.Context(), func(error) { told++ }, func(ctx context.Context) (int, error) {
+		v, err := retryOnTimeout(t.Context(), func(error) { told++ }, func(ctx context.Context) (int, error) {
 			if asked++; asked < 10 {
 				<-ctx.Done()
 				return 0, ctx.Err()
@@ -176,17 +176,17 @@ func TestStartWaitsForTheCluster(t *testing.T) {
 		if v != 7 || err != nil || told != 9 || time.Since(began) < 5*time.Minute {
 			t.Errorf("%d, %v, told %d times in %v", v, err, told, time.Since(began))
 		}
-		if _, err := await(t.Context(), func(error) { t.Error("it waits") }, func(context.Context) (int, error) { return 0, refusal }); !errors.Is(err, refusal) {
+		if _, err := retryOnTimeout(t.Context(), func(error) { t.Error("it waits") }, func(context.Context) (int, error) { return 0, refusal }); !errors.Is(err, refusal) {
 			t.Errorf("a refusal: %v", err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		silent := func(ctx context.Context) (int, error) { <-ctx.Done(); return 0, ctx.Err() }
-		if _, err := await(ctx, func(error) {}, silent); !errors.Is(err, context.DeadlineExceeded) || ctx.Err() == nil {
+		if _, err := retryOnTimeout(ctx, func(error) {}, silent); !errors.Is(err, context.DeadlineExceeded) || ctx.Err() == nil {
 			t.Errorf("until its context ends: %v", err)
 		}
 		began = time.Now()
-		if _, err := await(t.Context(), nil, silent); err == nil || time.Since(began) != keyTimeout {
+		if _, err := retryOnTimeout(t.Context(), nil, silent); err == nil || time.Since(began) != keyTimeout {
 			t.Errorf("without anybody to tell: %v after %v", err, time.Since(began))
 		}
 	})

@@ -21,12 +21,13 @@ import (
 	"github.com/claviger/claviger/internal/platform"
 )
 
-const setupRetry = 30 * time.Second // after a failed start, unless a file changes earlier
+// setupRetryInterval is the pause after a failed start, unless a managed file changes earlier.
+const setupRetryInterval = 30 * time.Second
 
-// SetupFlags are the flags for a machine without a shell.
+// SetupFlags are the flags for a machine without a shell, which operators control through the management API.
 type SetupFlags struct {
 	Setup      bool
-	Management string // address
+	Management string // the address of the management API
 }
 
 // Register adds the flags.
@@ -41,20 +42,30 @@ type SetupConfig struct {
 	Sim    map[string]string `yaml:"sim"`
 }
 
-// Opener opens the machine of this process, with a source of collateral or with none. The caller closes the place.
+// Opener opens the platform that this process runs on. The source of collateral may be nil. The caller closes the result.
 type Opener func(*platform.Collateral, *slog.Logger) (Platform, error)
 
-// Setup runs a function host with a management API at an address. The API stays open while the configuration is missing or wrong.
+// Setup runs a function host with a management API at the given address. The API stays available while the configuration is
+// missing or wrong.
 func Setup(ctx context.Context, s *cli.Streams, file, address string, open Opener) (err error) {
-	if file, err = filepath.Abs(file); err != nil {
+	file, err = filepath.Abs(file)
+	if err != nil {
 		return err
 	}
 	h := &managedHost{folder: manageapi.Folder(filepath.Dir(file)), open: open}
 	logFiles := manage.OpenLogFiles(h.folder)
 	defer func() { logFiles.Close(err) }()
 	h.streams = &cli.Streams{Env: s.Env, Out: s.Out, Err: io.MultiWriter(logFiles, s.Err), JSON: s.JSON}
-	log, _ := daemon.Log{}.Logger(h.streams) // the default section is valid
-	h.settings = &manage.Settings{Folder: h.folder, Config: filepath.Base(file), Extra: []string{manageapi.StoreCAFile}, Log: log, CheckConfig: h.checkConfig, HasData: h.hasData}
+	log, _ := daemon.Log{}.Logger(h.streams) // the default log settings cannot fail
+	h.settings = &manage.Settings{
+		Folder:      h.folder,
+		Config:      filepath.Base(file),
+		Extra:       []string{manageapi.StoreCAFile},
+		Log:         log,
+		CheckConfig: h.checkConfig,
+		HasData:     h.hasData,
+	}
+
 	machine, err := h.openMachine()
 	if err != nil {
 		return err
@@ -67,32 +78,45 @@ func Setup(ctx context.Context, s *cli.Streams, file, address string, open Opene
 	server.Handle("POST "+manageapi.OrderPath, manageapi.Admin, h.postClaim)
 	server.Handle("POST "+manageapi.BackupPath, manageapi.Backup, h.postBackup)
 	server.Handle("POST "+manageapi.RestorePath+"{$}", manageapi.Admin, h.postRestore)
-	defer server.Start(address)()
+	stop := server.Start(address)
+	defer stop()
 	return h.keepStarting(ctx)
 }
 
-// keepStarting repeats a failed start. Once the host has served, its end also ends the process, so that its keys leave the memory.
+// keepStarting starts the host, and retries after a failed start. If the host fails after it has served, keepStarting returns
+// instead, so that the process exits and its keys leave memory.
 func (h *managedHost) keepStarting(ctx context.Context) error {
 	for {
-		err := h.start(ctx)
+		err := h.startAndServe(ctx)
 		if ctx.Err() != nil || err == nil {
 			return err
 		}
-		if running := h.running.Swap(nil); running != nil && running.open.Load() != nil {
-			return errors.New(err.Error()) // exit code 1, after which the init starts another process
+		running := h.running.Swap(nil)
+		if running != nil && running.service.Load() != nil {
+			// Drop the error's type, so that the exit code is 1, after which the init process starts the daemon again.
+			return errors.New(err.Error())
 		}
-		if h.problem.Swap(err.Error()) != err.Error() {
+		if previous := h.problem.Swap(err.Error()); previous != err.Error() {
 			h.settings.Log.Warn("the function host cannot start, and is waiting", "reason", err)
 		}
-		for end := time.Now().Add(setupRetry); time.Now().Before(end) && !h.settings.ChangedSinceStart(); {
-			if err := pause.For(ctx, time.Second/2); err != nil {
-				return err
-			}
+		if err := h.waitBeforeRetry(ctx); err != nil {
+			return err
 		}
 	}
 }
 
-func (h *managedHost) load() (*SetupConfig, *slog.Logger, error) {
+// waitBeforeRetry waits for setupRetryInterval, or until the settings change.
+func (h *managedHost) waitBeforeRetry(ctx context.Context) error {
+	deadline := time.Now().Add(setupRetryInterval)
+	for time.Now().Before(deadline) && !h.settings.ChangedSinceStart() {
+		if err := pause.For(ctx, time.Second/2); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (h *managedHost) loadConfig() (*SetupConfig, *slog.Logger, error) {
 	h.settings.Lock()
 	defer h.settings.Unlock()
 	h.settings.NoteStart()
@@ -106,22 +130,24 @@ func (h *managedHost) load() (*SetupConfig, *slog.Logger, error) {
 	return daemon.Load(h.streams, file, func(c *SetupConfig) daemon.Log { return c.Log })
 }
 
-// openMachine takes the first source of collateral that opens, because a wrong section must not cut management off.
+// openMachine opens the platform for the management API. It tries the configured source of collateral, then the uploaded
+// collateral, and then none, because a wrong configuration must not lock operators out.
 func (h *managedHost) openMachine() (machine Platform, err error) {
-	sources := []*platform.Collateral{{Dir: h.path(manageapi.CollateralDir)}, nil}
-	if c, _, err := h.load(); err == nil {
+	sources := []*platform.Collateral{{Dir: h.pathOf(manageapi.CollateralDir)}, nil}
+	if c, _, err := h.loadConfig(); err == nil {
 		sources = slices.Insert(sources, 0, &c.Collateral)
 	}
 	for _, source := range sources {
-		if machine, err = h.open(source, h.settings.Log); err == nil {
+		machine, err = h.open(source, h.settings.Log)
+		if err == nil {
 			break
 		}
 	}
 	return machine, err
 }
 
-func (h *managedHost) start(ctx context.Context) error {
-	c, log, err := h.load()
+func (h *managedHost) startAndServe(ctx context.Context) error {
+	c, log, err := h.loadConfig()
 	if err != nil {
 		return err
 	}
@@ -134,8 +160,8 @@ func (h *managedHost) start(ctx context.Context) error {
 	}
 	defer p.Close()
 	usesFiles := h.usesFiles(&c.Config)
-	p.managed = func(f *frontend, admin http.Handler) {
-		h.running.Store(&runningHost{f, admin, p.Cluster.ClusterID, usesFiles})
+	p.onListening = func(f *frontend, admin http.Handler) {
+		h.running.Store(&runningHost{frontend: f, admin: admin, cluster: p.Cluster.ClusterID, usesFiles: usesFiles})
 	}
 	return Run(ctx, &c.Config, p, log)
 }

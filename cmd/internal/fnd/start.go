@@ -11,25 +11,27 @@ import (
 	"github.com/claviger/claviger/internal/platform"
 )
 
-// Start is claviger-fn behind its flags: it runs the function host that the configuration file describes, with the TEE of
-// this process and collateral from where the file says, until ctx ends. Pinned is the cluster's id, 64 hex digits; without one nothing
-// starts. The zero root is that of real hardware.
+// Start implements claviger-fn after its flags are parsed. It runs the function host that the configuration file describes,
+// in the TEE of this process, until ctx ends. The argument pinned is the cluster's id as 64 hex digits, and is required. The
+// zero root means the root of trust of real hardware.
 func Start(ctx context.Context, s *cli.Streams, file string, root attest.Root, pinned string) error {
 	c, log, err := daemon.Load(s, file, func(c *Config) daemon.Log { return c.Log })
 	if err != nil {
 		return err
 	}
-	p, err := Hardware(file, root, pinned)(&c.Collateral, log)
+	open := Hardware(file, root, pinned)
+	p, err := open(&c.Collateral, log)
 	if err != nil {
 		return err
 	}
-	return errors.Join(Run(ctx, c, p, log), p.Close())
+	err = Run(ctx, c, p, log)
+	return errors.Join(err, p.Close())
 }
 
-// Hardware is the Opener of claviger-fn. Its errors name the configuration file.
+// Hardware returns the Opener of claviger-fn. Its errors name the configuration file.
 func Hardware(file string, root attest.Root, pinned string) Opener {
 	return func(collateral *platform.Collateral, log *slog.Logger) (Platform, error) {
-		id, err := pin(pinned)
+		id, err := parsePinnedClusterID(pinned)
 		if err != nil {
 			return Platform{}, err
 		}

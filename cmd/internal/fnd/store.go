@@ -23,24 +23,24 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// schema keeps the projects' stores apart from those of apps in the same database.
+// schema is the PostgreSQL schema that separates the projects' stores from those of apps in the same database.
 const schema = "claviger_functions"
 
-// Shared says where the stores are of projects that several hosts serve.
+// Shared describes the database in which several hosts share their projects' stores.
 type Shared struct {
-	Store   string // URL of a database; nothing: in Data
+	Store   string // the URL of the database; empty if the stores are in the data directory
 	Address string // see Config
 }
 
-// errDatabase marks what the database, and not the cluster, is the reason for.
+// errDatabase marks errors that are caused by the database, and not by the cluster. Its text is used as part of a sentence.
 var errDatabase = errors.New("the database")
 
-// open connects to the database, and waits for it as for the cluster. It returns nil where there is none.
-func (s *Shared) open(ctx context.Context, p *Params) (*postgres.Table, error) {
+// openDatabase connects to the database, and retries while that times out. It returns nil if no database is configured.
+func (s *Shared) openDatabase(ctx context.Context, p *Params) (*postgres.Table, error) {
 	if s.Store == "" {
 		return nil, nil
 	}
-	return await(ctx, p.Waiting, func(ctx context.Context) (*postgres.Table, error) {
+	return retryOnTimeout(ctx, p.Waiting, func(ctx context.Context) (*postgres.Table, error) {
 		t, err := postgres.Open(ctx, postgres.Config{URL: s.Store, Schema: schema, Logger: p.Log})
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", errDatabase, err)
@@ -49,8 +49,8 @@ func (s *Shared) open(ctx context.Context, p *Params) (*postgres.Table, error) {
 	})
 }
 
-// recall fills in the database that the host was moved into.
-func (c *Config) recall() error {
+// loadStoreNote fills in the database that 'claviger store move' has recorded, unless the configuration names one.
+func (c *Config) loadStoreNote() error {
 	if c.Store != "" {
 		return nil
 	}
@@ -58,15 +58,17 @@ func (c *Config) recall() error {
 	if err != nil {
 		return fmt.Errorf("%w: %w; write store into the configuration", daemon.ErrConfig, err)
 	}
-	c.Store, c.Address, c.moved = note.Store, cmp.Or(c.Address, note.Address), note.Store != ""
+	c.Store = note.Store
+	c.Address = cmp.Or(c.Address, note.Address)
+	c.storeFromNote = note.Store != ""
 	return nil
 }
 
 // fileParameter matches a parameter of a database's URL that names a file.
 var fileParameter = regexp.MustCompile(`[?&](sslrootcert|sslcert|sslkey|passfile|servicefile)=[^&]+`)
 
-// resolveStore makes the paths in a database's URL absolute, relative ones starting from dir.
-// Earlier releases started from the working directory, so a file that is only there is still found.
+// resolveStore makes the relative paths in a database URL absolute, by resolving them against dir. Earlier software releases
+// resolved them against the working directory, so a path is left unchanged if the file exists only there.
 func resolveStore(store, dir string) string {
 	exists := func(name string) bool {
 		_, err := os.Stat(name)
@@ -75,31 +77,37 @@ func resolveStore(store, dir string) string {
 	return fileParameter.ReplaceAllStringFunc(store, func(pair string) string {
 		key, value, _ := strings.Cut(pair, "=")
 		name, err := url.PathUnescape(value)
-		if err != nil || filepath.IsAbs(name) || pair[1:] == "sslrootcert=system" || (exists(name) && !exists(filepath.Join(dir, name))) {
+		isSystemRoots := pair[1:] == "sslrootcert=system" // pair begins with ? or &
+		if err != nil || filepath.IsAbs(name) || isSystemRoots {
 			return pair
 		}
-		return key + "=" + strings.ReplaceAll(url.QueryEscape(filepath.Join(dir, name)), "+", "%20")
+		resolved := filepath.Join(dir, name)
+		if exists(name) && !exists(resolved) {
+			return pair
+		}
+		return key + "=" + strings.ReplaceAll(url.QueryEscape(resolved), "+", "%20")
 	})
 }
 
-// tellStore says in the log where the projects are, if the configuration misleads about that.
-func (c *Config) tellStore(log *slog.Logger) {
-	if c.moved {
+// logStoreLocation logs where the projects are, if that is not what the configuration file suggests.
+func (c *Config) logStoreLocation(log *slog.Logger) {
+	if c.storeFromNote {
 		log.Info("the projects are in the database that 'claviger store move' has named", "file", filepath.Join(c.Data, stores.NoteFile))
 	}
 	if c.Store != "" {
 		return
 	}
-	if gone, _ := projectFiles(c.Data, stores.Departed+"project-"); len(gone) > 0 {
-		log.Error("projects of this directory were migrated to a database, and this host does not serve them: write store into the configuration", "projects", len(gone))
+	if migrated, _ := projectFiles(c.Data, stores.Departed+"project-"); len(migrated) > 0 {
+		log.Error("projects of this directory were migrated to a database, and this host does not serve them: write store into the configuration",
+			"projects", len(migrated))
 	}
 }
 
-// errNoAddress: listen.api does not say it either.
+// errNoAddress means that address is not set, and cannot be derived from listen.api.
 var errNoAddress = errors.New("address is missing")
 
-// shared checks what a configuration says of other hosts.
-func (c *Config) shared() (s Shared, err error) {
+// sharedStore checks the settings for a shared database, and returns them with the default address filled in.
+func (c *Config) sharedStore() (s Shared, err error) {
 	s = Shared{c.Store, c.Address}
 	if c.Store == "" {
 		if c.Address != "" {
@@ -110,49 +118,82 @@ func (c *Config) shared() (s Shared, err error) {
 		}
 		return s, nil
 	}
-	if !strings.HasPrefix(c.Store, "postgres://") && !strings.HasPrefix(c.Store, "postgresql://") { // it may have a password
+	// Do not quote the URL in the error, because it may contain a password.
+	if !strings.HasPrefix(c.Store, "postgres://") && !strings.HasPrefix(c.Store, "postgresql://") {
 		return s, fmt.Errorf("%w: store: write postgres://role@host:5432/database?sslmode=verify-full", daemon.ErrConfig)
 	}
 	if err := (postgres.Config{URL: c.Store, Schema: schema}).Check(); err != nil {
 		return s, daemon.At("store", fmt.Errorf("%w: store: %w", daemon.ErrConfig, err))
 	}
+
 	if s.Address == "" {
-		host, _, err := net.SplitHostPort(c.Listen.API)
-		if ip, bad := netip.ParseAddr(host); err != nil || host == "" || (bad == nil && ip.IsUnspecified()) {
-			return s, fmt.Errorf("%w: %w: write the URL at which the other function hosts reach this one, such as http://10.0.0.7:7401", daemon.ErrConfig, errNoAddress)
+		if !isSpecificAddress(c.Listen.API) {
+			return s, fmt.Errorf("%w: %w: write the URL at which the other function hosts reach this one, such as http://10.0.0.7:7401",
+				daemon.ErrConfig, errNoAddress)
 		}
 		s.Address = "http://" + c.Listen.API
 	}
-	u, err := redact.Parse(s.Address)
-	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || u.RawQuery != "" || u.User != nil {
+	if !isPeerURL(s.Address) {
 		return s, fmt.Errorf("%w: address %.100q is not a URL such as http://10.0.0.7:7401", daemon.ErrConfig, redact.URL(s.Address))
 	}
 	return s, nil
 }
 
-// reaches says what is missing where calls are refused as busy.
-func (s *Service) reaches() error {
+// isSpecificAddress reports whether a listen address names one host, and not all interfaces.
+func isSpecificAddress(address string) bool {
+	host, _, err := net.SplitHostPort(address)
+	if err != nil || host == "" {
+		return false
+	}
+	ip, err := netip.ParseAddr(host)
+	isWildcard := err == nil && ip.IsUnspecified()
+	return !isWildcard
+}
+
+// isPeerURL reports whether address is an http or https URL with a host, and without a query or credentials.
+func isPeerURL(address string) bool {
+	u, err := redact.Parse(address)
+	if err != nil {
+		return false
+	}
+	isHTTP := u.Scheme == "http" || u.Scheme == "https"
+	return isHTTP && u.Host != "" && u.RawQuery == "" && u.User == nil
+}
+
+// checkDatabase returns the reason if a host with a database refuses calls as busy, or is shutting down.
+func (s *Service) checkDatabase() error {
 	if s.table == nil {
 		return nil
 	}
-	return lackOf(s.host.Ready())
+	return toReadinessFailure(s.host.Ready())
 }
 
-// lackOf says which part a host misses that has not given a sign of life.
-func lackOf(err error) error {
+// toReadinessFailure converts an error of functions.Host.Ready, such as a failed heartbeat, into a readiness failure that names
+// the component at fault.
+func toReadinessFailure(err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, functions.ErrLeaving):
 		return err
 	case stores.IsNewer(err):
-		return &readiness.Lack{Part: readiness.PartOperators, Err: fmt.Errorf("%w must be accepted as it is; restart all function hosts afterwards: %w", errDatabase, err)}
+		return &readiness.Lack{
+			Part: readiness.PartOperators,
+			Err:  fmt.Errorf("%w must be accepted as it is; restart all function hosts afterwards: %w", errDatabase, err),
+		}
 	case errors.Is(err, persist.ErrRolledBack):
-		return &readiness.Lack{Part: readiness.PartOperators, Err: fmt.Errorf("%w was rolled back to an older state: restore the newest state, or accept this one and restart all function hosts: %w", errDatabase, err)}
+		return &readiness.Lack{
+			Part: readiness.PartOperators,
+			Err: fmt.Errorf("%w was rolled back to an older state: restore the newest state, or accept this one and restart all function hosts: %w",
+				errDatabase, err),
+		}
 	case errors.Is(err, persist.ErrRegister):
 		return &readiness.Lack{Part: readiness.PartCluster, Err: fmt.Errorf("calls are refused as busy until the cluster answers: %w", err)}
 	case errors.Is(err, persist.ErrNoRoom):
-		return &readiness.Lack{Part: readiness.PartDatabase, Err: fmt.Errorf("calls that write data are refused until %w has free space: %w", errDatabase, err)}
+		return &readiness.Lack{
+			Part: readiness.PartDatabase,
+			Err:  fmt.Errorf("calls that write data are refused until %w has free space: %w", errDatabase, err),
+		}
 	}
 	return &readiness.Lack{Part: readiness.PartDatabase, Err: fmt.Errorf("calls are refused as busy until %w answers: %w", errDatabase, err)}
 }

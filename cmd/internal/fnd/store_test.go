@@ -60,7 +60,7 @@ func TestStartAfterAMove(t *testing.T) {
 	}
 	c, err := resolve(func(*Config) {})
 	var log strings.Builder
-	if c.tellStore(slog.New(slog.NewTextHandler(&log, nil))); err != nil || !strings.Contains(log.String(), "level=ERROR") {
+	if c.logStoreLocation(slog.New(slog.NewTextHandler(&log, nil))); err != nil || !strings.Contains(log.String(), "level=ERROR") {
 		t.Errorf("without the note: %v, and the log has %q", err, log.String())
 	}
 }
@@ -115,13 +115,13 @@ func TestHostOfADatabaseWaitsForApprovers(t *testing.T) {
 			time.AfterFunc(time.Hour, func() {
 				answer := httptest.NewRecorder()
 				f.ServeHTTP(answer, httptest.NewRequest(http.MethodGet, "/v1/runtime", nil))
-				if err := f.ready(t.Context()); !strings.Contains(answer.Body.String(), command) || !strings.Contains(err.Error(), command) {
+				if err := f.checkReady(t.Context()); !strings.Contains(answer.Body.String(), command) || !strings.Contains(err.Error(), command) {
 					t.Errorf("callers read %s, and operators %v", answer.Body, err)
 				}
 				sign()
 			})
 			start := time.Now()
-			if host, err = newHost(t.Context(), f.waits, cfg); err != nil || time.Since(start) < time.Hour || host.Close() != nil {
+			if host, err = newHost(t.Context(), f.reportWaiting, cfg); err != nil || time.Since(start) < time.Hour || host.Close() != nil {
 				t.Errorf("after %v: %v", time.Since(start), err)
 			}
 		})
