@@ -1,5 +1,5 @@
-// Command claviger-fn-sim is the function runtime on the simulator: claviger-fn in all but the machine and the root of trust.
-// It protects nothing.
+// Command claviger-fn-sim is the function runtime on the simulator. It differs from claviger-fn only in the machine and the
+// root of trust. It provides no security.
 package main
 
 import (
@@ -15,12 +15,12 @@ import (
 	"github.com/claviger/claviger/internal/sim/simworld"
 )
 
-// config is a runtime's configuration and where it is simulated.
+// config is a function host's configuration, with a section that describes the simulated machine.
 type config struct {
 	fnd.Config `yaml:",inline"`
 	Sim        simworld.Config `yaml:"sim"`
 
-	dir string
+	dir string // the directory of the configuration file
 }
 
 func (c *config) Resolve(dir string) error {
@@ -39,7 +39,7 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 		"  claviger sim init tour\n  claviger-fn-sim tour/fn.yaml",
 		func(ctx context.Context, file string) error {
 			if managed.Setup {
-				return fnd.Setup(ctx, s, file, managed.Management, opener(s, file))
+				return fnd.Setup(ctx, s, file, managed.Management, newOpener(s, file))
 			}
 			return start(ctx, s, file)
 		},
@@ -72,12 +72,22 @@ func start(ctx context.Context, s *cli.Streams, file string) error {
 	return fnd.Run(ctx, &c.Config, fnd.Platform{Place: place, Code: engine.KeptCode()}, log)
 }
 
-// opener takes the machine from the environment, because a new host has no configuration. Without it, the sim section counts.
-func opener(s *cli.Streams, file string) fnd.Opener {
+// newOpener returns the Opener for --setup. It takes the simulated machine from environment variables, because a new host has
+// no configuration yet. If they are not set, it uses the configuration's sim section.
+func newOpener(s *cli.Streams, file string) fnd.Opener {
 	return func(_ *platform.Collateral, log *slog.Logger) (_ fnd.Platform, err error) {
-		c := &config{dir: ".", Sim: simworld.Config{World: s.Getenv("CLAVIGER_SIM"), Machine: s.Getenv("CLAVIGER_MACHINE"), Image: s.Getenv("CLAVIGER_SIM_IMAGE"), Kind: s.Getenv("CLAVIGER_SIM_KIND")}}
+		c := &config{
+			dir: ".",
+			Sim: simworld.Config{
+				World:   s.Getenv("CLAVIGER_SIM"),
+				Machine: s.Getenv("CLAVIGER_MACHINE"),
+				Image:   s.Getenv("CLAVIGER_SIM_IMAGE"),
+				Kind:    s.Getenv("CLAVIGER_SIM_KIND"),
+			},
+		}
 		if c.Sim.World == "" || c.Sim.Machine == "" {
-			if c, _, err = daemon.Load(s, file, func(c *config) daemon.Log { return c.Log }); err != nil {
+			c, _, err = daemon.Load(s, file, func(c *config) daemon.Log { return c.Log })
+			if err != nil {
 				return fnd.Platform{}, cli.Usagef("--setup needs CLAVIGER_SIM and CLAVIGER_MACHINE, or a sim section: %w", err)
 			}
 		}

@@ -1,6 +1,6 @@
-// Command claviger-fn is the function runtime: it runs in an SGX enclave (build tag ego, started by ego run) or in a
-// confidential VM. It trusts the roots of Intel and AMD and the cluster it was built for, and cannot be told otherwise.
-// claviger-fn-sim is the same on the simulator.
+// Command claviger-fn is the function runtime. It runs in an SGX enclave (build tag ego, started by ego run) or in a
+// confidential VM. It trusts only the roots of Intel and AMD and the cluster that it was built for, and no setting can change
+// that. claviger-fn-sim is the same program for the simulator.
 package main
 
 import (
@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/fnd"
 )
 
-// clusterID pins the cluster in the measured binary: go build -ldflags "-X main.clusterID=<64 hex digits>". A host that
-// could choose the cluster could choose one that answers with keys it knows.
+// clusterID pins the cluster in the measured binary: go build -ldflags "-X main.clusterID=<64 hex digits>". If the untrusted
+// host could choose the cluster, it could choose one whose keys it knows.
 var clusterID string
 
 func main() { cli.Main(run) }
