@@ -65,7 +65,7 @@ func TestProjectBeginsAnewElsewhere(t *testing.T) {
 }
 
 // A program that always calls DeployAnew begins a new project where every other host notices it.
-func TestAnewWithoutAnyBefore(t *testing.T) {
+func TestDeployAnewOfANewProject(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t, withRegisters)
 	if _, err := w.client("p", "v1").DeployAnew(t.Context(), w.owner, "p", []byte("v1"), 1, Settings{}); err != nil {

@@ -29,7 +29,7 @@ func oneAtOnce(t *testing.T, change ...func(*Config)) (s *testSite, client func(
 }
 
 // The calls of a host that has died do not keep their caller out.
-func TestCallsEndWithTheirHost(t *testing.T) {
+func TestCallsOfADeadHostDoNotCountAgainstCallerLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, client, owner, other := oneAtOnce(t)
 		c := client(owner)
@@ -43,7 +43,7 @@ func TestCallsEndWithTheirHost(t *testing.T) {
 }
 
 // A relayed call ends in the owner's count, also if its answer is lost.
-func TestCallsEndAfterALostAnswer(t *testing.T) {
+func TestCallWithLostReplyDoesNotCountAgainstCallerLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var lost atomic.Bool
 		_, client, owner, other := oneAtOnce(t, func(c *Config) {

@@ -28,7 +28,7 @@ func (s *testSite) byCommitRank() []*world {
 }
 
 // Writers wait as long with many hosts as with one. Only the cluster takes time here.
-func TestWritesKeepTheirPace(t *testing.T) {
+func TestWriteLatencyDoesNotGrowWithHosts(t *testing.T) {
 	const projects, rounds = 16, 10
 	took := map[int]time.Duration{}
 	for _, hosts := range []int{1, 8} {

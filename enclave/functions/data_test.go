@@ -144,8 +144,8 @@ func TestForgedDataIsSeen(t *testing.T) {
 	want(t, call(t, demanding, "get", "admin"), `"the owner"`)
 }
 
-// TestRelease: the next version gets what the last one has released to it, by prefix, and nothing else.
-func TestRelease(t *testing.T) {
+// TestNextVersionGetsOnlyReleasedData: the next version gets what the last one has released to it, by prefix, and nothing else.
+func TestNextVersionGetsOnlyReleasedData(t *testing.T) {
 	t.Parallel()
 	o := newOwner(t)
 	one := o.deploys("1", ofCode)

@@ -86,8 +86,8 @@ func TestDeletedProjectIsNotReplayed(t *testing.T) {
 	}
 }
 
-// TestNumberAfterDeletion: the refusal of a stale deployment says which number to exceed, so that 'claviger fn deploy' finds the next one.
-func TestNumberAfterDeletion(t *testing.T) {
+// TestStaleDeploymentAfterDeletionReportsSequence: the refusal of a stale deployment says which number to exceed, so that 'claviger fn deploy' finds the next one.
+func TestStaleDeploymentAfterDeletionReportsSequence(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		change   func(*Config)

@@ -39,7 +39,7 @@ func (f *failedOver) Lasting(ctx context.Context, store string, version uint64) 
 }
 
 // A project was deployed after a failover. A host that still reaches the replaced primary does not say that there is no such project.
-func TestANewProjectIsNotAbsent(t *testing.T) {
+func TestReplacedPrimaryDoesNotReportNewProjectMissing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := &failedOver{Table: new(persisttest.Table)}
 		s := newSite(t, 1, func(c *Config) { c.Table = table })

@@ -70,7 +70,7 @@ var mayFetch = Settings{Fetch: []string{"https://api.example"}}
 func withEgress(c *Config) { c.Egress = egress.New(egress.Config{}) }
 
 // A call takes the turn to write for its request. It must not need an instance from a call that waits for this turn.
-func TestSleeperWithTheTurnWakes(t *testing.T) {
+func TestWriteLockHolderNeedsNoInstanceOfAWaitingCall(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		o := newOwner(t, withEgress, func(c *Config) { c.Runner.(*fakeRunner).parallel = 1 })

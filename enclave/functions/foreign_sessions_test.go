@@ -162,7 +162,7 @@ func TestSameCodeWithAndWithoutData(t *testing.T) {
 
 // Who is told that a session is over makes the call again, for another one. What was sent for the first never runs, whatever the network
 // does, and however long it waits with it.
-func TestRefusedSessionsAreOver(t *testing.T) {
+func TestCallRefusedForItsSessionNeverRuns(t *testing.T) {
 	for name, c := range map[string]struct {
 		forgotten bool          // the host has not reached the database, either
 		back      time.Duration // for how long it has reached it again

@@ -72,7 +72,7 @@ func TestSlowPeersInFramesEnd(t *testing.T) {
 	}
 }
 
-func TestACallerThatReadsNoFrameEnds(t *testing.T) {
+func TestHostDisconnectsCallerThatReadsNoFrames(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h, l := newHost(t), &pipeListener{conns: make(chan net.Conn), done: make(chan struct{})}

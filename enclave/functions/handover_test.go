@@ -172,8 +172,8 @@ func handsOver(t *testing.T, fresh bool) {
 	}
 }
 
-// TestOldHostRunsOn: the old build runs on a copy of the files while another process hands them over. It cannot write any more.
-func TestOldHostRunsOn(t *testing.T) {
+// TestOldBuildCannotWriteAfterHandover: the old build runs on a copy of the files while another process hands them over. It cannot write any more.
+func TestOldBuildCannotWriteAfterHandover(t *testing.T) {
 	t.Parallel()
 	e := newEstate(t, true)
 	e.deploy("p", "v1", 1)

@@ -292,8 +292,8 @@ func TestFailedCommits(t *testing.T) {
 	}
 }
 
-// TestFaultsMakeNoTerms: a host whose disk fails again and again does not make a store forget its history.
-func TestFaultsMakeNoTerms(t *testing.T) {
+// TestDiskFaultsDoNotEraseHistory: a host whose disk fails again and again does not make a store forget its history.
+func TestDiskFaultsDoNotEraseHistory(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
 	c := p.caller()
@@ -308,8 +308,8 @@ func TestFaultsMakeNoTerms(t *testing.T) {
 	}
 }
 
-// TestResultsAreOfAState: who has seen the result of a call notices when it is taken back.
-func TestResultsAreOfAState(t *testing.T) {
+// TestRollbackOfAnAsynchronousResultIsDetected: who has seen the result of a call notices when it is taken back.
+func TestRollbackOfAnAsynchronousResultIsDetected(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
 	c := p.caller()
@@ -340,8 +340,8 @@ func TestResultsAreOfAState(t *testing.T) {
 	}
 }
 
-// TestSchedulesMakeHistory: what runs by itself alarms nobody, and does not hide that it ran on old data.
-func TestSchedulesMakeHistory(t *testing.T) {
+// TestSchedulesNeitherFakeNorHideARollback: what runs by itself alarms nobody, and does not hide that it ran on old data.
+func TestSchedulesNeitherFakeNorHideARollback(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		p := newPast(t)
@@ -370,8 +370,8 @@ func TestSchedulesMakeHistory(t *testing.T) {
 	})
 }
 
-// TestManyTerms: a store remembers a bounded number, and refuses nobody for those that it has forgotten.
-func TestManyTerms(t *testing.T) {
+// TestForgottenTermsRefuseNoCaller: a store remembers a bounded number, and refuses nobody for those that it has forgotten.
+func TestForgottenTermsRefuseNoCaller(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
 	c := p.caller()

@@ -157,7 +157,7 @@ func TestOldCodeDoesNotWriteIntoNewData(t *testing.T) {
 	}
 }
 
-func TestStoreFailureIsTheCallersAndPasses(t *testing.T) {
+func TestStoreFailureIsReportedAndTemporary(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
 	w := newWorld(t, func(c *Config) { c.Files = files })
@@ -347,7 +347,7 @@ func TestTheLogTellsTheHostLittle(t *testing.T) {
 }
 
 // Sessions take each invocation once, in bounded memory.
-func TestWindow(t *testing.T) {
+func TestSessionsAcceptEachInvocationOnce(t *testing.T) {
 	t.Parallel()
 	s := site.NewSessions(newLocalWorld(t).host.keys, 8)
 	use := func(session wire.Session, from, to byte, want wire.Code) {

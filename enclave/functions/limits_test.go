@@ -71,7 +71,7 @@ func TestExactLimits(t *testing.T) {
 	}
 }
 
-func TestBuckets(t *testing.T) {
+func TestRoundUpToPowerOfTwo(t *testing.T) {
 	t.Parallel()
 	for n, want := range map[int64]int64{-1: 1, 0: 1, 1: 1, 2: 2, 3: 4, 4: 4, 5: 8, 1 << 62: 1 << 62, 1<<63 - 1: 1 << 62} {
 		if got := wire.RoundUp(n); got != want {

@@ -109,7 +109,7 @@ func idleProjectsCostNothing(t *testing.T) {
 }
 
 // A schedule that is far away keeps no project open, also after a start, and runs when its time has come.
-func TestFarSchedulesWaitClosed(t *testing.T) {
+func TestDistantScheduleKeepsNoProjectOpen(t *testing.T) {
 	for name, shared := range map[string]bool{"files": false, "table": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -379,7 +379,7 @@ func TestSchedulesGoOnBesideAStalledMove(t *testing.T) {
 }
 
 // Long calls that have waited for one project do not hold up those that have waited for another.
-func TestCrowdsDoNotWaitForEachOther(t *testing.T) {
+func TestWaitingCallsOfOneProjectDoNotBlockAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t, func(c *Config) { c.MaxCalls = 4 })
 		slow, quick := s.deploys("slow", "v1", Settings{}), s.deploys("quick", "v1", Settings{})

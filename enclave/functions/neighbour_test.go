@@ -146,7 +146,7 @@ func TestHostileNeighbours(t *testing.T) {
 }
 
 // Calls of one owner that wait for a server hold up no project of another owner. The hosts are cut apart, so that both write.
-func TestTurnsOfOneOwnerHoldUpNoOther(t *testing.T) {
+func TestFetchingCallsDoNotBlockOtherOwners(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	connect := func(c *Config) {
 		table, err := postgres.Open(t.Context(), postgres.Config{URL: url, Schema: schema})

@@ -133,7 +133,7 @@ func TestAcceptedCallRunsAfterAnUnknownOutcome(t *testing.T) {
 
 // A call of which Result has said that it was never accepted is not accepted afterwards. Start sends its callers to Result after an unknown
 // outcome.
-func TestNeverAcceptedIsForGood(t *testing.T) {
+func TestCallReportedAsNeverAcceptedIsNotAcceptedLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		c := s.deploys("p", "v1", Settings{})

@@ -108,7 +108,7 @@ func TestUnrelatedChangesRunNothingAgain(t *testing.T) {
 }
 
 // A call on a host whose memory idle projects have is done again like others.
-func TestIdleProjectsMakeRoomForSteps(t *testing.T) {
+func TestRetriedCallEvictsIdleProjects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalWorld(t, func(c *Config) { c.ProjectBytes, c.Budget = 1<<20, engine.NewBudget(8<<20) })
 		w.runner.large.Store(true)
@@ -212,7 +212,7 @@ func TestNewerDataBeforeRequests(t *testing.T) {
 }
 
 // A call that has asked another server cannot run again. So no call through any host changes what it has read.
-func TestRequestsGoBeforeOtherWriters(t *testing.T) {
+func TestFetchingCallExcludesOtherWriters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		time.Sleep(2 * site.Pulse)

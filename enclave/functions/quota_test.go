@@ -271,8 +271,8 @@ func TestMemoryIsBounded(t *testing.T) {
 	}
 }
 
-// TestCrowdOfPrograms: more programs are loaded at once than the budget has room for, as after a start, and each gets its turn.
-func TestCrowdOfPrograms(t *testing.T) {
+// TestMoreProgramsLoadThanFitTheBudget: more programs are loaded at once than the budget has room for, as after a start, and each gets its turn.
+func TestMoreProgramsLoadThanFitTheBudget(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalWorld(t)
@@ -296,8 +296,8 @@ func TestCrowdOfPrograms(t *testing.T) {
 	})
 }
 
-// TestRoomForTheLargest: all of the budget can be had when nothing is in use, and not a byte more.
-func TestRoomForTheLargest(t *testing.T) {
+// TestWholeBudgetIsAvailableWhenIdle: all of the budget can be had when nothing is in use, and not a byte more.
+func TestWholeBudgetIsAvailableWhenIdle(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t)
 	w.deploy("p", "v1", 1)

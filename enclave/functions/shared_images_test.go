@@ -127,7 +127,7 @@ func (s *testSite) images() (list [][]byte) {
 }
 
 // A host that opens a project which others have open asks little: each question takes time.
-func TestWhatAColdCallAsks(t *testing.T) {
+func TestRoundTripsOfAColdCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table, by := &seeing{Table: new(persisttest.Table)}, new(counts)
 		s := newSite(t, 2, func(c *Config) {

@@ -173,7 +173,7 @@ func TestSchedulesOnSeveralHosts(t *testing.T) {
 }
 
 // A call that nobody waits for ends once, whichever host has taken it, and also if that dies.
-func TestLaterCallsOnSeveralHosts(t *testing.T) {
+func TestAsynchronousCallsOnSeveralHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
 		c := s.deploys("p", "v1", Settings{})
@@ -252,7 +252,7 @@ func (r countsRegister) Remove(ctx context.Context, version uint64, digest [32]b
 }
 
 // Questions to the cluster and the database are what a call costs beyond the function itself. They are as many where projects share a register.
-func TestWhatACallAsks(t *testing.T) {
+func TestRoundTripsOfACall(t *testing.T) {
 	t.Run("registers of their own", func(t *testing.T) { whatACallAsks(t, func(c *counts) persist.Table { return c }) })
 	t.Run("one register", func(t *testing.T) { whatACallAsks(t, func(c *counts) persist.Table { return countsJoint{c} }) })
 }

@@ -94,7 +94,7 @@ func TestLimits(t *testing.T) {
 }
 
 // The host writes the configuration. Beside the signer that owners know it could name a guest of its own, which would have the runtime's keys.
-func TestRuntimeNamesNoOtherCode(t *testing.T) {
+func TestRuntimeSettingAllowsNoOtherCode(t *testing.T) {
 	t.Parallel()
 	signer, launch := "S:"+strings.Repeat("a1", 32)+" PROD:1", strings.Repeat("b2", 48)
 	for text, good := range map[string]bool{

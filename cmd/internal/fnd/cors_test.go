@@ -26,8 +26,8 @@ func TestOrigins(t *testing.T) {
 	}
 }
 
-// TestBrowsersAskFirst: a page of a listed origin may call, and others learn nothing.
-func TestBrowsersAskFirst(t *testing.T) {
+// TestCORSAllowsOnlyListedOrigins: a page of a listed origin may call, and others learn nothing.
+func TestCORSAllowsOnlyListedOrigins(t *testing.T) {
 	t.Parallel()
 	api := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTeapot) })
 	ask := func(method, origin string, origins ...string) *httptest.ResponseRecorder {

@@ -16,8 +16,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// TestRememberedRuntime: the file takes what the configuration takes, and nothing else.
-func TestRememberedRuntime(t *testing.T) {
+// TestRuntimeFileAcceptsOnlyValidRuntimes: the file takes what the configuration takes, and nothing else.
+func TestRuntimeFileAcceptsOnlyValidRuntimes(t *testing.T) {
 	t.Parallel()
 	dir, policy := t.TempDir(), "POLICY:"+strings.Repeat("91", 32)
 	if got, err := readRuntimeFile(dir); got != "" || err != nil {
@@ -41,8 +41,8 @@ func TestRememberedRuntime(t *testing.T) {
 	}
 }
 
-// TestAdvice: a host whose next build could not open its projects says what helps.
-func TestAdvice(t *testing.T) {
+// TestWarnsIfNextBuildCannotOpenProjects: a host whose next build could not open its projects says what helps.
+func TestWarnsIfNextBuildCannotOpenProjects(t *testing.T) {
 	t.Parallel()
 	policy := "POLICY:" + strings.Repeat("91", 32)
 	for name, c := range map[string]struct {

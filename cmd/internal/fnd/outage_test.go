@@ -49,7 +49,7 @@ func TestOutageOfTheCluster(t *testing.T) {
 }
 
 // A host names the part that is missing, and none when it ends.
-func TestLackOf(t *testing.T) {
+func TestReadinessFailureNamesTheComponent(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		err  error

@@ -66,7 +66,7 @@ func TestStartAfterAMove(t *testing.T) {
 }
 
 // A restored backup does not tell the host which database gets its password and its projects.
-func TestNoBackupBringsANote(t *testing.T) {
+func TestBackupCannotContainDatabaseNote(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]error{runtimeFile: nil, stores.NoteFile: backup.ErrDamaged} {
 		raw, err := json.Marshal(backup.Manifest{Cluster: api.ID{1}, Constraint: "any", Files: []backup.File{{Name: name, Content: []byte("{}")}}})

@@ -9,9 +9,9 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// TestOwnersFileDecidesLittle: the owner writes the file that callers open. Callers who do not trust the owner choose code and runtime, and the
+// TestPinnedValuesOverrideDeploymentFile: the owner writes the file that callers open. Callers who do not trust the owner choose code and runtime, and the
 // owner does not read the logs of their calls.
-func TestOwnersFileDecidesLittle(t *testing.T) {
+func TestPinnedValuesOverrideDeploymentFile(t *testing.T) {
 	t.Parallel()
 	good, evil := strings.Repeat("1", 64), strings.Repeat("e", 64)
 	file := filepath.Join(t.TempDir(), "deployment.json")

@@ -14,7 +14,7 @@ ReplyMessage.1 ReplyMessage.2 ReplyMessage.3 ReplyMessage.4 ReplyMessage.5 Reply
 CallDocument.code_hash CallDocument.request DeployDocument.request ReplyDocument.reply
 RuntimeDocument.constraint RuntimeDocument.public_key RuntimeDocument.session`
 
-func TestFieldsSayWhenTheyCame(t *testing.T) {
+func TestLaterFieldsHaveSinceTags(t *testing.T) {
 	t.Parallel()
 	revisiontest.Fields(t, firstFields, Speaks,
 		CallMessage{}, DeployMessage{}, ReplyMessage{}, CallDocument{}, DeployDocument{}, ReplyDocument{}, RuntimeDocument{})
