@@ -6,7 +6,7 @@ import (
 	"syscall"
 )
 
-// dirEntry is what ReadDir returns: reading attributes waits until Info is asked.
+// dirEntry is an entry that ReadDir returns. Its attributes are read only when Info is called.
 type dirEntry struct {
 	s    *store
 	name string
@@ -27,13 +27,14 @@ func (d dirEntry) Type() fs.FileMode {
 func (d dirEntry) Info() (fs.FileInfo, error) {
 	var a attr
 	err := d.s.read(func(v *view) (err error) {
-		if n := v.nodes[d.inode]; n == nil || n.gone {
+		if n := v.nodes[d.inode]; n == nil || n.unlinked {
+			// The file may have been removed since ReadDir listed it.
 			raw, err := v.get(v.key(keyInode, d.inode, ""))
-			if err == nil && raw == nil {
-				err = fs.ErrNotExist
-			}
 			if err != nil {
 				return err
+			}
+			if raw == nil {
+				return fs.ErrNotExist
 			}
 		}
 		a, err = v.attr(d.inode)
@@ -42,56 +43,58 @@ func (d dirEntry) Info() (fs.FileInfo, error) {
 	if err != nil {
 		return nil, pathError("stat", d.name, err)
 	}
-	return info{d.name, a}, nil
+	return fileInfo{d.name, a}, nil
 }
 
-// dirPage is how many entries ReadDir takes at one moment.
-const dirPage = 1024
+// readDirPageSize is the largest number of entries that ReadDir reads from one consistent state.
+const readDirPageSize = 1024
 
-// list returns up to max entries of a directory that follow a name.
-func (s *store) list(dir uint64, after string, max int) ([]fs.DirEntry, error) {
+// listEntries returns up to max entries of a directory whose names sort after the given name.
+func (s *store) listEntries(dir uint64, after string, max int) ([]fs.DirEntry, error) {
 	var list []fs.DirEntry
 	err := s.read(func(v *view) error {
 		from := v.key(keyEntry, dir, "")
-		skip := len(from)
+		prefixLen := len(from)
 		if after != "" {
 			from += after + "\x00"
 		}
-		var bad error
-		v.scan(from, v.key(keyEntry, dir, last), func(key string, value []byte) bool {
+		var err error
+		v.scan(from, v.key(keyEntry, dir, keyUpperBound), func(key string, value []byte) bool {
 			var e entry
-			if e, bad = parseEntry(value); bad == nil {
-				list = append(list, dirEntry{s, key[skip:], e})
+			e, err = parseEntry(value)
+			if err != nil {
+				return false
 			}
-			return bad == nil && len(list) < max
+			list = append(list, dirEntry{s, key[prefixLen:], e})
+			return len(list) < max
 		})
-		return bad
+		return err
 	})
 	return list, err
 }
 
-// ReadDir returns the next n entries in the order of their names, and io.EOF after
-// the last; with n ≤ 0 all that are left. Entries that come or go between two
-// calls may be missed, no other is, and none comes twice.
+// ReadDir returns the next n entries, sorted by name, and io.EOF after the last one. If n ≤ 0, it returns all remaining
+// entries. An entry that is added or removed between two calls may be missed. Every other entry is returned, and no
+// entry is returned twice.
 func (f *File) ReadDir(n int) (list []fs.DirEntry, err error) {
-	err = f.do("readdir", func() error {
+	err = f.runOp("readdir", func() error {
 		if !f.node.dir {
 			return syscall.ENOTDIR
 		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		for n <= 0 || len(list) < n {
-			want := dirPage
+			want := readDirPageSize
 			if n > 0 {
 				want = min(want, n-len(list))
 			}
-			page, err := f.s.list(f.node.inode, f.after, want)
+			page, err := f.s.listEntries(f.node.inode, f.lastEntry, want)
 			if err != nil {
 				return err
 			}
 			list = append(list, page...)
 			if len(page) > 0 {
-				f.after = page[len(page)-1].Name()
+				f.lastEntry = page[len(page)-1].Name()
 			}
 			if len(page) < want {
 				break
@@ -105,8 +108,8 @@ func (f *File) ReadDir(n int) (list []fs.DirEntry, err error) {
 	return list, err
 }
 
-// ReadDir returns all entries of a directory in the order of their names. For a
-// huge one, open it and read page by page with File.ReadDir.
+// ReadDir returns all entries of a directory, sorted by name. To list a very large directory, open it and read it page
+// by page with File.ReadDir.
 func (f *FS) ReadDir(name string) ([]fs.DirEntry, error) {
 	d, err := f.OpenFile(name, 0, 0)
 	if err != nil {

@@ -6,55 +6,56 @@ import (
 	"syscall"
 )
 
-// Errors of this package. Operations on names and open files wrap what went wrong
-// in an *fs.PathError. Beside those of io/fs, such as fs.ErrNotExist, they use
-// the numbers that programs know from the operating system: syscall.ENOTDIR,
-// EISDIR, ENOTEMPTY, ENAMETOOLONG, EFBIG and EBADF.
+// Errors of this package. Operations on paths and on open files wrap their errors in an *fs.PathError. They also return
+// the errors of io/fs, such as fs.ErrNotExist, and the operating system's usual error numbers: syscall.ENOTDIR, EISDIR,
+// ENOTEMPTY, ENAMETOOLONG, EFBIG and EBADF.
 var (
-	// ErrForeign: the Map has other data under the prefix. Choose another
-	// Options.Prefix, or a Map of its own.
+	// ErrForeign means that the Map holds other data under the prefix. Choose another Options.Prefix, or give the file
+	// system a Map of its own.
 	ErrForeign = errors.New("files: the map holds other data under this prefix")
-	// ErrVersion: a later release wrote this file system. Update the program;
-	// nothing was changed.
+	// ErrVersion means that a later software release wrote this file system. Nothing was changed. Update the program.
 	ErrVersion = errors.New("files: the file system has a format that this program does not know; update the program")
-	// ErrCorrupt: a record is not what this package writes. The Map authenticates
-	// its contents, so another user of the Map wrote under the prefix.
+	// ErrCorrupt means that a record is malformed. The Map authenticates its contents, so the cause is another user of
+	// the Map that wrote under the prefix.
 	ErrCorrupt = errors.New("files: a record of the file system is damaged")
-	// ErrInUse: this process has the file system open already. Use that FS: two
-	// would undo each other's changes.
+	// ErrInUse means that this process already has the file system open. Use the existing FS, because two of them would
+	// undo each other's changes.
 	ErrInUse = errors.New("files: the file system is already open in this process")
-	// ErrTaken: another process has changed the file system since this one opened
-	// it. What was not synced is lost; open it again, in one process only.
+	// ErrTaken means that another process has changed the file system since this one opened it. Changes that were not
+	// synced are lost. Open the file system again, in one process only.
 	ErrTaken = errors.New("files: another process uses the file system; open it again")
-	// ErrTooLarge: Commit was asked for more than MaxAtomic bytes.
+	// ErrTooLarge means that Commit was called with more than MaxAtomic bytes.
 	ErrTooLarge = errors.New("files: too much data for one atomic write")
-	// ErrBusy: a transaction has changed the same file or directory, and does not
-	// end. If it is the caller's own, the caller has to use the FS that In returned.
+	// ErrBusy means that a transaction has changed the same file or directory, and did not end in time. If the caller is
+	// itself running in that transaction, it must use the FS that In returned.
 	ErrBusy = errors.New("files: an open transaction has changed the same file or directory; inside that transaction, use the file system returned by FS.In")
-	// ErrOptions: the Options are not usable; the message names the field.
+	// ErrOptions means that the Options are invalid. The message names the field.
 	ErrOptions = errors.New("files: invalid options")
 )
 
-// Internal signals: the operation is tried again after what they ask for.
+// These errors are internal signals. Each names a condition that must be met before the operation is tried again.
 var (
-	errFull = errors.New("files: the changes in memory must be committed first")
-	errCut  = errors.New("files: blocks left over from a truncation must be removed first")
+	errBufferFull        = errors.New("files: the changes in memory must be committed first")
+	errTruncationPending = errors.New("files: blocks left over from a truncation must be removed first")
 
-	errJoint = errors.New("files: a conflicting transaction must finish first")
-	errLater = errors.New("files: the space is freed only after an open transaction finishes")
+	errWaitForJoint  = errors.New("files: a conflicting transaction must finish first")
+	errSweepDeferred = errors.New("files: the space is freed only after an open transaction finishes")
 )
 
+// pathError wraps err in an *fs.PathError. It returns nil if err is nil.
 func pathError(op, name string, err error) error {
 	if err == nil {
 		return nil
 	}
-	if p, ok := err.(*fs.PathError); ok { // of another method here; what the Map wraps stays whole
+	// Replace the PathError that another method of this package has added. The type assertion does not unwrap, so a
+	// PathError inside an error of the Map stays intact.
+	if p, ok := err.(*fs.PathError); ok {
 		err = p.Err
 	}
 	return &fs.PathError{Op: op, Path: name, Err: err}
 }
 
-// checkPath admits the paths of io/fs that are within the limits.
+// checkPath accepts a path that is valid for io/fs, contains no zero byte, and is within MaxPath and MaxName.
 func checkPath(name string) error {
 	if !fs.ValidPath(name) {
 		return fs.ErrInvalid

@@ -10,11 +10,11 @@ import (
 
 // Hurry makes the file system commit and step after much less than usual.
 func (f *FS) Hurry() {
-	f.s.sweeping.Lock()
-	defer f.s.sweeping.Unlock()
+	f.s.sweepMu.Lock()
+	defer f.s.sweepMu.Unlock()
 	f.s.mu.Lock()
 	defer f.s.mu.Unlock()
-	f.s.pace = pace{buffer: 512, most: 1 << 10, chunks: 8, entries: 3}
+	f.s.limits = batchLimits{buffer: 512, maxBuffer: 1 << 10, chunksPerStep: 8, entriesPerStep: 3}
 }
 
 // Settle waits for the removals that Open began.
@@ -22,20 +22,20 @@ func (f *FS) Settle() { f.s.sweeper.Wait() }
 
 // Forget makes the process forget that it has f open.
 func Forget(f *FS) *FS {
-	f.s.unclaim()
+	f.s.unmarkInUse()
 	return f
 }
 
 // CutOnly is the first half of Truncate, after which a crash may come.
 func (f *File) CutOnly(size int64) error {
-	return f.change(func(o *op, a attr) (attr, error) { return o.resize(f.node, a, size) })
+	return f.changeContents(func(o *op, a attr) (attr, error) { return o.resize(f.node, a, size) })
 }
 
 // Audit returns what a closed file system has in m although no name leads to it.
 func Audit(ctx context.Context, m *persist.Map, prefix string) (lost []string, err error) {
 	kind := func(k byte) []byte { return append([]byte(prefix), k) }
 	err = m.View(ctx, func(tx *persist.Tx) error {
-		for key := range tx.Keys(kind(keyJoint)) {
+		for key := range tx.Keys(kind(keyStaged)) {
 			lost = append(lost, fmt.Sprintf("changes %x", key))
 		}
 		named := map[uint64]bool{rootInode: true}
@@ -53,13 +53,13 @@ func Audit(ctx context.Context, m *persist.Map, prefix string) (lost []string, e
 				return err
 			}
 			inode := binary.BigEndian.Uint64(key[len(prefix)+1:])
-			if size[inode] = a.size; !named[inode] || a.cut {
+			if size[inode] = a.size; !named[inode] || a.truncating {
 				lost = append(lost, fmt.Sprintf("file %d", inode))
 			}
 		}
 		for key := range tx.Keys(kind(keyData)) {
 			inode, index := binary.BigEndian.Uint64(key[len(prefix)+1:]), binary.BigEndian.Uint32(key[len(prefix)+9:])
-			if int64(index) >= chunks(size[inode]) {
+			if int64(index) >= chunkCount(size[inode]) {
 				lost = append(lost, fmt.Sprintf("chunk %d of file %d", index, inode))
 			}
 		}

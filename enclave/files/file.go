@@ -10,35 +10,34 @@ import (
 	"time"
 )
 
-// File is an open file or directory. It is safe for concurrent use, as *os.File
-// is: ReadAt and WriteAt run beside each other, Read, Write and Seek share one
-// position.
+// File is an open file or directory. Like *os.File, it is safe for concurrent use: calls of ReadAt and WriteAt are
+// independent of each other, while Read, Write and Seek share one position.
 type File struct {
 	s    *store
 	node *node
 	name string
 	flag int
 
-	use    sync.RWMutex // held while the file is used, so that Close waits
+	useMu  sync.RWMutex // read-locked during each operation, so that Close waits for it
 	closed bool
 
-	mu    sync.Mutex // guards the next two
-	at    int64
-	after string // the directory's name that ReadDir returned last
+	mu        sync.Mutex // guards pos and lastEntry
+	pos       int64
+	lastEntry string // name of the last entry that ReadDir returned
 
 	lock handleLock
 }
 
-// errAppend is os.File's word for the same.
+// errAppend mirrors the error that os.File returns in the same case.
 var errAppend = errors.New("files: WriteAt on a file opened with O_APPEND")
 
-// do runs one operation on an open file.
-func (f *File) do(op string, fn func() error) error {
+// runOp runs fn unless the file is closed. It wraps any error except io.EOF in an *fs.PathError.
+func (f *File) runOp(op string, fn func() error) error {
 	if f == nil {
 		return fs.ErrInvalid
 	}
-	f.use.RLock()
-	defer f.use.RUnlock()
+	f.useMu.RLock()
+	defer f.useMu.RUnlock()
 	err := fs.ErrClosed
 	if !f.closed {
 		err = fn()
@@ -52,29 +51,29 @@ func (f *File) do(op string, fn func() error) error {
 // Name returns the name that the file was opened with.
 func (f *File) Name() string { return f.name }
 
-// Close ends the handle and its lock. What was written becomes durable with the
-// next Sync, or soon; only Sync tells.
+// Close closes the handle and releases its lock. It does not make writes durable: that happens at the next Sync, or in
+// the background after a delay. Only Sync confirms it.
 func (f *File) Close() error {
 	if f == nil {
 		return fs.ErrInvalid
 	}
-	f.use.Lock()
-	defer f.use.Unlock()
+	f.useMu.Lock()
+	defer f.useMu.Unlock()
 	if f.closed {
 		return pathError("close", f.name, fs.ErrClosed)
 	}
 	f.closed = true
-	f.lock.end(f.node.lock)
-	f.s.release(f.node)
+	f.lock.releaseOrCancel(f.node.lock)
+	f.s.releaseHandle(f.node)
 	return nil
 }
 
-// Stat describes the file, also after it was removed.
+// Stat describes the file, even after it has been removed.
 func (f *File) Stat() (fs.FileInfo, error) {
-	var i info
-	err := f.do("stat", func() error {
+	var i fileInfo
+	err := f.runOp("stat", func() error {
 		return f.s.read(func(*view) error {
-			i = info{base(f.name), f.node.attr}
+			i = fileInfo{baseName(f.name), f.node.attr}
 			return nil
 		})
 	})
@@ -84,15 +83,13 @@ func (f *File) Stat() (fs.FileInfo, error) {
 	return i, nil
 }
 
-// Sync returns when everything written to the file system so far survives a
-// crash: this file, all others, and their names. After an error nothing is lost
-// from memory, and Sync may be tried again.
-func (f *File) Sync() error { return f.do("sync", f.s.commit) }
+// Sync makes all changes to the file system durable: those to this file, to all other files, and to their names. After
+// an error the changes are still in memory, and Sync may be called again.
+func (f *File) Sync() error { return f.runOp("sync", f.s.commit) }
 
-// ReadAt reads from an offset. It returns io.EOF when it reaches the end. Up to
-// 1 MiB come from one moment.
+// ReadAt reads from an offset. It returns io.EOF when it reaches the end of the file. A read of up to 1 MiB is atomic.
 func (f *File) ReadAt(p []byte, off int64) (n int, err error) {
-	err = f.do("read", func() error {
+	err = f.runOp("read", func() error {
 		n, err = f.readAt(p, off)
 		return err
 	})
@@ -104,7 +101,7 @@ func (f *File) readAt(p []byte, off int64) (n int, err error) {
 	case off < 0:
 		return 0, fs.ErrInvalid
 	case len(p) == 0:
-		return 0, nil // also from what cannot be read, as os.File has it
+		return 0, nil // like os.File, even if the file is not readable
 	case f.node.dir:
 		return 0, syscall.EISDIR
 	case f.flag&os.O_WRONLY != 0:
@@ -118,22 +115,24 @@ func (f *File) readAt(p []byte, off int64) (n int, err error) {
 			return err
 		})
 		n += got
-		if err == nil && got < len(piece) {
-			err = io.EOF
-		}
-		if err != nil || n == len(p) {
+		switch {
+		case err != nil:
 			return n, err
+		case got < len(piece):
+			return n, io.EOF
+		case n == len(p):
+			return n, nil
 		}
 	}
 }
 
-// Read reads from the file's position on.
+// Read reads from the file's current position, and advances it.
 func (f *File) Read(p []byte) (n int, err error) {
-	err = f.do("read", func() error {
+	err = f.runOp("read", func() error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		n, err = f.readAt(p, f.at)
-		f.at += int64(n)
+		n, err = f.readAt(p, f.pos)
+		f.pos += int64(n)
 		if err == io.EOF && n > 0 {
 			err = nil
 		}
@@ -142,10 +141,10 @@ func (f *File) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-// WriteAt writes at an offset, also beyond the end: what lies between reads as
-// zeros and takes no space. Up to 1 MiB appear, and survive a crash, as a whole.
+// WriteAt writes at an offset, which may lie beyond the end of the file. The gap then reads as zeros and uses no space.
+// A write of up to 1 MiB is atomic, both for readers and across a crash.
 func (f *File) WriteAt(p []byte, off int64) (n int, err error) {
-	err = f.do("write", func() error {
+	err = f.runOp("write", func() error {
 		if f.flag&os.O_APPEND != 0 {
 			return errAppend
 		}
@@ -153,7 +152,7 @@ func (f *File) WriteAt(p []byte, off int64) (n int, err error) {
 			return fs.ErrInvalid
 		}
 		if len(p) == 0 {
-			return nil // also on a file for reading, as os.File has it
+			return nil // like os.File, even if the file is read-only
 		}
 		n, _, err = f.write(p, off)
 		return err
@@ -163,37 +162,41 @@ func (f *File) WriteAt(p []byte, off int64) (n int, err error) {
 
 // Write writes at the file's position, or with O_APPEND at its end.
 func (f *File) Write(p []byte) (n int, err error) {
-	err = f.do("write", func() error {
+	err = f.runOp("write", func() error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		off := f.at
+		off := f.pos
 		if f.flag&os.O_APPEND != 0 {
 			off = atEnd
 		}
 		var end int64
-		if n, end, err = f.write(p, off); n > 0 {
-			f.at = end
+		n, end, err = f.write(p, off)
+		if n > 0 {
+			f.pos = end
 		}
 		return err
 	})
 	return n, err
 }
 
-// WriteString is Write of a string.
+// WriteString is like Write, but writes a string.
 func (f *File) WriteString(s string) (int, error) { return f.Write([]byte(s)) }
 
-const atEnd = -1 // as an offset: wherever the file ends
+// atEnd is a special offset that stands for the end of the file at the time of the write.
+const atEnd = -1
 
-// write returns how much was written, and where that ended if it was anything.
+// write writes p at off, in pieces of pieceSize bytes. It returns the number of bytes written and, if that is not zero,
+// the offset just after the last of them.
 func (f *File) write(p []byte, off int64) (n int, end int64, err error) {
-	if err := f.writable(); err != nil {
+	if err := f.checkWritable(); err != nil {
 		return 0, 0, err
 	}
 	for {
 		piece := p[n:min(len(p), n+pieceSize)]
 		at := off
-		err := f.change(func(o *op, a attr) (attr, error) {
-			if at = off; off == atEnd {
+		err := f.changeContents(func(o *op, a attr) (attr, error) {
+			at = off
+			if off == atEnd {
 				at = a.size
 			}
 			if at > MaxSize-int64(len(piece)) {
@@ -208,7 +211,8 @@ func (f *File) write(p []byte, off int64) (n int, end int64, err error) {
 			return n, end, err
 		}
 		n += len(piece)
-		if end = at + int64(len(piece)); off != atEnd {
+		end = at + int64(len(piece))
+		if off != atEnd {
 			off = end
 		}
 		if n == len(p) {
@@ -221,28 +225,31 @@ func (f *File) write(p []byte, off int64) (n int, end int64, err error) {
 	return n, end, err
 }
 
-func (f *File) writable() error {
+func (f *File) checkWritable() error {
 	if f.node.dir || f.flag&(os.O_WRONLY|os.O_RDWR) == 0 {
 		return syscall.EBADF
 	}
 	return nil
 }
 
-// change runs one operation on the contents.
-func (f *File) change(fn func(*op, attr) (attr, error)) error {
+// changeContents runs fn as one operation on the file's contents. fn receives the file's attributes and returns the new
+// ones.
+func (f *File) changeContents(fn func(*op, attr) (attr, error)) error {
 	f.node.contents.RLock()
 	defer f.node.contents.RUnlock()
-	return f.changeBy(f.s.update, fn)
+	return f.changeContentsWith(f.s.update, fn)
 }
 
-// changeNow is change for what happens only if it becomes durable.
-func (f *File) changeNow(fn func(*op, attr) (attr, error)) error {
+// changeContentsSync is like changeContents, but the operation takes effect only if it becomes durable.
+func (f *File) changeContentsSync(fn func(*op, attr) (attr, error)) error {
 	f.node.contents.Lock()
 	defer f.node.contents.Unlock()
-	return f.changeBy(f.s.updateNow, fn)
+	return f.changeContentsWith(f.s.updateSync, fn)
 }
 
-func (f *File) changeBy(update func(func(*op) error) error, fn func(*op, attr) (attr, error)) error {
+// changeContentsWith runs fn through update, which is store.update or store.updateSync, and sets the modification time.
+// If fn reports data left over from a truncation, it removes that data and runs fn again.
+func (f *File) changeContentsWith(update func(func(*op) error) error, fn func(*op, attr) (attr, error)) error {
 	for {
 		err := update(func(o *op) error {
 			a, err := fn(o, f.node.attr)
@@ -253,40 +260,42 @@ func (f *File) changeBy(update func(func(*op) error) error, fn func(*op, attr) (
 			o.setAttr(f.node.inode, a)
 			return nil
 		})
-		if !errors.Is(err, errCut) {
+		if !errors.Is(err, errTruncationPending) {
 			return err
 		}
 		for more := true; more; {
-			if more, err = f.s.clip(f.node.inode); err != nil {
+			more, err = f.s.trimTail(f.node.inode)
+			if err != nil {
 				return err
 			}
 		}
 	}
 }
 
-// Part is a piece of a file, for Commit.
+// Part is a range of bytes for Commit to write.
 type Part struct {
 	Offset int64
 	Data   []byte
 }
 
-// Commit writes several pieces, up to MaxAtomic bytes in all, and makes them
-// durable, with all that was written before. They appear and survive a crash
-// together; after an error none was written. Of pieces that overlap the last one
-// counts. A database can commit with it without a journal. Readers of the file may
-// see the pieces before Commit returns: keep them out with a lock, as SQLite does.
+// Commit writes several parts, up to MaxAtomic bytes in total, and makes them durable together with all earlier changes.
+// The parts are written atomically, also across a crash, and after an error none of them was written. Where parts
+// overlap, the last one wins. A database can use Commit to commit without a journal.
+//
+// Readers of the file may see the parts before Commit returns. Exclude readers with a lock, as SQLite does.
 func (f *File) Commit(parts []Part) error {
-	return f.do("write", func() error {
-		if err := f.writable(); err != nil {
+	return f.runOp("write", func() error {
+		if err := f.checkWritable(); err != nil {
 			return err
 		}
 		if err := checkParts(parts); err != nil {
 			return err
 		}
-		return f.changeNow(func(o *op, a attr) (_ attr, err error) {
-			o.own = map[string][]byte{}
+		return f.changeContentsSync(func(o *op, a attr) (_ attr, err error) {
+			o.ownWrites = map[string][]byte{} // two parts may change the same chunk
 			for _, p := range parts {
-				if a, err = o.write(f.node, a, p.Data, p.Offset); err != nil {
+				a, err = o.write(f.node, a, p.Data, p.Offset)
+				if err != nil {
 					return a, err
 				}
 			}
@@ -295,26 +304,27 @@ func (f *File) Commit(parts []Part) error {
 	})
 }
 
-// Truncate changes the size. A file that grows gets zeros that take no space.
+// Truncate changes the size of the file. If the file grows, the new range reads as zeros and uses no space.
 func (f *File) Truncate(size int64) error {
-	return f.truncateBy(size, f.change)
+	return f.checkAndTruncate(size, f.changeContents)
 }
 
-// TruncateSync is Truncate and Sync in one: after an error the file has its old
-// size and contents.
+// TruncateSync combines Truncate and Sync. After an error, the file still has its old size and contents.
 func (f *File) TruncateSync(size int64) error {
-	return f.truncateBy(size, f.changeNow)
+	return f.checkAndTruncate(size, f.changeContentsSync)
 }
 
-func (f *File) truncateBy(size int64, change func(func(*op, attr) (attr, error)) error) error {
-	return f.do("truncate", func() error {
-		if err := f.writable(); err != nil || size < 0 {
+func (f *File) checkAndTruncate(size int64, change func(func(*op, attr) (attr, error)) error) error {
+	return f.runOp("truncate", func() error {
+		if err := f.checkWritable(); err != nil || size < 0 {
 			return fs.ErrInvalid
 		}
 		return f.truncate(size, change)
 	})
 }
 
+// truncate sets the size through change, which is changeContents or changeContentsSync. It then removes the data that a
+// large truncation has left beyond the new end.
 func (f *File) truncate(size int64, change func(func(*op, attr) (attr, error)) error) error {
 	if size > MaxSize {
 		return syscall.EFBIG
@@ -322,15 +332,22 @@ func (f *File) truncate(size int64, change func(func(*op, attr) (attr, error)) e
 	var more bool
 	err := change(func(o *op, a attr) (attr, error) {
 		a, err := o.resize(f.node, a, size)
-		more = a.cut
+		more = a.truncating
 		return a, err
 	})
-	for more && err == nil {
-		if more, err = f.s.clip(f.node.inode); err != nil {
-			return nil // the file has its size; the rest goes before it grows, or after the next Open
+	if err != nil {
+		return err
+	}
+
+	for more {
+		more, err = f.s.trimTail(f.node.inode)
+		if err != nil {
+			// The file already has its new size. The remaining data is removed before the file grows again, or after
+			// the next Open.
+			return nil
 		}
 	}
-	return err
+	return nil
 }
 
 func checkParts(parts []Part) error {
@@ -339,7 +356,8 @@ func checkParts(parts []Part) error {
 		if p.Offset < 0 {
 			return fs.ErrInvalid
 		}
-		if total += len(p.Data); total > MaxAtomic {
+		total += len(p.Data)
+		if total > MaxAtomic {
 			return ErrTooLarge
 		}
 		if p.Offset > MaxSize-int64(len(p.Data)) {
@@ -349,16 +367,15 @@ func checkParts(parts []Part) error {
 	return nil
 }
 
-// Seek sets the position of the next Read or Write. On a directory, Seek(0,
-// io.SeekStart) lets ReadDir begin again.
+// Seek sets the position of the next Read or Write. On a directory, Seek(0, io.SeekStart) restarts ReadDir.
 func (f *File) Seek(offset int64, whence int) (at int64, err error) {
-	err = f.do("seek", func() error {
+	err = f.runOp("seek", func() error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		switch whence {
 		case io.SeekStart:
 		case io.SeekCurrent:
-			offset += f.at
+			offset += f.pos
 		case io.SeekEnd:
 			err := f.s.read(func(*view) error {
 				offset += f.node.attr.size
@@ -373,16 +390,18 @@ func (f *File) Seek(offset int64, whence int) (at int64, err error) {
 		if offset < 0 {
 			return fs.ErrInvalid
 		}
-		f.at, f.after, at = offset, "", offset
+		f.pos = offset
+		f.lastEntry = ""
+		at = offset
 		return nil
 	})
 	return at, err
 }
 
-// Chmod sets the permission bits. They are kept for programs that copy them, and
-// forbid nothing: there is one user.
+// Chmod sets the permission bits. They are stored for programs that copy them, but are not enforced, because there is
+// only one user.
 func (f *File) Chmod(mode fs.FileMode) error {
-	return f.do("chmod", func() error {
+	return f.runOp("chmod", func() error {
 		return f.s.update(func(o *op) error {
 			a := f.node.attr
 			a.perm = mode.Perm()
@@ -392,15 +411,16 @@ func (f *File) Chmod(mode fs.FileMode) error {
 	})
 }
 
-type info struct {
+// fileInfo implements fs.FileInfo.
+type fileInfo struct {
 	name string
 	attr attr
 }
 
-func (i info) Name() string       { return i.name }
-func (i info) Size() int64        { return i.attr.size }
-func (i info) Mode() fs.FileMode  { return i.attr.mode() }
-func (i info) ModTime() time.Time { return i.attr.mtime }
-func (i info) IsDir() bool        { return i.attr.dir }
-func (i info) Sys() any           { return nil }
-func (i info) String() string     { return fs.FormatFileInfo(i) }
+func (i fileInfo) Name() string       { return i.name }
+func (i fileInfo) Size() int64        { return i.attr.size }
+func (i fileInfo) Mode() fs.FileMode  { return i.attr.mode() }
+func (i fileInfo) ModTime() time.Time { return i.attr.mtime }
+func (i fileInfo) IsDir() bool        { return i.attr.dir }
+func (i fileInfo) Sys() any           { return nil }
+func (i fileInfo) String() string     { return fs.FormatFileInfo(i) }

@@ -8,34 +8,38 @@ import (
 	"time"
 )
 
-// The records of a file system, all under the prefix of its Options:
+// A file system consists of these records. Every key begins with Options.Prefix.
 //
-//	v                     magic, version (4), next free file number (8), random token (16)
+//	v                     superblock: magic, version (4), next free inode number (8), random token (16)
 //	i NUMBER              attributes of a file or directory
-//	e NUMBER NAME         an entry of the directory NUMBER: number and kind of what it names
-//	d NUMBER INDEX        4096 bytes of a file; none for a hole, fewer than 4096 mean zeros
-//	o NUMBER              what is to be removed: a file without a name, or data beyond its end
-//	p INDEX               changes of a transaction of another Map, see joint
+//	e NUMBER NAME         an entry of the directory NUMBER: the inode number and the kind of its target
+//	d NUMBER INDEX        a chunk of up to 4096 bytes of a file; missing chunks and missing bytes read as zeros
+//	o NUMBER              an orphan, which awaits removal: a file without a name, or data beyond a file's end
+//	p INDEX               staged changes of another Map's transaction; see jointTx
 //
-// NUMBER has 8 bytes, INDEX 4, both big-endian: a file's data lie together and in order.
+// NUMBER is an inode number of 8 bytes, and INDEX has 4 bytes. Both are big-endian, so a file's chunks are adjacent and in
+// order.
 const (
 	keyVersion = 'v'
 	keyInode   = 'i'
 	keyEntry   = 'e'
 	keyData    = 'd'
 	keyOrphan  = 'o'
-	keyJoint   = 'p'
-	keyMove    = 'm' // never there
+	keyStaged  = 'p'
+	keyDirMove = 'm' // never stored; see op.rename
 
 	magic         = "claviger/files"
 	formatVersion = 1
-	formatJoint   = 1<<16 | formatVersion // with changes under p, which earlier releases would overlook; the next commit returns to format 1
+
+	// formatStaged marks a file system that has staged changes, which earlier software releases would overlook. The next
+	// commit returns to formatVersion.
+	formatStaged = 1<<16 | formatVersion
 
 	rootInode = 1
 
-	// last is greater than all that follows in a key: neither a valid name nor
-	// a number in use begins with it.
-	last = "\xff"
+	// keyUpperBound is appended to a key prefix to get the end of a scan. It sorts after everything that can follow the
+	// prefix, because neither a valid name nor an inode number in use begins with this byte.
+	keyUpperBound = "\xff"
 )
 
 // Kinds of entries.
@@ -46,34 +50,38 @@ const (
 
 // Kinds of orphans.
 const (
-	orphanGone = 1 // nothing names it: all of it goes
-	orphanCut  = 2 // a large truncation: data beyond its end go
+	orphanUnlinked  = 1 // the file or directory has no name, and is removed completely
+	orphanTruncated = 2 // the file was truncated by a large amount, and the data beyond its end is removed
 )
 
+// key returns the key of a record of the given kind. rest follows the inode number.
 func (s *store) key(kind byte, inode uint64, rest string) string {
 	b := make([]byte, 0, len(s.prefix)+9+len(rest))
 	b = append(append(b, s.prefix...), kind)
 	return string(append(binary.BigEndian.AppendUint64(b, inode), rest...))
 }
 
+// chunkKey returns the key of a file's chunk.
 func (s *store) chunkKey(inode uint64, index int64) string {
-	var b [MaxPrefix + 13]byte
+	var b [MaxPrefix + 13]byte // the prefix, the kind (1), the inode number (8) and the index (4)
 	k := append(append(b[:0], s.prefix...), keyData)
 	k = binary.BigEndian.AppendUint64(k, inode)
 	return string(binary.BigEndian.AppendUint32(k, uint32(index)))
 }
 
-func chunks(size int64) int64 { return (size + chunkSize - 1) / chunkSize }
+// chunkCount returns the number of chunks that size bytes span.
+func chunkCount(size int64) int64 { return (size + chunkSize - 1) / chunkSize }
 
-// super is the record that makes a range of keys a file system. Each commit finds
-// the token of the one before, and leaves its own: so of two processes that have a
-// file system open, on hosts that share a Map, only one goes on.
-type super struct {
-	next  uint64
-	token token
-	joint bool
+// superblock is the record that marks a range of keys as a file system. Each commit checks the token of the previous
+// commit and stores a new one. So if two processes on hosts that share a Map have the file system open, only one of them
+// can go on committing.
+type superblock struct {
+	nextInode uint64
+	token     token
+	hasStaged bool // the format is formatStaged
 }
 
+// token is a random value that identifies one commit.
 type token [16]byte
 
 func newToken() (t token) {
@@ -81,49 +89,54 @@ func newToken() (t token) {
 	return t
 }
 
-func (r super) encode() []byte {
+func (r superblock) encode() []byte {
 	version := uint32(formatVersion)
-	if r.joint {
-		version = formatJoint
+	if r.hasStaged {
+		version = formatStaged
 	}
 	b := binary.BigEndian.AppendUint32([]byte(magic), version)
-	return append(binary.BigEndian.AppendUint64(b, r.next), r.token[:]...)
+	return append(binary.BigEndian.AppendUint64(b, r.nextInode), r.token[:]...)
 }
 
-func parseSuper(raw []byte) (super, error) {
+func parseSuperblock(raw []byte) (superblock, error) {
 	if len(raw) < len(magic)+4 || string(raw[:len(magic)]) != magic {
-		return super{}, ErrForeign
+		return superblock{}, ErrForeign
 	}
 	raw = raw[len(magic):]
 	version := binary.BigEndian.Uint32(raw)
-	if version != formatVersion && version != formatJoint {
-		return super{}, fmt.Errorf("%w (format %d, known is %d)", ErrVersion, version, formatVersion)
+	if version != formatVersion && version != formatStaged {
+		return superblock{}, fmt.Errorf("%w (format %d, known is %d)", ErrVersion, version, formatVersion)
 	}
-	if raw = raw[4:]; len(raw) != 8+len(token{}) {
-		return super{}, fmt.Errorf("%w: its first record", ErrCorrupt)
+	raw = raw[4:]
+	if len(raw) != 8+len(token{}) {
+		return superblock{}, fmt.Errorf("%w: its first record", ErrCorrupt)
 	}
-	r := super{binary.BigEndian.Uint64(raw), token(raw[8:]), version == formatJoint}
-	if r.next <= rootInode || r.next >= 1<<63 {
-		return super{}, fmt.Errorf("%w: its first record", ErrCorrupt)
+	r := superblock{
+		nextInode: binary.BigEndian.Uint64(raw),
+		token:     token(raw[8:]),
+		hasStaged: version == formatStaged,
+	}
+	if r.nextInode <= rootInode || r.nextInode >= 1<<63 {
+		return superblock{}, fmt.Errorf("%w: its first record", ErrCorrupt)
 	}
 	return r, nil
 }
 
-// attr is what a file system keeps about a file or directory.
+// attr holds the attributes of a file or directory.
 type attr struct {
-	size  int64
-	mtime time.Time
-	perm  fs.FileMode
-	dir   bool
-	cut   bool // data may lie beyond the end, see orphanCut
+	size       int64
+	mtime      time.Time
+	perm       fs.FileMode
+	dir        bool
+	truncating bool // data may remain beyond the end; see orphanTruncated
 }
 
 const (
 	flagDir = 1 << iota
-	flagCut
-	knownFlags = flagDir | flagCut
+	flagTruncating
+	knownFlags = flagDir | flagTruncating
 
-	attrSize = 1 + 2 + 8 + 8 + 4
+	attrSize = 1 + 2 + 8 + 8 + 4 // flags, permission bits, size, seconds and nanoseconds of mtime
 )
 
 func (a attr) encode() []byte {
@@ -131,8 +144,8 @@ func (a attr) encode() []byte {
 	if a.dir {
 		b[0] |= flagDir
 	}
-	if a.cut {
-		b[0] |= flagCut
+	if a.truncating {
+		b[0] |= flagTruncating
 	}
 	b = binary.BigEndian.AppendUint16(b, uint16(a.perm.Perm()))
 	b = binary.BigEndian.AppendUint64(b, uint64(a.size))
@@ -145,12 +158,14 @@ func parseAttr(raw []byte) (attr, error) {
 		return attr{}, fmt.Errorf("%w: attributes", ErrCorrupt)
 	}
 	a := attr{
-		dir: raw[0]&flagDir != 0, cut: raw[0]&flagCut != 0,
-		perm: fs.FileMode(binary.BigEndian.Uint16(raw[1:])),
-		size: int64(binary.BigEndian.Uint64(raw[3:])),
+		dir:        raw[0]&flagDir != 0,
+		truncating: raw[0]&flagTruncating != 0,
+		perm:       fs.FileMode(binary.BigEndian.Uint16(raw[1:])),
+		size:       int64(binary.BigEndian.Uint64(raw[3:])),
 	}
 	nano := binary.BigEndian.Uint32(raw[19:])
-	if a.size < 0 || a.size > MaxSize || a.perm != a.perm.Perm() || nano >= 1e9 {
+	validSize := a.size >= 0 && a.size <= MaxSize
+	if !validSize || a.perm != a.perm.Perm() || nano >= 1e9 {
 		return attr{}, fmt.Errorf("%w: attributes", ErrCorrupt)
 	}
 	a.mtime = time.Unix(int64(binary.BigEndian.Uint64(raw[11:])), int64(nano))
@@ -164,7 +179,7 @@ func (a attr) mode() fs.FileMode {
 	return a.perm
 }
 
-// entry is what a name in a directory stands for.
+// entry is the value of a directory entry: the file or directory that a name refers to.
 type entry struct {
 	inode uint64
 	dir   bool

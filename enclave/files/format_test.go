@@ -10,12 +10,12 @@ import (
 
 // FuzzRecords: what is accepted as a record is written back as it was.
 func FuzzRecords(f *testing.F) {
-	f.Add(super{next: 2, token: newToken()}.encode())
+	f.Add(superblock{nextInode: 2, token: newToken()}.encode())
 	f.Add(entry{inode: 7, dir: true}.encode())
 	f.Add(attr{size: 5000, perm: 0o644, mtime: time.Unix(1_800_000_000, 5)}.encode())
-	f.Add(attr{dir: true, perm: 0o755, cut: true}.encode())
+	f.Add(attr{dir: true, perm: 0o755, truncating: true}.encode())
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		if r, err := parseSuper(raw); err == nil && !bytes.Equal(r.encode(), raw) {
+		if r, err := parseSuperblock(raw); err == nil && !bytes.Equal(r.encode(), raw) {
 			t.Errorf("first record %x became %x", raw, r.encode())
 		}
 		if e, err := parseEntry(raw); err == nil && !bytes.Equal(e.encode(), raw) {
@@ -37,10 +37,10 @@ func TestFormat(t *testing.T) {
 		{s.key(keyEntry, 1, "name"), "p/e\x00\x00\x00\x00\x00\x00\x00\x01name"},
 		{s.chunkKey(1, 259), "p/d\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x01\x03"},
 		{s.key(keyOrphan, 1, ""), "p/o\x00\x00\x00\x00\x00\x00\x00\x01"},
-		{string(super{next: 5, token: token([]byte("0123456789abcdef"))}.encode()), "claviger/files\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x050123456789abcdef"},
+		{string(superblock{nextInode: 5, token: token([]byte("0123456789abcdef"))}.encode()), "claviger/files\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x050123456789abcdef"},
 		{string(entry{inode: 9}.encode()), "\x00\x00\x00\x00\x00\x00\x00\x09\x01"},
 		{string(entry{inode: 9, dir: true}.encode()), "\x00\x00\x00\x00\x00\x00\x00\x09\x02"},
-		{string(attr{size: 260, perm: 0o600, cut: true, mtime: time.Unix(3, 4)}.encode()),
+		{string(attr{size: 260, perm: 0o600, truncating: true, mtime: time.Unix(3, 4)}.encode()),
 			"\x02\x01\x80\x00\x00\x00\x00\x00\x00\x01\x04\x00\x00\x00\x00\x00\x00\x00\x03\x00\x00\x00\x04"},
 	} {
 		if tc.got != tc.want {

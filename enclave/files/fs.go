@@ -16,25 +16,24 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Options of Open. The zero value is fine for a Map of its own.
+// Options configures Open. The zero value suits a Map that holds only the file system.
 type Options struct {
-	// Prefix begins all keys of the file system in the Map, which may have other
-	// data beside it. Nothing else may write keys that begin so. Up to MaxPrefix
-	// bytes; none means the whole Map.
+	// Prefix is the beginning of all the file system's keys, so that the Map can hold other data too. Nothing else may
+	// write keys with this prefix. It has at most MaxPrefix bytes. If it is empty, the file system uses the whole Map.
 	Prefix []byte
-	// Delay is how long changes may wait in memory when nobody calls Sync, 5
-	// seconds if zero.
+	// Delay is how long changes may stay in memory if Sync is not called. Zero means 5 seconds.
 	Delay time.Duration
-	// Ledger is another Map whose transactions may change the file system: see FS.In. It must not change while there are files.
+	// Ledger names another Map whose transactions may change the file system; see FS.In. It must stay the same for as
+	// long as the file system has files.
 	Ledger Ledger
-	// Now tells the time for modification times, time.Now if nil.
+	// Now is the clock for modification times. Nil means time.Now.
 	Now func() time.Time
 }
 
 // FS is an open file system. It is safe for concurrent use.
 type FS struct {
 	s   *store
-	dir string // what "." is; Dir makes others than the root
+	dir string // full path of this FS's "."; the root, unless the FS comes from Dir
 }
 
 var (
@@ -45,9 +44,10 @@ var (
 	_ fs.ReadDirFile = (*File)(nil)
 )
 
-// Open opens the file system in m, and makes an empty one where there is none. Of
-// ctx it keeps the values only. The caller closes the FS before m. Inside a transaction
-// of m, use In: other methods may wait for its end.
+// Open opens the file system in m, and creates an empty one if there is none. The FS keeps the values of ctx, but not its
+// deadline or cancellation. The caller must close the FS before it closes m.
+//
+// Inside a transaction of m, use FS.In. Other methods may block until the transaction ends.
 func Open(ctx context.Context, m *persist.Map, opts Options) (*FS, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -58,13 +58,23 @@ func Open(ctx context.Context, m *persist.Map, opts Options) (*FS, error) {
 	if len(opts.Prefix) > MaxPrefix {
 		return nil, fmt.Errorf("%w: Prefix can have at most %d bytes", ErrOptions, MaxPrefix)
 	}
-	if (opts.Ledger.Map == nil) != (len(opts.Ledger.Key) == 0) || len(opts.Ledger.Key) > persist.MaxKey {
+	incompleteLedger := (opts.Ledger.Map == nil) != (len(opts.Ledger.Key) == 0)
+	if incompleteLedger || len(opts.Ledger.Key) > persist.MaxKey {
 		return nil, fmt.Errorf("%w: Ledger needs both Map and a Key of at most %d bytes, or neither", ErrOptions, persist.MaxKey)
 	}
+
 	s := &store{
-		mu: new(sync.RWMutex), ledger: Ledger{opts.Ledger.Map, slices.Clone(opts.Ledger.Key)},
-		m: m, ctx: context.WithoutCancel(ctx), prefix: string(opts.Prefix), now: opts.Now, delay: opts.Delay, pace: usualPace,
-		turn: make(chan struct{}, 1), active: newLayer(), nodes: map[uint64]*node{},
+		mu:         new(sync.RWMutex),
+		ledger:     Ledger{opts.Ledger.Map, slices.Clone(opts.Ledger.Key)},
+		m:          m,
+		ctx:        context.WithoutCancel(ctx),
+		prefix:     string(opts.Prefix),
+		now:        opts.Now,
+		delay:      opts.Delay,
+		limits:     defaultLimits,
+		commitLock: make(chan struct{}, 1),
+		active:     newLayer(),
+		nodes:      map[uint64]*node{},
 	}
 	if s.now == nil {
 		s.now = time.Now
@@ -72,16 +82,18 @@ func Open(ctx context.Context, m *persist.Map, opts Options) (*FS, error) {
 	if s.delay <= 0 {
 		s.delay = defaultDelay
 	}
-	s.turn <- struct{}{}
-	if err := s.claim(); err != nil {
+	s.unlockCommits() // an empty channel means locked
+
+	if err := s.markInUse(); err != nil {
 		return nil, err
 	}
-	inode, _, err := uint64(0), byte(0), s.load()
-	if err == nil {
-		inode, _, err = s.orphan()
+	if err := s.load(); err != nil {
+		s.unmarkInUse()
+		return nil, err
 	}
+	inode, _, err := s.nextOrphan()
 	if err != nil {
-		s.unclaim()
+		s.unmarkInUse()
 		return nil, err
 	}
 	if inode != 0 { // a crash interrupted a removal
@@ -90,9 +102,10 @@ func Open(ctx context.Context, m *persist.Map, opts Options) (*FS, error) {
 	return &FS{s: s, dir: "."}, nil
 }
 
-// Close makes all changes durable and ends the file system with its open files.
-// After an error, the changes since the last Sync are lost: call Sync before to be
-// able to try again. An FS from Dir closes with the one that it comes from.
+// Close makes all changes durable, and closes the file system and its open files. After an error, the changes since the
+// last Sync are lost. To be able to retry, call Sync first.
+//
+// On an FS that Dir returned for a subdirectory, Close does nothing. Such an FS is closed together with its parent.
 func (f *FS) Close() error {
 	if f.dir != "." {
 		return nil
@@ -100,15 +113,14 @@ func (f *FS) Close() error {
 	return f.s.close()
 }
 
-// Sync returns when every change so far survives a crash. After an error nothing
-// is lost from memory, and Sync may be tried again.
+// Sync makes all changes so far durable. After an error the changes are still in memory, and Sync may be called again.
 func (f *FS) Sync() error { return f.s.commit() }
 
-// Changes counts the changes since Open. It says whether there were any between two moments.
+// Changes returns the number of changes since Open. Compare two results to find out whether anything changed in between.
 func (f *FS) Changes() uint64 { return f.s.changes.Load() }
 
-// full returns the path from the root, after checking it.
-func (f *FS) full(name string) (string, error) {
+// fullPath checks name, and returns its path from the root of the whole file system.
+func (f *FS) fullPath(name string) (string, error) {
 	if err := checkPath(name); err != nil {
 		return "", err
 	}
@@ -119,13 +131,13 @@ func (f *FS) full(name string) (string, error) {
 	return full, nil
 }
 
-// on runs an operation on a path.
-func (f *FS) on(op, name string, fn func(full string) error) error {
-	full, err := f.full(name)
-	if err == nil {
-		err = fn(full)
+// withPath calls fn with the full path of name, and wraps any error in an *fs.PathError.
+func (f *FS) withPath(op, name string, fn func(full string) error) error {
+	full, err := f.fullPath(name)
+	if err != nil {
+		return pathError(op, name, err)
 	}
-	return pathError(op, name, err)
+	return pathError(op, name, fn(full))
 }
 
 // Open opens a file or directory for reading.
@@ -137,35 +149,34 @@ func (f *FS) Open(name string) (fs.File, error) {
 	return file, nil
 }
 
-// Create makes a file, or empties the one that exists, and opens it for reading
-// and writing.
+// Create creates a file, or truncates the existing one, and opens it for reading and writing.
 func (f *FS) Create(name string) (*File, error) {
 	return f.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o666)
 }
 
-// OpenFile opens a file with the flags of package os. With O_SYNC, every Write
-// returns when it is durable.
+// OpenFile opens a file with the flags of package os. With O_SYNC, every Write returns only once it is durable.
 func (f *FS) OpenFile(name string, flag int, perm fs.FileMode) (*File, error) {
 	var file *File
-	err := f.on("open", name, func(full string) error {
-		var did *op
+	err := f.withPath("open", name, func(full string) error {
+		var applied *op
 		var a attr
 		err := f.s.update(func(o *op) (err error) {
-			did = o
+			applied = o
 			a, err = o.openFile(full, flag, perm)
 			return err
 		})
 		if err != nil {
 			return err
 		}
-		file = &File{s: f.s, node: did.want, name: name, flag: flag}
+		file = &File{s: f.s, node: applied.opened, name: name, flag: flag}
 		if flag&os.O_TRUNC == 0 || a.size == 0 {
 			return nil
 		}
-		if err = file.truncate(0, file.change); err != nil {
+		if err := file.truncate(0, file.changeContents); err != nil {
 			_ = file.Close()
+			return err
 		}
-		return err
+		return nil
 	})
 	if err != nil {
 		return nil, err
@@ -175,15 +186,16 @@ func (f *FS) OpenFile(name string, flag int, perm fs.FileMode) (*File, error) {
 
 // openFile opens the file at a path, and returns its attributes.
 func (o *op) openFile(full string, flag int, perm fs.FileMode) (attr, error) {
-	e, err := o.find(full)
+	e, err := o.resolvePath(full)
 	if errors.Is(err, fs.ErrNotExist) && flag&os.O_CREATE != 0 {
-		dir, name, err := o.parent(full)
+		dir, name, err := o.resolveParent(full)
 		if err != nil {
 			return attr{}, err
 		}
 		a := attr{perm: perm.Perm(), mtime: o.now()}
-		o.open(o.create(dir, name, a).inode, a)
-		return a, o.touch(dir)
+		created := o.createEntry(dir, name, a)
+		o.addHandle(created.inode, a)
+		return a, o.touchDir(dir)
 	}
 	switch {
 	case err != nil:
@@ -194,41 +206,42 @@ func (o *op) openFile(full string, flag int, perm fs.FileMode) (attr, error) {
 		return attr{}, syscall.EISDIR
 	}
 	a, err := o.attr(e.inode)
-	if err == nil {
-		o.open(e.inode, a)
+	if err != nil {
+		return a, err
 	}
-	return a, err
+	o.addHandle(e.inode, a)
+	return a, nil
 }
 
-// Temp makes a file that has no name, for reading and writing. It is gone when it
-// is closed, or after a crash.
+// Temp creates a file without a name, and opens it for reading and writing. The file is removed when it is closed, or
+// after a crash.
 func (f *FS) Temp() (*File, error) {
-	var did *op
+	var applied *op
 	err := f.s.update(func(o *op) error {
-		did = o
-		inode := o.number()
-		o.put(o.key(keyOrphan, inode, ""), []byte{orphanGone})
-		o.open(inode, attr{perm: 0o600, mtime: o.now()})
-		o.want.gone = true
+		applied = o
+		inode := o.allocateInode()
+		o.put(o.key(keyOrphan, inode, ""), []byte{orphanUnlinked})
+		o.addHandle(inode, attr{perm: 0o600, mtime: o.now()})
+		o.opened.unlinked = true
 		return nil
 	})
 	if err != nil {
 		return nil, pathError("open", "", err)
 	}
-	return &File{s: f.s, node: did.want, flag: os.O_RDWR}, nil
+	return &File{s: f.s, node: applied.opened, flag: os.O_RDWR}, nil
 }
 
 // Stat describes a file or directory.
 func (f *FS) Stat(name string) (fs.FileInfo, error) {
-	var i info
-	err := f.on("stat", name, func(full string) error {
+	var i fileInfo
+	err := f.withPath("stat", name, func(full string) error {
 		return f.s.read(func(v *view) error {
-			e, err := v.find(full)
+			e, err := v.resolvePath(full)
 			if err != nil {
 				return err
 			}
 			a, err := v.attr(e.inode)
-			i = info{base(name), a}
+			i = fileInfo{baseName(name), a}
 			return err
 		})
 	})
@@ -238,19 +251,19 @@ func (f *FS) Stat(name string) (fs.FileInfo, error) {
 	return i, nil
 }
 
-func base(name string) string { return name[strings.LastIndexByte(name, '/')+1:] }
+func baseName(name string) string { return name[strings.LastIndexByte(name, '/')+1:] }
 
-// Dir returns the file system below a directory, for a part of a program that
-// needs no more. It stands for the path: the directory may be made later.
+// Dir returns the file system below a directory, for a part of the program that needs only that subtree. The result
+// refers to the directory by its path, so the directory may be created later.
 func (f *FS) Dir(dir string) (*FS, error) {
-	full, err := f.full(dir)
+	full, err := f.fullPath(dir)
 	if err != nil {
 		return nil, pathError("sub", dir, err)
 	}
 	return &FS{s: f.s, dir: full}, nil
 }
 
-// Sub is Dir for users of io/fs.
+// Sub is like Dir, and implements fs.SubFS.
 func (f *FS) Sub(dir string) (fs.FS, error) {
 	sub, err := f.Dir(dir)
 	if err != nil {
@@ -264,8 +277,8 @@ func (f *FS) Chmod(name string, mode fs.FileMode) error {
 	return f.setAttr("chmod", name, func(a *attr) { a.perm = mode.Perm() })
 }
 
-// Chtimes sets the modification time; a zero time leaves it. There is no access
-// time, the parameter is for programs that are used to os.Chtimes.
+// Chtimes sets the modification time, unless mtime is zero. There is no access time. Its parameter exists only to match
+// os.Chtimes.
 func (f *FS) Chtimes(name string, _, mtime time.Time) error {
 	return f.setAttr("chtimes", name, func(a *attr) {
 		if !mtime.IsZero() {
@@ -274,8 +287,8 @@ func (f *FS) Chtimes(name string, _, mtime time.Time) error {
 	})
 }
 
-func (f *FS) setAttr(what, name string, fn func(*attr)) error {
-	return f.on(what, name, func(full string) error {
+func (f *FS) setAttr(opName, name string, fn func(*attr)) error {
+	return f.withPath(opName, name, func(full string) error {
 		return f.s.update(func(o *op) error { return o.changeAttr(full, fn) })
 	})
 }

@@ -9,61 +9,67 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Transaction is a *persist.Tx, or what embeds one, such as the Tx that a handler of letters gets.
+// Transaction is a *persist.Tx, or a type that embeds one, such as the Tx that a mailbox handler receives.
 type Transaction interface {
 	Join(key any, begin func(*persist.Tx) (persist.Partner, error)) (persist.Partner, error)
 }
 
-// Ledger is a Map whose transactions can change the file system, beside those of the Map that it lies in.
+// Ledger names a second Map whose transactions can change the file system. Transactions of the Map that stores the files
+// always can.
 type Ledger struct {
-	// Map returns that Map, which must be open. Open calls it only if a crash came between a transaction and its files.
-	// If that Map is in a database, Open may then write to it: do not call Open inside one of its transactions.
+	// Map returns the second Map, which must be open. Open calls it only if a crash interrupted one of that Map's
+	// transactions on the files. If that Map is stored in a database, Open may then write to it, so do not call Open
+	// inside one of its transactions.
 	Map func(context.Context) (*persist.Map, error)
-	// Key is where the Map says which transaction was the last. Each file system needs its own, and nothing else may write it.
+	// Key is the key under which the second Map records its last transaction on the files. Each file system needs its own
+	// key, and nothing else may write it.
 	Key []byte
 }
 
-// In returns the file system as a part of a transaction: all that is done with it happens together with the transaction, or not at all,
-// also after a crash. Until then only the transaction sees it. Sync has nothing to do there, and the FS ends with the transaction, with the
-// files that it has opened.
+// In returns a view of the file system that is part of a transaction. The changes made through the returned FS take
+// effect if and only if the transaction commits, also across a crash. Until then, only the transaction sees them. Sync
+// does nothing on the returned FS. That FS, and the files opened through it, stop working when the transaction ends.
 //
-// The transaction is one of the Map that the file system lies in, or of Options.Ledger. It changes up to some 14 MiB of files. Whoever
-// wants to change the same file or directory by another way waits until it has ended, and gets ErrBusy after a minute: so a function that
-// runs in the transaction uses this FS only.
+// The transaction must belong to the Map that stores the file system, or to Options.Ledger. It can change about 14 MiB
+// of files. A caller that changes the same file or directory through another FS blocks until the transaction ends, and
+// gets ErrBusy after a minute. So a function that runs in the transaction must use only the returned FS.
 func (f *FS) In(tx Transaction) (*FS, error) {
-	s := f.s.root()
-	p, err := tx.Join(s, s.join)
+	s := f.s.rootStore()
+	p, err := tx.Join(s, s.joinTx)
 	if err != nil {
 		return nil, fmt.Errorf("files: joining a transaction: %w", err)
 	}
-	return &FS{s: p.(*joint).inner, dir: f.dir}, nil
+	return &FS{s: p.(*jointTx).inner, dir: f.dir}, nil
 }
 
-// joint is a transaction of a Map that changes a file system. Its changes gather in a layer of their own.
+// jointTx is a joint transaction: a transaction of a Map that also changes a file system. It implements persist.Partner.
 //
-// Others see nothing of that layer before Done, which shows it and updates their open files in one step.
+// Its changes are buffered in a private layer. Other users of the file system see nothing of that layer until Done, which
+// publishes the changes and updates their open files in one step.
 //
-// In the Map of the file system the changes are written with the rest of the transaction. With another Map, the ledger, there are two commits.
-// The first writes them beside the files, under keyJoint. The second is that of the transaction, which puts the token of the first into
-// the ledger. So the ledger decides: see finish. The file system's next commit moves the changes to their places.
-type joint struct {
-	outer, inner *store
-	tx           *persist.Tx
-	same         bool          // the transaction is one of the file system's Map
-	ended        chan struct{} // closed when it has
+// If the transaction belongs to the file system's own Map, the changes are written as part of it. If it belongs to another
+// Map, the ledger, there are two commits. The first stages the changes in the file system's Map, under keyStaged. The
+// second is the transaction itself, which stores the token of the first commit in the ledger. So the ledger decides the
+// outcome; see recoverJoint. The file system's next commit moves the staged changes to their final keys.
+type jointTx struct {
+	outer   *store // the file system itself
+	inner   *store // the transaction's private view of it
+	tx      *persist.Tx
+	sameMap bool          // the transaction belongs to the file system's own Map
+	done    chan struct{} // closed when the transaction has ended
 
-	frozen  *frozen // what the transaction writes, if same; set under mu
-	token   token   // of that commit
-	noted   int     // records under keyJoint
-	turn    bool    // nobody else may commit until the ledger has decided
-	skipped bool    // some space waits to be freed; guarded by mu
+	frozen          *frozenChanges // with sameMap, the changes that the transaction writes; set under store.mu
+	token           token          // with sameMap, the token of that commit
+	stagedRecords   int            // number of records under keyStaged
+	holdsCommitLock bool           // Prepare took the commit lock, to block other commits until the ledger has decided
+	sweepDeferred   bool           // an orphan must be swept after the transaction; guarded by store.mu
 }
 
-// patience is how long others wait for a transaction that has changed the same.
-const patience = time.Minute
+// jointWaitTimeout is how long an operation waits for a joint transaction to end.
+const jointWaitTimeout = time.Minute
 
-// join begins a transaction's part in the file system.
-func (s *store) join(tx *persist.Tx) (persist.Partner, error) {
+// joinTx makes the file system a partner of tx. Only one joint transaction runs at a time, so it waits for the current one.
+func (s *store) joinTx(tx *persist.Tx) (persist.Partner, error) {
 	same := tx.Map() == s.m
 	if !same {
 		if s.ledger.Map == nil {
@@ -78,82 +84,98 @@ func (s *store) join(tx *persist.Tx) (persist.Partner, error) {
 		}
 	}
 	for {
-		j, err := s.begin(tx, same)
-		if err != errJoint {
+		j, err := s.beginJoint(tx, same)
+		if err != errWaitForJoint {
 			return j, err
 		}
-		if err := s.await(); err != nil {
+		if err := s.awaitJoint(); err != nil {
 			return nil, err
 		}
 	}
 }
 
-func (s *store) begin(tx *persist.Tx, same bool) (persist.Partner, error) {
+// beginJoint registers a new joint transaction. It returns errWaitForJoint if one is already running.
+func (s *store) beginJoint(tx *persist.Tx, same bool) (persist.Partner, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.down != nil:
-		return nil, s.down
+	case s.stopErr != nil:
+		return nil, s.stopErr
 	case s.joint != nil:
-		return nil, errJoint
+		return nil, errWaitForJoint
 	case same && s.frozen != nil:
 		return nil, fmt.Errorf("%w: the outcome of a commit is not known yet", ErrBusy)
 	}
-	inner := &store{m: s.m, ctx: s.ctx, prefix: s.prefix, now: s.now, pace: s.pace, mu: s.mu, outer: s, active: newLayer(), nodes: map[uint64]*node{}}
-	if !same {
-		inner.turn = s.turn
+	inner := &store{
+		m:      s.m,
+		ctx:    s.ctx,
+		prefix: s.prefix,
+		now:    s.now,
+		limits: s.limits,
+		mu:     s.mu,
+		outer:  s,
+		active: newLayer(),
+		nodes:  map[uint64]*node{},
 	}
-	s.joint = &joint{outer: s, inner: inner, tx: tx, same: same, ended: make(chan struct{})}
+	if !same {
+		inner.commitLock = s.commitLock
+	}
+	s.joint = &jointTx{outer: s, inner: inner, tx: tx, sameMap: same, done: make(chan struct{})}
 	return s.joint, nil
 }
 
-// enter keeps commits away while a transaction of another Map looks at the files: what a commit may have to undo is no ground to build on.
-func (s *store) enter() (leave func()) {
-	if s.outer == nil || s.turn == nil {
+// blockCommits holds the commit lock while a transaction of the ledger accesses the files. A commit in progress may still
+// undo its operation, so the transaction must not build on that state. For any other store, blockCommits does nothing.
+func (s *store) blockCommits() (unblock func()) {
+	if s.outer == nil || s.commitLock == nil {
 		return func() {}
 	}
-	<-s.turn
-	return func() { s.turn <- struct{}{} }
+	s.lockCommits()
+	return s.unlockCommits
 }
 
-// await waits for the transaction that takes part.
-func (s *store) await() error {
+// awaitJoint waits for the current joint transaction to end, if there is one. It returns ErrBusy after jointWaitTimeout.
+func (s *store) awaitJoint() error {
 	s.mu.RLock()
 	j := s.joint
 	s.mu.RUnlock()
 	if j == nil {
 		return nil
 	}
-	late := time.NewTimer(patience)
-	defer late.Stop()
+	timeout := time.NewTimer(jointWaitTimeout)
+	defer timeout.Stop()
 	select {
-	case <-j.ended:
+	case <-j.done:
 		return nil
-	case <-late.C:
+	case <-timeout.C:
 		return ErrBusy
 	}
 }
 
-// allows returns errJoint if an operation would change what the transaction has changed. Two may change what a directory contains.
-func (j *joint) allows(o *op) error {
-	if j == nil || o.joint {
+// checkConflict returns errWaitForJoint if o would change a key that the transaction has changed. A background operation
+// does not wait, and gets errSweepDeferred instead. It is no conflict if both only update a directory's modification time,
+// so both may add and remove different entries of one directory. j may be nil.
+func (j *jointTx) checkConflict(o *op) error {
+	if j == nil || o.forJoint {
 		return nil
 	}
 	for _, c := range o.changes {
-		if by, ok := j.inner.active.get(c.key); !ok || (by.time && c.time) {
+		own, changed := j.inner.active.get(c.key)
+		if !changed || (own.mtimeOnly && c.mtimeOnly) {
 			continue
 		}
-		if o.idle {
-			j.skipped = true
-			return errLater
+		if o.background {
+			j.sweepDeferred = true
+			return errSweepDeferred
 		}
-		return errJoint
+		return errWaitForJoint
 	}
 	return nil
 }
 
-// opened reports whether the transaction has a file open, whose data others must leave alone when they remove it.
-func (j *joint) opened(inode uint64) bool {
+// hasOpenFile reports whether the transaction has the file open. An operation that removes such a file must leave its data
+// in place. j may be nil.
+func (j *jointTx) hasOpenFile(inode uint64) bool {
 	if j == nil {
 		return false
 	}
@@ -161,77 +183,88 @@ func (j *joint) opened(inode uint64) bool {
 	return n != nil && !n.dir
 }
 
-// follow has the open files of a transaction follow what others have changed since it last looked. What it has changed itself, others leave alone.
-func (v *view) follow() error {
-	if v.outer == nil || v.stamp == v.outer.stamp {
+// refreshOpenFiles updates the files that a joint transaction has open with the attribute changes that other users have
+// made since the last refresh. It skips files that the transaction has changed itself, because other users cannot change
+// those.
+func (v *view) refreshOpenFiles() error {
+	if v.outer == nil || v.generation == v.outer.generation {
 		return nil
 	}
 	for inode, n := range v.nodes {
 		key := v.key(keyInode, inode, "")
-		if _, own := v.active.get(key); own || n.gone {
+		if _, own := v.active.get(key); own || n.unlinked {
 			continue
 		}
 		raw, err := v.get(key)
 		if err != nil {
 			return err
 		}
-		if n.gone = raw == nil; n.gone {
+		n.unlinked = raw == nil
+		if n.unlinked {
 			continue
 		}
-		if n.attr, err = parseAttr(raw); err != nil {
+		n.attr, err = parseAttr(raw)
+		if err != nil {
 			return err
 		}
 	}
-	v.stamp = v.outer.stamp
+	v.generation = v.outer.generation
 	return nil
 }
 
-// makeRoom is for an operation of the transaction that does not fit into memory.
+// makeRoom frees buffer space for o, an operation of the joint transaction, by committing the changes of other users. It
+// fails if o still would not fit, or if the transaction belongs to the file system's own Map, which cannot run a second
+// transaction for that commit.
 func (s *store) makeRoom(o *op) error {
 	s.mu.RLock()
 	j := s.joint
-	full := j == nil || j.same || j.inner.active.size+o.size > s.pace.buffer
+	full := j == nil || j.sameMap || j.inner.active.size+o.size > s.limits.buffer
 	s.mu.RUnlock()
 	if full {
-		return fmt.Errorf("%w: one transaction can change at most %d bytes of files", persist.ErrTooLarge, s.pace.buffer)
+		return fmt.Errorf("%w: one transaction can change at most %d bytes of files", persist.ErrTooLarge, s.limits.buffer)
 	}
 	return s.commit()
 }
 
-// Prepare implements persist.Partner.
-func (j *joint) Prepare() error {
+// Prepare implements persist.Partner. In the file system's own Map, it writes the changes as part of the transaction. For a
+// transaction of the ledger, it stages the changes, and keeps the commit lock until Done.
+func (j *jointTx) Prepare() error {
 	s := j.outer
 	s.mu.Lock()
-	j.inner.down = persist.ErrTxDone
-	none := j.inner.active.tree.Len() == 0
+	j.inner.stopErr = persist.ErrTxDone
+	unchanged := j.inner.active.tree.Len() == 0
 	s.mu.Unlock()
-	switch {
-	case none:
+	if unchanged {
 		return nil
-	case j.same:
-		if err := j.freeze(); err != nil {
+	}
+
+	if j.sameMap {
+		if err := j.freezeWithOuter(); err != nil {
 			return err
 		}
-		return s.write(j.tx, j.frozen, j.token)
+		return s.writeFrozen(j.tx, j.frozen, j.token)
 	}
-	<-s.turn
-	j.turn = true
-	if err := s.commitWith(j.note); err != nil {
-		j.noted = 0
+
+	s.lockCommits()
+	j.holdsCommitLock = true
+	if err := s.commitWithOp(j.stageChanges); err != nil {
+		j.stagedRecords = 0
 		return err
 	}
-	return j.tx.Put(s.ledger.Key, s.tried[:])
+	return j.tx.Put(s.ledger.Key, s.triedToken[:])
 }
 
-// freeze collects what the transaction writes: the changes of others so far, and its own over them. Others go on seeing only the former.
-func (j *joint) freeze() error {
-	s, own := j.outer, j.inner.active
+// freezeWithOuter sets j.frozen to everything that the transaction writes: the buffered changes of other users, with the
+// transaction's own changes on top. Other users still see only their own changes.
+func (j *jointTx) freezeWithOuter() error {
+	s := j.outer
+	own := j.inner.active
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.down != nil {
-		return s.down
+	if s.stopErr != nil {
+		return s.stopErr
 	}
-	if s.active.size > 0 && s.active.size+own.size > s.pace.most {
+	if s.active.size > 0 && s.active.size+own.size > s.limits.maxBuffer {
 		return fmt.Errorf("%w: the files that one transaction changes", persist.ErrTooLarge)
 	}
 	all := &layer{tree: s.active.tree.Clone(), size: s.active.size}
@@ -239,17 +272,19 @@ func (j *joint) freeze() error {
 		all.set(c)
 		return true
 	})
-	j.frozen, j.token = &frozen{changes: all, kept: s.active, next: s.next, counts: true}, newToken()
+	j.frozen = &frozenChanges{changes: all, retained: s.active, nextInode: s.nextInode, countsAsChange: true}
+	j.token = newToken()
 	if s.active.tree.Len() > 0 {
 		s.frozen = s.active
 	}
 	s.active = newLayer()
-	s.disarm()
+	s.cancelScheduledCommit()
 	return nil
 }
 
-// published returns errJoint if tx shows the transaction already. Memory and open files fit the Map again after Done, which comes next.
-func (j *joint) published(tx *persist.Tx) error {
+// checkNotPublished returns errWaitForJoint if tx already sees the committed joint transaction. The buffered changes and
+// the open files then do not match the Map until Done has run, which happens next. j may be nil.
+func (j *jointTx) checkNotPublished(tx *persist.Tx) error {
 	if j == nil || j.frozen == nil {
 		return nil
 	}
@@ -257,35 +292,41 @@ func (j *joint) published(tx *persist.Tx) error {
 	if err != nil {
 		return err
 	}
-	now, err := parseSuper(raw)
-	if err == nil && now.token == j.token {
-		return errJoint
+	stored, err := parseSuperblock(raw)
+	if err != nil {
+		return err
 	}
-	return err
-}
-
-// note writes the changes beside the files.
-func (j *joint) note(o *op) error {
-	o.joint, o.noted, j.noted = true, true, 0
-	for record := range j.inner.active.records(len(o.prefix)) {
-		o.put(o.jointKey(j.noted), record)
-		j.noted++
+	if stored.token == j.token {
+		return errWaitForJoint
 	}
 	return nil
 }
 
-// make makes the changes, also to what is known of open files.
-func (j *joint) make(o *op) error {
-	o.joint = true
-	j.inner.active.tree.Ascend(func(c change) bool {
-		o.changes, o.size = append(o.changes, c), o.size+c.cost()
-		return true
-	})
-	return o.reopen()
+// stageChanges makes o write the transaction's changes as records under keyStaged, where they do not affect the files yet.
+func (j *jointTx) stageChanges(o *op) error {
+	o.forJoint = true
+	o.stagesChanges = true
+	j.stagedRecords = 0
+	for record := range j.inner.active.encodeRecords(len(o.prefix)) {
+		o.put(o.stagedKey(j.stagedRecords), record)
+		j.stagedRecords++
+	}
+	return nil
 }
 
-// reopen gives open files the attributes that they have after the changes of an operation.
-func (o *op) reopen() error {
+// addChangesTo adds the transaction's changes to o, including their effect on the attributes of open files.
+func (j *jointTx) addChangesTo(o *op) error {
+	o.forJoint = true
+	j.inner.active.tree.Ascend(func(c change) bool {
+		o.changes = append(o.changes, c)
+		o.size += c.cost()
+		return true
+	})
+	return o.updateOpenFiles()
+}
+
+// updateOpenFiles adds an attribute change to o for each open file whose inode record o changes.
+func (o *op) updateOpenFiles() error {
 	inodes := o.prefix + string(byte(keyInode))
 	for _, c := range o.changes {
 		if len(c.key) != len(inodes)+8 || c.key[:len(inodes)] != inodes {
@@ -295,10 +336,11 @@ func (o *op) reopen() error {
 		if n == nil {
 			continue
 		}
-		next := attrChange{node: n, attr: n.attr, gone: c.value == nil}
+		next := attrChange{node: n, attr: n.attr, unlinked: c.value == nil}
 		if c.value != nil {
 			var err error
-			if next.attr, err = parseAttr(c.value); err != nil {
+			next.attr, err = parseAttr(c.value)
+			if err != nil {
 				return err
 			}
 		}
@@ -307,64 +349,86 @@ func (o *op) reopen() error {
 	return nil
 }
 
-// Done implements persist.Partner.
-func (j *joint) Done(outcome error) {
+// Done implements persist.Partner. It publishes the changes if the transaction has committed, and discards them otherwise.
+// If the outcome is unknown, it stops the file system.
+func (j *jointTx) Done(outcome error) {
 	s := j.outer
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	j.inner.down = persist.ErrTxDone
+	j.inner.stopErr = persist.ErrTxDone
+
+	wrote := j.frozen != nil || j.stagedRecords > 0
 	if j.frozen != nil {
-		s.thawLocked(j.frozen, outcome)
+		j.finishFrozen(outcome)
 	}
-	if j.frozen != nil && outcome == nil {
-		o := &op{view: view{store: s}}
-		if err := j.make(o); err != nil {
-			s.down = err
-		}
-		o.changes = nil // the Map has them: only open files need them
-		o.apply()
+	if s.stopErr == nil && outcomeUnknown(outcome) && wrote {
+		s.stopErr = fmt.Errorf("files: the outcome of a transaction is unknown, so the file system must be reopened: %w", outcome)
 	}
-	if s.down == nil && unknown(outcome) && (j.frozen != nil || j.noted > 0) {
-		s.down = fmt.Errorf("files: the outcome of a transaction is unknown, so the file system must be reopened: %w", outcome)
+	if j.stagedRecords > 0 {
+		j.finishStaged(outcome)
 	}
-	if j.noted > 0 {
-		o := &op{view: view{store: s}}
-		if outcome == nil && s.down == nil {
-			if err := j.make(o); err != nil {
-				s.down = err
-			}
-			s.changes.Add(1)
-		}
-		for i := range j.noted {
-			o.delete(o.jointKey(i))
-		}
-		o.apply()
-		s.arm(nil)
-	}
+
 	s.joint = nil
-	close(j.ended)
-	if j.turn {
-		s.turn <- struct{}{}
+	close(j.done)
+	if j.holdsCommitLock {
+		s.unlockCommits()
 	}
-	if s.down == nil && (j.skipped || (outcome == nil && (j.frozen != nil || j.noted > 0))) {
-		s.sweeper.Go(func() { _ = s.sweep() }) // what it has removed
+
+	// A joint transaction does not free the data of the files that it removes.
+	mayHaveOrphans := j.sweepDeferred || (outcome == nil && wrote)
+	if s.stopErr == nil && mayHaveOrphans {
+		s.sweeper.Go(func() { _ = s.sweep() })
 	}
 }
 
-// finish ends what a crash has left of a transaction of another Map: it has happened if the ledger has its token.
-func (s *store) finish() error {
+// finishFrozen ends a transaction of the file system's own Map. The caller holds store.mu.
+func (j *jointTx) finishFrozen(outcome error) {
+	s := j.outer
+	s.thawLocked(j.frozen, outcome)
+	if outcome != nil {
+		return
+	}
+	o := &op{view: view{store: s}}
+	if err := j.addChangesTo(o); err != nil {
+		s.stopErr = err
+	}
+	o.changes = nil // the Map already has the changes, so only the open files need updating
+	o.apply()
+}
+
+// finishStaged ends a transaction of the ledger. It buffers the removal of the staged records and, if the transaction has
+// committed, the changes themselves. The caller holds store.mu.
+func (j *jointTx) finishStaged(outcome error) {
+	s := j.outer
+	o := &op{view: view{store: s}}
+	if outcome == nil && s.stopErr == nil {
+		if err := j.addChangesTo(o); err != nil {
+			s.stopErr = err
+		}
+		s.changes.Add(1)
+	}
+	for i := range j.stagedRecords {
+		o.delete(o.stagedKey(i))
+	}
+	o.apply()
+	s.scheduleCommit(nil)
+}
+
+// recoverJoint resolves the staged changes that a crash has left behind. It replays them if the ledger holds the token of
+// the commit that staged them, and discards them otherwise.
+func (s *store) recoverJoint() error {
 	if s.ledger.Map == nil {
 		return fmt.Errorf("%w: Ledger is required: a crash interrupted another map's transaction on these files, and only that map records whether it committed", ErrOptions)
 	}
-	happened, err := s.decide()
+	committed, err := s.askLedger()
 	if err != nil {
 		return err
 	}
 	o := &op{view: view{store: s}}
 	err = s.m.View(s.ctx, func(tx *persist.Tx) error {
-		for key, record := range tx.Prefix([]byte(s.prefix + string(byte(keyJoint)))) {
-			if happened {
-				if err := o.redo(record); err != nil {
+		for key, record := range tx.Prefix([]byte(s.prefix + string(byte(keyStaged)))) {
+			if committed {
+				if err := o.replayRecord(record); err != nil {
 					return err
 				}
 			}
@@ -372,40 +436,43 @@ func (s *store) finish() error {
 		}
 		return nil
 	})
-	if err == nil {
-		o.apply()
-		s.arm(nil)
+	if err != nil {
+		return err
 	}
-	return err
+	o.apply()
+	s.scheduleCommit(nil)
+	return nil
 }
 
-// decide asks the ledger whether the noted transaction has happened. The answer is final.
-func (s *store) decide() (happened bool, err error) {
+// askLedger reports whether the transaction whose changes are staged has committed. The answer is final.
+func (s *store) askLedger() (committed bool, err error) {
 	ledger, err := s.ledger.Map(s.ctx)
 	if err != nil {
 		return false, err
 	}
-	look := func(tx *persist.Tx) error {
+	readLedger := func(tx *persist.Tx) error {
 		last, _, err := tx.Get(s.ledger.Key)
-		happened = string(last) == string(s.token[:])
+		committed = string(last) == string(s.token[:])
 		return err
 	}
-	// A Map in files stops after an unknown outcome, so its answer is final. It must not be written here: the caller may be in one of
-	// its transactions.
-	if err := ledger.View(s.ctx, look); err != nil || happened || !ledger.Shared() {
-		return happened, err
+	// A Map that is stored in files stops after an unknown outcome, so reading it gives the final answer. Such a Map must
+	// not be written here, because the caller may be inside one of its transactions.
+	if err := ledger.View(s.ctx, readLedger); err != nil || committed || !ledger.Shared() {
+		return committed, err
 	}
-	// The commit may still be on its way to the database. It loses against this one, or this one sees it.
+	// The ledger is in a database, and the interrupted commit may still be in flight. Write a fencing token: either that
+	// commit then fails, or this transaction sees it.
 	err = ledger.Update(s.ctx, func(tx *persist.Tx) error {
-		if err := look(tx); err != nil || happened {
+		if err := readLedger(tx); err != nil || committed {
 			return err
 		}
 		fence := newToken()
 		return tx.Put(s.ledger.Key, fence[:])
 	})
-	return happened, err
+	return committed, err
 }
 
-func (s *store) jointKey(i int) string {
-	return s.prefix + string(binary.BigEndian.AppendUint32([]byte{keyJoint}, uint32(i)))
+// stagedKey returns the key of the staged record with index i.
+func (s *store) stagedKey(i int) string {
+	return s.prefix + string(binary.BigEndian.AppendUint32([]byte{keyStaged}, uint32(i)))
 }

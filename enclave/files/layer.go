@@ -2,29 +2,31 @@ package files
 
 import "github.com/google/btree"
 
-// change is a new value of one key; nil removes the key.
+// change is a new value for one key. A nil value deletes the key.
 type change struct {
-	key   string
-	value []byte
-	time  bool // of a directory's attributes only the time is new
+	key       string
+	value     []byte
+	mtimeOnly bool // the change only updates the modification time of a directory
 }
 
+// cost returns the number of bytes that c counts against the buffer limits.
 func (c change) cost() int { return changeCost + len(c.key) + len(c.value) }
 
-// layer is a set of changes that lies over the Map, in the order of keys.
+// layer is a set of changes, sorted by key, that overlays the Map.
 type layer struct {
 	tree *btree.BTreeG[change]
-	size int // accounted bytes
+	size int // total cost of the changes
 }
 
 func newLayer() *layer {
 	return &layer{tree: btree.NewG(32, func(a, b change) bool { return a.key < b.key })}
 }
 
+// set adds c, replacing any earlier change of the same key. The result is mtimeOnly only if both changes are.
 func (l *layer) set(c change) {
-	if c.time {
+	if c.mtimeOnly {
 		if old, found := l.tree.Get(c); found {
-			c.time = old.time
+			c.mtimeOnly = old.mtimeOnly
 		}
 	}
 	old, found := l.tree.ReplaceOrInsert(c)
@@ -34,6 +36,7 @@ func (l *layer) set(c change) {
 	}
 }
 
+// get returns the change of a key. A nil layer has no changes.
 func (l *layer) get(key string) (change, bool) {
 	if l == nil {
 		return change{}, false
@@ -41,20 +44,21 @@ func (l *layer) get(key string) (change, bool) {
 	return l.tree.Get(change{key: key})
 }
 
-// next returns the first change with from ≤ key < to.
-func (l *layer) next(from, to string) (found change, ok bool) {
+// firstInRange returns the first change with from ≤ key < to.
+func (l *layer) firstInRange(from, to string) (found change, ok bool) {
 	if l == nil {
 		return change{}, false
 	}
 	l.tree.AscendRange(change{key: from}, change{key: to}, func(c change) bool {
-		found, ok = c, true
+		found = c
+		ok = true
 		return false
 	})
 	return found, ok
 }
 
-// under adds the changes of an older layer that this one does not replace.
-func (l *layer) under(older *layer) {
+// mergeOlder adds the changes of an older layer, except for keys that l has changed itself.
+func (l *layer) mergeOlder(older *layer) {
 	older.tree.Ascend(func(c change) bool {
 		if !l.tree.Has(c) {
 			l.set(c)

@@ -14,24 +14,24 @@ const (
 const (
 	chunkSize = 4096 // bytes of a file under one key
 
-	// The changes in memory go to the Map as one transaction, which has up to 16
-	// MiB. After one that failed, its changes and those made meanwhile have to fit
-	// into the next together. What frees space may use the last of them.
-	bufferSize = 14 << 20
-	bufferMost = 15 << 20
-	changeCost = 64 // accounted for a change beside its key and value
+	// The buffered changes are committed in one transaction of the Map, which can hold up to 16 MiB. If a commit fails,
+	// its changes and those made in the meantime must fit into the next transaction together. Only operations that free
+	// space may use the buffer between bufferSize and maxBufferSize.
+	bufferSize    = 14 << 20
+	maxBufferSize = 15 << 20
+	changeCost    = 64 // bytes counted for each change, in addition to its key and value
 
 	pieceSize = 1 << 20 // bytes that a long read or write handles at a time
 
 	defaultDelay = 5 * time.Second
 )
 
-// pace bounds what happens at a time. Tests have a slower one.
-type pace struct {
-	buffer  int // accounted bytes of changes that may wait for a commit or be under way
-	most    int // the same with those that free space
-	chunks  int // removed in one step, for which others wait; a file of more is removed in several
-	entries int // removed in one step
+// batchLimits bounds the size of a commit and of one step of a removal. Tests use smaller limits.
+type batchLimits struct {
+	buffer         int // total cost of the changes that are buffered or being committed
+	maxBuffer      int // the same limit for operations that free space
+	chunksPerStep  int // chunks removed in one step, which blocks other operations; a larger file needs several steps
+	entriesPerStep int // directory entries removed in one step
 }
 
-var usualPace = pace{buffer: bufferSize, most: bufferMost, chunks: 2048, entries: 128}
+var defaultLimits = batchLimits{buffer: bufferSize, maxBuffer: maxBufferSize, chunksPerStep: 2048, entriesPerStep: 128}

@@ -9,47 +9,51 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// handleLock is the lock that one handle has or waits for.
+// handleLock records the file lock that one handle holds or waits for.
 type handleLock struct {
-	mu     sync.Mutex
-	weight int64  // what it has or waits for, 0 for nothing
-	stop   func() // ends the waiting; nil once it has the lock
+	mu         sync.Mutex
+	weight     int64  // semaphore weight that the handle holds or waits for; 0 if none
+	cancelWait func() // cancels the wait; nil unless the handle is waiting
 }
 
-// Lock waits until this handle alone has the file's lock. Such locks bind only
-// those who ask for them, as flock does; they belong to the handle and end with
-// Unlock or Close. Whoever waits longest is next.
-func (f *File) Lock(ctx context.Context) error { return f.acquire(ctx, wholeLock) }
+// Lock waits for an exclusive lock on the file. As with flock, locks are advisory and belong to the handle. Unlock or Close
+// releases them. Waiters get the lock in order of arrival.
+func (f *File) Lock(ctx context.Context) error { return f.acquireLock(ctx, exclusiveWeight) }
 
-// RLock waits until no handle has the file's lock alone. Several can have it so.
-func (f *File) RLock(ctx context.Context) error { return f.acquire(ctx, 1) }
+// RLock waits for a shared lock on the file. Several handles can hold a shared lock, as long as none holds the exclusive
+// lock.
+func (f *File) RLock(ctx context.Context) error { return f.acquireLock(ctx, sharedWeight) }
 
-// TryLock is Lock without waiting; it reports whether the handle has the lock now.
-func (f *File) TryLock() bool { return f.try(wholeLock) }
+// TryLock is like Lock, but does not wait. It reports whether it acquired the lock.
+func (f *File) TryLock() bool { return f.tryAcquireLock(exclusiveWeight) }
 
-// TryRLock is RLock without waiting.
-func (f *File) TryRLock() bool { return f.try(1) }
+// TryRLock is like RLock, but does not wait. It reports whether it acquired the lock.
+func (f *File) TryRLock() bool { return f.tryAcquireLock(sharedWeight) }
 
-func (f *File) acquire(ctx context.Context, weight int64) error {
+func (f *File) acquireLock(ctx context.Context, weight int64) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	err := f.do("lock", func() error {
+	err := f.runOp("lock", func() error {
 		f.lock.mu.Lock()
 		defer f.lock.mu.Unlock()
 		if f.lock.weight != 0 {
 			return syscall.EDEADLK
 		}
-		f.lock.weight, f.lock.stop = weight, stop
+		f.lock.weight = weight
+		f.lock.cancelWait = stop
 		return nil
 	})
 	if err != nil {
 		return err
 	}
+
+	// Wait outside runOp, so that Close can cancel the wait.
 	err = f.node.lock.Acquire(ctx, weight)
+
 	f.lock.mu.Lock()
 	defer f.lock.mu.Unlock()
-	closed := f.lock.stop == nil
-	f.lock.stop = nil
+	closed := f.lock.cancelWait == nil // Close clears cancelWait
+	f.lock.cancelWait = nil
 	switch {
 	case closed:
 		if err == nil {
@@ -62,12 +66,13 @@ func (f *File) acquire(ctx context.Context, weight int64) error {
 	return pathError("lock", f.name, err)
 }
 
-func (f *File) try(weight int64) bool {
+func (f *File) tryAcquireLock(weight int64) bool {
 	got := false
-	_ = f.do("lock", func() error {
+	_ = f.runOp("lock", func() error {
 		f.lock.mu.Lock()
 		defer f.lock.mu.Unlock()
-		if got = f.lock.weight == 0 && f.node.lock.TryAcquire(weight); got {
+		got = f.lock.weight == 0 && f.node.lock.TryAcquire(weight)
+		if got {
 			f.lock.weight = weight
 		}
 		return nil
@@ -75,12 +80,12 @@ func (f *File) try(weight int64) bool {
 	return got
 }
 
-// Unlock gives back what Lock, RLock, TryLock or TryRLock took.
+// Unlock releases the lock that Lock, RLock, TryLock or TryRLock acquired.
 func (f *File) Unlock() error {
-	return f.do("unlock", func() error {
+	return f.runOp("unlock", func() error {
 		f.lock.mu.Lock()
 		defer f.lock.mu.Unlock()
-		if f.lock.weight == 0 || f.lock.stop != nil {
+		if f.lock.weight == 0 || f.lock.cancelWait != nil {
 			return fs.ErrInvalid
 		}
 		f.node.lock.Release(f.lock.weight)
@@ -89,22 +94,21 @@ func (f *File) Unlock() error {
 	})
 }
 
-// end gives the lock back when the handle closes, and ends waiting for it.
-func (l *handleLock) end(lock *semaphore.Weighted) {
+// releaseOrCancel is called when the handle closes. It releases the handle's lock, or cancels the wait for it.
+func (l *handleLock) releaseOrCancel(lock *semaphore.Weighted) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.stop != nil {
-		l.stop()
-		l.stop = nil
+	if l.cancelWait != nil {
+		l.cancelWait()
+		l.cancelWait = nil
 	} else if l.weight != 0 {
 		lock.Release(l.weight)
 	}
 }
 
-// Shared returns a value that all handles of the file have in common, whatever
-// name they were opened with. The first caller makes it, and it lasts until the
-// last handle is closed. It is for locks with rules of their own, such as those
-// of a database. A file of FS.In has none, nil.
+// Shared returns a value that all handles of the file share, regardless of the name they were opened with. The first call
+// creates the value with make, and it lives until the last handle is closed. It is meant for custom locking protocols, such
+// as a database's. For a file that was opened through FS.In, Shared returns nil.
 func (f *File) Shared(make func() any) any {
 	if f.s.outer != nil {
 		return nil

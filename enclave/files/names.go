@@ -8,33 +8,33 @@ import (
 	"syscall"
 )
 
-// Mkdir makes a directory.
+// Mkdir creates a directory.
 func (f *FS) Mkdir(name string, perm fs.FileMode) error {
-	return f.on("mkdir", name, func(full string) error {
+	return f.withPath("mkdir", name, func(full string) error {
 		return f.s.update(func(o *op) error {
 			if full == "." {
 				return fs.ErrExist
 			}
-			dir, base, err := o.parent(full)
+			dir, base, err := o.resolveParent(full)
 			if err != nil {
 				return err
 			}
-			switch _, err := o.lookup(dir, base); {
-			case err == nil:
+			_, err = o.lookup(dir, base)
+			if err == nil {
 				return fs.ErrExist
-			case !errors.Is(err, fs.ErrNotExist):
+			}
+			if !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
-			o.create(dir, base, attr{dir: true, perm: perm.Perm(), mtime: o.now()})
-			return o.touch(dir)
+			o.createEntry(dir, base, attr{dir: true, perm: perm.Perm(), mtime: o.now()})
+			return o.touchDir(dir)
 		})
 	})
 }
 
-// MkdirAll makes a directory with all that are missing above it, together. One
-// that exists is fine.
+// MkdirAll atomically creates a directory and all its missing parents. It is not an error if the directory exists.
 func (f *FS) MkdirAll(name string, perm fs.FileMode) error {
-	return f.on("mkdir", name, func(full string) error {
+	return f.withPath("mkdir", name, func(full string) error {
 		return f.s.update(func(o *op) error { return o.mkdirAll(full, perm) })
 	})
 }
@@ -43,27 +43,27 @@ func (o *op) mkdirAll(full string, perm fs.FileMode) error {
 	if full == "." {
 		return nil
 	}
-	at, fresh := entry{inode: rootInode, dir: true}, false
+	at := entry{inode: rootInode, dir: true}
+	creating := false // set at the first missing directory; everything below it is missing too
 	for part := range strings.SplitSeq(full, "/") {
 		if !at.dir {
 			return syscall.ENOTDIR
 		}
-		next, err := entry{}, error(fs.ErrNotExist)
-		if !fresh {
-			next, err = o.lookup(at.inode, part)
-		}
-		if errors.Is(err, fs.ErrNotExist) {
-			if !fresh {
-				if err := o.touch(at.inode); err != nil {
-					return err
-				}
+		if !creating {
+			next, err := o.lookup(at.inode, part)
+			if err == nil {
+				at = next
+				continue
 			}
-			next, err, fresh = o.create(at.inode, part, attr{dir: true, perm: perm.Perm(), mtime: o.now()}), nil, true
+			if !errors.Is(err, fs.ErrNotExist) {
+				return err
+			}
+			if err := o.touchDir(at.inode); err != nil {
+				return err
+			}
+			creating = true
 		}
-		if err != nil {
-			return err
-		}
-		at = next
+		at = o.createEntry(at.inode, part, attr{dir: true, perm: perm.Perm(), mtime: o.now()})
 	}
 	if !at.dir {
 		return syscall.ENOTDIR
@@ -80,24 +80,22 @@ func (f *FS) Truncate(name string, size int64) error {
 	return errors.Join(file.Truncate(size), file.Close())
 }
 
-// Remove removes a file or an empty directory. Whoever has the file open goes on
-// using it.
+// Remove removes a file or an empty directory. Handles that are open on the file keep working.
 func (f *FS) Remove(name string) error {
-	return f.on("remove", name, func(full string) error {
+	return f.withPath("remove", name, func(full string) error {
 		return f.s.update(func(o *op) error { return o.remove(full) })
 	})
 }
 
-// RemoveSync is Remove and Sync in one: after an error the file is still there. It
-// is how a database ends a journal.
+// RemoveSync combines Remove and Sync. After an error, the file still exists. A database uses it to delete its journal.
 func (f *FS) RemoveSync(name string) error {
-	return f.on("remove", name, func(full string) error {
-		return f.s.updateNow(func(o *op) error { return o.remove(full) })
+	return f.withPath("remove", name, func(full string) error {
+		return f.s.updateSync(func(o *op) error { return o.remove(full) })
 	})
 }
 
 func (o *op) remove(full string) error {
-	dir, base, err := o.parent(full)
+	dir, base, err := o.resolveParent(full)
 	if err != nil {
 		return err
 	}
@@ -105,19 +103,19 @@ func (o *op) remove(full string) error {
 	if err != nil {
 		return err
 	}
-	if e.dir && !o.empty(e.inode) {
+	if e.dir && !o.isEmptyDir(e.inode) {
 		return syscall.ENOTEMPTY
 	}
-	return errors.Join(o.unlink(dir, base, e), o.touch(dir))
+	return errors.Join(o.unlink(dir, base, e), o.touchDir(dir))
 }
 
-// RemoveAll removes a file, or a directory with all below it, at one moment. Then
-// it frees the space in steps, between which others work on; what a crash leaves
-// is freed after the next Open. A path that does not exist is fine.
+// RemoveAll atomically removes a file, or a directory with everything below it. It then frees the space in steps, and
+// other operations can run between the steps. If a crash interrupts this, the rest is freed after the next Open. It is not
+// an error if the path does not exist.
 func (f *FS) RemoveAll(name string) error {
-	return f.on("removeall", name, func(full string) error {
+	return f.withPath("removeall", name, func(full string) error {
 		err := f.s.update(func(o *op) error {
-			dir, base, err := o.parent(full)
+			dir, base, err := o.resolveParent(full)
 			if err != nil {
 				return err
 			}
@@ -129,10 +127,10 @@ func (f *FS) RemoveAll(name string) error {
 				return err
 			}
 			if e.dir {
-				o.put(o.key(keyOrphan, e.inode, ""), []byte{orphanGone})
-				o.sweep = true
+				o.put(o.key(keyOrphan, e.inode, ""), []byte{orphanUnlinked})
+				o.needsSweep = true
 			}
-			return o.touch(dir)
+			return o.touchDir(dir)
 		})
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil
@@ -141,25 +139,25 @@ func (f *FS) RemoveAll(name string) error {
 	})
 }
 
-// Rename gives a file or directory another name, in one step also over a crash. A
-// file of that name is replaced, a directory is not, as with os.Rename.
+// Rename renames a file or directory atomically, also across a crash. As with os.Rename, it replaces an existing file of the
+// new name, but not an existing directory.
 func (f *FS) Rename(from, to string) error {
-	to, err := f.full(to)
+	to, err := f.fullPath(to)
 	if err != nil {
 		return pathError("rename", from, err)
 	}
-	return f.on("rename", from, func(from string) error {
+	return f.withPath("rename", from, func(from string) error {
 		return f.s.update(func(o *op) error { return o.rename(from, to) })
 	})
 }
 
-// rename checks in the order of Linux, so that the errors are the same.
+// rename makes its checks in the same order as Linux, so that it returns the same errors.
 func (o *op) rename(from, to string) error {
-	fromDir, fromBase, err := o.parent(from)
+	fromDir, fromBase, err := o.resolveParent(from)
 	if err != nil {
 		return err
 	}
-	toDir, toBase, err := o.parent(to)
+	toDir, toBase, err := o.resolveParent(to)
 	if err != nil {
 		return err
 	}
@@ -168,28 +166,31 @@ func (o *op) rename(from, to string) error {
 		return err
 	}
 	old, err := o.lookup(toDir, toBase)
+	exists := err == nil
 	switch {
-	case err == nil && old.dir:
+	case exists && old.dir:
 		return fs.ErrExist
 	case e.dir && strings.HasPrefix(to, from+"/"):
-		return fs.ErrInvalid // it would contain itself
-	case err == nil && e.dir:
+		return fs.ErrInvalid // the directory would contain itself
+	case exists && e.dir:
 		return syscall.ENOTDIR
-	case err == nil && old.inode == e.inode:
+	case exists && old.inode == e.inode:
 		return nil
-	case err == nil:
-		err = o.unlink(toDir, toBase, old)
-	case errors.Is(err, fs.ErrNotExist):
-		err = nil
-	}
-	if err != nil {
+	case !exists && !errors.Is(err, fs.ErrNotExist):
 		return err
 	}
+
+	if exists {
+		if err := o.unlink(toDir, toBase, old); err != nil {
+			return err
+		}
+	}
 	if e.dir && fromDir != toDir {
-		// There is no such record. A transaction and somebody else who both move directories could put each into the other: so one waits.
-		o.delete(o.prefix + string(byte(keyMove)))
+		// If a joint transaction and another user both moved directories, each directory could end up inside the other.
+		// So every such move deletes the same key, which is never stored. That makes the two conflict, and one of them waits.
+		o.delete(o.prefix + string(byte(keyDirMove)))
 	}
 	o.delete(o.key(keyEntry, fromDir, fromBase))
 	o.put(o.key(keyEntry, toDir, toBase), e.encode())
-	return errors.Join(o.touch(fromDir), o.touch(toDir))
+	return errors.Join(o.touchDir(fromDir), o.touchDir(toDir))
 }

@@ -10,27 +10,31 @@ import (
 
 // node is a file or directory with open handles.
 type node struct {
-	inode   uint64
-	dir     bool
-	attr    attr
-	handles int
-	gone    bool // nothing names it any more: its data go with the last handle
-	lock    *semaphore.Weighted
+	inode    uint64
+	dir      bool
+	attr     attr
+	handles  int
+	unlinked bool                // the file has no name; its data is removed when the last handle closes
+	lock     *semaphore.Weighted // the advisory lock of File.Lock and File.RLock
 
-	contents sync.RWMutex // held alone by File.Commit, whose changes may be undone
+	contents sync.RWMutex // held exclusively by File.Commit and File.TruncateSync, whose changes may be undone
 
 	once   sync.Once
 	shared any // see File.Shared
 }
 
-const wholeLock = math.MaxInt64 // a reader's lock weighs 1
+// Weights in the semaphore node.lock.
+const (
+	exclusiveWeight = math.MaxInt64
+	sharedWeight    = 1
+)
 
 func newNode(inode uint64, a attr) *node {
-	return &node{inode: inode, dir: a.dir, attr: a, lock: semaphore.NewWeighted(wholeLock)}
+	return &node{inode: inode, dir: a.dir, attr: a, lock: semaphore.NewWeighted(exclusiveWeight)}
 }
 
-// release ends one handle.
-func (s *store) release(n *node) {
+// releaseHandle drops one handle of n. After the last handle of an unlinked file, it removes the file's data.
+func (s *store) releaseHandle(n *node) {
 	s.mu.Lock()
 	n.handles--
 	if n.handles > 0 || s.nodes[n.inode] != n {
@@ -38,70 +42,74 @@ func (s *store) release(n *node) {
 		return
 	}
 	delete(s.nodes, n.inode)
-	orphan := n.gone && !n.dir && s.down == nil
-	if j := s.joint; orphan && j.opened(n.inode) {
-		j.skipped, orphan = true, false
+	orphan := n.unlinked && !n.dir && s.stopErr == nil
+	if j := s.joint; orphan && j.hasOpenFile(n.inode) {
+		j.sweepDeferred = true
+		orphan = false
 	}
 	s.mu.Unlock()
 	if orphan {
-		_ = s.sweep() // what fails now is done after the next Open
+		_ = s.sweep() // after a failure, the data is removed after the next Open
 	}
 }
 
-// write puts p at off. The caller's pieces keep the operation small.
+// write writes p at off, and returns a with the new size. The caller limits the length of p, to keep the operation small.
 func (o *op) write(n *node, a attr, p []byte, off int64) (attr, error) {
 	end := off + int64(len(p))
-	if a.cut && end > a.size {
-		return a, errCut
+	if a.truncating && end > a.size {
+		return a, errTruncationPending
 	}
 	for len(p) > 0 {
-		index, in := off/chunkSize, int(off%chunkSize)
-		m := min(chunkSize-in, len(p))
+		index, start := off/chunkSize, int(off%chunkSize)
+		length := min(chunkSize-start, len(p))
 		key := o.chunkKey(n.inode, index)
+		replacesChunk := start == 0 && (length == chunkSize || off+int64(length) >= a.size)
 		var chunk []byte
-		if in == 0 && (m == chunkSize || off+int64(m) >= a.size) {
-			chunk = slices.Clone(p[:m])
+		if replacesChunk {
+			chunk = slices.Clone(p[:length])
 		} else {
 			old, err := o.get(key)
 			if err != nil {
 				return a, err
 			}
-			chunk = make([]byte, max(len(old), in+m))
+			chunk = make([]byte, max(len(old), start+length))
 			copy(chunk, old)
-			copy(chunk[in:], p[:m])
+			copy(chunk[start:], p[:length])
 		}
 		o.put(key, chunk)
-		p, off = p[m:], off+int64(m)
+		p = p[length:]
+		off += int64(length)
 	}
 	a.size = max(a.size, end)
 	return a, nil
 }
 
-// resize sets the size. What a large cut leaves behind is removed by clip.
+// resize returns a with the new size, and removes the data beyond it. If there are too many chunks for one step, it only
+// marks the file as truncating, and trimTail removes them later.
 func (o *op) resize(n *node, a attr, size int64) (attr, error) {
 	if size > a.size {
-		if a.cut {
-			return a, errCut
+		if a.truncating {
+			return a, errTruncationPending
 		}
 		a.size = size
 		return a, nil
 	}
-	o.frees = true
-	if in := size % chunkSize; in != 0 {
+	o.freesSpace = true
+	if tail := size % chunkSize; tail != 0 {
 		key := o.chunkKey(n.inode, size/chunkSize)
 		old, err := o.get(key)
 		if err != nil {
 			return a, err
 		}
-		if int64(len(old)) > in {
-			o.put(key, slices.Clone(old[:in]))
+		if int64(len(old)) > tail {
+			o.put(key, slices.Clone(old[:tail]))
 		}
 	}
-	from, to := chunks(size), chunks(a.size)
-	if to-from > int64(o.pace.chunks) {
-		a.cut = true
-		if !n.gone {
-			o.put(o.key(keyOrphan, n.inode, ""), []byte{orphanCut})
+	from, to := chunkCount(size), chunkCount(a.size)
+	if to-from > int64(o.limits.chunksPerStep) {
+		a.truncating = true
+		if !n.unlinked {
+			o.put(o.key(keyOrphan, n.inode, ""), []byte{orphanTruncated})
 		}
 	} else {
 		for i := from; i < to; i++ {
@@ -112,12 +120,14 @@ func (o *op) resize(n *node, a attr, size int64) (attr, error) {
 	return a, nil
 }
 
-// readAt fills p from off on and returns how much there was.
+// readAt fills p with the file's contents from off, and returns the number of bytes read. That is less than len(p) if the
+// file ends earlier.
 func (v *view) readAt(n *node, p []byte, off int64) (int, error) {
 	p = p[:max(0, min(int64(len(p)), n.attr.size-off))]
 	for done := 0; done < len(p); {
-		index, in := (off+int64(done))/chunkSize, int((off+int64(done))%chunkSize)
-		part := p[done:min(len(p), done+chunkSize-in)]
+		pos := off + int64(done)
+		index, start := pos/chunkSize, int(pos%chunkSize)
+		part := p[done:min(len(p), done+chunkSize-start)]
 		chunk, err := v.get(v.chunkKey(n.inode, index))
 		if err != nil {
 			return done, err
@@ -125,7 +135,7 @@ func (v *view) readAt(n *node, p []byte, off int64) (int, error) {
 		if len(chunk) > chunkSize {
 			return done, ErrCorrupt
 		}
-		copied := copy(part, chunk[min(in, len(chunk)):])
+		copied := copy(part, chunk[min(start, len(chunk)):])
 		clear(part[copied:])
 		done += len(part)
 	}

@@ -11,23 +11,23 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// view is one consistent look at a file system: the changes in memory over the
-// Map. It lives while store.mu is held.
+// view is a consistent state of a file system: the buffered changes on top of a snapshot of the Map. It is valid only
+// while store.mu is held.
 type view struct {
 	*store
 	tx *persist.Tx
 }
 
-// use lays the view over a state of the Map.
-func (v *view) use(tx *persist.Tx) error {
+// bindTx makes tx the view's snapshot of the Map.
+func (v *view) bindTx(tx *persist.Tx) error {
 	v.tx = tx
-	if err := v.store.joint.published(tx); err != nil {
+	if err := v.store.joint.checkNotPublished(tx); err != nil {
 		return err
 	}
-	return v.follow()
+	return v.refreshOpenFiles()
 }
 
-// get returns the value of a key, or nil. It must not be changed.
+// get returns the value of a key, or nil if there is none. The caller must not modify the value.
 func (v *view) get(key string) ([]byte, error) {
 	for s := v.store; s != nil; s = s.outer {
 		if c, ok := s.active.get(key); ok {
@@ -41,28 +41,29 @@ func (v *view) get(key string) ([]byte, error) {
 	return value, err
 }
 
-// nextChange returns the first change in memory with from ≤ key < to.
+// nextChange returns the first buffered change with from ≤ key < to. If several layers change that key, the newest wins.
 func (v *view) nextChange(from, to string) (change, bool) {
 	var first change
 	found := false
 	for s := v.store; s != nil; s = s.outer {
 		for _, l := range [...]*layer{s.active, s.frozen} {
-			if c, ok := l.next(from, to); ok && (!found || c.key < first.key) {
-				first, found = c, true
+			c, ok := l.firstInRange(from, to)
+			if ok && (!found || c.key < first.key) {
+				first = c
+				found = true
 			}
 		}
 	}
 	return first, found
 }
 
-// scan calls visit with the entries with from ≤ key < to in order, until it
-// returns false. A failed read ends it early; the Map's View reports that.
+// scan calls visit for each record with from ≤ key < to, in order, until visit returns false. If a read fails, the scan ends
+// early, and the enclosing Map.View returns the error.
 func (v *view) scan(from, to string, visit func(key string, value []byte) bool) {
-	v.merge(v.tx.Scan([]byte(from), []byte(to)), from, to, visit)
+	v.mergeChanges(v.tx.Scan([]byte(from), []byte(to)), from, to, visit)
 }
 
-// scanKeys is scan without values over the keys that begin with prefix and follow
-// after.
+// scanKeys is like scan, but reads no values. It visits the keys that begin with prefix and are greater than after.
 func (v *view) scanKeys(prefix, after string, visit func(key string) bool) {
 	stored := func(yield func(key, value []byte) bool) {
 		for k := range v.tx.KeysAfter([]byte(prefix), []byte(after)) {
@@ -71,32 +72,34 @@ func (v *view) scanKeys(prefix, after string, visit func(key string) bool) {
 			}
 		}
 	}
-	v.merge(stored, max(prefix, after+"\x00"), prefix+last, func(key string, _ []byte) bool { return visit(key) })
+	from := max(prefix, after+"\x00")
+	v.mergeChanges(stored, from, prefix+keyUpperBound, func(key string, _ []byte) bool { return visit(key) })
 }
 
-// merge lays the changes in memory over what the Map has.
-func (v *view) merge(stored iter.Seq2[[]byte, []byte], from, to string, visit func(key string, value []byte) bool) {
-	over, more := v.nextChange(from, to)
+// mergeChanges visits the stored records and the buffered changes with from ≤ key < to, in order. A buffered change hides
+// the stored record of the same key.
+func (v *view) mergeChanges(stored iter.Seq2[[]byte, []byte], from, to string, visit func(key string, value []byte) bool) {
+	buffered, more := v.nextChange(from, to)
 	for k, value := range stored {
 		key := string(k)
-		for more && over.key < key {
-			if over.value != nil && !visit(over.key, over.value) {
+		for more && buffered.key < key {
+			if buffered.value != nil && !visit(buffered.key, buffered.value) {
 				return
 			}
-			over, more = v.nextChange(over.key+"\x00", to)
+			buffered, more = v.nextChange(buffered.key+"\x00", to)
 		}
-		if more && over.key == key {
-			continue // the next round visits it, if it has a value
+		if more && buffered.key == key {
+			continue // the buffered change is visited later instead, unless it is a deletion
 		}
 		if !visit(key, value) {
 			return
 		}
 	}
 	for more {
-		if over.value != nil && !visit(over.key, over.value) {
+		if buffered.value != nil && !visit(buffered.key, buffered.value) {
 			return
 		}
-		over, more = v.nextChange(over.key+"\x00", to)
+		buffered, more = v.nextChange(buffered.key+"\x00", to)
 	}
 }
 
@@ -127,8 +130,8 @@ func (v *view) lookup(dir uint64, name string) (entry, error) {
 	return parseEntry(raw)
 }
 
-// find returns the entry of a path.
-func (v *view) find(name string) (entry, error) {
+// resolvePath returns the directory entry that a path refers to.
+func (v *view) resolvePath(name string) (entry, error) {
 	at := entry{inode: rootInode, dir: true}
 	if name == "." {
 		return at, nil
@@ -138,60 +141,63 @@ func (v *view) find(name string) (entry, error) {
 			return entry{}, syscall.ENOTDIR
 		}
 		var err error
-		if at, err = v.lookup(at.inode, part); err != nil {
+		at, err = v.lookup(at.inode, part)
+		if err != nil {
 			return entry{}, err
 		}
 	}
 	return at, nil
 }
 
-// parent returns the directory that a path's last name is in. The root has none.
-func (v *view) parent(name string) (dir uint64, base string, err error) {
+// resolveParent returns the inode of a path's parent directory, and the last element of the path. It fails for the root.
+func (v *view) resolveParent(name string) (dir uint64, base string, err error) {
 	if name == "." {
 		return 0, "", fs.ErrInvalid
 	}
-	at, err := v.find(path.Dir(name))
+	at, err := v.resolvePath(path.Dir(name))
 	if err == nil && !at.dir {
 		err = syscall.ENOTDIR
 	}
 	return at.inode, path.Base(name), err
 }
 
-// op is one operation that changes the file system. It sees the state before it,
-// and its own changes only if it says so.
+// op is one operation that changes the file system. It collects changes, which take effect in apply. Its reads see the
+// state before the operation, and see its own changes only if ownWrites is set.
 type op struct {
 	view
-	changes []change
-	attrs   []attrChange
-	size    int
-	frees   bool   // it makes room in the Map
-	sweep   bool   // it left an orphan to remove
-	idle    bool   // it only frees space, and nobody waits for it
-	joint   bool   // it notes the changes of a transaction, or makes them
-	noted   bool   // the former
-	next    uint64 // the next free number, if it took one
-	want    *node  // an open file that gets one more handle, after apply
+	changes       []change
+	attrs         []attrChange // changes to the nodes of open files
+	size          int          // total cost of changes
+	freesSpace    bool         // the operation frees space in the Map
+	needsSweep    bool         // it leaves an orphan to remove
+	background    bool         // it only frees space, and no caller waits for it
+	forJoint      bool         // it stages or publishes the changes of a joint transaction
+	stagesChanges bool         // it stages them
+	nextInode     uint64       // the next free inode number, or 0 if the operation has allocated none
+	opened        *node        // the node that gets one more handle in apply
 
-	own map[string][]byte // if it has to see its own changes
+	ownWrites map[string][]byte // if not nil, records the operation's changes so that get sees them
 }
 
+// attrChange is a change to the node of an open file or directory.
 type attrChange struct {
-	node  *node
-	attr  attr
-	gone  bool // its name was removed
-	named bool // it got its first name
+	node     *node
+	attr     attr
+	unlinked bool // its name was removed
+	linked   bool // it got its first name
 }
 
 func (o *op) put(key string, value []byte) {
 	c := change{key: key, value: value}
-	o.changes, o.size = append(o.changes, c), o.size+c.cost()
-	if o.own != nil {
-		o.own[key] = value
+	o.changes = append(o.changes, c)
+	o.size += c.cost()
+	if o.ownWrites != nil {
+		o.ownWrites[key] = value
 	}
 }
 
 func (o *op) get(key string) ([]byte, error) {
-	if value, ok := o.own[key]; ok {
+	if value, ok := o.ownWrites[key]; ok {
 		return value, nil
 	}
 	return o.view.get(key)
@@ -199,40 +205,44 @@ func (o *op) get(key string) ([]byte, error) {
 
 func (o *op) delete(key string) { o.put(key, nil) }
 
+// apply adds the operation's changes to the active layer, and updates the open files. The caller holds store.mu.
 func (o *op) apply() {
 	if o.outer == nil {
-		o.stamp++
+		o.generation++
 	}
 	for _, c := range o.changes {
 		o.active.set(c)
 	}
 	for _, c := range o.attrs {
-		c.node.attr, c.node.gone = c.attr, (c.node.gone || c.gone) && !c.named
+		c.node.attr = c.attr
+		c.node.unlinked = (c.node.unlinked || c.unlinked) && !c.linked
 	}
-	if o.next != 0 {
-		o.root().next = o.next
+	if o.nextInode != 0 {
+		o.rootStore().nextInode = o.nextInode
 	}
-	if o.want != nil {
-		if n := o.nodes[o.want.inode]; n != nil {
-			o.want = n
+	if o.opened != nil {
+		if n := o.nodes[o.opened.inode]; n != nil {
+			o.opened = n
 		} else {
-			o.nodes[o.want.inode] = o.want
+			o.nodes[o.opened.inode] = o.opened
 		}
-		o.want.handles++
+		o.opened.handles++
 	}
 }
 
-// open gives a file or directory one more handle: want is its node then. The
-// attributes are those after this operation.
-func (o *op) open(inode uint64, a attr) { o.want = newNode(inode, a) }
+// addHandle makes apply add a handle to a file or directory. After apply, o.opened is its node. a must be the attributes
+// that it has after this operation.
+func (o *op) addHandle(inode uint64, a attr) { o.opened = newNode(inode, a) }
 
 // setAttr changes the attributes of a file or directory.
 func (o *op) setAttr(inode uint64, a attr) {
 	if n := o.nodes[inode]; n != nil {
 		o.attrs = append(o.attrs, attrChange{node: n, attr: a})
-		if n.gone { // its record went with its name
-			if o.outer != nil { // others may have removed the data meanwhile: those of the transaction go after it
-				o.put(o.key(keyOrphan, inode, ""), []byte{orphanGone})
+		if n.unlinked { // the inode record was deleted together with the name
+			if o.outer != nil {
+				// Another user may have removed the file's data and its orphan record in the meantime. Write the record
+				// again, so that the data that this joint transaction writes is removed after it ends.
+				o.put(o.key(keyOrphan, inode, ""), []byte{orphanUnlinked})
 			}
 			return
 		}
@@ -240,8 +250,8 @@ func (o *op) setAttr(inode uint64, a attr) {
 	o.put(o.key(keyInode, inode, ""), a.encode())
 }
 
-// touch notes that a directory's entries changed.
-func (o *op) touch(dir uint64) error {
+// touchDir updates the modification time of a directory whose entries have changed.
+func (o *op) touchDir(dir uint64) error {
 	a, err := o.attr(dir)
 	if err != nil {
 		return err
@@ -250,78 +260,86 @@ func (o *op) touch(dir uint64) error {
 	before := len(o.changes)
 	o.setAttr(dir, a)
 	for i := range o.changes[before:] {
-		o.changes[before+i].time = true
+		o.changes[before+i].mtimeOnly = true
 	}
 	return nil
 }
 
-// number takes the number of a new file.
-func (o *op) number() uint64 {
-	if o.next == 0 {
-		o.next = o.root().next
+// allocateInode returns an unused inode number.
+func (o *op) allocateInode() uint64 {
+	if o.nextInode == 0 {
+		o.nextInode = o.rootStore().nextInode
 	}
-	o.next++
-	return o.next - 1
+	o.nextInode++
+	return o.nextInode - 1
 }
 
-// create makes an empty file or directory under a name that is free.
-func (o *op) create(dir uint64, name string, a attr) entry {
-	e := entry{inode: o.number(), dir: a.dir}
+// createEntry creates an empty file or directory. The name must not exist yet.
+func (o *op) createEntry(dir uint64, name string, a attr) entry {
+	e := entry{inode: o.allocateInode(), dir: a.dir}
 	o.put(o.key(keyEntry, dir, name), e.encode())
 	o.put(o.key(keyInode, e.inode, ""), a.encode())
 	return e
 }
 
-// unlink removes a name, and what it names: at once if that is little, else as
-// an orphan. An open file keeps its data until it is closed.
+// unlink removes a directory entry, and discards the file or directory that it refers to.
 func (o *op) unlink(dir uint64, name string, e entry) error {
-	o.frees = true
+	o.freesSpace = true
 	o.delete(o.key(keyEntry, dir, name))
-	return o.discard(e)
+	return o.discardInode(e)
 }
 
-func (o *op) discard(e entry) error {
+// discardInode deletes the inode record of e. The data of a small file is deleted at once. A file that is large or open
+// becomes an orphan, and an open file keeps its data until it is closed. The entries of a directory are left to the caller.
+func (o *op) discardInode(e entry) error {
 	a, err := o.attr(e.inode)
 	if err != nil {
 		return err
 	}
 	o.delete(o.key(keyInode, e.inode, ""))
 	if n := o.nodes[e.inode]; n != nil {
-		o.attrs = append(o.attrs, attrChange{node: n, attr: a, gone: true})
+		o.attrs = append(o.attrs, attrChange{node: n, attr: a, unlinked: true})
 		if !e.dir {
-			o.put(o.key(keyOrphan, e.inode, ""), []byte{orphanGone})
+			o.put(o.key(keyOrphan, e.inode, ""), []byte{orphanUnlinked})
 		}
 		return nil
 	}
-	if j := o.store.joint; !e.dir && j.opened(e.inode) {
-		j.skipped = true
-		o.put(o.key(keyOrphan, e.inode, ""), []byte{orphanGone})
+	if e.dir {
 		return nil
 	}
-	// A transaction leaves the data alone: others go on reading them until it has happened.
-	if count := chunks(a.size); !e.dir && !a.cut && count <= int64(o.pace.chunks) && o.outer == nil {
+	if j := o.joint; j.hasOpenFile(e.inode) {
+		j.sweepDeferred = true
+		o.put(o.key(keyOrphan, e.inode, ""), []byte{orphanUnlinked})
+		return nil
+	}
+
+	count := chunkCount(a.size)
+	fitsOneStep := !a.truncating && count <= int64(o.limits.chunksPerStep)
+	// A joint transaction never deletes the data, because other users can read it until the transaction commits.
+	if fitsOneStep && o.outer == nil {
 		for i := range count {
 			o.delete(o.chunkKey(e.inode, i))
 		}
-	} else if !e.dir {
-		o.put(o.key(keyOrphan, e.inode, ""), []byte{orphanGone})
-		o.sweep = true
+		return nil
 	}
+	o.put(o.key(keyOrphan, e.inode, ""), []byte{orphanUnlinked})
+	o.needsSweep = true
 	return nil
 }
 
-// empty reports whether a directory has no entries.
-func (v *view) empty(dir uint64) bool {
+// isEmptyDir reports whether a directory has no entries.
+func (v *view) isEmptyDir(dir uint64) bool {
 	none := true
-	v.scan(v.key(keyEntry, dir, ""), v.key(keyEntry, dir, last), func(string, []byte) bool {
+	v.scan(v.key(keyEntry, dir, ""), v.key(keyEntry, dir, keyUpperBound), func(string, []byte) bool {
 		none = false
 		return false
 	})
 	return none
 }
 
+// changeAttr applies fn to the attributes of the file or directory at a path.
 func (o *op) changeAttr(full string, fn func(*attr)) error {
-	e, err := o.find(full)
+	e, err := o.resolvePath(full)
 	if err != nil {
 		return err
 	}

@@ -6,17 +6,19 @@ import (
 	"iter"
 )
 
-// recordSize is about how large the records are that note the changes of a transaction.
+// recordSize is the approximate size of the records in which the changes of a joint transaction are staged.
 const recordSize = 256 << 10
 
-// records yields all changes as bytes: of each the length of its key without the prefix (2), the key, the length of its value and one (4), 0
-// for a removal, and the value.
-func (l *layer) records(prefix int) iter.Seq[[]byte] {
+// encodeRecords yields all changes of the layer, packed into records of about recordSize bytes. Each change is encoded as:
+//
+//   - the length of its key without the first prefixLen bytes (2 bytes), and that part of the key
+//   - the length of its value plus one, or 0 for a deletion (4 bytes), and the value
+func (l *layer) encodeRecords(prefixLen int) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		var b []byte
 		more := true
 		l.tree.Ascend(func(c change) bool {
-			b = append(binary.BigEndian.AppendUint16(b, uint16(len(c.key)-prefix)), c.key[prefix:]...)
+			b = append(binary.BigEndian.AppendUint16(b, uint16(len(c.key)-prefixLen)), c.key[prefixLen:]...)
 			if c.value == nil {
 				b = binary.BigEndian.AppendUint32(b, 0)
 			} else {
@@ -34,32 +36,35 @@ func (l *layer) records(prefix int) iter.Seq[[]byte] {
 	}
 }
 
-// redo makes the changes of a record.
-func (o *op) redo(record []byte) error {
-	r := fields{rest: record}
-	for len(r.rest) > 0 && !r.bad {
-		key := o.prefix + string(r.next(int(binary.BigEndian.Uint16(r.next(2)))))
+// replayRecord adds to o the changes in a record that encodeRecords wrote.
+func (o *op) replayRecord(record []byte) error {
+	r := recordReader{rest: record}
+	for len(r.rest) > 0 && !r.truncated {
+		keyLen := binary.BigEndian.Uint16(r.next(2))
+		key := o.prefix + string(r.next(int(keyLen)))
 		if size := binary.BigEndian.Uint32(r.next(4)); size == 0 {
 			o.delete(key)
 		} else {
 			o.put(key, r.next(int(size-1)))
 		}
 	}
-	if r.bad {
+	if r.truncated {
 		return fmt.Errorf("%w: changes of a transaction", ErrCorrupt)
 	}
 	return nil
 }
 
-// fields reads bytes, and zeros after the end.
-type fields struct {
-	rest []byte
-	bad  bool
+// recordReader reads the fields of a record.
+type recordReader struct {
+	rest      []byte
+	truncated bool
 }
 
-func (r *fields) next(n int) []byte {
-	if r.bad || n > len(r.rest) {
-		r.bad = true
+// next returns the next n bytes. If the record is too short, it sets truncated and returns up to 4 zero bytes, which is
+// enough for the caller to decode a length.
+func (r *recordReader) next(n int) []byte {
+	if r.truncated || n > len(r.rest) {
+		r.truncated = true
 		return make([]byte, min(n, 4))
 	}
 	out := r.rest[:n:n]

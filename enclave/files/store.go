@@ -13,38 +13,50 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// store is one open file system: the Map and the changes that are not in it yet.
+// store is one open file system: a Map, and the buffered changes that have not been committed to it yet.
 //
-// Operations change memory only. A commit takes all changes so far to the Map in
-// one transaction, so a crash leaves the state of some earlier moment, whole and
-// in order across files.
+// Operations change only memory. A commit writes all buffered changes to the Map in one transaction. So a crash leaves all
+// files as they were at a single earlier point in time.
+//
+// A joint transaction (see jointTx) has a store of its own, which overlays the file system's store.
 type store struct {
 	m      *persist.Map
 	ctx    context.Context
 	prefix string
 	now    func() time.Time
 	delay  time.Duration
-	pace   pace
+	limits batchLimits
 	ledger Ledger
-	outer  *store // of what a transaction sees: the file system itself; else nil
+	outer  *store // in a joint transaction's store, the file system's store; otherwise nil
 
-	turn     chan struct{} // holds one token: whoever took it commits
-	token    token         // that the Map had when it was last looked at; this and the next belong to whoever has the turn
-	tried    token         // of the newest commit, which may have happened even if it failed
-	sweeping sync.Mutex    // held by whoever removes orphans, taken before mu
-	sweeper  sync.WaitGroup
-	changes  atomic.Uint64
+	// commitLock serializes commits; see lockCommits. A joint transaction's store shares it if the transaction belongs to
+	// the ledger, and otherwise has none.
+	commitLock chan struct{}
+	token      token          // the Map's token when it was last read; guarded by commitLock
+	triedToken token          // token of the latest commit, which may have taken effect despite an error; guarded by commitLock
+	sweepMu    sync.Mutex     // held while orphans are removed; acquired before mu
+	sweeper    sync.WaitGroup // background sweeps
+	changes    atomic.Uint64  // see FS.Changes
 
-	mu     *sync.RWMutex // guards the rest; readers hold it while they look into the Map; one with that of outer
-	down   error         // why nothing works any more: fs.ErrClosed, ErrTaken, or persist.ErrTxDone
-	active *layer        // changes since the last commit began
-	frozen *layer        // changes that a commit is taking to the Map, or nil
-	joint  *joint        // the transaction that changes it together with a Map, or nil
-	stamp  uint64        // counts what was applied; of a transaction, up to where it has followed outer
-	nodes  map[uint64]*node
-	next   uint64 // number of the next new file
-	timer  *time.Timer
+	// mu guards the fields below. Readers also hold it while they read the Map. A joint transaction's store shares it with
+	// the outer store.
+	mu      *sync.RWMutex
+	stopErr error    // why the store has stopped, such as fs.ErrClosed, ErrTaken or persist.ErrTxDone; nil while it runs
+	active  *layer   // changes since the last commit began
+	frozen  *layer   // changes that a commit is writing to the Map, or nil
+	joint   *jointTx // the running joint transaction, or nil
+	// generation counts the applied operations. In a joint transaction's store, it is the outer store's generation at the
+	// last refreshOpenFiles.
+	generation uint64
+	nodes      map[uint64]*node // open files and directories, by inode number
+	nextInode  uint64           // inode number of the next new file
+	timer      *time.Timer      // the scheduled commit, or nil
 }
+
+// lockCommits acquires the commit lock, by taking the only element out of the channel.
+func (s *store) lockCommits() { <-s.commitLock }
+
+func (s *store) unlockCommits() { s.commitLock <- struct{}{} }
 
 // inUse holds the open file systems of the process.
 var inUse struct {
@@ -52,8 +64,8 @@ var inUse struct {
 	open map[*store]struct{}
 }
 
-// claim enters the store into inUse, unless it would share keys with another.
-func (s *store) claim() error {
+// markInUse adds the store to inUse. It returns ErrInUse if the store's keys overlap those of another open store.
+func (s *store) markInUse() error {
 	inUse.Lock()
 	defer inUse.Unlock()
 	for o := range inUse.open {
@@ -68,106 +80,118 @@ func (s *store) claim() error {
 	return nil
 }
 
-func (s *store) unclaim() {
+func (s *store) unmarkInUse() {
 	inUse.Lock()
 	defer inUse.Unlock()
 	delete(inUse.open, s)
 }
 
-// load reads the file system's first record, or makes an empty file system.
+// load reads the superblock, and recovers an interrupted joint transaction. If there is no file system yet, it creates an
+// empty one.
 func (s *store) load() error {
-	var found, joint bool
-	load := func(tx *persist.Tx) error {
+	var found, hasStaged bool
+	readSuperblock := func(tx *persist.Tx) error {
 		raw, ok, err := tx.Get([]byte(s.versionKey()))
 		if err != nil {
 			return err
 		}
-		if found = ok; ok {
-			r, err := parseSuper(raw)
-			s.next, s.token, joint = r.next, r.token, r.joint
+		found = ok
+		if found {
+			stored, err := parseSuperblock(raw)
+			s.nextInode = stored.nextInode
+			s.token = stored.token
+			hasStaged = stored.hasStaged
 			return err
 		}
 		for range tx.Keys([]byte(s.prefix)) {
-			return ErrForeign
+			return ErrForeign // there are keys, but no superblock
 		}
 		return nil
 	}
-	if err := s.m.View(s.ctx, load); err != nil || found {
-		if joint {
-			err = s.finish()
-		}
+
+	err := s.m.View(s.ctx, readSuperblock)
+	if hasStaged {
+		return s.recoverJoint()
+	}
+	if err != nil || found {
 		return err
 	}
+
 	return s.m.Update(s.ctx, func(tx *persist.Tx) error {
-		if err := load(tx); err != nil || found {
+		// Another process may have created the file system in the meantime.
+		if err := readSuperblock(tx); err != nil || found {
 			return err
 		}
-		s.next, s.token = rootInode+1, newToken()
+		s.nextInode = rootInode + 1
+		s.token = newToken()
 		root := attr{dir: true, perm: 0o755, mtime: s.now()}
 		return errors.Join(
 			tx.Put([]byte(s.key(keyInode, rootInode, "")), root.encode()),
-			tx.Put([]byte(s.versionKey()), super{next: s.next, token: s.token}.encode()))
+			tx.Put([]byte(s.versionKey()), superblock{nextInode: s.nextInode, token: s.token}.encode()))
 	})
 }
 
+// versionKey returns the key of the superblock.
 func (s *store) versionKey() string { return s.prefix + string(byte(keyVersion)) }
 
-// read runs fn on one consistent state.
+// read runs fn on a consistent view. It first waits for a joint transaction that has committed but is not yet published.
 func (s *store) read(fn func(*view) error) error {
 	for {
-		if err := s.tryRead(fn); err != errJoint {
+		if err := s.tryRead(fn); err != errWaitForJoint {
 			return err
 		}
-		if err := s.await(); err != nil {
+		if err := s.awaitJoint(); err != nil {
 			return err
 		}
 	}
 }
 
 func (s *store) tryRead(fn func(*view) error) error {
-	defer s.enter()()
+	unblock := s.blockCommits()
+	defer unblock()
 	var lock sync.Locker = s.mu.RLocker()
 	if s.outer != nil {
-		lock = s.mu // for follow
+		lock = s.mu // refreshOpenFiles writes to the transaction's nodes
 	}
 	lock.Lock()
 	defer lock.Unlock()
-	if err := s.ended(); err != nil {
+	if err := s.checkRunning(); err != nil {
 		return err
 	}
 	v := view{store: s}
 	return s.m.View(s.ctx, func(tx *persist.Tx) error {
-		if err := v.use(tx); err != nil {
+		if err := v.bindTx(tx); err != nil {
 			return err
 		}
 		return fn(&v)
 	})
 }
 
-// ended returns why nothing works any more, or nil. The caller holds mu.
-func (s *store) ended() error {
-	if s.down == nil && s.outer != nil {
-		return s.outer.down
+// checkRunning returns the reason why the store or its outer store has stopped, or nil. The caller holds mu.
+func (s *store) checkRunning() error {
+	if s.stopErr == nil && s.outer != nil {
+		return s.outer.stopErr
 	}
-	return s.down
+	return s.stopErr
 }
 
-// update runs fn and applies its changes: all of them, or none when it fails. fn
-// runs again after a commit if there was no room in memory, and after a transaction
-// that has changed the same.
+// update runs fn and applies its changes atomically. If fn fails, nothing is applied.
+//
+// fn may run more than once. If the buffer is full, update commits and tries again. If fn conflicts with a joint
+// transaction, update waits for that transaction and tries again.
 func (s *store) update(fn func(*op) error) error {
 	for {
-		o, err := s.try(fn)
+		o, err := s.tryUpdate(fn)
 		switch {
-		case err == errFull && s.outer != nil:
+		case err == errBufferFull && s.outer != nil:
 			err = s.outer.makeRoom(o)
-		case err == errFull:
+		case err == errBufferFull:
 			err = s.commit()
-		case err == errJoint:
-			err = s.await()
-		case err == nil && o.sweep:
-			// What was removed is gone whatever becomes of its data: a step that
-			// fails is done by the next removal, or after the next Open.
+		case err == errWaitForJoint:
+			err = s.awaitJoint()
+		case err == nil && o.needsSweep:
+			// The removal has taken effect even if freeing its data fails. The next removal or the next Open continues
+			// the sweep.
 			_ = s.sweep()
 			return nil
 		default:
@@ -179,58 +203,61 @@ func (s *store) update(fn func(*op) error) error {
 	}
 }
 
-func (s *store) try(fn func(*op) error) (*op, error) {
-	defer s.enter()()
+// tryUpdate makes one attempt of update.
+func (s *store) tryUpdate(fn func(*op) error) (*op, error) {
+	unblock := s.blockCommits()
+	defer unblock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.ended(); err != nil {
+	if err := s.checkRunning(); err != nil {
 		return nil, err
 	}
-	o, err := s.prepare(fn)
+	o, err := s.prepareOp(fn)
 	if err != nil {
 		return nil, err
 	}
-	if !s.fits(o) {
+	if !s.fitsInBuffer(o) {
 		if s.joint != nil && s.active.size == 0 && s.frozen == nil {
-			return o, errJoint // it has the room
+			return o, errWaitForJoint // only the joint transaction's changes fill the buffer, so a commit would not help
 		}
-		return o, errFull
+		return o, errBufferFull
 	}
 	o.apply()
-	if !o.idle && len(o.changes) > 0 {
+	if !o.background && len(o.changes) > 0 {
 		s.changes.Add(1)
 	}
-	s.arm(nil)
+	s.scheduleCommit(nil)
 	return o, nil
 }
 
-// prepare runs fn without applying its changes.
-func (s *store) prepare(fn func(*op) error) (*op, error) {
+// prepareOp runs fn and checks its changes for conflicts with the joint transaction. It does not apply them.
+func (s *store) prepareOp(fn func(*op) error) (*op, error) {
 	o := &op{view: view{store: s}}
 	err := s.m.View(s.ctx, func(tx *persist.Tx) error {
-		if err := o.use(tx); err != nil {
+		if err := o.bindTx(tx); err != nil {
 			return err
 		}
 		return fn(o)
 	})
-	if err == nil {
-		err = s.joint.allows(o)
+	if err != nil {
+		return o, err
 	}
-	return o, err
+	return o, s.joint.checkConflict(o)
 }
 
-// fits reports whether there is room for the changes of o. Removals may use more
-// than writes: they are how a full Map gets room again.
-func (s *store) fits(o *op) bool {
-	room, used := s.pace.buffer, s.root().used()
-	if o.frees {
-		room = s.pace.most
+// fitsInBuffer reports whether the buffer can hold the changes of o. An empty buffer accepts any operation. Removals have a
+// higher limit than writes, because they are the only way to free space in a full Map.
+func (s *store) fitsInBuffer(o *op) bool {
+	used := s.rootStore().bufferedBytes()
+	limit := s.limits.buffer
+	if o.freesSpace {
+		limit = s.limits.maxBuffer
 	}
-	return used+o.size <= room || used == 0
+	return used+o.size <= limit || used == 0
 }
 
-// used returns the accounted bytes of all changes in memory.
-func (s *store) used() int {
+// bufferedBytes returns the total cost of all changes in memory, including those of the joint transaction.
+func (s *store) bufferedBytes() int {
 	used := s.active.size
 	if s.frozen != nil {
 		used += s.frozen.size
@@ -241,305 +268,338 @@ func (s *store) used() int {
 	return used
 }
 
-// root returns the file system that the store is, or that a transaction sees through it.
-func (s *store) root() *store {
+// rootStore returns the file system's own store: s.outer in a joint transaction, and otherwise s.
+func (s *store) rootStore() *store {
 	if s.outer != nil {
 		return s.outer
 	}
 	return s
 }
 
-// commit makes all changes so far durable. After an error they stay in memory,
-// and the next commit takes them along. Those of a transaction have to wait for it.
+// commit makes all buffered changes durable. After an error they stay buffered, and the next commit includes them. In a
+// joint transaction's store, commit writes nothing, because those changes are committed with the transaction.
 func (s *store) commit() error {
 	if s.outer != nil {
 		s.mu.RLock()
 		defer s.mu.RUnlock()
-		return s.ended()
+		return s.checkRunning()
 	}
-	if err := s.take(false); err != nil {
+	if err := s.waitToCommit(false); err != nil {
 		return err
 	}
-	defer func() { s.turn <- struct{}{} }()
-	return s.commitInTurn(nil)
+	defer s.unlockCommits()
+	return s.commitOnce(nil)
 }
 
-// take waits for the turn to commit what is in memory, or more.
-func (s *store) take(more bool) error {
+// waitToCommit acquires the commit lock. withOp is true if the caller will add an operation to the commit, so that there
+// is something to write even if nothing is buffered.
+func (s *store) waitToCommit(withOp bool) error {
 	s.mu.RLock()
-	busy := s.joint != nil && s.joint.same && (more || s.unsynced())
+	mapBusy := s.joint != nil && s.joint.sameMap && (withOp || s.hasUnsynced())
 	s.mu.RUnlock()
-	if busy { // the Map takes no other transaction before this one has ended; the caller may be in it
-		if err := s.await(); err != nil {
+	if mapBusy {
+		// The Map runs no other transaction until the joint one has ended. The caller may be inside that transaction, so
+		// wait with a timeout instead of deadlocking.
+		if err := s.awaitJoint(); err != nil {
 			return err
 		}
 	}
-	<-s.turn
+	s.lockCommits()
 	return nil
 }
 
-// unsynced reports whether changes are not durable yet. A transaction of the Map takes frozen changes along without the turn. The caller
-// holds mu.
-func (s *store) unsynced() bool { return s.active.tree.Len() > 0 || s.frozen != nil }
+// hasUnsynced reports whether any changes are not yet durable. That includes frozen changes, because a joint transaction
+// of the same Map writes those without holding the commit lock. The caller holds mu.
+func (s *store) hasUnsynced() bool { return s.active.tree.Len() > 0 || s.frozen != nil }
 
-// updateNow runs fn and makes its changes durable, with all before them. When that
-// fails, fn has not happened.
-func (s *store) updateNow(fn func(*op) error) error {
+// updateSync runs fn and makes its changes durable, together with all earlier changes. After an error, fn's changes have
+// not taken effect.
+func (s *store) updateSync(fn func(*op) error) error {
 	if s.outer != nil {
 		return s.update(fn)
 	}
-	var did *op
-	also := func(o *op) error {
-		did = o
+	var applied *op
+	syncOp := func(o *op) error {
+		applied = o
 		return fn(o)
 	}
-	if err := s.take(true); err != nil {
+
+	if err := s.waitToCommit(true); err != nil {
 		return err
 	}
-	err := s.commitWith(also)
-	for err == errJoint {
-		s.turn <- struct{}{} // the transaction may need it to end
-		err = s.await()
-		<-s.turn
-		if err == nil {
-			err = s.commitWith(also)
+	err := s.commitWithOp(syncOp)
+	for err == errWaitForJoint {
+		s.unlockCommits() // the joint transaction may need the lock in order to end
+		err = s.awaitJoint()
+		s.lockCommits()
+		if err != nil {
+			break
 		}
+		err = s.commitWithOp(syncOp)
 	}
-	s.turn <- struct{}{}
-	if err == nil && did.sweep {
+	s.unlockCommits()
+	if err != nil {
+		return err
+	}
+
+	if applied.needsSweep {
 		_ = s.sweep()
 	}
-	return err
+	return nil
 }
 
-// commitWith is commitInTurn for an operation that may need another commit before it.
-func (s *store) commitWith(also func(*op) error) error {
-	err := s.commitInTurn(also)
-	for err == errFull { // others may have taken the room that a commit made
-		if err = s.commitInTurn(nil); err == nil {
-			err = s.commitInTurn(also)
+// commitWithOp commits the buffered changes together with syncOp. If they do not fit into one transaction, it first commits
+// the buffered changes alone. The caller holds the commit lock.
+func (s *store) commitWithOp(syncOp func(*op) error) error {
+	err := s.commitOnce(syncOp)
+	for err == errBufferFull { // a loop, because other operations may fill the buffer again
+		err = s.commitOnce(nil)
+		if err == nil {
+			err = s.commitOnce(syncOp)
 		}
 	}
 	return err
 }
 
-// commitInTurn is commit for who has the turn. It takes an operation along that
-// happens only if it becomes durable, or nil.
-func (s *store) commitInTurn(also func(*op) error) error {
-	if also == nil {
+// commitOnce writes the buffered changes to the Map in one transaction. If syncOp is not nil, that operation is added to the
+// commit, and takes effect only if the commit succeeds. The caller holds the commit lock.
+func (s *store) commitOnce(syncOp func(*op) error) error {
+	if syncOp == nil {
 		s.mu.RLock()
-		err, none := s.down, !s.unsynced()
+		err := s.stopErr
+		unsynced := s.hasUnsynced()
 		s.mu.RUnlock()
-		if err != nil || none {
-			return err // without waiting for other writers of the Map
+		if err != nil || !unsynced {
+			return err // do not wait for other writers of the Map
 		}
 	}
-	c := &commit{s: s, undone: also != nil}
-	fresh := newToken()
+
+	c := &commitPartner{s: s, hasSyncOp: syncOp != nil}
+	nextToken := newToken()
 	err := s.m.Update(s.ctx, func(tx *persist.Tx) error {
 		_, c.err = tx.Join(c, func(*persist.Tx) (_ persist.Partner, err error) {
-			c.f, err = s.freeze(also)
+			c.frozen, err = s.freeze(syncOp)
 			return c, err
 		})
-		if c.err == nil && c.f != nil {
-			c.err = s.write(tx, c.f, fresh)
+		if c.err != nil || c.frozen == nil {
+			return c.err
 		}
+		c.err = s.writeFrozen(tx, c.frozen, nextToken)
 		return c.err
 	})
-	if c.open {
-		err = s.settle(fresh, err)
-		s.thaw(c.f, err)
+	if c.unresolved {
+		err = s.resolveOutcome(nextToken, err)
+		s.thaw(c.frozen, err)
 	}
 	return err
 }
 
-// commit is the file system's part in a transaction of its own: what was frozen thaws before another writer of the Map begins.
-type commit struct {
-	s      *store
-	f      *frozen // nil if there is nothing to write
-	err    error   // that ended the transaction
-	undone bool    // it takes an operation along that is undone if it fails
-	open   bool    // whether it has failed is to be found out
+// commitPartner is the persist.Partner of a transaction that commitOnce runs. The Map calls Done before its next
+// transaction begins, so the frozen changes are thawed before another writer of the Map can run.
+type commitPartner struct {
+	s          *store
+	frozen     *frozenChanges // nil if there is nothing to write
+	err        error          // the error that aborted the transaction, if it came from the file system
+	hasSyncOp  bool           // the commit includes an operation that must be undone if the commit fails
+	unresolved bool           // the outcome is unknown, and commitOnce must resolve it before it thaws the changes
 }
 
-func (c *commit) Prepare() error { return nil }
+func (c *commitPartner) Prepare() error { return nil }
 
-func (c *commit) Done(outcome error) {
+func (c *commitPartner) Done(outcome error) {
 	if c.err != nil {
 		outcome = c.err
 	}
 	switch {
-	case c.f == nil:
-	case c.err == nil && c.undone && unknown(outcome):
-		c.open = true
+	case c.frozen == nil:
+		// Nothing was frozen.
+	case c.err == nil && c.hasSyncOp && outcomeUnknown(outcome):
+		c.unresolved = true
 	default:
-		c.s.thaw(c.f, outcome)
+		c.s.thaw(c.frozen, outcome)
 	}
 }
 
-// unknown reports whether a transaction with this outcome may have happened.
-func unknown(outcome error) bool {
+// outcomeUnknown reports whether a transaction that ended with this error may nevertheless have committed.
+func outcomeUnknown(outcome error) bool {
 	return errors.Is(outcome, persist.ErrFailed) || errors.Is(outcome, persist.ErrOutcome)
 }
 
-// write takes what was frozen to the Map.
-func (s *store) write(tx *persist.Tx, f *frozen, fresh token) error {
-	if err := s.expect(tx); err != nil {
+// writeFrozen writes the frozen changes to tx, together with a superblock that holds nextToken.
+func (s *store) writeFrozen(tx *persist.Tx, f *frozenChanges, nextToken token) error {
+	if err := s.checkToken(tx); err != nil {
 		return err
 	}
-	s.tried = fresh
-	return errors.Join(f.changes.write(tx), tx.Put([]byte(s.versionKey()), super{f.next, fresh, f.joint}.encode()))
+	s.triedToken = nextToken
+	super := superblock{nextInode: f.nextInode, token: nextToken, hasStaged: f.hasStaged}
+	return errors.Join(f.changes.writeTo(tx), tx.Put([]byte(s.versionKey()), super.encode()))
 }
 
-// settle finds out whether a commit happened whose outcome is unknown. Only an operation that is to be undone needs to know. If nobody can tell,
-// memory and Map may differ from now on, and the file system ends.
-func (s *store) settle(fresh token, failed error) error {
-	var now super
+// resolveOutcome reads the superblock to find out whether a commit with an unknown outcome took effect. It returns nil if
+// so, and commitErr otherwise. Only a commit with an operation that may have to be undone needs to know.
+//
+// If the superblock cannot be read, the state in memory may no longer match the Map, so resolveOutcome stops the store.
+func (s *store) resolveOutcome(commitToken token, commitErr error) error {
+	var stored superblock
 	err := s.m.Update(s.ctx, func(tx *persist.Tx) error {
 		raw, _, err := tx.Get([]byte(s.versionKey()))
-		if err == nil {
-			now, err = parseSuper(raw)
+		if err != nil {
+			return err
 		}
+		stored, err = parseSuperblock(raw)
 		return err
 	})
 	if err != nil {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.down = fmt.Errorf("files: the outcome of a commit is unknown, so the file system must be reopened: %w", err)
-		return failed
+		s.stopErr = fmt.Errorf("files: the outcome of a commit is unknown, so the file system must be reopened: %w", err)
+		return commitErr
 	}
-	if now.token == fresh {
+	if stored.token == commitToken {
 		return nil
 	}
-	return failed
+	return commitErr
 }
 
-// frozen is what a commit takes to the Map.
-type frozen struct {
-	changes *layer
-	kept    *layer // of these, what stays in memory if it fails
-	undo    []attrChange
-	next    uint64
-	joint   bool // there are changes whose fate another Map decides
-	counts  bool // it is a change that was not counted yet
+// frozenChanges holds what one commit writes to the Map, and what is needed to recover if the commit fails.
+type frozenChanges struct {
+	changes        *layer
+	retained       *layer       // the part of changes that stays buffered if the commit fails
+	undo           []attrChange // the earlier state of the open files that the commit's operation changes
+	nextInode      uint64
+	hasStaged      bool // the commit stages changes whose outcome the ledger decides
+	countsAsChange bool // a successful commit increments store.changes
 }
 
-// freeze takes over the changes so far, with those of an operation that happens
-// only if they become durable. It returns nil when there are none.
-func (s *store) freeze(also func(*op) error) (*frozen, error) {
+// freeze sets the buffered changes aside for a commit, and starts a new active layer. If syncOp is not nil, it adds that
+// operation's changes, which thaw undoes if the commit fails. It returns nil if there is nothing to commit.
+func (s *store) freeze(syncOp func(*op) error) (*frozenChanges, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.down != nil {
-		return nil, s.down
+	if s.stopErr != nil {
+		return nil, s.stopErr
 	}
-	f := &frozen{changes: s.active, kept: s.active}
-	if also != nil {
-		o, err := s.prepare(also)
+	f := &frozenChanges{changes: s.active, retained: s.active}
+	if syncOp != nil {
+		o, err := s.prepareOp(syncOp)
 		if err != nil {
 			return nil, err
 		}
-		if s.active.size > 0 && s.active.size+o.size > s.pace.most {
-			return nil, errFull
+		if s.active.size > 0 && s.active.size+o.size > s.limits.maxBuffer {
+			return nil, errBufferFull
 		}
 		for _, c := range o.attrs {
-			f.undo = append(f.undo, attrChange{node: c.node, attr: c.node.attr, gone: c.node.gone})
+			f.undo = append(f.undo, attrChange{node: c.node, attr: c.node.attr, unlinked: c.node.unlinked})
 		}
-		f.joint = o.noted
+		f.hasStaged = o.stagesChanges
+		// Apply the operation to a copy, so that f.retained does not contain it.
 		f.changes = &layer{tree: s.active.tree.Clone(), size: s.active.size}
 		s.active = f.changes
 		o.apply()
-		f.counts = !o.noted
+		f.countsAsChange = !o.stagesChanges
 	}
-	s.disarm()
+	s.cancelScheduledCommit()
 	if f.changes.tree.Len() == 0 {
 		return nil, nil
 	}
-	s.active, s.frozen, f.next = newLayer(), f.changes, s.next
+	s.active = newLayer()
+	s.frozen = f.changes
+	f.nextInode = s.nextInode
 	return f, nil
 }
 
-// thaw ends a commit. What failed to become durable lies under the changes made
-// meanwhile again.
-func (s *store) thaw(f *frozen, err error) {
+// thaw ends a commit whose result is err. After a failure, the retained changes go back into the active layer, below any
+// changes that were made in the meantime.
+func (s *store) thaw(f *frozenChanges, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.thawLocked(f, err)
 }
 
-func (s *store) thawLocked(f *frozen, err error) {
+// thawLocked is like thaw, but the caller holds mu.
+func (s *store) thawLocked(f *frozenChanges, err error) {
 	s.frozen = nil
 	if err == nil {
-		if f.counts {
+		if f.countsAsChange {
 			s.changes.Add(1)
 		}
 		return
 	}
-	s.active.under(f.kept)
+	s.active.mergeOlder(f.retained)
 	for _, u := range f.undo {
-		s.undo(u)
+		s.undoAttrChange(u)
 	}
-	if errors.Is(err, ErrTaken) && s.down == nil {
-		s.down = err
+	if errors.Is(err, ErrTaken) && s.stopErr == nil {
+		s.stopErr = err
 	}
-	s.arm(err)
+	s.scheduleCommit(err)
 }
 
-// undo gives an open file the size that it had. Others may have changed the rest
-// of its attributes.
-func (s *store) undo(u attrChange) {
+// undoAttrChange restores the size of an open file, and its truncating and unlinked flags. It leaves the other attributes
+// alone, because other operations may have changed them since.
+func (s *store) undoAttrChange(u attrChange) {
 	n := u.node
-	n.attr.size, n.attr.cut, n.gone = u.attr.size, u.attr.cut, u.gone
-	if key := s.key(keyInode, n.inode, ""); !n.gone {
-		if c, ok := s.active.get(key); ok && c.value != nil {
-			s.active.set(change{key: key, value: n.attr.encode()})
-		}
+	n.attr.size = u.attr.size
+	n.attr.truncating = u.attr.truncating
+	n.unlinked = u.unlinked
+	if n.unlinked {
+		return
+	}
+	// An inode record that was buffered during the commit has the size that is being undone.
+	key := s.key(keyInode, n.inode, "")
+	if c, ok := s.active.get(key); ok && c.value != nil {
+		s.active.set(change{key: key, value: n.attr.encode()})
 	}
 }
 
-// arm has the next commit come by itself, if there is anything to commit and the
-// Map still takes it.
-func (s *store) arm(last error) {
-	if s.timer == nil && s.down == nil && s.outer == nil && s.active.tree.Len() > 0 && !stopped(last) {
-		s.timer = time.AfterFunc(s.delay, func() {
-			<-s.turn
-			defer func() { s.turn <- struct{}{} }()
-			_ = s.commitInTurn(nil)
-		})
+// scheduleCommit starts the timer for a background commit, unless one is already scheduled. lastErr is the error of the
+// commit that has just failed, or nil. The caller holds mu.
+func (s *store) scheduleCommit(lastErr error) {
+	if s.timer != nil || s.stopErr != nil || s.outer != nil {
+		return
 	}
+	if s.active.tree.Len() == 0 || mapStopped(lastErr) {
+		return
+	}
+	s.timer = time.AfterFunc(s.delay, func() {
+		s.lockCommits()
+		defer s.unlockCommits()
+		_ = s.commitOnce(nil)
+	})
 }
 
-// disarm cancels the commit that arm has planned.
-func (s *store) disarm() {
+// cancelScheduledCommit stops the timer that scheduleCommit started. The caller holds mu.
+func (s *store) cancelScheduledCommit() {
 	if s.timer != nil {
 		s.timer.Stop()
 		s.timer = nil
 	}
 }
 
-// expect makes sure that nobody else committed since this process did. Changes
-// that a failed commit made all the same are made once more.
-func (s *store) expect(tx *persist.Tx) error {
+// checkToken returns ErrTaken if another process has committed since this one last did. It also accepts the token of a
+// commit that reported an error but took effect. That commit's changes are then simply written again.
+func (s *store) checkToken(tx *persist.Tx) error {
 	raw, _, err := tx.Get([]byte(s.versionKey()))
 	if err != nil {
 		return err
 	}
-	now, err := parseSuper(raw)
-	if err != nil || (now.token != s.token && now.token != s.tried) {
+	stored, err := parseSuperblock(raw)
+	if err != nil || (stored.token != s.token && stored.token != s.triedToken) {
 		return ErrTaken
 	}
-	s.token = now.token
+	s.token = stored.token
 	return nil
 }
 
-// stopped reports whether the Map takes no more transactions.
-func stopped(err error) bool {
+// mapStopped reports whether err means that the Map accepts no more write transactions.
+func mapStopped(err error) bool {
 	return errors.Is(err, persist.ErrClosed) || errors.Is(err, persist.ErrFailed) ||
 		errors.Is(err, persist.ErrConflict) || errors.Is(err, persist.ErrReadOnly)
 }
 
-// write takes the changes to the Map, removals first: they may make the room
-// that the rest needs.
-func (l *layer) write(tx *persist.Tx) (err error) {
+// writeTo writes the layer's changes to tx. Deletions go first, because they may free the space that the other changes
+// need.
+func (l *layer) writeTo(tx *persist.Tx) (err error) {
 	l.tree.Ascend(func(c change) bool {
 		if c.value == nil {
 			err = tx.Delete([]byte(c.key))
@@ -558,24 +618,24 @@ func (l *layer) write(tx *persist.Tx) (err error) {
 	return err
 }
 
-// close commits, and ends the file system whether that worked or not.
+// close commits the buffered changes, and stops the store even if that fails.
 func (s *store) close() error {
 	if s.outer != nil {
-		return nil // it ends with its transaction
+		return nil // a joint transaction's store stops when the transaction ends
 	}
-	<-s.turn
-	err := s.commitInTurn(nil)
+	s.lockCommits()
+	err := s.commitOnce(nil)
 	s.mu.Lock()
-	again := s.down == fs.ErrClosed
-	if s.down == nil {
-		s.down = fs.ErrClosed
+	alreadyClosed := s.stopErr == fs.ErrClosed
+	if s.stopErr == nil {
+		s.stopErr = fs.ErrClosed
 	}
-	s.disarm()
+	s.cancelScheduledCommit()
 	s.mu.Unlock()
-	s.turn <- struct{}{}
-	if !again {
+	s.unlockCommits()
+	if !alreadyClosed {
 		s.sweeper.Wait()
-		s.unclaim()
+		s.unmarkInUse()
 	}
 	return err
 }

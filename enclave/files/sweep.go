@@ -6,62 +6,71 @@ import (
 	"strings"
 )
 
-// sweep removes all orphans that nobody has open, in steps. A crash between two
-// steps leaves the orphan's record, so the next sweep goes on.
+// sweep removes orphans in steps. An orphan is an unlinked file or directory, or the data beyond the end of a truncated
+// file. An unlinked file that is still open is skipped. The orphan's record is deleted last, so after a crash the next sweep
+// continues the removal.
 func (s *store) sweep() error {
 	if s.outer != nil {
-		return nil // after the transaction
+		return nil // a joint transaction starts a sweep when it ends
 	}
-	s.sweeping.Lock()
-	defer s.sweeping.Unlock()
+	s.sweepMu.Lock()
+	defer s.sweepMu.Unlock()
 	for {
-		inode, kind, err := s.orphan()
+		inode, kind, err := s.nextOrphan()
 		if err != nil || inode == 0 {
 			return err
 		}
 		for more := true; more; {
-			if more, err = s.step(inode, kind); err != nil {
+			more, err = s.sweepStep(inode, kind)
+			if err != nil {
 				return err
 			}
 		}
 	}
 }
 
-// orphan returns the first orphan that can go, or 0.
-func (s *store) orphan() (found uint64, kind byte, err error) {
+// nextOrphan returns the inode number and the kind of the first orphan that can be removed. The number is 0 if there is none.
+func (s *store) nextOrphan() (found uint64, kind byte, err error) {
 	err = s.read(func(v *view) error {
 		from := s.prefix + string(byte(keyOrphan))
-		var bad error
-		v.scan(from, from+last, func(key string, value []byte) bool {
+		var corrupt error
+		v.scan(from, from+keyUpperBound, func(key string, value []byte) bool {
 			raw := strings.TrimPrefix(key, from)
-			if len(raw) != 8 || len(value) != 1 || (value[0] != orphanGone && value[0] != orphanCut) {
-				bad = fmt.Errorf("%w: the list of pending deletions", ErrCorrupt)
+			validKind := len(value) == 1 && (value[0] == orphanUnlinked || value[0] == orphanTruncated)
+			if len(raw) != 8 || !validKind {
+				corrupt = fmt.Errorf("%w: the list of pending deletions", ErrCorrupt)
 				return false
 			}
 			inode := binary.BigEndian.Uint64([]byte(raw))
-			if n := v.nodes[inode]; ((n != nil && !n.dir) || v.store.joint.opened(inode)) && value[0] == orphanGone {
-				return true // its last handle starts a sweep, or the end of the transaction
+			n := v.nodes[inode]
+			isOpen := (n != nil && !n.dir) || v.joint.hasOpenFile(inode)
+			if isOpen && value[0] == orphanUnlinked {
+				return true // another sweep starts when its last handle closes, or when the joint transaction ends
 			}
-			found, kind = inode, value[0]
+			found = inode
+			kind = value[0]
 			return false
 		})
-		return bad
+		return corrupt
 	})
 	return found, kind, err
 }
 
-// step removes a part of an orphan and reports whether there is more.
-func (s *store) step(inode uint64, kind byte) (more bool, err error) {
-	if kind == orphanCut {
-		return s.clipBy(inode, true)
+// sweepStep removes part of an orphan, and reports whether more may remain.
+func (s *store) sweepStep(inode uint64, kind byte) (more bool, err error) {
+	if kind == orphanTruncated {
+		return s.trimTailStep(inode, true)
 	}
 	err = s.update(func(o *op) error {
-		o.frees, o.idle = true, true
-		if more = o.deleteChunks(inode, 0); more {
+		o.freesSpace = true
+		o.background = true
+		more = o.deleteChunks(inode, 0)
+		if more {
 			return nil
 		}
 		var err error
-		if more, err = o.deleteEntries(inode); more || err != nil {
+		more, err = o.deleteEntries(inode)
+		if more || err != nil {
 			return err
 		}
 		o.delete(o.key(keyOrphan, inode, ""))
@@ -70,32 +79,35 @@ func (s *store) step(inode uint64, kind byte) (more bool, err error) {
 	return more, err
 }
 
-// clip removes a part of the data beyond a file's end and reports whether there
-// is more.
-func (s *store) clip(inode uint64) (more bool, err error) { return s.clipBy(inode, false) }
+// trimTail removes part of the data beyond the end of a truncated file, and reports whether more may remain.
+func (s *store) trimTail(inode uint64) (more bool, err error) { return s.trimTailStep(inode, false) }
 
-func (s *store) clipBy(inode uint64, idle bool) (more bool, err error) {
+// trimTailStep implements trimTail. background is true if a sweep calls it; see op.background.
+func (s *store) trimTailStep(inode uint64, background bool) (more bool, err error) {
 	err = s.update(func(o *op) error {
-		o.frees, o.idle, more = true, idle, false
+		o.freesSpace = true
+		o.background = background
+		more = false
 		key := o.key(keyOrphan, inode, "")
 		kind, err := o.get(key)
 		if err != nil {
 			return err
 		}
 		n := o.nodes[inode]
-		if n == nil && (len(kind) != 1 || kind[0] != orphanCut) {
-			return nil // removed meanwhile, with its data
+		if n == nil && (len(kind) != 1 || kind[0] != orphanTruncated) {
+			return nil // the file and its data were removed in the meantime
 		}
 		a, err := o.attr(inode)
 		if err != nil {
 			return err
 		}
-		if more = o.deleteChunks(inode, chunks(a.size)); more {
+		more = o.deleteChunks(inode, chunkCount(a.size))
+		if more {
 			return nil
 		}
-		a.cut = false
+		a.truncating = false
 		o.setAttr(inode, a)
-		if n == nil || !n.gone {
+		if n == nil || !n.unlinked {
 			o.delete(key)
 		}
 		return nil
@@ -103,8 +115,7 @@ func (s *store) clipBy(inode uint64, idle bool) (more bool, err error) {
 	return more, err
 }
 
-// deleteChunks removes some of a file's data from a chunk on and reports whether
-// there may be more.
+// deleteChunks deletes up to chunksPerStep chunks of a file, starting at index from. It reports whether more may remain.
 func (o *op) deleteChunks(inode uint64, from int64) bool {
 	count := 0
 	after := ""
@@ -114,31 +125,33 @@ func (o *op) deleteChunks(inode uint64, from int64) bool {
 	o.scanKeys(o.key(keyData, inode, ""), after, func(key string) bool {
 		o.delete(key)
 		count++
-		return count < o.pace.chunks
+		return count < o.limits.chunksPerStep
 	})
-	return count == o.pace.chunks
+	return count == o.limits.chunksPerStep
 }
 
-// deleteEntries removes some entries of a directory that is gone, and what they
-// name. It reports whether there may be more.
+// deleteEntries deletes up to entriesPerStep entries of an unlinked directory, and discards their files and directories. It
+// reports whether more may remain.
 func (o *op) deleteEntries(dir uint64) (bool, error) {
 	count := 0
-	var bad error
-	o.scan(o.key(keyEntry, dir, ""), o.key(keyEntry, dir, last), func(key string, value []byte) bool {
+	var err error
+	o.scan(o.key(keyEntry, dir, ""), o.key(keyEntry, dir, keyUpperBound), func(key string, value []byte) bool {
 		var e entry
-		if e, bad = parseEntry(value); bad != nil {
+		e, err = parseEntry(value)
+		if err != nil {
 			return false
 		}
 		o.delete(key)
-		if bad = o.discard(e); bad != nil {
+		err = o.discardInode(e)
+		if err != nil {
 			return false
 		}
 		if e.dir {
-			o.put(o.key(keyOrphan, e.inode, ""), []byte{orphanGone})
+			o.put(o.key(keyOrphan, e.inode, ""), []byte{orphanUnlinked})
 		}
 		count++
-		return count < o.pace.entries
+		return count < o.limits.entriesPerStep
 	})
-	o.sweep = false // the running sweep finds the new orphans
-	return count == o.pace.entries, bad
+	o.needsSweep = false // the running sweep finds the new orphans
+	return count == o.limits.entriesPerStep, err
 }

@@ -21,17 +21,16 @@ func (f *FS) ReadFile(name string) ([]byte, error) {
 	b := make([]byte, i.Size())
 	n, err := file.ReadAt(b, 0)
 	if err == io.EOF {
-		err = nil // it shrank meanwhile
+		err = nil // the file has shrunk since Stat
 	}
 	return b[:n], err
 }
 
-// WriteFile makes a file, or replaces the one that exists, in one step: readers
-// and a crash find the old contents or the new ones. perm is for a new file, an
-// old one keeps its own. Whoever has the old file open goes on with its contents.
-// Sync makes the step durable.
+// WriteFile atomically creates or replaces a file. Readers see either the old contents or the new ones, and the same holds
+// after a crash. perm applies to a new file, while a replaced file keeps its permission bits. Handles that are open on the old
+// file keep its contents. Call Sync to make the change durable.
 func (f *FS) WriteFile(name string, data []byte, perm fs.FileMode) error {
-	return f.on("open", name, func(full string) error {
+	return f.withPath("open", name, func(full string) error {
 		t, err := f.Temp()
 		if err != nil {
 			return err
@@ -40,37 +39,38 @@ func (f *FS) WriteFile(name string, data []byte, perm fs.FileMode) error {
 		if _, err := t.Write(data); err != nil {
 			return err
 		}
-		return f.s.update(func(o *op) error { return o.adopt(full, t.node, perm) })
+		return f.s.update(func(o *op) error { return o.linkTempFile(full, t.node, perm) })
 	})
 }
 
-// adopt gives a file from Temp a name.
-func (o *op) adopt(full string, n *node, perm fs.FileMode) error {
-	dir, base, err := o.parent(full)
+// linkTempFile gives a name to a file that Temp created, and replaces any existing file of that name.
+func (o *op) linkTempFile(full string, n *node, perm fs.FileMode) error {
+	dir, base, err := o.resolveParent(full)
 	if err != nil {
 		return err
 	}
 	a := n.attr
 	a.perm = perm.Perm()
 	old, err := o.lookup(dir, base)
-	if err == nil {
-		b, err := o.attr(old.inode)
-		if err == nil && b.dir {
-			err = syscall.EISDIR
-		}
-		if err == nil {
-			err = o.unlink(dir, base, old)
-		}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if exists := err == nil; exists {
+		oldAttr, err := o.attr(old.inode)
 		if err != nil {
 			return err
 		}
-		a.perm = b.perm
-	} else if !errors.Is(err, fs.ErrNotExist) {
-		return err
+		if oldAttr.dir {
+			return syscall.EISDIR
+		}
+		if err := o.unlink(dir, base, old); err != nil {
+			return err
+		}
+		a.perm = oldAttr.perm
 	}
 	o.put(o.key(keyEntry, dir, base), entry{inode: n.inode}.encode())
 	o.put(o.key(keyInode, n.inode, ""), a.encode())
 	o.delete(o.key(keyOrphan, n.inode, ""))
-	o.attrs = append(o.attrs, attrChange{node: n, attr: a, named: true})
-	return o.touch(dir)
+	o.attrs = append(o.attrs, attrChange{node: n, attr: a, linked: true})
+	return o.touchDir(dir)
 }
