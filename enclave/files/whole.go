@@ -55,7 +55,7 @@ func (o *op) linkTempFile(full string, n *node, perm fs.FileMode) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if exists := err == nil; exists {
+	if err == nil { // the name exists
 		oldAttr, err := o.attr(old.inode)
 		if err != nil {
 			return err
