@@ -1,37 +1,35 @@
-// Package sqlite runs SQLite on an encrypted file system, in plain Go: no part of a
-// database reaches the host's disk in the clear, its journals and temporary files
-// included.
+// Package sqlite runs SQLite on an encrypted file system, in pure Go. No part of a database reaches the host's disk in
+// plaintext, and neither do its journals and temporary files.
 //
 //	db, err := sqlite.Open(fsys, "orders.db", sqlite.Options{}) // fsys is a *files.FS
 //	_, err = db.ExecContext(ctx, "CREATE TABLE IF NOT EXISTS orders(id INTEGER PRIMARY KEY, body TEXT)")
 //
-// [Open] returns a *sql.DB; the dialect and the types are those of
-// github.com/ncruces/go-sqlite3. That is 5 MB in a program, which programs that use
-// package files alone do not have.
+// [Open] returns a *sql.DB. The SQL dialect and the types are those of github.com/ncruces/go-sqlite3. That library adds
+// 5 MB to a program. Programs that use only package files do not link it.
 //
 // # Commits
 //
-// A transaction is durable when its commit returns, and has not happened when that
-// returns an error. Most need no journal: up to 4 MiB of changed pages reach the
-// disk in one step. A larger one, one that outgrows the cache (PRAGMA cache_size, 8
-// MB here), and one over several attached databases has a journal.
+// A transaction is durable once its commit returns. If the commit returns an error, the transaction has not taken effect.
+// Most transactions need no journal, because up to 4 MiB of changed pages are written atomically. A transaction uses a
+// journal if it is larger than that, if it outgrows the page cache (PRAGMA cache_size, 8 MB by default here), or if it
+// spans several attached databases.
 //
-// [Update] makes a transaction a part of one of a persist.Map, such as that of a letter:
-// both happen, or none. A handler of letters that uses the database by another way commits
-// at once, and that stays if the letter fails.
+// [Update] makes an SQL transaction part of a persist.Map's transaction, such as the one in which a mailbox handler
+// processes a message. Either both commit, or neither does. If a handler writes to the database without Update, that write
+// commits at once, and remains even if the handler's transaction fails.
 //
 // # Connections
 //
-// Connections of one process may use a database at once. SQLite has one writer at a
-// time, and a writer that commits waits for those who read.
+// Several connections of one process may use a database concurrently. SQLite allows one writer at a time, and a commit
+// waits for the readers to finish.
 //
-// With a write-ahead log (PRAGMA journal_mode=wal) they do not wait for each other.
-// Connections then share an index of the log, which SQLite usually keeps in a file
-// that it maps into memory. In an enclave that file would be the host's, so it is
-// refused: the mode stays what it was. Two ways lead to a log:
+// With a write-ahead log (PRAGMA journal_mode=wal), readers and the writer do not wait for each other. The connections then
+// share an index of the log, which SQLite usually keeps in a memory-mapped file. In an enclave, the host would control that
+// file. So by default the PRAGMA is refused, and the journal mode stays unchanged. There are two ways to use a write-ahead
+// log:
 //
-//   - one connection, with PRAGMA locking_mode=exclusive before the journal_mode;
-//   - the build tag sqlite3_dotlk, with which the index is in the memory of the process.
+//   - Use a single connection, and set PRAGMA locking_mode=exclusive before journal_mode.
+//   - Build with the tag sqlite3_dotlk, which keeps the index in the memory of the process.
 //
-// A database that was left in this mode opens in these ways only.
+// A database that was left in WAL mode can be opened only in one of these two ways.
 package sqlite

@@ -11,29 +11,33 @@ import (
 	"github.com/claviger/claviger/enclave/files"
 )
 
-// file is one open file of a connection.
+// file is a file that one connection has open: a database, a journal or a temporary file. It implements vfs.File.
 type file struct {
 	*files.File
-	system *system
-	flags  vfs.OpenFlag
-	index  vfs.SharedMemory
+	adapter *vfsAdapter
+	flags   vfs.OpenFlag
+	index   vfs.SharedMemory
 
-	locks *locks
-	level vfs.LockLevel
-	seen  uint64 // commits without a journal that its connection knows of
-	joint *joint // the transaction of a Map that it belongs to for now, or nil
+	locks       *locks        // shared by all connections to the database; nil unless the file is a database
+	level       vfs.LockLevel // the lock that this connection holds
+	seenCommits uint64        // the value of locks.commits that this connection last saw
+	joint       *jointTx      // the Map transaction that the file currently takes part in, or nil
 
-	journal  *file // of a database: its open journal
-	database *file // of a journal
-	active   bool  // a journal that a crash would need
-	found    bool  // a journal that a crash or a failed commit left, not written to yet
-	owed     bool  // a journal whose database waits for its end to be durable
+	journal  *file // for a database, its open journal
+	database *file // for a journal, its database
 
-	still bool // a database that must not wait for the disk: what ends a journal that was found need not be durable
+	// The state of a journal.
+	neededForRecovery bool // recovery from a crash would need its contents
+	leftover          bool // a crash or a failed commit left it behind, and it has not been written since
+	syncDeferred      bool // the sync of its database is deferred until the journal ends; see Sync
 
-	batch  bool // between BeginAtomicWrite and its end
-	parts  []files.Part
-	amount int
+	// noSync is set on a database that must not wait for a commit of the file system; see useMemoryJournal. Meanwhile the
+	// only journal that can end is a leftover one, and that need not be durable.
+	noSync bool
+
+	inBatch    bool         // between BeginAtomicWrite and the commit or rollback of the batch
+	parts      []files.Part // the writes of the batch
+	batchBytes int          // their total size
 }
 
 var (
@@ -42,22 +46,23 @@ var (
 	_ vfs.FileSharedMemory     = (*file)(nil)
 )
 
-func newFile(s *system, f *files.File, flags vfs.OpenFlag) (*file, error) {
-	out := &file{File: f, system: s, flags: flags}
+func newFile(s *vfsAdapter, f *files.File, flags vfs.OpenFlag) (*file, error) {
+	out := &file{File: f, adapter: s, flags: flags}
 	if flags&vfs.OPEN_MAIN_DB != 0 {
 		var ok bool
-		if out.locks, ok = f.Shared(newLocks).(*locks); !ok {
+		out.locks, ok = f.Shared(newLocks).(*locks)
+		if !ok {
 			return nil, vfs.SystemError(errors.Join(errInTransaction, f.Close()), sqlite3.CANTOPEN)
 		}
 		out.index = sharedIndex(out.locks, flags)
-		out.locks.outdated(out) // it has nothing cached yet
+		out.locks.catchUp(out) // a new connection has no cached pages that could be outdated
 	}
-	s.opened(1)
+	s.addOpenFiles(1)
 	return out, nil
 }
 
-// SharedMemory returns where connections keep the index of a write-ahead log, or
-// nil; see the package's documentation.
+// SharedMemory returns the memory in which connections share the index of a write-ahead log, or nil. See the package
+// documentation.
 func (f *file) SharedMemory() vfs.SharedMemory { return f.index }
 
 func (f *file) Close() error {
@@ -67,123 +72,139 @@ func (f *file) Close() error {
 	_ = f.Unlock(vfs.LOCK_NONE)
 	if f.database != nil {
 		f.database.journal = nil
-		f.system.closed(f.Name(), f.found)
+		f.adapter.noteJournalClosed(f.Name(), f.leftover)
 	}
-	defer f.system.opened(-1)
-	return failure(f.File.Close(), sqlite3.IOERR_CLOSE)
+	defer f.adapter.addOpenFiles(-1)
+	return toSQLiteError(f.File.Close(), sqlite3.IOERR_CLOSE)
 }
 
 func (f *file) ReadAt(p []byte, off int64) (int, error) {
 	n, err := f.File.ReadAt(p, off)
-	if off == changeCounter && len(p) == 16 && err == nil && f.locks != nil && f.locks.outdated(f) {
-		p[0] ^= 0xff
+	readsChangeCounter := f.locks != nil && off == changeCounterOffset && len(p) == changeCounterSize
+	if err == nil && readsChangeCounter && f.locks.catchUp(f) {
+		p[0] ^= 0xff // make SQLite drop its page cache
 	}
 	if err == io.EOF {
 		return n, err
 	}
-	return n, failure(err, sqlite3.IOERR_READ)
+	return n, toSQLiteError(err, sqlite3.IOERR_READ)
 }
 
-// changeCounter is where SQLite looks, 16 bytes long, whether another connection
-// changed the database, so that what it has in its cache is old. The library is
-// built with two options (SQLITE_ENABLE_ATOMIC_WRITE beside
-// SQLITE_ENABLE_BATCH_ATOMIC_WRITE) with which a commit without a journal leaves
-// the counter as it was. So those commits are counted here, and a connection that
-// missed one reads a counter that it does not know.
-const changeCounter = 24
+// SQLite reads this range of the database header, which begins with the file change counter, to detect whether another
+// connection has changed the database and so outdated its page cache.
+//
+// The library is built with both SQLITE_ENABLE_ATOMIC_WRITE and SQLITE_ENABLE_BATCH_ATOMIC_WRITE. With that combination, a
+// commit without a journal does not update the counter. So locks.commits counts those commits instead, and ReadAt returns
+// an altered counter to a connection that has missed one.
+const (
+	changeCounterOffset = 24
+	changeCounterSize   = 16
+)
 
 func (f *file) WriteAt(p []byte, off int64) (int, error) {
-	f.active, f.found = true, false
-	if f.owed && off == 0 { // the journal's end, in the mode that keeps the file
-		return len(p), f.ended(f.Commit([]files.Part{{Data: p}}), sqlite3.IOERR_WRITE)
+	f.neededForRecovery = true
+	f.leftover = false
+	if f.syncDeferred && off == 0 {
+		// With journal_mode=persist, SQLite ends a journal by overwriting its header.
+		err := f.Commit([]files.Part{{Data: p}})
+		return len(p), f.noteJournalEnded(err, sqlite3.IOERR_WRITE)
 	}
-	if !f.batch {
+	if !f.inBatch {
 		n, err := f.File.WriteAt(p, off)
-		return n, failure(f.joint.spoiled(err), sqlite3.IOERR_WRITE)
+		return n, toSQLiteError(f.joint.recordWriteError(err), sqlite3.IOERR_WRITE)
 	}
-	if f.amount += len(p); f.amount > files.MaxAtomic {
-		return 0, sqlite3.IOERR_WRITE // SQLite writes a journal instead
+	f.batchBytes += len(p)
+	if f.batchBytes > files.MaxAtomic {
+		return 0, sqlite3.IOERR_WRITE // SQLite falls back to a journal
 	}
 	f.parts = append(f.parts, files.Part{Offset: off, Data: slices.Clone(p)})
 	return len(p), nil
 }
 
 func (f *file) Truncate(size int64) error {
-	if f.owed {
-		return f.ended(f.TruncateSync(size), sqlite3.IOERR_TRUNCATE)
+	if f.syncDeferred {
+		return f.noteJournalEnded(f.TruncateSync(size), sqlite3.IOERR_TRUNCATE)
 	}
-	return failure(f.joint.spoiled(f.File.Truncate(size)), sqlite3.IOERR_TRUNCATE)
+	return toSQLiteError(f.joint.recordWriteError(f.File.Truncate(size)), sqlite3.IOERR_TRUNCATE)
 }
 
-// ended notes that a journal came to its end, unless that failed.
-func (f *file) ended(err error, code sqlite3.ExtendedErrorCode) error {
+// noteJournalEnded records that the journal has ended durably, if err is nil. It returns err as an SQLite error.
+func (f *file) noteJournalEnded(err error, code sqlite3.ExtendedErrorCode) error {
 	if err == nil {
-		f.active, f.owed = false, false
+		f.neededForRecovery = false
+		f.syncDeferred = false
 	}
-	return failure(err, code)
+	return toSQLiteError(err, code)
 }
 
 func (f *file) Size() (int64, error) {
 	i, err := f.Stat()
 	if err != nil {
-		return 0, failure(err, sqlite3.IOERR_FSTAT)
+		return 0, toSQLiteError(err, sqlite3.IOERR_FSTAT)
 	}
 	return i.Size(), nil
 }
 
-// Sync makes everything durable. SQLite syncs a database, ends its journal, and
-// only then is the transaction committed. As changes reach the disk in order, the
-// end of the journal can take the database along: one transaction of the map, in
-// which the journal mostly is gone already. It happens only if it becomes durable, so
-// a commit that failed is rolled back. A journal that was found is not synced before
-// it is played back, and its end need not be durable: a crash would have it played
-// back once more.
+// Sync makes all changes to the file system durable, except where that can be deferred or is not needed.
+//
+// To commit, SQLite syncs the database and then ends the journal, by deleting it, truncating it or overwriting its header.
+// Only that last step commits the transaction. The file system makes changes durable in order, so Sync defers the
+// database's sync until the journal ends. Both then need a single transaction of the Map, and the journal's contents
+// usually never reach the Map. The journal ends only if that transaction succeeds, so SQLite rolls back a failed commit.
+//
+// A leftover journal is not synced before SQLite plays it back, and its end need not be durable either. After a crash, it
+// would simply be played back again.
 func (f *file) Sync(vfs.SyncFlag) error {
-	if f.found || f.still {
+	if f.leftover || f.noSync {
 		return nil
 	}
-	if j := f.journal; j != nil && j.found {
+	if j := f.journal; j != nil && j.leftover {
 		return nil
 	}
 	if f.locks != nil {
-		f.system.durable.Store(true)
+		f.adapter.syncSeen.Store(true)
 	}
-	if j := f.journal; j != nil && j.active {
-		j.owed = true
+	if j := f.journal; j != nil && j.neededForRecovery {
+		j.syncDeferred = true
 		return nil
 	}
-	f.active, f.owed = false, false
-	return failure(f.File.Sync(), sqlite3.IOERR_FSYNC)
+	f.neededForRecovery = false
+	f.syncDeferred = false
+	return toSQLiteError(f.File.Sync(), sqlite3.IOERR_FSYNC)
 }
 
-// SectorSize is what the file system changes as a whole.
+// SectorSize returns the size of the unit in which the file system stores a file's data.
 func (f *file) SectorSize() int { return 4096 }
 
-// DeviceCharacteristics tells SQLite that a crash leaves writes whole and in
-// order, and that it can commit without a journal.
+// DeviceCharacteristics reports to SQLite that writes are atomic and ordered across a crash, and that it can commit without
+// a journal.
 func (f *file) DeviceCharacteristics() vfs.DeviceCharacteristic {
 	return vfs.IOCAP_BATCH_ATOMIC | vfs.IOCAP_SEQUENTIAL | vfs.IOCAP_SAFE_APPEND |
 		vfs.IOCAP_POWERSAFE_OVERWRITE | vfs.IOCAP_SUBPAGE_READ
 }
 
-// BeginAtomicWrite, CommitAtomicWrite and RollbackAtomicWrite are how SQLite
-// commits a transaction of up to files.MaxAtomic bytes here.
+// BeginAtomicWrite starts a batch of writes, which CommitAtomicWrite or RollbackAtomicWrite ends. SQLite uses a batch to
+// commit a transaction of up to files.MaxAtomic bytes without a journal.
 func (f *file) BeginAtomicWrite() error {
-	f.batch, f.parts, f.amount = true, nil, 0
+	f.inBatch = true
+	f.parts = nil
+	f.batchBytes = 0
 	return nil
 }
 
 func (f *file) CommitAtomicWrite() error {
 	err := f.Commit(f.parts)
-	f.batch, f.parts = false, nil
+	f.inBatch = false
+	f.parts = nil
 	if err == nil && f.locks != nil {
-		f.locks.committed(f)
+		f.locks.countCommit(f)
 	}
-	return failure(err, sqlite3.IOERR_COMMIT_ATOMIC)
+	return toSQLiteError(err, sqlite3.IOERR_COMMIT_ATOMIC)
 }
 
 func (f *file) RollbackAtomicWrite() error {
-	f.batch, f.parts = false, nil
+	f.inBatch = false
+	f.parts = nil
 	return nil
 }
 

@@ -10,8 +10,8 @@ import (
 	"github.com/ncruces/go-sqlite3/vfs"
 )
 
-// sharedIndex keeps the index in the memory of this process. The library makes an
-// empty directory of its name, to keep other processes away.
+// sharedIndex keeps the index of a write-ahead log in the memory of this process. To lock out other processes, the library
+// creates an empty directory on the host, whose path it derives from l.index.
 func sharedIndex(l *locks, flags vfs.OpenFlag) vfs.SharedMemory {
 	return vfs.NewSharedMemory(l.index, flags)
 }

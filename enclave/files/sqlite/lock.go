@@ -8,33 +8,34 @@ import (
 	"github.com/ncruces/go-sqlite3/vfs"
 )
 
-// locks are SQLite's locks on one database, as https://sqlite.org/lockingv3.html
-// has them. All of its connections are in this process.
+// locks holds SQLite's locks on one database, as https://sqlite.org/lockingv3.html describes them. All connections to the
+// database are in this process.
 type locks struct {
 	mu       sync.Mutex
-	shared   int           // connections that read, the writer among them
-	reserved *file         // who of them will write
-	pending  *file         // who waits to be the only one, or is: no new readers
-	changed  chan struct{} // closed when somebody who waits should look again
-	commits  uint64        // without a journal, see changeCounter
-	index    string        // names the shared index of a write-ahead log
+	shared   int           // number of connections with a SHARED lock, including the writer
+	reserved *file         // the holder of the RESERVED lock, which intends to write
+	pending  *file         // the holder of the PENDING or EXCLUSIVE lock, which blocks new readers
+	changed  chan struct{} // closed to make waiters check their condition again
+	commits  uint64        // counts commits without a journal; see changeCounterOffset
+	index    string        // name of the shared index of a write-ahead log
 }
 
-// patience is how long a lock is waited for here. After it SQLite's busy handler
-// decides, which sleeps longer and longer and may miss its turn.
-const patience = 10 * time.Millisecond
+// lockWaitTimeout is how long waitUntil waits for a lock. After that, SQLite's busy handler takes over. It polls with growing
+// pauses, so it can miss a moment when the lock is free.
+const lockWaitTimeout = 10 * time.Millisecond
 
 func newLocks() any { return &locks{index: indexName()} }
 
-// wait returns whether free became true in time. It gives up at once when hopeless.
-func (l *locks) wait(free, hopeless func() bool) bool {
-	var late <-chan time.Time
-	for !free() {
-		if hopeless() {
+// waitUntil waits up to lockWaitTimeout for ready to return true, and reports whether it did. It stops early if giveUp
+// returns true. The caller holds l.mu, which waitUntil releases while it waits.
+func (l *locks) waitUntil(ready, giveUp func() bool) bool {
+	var timeout <-chan time.Time
+	for !ready() {
+		if giveUp() {
 			return false
 		}
-		if late == nil {
-			late = time.After(patience)
+		if timeout == nil {
+			timeout = time.After(lockWaitTimeout)
 		}
 		if l.changed == nil {
 			l.changed = make(chan struct{})
@@ -44,40 +45,40 @@ func (l *locks) wait(free, hopeless func() bool) bool {
 		select {
 		case <-changed:
 			l.mu.Lock()
-		case <-late:
+		case <-timeout:
 			l.mu.Lock()
-			return free()
+			return ready()
 		}
 	}
 	return true
 }
 
-func (l *locks) wake() {
+func (l *locks) wakeWaiters() {
 	if l.changed != nil {
 		close(l.changed)
 		l.changed = nil
 	}
 }
 
-// committed counts a commit of f, which knew of all before it.
-func (l *locks) committed(f *file) {
+// countCommit counts a commit by f. As the writer, f has seen all earlier commits.
+func (l *locks) countCommit(f *file) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.commits++
-	f.seen = l.commits
+	f.seenCommits = l.commits
 }
 
-// outdated reports whether f missed a commit, once for each.
-func (l *locks) outdated(f *file) bool {
+// catchUp marks all commits as seen by f, and reports whether f had missed any.
+func (l *locks) catchUp(f *file) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	old := f.seen != l.commits
-	f.seen = l.commits
-	return old
+	missed := f.seenCommits != l.commits
+	f.seenCommits = l.commits
+	return missed
 }
 
-// writes reports whether f is the one who writes.
-func (l *locks) writes(f *file) bool {
+// isWriter reports whether f holds the RESERVED lock or a higher one.
+func (l *locks) isWriter(f *file) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.reserved == f || l.pending == f
@@ -85,7 +86,7 @@ func (l *locks) writes(f *file) bool {
 
 func never() bool { return false }
 
-// Lock takes more than the connection has, or returns sqlite3.BUSY.
+// Lock raises the connection's lock to level, or returns sqlite3.BUSY.
 func (f *file) Lock(level vfs.LockLevel) error {
 	l := f.locks
 	if l == nil {
@@ -101,28 +102,29 @@ func (f *file) Lock(level vfs.LockLevel) error {
 	defer l.mu.Unlock()
 	switch level {
 	case vfs.LOCK_SHARED:
-		if !l.wait(func() bool { return l.pending == nil }, never) {
+		if !l.waitUntil(func() bool { return l.pending == nil }, never) {
 			return sqlite3.BUSY
 		}
 		l.shared++
 	case vfs.LOCK_RESERVED:
-		// Whoever waits to be alone waits for this connection too, which has to
-		// give way.
-		if !l.wait(func() bool { return l.reserved == nil || l.reserved == f.joint.holder() }, func() bool { return l.pending != nil }) {
+		available := func() bool { return l.reserved == nil || l.reserved == f.joint.lockHolder() }
+		// The holder of a PENDING lock waits for this connection's SHARED lock, so this connection must back off.
+		wouldDeadlock := func() bool { return l.pending != nil }
+		if !l.waitUntil(available, wouldDeadlock) {
 			return sqlite3.BUSY
 		}
 		l.reserved = f
 	default:
-		return f.lockAlone()
+		return f.lockExclusive()
 	}
 	f.level = level
 	return nil
 }
 
-// lockAlone keeps new readers out and waits for the others to finish. Even when
-// they do not in time, new ones stay out until Unlock.
-func (f *file) lockAlone() error {
-	if f.joint != nil { // readers see nothing of it before joint.Prepare
+// lockExclusive blocks new readers, and waits for the current ones to finish. Even if that times out, new readers stay
+// blocked until Unlock. The caller holds f.locks.mu.
+func (f *file) lockExclusive() error {
+	if f.joint != nil { // readers do not see a joint transaction's writes, so only jointTx.Prepare needs to block them
 		f.level = vfs.LOCK_EXCLUSIVE
 		return nil
 	}
@@ -131,16 +133,16 @@ func (f *file) lockAlone() error {
 		return sqlite3.BUSY
 	}
 	l.pending = f
-	l.wake()
+	l.wakeWaiters()
 	f.level = vfs.LOCK_PENDING
-	if !l.wait(func() bool { return l.shared == 1 }, never) {
+	if !l.waitUntil(func() bool { return l.shared == 1 }, never) {
 		return sqlite3.BUSY
 	}
 	f.level = vfs.LOCK_EXCLUSIVE
 	return nil
 }
 
-// Unlock goes back to reading, or to no lock.
+// Unlock lowers the connection's lock to level, which is SHARED or NONE.
 func (f *file) Unlock(level vfs.LockLevel) error {
 	l := f.locks
 	if l == nil || f.level <= level {
@@ -149,7 +151,7 @@ func (f *file) Unlock(level vfs.LockLevel) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.reserved == f {
-		l.reserved = f.joint.holder() // others write when the transaction has ended
+		l.reserved = f.joint.lockHolder() // a joint transaction keeps the lock until it ends
 	}
 	if l.pending == f {
 		l.pending = nil
@@ -158,11 +160,11 @@ func (f *file) Unlock(level vfs.LockLevel) error {
 		l.shared--
 	}
 	f.level = level
-	l.wake()
+	l.wakeWaiters()
 	return nil
 }
 
-// CheckReservedLock reports whether any connection will write.
+// CheckReservedLock reports whether any connection, or a joint transaction, holds the RESERVED lock.
 func (f *file) CheckReservedLock() (bool, error) {
 	if f.locks == nil {
 		return false, sqlite3.IOERR_CHECKRESERVEDLOCK

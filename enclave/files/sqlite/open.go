@@ -20,27 +20,26 @@ import (
 	"github.com/claviger/claviger/enclave/files"
 )
 
-// Options of Open. The zero value is fine.
+// Options configures Open. The zero value selects the defaults.
 type Options struct {
-	// Params are what SQLite and its driver take in a URI, such as _pragma and
-	// _txlock. With _pragma, name a busy_timeout among them: the driver's minute is
-	// a default without pragmas only.
+	// Params are URI parameters for SQLite and its driver, such as _pragma and _txlock. If you set _pragma, include a
+	// busy_timeout, because the driver applies its default of one minute only when no pragma is given.
 	Params url.Values
-	// Memory is the most bytes that one connection may use, 64 MiB if zero. An SGX
-	// enclave sets them aside when the connection opens, so limit the connections
-	// there too, with sql.DB.SetMaxOpenConns.
+	// Memory is the maximum number of bytes that one connection may use. Zero means 64 MiB. An SGX enclave reserves this
+	// memory when the connection opens, so also limit the number of connections there, with sql.DB.SetMaxOpenConns.
 	Memory int64
-	// Init is called with each new connection, to register functions, say.
+	// Init is called for each new connection, for example to register functions.
 	Init func(*sqlite3.Conn) error
 }
 
 const (
+	minMemory     = 1 << 20
 	defaultMemory = 64 << 20
 	maxMemory     = 4 << 30
 )
 
-// Open opens the database in the file name of fsys, made when it is first written
-// to. The caller closes the database before fsys.
+// Open opens the database that is stored in the named file of fsys, and creates it on first use. The caller must close the
+// database before it closes fsys.
 func Open(fsys *files.FS, name string, opts Options) (*sql.DB, error) {
 	if !fs.ValidPath(name) || name == "." {
 		return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrInvalid}
@@ -51,10 +50,11 @@ func Open(fsys *files.FS, name string, opts Options) (*sql.DB, error) {
 	if opts.Memory == 0 {
 		opts.Memory = defaultMemory
 	}
-	if opts.Memory < 1<<20 || opts.Memory > maxMemory {
+	if opts.Memory < minMemory || opts.Memory > maxMemory {
 		return nil, fmt.Errorf("sqlite: Memory must be between 1 MiB and 4 GiB, not %d bytes", opts.Memory)
 	}
-	c := &connector{name: "claviger-" + rand.Text(), system: &system{fs: fsys}, opts: opts}
+
+	c := &connector{name: "claviger-" + rand.Text(), adapter: &vfsAdapter{fs: fsys}, opts: opts}
 	params := url.Values{"vfs": {c.name}}
 	maps.Copy(params, opts.Params)
 	uri := url.URL{Scheme: "file", OmitHost: true, Path: "/" + name, RawQuery: params.Encode()}
@@ -63,16 +63,16 @@ func Open(fsys *files.FS, name string, opts Options) (*sql.DB, error) {
 		return nil, err
 	}
 	c.Connector = inner
-	vfs.Register(c.name, c.system)
+	vfs.Register(c.name, c.adapter)
 	return sql.OpenDB(c), nil
 }
 
-// connector makes connections, and ends the VFS with the database.
+// connector opens the connections of one sql.DB, and unregisters its VFS when the sql.DB is closed.
 type connector struct {
 	driverapi.Connector
-	name   string
-	system *system
-	opts   Options
+	name    string // under which the VFS is registered
+	adapter *vfsAdapter
+	opts    Options
 }
 
 func (c *connector) Connect(ctx context.Context) (driverapi.Conn, error) {
@@ -80,19 +80,19 @@ func (c *connector) Connect(ctx context.Context) (driverapi.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := c.prepare(conn.(driver.Conn).Raw()); err != nil {
+	if err := c.initConn(conn.(driver.Conn).Raw()); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
 	return conn, nil
 }
 
-// prepare gives the connection a cache that holds what can be committed without a
-// journal. SQLite's own has 2 MB.
-func (c *connector) prepare(conn *sqlite3.Conn) error {
-	own := slices.ContainsFunc(c.opts.Params["_pragma"], func(p string) bool {
+// initConn sets up a new connection. Unless the caller has set cache_size, it raises the page cache from SQLite's default of
+// 2 MB, so that the cache holds the largest transaction that can be committed without a journal. It then calls Options.Init.
+func (c *connector) initConn(conn *sqlite3.Conn) error {
+	hasCacheSize := slices.ContainsFunc(c.opts.Params["_pragma"], func(p string) bool {
 		return strings.Contains(strings.ToLower(p), "cache_size")
 	})
-	if !own {
+	if !hasCacheSize {
 		if err := conn.Exec("PRAGMA cache_size = -8000"); err != nil {
 			return err
 		}
@@ -104,6 +104,6 @@ func (c *connector) prepare(conn *sqlite3.Conn) error {
 }
 
 func (c *connector) Close() error {
-	c.system.whenUnused(func() { vfs.Unregister(c.name) })
+	c.adapter.whenUnused(func() { vfs.Unregister(c.name) })
 	return nil
 }

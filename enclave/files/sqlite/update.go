@@ -22,51 +22,59 @@ import (
 )
 
 var (
-	errInTransaction = errors.New("sqlite: the file system belongs to a transaction: open the database on the underlying file system, and change it with Update")
-	errNotOurs       = errors.New("sqlite: Update needs a database returned by Open")
-	errLog           = errors.New("sqlite: Update needs a database without a write-ahead log and without PRAGMA locking_mode=exclusive")
-	errReaders       = errors.New("sqlite: the transaction cannot commit while the database is being read: close all rows and transactions")
+	errInTransaction  = errors.New("sqlite: the file system belongs to a transaction: open the database on the underlying file system, and change it with Update")
+	errForeignDB      = errors.New("sqlite: Update needs a database returned by Open")
+	errWALOrExclusive = errors.New("sqlite: Update needs a database without a write-ahead log and without PRAGMA locking_mode=exclusive")
+	errReaders        = errors.New("sqlite: the transaction cannot commit while the database is being read: close all rows and transactions")
 )
 
-// readTime is how long a transaction waits for those who read when it is to happen, as the driver waits for locks.
-const readTime = time.Minute
+// readerWaitTimeout is how long a joint transaction waits for readers before it commits. It equals the driver's default
+// timeout for locks.
+const readerWaitTimeout = time.Minute
 
-// Update runs one transaction of a database as a part of a transaction of a persist.Map, such as the one that takes a letter:
+// Update runs fn in an SQL transaction that is part of tx, a transaction of a persist.Map. A typical tx is the one in which
+// a mailbox handler processes a message:
 //
 //	err := sqlite.Update(ctx, tx, db, func(q *sql.Tx) error {
 //		_, err := q.Exec("INSERT INTO orders(body) VALUES (?)", l.Body)
 //		return err
 //	})
 //
-// What fn does is committed together with tx, or not at all, also after a crash. If fn fails, the database is as before, and tx may go on. Only
-// when there is no room for the changes, tx fails too.
-// Several calls in one transaction see what those before have done. For all others the database changes when tx has happened. Until then
-// they can read, and writers wait.
+// The changes of fn take effect if and only if tx commits, also across a crash. If fn fails, the database is unchanged and
+// tx can continue. The exception is a write that fails for lack of space, which makes tx fail too.
 //
-// The file system of db has to know the map of tx: see files.FS.In, which also says how much one transaction changes.
+// Later calls in the same tx see the changes of earlier ones. Other connections see them once tx has committed. Until then,
+// other connections can read, but their writes wait.
+//
+// tx must belong to the Map that stores the file system of db, or to its ledger. See files.FS.In, which also states how much
+// one transaction can change.
 func Update(ctx context.Context, tx files.Transaction, db *sql.DB, fn func(q *sql.Tx) error) error {
 	conn, err := db.Conn(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
+
 	var s session
 	defer func() {
-		if errors.Is(conn.Raw(func(any) error { return s.end() }), sql.ErrConnDone) {
+		endErr := conn.Raw(func(any) error { return s.end() })
+		if errors.Is(endErr, sql.ErrConnDone) {
 			s.abandon()
 		}
 	}()
 	err = conn.Raw(func(c any) error {
 		raw, ok := c.(driver.Conn)
 		if !ok {
-			return errNotOurs
+			return errForeignDB
 		}
 		return s.begin(ctx, tx, raw.Raw())
 	})
 	if err != nil {
 		return err
 	}
-	q, err := conn.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelSerializable}) // it begins as a writer
+
+	// LevelSerializable makes the transaction take the write lock at once.
+	q, err := conn.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelSerializable})
 	if err != nil {
 		return err
 	}
@@ -77,35 +85,38 @@ func Update(ctx context.Context, tx files.Transaction, db *sql.DB, fn func(q *sq
 	return q.Commit()
 }
 
-// session is a connection whose databases belong to a transaction of a Map for a while.
+// session is a connection whose databases take part in a Map's transaction, for the duration of one call of Update.
 type session struct {
 	conn *sqlite3.Conn
-	dbs  []attached
+	dbs  []joinedDB
 }
 
-type attached struct {
-	file *file
-	own  *files.File // its file outside of the transaction
-	mode string      // sets its journal mode
-	look string      // reads its tables' definitions if they have changed
+// joinedDB is one database of a session, with what is needed to restore it when the session ends.
+type joinedDB struct {
+	file         *file
+	original     *files.File // the handle that file uses outside the transaction
+	restoreMode  string      // a statement that restores the journal mode
+	reloadSchema string      // a query that makes SQLite reload the schema if it has changed
 }
 
+// begin makes all file-backed databases of conn take part in tx.
 func (s *session) begin(ctx context.Context, tx files.Transaction, conn *sqlite3.Conn) error {
 	s.conn = conn
-	names, err := column(conn, "SELECT name FROM pragma_database_list WHERE file != ''")
+	names, err := queryFirstColumn(conn, "SELECT name FROM pragma_database_list WHERE file != ''")
 	if err != nil {
 		return err
 	}
 	for _, name := range names {
-		if err := s.add(ctx, tx, name); err != nil {
+		if err := s.joinDatabase(ctx, tx, name); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// add has one database take part. Its journal is kept in memory meanwhile: it serves to roll back, and a crash drops all changes anyway.
-func (s *session) add(ctx context.Context, tx files.Transaction, name string) error {
+// joinDatabase makes one database take part in tx, by replacing its file handle with one that belongs to tx. The journal is
+// kept in memory meanwhile. It is needed only for rollbacks, because a crash discards all of the transaction's changes anyway.
+func (s *session) joinDatabase(ctx context.Context, tx files.Transaction, name string) error {
 	quoted := `"` + strings.ReplaceAll(name, `"`, `""`) + `".`
 	pragma := "PRAGMA " + quoted
 	pointer, err := s.conn.FileControl(name, sqlite3.FCNTL_FILE_POINTER)
@@ -115,75 +126,96 @@ func (s *session) add(ctx context.Context, tx files.Transaction, name string) er
 	handle, _ := pointer.(vfs.File)
 	f, ok := vfsutil.UnwrapFile[*file](handle)
 	if !ok || f.locks == nil {
-		return errNotOurs
+		return errForeignDB
 	}
-	in, err := f.system.fs.In(tx)
+
+	txFS, err := f.adapter.fs.In(tx)
 	if err != nil {
 		return err
 	}
 	j, err := tx.Join(f.locks, func(*persist.Tx) (persist.Partner, error) {
-		return &joint{ctx: ctx, locks: f.locks, lock: new(file)}, nil
+		return &jointTx{ctx: ctx, locks: f.locks, placeholder: new(file)}, nil
 	})
 	if err != nil {
 		return err
 	}
-	mode, err := f.inMemory(s.conn, pragma)
+
+	mode, err := f.useMemoryJournal(s.conn, pragma)
 	if err != nil {
 		return err
 	}
-	s.dbs = append(s.dbs, attached{f, f.File, pragma + "journal_mode=" + mode, "SELECT 1 FROM " + quoted + "sqlite_schema LIMIT 1"})
-	within, err := in.OpenFile(f.Name(), os.O_RDWR, 0)
+	s.dbs = append(s.dbs, joinedDB{
+		file:         f,
+		original:     f.File,
+		restoreMode:  pragma + "journal_mode=" + mode,
+		reloadSchema: "SELECT 1 FROM " + quoted + "sqlite_schema LIMIT 1",
+	})
+
+	txFile, err := txFS.OpenFile(f.Name(), os.O_RDWR, 0)
 	if err != nil {
 		return fmt.Errorf("sqlite: %w", err)
 	}
-	f.File, f.joint = within, j.(*joint)
-	f.locks.forget(f)
+	f.File = txFile
+	f.joint = j.(*jointTx)
+	f.locks.invalidateCache(f)
 	return nil
 }
 
-// inMemory has a database keep its journal in memory, and returns the mode of before. The first PRAGMA reads the database, and so ends what a
-// crash has left of another transaction. Nothing of this may wait for a commit: the Map is busy.
-func (f *file) inMemory(conn *sqlite3.Conn, pragma string) (mode string, err error) {
-	f.system.hold(f, true)
-	defer f.system.hold(f, false)
+// useMemoryJournal makes the database keep its journal in memory, and returns the previous journal mode. pragma is the
+// beginning of a PRAGMA statement for this database.
+//
+// The first PRAGMA reads the database, which makes SQLite roll back any transaction that a crash has interrupted. None of
+// this may wait for a commit of the file system, because the caller's transaction occupies the Map.
+func (f *file) useMemoryJournal(conn *sqlite3.Conn, pragma string) (mode string, err error) {
+	f.adapter.setNoSync(f, true)
+	defer f.adapter.setNoSync(f, false)
 	for _, p := range []string{"schema_version", "locking_mode", "journal_mode"} {
-		was, err := column(conn, pragma+p)
+		values, err := queryFirstColumn(conn, pragma+p)
 		if err != nil {
 			return "", err
 		}
-		if mode = strings.Join(was, ""); mode == "exclusive" || mode == "wal" {
-			return "", errLog
+		mode = strings.Join(values, "") // after the loop, the value of journal_mode
+		if mode == "exclusive" || mode == "wal" {
+			return "", errWALOrExclusive
 		}
 	}
-	if now, err := column(conn, pragma+"journal_mode=memory"); err != nil || !slices.Contains(now, "memory") {
-		return "", errors.Join(errLog, err)
+
+	newMode, err := queryFirstColumn(conn, pragma+"journal_mode=memory")
+	if err != nil || !slices.Contains(newMode, "memory") {
+		return "", errors.Join(errWALOrExclusive, err)
 	}
 	return mode, nil
 }
 
-// end gives the connection back to its pool, which closes it after an error. Others know nothing of the transaction yet. So the connection
-// forgets its pages, and reads the tables' definitions while it can tell the old ones: a change that is undone and the next one have the same
-// number.
+// end restores the connection before it returns to the pool. After an error, the pool closes the connection instead.
+//
+// The Map's transaction has not committed yet, so the connection must not keep anything that it has seen in it. end drops
+// the page cache, and reloads the schema now, while the schema version on file still differs from the cached one. Later it
+// might not: if the transaction is rolled back, the next schema change gets the same version number.
 func (s *session) end() error {
 	if len(s.dbs) > 0 && !s.conn.GetAutocommit() {
-		// The context has ended, and with it package sql rolls back, but at some time of its own. It must not do so to the file that others use.
-		was := s.conn.SetInterrupt(context.Background())
+		// The context has ended. Package sql then rolls back, but asynchronously. Roll back now, so that this does not
+		// happen to the original file, which other connections use.
+		interrupt := s.conn.SetInterrupt(context.Background())
 		err := s.conn.Exec("ROLLBACK")
-		s.conn.SetInterrupt(was)
+		s.conn.SetInterrupt(interrupt)
 		if err != nil {
-			s.dbs[0].file.joint.spoiled(err)
+			s.dbs[0].file.joint.recordWriteError(err)
 		}
 	}
+
 	for _, db := range s.dbs {
 		if db.file.joint != nil {
-			_ = db.file.File.Close() // it ends with the transaction anyway
-			db.file.File, db.file.joint = db.own, nil
-			db.file.locks.forget(db.file)
+			_ = db.file.File.Close() // the handle stops working with the transaction anyway
+			db.file.File = db.original
+			db.file.joint = nil
+			db.file.locks.invalidateCache(db.file)
 		}
 	}
+
 	for _, db := range s.dbs {
-		for _, query := range []string{db.mode, db.look} {
-			if _, err := column(s.conn, query); err != nil {
+		for _, query := range []string{db.restoreMode, db.reloadSchema} {
+			if _, err := queryFirstColumn(s.conn, query); err != nil {
 				return errors.Join(driverapi.ErrBadConn, err)
 			}
 		}
@@ -191,15 +223,16 @@ func (s *session) end() error {
 	return nil
 }
 
-// abandon is end for a connection that package sql has closed because the context ended. That has closed the files of the transaction only.
+// abandon replaces end if package sql has closed the connection because the context ended. Closing the connection closed
+// only the transaction's file handles, so abandon closes the original ones.
 func (s *session) abandon() {
 	for _, db := range s.dbs {
-		_ = db.own.Close()
+		_ = db.original.Close()
 	}
 }
 
-// column returns the first column of a query's rows.
-func column(conn *sqlite3.Conn, query string) (out []string, err error) {
+// queryFirstColumn returns the first column of a query's rows.
+func queryFirstColumn(conn *sqlite3.Conn, query string) (out []string, err error) {
 	stmt, _, err := conn.Prepare(query)
 	if err != nil {
 		return nil, err
@@ -210,77 +243,85 @@ func column(conn *sqlite3.Conn, query string) (out []string, err error) {
 	return out, stmt.Close()
 }
 
-// forget has a connection read everything anew.
-func (l *locks) forget(f *file) {
+// invalidateCache makes the connection of f drop its page cache before its next transaction; see changeCounterOffset.
+func (l *locks) invalidateCache(f *file) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	f.seen = math.MaxUint64
+	f.seenCommits = math.MaxUint64
 }
 
-// joint is a transaction of a Map that changes a database. From its first change on until it ends, it has the lock of the one who writes.
-type joint struct {
-	ctx   context.Context
-	locks *locks
-	lock  *file // stands for it there
-	bad   error // of a write: SQLite could not undo the others for certain
+// jointTx is a joint transaction: a transaction of a Map that also changes a database. It implements persist.Partner, and
+// holds the database's RESERVED lock from its first change until it ends.
+type jointTx struct {
+	ctx         context.Context
+	locks       *locks
+	placeholder *file // represents the transaction as a lock holder in locks
+	writeErr    error // the error of a failed write, after which SQLite may not have undone the other writes
 }
 
-// spoiled notes the error of a write, so that the transaction does not happen, whatever the app makes of it.
-func (j *joint) spoiled(err error) error {
+// recordWriteError returns err. If err is not nil, it also makes Prepare fail, so that the transaction cannot commit even if
+// the app ignores the error. j may be nil.
+func (j *jointTx) recordWriteError(err error) error {
 	if j != nil && err != nil {
-		j.bad = err
+		j.writeErr = err
 	}
 	return err
 }
 
-// holder is who has the lock of the one who writes while no connection of the transaction needs it.
-func (j *joint) holder() *file {
+// lockHolder returns the placeholder that holds the RESERVED lock while none of the transaction's connections does. It
+// returns nil if j is nil.
+func (j *jointTx) lockHolder() *file {
 	if j == nil {
 		return nil
 	}
-	return j.lock
+	return j.placeholder
 }
 
-// Prepare implements persist.Partner. It keeps readers out: the pages that they go on to read would be of another state.
-func (j *joint) Prepare() error {
-	if j.bad != nil {
-		return fmt.Errorf("sqlite: a database was only partially written: %w", j.bad)
+// Prepare implements persist.Partner. It blocks new readers and waits for the current ones to finish. Otherwise a reader
+// could see pages from both before and after the commit.
+func (j *jointTx) Prepare() error {
+	if j.writeErr != nil {
+		return fmt.Errorf("sqlite: a database was only partially written: %w", j.writeErr)
 	}
 	l := j.locks
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.reserved != j.lock {
+	if l.reserved != j.placeholder {
 		return nil // nothing was written
 	}
-	ctx, cancel := context.WithTimeout(j.ctx, readTime)
+
+	ctx, cancel := context.WithTimeout(j.ctx, readerWaitTimeout)
 	defer cancel()
-	gone := func() bool { return ctx.Err() != nil }
-	for !l.wait(func() bool { return l.pending == nil || l.pending == j.lock }, gone) {
-		if gone() {
+	expired := func() bool { return ctx.Err() != nil }
+	pendingAvailable := func() bool { return l.pending == nil || l.pending == j.placeholder }
+	for !l.waitUntil(pendingAvailable, expired) {
+		if expired() {
 			return errReaders
 		}
 	}
-	l.pending = j.lock
-	l.wake()
-	for !l.wait(func() bool { return l.shared == 0 }, gone) {
-		if gone() {
+	l.pending = j.placeholder
+	l.wakeWaiters()
+
+	noReaders := func() bool { return l.shared == 0 }
+	for !l.waitUntil(noReaders, expired) {
+		if expired() {
 			return errReaders
 		}
 	}
 	return nil
 }
 
-// Done implements persist.Partner.
-func (j *joint) Done(error) {
+// Done implements persist.Partner. It releases the transaction's locks, and makes all connections drop their page caches.
+func (j *jointTx) Done(error) {
 	l := j.locks
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.reserved == j.lock {
+	if l.reserved == j.placeholder {
 		l.reserved = nil
 	}
-	if l.pending == j.lock {
+	if l.pending == j.placeholder {
 		l.pending = nil
 	}
 	l.commits++
-	l.wake()
+	l.wakeWaiters()
 }

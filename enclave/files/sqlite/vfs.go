@@ -18,77 +18,87 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// VFS returns the file system as SQLite's own interface has it, for programs that
-// open connections without [Open]: give it a name with vfs.Register, and open
-// "file:orders.db?vfs=NAME".
-func VFS(fsys *files.FS) vfs.VFS { return &system{fs: fsys} }
+// VFS returns fsys as an SQLite VFS, for programs that open connections without [Open]. Register it under a name with
+// vfs.Register, and then open "file:orders.db?vfs=NAME".
+func VFS(fsys *files.FS) vfs.VFS { return &vfsAdapter{fs: fsys} }
 
-type system struct {
-	fs      *files.FS
-	durable atomic.Bool // a database was synced: it does not run with synchronous=off
+// vfsAdapter implements SQLite's VFS interface on a files.FS.
+type vfsAdapter struct {
+	fs       *files.FS
+	syncSeen atomic.Bool // SQLite has synced a database, so it does not run with synchronous=off
 
-	mu    sync.Mutex
-	open  int              // files
-	end   func()           // called when no more are open, if set
-	still map[string]*file // databases that must not wait for the disk, by the names of their journals; see session
-	found map[string]bool  // journals that nobody has written to before they were closed
+	mu        sync.Mutex
+	openFiles int              // number of open files
+	onUnused  func()           // if set, it is called once no file is open
+	noSync    map[string]*file // databases with file.noSync set, by the names of their journals
+	leftover  map[string]bool  // names of leftover journals that were closed without being written
 }
 
-// closed notes whether a journal was only found, for who removes it next.
-func (s *system) closed(journal string, found bool) {
+// noteJournalClosed records whether a journal was a leftover one when it was closed. Delete needs to know that.
+func (s *vfsAdapter) noteJournalClosed(journal string, leftover bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.found == nil {
-		s.found = map[string]bool{}
+	if s.leftover == nil {
+		s.leftover = map[string]bool{}
 	}
-	if delete(s.found, journal); found {
-		s.found[journal] = true
+	delete(s.leftover, journal)
+	if leftover {
+		s.leftover[journal] = true
 	}
 }
 
-// hold notes that a database must not wait for the disk, or that it may again.
-func (s *system) hold(f *file, still bool) {
+// setNoSync sets or clears f.noSync, and records it for Delete under the name of the database's journal.
+func (s *vfsAdapter) setNoSync(f *file, noSync bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.still == nil {
-		s.still = map[string]*file{}
+	if s.noSync == nil {
+		s.noSync = map[string]*file{}
 	}
-	if f.still = still; still {
-		s.still[f.Name()+"-journal"] = f
+	f.noSync = noSync
+	if noSync {
+		s.noSync[f.Name()+"-journal"] = f
 	} else {
-		delete(s.still, f.Name()+"-journal")
+		delete(s.noSync, f.Name()+"-journal")
 	}
 }
 
-// waits reports whether the end of a journal has to be durable, for who removes it.
-func (s *system) waits(journal string) bool {
+// deleteMayWait reports whether the deletion of a journal may wait until it is durable. That is not the case for a leftover
+// journal, or if the database's writer has noSync set. It also clears the journal's entry in s.leftover.
+func (s *vfsAdapter) deleteMayWait(journal string) bool {
 	s.mu.Lock()
-	f, found := s.still[journal], s.found[journal]
-	delete(s.found, journal)
+	noSyncDB := s.noSync[journal]
+	leftover := s.leftover[journal]
+	delete(s.leftover, journal)
 	s.mu.Unlock()
-	return !found && (f == nil || !f.locks.writes(f))
+
+	if leftover {
+		return false
+	}
+	return noSyncDB == nil || !noSyncDB.locks.isWriter(noSyncDB)
 }
 
-// opened counts open files up or down.
-func (s *system) opened(n int) {
+// addOpenFiles adds n, which may be negative, to the number of open files. If none is open then, it calls onUnused.
+func (s *vfsAdapter) addOpenFiles(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.open += n; s.open == 0 && s.end != nil {
-		s.end()
-		s.end = nil
+	s.openFiles += n
+	if s.openFiles == 0 && s.onUnused != nil {
+		s.onUnused()
+		s.onUnused = nil
 	}
 }
 
-// whenUnused calls end once no file is open: connections in use outlive sql.DB.Close.
-func (s *system) whenUnused(end func()) {
+// whenUnused calls end as soon as no file is open. That can be later than sql.DB.Close, because connections that are in use
+// outlive it.
+func (s *vfsAdapter) whenUnused(end func()) {
 	s.mu.Lock()
-	s.end = end
+	s.onUnused = end
 	s.mu.Unlock()
-	s.opened(0)
+	s.addOpenFiles(0) // calls end if no file is open now
 }
 
-// FullPathname makes a path of io/fs from a name, whose root may be written or not.
-func (s *system) FullPathname(name string) (string, error) {
+// FullPathname converts a name, with or without a leading slash, to a path of io/fs.
+func (s *vfsAdapter) FullPathname(name string) (string, error) {
 	full := strings.TrimPrefix(path.Clean("/"+name), "/")
 	if full == "" || !fs.ValidPath(full) {
 		return "", sqlite3.CANTOPEN_FULLPATH
@@ -96,48 +106,53 @@ func (s *system) FullPathname(name string) (string, error) {
 	return full, nil
 }
 
-// OpenFilename is Open for a file that SQLite describes.
-func (s *system) OpenFilename(name *vfs.Filename, flags vfs.OpenFlag) (vfs.File, vfs.OpenFlag, error) {
+// OpenFilename is like Open. If the file is a database's journal, it also links the two, and detects a leftover journal.
+func (s *vfsAdapter) OpenFilename(name *vfs.Filename, flags vfs.OpenFlag) (vfs.File, vfs.OpenFlag, error) {
 	f, flags, err := s.Open(name.String(), flags)
-	if err == nil && flags&vfs.OPEN_MAIN_JOURNAL != 0 {
-		if db, ok := vfsutil.UnwrapFile[*file](name.DatabaseFile()); ok {
-			j := f.(*file)
-			j.database, db.journal = db, j
-			size, err := j.Size()
-			j.active = err != nil || size > 0
-			j.found = j.active
-		}
+	if err != nil || flags&vfs.OPEN_MAIN_JOURNAL == 0 {
+		return f, flags, err
 	}
-	return f, flags, err
+	db, ok := vfsutil.UnwrapFile[*file](name.DatabaseFile())
+	if !ok {
+		return f, flags, nil
+	}
+
+	journal := f.(*file)
+	journal.database = db
+	db.journal = journal
+	size, err := journal.Size()
+	journal.neededForRecovery = err != nil || size > 0
+	journal.leftover = journal.neededForRecovery
+	return f, flags, nil
 }
 
-// Open opens databases, their journals, and files without a name, which SQLite
-// uses for what does not fit into its cache.
-func (s *system) Open(name string, flags vfs.OpenFlag) (vfs.File, vfs.OpenFlag, error) {
+// Open opens a database or a journal. If name is empty, it opens a temporary file, which SQLite uses for data that does not
+// fit into its cache.
+func (s *vfsAdapter) Open(name string, flags vfs.OpenFlag) (vfs.File, vfs.OpenFlag, error) {
 	if name == "" {
 		f, err := s.fs.Temp()
 		if err != nil {
-			return nil, flags, failure(err, sqlite3.CANTOPEN)
+			return nil, flags, toSQLiteError(err, sqlite3.CANTOPEN)
 		}
 		out, err := newFile(s, f, flags)
 		return out, flags, err
 	}
-	how := os.O_RDWR
+	osFlags := os.O_RDWR
 	if flags&vfs.OPEN_READONLY != 0 {
-		how = os.O_RDONLY
+		osFlags = os.O_RDONLY
 	}
 	if flags&vfs.OPEN_CREATE != 0 {
-		how |= os.O_CREATE
+		osFlags |= os.O_CREATE
 	}
 	if flags&vfs.OPEN_EXCLUSIVE != 0 {
-		how |= os.O_EXCL
+		osFlags |= os.O_EXCL
 	}
-	f, err := s.fs.OpenFile(name, how, 0o600)
+	f, err := s.fs.OpenFile(name, osFlags, 0o600)
 	if err != nil {
 		if errors.Is(err, syscall.EISDIR) {
 			return nil, flags, vfs.SystemError(err, sqlite3.CANTOPEN_ISDIR)
 		}
-		return nil, flags, failure(err, sqlite3.CANTOPEN)
+		return nil, flags, toSQLiteError(err, sqlite3.CANTOPEN)
 	}
 	if flags&vfs.OPEN_DELETEONCLOSE != 0 {
 		if err := s.fs.Remove(name); err != nil {
@@ -148,30 +163,32 @@ func (s *system) Open(name string, flags vfs.OpenFlag) (vfs.File, vfs.OpenFlag, 
 	return out, flags, err
 }
 
-// Delete removes a journal. That is the moment of a commit, so it is durable, also
-// where SQLite would leave that to chance, or has not happened.
-func (s *system) Delete(name string, sync bool) error {
+// Delete removes a journal. That is the commit point of a transaction, so the removal either becomes durable or does not
+// happen. This holds even if SQLite does not ask for a sync, unless it runs with synchronous=off. deleteMayWait names the other
+// exceptions.
+func (s *vfsAdapter) Delete(name string, sync bool) error {
 	remove := s.fs.Remove
-	if s.waits(name) && (sync || s.durable.Load()) {
+	if s.deleteMayWait(name) && (sync || s.syncSeen.Load()) {
 		remove = s.fs.RemoveSync
 	}
 	err := remove(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return sqlite3.IOERR_DELETE_NOENT
 	}
-	return failure(err, sqlite3.IOERR_DELETE)
+	return toSQLiteError(err, sqlite3.IOERR_DELETE)
 }
 
-func (s *system) Access(name string, _ vfs.AccessFlag) (bool, error) {
+func (s *vfsAdapter) Access(name string, _ vfs.AccessFlag) (bool, error) {
 	_, err := s.fs.Stat(name)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return false, nil
 	}
-	return err == nil, failure(err, sqlite3.IOERR_ACCESS)
+	return err == nil, toSQLiteError(err, sqlite3.IOERR_ACCESS)
 }
 
-// failure gives an error the code that SQLite's callers look for.
-func failure[T interface{ ~uint8 | ~uint16 }](err error, code T) error {
+// toSQLiteError attaches an SQLite result code to err, or returns nil if err is nil. For persist.ErrTooLarge it uses
+// SQLITE_FULL instead of code, because that is what SQLite's callers check for.
+func toSQLiteError[T interface{ ~uint8 | ~uint16 }](err error, code T) error {
 	if errors.Is(err, persist.ErrTooLarge) {
 		return vfs.SystemError(err, sqlite3.FULL)
 	}
