@@ -19,16 +19,20 @@ const (
 	openerLabel     = "claviger/mail/answers/v2"
 )
 
-// ReturnAddress seals answers to one letter, now or much later. It refuses to print itself.
+// maxStoredKeySize bounds the key in an encoded ReturnAddress or Answers.
+const maxStoredKeySize = 4 << 10
+
+// ReturnAddress encrypts answers to the sender of one letter, immediately or much later. It is redacted when formatted.
 type ReturnAddress struct {
 	redacted
 	suite     Suite
 	to        *Recipient
 	secret    []byte
-	signature []byte // of the letter, until it is verified
+	signature []byte // the letter's signature, which OpenLetter verifies
 }
 
-// Bytes encodes the address, to be kept until there is an answer. It is secret: who has it can answer in the receiver's name.
+// Bytes encodes the address, so that it can be stored until there is an answer. The result is secret: anyone who has it can
+// answer in the name of the letter's receiver.
 func (r *ReturnAddress) Bytes() []byte {
 	return framing.Fields(returnLabel, []byte{byte(r.suite)}, r.to.Bytes(), r.secret)
 }
@@ -36,19 +40,23 @@ func (r *ReturnAddress) Bytes() []byte {
 // ParseReturnAddress decodes what Bytes returns.
 func ParseReturnAddress(raw []byte) (*ReturnAddress, error) {
 	in := bytes.NewReader(raw)
-	fields, err := readFields(in, returnLabel, 1, 4<<10, exportSize)
-	if err != nil || in.Len() != 0 || len(fields[0]) != 1 || len(fields[2]) != exportSize {
+	fields, err := readFields(in, returnLabel, 1, maxStoredKeySize, exportSize)
+	if err != nil || in.Len() != 0 {
 		return nil, fmt.Errorf("%w: not a return address", ErrFormat)
 	}
-	to, err := ParseRecipientOf(Suite(fields[0][0]), fields[1])
+	suite, publicKey, secret := fields[0], fields[1], fields[2]
+	if len(suite) != 1 || len(secret) != exportSize {
+		return nil, fmt.Errorf("%w: not a return address", ErrFormat)
+	}
+	to, err := ParseRecipientOf(Suite(suite[0]), publicKey)
 	if err != nil {
 		return nil, err
 	}
-	return &ReturnAddress{suite: to.Suite(), to: to, secret: fields[2]}, nil
+	return &ReturnAddress{suite: to.Suite(), to: to, secret: secret}, nil
 }
 
-// Write begins an answer of any length. Answers to one letter are numbered from 1, and opened in that order. The envelope is
-// plain, as that of a letter; a nil padding is PowersOfTwo.
+// Write begins an answer of any length. The answers to one letter are numbered from 1, and must be opened in that order.
+// As in a letter, the envelope is authenticated but not encrypted. A nil padding means PowersOfTwo.
 func (r *ReturnAddress) Write(out io.Writer, envelope []byte, number uint64, padding Padding) (io.WriteCloser, error) {
 	if r == nil || r.to == nil {
 		return nil, ErrKey
@@ -63,15 +71,15 @@ func (r *ReturnAddress) Write(out io.Writer, envelope []byte, number uint64, pad
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrKey, err)
 	}
-	keys, err := exportAll(sender)
+	keys, err := exportSecrets(sender)
 	if err != nil {
 		return nil, err
 	}
 	head := framing.Fields(answerHeadLabel, binary.BigEndian.AppendUint64(nil, number))
-	return begin(out, answerVersion, r.suite, envelope, enc, keys.payload, head, padding)
+	return beginMessage(out, answerVersion, r.suite, envelope, enc, keys.payload, head, padding)
 }
 
-// Seal returns a whole answer.
+// Seal returns a complete answer with the given body.
 func (r *ReturnAddress) Seal(envelope []byte, number uint64, body []byte) ([]byte, error) {
 	return r.sealPadded(envelope, number, body, nil)
 }
@@ -91,20 +99,21 @@ func (r *ReturnAddress) sealPadded(envelope []byte, number uint64, body []byte, 
 	return out.Bytes(), nil
 }
 
+// answerInfo returns the HPKE info of an answer. It includes the secret that binds the answer to its letter.
 func answerInfo(s Suite, secret, envelope []byte) []byte {
 	return framing.Fields(answerLabel, []byte{byte(s)}, secret, envelope)
 }
 
-// Answers opens the answers to one letter, in their order. Only who could open the letter can have written them. It refuses
-// to print itself, and is for one goroutine.
+// Answers opens the answers to one letter, in order. Only a party that could open the letter can have written them. Answers
+// is redacted when formatted, and is not safe for concurrent use.
 type Answers struct {
 	redacted
 	key    hpke.PrivateKey
 	secret []byte
-	next   uint64
+	next   uint64 // number of the next expected answer
 }
 
-// Answer is one that Answers opened. Its contents are read as those of a Letter.
+// Answer is an answer that Answers has opened. Read its contents in the same way as those of a Letter.
 type Answer struct {
 	Envelope []byte
 	Number   uint64
@@ -114,16 +123,19 @@ type Answer struct {
 // Read implements io.Reader.
 func (a *Answer) Read(p []byte) (int, error) { return a.chunks.Read(p) }
 
-// Body reads the contents to their end, up to limit bytes.
+// Body reads the contents to their end. It returns ErrTooLarge if there are more than limit bytes.
 func (a *Answer) Body(limit int64) ([]byte, error) { return readAll(a.chunks, limit) }
 
-// Open opens the next answer. One of another number is an OrderError. An answer counts as soon as it is open: who is
-// interrupted while reading it opens it again with what Bytes returned before.
+// Open opens the next answer. It returns an OrderError if the answer has any other number.
+//
+// An answer counts as received as soon as it is open. To be able to open it again after an interrupted read, save the
+// result of Bytes before calling Open.
 func (a *Answers) Open(in io.Reader) (*Answer, error) {
 	if a == nil || a.key == nil {
 		return nil, ErrKey
 	}
-	_, envelope, keys, err := readAgreement(in, answerVersion, a.key, func(s Suite, envelope []byte) []byte { return answerInfo(s, a.secret, envelope) })
+	info := func(s Suite, envelope []byte) []byte { return answerInfo(s, a.secret, envelope) }
+	_, envelope, keys, err := readAgreement(in, answerVersion, a.key, info)
 	if err != nil {
 		return nil, err
 	}
@@ -149,7 +161,7 @@ func (a *Answers) Open(in io.Reader) (*Answer, error) {
 	return &Answer{Envelope: envelope, Number: number, chunks: chunks}, nil
 }
 
-// Bytes encodes the opener, for a caller that may be started again before the answer comes. It is secret.
+// Bytes encodes a, for a caller that may be restarted before the answer arrives. The result is secret.
 func (a *Answers) Bytes() ([]byte, error) {
 	if a == nil || a.key == nil {
 		return nil, ErrKey
@@ -158,26 +170,35 @@ func (a *Answers) Bytes() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return framing.Fields(openerLabel, []byte{byte(suiteOf(a.key.KEM()))}, private, a.secret, binary.BigEndian.AppendUint64(nil, a.next)), nil
+	suite := []byte{byte(suiteOf(a.key.KEM()))}
+	next := binary.BigEndian.AppendUint64(nil, a.next)
+	return framing.Fields(openerLabel, suite, private, a.secret, next), nil
 }
 
 // ParseAnswers decodes what Bytes returns.
 func ParseAnswers(raw []byte) (*Answers, error) {
 	in := bytes.NewReader(raw)
-	fields, err := readFields(in, openerLabel, 1, 4<<10, exportSize, 8)
-	if err != nil || in.Len() != 0 || len(fields[0]) != 1 || len(fields[2]) != exportSize || len(fields[3]) != 8 {
+	fields, err := readFields(in, openerLabel, 1, maxStoredKeySize, exportSize, 8)
+	if err != nil || in.Len() != 0 {
 		return nil, fmt.Errorf("%w: invalid response opener", ErrFormat)
 	}
-	k, ok := kinds[Suite(fields[0][0])]
+	suite, private, secret, next := fields[0], fields[1], fields[2], fields[3]
+	if len(suite) != 1 || len(secret) != exportSize || len(next) != 8 {
+		return nil, fmt.Errorf("%w: invalid response opener", ErrFormat)
+	}
+	params, ok := knownSuites[Suite(suite[0])]
 	if !ok {
 		return nil, fmt.Errorf("%w: invalid response opener", ErrFormat)
 	}
-	key, err := k.kem.NewPrivateKey(fields[1])
+	key, err := params.kem.NewPrivateKey(private)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrKey, err)
 	}
-	a := &Answers{key: key, secret: fields[2], next: binary.BigEndian.Uint64(fields[3])}
-	if again, err := a.Bytes(); err != nil || !bytes.Equal(again, raw) { // a private key has several forms
+	a := &Answers{key: key, secret: secret, next: binary.BigEndian.Uint64(next)}
+
+	// A private key can have several encodings. Accept only the one that Bytes produces.
+	canonical, err := a.Bytes()
+	if err != nil || !bytes.Equal(canonical, raw) {
 		return nil, fmt.Errorf("%w: invalid response opener", ErrFormat)
 	}
 	return a, nil

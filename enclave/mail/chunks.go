@@ -8,10 +8,11 @@ import (
 	"github.com/claviger/claviger/enclave/internal/stream"
 )
 
-// ErrCut: a letter ends too early. What was read of it is genuine, and not all.
+// ErrCut means that a message is truncated. The part that was read is authentic, but incomplete.
 var ErrCut = errors.New("mail: the message is truncated")
 
-// newWriter writes the sealed part of a letter: a padded stream. No key seals more than one letter.
+// newWriter returns a writer for the encrypted part of a message, which is a padded stream of chunks. Each key must encrypt
+// only one message.
 func newWriter(out io.Writer, key []byte, padding Padding) (*stream.Writer, error) {
 	if padding == nil {
 		padding = PowersOfTwo{}
@@ -20,12 +21,14 @@ func newWriter(out io.Writer, key []byte, padding Padding) (*stream.Writer, erro
 	return stream.NewPaddedWriter(out, box, padding.Size), err
 }
 
+// newReader returns a reader for a stream that newWriter has written.
 func newReader(in io.Reader, key []byte) (*stream.Reader, error) {
 	box, err := stream.NewBox(key)
-	return stream.NewReader(in, box, true, explain), err
+	return stream.NewReader(in, box, true, translateStreamError), err
 }
 
-func explain(err error) error {
+// translateStreamError maps the errors of package stream to those of this package.
+func translateStreamError(err error) error {
 	switch {
 	case errors.Is(err, stream.ErrCut):
 		return ErrCut

@@ -19,7 +19,7 @@ func TestDeriveIsHKDF(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := derive(secret, salt, info); !bytes.Equal(got, want) {
+		if got := deriveKeys(secret, salt, info); !bytes.Equal(got, want) {
 			t.Fatalf("%x, want %x", got, want)
 		}
 	})

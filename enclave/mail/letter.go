@@ -16,34 +16,37 @@ import (
 )
 
 const (
-	// MaxEnvelope is the largest envelope in bytes.
+	// MaxEnvelope is the maximum size of an envelope, in bytes.
 	MaxEnvelope = 4 << 10
-	// MaxTopic is the longest topic in bytes; the shortest has one.
+	// MaxTopic is the maximum length of a topic, in bytes. A topic must not be empty.
 	MaxTopic = 255
 
-	letterVersion = 3 // 2 is that of a Line's messages
+	letterVersion = 3 // version 2 is lineVersion
 	letterLabel   = "claviger/mail/letter/v2"
 	headLabel     = "claviger/mail/head/v2"
-	payloadName   = "claviger/mail/payload/v2"
-	binderName    = "claviger/mail/binder/v2"
-	answerName    = "claviger/mail/answer-secret/v2"
+
+	// HPKE exporter contexts; see exportedSecrets.
+	payloadName = "claviger/mail/payload/v2"
+	binderName  = "claviger/mail/binder/v2"
+	answerName  = "claviger/mail/answer-secret/v2"
 )
 
-// LetterID tells one letter from another. It is random.
+// LetterID is the random identifier of a letter.
 type LetterID [16]byte
 
 // String returns the id in hexadecimal.
 func (id LetterID) String() string { return hex.EncodeToString(id[:]) }
 
-// Heading says where a letter belongs. All but the envelope is sealed. See NewHeading.
+// Heading holds a letter's routing and ordering information. Everything except the envelope is encrypted. See NewHeading.
 type Heading struct {
-	// Envelope is up to MaxEnvelope bytes that everybody on the way can read, such as for routing, and nobody can change.
+	// Envelope is up to MaxEnvelope bytes of authenticated plaintext, for example for routing. Anyone on the way can read
+	// it, but cannot change it.
 	Envelope []byte
-	// Topic is a text of the app's. The letters that one sender writes on one topic have an order.
+	// Topic is a name that the app chooses. The letters of one sender on one topic are ordered.
 	Topic string
-	// Sequence counts them from 1.
+	// Sequence is the letter's position in that order, starting at 1.
 	Sequence uint64
-	// ID is this letter's, and Previous the one of the letter before it on the topic; zero for the first.
+	// ID identifies this letter. Previous is the ID of the preceding letter on the topic, or zero for the first letter.
 	ID, Previous LetterID
 }
 
@@ -54,26 +57,31 @@ func NewHeading(topic string) Heading {
 	return h
 }
 
-// Next returns the heading of the letter after h, with the same envelope. A sender keeps the last heading of each topic.
+// Next returns the heading of the letter after h, with the same envelope. A sender must keep the last heading of each topic.
 func (h Heading) Next() Heading {
 	next := NewHeading(h.Topic)
-	next.Envelope, next.Sequence, next.Previous = h.Envelope, h.Sequence+1, h.ID
+	next.Envelope = h.Envelope
+	next.Sequence = h.Sequence + 1
+	next.Previous = h.ID
 	return next
 }
 
-func (h *Heading) check() error {
+func (h *Heading) validate() error {
+	isFirst := h.Sequence == 1
+	hasPrevious := h.Previous != LetterID{}
 	switch {
 	case len(h.Envelope) > MaxEnvelope:
 		return fmt.Errorf("%w: an envelope can have at most %d bytes, not %d", ErrTooLarge, MaxEnvelope, len(h.Envelope))
 	case len(h.Topic) == 0 || len(h.Topic) > MaxTopic || !utf8.ValidString(h.Topic):
 		return fmt.Errorf("%w: a topic must have 1 to %d bytes of UTF-8", ErrFormat, MaxTopic)
-	case h.Sequence == 0 || h.ID == LetterID{} || (h.Sequence == 1) != (h.Previous == LetterID{}):
+	case h.Sequence == 0 || h.ID == LetterID{} || isFirst == hasPrevious:
 		return fmt.Errorf("%w: the heading was not made by NewHeading and Next", ErrFormat)
 	}
 	return nil
 }
 
-// LetterWriter takes the contents of a letter. Without Close the letter is cut off, which its receiver notices.
+// LetterWriter encrypts the contents of a letter. If Close is not called, the letter is truncated, and its receiver detects
+// that.
 type LetterWriter struct {
 	redacted
 	chunks  *stream.Writer
@@ -83,23 +91,24 @@ type LetterWriter struct {
 // Write implements io.Writer.
 func (w *LetterWriter) Write(p []byte) (int, error) { return w.chunks.Write(p) }
 
-// Close ends the letter. It does not close what the letter is written to.
+// Close ends the letter. It does not close the underlying writer.
 func (w *LetterWriter) Close() error { return w.chunks.Close() }
 
-// Answers returns what opens the answers to this letter.
+// Answers returns the opener for the answers to this letter.
 func (w *LetterWriter) Answers() *Answers { return w.answers }
 
-// Write begins a letter of any length, written to out while its contents are given. info says what it is for and may be nil;
-// the receiver must know it. A nil padding is PowersOfTwo.
+// Write begins a letter of any length. The letter is streamed to out as its contents are written to the LetterWriter. info
+// names the letter's purpose and may be nil. The receiver must use the same info. A nil padding means PowersOfTwo.
 func (s *Sender) Write(out io.Writer, to *Recipient, info []byte, h Heading, padding Padding) (*LetterWriter, error) {
 	suite := to.Suite()
 	if suite == 0 || s == nil || s.key == nil {
 		return nil, ErrKey
 	}
-	if err := h.check(); err != nil {
+	if err := h.validate(); err != nil {
 		return nil, err
 	}
-	replyKey, err := kinds[suite].kem.GenerateKey()
+
+	replyKey, err := knownSuites[suite].kem.GenerateKey()
 	if err != nil {
 		return nil, fmt.Errorf("mail: generating a response key: %w", err)
 	}
@@ -107,24 +116,32 @@ func (s *Sender) Write(out io.Writer, to *Recipient, info []byte, h Heading, pad
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrKey, err)
 	}
-	keys, err := exportAll(sender)
+	keys, err := exportSecrets(sender)
 	if err != nil {
 		return nil, err
 	}
-	signature, err := s.sign(signed(suite, to.Bytes(), keys.binder))
+	signature, err := s.sign(signingInput(suite, to.Bytes(), keys.binder))
 	if err != nil {
 		return nil, fmt.Errorf("mail: signing a message: %w", err)
 	}
-	head := framing.Fields(headLabel, h.ID[:], h.Previous[:], binary.BigEndian.AppendUint64(nil, h.Sequence), []byte(h.Topic),
-		[]byte(s.public.raw), signature, replyKey.PublicKey().Bytes())
-	chunks, err := begin(out, letterVersion, suite, h.Envelope, enc, keys.payload, head, padding)
+
+	head := framing.Fields(headLabel,
+		h.ID[:],
+		h.Previous[:],
+		binary.BigEndian.AppendUint64(nil, h.Sequence),
+		[]byte(h.Topic),
+		[]byte(s.public.raw),
+		signature,
+		replyKey.PublicKey().Bytes(),
+	)
+	chunks, err := beginMessage(out, letterVersion, suite, h.Envelope, enc, keys.payload, head, padding)
 	if err != nil {
 		return nil, err
 	}
 	return &LetterWriter{chunks: chunks, answers: &Answers{key: replyKey, secret: keys.answer, next: 1}}, nil
 }
 
-// Seal returns a whole letter with a body, and what opens its answers.
+// Seal returns a complete letter with the given body, and the opener for its answers.
 func (s *Sender) Seal(to *Recipient, info []byte, h Heading, body []byte) (letter []byte, answers *Answers, err error) {
 	var out bytes.Buffer
 	w, err := s.Write(&out, to, info, h, nil)
@@ -140,8 +157,9 @@ func (s *Sender) Seal(to *Recipient, info []byte, h Heading, body []byte) (lette
 	return out.Bytes(), w.answers, nil
 }
 
-// begin writes what is in front of the chunks, and the head into them.
-func begin(out io.Writer, version byte, s Suite, envelope, enc, key, head []byte, padding Padding) (*stream.Writer, error) {
+// beginMessage starts a letter or an answer. It writes the plaintext header and the encapsulated key enc to out. It then
+// starts the stream of chunks, encrypted with key, and writes head to it.
+func beginMessage(out io.Writer, version byte, s Suite, envelope, enc, key, head []byte, padding Padding) (*stream.Writer, error) {
 	front := binary.BigEndian.AppendUint16([]byte{version, byte(s)}, uint16(len(envelope)))
 	front = append(append(front, envelope...), enc...)
 	chunks, err := newWriter(out, key, padding)
@@ -155,41 +173,53 @@ func begin(out io.Writer, version byte, s Suite, envelope, enc, key, head []byte
 	return chunks, err
 }
 
-// secrets are what a key agreement gives: a key for the chunks, what the sender signs, and what answers are bound with.
-type secrets struct {
+// exportedSecrets are the secrets that both sides export from the HPKE context of a message.
+type exportedSecrets struct {
 	redacted
-	payload, binder, answer []byte
+	payload []byte // the key that encrypts the chunks
+	binder  []byte // the value that the sender signs
+	answer  []byte // binds answers to the letter
 }
 
-func exportAll(c interface {
+// exporter is an *hpke.Sender or an *hpke.Recipient.
+type exporter interface {
 	Export(name string, size int) ([]byte, error)
-}) (s secrets, err error) {
-	for _, want := range []struct {
-		to   *[]byte
+}
+
+func exportSecrets(c exporter) (s exportedSecrets, err error) {
+	exports := []struct {
+		dst  *[]byte
 		name string
-	}{{&s.payload, payloadName}, {&s.binder, binderName}, {&s.answer, answerName}} {
-		if *want.to, err = c.Export(want.name, exportSize); err != nil {
+	}{
+		{&s.payload, payloadName},
+		{&s.binder, binderName},
+		{&s.answer, answerName},
+	}
+	for _, e := range exports {
+		*e.dst, err = c.Export(e.name, exportSize)
+		if err != nil {
 			return s, fmt.Errorf("mail: exporting a secret: %w", err)
 		}
 	}
 	return s, nil
 }
 
-// Letter is one whose sender was verified. Its contents are read from it: what Read returns is genuine, and io.EOF means that
-// nothing is missing. Do not act on contents before that. Whether it is the next letter is for an Order to say.
+// Letter is an opened letter whose sender has been verified. Read its contents from it. Every byte that Read returns is
+// authentic, but only io.EOF proves that the contents are complete, so do not act on them earlier. Use an Order to check
+// that it is the sender's next letter.
 type Letter struct {
 	redacted
 	Heading
 	Sender SenderKey
 
-	chunks *stream.Reader
-	back   ReturnAddress
+	chunks     *stream.Reader
+	returnAddr ReturnAddress
 }
 
 // Read implements io.Reader.
 func (l *Letter) Read(p []byte) (int, error) { return l.chunks.Read(p) }
 
-// Body reads the contents to their end, up to limit bytes.
+// Body reads the contents to their end. It returns ErrTooLarge if there are more than limit bytes.
 func (l *Letter) Body(limit int64) ([]byte, error) { return readAll(l.chunks, limit) }
 
 func readAll(r io.Reader, limit int64) ([]byte, error) {
@@ -204,73 +234,82 @@ func readAll(r io.Reader, limit int64) ([]byte, error) {
 	return body, nil
 }
 
-// ReturnAddress returns where answers to the letter go.
-func (l *Letter) ReturnAddress() *ReturnAddress { return &l.back }
+// ReturnAddress returns the address for answers to the letter.
+func (l *Letter) ReturnAddress() *ReturnAddress { return &l.returnAddr }
 
-// ReadEnvelope reads the envelope of a letter or an answer, for whoever carries it. Only opening it proves that it is genuine.
+// ReadEnvelope reads the envelope of a letter or an answer without a key, for example in a proxy. The envelope is not
+// authenticated until the message is opened.
 func ReadEnvelope(in io.Reader) (Suite, []byte, error) {
-	_, s, envelope, err := readFront(in)
+	_, s, envelope, err := readPlainHeader(in)
 	return s, envelope, err
 }
 
-func readFront(in io.Reader) (version byte, s Suite, envelope []byte, err error) {
-	var front [4]byte
-	if _, err := io.ReadFull(in, front[:]); err != nil {
-		return 0, 0, nil, unreadable(err)
+// readPlainHeader reads the unencrypted beginning of a letter or an answer, up to the end of the envelope.
+func readPlainHeader(in io.Reader) (version byte, s Suite, envelope []byte, err error) {
+	var header [4]byte
+	if _, err := io.ReadFull(in, header[:]); err != nil {
+		return 0, 0, nil, headerReadError(err)
 	}
-	version, s = front[0], Suite(front[1])
-	size := binary.BigEndian.Uint16(front[2:])
-	if _, ok := kinds[s]; !ok || (version != letterVersion && version != answerVersion) || size > MaxEnvelope {
+	version = header[0]
+	s = Suite(header[1])
+	size := binary.BigEndian.Uint16(header[2:])
+	_, knownSuite := knownSuites[s]
+	knownVersion := version == letterVersion || version == answerVersion
+	if !knownSuite || !knownVersion || size > MaxEnvelope {
 		return 0, 0, nil, ErrFormat
 	}
 	envelope = make([]byte, size)
 	if _, err := io.ReadFull(in, envelope); err != nil {
-		return 0, 0, nil, unreadable(err)
+		return 0, 0, nil, headerReadError(err)
 	}
 	return version, s, envelope, nil
 }
 
-// unreadable tells bytes that end too early from a reader that fails.
-func unreadable(err error) error {
+// headerReadError returns ErrFormat if the input ended too early, and otherwise wraps the reader's error.
+func headerReadError(err error) error {
 	if err == io.EOF || err == io.ErrUnexpectedEOF {
 		return ErrFormat
 	}
 	return fmt.Errorf("mail: reading a message: %w", err)
 }
 
-// readAgreement reads what is in front of the chunks, for a key, and returns what the sender's key agreement gives.
-func readAgreement(in io.Reader, want byte, key hpke.PrivateKey, info func(s Suite, envelope []byte) []byte) (s Suite, envelope []byte, _ secrets, _ error) {
-	version, s, envelope, err := readFront(in)
+// infoFunc returns the HPKE info of a message with the given suite and envelope.
+type infoFunc func(s Suite, envelope []byte) []byte
+
+// readAgreement reads everything before the chunks of a message, whose version must be want. It completes the key agreement
+// with key, and returns the exported secrets.
+func readAgreement(in io.Reader, want byte, key hpke.PrivateKey, info infoFunc) (s Suite, envelope []byte, _ exportedSecrets, _ error) {
+	version, s, envelope, err := readPlainHeader(in)
 	if err != nil {
-		return 0, nil, secrets{}, err
+		return 0, nil, exportedSecrets{}, err
 	}
 	if version != want {
-		return 0, nil, secrets{}, ErrFormat
+		return 0, nil, exportedSecrets{}, ErrFormat
 	}
 	if s != suiteOf(key.KEM()) {
-		return 0, nil, secrets{}, fmt.Errorf("%w: it is encrypted to a key of type %v", ErrOpen, s)
+		return 0, nil, exportedSecrets{}, fmt.Errorf("%w: it is encrypted to a key of type %v", ErrOpen, s)
 	}
-	enc := make([]byte, kinds[s].encoded)
+	enc := make([]byte, knownSuites[s].encapsulatedSize)
 	if _, err := io.ReadFull(in, enc); err != nil {
-		return 0, nil, secrets{}, unreadable(err)
+		return 0, nil, exportedSecrets{}, headerReadError(err)
 	}
 	receiver, err := hpke.NewRecipient(enc, key, kdf(), hpke.ExportOnly(), info(s, envelope))
 	if err != nil {
-		return 0, nil, secrets{}, ErrOpen
+		return 0, nil, exportedSecrets{}, ErrOpen
 	}
-	keys, err := exportAll(receiver)
+	keys, err := exportSecrets(receiver)
 	return s, envelope, keys, err
 }
 
-// letterInfo returns what the key agreement of a letter is for.
-func letterInfo(info []byte) func(s Suite, envelope []byte) []byte {
+// letterInfo returns the infoFunc for letters with the caller's info.
+func letterInfo(info []byte) infoFunc {
 	return func(s Suite, envelope []byte) []byte {
 		return framing.Fields(letterLabel, []byte{byte(s)}, info, envelope)
 	}
 }
 
-// OpenLetter opens a letter sealed with the same info, and verifies who wrote it. It reads no more than the first chunk of in;
-// the rest is read with the letter.
+// OpenLetter opens a letter that was sealed with the same info, and verifies its sender's signature. It reads at most the
+// first chunk from in. The rest is read through the returned Letter.
 func (i *Identity) OpenLetter(in io.Reader, info []byte) (*Letter, error) {
 	if i == nil || i.key == nil {
 		return nil, ErrKey
@@ -283,44 +322,52 @@ func (i *Identity) OpenLetter(in io.Reader, info []byte) (*Letter, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &Letter{chunks: chunks, back: ReturnAddress{suite: suite, secret: keys.answer}}
-	if err := l.readHead(kinds[suite].public); err != nil {
+	l := &Letter{chunks: chunks, returnAddr: ReturnAddress{suite: suite, secret: keys.answer}}
+	if err := l.readHead(knownSuites[suite].publicKeySize); err != nil {
 		return nil, err
 	}
 	l.Envelope = envelope
-	if !l.Sender.verify(signed(suite, i.key.PublicKey().Bytes(), keys.binder), l.back.signature) {
+	message := signingInput(suite, i.key.PublicKey().Bytes(), keys.binder)
+	if !l.Sender.verify(message, l.returnAddr.signature) {
 		return nil, fmt.Errorf("%w: its signature does not verify", ErrSender)
 	}
 	return l, nil
 }
 
-// readHead reads the fields in front of the contents.
-func (l *Letter) readHead(replyKey int) error {
-	fields, err := readFields(l.chunks, headLabel, len(LetterID{}), len(LetterID{}), 8, MaxTopic, p256Size, signatureSize, replyKey)
+// readHead reads the encrypted fields that precede the contents, in the order in which Sender.Write writes them.
+func (l *Letter) readHead(answerKeySize int) error {
+	const idSize = len(LetterID{})
+	fields, err := readFields(l.chunks, headLabel, idSize, idSize, 8, MaxTopic, p256PublicKeySize, signatureSize, answerKeySize)
 	if err != nil {
 		return err
 	}
-	if len(fields[0]) != len(LetterID{}) || len(fields[1]) != len(LetterID{}) || len(fields[2]) != 8 {
+	if len(fields[0]) != idSize || len(fields[1]) != idSize || len(fields[2]) != 8 {
 		return ErrFormat
 	}
-	l.ID, l.Previous = LetterID(fields[0]), LetterID(fields[1])
-	l.Sequence, l.Topic = binary.BigEndian.Uint64(fields[2]), string(fields[3])
-	if l.check() != nil {
+
+	l.ID = LetterID(fields[0])
+	l.Previous = LetterID(fields[1])
+	l.Sequence = binary.BigEndian.Uint64(fields[2])
+	l.Topic = string(fields[3])
+	if l.validate() != nil {
 		return ErrFormat
 	}
-	if l.Sender, err = ParseSenderKey(fields[4]); err != nil {
+
+	l.Sender, err = ParseSenderKey(fields[4])
+	if err != nil {
 		return ErrFormat
 	}
-	l.back.signature = fields[5]
-	if l.back.to, err = ParseRecipientOf(l.back.suite, fields[6]); err != nil {
+	l.returnAddr.signature = fields[5]
+	l.returnAddr.to, err = ParseRecipientOf(l.returnAddr.suite, fields[6])
+	if err != nil {
 		return ErrFormat
 	}
 	return nil
 }
 
-// readFields reads what is in front of contents, or a key that was kept.
-func readFields(in io.Reader, label string, most ...int) ([][]byte, error) {
-	fields, err := framing.ReadFields(in, label, most...)
+// readFields reads a label and one framed field for each of maxSizes. It returns ErrFormat for malformed input.
+func readFields(in io.Reader, label string, maxSizes ...int) ([][]byte, error) {
+	fields, err := framing.ReadFields(in, label, maxSizes...)
 	if framing.IsMalformed(err) {
 		return nil, ErrFormat
 	}

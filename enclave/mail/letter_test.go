@@ -198,7 +198,7 @@ func TestLettersCannotBeForgedOrForwarded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	stolen := l.back.signature
+	stolen := l.returnAddr.signature
 	for name, key := range map[string]crypto.Signer{
 		"with a signature of a letter to somebody else": fixedSigner{from.key.Public(), stolen},
 		"with a signature of nobody":                    fixedSigner{from.key.Public(), make([]byte, signatureSize)},
@@ -257,7 +257,7 @@ func TestAnswersHaveAnOrder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l2.back.secret = make([]byte, exportSize)
+	l2.returnAddr.secret = make([]byte, exportSize)
 	forged := must[[]byte](t)(l2.ReturnAddress().Seal(nil, 1, []byte("forged")))
 	if _, err := otherAnswers.Open(bytes.NewReader(forged)); !errors.Is(err, ErrOpen) {
 		t.Errorf("a forged answer: %v", err)

@@ -12,32 +12,35 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// A key agreement costs more than all else about a small message. A Line makes one for many: each message then has a key of
-// its own, derived from the secret that both sides export, and what was encapsulated stands in front of it. So who opens a
-// message needs no memory of others, and who remembers saves the work.
+// For a small message, the key agreement costs more than everything else together. A Line therefore uses one agreement for
+// many messages. Each message has its own key, which is derived from the secret that both sides export from the agreement.
+// Each message also carries the agreement's encapsulated key. So a receiver can open any message without state, and can cache
+// the agreement to save work.
 const (
-	version2 = 2
-	saltSize = 32
+	lineVersion = 2
+	saltSize    = 32
 
-	agreementLabel = "claviger/mail/agreement/v2"
-	agreementName  = "claviger/mail/agreement-secret/v2"
-	requestLabel2  = "claviger/mail/request/v2"
-	replyLabel2    = "claviger/mail/reply/v2"
+	agreementLabel   = "claviger/mail/agreement/v2"
+	agreementName    = "claviger/mail/agreement-secret/v2"
+	lineRequestLabel = "claviger/mail/request/v2"
+	lineReplyLabel   = "claviger/mail/reply/v2"
 
-	// LineTime is how long an enclave remembers the agreements of a Line, by which replies stay secret when its key leaks
-	// later. Callers should begin another Line as often.
+	// LineTime is how long an enclave caches the key agreements of a Line. Once they are dropped, the replies stay secret
+	// even if the enclave's key leaks. Callers should start a new Line at the same interval.
 	LineTime = time.Minute
-	// remembered is how many agreements an enclave remembers in each direction.
-	remembered = 4096
+	// maxCachedAgreements is the number of agreements that an enclave caches for each direction.
+	maxCachedAgreements = 4096
 )
 
-// agreement is a secret for messages in one direction, and what its recipient derives it from.
+// agreement is a key agreement for messages in one direction: the shared secret, and the encapsulated key from which the
+// recipient derives it.
 type agreement struct {
 	redacted
 	enc, secret [keySize]byte
 }
 
-func agree(to hpke.PublicKey) (*agreement, error) {
+// newAgreement makes the sender's side of an agreement with the given public key.
+func newAgreement(to hpke.PublicKey) (*agreement, error) {
 	enc, sender, err := hpke.NewSender(to, kdf(), aead(), []byte(agreementLabel))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrKey, err)
@@ -49,8 +52,8 @@ func agree(to hpke.PublicKey) (*agreement, error) {
 	return &agreement{enc: [keySize]byte(enc), secret: [keySize]byte(secret)}, nil
 }
 
-// recall is what the recipient of an agreement has of it.
-func recall(key hpke.PrivateKey, enc [keySize]byte) (*agreement, error) {
+// decapsulateAgreement makes the recipient's side of the agreement with the encapsulated key enc.
+func decapsulateAgreement(key hpke.PrivateKey, enc [keySize]byte) (*agreement, error) {
 	receiver, err := hpke.NewRecipient(enc[:], key, kdf(), aead(), []byte(agreementLabel))
 	if err != nil {
 		return nil, ErrOpen
@@ -62,125 +65,135 @@ func recall(key hpke.PrivateKey, enc [keySize]byte) (*agreement, error) {
 	return &agreement{enc: enc, secret: [keySize]byte(secret)}, nil
 }
 
-// keys derives a message's key, and a mark by which its reply is bound to it.
-func (a *agreement) keys(salt, info []byte) (key, mark []byte) {
-	both := derive(a.secret[:], salt, info)
+// messageKeys derives the encryption key of one message, and the secret that binds a reply to that message.
+func (a *agreement) messageKeys(salt, info []byte) (key, replyBinder []byte) {
+	both := deriveKeys(a.secret[:], salt, info)
 	return both[:keySize], both[keySize:]
 }
 
-// seal returns version ‖ encapsulated key ‖ salt ‖ ciphertext of a plaintext that is padded with a key.
-func (a *agreement) seal(info, aad, padKey, plaintext []byte) (sealed, mark []byte, err error) {
-	const front = 1 + keySize + saltSize
-	if sealed, err = padBehind(front, padKey, plaintext); err != nil {
+// seal pads plaintext together with replyKey (see pad) and encrypts it. It returns version ‖ encapsulated key ‖ salt ‖
+// ciphertext.
+func (a *agreement) seal(info, aad, replyKey, plaintext []byte) (sealed, replyBinder []byte, err error) {
+	const headerSize = 1 + keySize + saltSize
+	sealed, err = padWithHeadroom(headerSize, replyKey, plaintext)
+	if err != nil {
 		return nil, nil, err
 	}
-	sealed[0] = version2
+	sealed[0] = lineVersion
 	copy(sealed[1:], a.enc[:])
-	salt := sealed[1+keySize : front]
+	salt := sealed[1+keySize : headerSize]
 	_, _ = rand.Read(salt) // never fails
-	key, mark := a.keys(salt, info)
+	key, replyBinder := a.messageKeys(salt, info)
 	box, err := chacha20poly1305.New(key)
 	if err != nil {
 		return nil, nil, err
 	}
-	// In place. The key is for this message alone.
-	return box.Seal(sealed[:front], make([]byte, chacha20poly1305.NonceSize), sealed[front:], aad), mark, nil
+	// Encrypt in place. A zero nonce is safe, because the key is used for this message only.
+	nonce := make([]byte, chacha20poly1305.NonceSize)
+	return box.Seal(sealed[:headerSize], nonce, sealed[headerSize:], aad), replyBinder, nil
 }
 
-func (a *agreement) open(info, aad, sealed []byte) (padded, mark []byte, err error) {
-	salt, ct := sealed[1+keySize:1+keySize+saltSize], sealed[1+keySize+saltSize:]
-	key, mark := a.keys(salt, info)
+// open decrypts what seal has returned, and leaves the padding in place. encapsulatedKeyOf must have accepted sealed.
+func (a *agreement) open(info, aad, sealed []byte) (padded, replyBinder []byte, err error) {
+	const headerSize = 1 + keySize + saltSize
+	salt := sealed[1+keySize : headerSize]
+	key, replyBinder := a.messageKeys(salt, info)
 	box, err := chacha20poly1305.New(key)
 	if err != nil {
 		return nil, nil, err
 	}
-	if padded, err = box.Open(nil, make([]byte, chacha20poly1305.NonceSize), ct, aad); err != nil {
+	nonce := make([]byte, chacha20poly1305.NonceSize)
+	padded, err = box.Open(nil, nonce, sealed[headerSize:], aad)
+	if err != nil {
 		return nil, nil, ErrOpen
 	}
-	return padded, mark, nil
+	return padded, replyBinder, nil
 }
 
-// encOf returns what a message of version 2 has in front.
-func encOf(sealed []byte) (enc [keySize]byte, err error) {
+// encapsulatedKeyOf checks the size and the version of a Line's message, and returns its encapsulated key.
+func encapsulatedKeyOf(sealed []byte) (enc [keySize]byte, err error) {
 	if len(sealed) > MaxSealed+saltSize {
 		return enc, ErrTooLarge
 	}
-	if len(sealed) < 1+keySize+saltSize+minBucket+tagSize || sealed[0] != version2 {
+	if len(sealed) < 1+keySize+saltSize+minBucket+tagSize || sealed[0] != lineVersion {
 		return enc, ErrFormat
 	}
 	return [keySize]byte(sealed[1:]), nil
 }
 
-// memory is what an enclave remembers of Lines.
-type memory struct{ requests, replies agreements }
+// lineCache holds the agreements that an enclave has cached for the Lines of its callers.
+type lineCache struct{ requests, replies agreementCache }
 
-// agreements remembers some for LineTime.
-type agreements struct {
+// agreementCache keeps up to maxCachedAgreements agreements, each for LineTime.
+type agreementCache struct {
 	redacted
 	mu    sync.Mutex
-	known map[[keySize]byte]timed
+	known map[[keySize]byte]cachedAgreement
 }
 
-type timed struct {
+type cachedAgreement struct {
 	*agreement
-	until time.Time
+	expires time.Time
 }
 
-// get returns the agreement under a key, made by f if there is none.
-func (s *agreements) get(key [keySize]byte, f func() (*agreement, error)) (*agreement, error) {
+// getOrCreate returns the cached agreement for key. If there is none, or it has expired, it calls create and caches the
+// result.
+func (s *agreementCache) getOrCreate(key [keySize]byte, create func() (*agreement, error)) (*agreement, error) {
 	s.mu.Lock()
 	found, ok := s.known[key]
 	s.mu.Unlock()
-	if ok && time.Now().Before(found.until) {
+	if ok && time.Now().Before(found.expires) {
 		return found.agreement, nil
 	}
-	a, err := f()
+
+	a, err := create()
 	if err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.known == nil {
-		s.known = map[[keySize]byte]timed{}
+		s.known = map[[keySize]byte]cachedAgreement{}
 	}
 	if len(s.known) == 0 {
-		time.AfterFunc(LineTime, s.forget)
+		time.AfterFunc(LineTime, s.dropExpired)
 	}
-	for other := range s.known { // any, if there are too many
-		if len(s.known) < remembered {
+	for other := range s.known { // if the cache is full, evict an arbitrary entry
+		if len(s.known) < maxCachedAgreements {
 			break
 		}
 		delete(s.known, other)
 	}
-	s.known[key] = timed{a, time.Now().Add(LineTime)}
+	s.known[key] = cachedAgreement{a, time.Now().Add(LineTime)}
 	return a, nil
 }
 
-// forget drops what is old, and looks again as long as something is left.
-func (s *agreements) forget() {
+// dropExpired deletes the expired agreements, and schedules itself again if any agreements remain.
+func (s *agreementCache) dropExpired() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for key, a := range s.known {
-		if !time.Now().Before(a.until) {
+		if !time.Now().Before(a.expires) {
 			delete(s.known, key)
 		}
 	}
 	if len(s.known) > 0 {
-		time.AfterFunc(LineTime, s.forget)
+		time.AfterFunc(LineTime, s.dropExpired)
 	}
 }
 
-// Line seals requests to one recipient as SealRequest does, with one key agreement for all. Whoever carries them can tell
-// that they are of one Line. It is safe for concurrent use, refuses to print itself, and should not be used for longer than
-// LineTime.
+// Line seals requests to one recipient like SealRequest, but uses one key agreement for all of them. An observer can see
+// that the requests belong to the same Line. A Line should not be used for longer than LineTime. It is safe for concurrent
+// use, and is redacted when formatted.
 type Line struct {
 	redacted
 	to      *agreement
 	key     hpke.PrivateKey // for replies
-	replies agreements
+	replies agreementCache
 }
 
-// NewLine makes the key agreement.
+// NewLine makes the key agreement with the recipient, whose suite must be X25519.
 func NewLine(to *Recipient) (*Line, error) {
 	if to.Suite() != X25519 {
 		return nil, ErrKey
@@ -189,7 +202,7 @@ func NewLine(to *Recipient) (*Line, error) {
 	if err != nil {
 		return nil, fmt.Errorf("mail: making a reply key: %w", err)
 	}
-	a, err := agree(to.key)
+	a, err := newAgreement(to.key)
 	if err != nil {
 		return nil, err
 	}
@@ -201,24 +214,24 @@ func (l *Line) SealRequest(info, aad, plaintext []byte) (sealed []byte, reply *R
 	if l == nil || l.to == nil {
 		return nil, nil, ErrKey
 	}
-	sealed, mark, err := l.to.seal(framing.Fields(requestLabel2, info), aad, l.key.PublicKey().Bytes(), plaintext)
+	sealed, replyBinder, err := l.to.seal(framing.Fields(lineRequestLabel, info), aad, l.key.PublicKey().Bytes(), plaintext)
 	if err != nil {
 		return nil, nil, err
 	}
-	return sealed, &ReplyOpener{key: l.key, line: l, info: framing.Fields(replyLabel2, mark, info)}, nil
+	return sealed, &ReplyOpener{key: l.key, line: l, info: framing.Fields(lineReplyLabel, replyBinder, info)}, nil
 }
 
-// openLine opens a request of a Line.
+// openLine opens a request that was sent on a Line.
 func (i *Identity) openLine(info, aad, sealed []byte) (plaintext []byte, reply *ReplySealer, err error) {
-	enc, err := encOf(sealed)
+	enc, err := encapsulatedKeyOf(sealed)
 	if err != nil {
 		return nil, nil, err
 	}
-	a, err := i.lines.requests.get(enc, func() (*agreement, error) { return recall(i.key, enc) })
+	a, err := i.lines.requests.getOrCreate(enc, func() (*agreement, error) { return decapsulateAgreement(i.key, enc) })
 	if err != nil {
 		return nil, nil, err
 	}
-	padded, mark, err := a.open(framing.Fields(requestLabel2, info), aad, sealed)
+	padded, replyBinder, err := a.open(framing.Fields(lineRequestLabel, info), aad, sealed)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -230,12 +243,13 @@ func (i *Identity) openLine(info, aad, sealed []byte) (plaintext []byte, reply *
 	if err != nil {
 		return nil, nil, ErrFormat
 	}
-	return plaintext, &ReplySealer{to: to, from: i, info: framing.Fields(replyLabel2, mark, info)}, nil
+	return plaintext, &ReplySealer{to: to, from: i, info: framing.Fields(lineReplyLabel, replyBinder, info)}, nil
 }
 
-// sealLine seals a reply to a request of a Line.
+// sealLine seals the reply to a request that was sent on a Line.
 func (r *ReplySealer) sealLine(aad, plaintext []byte) ([]byte, error) {
-	a, err := r.from.lines.replies.get([keySize]byte(r.to.Bytes()), func() (*agreement, error) { return agree(r.to) })
+	replyKey := [keySize]byte(r.to.Bytes())
+	a, err := r.from.lines.replies.getOrCreate(replyKey, func() (*agreement, error) { return newAgreement(r.to) })
 	if err != nil {
 		return nil, err
 	}
@@ -243,12 +257,13 @@ func (r *ReplySealer) sealLine(aad, plaintext []byte) ([]byte, error) {
 	return sealed, err
 }
 
+// openLine decrypts the reply to a request that was sent on a Line, and leaves the padding in place.
 func (r *ReplyOpener) openLine(aad, sealed []byte) ([]byte, error) {
-	enc, err := encOf(sealed)
+	enc, err := encapsulatedKeyOf(sealed)
 	if err != nil {
 		return nil, err
 	}
-	a, err := r.line.replies.get(enc, func() (*agreement, error) { return recall(r.key, enc) })
+	a, err := r.line.replies.getOrCreate(enc, func() (*agreement, error) { return decapsulateAgreement(r.key, enc) })
 	if err != nil {
 		return nil, err
 	}

@@ -60,14 +60,14 @@ func TestLine(t *testing.T) {
 		t.Errorf("%d and %d agreements for one Line", r, s)
 	}
 	// Another enclave with the same key, or the same after a restart, needs no memory of the Line.
-	twin := &Identity{key: id.key, lines: new(memory)}
+	twin := &Identity{key: id.key, lines: new(lineCache)}
 	exchange(t, twin, l, "elsewhere")
 	largest := strings.Repeat("x", MaxPlaintext-4)
 	exchange(t, id, l, largest)
 	if _, _, err := l.SealRequest(nil, nil, make([]byte, MaxPlaintext+1)); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("an oversized plaintext: %v", err)
 	}
-	if _, _, err := id.OpenRequest(nil, nil, append([]byte{version2}, make([]byte, MaxSealed+saltSize)...)); !errors.Is(err, ErrTooLarge) {
+	if _, _, err := id.OpenRequest(nil, nil, append([]byte{lineVersion}, make([]byte, MaxSealed+saltSize)...)); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("an oversized message: %v", err)
 	}
 	for i, err := range []error{
@@ -144,7 +144,7 @@ func TestLinesKeepMessagesApart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, info := range map[string][]byte{"nothing": nil, "a zero mark": framing.Fields(replyLabel2, make([]byte, keySize), info)} {
+	for name, info := range map[string][]byte{"nothing": nil, "a zero mark": framing.Fields(lineReplyLabel, make([]byte, keySize), info)} {
 		forged, err := (&ReplySealer{to: to, from: mallory, info: info}).Seal(aad, []byte("forged"))
 		if err != nil {
 			t.Fatal(err)
@@ -162,15 +162,15 @@ func TestRepliesOutliveTheKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		id := identity(t)
 		request, reply, _ := exchange(t, id, line(t, id), "body")
-		thief := &Identity{key: id.key, lines: new(memory)}
+		thief := &Identity{key: id.key, lines: new(lineCache)}
 		if body, _, err := thief.OpenRequest(info, aad, request); err != nil || string(body) != "body" {
 			t.Fatalf("the attack does not begin: %q, %v", body, err)
 		}
-		enc, err := encOf(reply)
+		enc, err := encapsulatedKeyOf(reply)
 		if err != nil {
 			t.Fatal(err)
 		}
-		a, err := recall(thief.key, enc)
+		a, err := decapsulateAgreement(thief.key, enc)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -191,13 +191,13 @@ func TestRepliesOutliveTheKey(t *testing.T) {
 
 func TestAgreementsAreBounded(t *testing.T) {
 	t.Parallel()
-	var s agreements
-	for i := range remembered + 100 {
-		if _, err := s.get([keySize]byte{byte(i), byte(i >> 8)}, func() (*agreement, error) { return new(agreement), nil }); err != nil {
+	var s agreementCache
+	for i := range maxCachedAgreements + 100 {
+		if _, err := s.getOrCreate([keySize]byte{byte(i), byte(i >> 8)}, func() (*agreement, error) { return new(agreement), nil }); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if len(s.known) != remembered {
+	if len(s.known) != maxCachedAgreements {
 		t.Errorf("%d are remembered", len(s.known))
 	}
 }

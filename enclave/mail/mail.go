@@ -15,24 +15,25 @@ import (
 
 // Errors of this package; match them with errors.Is.
 var (
-	// ErrKey: a public or private key is missing, or not one of the kind that is needed here.
+	// ErrKey means that a public or private key is missing, or is of the wrong type.
 	ErrKey = errors.New("mail: invalid key")
-	// ErrFormat: the bytes are not a message of a version known here.
+	// ErrFormat means that the bytes are not a message of a known format version.
 	ErrFormat = errors.New("mail: not an encrypted message of this format version")
-	// ErrOpen: the message does not open with this key, info and aad. It gives no
-	// further reason, as that would tell an attacker which of them was right.
+	// ErrOpen means that the message cannot be decrypted with this key, info and aad. It gives no further reason, because
+	// that would tell an attacker which of them was right.
 	ErrOpen = errors.New("mail: the message cannot be decrypted")
-	// ErrTooLarge: the plaintext or the sealed message exceeds its limit.
+	// ErrTooLarge means that the plaintext or the sealed message exceeds its limit.
 	ErrTooLarge = errors.New("mail: message too large")
 )
 
 const (
-	// MaxPlaintext is the largest plaintext in bytes.
+	// MaxPlaintext is the maximum size of the plaintext of a request or a reply, in bytes.
 	MaxPlaintext = maxBucket - prefixSize
-	// MaxSealed is the largest sealed message in bytes; one of a Line may have saltSize more.
+	// MaxSealed is the maximum size of a sealed request or reply, in bytes. A Line's messages may be longer by their
+	// 32-byte salt.
 	MaxSealed = 1 + encSize + maxBucket + tagSize
 
-	// version1 also names the suite below; another suite gets another byte.
+	// version1 also identifies the cipher suite below. Another suite would get another version byte.
 	version1 = 1
 
 	keySize    = 32
@@ -52,7 +53,7 @@ func kem() hpke.KEM   { return hpke.DHKEM(ecdh.X25519()) }
 func kdf() hpke.KDF   { return hpke.HKDFSHA256() }
 func aead() hpke.AEAD { return hpke.ChaCha20Poly1305() }
 
-// redacted makes the types that hold secrets refuse to print themselves.
+// redacted is embedded in types that hold secrets, so that package fmt does not print their fields.
 type redacted struct{}
 
 // Format implements fmt.Formatter for every verb.
@@ -61,8 +62,8 @@ func (redacted) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, "mail(red
 // Recipient is a public key to seal requests to.
 type Recipient struct{ key hpke.PublicKey }
 
-// ParseRecipient decodes a raw X25519 public key of 32 bytes. That it is the
-// wanted enclave's is the caller's to know, from the key service's signed reply.
+// ParseRecipient decodes a raw X25519 public key of 32 bytes. The caller must make sure that the key belongs to the intended
+// enclave, by checking the key service's signed reply.
 func ParseRecipient(pub []byte) (*Recipient, error) {
 	key, err := parsePublic(pub)
 	if err != nil {
@@ -85,15 +86,15 @@ func parsePublic(pub []byte) (hpke.PublicKey, error) {
 	return key, nil
 }
 
-// Identity opens requests. It refuses to print itself.
+// Identity is a private key that opens requests and letters. It is redacted when formatted.
 type Identity struct {
 	redacted
 	key   hpke.PrivateKey
-	lines *memory
+	lines *lineCache
 }
 
-// NewIdentity takes a raw X25519 private key of 32 bytes, as the key service
-// gives for the purpose x25519. The key may be destroyed afterwards.
+// NewIdentity returns the identity for a raw X25519 private key of 32 bytes, which is what the key service releases for the
+// purpose x25519. The caller may destroy private afterwards.
 func NewIdentity(private secret.Key) (*Identity, error) {
 	if private.Len() != keySize {
 		return nil, ErrKey
@@ -104,25 +105,25 @@ func NewIdentity(private secret.Key) (*Identity, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrKey, err)
 	}
-	return &Identity{key: key, lines: new(memory)}, nil
+	return &Identity{key: key, lines: new(lineCache)}, nil
 }
 
-// Recipient returns the public half.
+// Recipient returns the identity's public key.
 func (i *Identity) Recipient() *Recipient { return &Recipient{i.key.PublicKey()} }
 
-// ReplyOpener opens the reply to one request. It refuses to print itself.
+// ReplyOpener opens the reply to one request. It is redacted when formatted.
 type ReplyOpener struct {
 	redacted
 	key  hpke.PrivateKey
-	line *Line // nil unless the request was one of a Line
+	line *Line // nil unless the request was sent on a Line
 	info []byte
 }
 
-// ReplySealer seals the reply to one opened request. It refuses to print itself.
+// ReplySealer seals the reply to one opened request. It is redacted when formatted.
 type ReplySealer struct {
 	redacted
 	to   hpke.PublicKey
-	from *Identity // nil unless the request was one of a Line
+	from *Identity // nil unless the request was sent on a Line
 	info []byte
 }
 
@@ -142,7 +143,7 @@ func SealRequest(to *Recipient, info, aad, plaintext []byte) (sealed []byte, rep
 		return nil, nil, err
 	}
 	defer clear(padded)
-	sealed, sender, err := seal(to.key, framing.Fields(requestLabel, info), aad, padded)
+	sealed, sender, err := sealHPKE(to.key, framing.Fields(requestLabel, info), aad, padded)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -153,15 +154,15 @@ func SealRequest(to *Recipient, info, aad, plaintext []byte) (sealed []byte, rep
 	return sealed, &ReplyOpener{key: replyKey, info: framing.Fields(replyLabel, exported, info)}, nil
 }
 
-// OpenRequest opens a request sealed with the same info and aad, also one of a Line.
+// OpenRequest opens a request that SealRequest or Line.SealRequest has sealed with the same info and aad.
 func (i *Identity) OpenRequest(info, aad, sealed []byte) (plaintext []byte, reply *ReplySealer, err error) {
 	if i == nil || i.key == nil || suiteOf(i.key.KEM()) != X25519 {
 		return nil, nil, ErrKey
 	}
-	if len(sealed) > 0 && sealed[0] == version2 {
+	if len(sealed) > 0 && sealed[0] == lineVersion {
 		return i.openLine(info, aad, sealed)
 	}
-	padded, receiver, err := open(i.key, framing.Fields(requestLabel, info), aad, sealed)
+	padded, receiver, err := openHPKE(i.key, framing.Fields(requestLabel, info), aad, sealed)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -180,8 +181,8 @@ func (i *Identity) OpenRequest(info, aad, sealed []byte) (plaintext []byte, repl
 	return plaintext, &ReplySealer{to: to, info: framing.Fields(replyLabel, exported, info)}, nil
 }
 
-// Seal seals the reply, up to MaxPlaintext bytes. aad may be nil. A request's
-// reply key of low order makes it fail; nothing is sent then.
+// Seal seals the reply, up to MaxPlaintext bytes. aad may be nil. Seal fails if the request's reply key is a point of low
+// order, and the request then gets no reply.
 func (r *ReplySealer) Seal(aad, plaintext []byte) ([]byte, error) {
 	if r == nil || r.to == nil {
 		return nil, ErrKey
@@ -194,7 +195,7 @@ func (r *ReplySealer) Seal(aad, plaintext []byte) ([]byte, error) {
 		return nil, err
 	}
 	defer clear(padded)
-	sealed, _, err := seal(r.to, r.info, aad, padded)
+	sealed, _, err := sealHPKE(r.to, r.info, aad, padded)
 	return sealed, err
 }
 
@@ -221,12 +222,12 @@ func (r *ReplyOpener) openPadded(aad, sealed []byte) ([]byte, error) {
 	if r.line != nil {
 		return r.openLine(aad, sealed)
 	}
-	padded, _, err := open(r.key, r.info, aad, sealed)
+	padded, _, err := openHPKE(r.key, r.info, aad, sealed)
 	return padded, err
 }
 
-// seal returns version ‖ encapsulated key ‖ ciphertext.
-func seal(to hpke.PublicKey, info, aad, padded []byte) ([]byte, *hpke.Sender, error) {
+// sealHPKE encrypts padded to a public key, and returns version ‖ encapsulated key ‖ ciphertext.
+func sealHPKE(to hpke.PublicKey, info, aad, padded []byte) ([]byte, *hpke.Sender, error) {
 	enc, sender, err := hpke.NewSender(to, kdf(), aead(), info)
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", ErrKey, err)
@@ -236,18 +237,22 @@ func seal(to hpke.PublicKey, info, aad, padded []byte) ([]byte, *hpke.Sender, er
 		return nil, nil, fmt.Errorf("mail: sealing: %w", err)
 	}
 	sealed := make([]byte, 0, 1+len(enc)+len(ct))
-	sealed = append(append(append(sealed, version1), enc...), ct...)
+	sealed = append(sealed, version1)
+	sealed = append(sealed, enc...)
+	sealed = append(sealed, ct...)
 	return sealed, sender, nil
 }
 
-func open(key hpke.PrivateKey, info, aad, sealed []byte) ([]byte, *hpke.Recipient, error) {
+// openHPKE decrypts what sealHPKE has returned.
+func openHPKE(key hpke.PrivateKey, info, aad, sealed []byte) ([]byte, *hpke.Recipient, error) {
 	if len(sealed) > MaxSealed {
 		return nil, nil, ErrTooLarge
 	}
 	if len(sealed) < 1+encSize+minBucket+tagSize || sealed[0] != version1 {
 		return nil, nil, ErrFormat
 	}
-	enc, ct := sealed[1:1+encSize], sealed[1+encSize:]
+	enc := sealed[1 : 1+encSize]
+	ct := sealed[1+encSize:]
 	receiver, err := hpke.NewRecipient(enc, key, kdf(), aead(), info)
 	if err != nil {
 		return nil, nil, ErrOpen
@@ -259,9 +264,9 @@ func open(key hpke.PrivateKey, info, aad, sealed []byte) ([]byte, *hpke.Recipien
 	return padded, receiver, nil
 }
 
-// bucket returns the padded size for n bytes: the next power of two, at least
+// bucketSize returns the padded size for n bytes: the next power of two, at least
 // minBucket.
-func bucket(n int) int {
+func bucketSize(n int) int {
 	b := minBucket
 	for b < n {
 		b *= 2
@@ -269,35 +274,42 @@ func bucket(n int) int {
 	return b
 }
 
-// pad lays out key ‖ length ‖ plaintext ‖ zeros, one bucket in all.
-func pad(key, plaintext []byte) ([]byte, error) { return padBehind(0, key, plaintext) }
+// pad returns key ‖ length ‖ plaintext ‖ zeros, with as many zeros as fill the bucket; see bucketSize.
+func pad(key, plaintext []byte) ([]byte, error) { return padWithHeadroom(0, key, plaintext) }
 
-// padBehind is pad with room in front, and for a tag behind.
-func padBehind(front int, key, plaintext []byte) ([]byte, error) {
+// padWithHeadroom is like pad, but leaves headroom bytes free at the start, and reserves capacity for an authentication tag
+// at the end.
+func padWithHeadroom(headroom int, key, plaintext []byte) ([]byte, error) {
 	if len(plaintext) > MaxPlaintext {
 		return nil, fmt.Errorf("%w: %d bytes of %d", ErrTooLarge, len(plaintext), MaxPlaintext)
 	}
-	size := front + bucket(prefixSize+len(plaintext))
+	size := headroom + bucketSize(prefixSize+len(plaintext))
 	all := make([]byte, size, size+tagSize)
-	b := all[front:]
+	b := all[headroom:]
 	copy(b, key)
 	binary.BigEndian.PutUint32(b[keySize:], uint32(len(plaintext)))
 	copy(b[prefixSize:], plaintext)
 	return all, nil
 }
 
-// unpad is the strict inverse of pad: one plaintext has one padded form.
+// unpad is the inverse of pad. It is strict, so each plaintext has exactly one padded form.
 func unpad(b []byte) (key, plaintext []byte, err error) {
 	if len(b) < minBucket {
 		return nil, nil, ErrFormat
 	}
 	n := binary.BigEndian.Uint32(b[keySize:])
-	if n > MaxPlaintext || bucket(prefixSize+int(n)) != len(b) {
+	if n > MaxPlaintext || bucketSize(prefixSize+int(n)) != len(b) {
 		return nil, nil, ErrFormat
 	}
 	end := prefixSize + int(n)
-	if rest := b[end:]; len(rest) > 0 && (rest[0] != 0 || !bytes.Equal(rest[1:], rest[:len(rest)-1])) { // each is as the one before
+	if !allZero(b[end:]) {
 		return nil, nil, ErrFormat
 	}
 	return b[:keySize:keySize], b[prefixSize:end:end], nil
+}
+
+// allZero reports whether every byte of b is zero. It compares b with itself shifted by one byte, which is faster than a
+// loop.
+func allZero(b []byte) bool {
+	return len(b) == 0 || (b[0] == 0 && bytes.Equal(b[1:], b[:len(b)-1]))
 }

@@ -10,22 +10,24 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// What an Order refuses; match with errors.Is. Beside them there is ErrSender.
+// Errors with which an Order refuses a letter; match them with errors.Is. An Order can also return ErrSender.
 var (
-	// ErrDuplicate: a letter with this number has been accepted.
+	// ErrDuplicate means that a letter with this sequence number has already been accepted.
 	ErrDuplicate = errors.New("mail: the message was already accepted")
-	// ErrGap: letters before this one are missing: lost, held back, or accepted by a receiver whose state was put back.
+	// ErrGap means that earlier letters are missing. They were lost or withheld, or the receiver accepted them and its
+	// state was then rolled back.
 	ErrGap = errors.New("mail: earlier messages are missing")
-	// ErrForked: sender and receiver remember different letters with the number before, or with this one. One of them was put
-	// back to an older state, or the sender runs twice.
+	// ErrForked means that sender and receiver know different letters under this sequence number or the previous one.
+	// Either one of them was rolled back, or two instances of the sender are running.
 	ErrForked = errors.New("mail: sender and receiver have different message histories")
-	// ErrVoid: the letter was refused, or given up by its sender. It is not taken any more.
+	// ErrVoid means that the receiver has already refused the letter, or its sender has abandoned it. It will never be
+	// accepted.
 	ErrVoid = errors.New("mail: the message was already refused or abandoned")
-	// ErrTopic: the receiver takes no letters on this topic.
+	// ErrTopic means that the receiver accepts no letters on this topic.
 	ErrTopic = errors.New("mail: no such topic")
 )
 
-// OrderError is the refusal of a genuine letter, or answer, that is not the next one.
+// OrderError reports an authentic letter or answer that is not the next one in its sequence.
 type OrderError struct {
 	Sender SenderKey // zero for an answer
 	Topic  string    // empty for an answer
@@ -45,62 +47,66 @@ func (e *OrderError) Error() string {
 // Unwrap returns the kind of refusal.
 func (e *OrderError) Unwrap() error { return e.Err }
 
-// Table is where an Order keeps its state. A *persist.Tx is one: the order is then part of the transaction that acts on the
-// letter.
+// Table stores the state of an Order. *persist.Tx implements it, so the state can be updated in the transaction that acts on
+// the letter.
 type Table interface {
 	Get(key []byte) (value []byte, ok bool, err error)
 	Put(key, value []byte) error
 }
 
-// Order makes sure that letters are taken once and one after another, for each sender and topic. Its state is all in a Table.
+// Order ensures that the letters of each sender on each topic are accepted at most once, and in sequence. It keeps all its
+// state in a Table.
 type Order struct {
-	// Prefix begins the keys in the table, which have 32 bytes more.
+	// Prefix is the beginning of the Order's keys in the table. 32 more bytes follow it.
 	Prefix []byte
-	// Topics are those that letters are taken on; nil means all.
+	// Topics lists the topics on which letters are accepted. Nil allows all topics.
 	Topics []string
-	// Senders says whose letters are taken; nil means everybody's.
+	// Senders reports whether a sender's letters are accepted. Nil allows all senders.
 	Senders func(SenderKey) bool
 }
 
-// Taken is the last letter of a sender on a topic whose place is taken. The zero Taken is none.
+// Taken identifies the last letter of a sender on a topic that has used up its sequence number. The zero value means that
+// there is none.
 type Taken struct {
 	Sequence uint64
 	ID       LetterID
-	// Void says that the letter has its place and nothing else: it was refused, or given up.
+	// Void is true if the letter was refused or abandoned, so that it used up its number without being accepted.
 	Void bool
 }
 
-// Accept takes a letter whose contents were read to the end, or returns why it is not the next one. Then nothing has changed.
+// Accept records that a letter has been accepted. Call it only after reading the letter's contents to their end. If the
+// letter is not the next one, Accept returns the reason and changes nothing.
 func (o *Order) Accept(t Table, l *Letter) error {
 	if err := o.Check(t, l); err != nil {
 		return err
 	}
-	return o.put(t, l.Sender, l.Topic, Taken{l.Sequence, l.ID, false})
+	return o.storeLast(t, l.Sender, l.Topic, Taken{Sequence: l.Sequence, ID: l.ID})
 }
 
-// Check says whether Accept would take a letter now, and changes nothing. It spares reading the contents of one that is refused.
+// Check returns the error that Accept would return now, but changes nothing. It lets the receiver refuse a letter without
+// reading its contents.
 func (o *Order) Check(t Table, l *Letter) error {
 	if l == nil || l.Sender == (SenderKey{}) {
 		return fmt.Errorf("%w: the message was not decrypted", ErrSender)
 	}
-	return o.next(t, l.Sender, &l.Heading)
+	return o.checkNext(t, l.Sender, &l.Heading)
 }
 
-// Void gives the place of a letter away, so that it is refused whenever it comes: when its receiver has refused it, and its
-// sender must be able to rely on that, or when its sender does not want it any more. A letter that has its place is an error as
-// from Accept.
+// Void uses up a letter's sequence number without accepting the letter, so that it is refused whenever it arrives. Call it
+// when the receiver has refused the letter and the sender must be able to rely on that, or when the sender has abandoned it.
+// If the letter is not the next one, Void returns the same error as Accept.
 func (o *Order) Void(t Table, from SenderKey, h Heading) error {
-	if err := h.check(); err != nil {
+	if err := h.validate(); err != nil {
 		return err
 	}
-	if err := o.next(t, from, &h); err != nil {
+	if err := o.checkNext(t, from, &h); err != nil {
 		return err
 	}
-	return o.put(t, from, h.Topic, Taken{h.Sequence, h.ID, true})
+	return o.storeLast(t, from, h.Topic, Taken{Sequence: h.Sequence, ID: h.ID, Void: true})
 }
 
-// next returns why a letter is not the next one.
-func (o *Order) next(t Table, from SenderKey, h *Heading) error {
+// checkNext returns nil if the topic and the sender are allowed, and h is the heading of the sender's next letter.
+func (o *Order) checkNext(t Table, from SenderKey, h *Heading) error {
 	if o.Topics != nil && !slices.Contains(o.Topics, h.Topic) {
 		return fmt.Errorf("%w: %q", ErrTopic, h.Topic)
 	}
@@ -111,25 +117,25 @@ func (o *Order) next(t Table, from SenderKey, h *Heading) error {
 	if err != nil {
 		return err
 	}
-	var why error
+	var reason error
 	switch {
 	case h.Sequence == last.Sequence && h.ID != last.ID:
-		why = ErrForked
+		reason = ErrForked
 	case h.Sequence == last.Sequence && last.Void:
-		why = ErrVoid
+		reason = ErrVoid
 	case h.Sequence <= last.Sequence:
-		why = ErrDuplicate
+		reason = ErrDuplicate
 	case h.Sequence != last.Sequence+1:
-		why = ErrGap
+		reason = ErrGap
 	case h.Previous != last.ID:
-		why = ErrForked
+		reason = ErrForked
 	default:
 		return nil
 	}
-	return &OrderError{Sender: from, Topic: h.Topic, Got: h.Sequence, Want: last.Sequence + 1, Err: why}
+	return &OrderError{Sender: from, Topic: h.Topic, Got: h.Sequence, Want: last.Sequence + 1, Err: reason}
 }
 
-// Last returns the last letter of a sender on a topic whose place is taken.
+// Last returns the last letter of a sender on a topic that was accepted or voided.
 func (o *Order) Last(t Table, from SenderKey, topic string) (last Taken, err error) {
 	state, ok, err := t.Get(o.Key(from, topic))
 	if err != nil || !ok {
@@ -138,10 +144,11 @@ func (o *Order) Last(t Table, from SenderKey, topic string) (last Taken, err err
 	if len(state) != 1+8+len(last.ID) || state[0] > 1 {
 		return last, fmt.Errorf("%w: the stored ordering state of topic %q is invalid", ErrFormat, topic)
 	}
-	return Taken{binary.BigEndian.Uint64(state[1:]), LetterID(state[9:]), state[0] == 1}, nil
+	return Taken{Sequence: binary.BigEndian.Uint64(state[1:]), ID: LetterID(state[9:]), Void: state[0] == 1}, nil
 }
 
-func (o *Order) put(t Table, from SenderKey, topic string, last Taken) error {
+// storeLast stores the state that Last reads: the void flag (1 byte), the sequence number (8) and the ID (16).
+func (o *Order) storeLast(t Table, from SenderKey, topic string, last Taken) error {
 	state := []byte{0}
 	if last.Void {
 		state[0] = 1
@@ -150,8 +157,8 @@ func (o *Order) put(t Table, from SenderKey, topic string, last Taken) error {
 	return t.Put(o.Key(from, topic), append(state, last.ID[:]...))
 }
 
-// Key returns the key in the table under which the state of a sender on a topic is. Who deletes it forgets which letters were
-// taken, and has to refuse them by other means.
+// Key returns the table key that holds the state of a sender on a topic. Deleting that key erases which letters were
+// accepted, so the caller must then prevent their replay by other means.
 func (o *Order) Key(from SenderKey, topic string) []byte {
 	h := sha256.Sum256(framing.Fields("claviger/mail/order/v2", []byte(from.raw), []byte(topic)))
 	return append(slices.Clone(o.Prefix), h[:]...)

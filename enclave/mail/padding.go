@@ -5,12 +5,12 @@ import (
 	"sync"
 )
 
-// Padding hides the size of letters from who carries them. Size is given the bytes that a letter needs, and returns those that
-// it shall have; less is taken for no padding. It must be safe for concurrent use.
+// Padding hides the exact size of letters from observers. Size receives the number of bytes that a letter needs, and returns
+// the padded size. A result below needed means no padding. A Padding must be safe for concurrent use.
 type Padding interface{ Size(needed int64) int64 }
 
-// PowersOfTwo is the padding of who chooses none: up to the next power of two, at least 1 KiB. Above 4 MiB it goes to the next
-// eighth of one, so that large streams do not double.
+// PowersOfTwo is the default padding. It rounds up to the next power of two, and to at least 1 KiB. Above 4 MiB it rounds up
+// in steps of one eighth of the power of two below, so that large streams do not double in size.
 type PowersOfTwo struct{}
 
 // Size implements Padding.
@@ -25,7 +25,8 @@ func (PowersOfTwo) Size(n int64) int64 {
 	return roundUp(n, power/16) // an eighth of the power of two below
 }
 
-// Fixed pads to the next multiple of so many bytes. Choose it above your largest letter, and all look alike.
+// Fixed pads to the next multiple of its value, in bytes. If the value exceeds your largest letter, all letters have the
+// same size.
 type Fixed int64
 
 // Size implements Padding.
@@ -38,15 +39,15 @@ func roundUp(n, step int64) int64 {
 	return (n + step - 1) / step * step
 }
 
-// MovingMaximum pads to the size of the largest of the letters before, as far as it remembers them. Sizes then tell nothing
-// but that a letter was larger than all of those. Use one for letters that shall not be told apart.
+// MovingMaximum pads each letter to the size of the largest recent letter. An observer learns only when a letter is larger
+// than all recent ones. Share one MovingMaximum among the letters that must be indistinguishable.
 type MovingMaximum struct {
 	mu     sync.Mutex
-	recent []int64 // in a circle
-	next   int
+	recent []int64 // a ring buffer of unpadded sizes
+	next   int     // index of the next entry to overwrite
 }
 
-// NewMovingMaximum returns a padding that remembers so many letters, at least one, and starts as if they had had 1 KiB.
+// NewMovingMaximum returns a padding that remembers the given number of letters, and at least one. It pads to at least 1 KiB.
 func NewMovingMaximum(letters int) *MovingMaximum {
 	return &MovingMaximum{recent: make([]int64, max(1, letters))}
 }

@@ -16,17 +16,19 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// ErrSender: a letter is not from who it says, or from nobody whom the receiver takes letters from.
+// ErrSender means that a message's signature does not match the sender that it names, or that the receiver does not accept
+// messages from that sender.
 var ErrSender = errors.New("mail: not from this sender")
 
 const (
-	p256Size      = 65 // an uncompressed point
-	signatureSize = 64
-	signingLabel  = "claviger/mail/sender/v2"
+	p256PublicKeySize = 65 // an uncompressed point
+	p256ScalarSize    = 32
+	signatureSize     = 64 // an Ed25519 signature, or r ‖ s of an ECDSA signature
+	signingLabel      = "claviger/mail/sender/v2"
 )
 
-// SenderKey is the public key by which receivers know a sender: Ed25519, or ECDSA on P-256 for browsers that lack it.
-// Equal keys are ==. The zero SenderKey is nobody.
+// SenderKey is the public key that identifies a sender to receivers. It is an Ed25519 key, or an ECDSA P-256 key for browsers
+// that do not support Ed25519. SenderKeys can be compared with ==. The zero value identifies no sender.
 type SenderKey struct{ raw string }
 
 // ParseSenderKey decodes what Bytes returns.
@@ -34,7 +36,7 @@ func ParseSenderKey(raw []byte) (SenderKey, error) {
 	switch len(raw) {
 	case ed25519.PublicKeySize:
 		return SenderKey{string(raw)}, nil
-	case p256Size:
+	case p256PublicKeySize:
 		if _, err := ecdsa.ParseUncompressedPublicKey(elliptic.P256(), raw); err == nil {
 			return SenderKey{string(raw)}, nil
 		}
@@ -48,7 +50,7 @@ func (k SenderKey) Bytes() []byte { return []byte(k.raw) }
 // String returns the key in hexadecimal.
 func (k SenderKey) String() string { return hex.EncodeToString([]byte(k.raw)) }
 
-// verify checks a signature of 64 bytes.
+// verify reports whether signature is the key's signature of message.
 func (k SenderKey) verify(message, signature []byte) bool {
 	if len(signature) != signatureSize {
 		return false
@@ -61,18 +63,19 @@ func (k SenderKey) verify(message, signature []byte) bool {
 		return false
 	}
 	digest := sha256.Sum256(message)
-	r, s := new(big.Int).SetBytes(signature[:32]), new(big.Int).SetBytes(signature[32:])
+	r := new(big.Int).SetBytes(signature[:p256ScalarSize])
+	s := new(big.Int).SetBytes(signature[p256ScalarSize:])
 	return ecdsa.Verify(pub, digest[:], r, s)
 }
 
-// Sender signs letters. It refuses to print itself and is safe for concurrent use if its key is.
+// Sender signs the messages that it sends. It is redacted when formatted, and is safe for concurrent use if its key is.
 type Sender struct {
 	redacted
 	key    crypto.Signer
 	public SenderKey
 }
 
-// NewSender takes a key for Ed25519, or ECDSA on P-256, which may live in hardware or an agent.
+// NewSender returns a Sender for an Ed25519 or ECDSA P-256 key. The key may be held in hardware or by an agent.
 func NewSender(key crypto.Signer) (*Sender, error) {
 	if key == nil {
 		return nil, fmt.Errorf("%w: a sender needs a key", ErrKey)
@@ -82,7 +85,7 @@ func NewSender(key crypto.Signer) (*Sender, error) {
 	case ed25519.PublicKey:
 		raw = pub
 	case *ecdsa.PublicKey:
-		raw, _ = pub.Bytes() // what is left empty is refused below
+		raw, _ = pub.Bytes() // after an error raw is empty, and ParseSenderKey rejects it
 	}
 	public, err := ParseSenderKey(raw)
 	if err != nil {
@@ -91,7 +94,7 @@ func NewSender(key crypto.Signer) (*Sender, error) {
 	return &Sender{key: key, public: public}, nil
 }
 
-// NewRandomSender makes a sender with a fresh Ed25519 key, for one who need not be known again.
+// NewRandomSender returns a Sender with a new Ed25519 key. Use it if receivers need not recognize the sender later.
 func NewRandomSender() (*Sender, error) {
 	_, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
@@ -100,7 +103,7 @@ func NewRandomSender() (*Sender, error) {
 	return NewSender(key)
 }
 
-// Key returns the key by which receivers know this sender.
+// Key returns the public key that identifies this sender to receivers.
 func (s *Sender) Key() SenderKey {
 	if s == nil {
 		return SenderKey{}
@@ -108,6 +111,7 @@ func (s *Sender) Key() SenderKey {
 	return s.public
 }
 
+// sign returns a signature of signatureSize bytes, which SenderKey.verify accepts.
 func (s *Sender) sign(message []byte) ([]byte, error) {
 	if len(s.public.raw) == ed25519.PublicKeySize {
 		return s.key.Sign(rand.Reader, message, crypto.Hash(0))
@@ -117,18 +121,34 @@ func (s *Sender) sign(message []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	var point struct{ R, S *big.Int }
-	if rest, err := asn1.Unmarshal(der, &point); err != nil || len(rest) != 0 || point.R.BitLen() > 256 || point.S.BitLen() > 256 || point.R.Sign() < 0 || point.S.Sign() < 0 {
+	return ecdsaSignatureFromDER(der)
+}
+
+// ecdsaSignatureFromDER converts a P-256 signature from the DER encoding that crypto.Signer returns to r ‖ s.
+func ecdsaSignatureFromDER(der []byte) ([]byte, error) {
+	var parsed struct{ R, S *big.Int }
+	rest, err := asn1.Unmarshal(der, &parsed)
+	wellFormed := err == nil && len(rest) == 0
+	if !wellFormed || !fitsP256Scalar(parsed.R) || !fitsP256Scalar(parsed.S) {
 		return nil, fmt.Errorf("%w: the key did not produce an ECDSA signature", ErrKey)
 	}
 	signature := make([]byte, signatureSize)
-	point.R.FillBytes(signature[:32])
-	point.S.FillBytes(signature[32:])
+	parsed.R.FillBytes(signature[:p256ScalarSize])
+	parsed.S.FillBytes(signature[p256ScalarSize:])
 	return signature, nil
 }
 
-// signed is what a sender signs: that this key agreement with this recipient is theirs. The contents are sealed with secrets
-// of the same agreement, which only the two have. So the recipient knows who wrote, and can prove it to nobody else.
-func signed(s Suite, recipient, binder []byte) []byte {
+// fitsP256Scalar reports whether n can be encoded as an unsigned integer of p256ScalarSize bytes.
+func fitsP256Scalar(n *big.Int) bool {
+	return n.Sign() >= 0 && n.BitLen() <= 8*p256ScalarSize
+}
+
+// signingInput returns the bytes that a sender signs. They name the suite, the recipient's public key, and binder, which is a
+// secret exported from the message's HPKE context. So the signature covers the key agreement, but not the contents.
+//
+// The contents are encrypted with another secret from the same context, which only the sender and the recipient know. The
+// recipient can therefore be sure who wrote them. It cannot prove that to a third party, because it could have encrypted
+// any contents itself.
+func signingInput(s Suite, recipient, binder []byte) []byte {
 	return framing.Fields(signingLabel, []byte{byte(s)}, recipient, binder)
 }

@@ -8,28 +8,28 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// Suite is the kind of key that letters are sealed to. Its number is part of each letter.
+// Suite is the type of key that letters are sealed to. Each letter contains its suite's number.
 type Suite byte
 
-// The suites. All derive with HKDF-SHA256 and seal with AES-256-GCM, which browsers have built in. The zero Suite is none.
+// The suites. All use HKDF-SHA256 and AES-256-GCM, which browsers have built in. The zero Suite is invalid.
 const (
-	// X25519 is the suite of the keys that the key service gives for the purpose x25519.
+	// X25519 is the suite of the keys that the key service releases for the purpose x25519.
 	X25519 Suite = 1
 	// P256 is for browsers whose WebCrypto has no X25519.
 	P256 Suite = 2
-	// MLKEM768X25519 also keeps letters closed that are recorded today and attacked with a quantum computer later. Its keys
-	// have 1216 bytes, and each letter is 1088 bytes longer.
+	// MLKEM768X25519 also protects letters that are recorded today and attacked with a quantum computer later. Its public
+	// keys have 1216 bytes, and each letter is 1088 bytes longer than with X25519.
 	MLKEM768X25519 Suite = 3
 )
 
-// kind is what a suite consists of.
-type kind struct {
-	kem             hpke.KEM
-	name            string
-	public, encoded int // bytes of a public key, and of an encapsulated one
+// suiteParams describes a suite.
+type suiteParams struct {
+	kem                             hpke.KEM
+	name                            string
+	publicKeySize, encapsulatedSize int // in bytes
 }
 
-var kinds = map[Suite]kind{
+var knownSuites = map[Suite]suiteParams{
 	X25519:         {hpke.DHKEM(ecdh.X25519()), "x25519", 32, 32},
 	P256:           {hpke.DHKEM(ecdh.P256()), "p256", 65, 65},
 	MLKEM768X25519: {hpke.MLKEM768X25519(), "mlkem768-x25519", 1216, 1120},
@@ -37,7 +37,7 @@ var kinds = map[Suite]kind{
 
 // String returns the suite's name, such as "x25519".
 func (s Suite) String() string {
-	if k, ok := kinds[s]; ok {
+	if k, ok := knownSuites[s]; ok {
 		return k.name
 	}
 	return fmt.Sprintf("suite %d", byte(s))
@@ -45,7 +45,7 @@ func (s Suite) String() string {
 
 // ParseSuite is the inverse of String.
 func ParseSuite(name string) (Suite, error) {
-	for s, k := range kinds {
+	for s, k := range knownSuites {
 		if k.name == name {
 			return s, nil
 		}
@@ -53,10 +53,10 @@ func ParseSuite(name string) (Suite, error) {
 	return 0, fmt.Errorf("%w: unknown suite %.32q; use x25519, p256 or mlkem768-x25519", ErrKey, name)
 }
 
-// suiteOf returns the suite that a key belongs to, zero for none.
+// suiteOf returns the suite that uses the KEM, or zero if there is none.
 func suiteOf(k hpke.KEM) Suite {
-	for s, kind := range kinds {
-		if kind.kem.ID() == k.ID() {
+	for s, params := range knownSuites {
+		if params.kem.ID() == k.ID() {
 			return s
 		}
 	}
@@ -65,8 +65,8 @@ func suiteOf(k hpke.KEM) Suite {
 
 // ParseRecipientOf decodes a public key of a suite, as Recipient.Bytes returns it.
 func ParseRecipientOf(s Suite, pub []byte) (*Recipient, error) {
-	k, ok := kinds[s]
-	if !ok || len(pub) != k.public {
+	k, ok := knownSuites[s]
+	if !ok || len(pub) != k.publicKeySize {
 		return nil, fmt.Errorf("%w: not a public key of %v", ErrKey, s)
 	}
 	key, err := k.kem.NewPublicKey(pub)
@@ -76,10 +76,11 @@ func ParseRecipientOf(s Suite, pub []byte) (*Recipient, error) {
 	return &Recipient{key}, nil
 }
 
-// NewIdentityOf makes an identity of 32 secret bytes. For X25519 and MLKEM768X25519 they are the private key itself, and for
-// P256 the key material of DeriveKeyPair in RFC 9180. The key service gives them for the purposes x25519 and raw/32.
+// NewIdentityOf returns the identity of a suite for 32 secret bytes. For X25519 and MLKEM768X25519, the bytes are the private
+// key itself. For P256, they are the input of DeriveKeyPair in RFC 9180. The key service releases such bytes for the purposes
+// x25519 and raw/32.
 func NewIdentityOf(s Suite, private secret.Key) (*Identity, error) {
-	k, ok := kinds[s]
+	k, ok := knownSuites[s]
 	if !ok || private.Len() != keySize {
 		return nil, fmt.Errorf("%w: an identity of %v needs %d secret bytes", ErrKey, s, keySize)
 	}
@@ -88,18 +89,18 @@ func NewIdentityOf(s Suite, private secret.Key) (*Identity, error) {
 	}
 	raw := private.Reveal()
 	defer clear(raw)
-	from := k.kem.NewPrivateKey
-	if s == P256 { // not every number of 32 bytes is a private key
-		from = k.kem.DeriveKeyPair
+	newKey := k.kem.NewPrivateKey
+	if s == P256 { // not every 32-byte string is a valid P-256 private key
+		newKey = k.kem.DeriveKeyPair
 	}
-	key, err := from(raw)
+	key, err := newKey(raw)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrKey, err)
 	}
-	return &Identity{key: key, lines: new(memory)}, nil
+	return &Identity{key: key, lines: new(lineCache)}, nil
 }
 
-// Suite returns the suite of the key, zero if there is none.
+// Suite returns the suite of the key, or zero if r holds no key.
 func (r *Recipient) Suite() Suite {
 	if r == nil || r.key == nil {
 		return 0

@@ -119,7 +119,7 @@ func checkVector(t *testing.T, v *letterVector) {
 		t.Errorf("%s: %.20q, %v", v.Name, body, err)
 	}
 	if l.Topic != v.Topic || l.Sequence != v.Sequence || l.ID.String() != v.ID || l.Previous.String() != v.Previous ||
-		string(l.Envelope) != v.Envelope || l.Sender.String() != v.SenderKey || hex.EncodeToString(l.back.secret) != v.AnswerSecret {
+		string(l.Envelope) != v.Envelope || l.Sender.String() != v.SenderKey || hex.EncodeToString(l.returnAddr.secret) != v.AnswerSecret {
 		t.Errorf("%s: another heading: %+v", v.Name, l.Heading)
 	}
 	if v.Cut > 0 {
@@ -127,9 +127,9 @@ func checkVector(t *testing.T, v *letterVector) {
 			t.Errorf("%s, cut off: %v", v.Name, err)
 		}
 	}
-	suite := kinds[must[Suite](t)(ParseSuite(v.Suite))]
+	suite := knownSuites[must[Suite](t)(ParseSuite(v.Suite))]
 	answers := &Answers{key: must[hpke.PrivateKey](t)(suite.kem.NewPrivateKey(unhex(t, v.AnswerPrivateKey))), secret: unhex(t, v.AnswerSecret), next: 1}
-	if !bytes.Equal(answers.key.PublicKey().Bytes(), l.back.to.Bytes()) {
+	if !bytes.Equal(answers.key.PublicKey().Bytes(), l.returnAddr.to.Bytes()) {
 		t.Errorf("%s: another key for answers", v.Name)
 	}
 	for _, a := range v.Answers {
