@@ -1,8 +1,9 @@
-// Package wire, for Claviger's own daemons, is what a mailbox and its clients say to each other inside sealed letters and answers.
+// Package wire defines the protocol between a mailbox and its clients, which runs inside the encrypted messages of package
+// mail. It is meant for Claviger's own daemons.
 //
-// A client delivers letters under LetterInfo and asks for posts with letters under PollInfo. The enclave answers each with a
-// [Reply]. Messages are deterministic CBOR with integer keys. They may get more members: clients leave out those that they do
-// not know, and a mailbox refuses a request with one.
+// A client sends messages (letters) with LetterInfo. It fetches the app's outgoing messages (posts) by sending a [Poll] with
+// PollInfo. The enclave answers both with a [Reply]. All structures are deterministic CBOR maps with integer keys. Later
+// versions may add fields: clients ignore fields that they do not know, but a mailbox refuses a request that has one.
 package wire
 
 import (
@@ -14,50 +15,50 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// What letters are for, as the info of mail.Sender.Write.
+// LetterInfo and PollInfo are the values for the info parameter of mail.Sender.Write.
 const (
 	LetterInfo = "claviger/mailbox/letter/v1"
 	PollInfo   = "claviger/mailbox/poll/v1"
-	// PollTopic is the topic of letters under PollInfo. They have no order.
+	// PollTopic is the topic of messages that are sent with PollInfo. These messages are not ordered.
 	PollTopic = "poll"
 )
 
 const (
-	// MaxPoll is the largest Poll in bytes.
+	// MaxPoll is the maximum size of an encoded Poll or Front, in bytes.
 	MaxPoll = 1 << 10
-	// MaxReply is the largest Reply in bytes.
+	// MaxReply is the maximum size of an encoded Reply, in bytes.
 	MaxReply = 32 << 20
-	// MaxPosts is how many posts a reply has.
+	// MaxPosts is the maximum number of posts in a reply.
 	MaxPosts = 1 << 10
 )
 
-// ErrMessage: the bytes are no message of this package.
+// ErrMessage means that the bytes are not a valid encoding of the expected structure.
 var ErrMessage = errors.New("mailbox: malformed message")
 
-// Code says what became of a letter.
+// Code is the outcome of delivering a message.
 type Code string
 
-// The codes. What is sent again after a Duplicate or OK happens no second time.
+// The codes. After OK or Duplicate, sending the same message again has no further effect.
 const (
-	OK        Code = ""          // taken, with all that the app did about it
-	Duplicate Code = "duplicate" // taken before
-	Void      Code = "void"      // refused or given up before
-	Gap       Code = "gap"       // letters before it are missing
-	Forked    Code = "forked"    // sender and mailbox remember different letters or posts
-	NoTopic   Code = "topic"     // the app takes no letters on this topic
-	NoSender  Code = "sender"    // the app takes no letters from this sender
-	Refused   Code = "refused"   // the app's word; Detail says why
-	Full      Code = "full"      // no room now
-	TooLarge  Code = "too_large"
-	Clock     Code = "clock"   // the letter's time is not of these days: the client's clock may be wrong
-	Failed    Code = "failed"  // nothing happened; it may be sent again
-	Unknown   Code = "unknown" // it may have happened, or a part of it: ask what became of the letter
+	OK        Code = ""          // the message was accepted, and the app's changes were committed
+	Duplicate Code = "duplicate" // the message was accepted earlier
+	Void      Code = "void"      // the message was refused or abandoned earlier
+	Gap       Code = "gap"       // earlier messages are missing
+	Forked    Code = "forked"    // the client and the mailbox have different histories of messages or posts
+	NoTopic   Code = "topic"     // the app accepts no messages on this topic
+	NoSender  Code = "sender"    // the app accepts no messages from this sender
+	Refused   Code = "refused"   // the app refused the message; Detail gives its reason
+	Full      Code = "full"      // the mailbox has no capacity at the moment
+	TooLarge  Code = "too_large" // the message exceeds a size limit
+	Clock     Code = "clock"     // the message's timestamp is too old or too far ahead; the client's clock may be wrong
+	Failed    Code = "failed"    // the message had no effect, and may be sent again
+	Unknown   Code = "unknown"   // the message may have taken effect, fully or partly; ask for its status
 )
 
-// ID is that of a letter or a post.
+// ID identifies a message or a post.
 type ID [16]byte
 
-// Letter is the place of a letter on a topic.
+// Letter identifies a message by its position on a topic.
 type Letter struct {
 	Sequence uint64 `cbor:"1,keyasint"`
 	ID       ID     `cbor:"2,keyasint"`
@@ -65,63 +66,66 @@ type Letter struct {
 	At       int64  `cbor:"4,keyasint,omitempty"` // as in Front
 }
 
-// Front is what a letter has in front of its contents.
+// Front is the header that precedes the contents of a client's message.
 type Front struct {
-	// Had and HadID are the last post that the client has acted on. The mailbox deletes it, with all before it.
+	// Had and HadID identify the last post that the client has processed. The mailbox deletes it and all earlier posts.
 	Had   uint64 `cbor:"1,keyasint,omitempty"`
 	HadID ID     `cbor:"2,keyasint"`
 	// At is the Unix time by the client's clock.
 	At int64 `cbor:"3,keyasint,omitempty"`
 }
 
-// Poll asks for posts.
+// Poll is a client's request for its posts.
 type Poll struct {
-	After   uint64 `cbor:"1,keyasint,omitempty"` // as Front.Had
+	After   uint64 `cbor:"1,keyasint,omitempty"` // with AfterID, like Front.Had and Front.HadID
 	AfterID ID     `cbor:"2,keyasint"`
-	Wait    uint64 `cbor:"3,keyasint,omitempty"` // seconds to wait for one
-	Topic   string `cbor:"4,keyasint,omitempty"` // of which Reply.Last is wanted
-	Seen    uint64 `cbor:"5,keyasint,omitempty"` // the last post that has arrived: only later ones are sent
-	// GiveUp is a letter on the topic that the client does not know to have been taken. If it was not, it never will be.
+	Wait    uint64 `cbor:"3,keyasint,omitempty"` // seconds to wait for a post
+	Topic   string `cbor:"4,keyasint,omitempty"` // the topic for Reply.Last and for GiveUp
+	Seen    uint64 `cbor:"5,keyasint,omitempty"` // the last post that the client has received; only later ones are sent
+	// GiveUp is a message on Topic whose outcome the client does not know. Unless the mailbox has already accepted it, it
+	// never will.
 	GiveUp *Letter `cbor:"6,keyasint,omitempty"`
 }
 
-// Reply answers a letter or a poll.
+// Reply is the mailbox's response to a message or a poll.
 type Reply struct {
 	Code   Code   `cbor:"1,keyasint,omitempty"`
-	Detail string `cbor:"2,keyasint,omitempty"` // for people
-	// Last and LastID are the client's last letter on the topic whose place is taken; LastVoid says that it was not acted on.
+	Detail string `cbor:"2,keyasint,omitempty"` // human-readable
+	// Last and LastID identify the client's last message on the topic that has used up its sequence number. LastVoid is true
+	// if that message was refused or abandoned.
 	Last     uint64 `cbor:"3,keyasint,omitempty"`
 	LastID   ID     `cbor:"4,keyasint"`
 	LastVoid bool   `cbor:"8,keyasint,omitempty"`
 	Posts    []Post `cbor:"5,keyasint,omitempty"`
-	// Dropped and DroppedID are the newest post that is no longer kept.
+	// Dropped and DroppedID identify the newest post that the mailbox no longer stores.
 	Dropped   uint64 `cbor:"6,keyasint,omitempty"`
 	DroppedID ID     `cbor:"7,keyasint"`
-	// Forgotten is a Unix time. The mailbox may have forgotten letters and posts of before.
+	// Forgotten is a Unix time. The mailbox may have discarded its records of messages and posts from before that time.
 	Forgotten int64 `cbor:"9,keyasint,omitempty"`
-	// Idle is for how many seconds the mailbox forgets nobody. Forgotten depends on a clock that the mailbox's host sets: so a client
-	// believes it only if it was silent for as long by its own clock. Mailboxes of the first release do not say it.
+	// Idle is the minimum time, in seconds, for which the mailbox remembers an inactive client. Forgotten depends on a clock
+	// that the mailbox's host controls. So a client believes Forgotten only if it has been inactive for this long by its own
+	// clock. Mailboxes of the first software release omit Idle.
 	Idle int64 `cbor:"10,keyasint,omitempty"`
-	// OldKey says that the app has a newer key than the one that the letter was sealed to. The client should ask for it.
+	// OldKey is true if the app has a newer key than the one that the message was encrypted to. The client should fetch it.
 	OldKey bool `cbor:"11,keyasint,omitempty"`
 }
 
-// Post is what an app has sent to a client.
+// Post is an outgoing message from an app to a client.
 type Post struct {
-	Number  uint64 `cbor:"1,keyasint"` // from 1, for each client
+	Number  uint64 `cbor:"1,keyasint"` // counts each client's posts from 1
 	ID      ID     `cbor:"2,keyasint"`
 	Topic   string `cbor:"3,keyasint,omitempty"`
-	Answers ID     `cbor:"4,keyasint"`           // a letter; zero for none
+	Answers ID     `cbor:"4,keyasint"`           // the message that this post responds to, or zero
 	Posted  int64  `cbor:"5,keyasint,omitempty"` // Unix time by the enclave's clock
 	Body    []byte `cbor:"6,keyasint,omitempty"`
 }
 
 var codec = canonical.New(MaxPosts)
 
-// Marshal encodes a message.
+// Marshal encodes v as deterministic CBOR.
 func Marshal(v any) ([]byte, error) { return codec.Marshal(v) }
 
-// Unmarshal decodes a message and refuses members that v does not have.
+// Unmarshal decodes raw into v, and refuses fields that v does not have.
 func Unmarshal(raw []byte, v any) error {
 	if err := codec.UnmarshalAny(raw, v); err != nil {
 		return fmt.Errorf("%w: %w", ErrMessage, err)
@@ -129,8 +133,8 @@ func Unmarshal(raw []byte, v any) error {
 	return nil
 }
 
-// Write writes a message with its length in front, in four bytes. Contents may follow it: those of a letter follow a Front, and
-// what an app streams back follows a Reply.
+// Write writes the encoding of v, preceded by its length in four bytes. More data may follow it: a message's contents follow
+// a Front, and an app's streamed response follows a Reply.
 func Write(w io.Writer, v any) error {
 	raw, err := codec.Marshal(v)
 	if err != nil {
@@ -139,9 +143,9 @@ func Write(w io.Writer, v any) error {
 	return framing.Write(w, raw)
 }
 
-// ReadFront reads what is in front of a letter's contents.
+// ReadFront reads the Front that precedes a message's contents.
 func ReadFront(in io.Reader) (*Front, error) {
-	raw, err := read(in, MaxPoll)
+	raw, err := readFrame(in, MaxPoll)
 	if err != nil {
 		return nil, err
 	}
@@ -149,9 +153,9 @@ func ReadFront(in io.Reader) (*Front, error) {
 	return f, Unmarshal(raw, f)
 }
 
-// ReadReply reads a reply, and nothing behind it.
+// ReadReply reads a Reply, and does not read beyond its end.
 func ReadReply(in io.Reader) (*Reply, error) {
-	raw, err := read(in, MaxReply)
+	raw, err := readFrame(in, MaxReply)
 	if err != nil {
 		return nil, err
 	}
@@ -162,7 +166,7 @@ func ReadReply(in io.Reader) (*Reply, error) {
 	return r, nil
 }
 
-func read(in io.Reader, limit int) ([]byte, error) {
+func readFrame(in io.Reader, limit int) ([]byte, error) {
 	raw, err := framing.Read(in, limit)
 	if framing.IsMalformed(err) {
 		return nil, fmt.Errorf("%w: %w", ErrMessage, err)
