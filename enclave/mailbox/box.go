@@ -18,138 +18,162 @@ import (
 
 // Errors of this package; match them with errors.Is.
 var (
-	// ErrConfig: the Config is incomplete; the message names the field.
+	// ErrConfig means that the Config is invalid. The message names the field.
 	ErrConfig = errors.New("mailbox: invalid configuration")
-	// ErrFull: there is no room for another letter, post or sender.
+	// ErrFull means that a limit leaves no capacity for another message, post or sender.
 	ErrFull = errors.New("mailbox: no capacity")
-	// ErrBusy: too many letters arrive at the same time. The same letter can be delivered again.
+	// ErrBusy means that too many messages are arriving at once. The same message can be delivered again.
 	ErrBusy = errors.New("mailbox: too many concurrent messages")
-	// ErrUnavailable: the store, which several Boxes share, does not answer this one, or Config.Versions has failed. The letter may have
-	// been taken: the same one can be delivered again, to any of them.
+	// ErrUnavailable means that this Box cannot reach a store that several Boxes share, or that Config.Versions has failed.
+	// The message may have been accepted. It can be delivered again, to any of the Boxes.
 	ErrUnavailable = errors.New("mailbox: the store is unavailable")
-	// ErrClosed: the Box was closed.
+	// ErrClosed means that the Box has been closed.
 	ErrClosed = errors.New("mailbox: closed")
 )
 
-// Config says how a Box works. Store, Topics, and Identity or Versions are required.
+// Config configures a Box. Store and Topics are required, and so is either Identity or Versions.
 type Config struct {
-	// Identity opens letters: a key of the enclave's own, or one from the key service.
+	// Identity decrypts incoming messages. It is the enclave's own key, or one from the key service.
 	Identity *mail.Identity
-	// Others are up to 8 further keys that letters may be sealed to: versions before a rotation, or one of another suite.
+	// Others are up to 8 more keys that messages may be encrypted to, such as versions from before a rotation, or a key of
+	// another suite.
 	Others []*mail.Identity
-	// Versions takes the place of Identity and Others for a key that is rotated while the Box runs. It returns the versions that open
-	// letters, newest first. If none opens a letter, the Box asks once more with refresh, because the sender may have seen a rotation first.
-	// Everybody can cause that, so limit its cost. A sender that used an older version is told so. Once a known sender has used a
-	// version, its letters to older versions are refused.
+	// Versions replaces Identity and Others for a key that is rotated while the Box runs. It returns the live versions of
+	// the key, newest first.
+	//
+	// If none of them decrypts a message, the Box calls Versions again with refresh set, because the sender may have learned
+	// of a rotation first. Any unauthenticated client can trigger that call, so limit its cost.
+	//
+	// The reply tells a sender if it has used an older version. Once a known sender has used a version, the Box refuses its
+	// messages to older versions.
 	Versions func(ctx context.Context, refresh bool) ([]*mail.Identity, error)
-	// Store keeps everything. The Box uses keys that begin with Prefix; all others are the app's. Boxes in several processes can have
-	// one store, if it is in a persist.Table.
+	// Store holds all of the Box's state, under keys that begin with Prefix. All other keys belong to the app. Boxes in
+	// several processes can share one store if it is in a persist.Table.
 	Store *persist.Map
-	// Prefix is "mailbox/" if it is empty. It must not change while there is anything.
+	// Prefix defaults to "mailbox/". It must not change while the store holds any of the Box's data.
 	Prefix string
-	// Topics says what happens to letters. Letters on other topics are refused.
+	// Topics defines how the messages on each topic are processed. Messages on other topics are refused.
 	Topics map[string]Topic
-	// Senders says whose letters are taken; nil means everybody's.
+	// Senders reports whether a sender's messages are accepted. Nil allows all senders.
 	Senders func(mail.SenderKey) bool
-	// Beside counts the changes that functions of Topics make outside of the letter's transaction, such as in files. If it has grown when
-	// a letter fails, its sender learns that the letter may have had an effect. Nil: they change nothing but what is in Store.
+	// Beside returns a counter of the changes that the functions in Topics make outside the message's transaction, for
+	// example in files. If a message fails and the counter has grown, the sender is told that the message may have had an
+	// effect. Nil means that the functions change nothing but Store.
 	Beside func() uint64
-	// Padding is that of answers; nil means mail.PowersOfTwo.
+	// Padding pads the replies. Nil means mail.PowersOfTwo.
 	Padding mail.Padding
 	Limits  Limits
-	// Clock tells when posts expire; nil means time.Now.
+	// Clock returns the current time, which decides when posts expire. Nil means time.Now.
 	Clock func() time.Time
-	// Logger gets what the host may read, without senders or contents; nil means none. Of an error or a panic of the app's it names
-	// the type only, since the text may quote the letter.
+	// Logger receives only what the host may read, so no senders and no contents. For an error or a panic of the app, the
+	// Box logs only the type, because the text may quote the message. Nil disables logging.
 	Logger *slog.Logger
 }
 
-// Topic says what happens to the letters on a topic. The zero Topic keeps them for Box.Next.
+// Topic defines how the messages on a topic are processed. The zero Topic queues them for Box.Next.
 type Topic struct {
-	// Handle acts on a letter in the transaction that takes it: what it changes happens together with that, or not at all. It
-	// keeps other writers of the store waiting. After an error the letter counts as never sent; the sender learns what a
-	// Refusal says, and of other errors only that there was one. Files and databases belong to the transaction if they are changed by
-	// files.FS.In and sqlite.Update. A Refusal is the app's word that nothing has happened: return none after
-	// a change that the transaction does not undo.
+	// Handle processes a message inside the transaction that accepts it, so its changes commit if and only if the message
+	// is accepted. Other writers of the store wait while it runs. Changes to files and databases are part of the
+	// transaction if they are made through files.FS.In and sqlite.Update.
 	//
-	// Where several instances of the app share a store, it runs again, with the same letter, when another instance has committed first. Only the
-	// last run counts in the store. So what it does elsewhere must bear repetition, and it must not change the letter.
+	// If Handle returns an error, the message has no effect. The sender gets the text of a Refusal, but for any other error
+	// learns only that the message failed. A Refusal promises the sender that nothing has happened, so do not return one
+	// after a change that the transaction does not undo.
+	//
+	// If several instances of the app share a store and another instance commits first, Handle runs again with the same
+	// message. Only the last run takes effect in the store. So its effects elsewhere must be safe to repeat, and it must not
+	// modify the message.
 	Handle func(ctx context.Context, tx *Tx, l *Letter) error
-	// Stream reads letters of any size; their Body is nil. What it reads is genuine, but may be cut off or out of order: see
-	// Outcome. Several may run at a time. It runs once for each delivery, before the transaction.
+	// Stream reads a message of any size from contents, and l.Body is nil. The bytes that it reads are authentic, but the
+	// message may turn out to be truncated or out of order; see Outcome. Stream runs once for each delivery, before the
+	// transaction. Several calls may run concurrently.
 	Stream func(ctx context.Context, l *Letter, contents io.Reader) (Outcome, error)
-	// Grouped lets letters that arrive together share one commit, which is much faster. Handle and Outcome.Commit then run on the changes of
-	// earlier letters before these are confirmed. If that commit fails they run again, also on files. So set Grouped if they use nothing but
-	// their Tx, or call Tx.Confirm before anything else: an effect outside, a log line, or reading the store by another way.
-	// A letter that uses files or SQLite in its transaction commits alone. Letters that run no function of the app are always grouped.
+	// Grouped lets messages that arrive together share one commit, which is much faster. Handle and Outcome.Commit then see
+	// the changes of earlier messages before those are durable. If the shared commit fails, they run again, even if the
+	// store is kept in files and has no other instances.
+	//
+	// So set Grouped only if they use nothing but their Tx, or if they call Tx.Confirm before they do anything else, such as
+	// causing an external effect, logging, or reading the store outside the Tx.
+	//
+	// A message that uses files or SQLite in its transaction commits alone. Messages that run no function of the app are
+	// always grouped.
 	Grouped bool
 }
 
-// Outcome is what a Stream has prepared while it read a letter.
+// Outcome is the result that Topic.Stream has prepared while reading a message.
 type Outcome struct {
-	// Commit, if set, acts on the letter in the transaction that takes it. Only then is it certain that the letter was whole and
-	// the next one. It runs again where Topic.Handle would.
+	// Commit, if set, runs in the transaction that accepts the message. Only then is it certain that the message was
+	// complete, and the next in its sequence. Commit is rerun in the same cases as Topic.Handle.
 	Commit func(tx *Tx) error
-	// Answer, if set, is sent after that, at once and once only: it can be larger than memory and is not kept. If it is an
-	// io.Closer, it is closed.
+	// Answer, if set, is streamed to the sender right after the commit. It can be larger than memory. It is not stored, so it
+	// is sent only once. If it is an io.Closer, the Box closes it.
 	Answer io.Reader
 }
 
-// Refusal is an error whose text the sender gets.
+// Refusal is an error of the app whose text is sent to the message's sender.
 type Refusal struct{ Text string }
 
 // Error implements error.
 func (r *Refusal) Error() string { return r.Text }
 
-// Limits bounds what a Box keeps and takes. Zero fields have the defaults in brackets.
+// Limits bounds what a Box stores and accepts. A zero field has the default that is given in brackets.
 type Limits struct {
-	Letter       int64         // bytes of a letter's contents, but for streams [4 MiB]
-	Stream       int64         // bytes of a streamed letter's contents [4 GiB]
-	Waiting      int64         // letters for Next [10,000]
-	WaitingBytes int64         // bytes of their contents [64 MiB]
-	Remembered   int64         // pairs of sender and topic, and receivers of posts, that are remembered [200,000]
-	Idle         time.Duration // how long those are silent before they make room for others [7 days]
-	Posts        int64         // posts that one receiver has not fetched [1,000]
-	PostBytes    int64         // bytes of those [8 MiB]
-	AllPostBytes int64         // bytes of everybody's [64 MiB]
+	Letter       int64         // bytes in the contents of a message that is not streamed [4 MiB]
+	Stream       int64         // bytes in the contents of a streamed message [4 GiB]
+	Waiting      int64         // messages queued for Next [10,000]
+	WaitingBytes int64         // total bytes in their contents [64 MiB]
+	Remembered   int64         // records of state: one for each pair of sender and topic, and one for each receiver of posts [200,000]
+	Idle         time.Duration // how long such a record must be unused before it may be evicted [7 days]
+	Posts        int64         // posts (outgoing messages) that one receiver has not fetched [1,000]
+	PostBytes    int64         // total bytes in those posts [8 MiB]
+	AllPostBytes int64         // total bytes in the posts of all receivers [64 MiB]
 	Keep         time.Duration // how long a post is kept [7 days]
-	Arriving     int64         // bytes of contents that are on their way, in memory [64 MiB]
+	Arriving     int64         // total bytes of memory for the contents of messages that are being received [64 MiB]
 }
 
 func (l Limits) withDefaults() Limits {
-	for _, f := range []struct {
-		field *int64
-		value int64
-	}{
-		{&l.Letter, 4 << 20}, {&l.Stream, 4 << 30}, {&l.Waiting, 10_000}, {&l.WaitingBytes, 64 << 20}, {&l.Remembered, 200_000},
-		{&l.Posts, 1000}, {&l.PostBytes, 8 << 20}, {&l.AllPostBytes, 64 << 20}, {(*int64)(&l.Keep), int64(7 * 24 * time.Hour)},
-		{&l.Arriving, 64 << 20}, {(*int64)(&l.Idle), int64(7 * 24 * time.Hour)},
-	} {
-		if *f.field <= 0 {
-			*f.field = f.value
-		}
-	}
-	l.Letter, l.PostBytes = min(l.Letter, maxBody), min(l.PostBytes, maxBody)
+	const week = 7 * 24 * time.Hour
+	setDefault(&l.Letter, 4<<20)
+	setDefault(&l.Stream, 4<<30)
+	setDefault(&l.Waiting, 10_000)
+	setDefault(&l.WaitingBytes, 64<<20)
+	setDefault(&l.Remembered, 200_000)
+	setDefault(&l.Idle, week)
+	setDefault(&l.Posts, 1000)
+	setDefault(&l.PostBytes, 8<<20)
+	setDefault(&l.AllPostBytes, 64<<20)
+	setDefault(&l.Keep, week)
+	setDefault(&l.Arriving, 64<<20)
+
+	l.Letter = min(l.Letter, maxBody)
+	l.PostBytes = min(l.PostBytes, maxBody)
 	return l
+}
+
+// setDefault sets a limit to value, unless it is already positive.
+func setDefault[T ~int64](limit *T, value T) {
+	if *limit <= 0 {
+		*limit = value
+	}
 }
 
 // Box is an inbox and an outbox. It is safe for concurrent use.
 type Box struct {
-	cfg   Config
-	order mail.Order
-	posts bell // rung for a receiver
-	queue queue
+	cfg         Config
+	order       mail.Order
+	postWaiters notifier // polls that wait for a post, by the key of their outbox
+	queue       queue
 
-	crowded  atomic.Int64 // the day on which nobody was found to be idle
-	arriving atomic.Int64 // bytes of contents in memory that were not acted on
+	noIdleOnDay   atomic.Int64 // the last day on which makeRoom found nothing to evict
+	arrivingBytes atomic.Int64 // memory in use for messages that are being received; see Limits.Arriving
 
-	others *others // see shares
+	peers *peerWatcher // used only if the store is shared; see isShared
 
-	life context.Context // until Close
-	end  context.CancelFunc
+	lifetime context.Context // ends at Close
+	cancel   context.CancelFunc
 }
 
-// New checks the configuration.
+// New checks the configuration and returns a Box.
 func New(cfg Config) (*Box, error) {
 	switch {
 	case cfg.Identity == nil && cfg.Versions == nil:
@@ -170,6 +194,7 @@ func New(cfg Config) (*Box, error) {
 			return nil, fmt.Errorf("%w: topic %q has both Handle and Stream", ErrConfig, name)
 		}
 	}
+
 	if cfg.Prefix == "" {
 		cfg.Prefix = "mailbox/"
 	}
@@ -184,33 +209,42 @@ func New(cfg Config) (*Box, error) {
 	}
 	cfg.Topics = maps.Clone(cfg.Topics)
 	cfg.Limits = cfg.Limits.withDefaults()
+
 	b := &Box{
-		cfg:   cfg,
-		order: mail.Order{Prefix: []byte(cfg.Prefix + "order/"), Topics: slices.Collect(maps.Keys(cfg.Topics)), Senders: cfg.Senders},
+		cfg: cfg,
+		order: mail.Order{
+			Prefix:  []byte(cfg.Prefix + "order/"),
+			Topics:  slices.Collect(maps.Keys(cfg.Topics)),
+			Senders: cfg.Senders,
+		},
 	}
-	b.life, b.end = context.WithCancel(context.Background())
-	b.others = newOthers(b)
+	b.lifetime, b.cancel = context.WithCancel(context.Background())
+	b.peers = newPeerWatcher(b)
 	return b, nil
 }
 
-// Close ends all that waits, such as polls, and refuses what comes later. The store stays open. For an http.Server, give it to
-// RegisterOnShutdown. Letters from Next that were not acknowledged go to other Boxes of the same store, so do not call it in a transaction.
+// Close ends all calls that are waiting, such as polls, and makes later calls fail. It does not close the store. With an
+// http.Server, pass it to RegisterOnShutdown.
+//
+// If other Boxes share the store, Close hands them the messages that Next has returned and that were not acknowledged. That
+// needs a transaction, so do not call Close inside one.
 func (b *Box) Close() {
-	b.end()
-	b.others.wait()
+	b.cancel()
+	b.peers.waitStopped()
 }
 
-func (b *Box) closed() bool { return b.life.Err() != nil }
+func (b *Box) isClosed() bool { return b.lifetime.Err() != nil }
 
-// Update runs a transaction of the store in which the app can post.
+// Update runs fn in a transaction of the store, in which the app can post messages to clients.
 func (b *Box) Update(ctx context.Context, fn func(tx *Tx) error) error {
 	_, err := b.update(ctx, false, fn)
 	return err
 }
 
-// update runs a transaction, and rings the bells when it is confirmed. A grouped fn may read a state that never comes to be, and run again.
+// update runs fn in a transaction. After the commit, it wakes the callers that wait for the new posts and queued messages. If
+// grouped is true, fn may read changes that are never committed, and then runs again.
 func (b *Box) update(ctx context.Context, grouped bool, fn func(tx *Tx) error) (*Tx, error) {
-	if b.closed() {
+	if b.isClosed() {
 		return nil, ErrClosed
 	}
 	update := b.cfg.Store.Update
@@ -220,48 +254,62 @@ func (b *Box) update(ctx context.Context, grouped bool, fn func(tx *Tx) error) (
 	var tx *Tx
 	err := update(ctx, func(p *persist.Tx) error {
 		tx = &Tx{Tx: p, ctx: ctx, box: b}
-		if err := tx.load(); err != nil {
+		if err := tx.loadTotals(); err != nil {
 			return err
 		}
 		if err := fn(tx); err != nil {
 			return err
 		}
-		return tx.save()
+		return tx.saveTotals()
 	})
 	if err != nil {
 		return nil, err
 	}
-	if b.shares() {
-		b.others.silent.Store(false)
+
+	if b.isShared() {
+		b.peers.outageLogged.Store(false)
 	}
-	for _, to := range tx.told {
-		b.posts.ring(to)
+	for _, outboxKey := range tx.postedOutboxes {
+		b.postWaiters.notify(outboxKey)
 	}
 	if tx.queued {
-		b.queue.arrived.ring("")
+		b.queue.arrived.notify("")
 	}
 	return tx, nil
 }
 
-// codeOf says what a letter's sender is told about an error.
+// errorCodes maps the errors of the Box and of its store to reply codes. The first match counts.
+var errorCodes = []struct {
+	err  error
+	code wire.Code
+}{
+	{errStoreRolledBack, wire.Forked},
+	{errClock, wire.Clock},
+	{mail.ErrDuplicate, wire.Duplicate},
+	{mail.ErrVoid, wire.Void},
+	{mail.ErrGap, wire.Gap},
+	{mail.ErrForked, wire.Forked},
+	{mail.ErrTopic, wire.NoTopic},
+	{mail.ErrSender, wire.NoSender},
+	{mail.ErrTooLarge, wire.TooLarge},
+	{persist.ErrFailed, wire.Unknown},
+	{persist.ErrOutcome, wire.Unknown},
+}
+
+// codeOf returns the code and the text with which an error is reported to a message's sender.
 func codeOf(err error) (code wire.Code, detail string) {
 	if refusal, ok := errors.AsType[*Refusal](err); ok {
 		return wire.Refused, refusal.Text
 	}
-	known := []struct {
-		err  error
-		code wire.Code
-	}{
-		{ErrFull, wire.Full}, {errBehind, wire.Forked}, {errClock, wire.Clock}, {mail.ErrDuplicate, wire.Duplicate}, {mail.ErrVoid, wire.Void}, {mail.ErrGap, wire.Gap}, {mail.ErrForked, wire.Forked},
-		{mail.ErrTopic, wire.NoTopic}, {mail.ErrSender, wire.NoSender}, {mail.ErrTooLarge, wire.TooLarge}, {persist.ErrFailed, wire.Unknown},
-		{persist.ErrOutcome, wire.Unknown},
+	if errors.Is(err, ErrFull) {
+		return wire.Full, ErrFull.Error()
 	}
-	if _, ok := errors.AsType[appError](err); ok {
-		known = known[:1]
-	}
-	for _, k := range known {
-		if errors.Is(err, k.err) {
-			return k.code, k.err.Error()
+	// An error of the app may wrap one of errorCodes, but that says nothing about this message.
+	if _, fromApp := errors.AsType[appError](err); !fromApp {
+		for _, known := range errorCodes {
+			if errors.Is(err, known.err) {
+				return known.code, known.err.Error()
+			}
 		}
 	}
 	return wire.Failed, "the app could not process the message; nothing happened to its data"

@@ -11,63 +11,70 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Deliver takes a letter from any transport and writes a sealed answer for its sender, refusals included. An error means that
-// there is none: the letter did not open, or reading or writing failed. What the letter asked for may have happened then; its
-// sender finds out by sending it again.
+// Deliver reads an encrypted message from any transport, processes it, and writes an encrypted reply for its sender. A
+// refusal is also reported in the reply.
+//
+// An error means that there is no reply, for example because the message could not be decrypted, or because reading or
+// writing failed. The message may nevertheless have taken effect. Its sender finds out by sending it again.
 func (b *Box) Deliver(ctx context.Context, in io.Reader, out io.Writer) error {
-	if b.closed() {
+	if b.isClosed() {
 		return ErrClosed
 	}
-	sealed := &bounded{in: in, left: sealedSize(b.cfg.Limits.Letter)}
-	letter, err := b.open(ctx, sealed, wire.LetterInfo)
+	sealed := &limitedReader{in: in, left: sealedSize(b.cfg.Limits.Letter)}
+	letter, err := b.openLetter(ctx, sealed, wire.LetterInfo)
 	if err != nil {
 		return err
 	}
-	l := &arrival{Letter: letter.Letter, use: letter.use}
+	l := &delivery{Letter: letter.Letter, keyUse: letter.keyUse}
 	if b.cfg.Topics[l.Topic].Stream != nil {
 		sealed.left += sealedSize(b.cfg.Limits.Stream)
 	}
-	tx, stream, err := b.take(ctx, l)
+
+	tx, stream, err := b.processLetter(ctx, l)
 	if closer, ok := stream.(io.Closer); ok {
 		defer closer.Close()
 	}
-	if errors.Is(err, errRead) || errors.Is(err, errOlderKey) || (err != nil && ctx.Err() != nil) { // the sender gets no sealed answer
+	if err == nil {
+		reply := &wire.Reply{Last: l.Sequence, LastID: wire.ID(l.ID), Posts: tx.postsTo(l.Sender)}
+		return b.writeReply(letter, reply, stream, out)
+	}
+	if errors.Is(err, errRead) || errors.Is(err, errOlderKey) || ctx.Err() != nil {
+		return err // the sender gets no encrypted reply
+	}
+
+	reply, err := b.refuseLetter(ctx, l, err)
+	if err != nil {
 		return err
 	}
-	if err != nil {
-		reply, err := b.refuse(ctx, l, err)
-		if err != nil {
-			return err
-		}
-		if l.use != nil && !l.use.known {
-			_ = l.use.check(ctx) // a refusal makes its sender known too; it stands even if the record cannot be written
-		}
-		return b.answer(letter, reply, nil, out)
+	if l.keyUse != nil && !l.keyUse.known {
+		// Recording the refusal has made the sender known, so record its key version too. The refusal stands even if that fails.
+		_ = l.keyUse.checkAndRecord(ctx)
 	}
-	reply := &wire.Reply{Last: l.Sequence, LastID: wire.ID(l.ID), Posts: tx.answersTo(l.Sender)}
-	return b.answer(letter, reply, stream, out)
+	return b.writeReply(letter, reply, nil, out)
 }
 
-// arrival is a letter that is being delivered.
-type arrival struct {
+// delivery is the state of one message while Deliver processes it.
+type delivery struct {
 	*mail.Letter
-	use    *keyUse
-	front  wire.Front
-	acted  bool   // one of the app's functions has run
-	beside uint64 // what Config.Beside said before that
-	twice  bool   // it ran again, after a run that has changed something beside the transaction
+	keyUse       *keyUse
+	front        wire.Front
+	appRan       bool   // one of the app's functions has been called
+	besideBefore uint64 // the value of Config.Beside before the first such call
+	// rerunAfterSideEffects is set if the transaction ran again after an earlier run had made changes outside of it.
+	rerunAfterSideEffects bool
 }
 
-// sealedSize is how many bytes a letter with so many may have on its way: padding at most doubles it, and small ones may all be
-// padded to a common size.
+// sealedSize returns the largest encrypted size that is allowed for contents of the given size. Padding at most doubles a
+// message, and the extra 1 MiB lets a client pad all small messages to one size.
 func sealedSize(contents int64) int64 { return 2*contents + 1<<20 }
 
-// errOutdated answers what a later client may have said.
-var errOutdated = &Refusal{Text: "this mailbox does not support the client's protocol: ask the app's operator to update it"}
+// errUnsupportedProtocol refuses a request that cannot be decoded, which may come from a newer client.
+var errUnsupportedProtocol = &Refusal{Text: "this mailbox does not support the client's protocol: ask the app's operator to update it"}
 
 var errRead = errors.New("mailbox: the message was not received intact")
 
-// readError marks what nobody can answer: the letter did not arrive whole and genuine.
+// readError wraps err in errRead, for a message that did not arrive complete and authentic, and so gets no reply. A message that
+// is only too large does get a reply, so mail.ErrTooLarge is returned unchanged.
 func readError(err error) error {
 	if errors.Is(err, mail.ErrTooLarge) {
 		return err
@@ -75,67 +82,73 @@ func readError(err error) error {
 	return fmt.Errorf("%w: %w", errRead, err)
 }
 
-// appError is one of the app's functions. Whatever it wraps, it says nothing about the letter's place.
+// appError wraps an error that one of the app's functions has returned. Even if that error matches one of package mail, it says
+// nothing about the position of this message in its sequence.
 type appError struct{ error }
 
 func (e appError) Unwrap() error { return e.error }
 
-// run runs one of the app's functions for a letter.
-func (b *Box) run(l *arrival, function func() error) error {
-	if !l.acted {
-		l.acted, l.beside = true, b.cfg.Beside()
+// runAppFunc calls one of the app's functions for a message, and turns a panic into an error.
+func (b *Box) runAppFunc(l *delivery, function func() error) error {
+	if !l.appRan {
+		l.appRan = true
+		l.besideBefore = b.cfg.Beside()
 	}
-	return guarded(function)
+	return callRecovering(function)
 }
 
-// take reads a letter and acts on it. The stream is the app's answer to one that was streamed.
-func (b *Box) take(ctx context.Context, l *arrival) (tx *Tx, stream io.Reader, err error) {
-	// What would be refused anyway is not read.
+// processLetter reads a message's contents and accepts it. For a streamed message, stream is the app's Outcome.Answer.
+func (b *Box) processLetter(ctx context.Context, l *delivery) (tx *Tx, stream io.Reader, err error) {
+	// Do not read the contents of a message that would be refused anyway.
 	if err := b.cfg.Store.View(ctx, func(tx *persist.Tx) error { return b.order.Check(tx, l.Letter) }); err != nil {
 		return nil, nil, err
 	}
 	front, err := wire.ReadFront(l)
 	if errors.Is(err, wire.ErrMessage) {
-		return nil, nil, errOutdated
+		return nil, nil, errUnsupportedProtocol
 	}
 	if err != nil {
 		return nil, nil, readError(err)
 	}
 	l.front = *front
+
 	topic := b.cfg.Topics[l.Topic]
 	if topic.Stream != nil {
-		return b.takeStream(ctx, l, topic)
+		return b.processStream(ctx, l, topic)
 	}
-	body, free, err := b.contents(l)
+	body, free, err := b.readBody(l)
 	defer free()
 	if err != nil {
 		return nil, nil, readError(err)
 	}
 	letter := &Letter{Heading: l.Heading, Sender: l.Sender, Body: body, Received: b.cfg.Clock()}
-	tx, err = b.accept(ctx, l, topic.Grouped || topic.Handle == nil, func(tx *Tx) error {
+	grouped := topic.Grouped || topic.Handle == nil
+	tx, err = b.acceptLetter(ctx, l, grouped, func(tx *Tx) error {
 		if topic.Handle == nil {
 			return tx.enqueue(letter)
 		}
-		return b.run(l, func() error { return topic.Handle(ctx, tx, letter) })
+		return b.runAppFunc(l, func() error { return topic.Handle(ctx, tx, letter) })
 	})
 	return tx, nil, err
 }
 
-// contents reads a letter into memory that it takes as the letter arrives, from what there is for all.
-func (b *Box) contents(l io.Reader) (body []byte, free func(), err error) {
-	limits, taken := &b.cfg.Limits, int64(0)
-	free = func() { b.arriving.Add(-taken) }
+// readBody reads a message's contents into memory. As the buffer grows, it is charged to Limits.Arriving, which all messages
+// share. The caller must call free to release the charge, even after an error.
+func (b *Box) readBody(in io.Reader) (body []byte, free func(), err error) {
+	limits := &b.cfg.Limits
+	var charged int64
+	free = func() { b.arrivingBytes.Add(-charged) }
 	body = make([]byte, 0, 4<<10)
 	for {
 		if len(body) == cap(body) {
 			more := int64(cap(body))
-			taken += more
-			if b.arriving.Add(more) > limits.Arriving {
+			charged += more
+			if b.arrivingBytes.Add(more) > limits.Arriving {
 				return nil, free, ErrBusy
 			}
 			body = append(make([]byte, 0, 2*cap(body)), body...)
 		}
-		n, err := l.Read(body[len(body):cap(body)])
+		n, err := in.Read(body[len(body):cap(body)])
 		body = body[:len(body)+n]
 		if int64(len(body)) > limits.Letter {
 			return nil, free, fmt.Errorf("%w: more than %d bytes", mail.ErrTooLarge, limits.Letter)
@@ -149,46 +162,51 @@ func (b *Box) contents(l io.Reader) (body []byte, free func(), err error) {
 	}
 }
 
-func (b *Box) takeStream(ctx context.Context, l *arrival, topic Topic) (*Tx, io.Reader, error) {
-	in := &bounded{in: l, left: b.cfg.Limits.Stream}
+// processStream passes a message's contents to topic.Stream, and then accepts the message. It returns the app's
+// Outcome.Answer even with an error, so that the caller can close it.
+func (b *Box) processStream(ctx context.Context, l *delivery, topic Topic) (*Tx, io.Reader, error) {
+	in := &limitedReader{in: l, left: b.cfg.Limits.Stream}
 	var outcome Outcome
-	err := b.run(l, func() (err error) {
+	err := b.runAppFunc(l, func() (err error) {
 		outcome, err = topic.Stream(ctx, &Letter{Heading: l.Heading, Sender: l.Sender, Received: b.cfg.Clock()}, in)
 		return err
 	})
 	if err != nil {
 		err = appError{err}
 	} else {
-		_, err = io.Copy(io.Discard, in) // what the app did not read has to be genuine too
+		_, err = io.Copy(io.Discard, in) // the part that the app did not read must be authenticated too
 	}
-	if in.err != nil { // whatever the app made of it
+	if in.err != nil { // a read error counts, whatever the app has returned
 		err = readError(in.err)
 	}
 	if err != nil {
 		return nil, outcome.Answer, err
 	}
-	tx, err := b.accept(ctx, l, topic.Grouped || outcome.Commit == nil, func(tx *Tx) error {
+
+	grouped := topic.Grouped || outcome.Commit == nil
+	tx, err := b.acceptLetter(ctx, l, grouped, func(tx *Tx) error {
 		if outcome.Commit == nil {
 			return nil
 		}
-		return b.run(l, func() error { return outcome.Commit(tx) })
+		return b.runAppFunc(l, func() error { return outcome.Commit(tx) })
 	})
 	return tx, outcome.Answer, err
 }
 
-// bounded reads a letter up to a limit, and remembers why it could not be read.
-type bounded struct {
+// limitedReader fails with mail.ErrTooLarge after left bytes. It remembers the first error other than io.EOF.
+type limitedReader struct {
 	in   io.Reader
 	left int64
 	err  error
 }
 
-func (r *bounded) Read(p []byte) (int, error) {
+func (r *limitedReader) Read(p []byte) (int, error) {
 	if r.err != nil {
 		return 0, r.err
 	}
 	n, err := r.in.Read(p)
-	if r.left -= int64(n); r.left < 0 {
+	r.left -= int64(n)
+	if r.left < 0 {
 		err = mail.ErrTooLarge
 	}
 	if err != nil && err != io.EOF {
@@ -197,30 +215,36 @@ func (r *bounded) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// accept runs the transaction that takes a letter.
-func (b *Box) accept(ctx context.Context, l *arrival, grouped bool, act func(tx *Tx) error) (*Tx, error) {
-	runs, before := 0, uint64(0)
+// acceptLetter runs the transaction that accepts a message. That transaction advances the sender's sequence, deletes the posts
+// that the sender has acknowledged, and calls act.
+func (b *Box) acceptLetter(ctx context.Context, l *delivery, grouped bool, act func(tx *Tx) error) (*Tx, error) {
+	runs := 0
+	var besideAtFirstRun uint64
 	return b.update(ctx, grouped, func(tx *Tx) error {
-		if runs++; runs == 1 {
-			before = b.cfg.Beside() // now, since others have changed more while it waited for its turn
-		} else if b.cfg.Beside() != before {
-			l.twice = true
+		runs++
+		if runs == 1 {
+			// Read the counter only now, because other messages may have raised it while this one waited for the store.
+			besideAtFirstRun = b.cfg.Beside()
+		} else if b.cfg.Beside() != besideAtFirstRun {
+			l.rerunAfterSideEffects = true
 		}
-		if err := l.use.commit(tx); err != nil {
+
+		if err := l.keyUse.checkInTx(tx); err != nil {
 			return err
 		}
-		if err := tx.enter(l.Sender, l.Topic, l.front.At); err != nil {
+		if err := tx.admitSender(l.Sender, l.Topic, l.front.At); err != nil {
 			return err
 		}
 		if err := b.order.Accept(tx, l.Letter); err != nil {
 			return err
 		}
-		if err := tx.acknowledge(l.Sender, l.front.Had, l.front.HadID); err != nil {
+		if err := tx.acknowledgePosts(l.Sender, l.front.Had, l.front.HadID); err != nil {
 			return err
 		}
+
 		err := act(tx)
-		if read := tx.Err(); read != nil { // what the app makes of that is not its own error
-			return read
+		if storeErr := tx.Err(); storeErr != nil {
+			return storeErr // a failure of the store is not the app's error, even if the app has returned it
 		}
 		if err != nil {
 			return appError{err}
@@ -229,83 +253,116 @@ func (b *Box) accept(ctx context.Context, l *arrival, grouped bool, act func(tx 
 	})
 }
 
-// refuse says why a letter is not taken. One that could have been taken loses its place: else the host could deliver it again
-// when the app would take it, and its sender believes that nothing has happened. An error means that the sender can have no answer now.
-func (b *Box) refuse(ctx context.Context, l *arrival, why error) (*wire.Reply, error) {
+// refuseLetter returns the reply for a message that was not accepted because of cause. An error means that the sender cannot
+// be given a reply now.
+//
+// If the message could still be accepted later, refuseLetter voids it. Otherwise the host could deliver it again at a time
+// when the app would accept it, while its sender believes that it had no effect.
+func (b *Box) refuseLetter(ctx context.Context, l *delivery, cause error) (*wire.Reply, error) {
 	reply := new(wire.Reply)
-	reply.Code, reply.Detail = codeOf(why)
-	stays := l.acted && b.cfg.Beside() != l.beside
-	if (reply.Code == wire.Failed || reply.Code == wire.Unknown) && b.silent(why) && !stays {
-		return nil, b.unavailable(ctx, why)
+	reply.Code, reply.Detail = codeOf(cause)
+
+	// During an outage of a shared store, the sender should try another instance. But that must not repeat changes that the app
+	// has already made outside the transaction.
+	hasSideEffects := l.appRan && b.cfg.Beside() != l.besideBefore
+	tryElsewhere := func(err error) bool { return b.isStoreOutage(err) && !hasSideEffects }
+	if isFailure(reply.Code) && tryElsewhere(cause) {
+		return nil, b.reportUnavailable(ctx, cause)
 	}
-	switch reply.Code {
-	case wire.Refused, wire.Full, wire.TooLarge, wire.Failed:
-		switch taken, err := b.void(ctx, l.Sender, l.Heading, l.front.At); {
-		case taken: // from another delivery, at the same time
-			reply.Code, reply.Detail = wire.Duplicate, mail.ErrDuplicate.Error()
+
+	if mustVoid(reply.Code) {
+		accepted, err := b.voidLetter(ctx, l.Sender, l.Heading, l.front.At)
+		switch {
+		case accepted: // by a concurrent delivery of the same message
+			reply.Code = wire.Duplicate
+			reply.Detail = mail.ErrDuplicate.Error()
 		case err == nil:
+			// The refusal is recorded.
 		case errors.Is(err, ErrFull), errors.Is(err, errForgotten):
-			if l.acted && reply.Code != wire.Full { // it may act later, or have acted at another instance
-				reply.Code, reply.Detail = wire.Unknown, "the app refused the message, but could not record the refusal; ask for the message's status"
+			// The message may still take effect later, or may have done so at another instance.
+			if l.appRan && reply.Code != wire.Full {
+				reply.Code = wire.Unknown
+				reply.Detail = "the app refused the message, but could not record the refusal; ask for the message's status"
 			}
-		case b.silent(err) && !stays:
-			return nil, b.unavailable(ctx, err)
+		case tryElsewhere(err):
+			return nil, b.reportUnavailable(ctx, err)
 		default:
-			reply.Code, reply.Detail = wire.Unknown, "the store failed; ask for the message's status"
+			reply.Code = wire.Unknown
+			reply.Detail = "the store failed; ask for the message's status"
 			b.cfg.Logger.ErrorContext(ctx, "the refusal of a message could not be recorded", "topic", l.Topic, "error", err)
 		}
 	}
-	switch reply.Code {
-	case wire.Refused, wire.Full, wire.TooLarge, wire.Failed:
-		if l.twice || (stays && reply.Code != wire.Refused) { // a Refusal is the app's word, but it does not know of its earlier runs
-			reply.Code, reply.Detail = wire.Unknown, "the app failed, and its changes to files or other stores up to that point remain; it will not process this message again"
-		}
+
+	// A Refusal is the app's promise that nothing has happened, but that promise does not cover earlier runs of the transaction.
+	effectsMayRemain := l.rerunAfterSideEffects || (hasSideEffects && reply.Code != wire.Refused)
+	if mustVoid(reply.Code) && effectsMayRemain {
+		reply.Code = wire.Unknown
+		reply.Detail = "the app failed, and its changes to files or other stores up to that point remain; it will not process this message again"
 	}
-	if reply.Code == wire.Failed || reply.Code == wire.Unknown {
-		b.cfg.Logger.ErrorContext(ctx, "a message could not be handled", "topic", l.Topic, "error", forHost(why))
+	if isFailure(reply.Code) {
+		b.cfg.Logger.ErrorContext(ctx, "a message could not be handled", "topic", l.Topic, "error", redactForLog(cause))
 	}
-	err := b.cfg.Store.View(ctx, func(tx *persist.Tx) error { return b.tell(tx, reply, l.Sender, l.Topic) })
-	if err != nil && b.silent(err) && !stays {
-		return nil, b.unavailable(ctx, err)
+
+	err := b.cfg.Store.View(ctx, func(tx *persist.Tx) error { return b.fillSenderState(tx, reply, l.Sender, l.Topic) })
+	if err != nil && tryElsewhere(err) {
+		return nil, b.reportUnavailable(ctx, err)
 	}
-	return reply, nil // else the code says enough
+	return reply, nil // after any other error, the code alone is enough
 }
 
-// void makes sure that a letter will never be taken, or reports that it was. With errForgotten it will not be either, and nobody knows whether it was.
-func (b *Box) void(ctx context.Context, from mail.SenderKey, h mail.Heading, at int64) (taken bool, err error) {
+// isFailure reports whether code stands for a failure of the app or of the store, as opposed to a deliberate refusal.
+func isFailure(code wire.Code) bool { return code == wire.Failed || code == wire.Unknown }
+
+// mustVoid reports whether code tells the sender that a message had no effect, although a later delivery could succeed.
+func mustVoid(code wire.Code) bool {
+	switch code {
+	case wire.Refused, wire.Full, wire.TooLarge, wire.Failed:
+		return true
+	}
+	return false
+}
+
+// voidLetter ensures that a message will never be accepted, or reports that it already has been. errForgotten also means that
+// it will not be accepted in future, but the Box no longer knows whether it was accepted in the past.
+func (b *Box) voidLetter(ctx context.Context, from mail.SenderKey, h mail.Heading, at int64) (accepted bool, err error) {
 	_, err = b.update(ctx, true, func(tx *Tx) error {
-		if err := tx.enter(from, h.Topic, at); err != nil {
+		if err := tx.admitSender(from, h.Topic, at); err != nil {
 			return err
 		}
 		return b.order.Void(tx, from, h)
 	})
-	if _, placed := errors.AsType[*mail.OrderError](err); placed {
+	if _, outOfOrder := errors.AsType[*mail.OrderError](err); outOfOrder {
 		return errors.Is(err, mail.ErrDuplicate), nil
 	}
 	return false, err
 }
 
-// tell says in a reply what the mailbox remembers of a sender on a topic.
-func (b *Box) tell(tx *persist.Tx, reply *wire.Reply, from mail.SenderKey, topic string) error {
+// fillSenderState adds to reply the sender's last message on the topic, and how far back the Box remembers senders.
+func (b *Box) fillSenderState(tx *persist.Tx, reply *wire.Reply, from mail.SenderKey, topic string) error {
 	last, err := b.order.Last(tx, from, topic)
 	if err != nil {
 		return err
 	}
 	var t totals
-	_, err = get(tx, b.key([]byte("total")), &t)
-	reply.Last, reply.LastID, reply.LastVoid, reply.Forgotten = last.Sequence, wire.ID(last.ID), last.Void, t.Since*daySeconds
+	_, err = getRecord(tx, b.key([]byte("total")), &t)
+	reply.Last = last.Sequence
+	reply.LastID = wire.ID(last.ID)
+	reply.LastVoid = last.Void
+	reply.Forgotten = t.Since * daySeconds
 	reply.Idle = max(0, b.cfg.Limits.idleDays()*daySeconds-clockSlack)
 	return err
 }
 
-// answersTo returns what was posted to the sender in the transaction, as far as it fits: it need not ask for that.
-func (tx *Tx) answersTo(sender mail.SenderKey) (posts []wire.Post) {
+// postsTo returns the posts that the transaction has added for sender, as many as fit into a reply. That saves the sender a poll.
+func (tx *Tx) postsTo(sender mail.SenderKey) (posts []wire.Post) {
 	size := 0
 	for _, p := range tx.posted {
 		if p.to != sender {
 			continue
 		}
-		if size += len(p.post.Body); (len(posts) > 0 && size > maxBatch) || len(posts) == wire.MaxPosts/2 {
+		size += len(p.post.Body)
+		tooLarge := len(posts) > 0 && size > maxReplyPostBytes
+		if tooLarge || len(posts) == maxReplyPosts {
 			break
 		}
 		posts = append(posts, p.post)
@@ -313,7 +370,8 @@ func (tx *Tx) answersTo(sender mail.SenderKey) (posts []wire.Post) {
 	return posts
 }
 
-func (b *Box) answer(l opened, reply *wire.Reply, stream io.Reader, out io.Writer) error {
+// writeReply encrypts reply for the sender of l, and writes it to out. If stream is not nil, its contents follow the reply.
+func (b *Box) writeReply(l openedLetter, reply *wire.Reply, stream io.Reader, out io.Writer) error {
 	reply.OldKey = l.oldKey
 	w, err := l.ReturnAddress().Write(out, nil, 1, b.cfg.Padding)
 	if err != nil {
@@ -323,8 +381,13 @@ func (b *Box) answer(l opened, reply *wire.Reply, stream io.Reader, out io.Write
 		return err
 	}
 	if stream != nil {
-		if err := guarded(func() error { _, err := io.Copy(w, stream); return err }); err != nil {
-			return fmt.Errorf("mailbox: writing a response: %w", err) // without Close its receiver sees that it is cut off
+		// The stream is the app's reader, so it may panic.
+		err := callRecovering(func() error {
+			_, err := io.Copy(w, stream)
+			return err
+		})
+		if err != nil {
+			return fmt.Errorf("mailbox: writing a response: %w", err) // w stays unclosed, so the receiver detects the truncation
 		}
 	}
 	return w.Close()

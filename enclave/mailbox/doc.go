@@ -3,37 +3,41 @@
 //	box, err := mailbox.New(mailbox.Config{Identity: identity, Store: store, Topics: map[string]mailbox.Topic{"orders": {Handle: order}}})
 //	err = box.Deliver(ctx, letter, answer) // for each letter that arrives, from any transport
 //
-// Package enclave/app contains such a box, and enclave/webhost connects one to HTTP. Clients write with enclave/webhost/client.
+// Package enclave/app contains such a Box, and enclave/webhost serves one over HTTP. Clients use enclave/webhost/client.
 //
-// # Letters
+// In the API, a [Letter] is an end-to-end encrypted message from a client, and a post is an outgoing message from the app to
+// a client.
 //
-// A [Box] takes each letter once, in the order of its sender. Taking the letter and acting on it is one transaction of the
-// store. Each topic takes letters in one of three ways:
+// # Messages
+//
+// A [Box] accepts each message once, in the order in which its sender sent it. Accepting a message and processing it are one
+// transaction of the store. Each topic processes messages in one of three ways:
 //
 //   - [Topic.Handle] runs in that transaction.
-//   - [Topic.Stream] reads letters that are larger than memory.
-//   - Without both, letters wait until the app asks for them with [Box.Next] and [Letter.Acknowledge].
+//   - [Topic.Stream] reads messages that may be larger than memory.
+//   - If neither is set, messages are queued until the app processes them with [Box.Next] and [Letter.Acknowledge].
 //
-// Letters that arrive together can share one commit: see [Topic.Grouped]. Each sender gets its answer when that commit is confirmed.
+// Messages that arrive together can share one commit; see [Topic.Grouped]. Each sender gets its reply once that commit is
+// durable.
 //
-// The app can answer at once or much later. [Tx.Answer] and [Tx.Post] keep a post in the store until its receiver has it, for
-// days, and through restarts of both sides. Clients ask for their posts with their own letters, so nobody else can get or
-// delete them.
+// The app can respond immediately or much later. [Tx.Answer] and [Tx.Post] keep a post in the store until its receiver has
+// fetched it, for days and across restarts of both sides. Clients fetch their posts with authenticated messages, so nobody
+// else can read or delete them.
 //
 // # What the host can do
 //
-// The host can lose letters, or deliver them late or twice. It cannot read, change, reorder or invent letters and posts. If it
-// puts back an older copy of the store, clients notice that with their next letter or question, because both sides name the
-// last one that they know ([wire.Forked], [wire.Gap]). A persist.Register reveals it earlier.
+// The host can drop messages, or deliver them late or twice. It cannot read, change, reorder or forge messages and posts. If it
+// rolls back the store, clients detect that with their next message or poll, because each side names the last message and post
+// that it knows ([wire.Forked], [wire.Gap]). A persist.Register detects a rollback earlier.
 //
 // # Several instances
 //
-// Boxes in several processes can share a store that is in a [persist.Table]. Each letter can go to any of them. Functions that act in a
-// transaction run again then, when another process has committed first.
+// Boxes in several processes can share a store that is in a [persist.Table]. Each message can go to any of them. A function
+// that runs in a transaction is then run again if another process commits first.
 //
 // # Limits
 //
-// [Limits] bound everything that is kept. Posts that nobody fetches expire. Senders that are silent for long make room for
-// others, and their old letters still cannot be replayed. Unknown senders can fill this room for some days. So name the senders
-// in [Config.Senders] if you know them.
+// [Limits] bounds everything that is stored. Posts that are not fetched expire. The records of senders that have long been
+// inactive are evicted to make space for others, and their old messages still cannot be replayed. Unknown senders can occupy
+// all of this space for several days. So if you know your senders, allow only them with [Config.Senders].
 package mailbox

@@ -10,39 +10,45 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// appPanic is a panic of one of the app's functions.
-type appPanic struct{ kind, at string }
+// appPanic describes a panic in one of the app's functions, without the panic's value.
+type appPanic struct{ valueType, location string }
 
-func (p *appPanic) Error() string { return fmt.Sprintf("a panic with %s at %s", p.kind, p.at) }
+func (p *appPanic) Error() string {
+	return fmt.Sprintf("a panic with %s at %s", p.valueType, p.location)
+}
 
-// guarded runs one of the app's functions. A panic becomes an error: web servers log its text, which may quote the letter.
-func guarded(run func() error) (err error) {
+// callRecovering calls one of the app's functions, and turns a panic into an error. Otherwise the web server would log the
+// panic's text, which may quote the message.
+func callRecovering(run func() error) (err error) {
 	defer func() {
 		if v := recover(); v != nil {
-			err = &appPanic{fmt.Sprintf("%T", v), raised()}
+			err = &appPanic{fmt.Sprintf("%T", v), panicLocation()}
 		}
 	}()
 	return run()
 }
 
-// raised returns the place in the code that raised the panic under way.
-func raised() string {
+// panicLocation returns the file and line that raised the current panic. That is the first frame after runtime.gopanic that is
+// not in package runtime. It must be called from a deferred function.
+func panicLocation() string {
 	callers := make([]uintptr, 32)
 	frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers)])
-	for begun := false; ; {
+	pastPanic := false
+	for {
 		f, more := frames.Next()
-		if begun && !strings.HasPrefix(f.Function, "runtime.") {
+		if pastPanic && !strings.HasPrefix(f.Function, "runtime.") {
 			return fmt.Sprintf("%s:%d", path.Base(f.File), f.Line)
 		}
-		begun = begun || f.Function == "runtime.gopanic"
+		pastPanic = pastPanic || f.Function == "runtime.gopanic"
 		if !more {
 			return "an unknown location"
 		}
 	}
 }
 
-// forHost is what the log says of an error: of one of the app's only the types that it consists of, and what ails the store.
-func forHost(err error) string {
+// redactForLog returns a description of err that the host may read. For an error of the app, whose text may quote the message,
+// it gives only the types in the error's chain, and any well-known error of the store that it wraps.
+func redactForLog(err error) string {
 	app, ok := errors.AsType[appError](err)
 	if !ok {
 		return err.Error()

@@ -12,31 +12,36 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Pages in browsers are new senders each time they are opened. So what is known of senders and receivers who have long been
-// silent makes room for others. Then their letters could be replayed: a sender of whom nothing is known has to write on a day of
-// which nothing was forgotten. The day is that of the sender's clock, which the host does not have in its hand.
+// A web page is a new sender each time it is opened, so senders accumulate. When Limits.Remembered is reached, the Box evicts
+// the records of senders and receivers that have long been inactive.
+//
+// That alone would allow the host to replay their messages. So the Box stores in totals.Since the first day from which it has
+// evicted nothing, and refuses a message from an unknown sender that is dated earlier. The date comes from the sender's clock,
+// which the host does not control.
 
 const daySeconds = 24 * 60 * 60
 
-// clockSlack is how far the clocks of a client and of the mailbox's host may be apart, in seconds, before the client takes its own
-// long silence for a rollback.
+// clockSlack is the tolerated difference, in seconds, between the clocks of a client and of the mailbox's host. With a larger
+// difference, a client whose records were evicted may mistake that for a rollback.
 const clockSlack = 60 * 60
 
-// idleDays is for how many days nobody is forgotten.
+// idleDays returns Limits.Idle in whole days.
 func (l *Limits) idleDays() int64 { return int64(l.Idle.Seconds()) / daySeconds }
 
 var (
 	errClock = errors.New("mailbox: the message's timestamp is outside the accepted range: correct the client's clock")
-	// errForgotten: a letter of a day of which something was forgotten will never be taken.
+	// errForgotten means that a message from an unknown sender is dated before totals.Since. It will never be accepted.
 	errForgotten = fmt.Errorf("%w, or send a new message", errClock)
 )
 
-func (b *Box) today() int64 { return b.cfg.Clock().Unix() / daySeconds }
+// currentDay returns the number of days since the Unix epoch.
+func (b *Box) currentDay() int64 { return b.cfg.Clock().Unix() / daySeconds }
 
-// enter makes room for a sender's letter on a topic, if it is the first.
-func (tx *Tx) enter(from mail.SenderKey, topic string, at int64) error {
-	day := max(0, at/daySeconds)
-	if day > tx.box.today()+1 {
+// admitSender checks the timestamp of a message, which is a Unix time, and records that its sender is active on the topic. For
+// the sender's first message on the topic, that needs space for a new record.
+func (tx *Tx) admitSender(from mail.SenderKey, topic string, sentAt int64) error {
+	day := max(0, sentAt/daySeconds)
+	if day > tx.box.currentDay()+1 {
 		return errClock
 	}
 	last, err := tx.box.order.Last(tx, from, topic)
@@ -46,27 +51,28 @@ func (tx *Tx) enter(from mail.SenderKey, topic string, at int64) error {
 	if last.Sequence == 0 && day < tx.totals.Since {
 		return errForgotten
 	}
-	return tx.remember(tx.box.order.Key(from, topic), day)
+	return tx.recordUse(tx.box.order.Key(from, topic), day)
 }
 
-// remember keeps the last day on which something was used: the state of a sender on a topic, or an outbox.
-func (tx *Tx) remember(key []byte, day int64) error {
-	before, known, err := tx.box.lastUse(tx.Tx, key)
-	if err != nil || (known && before >= day) {
+// recordUse records that the state under key was used on the given day. The state is that of a sender on a topic, or an outbox.
+func (tx *Tx) recordUse(key []byte, day int64) error {
+	lastDay, known, err := tx.box.lastUse(tx.Tx, key)
+	if err != nil || (known && lastDay >= day) {
 		return err
 	}
 	if !known {
-		if err := tx.room(); err != nil {
+		if err := tx.makeRoom(); err != nil {
 			return err
 		}
 		tx.totals.Remembered++
 	}
-	return tx.Put(tx.box.idleKey(key), number(uint64(day)))
+	return tx.Put(tx.box.idleKey(key), encodeUint64(uint64(day)))
 }
 
+// idleKey returns the key that holds the day on which the state under key was last used.
 func (b *Box) idleKey(key []byte) []byte { return b.key([]byte("idle/"), key[len(b.cfg.Prefix):]) }
 
-// lastUse returns the last day on which something was used, if it is remembered.
+// lastUse returns the day on which the state under key was last used. known is false if there is no such state.
 func (b *Box) lastUse(tx *persist.Tx, key []byte) (day int64, known bool, err error) {
 	raw, known, err := tx.Get(b.idleKey(key))
 	if err != nil || !known {
@@ -75,71 +81,78 @@ func (b *Box) lastUse(tx *persist.Tx, key []byte) (day int64, known bool, err er
 	return int64(binary.BigEndian.Uint64(raw)), true, nil
 }
 
-// batch is how much is forgotten at a time, because looking for it takes long.
-const batch = 4096
+// maxEvictions is how many records are evicted at once. They are evicted in batches, because finding them needs a full scan.
+const maxEvictions = 4096
 
-// room forgets what is idle, if there is no room.
-func (tx *Tx) room() error {
-	limits, today := &tx.box.cfg.Limits, tx.box.today()
+// makeRoom ensures that there is space for one more record. At the limit it evicts idle records, and returns ErrFull if there
+// are none.
+func (tx *Tx) makeRoom() error {
+	limits := &tx.box.cfg.Limits
+	today := tx.box.currentDay()
 	if tx.totals.Remembered < limits.Remembered {
 		return nil
 	}
 	full := fmt.Errorf("%w for another sender or topic", ErrFull)
-	if tx.box.crowded.Load() == today {
+	if tx.box.noIdleOnDay.Load() == today {
 		return full
 	}
-	idle := tx.idle(today - limits.idleDays())
-	forgotten := 0
+
+	idle := tx.idleRecords(today - limits.idleDays())
+	evicted := 0
 	for _, u := range idle {
-		if forgotten == batch {
+		if evicted == maxEvictions {
 			break
 		}
-		ok, err := tx.forget(u.key)
+		ok, err := tx.evictRecord(u.key)
 		if err != nil {
 			return err
 		}
 		if ok {
-			forgotten++
+			evicted++
 			tx.totals.Since = max(tx.totals.Since, u.day+1)
 		}
 	}
-	if forgotten == 0 {
-		if err := tx.Confirm(tx.ctx); err != nil { // the note outlives the transaction
+
+	if evicted == 0 {
+		// Another scan today would find nothing either, so cache the result. The cache outlives this transaction, so the state
+		// that was scanned must be confirmed first.
+		if err := tx.Confirm(tx.ctx); err != nil {
 			return err
 		}
-		tx.box.crowded.Store(today) // looking again would find the same
+		tx.box.noIdleOnDay.Store(today)
 		return full
 	}
-	return tx.forgetKeyVersions()
+	return tx.evictKeyVersions()
 }
 
-// used is a state with the last day on which it was.
-type used struct {
+// idleRecord names a state, and the day on which it was last used.
+type idleRecord struct {
 	day int64
-	key []byte // behind the prefix
+	key []byte // without Config.Prefix
 }
 
-// idle returns what was not used since a day, the oldest first.
-func (tx *Tx) idle(since int64) (all []used) {
+// idleRecords returns the states that were last used before the day since, oldest first.
+func (tx *Tx) idleRecords(since int64) (all []idleRecord) {
 	prefix := tx.box.key([]byte("idle/"))
 	for key, day := range tx.Prefix(prefix) {
-		if u := (used{int64(binary.BigEndian.Uint64(day)), key[len(prefix):]}); u.day < since {
-			all = append(all, u)
+		record := idleRecord{day: int64(binary.BigEndian.Uint64(day)), key: key[len(prefix):]}
+		if record.day < since {
+			all = append(all, record)
 		}
 	}
-	slices.SortFunc(all, func(a, b used) int { return cmp.Compare(a.day, b.day) })
+	slices.SortFunc(all, func(a, b idleRecord) int { return cmp.Compare(a.day, b.day) })
 	return all
 }
 
-// forget deletes a state, unless it is an outbox with posts.
-func (tx *Tx) forget(what []byte) (bool, error) {
-	key := tx.box.key(what)
-	if bytes.HasPrefix(what, []byte("post/")) {
+// evictRecord deletes a state, unless it is an outbox that still holds posts. It reports whether it deleted the state.
+func (tx *Tx) evictRecord(relativeKey []byte) (bool, error) {
+	key := tx.box.key(relativeKey)
+	if bytes.HasPrefix(relativeKey, []byte("post/")) {
 		var box outbox
-		if _, err := get(tx.Tx, key, &box); err != nil || box.Floor < box.Last {
+		if _, err := getRecord(tx.Tx, key, &box); err != nil || box.Floor < box.Last {
 			return false, err
 		}
 	}
 	tx.totals.Remembered--
-	return true, errors.Join(tx.Delete(key), tx.Delete(tx.box.key([]byte("idle/"), what)))
+	return true, errors.Join(tx.Delete(key), tx.Delete(tx.box.key([]byte("idle/"), relativeKey)))
 }

@@ -13,20 +13,20 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Letter is one that was opened, whose sender is certain, and that is whole.
+// Letter is a decrypted and complete message from an authenticated sender.
 type Letter struct {
 	mail.Heading
 	Sender mail.SenderKey
 	Body   []byte
-	// Received is when it came, by the enclave's clock.
+	// Received is the time of arrival, by the enclave's clock.
 	Received time.Time
 
-	box     *Box // nil unless it comes from Next
-	arrival uint64
-	claimed bool // the store says that this Box has it in hand
+	box     *Box   // nil unless Next returned the message
+	arrival uint64 // its position in the queue
+	claimed bool   // this Box has written a claim for it to the store; see peerWatcher
 }
 
-// storedLetter is a waiting letter without its contents.
+// storedLetter is the record of a queued message. Its contents are stored separately.
 type storedLetter struct {
 	Sender   []byte  `cbor:"1,keyasint"`
 	Topic    string  `cbor:"2,keyasint"`
@@ -38,106 +38,128 @@ type storedLetter struct {
 	Size     int64   `cbor:"8,keyasint"`
 }
 
-// ErrDone: the letter was acknowledged or given back, another Box of the same store has it by now, or it does not come from Next.
+// ErrDone means that the message was already acknowledged or given back, that another Box of the same store has taken it over,
+// or that it did not come from Next.
 var ErrDone = errors.New("mailbox: the message is not currently being handled")
 
-// queue is who has which waiting letter in hand. A restart forgets it: the letters are handed out again.
+// queue tracks which queued messages are in flight: returned by Next, and not yet acknowledged or given back. It exists only in
+// memory, so after a restart Next returns those messages again.
 type queue struct {
-	mu      sync.Mutex
-	inHand  map[uint64]thread // by arrival; guarded by mu
-	busy    map[thread]bool   // guarded by mu
-	arrived bell
+	mu       sync.Mutex
+	inFlight map[uint64]senderTopic // by arrival number; guarded by mu
+	busy     map[senderTopic]bool   // the sequences that have a message in flight; guarded by mu
+	arrived  notifier               // wakes callers of Next; uses only the empty name
 }
 
-type thread struct {
+// senderTopic identifies a sequence of messages, which must be processed in order.
+type senderTopic struct {
 	sender mail.SenderKey
 	topic  string
 }
 
-// take puts a letter into somebody's hand, unless it is in one, or one before it on its thread.
-func (q *queue) take(arrival uint64, t thread) bool {
+// checkOut marks a message as in flight. It returns false if a message of the same sequence is already in flight.
+func (q *queue) checkOut(arrival uint64, t senderTopic) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.busy[t] {
 		return false
 	}
 	if q.busy == nil {
-		q.busy, q.inHand = map[thread]bool{}, map[uint64]thread{}
+		q.busy = map[senderTopic]bool{}
+		q.inFlight = map[uint64]senderTopic{}
 	}
-	q.busy[t], q.inHand[arrival] = true, t
+	q.busy[t] = true
+	q.inFlight[arrival] = t
 	return true
 }
 
-// leave takes a letter out of a hand.
-func (q *queue) leave(arrival uint64) bool {
+// release marks a message as no longer in flight, and reports whether it was.
+func (q *queue) release(arrival uint64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	t, ok := q.inHand[arrival]
-	delete(q.inHand, arrival)
+	t, ok := q.inFlight[arrival]
+	delete(q.inFlight, arrival)
 	delete(q.busy, t)
 	return ok
 }
 
-// empty takes all letters out of all hands.
-func (q *queue) empty() {
+// releaseAll marks all messages as no longer in flight.
+func (q *queue) releaseAll() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	clear(q.inHand)
+	clear(q.inFlight)
 	clear(q.busy)
 }
 
-func (q *queue) has(arrival uint64) bool {
+func (q *queue) isInFlight(arrival uint64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	_, ok := q.inHand[arrival]
+	_, ok := q.inFlight[arrival]
 	return ok
 }
 
-// waitKey returns the key of a waiting letter.
-func (b *Box) waitKey(arrival uint64) []byte { return b.key([]byte("wait/"), number(arrival)) }
+// queueKey returns the store key of a queued message.
+func (b *Box) queueKey(arrival uint64) []byte { return b.key([]byte("wait/"), encodeUint64(arrival)) }
 
-// enqueue keeps a letter for Next.
+// enqueue stores a message for Next.
 func (tx *Tx) enqueue(l *Letter) error {
-	t, limits := &tx.totals, &tx.box.cfg.Limits
+	t := &tx.totals
+	limits := &tx.box.cfg.Limits
 	size := int64(len(l.Body))
 	if t.Waiting >= limits.Waiting || t.WaitingBytes+size > limits.WaitingBytes {
 		return fmt.Errorf("%w for another message: %d are queued", ErrFull, t.Waiting)
 	}
-	t.Arrivals, t.Waiting, t.WaitingBytes = t.Arrivals+1, t.Waiting+1, t.WaitingBytes+size
+	t.Arrivals++
+	t.Waiting++
+	t.WaitingBytes += size
 	tx.queued = true
-	key := tx.box.waitKey(t.Arrivals)
+
+	key := tx.box.queueKey(t.Arrivals)
 	if err := putBody(tx.Tx, key, l.Body); err != nil {
 		return err
 	}
-	return put(tx.Tx, key, &storedLetter{
-		Sender: l.Sender.Bytes(), Topic: l.Topic, Sequence: l.Sequence, ID: wire.ID(l.ID), Previous: wire.ID(l.Previous),
-		Envelope: l.Envelope, Received: l.Received.Unix(), Size: size,
+	return putRecord(tx.Tx, key, &storedLetter{
+		Sender:   l.Sender.Bytes(),
+		Topic:    l.Topic,
+		Sequence: l.Sequence,
+		ID:       wire.ID(l.ID),
+		Previous: wire.ID(l.Previous),
+		Envelope: l.Envelope,
+		Received: l.Received.Unix(),
+		Size:     size,
 	})
 }
 
-// Next waits for a letter on a topic without functions, and hands it to the caller alone. The letters of one sender on one
-// topic are handed out one after another, all others side by side. A letter stays in the store until Acknowledge: after a
-// restart it is handed out again. Where several Boxes share the store, one of them hands it out. If that one ends without Close, another one does
-// some seconds later.
+// Next waits for a message on a topic that has neither Handle nor Stream, and returns it to exactly one caller. The messages of
+// one sender on one topic are returned one at a time, in order. Other messages can be processed concurrently. A message stays
+// in the store until Acknowledge, so Next returns it again after a restart.
+//
+// If several Boxes share the store, only one of them returns a given message. If that Box stops without Close, another one
+// returns the message a few seconds later.
 func (b *Box) Next(ctx context.Context) (*Letter, error) {
 	for {
-		rung, stop := b.queue.arrived.listen("")
-		if b.shares() {
-			b.others.attend()
+		notified, stop := b.queue.arrived.subscribe("")
+		if b.isShared() {
+			b.peers.ensureRunning()
 		}
-		l, err := b.find(ctx)
-		var again <-chan time.Time
-		if err != nil && b.silent(err) && ctx.Err() == nil && !b.closed() && !errors.Is(err, persist.ErrClosed) {
-			err, again, rung = nil, time.After(lookEvery), nil // there may be letters; the bell was rung for the one that find gave back
+		l, err := b.claimNext(ctx)
+		var retry <-chan time.Time
+		if err != nil && b.shouldRetryNext(ctx, err) {
+			// There may be messages, so try again after a pause. Ignore notifications until then, because claimNext sends one
+			// itself when it gives a message back.
+			err = nil
+			retry = time.After(checkInterval)
+			notified = nil
 		}
 		if l != nil || err != nil {
 			stop()
 			return l, err
 		}
+
 		select {
-		case <-rung:
-		case <-again:
-		case <-b.life.Done():
+		case <-notified:
+		case <-retry:
+		case <-b.lifetime.Done():
 			err = ErrClosed
 		case <-ctx.Done():
 			err = ctx.Err()
@@ -149,14 +171,22 @@ func (b *Box) Next(ctx context.Context) (*Letter, error) {
 	}
 }
 
-// find returns the oldest letter that can be handed out, nil if there is none.
-func (b *Box) find(ctx context.Context) (*Letter, error) {
-	claim := b.waits
-	if b.shares() {
-		claim = b.others.claim
+// shouldRetryNext reports whether Next should wait and try again after err, instead of returning it.
+func (b *Box) shouldRetryNext(ctx context.Context, err error) bool {
+	if !b.isStoreOutage(err) {
+		return false
+	}
+	return ctx.Err() == nil && !b.isClosed() && !errors.Is(err, persist.ErrClosed)
+}
+
+// claimNext reserves and returns the oldest message that is available, or nil if there is none.
+func (b *Box) claimNext(ctx context.Context) (*Letter, error) {
+	claim := b.stillQueued
+	if b.isShared() {
+		claim = b.peers.acquireClaim
 	}
 	for {
-		l, err := b.first(ctx)
+		l, err := b.checkOutOldest(ctx)
 		if l == nil || err != nil {
 			return l, err
 		}
@@ -164,55 +194,63 @@ func (b *Box) find(ctx context.Context) (*Letter, error) {
 		switch {
 		case mine:
 			return l, nil
-		case err != nil: // it may have a claim all the same
+		case err != nil: // the claim may have been written despite the error
 			l.GiveBack()
 			return nil, err
 		}
-		l.drop() // somebody else was first
+		l.releaseInFlight() // another caller got the message first
 	}
 }
 
-// waits reports whether a letter is still there. It may have been acknowledged after first began to read, and before it was in this hand.
-func (b *Box) waits(ctx context.Context, l *Letter) (there bool, err error) {
+// stillQueued reports whether a message is still in the store. Another caller may have acknowledged it after checkOutOldest took
+// its snapshot, and before it checked the message out.
+func (b *Box) stillQueued(ctx context.Context, l *Letter) (queued bool, err error) {
 	err = b.cfg.Store.View(ctx, func(tx *persist.Tx) (err error) {
-		there, err = tx.Has(b.waitKey(l.arrival))
+		queued, err = tx.Has(b.queueKey(l.arrival))
 		return err
 	})
-	return there, err
+	return queued, err
 }
 
-// first takes the oldest letter in hand that is in nobody's, and behind none of its sender and topic that is.
-func (b *Box) first(ctx context.Context) (found *Letter, err error) {
-	if b.closed() {
+// checkOutOldest marks as in flight, and returns, the oldest queued message whose sequence has no message in flight in any Box.
+// It returns nil if there is none.
+func (b *Box) checkOutOldest(ctx context.Context) (found *Letter, err error) {
+	if b.isClosed() {
 		return nil, ErrClosed
 	}
 	prefix := b.key([]byte("wait/"))
-	passed := map[thread]bool{} // their later letters have to wait, even if the first one is given back at this moment
+	// Once a message is skipped, the later messages of its sequence are skipped too, even if it is given back during the scan.
+	blocked := map[senderTopic]bool{}
 	err = b.cfg.Store.View(ctx, func(tx *persist.Tx) error {
 		for key := range tx.Keys(prefix) {
-			if len(key) != len(prefix)+8 { // a part of contents
+			if len(key) != len(prefix)+8 { // the key holds a part of a message's contents
 				continue
 			}
 			arrival := binary.BigEndian.Uint64(key[len(prefix):])
-			l, size, err := b.stored(tx, key, arrival)
+			l, size, err := b.loadQueued(tx, key, arrival)
 			if err != nil {
 				return err
 			}
-			t, taken := thread{l.Sender, l.Topic}, false
-			if passed[t] {
+			t := senderTopic{l.Sender, l.Topic}
+			if blocked[t] {
 				continue
 			}
-			if b.shares() {
-				if taken, err = b.others.taken(tx, l); err != nil {
+
+			claimed := false
+			if b.isShared() {
+				claimed, err = b.peers.claimedByPeer(tx, l)
+				if err != nil {
 					return err
 				}
 			}
-			if taken || !b.queue.take(arrival, t) {
-				passed[t] = true
+			if claimed || !b.queue.checkOut(arrival, t) {
+				blocked[t] = true
 				continue
 			}
-			if l.Body, err = getBody(tx, key, size); err != nil {
-				b.queue.leave(arrival)
+
+			l.Body, err = getBody(tx, key, size)
+			if err != nil {
+				b.queue.release(arrival)
 				return err
 			}
 			found = l
@@ -223,42 +261,53 @@ func (b *Box) first(ctx context.Context) (found *Letter, err error) {
 	return found, err
 }
 
-func (b *Box) stored(tx *persist.Tx, key []byte, arrival uint64) (*Letter, int64, error) {
+// loadQueued returns a queued message without its Body, and the size of the body.
+func (b *Box) loadQueued(tx *persist.Tx, key []byte, arrival uint64) (*Letter, int64, error) {
 	var s storedLetter
-	if _, err := get(tx, key, &s); err != nil {
+	if _, err := getRecord(tx, key, &s); err != nil {
 		return nil, 0, err
 	}
 	sender, err := mail.ParseSenderKey(s.Sender)
 	if err != nil {
 		return nil, 0, err
 	}
-	heading := mail.Heading{Envelope: s.Envelope, Topic: s.Topic, Sequence: s.Sequence, ID: mail.LetterID(s.ID), Previous: mail.LetterID(s.Previous)}
-	return &Letter{Heading: heading, Sender: sender, Received: time.Unix(s.Received, 0), box: b, arrival: arrival}, s.Size, nil
+	l := &Letter{
+		Heading: mail.Heading{
+			Envelope: s.Envelope,
+			Topic:    s.Topic,
+			Sequence: s.Sequence,
+			ID:       mail.LetterID(s.ID),
+			Previous: mail.LetterID(s.Previous),
+		},
+		Sender:   sender,
+		Received: time.Unix(s.Received, 0),
+		box:      b,
+		arrival:  arrival,
+	}
+	return l, s.Size, nil
 }
 
-// Acknowledge removes a letter from the inbox, in one transaction with what the app does about it; act may be nil. After an
-// error nothing has happened, and the letter is still in hand.
+// Acknowledge removes a message from the inbox, and calls act in the same transaction. act may be nil. After an error, nothing
+// has changed and the caller still holds the message.
 //
-// Where several Boxes share the store, act runs again when another one has committed first. After ErrDone another Box has the letter, and nothing has
-// happened here. After persist.ErrOutcome nobody knows: give the letter back, and Next hands it out again if it is still there.
+// If several Boxes share the store, act runs again when another Box commits first, and two errors are special. After ErrDone,
+// another Box has taken over the message, and nothing has changed here. After persist.ErrOutcome, the result is unknown: call
+// GiveBack, and Next returns the message again if it is still queued.
 func (l *Letter) Acknowledge(ctx context.Context, act func(tx *Tx) error) error {
-	if l == nil || l.box == nil || !l.box.queue.has(l.arrival) {
+	if l == nil || l.box == nil || !l.box.queue.isInFlight(l.arrival) {
 		return ErrDone
 	}
 	lost := false
 	err := l.box.Update(ctx, func(tx *Tx) error {
-		key, size := l.box.waitKey(l.arrival), int64(len(l.Body))
-		there, err := tx.Has(key)
-		if err == nil && !there {
-			err = ErrDone
-		}
-		if err == nil && l.box.shares() {
-			err = l.box.others.release(tx.Tx, l)
-		}
-		if lost = err == ErrDone; err != nil {
+		key := l.box.queueKey(l.arrival)
+		err := l.endClaim(tx, key)
+		lost = err == ErrDone
+		if err != nil {
 			return err
 		}
-		if err := remove(tx.Tx, key, size); err != nil {
+
+		size := int64(len(l.Body))
+		if err := deleteWithBody(tx.Tx, key, size); err != nil {
 			return err
 		}
 		tx.totals.Waiting--
@@ -269,23 +318,44 @@ func (l *Letter) Acknowledge(ctx context.Context, act func(tx *Tx) error) error 
 		return act(tx)
 	})
 	if err == nil || lost {
-		l.drop()
+		l.releaseInFlight()
 	}
 	return err
 }
 
-// GiveBack lets Next hand the letter out again, if it was not acknowledged.
+// endClaim checks that the message is still queued under key and, in a shared store, deletes this Box's claim on it. It returns
+// ErrDone if the message is gone or belongs to another Box.
+func (l *Letter) endClaim(tx *Tx, key []byte) error {
+	queued, err := tx.Has(key)
+	if err != nil {
+		return err
+	}
+	if !queued {
+		return ErrDone
+	}
+	if !l.box.isShared() {
+		return nil
+	}
+	return l.box.peers.releaseClaim(tx.Tx, l)
+}
+
+// GiveBack lets Next return the message again, unless it has been acknowledged.
 func (l *Letter) GiveBack() {
-	if l != nil && l.box != nil && l.drop() && l.box.shares() {
-		l.box.others.free()
+	if l == nil || l.box == nil {
+		return
+	}
+	wasInFlight := l.releaseInFlight()
+	if wasInFlight && l.box.isShared() {
+		l.box.peers.notifyGivenBack()
 	}
 }
 
-// drop takes the letter out of its hand.
-func (l *Letter) drop() bool {
-	was := l.box.queue.leave(l.arrival)
-	if was {
-		l.box.queue.arrived.ring("")
+// releaseInFlight marks the message as no longer in flight, and wakes the callers of Next. It reports whether the message was in
+// flight.
+func (l *Letter) releaseInFlight() bool {
+	wasInFlight := l.box.queue.release(l.arrival)
+	if wasInFlight {
+		l.box.queue.arrived.notify("")
 	}
-	return was
+	return wasInFlight
 }

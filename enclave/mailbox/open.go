@@ -10,70 +10,81 @@ import (
 	"github.com/claviger/claviger/enclave/mail"
 )
 
-// opened is a letter that one of the keys has opened.
-type opened struct {
+// openedLetter is a message that one of the Box's keys has decrypted.
+type openedLetter struct {
 	*mail.Letter
-	oldKey bool    // it was sealed to an older one of Config.Versions
-	use    *keyUse // nil while only one version is live
+	oldKey bool    // it was encrypted to one of Config.Versions other than the newest
+	keyUse *keyUse // nil unless several versions are live
 }
 
-// open tries the keys that there are.
-func (b *Box) open(ctx context.Context, in io.Reader, info string) (opened, error) {
-	r := &repeated{in: in, keep: true}
-	defer func() { r.keep, r.kept = false, nil }() // the rest of the letter is read once
+// openLetter tries the Box's keys on a message. With Config.Versions, it refreshes the versions once if none of them fits, and
+// refuses the message if its sender has already used a newer version.
+func (b *Box) openLetter(ctx context.Context, in io.Reader, info string) (openedLetter, error) {
+	r := &replayReader{in: in, recording: true}
+	defer r.stopRecording() // the rest of the message is read only once
+
 	if b.cfg.Versions == nil {
-		l, _, err := r.open(append([]*mail.Identity{b.cfg.Identity}, b.cfg.Others...), nil, info)
-		return opened{Letter: l}, err
+		keys := append([]*mail.Identity{b.cfg.Identity}, b.cfg.Others...)
+		l, _, err := r.tryKeys(keys, nil, info)
+		return openedLetter{Letter: l}, err
 	}
+
 	var tried []*mail.Identity
 	for refresh := false; ; refresh = true {
 		keys, err := b.cfg.Versions(ctx, refresh)
 		if err != nil {
-			return opened{}, fmt.Errorf("%w: the newest key is not known: %w", ErrUnavailable, err)
+			return openedLetter{}, fmt.Errorf("%w: the newest key is not known: %w", ErrUnavailable, err)
 		}
-		l, index, err := r.open(keys, tried, info)
+		l, index, err := r.tryKeys(keys, tried, info)
 		if err == nil && len(keys) > 1 {
 			use := b.newKeyUse(l.Sender, keys, index)
-			return opened{l, index > 0, use}, use.check(ctx)
+			return openedLetter{Letter: l, oldKey: index > 0, keyUse: use}, use.checkAndRecord(ctx)
 		}
 		if refresh || !errors.Is(err, mail.ErrOpen) {
-			return opened{Letter: l}, err
+			return openedLetter{Letter: l}, err
 		}
 		tried = keys
 	}
 }
 
-// repeated reads the beginning of a letter several times.
-type repeated struct {
-	in          io.Reader
-	kept, again []byte // what was read, and what is read again
-	keep        bool
+// replayReader records the beginning of a message, so that it can be read again for each key.
+type replayReader struct {
+	in        io.Reader
+	recorded  []byte // everything that was read from in while recording
+	replay    []byte // the part of recorded that Read returns before it reads from in again
+	recording bool
 }
 
-// open tries the keys that were not tried before, and returns the index of the one that fits.
-func (r *repeated) open(keys, tried []*mail.Identity, info string) (l *mail.Letter, index int, err error) {
+func (r *replayReader) stopRecording() {
+	r.recording = false
+	r.recorded = nil
+}
+
+// tryKeys tries to open the message with each key that is not in tried. It returns the index of the key that fits.
+func (r *replayReader) tryKeys(keys, tried []*mail.Identity, info string) (l *mail.Letter, index int, err error) {
 	err = mail.ErrOpen
 	for i, key := range keys {
 		if slices.Contains(tried, key) {
 			continue
 		}
-		r.again = r.kept
-		if l, err = key.OpenLetter(r, []byte(info)); !errors.Is(err, mail.ErrOpen) {
+		r.replay = r.recorded
+		l, err = key.OpenLetter(r, []byte(info))
+		if !errors.Is(err, mail.ErrOpen) {
 			return l, i, err
 		}
 	}
 	return nil, 0, err
 }
 
-func (r *repeated) Read(p []byte) (n int, err error) {
-	if len(r.again) > 0 {
-		n = copy(p, r.again)
-		r.again = r.again[n:]
+func (r *replayReader) Read(p []byte) (n int, err error) {
+	if len(r.replay) > 0 {
+		n = copy(p, r.replay)
+		r.replay = r.replay[n:]
 		return n, nil
 	}
 	n, err = r.in.Read(p)
-	if r.keep {
-		r.kept = append(r.kept, p[:n]...)
+	if r.recording {
+		r.recorded = append(r.recorded, p[:n]...)
 	}
 	return n, err
 }

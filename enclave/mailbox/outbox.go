@@ -13,16 +13,17 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Tx is a transaction of the store in which the app can post. Keys under the Box's prefix are not the app's.
+// Tx is a transaction of the store in which the app can also add posts, which are outgoing messages to clients. The app must not
+// use keys under the Box's prefix.
 type Tx struct {
 	*persist.Tx
-	ctx    context.Context
-	box    *Box
-	totals totals
-	before totals
-	told   []string   // receivers of posts
-	posted []postedTo // in this transaction
-	queued bool       // a letter waits for Next
+	ctx            context.Context
+	box            *Box
+	totals         totals
+	loadedTotals   totals     // totals at the start of the transaction
+	postedOutboxes []string   // keys of the outboxes that have new posts
+	posted         []postedTo // the new posts
+	queued         bool       // the transaction has queued a message for Next
 }
 
 type postedTo struct {
@@ -30,20 +31,20 @@ type postedTo struct {
 	post wire.Post
 }
 
-func (tx *Tx) load() error {
-	_, err := get(tx.Tx, tx.box.key([]byte("total")), &tx.totals)
-	tx.before = tx.totals
+func (tx *Tx) loadTotals() error {
+	_, err := getRecord(tx.Tx, tx.box.key([]byte("total")), &tx.totals)
+	tx.loadedTotals = tx.totals
 	return err
 }
 
-func (tx *Tx) save() error {
-	if tx.totals == tx.before {
+func (tx *Tx) saveTotals() error {
+	if tx.totals == tx.loadedTotals {
 		return nil
 	}
-	return put(tx.Tx, tx.box.key([]byte("total")), &tx.totals)
+	return putRecord(tx.Tx, tx.box.key([]byte("total")), &tx.totals)
 }
 
-// outbox is the state of one receiver's posts. Those from Floor+1 to Last are kept.
+// outbox is the state of one receiver's posts. The posts numbered Floor+1 to Last are stored, and earlier ones have been deleted.
 type outbox struct {
 	Last    uint64  `cbor:"1,keyasint"`
 	LastID  wire.ID `cbor:"2,keyasint"`
@@ -52,7 +53,7 @@ type outbox struct {
 	Bytes   int64   `cbor:"5,keyasint"`
 }
 
-// storedPost is a post without its contents.
+// storedPost is the record of a post. Its contents are stored separately.
 type storedPost struct {
 	ID      wire.ID `cbor:"1,keyasint"`
 	Topic   string  `cbor:"2,keyasint,omitempty"`
@@ -62,77 +63,115 @@ type storedPost struct {
 	Size    int64   `cbor:"6,keyasint"`
 }
 
-const postCost = 512 // accounted per post beside its contents
+const postCost = 512 // bytes counted for each post, in addition to its contents
 
-// outboxKey begins the keys of a receiver's posts.
+// outboxKey returns the key of a receiver's outbox, which is also the prefix of the keys of its posts.
 func (b *Box) outboxKey(to mail.SenderKey) []byte {
 	h := sha256.Sum256(to.Bytes())
 	return b.key([]byte("post/"), h[:], []byte("/"))
 }
 
-// Post sends something to one who has a sender's key, whenever they ask for it. They need not have written before. ErrFull
-// says that they have too much that they did not fetch.
+// postKey returns the key of the post with the given number in an outbox.
+func postKey(outboxKey []byte, number uint64) []byte {
+	return append(slices.Clone(outboxKey), encodeUint64(number)...)
+}
+
+// Post stores a message for the client with the given sender key, which gets it when it next polls. The client need not have sent
+// a message before. Post returns ErrFull if too many posts, or too many bytes, have not been fetched.
 func (tx *Tx) Post(to mail.SenderKey, topic string, body []byte) error {
-	return tx.post(to, wire.Post{Topic: topic, Body: body})
+	return tx.addPost(to, wire.Post{Topic: topic, Body: body})
 }
 
-// Answer posts to the sender of a letter. The client can tell which letter it answers.
+// Answer posts a response to the sender of l. The client can see which of its messages the post responds to.
 func (tx *Tx) Answer(l *Letter, body []byte) error {
-	return tx.post(l.Sender, wire.Post{Topic: l.Topic, Answers: wire.ID(l.ID), Body: body})
+	return tx.addPost(l.Sender, wire.Post{Topic: l.Topic, Answers: wire.ID(l.ID), Body: body})
 }
 
-func (tx *Tx) post(to mail.SenderKey, p wire.Post) error {
+func (tx *Tx) addPost(to mail.SenderKey, p wire.Post) error {
 	if to == (mail.SenderKey{}) || len(p.Topic) > mail.MaxTopic {
 		return fmt.Errorf("%w: an outgoing message needs a receiver, and a topic of at most %d bytes", ErrConfig, mail.MaxTopic)
 	}
-	if err := tx.expire(); err != nil {
+	if err := tx.expirePosts(); err != nil {
 		return err
 	}
-	key, box := tx.box.outboxKey(to), outbox{}
-	if _, err := get(tx.Tx, key, &box); err != nil {
+
+	key := tx.box.outboxKey(to)
+	var box outbox
+	if _, err := getRecord(tx.Tx, key, &box); err != nil {
 		return err
 	}
-	limits, cost := &tx.box.cfg.Limits, int64(len(p.Body))+postCost
-	if int64(box.Last-box.Floor) >= limits.Posts || box.Bytes+cost > limits.PostBytes+postCost || tx.totals.PostBytes+cost > limits.AllPostBytes+postCost {
-		return fmt.Errorf("%w for another outgoing message: its receiver has %d unfetched messages, and all receivers together have %d bytes", ErrFull, box.Last-box.Floor, tx.totals.PostBytes)
-	}
-	if err := tx.remember(key, tx.box.today()); err != nil {
+	cost := int64(len(p.Body)) + postCost
+	if err := tx.checkPostLimits(&box, cost); err != nil {
 		return err
 	}
+	if err := tx.recordUse(key, tx.box.currentDay()); err != nil {
+		return err
+	}
+
 	now := tx.box.cfg.Clock()
-	p.Number, p.Posted = box.Last+1, now.Unix()
+	p.Number = box.Last + 1
+	p.Posted = now.Unix()
 	_, _ = rand.Read(p.ID[:]) // never fails
-	stored := storedPost{ID: p.ID, Topic: p.Topic, Answers: p.Answers, Posted: p.Posted, Expires: now.Add(limits.Keep).Unix(), Size: int64(len(p.Body))}
-	at := append(slices.Clone(key), number(p.Number)...)
-	if err := put(tx.Tx, at, &stored); err != nil {
+	if err := tx.storePost(postKey(key, p.Number), &p, now.Add(tx.box.cfg.Limits.Keep).Unix()); err != nil {
 		return err
 	}
-	if err := putBody(tx.Tx, at, p.Body); err != nil {
-		return err
-	}
-	if err := tx.Put(tx.box.expiryKey(&stored, at), nil); err != nil {
-		return err
-	}
-	box.Last, box.LastID = p.Number, p.ID
+
+	box.Last = p.Number
+	box.LastID = p.ID
 	box.Bytes += cost
 	tx.totals.PostBytes += cost
-	tx.told, tx.posted = append(tx.told, string(key)), append(tx.posted, postedTo{to, p})
-	return put(tx.Tx, key, &box)
+	tx.postedOutboxes = append(tx.postedOutboxes, string(key))
+	tx.posted = append(tx.posted, postedTo{to, p})
+	return putRecord(tx.Tx, key, &box)
 }
 
-// expiryKey ends in the key of the post, which is found by it.
-func (b *Box) expiryKey(p *storedPost, at []byte) []byte {
-	return b.key([]byte("expiry/"), number(uint64(p.Expires)), at[len(b.cfg.Prefix):])
+// checkPostLimits returns ErrFull if a post of the given cost does not fit into box. The byte limits are raised by one postCost,
+// so that a single post can have exactly as many bytes as a limit allows.
+func (tx *Tx) checkPostLimits(box *outbox, cost int64) error {
+	limits := &tx.box.cfg.Limits
+	unfetched := box.Last - box.Floor
+	receiverFull := int64(unfetched) >= limits.Posts || box.Bytes+cost > limits.PostBytes+postCost
+	storeFull := tx.totals.PostBytes+cost > limits.AllPostBytes+postCost
+	if receiverFull || storeFull {
+		return fmt.Errorf("%w for another outgoing message: its receiver has %d unfetched messages, and all receivers together have %d bytes",
+			ErrFull, unfetched, tx.totals.PostBytes)
+	}
+	return nil
 }
 
-// drop deletes a receiver's posts up to one, as far as they are kept.
-func (tx *Tx) drop(key []byte, box *outbox, through uint64) error {
+// storePost writes a post's record, its contents, and its entry in the expiry index. expires is a Unix time.
+func (tx *Tx) storePost(key []byte, p *wire.Post, expires int64) error {
+	stored := storedPost{
+		ID:      p.ID,
+		Topic:   p.Topic,
+		Answers: p.Answers,
+		Posted:  p.Posted,
+		Expires: expires,
+		Size:    int64(len(p.Body)),
+	}
+	if err := putRecord(tx.Tx, key, &stored); err != nil {
+		return err
+	}
+	if err := putBody(tx.Tx, key, p.Body); err != nil {
+		return err
+	}
+	return tx.Put(tx.box.expiryKey(&stored, key), nil)
+}
+
+// expiryKey returns the key of a post's entry in the expiry index. It consists of the expiry time and the post's own key.
+func (b *Box) expiryKey(p *storedPost, key []byte) []byte {
+	return b.key([]byte("expiry/"), encodeUint64(uint64(p.Expires)), key[len(b.cfg.Prefix):])
+}
+
+// deletePosts deletes the posts numbered up to through from the outbox under key, and stores the updated outbox.
+func (tx *Tx) deletePosts(key []byte, box *outbox, through uint64) error {
 	for ; box.Floor < min(through, box.Last); box.Floor++ {
-		at, p := append(slices.Clone(key), number(box.Floor+1)...), storedPost{}
-		if ok, err := get(tx.Tx, at, &p); err != nil || !ok {
+		at := postKey(key, box.Floor+1)
+		var p storedPost
+		if ok, err := getRecord(tx.Tx, at, &p); err != nil || !ok {
 			return fmt.Errorf("mailbox: outgoing message %d is missing: %w", box.Floor+1, err)
 		}
-		if err := remove(tx.Tx, at, p.Size); err != nil {
+		if err := deleteWithBody(tx.Tx, at, p.Size); err != nil {
 			return err
 		}
 		if err := tx.Delete(tx.box.expiryKey(&p, at)); err != nil {
@@ -142,56 +181,71 @@ func (tx *Tx) drop(key []byte, box *outbox, through uint64) error {
 		box.Bytes -= p.Size + postCost
 		tx.totals.PostBytes -= p.Size + postCost
 	}
-	return put(tx.Tx, key, box)
+	return putRecord(tx.Tx, key, box)
 }
 
-// sweep is how many posts expire in one transaction: more than it can add, and few enough to take no time.
-const sweep = 16
+// maxExpiriesPerCall is how many expired posts one call of expirePosts looks up. Each new post triggers one call, so posts can expire
+// faster than they are added, and each call stays cheap.
+const maxExpiriesPerCall = 16
 
-// expire drops old posts. Posts of one receiver go in their order, whatever the host's clock has done meanwhile.
-func (tx *Tx) expire() error {
+// expirePosts deletes expired posts. With each one, it deletes all earlier posts of the same receiver. So posts are deleted in
+// order, however the host has set its clock in the meantime.
+func (tx *Tx) expirePosts() error {
 	b := tx.box
-	prefix, now := b.key([]byte("expiry/")), b.cfg.Clock().Unix()
-	var due [][]byte
+	prefix := b.key([]byte("expiry/"))
+	now := b.cfg.Clock().Unix()
+	var due [][]byte // keys of posts
 	for key := range tx.Keys(prefix) {
-		rest := key[len(prefix):]
-		if len(due) == sweep || int64(binary.BigEndian.Uint64(rest)) > now {
+		rest := key[len(prefix):] // the expiry time in 8 bytes, and the post's key
+		if len(due) == maxExpiriesPerCall || int64(binary.BigEndian.Uint64(rest)) > now {
 			break
 		}
 		due = append(due, b.key(rest[8:]))
 	}
-	for _, at := range due {
-		key, box := at[:len(at)-8], outbox{}
-		if _, err := get(tx.Tx, key, &box); err != nil {
+
+	for _, key := range due {
+		// A post's key is the key of its outbox, followed by its number in 8 bytes.
+		outboxKey := key[:len(key)-8]
+		number := binary.BigEndian.Uint64(key[len(key)-8:])
+		var box outbox
+		if _, err := getRecord(tx.Tx, outboxKey, &box); err != nil {
 			return err
 		}
-		if err := tx.drop(key, &box, binary.BigEndian.Uint64(at[len(at)-8:])); err != nil {
+		if err := tx.deletePosts(outboxKey, &box, number); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// maxBatch is how many bytes of posts go into one reply, unless a single one has more.
-const maxBatch = 1 << 20
+// Limits on the posts in one reply. A single post may exceed maxReplyPostBytes.
+const (
+	maxReplyPostBytes = 1 << 20
+	maxReplyPosts     = wire.MaxPosts / 2
+)
 
-// postsAfter reads posts of a receiver that are kept and have not expired, as many as fit in a reply.
+// postsAfter returns the posts of an outbox that follow the number after, as many as fit into a reply. It skips expired posts at
+// the beginning, and advances box.Floor past them, as expirePosts will.
 func (b *Box) postsAfter(tx *persist.Tx, key []byte, box *outbox, after uint64) (posts []wire.Post, err error) {
-	now, size := b.cfg.Clock().Unix(), 0
+	now := b.cfg.Clock().Unix()
 	if after >= box.Last {
 		return nil, nil
 	}
-	for n := max(after, box.Floor) + 1; n <= box.Last && len(posts) < wire.MaxPosts/2; n++ {
-		at, p := append(slices.Clone(key), number(n)...), storedPost{}
-		if ok, err := get(tx, at, &p); err != nil || !ok {
+	size := 0
+	for n := max(after, box.Floor) + 1; n <= box.Last && len(posts) < maxReplyPosts; n++ {
+		at := postKey(key, n)
+		var p storedPost
+		if ok, err := getRecord(tx, at, &p); err != nil || !ok {
 			return nil, fmt.Errorf("mailbox: outgoing message %d is missing: %w", n, err)
 		}
-		if size += int(p.Size); len(posts) > 0 && size > maxBatch {
+		size += int(p.Size)
+		if len(posts) > 0 && size > maxReplyPostBytes {
 			break
 		}
 		if p.Expires <= now && len(posts) == 0 {
 			size = 0
-			box.Floor, box.FloorID = n, p.ID // as it will be once it is swept
+			box.Floor = n
+			box.FloorID = p.ID
 			continue
 		}
 		body, err := getBody(tx, at, p.Size)

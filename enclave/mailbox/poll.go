@@ -11,15 +11,16 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// MaxWait is the longest that a poll waits for a post.
+// MaxWait is the longest time that a poll waits for a post.
 const MaxWait = 50 * time.Second
 
-// Poll answers a client that asks for its posts, and deletes those that it has. It waits for a post if the client says so.
+// Poll answers a client's request for its posts, which are the app's outgoing messages to it. It deletes the posts that the client
+// has acknowledged. If there are no new posts, it waits for one if the client has asked for that.
 func (b *Box) Poll(ctx context.Context, in io.Reader, out io.Writer) error {
-	if b.closed() {
+	if b.isClosed() {
 		return ErrClosed
 	}
-	l, err := b.open(ctx, &bounded{in: in, left: sealedSize(b.cfg.Limits.Letter)}, wire.PollInfo)
+	l, err := b.openLetter(ctx, &limitedReader{in: in, left: sealedSize(b.cfg.Limits.Letter)}, wire.PollInfo)
 	if err != nil {
 		return err
 	}
@@ -29,58 +30,72 @@ func (b *Box) Poll(ctx context.Context, in io.Reader, out io.Writer) error {
 	}
 	var p wire.Poll
 	if err := wire.Unmarshal(raw, &p); err != nil || len(p.Topic) > mail.MaxTopic {
-		return b.answer(l, &wire.Reply{Code: wire.Refused, Detail: errOutdated.Text}, nil, out)
+		return b.writeReply(l, &wire.Reply{Code: wire.Refused, Detail: errUnsupportedProtocol.Text}, nil, out)
 	}
-	if p.GiveUp != nil {
-		h := mail.Heading{Topic: p.Topic, Sequence: p.GiveUp.Sequence, ID: mail.LetterID(p.GiveUp.ID), Previous: mail.LetterID(p.GiveUp.Previous)}
-		if _, err = b.void(ctx, l.Sender, h, p.GiveUp.At); errors.Is(err, errForgotten) {
-			err = nil // the reply says what was forgotten
-		}
-	}
-	var reply *wire.Reply
-	if err == nil {
-		reply, err = b.poll(ctx, l.Sender, &p)
-	}
+
+	reply, err := b.handlePoll(ctx, l.Sender, &p)
 	if err != nil {
 		if ctx.Err() != nil || errors.Is(err, ErrClosed) {
 			return err
 		}
-		if b.silent(err) {
-			return b.unavailable(ctx, err)
+		if b.isStoreOutage(err) {
+			return b.reportUnavailable(ctx, err)
 		}
 		b.cfg.Logger.ErrorContext(ctx, "a poll request failed", "error", err)
 		reply = new(wire.Reply)
 		reply.Code, reply.Detail = codeOf(err)
 	}
 	if l.oldKey { // the sender may have used a newer key while this poll waited
-		if err := l.use.check(ctx); err != nil {
+		if err := l.keyUse.checkAndRecord(ctx); err != nil {
 			return err
 		}
 	}
-	return b.answer(l, reply, nil, out)
+	return b.writeReply(l, reply, nil, out)
 }
 
-func (b *Box) poll(ctx context.Context, sender mail.SenderKey, p *wire.Poll) (*wire.Reply, error) {
+// handlePoll voids the message that the client has abandoned, if there is one, and then waits for posts.
+func (b *Box) handlePoll(ctx context.Context, sender mail.SenderKey, p *wire.Poll) (*wire.Reply, error) {
+	if p.GiveUp != nil {
+		h := mail.Heading{
+			Topic:    p.Topic,
+			Sequence: p.GiveUp.Sequence,
+			ID:       mail.LetterID(p.GiveUp.ID),
+			Previous: mail.LetterID(p.GiveUp.Previous),
+		}
+		// After errForgotten, Reply.Forgotten tells the client that the message is too old for the Box to know.
+		_, err := b.voidLetter(ctx, sender, h, p.GiveUp.At)
+		if err != nil && !errors.Is(err, errForgotten) {
+			return nil, err
+		}
+	}
+	return b.waitForPosts(ctx, sender, p)
+}
+
+// waitForPosts returns the reply to a poll as soon as there is news for the client, or when the wait has ended.
+func (b *Box) waitForPosts(ctx context.Context, sender mail.SenderKey, p *wire.Poll) (*wire.Reply, error) {
 	key := b.outboxKey(sender)
-	timer := time.NewTimer(min(time.Duration(min(p.Wait, uint64(MaxWait/time.Second)))*time.Second, MaxWait))
+	waitSeconds := min(p.Wait, uint64(MaxWait/time.Second))
+	timer := time.NewTimer(time.Duration(waitSeconds) * time.Second)
 	defer timer.Stop()
-	for waited := false; ; {
-		rung, stop := b.posts.listen(string(key))
-		reply, last, err := b.look(ctx, sender, key, p)
-		if err != nil || waited || p.Wait == 0 || reply.Code != wire.OK || len(reply.Posts) > 0 || reply.Dropped > max(p.After, p.Seen) {
+
+	mayWait := p.Wait > 0
+	for {
+		notified, stop := b.postWaiters.subscribe(string(key))
+		reply, last, err := b.readPosts(ctx, sender, key, p)
+		if err != nil || !mayWait || hasNews(reply, p) {
 			stop()
 			return reply, err
 		}
-		if b.shares() {
-			b.posts.await(string(key), last)
-			b.others.attend()
+		if b.isShared() {
+			b.postWaiters.setLastPost(string(key), last)
+			b.peers.ensureRunning()
 		}
 		select {
-		case <-rung:
+		case <-notified:
 		case <-timer.C:
-			waited = true
-		case <-b.life.Done():
-			waited = true
+			mayWait = false
+		case <-b.lifetime.Done():
+			mayWait = false
 		case <-ctx.Done():
 			err = ctx.Err()
 		}
@@ -91,88 +106,104 @@ func (b *Box) poll(ctx context.Context, sender mail.SenderKey, p *wire.Poll) (*w
 	}
 }
 
-// look reads what there is for a client, with the number of its last post, and deletes what it has.
-func (b *Box) look(ctx context.Context, sender mail.SenderKey, key []byte, p *wire.Poll) (reply *wire.Reply, last uint64, err error) {
-	used := false
+// hasNews reports whether reply has something new for the client: an error code, posts, or the loss of posts that it has not seen.
+func hasNews(reply *wire.Reply, p *wire.Poll) bool {
+	return reply.Code != wire.OK || len(reply.Posts) > 0 || reply.Dropped > max(p.After, p.Seen)
+}
+
+// readPosts builds the reply to a poll from the outbox under key, and also returns the number of that outbox's last post. It then
+// deletes the posts that the client has acknowledged.
+func (b *Box) readPosts(ctx context.Context, sender mail.SenderKey, key []byte, p *wire.Poll) (reply *wire.Reply, last uint64, err error) {
+	needsUpdate := false
 	err = b.cfg.Store.View(ctx, func(tx *persist.Tx) error {
 		reply = new(wire.Reply)
-		if err := b.tell(tx, reply, sender, p.Topic); err != nil {
+		if err := b.fillSenderState(tx, reply, sender, p.Topic); err != nil {
 			return err
 		}
 		var box outbox
-		if _, err := get(tx, key, &box); err != nil {
+		if _, err := getRecord(tx, key, &box); err != nil {
 			return err
 		}
 		last = box.Last
-		if err := check(tx, key, &box, p.After, p.AfterID); err != nil {
-			if errors.Is(err, errBehind) {
-				reply.Code, reply.Detail = codeOf(err)
-				reply.Dropped, reply.DroppedID = box.Floor, box.FloorID
-				return nil
-			}
+		err := checkLastPost(tx, key, &box, p.After, p.AfterID)
+		if errors.Is(err, errStoreRolledBack) {
+			reply.Code, reply.Detail = codeOf(err)
+			reply.Dropped = box.Floor
+			reply.DroppedID = box.FloorID
+			return nil
+		}
+		if err != nil {
 			return err
 		}
+
 		day, _, err := b.lastUse(tx, key)
 		if err != nil {
 			return err
 		}
-		used = p.After > box.Floor || (box.Last > 0 && day < b.today()) // who asks is not silent
+		acknowledgesPosts := p.After > box.Floor
+		// A poll counts as activity, which keeps the outbox from being evicted.
+		needsUpdate = acknowledgesPosts || (box.Last > 0 && day < b.currentDay())
+
 		reply.Posts, err = b.postsAfter(tx, key, &box, max(p.After, p.Seen))
-		reply.Dropped, reply.DroppedID = box.Floor, box.FloorID
+		reply.Dropped = box.Floor
+		reply.DroppedID = box.FloorID
 		return err
 	})
-	if err == nil && used {
-		_, err = b.update(ctx, true, func(tx *Tx) error {
-			if err := tx.acknowledge(sender, p.After, p.AfterID); err != nil {
-				return err
-			}
-			return tx.remember(key, tx.box.today())
-		})
+	if err != nil || !needsUpdate {
+		return reply, last, err
 	}
+
+	_, err = b.update(ctx, true, func(tx *Tx) error {
+		if err := tx.acknowledgePosts(sender, p.After, p.AfterID); err != nil {
+			return err
+		}
+		return tx.recordUse(key, tx.box.currentDay())
+	})
 	return reply, last, err
 }
 
-// acknowledge deletes the posts that a client has acted on.
-func (tx *Tx) acknowledge(from mail.SenderKey, had uint64, id wire.ID) error {
+// acknowledgePosts deletes the posts that a client has processed. had and id are the number and the ID of the last of them.
+func (tx *Tx) acknowledgePosts(from mail.SenderKey, had uint64, id wire.ID) error {
 	if had == 0 {
 		return nil
 	}
-	key, box := tx.box.outboxKey(from), outbox{}
-	if _, err := get(tx.Tx, key, &box); err != nil {
+	key := tx.box.outboxKey(from)
+	var box outbox
+	if _, err := getRecord(tx.Tx, key, &box); err != nil {
 		return err
 	}
-	if err := check(tx.Tx, key, &box, had, id); err != nil {
+	if err := checkLastPost(tx.Tx, key, &box, had, id); err != nil {
 		return err
 	}
-	if err := tx.remember(key, tx.box.today()); err != nil || had <= box.Floor {
+	if err := tx.recordUse(key, tx.box.currentDay()); err != nil || had <= box.Floor {
 		return err
 	}
-	return tx.drop(key, &box, had)
+	return tx.deletePosts(key, &box, had)
 }
 
-// errBehind: the client has posts that this mailbox does not know to have sent. Its store was put back to an older copy.
-var errBehind = errors.New("mailbox: the client has received a message that this mailbox has no record of: its store was rolled back")
+// errStoreRolledBack means that the client has a post that this mailbox has no record of sending. So the store was rolled back.
+var errStoreRolledBack = errors.New("mailbox: the client has received a message that this mailbox has no record of: its store was rolled back")
 
-// check compares the last post that the client has with the one that was sent under that number. Which one it was is forgotten
-// below the floor.
-func check(tx *persist.Tx, key []byte, box *outbox, had uint64, id wire.ID) error {
+// checkLastPost returns errStoreRolledBack unless the client's last post, with the number had and the given ID, is the one that the
+// mailbox sent under that number. Below box.Floor the IDs are no longer known, so any ID passes.
+func checkLastPost(tx *persist.Tx, key []byte, box *outbox, had uint64, id wire.ID) error {
 	var known wire.ID
 	switch {
 	case had == 0 || had < box.Floor:
 		return nil
 	case had > box.Last:
-		return errBehind
+		return errStoreRolledBack
 	case had == box.Floor:
 		known = box.FloorID
 	default:
 		var stored storedPost
-		if _, err := get(tx, append(key[:len(key):len(key)], number(had)...), &stored); err != nil {
+		if _, err := getRecord(tx, append(key[:len(key):len(key)], encodeUint64(had)...), &stored); err != nil {
 			return err
 		}
 		known = stored.ID
 	}
 	if known != id {
-		return errBehind
+		return errStoreRolledBack
 	}
 	return nil
 }

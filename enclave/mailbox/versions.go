@@ -13,10 +13,11 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// A sender signs only the key agreement of a letter. So a revoked build that has an old key and one recorded letter can write new letters
-// in that sender's name. While several versions are live, the Box therefore records the newest version that each sender has used.
+// A sender signs only the key agreement of a message, not its contents. So a revoked build that has an old key version and one
+// recorded message can forge new messages in that sender's name. While several versions are live, the Box therefore records the
+// newest version that each sender has used, and refuses that sender's messages to older ones.
 
-// errOlderKey matches mail.ErrOpen, so an honest client fetches the newest key and sends its letter again.
+// errOlderKey matches mail.ErrOpen, so that an honest client fetches the newest key and sends its message again.
 var errOlderKey = fmt.Errorf("%w: its sender has already used a newer version of the key", mail.ErrOpen)
 
 const (
@@ -29,71 +30,105 @@ func fingerprintOf(key *mail.Identity) []byte {
 	return sum[:16]
 }
 
-// recordedIndex returns the position of a record's key among the versions, or -1.
+// recordedIndex returns the index in keys of the key version that a record names, or -1.
 func recordedIndex(record []byte, keys []*mail.Identity) int {
 	return slices.IndexFunc(keys, func(k *mail.Identity) bool { return bytes.HasSuffix(record, fingerprintOf(k)) })
 }
 
-// keyUse is the use of one key version by one message.
+// keyUse describes which key version one message was encrypted to.
 type keyUse struct {
-	box         *Box
-	from        mail.SenderKey
-	keys        []*mail.Identity // the live versions, newest first
-	place, next []byte           // the key of the sender's record, and its value after this message
-	oldest      bool             // the oldest version excludes no other, so it needs no new record
-	known       bool             // at the last check, the sender had a record or was due one
+	box       *Box
+	from      mail.SenderKey
+	keys      []*mail.Identity // the live versions, newest first
+	recordKey []byte           // the store key of the sender's record
+	newRecord []byte           // the value of that record after this message
+	oldest    bool             // the message uses the oldest version; a record of that would exclude nothing, so none is created
+	known     bool             // at the last check, the sender had a record or needed one
 }
 
 func (b *Box) newKeyUse(from mail.SenderKey, keys []*mail.Identity, index int) *keyUse {
 	sender := sha256.Sum256(from.Bytes())
-	return &keyUse{box: b, from: from, keys: keys, oldest: index == len(keys)-1,
-		place: b.key([]byte(versionPrefix), sender[:]), next: append(number(uint64(b.today())), fingerprintOf(keys[index])...)}
+	return &keyUse{
+		box:       b,
+		from:      from,
+		keys:      keys,
+		oldest:    index == len(keys)-1,
+		recordKey: b.key([]byte(versionPrefix), sender[:]),
+		newRecord: append(encodeUint64(uint64(b.currentDay())), fingerprintOf(keys[index])...),
+	}
 }
 
+// isOlderThan reports whether record names a live version, and the message's version is neither that one nor a newer one.
 func (u *keyUse) isOlderThan(record []byte) bool {
-	at := recordedIndex(record, u.keys)
-	return at >= 0 && recordedIndex(u.next, u.keys[:at+1]) < 0
+	recorded := recordedIndex(record, u.keys)
+	if recorded < 0 {
+		return false
+	}
+	sameOrNewer := u.keys[:recorded+1]
+	return recordedIndex(u.newRecord, sameOrNewer) < 0
 }
 
-// check refuses the message if its sender has used a newer key. Otherwise it updates the record of a known sender.
-func (u *keyUse) check(ctx context.Context) error {
-	b := u.box
-	var record []byte
-	err := b.cfg.Store.View(ctx, func(tx *persist.Tx) (err error) {
-		if record, u.known, err = tx.Get(u.place); err == nil && !u.known && !u.oldest {
-			u.known, err = b.knowsSender(tx, u.from)
-		}
-		return err
-	})
-	if err == nil && record != nil && recordedIndex(record, u.keys) < 0 { // that key is disabled, or another instance has seen a rotation first
-		u.keys, err = b.cfg.Versions(ctx, true)
-	}
-	if err == nil && u.known && !u.isOlderThan(record) && !bytes.Equal(record, u.next) {
-		_, err = b.update(ctx, true, func(tx *Tx) (err error) {
-			if record, _, err = tx.Get(u.place); err != nil || u.isOlderThan(record) {
-				return err
-			}
-			return tx.Put(u.place, u.next)
-		})
-		if errors.Is(err, persist.ErrTooLarge) || errors.Is(err, ErrFull) { // a full store must still serve the messages that free space
-			err = nil
-		}
-	}
+// checkAndRecord returns errOlderKey if the message's sender has already used a newer key version. Otherwise it updates the
+// sender's record, if the sender is known.
+func (u *keyUse) checkAndRecord(ctx context.Context) error {
+	record, err := u.updateRecord(ctx)
 	if err != nil {
-		return b.unavailable(ctx, err)
-	} else if u.isOlderThan(record) {
+		return u.box.reportUnavailable(ctx, err)
+	}
+	if u.isOlderThan(record) {
 		return errOlderKey
 	}
 	return nil
 }
 
-// commit repeats the check in the transaction that takes a letter, because the host can delay the letter's end. It also writes the
-// record of a sender that this letter makes known.
-func (u *keyUse) commit(tx *Tx) error {
+// updateRecord returns the sender's record as it was before this message, or nil. It replaces the record of a known sender with
+// u.newRecord, unless the message uses an older version.
+func (u *keyUse) updateRecord(ctx context.Context) (record []byte, err error) {
+	b := u.box
+	err = b.cfg.Store.View(ctx, func(tx *persist.Tx) (err error) {
+		record, u.known, err = tx.Get(u.recordKey)
+		if err != nil || u.known || u.oldest {
+			return err
+		}
+		u.known, err = b.knowsSender(tx, u.from)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	if record != nil && recordedIndex(record, u.keys) < 0 {
+		// The recorded version is not among the live ones. It is disabled, or another instance has learned of a rotation first.
+		u.keys, err = b.cfg.Versions(ctx, true)
+		if err != nil {
+			return nil, err
+		}
+	}
+	if !u.known || u.isOlderThan(record) || bytes.Equal(record, u.newRecord) {
+		return record, nil
+	}
+
+	_, err = b.update(ctx, true, func(tx *Tx) (err error) {
+		record, _, err = tx.Get(u.recordKey)
+		if err != nil || u.isOlderThan(record) {
+			return err
+		}
+		return tx.Put(u.recordKey, u.newRecord)
+	})
+	if errors.Is(err, persist.ErrTooLarge) || errors.Is(err, ErrFull) {
+		return record, nil // a full store must still serve the messages that free space
+	}
+	return record, err
+}
+
+// checkInTx repeats the check in the transaction that accepts the message, because the host can hold back the end of a message
+// until long after the first check. It also writes the record of a sender that becomes known through this message. u may be nil.
+func (u *keyUse) checkInTx(tx *Tx) error {
 	if u == nil {
 		return nil
 	}
-	switch record, _, err := tx.Get(u.place); {
+	record, _, err := tx.Get(u.recordKey)
+	switch {
 	case err != nil:
 		return err
 	case u.isOlderThan(record):
@@ -101,29 +136,36 @@ func (u *keyUse) commit(tx *Tx) error {
 	case u.known || u.oldest:
 		return nil
 	}
-	return tx.Put(u.place, u.next)
+	return tx.Put(u.recordKey, u.newRecord)
 }
 
-// knowsSender reports whether a sender has an outbox or has written on any topic. Only such senders get a record, so Limits.Remembered
-// bounds the records too.
+// knowsSender reports whether a sender has an outbox, or has sent a message on any topic. Only such senders get a record, so
+// Limits.Remembered also bounds the number of these records.
 func (b *Box) knowsSender(tx *persist.Tx, from mail.SenderKey) (known bool, err error) {
 	known, err = tx.Has(b.outboxKey(from))
-	for i := 0; i < len(b.order.Topics) && !known && err == nil; i++ {
-		known, err = tx.Has(b.order.Key(from, b.order.Topics[i]))
+	if err != nil || known {
+		return known, err
 	}
-	return known, err
-}
-
-// forgetKeyVersions deletes the records of senders who have been silent since the days that the Box has forgotten.
-func (tx *Tx) forgetKeyVersions() (err error) {
-	var idle [][]byte
-	for place, record := range tx.Prefix(tx.box.key([]byte(versionPrefix))) {
-		if int64(binary.BigEndian.Uint64(record[:daySize])) < tx.totals.Since && len(idle) < batch {
-			idle = append(idle, place)
+	for _, topic := range b.order.Topics {
+		known, err = tx.Has(b.order.Key(from, topic))
+		if err != nil || known {
+			return known, err
 		}
 	}
-	for _, place := range idle {
-		err = errors.Join(err, tx.Delete(place))
+	return false, nil
+}
+
+// evictKeyVersions deletes up to maxEvictions records of senders whose last message was before the day totals.Since.
+func (tx *Tx) evictKeyVersions() (err error) {
+	var idle [][]byte
+	for key, record := range tx.Prefix(tx.box.key([]byte(versionPrefix))) {
+		lastDay := int64(binary.BigEndian.Uint64(record[:daySize]))
+		if lastDay < tx.totals.Since && len(idle) < maxEvictions {
+			idle = append(idle, key)
+		}
+	}
+	for _, key := range idle {
+		err = errors.Join(err, tx.Delete(key))
 	}
 	return err
 }
