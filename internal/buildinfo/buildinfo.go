@@ -1,8 +1,9 @@
-// Package buildinfo names the source that a binary was built from.
+// Package buildinfo identifies the source that a binary was built from.
 //
-// The go command notes the commit when it builds in a checkout, together with what it finds there: tags, and changes that are
-// not committed. So the same commit gives different binaries in a shallow clone. A release is built from git archive instead,
-// which writes the commit into commit.txt (see .gitattributes) and reads nothing but the commit.
+// When the go command builds in a checkout, it embeds the commit in the binary, together with details of that checkout: its tags,
+// and whether it has uncommitted changes. So the same commit can give a different binary in a shallow clone. To be reproducible,
+// a software release is built from the output of git archive instead. That depends only on the commit, and has the commit's ID in
+// commit.txt (see .gitattributes).
 package buildinfo
 
 import (
@@ -14,37 +15,37 @@ import (
 )
 
 //go:embed commit.txt
-var archived string
+var archivedCommit string
 
-// Origin is what a binary knows of its source. The zero value knows nothing.
+// Origin identifies the source of a binary. The zero value means that it is unknown.
 type Origin struct {
-	Version  string // of the module, as Go spells versions; "(devel)" if there is none
+	Version  string // the module's version in Go's syntax, or "(devel)"
 	Revision string // the commit, in hexadecimal
-	Modified bool   // there were changes beside the commit
+	Modified bool   // the checkout had uncommitted changes
 }
 
 // Read returns the origin of this binary.
 func Read() Origin {
-	if o, ok := parse(archived); ok {
+	if o, ok := parseArchivedCommit(archivedCommit); ok {
 		return o
 	}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return Origin{Version: "unknown"}
 	}
-	return noted(info)
+	return originFromBuildInfo(info)
 }
 
-// IsPublishedSource reports whether this binary is built from an archive of a commit, or by 'go install' with a version.
-// A build in a checkout is neither.
+// IsPublishedSource reports whether this binary was built from an archive of a commit, or by 'go install' with a version. It is
+// false for a build in a checkout.
 func IsPublishedSource() bool {
-	_, isArchive := parse(archived)
+	_, isArchive := parseArchivedCommit(archivedCommit)
 	info, ok := debug.ReadBuildInfo()
 	return isArchive || (ok && info.Main.Sum != "")
 }
 
-// noted is what the go command has found in the checkout.
-func noted(info *debug.BuildInfo) Origin {
+// originFromBuildInfo returns the origin that the go command has embedded.
+func originFromBuildInfo(info *debug.BuildInfo) Origin {
 	o := Origin{Version: info.Main.Version}
 	for _, s := range info.Settings {
 		switch s.Key {
@@ -57,9 +58,9 @@ func noted(info *debug.BuildInfo) Origin {
 	return o
 }
 
-// parse reads what git archive has written: the commit, and its time in seconds since 1970. In a checkout the file has a
-// placeholder.
-func parse(text string) (Origin, bool) {
+// parseArchivedCommit parses what git archive has written to commit.txt: the commit, and its Unix time. It returns false for the
+// placeholder that the file holds in a checkout.
+func parseArchivedCommit(text string) (Origin, bool) {
 	commit, when, _ := strings.Cut(strings.TrimSpace(text), " ")
 	seconds, err := strconv.ParseInt(when, 10, 64)
 	if err != nil || len(commit) < 40 || strings.Trim(commit, "0123456789abcdef") != "" {

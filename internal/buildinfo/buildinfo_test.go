@@ -12,13 +12,13 @@ func TestParse(t *testing.T) {
 	t.Parallel()
 	commit := strings.Repeat("0123456789", 4)
 	want := Origin{Version: "v0.0.0-20261120101112-012345678901", Revision: commit}
-	if got, ok := parse(commit + " 1795169472\n"); !ok || got != want {
+	if got, ok := parseArchivedCommit(commit + " 1795169472\n"); !ok || got != want {
 		t.Errorf("got %+v", got)
 	}
 	for _, bad := range []string{
 		"", "$Format:%H %ct$\n", commit, commit + " ", commit + " soon", commit[1:] + " 1795169472", "x" + commit + " 1795169472", " 1795169472",
 	} {
-		if got, ok := parse(bad); ok || got != (Origin{}) {
+		if got, ok := parseArchivedCommit(bad); ok || got != (Origin{}) {
 			t.Errorf("%q gives %+v", bad, got)
 		}
 	}
@@ -29,7 +29,7 @@ func TestNoted(t *testing.T) {
 	info := &debug.BuildInfo{Main: debug.Module{Version: "v1.2.3"}, Settings: []debug.BuildSetting{
 		{Key: "vcs", Value: "git"}, {Key: "vcs.revision", Value: "abc"}, {Key: "vcs.modified", Value: "true"},
 	}}
-	if got := noted(info); got != (Origin{Version: "v1.2.3", Revision: "abc", Modified: true}) {
+	if got := originFromBuildInfo(info); got != (Origin{Version: "v1.2.3", Revision: "abc", Modified: true}) {
 		t.Errorf("got %+v", got)
 	}
 }
@@ -48,7 +48,7 @@ func TestArchiveNamesItsCommit(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, ok := parse(string(text)); !ok || got.Revision != strings.TrimSpace(string(head)) {
+	if got, ok := parseArchivedCommit(string(text)); !ok || got.Revision != strings.TrimSpace(string(head)) {
 		t.Errorf("%q gives %+v, the commit is %s", text, got, head)
 	}
 }

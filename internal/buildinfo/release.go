@@ -1,5 +1,5 @@
 package buildinfo
 
-// Release is the version that people use, as in the headings of CHANGELOG.md. The commits that lead to a release have "-dev" behind it.
-// Go names the same source by commit: see [Origin.Version].
+// Release is the number of the software release, as in the headings of CHANGELOG.md. Commits that lead up to a release have the
+// suffix "-dev". Go identifies the same source by its commit instead; see [Origin.Version].
 const Release = "0.11.0-dev"
