@@ -1,7 +1,7 @@
 package bundle
 
-// builtins are the modules of Node, with what a function has in their place.
-var builtins = map[string]string{
+// nodeBuiltins maps each built-in module of Node.js to the replacement that error messages suggest, or to "" if there is none.
+var nodeBuiltins = map[string]string{
 	"assert":              "the npm package assert, or throw errors",
 	"async_hooks":         "",
 	"buffer":              "Uint8Array, or the npm package buffer",

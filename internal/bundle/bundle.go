@@ -15,14 +15,14 @@ import (
 	"github.com/evanw/esbuild/pkg/api"
 )
 
-// Options say what to build.
+// Options configures Build.
 type Options struct {
 	Dir    string  // the project's folder
-	Entry  string  // file in it whose exports can be called
-	Minify bool    // short names and no spaces: less to send, and less to read in it
+	Entry  string  // the file in Dir whose exports can be called
+	Minify bool    // shorten names and remove whitespace; the bundle is smaller, but harder to read
 	Worker *Worker // nil for ordinary functions
 
-	// Modules are sources that imports find by their names, such as "claviger:test".
+	// Modules holds the source of virtual modules, by the name under which they are imported, such as "claviger:test".
 	Modules map[string]string
 }
 
@@ -30,101 +30,119 @@ type Options struct {
 type Result struct {
 	Code    []byte
 	Exports []string // sorted
-	// Map is the source map of Code, with the sources in it. It is for whoever may read them.
+	// Map is the source map of Code. It contains the sources, so share it only with those who may read them.
 	Map      []byte
 	Warnings []Message
 
 	meta metafile
 }
 
-// metafile is what esbuild says of a build.
+// metafile is the part of esbuild's build metadata that this package uses.
 type metafile struct {
 	Inputs map[string]struct {
 		Format string `json:"format"` // esm or cjs
 	} `json:"inputs"`
 	Outputs map[string]struct {
-		Exports []string         `json:"exports"`
-		Inputs  map[string]input `json:"inputs"`
+		Exports []string             `json:"exports"`
+		Inputs  map[string]metaInput `json:"inputs"`
 	} `json:"outputs"`
 }
 
-// input is the share that a source has in a bundle.
-type input struct {
+// metaInput describes how much one source file contributes to a bundle.
+type metaInput struct {
 	Bytes int `json:"bytesInOutput"`
 }
 
-// Folder is where bundles belong, below the project. Names of sources in a map are relative to it.
+// Folder is the folder for bundles, relative to the project. The source names in a source map are relative to it.
 const Folder = "build"
 
 const outfile = Folder + "/bundle.js"
 
-// Build makes a bundle. What is wrong with the sources is an *Error.
+// Build builds a bundle. Problems with the sources are reported as an *Error.
 func Build(o Options) (*Result, error) {
-	// The names in a result are relative to this folder, as it is really called.
+	// The paths in esbuild's results are relative to the project's real path, so resolve symbolic links.
 	dir, err := filepath.Abs(o.Dir)
 	if err != nil {
 		return nil, err
 	}
-	if dir, err = filepath.EvalSymlinks(dir); err != nil {
+	dir, err = filepath.EvalSymlinks(dir)
+	if err != nil {
 		return nil, err
 	}
 	entry := filepath.Clean(filepath.FromSlash(o.Entry))
 	if !filepath.IsLocal(entry) {
-		return nil, problem("%s is outside of the project's folder, which must contain all sources", o.Entry)
+		return nil, sourceErrorf("%s is outside of the project's folder, which must contain all sources", o.Entry)
 	}
-	if at, err := os.Stat(filepath.Join(dir, entry)); err != nil || at.IsDir() {
-		return nil, problem("%s does not exist, or is not a file", filepath.Join(o.Dir, entry))
+	if info, err := os.Stat(filepath.Join(dir, entry)); err != nil || info.IsDir() {
+		return nil, sourceErrorf("%s does not exist, or is not a file", filepath.Join(o.Dir, entry))
 	}
 	space := findWorkspace(dir)
-	tsconfig, err := findConfig(dir, space)
+	tsconfig, err := findTSConfig(dir, space)
 	if err != nil {
 		return nil, err
 	}
-	if err := ownPackage(dir); err != nil {
+	if err := checkAncestorPackages(dir); err != nil {
 		return nil, err
 	}
-	r := &resolver{dir: dir, space: space, modules: o.Modules, missing: map[string]bool{}}
-	options := settings(dir, "./"+filepath.ToSlash(entry), o.Minify)
-	options.Tsconfig, options.Plugins = tsconfig, []api.Plugin{{Name: "claviger", Setup: r.setup}}
+
+	r := &resolver{dir: dir, workspace: space, modules: o.Modules, missing: map[string]bool{}}
+	options := baseOptions(dir, "./"+filepath.ToSlash(entry), o.Minify)
+	options.Tsconfig = tsconfig
+	options.Plugins = []api.Plugin{{Name: "claviger", Setup: r.setup}}
 	if tsconfig == "" {
-		options.TsconfigRaw = "{}" // or esbuild looks in the folders above
+		options.TsconfigRaw = "{}" // otherwise esbuild searches the parent folders
 	}
 	if o.Worker != nil {
-		if err := o.Worker.wrap(r, &options); err != nil {
+		if err := o.Worker.wrapEntry(r, &options); err != nil {
 			return nil, err
 		}
 	}
+
 	built := api.Build(options)
 	if len(built.Errors) > 0 && o.Worker != nil {
 		r.modules[envModule] += laterExports
 		built = api.Build(options)
 	}
-	if len(built.Errors) > 0 { // once more, to say what to do about each
-		r.notes = true
+	if len(built.Errors) > 0 {
+		// Build again and record the missing imports, so that the errors can say what to do about each.
+		r.recordMissing = true
 		built = api.Build(options)
 	}
-	out, err := finish(r, built)
+	out, err := newResult(r, built)
 	if err != nil || o.Worker != nil {
 		return out, err
 	}
-	return r.withoutPrivate(options, out)
+	return r.hidePrivateMembers(options, out)
 }
 
-// settings are those of the runtime: an engine for ECMAScript with the globals of a browser and no Node.
-func settings(dir, entry string, minify bool) api.BuildOptions {
+// baseOptions returns esbuild's options for the function runtime, which is an ECMAScript engine with a browser's globals and
+// without Node.js.
+func baseOptions(dir, entry string, minify bool) api.BuildOptions {
 	return api.BuildOptions{
-		AbsWorkingDir: dir, EntryPoints: []string{entry}, Outfile: filepath.Join(dir, outfile), Bundle: true, Metafile: true,
-		Format: api.FormatESModule, Platform: api.PlatformBrowser, Target: api.ES2024, Charset: api.CharsetASCII,
-		Sourcemap: api.SourceMapExternal, LegalComments: api.LegalCommentsNone, LogLimit: maxMessages + 1,
-		MinifyWhitespace: minify, MinifyIdentifiers: minify, MinifySyntax: minify,
-		// The same with and without Minify, unlike esbuild's default.
+		AbsWorkingDir:     dir,
+		EntryPoints:       []string{entry},
+		Outfile:           filepath.Join(dir, outfile),
+		Bundle:            true,
+		Metafile:          true,
+		Format:            api.FormatESModule,
+		Platform:          api.PlatformBrowser,
+		Target:            api.ES2024,
+		Charset:           api.CharsetASCII,
+		Sourcemap:         api.SourceMapExternal,
+		LegalComments:     api.LegalCommentsNone,
+		LogLimit:          maxMessages + 1,
+		MinifyWhitespace:  minify,
+		MinifyIdentifiers: minify,
+		MinifySyntax:      minify,
+		// By default, esbuild makes NODE_ENV depend on minification. Here it is always the same.
 		Define: map[string]string{"process.env.NODE_ENV": `"production"`, "global": "globalThis"},
 	}
 }
 
-func finish(r *resolver, built api.BuildResult) (*Result, error) {
+// newResult converts esbuild's result, or returns its errors.
+func newResult(r *resolver, built api.BuildResult) (*Result, error) {
 	if len(built.Errors) > 0 {
-		return nil, r.explain(built.Errors)
+		return nil, r.buildError(built.Errors)
 	}
 	var meta metafile
 	if err := json.Unmarshal([]byte(built.Metafile), &meta); err != nil {
@@ -132,7 +150,7 @@ func finish(r *resolver, built api.BuildResult) (*Result, error) {
 	}
 	out := &Result{Exports: meta.Outputs[outfile].Exports, meta: meta}
 	for _, m := range built.Warnings {
-		out.Warnings = append(out.Warnings, message(m))
+		out.Warnings = append(out.Warnings, convertMessage(m))
 	}
 	for _, f := range built.OutputFiles {
 		switch path.Ext(f.Path) {
@@ -141,7 +159,7 @@ func finish(r *resolver, built api.BuildResult) (*Result, error) {
 		case ".map":
 			out.Map = f.Contents
 		default:
-			return nil, problem("the build produced a second file, %s: put everything that a function needs into its code, or into kv", filepath.Base(f.Path))
+			return nil, sourceErrorf("the build produced a second file, %s: put everything that a function needs into its code, or into kv", filepath.Base(f.Path))
 		}
 	}
 	if out.Code == nil || out.Map == nil {
@@ -150,53 +168,66 @@ func finish(r *resolver, built api.BuildResult) (*Result, error) {
 	return out, nil
 }
 
-// Inspect looks at a file that may be a bundle already, and returns the functions that it exports as a module. One with import
-// statements is not finished: the runtime refuses them. Nor is one that exports by patterns which the runtime does not look into, or in
-// the way of Node, to module.exports. A file that does not parse is left to the runtime, which says why.
+// Inspect reports whether a file is already a finished bundle, and returns the names that it exports as a module.
+//
+// A file is not finished if it is TypeScript or JSX, if it has import statements, which the runtime refuses, if it exports through
+// a destructuring pattern that the runtime does not support, or if it exports through CommonJS's module.exports. A file that does
+// not parse counts as finished, so that the runtime reports the syntax error.
 func Inspect(name string, code []byte) (finished bool, exports []string) {
 	switch strings.ToLower(filepath.Ext(name)) {
 	case ".ts", ".mts", ".cts", ".tsx", ".jsx":
 		return false, nil
 	}
-	imports, node, exports := look(code)
-	node = node && !bytes.Contains(code, []byte("cclexports"))
-	return !imports && !node && !exportsLists(code, exports), exports
+	hasImports, commonJS, exports := analyzeModule(code)
+	// The runtime also accepts a script that assigns its functions to the global cclexports.
+	needsConversion := commonJS && !bytes.Contains(code, []byte("cclexports"))
+	return !hasImports && !needsConversion && !hasDestructuringExport(code, exports), exports
 }
 
-// look returns whether a module has import statements, whether it is one for Node, and its exports.
-func look(code []byte) (imports, node bool, exports []string) {
-	looked := api.Build(api.BuildOptions{
-		Stdin: &api.StdinOptions{Contents: string(code), Loader: api.LoaderJS}, Bundle: true, TsconfigRaw: "{}", Metafile: true,
-		Format: api.FormatESModule, Plugins: []api.Plugin{{Name: "imports", Setup: func(b api.PluginBuild) {
-			b.OnResolve(api.OnResolveOptions{Filter: ".*"}, func(a api.OnResolveArgs) (api.OnResolveResult, error) {
-				if a.Kind == api.ResolveJSImportStatement {
-					imports = true // esbuild asks for one import after the other
-				}
-				return api.OnResolveResult{Path: a.Path, External: true}, nil
-			})
-		}}},
+// analyzeModule reports whether code has import statements and whether it is a CommonJS module, and returns its exports.
+func analyzeModule(code []byte) (hasImports, commonJS bool, exports []string) {
+	onResolve := func(a api.OnResolveArgs) (api.OnResolveResult, error) {
+		if a.Kind == api.ResolveJSImportStatement {
+			hasImports = true // needs no lock, because esbuild resolves the imports of one file sequentially
+		}
+		return api.OnResolveResult{Path: a.Path, External: true}, nil
+	}
+	setup := func(b api.PluginBuild) { b.OnResolve(api.OnResolveOptions{Filter: ".*"}, onResolve) }
+	built := api.Build(api.BuildOptions{
+		Stdin:       &api.StdinOptions{Contents: string(code), Loader: api.LoaderJS},
+		Bundle:      true,
+		TsconfigRaw: "{}",
+		Metafile:    true,
+		Format:      api.FormatESModule,
+		Plugins:     []api.Plugin{{Name: "imports", Setup: setup}},
 	})
+
 	var meta metafile
-	if json.Unmarshal([]byte(looked.Metafile), &meta) == nil {
+	if json.Unmarshal([]byte(built.Metafile), &meta) == nil {
+		// There is one input and one output.
 		for _, out := range meta.Outputs {
 			exports = out.Exports
 		}
 		for _, in := range meta.Inputs {
-			node = in.Format == "cjs"
+			commonJS = in.Format == "cjs"
 		}
 	}
-	return imports, node, exports
+	return hasImports, commonJS, exports
 }
 
-// listPattern finds what may be export const [a, b] = …, alone or inside of another pattern, or with the rest of an object.
-var listPattern = regexp.MustCompile(`\bexport\s+(?:const|let|var)\s*(?:\[|\{[^=;]*(?:\[|\.\.\.))`)
+// destructuringExport matches what may be an export with an array pattern, as in export const [a, b] = …. The array pattern may also
+// be nested in an object pattern. It also matches an object pattern with a rest element.
+var destructuringExport = regexp.MustCompile(`\bexport\s+(?:const|let|var)\s*(?:\[|\{[^=;]*(?:\[|\.\.\.))`)
 
-// exportsLists reports whether a module has such an export: the runtime's engine does not export its names. In a text or a comment it
-// is none, and the exports stay the same without it.
-func exportsLists(code []byte, exports []string) bool {
-	for _, at := range listPattern.FindAllIndex(code, 100) {
+// hasDestructuringExport reports whether a module has an export that destructuringExport matches. The runtime's engine does not
+// export the names in such a pattern.
+//
+// A match may also lie in a string or a comment. So hasDestructuringExport blanks out the keyword of each match, and checks whether
+// the module then has fewer exports.
+func hasDestructuringExport(code []byte, exports []string) bool {
+	for _, at := range destructuringExport.FindAllIndex(code, 100) {
 		without := slices.Concat(code[:at[0]], []byte("      "), code[at[0]+len("export"):])
-		if _, _, left := look(without); len(left) < len(exports) {
+		if _, _, remaining := analyzeModule(without); len(remaining) < len(exports) {
 			return true
 		}
 	}

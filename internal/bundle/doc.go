@@ -1,21 +1,25 @@
-// Package bundle makes one file of JavaScript for the function runtime from the sources of a project: TypeScript, modules in
-// several files, packages from npm. It is esbuild with fixed options.
+// Package bundle builds a single JavaScript file for the function runtime from the sources of a project, which may include
+// TypeScript, several modules, and npm packages. It runs esbuild with fixed options.
 //
-// # The same sources, the same bytes
+// # Reproducible builds
 //
-// Callers pin the hash of the code, and want to compute it from sources that they have read. So the result depends on the
-// files of the project and on this package's version of esbuild, and on nothing else: not on the folder, the machine or the
-// order in which files are read. Comments are left out; they may have other line ends on another machine.
+// Callers of a function pin the hash of its code, and want to compute that hash from sources that they have reviewed. So the
+// result depends only on the project's files and on this package's version of esbuild. It does not depend on the project's
+// location, on the machine, or on the order in which files are read. Comments are omitted, because their line endings may
+// differ between machines.
 //
 // # Private members
 //
-// The runtime lets callers call the methods of an object exported as default. Those that a class in TypeScript declares as private or
-// protected are not among them: the bundle itself keeps them from the runtime, so this holds with its hash on every function host.
+// The runtime lets callers call the methods of a default-exported object. Methods that a TypeScript class declares private or
+// protected are excluded. The bundle itself hides them from the runtime, so the code hash guarantees this on every function
+// host.
 //
-// # What is read
+// # Which files are read
 //
-// Files in the project's folder, node_modules there included. If the project is listed by a workspace of npm, yarn or pnpm in a
-// folder above: what is installed at the root of that, and its other packages. Another package in a folder above, a link that leads out of the
-// project, and a tsconfig.json that extends one outside are errors that say so: a colleague who has only the project would
-// get other code, or none.
+// A build reads files in the project's folder, including its node_modules. If an npm, yarn or pnpm workspace in a parent folder
+// lists the project, a build also reads the packages installed at the workspace's root, and the workspace's other packages.
+//
+// Anything else is an error that explains the problem: another package in a parent folder, a symbolic link that leads out of the
+// project, or a tsconfig.json that extends a file outside it. Otherwise a colleague who has only the project would get different
+// code, or no code at all.
 package bundle

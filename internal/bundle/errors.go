@@ -12,42 +12,47 @@ import (
 	"github.com/evanw/esbuild/pkg/api"
 )
 
-// maxMessages bounds what an Error lists.
-const maxMessages = 10
+const (
+	// maxMessages is the largest number of messages in an Error.
+	maxMessages = 10
+	// maxQuotedLine is the length, in bytes, of the longest source line that Message.String quotes.
+	maxQuotedLine = 400
+)
 
-// Message is one thing that is wrong with the sources.
+// Message describes one problem in the sources.
 type Message struct {
 	Text   string `json:"text"`
 	File   string `json:"file,omitempty"`   // relative to the project, with slashes
 	Line   int    `json:"line,omitempty"`   // from 1
 	Column int    `json:"column,omitempty"` // in characters, from 1
-	Source string `json:"source,omitempty"` // the line
+	Source string `json:"source,omitempty"` // the text of that line
 }
 
-// String is the form that editors and people know, with the source line below.
+// String formats the message as file:line:column: text, with the source line and a caret below it.
 func (m Message) String() string {
 	if m.File == "" {
 		return m.Text
 	}
 	text := fmt.Sprintf("%s:%d:%d: %s", m.File, m.Line, m.Column, m.Text)
-	line, before := m.Source, []rune(m.Source)
-	if strings.TrimSpace(line) == "" || len(line) > 400 || m.Column > len(before)+1 {
+	line := m.Source
+	runes := []rune(line)
+	if strings.TrimSpace(line) == "" || len(line) > maxQuotedLine || m.Column > len(runes)+1 {
 		return text
 	}
-	// Tabs stay, so that the mark stands below its character in any terminal.
+	// Keep the tabs, so that the caret lines up with its character in any terminal.
 	mark := strings.Map(func(r rune) rune {
 		if r == '\t' {
 			return r
 		}
 		return ' '
-	}, string(before[:m.Column-1]))
+	}, string(runes[:m.Column-1]))
 	return fmt.Sprintf("%s\n    %s\n    %s^", text, line, mark)
 }
 
-// Error says all that is wrong with the sources of a bundle.
+// Error lists the problems in the sources of a bundle.
 type Error struct {
 	Messages []Message
-	More     bool // there is more than Messages has
+	More     bool // there are more problems than Messages lists
 }
 
 func (e *Error) Error() string {
@@ -61,39 +66,43 @@ func (e *Error) Error() string {
 	return strings.Join(lines, "\n")
 }
 
-// Reason names the error for programs.
+// Reason returns a machine-readable name for the error.
 func (*Error) Reason() string { return "build_failed" }
 
-func problem(format string, args ...any) *Error {
+// sourceErrorf returns an Error with a single message that has no position.
+func sourceErrorf(format string, args ...any) *Error {
 	return &Error{Messages: []Message{{Text: fmt.Sprintf(format, args...)}}}
 }
 
-// message takes over one of esbuild's.
-func message(m api.Message) Message {
+// convertMessage converts a message of esbuild.
+func convertMessage(m api.Message) Message {
 	out := Message{Text: m.Text}
 	if at := m.Location; at != nil {
 		column := min(at.Column, len(at.LineText))
-		out.File, out.Line, out.Source = filepath.ToSlash(at.File), at.Line, strings.TrimRight(at.LineText, "\r")
+		out.File = filepath.ToSlash(at.File)
+		out.Line = at.Line
+		out.Source = strings.TrimRight(at.LineText, "\r")
 		out.Column = utf8.RuneCountInString(at.LineText[:column]) + 1
 	}
 	return out
 }
 
-// explain makes one error of esbuild's, with advice for this runtime where an import was not found.
-func (r *resolver) explain(list []api.Message) error {
+// buildError combines esbuild's errors into an *Error. For an import that was not found, it substitutes advice that is specific to
+// this runtime.
+func (r *resolver) buildError(list []api.Message) error {
 	e := &Error{More: len(list) > maxMessages}
 	for _, m := range list[:min(len(list), maxMessages)] {
-		out := message(m)
-		if name, ok := literal(m.Location); ok && r.missing[name] {
-			out.Text = r.absent(name, m.Location.File)
+		out := convertMessage(m)
+		if name, ok := stringLiteralAt(m.Location); ok && r.missing[name] {
+			out.Text = r.missingImportText(name, m.Location.File)
 		}
 		e.Messages = append(e.Messages, out)
 	}
 	return e
 }
 
-// literal returns the text of a string in the source, if a location is exactly that.
-func literal(at *api.Location) (string, bool) {
+// stringLiteralAt returns the value of the string literal at a location, if the location covers exactly one such literal.
+func stringLiteralAt(at *api.Location) (string, bool) {
 	if at == nil || at.Length < 3 || at.Column+at.Length > len(at.LineText) {
 		return "", false
 	}
@@ -105,16 +114,16 @@ func literal(at *api.Location) (string, bool) {
 	return text, err == nil
 }
 
-// absent says why an import of a file leads nowhere, and what to do.
-func (r *resolver) absent(name, importer string) string {
-	builtin, node := strings.CutPrefix(name, "node:")
-	instead, known := builtins[packageName(builtin)]
+// missingImportText explains why the import of name in the file importer cannot be resolved, and what to do about it.
+func (r *resolver) missingImportText(name, importer string) string {
+	builtin, hasNodePrefix := strings.CutPrefix(name, "node:")
+	instead, known := nodeBuiltins[packageName(builtin)]
 	from := ""
 	if pkg := packageOf(importer); pkg != "" {
 		from = ", which the package " + pkg + " imports,"
 	}
 	switch {
-	case node || known:
+	case hasNodePrefix || known:
 		text := fmt.Sprintf("%s%s is part of Node, and functions do not run in Node", name, from)
 		if instead != "" {
 			text += ": use " + instead
@@ -124,22 +133,22 @@ func (r *resolver) absent(name, importer string) string {
 		return fmt.Sprintf("%s does not exist", name)
 	}
 	pkg := packageName(name)
-	if r.space.installed(r.dir, pkg) {
+	if r.workspace.isInstalled(r.dir, pkg) {
 		return fmt.Sprintf("the package %s has no browser export named %s", pkg, name)
 	}
-	if r.lists(pkg) {
+	if r.isListedDependency(pkg) {
 		return fmt.Sprintf("the package %s%s is not installed: run 'npm install'", pkg, from)
 	}
 	return fmt.Sprintf("the package %s%s is not installed: run 'npm install %[1]s'", pkg, from)
 }
 
-// lists reports whether the project's package.json names a package.
-func (r *resolver) lists(pkg string) bool {
+// isListedDependency reports whether the project's package.json mentions a package.
+func (r *resolver) isListedDependency(pkg string) bool {
 	raw, err := os.ReadFile(filepath.Join(r.dir, "package.json"))
 	return err == nil && strings.Contains(string(raw), strconv.Quote(pkg))
 }
 
-// Largest names what takes most of the code, for whoever has to make it smaller.
+// Largest names the n packages or files that contribute most to the code, with their sizes. It helps users to shrink a bundle.
 func (r *Result) Largest(n int) string {
 	sizes := map[string]int{}
 	for name, in := range r.meta.Outputs[outfile].Inputs {

@@ -2,7 +2,7 @@ package bundle
 
 import (
 	"bytes"
-	_ "embed" // the JavaScript that leaves out private members
+	_ "embed" // for callable.js
 	"encoding/json"
 	"fmt"
 	"os"
@@ -14,17 +14,22 @@ import (
 	"github.com/evanw/esbuild/pkg/api"
 )
 
-// Once TypeScript's types are gone, a private method is one like all others, and the runtime lets everybody call the methods of an object
-// that is exported as default. So classes with such members get marks, and in place of the object another one is exported, without them.
-// This holds on runtimes of any age, and callers who pin the code pin it too. Code without such members stays as esbuild makes it.
+// Once TypeScript is compiled, a private method is an ordinary method, and the runtime lets any caller call the methods of a
+// default-exported object. So this file adds marks to the classes that have private members, and makes the bundle export a
+// substitute object without those members.
+//
+// Because the bundle does this itself, it works on every version of the runtime, and callers who pin the code hash pin this
+// behaviour too. Code without private members stays exactly as esbuild has built it.
 
+// callableJS defines the JavaScript function callable, which builds the substitute object.
+//
 //go:embed callable.js
-var callable string
+var callableJS string
 
-// callableCopies is callable for programs that may copy objects. The copy {...new A()} has what the object has itself, and nothing of its
-// class, but copiedMark leads to the object. A function of the copy is private if the object has the same one under that name, and its class
-// says so.
-var callableCopies = strings.Replace(callable, "for (const o of chain) {", `for (const o of chain) {
+// callableCopiesJS replaces callableJS in programs that may copy objects. A copy such as {...new A()} has the object's own properties
+// but not its class, so it lacks the marks. It does have copiedMark, which points to the original. A function of the copy counts as
+// private if the original has the same function under the same name, and the original's class marks that name as private.
+var callableCopiesJS = strings.Replace(callableJS, "for (const o of chain) {", `for (const o of chain) {
 	for (const s of Object.getOwnPropertySymbols(o)) {
 		const from = own(o, name) && s.description === 'private' && o[s] !== o && o[s];
 		if (!from || Object.getOwnPropertyDescriptor(from, name)?.value !== o[name]) continue;
@@ -34,59 +39,85 @@ var callableCopies = strings.Replace(callable, "for (const o of chain) {", `for 
 		}
 	}`, 1)
 
-// copiedMark is a field of each class with private members: a symbol, which shows neither in JSON nor among the keys.
+// copiedMark is a field that refers to the object itself. It is added to each class with private members, if objects may be copied.
+// Its key is a symbol, so it appears neither in JSON nor in Object.keys.
 const copiedMark = `[Symbol("private")]=this;`
 
-// marked is a source that is read in place of a file.
-type marked struct{ src, text string }
+// markedSource is a source file with marks added, which the build reads instead of the file.
+type markedSource struct{ original, withMarks string }
 
-// access finds what may be a modifier.
-var access = regexp.MustCompile(`\b(private|protected)\b`)
+// accessModifier matches what may be the modifier private or protected.
+var accessModifier = regexp.MustCompile(`\b(private|protected)\b`)
 
-// withoutPrivate returns a build like the one before, if that lets people call what TypeScript says is private.
-func (r *resolver) withoutPrivate(options api.BuildOptions, before *Result) (*Result, error) {
-	script := len(before.Exports) == 0 && bytes.Contains(before.Code, []byte("cclexports"))
-	if !script && !slices.Contains(before.Exports, "default") {
+// hidePrivateMembers builds the project again with its private members hidden. It returns before, the result of the first build,
+// if that exposes no private members.
+func (r *resolver) hidePrivateMembers(options api.BuildOptions, before *Result) (*Result, error) {
+	// A script has no exports, and assigns its object to the global cclexports instead.
+	isScript := len(before.Exports) == 0 && bytes.Contains(before.Code, []byte("cclexports"))
+	if !isScript && !slices.Contains(before.Exports, "default") {
 		return before, nil
 	}
 	entry := options.EntryPoints[0]
 	raw, err := os.ReadFile(filepath.Join(r.dir, entry))
-	if err != nil || (!script && scan(string(raw), strings.HasSuffix(entry, "x")).exportsLiteral()) {
+	if err != nil {
 		return before, err
 	}
-	copied := false
-	if r.marked, copied, err = r.mark(before.meta.Outputs[outfile].Inputs); err != nil || len(r.marked) == 0 {
+	isJSX := strings.HasSuffix(entry, "x")
+	if !isScript && scanClasses(string(raw), isJSX).exportsLiteral() {
+		return before, nil
+	}
+
+	var copied bool
+	r.marked, copied, err = r.markSources(before.meta.Outputs[outfile].Inputs)
+	if err != nil || len(r.marked) == 0 {
 		return before, err
 	}
-	callable := callable
+	helper := callableJS
 	if copied {
-		callable = callableCopies
+		helper = callableCopiesJS
 	}
-	if script {
-		footer := api.Transform("{"+callable+"globalThis.cclexports = callable(globalThis.cclexports);}", api.TransformOptions{
-			MinifyWhitespace: options.MinifyWhitespace, MinifyIdentifiers: options.MinifyIdentifiers, MinifySyntax: options.MinifySyntax,
-		})
-		options.Footer = map[string]string{"js": string(footer.Code)}
+	if isScript {
+		wrapScriptExports(&options, helper)
 	} else {
-		from := fmt.Sprintf("import entry from %q;\nexport * from %[1]q;\n", entry)
-		if before.meta.Inputs[strings.TrimPrefix(entry, "./")].Format == "cjs" {
-			from = fmt.Sprintf("const entry = require(%q);\n", entry)
-		}
-		// A function or a class is called itself.
-		code := from + callable + "export default typeof entry === 'object' ? callable(entry) : entry;\n"
-		options.EntryPoints, options.Stdin = nil, &api.StdinOptions{Contents: code, ResolveDir: r.dir, Sourcefile: "callable.js"}
+		isCommonJS := before.meta.Inputs[strings.TrimPrefix(entry, "./")].Format == "cjs"
+		r.wrapDefaultExport(&options, helper, isCommonJS)
 	}
-	after, err := finish(r, api.Build(options))
+
+	after, err := newResult(r, api.Build(options))
 	if err != nil {
 		return nil, err
 	}
 	after.Warnings = before.Warnings
-	after.Map, err = r.unmark(after.Map)
+	after.Map, err = r.restoreSources(after.Map)
 	return after, err
 }
 
-// unmark puts the sources into a source map as they are in their files.
-func (r *resolver) unmark(raw []byte) ([]byte, error) {
+// wrapScriptExports appends code that passes the global cclexports through callable, which helper defines.
+func wrapScriptExports(options *api.BuildOptions, helper string) {
+	footer := api.Transform("{"+helper+"globalThis.cclexports = callable(globalThis.cclexports);}", api.TransformOptions{
+		MinifyWhitespace:  options.MinifyWhitespace,
+		MinifyIdentifiers: options.MinifyIdentifiers,
+		MinifySyntax:      options.MinifySyntax,
+	})
+	options.Footer = map[string]string{"js": string(footer.Code)}
+}
+
+// wrapDefaultExport replaces the entry point with a module that passes the original default export through callable, which helper
+// defines.
+func (r *resolver) wrapDefaultExport(options *api.BuildOptions, helper string, isCommonJS bool) {
+	entry := options.EntryPoints[0]
+	imports := fmt.Sprintf("import entry from %q;\nexport * from %[1]q;\n", entry)
+	if isCommonJS {
+		imports = fmt.Sprintf("const entry = require(%q);\n", entry)
+	}
+	// The runtime calls an exported function or class directly, so only an object needs a substitute.
+	code := imports + helper + "export default typeof entry === 'object' ? callable(entry) : entry;\n"
+	options.EntryPoints = nil
+	options.Stdin = &api.StdinOptions{Contents: code, ResolveDir: r.dir, Sourcefile: "callable.js"}
+}
+
+// restoreSources replaces the marked sources in a source map with the original contents of their files.
+func (r *resolver) restoreSources(raw []byte) ([]byte, error) {
 	var m struct {
 		Version  int      `json:"version"`
 		Sources  []string `json:"sources"`
@@ -99,16 +130,17 @@ func (r *resolver) unmark(raw []byte) ([]byte, error) {
 	}
 	for i, name := range m.Sources[:min(len(m.Sources), len(m.Contents))] {
 		if s, ok := r.marked[filepath.Join(r.dir, Folder, filepath.FromSlash(name))]; ok {
-			m.Contents[i] = s.src
+			m.Contents[i] = s.original
 		}
 	}
 	return json.Marshal(m)
 }
 
-// mark returns the sources in TypeScript among some, by their paths, with marks in their classes, or nothing if no class has private members,
-// and whether they may copy objects.
-func (r *resolver) mark(inputs map[string]input) (list map[string]marked, copied bool, err error) {
-	scanned, hidden := map[string]*scanner{}, map[string]bool{}
+// markSources adds marks to the classes in the TypeScript files among inputs. It returns the files that have changed, by path, so
+// the list is empty if no class has private members. copied reports whether any of the TypeScript files may copy objects.
+func (r *resolver) markSources(inputs map[string]metaInput) (list map[string]markedSource, copied bool, err error) {
+	scanned := map[string]*scanner{}
+	hidden := map[string]bool{} // the names that some class declares private or protected
 	for name, in := range inputs {
 		if in.Bytes == 0 || loaderOf(name) == api.LoaderDefault {
 			continue
@@ -116,11 +148,11 @@ func (r *resolver) mark(inputs map[string]input) (list map[string]marked, copied
 		path := filepath.Join(r.dir, filepath.FromSlash(name))
 		raw, err := os.ReadFile(path)
 		if err != nil {
-			continue // a module of Options
+			continue // a virtual module from Options.Modules
 		}
-		s := scan(string(raw), loaderOf(name) == api.LoaderTSX)
-		if len(s.places) > 1 && access.Match(raw) {
-			return nil, false, problem("%s: claviger cannot tell which members are private. Export functions instead of an object, or name private members #name", name)
+		s := scanClasses(string(raw), loaderOf(name) == api.LoaderTSX)
+		if s.lostTrack() && accessModifier.Match(raw) {
+			return nil, false, sourceErrorf("%s: claviger cannot tell which members are private. Export functions instead of an object, or name private members #name", name)
 		}
 		for _, c := range s.classes {
 			for _, m := range c.members {
@@ -128,18 +160,19 @@ func (r *resolver) mark(inputs map[string]input) (list map[string]marked, copied
 			}
 		}
 		scanned[path] = s
-		copied = copied || copies.Match(raw)
+		copied = copied || mayCopyObject.Match(raw)
 	}
-	list = map[string]marked{}
+
+	list = map[string]markedSource{}
 	for path, s := range scanned {
-		if text := s.marked(hidden, copied); text != s.src {
-			list[path] = marked{s.src, text}
+		if text := s.markedText(hidden, copied); text != s.src {
+			list[path] = markedSource{s.src, text}
 		}
 	}
 	return list, copied, nil
 }
 
-// loaderOf returns how a source in TypeScript is read, and LoaderDefault for others.
+// loaderOf returns esbuild's loader for a TypeScript file, and LoaderDefault for any other file.
 func loaderOf(name string) api.Loader {
 	switch filepath.Ext(name) {
 	case ".ts", ".mts", ".cts":

@@ -8,37 +8,47 @@ import (
 	"github.com/evanw/esbuild/pkg/api"
 )
 
-// resolver keeps a build inside the project's folder and its workspace, and remembers what it did not find.
+// resolver is the esbuild plugin of a build. It confines the build to the project's folder and its workspace, supplies the virtual
+// and the marked sources, and records the imports that cannot be resolved.
 type resolver struct {
-	dir     string
-	space   workspace
-	modules map[string]string
-	marked  map[string]marked // by paths
-	notes   bool              // note what is missing: that asks esbuild for each import once more, which takes many times as long
+	dir       string
+	workspace workspace
+	modules   map[string]string       // virtual modules, by import name
+	marked    map[string]markedSource // by path
+	// recordMissing enables the recording of unresolved imports. It resolves each import a second time, which makes a build many
+	// times slower.
+	recordMissing bool
 
-	mu      sync.Mutex // esbuild calls from several goroutines
+	mu      sync.Mutex // guards missing, because esbuild calls the plugin from several goroutines
 	missing map[string]bool
 }
 
-// asked marks the imports that the resolver itself passes on.
-type asked struct{}
+// nestedResolve marks the calls of Resolve that the resolver makes itself, so that it does not handle them again.
+type nestedResolve struct{}
 
-const virtual = "claviger"
+// virtualNamespace is the esbuild namespace of resolver.modules.
+const virtualNamespace = "claviger"
 
+// setup registers the plugin's callbacks. A callback that returns an empty result leaves the decision to esbuild.
 func (r *resolver) setup(b api.PluginBuild) {
 	b.OnResolve(api.OnResolveOptions{Filter: ".*"}, func(a api.OnResolveArgs) (api.OnResolveResult, error) {
-		if _, again := a.PluginData.(asked); again || a.Kind == api.ResolveEntryPoint {
+		if _, nested := a.PluginData.(nestedResolve); nested || a.Kind == api.ResolveEntryPoint {
 			return api.OnResolveResult{}, nil
 		}
-		if _, ours := r.modules[a.Path]; ours {
-			return api.OnResolveResult{Path: a.Path, Namespace: virtual}, nil
+		if _, isVirtual := r.modules[a.Path]; isVirtual {
+			return api.OnResolveResult{Path: a.Path, Namespace: virtualNamespace}, nil
 		}
-		if !r.notes {
+		if !r.recordMissing {
 			return api.OnResolveResult{}, nil
 		}
-		// esbuild decides. This only notes what it will not find.
+		// esbuild still resolves the import itself. This call only finds out whether it will fail.
 		found := b.Resolve(a.Path, api.ResolveOptions{
-			Importer: a.Importer, Namespace: a.Namespace, ResolveDir: a.ResolveDir, Kind: a.Kind, With: a.With, PluginData: asked{},
+			Importer:   a.Importer,
+			Namespace:  a.Namespace,
+			ResolveDir: a.ResolveDir,
+			Kind:       a.Kind,
+			With:       a.With,
+			PluginData: nestedResolve{},
 		})
 		if len(found.Errors) > 0 {
 			r.mu.Lock()
@@ -47,28 +57,28 @@ func (r *resolver) setup(b api.PluginBuild) {
 		}
 		return api.OnResolveResult{}, nil
 	})
-	b.OnLoad(api.OnLoadOptions{Filter: ".*", Namespace: virtual}, func(a api.OnLoadArgs) (api.OnLoadResult, error) {
+	b.OnLoad(api.OnLoadOptions{Filter: ".*", Namespace: virtualNamespace}, func(a api.OnLoadArgs) (api.OnLoadResult, error) {
 		source := r.modules[a.Path]
 		return api.OnLoadResult{Contents: &source, Loader: api.LoaderTS, ResolveDir: r.dir}, nil
 	})
 	b.OnLoad(api.OnLoadOptions{Filter: ".*", Namespace: "file"}, func(a api.OnLoadArgs) (api.OnLoadResult, error) {
 		if source, ok := r.marked[a.Path]; ok {
-			return api.OnLoadResult{Contents: &source.text, Loader: loaderOf(a.Path)}, nil
+			return api.OnLoadResult{Contents: &source.withMarks, Loader: loaderOf(a.Path)}, nil
 		}
-		if inside(r.dir, a.Path) || r.space.has(a.Path) {
+		if isInside(r.dir, a.Path) || r.workspace.containsFile(a.Path) {
 			return api.OnLoadResult{}, nil
 		}
-		return api.OnLoadResult{Errors: []api.Message{{Text: outside(a.Path)}}}, nil
+		return api.OnLoadResult{Errors: []api.Message{{Text: outsideProjectText(a.Path)}}}, nil
 	})
 }
 
-func inside(dir, name string) bool {
+func isInside(dir, name string) bool {
 	rel, err := filepath.Rel(dir, name)
 	return err == nil && filepath.IsLocal(rel)
 }
 
-// outside says what to do about a file that is not in the project.
-func outside(name string) string {
+// outsideProjectText returns the error text for a file outside the project, with advice on what to do.
+func outsideProjectText(name string) string {
 	text := filepath.ToSlash(name) + " is outside of the project's folder, which must contain all sources: "
 	if pkg := packageOf(filepath.ToSlash(name)); pkg != "" {
 		return text + "install " + pkg + " in the project with 'npm install " + pkg + "'"
@@ -76,7 +86,7 @@ func outside(name string) string {
 	return text + "copy it into the project, or make a package of it"
 }
 
-// packageOf returns the npm package that a file belongs to; empty when it is none.
+// packageOf returns the npm package that a file belongs to, or "" if it belongs to none.
 func packageOf(name string) string {
 	i := strings.LastIndex("/"+name, "/node_modules/")
 	if i < 0 {

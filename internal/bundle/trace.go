@@ -10,18 +10,20 @@ import (
 	"github.com/go-sourcemap/sourcemap"
 )
 
-// Trace finds places of a bundle in its sources. A nil Trace knows none.
+// Trace maps positions in a bundle to positions in its sources. A nil Trace maps nothing.
 type Trace struct {
 	sources *sourcemap.Consumer
-	folder  string // of the map, relative to the project
+	folder  string // the folder of the source map, relative to the project
 }
 
-// ReadTrace reads the source map of a bundle in a folder of the project, which the names in it start from.
+// ReadTrace parses the source map of a bundle. folder is the map's folder relative to the project, and the source names in the map
+// are relative to it.
 func ReadTrace(raw []byte, folder string) (t *Trace, err error) {
-	// The library trusts what a map says of itself, and this one may be damaged.
+	// The map may be damaged, and the library panics on inconsistent input.
 	defer func() {
 		if r := recover(); r != nil {
-			t, err = nil, fmt.Errorf("bundle: invalid source map: %v", r)
+			t = nil
+			err = fmt.Errorf("bundle: invalid source map: %v", r)
 		}
 	}()
 	c, err := sourcemap.Parse("", raw)
@@ -31,46 +33,49 @@ func ReadTrace(raw []byte, folder string) (t *Trace, err error) {
 	return &Trace{c, folder}, nil
 }
 
-// frame is a place as the runtime names it: see engine.Place. The text before it is not a longer name.
-var frame = regexp.MustCompile(`\bbundle:([0-9]{1,7}):([0-9]{1,7})\b`)
+// framePattern matches a position in a stack trace of the runtime; see engine.Place. The leading \b excludes longer names that end
+// in "bundle".
+var framePattern = regexp.MustCompile(`\bbundle:([0-9]{1,7}):([0-9]{1,7})\b`)
 
-// Stack returns the frames of a stack with the places in the sources. Those that the map does not have stay.
+// Stack returns a stack trace with each position replaced by its position in the sources. Positions that are not in the map stay
+// unchanged.
 func (t *Trace) Stack(stack string) string {
-	return frame.ReplaceAllStringFunc(stack, func(text string) string {
-		m := frame.FindStringSubmatch(text)
-		if at := t.place(m[1], m[2]); at != "" {
+	return framePattern.ReplaceAllStringFunc(stack, func(text string) string {
+		m := framePattern.FindStringSubmatch(text)
+		if at := t.sourcePosition(m[1], m[2]); at != "" {
 			return at
 		}
 		return text
 	})
 }
 
-// Place returns the source of the innermost frame as file:line:column; empty when there is none.
+// Place returns the source position of the innermost frame as file:line:column, or "" if there is none.
 func (t *Trace) Place(stack string) string {
-	m := frame.FindStringSubmatch(stack)
+	m := framePattern.FindStringSubmatch(stack)
 	if m == nil {
 		return ""
 	}
-	return t.place(m[1], m[2])
+	return t.sourcePosition(m[1], m[2])
 }
 
-// inText is how the runtime names a place in a sentence.
-var inText = regexp.MustCompile(`\(line ([0-9]{1,7}), column ([0-9]{1,7})\)$`)
+// trailingPosition matches the position that the runtime appends to a message.
+var trailingPosition = regexp.MustCompile(`\(line ([0-9]{1,7}), column ([0-9]{1,7})\)$`)
 
-// Text returns a sentence of the runtime's with the place at its end in the sources.
+// Text returns a message of the runtime, with the position at its end replaced by the position in the sources.
 func (t *Trace) Text(text string) string {
-	m := inText.FindStringSubmatch(text)
+	m := trailingPosition.FindStringSubmatch(text)
 	if m == nil {
 		return text
 	}
-	at := t.place(m[1], m[2])
+	at := t.sourcePosition(m[1], m[2])
 	if at == "" {
 		return text
 	}
 	return strings.TrimSuffix(text, m[0]) + "(" + at + ")"
 }
 
-func (t *Trace) place(line, column string) (at string) {
+// sourcePosition maps a line and a column of the bundle, both decimal and from 1, to file:line:column. It returns "" if it cannot.
+func (t *Trace) sourcePosition(line, column string) (at string) {
 	if t == nil {
 		return ""
 	}
@@ -79,14 +84,14 @@ func (t *Trace) place(line, column string) (at string) {
 			at = ""
 		}
 	}()
-	l, _ := strconv.Atoi(line) // up to seven digits
-	c, _ := strconv.Atoi(column)
-	source, _, l, c, ok := t.sources.Source(l, c-1)
-	if !ok || source == "" || l < 1 {
+	bundleLine, _ := strconv.Atoi(line) // cannot fail, because the patterns match at most seven digits
+	bundleColumn, _ := strconv.Atoi(column)
+	source, _, sourceLine, sourceColumn, ok := t.sources.Source(bundleLine, bundleColumn-1) // the library counts columns from 0
+	if !ok || source == "" || sourceLine < 1 {
 		return ""
 	}
 	if !strings.Contains(source, "://") {
 		source = path.Join(t.folder, source)
 	}
-	return fmt.Sprintf("%s:%d:%d", source, l, c+1)
+	return fmt.Sprintf("%s:%d:%d", source, sourceLine, sourceColumn+1)
 }

@@ -7,74 +7,97 @@ import (
 	"unicode/utf8"
 )
 
-// token is a piece of TypeScript, as far as the members of classes need it.
+// This file has a small TypeScript scanner that finds the private and protected members of classes; see private.go. It is not a
+// parser. It tracks only brackets, literals and comments, and relies on esbuild having accepted the source.
+
+// token is a TypeScript token, with only the details that are needed to find the members of classes.
 type token struct {
-	text    string // a text, a template, a regular expression or a JSX element has its first character alone
-	at, end int
-	newline bool // before it
-	value   bool // an expression can end with it: what follows is an operator, or another member
-	pair    int  // the index of the bracket that belongs to this one; 0 for what is no bracket
+	// text is the whole text of a word, "=>" for an arrow, and "." for optional chaining. For any other token, including a string,
+	// a template, a regular expression or a JSX element, it is only the first character.
+	text           string
+	at, end        int  // byte offsets in the source
+	newline        bool // a line break precedes the token
+	endsExpression bool // an expression can end with the token, so an operator or the next member follows
+	pair           int  // for a bracket, the index of the matching bracket; otherwise 0
 }
 
-// named reports whether a token may begin the name of a member.
-func (t token) named() bool { return isWord(t.text[0]) || oneOf(" [ ' \" ", t.text) }
+// mayBeginName reports whether the token may begin the name of a member.
+func (t token) mayBeginName() bool { return isWordByte(t.text[0]) || oneOf(" [ ' \" ", t.text) }
 
-// class is the body of a class.
+// class describes the body of a class.
 type class struct {
-	end     int // where it is closed
-	derived bool
+	end     int  // byte offset of its closing brace
+	derived bool // the class extends another one
 	members []member
 }
 
-// place is what the scanner is inside of.
-type place struct {
-	kind    byte // a bracket, 'c' the head of a class, 'b' its body, '`' a template, '<' a tag of JSX, '>' what is in an element
-	open    int  // index of the bracket
-	block   bool // a brace that holds statements, or a parenthesis before one
-	angles  int  // type arguments in the head of a class, or in a tag
-	derived bool
+// scope is a construct that the scanner has entered and not yet left.
+type scope struct {
+	kind    byte // the opening bracket, or one of the constants below
+	open    int  // token index of the opening bracket
+	isBlock bool // braces around statements, or the parentheses of if, while, for or with; no expression ends at the closing bracket
+	angles  int  // number of open angle brackets, in a class head or a JSX tag
+	derived bool // for a class head or body: the class extends another one
 }
+
+// Kinds of scopes other than plain brackets.
+const (
+	inClassHead  = 'c' // between the keyword class and the opening brace
+	inClassBody  = 'b'
+	inTemplate   = '`'
+	inJSXTag     = '<' // in the opening tag of a JSX element
+	inJSXContent = '>' // between the tags of a JSX element
+)
 
 // scanner reads source code that esbuild has accepted.
 type scanner struct {
 	src     string
-	jsx     bool
-	at      int
-	newline bool
-	tokens  []token
+	jsx     bool    // the source may contain JSX
+	at      int     // byte offset of the next input
+	newline bool    // there was a line break since the last token
+	tokens  []token // begins with an empty token, so that every real token has a predecessor
 	classes []class
-	places  []place
+	scopes  []scope // a stack, with the top level of the file at the bottom
 }
 
-// operators are words before which an expression does not end.
-const operators = " return typeof case in of instanceof new delete void throw do else yield await extends "
+// operatorKeywords are the words that an expression cannot end with. Like all word lists here, it has the form that oneOf expects.
+const operatorKeywords = " return typeof case in of instanceof new delete void throw do else yield await extends "
 
-// scan finds the classes of a source. If it does not understand it, places are left.
-func scan(src string, jsx bool) *scanner {
-	s := &scanner{src: src, jsx: jsx, tokens: []token{{}}, places: []place{{}}}
+// scanClasses finds the classes in a source. Call lostTrack to find out whether the result is reliable.
+func scanClasses(src string, jsx bool) *scanner {
+	s := &scanner{src: src, jsx: jsx, tokens: []token{{}}, scopes: []scope{{}}}
 	for s.at < len(src) {
-		s.next()
+		s.scanNext()
 	}
 	return s
 }
 
-func (s *scanner) top() *place  { return &s.places[len(s.places)-1] }
-func (s *scanner) last() token  { return s.tokens[len(s.tokens)-1] }
-func (s *scanner) rest() string { return s.src[s.at:] }
+// lostTrack reports whether scopes are still open at the end of the source, which means that the scanner has misread it.
+func (s *scanner) lostTrack() bool { return len(s.scopes) > 1 }
 
-func (s *scanner) next() {
-	switch s.top().kind {
-	case '`':
-		s.template()
-		return
-	case '<':
-		s.tag()
-		return
-	case '>':
-		s.content()
-		return
+func (s *scanner) innerScope() *scope      { return &s.scopes[len(s.scopes)-1] }
+func (s *scanner) pushScope(p scope)       { s.scopes = append(s.scopes, p) }
+func (s *scanner) popScope()               { s.scopes = s.scopes[:len(s.scopes)-1] }
+func (s *scanner) lastToken() token        { return s.tokens[len(s.tokens)-1] }
+func (s *scanner) remainingSource() string { return s.src[s.at:] }
+
+// scanNext consumes the next piece of input, by the rules of the innermost scope.
+func (s *scanner) scanNext() {
+	switch s.innerScope().kind {
+	case inTemplate:
+		s.scanTemplate()
+	case inJSXTag:
+		s.scanJSXTag()
+	case inJSXContent:
+		s.scanJSXContent()
+	default:
+		s.scanCode()
 	}
-	rest := s.rest()
+}
+
+// scanCode consumes one token, comment or whitespace character of ordinary code.
+func (s *scanner) scanCode() {
+	rest := s.remainingSource()
 	c := rest[0]
 	switch {
 	case c == '\n' || c == '\r':
@@ -83,50 +106,53 @@ func (s *scanner) next() {
 	case c <= ' ':
 		s.at++
 	case strings.HasPrefix(rest, "\u2028"), strings.HasPrefix(rest, "\u2029"), strings.HasPrefix(rest, "\ufeff"), strings.HasPrefix(rest, "\u00a0"):
+		// Whitespace outside ASCII.
 		_, n := utf8.DecodeRuneInString(rest)
 		s.at += n
-	case comment(rest) > 0:
-		s.newline = s.newline || strings.Contains(rest[:comment(rest)], "\n")
-		s.at += comment(rest)
+	case commentLength(rest) > 0:
+		comment := rest[:commentLength(rest)]
+		s.newline = s.newline || strings.Contains(comment, "\n")
+		s.at += len(comment)
 	case s.at == 0 && strings.HasPrefix(rest, "#!"):
-		s.at += until(rest, "\n", 0)
+		s.at += indexOrEnd(rest, "\n", 0)
 	case c == '"' || c == '\'':
-		s.add(quoted(rest), true)
+		s.addToken(stringLength(rest), true)
 	case c == '`':
-		s.add(1, false)
-		s.places = append(s.places, place{kind: '`'})
-	case isWord(c):
-		s.word(wordLength(rest))
-	case c == '/' && !s.last().value:
-		s.add(pattern(rest), true)
-	case s.jsx && c == '<' && !s.last().value && element(rest):
-		s.add(1, false)
-		s.places = append(s.places, place{kind: '<'})
+		s.addToken(1, false)
+		s.pushScope(scope{kind: inTemplate})
+	case isWordByte(c):
+		s.scanWord(wordLength(rest))
+	case c == '/' && !s.lastToken().endsExpression: // after an expression, it would be a division
+		s.addToken(regexpLength(rest), true)
+	case s.jsx && c == '<' && !s.lastToken().endsExpression && startsJSXElement(rest):
+		s.addToken(1, false)
+		s.pushScope(scope{kind: inJSXTag})
 	default:
-		s.sign(rest)
+		s.scanPunctuation(rest)
 	}
 }
 
-func until(text, end string, from int) int {
+// indexOrEnd returns the index of the first occurrence of end in text at or after from, or len(text) if there is none.
+func indexOrEnd(text, end string, from int) int {
 	if i := strings.Index(text[from:], end); i >= 0 {
 		return from + i
 	}
 	return len(text)
 }
 
-// comment returns the length of a comment, if there is one.
-func comment(text string) int {
+// commentLength returns the length of the comment that text begins with, or 0.
+func commentLength(text string) int {
 	switch {
 	case strings.HasPrefix(text, "//"):
-		return until(text, "\n", 2)
+		return indexOrEnd(text, "\n", 2)
 	case strings.HasPrefix(text, "/*"):
-		return min(until(text, "*/", 2)+2, len(text))
+		return min(indexOrEnd(text, "*/", 2)+2, len(text))
 	}
 	return 0
 }
 
-// quoted returns the length of a text in quotes.
-func quoted(text string) int {
+// stringLength returns the length of the string literal that text begins with, including its quotes.
+func stringLength(text string) int {
 	for i := 1; i < len(text); i++ {
 		switch text[i] {
 		case '\\':
@@ -138,132 +164,189 @@ func quoted(text string) int {
 	return len(text)
 }
 
-// pattern returns the length of a regular expression without its flags.
-func pattern(text string) int {
-	set := false
+// regexpLength returns the length of the regular expression literal that text begins with, including its flags.
+func regexpLength(text string) int {
+	inCharClass := false
 	for i := 1; i < len(text); i++ {
 		switch c := text[i]; {
 		case c == '\\':
 			i++
 		case c == '[' || c == ']':
-			set = c == '['
-		case c == '/' && !set:
+			inCharClass = c == '['
+		case c == '/' && !inCharClass:
 			return i + 1 + wordLength(text[i+1:])
 		}
 	}
 	return len(text)
 }
 
-func isWord(c byte) bool {
-	return c >= 0x80 || c == '_' || c == '$' || c == '#' || c == '\\' || ('0' <= c && c <= '9') || ('a' <= c|0x20 && c|0x20 <= 'z')
+func isDigit(c byte) bool { return '0' <= c && c <= '9' }
+
+// isWordByte reports whether c can be part of an identifier, a keyword or a number. That includes # for private names, the
+// backslash of Unicode escapes, and every byte outside ASCII.
+func isWordByte(c byte) bool {
+	switch c {
+	case '_', '$', '#', '\\':
+		return true
+	}
+	isLetter := ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z')
+	return isLetter || isDigit(c) || c >= utf8.RuneSelf
 }
 
-// wordLength is that of a name, which may have escapes such as \u{61}, or of a number.
+// wordLength returns the length of the name or number that text begins with. A name may contain escapes such as \u{61}.
 func wordLength(text string) int {
+	isNumber := text != "" && isDigit(text[0])
 	i := 0
-	for i < len(text) && (isWord(text[i]) || (text[i] == '.' && '0' <= text[0] && text[0] <= '9')) {
+	for i < len(text) && (isWordByte(text[i]) || (isNumber && text[i] == '.')) {
 		if strings.HasPrefix(text[i:], `\u{`) {
-			i = until(text, "}", i)
+			i = indexOrEnd(text, "}", i)
 		}
 		i++
 	}
 	return min(i, len(text))
 }
 
-func (s *scanner) add(length int, value bool) {
+// addToken consumes the next length bytes as one token.
+func (s *scanner) addToken(length int, endsExpression bool) {
 	length = min(length, len(s.src)-s.at)
 	text := s.src[s.at : s.at+length]
-	if !isWord(text[0]) {
+	if !isWordByte(text[0]) {
 		text = text[:1]
 	}
-	s.tokens = append(s.tokens, token{text: text, at: s.at, end: s.at + length, newline: s.newline, value: value})
-	s.at, s.newline = s.at+length, false
+	s.tokens = append(s.tokens, token{text: text, at: s.at, end: s.at + length, newline: s.newline, endsExpression: endsExpression})
+	s.at += length
+	s.newline = false
 }
 
-func (s *scanner) word(length int) {
-	member := s.last().text == "."
-	s.add(length, true)
-	word := s.last().text
-	s.tokens[len(s.tokens)-1].value = member || !oneOf(operators, word)
-	after := strings.TrimLeft(s.rest(), " \t\r\n")
+// scanWord consumes an identifier, a keyword or a number, and notices the beginning of a class.
+func (s *scanner) scanWord(length int) {
+	isProperty := s.lastToken().text == "." // after a dot, a keyword is an ordinary name
+	s.addToken(length, true)
+	word := s.lastToken().text
+	s.tokens[len(s.tokens)-1].endsExpression = isProperty || !oneOf(operatorKeywords, word)
+	if isProperty {
+		return
+	}
+
+	inner := s.innerScope()
 	switch {
-	case member:
-	case word == "class" && after != "" && (isWord(after[0]) || strings.ContainsRune("{</", rune(after[0]))):
-		s.places = append(s.places, place{kind: 'c'})
-	case word == "extends" && s.top().kind == 'c' && s.top().angles == 0:
-		s.top().derived = true
+	case word == "class" && mayFollowClassKeyword(s.remainingSource()):
+		s.pushScope(scope{kind: inClassHead})
+	case word == "extends" && inner.kind == inClassHead && inner.angles == 0:
+		inner.derived = true
 	}
 }
 
-// sign reads a bracket or an operator.
-func (s *scanner) sign(rest string) {
-	c, before, top := rest[0], s.last(), s.top()
-	switch c {
+// mayFollowClassKeyword reports whether text can continue a class declaration: with a name, a body, type parameters or a comment.
+// Otherwise the word class was a property name.
+func mayFollowClassKeyword(text string) bool {
+	text = strings.TrimLeft(text, " \t\r\n")
+	return text != "" && (isWordByte(text[0]) || strings.ContainsRune("{</", rune(text[0])))
+}
+
+// scanPunctuation consumes the bracket or operator that rest begins with.
+func (s *scanner) scanPunctuation(rest string) {
+	switch rest[0] {
 	case '(', '[', '{':
-		p := place{kind: c, open: len(s.tokens)}
-		switch {
-		case c == '(':
-			p.block = oneOf(" if while for with ", before.text) && s.tokens[len(s.tokens)-2].text != "."
-		case c == '{' && top.kind == 'c' && top.angles == 0 && !oneOf(" extends implements , ", before.text):
-			p.kind, p.derived = 'b', top.derived
-			s.places = s.places[:len(s.places)-1]
-		case c == '{':
-			p.block = oneOf(" ) ; { } => else do try finally ", before.text)
-		}
-		s.add(1, false)
-		s.places = append(s.places, p)
+		s.scanOpeningBracket(rest[0])
 	case ')', ']', '}':
-		for top.kind == 'c' { // it was none
-			s.places = s.places[:len(s.places)-1]
-			top = s.top()
-		}
-		s.add(1, !top.block)
-		if len(s.places) > 1 {
-			s.close(*top)
-		}
+		s.scanClosingBracket()
 	default:
-		length := 1
-		double := strings.HasPrefix(rest, "++") || strings.HasPrefix(rest, "--")
-		if double || strings.HasPrefix(rest, "=>") || strings.HasPrefix(rest, "?.") {
-			length = 2
-		}
-		if top.kind == 'c' && length == 1 {
-			top.angles += strings.Count(rest[:1], "<") - strings.Count(rest[:1], ">")
-		}
-		s.add(length, double || (c == '!' && before.value && !strings.HasPrefix(rest, "!=")))
-		if strings.HasPrefix(rest, "?.") {
-			s.tokens[len(s.tokens)-1].text = "."
-		}
-		if strings.HasPrefix(rest, "=>") {
-			s.tokens[len(s.tokens)-1].text = "=>"
-		}
+		s.scanOperator(rest)
 	}
 }
 
-// close ends the innermost place with the token that was just added.
-func (s *scanner) close(p place) {
-	s.places = s.places[:len(s.places)-1]
+func (s *scanner) scanOpeningBracket(c byte) {
+	before := s.lastToken()
+	inner := s.innerScope()
+	// In a class head, a brace begins the body, unless it is inside type arguments or begins an object type.
+	mayBeginBody := inner.kind == inClassHead && inner.angles == 0 && !oneOf(" extends implements , ", before.text)
+
+	p := scope{kind: c, open: len(s.tokens)}
+	switch {
+	case c == '(':
+		p.isBlock = oneOf(" if while for with ", before.text) && s.tokens[len(s.tokens)-2].text != "."
+	case c == '{' && mayBeginBody:
+		p.kind = inClassBody
+		p.derived = inner.derived
+		s.popScope()
+	case c == '{':
+		p.isBlock = oneOf(" ) ; { } => else do try finally ", before.text)
+	}
+	s.addToken(1, false)
+	s.pushScope(p)
+}
+
+func (s *scanner) scanClosingBracket() {
+	for s.innerScope().kind == inClassHead { // no body followed, so the word class did not begin a class after all
+		s.popScope()
+	}
+	inner := *s.innerScope()
+	s.addToken(1, !inner.isBlock)
+	if len(s.scopes) > 1 {
+		s.closeScope(inner)
+	}
+}
+
+// scanOperator consumes an operator. Only ++, --, => and ?. matter as a whole, so others are consumed one character at a time.
+func (s *scanner) scanOperator(rest string) {
+	isIncDec := strings.HasPrefix(rest, "++") || strings.HasPrefix(rest, "--")
+	isArrow := strings.HasPrefix(rest, "=>")
+	isOptionalChain := strings.HasPrefix(rest, "?.")
+	isNonNullAssertion := rest[0] == '!' && s.lastToken().endsExpression && !strings.HasPrefix(rest, "!=")
+
+	if inner := s.innerScope(); inner.kind == inClassHead {
+		switch rest[0] {
+		case '<':
+			inner.angles++
+		case '>':
+			inner.angles--
+		}
+	}
+
+	length := 1
+	if isIncDec || isArrow || isOptionalChain {
+		length = 2
+	}
+	s.addToken(length, isIncDec || isNonNullAssertion)
+	switch {
+	case isOptionalChain:
+		s.tokens[len(s.tokens)-1].text = "."
+	case isArrow:
+		s.tokens[len(s.tokens)-1].text = "=>"
+	}
+}
+
+// closeScope leaves p, the innermost scope, whose closing bracket is the last token. If p is a class body, it records the class.
+func (s *scanner) closeScope(p scope) {
+	s.popScope()
 	end := len(s.tokens) - 1
 	if p.open > 0 {
-		s.tokens[p.open].pair, s.tokens[end].pair = end, p.open
+		s.tokens[p.open].pair = end
+		s.tokens[end].pair = p.open
 	}
-	if p.kind == 'b' {
-		s.classes = append(s.classes, class{s.tokens[end].at, p.derived, s.members(p.open, end)})
+	if p.kind == inClassBody {
+		s.classes = append(s.classes, class{end: s.tokens[end].at, derived: p.derived, members: s.findMembers(p.open, end)})
 	}
 }
 
-// template goes on to the end of a template, or into an expression in it.
-func (s *scanner) template() {
-	for rest := s.rest(); rest != ""; rest = s.rest() {
+// openEmbeddedExpression consumes the brace that begins an expression inside a template or JSX.
+func (s *scanner) openEmbeddedExpression() {
+	s.pushScope(scope{kind: '{', open: len(s.tokens)})
+	s.addToken(1, false)
+}
+
+// scanTemplate consumes a template literal up to its end, or up to the next embedded expression.
+func (s *scanner) scanTemplate() {
+	for rest := s.remainingSource(); rest != ""; rest = s.remainingSource() {
 		switch {
 		case rest[0] == '`':
-			s.places = s.places[:len(s.places)-1]
-			s.add(1, true)
+			s.popScope()
+			s.addToken(1, true)
 			return
 		case strings.HasPrefix(rest, "${"):
 			s.at++
-			s.places = append(s.places, place{kind: '{', open: len(s.tokens)})
-			s.add(1, false)
+			s.openEmbeddedExpression()
 			return
 		case rest[0] == '\\':
 			s.at++
@@ -272,11 +355,11 @@ func (s *scanner) template() {
 	}
 }
 
-// element reports whether a < begins an element of JSX, and no type parameters.
-func element(text string) bool {
+// startsJSXElement reports whether the < that text begins with opens a JSX element, as opposed to a list of type parameters.
+func startsJSXElement(text string) bool {
 	name := strings.TrimLeft(text[1:], " \t\r\n")
 	length := 0
-	for length < len(name) && (isWord(name[length]) || strings.IndexByte(".-:", name[length]) >= 0) {
+	for length < len(name) && (isWordByte(name[length]) || strings.IndexByte(".-:", name[length]) >= 0) {
 		length++
 	}
 	after := strings.TrimLeft(name[length:], " \t\r\n")
@@ -289,100 +372,127 @@ func element(text string) bool {
 	return true
 }
 
-// tag goes on in an opening tag.
-func (s *scanner) tag() {
-	rest := s.rest()
+// scanJSXTag consumes the next piece of an opening tag.
+func (s *scanner) scanJSXTag() {
+	rest := s.remainingSource()
+	tag := s.innerScope()
 	switch c := rest[0]; {
-	case comment(rest) > 0:
-		s.at += comment(rest)
+	case commentLength(rest) > 0:
+		s.at += commentLength(rest)
 	case strings.HasPrefix(rest, "/>"):
-		s.places = s.places[:len(s.places)-1]
-		s.add(2, true)
+		s.popScope()
+		s.addToken(2, true)
 	case c == '<': // type arguments
 		s.at++
-		s.top().angles++
+		tag.angles++
 	case strings.HasPrefix(rest, "=>"):
 		s.at += 2
-	case c == '>' && s.top().angles > 0:
+	case c == '>' && tag.angles > 0:
 		s.at++
-		s.top().angles--
+		tag.angles--
 	case c == '>':
 		s.at++
-		s.top().kind = '>'
-	case c == '"' || c == '\'': // without escapes
-		s.at += min(until(rest, rest[:1], 1)+1, len(rest))
+		tag.kind = inJSXContent
+	case c == '"' || c == '\'': // an attribute value, which has no escapes
+		closingQuote := indexOrEnd(rest, rest[:1], 1)
+		s.at += min(closingQuote+1, len(rest))
 	case c == '{':
-		s.places = append(s.places, place{kind: '{', open: len(s.tokens)})
-		s.add(1, false)
+		s.openEmbeddedExpression()
 	default:
 		s.at++
 	}
 }
 
-// content goes on between the tags of an element.
-func (s *scanner) content() {
-	rest := s.rest()
+// scanJSXContent consumes the next piece between the tags of an element.
+func (s *scanner) scanJSXContent() {
+	rest := s.remainingSource()
 	switch {
 	case strings.HasPrefix(rest, "</"):
-		s.places = s.places[:len(s.places)-1]
-		s.add(min(until(rest, ">", 0)+1, len(rest)), true)
+		s.popScope()
+		tagEnd := indexOrEnd(rest, ">", 0)
+		s.addToken(min(tagEnd+1, len(rest)), true)
 	case rest[0] == '<':
 		s.at++
-		s.places = append(s.places, place{kind: '<'})
+		s.pushScope(scope{kind: inJSXTag})
 	case rest[0] == '{':
-		s.places = append(s.places, place{kind: '{', open: len(s.tokens)})
-		s.add(1, false)
+		s.openEmbeddedExpression()
 	default:
 		s.at++
 	}
 }
 
-// member is a name that a class declares.
+// member is a private or protected member of a class, or a public field. Public fields matter because a derived class can use one
+// to make an inherited protected member public.
 type member struct {
-	name   string // as the source has it
+	name   string // as written in the source
 	static bool
-	hidden bool // private or protected; other fields count because they may replace a protected one
+	hidden bool // private or protected
 }
 
-// modifiers may stand before the name of a member.
+// modifiers are the tokens that may precede the name of a member.
 const modifiers = " public private protected static readonly override abstract async declare accessor get set * "
 
+// oneOf reports whether text is in list, whose items are each preceded and followed by a space.
 func oneOf(list, text string) bool { return text != "" && strings.Contains(list, " "+text+" ") }
 
-// members returns what a class declares as private or protected between two of its brackets, and its other fields. Parameters of its
-// constructor that are members are among it. In a class, private and protected are reserved: with a name behind them they are modifiers.
-func (s *scanner) members(open, end int) (list []member) {
-	m, begins, goesOn := member{}, false, false
+// findMembers returns the members that are declared between the brackets with the token indexes open and end. These enclose a
+// class body or, in a recursive call, the parameters of a constructor, which can declare members too.
+//
+// In a class, private and protected are reserved words. So if a name follows them, they are modifiers.
+func (s *scanner) findMembers(open, end int) (list []member) {
+	var m member               // collects the modifiers of the current declaration
+	inDeclarationHead := false // only decorators and modifiers precede the current token in its declaration
+	afterPrefix := false       // the previous token ended a decorator or was a modifier
 	for i := open + 1; i < end; i++ {
-		t, before, after := s.tokens[i], s.tokens[i-1], s.tokens[i+1]
-		if !goesOn {
-			begins = oneOf(" { ; } ", before.text) || (t.newline && (before.value || oneOf(" > void ", before.text)))
+		t := s.tokens[i]
+		before := s.tokens[i-1]
+		after := s.tokens[i+1]
+		if !afterPrefix {
+			inDeclarationHead = mayBeginDeclaration(before, t)
 		}
-		if goesOn = t.text == "@"; goesOn {
-			i = s.decorator(i + 1)
+
+		if t.text == "@" {
+			i = s.decoratorEnd(i + 1)
+			afterPrefix = true
 			continue
 		}
-		if oneOf(modifiers, t.text) && before.text != "." && (after.named() || after.text == "*") {
+		if oneOf(modifiers, t.text) && before.text != "." && (after.mayBeginName() || after.text == "*") {
 			m.static = m.static || t.text == "static"
 			m.hidden = m.hidden || oneOf(" private protected ", t.text)
-			begins, goesOn = begins || t.text == "public", true
+			inDeclarationHead = inDeclarationHead || t.text == "public"
+			afterPrefix = true
 			continue
 		}
-		if t.text != "constructor" && (m.hidden || (begins && t.named() && (after.newline || oneOf(" = : ; ? ! } , ) ", after.text)))) {
-			m.name = s.src[t.at:max(t.end, s.tokens[t.pair].end)]
+		afterPrefix = false
+
+		isField := inDeclarationHead && t.mayBeginName() && (after.newline || oneOf(" = : ; ? ! } , ) ", after.text))
+		if t.text != "constructor" && (m.hidden || isField) {
+			nameEnd := max(t.end, s.tokens[t.pair].end) // a computed name extends to its closing bracket
+			m.name = s.src[t.at:nameEnd]
 			list = append(list, m)
 		}
 		m = member{}
+
 		if t.text == "(" && strings.Trim(s.src[before.at:before.end], `'"`) == "constructor" {
-			list = append(list, s.members(i, t.pair)...)
+			list = append(list, s.findMembers(i, t.pair)...)
 		}
-		i = max(i, t.pair)
+		i = max(i, t.pair) // skip everything in brackets
 	}
 	return list
 }
 
-// decorator returns the last token of a decorator: a name with its package, or an expression, and arguments.
-func (s *scanner) decorator(i int) int {
+// mayBeginDeclaration reports whether t can be the first token of a member's declaration, given the token before it.
+func mayBeginDeclaration(before, t token) bool {
+	if oneOf(" { ; } ", before.text) {
+		return true
+	}
+	// Without a semicolon, a declaration ends at a line break after an expression or a type.
+	return t.newline && (before.endsExpression || oneOf(" > void ", before.text))
+}
+
+// decoratorEnd returns the index of the last token of the decorator whose expression begins at index i. The expression is a dotted
+// name with optional arguments, or is in parentheses.
+func (s *scanner) decoratorEnd(i int) int {
 	for s.tokens[i+1].text == "." {
 		i += 2
 	}
@@ -392,15 +502,15 @@ func (s *scanner) decorator(i int) int {
 	return max(i, s.tokens[i].pair)
 }
 
-// mark is how a class says at run time what a member is: as the name of a method that nobody calls. Where it does not name an identifier,
-// the source is an expression for it.
-func (m member) mark() string {
+// markerMethod returns the mark that records a member's visibility at run time. The mark is an empty method that is never called,
+// with a name such as "private x". If the member's name is not an identifier, the mark gets a computed name.
+func (m member) markerMethod() string {
 	word := "public "
 	if m.hidden {
 		word = "private "
 	}
 	name := `"` + word + m.name + `"`
-	if c := m.name[0]; !isWord(c) || ('0' <= c && c <= '9') {
+	if c := m.name[0]; !isWordByte(c) || isDigit(c) {
 		inner := m.name
 		if c == '[' {
 			inner = inner[1 : len(inner)-1]
@@ -413,34 +523,44 @@ func (m member) mark() string {
 	return name + "(){}"
 }
 
-// copies finds what may copy an object.
-var copies = regexp.MustCompile(`\.\.\.|\bassign\b`)
+// mayCopyObject matches what may copy an object: spread syntax, or Object.assign.
+var mayCopyObject = regexp.MustCompile(`\.\.\.|\bassign\b`)
 
-// exportsLiteral reports whether the default export is a function, a class, or an object whose functions are written there.
+// exportsLiteral reports whether the default export is a function, a class, or an object literal that gets no members from other
+// objects. Such an export exposes no private members of an instance.
 func (s *scanner) exportsLiteral() bool {
 	for i := 1; i+2 < len(s.tokens); i++ {
-		if s.tokens[i].text != "export" || s.tokens[i-1].text == "." || s.tokens[i+1].text != "default" {
+		isDefaultExport := s.tokens[i].text == "export" && s.tokens[i-1].text != "." && s.tokens[i+1].text == "default"
+		if !isDefaultExport {
 			continue
 		}
 		first := s.tokens[i+2]
 		if first.text != "{" {
 			return oneOf(" function class abstract async ", first.text)
 		}
-		behind := first.pair + 1
-		return !copies.MatchString(s.src[first.at:s.tokens[first.pair].end]) && !strings.Contains(s.src, "__proto__") && (behind == len(s.tokens) || s.tokens[behind].newline || oneOf(" ; as satisfies ", s.tokens[behind].text))
+
+		literal := s.src[first.at:s.tokens[first.pair].end]
+		if mayCopyObject.MatchString(literal) || strings.Contains(s.src, "__proto__") {
+			return false
+		}
+		// The literal must be the whole exported expression.
+		next := first.pair + 1
+		return next == len(s.tokens) || s.tokens[next].newline || oneOf(" ; as satisfies ", s.tokens[next].text)
 	}
 	return false
 }
 
-// marked returns the source with marks at the end of classes: for private members, and for fields that a derived class may make public. copied
-// says that objects may be copied.
-func (s *scanner) marked(hidden map[string]bool, copied bool) string {
+// markedText returns the source with marks added at the end of its classes. It marks each private or protected member, and each
+// public field of a derived class whose name is in hidden, because that field may make an inherited member public. If copied is
+// true, objects may be copied, and it also adds copiedMark.
+func (s *scanner) markedText(hidden map[string]bool, copied bool) string {
 	var out strings.Builder
 	at := 0
 	for _, c := range s.classes { // in the order of their ends
 		var marks []string
 		for _, m := range c.members {
-			if mark := m.mark(); (m.hidden || (c.derived && hidden[m.name])) && !slices.Contains(marks, mark) {
+			needsMark := m.hidden || (c.derived && hidden[m.name])
+			if mark := m.markerMethod(); needsMark && !slices.Contains(marks, mark) {
 				marks = append(marks, mark)
 			}
 		}

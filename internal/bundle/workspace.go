@@ -14,19 +14,19 @@ import (
 	"github.com/claviger/claviger/internal/textfile"
 )
 
-// workspace is a repository of several packages that are installed together, with the project as one of them. npm, yarn and pnpm
-// put what the packages need into its root.
+// workspace is a repository of several packages that are installed together, and of which the project is one. npm, yarn and pnpm
+// install the packages' dependencies at the workspace's root.
 type workspace struct {
-	root     string   // empty if the project is in none
-	packages []string // patterns of their folders
+	root     string   // empty if the project is not in a workspace
+	packages []string // glob patterns for the packages' folders
 }
 
-// findWorkspace looks for the nearest folder above the project that lists it. So who has written the project does not decide
-// what is taken from there.
+// findWorkspace returns the nearest parent folder whose workspace definition lists the project. The parent must name the project, so
+// the project's author cannot make a build read files from a folder outside it.
 func findWorkspace(dir string) workspace {
 	for root := filepath.Dir(dir); ; root = filepath.Dir(root) {
-		w := workspace{root, listed(root)}
-		if w.member(dir) && !shared(root) {
+		w := workspace{root, workspacePatterns(root)}
+		if w.isMember(dir) && !isWorldWritable(root) {
 			return w
 		}
 		if root == filepath.Dir(root) {
@@ -35,15 +35,18 @@ func findWorkspace(dir string) workspace {
 	}
 }
 
-// shared reports whether everybody can put files into a folder, as into /tmp. Its package.json and node_modules may be anybody's, and
-// what they hold would be signed with the project.
-func shared(dir string) bool {
-	at, err := os.Stat(dir)
-	return err != nil || (at.Mode().Perm()&0o002 != 0 && runtime.GOOS != "windows") // where all folders have this mode
+// isWorldWritable reports whether any user can create files in a folder, as in /tmp. Its package.json and node_modules could then be
+// an attacker's, and their contents would be signed as part of the project.
+func isWorldWritable(dir string) bool {
+	info, err := os.Stat(dir)
+	if err != nil {
+		return true
+	}
+	return info.Mode().Perm()&0o002 != 0 && runtime.GOOS != "windows" // on Windows, every folder reports this mode
 }
 
-// listed returns the patterns for folders of packages that a folder has.
-func listed(root string) []string {
+// workspacePatterns returns the patterns for package folders from a folder's package.json, or else from its pnpm-workspace.yaml.
+func workspacePatterns(root string) []string {
 	var m struct {
 		Workspaces json.RawMessage `json:"workspaces"`
 	}
@@ -52,9 +55,9 @@ func listed(root string) []string {
 		if json.Unmarshal(m.Workspaces, &list) == nil {
 			return list
 		}
-		var long struct{ Packages []string }
-		_ = json.Unmarshal(m.Workspaces, &long) // something else lists nothing
-		return long.Packages
+		var object struct{ Packages []string }
+		_ = json.Unmarshal(m.Workspaces, &object) // any other form lists no packages
+		return object.Packages
 	}
 	var pnpm struct {
 		Packages []string `yaml:"packages"`
@@ -65,14 +68,16 @@ func listed(root string) []string {
 	return pnpm.Packages
 }
 
+// readConfig reads a configuration file. It treats a file larger than maxConfigSize as missing.
 func readConfig(name string) ([]byte, error) {
-	at, err := os.Stat(name)
-	if err != nil || at.Size() > maxConfig {
+	info, err := os.Stat(name)
+	if err != nil || info.Size() > maxConfigSize {
 		return nil, os.ErrNotExist
 	}
 	return os.ReadFile(name)
 }
 
+// readJSON decodes a JSON file, which may have comments, into to. It reports whether that succeeded.
 func readJSON(name string, to any) bool {
 	raw, err := readConfig(name)
 	if err != nil {
@@ -82,60 +87,61 @@ func readJSON(name string, to any) bool {
 	return err == nil && json.Unmarshal(jsonc.ToJSON(text), to) == nil
 }
 
-// member reports whether a folder is one of the workspace's packages. A later pattern counts more, and ! takes folders out.
-func (w workspace) member(dir string) (yes bool) {
+// isMember reports whether a folder is one of the workspace's packages. The last matching pattern decides, and a pattern that begins
+// with ! excludes folders.
+func (w workspace) isMember(dir string) (isMember bool) {
 	rel, err := filepath.Rel(w.root, dir)
 	if err != nil || !filepath.IsLocal(rel) || rel == "." {
 		return false
 	}
-	at := strings.Split(filepath.ToSlash(rel), "/")
+	parts := strings.Split(filepath.ToSlash(rel), "/")
 	for _, p := range w.packages {
-		p, not := strings.CutPrefix(p, "!")
-		if matches(strings.Split(path.Clean(p), "/"), at) {
-			yes = !not
+		p, negated := strings.CutPrefix(p, "!")
+		if matchesPattern(strings.Split(path.Clean(p), "/"), parts) {
+			isMember = !negated
 		}
 	}
-	return yes
+	return isMember
 }
 
-// matches compares a path with a pattern, in which ** stands for any number of folders.
-func matches(pattern, at []string) bool {
+// matchesPattern reports whether the elements of a path match those of a pattern, in which ** stands for any number of folders.
+func matchesPattern(pattern, parts []string) bool {
 	if len(pattern) == 0 {
-		return len(at) == 0
+		return len(parts) == 0
 	}
-	if pattern[0] == "**" && matches(pattern[1:], at) {
+	if pattern[0] == "**" && matchesPattern(pattern[1:], parts) {
 		return true
 	}
-	if len(at) == 0 {
+	if len(parts) == 0 {
 		return false
 	}
 	if pattern[0] == "**" {
-		return matches(pattern, at[1:])
+		return matchesPattern(pattern, parts[1:])
 	}
-	ok, err := path.Match(pattern[0], at[0])
-	return ok && err == nil && matches(pattern[1:], at[1:])
+	ok, err := path.Match(pattern[0], parts[0])
+	return ok && err == nil && matchesPattern(pattern[1:], parts[1:])
 }
 
-// has reports whether a file is installed in the root, or belongs to one of the packages.
-func (w workspace) has(name string) bool {
-	if w.root == "" || !inside(w.root, name) {
+// containsFile reports whether a file is installed at the workspace's root, or belongs to one of its packages.
+func (w workspace) containsFile(name string) bool {
+	if w.root == "" || !isInside(w.root, name) {
 		return false
 	}
 	for _, installed := range []string{"node_modules", ".yarn"} {
-		if inside(filepath.Join(w.root, installed), name) {
+		if isInside(filepath.Join(w.root, installed), name) {
 			return true
 		}
 	}
 	for at := filepath.Dir(name); at != w.root; at = filepath.Dir(at) {
-		if w.member(at) {
+		if w.isMember(at) {
 			return true
 		}
 	}
 	return false
 }
 
-// installed reports whether there is a package for the project in a folder.
-func (w workspace) installed(dir, pkg string) bool {
+// isInstalled reports whether pkg is installed in the project's folder dir, or at the workspace's root.
+func (w workspace) isInstalled(dir, pkg string) bool {
 	for _, at := range []string{dir, w.root} {
 		if _, err := os.Stat(filepath.Join(at, "node_modules", filepath.FromSlash(pkg))); at != "" && err == nil {
 			return true
