@@ -11,11 +11,11 @@ import (
 	"github.com/claviger/claviger/internal/textfile"
 )
 
-// pollInterval is how often a file is looked for that people bring.
+// pollInterval is how often Await checks for a file.
 const pollInterval = 500 * time.Millisecond
 
-// Begin makes the directory of a ceremony and removes what an earlier one has
-// left there: it was for another enclave.
+// Begin creates the directory of a ceremony. It removes the files named in stale, which an earlier ceremony may have left there and
+// which were meant for another enclave.
 func Begin(dir string, stale ...string) error {
 	if err := durable.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -28,8 +28,8 @@ func Begin(dir string, stale ...string) error {
 	return nil
 }
 
-// Await polls until read succeeds: an enclave has no other way to hear of a
-// file. One that does not parse may still be on its way.
+// Await calls read repeatedly until it succeeds or ctx ends. An enclave has no other way to learn that a file has arrived. Every
+// error is retried, because a file that does not parse may still be incomplete.
 func Await(ctx context.Context, read func() error) error {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
@@ -46,7 +46,7 @@ func Await(ctx context.Context, read func() error) error {
 	}
 }
 
-// WriteJSON replaces a file that people read.
+// WriteJSON replaces a file with the JSON encoding of v, indented for human readers.
 func WriteJSON(name string, v any) error {
 	raw, err := json.MarshalIndent(v, "", "  ")
 	if err != nil {
@@ -55,7 +55,7 @@ func WriteJSON(name string, v any) error {
 	return durable.Replace(name, append(raw, '\n'), 0o600)
 }
 
-// ReadText reads a text file of at most limit bytes, however a person has saved it.
+// ReadText reads a text file of at most limit bytes, in any encoding that package textfile accepts, and returns it as UTF-8.
 func ReadText(name string, limit int64) ([]byte, error) {
 	raw, err := durable.Read(name, limit)
 	if err != nil {
