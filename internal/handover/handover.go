@@ -1,5 +1,8 @@
-// Package handover is the format of api.Hold.Wrapped: the keys that a name had under an inline constraint. They are encrypted under the
-// policy's key of the same name and purpose, in the version of the hold. So nodes store them and do not decrypt them.
+// Package handover defines the format of api.Hold.Wrapped. In a handover, a key name moves from an inline constraint to a policy,
+// and keeps the keys that it had under the constraint.
+//
+// Those keys are encrypted under the policy's key with the same name and purpose, in the key version that the hold names. So nodes
+// store them without decrypting them.
 package handover
 
 import (
@@ -8,16 +11,16 @@ import (
 	"github.com/claviger/claviger/internal/canonical"
 )
 
-// Keys are the keys of one name.
+// Keys holds the keys that were handed over for one key name.
 type Keys struct {
 	_           struct{} `cbor:",toarray"`
 	From        [32]byte // SHA-256 of the constraint
-	Current     uint64   // the generation that the name has
-	Generations uint64   // that were handed over, from 1
+	Current     uint64   // the name's current generation
+	Generations uint64   // generations 1 to Generations were handed over
 	Purposes    []Purpose
 }
 
-// Purpose has all generations of one purpose, one after another, in AES-256-GCM.
+// Purpose holds the keys of all generations for one purpose. They are concatenated, and encrypted with AES-256-GCM.
 type Purpose struct {
 	_      struct{} `cbor:",toarray"`
 	Name   string
@@ -26,7 +29,7 @@ type Purpose struct {
 
 var codec = canonical.New(1024)
 
-// Parse reads wrapped keys. The caller has bounded them.
+// Parse decodes wrapped keys. The caller must have limited their size.
 func Parse(wrapped []byte) (*Keys, error) {
 	k := new(Keys)
 	if err := codec.Unmarshal(wrapped, k); err != nil {
@@ -38,26 +41,37 @@ func Parse(wrapped []byte) (*Keys, error) {
 // Marshal is the reverse of Parse.
 func (k *Keys) Marshal() ([]byte, error) { return codec.Marshal(k) }
 
-// Find returns the place of a purpose, or -1.
+// Find returns the index of a purpose in k.Purposes, or -1.
 func (k *Keys) Find(purpose string) int {
 	return slices.IndexFunc(k.Purposes, func(p Purpose) bool { return p.Name == purpose })
 }
 
-// Extends reports whether a name gets the same keys from later as from earlier, and perhaps keys of more purposes.
+// Extends reports whether later gives a name the same keys as earlier, possibly with keys for more purposes.
 func Extends(earlier, later []byte) bool {
 	x, xerr := Parse(earlier)
 	y, yerr := Parse(later)
-	return xerr == nil && yerr == nil && x.Current == y.Current && x.begins(y)
+	if xerr != nil || yerr != nil {
+		return false
+	}
+	return x.Current == y.Current && x.isPrefixOf(y)
 }
 
-func (k *Keys) begins(other *Keys) bool {
-	return k.From == other.From && k.Generations == other.Generations &&
-		slices.EqualFunc(k.Purposes, other.Purposes[:min(len(k.Purposes), len(other.Purposes))], func(p, q Purpose) bool { return p.Name == q.Name })
+// isPrefixOf reports whether other has the same constraint and generations as k, and its purposes begin with those of k.
+func (k *Keys) isPrefixOf(other *Keys) bool {
+	if k.From != other.From || k.Generations != other.Generations || len(k.Purposes) > len(other.Purposes) {
+		return false
+	}
+	sameName := func(p, q Purpose) bool { return p.Name == q.Name }
+	return slices.EqualFunc(k.Purposes, other.Purposes[:len(k.Purposes)], sameName)
 }
 
-// SameKeys reports whether two wrapped values name the same keys. Only a holder of the policy's keys can compare the bytes.
+// SameKeys reports whether two wrapped values describe the same keys. It compares only the descriptions, because comparing the keys
+// themselves would need the policy's keys.
 func SameKeys(a, b []byte) bool {
 	x, xerr := Parse(a)
 	y, yerr := Parse(b)
-	return xerr == nil && yerr == nil && len(x.Purposes) == len(y.Purposes) && x.begins(y)
+	if xerr != nil || yerr != nil {
+		return false
+	}
+	return len(x.Purposes) == len(y.Purposes) && x.isPrefixOf(y)
 }
