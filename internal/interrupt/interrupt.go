@@ -1,4 +1,4 @@
-// Package interrupt ends a process in two steps. The first signal asks it to finish its work. A second Ctrl+C ends it at once.
+// Package interrupt stops a process in two steps. The first signal asks it to finish its work. A second Ctrl+C ends it immediately.
 package interrupt
 
 import (
@@ -9,25 +9,27 @@ import (
 	"time"
 )
 
-// Notice is for people who wait for a process to end.
+// Notice is the message to show while a process is still finishing its work after an interrupt.
 const Notice = "stopping after the work in progress; press Ctrl+C again to exit immediately"
 
-// grace is the time in which a second interrupt does not count. Programs such as sudo pass on a signal that the terminal has sent, too.
-const grace = 500 * time.Millisecond
+// gracePeriod is the time after the first interrupt during which further ones are ignored. One Ctrl+C can arrive twice, because
+// programs such as sudo forward a signal that the terminal has also sent directly.
+const gracePeriod = 500 * time.Millisecond
 
 // exitCode is what shells report for a process that SIGINT has ended.
 const exitCode = 130
 
-var held atomic.Int32
+// holdCount is the number of calls of Hold that have not been released.
+var holdCount atomic.Int32
 
-// Context is [signal.NotifyContext]. If the process goes on after an interrupt, slow is called once, and a further interrupt ends the process.
-// SIGTERM never ends it at once, because supervisors have SIGKILL for that.
+// Context is like [signal.NotifyContext]. If the process is still running shortly after an interrupt, Context calls slow once, and
+// the next interrupt exits the process. SIGTERM never forces an exit, because supervisors have SIGKILL for that.
 func Context(slow func(), signals ...os.Signal) (context.Context, context.CancelFunc) {
 	interrupts := make(chan os.Signal, 1)
 	signal.Notify(interrupts, os.Interrupt)
 	ctx, cancel := signal.NotifyContext(context.Background(), signals...)
 	watching, stop := context.WithCancel(context.Background())
-	go watch(watching, interrupts, slow, func() { os.Exit(exitCode) })
+	go watchInterrupts(watching, interrupts, slow, func() { os.Exit(exitCode) })
 	return ctx, func() {
 		stop()
 		signal.Stop(interrupts)
@@ -35,15 +37,17 @@ func Context(slow func(), signals ...os.Signal) (context.Context, context.Cancel
 	}
 }
 
-// Hold leaves interrupts to the caller until release is called. It is for a process that passes signals on to a child.
+// Hold makes Context neither call slow nor exit for interrupts that arrive before release is called. It is for a process that
+// forwards signals to a child.
 func Hold() (release func()) {
-	held.Add(1)
-	return func() { held.Add(-1) }
+	holdCount.Add(1)
+	return func() { holdCount.Add(-1) }
 }
 
-func watch(ctx context.Context, interrupts <-chan os.Signal, slow, exit func()) {
+func watchInterrupts(ctx context.Context, interrupts <-chan os.Signal, slow, exit func()) {
 	var graceEnds <-chan time.Time
-	for armed := false; ; {
+	armed := false // the grace period is over, so the next interrupt exits
+	for {
 		select {
 		case <-ctx.Done():
 			return
@@ -52,11 +56,12 @@ func watch(ctx context.Context, interrupts <-chan os.Signal, slow, exit func()) 
 			slow()
 		case <-interrupts:
 			switch {
-			case held.Load() > 0:
+			case holdCount.Load() > 0:
+				// The caller of Hold handles the interrupt.
 			case armed:
 				exit()
 			case graceEnds == nil:
-				graceEnds = time.After(grace)
+				graceEnds = time.After(gracePeriod)
 			}
 		}
 	}

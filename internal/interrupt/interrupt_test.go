@@ -11,13 +11,13 @@ import (
 func TestSecondInterruptEndsTheProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		interrupts, events := make(chan os.Signal), make(chan string, 8)
-		go watch(t.Context(), interrupts, func() { events <- "notice" }, func() { events <- "exit" })
+		go watchInterrupts(t.Context(), interrupts, func() { events <- "notice" }, func() { events <- "exit" })
 		press := func(times int, want ...string) {
 			t.Helper()
 			for range times {
 				interrupts <- os.Interrupt
 			}
-			time.Sleep(2 * grace)
+			time.Sleep(2 * gracePeriod)
 			var got []string
 			for len(events) > 0 {
 				got = append(got, <-events)
