@@ -1,4 +1,4 @@
-// Package nodepolicy judges whether verified evidence is that of a node.
+// Package nodepolicy checks verified evidence against a cluster's node policy, which defines the enclaves that may be nodes.
 package nodepolicy
 
 import (
@@ -13,39 +13,43 @@ import (
 )
 
 var (
-	// ErrRefused says that genuine evidence is not of a node of this cluster.
+	// ErrRefused means that the evidence is genuine, but does not satisfy this cluster's node policy.
 	ErrRefused = errors.New("node: the evidence does not satisfy the cluster's node policy")
-	// ErrOutdated is beside ErrRefused where the code is right and the platform
-	// genuine, and only its TCB status or the age of the TCB info fails.
+	// ErrOutdated accompanies ErrRefused if the code is allowed and the platform is genuine, and only the platform's TCB status or the
+	// age of the TCB info is refused.
 	ErrOutdated = errors.New("the platform's TCB is older than the policy requires")
-	// ErrCode is beside ErrRefused where no constraint accepts the code itself,
-	// whatever becomes of the platform. Only operators can bring that about: a
-	// quote says what runs, and the constraints are theirs.
+	// ErrCode accompanies ErrRefused if no constraint accepts the code itself, regardless of the platform's state. Only the operators
+	// can cause that for a running node, because the quote reports what runs and the operators set the constraints.
 	ErrCode = errors.New("the code is not allowed by the policy")
-	// ErrFirmware is beside ErrCode where a constraint fails only by what measures a VM's firmware. A provider can replace that at any time.
+	// ErrFirmware accompanies ErrCode if a constraint fails only on the measurements of a VM's firmware. A cloud provider can replace
+	// that firmware at any time.
 	ErrFirmware = errors.New("the VM's firmware is not allowed by the policy")
-	// ErrEnclave refuses a Nitro Enclave as a node, and a line of a node policy that names one.
+	// ErrEnclave is the error for a Nitro Enclave that wants to be a node, and for a line of a node policy that names one.
 	ErrEnclave = errors.New("a Nitro Enclave cannot be a node, because it has no disk and no network; use an instance with NitroTPM")
 )
 
-// MaxDocumentAge is how long operators accept the document of AWS in a statement. AWS revokes no key, so only this limit ends the
-// power of a key that has leaked.
+// MaxDocumentAge is how long operators accept the AWS attestation document in a statement. AWS does not revoke keys, so this is the
+// only limit on how long a leaked key can be abused.
 const MaxDocumentAge = 30 * 24 * time.Hour
 
-// TimeToJudge returns the time at which operators verify the quote of a statement. A document of AWS ends within three hours, and
-// operators may need days. So its own time counts, up to MaxDocumentAge. A replay gains nothing, because the statement names keys
-// that end with the boot.
+// TimeToJudge returns the time as of which operators verify the quote in a statement. That is normally now.
+//
+// An AWS attestation document expires within three hours, but operators may need days. So it is verified as of its own timestamp, if
+// that is at most MaxDocumentAge ago. Replaying an old document gains nothing, because the keys that the statement names exist only
+// during that boot of the enclave.
 func TimeToJudge(quote []byte, now time.Time) time.Time {
-	if q, err := attest.ParseEvidence(quote); err == nil {
-		if made, onAWS := q.Timestamp(); onAWS && made.Before(now) && now.Sub(made) <= MaxDocumentAge {
-			return made
-		}
+	q, err := attest.ParseEvidence(quote)
+	if err != nil {
+		return now
+	}
+	made, onAWS := q.Timestamp()
+	if onAWS && made.Before(now) && now.Sub(made) <= MaxDocumentAge {
+		return made
 	}
 	return now
 }
 
-// Check reports nil if one of the constraints accepts the evidence. Debug
-// enclaves never pass, whatever a constraint says.
+// Check returns nil if one of the constraints accepts the evidence. It always refuses debug enclaves, regardless of the constraints.
 func Check(constraints []string, v *attest.Verified, now time.Time) error {
 	if v.Claims().Debug {
 		return fmt.Errorf("%w: %w: it is a debug enclave, so the host can read its memory", ErrRefused, ErrCode)
@@ -53,8 +57,10 @@ func Check(constraints []string, v *attest.Verified, now time.Time) error {
 	if v.Claims().TEE == attest.Nitro {
 		return fmt.Errorf("%w: %w: %w", ErrRefused, ErrCode, ErrEnclave)
 	}
+
 	var denials []error
-	code, firmware := false, false // whether one constraint accepts the code, or all but the firmware
+	codeAccepted := false       // some constraint accepts the code, and denies only the platform
+	onlyFirmwareDenied := false // some constraint denies only the firmware
 	for _, text := range constraints {
 		c, err := policy.ParseConstraint(text)
 		if err != nil || c.Insecure() || c.String() != text {
@@ -66,41 +72,45 @@ func Check(constraints []string, v *attest.Verified, now time.Time) error {
 			return nil
 		}
 		denials = append(denials, err)
-		if onlyOutdated(v, err) {
+		if isOnlyOutdated(v, err) {
 			denials = append(denials, ErrOutdated)
 		}
-		code, firmware = code || acceptsCode(err), firmware || onlyFirmware(v, err)
+		codeAccepted = codeAccepted || isOnlyPlatform(err)
+		onlyFirmwareDenied = onlyFirmwareDenied || isOnlyFirmware(v, err)
 	}
-	if !code {
+
+	if !codeAccepted {
 		denials = append(denials, ErrCode)
 	}
-	if !code && firmware {
+	if !codeAccepted && onlyFirmwareDenied {
 		denials = append(denials, ErrFirmware)
 	}
 	return fmt.Errorf("%w: %w", ErrRefused, errors.Join(denials...))
 }
 
-// onlyOutdated tells what time and Intel did from what the code or the host did.
-func onlyOutdated(v *attest.Verified, err error) bool {
+// isOnlyOutdated reports whether a denial is caused only by the passing of time or by Intel's newer TCB data, and not by the code or
+// the host. A platform that is revoked or not supported does not count as merely outdated.
+func isOnlyOutdated(v *attest.Verified, err error) bool {
 	status := v.Claims().TCB.Status
-	return acceptsCode(err) && status != attest.StatusRevoked && status != attest.StatusNotSupported
+	return isOnlyPlatform(err) && status != attest.StatusRevoked && status != attest.StatusNotSupported
 }
 
-// onlyFirmware reports whether a denial is about the launch measurement of a VM, and at most about RTMR0 beside it, which the firmware extends.
-func onlyFirmware(v *attest.Verified, err error) bool {
+// isOnlyFirmware reports whether a denial concerns a VM's launch measurement, and apart from that at most RTMR0, which the firmware
+// extends.
+func isOnlyFirmware(v *attest.Verified, err error) bool {
 	d, ok := errors.AsType[*policy.Denied](err)
-	launch := func(f policy.Failure) bool {
+	isLaunchFailure := func(f policy.Failure) bool {
 		return (f.Clause == "TD" && v.Claims().TDX != nil) || (f.Clause == "SNP" && v.Claims().SNP != nil)
 	}
-	other := func(f policy.Failure) bool { return f.Alternative == "" && f.Clause != "RTMR0" }
-	return ok && slices.ContainsFunc(d.Failures, launch) && !slices.ContainsFunc(d.Failures, other)
+	isOtherFailure := func(f policy.Failure) bool { return f.Alternative == "" && f.Clause != "RTMR0" }
+	return ok && slices.ContainsFunc(d.Failures, isLaunchFailure) && !slices.ContainsFunc(d.Failures, isOtherFailure)
 }
 
-// platformClauses are those of package policy, beside SEC, that do not look at code.
+// platformClauses are the clauses of package policy that concern the platform and not the code. The SEC clauses do so too.
 var platformClauses = []string{"EXPIRE", "EVALUATION", "ADVISORY", "AMDTCB"}
 
-// acceptsCode reports whether a denial is about the platform alone.
-func acceptsCode(err error) bool {
+// isOnlyPlatform reports whether a denial concerns only the platform, so that the constraint accepts the code.
+func isOnlyPlatform(err error) bool {
 	d, ok := errors.AsType[*policy.Denied](err)
 	return ok && !slices.ContainsFunc(d.Failures, func(f policy.Failure) bool {
 		return !strings.HasPrefix(f.Clause, "SEC:") && !slices.Contains(platformClauses, f.Clause)
