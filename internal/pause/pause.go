@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// For waits for d, or until ctx ends. It returns the error of ctx.
+// For waits for the duration d, or until ctx ends. It returns ctx.Err().
 func For(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -18,7 +18,8 @@ func For(ctx context.Context, d time.Duration) error {
 	return ctx.Err()
 }
 
-// Backoff waits for a random time that grows with each try, up to 50 ms.
+// Backoff is like For, but waits for a random time. The upper bound starts at 1 ms and doubles with each try, up to 50 ms.
 func Backoff(ctx context.Context, try int) error {
-	return For(ctx, rand.N(min(time.Millisecond<<min(try, 6), 50*time.Millisecond)))
+	doubled := time.Millisecond << min(try, 6) // limiting the shift prevents an overflow
+	return For(ctx, rand.N(min(doubled, 50*time.Millisecond)))
 }
