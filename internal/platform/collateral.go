@@ -21,50 +21,51 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// ErrConfig says that a configuration cannot run; the text says which key and what to write. It is wrong usage.
+// ErrConfig means that a configuration is invalid, which is a usage error. The message names the key and says what to write.
 var ErrConfig = errors.New("configuration")
 
-// Source returns what the makers publish for the platform of a quote.
+// Source returns the collateral that the hardware vendor publishes for the platform of a quote.
 type Source = func(ctx context.Context, quote []byte) (*attest.Collateral, error)
 
-// Collateral is the collateral section of a production daemon's configuration: where TCB info, identities and revocation
-// lists come from. They are signed by Intel and verified on every use; the host can withhold them, and no more.
+// Collateral is the collateral section of a production daemon's configuration. It says where TCB info, enclave identities and
+// revocation lists come from. Intel signs them, and they are verified on every use, so the host can only withhold them.
 type Collateral struct {
-	// Dir is a directory that keeps what was fetched; made if it does not exist. Offline it is the whole source: files named
-	// <tee>-<fmspc>-<ca>.json, carried there by people.
+	// Dir is the directory that caches fetched collateral. It is created if it does not exist. With Offline, it is the only source, and
+	// operators copy files named <tee>-<fmspc>-<ca>.json into it.
 	Dir string `yaml:"dir"`
-	// URL is a PCCS, such as https://pccs.example:8081; empty means Intel's own service.
+	// URL is the address of a PCCS, such as https://pccs.example:8081. Empty means Intel's own service.
 	URL string `yaml:"url"`
-	// AMDURL is where AMD's revocation lists and certificates come from; empty means AMD's own service.
+	// AMDURL is the address from which AMD's revocation lists and certificates are fetched. Empty means AMD's own service.
 	AMDURL string `yaml:"amd_url"`
-	// CAFile has the certificate that vouches for the PCCS's own: its CA, or that very certificate, as the installation of a
-	// PCCS makes one. That one ends after a year, so the CA is better where there is one. Empty means the authorities of this system.
+	// CAFile holds the trust anchor for the PCCS's TLS certificate. That is either its CA, or the self-signed certificate that the
+	// installation of a PCCS creates. The self-signed one expires after a year, so prefer a CA. Empty means the system's CAs.
 	CAFile string `yaml:"ca_file"`
-	// Update is standard, the default, or early: which data of a TCB recovery counts. Evaluation numbers never fall in a
-	// cluster, so early is for ever until standard has caught up.
+	// Update selects which of Intel's data applies during a TCB recovery: standard, which is the default, or early. A cluster never
+	// returns to a lower TCB evaluation number, so after early it keeps the early data until the standard data has caught up.
 	Update pcs.Update `yaml:"update"`
-	// Offline serves from Dir alone.
+	// Offline takes collateral only from Dir.
 	Offline bool `yaml:"offline"`
-	// PlainHTTPUnsafe allows an http:// URL beyond loopback. Whoever is on the path can then watch, withhold, and serve
-	// what is old but still valid.
+	// PlainHTTPUnsafe allows an http:// URL that is not a loopback address. An attacker on the network path can then observe requests,
+	// withhold collateral, and serve collateral that is outdated but still valid.
 	PlainHTTPUnsafe bool `yaml:"plain_http_unsafe"`
-	// Setting is what people call URL, where this is no section of a file.
+	// Setting is the name under which messages refer to URL, if the value comes from somewhere other than a configuration file.
 	Setting string `yaml:"-"`
 }
 
-// setting is what people call URL.
-func (c *Collateral) setting() string { return cmp.Or(c.Setting, "collateral.url") }
+// urlSetting returns the name under which messages refer to URL.
+func (c *Collateral) urlSetting() string { return cmp.Or(c.Setting, "collateral.url") }
 
-// Resolve checks the section and makes its path absolute.
+// Resolve validates the section, and resolves its relative paths against dir.
 func (c *Collateral) Resolve(dir string) error {
-	if c.Offline && (c.URL != "" || c.AMDURL != "" || c.CAFile != "" || c.PlainHTTPUnsafe) {
+	hasOnlineSettings := c.URL != "" || c.AMDURL != "" || c.CAFile != "" || c.PlainHTTPUnsafe
+	if c.Offline && hasOnlineSettings {
 		return fmt.Errorf("%w: collateral.offline cannot be combined with url, amd_url, ca_file or plain_http_unsafe", ErrConfig)
 	}
 	if c.Update != "" && c.Update != pcs.Early && c.Update != pcs.Standard {
 		return fmt.Errorf("%w: collateral.update is %q; use %s or %s", ErrConfig, c.Update, pcs.Standard, pcs.Early)
 	}
 	if c.Dir == "" {
-		return nil // simulated, or refused by Open
+		return nil // a simulated daemon needs no directory, and Open refuses any other
 	}
 	for _, path := range []*string{&c.Dir, &c.CAFile} {
 		if *path != "" && !filepath.IsAbs(*path) {
@@ -74,14 +75,15 @@ func (c *Collateral) Resolve(dir string) error {
 	return nil
 }
 
-// Open returns the source and a function that ends it.
+// Open returns the source of collateral, and a function that stops it.
 func (c *Collateral) Open(root attest.Root, log *slog.Logger) (source Source, stop func() error, err error) {
-	source, _, stop, err = c.open(root, log)
+	source, _, stop, err = c.openSources(root, log)
 	return source, stop, err
 }
 
-// open returns the source of Intel's next evaluation, too; nil where that counts already.
-func (c *Collateral) open(root attest.Root, log *slog.Logger) (source, early Source, stop func() error, err error) {
+// openSources is like Open, but also returns early, the source for Intel's upcoming TCB evaluation. early is nil if c is offline, or
+// already uses that evaluation.
+func (c *Collateral) openSources(root attest.Root, log *slog.Logger) (source, early Source, stop func() error, err error) {
 	if c.Dir == "" {
 		return nil, nil, nil, errNoDir
 	}
@@ -99,7 +101,8 @@ func (c *Collateral) open(root attest.Root, log *slog.Logger) (source, early Sou
 		}
 		return d.Collateral, nil, func() error { return nil }, nil
 	}
-	client, until, err := c.client(verifier)
+
+	client, caExpiry, err := c.newPCSClient(verifier)
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -108,12 +111,15 @@ func (c *Collateral) open(root attest.Root, log *slog.Logger) (source, early Sou
 		return nil, nil, nil, err
 	}
 	if c.Update != pcs.Early {
-		early = next(s)
+		early = earlySource(s)
 	}
-	return withAWS(reminding(recent(s, c.Update, recentAge, log), c.CAFile, until, log)), early, s.Close, nil
+	source = refreshingSource(s, c.Update, maxCollateralAge, log)
+	source = withCAExpiryWarning(source, c.CAFile, caExpiry, log)
+	return withAWS(source), early, s.Close, nil
 }
 
-// withAWS answers for a document of AWS with that document, which only proves a time. It needs neither network nor files.
+// withAWS wraps source so that it also handles AWS attestation documents. The collateral for such a document is the document itself,
+// which serves only as proof of a time. So it needs neither the network nor files.
 func withAWS(source Source) Source {
 	return func(ctx context.Context, quote []byte) (*attest.Collateral, error) {
 		if set, err := attest.NitroCollateral(quote); err == nil {
@@ -123,8 +129,8 @@ func withAWS(source Source) Source {
 	}
 }
 
-// next returns what Intel has published and does not count yet.
-func next(s *pcs.Source) Source {
+// earlySource returns a source for the collateral that Intel has published early, and that does not apply yet.
+func earlySource(s *pcs.Source) Source {
 	return func(ctx context.Context, quote []byte) (*attest.Collateral, error) {
 		r, err := pcs.RequestFor(quote)
 		if err != nil {
@@ -139,20 +145,26 @@ func next(s *pcs.Source) Source {
 	}
 }
 
-// client returns what asks the service, and when its authorities end; zero where the file has none of its own.
-func (c *Collateral) client(v *attest.Verifier) (*pcs.Client, time.Time, error) {
-	authorities, until, err := c.authorities()
+// newPCSClient returns a client for the collateral service, and the expiry time that loadCAFile reports.
+func (c *Collateral) newPCSClient(v *attest.Verifier) (*pcs.Client, time.Time, error) {
+	authorities, caExpiry, err := c.loadCAFile()
 	if err != nil {
-		return nil, until, err
+		return nil, caExpiry, err
 	}
-	client, err := pcs.NewClient(pcs.Config{Verifier: v, BaseURL: c.URL, AMDURL: c.AMDURL, RootCAs: authorities, PlainHTTPUnsafe: c.PlainHTTPUnsafe})
+	client, err := pcs.NewClient(pcs.Config{
+		Verifier:        v,
+		BaseURL:         c.URL,
+		AMDURL:          c.AMDURL,
+		RootCAs:         authorities,
+		PlainHTTPUnsafe: c.PlainHTTPUnsafe,
+	})
 	if err != nil {
-		return nil, until, fmt.Errorf("%w: %s: %w", ErrConfig, c.setting(), err)
+		return nil, caExpiry, fmt.Errorf("%w: %s: %w", ErrConfig, c.urlSetting(), err)
 	}
-	return client, until, nil
+	return client, caExpiry, nil
 }
 
-// Check finds what Open would refuse. It writes nothing and asks nobody.
+// Check reports the configuration errors that Open would report. It writes nothing, and makes no network requests.
 func (c *Collateral) Check(root attest.Root) error {
 	if c.Dir == "" {
 		return errNoDir
@@ -165,24 +177,26 @@ func (c *Collateral) Check(root attest.Root) error {
 		_, err := pcs.OpenDirectory(pcs.DirectoryConfig{Path: c.Dir, Verifier: verifier, Update: c.Update})
 		return err
 	}
-	_, _, err = c.client(verifier)
+	_, _, err = c.newPCSClient(verifier)
 	return err
 }
 
 var errNoDir = fmt.Errorf("%w: collateral.dir is missing; name a directory to keep collateral in", ErrConfig)
 
-// AuthoritiesEnd is when the last certificate in CAFile ends; zero without one. Then nothing is fetched any more.
+// AuthoritiesEnd returns the time at which the last certificate in CAFile expires, or zero if there is none. After that time,
+// collateral can no longer be fetched.
 func (c *Collateral) AuthoritiesEnd() time.Time {
-	_, until, err := c.authorities()
+	_, until, err := c.loadCAFile()
 	if err != nil {
 		return time.Time{}
 	}
 	return until
 }
 
-// Endorse lets a guest get the certificates of AMD's that its host does not give. Nothing is opened before it is asked.
+// Endorse configures an SEV-SNP guest to fetch the AMD certificates that its host does not supply. The directory and the client are
+// set up only when the guest first needs a certificate.
 func (c *Collateral) Endorse(root attest.Root, guest *snpguest.Config) {
-	made := sync.OnceValues(func() (*pcs.Endorser, error) {
+	newEndorser := sync.OnceValues(func() (*pcs.Endorser, error) {
 		config := pcs.EndorserConfig{Dir: c.Dir}
 		if err := durable.MkdirAll(c.Dir, 0o700); err != nil || c.Offline {
 			return pcs.NewEndorser(config), err
@@ -195,14 +209,14 @@ func (c *Collateral) Endorse(root attest.Root, guest *snpguest.Config) {
 		return pcs.NewEndorser(config), err
 	})
 	guest.Endorse = func(ctx context.Context, r *snp.Report) (leaf, issuer []byte, err error) {
-		e, err := made()
+		e, err := newEndorser()
 		if err != nil {
 			return nil, nil, err
 		}
 		return e.Endorse(ctx, r)
 	}
 	guest.Issuer = func(ctx context.Context, r *snp.Report, leaf []byte) ([]byte, error) {
-		e, err := made()
+		e, err := newEndorser()
 		if err != nil {
 			return nil, err
 		}
@@ -210,8 +224,8 @@ func (c *Collateral) Endorse(root attest.Root, guest *snpguest.Config) {
 	}
 }
 
-// authorities reads CAFile, and says when the last of its certificates ends; nil and zero where there is none.
-func (c *Collateral) authorities() (pool *x509.CertPool, until time.Time, err error) {
+// loadCAFile returns the certificates in CAFile, and the time at which the last of them expires. Without CAFile, it returns nil and zero.
+func (c *Collateral) loadCAFile() (pool *x509.CertPool, until time.Time, err error) {
 	if c.CAFile == "" {
 		return nil, until, nil
 	}
@@ -223,7 +237,8 @@ func (c *Collateral) authorities() (pool *x509.CertPool, until time.Time, err er
 	if err != nil {
 		return nil, until, fmt.Errorf("%w: collateral.ca_file %s: %w", ErrConfig, c.CAFile, err)
 	}
-	chain, _ := paste.Chain(raw) // none of a whole system's store, whose certificates others renew
+	// For a bundle of all system CAs, Chain returns nothing, so there is no expiry. The operator does not renew those certificates.
+	chain, _ := paste.Chain(raw)
 	for block, rest := pem.Decode(chain); block != nil; block, rest = pem.Decode(rest) {
 		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && cert.NotAfter.After(until) {
 			until = cert.NotAfter
@@ -232,33 +247,39 @@ func (c *Collateral) authorities() (pool *x509.CertPool, until time.Time, err er
 	return pool, until, nil
 }
 
-// caEndsSoon is when people must renew what is in CAFile.
-const caEndsSoon = 30 * 24 * time.Hour
+// caExpiryWarning is how long before the expiry of the certificates in CAFile the warnings begin.
+const caExpiryWarning = 30 * 24 * time.Hour
 
-// reminding says once a day that the certificates in a file end, where they do soon. Without them a node gets no newer collateral, and
-// that shows in other ways only when it is late.
-func reminding(source Source, file string, until time.Time, log *slog.Logger) Source {
-	var told atomic.Int64 // day
+// withCAExpiryWarning wraps source so that it logs a warning once a day if the certificates in file expire soon. After they expire, a
+// node gets no newer collateral, and the other symptoms of that appear only when it is almost too late.
+func withCAExpiryWarning(source Source, file string, expiry time.Time, log *slog.Logger) Source {
+	var lastWarnedDay atomic.Int64 // day
 	return func(ctx context.Context, quote []byte) (*attest.Collateral, error) {
+		const secondsPerDay = 24 * 60 * 60
 		now := time.Now()
-		if day := now.Unix() / 86400; !until.IsZero() && until.Sub(now) < caEndsSoon && told.Swap(day) != day {
+		day := now.Unix() / secondsPerDay
+		expiresSoon := !expiry.IsZero() && expiry.Sub(now) < caExpiryWarning
+		if expiresSoon && lastWarnedDay.Swap(day) != day {
 			log.WarnContext(ctx, "THE PCCS CERTIFICATE IS EXPIRING: after that, collateral cannot be refreshed, and key releases stop within 30 days. "+
-				"Renew it, configure the new certificate or its CA, and restart the nodes one by one", "collateral.ca_file", file, "until", until)
+				"Renew it, configure the new certificate or its CA, and restart the nodes one by one", "collateral.ca_file", file, "until", expiry)
 		}
 		return source(ctx, quote)
 	}
 }
 
-// recentAge is how old an answer may be for a node that asks: it asks seldom, and when it does, about who may hold root
-// secrets. A revocation of this morning must count this evening.
-const recentAge = 10 * time.Minute
+// maxCollateralAge is the age above which cached collateral is refreshed before use. A node needs collateral rarely, but then it
+// decides who may hold the root secrets. So a revocation must take effect on the day on which it is published.
+const maxCollateralAge = 10 * time.Minute
 
-// patience bounds the wait for a newer answer where there is one at hand. Whoever asks is in the middle of a handshake, as a rule.
-const patience = 5 * time.Second
+// refreshTimeout limits the wait for newer collateral while a cached copy is available. The caller is usually in the middle of a
+// handshake.
+const refreshTimeout = 5 * time.Second
 
-// recent asks the service again where what the source keeps is older than age, and falls back to that: at once when the service
-// fails, and while the caller can still use it when the service is silent. The source goes on to wait, for those who ask next.
-func recent(s *pcs.Source, update pcs.Update, age time.Duration, log *slog.Logger) Source {
+// refreshingSource returns a source that refreshes cached collateral that is older than maxAge.
+//
+// If the service fails, it returns the cached copy at once. If the service does not respond, it returns the cached copy early enough
+// for the caller to use it before its deadline. The refresh then continues in the background, for later callers.
+func refreshingSource(s *pcs.Source, update pcs.Update, maxAge time.Duration, log *slog.Logger) Source {
 	return func(ctx context.Context, quote []byte) (*attest.Collateral, error) {
 		r, err := pcs.RequestFor(quote)
 		if err != nil {
@@ -269,8 +290,8 @@ func recent(s *pcs.Source, update pcs.Update, age time.Duration, log *slog.Logge
 		if err != nil {
 			return nil, err
 		}
-		if time.Since(set.Fetched) > age {
-			wait := patience
+		if time.Since(set.Fetched) > maxAge {
+			wait := refreshTimeout
 			if end, ok := ctx.Deadline(); ok {
 				wait = min(wait, time.Until(end)/2)
 			}

@@ -84,7 +84,7 @@ func TestNodesAskForRecentCollateral(t *testing.T) {
 	defer source.Close()
 	get := func(age time.Duration) *attest.Collateral {
 		t.Helper()
-		c, err := recent(source, "", age, slog.New(slog.DiscardHandler))(t.Context(), quote)
+		c, err := refreshingSource(source, "", age, slog.New(slog.DiscardHandler))(t.Context(), quote)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -163,7 +163,7 @@ func TestCertificateOfAPCCSEnds(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		until := time.Now().Add(caEndsSoon + 36*time.Hour).Truncate(time.Second).UTC()
+		until := time.Now().Add(caExpiryWarning + 36*time.Hour).Truncate(time.Second).UTC()
 		public, key, err := ed25519.GenerateKey(nil)
 		if err != nil {
 			t.Fatal(err)
@@ -176,12 +176,12 @@ func TestCertificateOfAPCCSEnds(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, "pccs.pem"), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		_, ends, err := (&Collateral{CAFile: filepath.Join(dir, "pccs.pem")}).authorities()
+		_, ends, err := (&Collateral{CAFile: filepath.Join(dir, "pccs.pem")}).loadCAFile()
 		if err != nil || !ends.Equal(until) {
 			t.Fatalf("ends %s, want %s, %v", ends, until, err)
 		}
 		var log bytes.Buffer
-		source := reminding(func(context.Context, []byte) (*attest.Collateral, error) { return nil, nil }, "pccs.pem", ends, slog.New(slog.NewTextHandler(&log, nil)))
+		source := withCAExpiryWarning(func(context.Context, []byte) (*attest.Collateral, error) { return nil, nil }, "pccs.pem", ends, slog.New(slog.NewTextHandler(&log, nil)))
 		for day, want := range []int{0, 0, 1, 2} {
 			for range 3 {
 				if _, err := source(t.Context(), nil); err != nil {
@@ -246,7 +246,7 @@ func TestServicesThatAreAwayHoldNobodyUp(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer source.Close()
-			get := recent(source, "", recentAge, slog.New(slog.DiscardHandler))
+			get := refreshingSource(source, "", maxCollateralAge, slog.New(slog.DiscardHandler))
 			if _, err := get(t.Context(), quote); err != nil {
 				t.Fatal(err)
 			}

@@ -1,18 +1,19 @@
-// Package platform says where a process runs and whom it trusts there.
+// Package platform detects the platform that a process runs on, and determines what the process trusts there.
 //
-// [Open] finds the TEE of this machine, and returns a [Place]: the TEE, the root of trust, the source of collateral and the cluster.
-// Daemons, guests and apps have the same one, on hardware and on the simulator. [Look] tells people what is missing where no evidence
-// comes.
+// [Open] finds this machine's TEE, and returns a [Place], which combines the TEE, the root of trust, the source of collateral and
+// the cluster. Daemons, guest agents and apps all use a Place, both on hardware and on the simulator. If a machine produces no
+// evidence, [Look] reports which prerequisite is missing.
 //
-// # Another kind of machine
+// # Adding a kind of TEE
 //
-// The list in kinds.go has every kind of TEE. A new kind is an entry there, with a function that opens it. What vouches for its evidence
-// belongs to the maker's verifier in attest, and its simulator to enclave/sim; nothing else knows the kinds.
+// The list in kinds.go has every kind of TEE. To add one, add an entry there, with a function that opens it. The verification of its
+// evidence belongs in the vendor's verifier in package attest, and its simulator in enclave/sim. No other code knows the kinds.
 //
-// Packages pod and gramine are not in that list. They are never detected, and no key node runs in them: flags of claviger-guest select them.
+// Packages pod and gramine are not in that list. They are never detected automatically, and no key node runs in them. Flags of
+// claviger-guest select them.
 //
 // # Simulated machines
 //
-// This package links no simulator, and a process believes a simulated root only if its binary hands over one. Package simworld makes
-// simulated places, for binaries that may have them.
+// This package does not link the simulator, and a process trusts a simulated root only if its binary supplies one. Package simworld
+// creates simulated Places, for the binaries that are allowed to have them.
 package platform

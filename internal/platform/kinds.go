@@ -16,21 +16,24 @@ import (
 
 // kind is a kind of TEE that a process can run in.
 type kind struct {
-	name  string // for programs
-	title string // for people
-	// built says that this program can run there. An SGX enclave must not look for a guest's kernel: its host would play one.
-	built bool
-	// open gets what the program has brought along: a maker whose certificates the guest fetches itself needs more than the kernel.
+	name  string // machine-readable
+	title string // human-readable
+	// supported is true if this binary can run in the TEE. An SGX enclave must not probe for the kernel of a confidential VM, because
+	// its host could emulate one.
+	supported bool
+	// open opens the TEE. It receives all Options, because a guest that fetches its vendor's certificates itself needs more than the
+	// kernel.
 	open func(*Options) (enclave.TEE, error)
-	// needs are what evidence takes, in the order in which open and then a quote find them out. An error of either may be a
-	// [tsm.Fault] that names one; another error counts for the first need, or for the last one if it is a quote's.
+	// needs lists the prerequisites for evidence, in the order in which open and then a quote check them. An error from either may be
+	// a [tsm.Fault] that names the unmet need. Any other error is attributed to the first need if it comes from open, and to the last
+	// one if it comes from the quote.
 	needs []need
 }
 
-// need is something that evidence takes.
+// need is a prerequisite for producing evidence.
 type need struct{ name, title string }
 
-// guestNeeds are those of a guest that gets its evidence from configfs-tsm.
+// guestNeeds returns the needs of a guest that gets its evidence from configfs-tsm.
 func guestNeeds(guest, device string) []need {
 	return []need{
 		{tsm.NeedGuest, guest},
@@ -45,54 +48,96 @@ func guestNeeds(guest, device string) []need {
 // kinds are all kinds of TEE, in the order in which they are tried.
 var kinds = []kind{
 	{
-		name: "sgx", title: "SGX enclave under EGo", built: ego.Built, open: openSGX,
-		needs: []need{{needMachine, "a processor with SGX"}, {needProgram, "a program that is built with EGo"}, {needEnclave, "an enclave"}, {tsm.NeedQuote, "a quote"}},
-	},
-	{
-		name: "tdx", title: "Intel TDX guest", built: !ego.Built, open: opener(tdxguest.OpenOn),
-		needs: guestNeeds("an Intel TDX guest", "/dev/tdx_guest"),
-	},
-	{ // before SEV-SNP, which proves no kernel on AWS; see NitroTPMVariable
-		name: "nitro-tpm", title: "EC2 instance with NitroTPM", built: !ego.Built, open: openNitroTPM,
+		name:      "sgx",
+		title:     "SGX enclave under EGo",
+		supported: ego.Built,
+		open:      openSGX,
 		needs: []need{
-			{tsm.NeedGuest, "an EC2 instance"}, {tsm.NeedUEFI, "a boot with UEFI"}, {tsm.NeedDevice, "a NitroTPM"},
-			{tsm.NeedRights, "permission to use it"}, {tsm.NeedRoom, "space for an attestation document in the TPM"}, {tsm.NeedQuote, "a document"},
+			{needMachine, "a processor with SGX"},
+			{needProgram, "a program that is built with EGo"},
+			{needEnclave, "an enclave"},
+			{tsm.NeedQuote, "a quote"},
 		},
 	},
 	{
-		name: "snp", title: "AMD SEV-SNP guest", built: !ego.Built, open: openSNP,
+		name:      "tdx",
+		title:     "Intel TDX guest",
+		supported: !ego.Built,
+		open:      kernelOpener(tdxguest.OpenOn),
+		needs:     guestNeeds("an Intel TDX guest", "/dev/tdx_guest"),
+	},
+	{
+		// NitroTPM comes before SEV-SNP, because on AWS an SEV-SNP report does not measure the kernel. See NitroTPMVariable.
+		name:      "nitro-tpm",
+		title:     "EC2 instance with NitroTPM",
+		supported: !ego.Built,
+		open:      openNitroTPM,
 		needs: []need{
-			{tsm.NeedGuest, "an AMD SEV-SNP guest"}, {tsm.NeedConfigfs, "the kernel's interface for reports"},
-			{tsm.NeedRights, "permission to use it"}, {tsm.NeedDriver, "the driver"}, {tsm.NeedQuote, "a report with its certificates"},
+			{tsm.NeedGuest, "an EC2 instance"},
+			{tsm.NeedUEFI, "a boot with UEFI"},
+			{tsm.NeedDevice, "a NitroTPM"},
+			{tsm.NeedRights, "permission to use it"},
+			{tsm.NeedRoom, "space for an attestation document in the TPM"},
+			{tsm.NeedQuote, "a document"},
 		},
 	},
 	{
-		name: "azure", title: "confidential VM on Azure", built: !ego.Built, open: openAzure,
+		name:      "snp",
+		title:     "AMD SEV-SNP guest",
+		supported: !ego.Built,
+		open:      openSNP,
 		needs: []need{
-			{tsm.NeedGuest, "a confidential VM on Azure"}, {tsm.NeedRights, "permission to use " + azurevm.Device},
-			{azurevm.NeedService, "the host's local service"}, {tsm.NeedQuote, "a quote by the virtual TPM"},
+			{tsm.NeedGuest, "an AMD SEV-SNP guest"},
+			{tsm.NeedConfigfs, "the kernel's interface for reports"},
+			{tsm.NeedRights, "permission to use it"},
+			{tsm.NeedDriver, "the driver"},
+			{tsm.NeedQuote, "a report with its certificates"},
 		},
 	},
 	{
-		name: "nitro", title: "AWS Nitro Enclave", built: !ego.Built, open: openNitro,
-		needs: []need{{tsm.NeedGuest, "a Nitro Enclave"}, {tsm.NeedRights, "permission to use /dev/nsm"}, {tsm.NeedQuote, "a document"}},
+		name:      "azure",
+		title:     "confidential VM on Azure",
+		supported: !ego.Built,
+		open:      openAzure,
+		needs: []need{
+			{tsm.NeedGuest, "a confidential VM on Azure"},
+			{tsm.NeedRights, "permission to use " + azurevm.Device},
+			{azurevm.NeedService, "the host's local service"},
+			{tsm.NeedQuote, "a quote by the virtual TPM"},
+		},
+	},
+	{
+		name:      "nitro",
+		title:     "AWS Nitro Enclave",
+		supported: !ego.Built,
+		open:      openNitro,
+		needs: []need{
+			{tsm.NeedGuest, "a Nitro Enclave"},
+			{tsm.NeedRights, "permission to use /dev/nsm"},
+			{tsm.NeedQuote, "a document"},
+		},
 	},
 }
 
-// NitroTPMVariable names the environment variable that chooses the evidence of an EC2 instance with both NitroTPM and SEV-SNP: "0" is
-// SEV-SNP, and any other value is NitroTPM. Without it, nodes and Look prefer NitroTPM. Other programs keep SEV-SNP, because their
-// policies may name it.
+// NitroTPMVariable names the environment variable that selects the evidence of an EC2 instance that has both NitroTPM and SEV-SNP. "0"
+// selects SEV-SNP, and any other value selects NitroTPM. If it is not set, nodes and Look prefer NitroTPM. Other programs use SEV-SNP,
+// because their existing policies may require it.
 const NitroTPMVariable = "CLAVIGER_NITRO_TPM"
 
-// choosesNitroTPM reads NitroTPMVariable.
+// choosesNitroTPM reports whether NitroTPMVariable selects NitroTPM. If the variable is not set, it returns byDefault.
 func choosesNitroTPM(byDefault bool) bool {
 	setting := os.Getenv(NitroTPMVariable)
-	return setting != "0" && (setting != "" || byDefault)
+	if setting == "" {
+		return byDefault
+	}
+	return setting != "0"
 }
 
 func openNitroTPM(o *Options) (enclave.TEE, error) {
-	// No node loses its identity by this default: BesideSNP needs a VLEK, and nodes never ran under one.
-	tee, err := awsnitro.OpenInstance(awsnitro.Config{Kernel: o.Kernel, BesideSNP: choosesNitroTPM(o.Node || o.looking)})
+	// This default changes no existing node's identity. BesideSNP matters only on instances whose SEV-SNP reports are signed with a VLEK,
+	// and nodes have never run with those reports.
+	preferNitroTPM := choosesNitroTPM(o.Node || o.forLook)
+	tee, err := awsnitro.OpenInstance(awsnitro.Config{Kernel: o.Kernel, BesideSNP: preferNitroTPM})
 	if err != nil {
 		return nil, err
 	}
@@ -107,7 +152,8 @@ func openNitro(o *Options) (enclave.TEE, error) {
 	return tee, nil
 }
 
-// openSNP opens the guest of this process. Where the host gives no certificates, they come as the program says.
+// openSNP opens the SEV-SNP guest that this process runs in. Certificates that the host does not supply are fetched as o.Collateral
+// specifies.
 func openSNP(o *Options) (enclave.TEE, error) {
 	c := snpguest.Config{Kernel: o.Kernel}
 	if o.Collateral != nil {
@@ -117,13 +163,19 @@ func openSNP(o *Options) (enclave.TEE, error) {
 	if err != nil {
 		return nil, err
 	}
-	if choosesNitroTPM(false) { // a fault of the TPM must not change the kind
-		return nil, &tsm.Fault{Need: tsm.NeedGuest, Err: enclave.ErrUnsupported, Remedy: NitroTPMVariable + " chooses NitroTPM; unset it to use SEV-SNP"}
+	if choosesNitroTPM(false) {
+		// NitroTPM was selected explicitly. If it has failed, do not silently fall back to another kind of evidence.
+		return nil, &tsm.Fault{
+			Need:   tsm.NeedGuest,
+			Err:    enclave.ErrUnsupported,
+			Remedy: NitroTPMVariable + " chooses NitroTPM; unset it to use SEV-SNP",
+		}
 	}
 	return tee, nil
 }
 
-// BoundReportVariable names the environment variable that sets azurevm.Config.BoundReport for every program. Only "" and "0" mean no.
+// BoundReportVariable names the environment variable that sets azurevm.Config.BoundReport for every program. Any value other than ""
+// and "0" enables it.
 const BoundReportVariable = "CLAVIGER_BOUND_REPORT"
 
 func openAzure(o *Options) (enclave.TEE, error) {
@@ -136,8 +188,8 @@ func openAzure(o *Options) (enclave.TEE, error) {
 	return tee, nil
 }
 
-// opener is open of a guest that needs its kernel and nothing else.
-func opener[T enclave.TEE](open func(tsm.Kernel) (T, error)) func(*Options) (enclave.TEE, error) {
+// kernelOpener returns a function for kind.open, for a guest that needs nothing but its kernel.
+func kernelOpener[T enclave.TEE](open func(tsm.Kernel) (T, error)) func(*Options) (enclave.TEE, error) {
 	return func(o *Options) (enclave.TEE, error) {
 		tee, err := open(o.Kernel)
 		if err != nil {
@@ -155,7 +207,8 @@ const (
 	sgxDevice = "/dev/sgx_enclave"
 )
 
-// openSGX opens the enclave of this process. A program without EGo says whether one that is built with it would run here.
+// openSGX opens the SGX enclave that this process runs in. In a program that was built without EGo, the error says whether an EGo build
+// would run on this machine.
 func openSGX(o *Options) (enclave.TEE, error) {
 	tee, err := ego.Open()
 	if err == nil {
@@ -164,7 +217,7 @@ func openSGX(o *Options) (enclave.TEE, error) {
 	if ego.Built {
 		return nil, &tsm.Fault{Need: needEnclave, Remedy: "no enclave", Err: err}
 	}
-	if _, missing := o.Kernel.Read(sgxDevice, 0); errors.Is(missing, fs.ErrNotExist) {
+	if _, readErr := o.Kernel.Read(sgxDevice, 0); errors.Is(readErr, fs.ErrNotExist) {
 		return nil, &tsm.Fault{Need: needMachine, Remedy: "there is no " + sgxDevice + "; use a machine with SGX, or enable it in the firmware", Err: err}
 	}
 	return nil, &tsm.Fault{Need: needProgram, Remedy: "this machine has SGX; build the program with EGo to use it", Err: err}

@@ -13,29 +13,29 @@ import (
 	"github.com/claviger/claviger/internal/tsm"
 )
 
-// State says whether a machine has something that evidence takes.
+// State says whether a machine meets a prerequisite for producing evidence.
 type State string
 
 // The states.
 const (
 	Met     State = "met"
 	Missing State = "missing"
-	Unknown State = "unknown" // it can be found out when what comes before it is met
+	Unknown State = "unknown" // it cannot be checked until the earlier prerequisites are met
 )
 
-// Check is one thing that evidence takes.
+// Check is the result of checking one prerequisite for producing evidence.
 type Check struct {
-	Name   string `json:"name"`  // for programs, such as driver
-	Title  string `json:"title"` // for people
+	Name   string `json:"name"`  // machine-readable, such as "driver"
+	Title  string `json:"title"` // human-readable
 	State  State  `json:"state"`
-	Remedy string `json:"remedy,omitempty"` // the step that mends it, or where to look
-	Reason string `json:"reason,omitempty"` // what the system says
+	Remedy string `json:"remedy,omitempty"` // how to fix it, or where to look
+	Reason string `json:"reason,omitempty"` // the system's error message
 }
 
-// MissingError says why this process has no TEE.
+// MissingError explains why this process has no TEE.
 type MissingError struct {
-	Kind   string  // that the machine looks like, such as tdx
-	Checks []Check // of that kind
+	Kind   string  // the kind of TEE that the machine most resembles, such as "tdx"
+	Checks []Check // the prerequisites of that kind
 	err    error
 }
 
@@ -43,90 +43,99 @@ func (e *MissingError) Error() string { return e.err.Error() }
 
 func (e *MissingError) Unwrap() error { return e.err }
 
-// checks says what an error means for the needs of a kind. One that names none is about the need at otherwise.
-func (k *kind) checks(err error, otherwise int) []Check {
-	failed := len(k.needs)
-	fault, named := errors.AsType[*tsm.Fault](err)
+// checksFor returns the state of each of k's needs, given err, the result of opening the TEE or of requesting a quote. If err does
+// not name one of the needs, it is attributed to the need at defaultIndex.
+func (k *kind) checksFor(err error, defaultIndex int) []Check {
+	failed := len(k.needs) // index of the unmet need
 	if err != nil {
-		failed = otherwise
+		failed = defaultIndex
 	}
-	if i := slices.IndexFunc(k.needs, func(n need) bool { return named && n.name == fault.Need }); i >= 0 {
-		failed = i
+	fault, isFault := errors.AsType[*tsm.Fault](err)
+	if isFault {
+		if i := slices.IndexFunc(k.needs, func(n need) bool { return n.name == fault.Need }); i >= 0 {
+			failed = i
+		}
 	}
+
 	out := make([]Check, len(k.needs))
 	for i, n := range k.needs {
 		out[i] = Check{Name: n.name, Title: n.title, State: Met}
 		switch {
 		case i > failed:
 			out[i].State = Unknown
-		case i == failed && named:
-			out[i].State, out[i].Remedy, out[i].Reason = Missing, fault.Remedy, fault.Err.Error()
+		case i == failed && isFault:
+			out[i].State = Missing
+			out[i].Remedy = fault.Remedy
+			out[i].Reason = fault.Err.Error()
 		case i == failed:
-			out[i].State, out[i].Reason = Missing, err.Error()
+			out[i].State = Missing
+			out[i].Reason = err.Error()
 		}
 	}
 	return out
 }
 
-// openTEE returns the TEE of this process, or the MissingError of the kind that the machine looks most like.
+// openTEE returns the first TEE in list that opens. If none does, it returns the MissingError of the kind with the most needs met.
 func openTEE(list []kind, o *Options) (enclave.TEE, error) {
 	var closest *MissingError
-	var unlike []string // kinds that this machine is not
-	met := 0
+	var tried []string // titles of the kinds that failed to open
+	mostMet := 0
 	for _, kind := range list {
-		if !kind.built {
+		if !kind.supported {
 			continue
 		}
 		tee, err := kind.open(o)
 		if err == nil {
 			return tee, nil
 		}
-		checks := kind.checks(err, 0)
-		n := slices.IndexFunc(checks, func(c Check) bool { return c.State == Missing })
-		if closest == nil || n > met {
-			closest, met = &MissingError{kind.name, checks, err}, n
+		checks := kind.checksFor(err, 0)
+		met := slices.IndexFunc(checks, func(c Check) bool { return c.State == Missing }) // all needs before it are met
+		if closest == nil || met > mostMet {
+			closest = &MissingError{Kind: kind.name, Checks: checks, err: err}
+			mostMet = met
 		}
-		unlike = append(unlike, kind.title)
+		tried = append(tried, kind.title)
 	}
+
 	if closest == nil {
-		return nil, enclave.ErrUnsupported // this program was built for no kind of TEE
+		return nil, enclave.ErrUnsupported // this binary supports no kind of TEE
 	}
-	if met == 0 && len(unlike) > 1 {
-		closest.err = fmt.Errorf("%w: no TEE was found (tried: %s)", enclave.ErrUnsupported, strings.Join(unlike, ", "))
+	if mostMet == 0 && len(tried) > 1 {
+		closest.err = fmt.Errorf("%w: no TEE was found (tried: %s)", enclave.ErrUnsupported, strings.Join(tried, ", "))
 	}
 	return nil, closest
 }
 
-// Report is what this machine offers of one kind of TEE.
+// Report describes this machine's support for one kind of TEE.
 type Report struct {
-	Kind   string        `json:"kind"`  // such as tdx
-	Title  string        `json:"title"` // for people
+	Kind   string        `json:"kind"`  // machine-readable, such as "tdx"
+	Title  string        `json:"title"` // human-readable
 	Checks []Check       `json:"checks"`
-	Quote  []byte        `json:"quote,omitempty"`   // over the report data, if one came
-	Took   time.Duration `json:"took_ns,omitempty"` // the quote
+	Quote  []byte        `json:"quote,omitempty"`   // a quote over the report data, if the TEE produced one
+	Took   time.Duration `json:"took_ns,omitempty"` // how long the request for the quote took
 }
 
-// Ready reports whether evidence comes.
+// Ready reports whether the TEE produced a quote.
 func (r *Report) Ready() bool { return r.Quote != nil }
 
-// Look finds out what this machine offers of every kind, and tries a quote over reportData where there is a TEE.
+// Look checks this machine's support for every kind of TEE. It requests a quote over reportData from each TEE that opens.
 func Look(ctx context.Context, o Options, reportData [enclave.ReportDataSize]byte) []Report {
 	o.SetDefaults()
-	o.looking = true
+	o.forLook = true
 	var out []Report
 	for _, kind := range kinds {
-		if ego.Built && !kind.built {
-			continue // the files that would tell are the host's
+		if ego.Built && !kind.supported {
+			continue // inside an SGX enclave, the host controls the files that the probes read
 		}
 		r := Report{Kind: kind.name, Title: kind.title}
 		tee, err := kind.open(&o)
 		if err != nil {
-			r.Checks = kind.checks(err, 0)
+			r.Checks = kind.checksFor(err, 0)
 		} else {
 			begun := time.Now()
 			r.Quote, err = tee.Quote(ctx, reportData)
 			r.Took = time.Since(begun)
-			r.Checks = kind.checks(err, len(kind.needs)-1)
+			r.Checks = kind.checksFor(err, len(kind.needs)-1)
 		}
 		out = append(out, r)
 	}

@@ -221,7 +221,7 @@ type opened struct{ enclave.TEE }
 func TestKindsAreTriedInOrder(t *testing.T) {
 	t.Parallel()
 	one := func(name string, built bool, fails string) kind {
-		return kind{name: name, title: "machine of type " + name, built: built, needs: []need{{"guest", "g"}, {"driver", "d"}, {"quote", "q"}}, open: func(*Options) (enclave.TEE, error) {
+		return kind{name: name, title: "machine of type " + name, supported: built, needs: []need{{"guest", "g"}, {"driver", "d"}, {"quote", "q"}}, open: func(*Options) (enclave.TEE, error) {
 			if fails == "" {
 				return opened{}, nil
 			}

@@ -16,57 +16,60 @@ import (
 	"github.com/claviger/claviger/internal/tsm"
 )
 
-// Place is where a process runs, and whom it trusts there.
+// Place describes the platform that a process runs on, and what the process trusts there.
 type Place struct {
-	// TEE is what proves to others which code this process is.
+	// TEE produces the evidence that proves to others which code this process runs.
 	TEE enclave.TEE
-	// Root ends the chains of all evidence, this process's own and that of others. It says whether the place is simulated.
+	// Root is the root of trust for all evidence, both this process's own and that of others. It also says whether the platform is
+	// simulated.
 	Root attest.Root
-	// Collateral is where collateral comes from; nil where evidence goes without, since the cluster has its own.
+	// Collateral is the source of collateral. If it is nil, quotes are sent without collateral, and the cluster uses its own.
 	Collateral Source
-	// Early is Collateral of Intel's next evaluation, which counts in some months. It judges nobody; nil where there is none.
+	// Early is the source of collateral for Intel's upcoming TCB evaluation, which will apply in some months. It is never used to accept
+	// or refuse evidence. It may be nil.
 	Early Source
-	// Cluster is the cluster that the process belongs to; nil until a node has one. See Join.
+	// Cluster is the cluster that the process belongs to. For a node, it is nil until the node has a cluster. See Join.
 	Cluster *clusterfile.File
-	// Data is the data directory of the process, where its client remembers the members' addresses; empty if there is none.
+	// Data is the process's data directory, in which its client stores the members' addresses. It is empty if there is none.
 	Data string
-	// Dial opens connections to the nodes; nil is TCP.
+	// Dial opens connections to the nodes. Nil means TCP.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// Clock is the host's clock; nil is time.Now.
+	// Clock is the host's clock. Nil means time.Now.
 	Clock func() time.Time
-	// Warning is what people have to be told about the place; empty if there is nothing.
+	// Warning is a message about the platform that must be shown to the user. It may be empty.
 	Warning string
-	// Approver is how commands name the key that approves builds, where the place knows one.
+	// Approver identifies the key that approves builds, in the form that commands accept. It is empty if no such key is known.
 	Approver string
-	// Log may be read by the host; nil drops it.
+	// Log is a logger whose output the host may read. Nil disables logging.
 	Log *slog.Logger
 
-	setting string       // that names the source of collateral, for people
-	close   func() error // nil: nothing to do
+	urlSetting string       // the name under which messages refer to the source of collateral
+	close      func() error // stops the source of collateral; may be nil
 }
 
-// Options say what a program brings along.
+// Options configures Open and Look.
 type Options struct {
 	// Root replaces the root of trust of real hardware. Only a binary that is never released sets it.
 	Root attest.Root
-	// Collateral says where collateral comes from; nil is nowhere.
+	// Collateral configures the source of collateral. Nil means that there is none.
 	Collateral *Collateral
-	// Kernel is that of this process if it is nil.
+	// Kernel gives access to the guest's kernel. Nil means the real one.
 	Kernel tsm.Kernel
-	// Services reaches the local services of Azure's host, or a pod's attestation agent; nil is the network.
+	// Services is the transport to the local services of Azure's host, or to a pod's attestation agent. Nil means the network.
 	Services http.RoundTripper
-	// Log may be read by the host; nil drops it.
+	// Log is a logger whose output the host may read. Nil disables logging.
 	Log *slog.Logger
-	// Node says that the program is a key node.
+	// Node is true if the program is a key node.
 	Node bool
 
-	looking bool // Look is the caller
+	forLook bool // Look is the caller
 }
 
 // ErrNodeInEnclave is returned to a key node in a Nitro Enclave.
 var ErrNodeInEnclave = fmt.Errorf("%w: a node does not run in a Nitro Enclave, which has no disk; run it on an instance with NitroTPM", ErrConfig)
 
-// Open returns the place that this process is in, on real hardware. Without a TEE the error is a [MissingError]. The caller closes the place.
+// Open detects the real hardware that this process runs on. If there is no TEE, the error is a [MissingError]. The caller must close
+// the Place.
 func Open(o Options) (*Place, error) {
 	o.SetDefaults()
 	tee, err := openTEE(kinds, &o)
@@ -78,8 +81,9 @@ func Open(o Options) (*Place, error) {
 	}
 	p := &Place{TEE: tee, Root: o.Root, Log: o.Log}
 	if c := o.Collateral; c != nil {
-		p.setting = c.setting()
-		if p.Collateral, p.Early, p.close, err = c.open(p.Root, o.Log); err != nil {
+		p.urlSetting = c.urlSetting()
+		p.Collateral, p.Early, p.close, err = c.openSources(p.Root, o.Log)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -99,7 +103,7 @@ func (o *Options) SetDefaults() {
 	}
 }
 
-// Close ends what fetches collateral.
+// Close stops the fetching of collateral.
 func (p *Place) Close() error {
 	if p.close == nil {
 		return nil
@@ -107,10 +111,11 @@ func (p *Place) Close() error {
 	return p.close()
 }
 
-// ErrOtherRoot says that a cluster has another root of trust than this place: one of them is simulated, or they are of two simulations.
+// ErrOtherRoot means that a cluster and this machine have different roots of trust. Either only one of them is simulated, or they
+// belong to different simulations.
 var ErrOtherRoot = errors.New("the cluster and this machine have different roots of trust")
 
-// Join makes a process part of the cluster in a file.
+// Join sets p.Cluster to f, after checking that the cluster has the same root of trust as p.
 func (p *Place) Join(f *clusterfile.File) error {
 	m, err := f.ManifestOf()
 	if err != nil {
@@ -123,25 +128,30 @@ func (p *Place) Join(f *clusterfile.File) error {
 	return nil
 }
 
-// collateralTime is how long evidence waits for collateral. It is fetched meanwhile, for the next time.
-const collateralTime = 2500 * time.Millisecond
+// collateralTimeout is how long Evidence waits for collateral. After that the fetch continues in the background, for the next call.
+const collateralTimeout = 2500 * time.Millisecond
 
-// Evidence returns what proves to others which code this process is. Where the source of collateral fails or takes long, the quote goes
-// alone, and the cluster judges it by collateral of its own.
+// Evidence returns a quote over reportData, with its collateral. If the source of collateral fails or is slow, it returns the quote
+// alone, and the cluster verifies it with its own collateral.
 func (p *Place) Evidence(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
-	return ratls.Attester(p.TEE.Quote, func(ctx context.Context, quote []byte) (*attest.Collateral, error) {
-		if p.Collateral == nil {
-			return nil, nil
+	attester := ratls.Attester(p.TEE.Quote, p.optionalCollateral)
+	return attester(ctx, reportData)
+}
+
+// optionalCollateral is a Source that never fails. It returns nil if collateral is not available in time.
+func (p *Place) optionalCollateral(ctx context.Context, quote []byte) (*attest.Collateral, error) {
+	if p.Collateral == nil {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, collateralTimeout)
+	defer cancel()
+	collateral, err := p.Collateral(ctx, quote)
+	if err != nil {
+		if p.Log != nil {
+			p.Log.Warn("no collateral for this machine's quote; the cluster will verify it with its own collateral",
+				"error", err, "source", p.urlSetting)
 		}
-		ctx, cancel := context.WithTimeout(ctx, collateralTime)
-		defer cancel()
-		collateral, err := p.Collateral(ctx, quote)
-		if err != nil && p.Log != nil {
-			p.Log.Warn("no collateral for this machine's quote; the cluster will verify it with its own collateral", "error", err, "source", p.setting)
-		}
-		if err != nil {
-			return nil, nil
-		}
-		return collateral, nil
-	})(ctx, reportData)
+		return nil, nil
+	}
+	return collateral, nil
 }
