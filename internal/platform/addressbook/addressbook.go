@@ -1,7 +1,8 @@
-// Package addressbook keeps the last known addresses of a cluster's members in a file. A process finds the cluster with them when all
-// addresses of its configuration are gone.
+// Package addressbook stores the last known addresses of a cluster's members in a file. A process uses them to find the cluster when
+// none of its configured addresses works any more.
 //
-// The addresses are hints. The host can change the file, as it can change the network: a server proves itself at any address.
+// The addresses are only hints. The host can change the file, just as it can change the network, and a server must authenticate
+// itself at any address.
 package addressbook
 
 import (
@@ -20,40 +21,46 @@ const (
 	PeersFile   = "peers.json"   // peer addresses, for nodes
 )
 
-// MaxFile bounds a file, in bytes.
+// MaxFile is the maximum size of a file, in bytes.
 const MaxFile = 128 << 10
 
-// Book is the file of one process.
+// Book is the address file of one process.
 type Book struct {
 	File       string
 	ClusterID  api.ID
 	Configured []string // addresses in the configuration of the process
 }
 
-type content struct {
+type fileContent struct {
 	ClusterID  api.ID   `json:"cluster_id"`
-	Configured []string `json:"configured"` // when the file was written
+	Configured []string `json:"configured"` // Book.Configured at the time when the file was written
 	Addresses  []string `json:"addresses"`
 }
 
-// Load returns the remembered addresses. A file that is missing, damaged or of another cluster has none.
+// Load returns the stored addresses. It returns none if the file is missing or damaged, or belongs to another cluster.
 //
-// A changed configuration also ends them. Operators change it after a recovery, and the old addresses may lead to servers that were given up.
+// It also returns none if the configured addresses have changed since the file was written. Operators change them after a recovery,
+// and the old addresses may then lead to servers that were abandoned.
 func (b Book) Load() []string {
 	raw, err := durable.Read(b.File, MaxFile)
-	var c content
-	if err != nil || statefile.Read(raw, 1, &c) != nil || c.ClusterID != b.ClusterID {
+	if err != nil {
 		return nil
 	}
-	if len(c.Configured) > 0 && !slices.Equal(Clean(c.Configured), Clean(b.Configured)) { // a founder has none
+	const formatVersion = 1
+	var c fileContent
+	if err := statefile.Read(raw, formatVersion, &c); err != nil || c.ClusterID != b.ClusterID {
+		return nil
+	}
+	// The node that bootstrapped the cluster had no configured addresses, so adding some later is not a change.
+	if len(c.Configured) > 0 && !slices.Equal(Clean(c.Configured), Clean(b.Configured)) {
 		return nil
 	}
 	return Clean(c.Addresses)
 }
 
-// Save replaces the remembered addresses. It writes nothing if the file has them already.
+// Save replaces the stored addresses. It writes nothing if the file would not change.
 func (b Book) Save(addresses []string) error {
-	raw, err := json.MarshalIndent(content{b.ClusterID, Clean(b.Configured), Clean(addresses)}, "", " ")
+	raw, err := json.MarshalIndent(fileContent{b.ClusterID, Clean(b.Configured), Clean(addresses)}, "", " ")
 	if err != nil {
 		return err
 	}
@@ -64,7 +71,7 @@ func (b Book) Save(addresses []string) error {
 	return durable.Replace(b.File, raw, 0o644)
 }
 
-// Clean returns the valid addresses of a list: sorted, each once, and at most api.MaxMembers.
+// Clean returns the valid addresses of a list, sorted and without duplicates. It returns at most api.MaxMembers.
 func Clean(addresses []string) []string {
 	list := slices.DeleteFunc(append([]string{}, addresses...), func(a string) bool { return !Valid(a) })
 	slices.Sort(list)
