@@ -1,12 +1,13 @@
-// Package clusterfile is the small file that says which cluster to trust: the genesis node writes it once, and clients,
-// function hosts and joining nodes pin the cluster id in it. The id is a hash of the genesis manifest and the identity
-// key, so a client needs nothing else to recognise the cluster; manifest and endpoints only help to read and to reach it.
+// Package clusterfile reads and writes the small file that identifies the cluster to trust. The genesis node writes it once.
+// Clients, function hosts and joining nodes pin the cluster ID that it contains. That ID is a hash of the genesis manifest and the
+// identity key, so a client needs nothing else to authenticate the cluster. The manifest and the endpoints are included only to
+// describe the cluster and to reach it.
 //
-// Whoever can change the file can point its reader at another cluster. On the simulator that is fine. In production the
-// id is pinned in measured bytes and this file, if there is one, must agree.
+// An attacker who can change the file can point its reader at another cluster. On the simulator, that is acceptable. In production,
+// the ID is part of the measured binary, and this file, if there is one, must match it.
 //
-// The file keeps to the rules of package statefile: readers leave out members that they do not know, and refuse a file that
-// needs a later program. Programs of the first release refuse any other member than those of [File].
+// The file follows the rules of package statefile: readers ignore unknown fields, and refuse a file that needs a newer program.
+// Programs of the first software release refuse any field that [File] does not have.
 package clusterfile
 
 import (
@@ -26,25 +27,25 @@ const (
 	MaxEndpoints = api.MaxMembers
 )
 
-// version is that of the format which this program knows.
+// version is the newest format version that this program supports.
 const version = 1
 
 var (
-	// ErrInvalid says that a file is not a cluster file, or contradicts itself.
+	// ErrInvalid means that a file is not a cluster file, or is inconsistent.
 	ErrInvalid = errors.New("not a cluster file")
-	// ErrPinned says that a file names another cluster than the one its reader was built for.
+	// ErrPinned means that a file names a different cluster than the one that its reader was built for.
 	ErrPinned = errors.New("the cluster file does not match the pinned cluster id")
 )
 
-// File is the content.
+// File is the content of a cluster file.
 type File struct {
 	ClusterID   api.ID   `json:"cluster_id"`
 	Manifest    []byte   `json:"manifest"`     // canonical CBOR
 	IdentityKey []byte   `json:"identity_key"` // ed25519, 32 bytes
-	Endpoints   []string `json:"endpoints"`    // host:port of the nodes' APIs, where to start; not trusted
+	Endpoints   []string `json:"endpoints"`    // host:port of the nodes' APIs, for the first contact; not trusted
 }
 
-// Check reports the first contradiction: the id must be the hash of manifest and identity key.
+// Check verifies that the ID is the hash of the manifest and the identity key, and that the endpoints are well-formed.
 func (f *File) Check() error {
 	id, err := api.ClusterID(f.Manifest, f.IdentityKey)
 	if err != nil {
@@ -73,9 +74,11 @@ func Parse(raw []byte) (*File, error) {
 		return nil, fmt.Errorf("%w: it has more than %d bytes", ErrInvalid, MaxFile)
 	}
 	var f File
-	if err := statefile.Read(raw, version, &f); errors.Is(err, statefile.ErrLater) {
+	err := statefile.Read(raw, version, &f)
+	if errors.Is(err, statefile.ErrLater) {
 		return nil, err
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	if err := f.Check(); err != nil {
@@ -97,8 +100,8 @@ func Read(name string) (*File, error) {
 	return f, nil
 }
 
-// ReadPinned is Read for a binary that may have a cluster id in its measured bytes: unless pinned is zero, the file must
-// name that very cluster, else the error is ErrPinned.
+// ReadPinned is like Read, for a binary that may have a cluster ID compiled in. Unless pinned is zero, it returns ErrPinned if the file
+// names another cluster.
 func ReadPinned(name string, pinned api.ID) (*File, error) {
 	f, err := Read(name)
 	if err != nil {
@@ -110,8 +113,8 @@ func ReadPinned(name string, pinned api.ID) (*File, error) {
 	return f, nil
 }
 
-// Create writes a checked file that must not exist yet: a genesis never overwrites the pin of another cluster. Readers
-// see either no file or a whole one.
+// Create checks f, and writes it to a new file. It fails if the file exists, so that bootstrapping never overwrites the file of another
+// cluster. Readers see either no file or the complete one.
 func (f *File) Create(name string) error {
 	if err := f.Check(); err != nil {
 		return err
