@@ -71,28 +71,35 @@ func (e Enclave) Quote(ctx context.Context, reportData [enclave.ReportDataSize]b
 	if err != nil {
 		return nil, fmt.Errorf("cannot get the enclave's SGX report: %w; start the manifest with gramine-sgx, or use 'claviger run --machine' to simulate an enclave", err)
 	}
-	raw, err := e.readFile("quote", attest.MaxQuote)
+	q, err := e.readQuote()
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, errors.New(`remote attestation is disabled in this enclave; set sgx.remote_attestation = "dcap" in the Gramine manifest`)
-	}
-	var q *attest.Quote
-	if err == nil {
-		q, err = attest.Parse(attest.Unpadded(raw))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("the host did not return a valid quote: %w; check that aesmd is running and can reach its PCCS", err)
 	}
+
+	// The quote has passed through the host, so compare it with the processor's own report.
 	if q.SGX() == nil {
 		return nil, ErrOtherEnclave
 	}
 	if q.ReportData() != reportData {
 		return nil, errors.New("the host returned a quote with other report data than requested; restart aesmd, or run the enclave on another machine")
 	}
-	own.CPUSVN = q.SGX().Report.CPUSVN // describes the platform, and not the enclave
+	own.CPUSVN = q.SGX().Report.CPUSVN // may differ, because it describes the platform and not the enclave
 	if *own != q.SGX().Report {
 		return nil, ErrOtherEnclave
 	}
 	return q.Raw(), nil
+}
+
+// readQuote requests a quote over the report data that ownReport has set, and parses it.
+func (e Enclave) readQuote() (*attest.Quote, error) {
+	raw, err := e.readFile("quote", attest.MaxQuote)
+	if err != nil {
+		return nil, err
+	}
+	return attest.Parse(attest.Unpadded(raw))
 }
 
 // ownReport sets the report data, and returns the report that the processor creates without the host.
@@ -111,12 +118,16 @@ func (e Enclave) ownReport(reportData [enclave.ReportDataSize]byte) (*sgx.Report
 func (e Enclave) CheckMounts(keyNames []string) error {
 	for _, name := range keyNames {
 		key, err := e.readFile("keys/"+name, keySize)
-		if clear(key); err != nil {
+		clear(key)
+		if err != nil {
 			return fmt.Errorf(`no encrypted mount uses the key %q: %w; run under Gramine, with a mount that has type = "encrypted" and key_name = %[1]q`, name, err)
 		}
 	}
+
 	key, err := e.readFile("keys/"+defaultKey, keySize)
-	if clear(key); err == nil && len(key) == 0 && !slices.Contains(keyNames, defaultKey) {
+	clear(key)
+	defaultKeyUnset := err == nil && len(key) == 0
+	if defaultKeyUnset && !slices.Contains(keyNames, defaultKey) {
 		return errors.New("an encrypted mount names no key, so the program could not open its files; set its key_name in the Gramine manifest, and pass that name to --mount-key")
 	}
 	return nil
