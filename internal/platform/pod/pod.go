@@ -56,7 +56,8 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 	if err != nil {
 		return nil, err
 	}
-	switch q, err := attest.ParseEvidence(evidence); {
+	q, err := attest.ParseEvidence(evidence)
+	switch {
 	case err != nil:
 		return nil, t.malformedError(err)
 	case t.Hardware == enclave.TDX && q.TDX() == nil:
@@ -68,10 +69,12 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 	return evidence, nil
 }
 
+// requestEvidence returns the agent's JSON response with evidence over reportData.
 func (t *TEE) requestEvidence(ctx context.Context, reportData [enclave.ReportDataSize]byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
-	status, body, err := t.get(ctx, "/aa/evidence?encoding=base64&runtime_data="+base64.RawURLEncoding.EncodeToString(reportData[:]))
+	query := "/aa/evidence?encoding=base64&runtime_data=" + base64.RawURLEncoding.EncodeToString(reportData[:])
+	status, body, err := t.httpGet(ctx, query)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return nil, fmt.Errorf("the attestation agent did not respond in time: %w; check the node's quote generation service (TDX) or its rate limit for reports (SEV-SNP)", ctx.Err())
@@ -87,8 +90,8 @@ func (t *TEE) requestEvidence(ctx context.Context, reportData [enclave.ReportDat
 	return body, nil
 }
 
-// get sends one request to the agent, and does not follow redirects.
-func (t *TEE) get(ctx context.Context, path string) (status int, body []byte, err error) {
+// httpGet sends one request to the agent, and does not follow redirects.
+func (t *TEE) httpGet(ctx context.Context, path string) (status int, body []byte, err error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+agentAddress+path, nil)
 	if err != nil {
 		return 0, nil, err
@@ -113,9 +116,10 @@ func (t *TEE) convertEvidence(ctx context.Context, body []byte) ([]byte, error) 
 		Report       *snpReport       `json:"attestation_report"`
 		Certificates []snpCertificate `json:"cert_chain"`
 	}
-	switch err := json.Unmarshal(body, &response); {
-	case err != nil:
+	if err := json.Unmarshal(body, &response); err != nil {
 		return nil, t.malformedError(err)
+	}
+	switch {
 	case t.Hardware == enclave.TDX && response.Quote != nil:
 		return attest.Unpadded(response.Quote), nil
 	case t.Hardware == enclave.SNP && response.Report != nil:

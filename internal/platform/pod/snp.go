@@ -8,7 +8,8 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 )
 
-// snpReport is an SEV-SNP report as the Rust crate sev serializes it. The agent does not return the signed bytes, so we have to encode them again.
+// snpReport is an SEV-SNP report as the Rust crate sev serializes it. The agent does not return the signed bytes, so encode
+// reconstructs them.
 type snpReport struct {
 	Version            uint32           `json:"version"`
 	GuestSVN           uint32           `json:"guest_svn"`
@@ -60,23 +61,46 @@ func (t snpTCB) encode() snp.TCB {
 	return c.TCB(snp.Turin)
 }
 
-// encode returns the binary report. Fields that an older version lacks are zero, as their reserved bytes were.
+// encode returns the binary report. Fields that an older report version does not have are zero, which matches the reserved bytes in
+// their place.
 func (j *snpReport) encode() []byte {
 	r := snp.Report{
-		Version: j.Version, GuestSVN: j.GuestSVN, Policy: j.Policy, FamilyID: j.FamilyID, ImageID: j.ImageID, VMPL: j.VMPL, PlatformInfo: j.PlatformInfo,
-		AuthorKeyEnabled: j.KeyInfo&1 != 0, MaskChipKey: j.KeyInfo&2 != 0, SigningKey: snp.SigningKey(j.KeyInfo >> 2 & 7),
-		ReportData: j.ReportData, Measurement: j.Measurement, HostData: j.HostData, IDKeyDigest: j.IDKeyDigest, AuthorKeyDigest: j.AuthorKeyDigest,
-		ReportID: j.ReportID, MigrationAgentID: j.MigrationAgentID, ChipID: j.ChipID, CurrentFirmware: j.Current, CommittedFirmware: j.Committed,
-		CurrentTCB: j.CurrentTCB.encode(), ReportedTCB: j.ReportedTCB.encode(), CommittedTCB: j.CommittedTCB.encode(), LaunchTCB: j.LaunchTCB.encode(),
-		CPU:         &snp.CPU{Family: j.Family, Model: j.Model, Stepping: j.Stepping},
-		Mitigations: &snp.Mitigations{Launch: j.LaunchMitigations, Current: j.CurrentMitigations},
+		Version:           j.Version,
+		GuestSVN:          j.GuestSVN,
+		Policy:            j.Policy,
+		FamilyID:          j.FamilyID,
+		ImageID:           j.ImageID,
+		VMPL:              j.VMPL,
+		PlatformInfo:      j.PlatformInfo,
+		AuthorKeyEnabled:  j.KeyInfo&1 != 0,                   // bit 0
+		MaskChipKey:       j.KeyInfo&2 != 0,                   // bit 1
+		SigningKey:        snp.SigningKey(j.KeyInfo >> 2 & 7), // bits 2 to 4
+		ReportData:        j.ReportData,
+		Measurement:       j.Measurement,
+		HostData:          j.HostData,
+		IDKeyDigest:       j.IDKeyDigest,
+		AuthorKeyDigest:   j.AuthorKeyDigest,
+		ReportID:          j.ReportID,
+		MigrationAgentID:  j.MigrationAgentID,
+		ChipID:            j.ChipID,
+		CurrentFirmware:   j.Current,
+		CommittedFirmware: j.Committed,
+		CurrentTCB:        j.CurrentTCB.encode(),
+		ReportedTCB:       j.ReportedTCB.encode(),
+		CommittedTCB:      j.CommittedTCB.encode(),
+		LaunchTCB:         j.LaunchTCB.encode(),
+		CPU:               &snp.CPU{Family: j.Family, Model: j.Model, Stepping: j.Stepping},
+		Mitigations:       &snp.Mitigations{Launch: j.LaunchMitigations, Current: j.CurrentMitigations},
 	}
+	// snp.Report holds the signature in big-endian order.
 	for i := range r.R {
-		r.R[len(r.R)-1-i], r.S[len(r.S)-1-i] = j.Signature.R[i], j.Signature.S[i]
+		r.R[len(r.R)-1-i] = j.Signature.R[i]
+		r.S[len(r.S)-1-i] = j.Signature.S[i]
 	}
 	return r.Append(nil)
 }
 
+// convertSNP builds SEV-SNP evidence from the agent's report and certificates. It fetches any certificate that is missing.
 func (t *TEE) convertSNP(ctx context.Context, fields *snpReport, chain []snpCertificate) ([]byte, error) {
 	raw := fields.encode()
 	report, err := snp.ParseReport(raw)
@@ -92,10 +116,11 @@ func (t *TEE) convertSNP(ctx context.Context, fields *snpReport, chain []snpCert
 			issuer = c.Data
 		}
 	}
-	if leaf, issuer, err = t.Certificates.CompleteChain(ctx, report, leaf, issuer); err != nil {
+	leaf, issuer, err = t.Certificates.CompleteChain(ctx, report, leaf, issuer)
+	if err != nil {
 		return nil, err
 	}
-	// The signature detects every field that was missing, renamed or truncated.
+	// Checking the signature detects any field that was missing, renamed or truncated in the agent's JSON.
 	if !report.SignedBy(leaf) {
 		return nil, errors.New("the signature of the attestation agent's report does not match the chip's certificate. Either the node supplies an outdated " +
 			"certificate (set 'collateral:' in the file of --config), or the report has an unknown format (update claviger-guest)")
