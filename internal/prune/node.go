@@ -11,44 +11,63 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// spare is how many ended archives a node keeps, in case its running archive is damaged.
-const spare = 2
+// spareArchives is how many archives of earlier boots a node keeps, in case its current archive is damaged.
+const spareArchives = 2
 
 // Node prunes a node's own disk.
 type Node struct {
 	Data   string        // the node's data directory
-	Copies string        // has a directory for each node whose archives were uploaded for a recovery
-	Idle   time.Duration // if set, an archive stays for this long after its last write
-	// ReadMembers must fail unless a quorum confirms its result.
+	Copies string        // contains one directory for each node whose archives were uploaded for a recovery
+	Idle   time.Duration // if set, an archive is kept for this long after its last write
+	// ReadMembers returns the cluster's members. It must fail unless a quorum has confirmed the result.
 	ReadMembers func(context.Context) (api.Cluster, error)
 }
 
-// Prune deletes all ended archives but the two newest, and returns how many it has deleted.
+// Prune deletes the archives of earlier boots, except the spareArchives newest ones. It returns how many it has tried to delete.
 func (n Node) Prune(ctx context.Context) (int, error) {
-	archives, err := Survey(n.Data)
-	copies, _ := os.ReadDir(n.Copies) // most nodes have none
-	for _, dir := range copies {
-		if dir.IsDir() && err == nil {
-			var more []Archive
-			more, err = Survey(filepath.Join(n.Copies, dir.Name()))
-			archives = append(archives, more...)
-		}
-	}
-	if err != nil || len(archives) <= 1+spare {
-		return 0, err
-	}
-	cluster, err := n.ReadMembers(ctx)
-	if err == nil {
-		err = CheckSettled(cluster)
-	}
+	archives, err := n.surveyAll()
 	if err != nil {
 		return 0, err
 	}
-	if !Judge(archives, cluster.Members, func(a Archive) bool { return n.Idle > 0 && time.Since(a.Written) < n.Idle }) {
+	if len(archives) <= 1+spareArchives { // the current archive and the spare ones
+		return 0, nil
+	}
+
+	cluster, err := n.ReadMembers(ctx)
+	if err != nil {
+		return 0, err
+	}
+	if err := CheckSettled(cluster); err != nil {
+		return 0, err
+	}
+	isRecent := func(a Archive) bool { return n.Idle > 0 && time.Since(a.Written) < n.Idle }
+	hasMember := Judge(archives, cluster.Members, isRecent)
+	if !hasMember {
 		return 0, errors.New("no archive on this disk belongs to a running member; nothing was deleted")
 	}
-	ended := slices.DeleteFunc(archives, func(a Archive) bool { return a.Keep != "" })
-	slices.SortFunc(ended, func(a, b Archive) int { return b.Written.Compare(a.Written) })
-	ended = ended[min(spare, len(ended)):]
-	return len(ended), Remove(ended)
+
+	unneeded := slices.DeleteFunc(archives, func(a Archive) bool { return a.Keep != "" })
+	slices.SortFunc(unneeded, func(a, b Archive) int { return b.Written.Compare(a.Written) }) // newest first
+	unneeded = unneeded[min(spareArchives, len(unneeded)):]
+	return len(unneeded), Remove(unneeded)
+}
+
+// surveyAll lists the archives in n.Data, and in the directories below n.Copies.
+func (n Node) surveyAll() ([]Archive, error) {
+	archives, err := Survey(n.Data)
+	if err != nil {
+		return nil, err
+	}
+	copies, _ := os.ReadDir(n.Copies) // on most nodes, the directory does not exist
+	for _, dir := range copies {
+		if !dir.IsDir() {
+			continue
+		}
+		more, err := Survey(filepath.Join(n.Copies, dir.Name()))
+		if err != nil {
+			return nil, err
+		}
+		archives = append(archives, more...)
+	}
+	return archives, nil
 }

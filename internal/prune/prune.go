@@ -1,4 +1,6 @@
-// Package prune decides which archives of ended boots no recovery can need, for 'claviger cluster prune' and for nodes that prune themselves.
+// Package prune finds and deletes the log archives that no recovery can need. Each boot of a node is a new Raft server with its own
+// archive, so the archives of earlier boots accumulate. 'claviger cluster prune' uses this package, and so do nodes that prune their
+// own disks.
 package prune
 
 import (
@@ -14,26 +16,26 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/remote"
 )
 
-// Archive is one archive in a data directory, and why it stays.
+// Archive describes one archive in a data directory.
 type Archive struct {
 	Server  string    `json:"server"`
 	Attempt uint16    `json:"attempt"`
 	Bytes   int64     `json:"bytes"`
-	Written time.Time `json:"written"`        // last, by the host's clock
-	Keep    string    `json:"keep,omitempty"` // why; absent: no recovery can need it
+	Written time.Time `json:"written"`        // time of the last write, by the host's clock
+	Keep    string    `json:"keep,omitempty"` // why the archive must be kept; empty if no recovery can need it
 
 	Name remote.Name `json:"-"`
 	dir  string
 }
 
-// Survey lists the archives below a data directory. Call it before reading the members. An archive gets entries only after its boot's
-// admission is committed, so each running archive of the list then belongs to a member.
+// Survey lists the archives in a data directory. Call it before reading the cluster's members. An archive gets entries only after the
+// admission of its server has been committed. So if a listed archive is still in use, its server is among the members read afterwards.
 func Survey(dir string) (archives []Archive, err error) {
 	data := remote.Directory{Root: dir}
 	names, err := data.List()
 	for _, name := range names {
 		a := Archive{Server: name.Server.String(), Attempt: name.Attempt, Name: name, dir: data.Dir(name)}
-		if err := a.measure(a.dir); err != nil {
+		if err := a.addFileStats(a.dir); err != nil {
 			return nil, err
 		}
 		archives = append(archives, a)
@@ -41,8 +43,9 @@ func Survey(dir string) (archives []Archive, err error) {
 	return archives, err
 }
 
-// measure adds up what is in dir. Files go while their archive is trimmed, which is no fault.
-func (a *Archive) measure(dir string) error {
+// addFileStats sets a.Bytes and a.Written from the files in dir. It ignores files that disappear, which happens when the archive is
+// trimmed.
+func (a *Archive) addFileStats(dir string) error {
 	return filepath.WalkDir(dir, func(_ string, d fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil
@@ -67,8 +70,8 @@ func (a *Archive) measure(dir string) error {
 	})
 }
 
-// CheckSettled succeeds if the epoch goes on, every slot has a voter, and every voter has a slot. A quorum of the running archives
-// then has all that an ended boot has acknowledged.
+// CheckSettled returns nil if the epoch has not ended, every slot has a voter, and every voter has a slot. A quorum of the archives in
+// use then holds every entry that an earlier boot has acknowledged.
 func CheckSettled(c api.Cluster) error {
 	if c.Ended {
 		return api.NewProblem(api.CodeEnded, "the operators have ended this epoch, and the next recovery needs the archives; nothing was deleted")
@@ -85,12 +88,14 @@ func CheckSettled(c api.Cluster) error {
 	return nil
 }
 
-// Judge sets Keep for the archives that must stay. It reports whether any of them belongs to a member. If none does, the directory
-// may be that of another cluster.
+// Judge sets Keep for the archives that belong to a member or are recent. It reports whether any archive belongs to a member. If none
+// does, the directory may belong to another cluster.
 func Judge(archives []Archive, members []api.Member, isRecent func(Archive) bool) (ours bool) {
 	for i, a := range archives {
-		if holder := slices.IndexFunc(members, func(m api.Member) bool { return m.ServerID == api.ID(a.Name.Server) }); holder >= 0 {
-			ours, archives[i].Keep = true, "runs in slot "+members[holder].Slot
+		member := slices.IndexFunc(members, func(m api.Member) bool { return m.ServerID == api.ID(a.Name.Server) })
+		if member >= 0 {
+			ours = true
+			archives[i].Keep = "runs in slot " + members[member].Slot
 		} else if isRecent(a) {
 			archives[i].Keep = "recently modified"
 		}
@@ -98,7 +103,7 @@ func Judge(archives []Archive, members []api.Member, isRecent func(Archive) bool
 	return ours
 }
 
-// Remove deletes the archives that have no reason to stay. It continues after an error.
+// Remove deletes the archives whose Keep is empty. It continues after an error.
 func Remove(archives []Archive) (err error) {
 	for _, a := range archives {
 		if a.Keep == "" {
