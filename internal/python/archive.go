@@ -13,21 +13,24 @@ import (
 )
 
 const (
-	// File is the name of the archive in a release. Archives of other releases can lie beside it, with more before the extension.
+	// File is the name of the interpreter's archive in a software release. Archives of other releases may be in the same folder, with a
+	// suffix before the extension.
 	File = "claviger-python" + extension
-	// Variable names one more folder with archives.
+	// Variable names the environment variable that overrides the folders in which archives are searched.
 	Variable = "CLAVIGER_PYTHON"
-	// MaxArchive leaves room for the largest bundle in the transaction of a deployment.
+	// MaxArchive is the maximum size of an archive, in bytes. It leaves enough space for the largest bundle in the transaction that deploys
+	// both.
 	MaxArchive = 10 << 20
 
 	extension   = ".tar.gz"
 	maxUnpacked = 48 << 20
 )
 
-// ErrMissing says that no folder has the archive.
+// ErrMissing means that none of the folders contains the archive.
 var ErrMissing = errors.New("the Python interpreter is not installed")
 
-// Folders returns where a program looks for archives: $CLAVIGER_PYTHON alone if it is set, or beside the program and in the user's cache.
+// Folders returns the folders in which a program searches for archives. If $CLAVIGER_PYTHON is set, that is the only one. Otherwise they
+// are the program's own folder and the user's cache.
 func Folders(getenv func(string) string) (folders []string) {
 	if dir := getenv(Variable); dir != "" {
 		return []string{dir}
@@ -41,25 +44,26 @@ func Folders(getenv func(string) string) (folders []string) {
 	return folders
 }
 
-// Current returns the archive for new projects.
+// Current returns the archive to use for new projects, which is the first one named File.
 func Current(folders []string) ([]byte, error) {
 	for _, dir := range folders {
-		if archive, err := read(filepath.Join(dir, File)); !errors.Is(err, os.ErrNotExist) {
+		if archive, err := readArchive(filepath.Join(dir, File)); !errors.Is(err, os.ErrNotExist) {
 			return archive, err
 		}
 	}
 	return nil, ErrMissing
 }
 
-// Find returns the archive with this hash. The folders need no trust.
+// Find returns the archive with the given hash. The hash is checked, so the folders need not be trusted.
 func Find(folders []string, hash Hash) ([]byte, error) {
 	for _, dir := range folders {
 		entries, _ := os.ReadDir(dir) // most folders have no archive
 		for _, e := range entries {
-			if !strings.HasPrefix(e.Name(), strings.TrimSuffix(File, extension)) || !strings.HasSuffix(e.Name(), extension) {
+			isArchive := strings.HasPrefix(e.Name(), strings.TrimSuffix(File, extension)) && strings.HasSuffix(e.Name(), extension)
+			if !isArchive {
 				continue
 			}
-			if archive, err := read(filepath.Join(dir, e.Name())); err == nil && HashOf(archive) == hash {
+			if archive, err := readArchive(filepath.Join(dir, e.Name())); err == nil && HashOf(archive) == hash {
 				return archive, nil
 			}
 		}
@@ -67,8 +71,8 @@ func Find(folders []string, hash Hash) ([]byte, error) {
 	return nil, ErrMissing
 }
 
-func read(name string) ([]byte, error) {
-	if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() { // a pipe would block
+func readArchive(name string) ([]byte, error) {
+	if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() { // opening a pipe would block
 		return nil, fmt.Errorf("%s is not a file", name)
 	}
 	f, err := os.Open(name)
@@ -90,25 +94,26 @@ type Interpreter struct {
 	Typings map[string][]byte // the source of package claviger, for editors
 }
 
-// Unpack reads an archive, unless it has another hash.
+// Unpack checks that an archive has the given hash, and extracts it.
 func Unpack(archive []byte, hash Hash) (*Interpreter, error) {
 	if HashOf(archive) != hash {
 		return nil, fmt.Errorf("%w: the archive's hash is not %s", ErrMissing, hash)
 	}
-	in, err := unpack(archive)
+	in, err := extractArchive(archive)
 	if err != nil {
 		return nil, fmt.Errorf("the archive %s is not a Python interpreter: %w", hash, err)
 	}
 	return in, nil
 }
 
-func unpack(archive []byte) (*Interpreter, error) {
+func extractArchive(archive []byte) (*Interpreter, error) {
 	z, err := gzip.NewReader(bytes.NewReader(archive))
 	if err != nil {
 		return nil, err
 	}
 	in := &Interpreter{Library: map[string][]byte{}, Typings: map[string][]byte{}}
-	files, room := tar.NewReader(io.LimitReader(z, maxUnpacked)), int64(maxUnpacked)
+	files := tar.NewReader(io.LimitReader(z, maxUnpacked))
+	remaining := int64(maxUnpacked)
 	for {
 		h, err := files.Next()
 		if err == io.EOF && in.Module != nil {
@@ -117,7 +122,8 @@ func unpack(archive []byte) (*Interpreter, error) {
 		if err != nil {
 			return nil, err
 		}
-		if room -= h.Size; h.Size < 0 || room < 0 || !filepath.IsLocal(h.Name) {
+		remaining -= h.Size
+		if h.Size < 0 || remaining < 0 || !filepath.IsLocal(h.Name) {
 			return nil, fmt.Errorf("%.80q is too large, or is not a valid path", h.Name)
 		}
 		content := make([]byte, h.Size)

@@ -1,5 +1,5 @@
-// Package python has the two formats of functions in Python: the bundle of a project, and the archive of the interpreter, which
-// deploy/python/build makes. A bundle names the archive by its hash, so the code hash covers both.
+// Package python defines the two file formats for functions written in Python: the bundle of a project, and the archive of the
+// interpreter, which deploy/python/build creates. A bundle names the archive by its hash, so the code hash covers both.
 package python
 
 import (
@@ -18,7 +18,8 @@ import (
 	"github.com/claviger/claviger/internal/strictjson"
 )
 
-// header begins a bundle, and JSON follows. The whole is also JavaScript, which tells the owner why an older host does not load it.
+// header is the beginning of every bundle, and JSON follows it. That makes a bundle valid JavaScript too. So an older function host, which
+// runs it as JavaScript, tells the project's owner why it cannot load it.
 const header = `throw new Error("This function host is too old for Python. Ask its operator to update it.");` + "\nclaviger_python_v1 = "
 
 // Hash is the SHA-256 of an interpreter's archive.
@@ -29,7 +30,7 @@ func HashOf(archive []byte) Hash { return sha256.Sum256(archive) }
 
 func (h Hash) String() string { return hex.EncodeToString(h[:]) }
 
-// ParseHash reads 64 hex digits.
+// ParseHash parses a hash from 64 hex digits.
 func ParseHash(text string) (Hash, error) {
 	raw, err := hex.DecodeString(text)
 	if err != nil || len(raw) != len(Hash{}) {
@@ -42,52 +43,58 @@ func ParseHash(text string) (Hash, error) {
 type Bundle struct {
 	Interpreter Hash
 	Entry       string            // the file whose functions can be called
-	Files       map[string][]byte // by their paths below the project's folder, with slashes
+	Files       map[string][]byte // by their slash-separated paths, relative to the project's folder
 }
 
-type document struct {
-	Interpreter string `json:"interpreter"`
-	Entry       string `json:"entry"`
-	Files       []file `json:"files"` // in the order of their paths
+// bundleJSON is the JSON part of an encoded Bundle.
+type bundleJSON struct {
+	Interpreter string     `json:"interpreter"`
+	Entry       string     `json:"entry"`
+	Files       []fileJSON `json:"files"` // sorted by path
 }
 
-type file struct {
+type fileJSON struct {
 	Path   string `json:"path"`
 	Text   string `json:"text,omitempty"`
 	Binary []byte `json:"binary,omitempty"`
 }
 
-// IsBundle reports whether code is meant to be a Bundle.
+// IsBundle reports whether code begins with the header of a Bundle.
 func IsBundle(code []byte) bool { return bytes.HasPrefix(code, []byte(header)) }
 
-// Encode returns the code that is deployed.
+// Encode returns the bundle in the form that is deployed.
 func (b *Bundle) Encode() []byte {
-	d := document{Interpreter: b.Interpreter.String(), Entry: b.Entry}
+	d := bundleJSON{Interpreter: b.Interpreter.String(), Entry: b.Entry}
 	for _, name := range slices.Sorted(maps.Keys(b.Files)) {
 		if content := b.Files[name]; utf8.Valid(content) && bytes.IndexByte(content, 0) < 0 {
-			d.Files = append(d.Files, file{Path: name, Text: string(content)})
+			d.Files = append(d.Files, fileJSON{Path: name, Text: string(content)})
 		} else {
-			d.Files = append(d.Files, file{Path: name, Binary: content})
+			d.Files = append(d.Files, fileJSON{Path: name, Binary: content})
 		}
 	}
 	out := bytes.NewBufferString(header)
 	e := json.NewEncoder(out)
 	e.SetEscapeHTML(false)
 	e.SetIndent("", " ")
-	_ = e.Encode(d) // texts and bytes always have a form in JSON
+	_ = e.Encode(d) // cannot fail for strings and byte slices
 	return out.Bytes()
 }
 
-// MaxBundle is the most bytes of a bundle. A project has them without asking, because packages are not minified.
+// MaxBundle is the maximum size of a bundle, in bytes. It is also the default limit for a Python project, because Python packages are not
+// minified.
 const MaxBundle = 3 << 20
 
-const maxFiles, maxPath = 10_000, 512
+const (
+	maxFiles     = 10_000
+	maxPath      = 512 // bytes
+	maxJSONDepth = 3
+)
 
-// ParseBundle reads code whose size the caller has bounded.
+// ParseBundle decodes a bundle. The caller must have limited the size of code.
 func ParseBundle(code []byte) (*Bundle, error) {
 	raw, ok := bytes.CutPrefix(code, []byte(header))
-	var d document
-	if !ok || strictjson.Decode(raw, 3, &d) != nil {
+	var d bundleJSON
+	if !ok || strictjson.Decode(raw, maxJSONDepth, &d) != nil {
 		return nil, errors.New("the code is not a Python bundle from 'claviger fn build'")
 	}
 	if len(d.Files) > maxFiles {
@@ -97,7 +104,9 @@ func ParseBundle(code []byte) (*Bundle, error) {
 	if err != nil {
 		return nil, err
 	}
-	b, last := &Bundle{hash, d.Entry, make(map[string][]byte, len(d.Files))}, ""
+
+	b := &Bundle{Interpreter: hash, Entry: d.Entry, Files: make(map[string][]byte, len(d.Files))}
+	last := "" // the previous path
 	for _, f := range d.Files {
 		if !fs.ValidPath(f.Path) || f.Path == "." || len(f.Path) > maxPath || strings.ContainsRune(f.Path, 0) {
 			return nil, fmt.Errorf("the bundle has a file with the invalid path %.80q", f.Path)
@@ -105,7 +114,8 @@ func ParseBundle(code []byte) (*Bundle, error) {
 		if f.Path <= last || (f.Text != "" && f.Binary != nil) {
 			return nil, fmt.Errorf("the bundle has %.80q twice, or out of order", f.Path)
 		}
-		b.Files[f.Path], last = append(f.Binary, f.Text...), f.Path
+		b.Files[f.Path] = append(f.Binary, f.Text...) // at most one of them is not empty
+		last = f.Path
 	}
 	if _, ok := b.Files[b.Entry]; !ok || !strings.HasSuffix(b.Entry, ".py") {
 		return nil, fmt.Errorf("the entry %.80q is not among the bundle's Python files", b.Entry)
