@@ -1,6 +1,7 @@
-// Package download gives commands a Python interpreter, and fetches it if this machine lacks it. Daemons do not link this package.
+// Package download provides commands with a Python interpreter, and downloads it if it is not installed. Daemons do not link this
+// package.
 //
-// An interpreter is known by its hash, so neither the server nor the network needs trust.
+// An interpreter is identified by its hash, so neither the server nor the network has to be trusted.
 package download
 
 import (
@@ -22,53 +23,55 @@ import (
 )
 
 const (
-	// MirrorVariable names the URL of a folder with interpreters, or is "off".
+	// MirrorVariable names the environment variable that holds the URL of a folder with interpreters, or "off" to disable downloads.
 	MirrorVariable = "CLAVIGER_PYTHON_MIRROR"
 
-	// .github/workflows/python.yml gives each pinned interpreter a tag of its own. So the address does not depend on a release.
-	releases = "https://github.com/claviger/claviger/releases/download/python-"
+	// releaseURLPrefix is followed by the beginning of the interpreter's hash. .github/workflows/python.yml publishes each pinned
+	// interpreter under its own tag, so the URL does not depend on a software release.
+	releaseURLPrefix = "https://github.com/claviger/claviger/releases/download/python-"
 
-	longestSilence  = 30 * time.Second
-	longestDownload = 15 * time.Minute
+	idleTimeout     = 30 * time.Second
+	downloadTimeout = 15 * time.Minute
 )
 
-// Store has the interpreters of a user.
+// Store finds, downloads and caches the interpreters of one user.
 type Store struct {
-	Folders []string // with interpreters
+	Folders []string // the folders that are searched for interpreters
 
-	cache    string // the folder for downloads; empty if the user has none
-	uncached []byte // the last download, if the cache did not take it
-	mirror   string
-	refusal  string // why nothing is downloaded
-	silence  time.Duration
-	notice   func(string)
+	cache          string // the folder for downloads; empty if the user has none
+	uncached       []byte // the last download, if it could not be written to the cache
+	mirror         string
+	disabledReason string // why downloads are disabled; empty if they are enabled
+	idleTimeout    time.Duration
+	notice         func(string)
 }
 
-// Open returns the store that the environment names. It calls notice before a download.
+// Open returns a Store that is configured by the environment. The Store calls notice with messages for the user, such as before a download.
 func Open(getenv func(string) string, notice func(string)) *Store {
-	s := &Store{Folders: python.Folders(getenv), mirror: getenv(MirrorVariable), silence: longestSilence, notice: notice}
+	s := &Store{Folders: python.Folders(getenv), mirror: getenv(MirrorVariable), idleTimeout: idleTimeout, notice: notice}
 	if cache, err := os.UserCacheDir(); err == nil {
 		s.cache = filepath.Join(cache, "claviger")
 	}
 	switch {
 	case getenv(python.Variable) != "":
-		s.refusal = "$" + python.Variable + " is set"
+		s.disabledReason = "$" + python.Variable + " is set"
 	case s.mirror == "off":
-		s.refusal = "$" + MirrorVariable + " is off"
+		s.disabledReason = "$" + MirrorVariable + " is off"
 	case s.mirror == "" && !buildinfo.IsPublishedSource(): // a checkout may pin an interpreter that was never uploaded
-		s.refusal = "this program was built in a checkout, and $" + MirrorVariable + " is not set"
+		s.disabledReason = "this program was built in a checkout, and $" + MirrorVariable + " is not set"
 	}
 	return s
 }
 
-// Current returns the hash for new projects: that of the installed interpreter, or else the pinned one. It downloads nothing.
+// Current returns the hash of the interpreter for new projects. That is the installed interpreter, or else the pinned one. Current
+// downloads nothing.
 func (s *Store) Current() (python.Hash, error) {
 	archive, err := python.Current(s.Folders)
 	if !errors.Is(err, python.ErrMissing) {
 		return python.HashOf(archive), err
 	}
-	if _, err := python.Find(s.Folders, Pinned()); err != nil && s.refusal != "" {
-		return python.Hash{}, s.missing(Pinned(), s.refused())
+	if _, err := python.Find(s.Folders, Pinned()); err != nil && s.disabledReason != "" {
+		return python.Hash{}, s.missingError(Pinned(), s.disabledError())
 	}
 	return Pinned(), nil
 }
@@ -81,23 +84,24 @@ func (s *Store) Get(ctx context.Context, hash python.Hash) ([]byte, error) {
 	if s.uncached != nil && python.HashOf(s.uncached) == hash {
 		return s.uncached, nil
 	}
-	if s.refusal != "" {
-		return nil, s.missing(hash, s.refused())
+	if s.disabledReason != "" {
+		return nil, s.missingError(hash, s.disabledError())
 	}
-	s.notice("downloading the Python interpreter from " + s.shownAddress(hash))
-	archive, err := s.fetch(ctx, hash)
+	s.notice("downloading the Python interpreter from " + s.redactedURL(hash))
+	archive, err := s.fetchArchive(ctx, hash)
 	if err != nil {
-		return nil, s.missing(hash, fmt.Errorf("its download failed: %w", err))
+		return nil, s.missingError(hash, fmt.Errorf("its download failed: %w", err))
 	}
-	if err := s.keep(hash, archive); err != nil {
+	if err := s.writeCache(hash, archive); err != nil {
 		s.uncached = archive
 		s.notice(fmt.Sprintf("the interpreter cannot be cached, so each command downloads it again: %v; set $XDG_CACHE_HOME to a writable folder", err))
 	}
 	return archive, nil
 }
 
-// keep writes an archive into the cache. Two commands may do this at once. They write the same bytes, and readers never see a part.
-func (s *Store) keep(hash python.Hash, archive []byte) error {
+// writeCache writes an archive into the cache. Two commands may do this concurrently, because they write the same bytes and the file is
+// replaced atomically.
+func (s *Store) writeCache(hash python.Hash, archive []byte) error {
 	if s.cache == "" {
 		return errors.New("this user has no home folder")
 	}
@@ -107,49 +111,58 @@ func (s *Store) keep(hash python.Hash, archive []byte) error {
 	return durable.Replace(filepath.Join(s.cache, fileName(hash)), archive, 0o644)
 }
 
-func (s *Store) refused() error { return errors.New("it is not downloaded, because " + s.refusal) }
+func (s *Store) disabledError() error {
+	return errors.New("it is not downloaded, because " + s.disabledReason)
+}
 
-func (s *Store) missing(hash python.Hash, cause error) error {
+// missingError returns python.ErrMissing with its cause, and with instructions for installing the interpreter by hand.
+func (s *Store) missingError(hash python.Hash, cause error) error {
 	return fmt.Errorf("%w, and %w\nGet %s on any machine, and put it next to claviger or into the folder $%s. Alternatively, "+
 		"set $%s to a mirror, or run deploy/python/build in a clone of the source",
-		python.ErrMissing, cause, s.shownAddress(hash), python.Variable, MirrorVariable)
+		python.ErrMissing, cause, s.redactedURL(hash), python.Variable, MirrorVariable)
 }
 
 func fileName(hash python.Hash) string { return fmt.Sprintf("claviger-python-%.12s.tar.gz", hash) }
 
-func (s *Store) address(hash python.Hash) string {
+func (s *Store) downloadURL(hash python.Hash) string {
 	folder := s.mirror
 	if folder == "" || folder == "off" {
-		folder = releases + hash.String()[:12]
+		folder = releaseURLPrefix + hash.String()[:12]
 	}
 	return gateway.Join(folder, "/"+fileName(hash))
 }
 
-// shownAddress hides the credentials of a mirror.
-func (s *Store) shownAddress(hash python.Hash) string { return redact.URL(s.address(hash)) }
+// redactedURL returns the download URL without the credentials of a mirror.
+func (s *Store) redactedURL(hash python.Hash) string { return redact.URL(s.downloadURL(hash)) }
 
-func (s *Store) fetch(ctx context.Context, hash python.Hash) ([]byte, error) {
+// fetchArchive downloads the archive with the given hash, and checks the hash.
+func (s *Store) fetchArchive(ctx context.Context, hash python.Hash) ([]byte, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	silent := time.AfterFunc(s.silence, func() { cancel(fmt.Errorf("the server sent nothing for %s", s.silence)) })
-	defer silent.Stop()
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, s.address(hash), nil)
+	idleTimer := time.AfterFunc(s.idleTimeout, func() { cancel(fmt.Errorf("the server sent nothing for %s", s.idleTimeout)) })
+	defer idleTimer.Stop()
+
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, s.downloadURL(hash), nil)
 	if err != nil || (request.URL.Scheme != "http" && request.URL.Scheme != "https") {
 		return nil, fmt.Errorf("$%s is neither off nor a URL with http:// or https://", MirrorVariable)
 	}
-	if _, err := redact.Parse(s.address(hash)); err != nil {
+	if _, err := redact.Parse(s.downloadURL(hash)); err != nil {
 		return nil, fmt.Errorf("$%s: %w", MirrorVariable, err)
 	}
 	request.Header.Set("Accept-Encoding", "identity") // otherwise Go unpacks a file that a server labels as gzip
-	response, err := gateway.Do(&http.Client{Timeout: longestDownload}, request)
+
+	response, err := gateway.Do(&http.Client{Timeout: downloadTimeout}, request)
 	if err != nil {
-		return nil, cmp.Or(context.Cause(ctx), errors.Unwrap(err), err) // the outer error repeats the address
+		return nil, cmp.Or(context.Cause(ctx), errors.Unwrap(err), err) // unwrapped, because the outer error repeats the URL
 	}
 	defer response.Body.Close()
 	if response.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("the server returned %d %s%s", response.StatusCode, http.StatusText(response.StatusCode), gateway.ProxyNote(nil, request))
+		return nil, fmt.Errorf("the server returned %d %s%s",
+			response.StatusCode, http.StatusText(response.StatusCode), gateway.ProxyNote(nil, request))
 	}
-	archive, err := io.ReadAll(io.TeeReader(io.LimitReader(response.Body, python.MaxArchive+1), timerReset{silent, s.silence}))
+
+	body := io.LimitReader(response.Body, python.MaxArchive+1)
+	archive, err := io.ReadAll(io.TeeReader(body, timerReset{idleTimer, s.idleTimeout}))
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("it was truncated after %d bytes: %w", len(archive), cmp.Or(context.Cause(ctx), err))
@@ -161,7 +174,7 @@ func (s *Store) fetch(ctx context.Context, hash python.Hash) ([]byte, error) {
 	return archive, nil
 }
 
-// timerReset starts a timer again at each write.
+// timerReset is a writer that discards its input, and restarts a timer at each write.
 type timerReset struct {
 	timer *time.Timer
 	after time.Duration

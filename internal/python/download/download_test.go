@@ -100,7 +100,7 @@ func TestBadDownloadsAreRefused(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := mirroredBy(t, c.serve)
 			if strings.HasPrefix(name, "silent") {
-				s.silence = 100 * time.Millisecond
+				s.idleTimeout = 100 * time.Millisecond
 			}
 			got, err := s.Get(t.Context(), hash)
 			if got != nil || !errors.Is(err, python.ErrMissing) {
@@ -180,7 +180,7 @@ func TestMirrorWithASignedQuery(t *testing.T) {
 
 // The test calls only Current, which has no code for the network. So it asks no server, even if a guard is broken.
 func TestWhenNothingIsDownloaded(t *testing.T) {
-	published := releases + Pinned().String()[:12] + "/" + fileName(Pinned())
+	published := releaseURLPrefix + Pinned().String()[:12] + "/" + fileName(Pinned())
 	for want, env := range map[string]map[string]string{
 		"built in a checkout":       nil,
 		MirrorVariable + " is off":  {MirrorVariable: "off"},

@@ -6,13 +6,13 @@ import (
 	"github.com/claviger/claviger/internal/python"
 )
 
-// pin has the sums of the interpreter, and of the files that it was built from. deploy/pin-python writes it.
+// pin holds the checksums of the interpreter, and of the files that it was built from. deploy/pin-python writes it.
 //
 //go:embed pin.txt
 var pin string
 
-// Pinned returns the hash of the interpreter that belongs to this source.
+// Pinned returns the hash of the interpreter that this version of the source is meant to use.
 func Pinned() python.Hash {
-	hash, _ := python.ParseHash(pin[:64]) // a test reads it
+	hash, _ := python.ParseHash(pin[:64]) // a test checks that this succeeds
 	return hash
 }
