@@ -60,7 +60,7 @@ func TestLargeFilesAreNamedAndNotRead(t *testing.T) {
 	runtime.ReadMemStats(&before)
 	_, _, err := Sources(dir)
 	runtime.ReadMemStats(&after)
-	if err == nil || !strings.Contains(err.Error(), "assets/model.bin 60000 KB, packages/p 3000 KB, main.py 1 KB") || after.TotalAlloc-before.TotalAlloc > most {
+	if err == nil || !strings.Contains(err.Error(), "assets/model.bin 60000 KB, packages/p 3000 KB, main.py 1 KB") || after.TotalAlloc-before.TotalAlloc > maxReadBytes {
 		t.Errorf("got %v, after %d bytes", err, after.TotalAlloc-before.TotalAlloc)
 	}
 }
