@@ -15,37 +15,57 @@ import (
 	"github.com/claviger/claviger/internal/logqueue"
 )
 
-// Admin returns the handler of the operator's plain listener: GET /healthz answers 200 while the process serves at all,
-// GET /readyz answers 200 when ready returns nil and 503 with its text on one line otherwise, GET /metrics exports gatherer and the same
-// answer. An error of ready that is a [Lack] names the part. The host reads all of it: nothing secret may be in ready's errors or in a metric.
-// Browsers get the metrics only by an IP address or a private name, because of DNS rebinding.
+// Admin returns the handler for the operator's plain HTTP listener. It serves three paths:
+//
+//   - GET /healthz returns 200 as long as the process serves requests at all.
+//   - GET /readyz returns 200 if ready returns nil. Otherwise it returns 503, with the error's text on one line. If the error is a
+//     [Lack], it names the missing component.
+//   - GET /metrics exports gatherer, and the result of ready.
+//
+// The host can read all of this, so neither the errors of ready nor any metric may contain a secret. To prevent DNS rebinding,
+// browsers can fetch the metrics only through an IP address or a private host name.
 func Admin(ready func(context.Context) error, gatherer prometheus.Gatherer, log *slog.Logger) http.Handler {
-	state, own := &probe{ready: ready, log: log}, prometheus.NewRegistry()
+	state := &probe{ready: ready, log: log}
+	own := prometheus.NewRegistry()
 	own.MustRegister(state)
-	for reason, count := range map[string]*atomic.Uint64{"overflow": &logqueue.Overflowed, "repeated": &logqueue.Suppressed} {
-		own.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "claviger_log_lines_dropped_total", ConstLabels: prometheus.Labels{"reason": reason},
-			Help: "Log lines that were dropped, because their reader was too slow or the message was repeated."}, func() float64 { return float64(count.Load()) }))
-	}
+	own.MustRegister(droppedLogLinesMetric("overflow", &logqueue.Overflowed))
+	own.MustRegister(droppedLogLinesMetric("repeated", &logqueue.Suppressed))
+	metrics := promhttp.HandlerFor(prometheus.Gatherers{gatherer, own}, promhttp.HandlerOpts{
+		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn),
+	})
+
 	r := mux.NewRouter().SkipClean(true)
 	r.HandleFunc("/healthz", func(w http.ResponseWriter, _ *http.Request) {
-		httpserver.Write(w, http.StatusOK, "text/plain; charset=utf-8", []byte("ok\n"))
-	}).Methods(reads()...)
+		writeText(w, http.StatusOK, "ok\n")
+	}).Methods(readMethods()...)
 	r.HandleFunc("/readyz", func(w http.ResponseWriter, r *http.Request) {
-		if text, _ := state.missing(r.Context()); text != "" {
-			httpserver.Write(w, http.StatusServiceUnavailable, "text/plain; charset=utf-8", []byte(text+"\n"))
+		if text, _ := state.checkReady(r.Context()); text != "" {
+			writeText(w, http.StatusServiceUnavailable, text+"\n")
 			return
 		}
-		httpserver.Write(w, http.StatusOK, "text/plain; charset=utf-8", []byte("ready\n"))
-	}).Methods(reads()...)
-	r.Handle("/metrics", httpserver.InTurns(promhttp.HandlerFor(prometheus.Gatherers{gatherer, own}, promhttp.HandlerOpts{
-		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn),
-	}))).Methods(reads()...)
+		writeText(w, http.StatusOK, "ready\n")
+	}).Methods(readMethods()...)
+	r.Handle("/metrics", httpserver.InTurns(metrics)).Methods(readMethods()...)
 	r.MethodNotAllowedHandler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Allow", strings.Join(reads(), ", "))
-		httpserver.Write(w, http.StatusMethodNotAllowed, "text/plain; charset=utf-8", []byte("this endpoint is read-only: use GET or HEAD\n"))
+		w.Header().Set("Allow", strings.Join(readMethods(), ", "))
+		writeText(w, http.StatusMethodNotAllowed, "this endpoint is read-only: use GET or HEAD\n")
 	})
 	return httpserver.RefuseRebinding(r, "/healthz", "/readyz")
 }
 
-// reads returns a new list for each route, because the router writes to it.
-func reads() []string { return []string{http.MethodGet, http.MethodHead} }
+// droppedLogLinesMetric exports count as the number of log lines that were dropped for the given reason.
+func droppedLogLinesMetric(reason string, count *atomic.Uint64) prometheus.Collector {
+	opts := prometheus.CounterOpts{
+		Name:        "claviger_log_lines_dropped_total",
+		ConstLabels: prometheus.Labels{"reason": reason},
+		Help:        "Log lines that were dropped, because their reader was too slow or the message was repeated.",
+	}
+	return prometheus.NewCounterFunc(opts, func() float64 { return float64(count.Load()) })
+}
+
+func writeText(w http.ResponseWriter, status int, text string) {
+	httpserver.Write(w, status, "text/plain; charset=utf-8", []byte(text))
+}
+
+// readMethods returns the read-only HTTP methods. Each route needs its own slice, because the router modifies it.
+func readMethods() []string { return []string{http.MethodGet, http.MethodHead} }

@@ -6,8 +6,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// ClockMetric exports a daemon's clock, which an alert compares with the time of the scrape.
+// ClockMetric exports a daemon's clock, so that an alert can compare it with the time of the scrape.
 func ClockMetric(now func() time.Time) prometheus.Collector {
-	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "claviger_clock_timestamp_seconds", Help: "Current time of this process's clock, in Unix seconds."},
-		func() float64 { return float64(now().UnixMilli()) / 1000 })
+	opts := prometheus.GaugeOpts{
+		Name: "claviger_clock_timestamp_seconds",
+		Help: "Current time of this process's clock, in Unix seconds.",
+	}
+	return prometheus.NewGaugeFunc(opts, func() float64 { return float64(now().UnixMilli()) / 1000 })
 }

@@ -1,4 +1,5 @@
-// Package readiness says whether a process is ready and what it lacks, on the operator's plain listener.
+// Package readiness reports whether a process is ready, and if not, which component it is waiting for. It serves this on the operator's
+// plain HTTP listener.
 package readiness
 
 import (
@@ -15,25 +16,28 @@ import (
 	"github.com/claviger/claviger/internal/buildinfo"
 )
 
-// parts are all that a [Lack] may name.
-var parts = []string{PartCluster, PartQuorum, PartDatabase, PartEvidence, PartCollateral, PartDisk, PartBuild, PartAdmission, PartOperators, partOther}
+// allParts lists every component that the metric claviger_missing has a label for.
+var allParts = []string{
+	PartCluster, PartQuorum, PartDatabase, PartEvidence, PartCollateral, PartDisk, PartBuild, PartAdmission, PartOperators, partOther,
+}
 
-const partOther = "other" // see the text
+// partOther stands for a readiness error that names no component. Only its text explains it.
+const partOther = "other"
 
-// The parts without which a process is not ready, as a [Lack] names them.
+// The components that can keep a process from being ready. They are the values of [Lack.Part].
 const (
-	PartCluster    = "cluster"    // no member of it answers
-	PartQuorum     = "quorum"     // members answer, and too few to decide
-	PartDatabase   = "database"   // that keeps the stores
-	PartEvidence   = "evidence"   // of this process: the quote service is away, or the cluster refuses what it says
-	PartCollateral = "collateral" // for that evidence
+	PartCluster    = "cluster"    // no member of the cluster responds
+	PartQuorum     = "quorum"     // some members respond, but fewer than a quorum
+	PartDatabase   = "database"   // the database that holds the stores is unavailable
+	PartEvidence   = "evidence"   // the quote service is unavailable, or the cluster refuses this process's evidence
+	PartCollateral = "collateral" // the collateral for that evidence is unavailable
 	PartDisk       = "disk"
-	PartBuild      = "build"     // a newer one
-	PartAdmission  = "admission" // to the cluster, which answers
-	PartOperators  = "operators" // who must decide something first
+	PartBuild      = "build"     // a newer build is required
+	PartAdmission  = "admission" // the cluster responds, but has not admitted this process
+	PartOperators  = "operators" // the operators must make a decision first
 )
 
-// Lack is a readiness error that knows what is missing.
+// Lack is a readiness failure that names the missing component.
 type Lack struct {
 	Part string // one of the constants above
 	Err  error
@@ -41,7 +45,7 @@ type Lack struct {
 
 const notReady = "not ready: "
 
-// Error is one sentence that begins with the part.
+// Error returns "not ready: ", the component, and the text of Err.
 func (l *Lack) Error() string {
 	return notReady + l.Part + ": " + strings.TrimPrefix(l.Err.Error(), notReady)
 }
@@ -49,7 +53,7 @@ func (l *Lack) Error() string {
 // Unwrap returns Err.
 func (l *Lack) Unwrap() error { return l.Err }
 
-// PartOf returns the part that a [Lack] in err names, or "".
+// PartOf returns the component that a [Lack] in err names, or "" if there is none.
 func PartOf(err error) string {
 	if l, ok := errors.AsType[*Lack](err); ok {
 		return l.Part
@@ -57,42 +61,48 @@ func PartOf(err error) string {
 	return ""
 }
 
-// probe shows whether a process is ready: to probes, as metrics, and in the log when a probe finds a change.
+// probe evaluates readiness for /readyz and for the metrics. It logs each change that it observes.
 type probe struct {
 	ready func(context.Context) error
 	log   *slog.Logger
 
-	mu   sync.Mutex
-	last string // what was missing; guarded by mu
+	mu       sync.Mutex
+	lastPart string // the component that was missing at the last check; guarded by mu
 }
 
 // readyTimeout bounds one readiness probe.
 const readyTimeout = 2 * time.Second
 
-// missing returns what is missing on one line, and its part. Both are empty while the process is ready.
-func (r *probe) missing(ctx context.Context) (text, part string) {
+// checkReady returns the readiness error as one line of text, and the missing component. Both are empty if the process is ready.
+func (r *probe) checkReady(ctx context.Context) (text, part string) {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	if err := r.ready(ctx); err != nil {
-		text, part = strings.Join(strings.Fields(err.Error()), " "), cmp.Or(PartOf(err), partOther)
+		text = strings.Join(strings.Fields(err.Error()), " ")
+		part = cmp.Or(PartOf(err), partOther)
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
-	case part == r.last:
+	case part == r.lastPart:
+		// Nothing has changed.
 	case part == "":
 		r.log.Info("ready again")
 	default:
 		r.log.Warn("not ready", "missing", part, "reason", text)
 	}
-	r.last = part
+	r.lastPart = part
 	return text, part
 }
 
 var (
-	readyDesc   = prometheus.NewDesc("claviger_ready", "1 if /readyz reports this process as ready, otherwise 0.", nil, nil)
-	missingDesc = prometheus.NewDesc("claviger_missing", "1 for the component that keeps this process from being ready, 0 for the others.", []string{"part"}, nil)
-	buildDesc   = prometheus.NewDesc("claviger_build_info", "Always 1. The labels give the software release and source revision of this binary.", []string{"release", "revision"}, nil)
+	readyDesc = prometheus.NewDesc("claviger_ready",
+		"1 if /readyz reports this process as ready, otherwise 0.", nil, nil)
+	missingDesc = prometheus.NewDesc("claviger_missing",
+		"1 for the component that keeps this process from being ready, 0 for the others.", []string{"part"}, nil)
+	buildDesc = prometheus.NewDesc("claviger_build_info",
+		"Always 1. The labels give the software release and source revision of this binary.", []string{"release", "revision"}, nil)
 )
 
 // Describe implements prometheus.Collector.
@@ -104,7 +114,7 @@ func (r *probe) Describe(out chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (r *probe) Collect(out chan<- prometheus.Metric) {
-	_, missing := r.missing(context.Background())
+	_, missing := r.checkReady(context.Background())
 	gauge := func(d *prometheus.Desc, yes bool, labels ...string) {
 		v := 0.0
 		if yes {
@@ -113,7 +123,7 @@ func (r *probe) Collect(out chan<- prometheus.Metric) {
 		out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
 	gauge(readyDesc, missing == "")
-	for _, part := range parts {
+	for _, part := range allParts {
 		gauge(missingDesc, part == missing, part)
 	}
 	gauge(buildDesc, true, buildinfo.Release, buildinfo.Read().Revision)
