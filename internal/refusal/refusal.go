@@ -1,5 +1,6 @@
-// Package refusal says what a node's refusal proves about an enclave. The host of a node sets its clock, and so can cause some refusals.
-// Nodes, clients, apps and the agent all decide by this package.
+// Package refusal classifies a node's refusal of an enclave by how much it proves. That matters because a node's host controls the
+// node's clock, and can therefore cause some refusals of a valid enclave. Nodes, clients, apps and the guest agent all use this
+// classification.
 package refusal
 
 import (
@@ -14,25 +15,27 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Kind is the weight of a refusal. A later kind says more against the enclave.
+// Kind is the class of a refusal. A higher value is stronger evidence against the enclave.
 type Kind int
 
 const (
-	// Other is every error that is not about the evidence.
+	// Other is any error that does not concern the evidence.
 	Other Kind = iota
-	// Unproved is evidence that the node could not accept, for example because collateral is too old, or a statement that has
-	// expired by the node's clock. It counts as an outage.
+	// Unproved means that the node could not verify the evidence, for example because its collateral is too old, or that a statement has
+	// expired by the node's clock. It is treated as an outage.
 	Unproved
-	// OldPlatform is a machine whose firmware the policy does not accept. AMD's bulletins count from a day on, so a clock can cause it.
+	// OldPlatform means that the policy does not accept the machine's firmware. AMD's security bulletins apply from a certain date, so a
+	// wrong clock can cause this refusal.
 	OldPlatform
-	// ShutOut is a build that is denied, or a machine that is revoked. No clock causes it.
+	// ShutOut means that the build is denied or the machine is revoked. A wrong clock cannot cause this refusal.
 	ShutOut
 )
 
-// OneHostCanCause reports whether a client must hear the refusal from a majority.
+// OneHostCanCause reports whether a single node's host can cause the refusal. A client then believes it only if a quorum of nodes agrees.
 func (k Kind) OneHostCanCause() bool { return k == Unproved || k == OldPlatform }
 
-// IsVerdict reports whether an enclave must give up after the refusal, if kds/client has returned it.
+// IsVerdict reports whether the refusal is final, so that the enclave must give up. This holds only for an error that kds/client has
+// returned.
 func (k Kind) IsVerdict() bool { return k >= OldPlatform }
 
 // KindOf returns the kind of the *api.Problem in err.
@@ -45,50 +48,57 @@ func KindOf(err error) Kind {
 		return kindOfDenial(p.Failures)
 	case p.Code == api.CodeEvidenceRefused && namesRevocation(p.Detail):
 		return ShutOut
-	case p.Code == api.CodeEvidenceRefused, p.Code == codeStaleQuote, p.Code == api.CodeStatement && strings.Contains(p.Detail, expiredStatement):
+	case p.Code == api.CodeEvidenceRefused, p.Code == codeStaleQuote:
+		return Unproved
+	case p.Code == api.CodeStatement && strings.Contains(p.Detail, expiredStatement):
 		return Unproved
 	}
 	return Other
 }
 
-// codeStaleQuote is ratls.CodeStale. A handshake is refused with it if the node's clock and the date of the quote differ.
+// codeStaleQuote equals ratls.CodeStale. A node refuses a handshake with it if the quote's date is too far from the node's clock.
 const codeStaleQuote api.Code = "evidence_stale"
 
-// expiredStatement is a part of state.ErrExpired in every release. A wrong match only makes the client ask more nodes.
+// expiredStatement is part of the text of state.ErrExpired in every software release. A false match is harmless, because it only makes the
+// client ask more nodes.
 const expiredStatement = "state: the statement has expired"
 
-// kindOfDenial goes by the alternative of the policy that the enclave is nearest to. A constraint has one alternative.
+// kindOfDenial classifies a policy's denial by the alternative that the enclave comes closest to satisfying. Each alternative gets the
+// kind of its severest failure, and the mildest of those kinds is the result. A constraint counts as a single alternative.
 func kindOfDenial(failures []api.Failure) Kind {
 	if len(failures) == 0 {
 		return ShutOut
 	}
-	heaviest := map[string]Kind{}
+	severest := map[string]Kind{}
 	for _, f := range failures {
 		alternative, _, _ := strings.Cut(f.Alternative, ":") // as in "allow 2: C:…"
 		if !strings.HasPrefix(alternative, "allow ") {
 			alternative = ""
 		}
-		heaviest[alternative] = max(heaviest[alternative], kindOfClause(f))
+		severest[alternative] = max(severest[alternative], kindOfClause(f))
 	}
-	return slices.Min(slices.Collect(maps.Values(heaviest)))
+	return slices.Min(slices.Collect(maps.Values(severest)))
 }
 
 func kindOfClause(f api.Failure) Kind {
+	// A SEC clause also refuses debug enclaves, so check that the failure is about the TCB status.
+	isTCBStatus := strings.HasPrefix(f.Clause, "SEC:") && strings.HasPrefix(f.Want, string(attest.StatusUpToDate))
 	switch {
 	case f.Clause == "EXPIRE":
 		return Unproved
-	case f.Clause == "ADVISORY", f.Clause == "EVALUATION", f.Clause == "tcb.accept",
-		strings.HasPrefix(f.Clause, "SEC:") && strings.HasPrefix(f.Want, string(attest.StatusUpToDate)): // SEC also refuses debug enclaves
+	case f.Clause == "ADVISORY", f.Clause == "EVALUATION", f.Clause == "tcb.accept", isTCBStatus:
 		return OldPlatform
 	}
 	return ShutOut
 }
 
-// namesRevocation goes by the text, because a revoked machine has the code and stage of an expired list, and a handshake carries no more.
-// Only the beginning counts, because the rest of an error can quote unverified input.
+// namesRevocation reports whether the detail of a refusal says that the machine is revoked. It has to match the text, because a revoked
+// machine and an expired revocation list have the same code and stage, and a handshake transmits nothing more. It matches only the
+// beginning of the text, because the rest of an error can quote unverified input.
 func namesRevocation(detail string) bool {
 	const stage = "stage " + string(attest.StageRevocation) + ": "
-	cause, found := strings.CutPrefix(strings.TrimPrefix(detail, "evidence refused at "+stage), "attest: "+stage)
+	detail = strings.TrimPrefix(detail, "evidence refused at "+stage)
+	cause, found := strings.CutPrefix(detail, "attest: "+stage)
 	cause = strings.TrimPrefix(cause, "evidence: ")
 	return found && (strings.HasPrefix(cause, pck.ErrRevoked.Error()) || strings.HasPrefix(cause, snp.ErrRevoked.Error()))
 }
