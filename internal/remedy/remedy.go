@@ -1,4 +1,5 @@
-// Package remedy writes what people are told to do: words that they paste into a shell, and the remedy of an error on a line of its own.
+// Package remedy formats instructions for users. It quotes words that they will paste into a shell, and splits an error message into
+// the problem and its remedy, so that the remedy can be printed on its own line.
 package remedy
 
 import (
@@ -16,7 +17,7 @@ func Word(word string) string {
 	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }
 
-// Path is Word for the name of a file. A command does not take the result for a flag.
+// Path is like Word, for a file name. It also keeps a command from mistaking a name that begins with "-" for a flag.
 func Path(name string) string {
 	if strings.HasPrefix(name, "-") && name != "-" {
 		name = "./" + name
@@ -24,27 +25,31 @@ func Path(name string) string {
 	return Word(name)
 }
 
-// verbs begin a remedy.
+// verbs are the words with which a remedy can begin.
 const verbs = `add|ask|begin|bring|build|call|check|choose|compare|continue|copy|correct|create|delete|deploy|end|fetch|fix|get|give|go on|install|keep|leave|let|look|` +
 	`make|mend|mount|move|name|pass|propose|put|remove|rename|renew|repair|repeat|replace|restart|restore|run|save|say|see|send|set|sign|specify|start|stop|take|try|update|use|wait|write`
 
 var (
 	// remedyStart matches the punctuation before a remedy, and its first word.
 	remedyStart = regexp.MustCompile(`^(?:[;:] (?:(?:` + verbs + `) |'?claviger )|; (?:if |to |--[a-z])|\. (?:If |To |(?i:` + verbs + `) ))`)
-	// operation matches a step that Go names in an error, such as "write /tmp/x: no space left" or `name "X" is taken`.
-	operation = regexp.MustCompile(`^\w+ (?:"|tcp |[^ ]+(?: [^ ]+)?: )`)
+	// operationPrefix matches the name of an operation in a Go error, as in "write /tmp/x: no space left" or `name "X" is taken`. Such text
+	// begins with one of the verbs, but is not a remedy.
+	operationPrefix = regexp.MustCompile(`^\w+ (?:"|tcp |[^ ]+(?: [^ ]+)?: )`)
 )
 
-// isLabel reports whether a text ends with a single word before a colon, such as a package or a flag. That is no refusal yet.
+// isLabel reports whether the last colon-separated part of text is a single word, such as the name of a package or a flag. Such a text is
+// only a prefix, and does not state a problem yet.
 func isLabel(text string) bool {
 	before := text[:max(0, strings.LastIndexByte(text, ' '))]
 	return before == "" || strings.HasSuffix(before, ":")
 }
 
-// Split cuts one line of an error into the refusal and its remedy. Errors are written as "what is wrong; what to do", with a verb at the start
-// of the remedy. Text in double quotes or parentheses is not cut. The remedy is empty if the line has none.
+// Split splits one line of an error into the problem and its remedy. Errors are written as "what is wrong; what to do", and the remedy
+// begins with a verb. A colon or a full stop can also separate the two. Split never cuts inside double quotes or parentheses. If the line
+// has no remedy, remedy is empty.
 func Split(line string) (refusal, remedy string) {
-	depth, quoted := 0, false
+	depth := 0 // of parentheses
+	quoted := false
 	for i := 0; i < len(line); i++ {
 		switch c := line[i]; {
 		case quoted && c == '\\':
@@ -52,16 +57,29 @@ func Split(line string) (refusal, remedy string) {
 		case c == '"':
 			quoted = !quoted
 		case quoted:
+			// Skip quoted text.
 		case c == '(':
 			depth++
 		case c == ')':
 			depth = max(0, depth-1)
-		case depth > 0 || (c != ';' && c != ':' && c != '.') || !remedyStart.MatchString(line[i:]):
-		case c == '.':
-			return line[:i+1], line[i+2:]
-		case c == ';' || (!isLabel(line[:i]) && !operation.MatchString(line[i+2:])):
+		case depth == 0 && remedyFollows(line, i):
+			// The separator is followed by a space. A full stop stays with the problem.
+			if c == '.' {
+				return line[:i+1], line[i+2:]
+			}
 			return line[:i], line[i+2:]
 		}
 	}
 	return line, ""
+}
+
+// remedyFollows reports whether line[i] is the punctuation that separates a problem from its remedy.
+func remedyFollows(line string, i int) bool {
+	switch line[i] {
+	case ';', '.':
+		return remedyStart.MatchString(line[i:])
+	case ':': // also separates the parts of a wrapped Go error
+		return remedyStart.MatchString(line[i:]) && !isLabel(line[:i]) && !operationPrefix.MatchString(line[i+2:])
+	}
+	return false
 }
