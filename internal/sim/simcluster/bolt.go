@@ -7,12 +7,12 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/bolt"
 )
 
-// BoltArchive makes a bolt archive below dir. It is here because simulated nodes alone may have one: bbolt maps its file
-// and follows pointers in it, which in a TEE would be the host's.
+// BoltArchive creates a bolt archive below dir. It is in this package because only simulated nodes may use one. bbolt maps its file into
+// memory and follows pointers in it, and in a TEE the host would control that file.
 func BoltArchive(dir string, id raftstore.ServerID) (raftstore.Archive, error) {
 	a, err := bolt.Create(dir, id)
 	if err != nil {
-		return nil, err // not a nil *bolt.Archive in an interface
+		return nil, err // avoids an interface that holds a nil *bolt.Archive
 	}
 	return a, nil
 }

@@ -1,4 +1,4 @@
-// Package simcluster runs simulated key nodes in this process, for the commands that show something and for tests of apps.
+// Package simcluster runs simulated key nodes in this process, for demonstration commands and for the tests of apps.
 package simcluster
 
 import (
@@ -26,68 +26,77 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// Slots are the places of a cluster; each node runs on a machine of its own, called kds-<slot>.
+// Slots are the names of a cluster's slots. The node of each slot runs on its own simulated machine, which is named kds-<slot>.
 var Slots = []string{"a", "b", "c"}
 
-// bootTimeout bounds the start of one node until it is a voter.
+// bootTimeout limits how long a node may take from its start until it is a voter.
 const bootTimeout = time.Minute
 
-// ErrCluster says that the cluster did not do what it must.
+// ErrCluster means that the simulated cluster did not behave as expected.
 var ErrCluster = errors.New("simulated cluster")
 
-// Cluster is some simulated key nodes in this process. It is not safe for concurrent use.
+// Cluster is a group of simulated key nodes in this process. It is not safe for concurrent use.
 type Cluster struct {
 	World *sim.World
 	Pins  node.Pins
 
-	image  sim.Image // of the nodes
-	dir    string
-	log    *slog.Logger
-	nodes  map[string]*Boot
-	places map[string]Place // by slot; they outlive a boot, so that the next one is found
+	image     sim.Image // the image that the nodes run
+	dir       string
+	log       *slog.Logger
+	nodes     map[string]*Boot
+	addresses map[string]Place // by slot; kept across boots, so that a restarted node is found at the same addresses
 
 	archive func(dir string, id raftstore.ServerID) (raftstore.Archive, error)
-	resumes bool // a restart goes on in the same epoch
+	resumes bool // a restart continues the same epoch
 
-	// Operator is the one whose word counts.
+	// Operator is the key of the cluster's only operator.
 	Operator ed25519.PrivateKey
-	share    []byte // the only one of the recovery key
+	share    []byte // the only share of the recovery key
 }
 
 // Boot is one run of one node.
 type Boot struct {
 	*node.Node
 	Ended chan struct{} // closed when Run has returned
-	Err   error         // the result of Run, from then until Kill
+	Err   error         // the result of Run; valid once Ended is closed, and cleared by Kill
 
 	cancel context.CancelFunc
 }
 
-// New returns a cluster without nodes. Archives go below dir.
+// New returns a cluster without nodes. Archives are stored below dir.
 func New(world *sim.World, dir string, log *slog.Logger) *Cluster {
-	return &Cluster{World: world, image: simworld.NodeImage, dir: dir, log: log, nodes: map[string]*Boot{}, places: map[string]Place{}, archive: BoltArchive}
+	return &Cluster{
+		World:     world,
+		image:     simworld.NodeImage,
+		dir:       dir,
+		log:       log,
+		nodes:     map[string]*Boot{},
+		addresses: map[string]Place{},
+		archive:   BoltArchive,
+	}
 }
 
-// Start founds a cluster on simulated machines, one for each slot, and waits until all nodes vote. Archives go below dir.
+// Start bootstraps a cluster with one simulated machine for each slot, and waits until all nodes are voters. Archives are stored below dir.
 func Start(ctx context.Context, world *sim.World, dir string, slots []string, log *slog.Logger) (*Cluster, error) {
 	return StartAt(ctx, world, dir, slots, nil, log)
 }
 
-// StartOnAWS is Start for nodes on instances with NitroTPM. Such a cluster allows AWS from its founding on.
+// StartOnAWS is like Start, but the nodes run on instances with NitroTPM. Such a cluster allows AWS evidence from its genesis on.
 func StartOnAWS(ctx context.Context, world *sim.World, dir string, slots []string, log *slog.Logger) (*Cluster, error) {
 	c := New(world, dir, log)
 	c.image.Kind = enclave.NitroTPM
 	return c.startAll(ctx, slots)
 }
 
-// StartAt is Start for nodes that listen at places of an earlier cluster, if they can: who looks for that finds out what has happened.
+// StartAt is like Start, but the nodes listen on the addresses of an earlier cluster if they can. Clients of that cluster then reach the new
+// one, and learn that theirs has been replaced.
 func StartAt(ctx context.Context, world *sim.World, dir string, slots []string, places map[string]Place, log *slog.Logger) (*Cluster, error) {
 	c := New(world, dir, log)
-	maps.Copy(c.places, places)
+	maps.Copy(c.addresses, places)
 	return c.startAll(ctx, slots)
 }
 
-// startAll starts nodes one after the other, or ends all of them.
+// startAll starts the nodes one after another. If one fails, it stops all of them.
 func (c *Cluster) startAll(ctx context.Context, slots []string) (*Cluster, error) {
 	for _, slot := range slots {
 		if err := c.Start(ctx, slot); err != nil {
@@ -97,35 +106,35 @@ func (c *Cluster) startAll(ctx context.Context, slots []string) (*Cluster, error
 	return c, nil
 }
 
-// Start boots the node of a slot: the very first one founds the cluster, all others join it.
+// Start boots the node of a slot. The very first node bootstraps the cluster, and all later ones join it.
 func (c *Cluster) Start(ctx context.Context, slot string) error {
 	config, err := c.Config(slot)
 	if err != nil {
 		return err
 	}
-	return c.boot(ctx, config)
+	return c.launchAndWait(ctx, config)
 }
 
-// Config returns the configuration that Start would use. A test can change it, and give it to Launch.
+// Config returns the configuration that Start would use. A test can modify it and pass it to Launch.
 func (c *Cluster) Config(slot string) (node.Config, error) {
 	config, err := c.baseConfig(slot)
 	if err == nil && c.Pins.ClusterID.IsZero() {
-		config.Genesis, err = c.genesis()
+		config.Genesis, err = c.newGenesis()
 		return config, err
 	}
 	for name := range c.nodes {
 		if name != slot {
-			config.Join = append(config.Join, c.places[name].Peer)
+			config.Join = append(config.Join, c.addresses[name].Peer)
 		}
 	}
 	slices.Sort(config.Join)
 	return config, err
 }
 
-// anyPort is for a node that has no place yet.
+// anyPort is the listen address of a node that has no earlier address.
 const anyPort = "127.0.0.1:0"
 
-// baseConfig is what all boots of a slot have in common.
+// baseConfig returns the part of the configuration that all boots of a slot share.
 func (c *Cluster) baseConfig(slot string) (node.Config, error) {
 	place, err := simworld.At(c.World, "kds-"+slot, false)
 	if err != nil {
@@ -135,34 +144,46 @@ func (c *Cluster) baseConfig(slot string) (node.Config, error) {
 	if err != nil {
 		return node.Config{}, err
 	}
-	before := c.places[slot]
+	previous := c.addresses[slot]
 	return node.Config{
-		TEE: tee, Root: c.World.Root(), Collateral: c.World.Collateral, EarlyCollateral: c.World.EarlyCollateral, Slot: slot, ClusterID: c.Pins.ClusterID,
-		PeerListen: cmp.Or(before.Peer, anyPort), APIListen: cmp.Or(before.API, anyPort), AdminListen: anyPort,
-		DataDir: c.dataOf(slot), Archive: c.archive,
-		Clock: c.World.Now, Logger: c.log,
+		TEE:             tee,
+		Root:            c.World.Root(),
+		Collateral:      c.World.Collateral,
+		EarlyCollateral: c.World.EarlyCollateral,
+		Slot:            slot,
+		ClusterID:       c.Pins.ClusterID,
+		PeerListen:      cmp.Or(previous.Peer, anyPort),
+		APIListen:       cmp.Or(previous.API, anyPort),
+		AdminListen:     anyPort,
+		DataDir:         c.dataDirOf(slot),
+		Archive:         c.archive,
+		Clock:           c.World.Now,
+		Logger:          c.log,
 	}, nil
 }
 
-func (c *Cluster) dataOf(slot string) string { return filepath.Join(c.dir, "kds-"+slot) }
+func (c *Cluster) dataDirOf(slot string) string { return filepath.Join(c.dir, "kds-"+slot) }
 
-// Launch runs a node, and does not wait for it.
+// Launch starts a node, and does not wait for it to become ready.
 func (c *Cluster) Launch(ctx context.Context, config node.Config) (*Boot, error) {
 	newNode := node.New
 	if c.resumes && config.Recovery != nil {
 		newNode = node.NewResumingUnsafe
 	}
 	n, err := newNode(config)
-	if err != nil && config.PeerListen != anyPort { // somebody else has taken a port meanwhile
-		config.PeerListen, config.APIListen = anyPort, anyPort
+	if err != nil && config.PeerListen != anyPort { // another process may have taken one of the ports
+		config.PeerListen = anyPort
+		config.APIListen = anyPort
 		n, err = newNode(config)
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	life, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	b := &Boot{Node: n, cancel: cancel, Ended: make(chan struct{})}
-	c.nodes[config.Slot], c.places[config.Slot] = b, Place{Peer: n.PeerAddr(), API: n.APIAddr()}
+	c.nodes[config.Slot] = b
+	c.addresses[config.Slot] = Place{Peer: n.PeerAddr(), API: n.APIAddr()}
 	go func() {
 		defer close(b.Ended)
 		b.Err = n.Run(life)
@@ -170,8 +191,8 @@ func (c *Cluster) Launch(ctx context.Context, config node.Config) (*Boot, error)
 	return b, nil
 }
 
-// boot runs a node and waits until it is a voter.
-func (c *Cluster) boot(ctx context.Context, config node.Config) error {
+// launchAndWait starts a node and waits until it is a voter.
+func (c *Cluster) launchAndWait(ctx context.Context, config node.Config) error {
 	b, err := c.Launch(ctx, config)
 	if err != nil {
 		return err
@@ -188,18 +209,19 @@ func (c *Cluster) boot(ctx context.Context, config node.Config) error {
 	}
 }
 
-// genesis describes the cluster: this very image on any machine, and one operator.
-func (c *Cluster) genesis() (*node.Genesis, error) {
+// newGenesis returns the genesis of a cluster that allows exactly this image on any machine, and has one operator.
+func (c *Cluster) newGenesis() (*node.Genesis, error) {
 	public, private, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		return nil, err
 	}
 	c.Operator = private
 	return &node.Genesis{
-		Name: "story", NodePolicy: []string{c.image.Constraint()},
-		Operators: api.Operators{Threshold: 1, Keys: [][]byte{public}},
-		OpenSlots: api.MaxOpenSlots, // simulated machines join without people
-		Approve:   node.ApproveWith(c.World.Root(), c.World.Now, private),
+		Name:       "story",
+		NodePolicy: []string{c.image.Constraint()},
+		Operators:  api.Operators{Threshold: 1, Keys: [][]byte{public}},
+		OpenSlots:  api.MaxOpenSlots, // simulated machines join without an operator's approval
+		Approve:    node.ApproveWith(c.World.Root(), c.World.Now, private),
 		Founded: func(pins node.Pins) error {
 			c.Pins = pins
 			return nil
@@ -214,11 +236,12 @@ func (c *Cluster) genesis() (*node.Genesis, error) {
 // Node returns the running node of a slot.
 func (c *Cluster) Node(slot string) *node.Node { return c.nodes[slot].Node }
 
-// Kill ends the node of a slot at once, as a crash or kill -9 would.
+// Kill stops the node of a slot immediately, as a crash or kill -9 would.
 func (c *Cluster) Kill(slot string) error {
 	b := c.nodes[slot]
 	err := b.Close()
-	if <-b.Ended; !errors.Is(b.Err, node.ErrClosed) {
+	<-b.Ended
+	if !errors.Is(b.Err, node.ErrClosed) {
 		err = errors.Join(err, b.Err)
 	}
 	b.cancel()
@@ -230,16 +253,19 @@ func (c *Cluster) Kill(slot string) error {
 func (c *Cluster) Endpoints() []string {
 	var out []string
 	for slot := range c.nodes {
-		out = append(out, c.places[slot].API)
+		out = append(out, c.addresses[slot].API)
 	}
 	slices.Sort(out)
 	return out
 }
 
-// Client returns a client that shows the evidence of tee, or none where tee is nil. The caller closes it.
+// Client returns a client that presents the evidence of tee, or no evidence if tee is nil. The caller must close it.
 func (c *Cluster) Client(tee enclave.TEE) (*client.Client, error) {
 	config := client.Config{
-		ClusterID: c.Pins.ClusterID, Endpoints: c.Endpoints(), Root: c.World.Root(), Clock: c.World.Now,
+		ClusterID: c.Pins.ClusterID,
+		Endpoints: c.Endpoints(),
+		Root:      c.World.Root(),
+		Clock:     c.World.Now,
 	}
 	if tee != nil {
 		config.Attest = simworld.Attest(c.World, tee)
@@ -247,14 +273,15 @@ func (c *Cluster) Client(tee enclave.TEE) (*client.Client, error) {
 	return client.New(config)
 }
 
-// AwaitVoters asks until the cluster has exactly n members, all of them voters with distinct slots, and a leader. What one
-// node believes may be a moment behind.
+// AwaitVoters polls until the cluster has a leader and exactly n members, all of them voters with distinct slots. It has to poll, because
+// the node that answers may lag slightly behind.
 func (c *Cluster) AwaitVoters(ctx context.Context, n int) ([]api.Member, error) {
-	return c.await(ctx, fmt.Sprintf("%d voters and a leader", n), func(s *api.Cluster) bool { return settled(s.Members, n) })
+	settled := func(s *api.Cluster) bool { return isSettled(s.Members, n) }
+	return c.awaitStatus(ctx, fmt.Sprintf("%d voters and a leader", n), settled)
 }
 
-// await asks the cluster until its answer is as wanted, and returns its members.
-func (c *Cluster) await(ctx context.Context, what string, wanted func(*api.Cluster) bool) ([]api.Member, error) {
+// awaitStatus polls the cluster's status until wanted accepts it, and returns the members. what describes the condition in the error.
+func (c *Cluster) awaitStatus(ctx context.Context, what string, wanted func(*api.Cluster) bool) ([]api.Member, error) {
 	cl, err := c.Client(nil)
 	if err != nil {
 		return nil, err
@@ -273,14 +300,15 @@ func (c *Cluster) await(ctx context.Context, what string, wanted func(*api.Clust
 	}
 }
 
-// pollInterval is how often await asks.
+// pollInterval is the pause between two requests of awaitStatus.
 const pollInterval = 50 * time.Millisecond
 
-func settled(members []api.Member, n int) bool {
+func isSettled(members []api.Member, n int) bool {
 	if len(members) != n {
 		return false
 	}
-	seen, leaders := map[string]bool{}, 0
+	seen := map[string]bool{}
+	leaders := 0
 	for _, m := range members {
 		if !m.Voter || seen[m.Slot] {
 			return false
@@ -296,11 +324,15 @@ func settled(members []api.Member, n int) bool {
 // File returns the cluster file that clients pin.
 func (c *Cluster) File() *clusterfile.File {
 	return &clusterfile.File{
-		ClusterID: c.Pins.ClusterID, Manifest: c.Pins.Manifest, IdentityKey: c.Pins.IdentityKey, Endpoints: c.Endpoints(),
+		ClusterID:   c.Pins.ClusterID,
+		Manifest:    c.Pins.Manifest,
+		IdentityKey: c.Pins.IdentityKey,
+		Endpoints:   c.Endpoints(),
 	}
 }
 
-// Close ends all nodes at once. What they have acknowledged is on their disks. At a graceful stop, the leader would wait in vain for a successor.
+// Close kills all nodes. Everything that they have acknowledged is already on their disks. A graceful stop would only make the leader wait
+// for a successor that never comes.
 func (c *Cluster) Close() error {
 	var errs []error
 	for slot := range c.nodes {

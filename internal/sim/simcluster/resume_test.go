@@ -60,7 +60,7 @@ func (p *place) useAndStop() (kept struct {
 
 func (p *place) resume() {
 	p.Cluster = must(Resume(p.t.Context(), p.World, p.dir, p.slots, p.Memory(), quiet))
-	if archives, wrapped, err := p.disks(); err != nil || len(archives) != len(p.slots) || len(wrapped) != len(p.slots) {
+	if archives, wrapped, err := p.findRecoveryFiles(); err != nil || len(archives) != len(p.slots) || len(wrapped) != len(p.slots) {
 		p.t.Fatalf("%d archives, %d files with roots, %v", len(archives), len(wrapped), err)
 	}
 }
@@ -119,7 +119,7 @@ func TestOnlyASimulatedClusterResumes(t *testing.T) {
 	manifest.Root.Simulated = false
 	config, o := must(p.baseConfig("a")), &operator{cluster: p.Cluster}
 	config.Recovery = &node.Recovery{Manifest: must(manifest.Marshal()), IdentityKey: p.Pins.IdentityKey, Shares: o.returnShare, Approve: o.approve}
-	config.Recovery.Archives, config.Recovery.Wrapped, _ = p.disks()
+	config.Recovery.Archives, config.Recovery.Wrapped, _ = p.findRecoveryFiles()
 	config.ClusterID = must(api.ClusterID(config.Recovery.Manifest, p.Pins.IdentityKey))
 	must(node.New(config)).Close()
 	if _, err := node.NewResumingUnsafe(config); !errors.Is(err, node.ErrConfig) {

@@ -86,7 +86,7 @@ func TestRestart(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		archives, wrapped, err := c.disks()
+		archives, wrapped, err := c.findRecoveryFiles()
 		if err != nil || len(archives) != len(Slots) || len(wrapped) != len(Slots) {
 			t.Errorf("run %d: %d archives, %d files with roots, %v", run, len(archives), len(wrapped), err)
 		}

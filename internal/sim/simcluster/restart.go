@@ -1,0 +1,285 @@
+package simcluster
+
+import (
+	"bytes"
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/kds"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/node"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// Memory is what a cluster needs, apart from its nodes' disks, to restart after all its nodes have stopped. Outside the simulator, this
+// data is never in one place, because people hold the operator's key and the recovery share.
+type Memory struct {
+	ClusterID   api.ID           `json:"cluster_id"`
+	Manifest    []byte           `json:"manifest"`
+	IdentityKey []byte           `json:"identity_key"`
+	Operator    []byte           `json:"operator"` // seed of the only operator's key
+	Share       []byte           `json:"share"`    // the only share of the recovery key
+	Nodes       map[string]Place `json:"nodes"`    // by slot
+	// Resumes is absent from files that software releases up to 0.8.0 have written. The next start from such a file is a recovery, as those
+	// releases have documented.
+	Resumes bool `json:"resumes,omitempty"`
+	OnAWS   bool `json:"on_aws,omitempty"` // see StartOnAWS
+}
+
+// Place holds the addresses on which the node of a slot listens.
+type Place struct {
+	Peer string `json:"peer"`
+	API  string `json:"api"`
+}
+
+// Memory returns what Restart needs.
+func (c *Cluster) Memory() *Memory {
+	return &Memory{
+		ClusterID:   c.Pins.ClusterID,
+		Manifest:    c.Pins.Manifest,
+		IdentityKey: c.Pins.IdentityKey,
+		Operator:    c.Operator.Seed(),
+		Share:       c.share,
+		Nodes:       c.addresses,
+		Resumes:     true,
+		OnAWS:       c.image.Kind == enclave.NitroTPM,
+	}
+}
+
+// Restart recovers a cluster whose nodes have all stopped. The simulated operator opens a new epoch from the disks below dir, as
+// docs/how-to/recovery.md describes, and the other nodes then join it. Nodes listen on their previous addresses if they can.
+func Restart(ctx context.Context, world *sim.World, dir string, slots []string, m *Memory, log *slog.Logger) (*Cluster, error) {
+	return New(world, dir, log).restart(ctx, slots, m, false)
+}
+
+// Resume is like Restart, but continues the same epoch with the same root secrets, and can be repeated any number of times. This is not
+// possible on real hardware.
+func Resume(ctx context.Context, world *sim.World, dir string, slots []string, m *Memory, log *slog.Logger) (*Cluster, error) {
+	c := New(world, dir, log)
+	c.resumes = true
+	return c.restart(ctx, slots, m, false)
+}
+
+// RestartWithLoss is like Restart, but recovers from the oldest archive below dir. The operator accepts the loss of all later entries, even
+// if no archive has any.
+func RestartWithLoss(ctx context.Context, world *sim.World, dir string, slots []string, m *Memory, log *slog.Logger) (*Cluster, error) {
+	return New(world, dir, log).restart(ctx, slots, m, true)
+}
+
+func (c *Cluster) restart(ctx context.Context, slots []string, m *Memory, acceptLoss bool) (*Cluster, error) {
+	if len(m.Operator) != ed25519.SeedSize {
+		return nil, fmt.Errorf("%w: its saved state has no operator key", ErrCluster)
+	}
+	c.Pins = node.Pins{ClusterID: m.ClusterID, Manifest: m.Manifest, IdentityKey: m.IdentityKey}
+	c.Operator = ed25519.NewKeyFromSeed(m.Operator)
+	c.share = m.Share
+	if m.OnAWS {
+		c.image.Kind = enclave.NitroTPM
+	}
+	for _, slot := range slots {
+		c.addresses[slot] = m.Nodes[slot]
+	}
+
+	if err := c.recoverCluster(ctx, slots[0], acceptLoss); err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	if _, err := c.startAll(ctx, slots[1:]); err != nil {
+		return nil, err
+	}
+
+	// If an earlier software release wrote the state, its feature level rises step by step once all nodes are back.
+	atKnownLevel := func(s *api.Cluster) bool { return s.Level == state.KnownLevel() }
+	if _, err := c.awaitStatus(ctx, "this release's feature level", atKnownLevel); err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	return c, nil
+}
+
+// recoverCluster runs a recovery on the machine of a slot. It then deletes the old archives and wrapped root secrets, which are no longer
+// needed.
+func (c *Cluster) recoverCluster(ctx context.Context, slot string, acceptLoss bool) error {
+	archives, wrapped, err := c.findRecoveryFiles()
+	if err != nil {
+		return err
+	}
+
+	offered := slices.Clone(wrapped) // the files of wrapped roots that the recovery gets
+	for {
+		config, err := c.baseConfig(slot)
+		if err != nil {
+			return err
+		}
+		o := &operator{cluster: c, acceptLoss: acceptLoss}
+		config.Recovery = &node.Recovery{
+			Manifest:    c.Pins.Manifest,
+			IdentityKey: c.Pins.IdentityKey,
+			Archives:    archives,
+			Wrapped:     offered,
+			Records:     BoltRecords,
+			Shares:      o.returnShare,
+			Approve:     o.approve,
+		}
+		err = c.launchAndWait(ctx, config)
+		if err == nil {
+			if !o.asked { // the same epoch continues, so it still needs the files of its roots
+				wrapped = slices.DeleteFunc(wrapped, func(file string) bool { return slices.Contains(offered, file) })
+			}
+			return c.removeOldFiles(slot, wrapped)
+		}
+
+		// Try again without the files of epochs that were never opened. If there are none, the error is final.
+		before := len(archives) + len(offered)
+		archives = slices.DeleteFunc(archives, func(dir string) bool { return slices.Contains(o.unopened, dir) })
+		offered = slices.DeleteFunc(offered, func(file string) bool { return slices.Contains(o.unopened, filepath.Base(file)) })
+		if len(archives)+len(offered) == before {
+			return err
+		}
+	}
+}
+
+// removeOldFiles deletes the given files of wrapped roots, and all archives except that of the node that runs in slot.
+func (c *Cluster) removeOldFiles(slot string, wrapped []string) error {
+	archives, _, err := c.findRecoveryFiles()
+	if err != nil {
+		return err
+	}
+	own := api.ID(c.nodes[slot].ServerID()).String()
+	for _, old := range append(archives, wrapped...) {
+		if filepath.Base(old) != own {
+			err = errors.Join(err, os.RemoveAll(old))
+		}
+	}
+	return err
+}
+
+// findRecoveryFiles returns the paths of all nodes' archives, and of their files of wrapped root secrets.
+func (c *Cluster) findRecoveryFiles() (archives, wrapped []string, err error) {
+	all, err := filepath.Glob(filepath.Join(c.dir, "kds-*", "*"))
+	for _, name := range all {
+		base := filepath.Base(name)
+		if _, err := api.ParseID(base); err == nil {
+			archives = append(archives, name)
+		} else if ok, _ := filepath.Match(node.WrappedPattern, base); ok {
+			wrapped = append(wrapped, name)
+		}
+	}
+	return archives, wrapped, err
+}
+
+// operator plays the only operator of a simulated cluster during a recovery.
+type operator struct {
+	cluster    *Cluster
+	acceptLoss bool     // recover from the oldest archive
+	asked      bool     // the node has asked for a recovery statement
+	unopened   []string // archives, and file names of wrapped roots, of epochs that were begun but never served a request
+}
+
+func (o *operator) newJudge() (node.Judge, error) {
+	v, err := attest.NewVerifier(attest.Config{Root: o.cluster.World.Root()})
+	return node.Judge{Verifier: v, Now: o.cluster.World.Now()}, err
+}
+
+// returnShare verifies the recovering node, and encrypts the recovery share to it.
+func (o *operator) returnShare(_ context.Context, r *node.RecoveryRequest, refused error) ([]node.SealedShare, error) {
+	if refused != nil {
+		return nil, refused
+	}
+	judge, err := o.newJudge()
+	if err != nil {
+		return nil, err
+	}
+	if _, err := r.Verify(judge); err != nil {
+		return nil, err
+	}
+	info, err := r.ShareInfo()
+	if err != nil {
+		return nil, err
+	}
+	share, err := kds.ParseShare(o.cluster.share)
+	if err != nil {
+		return nil, err
+	}
+	sealed, err := share.Seal(r.HPKEKey, info)
+	return []node.SealedShare{{Sealed: sealed}}, err
+}
+
+// errUnopened makes recoverCluster try again without the files in operator.unopened.
+var errUnopened = errors.New("an epoch was begun and never opened")
+
+// approve signs a recovery statement for the archive that chooseSource selects. It accepts a loss of entries only if one may have occurred,
+// because the rollback registers must then be confirmed.
+func (o *operator) approve(_ context.Context, r *node.RecoveryReport, refused error) (*node.RecoveryApprovals, error) {
+	o.asked = true
+	if refused != nil {
+		return nil, refused
+	}
+	judge, err := o.newJudge()
+	if err != nil {
+		return nil, err
+	}
+	if _, err := r.Verify(judge); err != nil {
+		return nil, err
+	}
+
+	source := o.chooseSource(r)
+	if source == nil {
+		return nil, fmt.Errorf("%w: none of its %d archives can be used%s", ErrCluster, len(r.Archives), describeProblems(r))
+	}
+	s := &api.RecoveryStatement{
+		Label:      api.RecoveryLabel,
+		ClusterID:  o.cluster.Pins.ClusterID,
+		Generation: source.Generation + 1,
+		Source:     source.Source(),
+		Enclave:    r.Enclave,
+	}
+	sourceLosesEntries := source.Leaves != ""
+	for _, a := range r.Archives {
+		s.Epoch = max(s.Epoch, a.Epoch+1)
+		unusableLaterEpoch := a.Problem != "" && a.Epoch > source.Epoch
+		if !o.acceptLoss && sourceLosesEntries && unusableLaterEpoch {
+			o.unopened = append(o.unopened, a.Path)
+		}
+	}
+	if len(o.unopened) > 0 {
+		return nil, errUnopened
+	}
+
+	s.Accept = api.AcceptSentence(false, o.acceptLoss || sourceLosesEntries)
+	for _, server := range node.AccountFor(r.Servers, source.Epoch) {
+		s.Old = append(s.Old, api.OldServer{Slot: server.Slot, ServerID: server.ServerID, Fate: api.FateDestroyed})
+	}
+	slices.SortFunc(s.Old, func(a, b api.OldServer) int { return bytes.Compare(a.ServerID[:], b.ServerID[:]) })
+	raw, err := s.Marshal()
+	return &node.RecoveryApprovals{Statement: raw, Approvals: api.Approve(raw, o.cluster.Operator)}, err
+}
+
+// chooseSource returns the archive to recover from: the newest one, or with acceptLoss the oldest usable one. It returns nil if there is none.
+func (o *operator) chooseSource(r *node.RecoveryReport) *node.ArchiveReport {
+	source := r.Archive(r.Newest)
+	if source == nil || !o.acceptLoss {
+		return source
+	}
+	for i, a := range r.Archives {
+		isOlder := a.Epoch < source.Epoch || (a.Epoch == source.Epoch && a.Index < source.Index)
+		if a.Problem == "" && isOlder {
+			source = &r.Archives[i]
+		}
+	}
+	return source
+}
+
+func describeProblems(r *node.RecoveryReport) (text string) {
+	for _, a := range r.Archives {
+		text += fmt.Sprintf("; %s: %s", a.Path, a.Problem)
+	}
+	return text
+}
