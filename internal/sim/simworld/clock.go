@@ -10,11 +10,11 @@ import (
 
 const maxClockFile = 64 // bytes
 
-// hostClock is the right time, shifted by the seconds in the file. The offset is a jump for whoever watches: an instant
-// of it carries no monotonic reading, as if it had come from a host that set its clock.
+// hostClock returns a clock that adds the offset in file to now. A shifted time has no monotonic reading, so callers observe a change of the
+// offset as a jump, just as if the host had set its clock.
 func hostClock(file string, now func() time.Time) func() time.Time {
 	return func() time.Time {
-		seconds := offset(file)
+		seconds := readClockOffset(file)
 		if seconds == 0 {
 			return now()
 		}
@@ -22,11 +22,11 @@ func hostClock(file string, now func() time.Time) func() time.Time {
 	}
 }
 
-// maxOffset is ten years in seconds: more would leave the dates that certificates and collateral can have.
+// maxOffset is ten years, in seconds. A larger offset would leave the range of dates that certificates and collateral can have.
 const maxOffset = 10 * 365 * 24 * 3600
 
-// offset reads the file; whatever is not a whole number of seconds within ten years counts as none.
-func offset(file string) int64 {
+// readClockOffset returns the number of seconds in file. It returns 0 unless the file holds a whole number within ±maxOffset.
+func readClockOffset(file string) int64 {
 	raw, err := durable.ReadStart(file, maxClockFile)
 	if err != nil {
 		return 0

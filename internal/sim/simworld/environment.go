@@ -14,9 +14,11 @@ import (
 	"github.com/claviger/claviger/internal/platform"
 )
 
-// FromEnvironment runs the image of an app on the machine that variables name. The documentation of package app has them.
+// FromEnvironment launches an app's image on the simulated machine that the environment variables describe. The documentation of package
+// app lists the variables.
 func FromEnvironment(getenv func(string) string, image sim.Image) (*platform.Place, error) {
-	file := cmp.Or(getenv("CLAVIGER_SIM"), filepath.Join(cmp.Or(FindDev(), DevDirectory), WorldFile))
+	devDir := cmp.Or(FindDev(), DevDirectory)
+	file := cmp.Or(getenv("CLAVIGER_SIM"), filepath.Join(devDir, WorldFile))
 	world, err := sim.OpenWorld(file)
 	if err != nil {
 		return nil, fmt.Errorf("CLAVIGER_SIM: the embedded cluster is simulated: %w; start the app in or below the folder of 'claviger dev', or set the variable to its world file", err)
@@ -25,9 +27,11 @@ func FromEnvironment(getenv func(string) string, image sim.Image) (*platform.Pla
 	if err != nil {
 		return nil, err
 	}
+
 	name := getenv("CLAVIGER_MACHINE")
 	if name == "" {
-		if name, err = os.Hostname(); err != nil {
+		name, err = os.Hostname()
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -40,6 +44,7 @@ func FromEnvironment(getenv func(string) string, image sim.Image) (*platform.Pla
 		return nil, fmt.Errorf("CLAVIGER_SIM_KIND %w", err)
 	}
 	image.Kind = cmp.Or(enclave.Kind(kind), image.Kind)
+
 	machine, err := At(world, name, tcb == "out-of-date")
 	if err != nil {
 		return nil, fmt.Errorf("CLAVIGER_MACHINE: %w", err)
@@ -49,14 +54,15 @@ func FromEnvironment(getenv func(string) string, image sim.Image) (*platform.Pla
 		return nil, fmt.Errorf("the simulated image: %w", err)
 	}
 	place.Collateral = collateral
-	own := filepath.Join(filepath.Dir(file), "dev-approver")
-	if _, err := os.Stat(own); err == nil { // 'claviger init app' has made it
-		place.Approver = own
+	approver := filepath.Join(filepath.Dir(file), "dev-approver")
+	if _, err := os.Stat(approver); err == nil { // 'claviger init app' creates this key
+		place.Approver = approver
 	}
 	return place, nil
 }
 
-// collateralOf is what the machine's host fetches from the simulated Intel, or has kept for a while.
+// collateralOf returns the source of collateral from the simulated Intel. If age is a duration, the source returns collateral of that age,
+// as if the host had cached it.
 func collateralOf(world *sim.World, age string) (platform.Source, error) {
 	if age == "" {
 		return world.Collateral, nil

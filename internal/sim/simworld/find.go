@@ -5,27 +5,34 @@ import (
 	"path/filepath"
 )
 
-// The directory in which 'claviger dev' keeps its files unless told otherwise, and the world file in it.
+// DevDirectory is the default directory for the files of 'claviger dev', and WorldFile is the name of the world file in it.
 const (
 	DevDirectory = "claviger-dev"
 	WorldFile    = "world.json"
 )
 
-// FindDev returns the directory of 'claviger dev' in the working directory or in the nearest one above it, or "" if there is none. It passes
-// over a directory of another user: anybody can put one into /tmp, and a world is a root of trust.
+// FindDev searches the working directory and its parents for the directory of 'claviger dev'. It returns the nearest one, or "" if there is
+// none. It skips a directory that belongs to another user, because anyone can create one in /tmp, and a world file is a root of trust.
 func FindDev() string {
-	at, err := os.Stat(".")
-	for up := "."; err == nil; {
-		if dir := filepath.Join(up, DevDirectory); isOwn(dir) && isOwn(filepath.Join(dir, WorldFile)) {
+	current := "."
+	currentInfo, err := os.Stat(current)
+	if err != nil {
+		return ""
+	}
+	for {
+		dir := filepath.Join(current, DevDirectory)
+		if isOwn(dir) && isOwn(filepath.Join(dir, WorldFile)) {
 			return dir
 		}
-		below := at
-		up = filepath.Join(up, "..")
-		if at, err = os.Stat(up); err == nil && os.SameFile(at, below) {
-			break
+
+		parent := filepath.Join(current, "..")
+		parentInfo, err := os.Stat(parent)
+		if err != nil || os.SameFile(parentInfo, currentInfo) { // the root is its own parent
+			return ""
 		}
+		current = parent
+		currentInfo = parentInfo
 	}
-	return ""
 }
 
 // isOwn reports whether a file exists and belongs to this user.

@@ -4,5 +4,5 @@ package simworld
 
 import "io/fs"
 
-// ownedByUser is true, because a FileInfo names no owner here.
+// ownedByUser always returns true, because a FileInfo has no owner on this operating system.
 func ownedByUser(fs.FileInfo) bool { return true }

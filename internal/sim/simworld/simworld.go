@@ -1,5 +1,5 @@
-// Package simworld connects the daemons and the command line to the simulator: which simulated machine a process runs
-// on, which image it is, and how it produces evidence. Nothing here protects anything; production binaries do not link it.
+// Package simworld connects the daemons and the command line to the simulator. It determines which simulated machine a process runs on,
+// which image it runs, and how it produces evidence. Nothing here provides any security, and production binaries do not link it.
 package simworld
 
 import (
@@ -20,40 +20,43 @@ import (
 
 // Config is the sim section of a configuration file.
 type Config struct {
-	// World is the file that all processes of one simulation share; 'claviger sim init' makes it.
+	// World is the file that all processes of one simulation share. 'claviger sim init' creates it.
 	World string `yaml:"world"`
-	// Machine names the simulated machine that this process runs on. Its sealing key and platform identity follow the name.
+	// Machine names the simulated machine that this process runs on. The name determines its sealing key and platform identity.
 	Machine string `yaml:"machine"`
-	// Image is the version of the daemon's image; empty means 1. Another version has another measurement, as another build would.
+	// Image is the version of the daemon's image. Empty means 1. Each version has a different measurement, like a different build.
 	Image string `yaml:"image"`
-	// Kind is the TEE that the daemon runs in: sgx, tdx, snp, azure-snp, azure-tdx, nitro-tpm or nitro. Empty means tdx for a node and sgx for a
-	// function host. All but sgx and nitro are VMs: 'claviger sim firmware' changes their measurements, and Image stands for their kernel.
+	// Kind is the TEE that the daemon runs in: sgx, tdx, snp, azure-snp, azure-tdx, nitro-tpm or nitro. Empty means tdx for a node, and sgx
+	// for a function host. All kinds except sgx and nitro are VMs. For those, Image stands for the kernel, and 'claviger sim firmware'
+	// changes the measurement of the firmware.
 	Kind string `yaml:"kind"`
-	// OutOfDateTCB gives the machine a platform that has missed updates, to see it refused.
+	// OutOfDateTCB simulates a platform that has missed security updates, to show how it is refused.
 	OutOfDateTCB bool `yaml:"out_of_date_tcb"`
-	// Clock is a file with the offset of this host's clock in seconds, such as -86400, read anew whenever the time is asked for:
-	// to see what a host that sets its clock can do. Empty, or a file that is missing or holds no number: the system's clock.
+	// Clock names a file that holds the offset of this host's clock in seconds, such as -86400. It simulates a host that manipulates its
+	// clock. The file is read every time the clock is read. If Clock is empty, or the file is missing or holds no number, the system's
+	// clock is used.
 	Clock string `yaml:"clock"`
-	// NoCollateral names a file. While it exists, this machine does not reach the source of collateral.
+	// NoCollateral names a file. While that file exists, this machine cannot reach the source of collateral.
 	NoCollateral string `yaml:"no_collateral"`
-	// QuoteTime is how long the machine takes for a quote, one at a time: 1s is what a TDX guest needs. Empty or 0: no time.
+	// QuoteTime is how long the machine needs for each quote. It produces one quote at a time. A real TDX guest needs about 1s. Zero means no
+	// delay.
 	QuoteTime time.Duration `yaml:"quote_time"`
 }
 
 // maxQuoteTime is how long Linux waits for a quote.
 const maxQuoteTime = 30 * time.Second
 
-// ErrConfig says that the sim section cannot place a process; the text says which key and what to write.
+// ErrConfig means that the sim section is invalid. The message names the key and says what to write.
 var ErrConfig = errors.New("sim configuration")
 
-// The images of the simulated daemons in version 1. Their measurements are hashes of these fields, so a constraint that names
-// one holds for every process of it and for nothing else.
+// The images of the simulated daemons, in version 1. An image's measurement is a hash of these fields. So a constraint that names it matches
+// every process that runs this image, and no other.
 var (
 	NodeImage    = sim.Image{Kind: enclave.TDX, Name: "clavigerd", Signer: "claviger", ProdID: 1, SVN: 1, Version: "1"}
 	RuntimeImage = sim.Image{Kind: enclave.SGX, Name: "claviger-fn", Signer: "claviger", ProdID: 2, SVN: 1, Version: "1"}
 )
 
-// Start runs a daemon's image, in the version that the configuration names, on the machine that it names. Paths are relative to dir.
+// Start launches a daemon's image on the configured machine, in the configured version. Paths in c are relative to dir.
 func (c *Config) Start(dir string, image sim.Image) (*platform.Place, error) {
 	place, err := c.Open(dir)
 	if err != nil {
@@ -74,13 +77,13 @@ func (c *Config) Start(dir string, image sim.Image) (*platform.Place, error) {
 type Place struct {
 	World   *sim.World
 	Machine *sim.Machine
-	// Clock is the host's clock. The simulated Intel keeps its own time, as Intel does.
+	// Clock is the host's clock. The simulated Intel has its own clock, which the host cannot set.
 	Clock func() time.Time
 
-	noCollateral string // see Config
+	noCollateral string // see Config.NoCollateral
 }
 
-// Open opens the world file, relative to dir, and the machine.
+// Open opens the configured world file and machine. Paths in c are relative to dir.
 func (c *Config) Open(dir string) (*Place, error) {
 	if c.World == "" || c.Machine == "" {
 		return nil, fmt.Errorf("%w: the keys sim.world and sim.machine are needed; run 'claviger sim init' for an example", ErrConfig)
@@ -88,7 +91,7 @@ func (c *Config) Open(dir string) (*Place, error) {
 	if err := checkKind(c.Kind); err != nil {
 		return nil, fmt.Errorf("%w: sim.kind %w", ErrConfig, err)
 	}
-	world, err := sim.OpenWorld(below(dir, c.World))
+	world, err := sim.OpenWorld(resolvePath(dir, c.World))
 	if err != nil {
 		return nil, err
 	}
@@ -101,15 +104,15 @@ func (c *Config) Open(dir string) (*Place, error) {
 	}
 	place.Machine.SetQuoteTime(c.QuoteTime)
 	if c.Clock != "" {
-		place.Clock = hostClock(below(dir, c.Clock), world.Now)
+		place.Clock = hostClock(resolvePath(dir, c.Clock), world.Now)
 	}
 	if c.NoCollateral != "" {
-		place.noCollateral = below(dir, c.NoCollateral)
+		place.noCollateral = resolvePath(dir, c.NoCollateral)
 	}
 	return place, nil
 }
 
-// checkKind accepts the kinds that the simulator plays, and "" for the default.
+// checkKind accepts the kinds of TEE that the simulator supports, and "" for the default.
 func checkKind(kind string) error {
 	if kind != "" && (sim.Image{Kind: enclave.Kind(kind)}).Constraint() == "" {
 		return fmt.Errorf("is %.40q; write sgx, tdx, snp, azure-snp, azure-tdx, nitro-tpm or nitro", kind)
@@ -117,17 +120,18 @@ func checkKind(kind string) error {
 	return nil
 }
 
-func below(dir, path string) string {
+// resolvePath interprets a relative path as relative to dir.
+func resolvePath(dir, path string) string {
 	if filepath.IsAbs(path) {
 		return path
 	}
 	return filepath.Join(dir, path)
 }
 
-type source = func(ctx context.Context, quote []byte) (*attest.Collateral, error)
+type collateralSource = func(ctx context.Context, quote []byte) (*attest.Collateral, error)
 
-// reached is a source of collateral as this machine reaches it.
-func (p *Place) reached(fetch source) source {
+// withOutageFile wraps a source of collateral so that it fails while the file Config.NoCollateral exists.
+func (p *Place) withOutageFile(fetch collateralSource) collateralSource {
 	if p.noCollateral == "" {
 		return fetch
 	}
@@ -139,7 +143,7 @@ func (p *Place) reached(fetch source) source {
 	}
 }
 
-// At returns a place on a machine of a world that is already open.
+// At returns the Place for a machine of a world that is already open.
 func At(world *sim.World, machine string, outOfDate bool) (*Place, error) {
 	var options []sim.MachineOption
 	if outOfDate {
@@ -159,13 +163,17 @@ func (p *Place) Launch(image sim.Image) (*platform.Place, error) {
 		return nil, err
 	}
 	return &platform.Place{
-		TEE: tee, Root: p.World.Root(), Collateral: p.reached(p.World.Collateral), Early: p.reached(p.World.EarlyCollateral), Clock: p.Clock,
-		Warning: "simulated: machine " + p.Machine.Name() + " protects nothing",
+		TEE:        tee,
+		Root:       p.World.Root(),
+		Collateral: p.withOutageFile(p.World.Collateral),
+		Early:      p.withOutageFile(p.World.EarlyCollateral),
+		Clock:      p.Clock,
+		Warning:    "simulated: machine " + p.Machine.Name() + " protects nothing",
 	}, nil
 }
 
-// Attest returns a producer of channel evidence for a simulated enclave: its quote, and the collateral for it as the
-// host would fetch it from Intel.
+// Attest returns a function that produces the evidence for an attested channel of a simulated enclave. The evidence is its quote, and the
+// collateral that the host would fetch from Intel.
 func Attest(world *sim.World, tee enclave.TEE) func(context.Context, [64]byte) (ratls.Evidence, error) {
 	return ratls.Attester(tee.Quote, world.Collateral)
 }
