@@ -1,17 +1,17 @@
-// Package statefile reads and writes the small JSON files that programs of different age share: what one writes, an older one
-// may read, and change.
+// Package statefile reads and writes small JSON files that different versions of Claviger share. An older program may read, and even
+// rewrite, a file that a newer one has written.
 //
-// Such a file has a version, the member "version" of its object: the lowest that a program must know to do right by the file.
-// Without one it is 1, the format of the first release. The rules:
+// Such a file has a format version in its top-level field "version". It is the lowest version that a program must support to handle the
+// file correctly. If the field is absent, the version is 1, the format of the first software release. The rules are:
 //
-//   - A member that may be missed is added without a new version. [Read] leaves out what its program does not know. A program
-//     that writes a file again keeps it: see [Rest].
-//   - A member that must be understood raises the version of the files that have it, and only of those. Older programs refuse
-//     them with [ErrLater], which says to update.
-//   - Programs of the first release know neither rule: they refuse any member that they do not know, "version" too. So a file
-//     gets a later member, or a version, only when it says something that the old ones cannot.
+//   - A field that older programs may safely ignore is added without a new version. [Read] ignores unknown fields. A program that
+//     rewrites a file must preserve them; see [Rest].
+//   - A field that must be understood raises the version, but only of the files that contain it. Older programs refuse those files with
+//     [ErrLater], which tells the user to update.
+//   - Programs of the first software release follow neither rule. They refuse every unknown field, including "version". So a newer field,
+//     or a version, is written only if the file needs to express something that the original fields cannot.
 //
-// Members are called by a-z, 0-9 and '_', at every depth.
+// At every depth, field names consist of a-z, 0-9 and '_'.
 package statefile
 
 import (
@@ -26,14 +26,15 @@ import (
 	"github.com/claviger/claviger/internal/textfile"
 )
 
-// depth bounds the nesting of a file.
-const depth = 32
+// maxDepth limits the nesting of JSON values in a file.
+const maxDepth = 32
 
-// ErrLater says that a file needs a later program.
+// ErrLater means that a file needs a newer program.
 var ErrLater = errors.New("a later version of Claviger wrote this file in a format that this version does not support: update this program")
 
-// Read reads the content of a file, whose version may be up to the one that its reader knows, into v, a pointer to a struct.
-func Read(raw []byte, knows uint64, v any) error {
+// Read decodes the content of a file into v, which must be a pointer to a struct. It returns ErrLater if the file's format version is above
+// maxVersion.
+func Read(raw []byte, maxVersion uint64, v any) error {
 	text, err := textfile.Text(raw)
 	if err != nil {
 		return err
@@ -41,19 +42,19 @@ func Read(raw []byte, knows uint64, v any) error {
 	head := struct {
 		Version *uint64 `json:"version"`
 	}{}
-	if err := strictjson.DecodeOpen(text, depth, &head); err != nil {
+	if err := strictjson.DecodeOpen(text, maxDepth, &head); err != nil {
 		return err
 	}
 	switch n := head.Version; {
 	case n != nil && *n == 0:
 		return fmt.Errorf("%w: versions start at 1", strictjson.ErrForm)
-	case n != nil && *n > knows:
-		return fmt.Errorf("%w (format version %d; this program supports %d)", ErrLater, *n, knows)
+	case n != nil && *n > maxVersion:
+		return fmt.Errorf("%w (format version %d; this program supports %d)", ErrLater, *n, maxVersion)
 	}
-	return strictjson.DecodeOpen(text, depth, v)
+	return strictjson.DecodeOpen(text, maxDepth, v)
 }
 
-// Rest is what an object of a file has beside the members that its program knows. A type that is written again keeps it in an
+// Rest holds the fields of a JSON object that this program does not know. A type that is read and written back preserves them in an
 // unexported field:
 //
 //	func (t *thing) UnmarshalJSON(raw []byte) (err error) {
@@ -68,7 +69,7 @@ func Read(raw []byte, knows uint64, v any) error {
 //	}
 type Rest map[string]json.RawMessage
 
-// Split decodes an object into v, a pointer to a struct, and returns the members that v does not have.
+// Split decodes a JSON object into v, which must be a pointer to a struct. It returns the fields that v does not have.
 func Split(object []byte, v any) (Rest, error) {
 	if err := json.Unmarshal(object, v); err != nil {
 		return nil, err
@@ -84,7 +85,7 @@ func Split(object []byte, v any) (Rest, error) {
 	return rest, nil
 }
 
-// Join encodes the struct v with the rest behind its own members.
+// Join encodes the struct v as a JSON object, and appends the fields of r to it.
 func (r Rest) Join(v any) ([]byte, error) {
 	own, err := json.Marshal(v)
 	if err != nil || len(r) == 0 {
@@ -94,5 +95,6 @@ func (r Rest) Join(v any) ([]byte, error) {
 	if err != nil || len(own) == len("{}") {
 		return rest, err
 	}
+	// Replace the closing brace of own, and the opening brace of rest, with a comma.
 	return slices.Concat(own[:len(own)-1], []byte(","), rest[1:]), nil
 }
