@@ -1,5 +1,5 @@
-// Package textfile reads text files as people save them. Editors and shells, those of Windows above all, put a byte-order mark in
-// front or write UTF-16, and the formats of this project are UTF-8 without a mark.
+// Package textfile converts text files that users have saved to UTF-8 without a byte-order mark, which all of Claviger's formats expect.
+// Editors and shells, especially on Windows, often add a byte-order mark or write UTF-16.
 package textfile
 
 import (
@@ -12,35 +12,44 @@ import (
 )
 
 var (
-	// ErrText says that a file is not text, or breaks off within a character.
+	// ErrText means that a file is not text, or ends in the middle of a character.
 	ErrText = errors.New("not text in UTF-8 or UTF-16")
-	// ErrEncoding says that a file is text in a code page such as Windows-1252. Which one cannot be told, so names in it would be altered.
+	// ErrEncoding means that a file is text in a code page such as Windows-1252. The code page cannot be detected, and guessing it could
+	// corrupt names in the file.
 	ErrEncoding = errors.New("not encoded as UTF-8; save it as UTF-8")
 )
 
-// Text returns the content of a text file in UTF-8, without a byte-order mark, and without the fence of Markdown that was copied with it.
-// All formats it is for, such as JSON, YAML, PEM and hexadecimal digits, begin with an ASCII character and hold no zero byte, so UTF-16
-// without a mark is recognised too. Lines keep their numbers and their ends, unless these are a carriage return alone.
+// Text returns the content of a text file as UTF-8 without a byte-order mark. It also removes a Markdown code fence that was copied along
+// with the content.
+//
+// Text recognizes UTF-16 even without a byte-order mark. That works because all the formats that it is used for, such as JSON, YAML, PEM and
+// hexadecimal digits, begin with an ASCII character and contain no zero byte.
+//
+// Line numbers are preserved. So are line endings, except in a file that uses only carriage returns, where they become line feeds.
 func Text(raw []byte) ([]byte, error) {
-	text, err := decoded(raw)
+	text, err := decodeToUTF8(raw)
 	if err != nil {
 		return nil, err
 	}
 	if bytes.IndexByte(text, '\n') < 0 && bytes.IndexByte(text, '\r') >= 0 {
 		text = bytes.ReplaceAll(text, []byte("\r"), []byte("\n"))
 	}
-	if fence := []byte("```"); bytes.HasPrefix(text, fence) {
-		if end := bytes.TrimRight(text, " \t\r\n"); bytes.HasSuffix(end, append([]byte("\n"), fence...)) {
-			return end[bytes.IndexByte(end, '\n') : len(end)-len(fence)], nil
-		}
-	}
-	return text, nil
+	return stripCodeFence(text), nil
 }
 
-func decoded(raw []byte) ([]byte, error) {
-	if text, marked := bytes.CutPrefix(raw, []byte("\xef\xbb\xbf")); marked {
-		raw = text
+// stripCodeFence removes a Markdown code fence that encloses all of text. It leaves the first line empty, to preserve line numbers.
+func stripCodeFence(text []byte) []byte {
+	const fence = "```"
+	trimmed := bytes.TrimRight(text, " \t\r\n")
+	if !bytes.HasPrefix(text, []byte(fence)) || !bytes.HasSuffix(trimmed, []byte("\n"+fence)) {
+		return text
 	}
+	firstLineEnd := bytes.IndexByte(trimmed, '\n')
+	return trimmed[firstLineEnd : len(trimmed)-len(fence)]
+}
+
+func decodeToUTF8(raw []byte) ([]byte, error) {
+	raw = bytes.TrimPrefix(raw, []byte("\xef\xbb\xbf")) // the byte-order mark of UTF-8
 	switch {
 	case bytes.HasPrefix(raw, []byte{0xff, 0xfe}):
 		return fromUTF16(raw[2:], binary.LittleEndian)
@@ -66,7 +75,8 @@ func fromUTF16(raw []byte, order binary.ByteOrder) ([]byte, error) {
 	for i := range units {
 		units[i] = order.Uint16(raw[2*i:])
 	}
-	runes := utf16.Decode(units) // replaces halves of a pair, which then do not come back
+	// Decode replaces unpaired surrogates, so encoding the result again detects them.
+	runes := utf16.Decode(units)
 	if slices.Contains(units, 0) || !slices.Equal(utf16.Encode(runes), units) {
 		return nil, ErrText
 	}
