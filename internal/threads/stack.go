@@ -1,19 +1,21 @@
 package threads
 
-// GrowStack makes room for a Space on the stack, in one step and while there is little to copy. The runtime would otherwise double
-// a new goroutine's stack several times, deep inside its work. If the room is there already, the call costs next to nothing.
+// GrowStack grows the goroutine's stack so that a value of type Space fits on it. Call it at the start of a goroutine, while there is little
+// to copy. The runtime would otherwise double the stack several times, deep inside the goroutine's work. If the stack is already large
+// enough, the call is almost free.
 func GrowStack[Space any]() { reserveFrame[Space](false) }
 
-// reserveFrame has a frame of the size of Space, which it does not write to unless told. If it were inlined, the space would stay
-// in use, and the stack would grow again.
+// reserveFrame has a stack frame of the size of Space. Callers pass false for write, so the frame is never touched. The parameter only keeps
+// the compiler from removing the frame. If reserveFrame were inlined, the space would stay in use in its caller, and the stack would grow
+// again.
 //
 //go:noinline
 func reserveFrame[Space any](write bool) {
 	if write {
 		var space Space
-		keep(&space)
+		useSpace(&space)
 	}
 }
 
 //go:noinline
-func keep[Space any](*Space) {}
+func useSpace[Space any](*Space) {}
