@@ -1,7 +1,7 @@
 // Package tsm gets evidence from the kernel of a confidential VM.
 //
-// Linux has one interface for the guests of every maker, configfs-tsm. A [Provider] names the maker's driver, and [Reports] makes
-// reports with it. Where no report comes, the error is a [Fault]: it names what is missing, and the step that mends it.
+// Linux has one interface for the guests of all vendors, configfs-tsm. A [Provider] describes the vendor's driver, and [Reports] requests
+// reports from it. If the kernel cannot produce reports, the error is a [Fault], which names the missing prerequisite and how to fix it.
 //
-// All calls go through a [Kernel], so that tests play one.
+// All calls go through the [Kernel] interface, so that tests can substitute a fake.
 package tsm

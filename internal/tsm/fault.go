@@ -10,26 +10,27 @@ import (
 	"syscall"
 )
 
-// What a guest needs for evidence, in the order in which it is found out. A Fault in one of them says that those before it are met.
+// The prerequisites for producing evidence, in the order in which they are checked. A Fault for one of them implies that the earlier ones
+// are met.
 const (
-	NeedGuest    = "guest"    // the machine is a guest of that maker
-	NeedConfigfs = "configfs" // the kernel has the directory for reports
-	NeedRights   = "rights"   // this process may use it
-	NeedDriver   = "driver"   // the maker's driver makes the reports
-	NeedDevice   = "device"   // the maker's device is there
-	NeedQuote    = "quote"    // a quote comes
+	NeedGuest    = "guest"    // the machine is a confidential guest of the expected vendor
+	NeedConfigfs = "configfs" // the kernel has the configfs directory for reports
+	NeedRights   = "rights"   // this process has permission to use it
+	NeedDriver   = "driver"   // the vendor's driver produces the reports
+	NeedDevice   = "device"   // the vendor's device exists
+	NeedQuote    = "quote"    // a request for a quote succeeds
 )
 
-// Further needs of an instance on AWS.
+// Further prerequisites of an instance on AWS.
 const (
-	NeedUEFI = "uefi" // it has booted with UEFI
-	NeedRoom = "room" // its TPM has room for a document
+	NeedUEFI = "uefi" // the instance has booted with UEFI
+	NeedRoom = "room" // its TPM has space for an attestation document
 )
 
-// Fault says why no evidence comes.
+// Fault explains why a machine cannot produce evidence.
 type Fault struct {
-	Need   string // which is not met
-	Remedy string // the step that mends it
+	Need   string // the unmet prerequisite
+	Remedy string // how to fix it
 	Err    error
 }
 
@@ -43,40 +44,45 @@ const (
 	maxMounts  = 1 << 20
 )
 
-// explain finds out which need is behind an error of the configfs calls.
-func (r Reports) explain(err error) error {
+// diagnose returns a Fault that names the unmet prerequisite behind an error of the configfs calls.
+func (r Reports) diagnose(err error) error {
 	p := r.Provider
-	none, rent := "this is not an "+p.Guest, "; use a machine of that type, and check that its confidential mode is enabled"
+	wrongGuest := "this is not an " + p.Guest
+	const useOtherMachine = "; use a machine of that type, and check that its confidential mode is enabled"
+	fault := func(need, remedy string) error { return &Fault{Need: need, Remedy: remedy, Err: err} }
+
 	switch {
 	case errors.Is(err, ErrProvider):
-		return &Fault{NeedGuest, none, err}
-	case p.Flag != "" && r.flagless():
-		return &Fault{NeedGuest, none + ": its processor does not report " + p.Flag + rent, err}
-	case p.Sign != "" && r.absent(p.Sign) && !r.absent(path.Dir(p.Sign)):
-		return &Fault{NeedGuest, none + ": there is no " + p.Sign + rent, err}
+		return fault(NeedGuest, wrongGuest)
+	case p.Flag != "" && r.cpuFlagMissing():
+		return fault(NeedGuest, wrongGuest+": its processor does not report "+p.Flag+useOtherMachine)
+	case p.Sign != "" && r.pathMissing(p.Sign) && !r.pathMissing(path.Dir(p.Sign)): // if the parent is missing too, a sandbox may hide both
+		return fault(NeedGuest, wrongGuest+": there is no "+p.Sign+useOtherMachine)
 	case errors.Is(err, fs.ErrPermission):
-		// Entries belong to root, whoever makes them, and whoever owns the directory.
-		return &Fault{NeedRights, "only root can request quotes in " + reportDir + ", or a process with the capability CAP_DAC_OVERRIDE", err}
+		// The files of an entry belong to root, regardless of who creates the entry or owns the directory.
+		return fault(NeedRights, "only root can request quotes in "+reportDir+", or a process with the capability CAP_DAC_OVERRIDE")
 	case errors.Is(err, syscall.EROFS):
-		return &Fault{NeedRights, reportDir + " is mounted read-only; use ReadWritePaths= in a systemd unit with ProtectKernelTunables=, or a volume in a container", err}
+		return fault(NeedRights, reportDir+
+			" is mounted read-only; use ReadWritePaths= in a systemd unit with ProtectKernelTunables=, or a volume in a container")
 	case errors.Is(err, syscall.ENXIO):
-		return &Fault{NeedDriver, "the kernel has no driver for quotes; load the module " + p.Module + ", with 'modprobe " + p.Module + "'", err}
-	case errors.Is(err, fs.ErrNotExist) && !r.mounted():
-		return &Fault{NeedConfigfs, "mount configfs, with 'mount -t configfs configfs " + configfs + "'", err}
+		return fault(NeedDriver, "the kernel has no driver for quotes; load the module "+p.Module+", with 'modprobe "+p.Module+"'")
+	case errors.Is(err, fs.ErrNotExist) && !r.configfsMounted():
+		return fault(NeedConfigfs, "mount configfs, with 'mount -t configfs configfs "+configfs+"'")
 	case errors.Is(err, fs.ErrNotExist):
-		return &Fault{NeedConfigfs, "load the module " + p.Module + ", with 'modprobe " + p.Module + "'; if there is none, install it (Ubuntu: linux-modules-extra), or boot Linux 6.7 or later" + r.release(), err}
+		return fault(NeedConfigfs, "load the module "+p.Module+", with 'modprobe "+p.Module+
+			"'; if there is none, install it (Ubuntu: linux-modules-extra), or boot Linux 6.7 or later"+r.kernelReleaseNote())
 	}
-	return &Fault{NeedDriver, "the kernel returned no report", err}
+	return fault(NeedDriver, "the kernel returned no report")
 }
 
-// absent reports whether there is no such file or directory.
-func (r Reports) absent(name string) bool {
+// pathMissing reports whether a file or directory does not exist.
+func (r Reports) pathMissing(name string) bool {
 	_, err := r.Kernel.Read(name, 1)
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// flagless reports whether the processor shows flags, and not the one of the maker's guests.
-func (r Reports) flagless() bool {
+// cpuFlagMissing reports whether /proc/cpuinfo lists the processor's flags, and Provider.Flag is not among them.
+func (r Reports) cpuFlagMissing() bool {
 	text, err := r.Kernel.Read("/proc/cpuinfo", maxCPUInfo)
 	if err != nil {
 		return false
@@ -86,17 +92,17 @@ func (r Reports) flagless() bool {
 			return !slices.Contains(strings.Fields(flags), r.Provider.Flag)
 		}
 	}
-	return false // another architecture, or a sandbox that hides it
+	return false // another architecture, or a sandbox that hides the flags
 }
 
-// mounted reports whether configfs is there. Where that cannot be read, it counts as mounted.
-func (r Reports) mounted() bool {
+// configfsMounted reports whether configfs is mounted. It assumes so if the mount table cannot be read.
+func (r Reports) configfsMounted() bool {
 	text, err := r.Kernel.Read("/proc/self/mounts", maxMounts)
 	return err != nil || strings.Contains(string(text), " "+configfs+" ")
 }
 
-// release is the version of the kernel, for people.
-func (r Reports) release() string {
+// kernelReleaseNote returns a suffix for an error message that names the running kernel's version, or "" if that is unknown.
+func (r Reports) kernelReleaseNote() string {
 	text, err := r.Kernel.Read("/proc/sys/kernel/osrelease", 64)
 	if err != nil {
 		return ""

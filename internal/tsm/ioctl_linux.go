@@ -17,14 +17,16 @@ func (Linux) Ioctl(device string, request uintptr, buffer []byte, pointers ...Po
 		return err
 	}
 	defer f.Close()
-	var pinned runtime.Pinner // an address in a buffer does not keep what it leads to
+	// The garbage collector does not see addresses that are stored in a byte buffer, so pin their targets.
+	var pinned runtime.Pinner
 	defer pinned.Unpin()
 	for _, p := range pointers {
 		to := unsafe.SliceData(p.To)
 		pinned.Pin(to)
 		binary.NativeEndian.PutUint64(p.At, uint64(uintptr(unsafe.Pointer(to))))
 	}
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), request, uintptr(unsafe.Pointer(unsafe.SliceData(buffer)))); errno != 0 {
+	_, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), request, uintptr(unsafe.Pointer(unsafe.SliceData(buffer))))
+	if errno != 0 {
 		return fmt.Errorf("%s: %w", device, errno)
 	}
 	return nil

@@ -9,21 +9,21 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// Kernel is what guests use of their kernel: files, and requests to devices. Errors wrap a syscall.Errno. A device that cannot be opened
-// gives an *fs.PathError with its path.
+// Kernel is the part of a guest's kernel that is needed for attestation: access to files, and requests to devices. Errors wrap a
+// syscall.Errno. If a device cannot be opened, the error is an *fs.PathError with its path.
 type Kernel interface {
 	Mkdir(path string) error
-	Remove(path string) error // an entry, with the files that the kernel put there
+	Remove(path string) error // removes a configfs entry, with the files that the kernel has created in it
 	Write(path string, data []byte) error
 	Read(path string, limit int) ([]byte, error) // at most limit bytes
-	// Open opens a device that is read and written.
+	// Open opens a device for reading and writing.
 	Open(device string) (io.ReadWriteCloser, error)
-	// Ioctl makes a request to a device, which reads and changes the buffer. Pointers are filled in first, and what they lead to
-	// is the device's to change, too.
+	// Ioctl sends a request to a device, which may read and modify buffer. It first writes the addresses that pointers describe. The device
+	// may also modify the memory at those addresses.
 	Ioctl(device string, request uintptr, buffer []byte, pointers ...Pointer) error
 }
 
-// Pointer is an address in what a device gets: 8 bytes at At lead to the beginning of To.
+// Pointer describes an address in an ioctl request. Ioctl writes the address of To into the first 8 bytes of At.
 type Pointer struct{ At, To []byte }
 
 // Linux is the kernel that this process runs on.
@@ -35,7 +35,7 @@ func (Linux) Mkdir(path string) error { return os.Mkdir(path, 0o700) }
 // Remove implements Kernel.
 func (Linux) Remove(path string) error { return os.Remove(path) }
 
-// Write writes to a file that is there. The kernel takes the data when it is closed.
+// Write writes to an existing file. configfs processes the data when the file is closed.
 func (Linux) Write(path string, data []byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
@@ -54,7 +54,8 @@ func (Linux) Open(device string) (io.ReadWriteCloser, error) {
 	if info, err := f.Stat(); err != nil || info.Mode()&os.ModeDevice == 0 {
 		return nil, errors.Join(&fs.PathError{Op: "open", Path: device, Err: errors.New("not a device")}, err, f.Close())
 	}
-	// Fd makes the file block. A TPM then answers before the write returns, and no signal interrupts go-tpm's poll for the answer.
+	// Fd puts the file into blocking mode. A TPM then has its response ready before the write returns, so no signal can interrupt go-tpm's
+	// poll for the response.
 	_ = f.Fd()
 	return f, nil
 }

@@ -13,60 +13,60 @@ import (
 	"time"
 )
 
-// reportDir is where the kernel makes reports: a directory that is created there
-// is an entry, whose files take the report data and give the quote
-// (Documentation/ABI/testing/configfs-tsm-report of Linux).
+// reportDir is the configfs directory for reports. Each directory that is created in it is an entry, with files for writing the report data
+// and for reading the quote (Documentation/ABI/testing/configfs-tsm-report of Linux).
 const reportDir = "/sys/kernel/config/tsm/report"
 
 const (
-	// patience bounds the waiting for a device that is busy. The kernel gives the host
-	// 30 s for one quote, and the quote before ours may have all of them left.
-	patience   = 45 * time.Second
-	firstPause = 50 * time.Millisecond // doubles up to lastPause
-	lastPause  = time.Second
+	// busyTimeout limits the retries while the device is busy. The kernel allows the host 30 s for one quote, and the request before ours
+	// may have only just begun.
+	busyTimeout = 45 * time.Second
+	firstPause  = 50 * time.Millisecond // doubles up to maxPause
+	maxPause    = time.Second
 
-	maxDisturbed = 3 // entries given up because somebody else wrote to them
+	maxDisturbed = 3 // attempts that may fail with ErrDisturbed before MakeWith gives up
 )
 
 var (
-	// ErrDisturbed says that somebody else writes to the entries that this process makes.
+	// ErrDisturbed means that another process writes to the entries that this process creates.
 	ErrDisturbed = errors.New("another process is writing to this program's entry in " + reportDir)
-	// ErrProvider says that the machine is a guest of another maker.
+	// ErrProvider means that the machine is a guest of another vendor.
 	ErrProvider = errors.New("the kernel provides reports for another kind of TEE")
 )
 
-// Provider is a maker's driver behind configfs-tsm.
+// Provider describes a vendor's driver for configfs-tsm.
 type Provider struct {
-	Name   string // what the kernel calls it, in an entry's file provider
-	Module string // that has it
-	Guest  string // what people call such a machine
-	Flag   string // of the processor, in /proc/cpuinfo, that every such guest shows; empty if there is none
-	Sign   string // a path below /sys that every such guest has, also without the module; empty if there is none
-	Levels bool   // its reports are for a privilege level
+	Name   string // the driver's name in the file "provider" of an entry
+	Module string // the kernel module that contains the driver
+	Guest  string // the name for such a machine in messages
+	Flag   string // a processor flag in /proc/cpuinfo that every such guest has; empty if there is none
+	Sign   string // a path below /sys that every such guest has, even without the module; empty if there is none
+	Levels bool   // each report is requested for a privilege level
 }
 
-// Reports makes reports through configfs.
+// Reports requests reports through configfs.
 type Reports struct {
 	Kernel   Kernel
 	Provider Provider
 }
 
-// Probe says whether this kernel makes reports of the provider. If not, the error is a Fault.
+// Probe checks that this kernel produces reports of the provider. If it does not, the error is a Fault.
 func (r Reports) Probe() error {
-	if err := r.probe(); err != nil {
-		return r.explain(err)
+	if err := r.checkProvider(); err != nil {
+		return r.diagnose(err)
 	}
 	return nil
 }
 
-// probe makes an entry: the directory is there also where no driver is.
-func (r Reports) probe() error {
-	e, err := r.open()
+// checkProvider creates an entry and compares its provider. Checking for reportDir would not be enough, because that exists even without a
+// driver.
+func (r Reports) checkProvider() error {
+	e, err := r.createEntry()
 	if err != nil {
 		return err
 	}
-	defer e.close()
-	provider, err := e.read("provider", 64)
+	defer e.remove()
+	provider, err := e.readFile("provider", 64)
 	if err != nil {
 		return err
 	}
@@ -76,20 +76,21 @@ func (r Reports) probe() error {
 	return nil
 }
 
-// Make returns what the kernel answers to data, at most limit+1 bytes. Where it is
-// busy the request is made again.
+// Make returns the kernel's report over data. It reads at most limit+1 bytes, so that the caller can detect an oversized report. It retries
+// while the device is busy.
 func (r Reports) Make(ctx context.Context, data []byte, limit int) ([]byte, error) {
 	raw, _, err := r.MakeWith(ctx, data, limit, "")
 	return raw, err
 }
 
-// MakeWith is Make, and returns another file of the same answer, too, at most limit+1 bytes.
+// MakeWith is like Make, but also returns up to limit+1 bytes of the file named other, from the same entry.
 func (r Reports) MakeWith(ctx context.Context, data []byte, limit int, other string) (raw, more []byte, err error) {
-	limited, cancel := context.WithTimeout(ctx, patience)
+	limited, cancel := context.WithTimeout(ctx, busyTimeout)
 	defer cancel()
-	pause, disturbed := firstPause, 0
+	pause := firstPause
+	disturbed := 0
 	for {
-		raw, more, err := r.once(data, limit, other)
+		raw, more, err := r.requestReport(data, limit, other)
 		if errors.Is(err, ErrDisturbed) {
 			disturbed++
 		} else if !Busy(err) {
@@ -98,6 +99,7 @@ func (r Reports) MakeWith(ctx context.Context, data []byte, limit int, other str
 		if disturbed == maxDisturbed {
 			return nil, nil, err
 		}
+
 		timer := time.NewTimer(pause)
 		select {
 		case <-timer.C:
@@ -108,78 +110,85 @@ func (r Reports) MakeWith(ctx context.Context, data []byte, limit int, other str
 			}
 			return nil, nil, err
 		}
-		pause = min(2*pause, lastPause)
+		pause = min(2*pause, maxPause)
 	}
 }
 
-// Busy reports whether an error passes: another quote is being made, or a signal
-// ended the kernel's waiting for ours, and the host still works on it.
+// Busy reports whether an error is transient. Either another quote is in progress, or a signal has interrupted the kernel's wait for ours
+// while the host is still working on it.
 func Busy(err error) bool {
-	for _, passing := range []syscall.Errno{syscall.EBUSY, syscall.EAGAIN, syscall.EINTR} {
-		if errors.Is(err, passing) {
+	for _, transient := range []syscall.Errno{syscall.EBUSY, syscall.EAGAIN, syscall.EINTR} {
+		if errors.Is(err, transient) {
 			return true
 		}
 	}
 	return false
 }
 
-// once asks for a quote in an entry of its own.
-func (r Reports) once(data []byte, limit int, other string) (raw, more []byte, err error) {
-	e, err := r.open()
+// requestReport makes one attempt to get a report, in a new entry.
+func (r Reports) requestReport(data []byte, limit int, other string) (raw, more []byte, err error) {
+	e, err := r.createEntry()
 	if err != nil {
 		return nil, nil, err
 	}
-	defer e.close()
+	defer e.remove()
 	if r.Provider.Levels {
 		if err := e.useOwnLevel(); err != nil {
 			return nil, nil, err
 		}
 	}
-	before, err := e.generation()
+
+	before, err := e.readGeneration()
 	if err != nil {
 		return nil, nil, err
 	}
 	if err := e.kernel.Write(path.Join(e.dir, "inblob"), data); err != nil {
 		return nil, nil, err
 	}
-	if raw, err = e.read("outblob", limit+1); err != nil {
+	raw, err = e.readFile("outblob", limit+1)
+	if err != nil {
 		return nil, nil, err
 	}
 	if other != "" {
-		if more, err = e.read(other, limit+1); err != nil {
+		more, err = e.readFile(other, limit+1)
+		if err != nil {
 			return nil, nil, err
 		}
 	}
-	// Each write counts: the quote is ours if there was one, and it was ours.
-	if after, err := e.generation(); err != nil {
+
+	// Every write to the entry increments its generation. If ours was the only write, the report is over our data.
+	after, err := e.readGeneration()
+	if err != nil {
 		return nil, nil, err
-	} else if after != before+1 {
+	}
+	if after != before+1 {
 		return nil, nil, ErrDisturbed
 	}
 	return raw, more, nil
 }
 
-// entry is one of our own.
+// entry is a directory in reportDir that this process has created.
 type entry struct {
 	kernel Kernel
 	dir    string
 }
 
-func (r Reports) open() (entry, error) {
+func (r Reports) createEntry() (entry, error) {
 	e := entry{r.Kernel, path.Join(reportDir, "claviger-"+rand.Text())}
 	return e, e.kernel.Mkdir(e.dir)
 }
 
-// close removes the entry. If that fails, an entry without use is left until the next boot.
-func (e entry) close() { _ = e.kernel.Remove(e.dir) }
+// remove deletes the entry. If that fails, the unused entry remains until the next boot.
+func (e entry) remove() { _ = e.kernel.Remove(e.dir) }
 
-func (e entry) read(name string, limit int) ([]byte, error) {
+func (e entry) readFile(name string, limit int) ([]byte, error) {
 	return e.kernel.Read(path.Join(e.dir, name), limit)
 }
 
-// useOwnLevel asks for the privilege level of this kernel. A new entry asks for level 0, which the firmware refuses below an SVSM.
+// useOwnLevel makes the entry request the privilege level at which this kernel runs. A new entry requests level 0, which the firmware refuses
+// if the guest runs under an SVSM.
 func (e entry) useOwnLevel() error {
-	floor, err := e.read("privlevel_floor", 32)
+	floor, err := e.readFile("privlevel_floor", 32)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
@@ -191,8 +200,8 @@ func (e entry) useOwnLevel() error {
 	return e.kernel.Write(path.Join(e.dir, "privlevel"), floor)
 }
 
-func (e entry) generation() (uint64, error) {
-	text, err := e.read("generation", 32)
+func (e entry) readGeneration() (uint64, error) {
+	text, err := e.readFile("generation", 32)
 	if err != nil {
 		return 0, err
 	}
