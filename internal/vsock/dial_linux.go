@@ -19,7 +19,7 @@ func dialParent(ctx context.Context, port uint32) (net.Conn, error) {
 	return dialSocket(ctx, unix.AF_VSOCK, &unix.SockaddrVM{CID: parentCID, Port: port})
 }
 
-// dialSocket connects a stream socket of a family that package net does not know.
+// dialSocket connects a stream socket of an address family that package net does not support.
 func dialSocket(ctx context.Context, family int, to unix.Sockaddr) (net.Conn, error) {
 	fd, err := unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -28,8 +28,10 @@ func dialSocket(ctx context.Context, family int, to unix.Sockaddr) (net.Conn, er
 	err = unix.Connect(fd, to)
 	file := os.NewFile(uintptr(fd), "vsock")
 	if errors.Is(err, unix.EINPROGRESS) {
+		// When ctx ends, a deadline in the past interrupts the wait.
 		stop := context.AfterFunc(ctx, func() { _ = file.SetWriteDeadline(time.Unix(1, 0)) })
-		if err = awaitConnection(file); !stop() {
+		err = awaitConnection(file)
+		if !stop() {
 			err = ctx.Err()
 		}
 	}
@@ -40,6 +42,7 @@ func dialSocket(ctx context.Context, family int, to unix.Sockaddr) (net.Conn, er
 	return conn{file}, nil
 }
 
+// awaitConnection waits until the non-blocking connect on file has succeeded or failed.
 func awaitConnection(file *os.File) error {
 	raw, err := file.SyscallConn()
 	if err != nil {
@@ -47,13 +50,15 @@ func awaitConnection(file *os.File) error {
 	}
 	var failure error
 	err = raw.Write(func(fd uintptr) (done bool) {
-		// The peer is read first, because a connection that fails in between has its reason in SO_ERROR.
-		_, notYet := unix.Getpeername(int(fd))
+		// Call Getpeername first. If the connection fails between the two calls, SO_ERROR then still has the reason.
+		_, peerErr := unix.Getpeername(int(fd))
 		errno, err := unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_ERROR)
-		if failure = err; errno != 0 {
+		failure = err
+		if errno != 0 {
 			failure = unix.Errno(errno)
 		}
-		return failure != nil || notYet == nil
+		connected := peerErr == nil
+		return connected || failure != nil
 	})
 	return cmp.Or(err, failure)
 }
@@ -78,7 +83,7 @@ func (c conn) SetWriteDeadline(t time.Time) error { return c.file.SetWriteDeadli
 func (conn) LocalAddr() net.Addr                  { return address("enclave") }
 func (conn) RemoteAddr() net.Addr                 { return address("parent") }
 
-// asNetError gives an error of a file the form that TLS and HTTP expect of a connection.
+// asNetError converts an error of an os.File to the form that TLS and HTTP expect from a connection.
 func asNetError(op string, err error) error {
 	if err == nil || err == io.EOF {
 		return err

@@ -17,13 +17,13 @@ import (
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 )
 
-// Ports has the parent's port for each node. The key is the address that the node advertises, host:port.
+// Ports maps the address that each node advertises, as host:port, to the parent's vsock port for that node.
 type Ports map[string]uint32
 
 // Dialer connects to a port of the parent.
 type Dialer func(ctx context.Context, port uint32) (net.Conn, error)
 
-// ParsePorts reads a list such as "10.0.1.10:7201=8001,10.0.2.10:7201=8002". An empty text has no ports.
+// ParsePorts parses a list such as "10.0.1.10:7201=8001,10.0.2.10:7201=8002". An empty text gives an empty map.
 func ParsePorts(text string) (Ports, error) {
 	ports := Ports{}
 	for entry := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == ',' || r == ' ' }) {
@@ -37,7 +37,7 @@ func ParsePorts(text string) (Ports, error) {
 	return ports, ports.Check()
 }
 
-// Check reports the first unusable entry.
+// Check returns an error for the first invalid entry.
 func (p Ports) Check() error {
 	if len(p) > clusterfile.MaxEndpoints {
 		return fmt.Errorf("%d nodes are listed, and a cluster has at most %d", len(p), clusterfile.MaxEndpoints)
@@ -54,8 +54,8 @@ func (p Ports) Check() error {
 	return nil
 }
 
-// Route makes a place that has joined its cluster reach the nodes through the parent. The listed nodes replace the endpoints of the
-// cluster file. Without ports it does nothing. A nil dialer is the kernel's vsock.
+// Route makes a process connect to the nodes through the parent. place must already have joined its cluster. The nodes in p replace the
+// endpoints of the cluster file. If p is empty, Route does nothing. A nil dial uses the kernel's vsock.
 func (p Ports) Route(place *platform.Place, dial Dialer) error {
 	if len(p) == 0 {
 		return nil
@@ -73,7 +73,8 @@ func (p Ports) Route(place *platform.Place, dial Dialer) error {
 	place.Dial = func(ctx context.Context, _, node string) (net.Conn, error) {
 		port, forwarded := p[node]
 		if !forwarded {
-			return nil, &net.OpError{Op: "dial", Net: "vsock", Err: fmt.Errorf("no vsock port is configured for the node %.80s; forward one on the parent, and add it to the vsock setting", node)}
+			err := fmt.Errorf("no vsock port is configured for the node %.80s; forward one on the parent, and add it to the vsock setting", node)
+			return nil, &net.OpError{Op: "dial", Net: "vsock", Err: err}
 		}
 		conn, err := dial(ctx, port)
 		if err != nil {
@@ -84,7 +85,7 @@ func (p Ports) Route(place *platform.Place, dial Dialer) error {
 	return nil
 }
 
-// address names an end of a connection, for people.
+// address is a net.Addr that describes one end of a connection in error messages.
 type address string
 
 func (address) Network() string  { return "vsock" }
