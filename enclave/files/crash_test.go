@@ -152,9 +152,9 @@ func reopened(t *testing.T, disk *persisttest.Files) string {
 	return got
 }
 
-// TestLostAnswers: what is durable has happened, also when the answer to its commit gets lost. If nobody can tell, the file system ends and
+// TestCommitWithUnknownOutcome: what is durable has happened, also when the answer to its commit gets lost. If nobody can tell, the file system ends and
 // does not guess.
-func TestLostAnswers(t *testing.T) {
+func TestCommitWithUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	register := &persisttest.Register{}
 	o := options(t, persisttest.NewFiles())

@@ -287,9 +287,9 @@ func (w *twins) compare(t *rapid.T) {
 	}
 }
 
-// TestAsTheOperatingSystem does the same with a file system and with a plain
+// TestMatchesTheOperatingSystem does the same with a file system and with a plain
 // directory, and compares every result and what there is in the end.
-func TestAsTheOperatingSystem(t *testing.T) {
+func TestMatchesTheOperatingSystem(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	total := map[string]int{}

@@ -117,7 +117,7 @@ func TestAFailedCommitLeavesOpenFilesWhole(t *testing.T) {
 	})
 }
 
-func TestNoSyncedWriteGoesToAFileThatNeverWas(t *testing.T) {
+func TestNoSyncedWriteGoesToARolledBackFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk, m, f := onSlowDisk(t)
 		var log *files.File

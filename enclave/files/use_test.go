@@ -62,8 +62,8 @@ func TestOpenRefuses(t *testing.T) {
 	want(t, err, files.ErrCorrupt)
 }
 
-// TestTaken stands for two hosts that share a map: the second one to commit has an old state and must not write.
-func TestTaken(t *testing.T) {
+// TestSecondProcessGetsErrTaken stands for two hosts that share a map: the second one to commit has an old state and must not write.
+func TestSecondProcessGetsErrTaken(t *testing.T) {
 	t.Parallel()
 	m := newMap(t)
 	f := open(t, m, quiet)
@@ -157,7 +157,7 @@ func TestCommitParts(t *testing.T) {
 }
 
 // A file stays usable for who has it open, whatever happens to its name.
-func TestOpenWithoutName(t *testing.T) {
+func TestOpenFileSurvivesRemoval(t *testing.T) {
 	t.Parallel()
 	m := newMap(t)
 	f := open(t, m, quiet)
@@ -191,8 +191,8 @@ func TestOpenWithoutName(t *testing.T) {
 	want(t, err, fs.ErrClosed)
 }
 
-// TestGrowAfterCut: data that a large cut has left do not come back when the file grows.
-func TestGrowAfterCut(t *testing.T) {
+// TestTruncatedDataDoesNotReappear: data that a large cut has left do not come back when the file grows.
+func TestTruncatedDataDoesNotReappear(t *testing.T) {
 	t.Parallel()
 	for name, grow := range map[string]func(*files.File) error{
 		"write":    func(f *files.File) error { _, err := f.WriteAt([]byte{1}, 900_000); return err },
@@ -303,8 +303,8 @@ func TestCommitFails(t *testing.T) {
 	}
 }
 
-// TestSyncAgain: a disk that fails once costs an error of Sync, no data.
-func TestSyncAgain(t *testing.T) {
+// TestFailedSyncCanBeRetried: a disk that fails once costs an error of Sync, no data.
+func TestFailedSyncCanBeRetried(t *testing.T) {
 	t.Parallel()
 	disk := persisttest.NewFiles()
 	m, err := persist.Create(t.Context(), options(t, disk))
@@ -374,9 +374,9 @@ func TestLocks(t *testing.T) {
 	check(t, <-waiting)
 }
 
-// TestHandlesAtOnce has many goroutines use the same few files. Each write is one byte repeated, so a reader that sees
+// TestConcurrentWritesAreAtomic has many goroutines use the same few files. Each write is one byte repeated, so a reader that sees
 // two bytes in a record saw half of a write.
-func TestHandlesAtOnce(t *testing.T) {
+func TestConcurrentWritesAreAtomic(t *testing.T) {
 	t.Parallel()
 	m := newMap(t)
 	f := open(t, m, quiet)

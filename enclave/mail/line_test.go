@@ -155,9 +155,9 @@ func TestLinesKeepMessagesApart(t *testing.T) {
 	}
 }
 
-// TestRepliesOutliveTheKey performs the attack of one who has recorded everything and gets the enclave's key later: requests
+// TestRepliesStaySecretAfterAKeyLeak performs the attack of one who has recorded everything and gets the enclave's key later: requests
 // open, and replies do not, once the enclave has forgotten the agreement.
-func TestRepliesOutliveTheKey(t *testing.T) {
+func TestRepliesStaySecretAfterAKeyLeak(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		id := identity(t)

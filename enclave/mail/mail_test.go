@@ -150,9 +150,9 @@ func TestMessagesOpenOnlyInTheirContext(t *testing.T) {
 	}
 }
 
-// TestOnlyTheHolderCanAnswer performs the forgery of one who knows the caller's
+// TestOnlyTheRecipientCanReply performs the forgery of one who knows the caller's
 // reply key, even so, but could not open the request.
-func TestOnlyTheHolderCanAnswer(t *testing.T) {
+func TestOnlyTheRecipientCanReply(t *testing.T) {
 	t.Parallel()
 	id, mallory := identity(t), identity(t)
 	sealed, opener := request(t, id, "body")

@@ -11,8 +11,8 @@ import (
 	"github.com/claviger/claviger/enclave/mailbox"
 )
 
-// TestNextInAHurry: workers take, give back and acknowledge letters while others look for theirs. Each letter acts once, in the order of its sender.
-func TestNextInAHurry(t *testing.T) {
+// TestConcurrentNextKeepsOrder: workers take, give back and acknowledge letters while others look for theirs. Each letter acts once, in the order of its sender.
+func TestConcurrentNextKeepsOrder(t *testing.T) {
 	t.Parallel()
 	o := newOffice(t, nil)
 	const senders, letters, workers = 16, 8, 8

@@ -130,8 +130,8 @@ func TestInstanceIsGone(t *testing.T) {
 	})
 }
 
-// TestGoneWhileBusy: letters of an instance that is gone do not wait until the others have nothing to do, nor until one of them waits for long.
-func TestGoneWhileBusy(t *testing.T) {
+// TestBusyInstanceTakesOverFromDeadPeer: letters of an instance that is gone do not wait until the others have nothing to do, nor until one of them waits for long.
+func TestBusyInstanceTakesOverFromDeadPeer(t *testing.T) {
 	t.Parallel()
 	for name, work := range map[string]func(b *branch) *mailbox.Letter{
 		"busy with letters of strangers": func(b *branch) *mailbox.Letter {

@@ -91,8 +91,8 @@ func TestRefusalIsNotNoted(t *testing.T) {
 	}
 }
 
-// TestOvertaken: when another instance commits first, what acts in the transaction runs again. A stream cannot be read again, and is not.
-func TestOvertaken(t *testing.T) {
+// TestHandlerRerunsAfterLostRace: when another instance commits first, what acts in the transaction runs again. A stream cannot be read again, and is not.
+func TestHandlerRerunsAfterLostRace(t *testing.T) {
 	t.Parallel()
 	var b *branch
 	runs, reads := 0, 0
@@ -125,9 +125,9 @@ func TestOvertaken(t *testing.T) {
 	}
 }
 
-// TestRunAgainBeside: a run that was overtaken has changed something elsewhere, and the next one refuses the letter. Its sender is not told that
+// TestSideEffectsOfEarlierRunAreReported: a run that was overtaken has changed something elsewhere, and the next one refuses the letter. Its sender is not told that
 // nothing has happened.
-func TestRunAgainBeside(t *testing.T) {
+func TestSideEffectsOfEarlierRunAreReported(t *testing.T) {
 	t.Parallel()
 	var b *branch
 	changes := uint64(0)
@@ -158,8 +158,8 @@ func TestRunAgainBeside(t *testing.T) {
 	}
 }
 
-// TestOthersChangeBeside: what others have changed elsewhere, while the letter waited for its turn, is not from an earlier run.
-func TestOthersChangeBeside(t *testing.T) {
+// TestSideEffectsOfOtherMessagesAreNotReported: what others have changed elsewhere, while the letter waited for its turn, is not from an earlier run.
+func TestSideEffectsOfOtherMessagesAreNotReported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var changes atomic.Uint64

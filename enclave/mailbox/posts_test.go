@@ -115,7 +115,7 @@ func TestPostsExpireAndAreBounded(t *testing.T) {
 }
 
 // A post has somebody to go to, and a topic that fits into what they get.
-func TestPostsThatCannotBe(t *testing.T) {
+func TestInvalidPostsAreRefused(t *testing.T) {
 	t.Parallel()
 	o := newOffice(t, nil)
 	ada := o.person()

@@ -125,7 +125,7 @@ func rotatedOffice(t *testing.T) (o *office, newest *mail.Identity) {
 }
 
 // The host withholds a sender's message to the old key, so the app first hears of that sender under the new key.
-func TestAFirstLetterEndsOlderKeys(t *testing.T) {
+func TestFirstMessageExcludesOlderKeys(t *testing.T) {
 	t.Parallel()
 	for _, topic := range []string{"echo", "refused"} {
 		o, newest := rotatedOffice(t)
@@ -140,7 +140,7 @@ func TestAFirstLetterEndsOlderKeys(t *testing.T) {
 }
 
 // The host begins a poll and a letter under the old key, and keeps both open until the sender has used the new key.
-func TestOpenMessagesEndWithTheirKey(t *testing.T) {
+func TestPendingMessagesToAnOlderKeyAreRefused(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		o, newest := rotatedOffice(t)

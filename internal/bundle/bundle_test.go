@@ -211,8 +211,8 @@ func TestAnErrorShowsItsLine(t *testing.T) {
 	}
 }
 
-// TestFoldersAbove: what is above the project takes no part, and where esbuild would look there, the build says so.
-func TestFoldersAbove(t *testing.T) {
+// TestParentFoldersDoNotAffectTheBuild: what is above the project takes no part, and where esbuild would look there, the build says so.
+func TestParentFoldersDoNotAffectTheBuild(t *testing.T) {
 	t.Parallel()
 	parent := lay(t, t.TempDir(), "-- node_modules/hoisted/index.js --\nexports.a = 1;\n-- x/index.js --\nexport * from 'hoisted';\n-- package.json --\n{}\n")
 	dir := filepath.Join(parent, "x")
@@ -287,8 +287,8 @@ export * from '../../secret.json';
 	}
 }
 
-// TestWorkspaceOfEverybody: in a folder like /tmp others can list the project, and install what it does not have.
-func TestWorkspaceOfEverybody(t *testing.T) {
+// TestWorldWritableWorkspaceIsIgnored: in a folder like /tmp others can list the project, and install what it does not have.
+func TestWorldWritableWorkspaceIsIgnored(t *testing.T) {
 	t.Parallel()
 	root := lay(t, t.TempDir(), `
 -- package.json --

@@ -159,7 +159,7 @@ func TestPCCSWithItsOwnCertificate(t *testing.T) {
 }
 
 // The certificate that the installation of a PCCS makes ends after a year. People read it before, once a day.
-func TestCertificateOfAPCCSEnds(t *testing.T) {
+func TestExpiringPCCSCertificateIsLogged(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {

@@ -65,7 +65,7 @@ func FuzzParseBundle(f *testing.F) {
 	})
 }
 
-func TestFindTakesOnlyTheHash(t *testing.T) {
+func TestFindRequiresAMatchingHash(t *testing.T) {
 	dir := t.TempDir()
 	for name, content := range map[string]string{File: "new", "claviger-python-old.tar.gz": "old", "secret.key": "key"} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {

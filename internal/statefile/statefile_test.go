@@ -46,7 +46,7 @@ func (i item) MarshalJSON() ([]byte, error) {
 
 // A file goes from a later program through an older one and back. What the older one does not know is there again, beside
 // what it changed.
-func TestWrittenAgain(t *testing.T) {
+func TestRewritePreservesUnknownFields(t *testing.T) {
 	t.Parallel()
 	const later = "\ufeff" + `{"version":1,"note":{"by":["x",{"y":null}]},"items":[{"name":"a","count":1,"tags":["t"]},{"kind":"k"},{}]}`
 	var l list

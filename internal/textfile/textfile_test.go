@@ -31,7 +31,7 @@ func TestTextIsTheSameHoweverItWasSaved(t *testing.T) {
 	}
 }
 
-func TestTextWithoutWhatIsAroundIt(t *testing.T) {
+func TestTextStripsCodeFences(t *testing.T) {
 	t.Parallel()
 	for raw, want := range map[string]string{
 		"```yaml\na: 1\n```\n":       "\na: 1\n", // errors name the line of the file
@@ -48,7 +48,7 @@ func TestTextWithoutWhatIsAroundIt(t *testing.T) {
 	}
 }
 
-func TestTextRefusesWhatIsNone(t *testing.T) {
+func TestTextRefusesBinaryData(t *testing.T) {
 	t.Parallel()
 	for name, raw := range map[string][]byte{
 		"half a character": {0xff, 0xfe, '{', 0, '}'}, "zeros": {0, 0, 0, 0}, "a zero byte": []byte("ab\x00c"),

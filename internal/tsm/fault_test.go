@@ -26,7 +26,7 @@ func (m machine) Read(name string, _ int) ([]byte, error) {
 }
 
 // Flag and Sign tell other machines from guests that lack something. Where neither can be seen, nobody is told to rent another machine.
-func TestWhatIsNoGuest(t *testing.T) {
+func TestWrongMachineIsDiagnosed(t *testing.T) {
 	t.Parallel()
 	flag, sign := Provider{Flag: "tdx_guest"}, Provider{Sign: "/sys/devices/platform/sev-guest"}
 	for name, c := range map[string]struct {

@@ -94,7 +94,7 @@ func TestDatabase(t *testing.T) {
 	}
 }
 
-func TestConnectionsAtOnce(t *testing.T) {
+func TestConcurrentConnections(t *testing.T) {
 	t.Parallel()
 	f := newFS(t, persisttest.NewFiles())
 	db := openDB(t, f, nil)

@@ -417,9 +417,9 @@ func TestUpdateAfterWaiting(t *testing.T) {
 	}
 }
 
-// TestUpdateGivenUp: package sql rolls back by itself when a context ends, such as that of a customer who hangs up, before or after Update returns.
+// TestUpdateWithCanceledContext: package sql rolls back by itself when a context ends, such as that of a customer who hangs up, before or after Update returns.
 // The letter's transaction goes on with what it did before, and leaves nothing open.
-func TestUpdateGivenUp(t *testing.T) {
+func TestUpdateWithCanceledContext(t *testing.T) {
 	t.Parallel()
 	for name, late := range map[string]bool{"it rolls back before": false, "it rolls back after": true} {
 		t.Run(name, func(t *testing.T) { t.Parallel(); givesUp(t, late) })

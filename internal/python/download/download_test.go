@@ -146,7 +146,7 @@ func TestTwoCommandsDownloadAtOnce(t *testing.T) {
 	}
 }
 
-func TestCacheThatTakesNothing(t *testing.T) {
+func TestUnwritableCache(t *testing.T) {
 	s := mirroredBy(t, func(w http.ResponseWriter, _ *http.Request) { w.Write(archive) })
 	if err := os.WriteFile(s.cache, nil, 0o600); err != nil {
 		t.Fatal(err)
