@@ -155,10 +155,13 @@ func (v *view) resolveParent(name string) (dir uint64, base string, err error) {
 		return 0, "", fs.ErrInvalid
 	}
 	at, err := v.resolvePath(path.Dir(name))
-	if err == nil && !at.dir {
-		err = syscall.ENOTDIR
+	if err != nil {
+		return 0, "", err
 	}
-	return at.inode, path.Base(name), err
+	if !at.dir {
+		return 0, "", syscall.ENOTDIR
+	}
+	return at.inode, path.Base(name), nil
 }
 
 // op is one operation that changes the file system. It collects changes, which take effect in apply. Its reads see the
