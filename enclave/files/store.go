@@ -561,11 +561,24 @@ func (s *store) scheduleCommit(lastErr error) {
 	if s.active.tree.Len() == 0 || mapStopped(lastErr) {
 		return
 	}
-	s.timer = time.AfterFunc(s.delay, func() {
-		s.lockCommits()
-		defer s.unlockCommits()
-		_ = s.commitOnce(nil)
-	})
+	s.timer = time.AfterFunc(s.delay, s.commitInBackground)
+}
+
+// commitInBackground runs the scheduled commit, and schedules another one if it fails.
+func (s *store) commitInBackground() {
+	s.lockCommits()
+	defer s.unlockCommits()
+	err := s.commitOnce(nil)
+	if err == nil {
+		return
+	}
+
+	// If the Map could not begin the transaction, freeze has not run. s.timer is then still the timer that has just fired,
+	// which would keep scheduleCommit from starting a new one.
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.cancelScheduledCommit()
+	s.scheduleCommit(err)
 }
 
 // cancelScheduledCommit stops the timer that scheduleCommit started. The caller holds mu.

@@ -10,6 +10,7 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -337,6 +338,55 @@ func TestDelay(t *testing.T) {
 		synctest.Wait()
 		if got := reopened(t, disk.Crash(func(int) int { return 0 })); empty != "" || got != tree(t, f) {
 			t.Errorf("at once %q, after the delay %q", empty, got)
+		}
+	})
+}
+
+// unreachableTable is a database whose reads fail while down is set.
+type unreachableTable struct {
+	persisttest.Table
+	down atomic.Bool
+}
+
+func (u *unreachableTable) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
+	if u.down.Load() {
+		return persist.Head{}, persisttest.ErrInjected
+	}
+	return u.Table.Head(ctx, store, version)
+}
+
+// TestBackgroundCommitResumesAfterAnOutage: if the Map cannot even begin the transaction of a background commit, that commit is
+// tried again.
+func TestBackgroundCommitResumesAfterAnOutage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		table := new(unreachableTable)
+		o := options(t, nil)
+		o.Table = table
+		m, err := persist.Create(t.Context(), o)
+		check(t, err)
+		defer m.Close()
+		version := func() (v uint64) {
+			check(t, m.View(t.Context(), func(tx *persist.Tx) error {
+				v = tx.Version()
+				return nil
+			}))
+			return v
+		}
+		f := open(t, m, files.Options{})
+		defer f.Close()
+		check(t, f.WriteFile("a", []byte("1"), 0o600))
+		before := version()
+
+		table.down.Store(true)
+		time.Sleep(time.Minute)
+		table.down.Store(false)
+		if version() != before {
+			t.Fatal("the commit did not fail during the outage")
+		}
+		time.Sleep(time.Minute)
+		if version() == before {
+			t.Error("a minute after the outage, the write is still not committed")
 		}
 	})
 }
