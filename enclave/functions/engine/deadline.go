@@ -62,14 +62,14 @@ func (d *deadline) stopAllTime() (start func()) {
 // markWait marks a wait of the Host, which lasts until end is called. During the wait, both countdowns are stopped
 // whenever the script is idle.
 func (d *deadline) markWait() (end func()) {
-	d.update(func() { d.markedWaits++ })
-	return func() { d.update(func() { d.markedWaits-- }) }
+	d.updateCountdowns(func() { d.markedWaits++ })
+	return func() { d.updateCountdowns(func() { d.markedWaits-- }) }
 }
 
-func (d *deadline) setIdle(idle bool) { d.update(func() { d.idle = idle }) }
+func (d *deadline) setIdle(idle bool) { d.updateCountdowns(func() { d.idle = idle }) }
 
-// update calls apply under the lock, and then stops or restarts the countdowns to match the new state.
-func (d *deadline) update(apply func()) {
+// updateCountdowns calls apply under the lock, and then stops or restarts the countdowns to match the new state.
+func (d *deadline) updateCountdowns(apply func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	apply()

@@ -64,10 +64,10 @@ func (e *ScriptError) Logs() []LogLine {
 	return *e.logs
 }
 
-func (e *ScriptError) Error() string { return "engine: the function threw " + e.describe() }
+func (e *ScriptError) Error() string { return "engine: the function threw " + e.summaryLine() }
 
-// describe formats the exception with its line and column in the bundle, but without its stack.
-func (e *ScriptError) describe() string {
+// summaryLine formats the exception with its line and column in the bundle, but without its stack.
+func (e *ScriptError) summaryLine() string {
 	s := e.Message
 	if e.Name != "" {
 		s = e.Name + ": " + s

@@ -100,11 +100,12 @@ func dispatchHost(ctx context.Context, _ api.Module, stack []uint64) {
 	leave := st.enterHost()
 	defer leave()
 	c := &hostCall{st: st, ctx: ctx, in: st.in, js: stack[0], argc: uint32(stack[2]), argv: uint32(stack[3])}
-	stack[0] = c.perform()
+	stack[0] = c.performOperation()
 }
 
-// perform runs the operation whose number is argument 0. It releases the processor during an operation that may block.
-func (c *hostCall) perform() (v value) {
+// performOperation runs the operation whose number is argument 0. It releases the processor during an operation that
+// may block.
+func (c *hostCall) performOperation() (v value) {
 	st := c.st
 	op := c.intArg(0)
 	c.op = op
@@ -114,11 +115,11 @@ func (c *hostCall) perform() (v value) {
 			st.admission.usedKV = true
 		}
 		st.deadline.setIdle(true)
-		v = c.run(op)
+		v = c.dispatchOperation(op)
 		st.deadline.setIdle(false)
 		st.task.resume()
 	} else {
-		v = c.run(op)
+		v = c.dispatchOperation(op)
 	}
 	st.haltIfOverdue() // the operation may have taken long
 	st.yieldProcessor()
@@ -137,15 +138,15 @@ var blockingOps = map[int32]bool{
 }
 
 // allowedWhileLoading are the operations that a bundle may use during its evaluation, in addition to those in the first
-// switch of hostCall.run. Their results either depend on nothing outside the sandbox, or are random numbers, whose use
-// is recorded: see evaluateBundle.
+// switch of hostCall.dispatchOperation. Their results either depend on nothing outside the sandbox, or are random
+// numbers, whose use is recorded: see evaluateBundle.
 var allowedWhileLoading = map[int32]bool{
 	opTimer: true, opAdvance: true, opRandom: true,
 	opDigest: true, opHMAC: true, opSeal: true, opOpen: true, opWebCrypto: true,
 }
 
-// run dispatches an operation to its implementation.
-func (c *hostCall) run(op int32) value {
+// dispatchOperation dispatches an operation to its implementation.
+func (c *hostCall) dispatchOperation(op int32) value {
 	if c.badArgs {
 		return c.refuse(refuseInvalid)
 	}

@@ -200,19 +200,19 @@ func (in *instance) dropNativeStacks() {
 // call calls an exported function of the JavaScript engine from outside any host function. An error means that the
 // instance trapped or was halted, and must not be used again.
 func (in *instance) call(ctx context.Context, fn export, args ...uint64) (uint64, error) {
-	return in.invoke(ctx, &in.fns, &in.stack, fn, args)
+	return in.invokeFunction(ctx, &in.fns, &in.stack, fn, args)
 }
 
 // reenter calls back into the JavaScript engine from a host function. A trap in the callback also ends the outer call.
 func (in *instance) reenter(ctx context.Context, fn export, args ...uint64) uint64 {
-	v, err := in.invoke(ctx, &in.nestedFns, &in.nestedStack, fn, args)
+	v, err := in.invokeFunction(ctx, &in.nestedFns, &in.nestedStack, fn, args)
 	if err != nil {
 		stateOf(ctx).halt(ErrTrap)
 	}
 	return v
 }
 
-func (in *instance) invoke(ctx context.Context, set *[fnCount]api.Function, stack *[6]uint64, fn export, args []uint64) (uint64, error) {
+func (in *instance) invokeFunction(ctx context.Context, set *[fnCount]api.Function, stack *[6]uint64, fn export, args []uint64) (uint64, error) {
 	if set[fn] == nil {
 		set[fn] = in.mod.ExportedFunction(exportNames[fn])
 	}

@@ -27,8 +27,8 @@ type module struct {
 	holders         int  // number of loads and programs that use the module; guarded by moduleCache.mu
 }
 
-// reserve calls b.Reserve if it is set.
-func (b *Bundle) reserve(kept, compiling int) error {
+// reserveBytes calls b.Reserve if it is set.
+func (b *Bundle) reserveBytes(kept, compiling int) error {
 	if b.Reserve == nil {
 		return nil
 	}
@@ -87,7 +87,7 @@ func (e *Engine) newModule(ctx context.Context, b Bundle, hostProvided bool) (m 
 			": the module's code would take about %d MiB on this host, and %d MiB while it compiles; the limits are %s and %s; leave code out",
 			m.size>>20, (m.size+compiling)>>20, formatBytes(maxCompiled), formatBytes(maxCompiling))
 	}
-	if err := b.reserve(m.size, compiling); err != nil {
+	if err := b.reserveBytes(m.size, compiling); err != nil {
 		return m, err
 	}
 	large := m.size+compiling > largeGarbage
@@ -119,7 +119,7 @@ func meterModule(b *Bundle) (*meter.Module, error) {
 	if err != nil {
 		return nil, badModule("CompileError", "the module's gzip is damaged: %v", err)
 	}
-	if err := b.reserve(0, meteringFactor*len(code)); err != nil {
+	if err := b.reserveBytes(0, meteringFactor*len(code)); err != nil {
 		return nil, err
 	}
 	metered, err := meter.RewriteForeign(code)

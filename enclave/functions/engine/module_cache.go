@@ -28,8 +28,9 @@ func newModuleCache(p *pool) *moduleCache {
 	return &moduleCache{compiler: fairqueue.NewShares[string](1), pool: p, compiled: map[[32]byte]weak.Pointer[module]{}}
 }
 
-// hold returns the cached module with this hash, or nil. The caller is a holder of the module until it calls release.
-func (c *moduleCache) hold(hash [32]byte) (m *module, release func()) {
+// holdCached returns the cached module with this hash, or nil. The caller is a holder of the module until it calls
+// release.
+func (c *moduleCache) holdCached(hash [32]byte) (m *module, release func()) {
 	c.mu.Lock()
 	m = c.compiled[hash].Value()
 	if m == nil {
@@ -48,12 +49,12 @@ func (c *moduleCache) add(hash [32]byte, m *module) (release func()) {
 	defer c.mu.Unlock()
 	c.compiled[hash] = weak.Make(m)
 	m.holders = 1
-	runtime.AddCleanup(m, func(entry weak.Pointer[module]) { c.forget(hash, entry) }, c.compiled[hash])
+	runtime.AddCleanup(m, func(entry weak.Pointer[module]) { c.removeEntry(hash, entry) }, c.compiled[hash])
 	return sync.OnceFunc(cachedModule{c, hash, m}.release)
 }
 
-// forget removes an entry, unless it has been replaced or its module has a holder.
-func (c *moduleCache) forget(hash [32]byte, entry weak.Pointer[module]) {
+// removeEntry removes an entry, unless it has been replaced or its module has a holder.
+func (c *moduleCache) removeEntry(hash [32]byte, entry weak.Pointer[module]) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if m := entry.Value(); c.compiled[hash] == entry && (m == nil || m.holders == 0) {
@@ -69,7 +70,7 @@ type cachedModule struct {
 }
 
 func (c cachedModule) size() int64           { return int64(c.module.size) }
-func (c cachedModule) close(context.Context) { c.cache.forget(c.hash, weak.Make(c.module)) }
+func (c cachedModule) close(context.Context) { c.cache.removeEntry(c.hash, weak.Make(c.module)) }
 
 // release ends one hold. After the last one, the module goes into the pool, because a retry or a changed secret often
 // loads the same code again soon.
@@ -102,14 +103,14 @@ func (e *Engine) Compile(ctx context.Context, b Bundle) (release func(), err err
 // Only one such module is compiled at a time, and package meter bounds how long that takes. Owners take turns.
 func (e *Engine) holdModule(ctx context.Context, b Bundle) (m *module, release func(), err error) {
 	hash := sha256.Sum256(b.Code)
-	m, release = e.modules.hold(hash)
+	m, release = e.modules.holdCached(hash)
 	if m == nil {
 		if err := e.awaitCompiler(ctx, b.Owner); err != nil {
 			return nil, nil, err
 		}
 		// Keep the slot until after the reservation below. Otherwise the next compilation could take the memory.
 		defer e.modules.compiler.Leave(b.Owner)
-		m, release = e.modules.hold(hash) // another load may have compiled the module during the wait
+		m, release = e.modules.holdCached(hash) // another load may have compiled the module during the wait
 	}
 	if m == nil {
 		m, err = e.newModule(context.WithoutCancel(ctx), b, false)
@@ -118,7 +119,7 @@ func (e *Engine) holdModule(ctx context.Context, b Bundle) (m *module, release f
 		}
 		release = e.modules.add(hash, m)
 	}
-	if err := b.reserve(m.size, 0); err != nil {
+	if err := b.reserveBytes(m.size, 0); err != nil {
 		release()
 		return nil, nil, err
 	}

@@ -77,8 +77,8 @@ func (b *blocks) heldBytes() int {
 	return b.size + (b.peakCount-len(b.all))*blockCost + b.peakCount*mapSlack
 }
 
-// alloc allocates a block of n bytes. All blocks together may use half of the call's memory limit.
-func (g *guest) alloc(n uint64) (address uint64, data []byte) {
+// allocBlock allocates a block of n bytes. All blocks together may use half of the call's memory limit.
+func (g *guest) allocBlock(n uint64) (address uint64, data []byte) {
 	if room := g.st.limits.Memory/2 - g.blocks.size - blockCost; room < 0 || n > uint64(room) {
 		g.st.halt(ErrMemory)
 	}
@@ -90,9 +90,9 @@ func (g *guest) alloc(n uint64) (address uint64, data []byte) {
 	return g.blocks.add(data), data
 }
 
-// free frees blocks. If one holds the output, free copies the output first. If one holds the input, the input becomes
+// freeBlocks frees blocks. If one holds the output, the output is copied first. If one holds the input, the input becomes
 // empty.
-func (g *guest) free(addresses ...uint64) {
+func (g *guest) freeBlocks(addresses ...uint64) {
 	for _, address := range addresses {
 		if address>>32 == g.outputAt>>32 {
 			g.copyOutput()
@@ -116,7 +116,7 @@ func (g *guest) copyOutput() {
 
 // newBlock allocates a block with a copy of data, and returns its address.
 func (g *guest) newBlock(data []byte) uint64 {
-	address, to := g.alloc(uint64(len(data)))
+	address, to := g.allocBlock(uint64(len(data)))
 	copy(to, data)
 	return address
 }
@@ -153,7 +153,7 @@ func freeingParams(f hostFunction) hostFunction {
 		var addresses [2]uint64
 		copy(addresses[:], s[:len(f.params)])
 		f.run(g, s)
-		g.free(addresses[:len(f.params)]...)
+		g.freeBlocks(addresses[:len(f.params)]...)
 	}}
 }
 
@@ -173,10 +173,10 @@ func blockLength(g *guest, s []uint64) { s[0] = uint64(len(g.blocks.bytesFrom(s[
 var extismImports = map[string]hostFunction{
 	"alloc": {"I", "I", func(g *guest, s []uint64) {
 		if s[0] != 0 {
-			s[0], _ = g.alloc(s[0])
+			s[0], _ = g.allocBlock(s[0])
 		}
 	}},
-	"free":          {"I", "", func(g *guest, s []uint64) { g.free(s[0]) }},
+	"free":          {"I", "", func(g *guest, s []uint64) { g.freeBlocks(s[0]) }},
 	"length":        {"I", "I", blockLength},
 	"length_unsafe": {"I", "I", blockLength},
 	"load_u8":       {"I", "i", func(g *guest, s []uint64) { s[0] = uint64(g.checkedSlice(g.blocks.bytesFrom(s[0]), 0, 1)[0]) }},
@@ -327,7 +327,7 @@ func (g *guest) httpRequest(s []uint64) {
 // fetchWhole sends a request, stores the head of the response in g.response, and reads the whole response body. It
 // reports false if an operation was refused or failed.
 func (g *guest) fetchWhole(head []byte, requestBody any) (body []byte, ok bool) {
-	request, _, ok := g.perform(opFetch, head, requestBody)
+	request, _, ok := g.performOperation(opFetch, head, requestBody)
 	if !ok {
 		return nil, false
 	}
@@ -341,7 +341,7 @@ func (g *guest) fetchWhole(head []byte, requestBody any) (body []byte, ok bool) 
 	}
 
 	for {
-		if _, _, ok := g.perform(opRead, int32(request)); !ok {
+		if _, _, ok := g.performOperation(opRead, int32(request)); !ok {
 			return nil, false
 		}
 		piece, ok := g.awaitResult()
@@ -363,8 +363,8 @@ func (g *guest) fetchWhole(head []byte, requestBody any) (body []byte, ok bool) 
 
 // awaitResult waits for the only request or read that is in flight, and returns its result.
 func (g *guest) awaitResult() (result []byte, ok bool) {
-	g.perform(opWait, int32(-1))
-	_, result, ok = g.perform(opResult)
+	g.performOperation(opWait, int32(-1))
+	_, result, ok = g.performOperation(opResult)
 	return result, ok
 }
 

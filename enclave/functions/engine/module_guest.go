@@ -140,8 +140,8 @@ func (g *guest) haltForMisuse(format string, args ...any) {
 	g.st.halt(badModule("RuntimeError", format, args...))
 }
 
-// memory returns the linear memory, up to the size that memory.size reports. The real memory may be larger.
-func (g *guest) memory() []byte {
+// visibleMemory returns the linear memory, up to the size that memory.size reports. The real memory may be larger.
+func (g *guest) visibleMemory() []byte {
 	view, _ := g.st.in.mem.Read(0, uint32(g.st.in.pages.Get())*pageSize)
 	return view
 }
@@ -150,12 +150,12 @@ func (g *guest) memory() []byte {
 func wasiImport(f wasi.Function) func(*guest, []uint64) {
 	return func(g *guest, stack []uint64) {
 		g.st.checkpoint()
-		stack[0] = f.Call(&g.process, g, g.memory(), stack)
+		stack[0] = f.Call(&g.process, g, g.visibleMemory(), stack)
 	}
 }
 
 // Now implements wasi.System.
-func (g *guest) Now() time.Time { return g.st.clock() }
+func (g *guest) Now() time.Time { return g.st.scriptTime() }
 
 // Sleep implements wasi.System. It advances the virtual clock without waiting, as a script's timers do.
 func (g *guest) Sleep(d time.Duration) {

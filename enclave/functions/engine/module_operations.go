@@ -22,7 +22,7 @@ var userImports = map[string]hostFunction{
 		prefix := g.blockAt(s[0])
 		cursor := g.blockAt(s[1])
 		limit := asInt32(s[2])
-		s[0] = g.importResult(g.perform(opKVList, prefix, limit, cursor))
+		s[0] = g.importResult(g.performOperation(opKVList, prefix, limit, cursor))
 	}},
 
 	"project_key": operationImport(opProjectKey, ""),
@@ -31,7 +31,7 @@ var userImports = map[string]hostFunction{
 	"project_key_at": {"I", "I", func(g *guest, s []uint64) {
 		// Versions start at 1. The operation would treat 0 as a request for the newest number, so make it invalid.
 		version := cmp.Or(asInt32(s[0]), -1)
-		s[0] = g.importResult(g.perform(opKeyVersion, version))
+		s[0] = g.importResult(g.performOperation(opKeyVersion, version))
 	}},
 	"secret_names": operationImport(opSecret, ""),
 	"caller":       operationImport(opCaller, "", int32(0)),
@@ -44,12 +44,12 @@ var userImports = map[string]hostFunction{
 	"fetch_result": operationImport(opResult, ""),
 
 	"block_from": {"II", "I", func(g *guest, s []uint64) {
-		s[0] = g.newBlock(g.checkedSlice(g.memory(), s[0], s[1]))
+		s[0] = g.newBlock(g.checkedSlice(g.visibleMemory(), s[0], s[1]))
 	}},
 	"block_to": {"II", "I", func(g *guest, s []uint64) {
 		g.st.checkpoint()
 		data := g.blockAt(s[0])
-		target := g.checkedSlice(g.memory(), s[1], uint64(len(data)))
+		target := g.checkedSlice(g.visibleMemory(), s[1], uint64(len(data)))
 		s[0] = uint64(copy(target, data))
 	}},
 	"function_name": {"", "I", func(g *guest, s []uint64) { s[0] = g.newBlock([]byte(g.function)) }},
@@ -86,7 +86,7 @@ func operationImport(op int32, letters string, fixed ...any) hostFunction {
 				args = append(args, strconv.AppendInt(nil, int64(s[i]), 10))
 			}
 		}
-		s[0] = g.importResult(g.perform(op, append(args, fixed...)...))
+		s[0] = g.importResult(g.performOperation(op, append(args, fixed...)...))
 	}}
 }
 
@@ -101,8 +101,8 @@ func (g *guest) optionalBlock(address uint64) any {
 	return g.blockAt(address)
 }
 
-// importResult converts the results of perform into the return value of an import. That is the address of a new block,
-// a number, or -1 for a refusal.
+// importResult converts the results of performOperation into the return value of an import. That is the address of a
+// new block, a number, or -1 for a refusal.
 func (g *guest) importResult(number uint32, data []byte, ok bool) uint64 {
 	switch {
 	case !ok:
@@ -165,14 +165,14 @@ var refusalTexts = map[refusal]string{
 	refuseNoFetch: "fetch failed: this function host has no way out",
 }
 
-// perform runs an operation for a module, and returns its result, which is a number or data. A refusal or a failed fetch
-// ends the call, unless the module handles refusals itself.
-func (g *guest) perform(op int32, args ...any) (number uint32, data []byte, ok bool) {
+// performOperation runs an operation for a module, and returns its result, which is a number or data. A refusal or a
+// failed fetch ends the call, unless the module handles refusals itself.
+func (g *guest) performOperation(op int32, args ...any) (number uint32, data []byte, ok bool) {
 	st := g.st
 	o := &operands{args: append([]any{op}, args...)}
 	fetchFailed := op == opResult && st.completed.err != nil && !errors.Is(st.completed.err, io.EOF)
 	c := &hostCall{st: st, ctx: g.ctx, in: st.in, operands: o, argc: uint32(len(o.args))}
-	v := c.perform()
+	v := c.performOperation()
 	switch {
 	case tagOf(v) == tagInt && int32(v) < 0:
 		g.refusal = cmp.Or(st.refusalCause, refusalTexts[refusal(v)], "invalid argument")

@@ -111,7 +111,7 @@ func (e *Engine) loadModule(ctx context.Context, m *module, limits Limits, syste
 
 	in.guest.beginCall(ctx, st, wasi.NewProcess(system))
 	defer in.guest.endCall()
-	p, err := in.guest.load()
+	p, err := in.guest.loadProgram()
 	if script, ok := errors.AsType[*ScriptError](err); ok {
 		logs := st.logs.allLines()
 		script.logs = &logs
@@ -119,10 +119,10 @@ func (e *Engine) loadModule(ctx context.Context, m *module, limits Limits, syste
 	return p, withLimit(limits, err, limits.LoadDeadline, true)
 }
 
-// load runs the start steps, and returns the program. It takes the snapshot after the last step that can be captured. A
-// step cannot be captured if it draws random numbers, which must not repeat across calls, or if it leaves state outside
-// the snapshot, in an Extism variable or a table. Each call repeats the steps that follow the snapshot.
-func (g *guest) load() (*Program, error) {
+// loadProgram runs the start steps, and returns the program. It takes the snapshot after the last step that can be
+// captured. A step cannot be captured if it draws random numbers, which must not repeat across calls, or if it leaves
+// state outside the snapshot, in an Extism variable or a table. Each call repeats the steps that follow the snapshot.
+func (g *guest) loadProgram() (*Program, error) {
 	st := g.st
 	code := &moduleProgram{module: g.module}
 	steps := append(g.module.startSteps(), nil) // the empty last step allows a snapshot after all real steps
@@ -222,7 +222,7 @@ func (g *guest) captureState() (moduleState, error) {
 		s.globals = append(s.globals, global.Get())
 	}
 	var err error
-	s.runs, err = copyNonZero(g.memory(), g.st.limits.Snapshot)
+	s.runs, err = copyNonZero(g.visibleMemory(), g.st.limits.Snapshot)
 	return s, err
 }
 

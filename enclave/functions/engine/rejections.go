@@ -48,15 +48,15 @@ func trackRejection(ctx context.Context, _ api.Module, stack []uint64) {
 		})
 		return
 	}
-	if gone, ok := r.forget(promise); ok {
+	if gone, ok := r.removePromise(promise); ok {
 		st.in.reenter(ctx, fnFreeValue, js, gone.promise)
 		st.in.reenter(ctx, fnFreeValue, js, gone.reason)
 	}
 }
 
-// forget removes a promise that has been handled. If the promise was tracked, forget returns its entry, and the caller
+// removePromise removes a promise that has been handled. If the promise was tracked, it returns its entry, and the caller
 // then owns the entry's references.
-func (r *rejections) forget(promise value) (rejection, bool) {
+func (r *rejections) removePromise(promise value) (rejection, bool) {
 	for i, k := range slices.Backward(r.tracked) { // most promises get their handler right after the rejection
 		if k.promise == promise {
 			r.tracked = slices.Delete(r.tracked, i, i+1)
@@ -135,5 +135,5 @@ func exceptionText(err error) string {
 	if !ok {
 		return err.Error()
 	}
-	return e.describe()
+	return e.summaryLine()
 }

@@ -151,7 +151,7 @@ func (st *callState) awaitPromise(ctx context.Context, env *environment, promise
 				return 0, err
 			}
 			if int32(status) == promiseRejected {
-				st.rejected.forget(promise) // the caller gets this rejection as an error, so it is not unhandled
+				st.rejected.removePromise(promise) // the caller gets this rejection as an error, so it is not unhandled
 				return 0, st.describeThrown(ctx, env, v)
 			}
 			return v, nil

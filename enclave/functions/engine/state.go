@@ -66,8 +66,8 @@ func newState(ctx context.Context, in *instance, host Host, l *Limits, limit tim
 	return st, context.WithValue(hostCtx, stateKey{}, st), cancel
 }
 
-// clock returns the time that the script sees.
-func (st *callState) clock() time.Time { return st.now.Add(st.clockSkip) }
+// scriptTime returns the time that the script sees.
+func (st *callState) scriptTime() time.Time { return st.now.Add(st.clockSkip) }
 
 // refreshClock reads the Host's clock.
 func (st *callState) refreshClock() {

@@ -52,7 +52,7 @@ func scriptClockFunction(f wasi.Function) api.GoModuleFunc {
 // message before it aborts. The other methods are never needed, so they halt the call.
 type scriptSystem struct{ ctx context.Context }
 
-func (s scriptSystem) Now() time.Time              { return stateOf(s.ctx).clock() }
+func (s scriptSystem) Now() time.Time              { return stateOf(s.ctx).scriptTime() }
 func (s scriptSystem) Print(_ uint32, text []byte) { stateOf(s.ctx).logs.add("engine", text) }
 func (s scriptSystem) Sleep(time.Duration)         { stateOf(s.ctx).halt(ErrTrap) }
 func (s scriptSystem) Random([]byte)               { stateOf(s.ctx).halt(ErrTrap) }
