@@ -18,24 +18,29 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// advise adds to a refusal of a runtime what helps, as somebody types it. The runtime knows neither flags nor files.
-func (f *fnFlags) advise(s *cli.Streams, err error) error {
+// withAdvice appends a remedy to an error from the runtime. The CLI adds it, because the runtime does not know about
+// command-line flags or project files. Other errors, and nil, are returned unchanged.
+func (f *fnFlags) withAdvice(s *cli.Streams, err error) error {
 	text := ""
 	switch {
 	case errors.Is(err, client.ErrProjectNotFound):
 		text = "Deploy the project there, or specify the function host that has it with --host"
 	case errors.Is(err, engine.ErrNoFunction):
-		if here := f.localCode(s); here.code != nil && f.deployed != (client.CodeHash{}) && f.deployed != client.HashCode(here.code) {
-			text = fmt.Sprintf(undeployedCode, f.again())
-		} else if len(here.exports) > 0 {
-			text = "The project here exports " + strings.Join(here.exports, ", ")
+		local := f.localCode(s)
+		canCompare := local.code != nil && f.deployedHash != (client.CodeHash{})
+		if canCompare && f.deployedHash != client.HashCode(local.code) {
+			text = fmt.Sprintf(undeployedCode, f.repeatFlags())
+		} else if len(local.exports) > 0 {
+			text = "The project here exports " + strings.Join(local.exports, ", ")
 		}
 	case err != nil && refusedOrigin.MatchString(err.Error()):
 		text = f.fetchAdvice(err.Error())
-	case errors.Is(err, client.ErrCaller) && !f.keyed:
+	case errors.Is(err, client.ErrCaller) && !f.hasCallerKey:
 		text = "Call with --key and the file that the project's owner gave you"
 	case errors.Is(err, client.ErrWrongRuntime):
-		text = fmt.Sprintf("If you accept the host's runtime, write it into %s and deploy again. Unless the host has migrated its projects to that policy, transfer the data with 'claviger fn move'", projectFile)
+		text = fmt.Sprintf(
+			"If you accept the host's runtime, write it into %s and deploy again. Unless the host has migrated its projects to that policy, transfer the data with 'claviger fn move'",
+			projectFile)
 	}
 	if text == "" {
 		return err
@@ -43,10 +48,12 @@ func (f *fnFlags) advise(s *cli.Streams, err error) error {
 	return fmt.Errorf("%w\n%s", err, text)
 }
 
-// refusedOrigin matches the runtime's refusal of a server. It arrives only as the text of an exception or of a log line.
+// refusedOrigin matches the message with which the runtime blocks a function's request to a server. It must be
+// recognised by its text, because it reaches the CLI only inside an exception or a log line.
 var refusedOrigin = regexp.MustCompile("(https?://[^\\s,]+)(, to which \\S+ redirects,)? has no [^\\n]*`fetch\\.(plain|private)`")
 
-// fetchAdvice names the flag of 'claviger dev' that takes the place of an operator's setting, if the text asks for one.
+// fetchAdvice returns the 'claviger dev' flag that allows the origin which text reports as blocked. It returns "" if
+// text reports none, or if the cluster is not simulated, because on a real host the operator must allow the origin.
 func (f *fnFlags) fetchAdvice(text string) string {
 	m := refusedOrigin.FindStringSubmatch(text)
 	if m == nil || !f.cluster.Simulated() {
@@ -55,15 +62,16 @@ func (f *fnFlags) fetchAdvice(text string) string {
 	return fmt.Sprintf("On your own machine, start the function host with 'claviger dev --fetch %s'", shellWord(m[1]))
 }
 
-// adviseOnLogs is for a function that has caught the refusal of a server, and logged it.
+// adviseOnLogs prints the result of fetchAdvice if a function has caught the error for a blocked origin and logged it.
 func (f *fnFlags) adviseOnLogs(s *cli.Streams, logs []engine.LogLine) {
 	if i := slices.IndexFunc(logs, func(line engine.LogLine) bool { return refusedOrigin.MatchString(line.Text) }); i >= 0 {
 		warn(s, f.fetchAdvice(logs[i].Text))
 	}
 }
 
-// allowance says how 'claviger dev' allows what a project asks for. On other hosts their operators decide.
-func (f *fnFlags) allowance(err error, l client.Limits) error {
+// withDevLimitAdvice appends the 'claviger dev' flags that would allow the limits that a project requests. It does so
+// only for a simulated cluster, because on other hosts the operator sets the maximum limits.
+func (f *fnFlags) withDevLimitAdvice(err error, l client.Limits) error {
 	if !f.cluster.Simulated() {
 		return err
 	}
@@ -72,12 +80,18 @@ func (f *fnFlags) allowance(err error, l client.Limits) error {
 	case errors.Is(err, engine.ErrSnapshot):
 		flags = " --snapshot 32MiB"
 	case errors.Is(err, client.ErrQuota):
-		for _, size := range []struct {
+		sizes := []struct {
 			name  string
 			bytes int64
-		}{{"memory", l.Memory}, {"bundle", l.Bundle}, {"arguments", l.Arguments}, {"result", l.Result}} {
+		}{
+			{"memory", l.Memory},
+			{"bundle", l.Bundle},
+			{"arguments", l.Arguments},
+			{"result", l.Result},
+		}
+		for _, size := range sizes {
 			if size.bytes > 0 {
-				flags += fmt.Sprintf(" --%s %dMiB", size.name, mebibytes(size.bytes))
+				flags += fmt.Sprintf(" --%s %dMiB", size.name, ceilMebibytes(size.bytes))
 			}
 		}
 		if l.Time > 0 {
@@ -90,22 +104,28 @@ func (f *fnFlags) allowance(err error, l client.Limits) error {
 	return fmt.Errorf("%w\nOn your own machine, start the function host with 'claviger dev%s'", err, flags)
 }
 
-// mebibytes rounds up.
-func mebibytes(n int64) int { return int((n + 1<<20 - 1) >> 20) }
+// ceilMebibytes converts n bytes to MiB, rounding up.
+func ceilMebibytes(n int64) int { return int((n + 1<<20 - 1) >> 20) }
 
-// hostURL checks the address of a function host.
-func hostURL(where, text string) error {
-	u, err := url.Parse(text)
-	if err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != "" {
+// checkHostURL checks that text is a valid URL for a function host. where names the flag or setting in the error.
+func checkHostURL(where, text string) error {
+	if isHTTPURL(text) {
 		return nil
 	}
-	if text = redact.URL(text); !strings.Contains(text, "://") {
+	text = redact.URL(text)
+	if !strings.Contains(text, "://") {
 		return cli.Usagef("%s: %.80q is not a valid URL: write http://%s", where, text, strings.TrimLeft(text, "/"))
 	}
 	return cli.Usagef("%s: %.80q is not a valid URL of a function host: use the form %s", where, text, DefaultHost)
 }
 
-// noArguments is for commands about the project in --dir.
+// isHTTPURL reports whether text is an http or https URL with a host.
+func isHTTPURL(text string) bool {
+	u, err := url.Parse(text)
+	return err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != ""
+}
+
+// noArguments rejects positional arguments. If the only argument is a project directory, the error suggests --dir.
 func noArguments(cmd *cobra.Command, args []string) error {
 	if len(args) == 1 {
 		if _, err := os.Stat(filepath.Join(args[0], projectFile)); err == nil {
@@ -115,12 +135,14 @@ func noArguments(cmd *cobra.Command, args []string) error {
 	return cobra.NoArgs(cmd, args)
 }
 
-// DevLimits are flags of 'claviger dev' that have the names and the values of a project's limits.
+// DevLimits holds the flags of 'claviger dev' that set the maximum limits for projects. They use the same names and
+// value syntax as the limits in project.yaml.
 type DevLimits struct {
 	fnLimits
 	snapshot, storage string
 }
 
+// Register adds the flags to cmd.
 func (l *DevLimits) Register(cmd *cobra.Command) {
 	for _, f := range []struct {
 		to         *string
@@ -138,35 +160,52 @@ func (l *DevLimits) Register(cmd *cobra.Command) {
 	}
 }
 
-// Parse returns what projects may ask for, and the other two in MiB.
+// Parse returns the maximum limits that a project may request, and the values of --snapshot and --storage in MiB. The
+// value of a flag that is not set is zero.
 func (l *DevLimits) Parse() (most client.Limits, snapshot, storage int, err error) {
-	if most, err = l.fnLimits.parse("claviger dev"); err != nil {
+	const (
+		maxSnapshotMiB = 64
+		maxStorageMiB  = 16 << 10
+	)
+	most, err = l.fnLimits.parse("claviger dev")
+	if err != nil {
 		return most, 0, 0, err
 	}
-	for _, f := range []struct {
-		name, text string
-		most       int
-		to         *int
-	}{{"snapshot", l.snapshot, 64, &snapshot}, {"storage", l.storage, 16 << 10, &storage}} {
-		if f.text == "" {
-			continue
-		}
-		n, err := parseSize(f.text)
-		if err != nil {
-			return most, 0, 0, cli.Usagef("--%s: %w", f.name, err)
-		}
-		if *f.to = mebibytes(n); *f.to > f.most {
-			return most, 0, 0, cli.Usagef("--%s: at most %dMiB", f.name, f.most)
-		}
+	snapshot, err = parseMiBFlag("snapshot", l.snapshot, maxSnapshotMiB)
+	if err != nil {
+		return most, 0, 0, err
 	}
+	storage, err = parseMiBFlag("storage", l.storage, maxStorageMiB)
+	if err != nil {
+		return most, 0, 0, err
+	}
+
+	// Encoding the settings validates the limits.
 	if _, err := (client.Settings{Limits: most}).Encode(); err != nil {
 		return most, 0, 0, cli.Usagef("%s", strings.TrimPrefix(err.Error(), client.ErrFormat.Error()+": "))
 	}
 	return most, snapshot, storage, nil
 }
 
-// missing warns of functions that the settings name and the code does not export: schedules would fail, and nobody would look.
-func (c *fnCode) missing(s *cli.Streams, settings client.Settings) {
+// parseMiBFlag parses the value of the named size flag and returns it in MiB, rounded up. An empty value gives zero.
+func parseMiBFlag(name, text string, maxMiB int) (int, error) {
+	if text == "" {
+		return 0, nil
+	}
+	n, err := parseSize(text)
+	if err != nil {
+		return 0, cli.Usagef("--%s: %w", name, err)
+	}
+	mib := ceilMebibytes(n)
+	if mib > maxMiB {
+		return 0, cli.Usagef("--%s: at most %dMiB", name, maxMiB)
+	}
+	return mib, nil
+}
+
+// warnOfMissingFunctions prints a warning for each function that the settings name but the code does not export.
+// Without it, a scheduled call of such a function would fail unnoticed.
+func (c *fnCode) warnOfMissingFunctions(s *cli.Streams, settings client.Settings) {
 	warn := func(key, function string) {
 		if len(c.exports) > 0 && !s.JSON && !slices.Contains(c.exports, function) {
 			fmt.Fprintf(s.Err, "warning: %s: %s names the function %s, and the code exports %s\n", projectFile, key, function, strings.Join(c.exports, ", "))

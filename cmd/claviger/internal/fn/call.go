@@ -32,9 +32,9 @@ type callResult struct {
 
 func fnCallCommand(s *cli.Streams) *cobra.Command {
 	var f fnFlags
-	var seen fnSeen
+	var seen seenState
 	var argsFile, keyFile string
-	var later, deploy bool
+	var async, deploy bool
 	cmd := &cobra.Command{
 		Use: "call FUNCTION [JSON...]", Short: "Call a function with end-to-end encryption",
 		Long: `Encrypts the arguments for the runtime and decrypts the response. The call is refused unless the deployed code matches
@@ -62,23 +62,27 @@ back, the call is refused before it runs.`,
 				return err
 			}
 			defer cancel()
-			if deploy { // standard output is for the function's value
-				if err := fnDeploy(ctx, &cli.Streams{Env: s.Env, In: s.In, Out: s.Err, Err: s.Err, JSON: s.JSON}, &f, 0, false); err != nil {
+			if deploy {
+				// Standard output is reserved for the function's return value.
+				toStderr := &cli.Streams{Env: s.Env, In: s.In, Out: s.Err, Err: s.Err, JSON: s.JSON}
+				if err := fnDeploy(ctx, toStderr, &f, 0, false); err != nil {
 					return err
 				}
 			}
-			c, trace, err := f.caller(ctx, s, keyFile, &seen)
+
+			c, trace, err := f.newCallClient(ctx, s, keyFile, &seen)
 			if err != nil {
 				return err
 			}
-			defer seen.keep(s, c)
-			if later {
+			defer seen.saveFrom(s, c)
+			if async {
 				id, err := c.Start(ctx, args[0], array)
-				return withOutcome(f.advise(s, seen.explain(printStarted(s, id, err))), err)
+				printErr := printStarted(s, id, err)
+				return withOutcome(f.withAdvice(s, seen.withRollbackAdvice(printErr)), err)
 			}
 			result, err := c.Call(ctx, args[0], array)
 			if err != nil {
-				return withOutcome(f.advise(s, seen.explain(failedCall(s, err, trace))), err)
+				return f.reportFailedCall(s, err, trace, &seen)
 			}
 			defer f.adviseOnLogs(s, result.Logs)
 			return withOutcome(printResult(s, result, trace), nil)
@@ -90,63 +94,72 @@ back, the call is refused before it runs.`,
 		}
 		return f.localCode(s).exports, cobra.ShellCompDirectiveNoFileComp
 	}
-	f.register(s, cmd)
-	seen.register(cmd)
+	f.registerFlags(s, cmd)
+	seen.registerFlag(cmd)
 	cmd.Flags().StringVar(&argsFile, "args", "", "read the arguments as one JSON array from this `file`; - is standard input")
 	cmd.Flags().StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
 	cmd.Flags().BoolVar(&f.registered, "registered", false, "refuse a host that does not protect the project with a rollback register")
 	cmd.Flags().BoolVar(&deploy, "deploy", false, "deploy the project first, as 'claviger fn deploy' does")
-	cmd.Flags().BoolVar(&later, "async", false, "do not wait for the result")
+	cmd.Flags().BoolVar(&async, "async", false, "do not wait for the result")
 	return cmd
 }
 
-// localCode returns the code of the project here. It is empty if the code is missing or broken.
+// localCode returns the code of the project in --dir. The result is empty if the code is missing or cannot be built.
 func (f *fnFlags) localCode(s *cli.Streams) *fnCode {
-	p, err := f.project()
+	p, err := f.loadProject()
 	if err != nil {
 		return &fnCode{}
 	}
-	source, err := f.code(s, p)
+	source, err := f.loadCode(s, p)
 	if err != nil {
 		return &fnCode{}
 	}
 	return source
 }
 
-// callArguments returns one JSON array.
+// callArguments returns the arguments of a call as one JSON array. They come from file if it is set, and otherwise from
+// args.
 func callArguments(s *cli.Streams, args []string, file string) ([]byte, error) {
 	if file != "" {
 		if len(args) > 0 {
 			return nil, cli.Usagef("give the arguments either on the command line or with --args")
 		}
-		raw, err := s.ReadText(file, client.MostArgs)
-		if errors.Is(err, cli.ErrTooLarge) {
-			return nil, fmt.Errorf("%w\nNo setting of limits.arguments allows more. Send the data in several calls", err)
-		}
-		if err != nil {
-			return nil, err
-		}
-		var array []json.RawMessage
-		if err := json.Unmarshal(raw, &array); err != nil {
-			return nil, cli.Usagef("%s does not hold one JSON array: %w", file, strictjson.Explain(raw, err))
-		}
-		if array == nil {
-			return nil, cli.Usagef("%s does not hold one JSON array", file)
-		}
-		return json.Marshal(array)
+		return readArgumentsFile(s, file)
 	}
 	array := make([]json.RawMessage, len(args))
 	for i, text := range args {
-		var err error
-		if array[i], err = argument(text); err != nil {
+		value, err := parseArgument(text)
+		if err != nil {
 			return nil, cli.Usagef("argument %d, %.40q, %w", i+1, text, err)
 		}
+		array[i] = value
 	}
 	return json.Marshal(array)
 }
 
-// argument reads a word of the command line: JSON, or else a string. A mistyped object, array or quoted string does not become a string.
-func argument(word string) (json.RawMessage, error) {
+// readArgumentsFile reads the JSON array in the file of --args.
+func readArgumentsFile(s *cli.Streams, file string) ([]byte, error) {
+	raw, err := s.ReadText(file, client.MostArgs)
+	if errors.Is(err, cli.ErrTooLarge) {
+		return nil, fmt.Errorf("%w\nNo setting of limits.arguments allows more. Send the data in several calls", err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	var array []json.RawMessage
+	if err := json.Unmarshal(raw, &array); err != nil {
+		return nil, cli.Usagef("%s does not hold one JSON array: %w", file, strictjson.Explain(raw, err))
+	}
+	if array == nil {
+		return nil, cli.Usagef("%s does not hold one JSON array", file)
+	}
+	return json.Marshal(array)
+}
+
+// parseArgument converts a command-line argument to JSON. Valid JSON is used as it is, and any other text becomes a
+// string. The exception is text that begins like an object, an array or a quoted string: it is probably mistyped JSON,
+// and is rejected.
+func parseArgument(word string) (json.RawMessage, error) {
 	switch {
 	case !utf8.ValidString(word):
 		return nil, errors.New("is not UTF-8; write it in base64, and decode it in the function")
@@ -158,28 +171,42 @@ func argument(word string) (json.RawMessage, error) {
 	return json.Marshal(word)
 }
 
-// caller returns a client for the project that deployment.json names, which knows what was seen, and what places in its code mean.
-func (f *fnFlags) caller(ctx context.Context, s *cli.Streams, keyFile string, seen *fnSeen) (*client.Client, *bundle.Trace, error) {
-	to, err := readDeployment(s, filepath.Join(f.dir, deploymentFile))
+// newCallClient returns a client for the project that deployment.json names, and the source map of the deployed code,
+// if there is one. It loads the last seen state into the client, for rollback protection.
+func (f *fnFlags) newCallClient(ctx context.Context, s *cli.Streams, keyFile string, seen *seenState) (*client.Client, *bundle.Trace, error) {
+	to, err := readTarget(s, filepath.Join(f.dir, deploymentFile))
 	if err != nil {
 		return nil, nil, err
 	}
-	to.Registered, f.deployed = f.registered, to.Code
+	to.Registered = f.registered
+	f.deployedHash = to.Code
 	f.warnOfUndeployed(s)
-	if f.keyed = keyFile != ""; f.keyed {
-		if to.Key, err = readCallerKey(s, keyFile); err != nil {
+	f.hasCallerKey = keyFile != ""
+	if f.hasCallerKey {
+		to.Key, err = readCallerKey(s, keyFile)
+		if err != nil {
 			return nil, nil, err
 		}
 	}
-	host, err := f.callee()
+
+	host, err := f.hostToCall()
 	if err != nil {
 		return nil, nil, err
 	}
-	c, err := f.client(ctx, host, to)
+	c, err := f.newClient(ctx, host, to)
 	if err != nil {
 		return nil, nil, err
 	}
-	return c, f.trace(s, to.Code), seen.recall(s, f.dir, c)
+	trace := f.findSourceMap(s, to.Code)
+	return c, trace, seen.loadInto(s, f.dir, c)
+}
+
+// reportFailedCall prints the log of a failed call, and returns err with source locations, advice and the call's outcome.
+func (f *fnFlags) reportFailedCall(s *cli.Streams, err error, trace *bundle.Trace, seen *seenState) error {
+	explained := explainCallError(s, err, trace)
+	explained = seen.withRollbackAdvice(explained)
+	explained = f.withAdvice(s, explained)
+	return withOutcome(explained, err)
 }
 
 func printResult(s *cli.Streams, result client.Result, t *bundle.Trace) error {
@@ -190,45 +217,48 @@ func printResult(s *cli.Streams, result client.Result, t *bundle.Trace) error {
 	return s.Print(out, func(w io.Writer) { fmt.Fprintf(w, "%s\n", out.Value) })
 }
 
-// callFailure is the enclave's refusal with what the function had to say.
+// callFailure is the runtime's error for a failed call, with the function's log and stack mapped to the sources.
 type callFailure struct {
 	*client.CallError
-	at string // the place in the sources; empty where the error names the bundle's
+	location string // where in the sources the call failed; empty if only the location in the bundle is known
 }
 
 func (e callFailure) Error() string {
-	if e.at == "" {
+	if e.location == "" {
 		return e.CallError.Error()
 	}
-	return e.CallError.Error() + " (" + e.at + ")"
+	return e.CallError.Error() + " (" + e.location + ")"
 }
 
-// Unwrap gives the refusal itself.
+// Unwrap returns the runtime's error.
 func (e callFailure) Unwrap() error { return e.CallError }
 
 // Detail implements cli.Detailed.
 func (e callFailure) Detail(f *cli.Failure) {
-	f.Reason, f.Stack = string(e.Code), e.Stack
+	f.Reason = string(e.Code)
+	f.Stack = e.Stack
 	if len(e.Logs) > 0 {
 		f.Logs = e.Logs
 	}
 }
 
-// failedCall shows what a failed call or deployment has logged, with its places in the sources.
-func failedCall(s *cli.Streams, err error, t *bundle.Trace) error {
+// explainCallError prints the log of a failed call or deployment, and returns its error with source locations. An error
+// that does not come from the runtime is returned unchanged.
+func explainCallError(s *cli.Streams, err error, t *bundle.Trace) error {
 	refused, ok := errors.AsType[*client.CallError](err)
 	if !ok {
 		return err
 	}
 	failed := *refused
-	failed.Stack, failed.Logs = t.Stack(failed.Stack), tracedLogs(t, failed.Logs)
+	failed.Stack = t.Stack(failed.Stack)
+	failed.Logs = tracedLogs(t, failed.Logs)
 	if !s.JSON {
 		printLogs(s.Err, failed.Logs, false)
 	}
-	return callFailure{&failed, cmp.Or(t.Place(refused.Stack), pythonPlace(refused.Stack))}
+	return callFailure{&failed, cmp.Or(t.Place(refused.Stack), pythonLocation(refused.Stack))}
 }
 
-// tracedLogs returns log lines with the places in the sources where the runtime names one.
+// tracedLogs returns a copy of the log lines in which locations in the bundle are replaced by locations in the sources.
 func tracedLogs(t *bundle.Trace, lines []engine.LogLine) []engine.LogLine {
 	out := slices.Clone(lines)
 	for i := range out {
@@ -237,15 +267,17 @@ func tracedLogs(t *bundle.Trace, lines []engine.LogLine) []engine.LogLine {
 	return out
 }
 
-// escape is what a log line may hold by itself and what cli.Plain writes for an order to the terminal.
-var escape = regexp.MustCompile(`\\(u[0-9a-fA-F]{4})`)
+// unicodeEscape matches an escape sequence of the form \uXXXX. cli.Plain writes terminal control characters in this
+// form, but a log line can also contain such text literally.
+var unicodeEscape = regexp.MustCompile(`\\(u[0-9a-fA-F]{4})`)
 
-// printLogs prints log lines so that they can be read back: \u and four digits are one character, and everything else is itself. The
-// further lines of a text are indented: none passes for a log line of its own.
+// printLogs prints log lines unambiguously. In the output, \uXXXX always stands for one character, so the backslash of
+// a literal \uXXXX is itself escaped. Continuation lines are indented, so that they cannot pass for separate log lines.
 func printLogs(w io.Writer, lines []engine.LogLine, truncated bool) {
 	for _, l := range lines {
-		text := cli.Plain(escape.ReplaceAllString(l.Text, `\u005c$1`))
-		fmt.Fprintf(w, "%s: %s\n", l.Level, strings.ReplaceAll(text, "\n", "\n"+strings.Repeat(" ", len(l.Level)+2)))
+		text := cli.Plain(unicodeEscape.ReplaceAllString(l.Text, `\u005c$1`))
+		indent := strings.Repeat(" ", len(l.Level)+2)
+		fmt.Fprintf(w, "%s: %s\n", l.Level, strings.ReplaceAll(text, "\n", "\n"+indent))
 	}
 	if truncated {
 		fmt.Fprintln(w, "the log was truncated, because it has too many lines or overlong lines")

@@ -18,14 +18,14 @@ import (
 	"github.com/claviger/claviger/enclave/functions/client"
 )
 
-// fnCaller is somebody who may call.
+// fnCaller is an entry of the list "callers" in project.yaml. It allows the holder of one key to call the project.
 type fnCaller struct {
 	Name      string   `yaml:"name"`
-	Key       string   `yaml:"key"`        // what 'claviger fn key' prints: a hash, which opens nothing
-	Functions []string `yaml:"functions"`  // all if it is left out
-	PerMinute int      `yaml:"per_minute"` // calls
-	AtOnce    int      `yaml:"at_once"`    // calls
-	Until     string   `yaml:"until"`      // a day, its end in UTC, or an instant
+	Key       string   `yaml:"key"`        // the hash of the caller's key, as 'claviger fn key' prints it; not secret
+	Functions []string `yaml:"functions"`  // the functions that the caller may call; all if omitted
+	PerMinute int      `yaml:"per_minute"` // the maximum number of calls per minute
+	AtOnce    int      `yaml:"at_once"`    // the maximum number of concurrent calls
+	Until     string   `yaml:"until"`      // the expiry: an RFC 3339 time, or a date, which means the end of that day in UTC
 }
 
 func (c *fnCaller) parse(where string) (out client.Caller, err error) {
@@ -35,12 +35,18 @@ func (c *fnCaller) parse(where string) (out client.Caller, err error) {
 		return out, cli.Usagef("%s: %q: key has 64 hex digits, as 'claviger fn key' prints them", where, c.Name)
 	}
 	copy(out.Key[:], key)
-	if text := strings.TrimSpace(c.Until); text != "" {
-		if out.Until, err = time.Parse(time.DateOnly, text); err == nil {
-			out.Until = out.Until.AddDate(0, 0, 1)
-		} else if out.Until, err = time.Parse(time.RFC3339, text); err != nil {
-			return out, cli.Usagef("%s: %q: until is a day or an instant, as in 2027-06-30 or 2027-06-30T18:00:00Z", where, c.Name)
-		}
+
+	until := strings.TrimSpace(c.Until)
+	if until == "" {
+		return out, nil
+	}
+	if day, err := time.Parse(time.DateOnly, until); err == nil {
+		out.Until = day.AddDate(0, 0, 1)
+		return out, nil
+	}
+	out.Until, err = time.Parse(time.RFC3339, until)
+	if err != nil {
+		return out, cli.Usagef("%s: %q: until is a day or an instant, as in 2027-06-30 or 2027-06-30T18:00:00Z", where, c.Name)
 	}
 	return out, nil
 }
@@ -78,7 +84,7 @@ func fnKey(s *cli.Streams, dir, name string) error {
 	hash := client.HashCallerKey(key)
 	out := struct {
 		Name string `json:"name"`
-		Key  string `json:"key"` // as in project.yaml
+		Key  string `json:"key"` // the hash of the key, for project.yaml
 		File string `json:"file"`
 	}{name, hex.EncodeToString(hash[:]), file}
 	return s.Print(out, func(w io.Writer) {
@@ -86,7 +92,7 @@ func fnKey(s *cli.Streams, dir, name string) error {
 	})
 }
 
-// readCallerKey reads what fn key writes.
+// readCallerKey reads a key file that 'claviger fn key' has written.
 func readCallerKey(s *cli.Streams, name string) ([]byte, error) {
 	return files.ReadKey(s, name, "%s is not a valid caller's key: want 64 hex digits, as 'claviger fn key' writes them")
 }

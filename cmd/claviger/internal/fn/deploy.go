@@ -47,19 +47,21 @@ sends it to the function host. The code hash and the other values that callers p
 			return fnDeploy(ctx, s, &f, sequence, anew)
 		},
 	}
-	f.register(s, cmd)
+	f.registerFlags(s, cmd)
 	cmd.Flags().Uint64Var(&sequence, "sequence", 0, "sequence number, above the current one; default the next one")
 	cmd.Flags().BoolVar(&anew, "anew", false, "start the project without data, although another function host has it; see also 'claviger fn move'")
 	return cmd
 }
 
+// fnDeploy builds and deploys the project, and writes deployment.json. A sequence number of zero means the next one.
+// With anew, the project starts without data if its data is on another host.
 func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, anew bool) error {
-	p, source, settings, err := f.source(s)
+	p, source, settings, err := f.loadSource(s)
 	if err != nil {
 		return err
 	}
 	code := source.code
-	source.missing(s, settings)
+	source.warnOfMissingFunctions(s, settings)
 	owner, err := ReadOwner(s, cli.Below(f.dir, p.Owner))
 	if err != nil {
 		return err
@@ -68,6 +70,9 @@ func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, 
 	if err != nil {
 		return &cli.UsageError{Err: err}
 	}
+
+	// The previous deployment.json is optional, and before is nil if it is missing or unreadable. Only a file from a later
+	// release is an error, because it must not be overwritten.
 	name := filepath.Join(f.dir, deploymentFile)
 	before, err := loadDeployment(s, name)
 	if errors.Is(err, statefile.ErrLater) {
@@ -76,20 +81,21 @@ func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, 
 	if err := p.checkName(before, name); err != nil {
 		return err
 	}
-	// Once the code is in force, callers need this file.
+	// Open the output before deploying, because callers need this file as soon as the new code is active.
 	out, err := files.OpenBelow(f.dir, name)
 	if err != nil {
 		return err
 	}
 	defer out.Drop()
-	c, err := f.client(ctx, p.Host, client.Target{Runtime: p.Runtime, Project: id, Code: client.HashCode(code)})
+
+	c, err := f.newClient(ctx, p.Host, client.Target{Runtime: p.Runtime, Project: id, Code: client.HashCode(code)})
 	if err != nil {
 		return err
 	}
 	answer, err := deployNext(ctx, c, owner, p.Project, code, sequence, settings)
 	if errors.Is(err, client.ErrElsewhere) {
 		if !anew {
-			return withOutcome(f.elsewhere(p, err), err)
+			return withOutcome(f.withMigrationAdvice(p, err), err)
 		}
 		if sequence == 0 && before != nil && before.ProjectID == id.String() {
 			sequence = before.Sequence + 1
@@ -97,44 +103,48 @@ func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, 
 		answer, err = c.DeployAnew(ctx, owner, p.Project, code, max(1, sequence), settings)
 	}
 	if err != nil {
-		explained := f.allowance(f.advise(s, failedCall(s, err, source.trace())), settings.Limits)
-		if errors.Is(err, client.ErrRefused) && client.OutcomeOf(err) == client.OutcomeUnknown {
-			explained = fmt.Errorf("%w\nA malicious host can replay a refused deployment until your next one succeeds", explained)
-		}
-		return withOutcome(explained, err)
+		return f.reportFailedDeployment(s, err, source, settings)
 	}
-	d := &deployed{fnDeployment: fnDeployment{
-		Project: p.Project, ProjectID: id.String(), CodeHash: c.Target.Code.String(), Runtime: p.Runtime, Sequence: answer.Sequence,
-	}, Outcome: client.OutcomeHappened, size: len(code)}
-	if c.Target.KeyVersion > 1 {
-		d.KeyVersion = c.Target.KeyVersion
-	}
-	d.promise(settings, answer.Origins)
+
+	d := newDeployResult(p, c.Target, answer.Sequence, len(code))
+	d.recordSettings(settings, answer.Origins)
 	if before != nil && before.ProjectID == d.ProjectID {
 		d.rest = before.rest
 	}
-	if p.reread != nil && answer.Sequence == 1 {
-		d.Note = fmt.Sprintf("this is a new project. %s, %s", projectFile, p.reread)
+	if s.JSON && d.Note == "" { // without --json, loadCode has printed this warning
+		d.Note = f.staleBundleWarning(p)
 	}
-	if s.JSON && d.Note == "" { // people have got a warning
-		d.Note = f.staleBundle(p)
-	}
-	written := d.save(out)
-	source.keep(s, f.dir, deployedBundle)
-	if err := s.Print(d, d.write); err != nil {
+
+	// Print the result even if it cannot be saved, so that the user can keep it.
+	saveErr := d.save(out)
+	source.saveDeployedBundle(s, f.dir, deployedBundle)
+	if err := s.Print(d, d.printText); err != nil {
 		return err
 	}
-	if written != nil {
-		return withOutcome(fmt.Errorf("the code is deployed, but %s, which callers need, could not be written; save this output: %w", name, written), nil)
+	if saveErr != nil {
+		return withOutcome(fmt.Errorf("the code is deployed, but %s, which callers need, could not be written; save this output: %w", name, saveErr), nil)
 	}
 	return nil
 }
 
-// elsewhere says how the project comes to a function host that does not have it.
-func (f *fnFlags) elsewhere(p *fnProject, err error) error {
-	from, flags := "URL", f.again()
-	if p.written != "" && p.written != p.Host {
-		from = shellWord(redact.URL(p.written))
+// reportFailedDeployment prints the log of a failed deployment, and returns err with source locations, advice and the
+// outcome.
+func (f *fnFlags) reportFailedDeployment(s *cli.Streams, err error, source *fnCode, settings client.Settings) error {
+	explained := explainCallError(s, err, source.sourceMap())
+	explained = f.withAdvice(s, explained)
+	explained = f.withDevLimitAdvice(explained, settings.Limits)
+	if errors.Is(err, client.ErrRefused) && client.OutcomeOf(err) == client.OutcomeUnknown {
+		explained = fmt.Errorf("%w\nA malicious host can replay a refused deployment until your next one succeeds", explained)
+	}
+	return withOutcome(explained, err)
+}
+
+// withMigrationAdvice appends to err the commands that bring a project to a new function host, with or without its data.
+func (f *fnFlags) withMigrationAdvice(p *fnProject, err error) error {
+	from := "URL"
+	flags := f.repeatFlags()
+	if p.hostInFile != "" && p.hostInFile != p.Host {
+		from = shellWord(redact.URL(p.hostInFile))
 	}
 	return fmt.Errorf(`%w
 To bring the project to %s with its data, name the function host that has it:
@@ -143,8 +153,8 @@ To begin there without data:
   claviger fn deploy%s --anew`, err, cli.Plain(redact.URL(p.Host)), flags, from, flags)
 }
 
-// deployed is the result of fn deploy.
-type deployed struct {
+// deployResult is the result of fn deploy.
+type deployResult struct {
 	fnDeployment
 	Outcome client.Outcome `json:"outcome"`
 	Note    string         `json:"note,omitempty"`
@@ -152,7 +162,29 @@ type deployed struct {
 	size int // bytes of code
 }
 
-func (d *deployed) write(w io.Writer) {
+// newDeployResult describes the successful deployment of project p to target.
+func newDeployResult(p *fnProject, target client.Target, sequence uint64, codeSize int) *deployResult {
+	d := &deployResult{
+		fnDeployment: fnDeployment{
+			Project:   p.Project,
+			ProjectID: target.Project.String(),
+			CodeHash:  target.Code.String(),
+			Runtime:   p.Runtime,
+			Sequence:  sequence,
+		},
+		Outcome: client.OutcomeHappened,
+		size:    codeSize,
+	}
+	if target.KeyVersion > 1 {
+		d.KeyVersion = target.KeyVersion
+	}
+	if p.reread != nil && sequence == 1 {
+		d.Note = fmt.Sprintf("this is a new project. %s, %s", projectFile, p.reread)
+	}
+	return d
+}
+
+func (d *deployResult) printText(w io.Writer) {
 	table := cli.Rows{W: w}
 	table.Add("deployed", "%s, sequence %d, %d bytes", d.Project, d.Sequence, d.size)
 	table.Add("project", "%s", d.ProjectID)
@@ -162,18 +194,21 @@ func (d *deployed) write(w io.Writer) {
 	}
 }
 
-// checkName refuses to start a new project where an earlier release has deployed this one under the name that it had read, such as
-// 1.1 for 1.10: its data belongs to that name. Only the owner knows which of the two is meant.
+// checkName guards against starting a new project by accident. Early releases parsed an unquoted name such as 1.10 as a
+// number, and deployed the project as 1.1, so its data belongs to that name. checkName returns an error if the previous
+// deployment used such a name, because only the owner knows which of the two is meant.
 func (p *fnProject) checkName(before *fnDeployment, deployment string) error {
 	if p.reread == nil || before == nil || before.Project != p.reread.Before {
-		return nil // read as ever, never deployed from here, or under the name that stands there
+		return nil // the name is unambiguous, or it was not deployed from here in its old form
 	}
 	return cli.Usagef("%s belongs to a project called %s. %s, %s", deployment, before.Project, projectFile, p.reread)
 }
 
-// deployNext deploys under the given number, or under the next one when it is zero: the runtime says, sealed, which number
-// is in force.
-func deployNext(ctx context.Context, c *client.Client, owner ed25519.PrivateKey, project string, code []byte, sequence uint64, settings client.Settings) (client.Deployed, error) {
+// deployNext deploys the code under the given sequence number, or under the next one if sequence is zero. To find the
+// next number, it tries 1, and reads the current number from the runtime's encrypted refusal.
+func deployNext(
+	ctx context.Context, c *client.Client, owner ed25519.PrivateKey, project string, code []byte, sequence uint64, settings client.Settings,
+) (client.Deployed, error) {
 	if sequence != 0 {
 		return c.DeployWith(ctx, owner, project, code, sequence, settings)
 	}
@@ -184,6 +219,7 @@ func deployNext(ctx context.Context, c *client.Client, owner ed25519.PrivateKey,
 	return answer, err
 }
 
+// ReadOwner reads an owner's private key from the named file, which contains its Ed25519 seed as 64 hex digits.
 func ReadOwner(s *cli.Streams, name string) (ed25519.PrivateKey, error) {
 	seed, err := files.ReadKey(s, name, "%s is not a valid owner key: want 64 hex digits, as 'claviger fn init' writes them")
 	if err != nil {
@@ -192,7 +228,7 @@ func ReadOwner(s *cli.Streams, name string) (ed25519.PrivateKey, error) {
 	return ed25519.NewKeyFromSeed(seed), nil
 }
 
-// save writes what callers pin.
+// save writes d to out in the format of deployment.json.
 func (d *fnDeployment) save(out *files.Output) error {
 	raw, err := json.MarshalIndent((*storedDeployment)(d), "", "  ")
 	if err != nil {
@@ -201,6 +237,7 @@ func (d *fnDeployment) save(out *files.Output) error {
 	return out.Write(append(raw, '\n'))
 }
 
+// loadDeployment reads deployment.json with all its fields, for the owner's commands.
 func loadDeployment(s *cli.Streams, name string) (*fnDeployment, error) {
 	raw, err := s.ReadFile(name, maxDeploymentFile)
 	if err != nil {
@@ -213,8 +250,8 @@ func loadDeployment(s *cli.Streams, name string) (*fnDeployment, error) {
 	return &d, nil
 }
 
-// readDeployment reads what callers pin.
-func readDeployment(s *cli.Streams, name string) (to client.Target, err error) {
+// readTarget reads from deployment.json the values that a caller pins.
+func readTarget(s *cli.Streams, name string) (to client.Target, err error) {
 	if _, err := os.Stat(name); errors.Is(err, fs.ErrNotExist) {
 		return to, cli.Usagef("%s does not exist; deploy first, or take the file from whoever deployed", name)
 	}
@@ -222,7 +259,8 @@ func readDeployment(s *cli.Streams, name string) (to client.Target, err error) {
 	if err != nil {
 		return to, err
 	}
-	if to, err = client.ParseTarget(raw); err != nil {
+	to, err = client.ParseTarget(raw)
+	if err != nil {
 		return to, fmt.Errorf("%s: %w", name, err)
 	}
 	return to, nil

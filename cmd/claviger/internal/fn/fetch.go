@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 )
 
-// fetchFlags describe a request, with the letters of curl.
+// fetchFlags holds the flags that describe an HTTP request. They are named as in curl.
 type fetchFlags struct {
 	method, data  string
 	headers       []string
@@ -26,7 +26,7 @@ type fetchFlags struct {
 func fnFetchCommand(s *cli.Streams) *cobra.Command {
 	var f fnFlags
 	var r fetchFlags
-	var seen fnSeen
+	var seen seenState
 	var keyFile string
 	cmd := &cobra.Command{
 		Use: "fetch PATH", Short: "Send an HTTP request to a worker with end-to-end encryption",
@@ -38,7 +38,7 @@ error. Redirects are not followed.`,
   claviger fn fetch --dir notes -i /milk`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req, err := r.request(s, args[0], cmd.Flags().Changed("data"))
+			req, err := r.newRequest(s, args[0], cmd.Flags().Changed("data"))
 			if err != nil {
 				return err
 			}
@@ -47,29 +47,30 @@ error. Redirects are not followed.`,
 				return err
 			}
 			defer cancel()
-			c, trace, err := f.caller(ctx, s, keyFile, &seen)
+			c, trace, err := f.newCallClient(ctx, s, keyFile, &seen)
 			if err != nil {
 				return err
 			}
-			defer seen.keep(s, c)
+			defer seen.saveFrom(s, c)
 			response, err := c.Fetch(req.WithContext(ctx))
 			if err != nil {
-				return withOutcome(f.advise(s, seen.explain(failedCall(s, err, trace))), err)
+				return f.reportFailedCall(s, err, trace, &seen)
 			}
 			var logs []engine.LogLine
 			for _, line := range response.Logs {
 				logs = append(logs, engine.LogLine(line))
 			}
 			defer f.adviseOnLogs(s, logs)
-			return withOutcome(r.print(s, response, tracedLogs(trace, logs)), nil)
+			return withOutcome(r.printResponse(s, response, tracedLogs(trace, logs)), nil)
 		},
 	}
-	f.register(s, cmd)
-	seen.register(cmd)
+	f.registerFlags(s, cmd)
+	seen.registerFlag(cmd)
 	flags := cmd.Flags()
 	flags.StringVarP(&r.method, "request", "X", "", "the `method`; default GET, or POST with --data")
 	flags.StringVarP(&r.data, "data", "d", "", "the `body`; @FILE reads a file, and @- standard input. It is sent as a form unless you set Content-Type")
-	flags.StringArrayVarP(&r.headers, "header", "H", nil, "a `header` such as 'Content-Type: application/json'; may be repeated. @FILE reads one from each line, which keeps secrets off the command line")
+	flags.StringArrayVarP(&r.headers, "header", "H", nil,
+		"a `header` such as 'Content-Type: application/json'; may be repeated. @FILE reads one from each line, which keeps secrets off the command line")
 	flags.BoolVarP(&r.include, "include", "i", false, "print the status and the headers before the body")
 	flags.BoolVarP(&r.fail, "fail", "f", false, "end with an error, and print no response, if the status is 400 or above")
 	flags.StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
@@ -77,8 +78,9 @@ error. Redirects are not followed.`,
 	return cmd
 }
 
-// request quotes no header in its errors, because headers carry passwords.
-func (r *fetchFlags) request(s *cli.Streams, path string, hasBody bool) (req *http.Request, err error) {
+// newRequest builds the HTTP request that the flags describe. Its errors never quote a header, because headers may
+// contain passwords.
+func (r *fetchFlags) newRequest(s *cli.Streams, path string, hasBody bool) (req *http.Request, err error) {
 	if !strings.HasPrefix(path, "/") {
 		return nil, cli.Usagef("the path begins with a slash, as in /notes; --host names the function host")
 	}
@@ -86,26 +88,34 @@ func (r *fetchFlags) request(s *cli.Streams, path string, hasBody bool) (req *ht
 	if err != nil {
 		return nil, err
 	}
-	body, method := []byte(r.data), http.MethodGet
+
+	body := []byte(r.data)
 	if file, found := strings.CutPrefix(r.data, "@"); found {
-		if body, err = s.ReadFile(file, client.MostArgs); err != nil {
+		body, err = s.ReadFile(file, client.MostArgs)
+		if err != nil {
 			return nil, err
 		}
 	}
+	defaultMethod := http.MethodGet
 	if hasBody {
-		method = http.MethodPost
+		defaultMethod = http.MethodPost
 	}
-	if req, err = http.NewRequest(strings.ToUpper(cmp.Or(r.method, method)), "http://localhost"+path, bytes.NewReader(body)); err != nil {
+	method := strings.ToUpper(cmp.Or(r.method, defaultMethod))
+	req, err = http.NewRequest(method, "http://localhost"+path, bytes.NewReader(body))
+	if err != nil {
 		return nil, &cli.UsageError{Err: err}
 	}
+
 	for i, line := range headers {
 		name, value, found := strings.Cut(line, ":")
-		if value = strings.TrimSpace(value); !found || !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(value) {
+		value = strings.TrimSpace(value)
+		if !found || !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(value) {
 			return nil, cli.Usagef("header %d is not 'Name: value' on one line", i+1)
 		}
 		req.Header.Add(name, value)
 	}
-	if req.Host = req.Header.Get("Host"); hasBody && req.Header["Content-Type"] == nil {
+	req.Host = req.Header.Get("Host")
+	if hasBody && req.Header["Content-Type"] == nil {
 		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	}
 	return req, nil
@@ -114,7 +124,7 @@ func (r *fetchFlags) request(s *cli.Streams, path string, hasBody bool) (req *ht
 // maxHeaderFile bounds a file with headers, in bytes.
 const maxHeaderFile = 64 << 10
 
-// headerLines returns the headers of the flags, with the lines of each @FILE in its place.
+// headerLines returns the values of --header. Each @FILE is replaced by the lines of that file.
 func (r *fetchFlags) headerLines(s *cli.Streams) (lines []string, _ error) {
 	for _, header := range r.headers {
 		file, found := strings.CutPrefix(header, "@")
@@ -138,8 +148,8 @@ func (r *fetchFlags) headerLines(s *cli.Streams) (lines []string, _ error) {
 	return lines, nil
 }
 
-func (r *fetchFlags) print(s *cli.Streams, response *client.Response, logs []engine.LogLine) error {
-	body, _ := io.ReadAll(response.Body) // it is in memory
+func (r *fetchFlags) printResponse(s *cli.Streams, response *client.Response, logs []engine.LogLine) error {
+	body, _ := io.ReadAll(response.Body) // the body is in memory, so reading cannot fail
 	if !s.JSON {
 		printLogs(s.Err, logs, response.LogsTruncated)
 	}
@@ -162,9 +172,11 @@ func (r *fetchFlags) print(s *cli.Streams, response *client.Response, logs []eng
 		_ = response.Header.Write(&head) // a Builder does not fail
 		head.WriteString("\n")
 	}
-	if s.OutIsTerminal() { // a worker must not give orders to a terminal; files and pipes get the exact bytes
+	// Escape control characters for a terminal, so that a worker cannot control it. Files and pipes get the exact body.
+	if s.OutIsTerminal() {
 		body = []byte(cli.Plain(string(body)))
 	}
-	_, err := s.Out.Write(append([]byte(cli.Plain(strings.ReplaceAll(head.String(), "\r\n", "\n"))), body...))
+	plainHead := cli.Plain(strings.ReplaceAll(head.String(), "\r\n", "\n"))
+	_, err := s.Out.Write(append([]byte(plainHead), body...))
 	return err
 }

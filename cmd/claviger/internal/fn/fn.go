@@ -1,4 +1,4 @@
-// Package fn has 'claviger fn': write, test, deploy and call confidential functions.
+// Package fn implements 'claviger fn', the commands that create, test, deploy and call confidential functions.
 package fn
 
 import (
@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"net/http"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -26,10 +25,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Command returns the group with all its commands.
+// Command returns the command group 'claviger fn'.
 func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("fn", "Create, test, deploy and call confidential functions",
-		fnInitCommand(s), fnBuildCommand(s), fnTestCommand(s), fnHashCommand(s), fnDeployCommand(s), fnMoveCommand(s), fnCallCommand(s), fnFetchCommand(s), fnProxyCommand(s), fnResultCommand(s),
+		fnInitCommand(s), fnBuildCommand(s), fnTestCommand(s), fnHashCommand(s), fnDeployCommand(s), fnMoveCommand(s),
+		fnCallCommand(s), fnFetchCommand(s), fnProxyCommand(s), fnResultCommand(s),
 		fnKeyCommand(s), fnSecretCommand(s), fnListCommand(s), fnLogsCommand(s), fnDeleteCommand(s))
 }
 
@@ -39,45 +39,47 @@ const (
 	deploymentFile = "deployment.json"
 )
 
-// fnProject is project.yaml: what the owner decides.
+// fnProject is the content of project.yaml, the configuration that the project's owner writes.
 type fnProject struct {
-	Project string `yaml:"project"` // name; with the owner's key it makes the project's id
-	Bundle  string `yaml:"bundle"`  // JavaScript file; one without imports is deployed as it is
-	Entry   string `yaml:"entry"`   // in place of Bundle: TypeScript or JavaScript file that a bundle is built from
-	Minify  bool   `yaml:"minify"`  // what is built has short names and no spaces
-	Python  string `yaml:"python"`  // with an Entry in Python: the SHA-256 of its interpreter; default the installed one
-	Owner   string `yaml:"owner"`   // file with the owner's ed25519 seed, 64 hex digits; whoever has it can deploy
-	Runtime string `yaml:"runtime"` // constraint of the function runtime that may run it
-	Host    string `yaml:"host"`    // URL of the function host; not trusted
+	Project string `yaml:"project"` // the name; the project's ID is derived from it and the owner's key
+	Bundle  string `yaml:"bundle"`  // a prebuilt JavaScript or WebAssembly file; JavaScript with imports is built first
+	Entry   string `yaml:"entry"`   // instead of Bundle: the TypeScript, JavaScript or Python file to build from
+	Minify  bool   `yaml:"minify"`  // minify the built code
+	Python  string `yaml:"python"`  // the SHA-256 of the interpreter for a Python Entry; default the installed one
+	Owner   string `yaml:"owner"`   // the file with the owner's Ed25519 seed (64 hex digits), which authorises deployments
+	Runtime string `yaml:"runtime"` // the constraint that the function runtime must satisfy
+	Host    string `yaml:"host"`    // the URL of the function host, which is not trusted
 
 	fnSettings `yaml:",inline"`
 	fnWorker   `yaml:",inline"`
 
-	written string         // Host, as the file has it
-	reread  *config.Reread // set where releases up to 9879491 have read another name
+	hostInFile string         // Host before --host overrides it
+	reread     *config.Reread // set if release 0.1.0 parsed Project as a different name; see checkName
 }
 
-// fnDeployment is deployment.json: what callers pin. It keeps to the rules of package statefile.
+// fnDeployment is the content of deployment.json, the values that callers pin. The file follows the compatibility rules
+// of package statefile.
 type fnDeployment struct {
 	Project   string `json:"project"`
 	ProjectID string `json:"project_id"`
 	CodeHash  string `json:"code_hash"`
 	Runtime   string `json:"runtime"`
 	Sequence  uint64 `json:"sequence"`
-	// KeyVersion is the least version of the runtime's key that browsers take from a host, after a rotation.
+	// KeyVersion is the minimum version of the runtime's key that browsers accept from a host. It is set after a key
+	// rotation.
 	KeyVersion uint64 `json:"key_version,omitempty"`
 
-	// What the owner promises about the data that functions store, if there is a promise: as in project.yaml, and whose data the
-	// code may have taken over.
+	// Data and Continues are set if the owner restricts which code can read the stored data. Data is as in
+	// project.yaml. Continues lists the code versions whose data this code may have taken over.
 	Data      string   `json:"data,omitempty"`
 	Continues []string `json:"continues,omitempty"`
-	Arguments int64    `json:"arguments,omitempty"` // the most bytes of a call's, if not the usual
-	Logs      string   `json:"logs,omitempty"`      // owner: the owner reads what calls log; leave it out not to agree
+	Arguments int64    `json:"arguments,omitempty"` // the maximum size of a call's arguments in bytes, if it is not the default
+	Logs      string   `json:"logs,omitempty"`      // "owner" lets the owner read the logs of calls; a caller removes it to opt out
 
-	rest statefile.Rest // of the file
+	rest statefile.Rest // the fields of the file that this release does not know
 }
 
-// storedDeployment is the form of the file.
+// storedDeployment is fnDeployment with a JSON encoding that preserves unknown fields.
 type storedDeployment fnDeployment
 
 // UnmarshalJSON implements json.Unmarshaler.
@@ -89,43 +91,47 @@ func (d *storedDeployment) UnmarshalJSON(raw []byte) (err error) {
 // MarshalJSON implements json.Marshaler.
 func (d *storedDeployment) MarshalJSON() ([]byte, error) { return d.rest.Join((*fnDeployment)(d)) }
 
-// fnFlags are what deploy and call share.
+// fnFlags holds the flags and the state that the fn commands share.
 type fnFlags struct {
 	cluster connect.Flags
 	dir     string
 	host    string
-	envFile string // with the secrets of local runs
+	envFile string // the .env file with the secrets for local runs
 	local   bool   // the code runs only in this process
 
-	registered bool // of calls: see functions.Target
-	keyed      bool // calls have a key
+	registered   bool // calls require a rollback register; see functions.Target
+	hasCallerKey bool // calls are made with a caller key
 
-	deployed functions.CodeHash // that calls pin; zero in other commands
+	deployedHash functions.CodeHash // the code hash that calls pin; zero in commands that make no calls
 }
 
-func (f *fnFlags) register(s *cli.Streams, cmd *cobra.Command) {
+func (f *fnFlags) registerFlags(s *cli.Streams, cmd *cobra.Command) {
 	f.cluster.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&f.dir, "dir", ".", "project `directory`")
 	cmd.Flags().StringVar(&f.host, "host", "", "`URL` of the function host; default taken from "+projectFile+", or "+DefaultHost)
 }
 
-// again returns the flags by which another command means the same project and cluster, with a space in front.
-func (f *fnFlags) again() (flags string) {
-	for _, flag := range []struct{ name, value, without string }{
-		{"dir", f.dir, "."}, {"sim", f.cluster.Sim, ""}, {"cluster", f.cluster.Cluster, ""}, {"host", redact.URL(f.host), ""},
+// repeatFlags returns the flags that select the same project, cluster and host, for use in a suggested command. Each
+// flag is preceded by a space.
+func (f *fnFlags) repeatFlags() (flags string) {
+	for _, flag := range []struct{ name, value, defaultValue string }{
+		{"dir", f.dir, "."},
+		{"sim", f.cluster.Sim, ""},
+		{"cluster", f.cluster.Cluster, ""},
+		{"host", redact.URL(f.host), ""},
 	} {
-		if flag.value != flag.without {
+		if flag.value != flag.defaultValue {
 			flags += " --" + flag.name + " " + shellWord(flag.value)
 		}
 	}
 	return flags
 }
 
-// shellWord writes a word as a shell reads it.
+// shellWord quotes word so that it can be pasted into a shell.
 func shellWord(word string) string { return remedy.Path(cli.Plain(word)) }
 
-// project reads project.yaml.
-func (f *fnFlags) project() (*fnProject, error) {
+// loadProject reads and validates project.yaml. The flag --host overrides the host in the file.
+func (f *fnFlags) loadProject() (*fnProject, error) {
 	name := filepath.Join(f.dir, projectFile)
 	p, reread, err := config.Load[fnProject](name)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -134,6 +140,7 @@ func (f *fnFlags) project() (*fnProject, error) {
 	if err != nil {
 		return nil, &cli.UsageError{Err: err}
 	}
+
 	c, err := userinput.ParseConstraint(name+": runtime", p.Runtime)
 	if err != nil {
 		return nil, err
@@ -142,7 +149,8 @@ func (f *fnFlags) project() (*fnProject, error) {
 	if i := slices.IndexFunc(reread, func(r config.Reread) bool { return r.Key == "project" }); i >= 0 {
 		p.reread = &reread[i]
 	}
-	p.written = p.Host
+
+	p.hostInFile = p.Host
 	if f.host != "" {
 		p.Host = f.host
 	}
@@ -153,31 +161,34 @@ func (f *fnFlags) project() (*fnProject, error) {
 	if f.host != "" {
 		where = "--host"
 	}
-	if err := hostURL(where, p.Host); err != nil {
+	if err := checkHostURL(where, p.Host); err != nil {
 		return nil, err
 	}
 	return &p, nil
 }
 
-// source reads the project with what the owner signs: its code, which is built if need be, and the settings.
-func (f *fnFlags) source(s *cli.Streams) (*fnProject, *fnCode, functions.Settings, error) {
-	p, err := f.project()
+// loadSource returns the project and the two things that its owner signs: the code, which is built if necessary, and
+// the settings.
+func (f *fnFlags) loadSource(s *cli.Streams) (*fnProject, *fnCode, functions.Settings, error) {
+	p, err := f.loadProject()
 	if err != nil {
 		return nil, nil, functions.Settings{}, err
 	}
-	settings, err := p.signed(filepath.Join(f.dir, projectFile))
+	name := filepath.Join(f.dir, projectFile)
+	settings, err := p.toSettings(name)
 	if err != nil {
 		return nil, nil, settings, err
 	}
-	if name := filepath.Join(f.dir, projectFile); p.Data == "" && !s.JSON && config.Lines(name)["data"] != 0 { // releases accept it
+	// A key "data" without a value gets only a warning, because earlier releases accept it.
+	if p.Data == "" && !s.JSON && config.Lines(name)["data"] != 0 {
 		fmt.Fprintf(s.Err, "%s: data is empty, which means project: all later code of the project can read the data\n", cli.Plain(name))
 	}
-	code, err := f.code(s, p)
+	code, err := f.loadCode(s, p)
 	return p, code, settings, err
 }
 
-// runtimeKey asks the cluster for the public key that sealed calls go to: only a runtime that satisfies the constraint can
-// get the private half. It does not come from the function host, which could answer with a key of its own.
+// runtimeKey asks the cluster for the public key with which calls are encrypted. Only a runtime that satisfies the
+// constraint can obtain the private key. The function host is not asked, because it could answer with a key of its own.
 func (f *fnFlags) runtimeKey(ctx context.Context, host, runtime string) (reply api.PublicKeyReply, err error) {
 	t, err := f.cluster.Open()
 	if err != nil {
@@ -191,46 +202,58 @@ func (f *fnFlags) runtimeKey(ctx context.Context, host, runtime string) (reply a
 		return reply, err
 	}
 	defer c.Close()
-	defer connect.Patiently(f.cluster.Streams, "the cluster to answer", f.cluster.Timeout)()
-	if reply, err = c.PublicKey(ctx, functions.KeyRequest(runtime)); err != nil {
+
+	stopNotice := connect.Patiently(f.cluster.Streams, "the cluster to answer", f.cluster.Timeout)
+	defer stopNotice()
+	reply, err = c.PublicKey(ctx, functions.KeyRequest(runtime))
+	if err != nil {
 		return reply, fmt.Errorf("the cluster did not return the runtime's key: %w", connect.Unreached(err))
 	}
 	return reply, nil
 }
 
-// client returns a client of functions on a host. The target lacks the runtime's key.
-func (f *fnFlags) client(ctx context.Context, host string, to functions.Target) (*functions.Client, error) {
-	u, err := url.Parse(host)
-	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" {
+// newClient returns a client for the function host. It obtains the runtime's key from the cluster and adds it to the
+// target.
+func (f *fnFlags) newClient(ctx context.Context, host string, to functions.Target) (*functions.Client, error) {
+	if !isHTTPURL(host) {
 		return nil, cli.Usagef("the function host %q is not a valid URL: write http:// or https:// before it, as in %s", redact.URL(host), DefaultHost)
 	}
 	key, err := f.runtimeKey(ctx, host, to.Runtime)
 	if err != nil {
 		return nil, err
 	}
-	to.RuntimeKey, to.KeyVersion = key.PublicKey, key.Version.Counter
-	asked := time.Now() // the Client asks one question at a time
+	to.RuntimeKey = key.PublicKey
+	to.KeyVersion = key.Version.Counter
+
+	// The client calls askKey before its first request, when the key above is still fresh. A second call means that the
+	// key has failed, so the cluster is asked again. The client never calls askKey concurrently.
+	fetchedAt := time.Now()
+	askKey := func(ctx context.Context) (api.PublicKeyReply, error) {
+		if time.Since(fetchedAt) < time.Second {
+			fetchedAt = time.Time{}
+			return key, nil
+		}
+		return f.runtimeKey(ctx, host, to.Runtime)
+	}
 	return &functions.Client{
-		Endpoint: host, Target: to, Once: true, HTTP: &http.Client{Transport: patientHost{&f.cluster, http.DefaultTransport}},
-		AskKey: func(ctx context.Context) (api.PublicKeyReply, error) {
-			if time.Since(asked) < time.Second { // the Client asks before its first request; a second question means that the key has failed
-				asked = time.Time{}
-				return key, nil
-			}
-			return f.runtimeKey(ctx, host, to.Runtime)
-		},
+		Endpoint: host,
+		Target:   to,
+		Once:     true,
+		HTTP:     &http.Client{Transport: hostTransport{&f.cluster, http.DefaultTransport}},
+		AskKey:   askKey,
 	}, nil
 }
 
-// callee returns the host to call. Callers have deployment.json, and project.yaml only if they are the owner.
-func (f *fnFlags) callee() (host string, err error) {
+// hostToCall returns the URL of the function host: --host, or else the host in project.yaml, or else DefaultHost.
+// project.yaml is optional here, because callers other than the owner have only deployment.json.
+func (f *fnFlags) hostToCall() (host string, err error) {
 	if f.host != "" {
-		return f.host, hostURL("--host", f.host)
+		return f.host, checkHostURL("--host", f.host)
 	}
 	if _, err := os.Stat(filepath.Join(f.dir, projectFile)); errors.Is(err, fs.ErrNotExist) {
 		return DefaultHost, nil
 	}
-	p, err := f.project()
+	p, err := f.loadProject()
 	if err != nil {
 		return "", err
 	}

@@ -44,7 +44,7 @@ func TestWaitingForAFunction(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			resp, err := patientHost{f, slowHost(took)}.RoundTrip(r)
+			resp, err := hostTransport{f, slowHost(took)}.RoundTrip(r)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -63,7 +63,7 @@ func TestHostURL(t *testing.T) {
 		"127.0.0.1:7401": "write http://127.0.0.1:7401", "localhost:7401": "write http://localhost:7401", "//a": "write http://a",
 		"": "write http://", "ftp://a": "use the form http://127.0.0.1:7401", "http://": "use the form",
 	} {
-		err := hostURL("--host", text)
+		err := checkHostURL("--host", text)
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", text, err, want)
 		}
@@ -80,7 +80,7 @@ func TestLimitsOfDev(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	refusal := f.allowance(functions.ErrQuota, asked).Error()
+	refusal := f.withDevLimitAdvice(functions.ErrQuota, asked).Error()
 	_, command, found := strings.Cut(refusal, "'claviger dev ")
 	if !found {
 		t.Fatalf("the refusal names no command: %s", refusal)
@@ -95,10 +95,10 @@ func TestLimitsOfDev(t *testing.T) {
 		most.Result < asked.Result || snapshot != 0 || storage != 0 {
 		t.Errorf("%q allows %+v of %+v, %v", command, most, asked, err)
 	}
-	if got := f.allowance(engine.ErrSnapshot, asked).Error(); !strings.Contains(got, "claviger dev --snapshot 32MiB") {
+	if got := f.withDevLimitAdvice(engine.ErrSnapshot, asked).Error(); !strings.Contains(got, "claviger dev --snapshot 32MiB") {
 		t.Errorf("a large snapshot: %s", got)
 	}
-	if got := (&fnFlags{cluster: connect.Flags{Streams: &cli.Streams{}}}).allowance(functions.ErrQuota, asked); got != functions.ErrQuota {
+	if got := (&fnFlags{cluster: connect.Flags{Streams: &cli.Streams{}}}).withDevLimitAdvice(functions.ErrQuota, asked); got != functions.ErrQuota {
 		t.Errorf("on hardware the operator decides: %v", got)
 	}
 	for flag, want := range map[string]string{
@@ -120,8 +120,8 @@ func TestSettingsNameMissingFunctions(t *testing.T) {
 	t.Parallel()
 	var errs strings.Builder
 	settings := functions.Settings{Schedules: []functions.Schedule{{Function: "tidy"}, {Function: "get"}}, Callers: []functions.Caller{{Functions: []string{"list"}}}}
-	(&fnCode{exports: []string{"get"}}).missing(&cli.Streams{Err: &errs}, settings)
-	(&fnCode{}).missing(&cli.Streams{Err: &errs}, settings) // what it exports only the runtime knows
+	(&fnCode{exports: []string{"get"}}).warnOfMissingFunctions(&cli.Streams{Err: &errs}, settings)
+	(&fnCode{}).warnOfMissingFunctions(&cli.Streams{Err: &errs}, settings) // what it exports only the runtime knows
 	if got := errs.String(); strings.Count(got, "\n") != 2 || !strings.Contains(got, "schedules names the function tidy") || !strings.Contains(got, "callers names the function list") {
 		t.Errorf("%s", got)
 	}
@@ -145,8 +145,8 @@ func TestEmptyLogSaysWhy(t *testing.T) {
 			t.Fatal(err)
 		}
 		clitest.Write(t, filepath.Join(dir, deploymentFile), string(raw))
-		o := &owned{fnFlags: &fnFlags{dir: dir}, project: &fnProject{fnSettings: c.project}}
-		if got := o.noEntries(&cli.Streams{}); !strings.Contains(got, c.want) {
+		o := &ownerSession{fnFlags: &fnFlags{dir: dir}, project: &fnProject{fnSettings: c.project}}
+		if got := o.explainEmptyLog(&cli.Streams{}); !strings.Contains(got, c.want) {
 			t.Errorf("%s: %s", name, got)
 		}
 	}

@@ -36,11 +36,11 @@ docs/reference/functions.md describes the hash.`,
 				}
 				return fnHash(s, code)
 			}
-			p, err := f.project()
+			p, err := f.loadProject()
 			if err != nil {
 				return err
 			}
-			source, err := f.code(s, p)
+			source, err := f.loadCode(s, p)
 			if err != nil {
 				return err
 			}

@@ -13,45 +13,56 @@ import (
 	"github.com/claviger/claviger/enclave/functions/client"
 )
 
-// patientHost carries requests to a function host, and tells people when a command waits for its answer: the host may be slow, or the
-// function. A host that is starting is asked again.
-type patientHost struct {
-	f    *connect.Flags
-	next http.RoundTripper
+// hostTransport sends requests to a function host. It prints a notice when the response takes long, which may be due to
+// the host or to the function. While the host reports that it is starting, hostTransport retries until the command's
+// timeout.
+type hostTransport struct {
+	flags *connect.Flags
+	next  http.RoundTripper
 }
 
 // RoundTrip implements http.RoundTripper.
-func (p patientHost) RoundTrip(r *http.Request) (*http.Response, error) {
-	defer connect.Patiently(p.f.Streams, "the answer of the function host at "+cli.Plain(r.URL.Host), p.f.Timeout)()
-	over := time.After(p.f.Timeout)
+func (p hostTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	stopNotice := connect.Patiently(p.flags.Streams, "the answer of the function host at "+cli.Plain(r.URL.Host), p.flags.Timeout)
+	defer stopNotice()
+	timeout := time.After(p.flags.Timeout)
 	for {
 		resp, err := p.next.RoundTrip(r)
 		if cli.IsConnectionRefused(err) {
 			err = fmt.Errorf("%w; check whether the function host runs there, or specify another one with --host", err)
 		}
-		if err != nil || !starting(resp) || (r.Body != nil && r.GetBody == nil) {
+		if err != nil {
 			return resp, err
 		}
+		canResend := r.Body == nil || r.GetBody != nil
+		if !isHostStarting(resp) || !canResend {
+			return resp, nil
+		}
+
 		select {
 		case <-r.Context().Done():
 			return resp, nil
-		case <-over:
+		case <-timeout:
 			return resp, nil
 		case <-time.After(startingPause):
 		}
-		if r = r.Clone(r.Context()); r.GetBody != nil {
-			if r.Body, err = r.GetBody(); err != nil {
+
+		r = r.Clone(r.Context())
+		if r.GetBody != nil {
+			r.Body, err = r.GetBody()
+			if err != nil {
 				return resp, nil
 			}
 		}
 	}
 }
 
-// startingPause is the time between two questions to a host that is starting.
+// startingPause is the delay between two requests to a host that is starting.
 const startingPause = time.Second / 2
 
-// starting reports whether a host has answered that it takes no requests yet. The answer can be read again.
-func starting(resp *http.Response) bool {
+// isHostStarting reports whether resp says that the host does not accept requests yet. If it reads the body, it
+// replaces it with a copy, so that the caller can still read it.
+func isHostStarting(resp *http.Response) bool {
 	if resp.StatusCode != http.StatusServiceUnavailable || resp.Header.Get("Retry-After") == "" {
 		return false
 	}

@@ -54,7 +54,7 @@ func TestHostThatIsStarting(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			resp, err := patientHost{&connect.Flags{Streams: &cli.Streams{Err: io.Discard}, Timeout: 30*time.Second - startingPause/2}, h}.RoundTrip(r)
+			resp, err := hostTransport{&connect.Flags{Streams: &cli.Streams{Err: io.Discard}, Timeout: 30*time.Second - startingPause/2}, h}.RoundTrip(r)
 			if err != nil {
 				t.Fatal(err)
 			}

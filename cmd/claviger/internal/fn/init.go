@@ -27,6 +27,7 @@ import (
 	"github.com/claviger/claviger/internal/sim/simworld"
 )
 
+// ProjectName matches valid names of projects.
 var ProjectName = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,63}$`)
 
 // namesFirmware matches a canonical constraint with the measurement of a VM's firmware.
@@ -45,26 +46,32 @@ other constraint, a host in a VM loses its projects' data at the provider's next
 		Example: "  claviger fn init passwords\n  claviger fn init orders --runtime \"POLICY:$ID\" --host https://fn.example",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if chosen := slices.DeleteFunc([]bool{inGo, inPython, inRust, typescript, worker}, func(set bool) bool { return !set }); len(chosen) > 1 {
+			kinds := []bool{inGo, inPython, inRust, typescript, worker}
+			chosen := slices.DeleteFunc(kinds, func(set bool) bool { return !set })
+			if len(chosen) > 1 {
 				return cli.Usagef("give only one of --go, --python, --rust, --typescript and --worker")
 			}
 			c, err := userinput.ParseConstraint("--runtime", p.runtime)
 			if err != nil {
 				return err
 			}
-			if p.runtime = c.String(); namesFirmware.MatchString(p.runtime) {
-				fmt.Fprintln(s.Err, "warning: --runtime names the firmware of a VM. The provider's next update loses the project's data permanently. Use a host with 'runtime: POLICY:<id>'.")
+			p.runtime = c.String()
+			if namesFirmware.MatchString(p.runtime) {
+				fmt.Fprintln(s.Err,
+					"warning: --runtime names the firmware of a VM. The provider's next update loses the project's data permanently. Use a host with 'runtime: POLICY:<id>'.")
 			}
-			if err := hostURL("--host", p.host); err != nil {
+			if err := checkHostURL("--host", p.host); err != nil {
 				return err
 			}
+
 			p.files = []files.New{{Name: "index.js", Content: string(simsite.PasswordManager)}, {Name: "index.test.js", Content: firstTests}}
-			p.code = "bundle: index.js                 # one file of JavaScript; exported functions can be called"
+			p.codeSetting = "bundle: index.js                 # one file of JavaScript; exported functions can be called"
 			if typescript {
-				if p.files, err = typescriptProject(); err != nil {
+				p.files, err = typescriptProject()
+				if err != nil {
 					return err
 				}
-				p.code = "entry: src/index.ts              # exported functions can be called"
+				p.codeSetting = "entry: src/index.ts              # exported functions can be called"
 			}
 			if worker {
 				p.asWorker()
@@ -75,7 +82,7 @@ other constraint, a host in a VM loses its projects' data at the provider's next
 				}
 			}
 			if inPython {
-				if err := p.inPython(cmd.Context(), s); err != nil {
+				if err := p.asPython(cmd.Context(), s); err != nil {
 					return err
 				}
 			}
@@ -85,7 +92,8 @@ other constraint, a host in a VM loses its projects' data at the provider's next
 	cmd.Flags().StringVar(&p.runtime, "runtime", simworld.RuntimeImage.Constraint(), "`constraint` of the function runtime that may run the project")
 	cmd.Flags().StringVar(&p.host, "host", DefaultHost, "`URL` of the function host")
 	cmd.Flags().StringVar(&p.data, "data", client.DataProject, "`scope` of the code that can read stored data: project, code or sealed")
-	cmd.Flags().StringVar(&p.owner, "owner", "", "use the existing owner key in this `file` instead of creating one; project.yaml refers to it, and it is not copied")
+	cmd.Flags().StringVar(&p.owner, "owner", "",
+		"use the existing owner key in this `file` instead of creating one; project.yaml refers to it, and it is not copied")
 	cmd.Flags().BoolVar(&typescript, "typescript", false, "create a TypeScript project, which can use npm packages")
 	cmd.Flags().BoolVar(&worker, "worker", false, "create a worker, which handles HTTP requests as Hono apps do")
 	cmd.Flags().BoolVar(&inGo, "go", false, "create a Go project, compiled to WebAssembly")
@@ -94,39 +102,45 @@ other constraint, a host in a VM loses its projects' data at the provider's next
 	return cmd
 }
 
-// DefaultHost is where 'claviger dev' and 'claviger sim init' have their function host.
+// DefaultHost is the URL of the function host that 'claviger dev' and 'claviger sim init' set up.
 const DefaultHost = "http://127.0.0.1:7401"
 
-// plainPath matches names that a shell takes as they stand.
+// plainPath matches paths that need no quoting in a shell.
 var plainPath = regexp.MustCompile(`^[A-Za-z0-9_.][A-Za-z0-9_./-]*$`)
 
-// simFlag is the flag for the simulated world that somebody at work here means: the newest one below this directory, unless commands
-// find one by themselves. People paste it into a shell, and anybody may have made the directories.
+// simFlag returns the --sim flag for the commands that 'fn init' suggests. It names the newest simulated world in a
+// subdirectory of the working directory, and is empty if commands find a world without the flag. Paths that need
+// quoting are skipped, because users paste the flag into a shell, and the directory names are not trusted.
 func simFlag(s *cli.Streams) string {
 	if s.Getenv(connect.SimVariable) != "" || simworld.FindDev() != "" {
 		return ""
 	}
-	flag, newest := "", time.Time{}
-	names, _ := filepath.Glob("*/world.json") // a good pattern
+	var flag string
+	var newest time.Time
+	names, _ := filepath.Glob("*/world.json") // Glob fails only for an invalid pattern
 	for _, name := range names {
-		if at, err := os.Stat(name); err == nil && at.ModTime().After(newest) && plainPath.MatchString(filepath.ToSlash(name)) {
-			flag, newest = " --sim "+name, at.ModTime()
+		info, err := os.Stat(name)
+		if err == nil && info.ModTime().After(newest) && plainPath.MatchString(filepath.ToSlash(name)) {
+			flag = " --sim " + name
+			newest = info.ModTime()
 		}
 	}
 	return flag
 }
 
-// newProject is what fn init writes.
+// newProject describes the project that 'fn init' creates.
 type newProject struct {
 	runtime, host, data string
-	owner               string // the file of an existing owner key; empty to create a key
-	code                string // the line of project.yaml that names it
-	files               []files.New
-	build, ignored      string // the command that builds the code, if claviger does not, and its lines for .gitignore
-	first               string // the first call, with %s for the flags, if the code is no password manager
+	owner               string      // the file of an existing owner key; empty to create a key
+	codeSetting         string      // the lines of project.yaml that name the code
+	files               []files.New // the sources and tests
+	buildCommand        string      // the command that builds the code; empty if claviger builds it
+	ignored             string      // additional lines for .gitignore
+	firstCall           string      // the suggested first call, with %s for the flags; empty for the sample password manager
 }
 
-// chooseOwner returns the owner's public key, the value of 'owner' in project.yaml, and the key file to create, if any. dir is absolute.
+// chooseOwner returns the owner's public key, the value of 'owner' in project.yaml, and the key file to create, if any.
+// dir is absolute.
 func (p newProject) chooseOwner(s *cli.Streams, dir string) (public ed25519.PublicKey, setting string, create []files.New, err error) {
 	if p.owner == "" {
 		public, key, err := ed25519.GenerateKey(rand.Reader)
@@ -150,7 +164,8 @@ func (p newProject) chooseOwner(s *cli.Streams, dir string) (public ed25519.Publ
 }
 
 func fnInit(s *cli.Streams, dir string, p newProject) error {
-	if _, err := (&fnSettings{Data: p.data}).signed("--data"); err != nil {
+	// Validate --data before any file is written.
+	if _, err := (&fnSettings{Data: p.data}).toSettings("--data"); err != nil {
 		return err
 	}
 	full, err := filepath.Abs(dir)
@@ -165,40 +180,52 @@ func fnInit(s *cli.Streams, dir string, p newProject) error {
 	if err != nil {
 		return err
 	}
-	list := slices.Concat([]files.New{
-		{Name: projectFile, Content: fmt.Sprintf(`# A project of confidential functions. Paths are relative to this file.
+
+	projectYAML := fmt.Sprintf(`# A project of confidential functions. Paths are relative to this file.
 project: %s
 %s
 owner: %-25s # whoever has this key can deploy; keep it out of version control
 %-32s # who reads what is stored. project: all code that you deploy; code: only the version that stored it
 runtime: "%s"
 host: %s       # relays encrypted messages; not trusted
-`, name, p.code, owner, "data: "+p.data, p.runtime, p.host)},
-	}, keyFile, []files.New{
-		{Name: files.Ignore, Content: "owner.key\n*.key\n.env\n" + seenFile + "\n" + proxyTokenFile + "\nbuild/\nnode_modules/\n" + p.ignored},
-	}, p.files)
-	if _, err := files.CreateAll(dir, list); errors.Is(err, fs.ErrExist) {
+`, name, p.codeSetting, owner, "data: "+p.data, p.runtime, p.host)
+	ignored := "owner.key\n*.key\n.env\n" + seenFile + "\n" + proxyTokenFile + "\nbuild/\nnode_modules/\n" + p.ignored
+	list := slices.Concat(
+		[]files.New{{Name: projectFile, Content: projectYAML}},
+		keyFile,
+		[]files.New{{Name: files.Ignore, Content: ignored}},
+		p.files,
+	)
+	_, err = files.CreateAll(dir, list)
+	if errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%w; specify another folder, or move them away", err)
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
+
 	written := files.Names(list)
 	out := struct {
 		Dir     string   `json:"dir"`
 		Project string   `json:"project"`
 		Owner   string   `json:"owner"`      // public key, hexadecimal
-		Key     string   `json:"public_key"` // the same, as 'cluster operator-key' calls it
+		Key     string   `json:"public_key"` // the same key, under the field name that 'cluster operator-key' uses
 		Files   []string `json:"files"`
 	}{dir, name, hex.EncodeToString(public), hex.EncodeToString(public), written}
 	return s.Print(out, func(w io.Writer) {
 		fmt.Fprintf(w, "Wrote %s to %s. The owner's public key, for a function host that lists its owners:\n\n", strings.Join(written, ", "), dir)
 		fmt.Fprintf(w, "  %s\n\nNext:\n\n", out.Owner)
-		dir, sim := shellWord(dir), simFlag(s)
-		if p.build != "" {
-			fmt.Fprintf(w, "  (cd %s && %s)\n", dir, p.build)
-		}
-		fmt.Fprintf(w, "  claviger fn test --dir %s\n", dir)
-		fmt.Fprintf(w, "  claviger fn deploy --dir %s%s\n", dir, sim)
-		fmt.Fprintf(w, "  claviger fn "+cmp.Or(p.first, "call%s add 'my long token' example.org ada hunter2")+"\n", " --dir "+dir+sim)
+		p.printNextSteps(w, shellWord(dir), simFlag(s))
 	})
+}
+
+// printNextSteps prints the commands that build, test, deploy and call the new project. dir is already quoted for a shell.
+func (p newProject) printNextSteps(w io.Writer, dir, sim string) {
+	if p.buildCommand != "" {
+		fmt.Fprintf(w, "  (cd %s && %s)\n", dir, p.buildCommand)
+	}
+	fmt.Fprintf(w, "  claviger fn test --dir %s\n", dir)
+	fmt.Fprintf(w, "  claviger fn deploy --dir %s%s\n", dir, sim)
+	callFormat := cmp.Or(p.firstCall, "call%s add 'my long token' example.org ada hunter2")
+	fmt.Fprintf(w, "  claviger fn "+callFormat+"\n", " --dir "+dir+sim)
 }

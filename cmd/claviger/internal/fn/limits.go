@@ -11,7 +11,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/client"
 )
 
-// fnLimits are sizes such as 512MiB, and a time such as 300s.
+// fnLimits is the section "limits" of project.yaml. Time is a duration such as 300s, and the other fields are sizes
+// such as 512MiB.
 type fnLimits struct {
 	Memory    string `yaml:"memory"`
 	Time      string `yaml:"time"`
@@ -26,13 +27,17 @@ func (l *fnLimits) parse(file string) (out client.Limits, err error) {
 		key, text string
 		to        *int64
 	}{
-		{"memory", l.Memory, &out.Memory}, {"bundle", l.Bundle, &out.Bundle},
-		{"arguments", l.Arguments, &out.Arguments}, {"result", l.Result, &out.Result}, {"snapshot", l.Snapshot, &out.Snapshot},
+		{"memory", l.Memory, &out.Memory},
+		{"bundle", l.Bundle, &out.Bundle},
+		{"arguments", l.Arguments, &out.Arguments},
+		{"result", l.Result, &out.Result},
+		{"snapshot", l.Snapshot, &out.Snapshot},
 	} {
 		if f.text == "" {
 			continue
 		}
-		if *f.to, err = parseSize(f.text); err != nil {
+		*f.to, err = parseSize(f.text)
+		if err != nil {
 			return out, cli.Usagef("%s: limits.%s: %v", file, f.key, err)
 		}
 	}
@@ -46,11 +51,15 @@ func (l *fnLimits) parse(file string) (out client.Limits, err error) {
 	return out, nil
 }
 
-var size = regexp.MustCompile(`^([0-9]{1,9}) ?([KMG]iB)$`)
+var sizePattern = regexp.MustCompile(`^([0-9]{1,9}) ?([KMG]iB)$`)
 
-// parseSize reads a size as people write it. MB is refused: half of them mean MiB.
+// unitShift maps each unit of sizePattern to its power of two.
+var unitShift = map[string]int{"KiB": 10, "MiB": 20, "GiB": 30}
+
+// parseSize parses a size such as 512MiB into bytes. Units such as MB are rejected as ambiguous, because many people
+// mean MiB by them.
 func parseSize(text string) (int64, error) {
-	m := size.FindStringSubmatch(strings.TrimSpace(text))
+	m := sizePattern.FindStringSubmatch(strings.TrimSpace(text))
 	if m == nil {
 		return 0, fmt.Errorf("%.40q is not a valid size: use the form 512MiB (KiB, MiB and GiB)", text)
 	}
@@ -58,5 +67,5 @@ func parseSize(text string) (int64, error) {
 	if err != nil || n == 0 {
 		return 0, fmt.Errorf("a limit of %s is not valid: remove the line to use the default", text)
 	}
-	return n << map[string]int{"KiB": 10, "MiB": 20, "GiB": 30}[m[2]], nil
+	return n << unitShift[m[2]], nil
 }

@@ -20,54 +20,75 @@ import (
 	"github.com/claviger/claviger/internal/python"
 )
 
-// localRuntime is the function runtime of production in this process, without cluster and enclave. Its keys and what functions store
-// end with it.
+// localRuntime runs the production function runtime inside this process, without a cluster or an enclave. Its keys and
+// the data that functions store are discarded when it is closed.
 type localRuntime struct {
-	runtime string // constraint that projects name
+	runtime string // the runtime constraint that the projects name
 	owner   ed25519.PrivateKey
 	engine  *engine.Engine
 	host    *functions.Host
-	files   string
-	secrets map[string][]byte // that each project gets
+	dir     string            // a temporary directory for stored data and the Python interpreter
+	secrets map[string][]byte // the secrets that every deployed project gets
 }
 
-// startLocal starts the runtime with what a project asks for. Its functions reach all that they list, and tests also reach.
-func startLocal(ctx context.Context, runtime string, source *fnCode, settings functions.Settings, reach ...string) (*localRuntime, error) {
-	interpreter, err := source.python.interpreter(ctx)
+// startLocal starts a runtime that allows the limits which the settings request. Functions may fetch from all origins
+// in the settings and from extraOrigins, even over plain HTTP and at private addresses.
+func startLocal(ctx context.Context, runtime string, source *fnCode, settings functions.Settings, extraOrigins ...string) (*localRuntime, error) {
+	interpreter, err := source.python.interpreterArchive(ctx)
 	if err != nil {
 		return nil, err
 	}
-	here, err := egress.ParseList(append(reach, settings.Fetch...))
+	allowed, err := egress.ParseList(append(extraOrigins, settings.Fetch...))
 	if err != nil {
 		return nil, err
 	}
+
 	r := &localRuntime{runtime: runtime}
-	if _, r.owner, err = ed25519.GenerateKey(rand.Reader); err != nil {
+	_, r.owner, err = ed25519.GenerateKey(rand.Reader)
+	if err != nil {
 		return nil, err
 	}
-	if r.files, err = os.MkdirTemp("", "claviger-fn-"); err != nil {
+	r.dir, err = os.MkdirTemp("", "claviger-fn-")
+	if err != nil {
 		return nil, err
 	}
-	if interpreter != nil { // a download may be in no cache
-		if err := os.WriteFile(filepath.Join(r.files, python.File), interpreter, 0o600); err != nil {
+	if interpreter != nil { // the host needs a file, and a downloaded interpreter may not have been cached
+		if err := os.WriteFile(filepath.Join(r.dir, python.File), interpreter, 0o600); err != nil {
 			return nil, errors.Join(err, r.close())
 		}
 	}
+
 	largest := settings.Limits
-	largest.Time, largest.Bundle = max(largest.Time, testTime), functions.MostCode
+	largest.Time = max(largest.Time, testTimeout)
+	largest.Bundle = functions.MostCode
 	budget := engine.NewBudget(2 << 30)
-	// A test waits for the functions that it calls.
-	if r.engine, err = engine.New(ctx, engine.Config{Mode: engine.Compiler, Limits: largest.Engine(), Budget: budget, Concurrency: 4, Code: engine.KeptCode()}); err != nil {
+	r.engine, err = engine.New(ctx, engine.Config{
+		Mode:        engine.Compiler,
+		Limits:      largest.Engine(),
+		Budget:      budget,
+		Concurrency: 4, // more than one, because a running test waits for the functions that it calls
+		Code:        engine.KeptCode(),
+	})
+	if err != nil {
 		return nil, errors.Join(err, r.close())
 	}
+
 	keys, err := newLocalKeys()
 	if err != nil {
 		return nil, errors.Join(err, r.close())
 	}
 	r.host, err = functions.New(ctx, functions.Config{
-		Keys: keys, Runtime: runtime, Runner: functions.NewRunner(r.engine), Files: persist.Dir(r.files), NoFreshnessUnsafe: true,
-		OpenToAnyOwner: true, Budget: budget, MaxProjects: 1 << 16, Largest: largest, Python: []string{r.files},
-		Egress: egress.New(egress.Config{Permissions: egress.Permissions{Plain: here, Private: here}}),
+		Keys:              keys,
+		Runtime:           runtime,
+		Runner:            functions.NewRunner(r.engine),
+		Files:             persist.Dir(r.dir),
+		NoFreshnessUnsafe: true,
+		OpenToAnyOwner:    true,
+		Budget:            budget,
+		MaxProjects:       1 << 16,
+		Largest:           largest,
+		Python:            []string{r.dir},
+		Egress:            egress.New(egress.Config{Permissions: egress.Permissions{Plain: allowed, Private: allowed}}),
 	})
 	if err != nil {
 		return nil, errors.Join(err, r.close())
@@ -83,27 +104,45 @@ func (r *localRuntime) close() error {
 	if r.engine != nil {
 		errs = append(errs, r.engine.Close(context.Background()))
 	}
-	return errors.Join(append(errs, os.RemoveAll(r.files))...)
+	return errors.Join(append(errs, os.RemoveAll(r.dir))...)
 }
 
-// deploy puts code into force in a project without data, and returns who calls it: by the same way as everywhere, sealed.
+// deploy deploys code as a new project without data, and returns a client for it. The client uses the same encrypted
+// protocol as in production.
 func (r *localRuntime) deploy(ctx context.Context, project string, code []byte, settings functions.Settings) (*functions.Client, error) {
 	id, err := functions.ProjectIDOf(r.owner.Public().(ed25519.PublicKey), project)
 	if err != nil {
 		return nil, err
 	}
-	settings.Continues, settings.Discards = nil, nil // there is no data of other code here
-	settings.Callers, settings.Schedules = nil, nil  // nor keys, and only tests call
-	c := &functions.Client{Endpoint: "http://local", HTTP: &http.Client{Transport: inProcess{r.host.Handler()}}, Target: functions.Target{
-		RuntimeKey: r.host.PublicKey(), Runtime: r.runtime, Project: id, Code: functions.HashCode(code), Arguments: settings.Limits.Arguments,
-	}}
-	if _, err = c.DeployWith(ctx, r.owner, project, code, 1, settings); err == nil && len(r.secrets) > 0 {
-		err = c.PutSecrets(ctx, r.owner, project, r.secrets)
+
+	// A local run has no data from earlier code, no caller keys and no scheduled calls.
+	settings.Continues = nil
+	settings.Discards = nil
+	settings.Callers = nil
+	settings.Schedules = nil
+
+	c := &functions.Client{
+		Endpoint: "http://local",
+		HTTP:     &http.Client{Transport: inProcessTransport{r.host.Handler()}},
+		Target: functions.Target{
+			RuntimeKey: r.host.PublicKey(),
+			Runtime:    r.runtime,
+			Project:    id,
+			Code:       functions.HashCode(code),
+			Arguments:  settings.Limits.Arguments,
+		},
 	}
-	return c, err
+	if _, err := c.DeployWith(ctx, r.owner, project, code, 1, settings); err != nil {
+		return c, err
+	}
+	if len(r.secrets) == 0 {
+		return c, nil
+	}
+	return c, c.PutSecrets(ctx, r.owner, project, r.secrets)
 }
 
-// localKeys stand for the cluster: keys of a root that is gone with the process.
+// localKeys replaces the cluster as the source of keys. It derives them from a random root key that exists only in this
+// process.
 type localKeys struct{ root secret.Key }
 
 func newLocalKeys() (localKeys, error) {
@@ -120,31 +159,38 @@ func (k localKeys) Key(_ context.Context, name, purpose string) (secret.Key, err
 	return k.root.Derive(purpose+" "+name, 32)
 }
 
-// inProcess carries requests to a handler without a network.
-type inProcess struct{ handler http.Handler }
+// inProcessTransport passes requests directly to a handler, without a network.
+type inProcessTransport struct{ handler http.Handler }
 
 // RoundTrip implements http.RoundTripper.
-func (t inProcess) RoundTrip(r *http.Request) (*http.Response, error) {
-	w := &written{header: http.Header{}, status: http.StatusOK}
+func (t inProcessTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	w := &bufferedResponse{header: http.Header{}, status: http.StatusOK}
 	t.handler.ServeHTTP(w, r)
 	return &http.Response{
-		Status: fmt.Sprint(w.status, " ", http.StatusText(w.status)), StatusCode: w.status, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1,
-		Header: w.header, Body: io.NopCloser(&w.body), ContentLength: int64(w.body.Len()), Request: r,
+		Status:        fmt.Sprint(w.status, " ", http.StatusText(w.status)),
+		StatusCode:    w.status,
+		Proto:         "HTTP/1.1",
+		ProtoMajor:    1,
+		ProtoMinor:    1,
+		Header:        w.header,
+		Body:          io.NopCloser(&w.body),
+		ContentLength: int64(w.body.Len()),
+		Request:       r,
 	}, nil
 }
 
-// written is an answer in memory.
-type written struct {
+// bufferedResponse is an http.ResponseWriter that keeps the response in memory.
+type bufferedResponse struct {
 	header http.Header
 	status int
 	body   bytes.Buffer
 }
 
 // Header implements http.ResponseWriter.
-func (w *written) Header() http.Header { return w.header }
+func (w *bufferedResponse) Header() http.Header { return w.header }
 
 // WriteHeader implements http.ResponseWriter.
-func (w *written) WriteHeader(status int) { w.status = status }
+func (w *bufferedResponse) WriteHeader(status int) { w.status = status }
 
 // Write implements http.ResponseWriter.
-func (w *written) Write(p []byte) (int, error) { return w.body.Write(p) }
+func (w *bufferedResponse) Write(p []byte) (int, error) { return w.body.Write(p) }

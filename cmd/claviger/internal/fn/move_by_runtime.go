@@ -12,152 +12,187 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// errNeedsScript says that a host is of a release that moves no projects, or that the script has a move open.
+// errNeedsScript means that the migration must use the script. Either a host runs a release that cannot migrate
+// projects, or a host still holds entries from a migration with the script.
 var errNeedsScript = errors.New("the runtimes do not support this migration")
 
-// Code names these functions in JavaScript, in Python and in the imports of a module.
+// These patterns detect code that uses a key which cannot always be migrated. They match the function names in
+// JavaScript, in Python and in the imports of a WebAssembly module.
 var (
 	namesCodeKey    = regexp.MustCompile(`getCodeKey|\bcode_key\b`)
 	namesKeyVersion = regexp.MustCompile(`getProjectKeyAt|project_key_at|project_key\(\s*[^)\s]`)
 )
 
-// ownerClient returns a client for the owner's orders about copies. Its target has only the runtime and the project.
+// ownerClient returns a copy of c for the owner's requests about the copies of a project. Its target pins only the
+// runtime and the project, and no code.
 func ownerClient(c *client.Client) *client.Client {
 	t := c.Target
 	return &client.Client{
-		Endpoint: c.Endpoint, HTTP: c.HTTP, Once: c.Once, AskKey: c.AskKey,
-		Target: client.Target{Runtime: t.Runtime, RuntimeKey: t.RuntimeKey, KeyVersion: t.KeyVersion, Project: t.Project},
+		Endpoint: c.Endpoint,
+		HTTP:     c.HTTP,
+		Once:     c.Once,
+		AskKey:   c.AskKey,
+		Target:   client.Target{Runtime: t.Runtime, RuntimeKey: t.RuntimeKey, KeyVersion: t.KeyVersion, Project: t.Project},
 	}
 }
 
-// inspect asks both hosts for their copies. Beside an error, the result has what is known.
-func (m *move) inspect(ctx context.Context) (*client.Move, error) {
-	t := &client.Move{Owner: m.owner, Project: m.project.Project, Step: m.cluster.Timeout}
-	from, err := m.connect(ctx, m.from, m.before.Runtime)
+// inspectCopies asks both hosts for the state of their copies of the project. Even with an error, the result is not
+// nil, and contains what the hosts have reported so far.
+func (m *migration) inspectCopies(ctx context.Context) (*client.Move, error) {
+	transfer := &client.Move{Owner: m.owner, Project: m.project.Project, Step: m.cluster.Timeout}
+	from, err := m.connect(ctx, m.fromHost, m.deployment.Runtime)
 	if err != nil {
-		return t, err
+		return transfer, err
 	}
 	to, err := m.connect(ctx, m.project.Host, m.project.Runtime)
 	if err != nil {
-		return t, err
+		return transfer, err
 	}
-	t.From, t.To = ownerClient(from), ownerClient(to)
-	switch err = t.Inspect(ctx); {
-	case t.Old.Role == client.RoleFrozen:
-	case t.Old.Role == client.RoleArriving:
-		err = errPart
-	case t.Old.Role == client.RoleDeleted, errors.Is(err, client.ErrProjectNotFound):
-		err = errNotThere
-	case t.Old.Role == client.RoleScript, t.New.Role == client.RoleScript, errors.Is(err, client.ErrOutdated):
-		err = errNeedsScript
+	transfer.From = ownerClient(from)
+	transfer.To = ownerClient(to)
+
+	err = transfer.Inspect(ctx)
+	switch {
+	case transfer.Old.Role == client.RoleFrozen:
+		return transfer, err // the runtimes have begun a migration, so the script is not an option
+	case transfer.Old.Role == client.RoleArriving:
+		return transfer, errPartialCopy
+	case transfer.Old.Role == client.RoleDeleted, errors.Is(err, client.ErrProjectNotFound):
+		return transfer, errNoProject
+	case transfer.Old.Role == client.RoleScript, transfer.New.Role == client.RoleScript, errors.Is(err, client.ErrOutdated):
+		return transfer, errNeedsScript
 	}
-	return t, err
+	return transfer, err
 }
 
-// byRuntime lets the runtimes move the project, or goes on with that.
-func (m *move) byRuntime(ctx context.Context, s *cli.Streams) error {
-	t, err := m.inspect(ctx)
-	switch {
-	case err != nil:
+// migrateByRuntime begins or resumes a migration in which the runtimes export and import the data, and prints the result.
+func (m *migration) migrateByRuntime(ctx context.Context, s *cli.Streams) error {
+	transfer, err := m.inspectCopies(ctx)
+	if err != nil {
 		return err
-	case t.Old.Role != client.RoleFrozen:
-		if err := m.freeze(ctx, s, t); err != nil {
+	}
+	if transfer.Old.Role != client.RoleFrozen {
+		if err := m.beginAndFreeze(ctx, s, transfer); err != nil {
 			return err
 		}
-	case !t.Joined():
-		return moveRefusal(fmt.Sprintf(string(errFrozenForOther), cli.Plain(t.Old.Host)))
+	} else if !transfer.Joined() {
+		return moveRefusal(fmt.Sprintf(string(errFrozenForOther), cli.Plain(transfer.Old.Host)))
 	}
-	result := errArrived.Error()
-	if t.New.Role == client.RoleArriving {
-		if err := t.Finish(ctx); err != nil {
+
+	result := errAlreadyMigrated.Error()
+	if transfer.New.Role == client.RoleArriving {
+		if err := transfer.Finish(ctx); err != nil {
 			return err
 		}
-		result = fmt.Sprintf("migrated %d entries", t.New.Entries)
+		result = fmt.Sprintf("migrated %d entries", transfer.New.Entries)
 	}
+
 	if s.JSON {
 		return nil
 	}
 	fmt.Fprintln(s.Err, result)
-	if m.before.Runtime != m.project.Runtime {
+	if m.deployment.Runtime != m.project.Runtime {
 		fmt.Fprintln(s.Err, "results of asynchronous calls, the owner's log and code keys are not migrated to another runtime")
 	}
-	fmt.Fprintf(s.Err, "the old host keeps a frozen copy. When the project works here, remove it:\n  %s\n", m.deleteCommand(m.from, m.before.Runtime, t.Old.Name))
+	fmt.Fprintf(s.Err, "the old host keeps a frozen copy. When the project works here, remove it:\n  %s\n",
+		m.deleteCommand(m.fromHost, m.deployment.Runtime, transfer.Old.Name))
 	return nil
 }
 
-// freeze begins a move. The project stops only after the new host has passed all checks.
-func (m *move) freeze(ctx context.Context, s *cli.Streams, t *client.Move) error {
+// beginAndFreeze begins a migration. The old host freezes the project only after the new host has passed all checks.
+func (m *migration) beginAndFreeze(ctx context.Context, s *cli.Streams, transfer *client.Move) error {
 	switch {
-	case t.Old.Name == t.New.Name:
+	case transfer.Old.Name == transfer.New.Name:
 		return errSameCopy
-	case t.New.Role == client.RoleFrozen:
-		return moveRefusal(fmt.Sprintf(string(errFrozenThere), cli.Plain(t.New.Host), m.deleteCommand(m.project.Host, m.project.Runtime, t.New.Name)))
-	case t.New.HasData && t.New.Role != client.RoleArriving:
-		return moveRefusal(fmt.Sprintf(string(errDataThere), m.deleteCommand(m.project.Host, m.project.Runtime, t.New.Name)))
+	case transfer.New.Role == client.RoleFrozen:
+		deleteCommand := m.deleteCommand(m.project.Host, m.project.Runtime, transfer.New.Name)
+		return moveRefusal(fmt.Sprintf(string(errFrozenThere), cli.Plain(transfer.New.Host), deleteCommand))
+	case transfer.New.HasData && transfer.New.Role != client.RoleArriving:
+		deleteCommand := m.deleteCommand(m.project.Host, m.project.Runtime, transfer.New.Name)
+		return moveRefusal(fmt.Sprintf(string(errDataThere), deleteCommand))
 	}
-	source, settings, err := m.quietSource(s)
+
+	source, settings, err := m.loadSourceQuietly(s)
 	if err != nil {
-		return notBegun{err}
+		return notBegunError{err}
 	}
-	if m.before.Runtime != m.project.Runtime && namesCodeKey.Match(source.code) {
+	if m.deployment.Runtime != m.project.Runtime && namesCodeKey.Match(source.code) {
 		return errCodeKey
 	}
-	if settings.Data != "" && settings.Data != client.DataProject { // the deployment after the move brings these into force
-		settings.Data, settings.Continues, settings.Discards, settings.Schedules = "", nil, nil, nil
+	if settings.Data != "" && settings.Data != client.DataProject {
+		// These settings take effect only with the deployment that follows the migration.
+		settings.Data = ""
+		settings.Continues = nil
+		settings.Discards = nil
+		settings.Schedules = nil
 	}
-	signed, err := settings.Encode()
+	encoded, err := settings.Encode()
 	if err != nil {
-		return notBegun{err}
+		return notBegunError{err}
 	}
-	arriving, err := client.ParseSettings(signed)
+
+	canonical, err := client.ParseSettings(encoded)
 	if err == nil {
-		err = t.Begin(ctx, source.code, arriving)
+		err = transfer.Begin(ctx, source.code, canonical)
 	}
-	if err != nil && (t.New.Role != client.RoleArriving || client.OutcomeOf(err) == client.OutcomeNotHappened) {
-		if refused, ok := errors.AsType[*client.CallError](err); ok && refused.Code == client.CodeScript {
-			err = failedCall(s, &client.CallError{Code: client.CodeScript, Name: refused.Name, Message: refused.Message, Stack: refused.Stack}, source.trace())
-		}
-		return notBegun{m.allowance(err, settings.Limits)}
+	if err == nil {
+		return nil
 	}
-	return err
+	mayBeFrozen := transfer.New.Role == client.RoleArriving && client.OutcomeOf(err) != client.OutcomeNotHappened
+	if mayBeFrozen {
+		return err
+	}
+	if refused, ok := errors.AsType[*client.CallError](err); ok && refused.Code == client.CodeScript {
+		// The project's code threw an exception when the new host loaded it.
+		exception := &client.CallError{Code: client.CodeScript, Name: refused.Name, Message: refused.Message, Stack: refused.Stack}
+		err = explainCallError(s, exception, source.sourceMap())
+	}
+	return notBegunError{m.withDevLimitAdvice(err, settings.Limits)}
 }
 
-// deleteCommand removes one copy, wherever the host's address leads.
-func (m *move) deleteCommand(host, runtime, name string) string {
+// deleteCommand returns the command line that deletes the named copy of the project. Because it names the copy, it
+// cannot delete another one if the host's address is later pointed elsewhere.
+func (m *migration) deleteCommand(host, runtime, name string) string {
 	flags := *m.fnFlags
 	flags.host = host
-	command := fmt.Sprintf("claviger fn delete %s%s --copy %s", shellWord(m.project.Project), flags.again(), shellWord(name))
+	command := fmt.Sprintf("claviger fn delete %s%s --copy %s", shellWord(m.project.Project), flags.repeatFlags(), shellWord(name))
 	if runtime != m.project.Runtime {
 		command += " --runtime " + shellWord(runtime)
 	}
 	return command
 }
 
-// thaw gives up a move of the runtimes. It needs only the old host.
-func (m *move) thaw(ctx context.Context, s *cli.Streams) error {
-	t, err := m.inspect(ctx)
-	if _, refused := errors.AsType[moveRefusal](err); refused || t.Old.Name == "" {
+// abortByRuntime aborts a migration that the runtimes have begun, and unfreezes the project at the old host. It works
+// even if the new host is unreachable.
+func (m *migration) abortByRuntime(ctx context.Context, s *cli.Streams) error {
+	transfer, err := m.inspectCopies(ctx)
+	// An error from the new host is ignored, as long as the old host has reported its copy.
+	_, refused := errors.AsType[moveRefusal](err)
+	if refused || transfer.Old.Name == "" {
 		return err
 	}
-	if t.Old.Role == client.RoleScript {
+	if transfer.Old.Role == client.RoleScript {
 		return errNeedsScript
 	}
-	frozen := t.Old
-	if err := t.Back(ctx); err != nil {
+
+	frozen := transfer.Old // Back overwrites transfer.Old
+	if err := transfer.Back(ctx); err != nil {
 		return fmt.Errorf("%w\nNothing is lost: repeat the command", err)
 	}
-	result := m.wentBack()
-	if frozen.Role == client.RoleFrozen && t.New.Role != client.RoleDeleted {
-		result.Warning = fmt.Sprintf("%s may serve the project too, and may have newer data. This host lacks all that was stored there, and will run queued calls again", cli.Plain(frozen.Host))
-		if t.New.Role == client.RoleArrived {
-			result.Warning += ". If you need none of that data, remove it:\n  " + m.deleteCommand(m.project.Host, m.project.Runtime, t.New.Name)
+	result := m.newAbortResult()
+	if frozen.Role == client.RoleFrozen && transfer.New.Role != client.RoleDeleted {
+		result.Warning = fmt.Sprintf(
+			"%s may serve the project too, and may have newer data. This host lacks all that was stored there, and will run queued calls again",
+			cli.Plain(frozen.Host))
+		if transfer.New.Role == client.RoleArrived {
+			result.Warning += ". If you need none of that data, remove it:\n  " + m.deleteCommand(m.project.Host, m.project.Runtime, transfer.New.Name)
 		}
 	}
 	return result.print(s)
 }
 
-// movedBack is the result of --back.
-type movedBack struct {
+// abortResult is the result of --back.
+type abortResult struct {
 	Project string `json:"project"`
 	Runtime string `json:"runtime"`
 	Host    string `json:"host"`
@@ -165,33 +200,41 @@ type movedBack struct {
 	Warning string `json:"warning,omitempty"`
 }
 
-func (m *move) wentBack() movedBack {
-	return movedBack{Project: m.project.Project, Runtime: m.before.Runtime, Host: redact.URL(m.from)}
+func (m *migration) newAbortResult() abortResult {
+	return abortResult{Project: m.project.Project, Runtime: m.deployment.Runtime, Host: redact.URL(m.fromHost)}
 }
 
-func (b movedBack) print(s *cli.Streams) error {
+func (b abortResult) print(s *cli.Streams) error {
 	return s.Print(b, func(w io.Writer) {
 		if b.Warning != "" {
 			fmt.Fprintf(s.Err, "warning: %s\n", b.Warning)
 		}
 		if b.Kept != "" {
-			fmt.Fprintf(w, "Some entries were written again after the migration began. They keep their new values.\nThe earlier values are under keys that begin with %s\n", b.Kept)
+			fmt.Fprintf(w,
+				"Some entries were written again after the migration began. They keep their new values.\nThe earlier values are under keys that begin with %s\n",
+				b.Kept)
 		}
-		fmt.Fprintf(w, "The data is where it was. Write that runtime and host into %s again, and deploy:\n  runtime: %q\n  host: %s\n", projectFile, b.Runtime, b.Host)
+		fmt.Fprintf(w, "The data is where it was. Write that runtime and host into %s again, and deploy:\n  runtime: %q\n  host: %s\n",
+			projectFile, b.Runtime, b.Host)
 	})
 }
 
+// These errors refuse a migration before anything has changed. Those that contain %s are format strings.
 const (
-	unchanged = "This command has changed nothing"
+	nothingChanged = "This command has changed nothing"
 
-	errSameCopy  moveRefusal = "--from and " + newHost + " lead to the same data, so there is nothing to migrate. " + unchanged
-	errDataThere moveRefusal = "the project has data at " + newHost + ", from an earlier migration or deployment. " + unchanged + "\nIf the project was last in use there, that data is the newest: deploy there, and delete nothing.\n" +
+	errSameCopy  moveRefusal = "--from and " + newHost + " lead to the same data, so there is nothing to migrate. " + nothingChanged
+	errDataThere moveRefusal = "the project has data at " + newHost + ", from an earlier migration or deployment. " + nothingChanged +
+		"\nIf the project was last in use there, that data is the newest: deploy there, and delete nothing.\n" +
 		"If you need none of that data, remove it, and migrate again:\n  %s"
-	errFrozenThere moveRefusal = newHost + " has a frozen copy of the project, from a migration to %s. " + unchanged + "\nIf that migration did not complete, this is the only complete copy: " +
+	errFrozenThere moveRefusal = newHost + " has a frozen copy of the project, from a migration to %s. " + nothingChanged +
+		"\nIf that migration did not complete, this is the only complete copy: " +
 		"specify its host with --from, and add --back.\nIf you need none of its data, remove it, and migrate again:\n  %s"
-	errFrozenForOther moveRefusal = "the --from host is frozen for a migration that " + newHost + " does not know. " + unchanged + "\nThe migration went to %s: continue there, or specify that host with --from if it has the project.\n" +
+	errFrozenForOther moveRefusal = "the --from host is frozen for a migration that " + newHost + " does not know. " + nothingChanged +
+		"\nThe migration went to %s: continue there, or specify that host with --from if it has the project.\n" +
 		"If that host has lost the data, " + moveAgain
-	errCodeKey moveRefusal = "the code uses getCodeKey, and this migration cannot transfer that key. " + unchanged + "\n" +
+	errCodeKey moveRefusal = "the code uses getCodeKey, and this migration cannot transfer that key. " + nothingChanged + "\n" +
 		"First deploy code that decrypts its data with that key, and encrypts it with getProjectKey. Then deploy code without it, and migrate"
-	errKeyVersions moveRefusal = "the code uses getProjectKeyAt, and a host of an earlier software release cannot migrate those keys. " + unchanged + "\nUpdate both function hosts, and migrate again"
+	errKeyVersions moveRefusal = "the code uses getProjectKeyAt, and a host of an earlier software release cannot migrate those keys. " + nothingChanged +
+		"\nUpdate both function hosts, and migrate again"
 )

@@ -12,17 +12,19 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// moveRecord is what the old host keeps about a move.
+// moveRecord is the progress of a migration that uses the script. The script stores it at the old host, so that a later
+// run of the command can resume.
 type moveRecord struct {
 	ID       string `json:"id"`
-	Host     string `json:"host"`           // the new one
-	Sequence uint64 `json:"sequence"`       // of the receiver
-	Last     string `json:"last,omitempty"` // the last key that has arrived
-	Size     int    `json:"size,omitempty"` // of its value
-	Ended    bool   `json:"ended,omitempty"`
+	Host     string `json:"host"`            // the URL of the new host
+	Sequence uint64 `json:"sequence"`        // the sequence number under which the receiver is deployed
+	Last     string `json:"last,omitempty"`  // the last key that the new host has stored
+	Size     int    `json:"size,omitempty"`  // the size of that key's value in bytes
+	Ended    bool   `json:"ended,omitempty"` // all entries have been copied
 }
 
-// moveRefusal says why a move cannot go on, and what helps. The same command again would not.
+// moveRefusal is an error that explains why a migration cannot continue, and what the user can do. Repeating the same
+// command would not help.
 type moveRefusal string
 
 func (r moveRefusal) Error() string { return string(r) }
@@ -31,8 +33,8 @@ const (
 	newHost   = "the host of " + projectFile
 	moveAgain = "run the command with --back, and migrate again"
 
-	errNotThere moveRefusal = "the --from host does not have the project. This command has changed nothing"
-	errOneSite  moveRefusal = "--from and " + newHost + " lead to the same data, so there is nothing to migrate\n" +
+	errNoProject moveRefusal = "the --from host does not have the project. This command has changed nothing"
+	errSameStore moveRefusal = "--from and " + newHost + " lead to the same data, so there is nothing to migrate\n" +
 		"The data is untouched, but nobody can call the project now: run 'claviger fn deploy'"
 	errOccupied moveRefusal = "the project has data at " + newHost + ", from an earlier migration or deployment\n" +
 		"All data is untouched. But nobody can call the project at that host, until you deploy there again.\n" +
@@ -44,140 +46,188 @@ const (
 		"All data is untouched, but nobody can call the project there now.\n" +
 		"Unless you have already aborted it, name the host that it came from with --from, and add --back.\n" +
 		"If you need nothing that functions have written at " + newHost + " since, run 'claviger fn delete' for it, and migrate again"
-	errHidden moveRefusal = "an earlier migration has hidden entries at the --from host, and cannot continue\n" +
+	errHiddenEntries moveRefusal = "an earlier migration has hidden entries at the --from host, and cannot continue\n" +
 		"All data is untouched, but nobody can call the project there now. " +
-		"If another host has the project, name it with --from.\nOtherwise " + moveAgain + ". That keeps what was written since, and shows all hidden entries again.\n" +
+		"If another host has the project, name it with --from.\nOtherwise " + moveAgain +
+		". That keeps what was written since, and shows all hidden entries again.\n" +
 		"If the project has left that host once and returned, entries that it has deleted since are among them"
-	errPart moveRefusal = "the --from host has only a part of the project: a migration to it did not complete\n" +
+	errPartialCopy moveRefusal = "the --from host has only a part of the project: a migration to it did not complete\n" +
 		"All data is untouched, but nobody can call the project there now.\n" +
 		"The host that this migration came from has all entries: specify it with --from, and add --back"
-	errMovedElsewhere moveRefusal = "a migration from the --from host has begun, and " + newHost + " is not expecting it\nThis command has changed nothing. The migration went to %s\n" +
+	errMovedElsewhere moveRefusal = "a migration from the --from host has begun, and " + newHost +
+		" is not expecting it\nThis command has changed nothing. The migration went to %s\n" +
 		"If that is the right host, a deployment, a deletion or a rotation there has aborted the migration: " + moveAgain
 	errEnded moveRefusal = "the project has left the --from host. This command has changed nothing\n" +
 		"It went to %s: deploy there, or specify that host with --from.\nIf that host has lost the data, " + moveAgain
-	errLost moveRefusal = newHost + " has lost entries that had arrived. The --from host has them all:\n" + moveAgain
+	errEntriesLost moveRefusal = newHost + " has lost entries that had arrived. The --from host has them all:\n" + moveAgain
 )
 
-// errArrived says that an earlier run has done all, and perhaps not heard the last answer.
-var errArrived = errors.New("an earlier run completed this migration, so no entries are copied now")
+// errAlreadyMigrated means that an earlier run completed the migration, although it may have missed the last response.
+var errAlreadyMigrated = errors.New("an earlier run completed this migration, so no entries are copied now")
 
-// check calls a function of the mover that names what is in the way of a move.
-func (v *mover) check(ctx context.Context, function string, args ...any) error {
-	obstacle, err := call[string](ctx, v, function, args...)
+// obstacleErrors maps the obstacles that the script can report to their errors.
+var obstacleErrors = map[string]moveRefusal{
+	"occupied":  errOccupied,
+	"leaving":   errLeaving,
+	"abandoned": errAbandoned,
+	"hidden":    errHiddenEntries,
+	"part":      errPartialCopy,
+}
+
+// checkObstacle calls a function of the script that returns the name of an obstacle to the migration, or "" if there is
+// none. It converts that result to an error.
+func (v *mover) checkObstacle(ctx context.Context, function string, args ...any) error {
+	obstacle, err := callMover[string](ctx, v, function, args...)
 	if err != nil || obstacle == "" {
 		return err
 	}
-	return map[string]moveRefusal{"occupied": errOccupied, "leaving": errLeaving, "abandoned": errAbandoned, "hidden": errHidden, "part": errPart}[obstacle]
+	return obstacleErrors[obstacle]
 }
 
-// beginOrResume leaves a sender and a receiver of one move in force.
-func (m *move) beginOrResume(ctx context.Context, s *cli.Streams) (err error) {
-	if m.old, err = m.mover(ctx, m.from, m.before.Runtime, roleSender); err != nil {
+// beginOrResume resumes the migration that the old host has recorded, or else begins a new one. On success, the sender
+// and the receiver of that migration are deployed.
+func (m *migration) beginOrResume(ctx context.Context, s *cli.Streams) (err error) {
+	m.sender, err = m.newMover(ctx, m.fromHost, m.deployment.Runtime, roleSender)
+	if err != nil {
 		return err
 	}
-	switch m.record, err = call[moveRecord](ctx, m.old, "record"); {
+	m.record, err = callMover[moveRecord](ctx, m.sender, "record")
+	switch {
 	case err == nil && m.record.ID != "":
-		return m.resume(ctx)
-	case lacksProject(err):
-		return errNotThere
+		return m.resumeScript(ctx)
+	case isProjectMissing(err):
+		return errNoProject
 	case err == nil, runsOtherCode(err):
-		return m.begin(ctx, s)
+		return m.beginScript(ctx, s)
 	}
 	return err
 }
 
-// begin stops the project only after the new host has passed all checks.
-func (m *move) begin(ctx context.Context, s *cli.Streams) error {
-	source, settings, err := m.quietSource(s)
+// beginScript begins a new migration. It replaces the project's code at the old host, which stops the project, only
+// after the new host has passed all checks.
+func (m *migration) beginScript(ctx context.Context, s *cli.Streams) error {
+	source, settings, err := m.loadSourceQuietly(s)
 	if err != nil {
-		return notBegun{err}
+		return notBegunError{err}
 	}
 	if namesKeyVersion.Match(source.code) {
 		return errKeyVersions
 	}
-	// A new store derives the key of a code from the newest version.
-	if namesCodeKey.Match(source.code) && (m.before.Runtime != m.project.Runtime || m.old.Target.KeyVersion > 1) {
+	// The new host derives code keys from the newest version of its runtime's key. So they change with another runtime,
+	// and also if that key has been rotated.
+	codeKeyChanges := m.deployment.Runtime != m.project.Runtime || m.sender.Target.KeyVersion > 1
+	if codeKeyChanges && namesCodeKey.Match(source.code) {
 		return errCodeKey
 	}
-	if err := m.old.refuseOwnData(ctx); err != nil {
-		return notBegun{err}
+	if err := m.sender.checkDataIsShared(ctx); err != nil {
+		return notBegunError{err}
 	}
-	keeper, err := m.mover(ctx, m.from, m.before.Runtime, roleKeeper)
+
+	// Prepare the new host, and check that it can run the project.
+	keeper, err := m.newMover(ctx, m.fromHost, m.deployment.Runtime, roleKeeper)
 	if err != nil {
 		return err
 	}
 	m.record = moveRecord{ID: rand.Text(), Host: redact.URL(m.project.Host)}
-	if err := m.prepare(ctx, keeper); err != nil {
+	if err := m.prepareReceiver(ctx, keeper); err != nil {
 		return err
 	}
-	if _, err := m.new.try(ctx, source.code, settings); err != nil {
-		return notBegun{m.allowance(m.advise(s, failedCall(s, err, source.trace())), settings.Limits)}
+	if _, err := m.receiver.tryDeploy(ctx, source.code, settings); err != nil {
+		err = explainCallError(s, err, source.sourceMap())
+		err = m.withAdvice(s, err)
+		return notBegunError{m.withDevLimitAdvice(err, settings.Limits)}
 	}
-	if err := m.refuseOtherSecrets(ctx); err != nil {
-		return notBegun{err}
+	if err := m.checkNoExtraSecrets(ctx); err != nil {
+		return notBegunError{err}
 	}
 
+	// Stop the project at the old host. The keeper stores the record, and then the sender replaces it.
 	if _, err := keeper.install(ctx, 0); err != nil {
 		return err
 	}
-	if err := keeper.check(ctx, "begin", m.record); err != nil {
+	if err := keeper.checkObstacle(ctx, "begin", m.record); err != nil {
 		return err
 	}
-	_, err = m.old.install(ctx, 0)
+	_, err = m.sender.install(ctx, 0)
 	return err
 }
 
-// notBegun is an error that the old host has not noticed.
-type notBegun struct{ error }
+// notBegunError wraps an error that occurred before the migration changed anything at the old host.
+type notBegunError struct{ error }
 
-func (e notBegun) Error() string {
+func (e notBegunError) Error() string {
 	return e.error.Error() + "\nThis command has changed nothing at the --from host"
 }
-func (e notBegun) Unwrap() error { return e.error }
+func (e notBegunError) Unwrap() error { return e.error }
 
-// prepare installs the receiver, and refuses a new host that has data.
-func (m *move) prepare(ctx context.Context, keeper *mover) (err error) {
-	sequence, err := keeper.try(ctx, keeper.code, client.Settings{})
+// prepareReceiver installs the receiver at the new host. It fails if that host already has data of the project.
+func (m *migration) prepareReceiver(ctx context.Context, keeper *mover) (err error) {
+	sequence, err := keeper.tryDeploy(ctx, keeper.code, client.Settings{})
 	if err != nil {
-		return notBegun{err}
+		return notBegunError{err}
 	}
-	if m.new, err = m.mover(ctx, m.project.Host, m.project.Runtime, roleReceiver+m.record.ID); err != nil {
-		return notBegun{err}
+	m.receiver, err = m.newMover(ctx, m.project.Host, m.project.Runtime, roleReceiver+m.record.ID)
+	if err != nil {
+		return notBegunError{err}
 	}
-	if m.record.Sequence, err = m.new.install(ctx, sequence+3); err != nil { // after those of keeper and sender
-		return notBegun{err}
+	// The keeper and the sender will use the next two sequence numbers, so the receiver gets the third.
+	m.record.Sequence, err = m.receiver.install(ctx, sequence+3)
+	if err != nil {
+		return notBegunError{err}
 	}
-	if m.before.Runtime == m.project.Runtime {
-		twin, err := m.mover(ctx, m.from, m.before.Runtime, roleReceiver+m.record.ID)
-		if err != nil {
-			return err
-		}
-		twin.token, twin.Target.Code = m.new.token, m.new.Target.Code // a rotation may lie between the two
-		if _, err := call[any](ctx, twin, "record"); err == nil {
-			return errOneSite
-		} else if !runsOtherCode(err) {
+	if m.deployment.Runtime == m.project.Runtime {
+		if err := m.checkSeparateStores(ctx); err != nil {
 			return err
 		}
 	}
-	return m.new.check(ctx, "prepare")
+	return m.receiver.checkObstacle(ctx, "prepare")
 }
 
-// resume goes on only with the receiver of this move.
-func (m *move) resume(ctx context.Context) (err error) {
-	if m.new, err = m.mover(ctx, m.project.Host, m.project.Runtime, roleReceiver+m.record.ID); err != nil {
+// checkSeparateStores fails if both host URLs lead to the same data. That is the case if the receiver, which was just
+// installed at the new host, also answers at the old one.
+func (m *migration) checkSeparateStores(ctx context.Context) error {
+	probe, err := m.newMover(ctx, m.fromHost, m.deployment.Runtime, roleReceiver+m.record.ID)
+	if err != nil {
 		return err
 	}
-	switch whole, err := call[bool](ctx, m.new, "arrived", m.record.Last, m.record.Size); {
-	case err == nil && !whole:
-		return errLost
-	case !lacksProject(err) && !runsOtherCode(err):
+	// Reuse the receiver's token and code hash. The probe's own would differ if the runtime's key was rotated in between.
+	probe.token = m.receiver.token
+	probe.Target.Code = m.receiver.Target.Code
+
+	_, err = callMover[any](ctx, probe, "record")
+	if err == nil {
+		return errSameStore
+	}
+	if !runsOtherCode(err) {
 		return err
-	case !m.record.Ended:
+	}
+	return nil
+}
+
+// resumeScript checks that the recorded migration can continue. The new host must still run the receiver of this
+// migration, and must have the last entry that it acknowledged.
+func (m *migration) resumeScript(ctx context.Context) (err error) {
+	m.receiver, err = m.newMover(ctx, m.project.Host, m.project.Runtime, roleReceiver+m.record.ID)
+	if err != nil {
+		return err
+	}
+	hasLastEntry, err := callMover[bool](ctx, m.receiver, "arrived", m.record.Last, m.record.Size)
+	if err == nil && !hasLastEntry {
+		return errEntriesLost
+	}
+	receiverGone := isProjectMissing(err) || runsOtherCode(err)
+	if !receiverGone {
+		return err
+	}
+	if !m.record.Ended {
 		return moveRefusal(fmt.Sprintf(string(errMovedElsewhere), cli.Plain(m.record.Host)))
 	}
+
+	// All entries were copied, and the receiver is gone. If the very next deployment has replaced it, an earlier run of
+	// this command has completed the migration.
 	var list client.Projects
-	err = m.new.step(ctx, m.project.Host, func(ctx context.Context) (err error) {
-		list, err = m.new.Projects(ctx, m.owner)
+	err = m.receiver.runRequest(ctx, m.project.Host, func(ctx context.Context) (err error) {
+		list, err = m.receiver.Projects(ctx, m.owner)
 		return err
 	})
 	if err != nil {
@@ -187,7 +237,7 @@ func (m *move) resume(ctx context.Context) (err error) {
 		return p.Name == m.project.Project && p.Sequence == m.record.Sequence+1 && !p.Deleted
 	}
 	if m.record.Host == redact.URL(m.project.Host) && slices.ContainsFunc(list.Projects, followsReceiver) {
-		return errArrived
+		return errAlreadyMigrated
 	}
 	return moveRefusal(fmt.Sprintf(string(errEnded), cli.Plain(m.record.Host)))
 }

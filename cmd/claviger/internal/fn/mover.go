@@ -18,59 +18,67 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// moverCode is for hosts of releases that move no projects. It runs on both hosts in place of the project's code while its data is on the way, and stays at the old one. It hands out
-// everything, so it begins with a token that its functions ask for. The hosts see the hash of the code, and not the code.
+// moverCode is the script that migrates a project between hosts whose release cannot do that itself. It replaces the
+// project's code on both hosts during the migration, and remains on the old one afterwards. Because it can export all
+// of the project's data, each of its functions requires a secret token, which newMover prepends to the code. The hosts
+// cannot read the token, because they see only the hash of the code.
 //
 //go:embed mover.js
 var moverCode []byte
 
-// Each role has a code hash of its own, which only the owner can compute. So the code in force tells a later run how far a move is,
-// and that nobody has deployed since.
+// The script is deployed in one of three roles. Each role has its own token, and therefore its own code hash, which
+// only the owner can compute. So the deployed hash shows a later run how far the migration has come, and proves that no
+// other code has been deployed since.
 const (
-	roleKeeper   = "keeper"    // at the old host, while a move begins or is given up
-	roleSender   = "sender"    // at the old host, from then on
-	roleReceiver = "receiver " // at the new host; the move's id follows
+	roleKeeper   = "keeper"    // at the old host, while a migration is begun or aborted
+	roleSender   = "sender"    // at the old host, once the migration has begun
+	roleReceiver = "receiver " // at the new host; the migration's ID is appended
 )
 
-// mover is moverCode in one role at one host.
+// mover is a client for the script in one role at one host.
 type mover struct {
 	*client.Client
-	move  *move
-	token string
-	code  []byte
+	migration *migration
+	token     string
+	code      []byte
 }
 
-// mover changes nothing at the host.
-func (m *move) mover(ctx context.Context, host, runtime, role string) (*mover, error) {
+// newMover returns a client for the script in the given role. It changes nothing at the host; install deploys the script.
+func (m *migration) newMover(ctx context.Context, host, runtime, role string) (*mover, error) {
 	c, err := m.connect(ctx, host, runtime)
 	if err != nil {
 		return nil, err
 	}
-	v, id := &mover{Client: c, move: m}, c.Target.Project
-	// A broken build must not learn the token of another runtime, or of the time after a rotation.
-	token, err := hkdf.Key(sha256.New, m.owner.Seed(), nil, string(framing.Fields("claviger/fn/mover/v1", id[:], v.Target.RuntimeKey, []byte(role))), 32)
+	v := &mover{Client: c, migration: m}
+
+	// The token depends on the runtime's key. So a compromised runtime build learns no token that is valid for another
+	// runtime, or after a key rotation.
+	info := framing.Fields("claviger/fn/mover/v1", c.Target.Project[:], c.Target.RuntimeKey, []byte(role))
+	token, err := hkdf.Key(sha256.New, m.owner.Seed(), nil, string(info), 32)
 	v.token = hex.EncodeToString(token)
 	v.code = fmt.Appendf(nil, "const owner = '%s';\n%s", v.token, moverCode)
 	v.Target.Code = client.HashCode(v.code)
 	return v, err
 }
 
-// step gives one request its time, and names the host in an error.
-func (v *mover) step(ctx context.Context, host string, request func(context.Context) error) error {
-	if err := v.move.in(ctx, request); err != nil {
+// runRequest runs one request under the command's timeout, and adds the host's URL to an error.
+func (v *mover) runRequest(ctx context.Context, host string, request func(context.Context) error) error {
+	if err := v.migration.withTimeout(ctx, request); err != nil {
 		return fmt.Errorf("%s: %w", redact.URL(host), err)
 	}
 	return nil
 }
 
-// install puts the mover in place of the project's code, and returns its sequence number. If another host has the project, the mover
-// begins it here under the number anew. Zero forbids that.
-func (v *mover) install(ctx context.Context, anew uint64) (sequence uint64, err error) {
-	owner, project := v.move.owner, v.move.project.Project
-	err = v.step(ctx, v.Endpoint, func(ctx context.Context) error {
+// install deploys the script in place of the project's code, and returns its sequence number. If the project's data is
+// on another host, install starts the project anew on this one, under anewSequence. If anewSequence is zero, it fails
+// in that case.
+func (v *mover) install(ctx context.Context, anewSequence uint64) (sequence uint64, err error) {
+	owner := v.migration.owner
+	project := v.migration.project.Project
+	err = v.runRequest(ctx, v.Endpoint, func(ctx context.Context) error {
 		answer, err := deployNext(ctx, v.Client, owner, project, v.code, 0, client.Settings{})
-		if errors.Is(err, client.ErrElsewhere) && anew > 0 {
-			answer, err = v.DeployAnew(ctx, owner, project, v.code, anew, client.Settings{})
+		if errors.Is(err, client.ErrElsewhere) && anewSequence > 0 {
+			answer, err = v.DeployAnew(ctx, owner, project, v.code, anewSequence, client.Settings{})
 		}
 		sequence = answer.Sequence
 		return err
@@ -78,12 +86,14 @@ func (v *mover) install(ctx context.Context, anew uint64) (sequence uint64, err 
 	return sequence, err
 }
 
-// try asks a host that has the project whether it could run other code, and returns the sequence number in force. A host loads code
-// before it compares numbers, and the number 1 never replaces anything.
-func (v *mover) try(ctx context.Context, code []byte, settings client.Settings) (sequence uint64, err error) {
-	err = v.step(ctx, v.Endpoint, func(ctx context.Context) error {
-		answer, err := v.DeployWith(ctx, v.move.owner, v.move.project.Project, code, 1, settings)
-		if sequence = answer.Sequence; errors.Is(err, client.ErrStaleSequence) {
+// tryDeploy checks whether the host could run the given code, without replacing the deployed code, and returns the
+// current sequence number. The host must already have the project. tryDeploy sends a deployment with sequence number 1:
+// the host loads the code first, and then rejects the number as stale.
+func (v *mover) tryDeploy(ctx context.Context, code []byte, settings client.Settings) (sequence uint64, err error) {
+	err = v.runRequest(ctx, v.Endpoint, func(ctx context.Context) error {
+		answer, err := v.DeployWith(ctx, v.migration.owner, v.migration.project.Project, code, 1, settings)
+		sequence = answer.Sequence
+		if errors.Is(err, client.ErrStaleSequence) {
 			return nil
 		}
 		return err
@@ -91,24 +101,28 @@ func (v *mover) try(ctx context.Context, code []byte, settings client.Settings) 
 	return sequence, err
 }
 
-// refuseOwnData asks the host whether the data belongs to the code in force alone. The mover would find none of it. A runtime checks a caller's
-// promise before it looks for the function, and the name here is none that code exports.
-func (v *mover) refuseOwnData(ctx context.Context) error {
+// checkDataIsShared checks that the host runs the project with 'data: project'. Otherwise the data is bound to the
+// deployed code, and the script would find none of it.
+//
+// It makes a call that demands 'data: code', and expects the runtime to refuse it with a message that names the actual
+// setting. No code runs: the runtime checks that demand before it looks up the function, and the function's name is
+// random.
+func (v *mover) checkDataIsShared(ctx context.Context) error {
 	probe := client.Client{Endpoint: v.Endpoint, HTTP: v.HTTP, Target: v.Target, Once: true, AskKey: v.AskKey}
 	probe.Target.Promise = client.DataCode
 	for {
-		err := v.step(ctx, v.Endpoint, func(ctx context.Context) error {
+		err := v.runRequest(ctx, v.Endpoint, func(ctx context.Context) error {
 			_, err := probe.Call(ctx, "claviger_"+rand.Text(), []byte("[]"))
 			return err
 		})
 		refused, ok := errors.AsType[*client.CallError](err)
 		switch {
-		case errors.Is(err, client.ErrOutdated): // it knows no promises
+		case errors.Is(err, client.ErrOutdated): // the runtime is too old to bind data to code
 			return nil
 		case !ok || !runsOtherCode(err):
 			return err
 		case refused.Code == client.CodeHashMismatch && probe.Target.Code == v.Target.Code:
-			probe.Target.Code = refused.InForce
+			probe.Target.Code = refused.InForce // try again with the hash of the deployed code
 		case refused.Code == client.CodePromise && strings.HasSuffix(refused.Message, "data: "+client.DataProject):
 			return nil
 		default:
@@ -117,13 +131,13 @@ func (v *mover) refuseOwnData(ctx context.Context) error {
 	}
 }
 
-// call calls the mover and reads its result.
-func call[T any](ctx context.Context, v *mover, function string, args ...any) (result T, err error) {
+// callMover calls a function of the script with the token and args, and decodes its result.
+func callMover[T any](ctx context.Context, v *mover, function string, args ...any) (result T, err error) {
 	raw, err := json.Marshal(append([]any{v.token}, args...))
 	if err != nil {
 		return result, err
 	}
-	err = v.step(ctx, v.Endpoint, func(ctx context.Context) error {
+	err = v.runRequest(ctx, v.Endpoint, func(ctx context.Context) error {
 		r, err := v.Call(ctx, function, raw)
 		if err != nil || len(r.Value) == 0 {
 			return err
@@ -133,18 +147,19 @@ func call[T any](ctx context.Context, v *mover, function string, args ...any) (r
 	return result, err
 }
 
-// lacksProject reports whether a call has failed because the host does not have the project.
-func lacksProject(err error) bool {
+// isProjectMissing reports whether a call failed because the host does not have the project.
+func isProjectMissing(err error) bool {
 	return errors.Is(err, client.ErrProjectNotFound) || errors.Is(err, client.ErrElsewhere)
 }
 
-// runsOtherCode reports whether a call has failed because the host has the project with other code, or with code that does not load.
+// runsOtherCode reports whether a call has failed because the host has the project with other code, or with code that
+// does not load.
 func runsOtherCode(err error) bool {
-	for _, passing := range []error{client.ErrBusy, client.ErrStorage, client.ErrRate, client.ErrStaleSession, engine.ErrDeadline} {
-		if errors.Is(err, passing) {
+	for _, transient := range []error{client.ErrBusy, client.ErrStorage, client.ErrRate, client.ErrStaleSession, engine.ErrDeadline} {
+		if errors.Is(err, transient) {
 			return false
 		}
 	}
 	_, refused := errors.AsType[*client.CallError](err)
-	return refused && !lacksProject(err)
+	return refused && !isProjectMissing(err)
 }

@@ -7,18 +7,20 @@ import (
 	"github.com/claviger/claviger/enclave/functions/client"
 )
 
-// outcomeError is the error of a command that has made a call, a deployment or an order.
+// outcomeError is a command's error together with the outcome of its request to the runtime, which says whether the
+// request took effect.
 type outcomeError struct {
 	error
 	outcome client.Outcome
 }
 
-// withOutcome adds the outcome of a request to the command's error. request is the error that the client has returned.
-func withOutcome(explained, request error) error {
-	if explained == nil {
+// withOutcome attaches the outcome of a request to commandErr, the error that the command reports. requestErr is the
+// error that the client returned for the request, or nil if it succeeded. withOutcome returns nil if commandErr is nil.
+func withOutcome(commandErr, requestErr error) error {
+	if commandErr == nil {
 		return nil
 	}
-	return outcomeError{explained, client.OutcomeOf(request)}
+	return outcomeError{commandErr, client.OutcomeOf(requestErr)}
 }
 
 func (e outcomeError) Unwrap() error { return e.error }

@@ -20,19 +20,21 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// owned is a function host as the owner of a project there gives it orders.
-type owned struct {
+// ownerSession holds what a command needs to send requests to a function host as the project's owner.
+type ownerSession struct {
 	*fnFlags
 	project *fnProject
 	key     ed25519.PrivateKey
 	client  *client.Client
 }
 
-// ownerCommand is a command by which the project's owner orders something of the runtime.
-func ownerCommand(s *cli.Streams, cmd *cobra.Command, run func(context.Context, *owned, []string) error) *cobra.Command {
-	o := owned{fnFlags: &fnFlags{}}
+// ownerCommand completes cmd as a command for the project's owner. The command loads the project and the owner's key,
+// creates a client for the function host, and then calls run.
+func ownerCommand(s *cli.Streams, cmd *cobra.Command, run func(context.Context, *ownerSession, []string) error) *cobra.Command {
+	o := ownerSession{fnFlags: &fnFlags{}}
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
-		if o.project, err = o.fnFlags.project(); err != nil {
+		o.project, err = o.loadProject()
+		if err != nil {
 			return err
 		}
 		if runtime, _ := cmd.Flags().GetString(runtimeFlag); runtime != "" {
@@ -42,11 +44,12 @@ func ownerCommand(s *cli.Streams, cmd *cobra.Command, run func(context.Context, 
 			}
 			o.project.Runtime = c.String()
 		}
-		if o.key, err = ReadOwner(s, cli.Below(o.dir, o.project.Owner)); err != nil {
+		o.key, err = ReadOwner(s, cli.Below(o.dir, o.project.Owner))
+		if err != nil {
 			return err
 		}
-		err = o.within(cmd.Context(), func(ctx context.Context) error {
-			o.client, err = o.fnFlags.client(ctx, o.project.Host, client.Target{Runtime: o.project.Runtime})
+		err = o.withTimeout(cmd.Context(), func(ctx context.Context) error {
+			o.client, err = o.newClient(ctx, o.project.Host, client.Target{Runtime: o.project.Runtime})
 			return err
 		})
 		if err != nil {
@@ -54,18 +57,18 @@ func ownerCommand(s *cli.Streams, cmd *cobra.Command, run func(context.Context, 
 		}
 		return run(cmd.Context(), &o, args)
 	}
-	o.register(s, cmd)
+	o.registerFlags(s, cmd)
 	return cmd
 }
 
-// within gives one order its time.
-func (o *owned) within(ctx context.Context, order func(context.Context) error) error {
+// withTimeout runs one request under the command's timeout.
+func (o *ownerSession) withTimeout(ctx context.Context, request func(context.Context) error) error {
 	ctx, cancel, err := o.cluster.Limited(ctx)
 	if err != nil {
 		return err
 	}
 	defer cancel()
-	return order(ctx)
+	return request(ctx)
 }
 
 func fnListCommand(s *cli.Streams) *cobra.Command {
@@ -74,9 +77,9 @@ func fnListCommand(s *cli.Streams) *cobra.Command {
 		Long:    "Lists the projects on this project's host that have the same owner. The request is signed with the owner's key and encrypted.",
 		Example: "  claviger fn list --dir passwords --sim tour/world.json",
 		Args:    noArguments,
-	}, func(ctx context.Context, o *owned, _ []string) error {
+	}, func(ctx context.Context, o *ownerSession, _ []string) error {
 		var list client.Projects
-		err := o.within(ctx, func(ctx context.Context) (err error) {
+		err := o.withTimeout(ctx, func(ctx context.Context) (err error) {
 			list, err = o.client.Projects(ctx, o.key)
 			return err
 		})
@@ -85,14 +88,15 @@ func fnListCommand(s *cli.Streams) *cobra.Command {
 		}
 		return s.Print(list, func(w io.Writer) {
 			for _, p := range list.Projects {
-				when, state := "", ""
+				var when, state string
 				if p.Deployed != nil {
 					when = p.Deployed.Format(time.DateTime) + "Z"
 				}
 				if p.Deleted {
 					state = "  deleted; it still counts against the project limit"
 				}
-				fmt.Fprintf(w, "%-24s sequence %-5d %.16s…  %8.1f KiB  %s%s\n", cli.Plain(p.Name), p.Sequence, p.CodeHash, float64(p.DiskBytes)/(1<<10), when, state)
+				fmt.Fprintf(w, "%-24s sequence %-5d %.16s…  %8.1f KiB  %s%s\n",
+					cli.Plain(p.Name), p.Sequence, p.CodeHash, float64(p.DiskBytes)/(1<<10), when, state)
 			}
 			name := cli.Plain(cli.Below(o.dir, o.project.Owner))
 			if len(list.Projects) == 0 {
@@ -107,7 +111,7 @@ func fnListCommand(s *cli.Streams) *cobra.Command {
 }
 
 func fnDeleteCommand(s *cli.Streams) *cobra.Command {
-	var name string
+	var copyName string
 	cmd := ownerCommand(s, &cobra.Command{
 		Use: "delete PROJECT", Short: "Delete a project with all its data",
 		Long: `Permanently deletes one of your projects from the function host, with all its data. Local files are kept. After
@@ -115,18 +119,19 @@ func fnDeleteCommand(s *cli.Streams) *cobra.Command {
 the address leads.`,
 		Example: "  claviger fn delete passwords --dir passwords --sim tour/world.json",
 		Args:    cobra.ExactArgs(1),
-	}, func(ctx context.Context, o *owned, args []string) error {
+	}, func(ctx context.Context, o *ownerSession, args []string) error {
 		var d client.Deleted
-		err := o.within(ctx, func(ctx context.Context) (err error) {
-			d, err = o.delete(ctx, args[0], name)
+		err := o.withTimeout(ctx, func(ctx context.Context) (err error) {
+			d, err = o.deleteProject(ctx, args[0], copyName)
 			return err
 		})
 		if errors.Is(err, client.ErrProjectNotFound) {
-			err = fmt.Errorf("%w\n'claviger fn list%s' shows the projects there", err, o.again())
+			err = fmt.Errorf("%w\n'claviger fn list%s' shows the projects there", err, o.repeatFlags())
 		}
-		if _, unsent := errors.AsType[outcomeError](err); unsent {
+		if _, hasOutcome := errors.AsType[outcomeError](err); hasOutcome {
 			return err
-		} else if err != nil {
+		}
+		if err != nil {
 			return withOutcome(err, err)
 		}
 		out := struct {
@@ -141,31 +146,35 @@ the address leads.`,
 			}
 		})
 	})
-	cmd.Flags().StringVar(&name, "copy", "", "delete only the copy of this `name`, which 'claviger fn move' prints")
+	cmd.Flags().StringVar(&copyName, "copy", "", "delete only the copy of this `name`, which 'claviger fn move' prints")
 	cmd.Flags().String(runtimeFlag, "", "`constraint` of the host's runtime; default taken from "+projectFile)
 	return cmd
 }
 
 const runtimeFlag = "runtime"
 
-// delete ends the copy of a name, or else the one that the host shows. The address of an old host may lead to the new one. So a moved copy that
-// serves needs its name, unless the host is that of project.yaml.
-func (o *owned) delete(ctx context.Context, project, name string) (client.Deleted, error) {
+// deleteProject deletes the named copy of a project, or the copy that the host has if copyName is empty.
+//
+// After a migration, the old host's address may lead to the new host. So if --host differs from the host in
+// project.yaml, deleteProject refuses to delete a migrated copy that is in service, unless the user names it.
+func (o *ownerSession) deleteProject(ctx context.Context, project, copyName string) (client.Deleted, error) {
 	c := ownerClient(o.client)
-	if name == "" && o.project.Host != o.project.written {
+	if copyName == "" && o.project.Host != o.project.hostInFile {
 		found, err := c.Copy(ctx, o.key, project)
 		if found.Role == client.RoleArrived || found.Role == client.RoleThawed {
-			err = fmt.Errorf("--host leads to the active copy after a migration, with sequence %d. It is not the copy that a migration has left behind. %s\n"+
-				"Check where that address leads. If you do mean this copy, add --copy %s", found.Sequence, unchanged, shellWord(found.Name))
+			err = fmt.Errorf(
+				"--host leads to the active copy after a migration, with sequence %d. It is not the copy that a migration has left behind. %s\n"+
+					"Check where that address leads. If you do mean this copy, add --copy %s", found.Sequence, nothingChanged, shellWord(found.Name))
 		}
-		if name = found.Name; err != nil && !errors.Is(err, client.ErrOutdated) {
+		copyName = found.Name
+		if err != nil && !errors.Is(err, client.ErrOutdated) {
 			return client.Deleted{}, outcomeError{err, client.OutcomeNotHappened}
 		}
 	}
-	if name == "" {
+	if copyName == "" {
 		return c.Delete(ctx, o.key, project)
 	}
-	return c.DeleteCopy(ctx, o.key, project, name)
+	return c.DeleteCopy(ctx, o.key, project, copyName)
 }
 
 func fnLogsCommand(s *cli.Streams) *cobra.Command {
@@ -177,15 +186,15 @@ func fnLogsCommand(s *cli.Streams) *cobra.Command {
 have consented. The runtime keeps the last thousand calls, up to 1 MiB.`,
 		Example: "  claviger fn logs --dir passwords --sim tour/world.json --follow",
 		Args:    noArguments,
-	}, func(ctx context.Context, o *owned, _ []string) error {
+	}, func(ctx context.Context, o *ownerSession, _ []string) error {
 		for {
 			var entries []client.LogEntry
-			err := o.within(ctx, func(ctx context.Context) (err error) {
+			err := o.withTimeout(ctx, func(ctx context.Context) (err error) {
 				entries, err = o.client.OwnerLog(ctx, o.key, o.project.Project, after)
 				return err
 			})
 			if errors.Is(err, client.ErrProjectNotFound) {
-				return o.advise(s, err)
+				return o.withAdvice(s, err)
 			}
 			if follow && ctx.Err() != nil {
 				return nil
@@ -207,7 +216,7 @@ have consented. The runtime keeps the last thousand calls, up to 1 MiB.`,
 			select {
 			case <-ctx.Done():
 				return nil
-			case <-time.After(askAgain):
+			case <-time.After(pollInterval):
 			}
 		}
 	})
@@ -216,19 +225,19 @@ have consented. The runtime keeps the last thousand calls, up to 1 MiB.`,
 	return cmd
 }
 
-func printEntries(s *cli.Streams, o *owned, entries []client.LogEntry) error {
+func printEntries(s *cli.Streams, o *ownerSession, entries []client.LogEntry) error {
 	traces := map[string]*bundle.Trace{}
 	for _, e := range entries {
 		if _, known := traces[e.CodeHash]; !known {
 			code, _ := client.ParseCodeHash(e.CodeHash)
-			traces[e.CodeHash] = o.trace(s, code)
+			traces[e.CodeHash] = o.findSourceMap(s, code)
 		}
 	}
 	out := struct {
 		Entries []client.LogEntry `json:"entries"`
 	}{entries}
 	if len(entries) == 0 {
-		fmt.Fprintln(s.Err, o.noEntries(s))
+		fmt.Fprintln(s.Err, o.explainEmptyLog(s))
 	}
 	return s.Print(out, func(w io.Writer) {
 		for i := range entries {
@@ -237,32 +246,38 @@ func printEntries(s *cli.Streams, o *owned, entries []client.LogEntry) error {
 	})
 }
 
-// noEntries says why the owner's log is empty: what was never asked for is not there.
-func (o *owned) noEntries(s *cli.Streams) string {
-	inForce, err := loadDeployment(s, filepath.Join(o.dir, deploymentFile))
+// explainEmptyLog returns a message that says why the owner's log is empty. The runtime records calls only if the
+// deployed settings ask for that.
+func (o *ownerSession) explainEmptyLog(s *cli.Streams) string {
+	deployment, err := loadDeployment(s, filepath.Join(o.dir, deploymentFile))
 	switch {
 	case o.project.Logs != client.LogsOwner && len(o.project.Schedules) == 0:
-		return fmt.Sprintf("no entries, because the project keeps none for its owner: write 'logs: owner' into %s and deploy it to record later calls whose callers consent",
+		return fmt.Sprintf(
+			"no entries, because the project keeps none for its owner: write 'logs: owner' into %s and deploy it to record later calls whose callers consent",
 			projectFile)
-	case o.project.Logs == client.LogsOwner && err == nil && inForce.Logs != client.LogsOwner:
+	case o.project.Logs == client.LogsOwner && err == nil && deployment.Logs != client.LogsOwner:
 		return fmt.Sprintf("no entries: 'logs: owner' in %s takes effect when you deploy the project", projectFile)
 	}
 	return fmt.Sprintf("no entries yet: they come from scheduled calls and, with 'logs: owner' in %s, from calls whose callers consent", projectFile)
 }
 
 func printEntry(w io.Writer, e *client.LogEntry, trace *bundle.Trace) {
-	by, end := cmp.Or(e.Schedule, e.Caller), "ok"
-	if by != "" {
-		by = " (" + by + ")"
+	trigger := cmp.Or(e.Schedule, e.Caller)
+	if trigger != "" {
+		trigger = " (" + trigger + ")"
 	}
+	status := "ok"
 	if e.Code != "" {
-		end = (&client.CallError{Code: e.Code, Name: e.Name, Message: e.Message, Stack: e.Stack}).Error()
-		if at := trace.Place(e.Stack); at != "" {
-			end += " (" + at + ")"
+		callErr := &client.CallError{Code: e.Code, Name: e.Name, Message: e.Message, Stack: e.Stack}
+		status = callErr.Error()
+		if location := trace.Place(e.Stack); location != "" {
+			status += " (" + location + ")"
 		}
-		end = strings.TrimPrefix(end, "functions: ")
+		status = strings.TrimPrefix(status, "functions: ")
 	}
-	fmt.Fprintf(w, "%d %s %s%s %d ms: %s\n", e.Number, e.Time.Format(time.DateTime), cli.OneLine(e.Function), cli.OneLine(by), e.Milliseconds, cli.OneLine(end))
+	fmt.Fprintf(w, "%d %s %s%s %d ms: %s\n",
+		e.Number, e.Time.Format(time.DateTime), cli.OneLine(e.Function), cli.OneLine(trigger), e.Milliseconds, cli.OneLine(status))
+
 	var lines strings.Builder
 	printLogs(&lines, tracedLogs(trace, e.Logs), e.Truncated)
 	for line := range strings.Lines(lines.String()) {

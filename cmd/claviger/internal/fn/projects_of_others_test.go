@@ -74,7 +74,7 @@ func TestProjectsOfOthersTakeCodeOnly(t *testing.T) {
 		"../home/id_ed25519": false, home + "/id_ed25519": false, "index.js": false,
 		"plain": true, "app.js": true, "../dist/app.js": true, top + "/dist/app.js": true,
 	} {
-		source, err := (&fnFlags{dir: dir}).code(&cli.Streams{}, &fnProject{Bundle: bundle})
+		source, err := (&fnFlags{dir: dir}).loadCode(&cli.Streams{}, &fnProject{Bundle: bundle})
 		if (err == nil) != ok || ok && functions.HashCode(source.code) != functions.HashCode([]byte(code)) {
 			t.Errorf("bundle: %s: %+v, %v", bundle, source, err)
 		}

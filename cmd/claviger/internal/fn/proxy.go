@@ -47,17 +47,22 @@ The header Claviger-Outcome reports whether the call ran. A response with Clavig
 			if err != nil {
 				return err
 			}
-			if err = p.announce(l.Address(), tokenFile); err == nil {
-				defer s.QueueLog()()
-				err = proxy.Serve(cmd.Context(), l, proxy.Config{
-					Project: p, Worker: worker, MaxBody: min(cmp.Or(p.client.Target.Arguments, client.MaxArgs), client.MostArgs),
-					Timeout: p.f.cluster.Timeout, Log: logqueue.Limit(slog.NewTextHandler(s.Err, nil)),
-				})
+			if err := p.printAddress(l.Address(), tokenFile); err != nil {
+				return errors.Join(err, l.Close())
 			}
+
+			defer s.QueueLog()()
+			err = proxy.Serve(cmd.Context(), l, proxy.Config{
+				Project: p,
+				Worker:  worker,
+				MaxBody: min(cmp.Or(p.client.Target.Arguments, client.MaxArgs), client.MostArgs),
+				Timeout: p.f.cluster.Timeout,
+				Log:     logqueue.Limit(slog.NewTextHandler(s.Err, nil)),
+			})
 			return errors.Join(err, l.Close())
 		},
 	}
-	p.f.register(s, cmd)
+	p.f.registerFlags(s, cmd)
 	flags := cmd.Flags()
 	flags.StringVar(&listen, "listen", "127.0.0.1:7410", "loopback `address`, or unix:PATH")
 	flags.StringVar(&tokenFile, "token-file", "", "write the callers' token into this `file`; default "+proxyTokenFile+" in the project's directory")
@@ -68,76 +73,84 @@ The header Claviger-Outcome reports whether the call ran. A response with Clavig
 	return cmd
 }
 
-// proxiedProject implements proxy.Project with the client of 'claviger fn call'. It shares seen.json with that command.
+// proxiedProject implements proxy.Project with the same client as 'claviger fn call', and shares seen.json with that
+// command.
 //
-// The proxy has no flag to accept older data, because such a flag would stay in the definition of a service.
+// The proxy has no flag to accept a rollback of the data. Such a flag would be left in a service definition, and would
+// disable rollback protection permanently.
 type proxiedProject struct {
 	s      *cli.Streams
 	f      fnFlags
 	client *client.Client
-	logs   bool
+	logs   bool // print the log of each successful call
 
 	mu   sync.Mutex // guards seen, and keeps the lines of a log together
-	seen fnSeen
+	seen seenState
 }
 
+// open creates the client, with a connection pool that is large enough for concurrent calls to one host.
 func (p *proxiedProject) open(ctx context.Context, keyFile string) error {
 	ctx, cancel, err := p.f.cluster.Limited(ctx)
 	if err != nil {
 		return err
 	}
 	defer cancel()
-	if p.client, _, err = p.f.caller(ctx, p.s, keyFile, &p.seen); err != nil {
+	p.client, _, err = p.f.newCallClient(ctx, p.s, keyFile, &p.seen)
+	if err != nil {
 		return err
 	}
-	if usual, ok := http.DefaultTransport.(*http.Transport); ok {
-		pool := usual.Clone()
+	if base, ok := http.DefaultTransport.(*http.Transport); ok {
+		pool := base.Clone()
 		pool.MaxIdleConnsPerHost = pool.MaxIdleConns
-		p.client.HTTP.Transport = patientHost{&p.f.cluster, pool}
+		p.client.HTTP.Transport = hostTransport{&p.f.cluster, pool}
 	}
 	return nil
 }
 
-func (p *proxiedProject) announce(address, tokenFile string) error {
+func (p *proxiedProject) printAddress(address, tokenFile string) error {
 	to := p.client.Target
 	out := map[string]string{"address": address, "token_file": tokenFile, "code_hash": to.Code.String(), "runtime": to.Runtime}
 	return p.s.Print(out, func(w io.Writer) {
-		fmt.Fprintf(w, "Calls go only to the code %s\nin the runtime %s\nListening at %s, with the token in %s. Interrupt to stop.\n", to.Code, to.Runtime, address, tokenFile)
+		fmt.Fprintf(w, "Calls go only to the code %s\nin the runtime %s\nListening at %s, with the token in %s. Interrupt to stop.\n",
+			to.Code, to.Runtime, address, tokenFile)
 	})
 }
 
 // Call implements proxy.Project.
 func (p *proxiedProject) Call(ctx context.Context, function string, args []byte) (client.Result, error) {
-	p.before()
+	p.beforeCall()
 	result, err := p.client.Call(ctx, function, args)
 	out := client.Result{Value: result.Value, LogsTruncated: result.LogsTruncated}
 	for _, line := range result.Logs {
 		out.Logs = append(out.Logs, client.LogLine(line))
 	}
-	return out, p.after(out.Logs, out.LogsTruncated, err)
+	return out, p.afterCall(out.Logs, out.LogsTruncated, err)
 }
 
 // Fetch implements proxy.Project.
 func (p *proxiedProject) Fetch(req *http.Request) (*client.Response, error) {
-	p.before()
+	p.beforeCall()
 	response, err := p.client.Fetch(req)
 	if err != nil {
-		return nil, p.after(nil, false, err)
+		return nil, p.afterCall(nil, false, err)
 	}
-	return response, p.after(response.Logs, response.LogsTruncated, nil)
+	return response, p.afterCall(response.Logs, response.LogsTruncated, nil)
 }
 
-func (p *proxiedProject) before() {
+// beforeCall gives the client any newer state that other commands have saved in seen.json.
+func (p *proxiedProject) beforeCall() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.seen.merge(p.client)
+	p.seen.mergeFromFile(p.client)
 }
 
-// after stores the newest state before the caller gets the answer, so a crash forgets nothing that a caller knows. It adds advice to err.
-func (p *proxiedProject) after(logs []client.LogLine, truncated bool, err error) error {
+// afterCall saves the newest state of the data, prints the call's log if requested, and returns err with advice. It
+// runs before the caller gets the response, so that after a crash the proxy still knows every state that a caller has
+// seen.
+func (p *proxiedProject) afterCall(logs []client.LogLine, truncated bool, err error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.seen.keep(p.s, p.client)
+	p.seen.saveFrom(p.s, p.client)
 	if p.logs {
 		var lines []engine.LogLine
 		for _, line := range logs {
@@ -149,9 +162,11 @@ func (p *proxiedProject) after(logs []client.LogLine, truncated bool, err error)
 	case errors.Is(err, client.ErrCodeHashMismatch):
 		return fmt.Errorf("%w\nIf you trust the new code, get its %s, and start the proxy again", err, deploymentFile)
 	case errors.Is(err, client.ErrOlderState):
-		return fmt.Errorf("%w\nThe function host must restore the latest data. If that is lost, stop the proxy, and run 'claviger fn call' or 'fetch' once with --%s", err, acceptFlag)
-	case errors.Is(err, engine.ErrNoFunction): // advise would build the project
+		return fmt.Errorf(
+			"%w\nThe function host must restore the latest data. If that is lost, stop the proxy, and run 'claviger fn call' or 'fetch' once with --%s",
+			err, acceptFlag)
+	case errors.Is(err, engine.ErrNoFunction): // for this error, withAdvice would build the whole project
 		return err
 	}
-	return p.f.advise(p.s, err)
+	return p.f.withAdvice(p.s, err)
 }

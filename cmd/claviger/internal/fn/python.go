@@ -26,11 +26,12 @@ import (
 //go:embed python
 var pythonTemplate embed.FS
 
-// builtPython is where 'fn build' writes a bundle of Python.
+// builtPython is the file to which 'fn build' writes the bundle of a Python project.
 const builtPython = bundle.Folder + "/python.bundle"
 
-// inPython makes a new project one in Python. It pins the interpreter that is installed, or downloads one.
-func (p *newProject) inPython(ctx context.Context, s *cli.Streams) error {
+// asPython selects the Python template for a new project. The project pins the installed interpreter, or one that is
+// downloaded if none is installed.
+func (p *newProject) asPython(ctx context.Context, s *cli.Streams) error {
 	store := download.Open(s.Getenv, s.Notice)
 	hash, err := store.Current()
 	if err != nil {
@@ -40,11 +41,11 @@ func (p *newProject) inPython(ctx context.Context, s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
-	in, err := python.Unpack(archive, hash)
+	interpreter, err := python.Unpack(archive, hash)
 	if err != nil {
 		return err
 	}
-	p.code = "entry: main.py                   # its functions can be called, except those that begin with _\n" +
+	p.codeSetting = "entry: main.py                   # its functions can be called, except those that begin with _\n" +
 		"python: \"" + hash.String() + "\" # the interpreter; it is part of the code hash"
 	p.files = nil
 	for _, name := range []string{"main.py", "test_main.py", "pyproject.toml"} {
@@ -54,13 +55,13 @@ func (p *newProject) inPython(ctx context.Context, s *cli.Streams) error {
 		}
 		p.files = append(p.files, files.New{Name: name, Content: string(raw)})
 	}
-	for _, name := range slices.Sorted(maps.Keys(in.Typings)) {
-		p.files = append(p.files, files.New{Name: name, Content: string(in.Typings[name])})
+	for _, name := range slices.Sorted(maps.Keys(interpreter.Typings)) {
+		p.files = append(p.files, files.New{Name: name, Content: string(interpreter.Typings[name])})
 	}
 	return nil
 }
 
-// pythonCode is a project in Python.
+// pythonCode holds the sources and tests of a Python project, and the store from which its interpreter comes.
 type pythonCode struct {
 	python.Bundle
 	tests map[string][]byte
@@ -69,7 +70,8 @@ type pythonCode struct {
 
 func (p *fnProject) isPython() bool { return strings.HasSuffix(p.Entry, ".py") }
 
-// buildPython needs no interpreter if the project pins one. So callers can compute the code hash without it.
+// buildPython packs the sources of a Python project into a bundle. If the project pins an interpreter, buildPython
+// needs only its hash, so callers can compute the code hash without downloading it.
 func (f *fnFlags) buildPython(s *cli.Streams, p *fnProject) (_ *fnCode, err error) {
 	file := filepath.Join(f.dir, projectFile)
 	if !p.isPython() {
@@ -78,31 +80,39 @@ func (f *fnFlags) buildPython(s *cli.Streams, p *fnProject) (_ *fnCode, err erro
 	if p.Minify || p.isWorker() {
 		return nil, cli.Usagef("%s: minify, worker and env are for JavaScript: leave them out", file)
 	}
+
 	c := &pythonCode{store: download.Open(s.Getenv, s.Notice)}
 	c.Entry = path.Clean(filepath.ToSlash(p.Entry))
 	if p.Python == "" {
-		if c.Interpreter, err = c.store.Current(); err != nil {
+		c.Interpreter, err = c.store.Current()
+		if err != nil {
 			return nil, err
 		}
-	} else if c.Interpreter, err = python.ParseHash(p.Python); err != nil {
-		return nil, cli.Usagef("%s: python: %v, as 'sha256sum %s' prints them", file, err, python.File)
+	} else {
+		c.Interpreter, err = python.ParseHash(p.Python)
+		if err != nil {
+			return nil, cli.Usagef("%s: python: %v, as 'sha256sum %s' prints them", file, err, python.File)
+		}
 	}
-	if c.Files, c.tests, err = pack.Sources(f.dir); err != nil {
+
+	c.Files, c.tests, err = pack.Sources(f.dir)
+	if err != nil {
 		return nil, err
 	}
 	if _, ok := c.Files[c.Entry]; !ok {
 		return nil, cli.Usagef("%s: entry: %s is not a source file in the project's folder", file, p.Entry)
 	}
 	code := c.Encode()
-	if most := p.mostCode(); int64(len(code)) > most {
+	if limit := p.maxCodeSize(); int64(len(code)) > limit {
 		return nil, fmt.Errorf("the code has %d bytes in %d files, but at most %d can be deployed. Largest parts: %s\n%s",
-			len(code), len(c.Files), most, pack.Largest(c.Files), p.roomForCode())
+			len(code), len(c.Files), limit, pack.Largest(c.Files), p.codeSizeAdvice())
 	}
 	return &fnCode{code: code, name: p.Entry, python: c}, nil
 }
 
-// interpreter returns the archive that the code names. Other code has none.
-func (c *pythonCode) interpreter(ctx context.Context) ([]byte, error) {
+// interpreterArchive returns the archive of the interpreter that the code pins, and downloads it if necessary. It
+// returns nil if c is nil, that is, for code in another language.
+func (c *pythonCode) interpreterArchive(ctx context.Context) ([]byte, error) {
 	if c == nil {
 		return nil, nil
 	}
@@ -110,28 +120,33 @@ func (c *pythonCode) interpreter(ctx context.Context) ([]byte, error) {
 	if err == nil {
 		return archive, nil
 	}
-	if other, noOther := python.Current(c.store.Folders); noOther == nil {
-		return nil, fmt.Errorf("%s pins the Python interpreter %s, and this machine has another one. Change the code hash with 'python: %s', or get the pinned one: %w",
-			projectFile, c.Interpreter, python.HashOf(other), err)
+	if installed, installedErr := python.Current(c.store.Folders); installedErr == nil {
+		return nil, fmt.Errorf(
+			"%s pins the Python interpreter %s, and this machine has another one. Change the code hash with 'python: %s', or get the pinned one: %w",
+			projectFile, c.Interpreter, python.HashOf(installed), err)
 	}
 	return nil, err
 }
 
-// downloadForDev fills the cache in which the function host of 'claviger dev' looks. Call it before the timeout of a deployment begins.
-// The deployment reports the faults of the project, and may need no download.
+// downloadForDev downloads the project's Python interpreter into the cache that the function host of 'claviger dev'
+// reads. Call it before the deployment's timeout starts. It never fails: the deployment reports errors in the project,
+// and may succeed without the download.
 func (f *fnFlags) downloadForDev(ctx context.Context, s *cli.Streams) {
-	p, err := f.project()
+	p, err := f.loadProject()
 	if err != nil || !p.isPython() || !f.cluster.IsDev() {
 		return
 	}
-	if code, err := f.buildPython(s, p); err == nil {
-		if _, err := code.python.interpreter(ctx); err != nil {
-			s.Notice(err.Error())
-		}
+	code, err := f.buildPython(s, p)
+	if err != nil {
+		return
+	}
+	if _, err := code.python.interpreterArchive(ctx); err != nil {
+		s.Notice(err.Error())
 	}
 }
 
-// writePython writes the bundle for people who want to read it, or deploy it from Go.
+// writePython writes the bundle to builtPython and returns the file's path. Users can inspect that file, or deploy it
+// from Go.
 func (c *fnCode) writePython(dir string) (string, error) {
 	name := filepath.Join(dir, filepath.FromSlash(builtPython))
 	if err := files.StaysBelow(dir, name); err != nil {
@@ -143,21 +158,25 @@ func (c *fnCode) writePython(dir string) (string, error) {
 	return name, files.Replace(name, c.code)
 }
 
+// pythonFrame matches a traceback frame in the project's own files, which have relative paths. It captures the file and
+// the line.
 var pythonFrame = regexp.MustCompile(`(?m)^  File "([^"/][^"]*)", line ([0-9]+)`)
 
-// pythonPlace returns the innermost place of a traceback that lies in the project, or "" for any other stack.
-func pythonPlace(stack string) string {
+// pythonLocation returns "file:line" for the innermost frame of a Python traceback that is in the project. It returns
+// "" if there is no such frame.
+func pythonLocation(stack string) string {
 	frames := pythonFrame.FindAllStringSubmatch(stack, -1)
 	if frames == nil {
 		return ""
 	}
-	return frames[len(frames)-1][1] + ":" + frames[len(frames)-1][2]
+	innermost := frames[len(frames)-1]
+	return innermost[1] + ":" + innermost[2]
 }
 
-// printTraceback prints a stack of Python, and adds the lines of the source. All is indented, so that nothing passes for a message of this
-// program.
+// printTraceback prints a Python traceback, and adds the source line of each frame in the project. It indents every
+// line, so that none can pass for a message from claviger.
 func (c *pythonCode) printTraceback(w io.Writer, stack string) {
-	if c == nil || pythonPlace(stack) == "" {
+	if c == nil || pythonLocation(stack) == "" {
 		return
 	}
 	for line := range strings.Lines(stack) {

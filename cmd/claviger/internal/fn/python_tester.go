@@ -17,21 +17,27 @@ import (
 //go:embed python/claviger_tests.py
 var pythonRunner []byte
 
-// pythonRunnerPath is the entry of a bundle of tests. No bundle of a project has a folder with a dot in front.
+// pythonRunnerPath is the entry file of a test bundle. It cannot collide with a project's file, because bundles omit
+// folders whose names begin with a dot.
 const pythonRunnerPath = ".claviger/claviger_tests.py"
 
 var (
+	// runnerFrames matches the traceback frames of the test runner and of the standard modules that it uses.
 	runnerFrames = regexp.MustCompile(`(?m)^  File "(\.claviger/|/lib/python[0-9.]+/(unittest/|asyncio/|contextlib\.py)).*\n`)
-	// A file with such a name and such a function was meant to have tests.
+
+	// A file was probably meant to hold tests if its name matches almostTestFile but not notOwnFile, and its content
+	// matches testDefinition.
 	almostTestFile = regexp.MustCompile(`(^|/)(test[^/]*|[^/]*_tests)\.py$`)
 	notOwnFile     = regexp.MustCompile(`^(packages|assets)/`)
 	testDefinition = regexp.MustCompile(`(?m)^\s*(async )?def test_`)
 )
 
-// testFiles returns the files with tests, and those whose name is almost right.
+// testFiles returns the sorted names of the test files. It includes misnamed test files, which runPython reports as
+// skipped.
 func (c *pythonCode) testFiles() ([]string, error) {
 	if len(c.tests) == 0 {
-		return nil, cli.Usagef("the project has no file test_*.py or *_test.py: write functions whose names begin with test into test_main.py, and see 'claviger fn test --help'")
+		return nil, cli.Usagef(
+			"the project has no file test_*.py or *_test.py: write functions whose names begin with test into test_main.py, and see 'claviger fn test --help'")
 	}
 	names := slices.Collect(maps.Keys(c.tests))
 	for name, source := range c.Files {
@@ -44,28 +50,32 @@ func (c *pythonCode) testFiles() ([]string, error) {
 }
 
 // runPython runs the tests of one file.
-func (t *tester) runPython(ctx context.Context, s *cli.Streams, file string) ([]tested, error) {
+func (t *tester) runPython(ctx context.Context, s *cli.Streams, file string) ([]testResult, error) {
 	c := t.source.python
 	if _, ok := c.tests[file]; !ok {
-		return []tested{{File: file, Name: "*", Skipped: "the file is deployed as code; name it test_*.py or *_test.py"}}, nil
+		return []testResult{{File: file, Name: "*", Skipped: "the file is deployed as code; name it test_*.py or *_test.py"}}, nil
 	}
+
 	b := python.Bundle{Interpreter: c.Interpreter, Entry: pythonRunnerPath, Files: maps.Clone(c.Files)}
 	maps.Copy(b.Files, c.tests)
-	b.Files[pythonRunnerPath], b.Files[".test"] = pythonRunner, []byte(file)
-	b.Files[".functions"] = []byte(t.url) // for claviger.testing
+	b.Files[pythonRunnerPath] = pythonRunner
+	b.Files[".test"] = []byte(file)       // tells the runner which file to test
+	b.Files[".functions"] = []byte(t.url) // tells claviger.testing where to send calls
 	code := b.Encode()
-	t.tests++
-	result, err := t.one(ctx, code, "collect", "[]")
+
+	t.testCount++
+	result, err := t.runInFreshProject(ctx, code, "collect", "[]")
 	if err != nil {
-		return nil, failedCall(s, err, nil)
+		return nil, explainCallError(s, err, nil)
 	}
-	var found, skipped []tested
+	var found, skipped []testResult
 	if err := json.Unmarshal(result.Value, &found); err != nil {
 		return nil, fmt.Errorf("the list of the tests in %s: %w", file, err)
 	}
 	var names []string
 	for _, r := range found {
-		if r.File = file; r.Skipped == "" {
+		r.File = file
+		if r.Skipped == "" {
 			names = append(names, r.Name)
 		} else {
 			skipped = append(skipped, r)
@@ -78,11 +88,13 @@ func (t *tester) runPython(ctx context.Context, s *cli.Streams, file string) ([]
 	return append(list, skipped...), err
 }
 
-// runPythonTest returns the reason if the test has skipped itself.
+// runPythonTest runs one test. If the test skips itself, skipped is the reason.
 func (t *tester) runPythonTest(ctx context.Context, code []byte, name string) (result client.Result, skipped string, err error) {
-	args, _ := json.Marshal([]string{name}) // a text always has a form in JSON
-	if result, err = t.one(ctx, code, "run", string(args)); err == nil {
-		err = json.Unmarshal(result.Value, &skipped)
+	args, _ := json.Marshal([]string{name}) // encoding a string cannot fail
+	result, err = t.runInFreshProject(ctx, code, "run", string(args))
+	if err != nil {
+		return result, "", err
 	}
+	err = json.Unmarshal(result.Value, &skipped)
 	return result, skipped, err
 }

@@ -13,7 +13,8 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// printStarted prints the id of a started call. If the call may have been taken, the error names the id.
+// printStarted prints the ID of an asynchronous call. err is the error from starting it. If it is unknown whether the
+// runtime accepted the call, the returned error includes the ID, so that the user can check.
 func printStarted(s *cli.Streams, id client.Invocation, err error) error {
 	switch client.OutcomeOf(err) {
 	case client.OutcomeNotHappened:
@@ -30,7 +31,7 @@ func printStarted(s *cli.Streams, id client.Invocation, err error) error {
 
 func fnResultCommand(s *cli.Streams) *cobra.Command {
 	var f fnFlags
-	var seen fnSeen
+	var seen seenState
 	var wait bool
 	cmd := &cobra.Command{
 		Use: "result ID", Short: "Print the result of an asynchronous call",
@@ -47,29 +48,30 @@ func fnResultCommand(s *cli.Streams) *cobra.Command {
 				return err
 			}
 			defer cancel()
-			c, trace, err := f.caller(ctx, s, "", &seen)
+			c, trace, err := f.newCallClient(ctx, s, "", &seen)
 			if err != nil {
 				return err
 			}
-			defer seen.keep(s, c)
+			defer seen.saveFrom(s, c)
 			result, err := c.Result(ctx, id)
-			for ; wait && errors.Is(err, client.ErrPending); result, err = c.Result(ctx, id) {
-				if pause.For(ctx, askAgain) != nil {
+			for wait && errors.Is(err, client.ErrPending) {
+				if pause.For(ctx, pollInterval) != nil {
 					return withOutcome(fmt.Errorf("the call has not finished after %v; try again, or use a longer --timeout", f.cluster.Timeout), err)
 				}
+				result, err = c.Result(ctx, id)
 			}
 			if err != nil {
-				return withOutcome(f.advise(s, seen.explain(failedCall(s, err, trace))), err)
+				return f.reportFailedCall(s, err, trace, &seen)
 			}
 			defer f.adviseOnLogs(s, result.Logs)
 			return withOutcome(printResult(s, result, trace), nil)
 		},
 	}
-	f.register(s, cmd)
-	seen.register(cmd)
+	f.registerFlags(s, cmd)
+	seen.registerFlag(cmd)
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait for the result, up to --timeout")
 	return cmd
 }
 
-// askAgain is how long commands pause that wait for a runtime.
-const askAgain = time.Second
+// pollInterval is the delay between two requests of a command that polls the runtime.
+const pollInterval = time.Second

@@ -13,10 +13,10 @@ import (
 	"github.com/claviger/claviger/enclave/functions/client"
 )
 
-// fnSchedule is a call that the runtime makes by itself.
+// fnSchedule is an entry of the list "schedules" in project.yaml. It describes a call that the runtime makes periodically.
 type fnSchedule struct {
-	Every string      `yaml:"every"` // an interval, such as 15m; or
-	Cron  string      `yaml:"cron"`  // minute, hour, day of month, month, day of week, in UTC
+	Every string      `yaml:"every"` // an interval, such as 15m
+	Cron  string      `yaml:"cron"`  // instead of Every: minute, hour, day of month, month and day of week, in UTC
 	Call  string      `yaml:"call"`
 	With  fnArguments `yaml:"with"`
 }
@@ -24,14 +24,16 @@ type fnSchedule struct {
 func (s *fnSchedule) parse(where string) (out client.Schedule, err error) {
 	out = client.Schedule{Cron: strings.Join(strings.Fields(s.Cron), " "), Function: s.Call, Args: json.RawMessage(s.With)}
 	if s.Every != "" {
-		if out.Every, err = time.ParseDuration(strings.ReplaceAll(s.Every, " ", "")); err != nil || out.Every <= 0 {
+		out.Every, err = time.ParseDuration(strings.ReplaceAll(s.Every, " ", ""))
+		if err != nil || out.Every <= 0 {
 			return out, cli.Usagef("%s: every: %.40q is not a valid interval: use the form 15m or 24h", where, s.Every)
 		}
 	}
 	return out, nil
 }
 
-// fnArguments are a list in YAML, kept as JSON. What is no number, true, false or null in JSON is text, as it stands there.
+// fnArguments is a YAML list of arguments, converted to JSON. A scalar that is not a JSON number, a boolean or null
+// becomes a string, exactly as it is written.
 type fnArguments json.RawMessage
 
 // UnmarshalYAML implements yaml.Unmarshaler.
@@ -47,42 +49,56 @@ func (a *fnArguments) UnmarshalYAML(n *yaml.Node) error {
 	return nil
 }
 
+// writeJSON writes the YAML node n to out as JSON.
 func writeJSON(out *bytes.Buffer, n *yaml.Node) error {
 	switch n.Kind {
 	case yaml.SequenceNode, yaml.MappingNode:
-		return writeList(out, n)
+		return writeCollection(out, n)
 	case yaml.ScalarNode:
-		if n.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle|yaml.LiteralStyle|yaml.FoldedStyle) == 0 {
-			switch n.Value { // all spellings of YAML 1.2
-			case "", "~", "Null", "NULL":
-				out.WriteString("null")
-				return nil
-			case "True", "TRUE", "False", "FALSE":
-				out.WriteString(strings.ToLower(n.Value))
-				return nil
-			}
-			if n.Value[0] != '"' && json.Valid([]byte(n.Value)) {
-				out.WriteString(n.Value)
-				return nil
-			}
-		}
-		text, err := plainJSON(n.Value)
-		out.Write(text)
-		return err
+		return writeScalar(out, n)
 	}
 	return fmt.Errorf("line %d: with: not a JSON value", n.Line)
 }
 
-// writeList writes a list, or the pairs of an object.
-func writeList(out *bytes.Buffer, n *yaml.Node) error {
-	object := n.Kind == yaml.MappingNode
-	out.WriteByte(map[bool]byte{false: '[', true: '{'}[object])
-	for i, part := range n.Content {
-		key := object && i%2 == 0
-		if i > 0 {
-			out.WriteByte(map[bool]byte{false: ',', true: ':'}[object && !key])
+// writeScalar writes a YAML scalar as JSON. Only an unquoted scalar can become null, a boolean or a number.
+func writeScalar(out *bytes.Buffer, n *yaml.Node) error {
+	const stringStyles = yaml.SingleQuotedStyle | yaml.DoubleQuotedStyle | yaml.LiteralStyle | yaml.FoldedStyle
+	if n.Style&stringStyles == 0 {
+		switch n.Value { // the spellings that YAML 1.2 has in addition to those of JSON
+		case "", "~", "Null", "NULL":
+			out.WriteString("null")
+			return nil
+		case "True", "TRUE", "False", "FALSE":
+			out.WriteString(strings.ToLower(n.Value))
+			return nil
 		}
-		if key {
+		if n.Value[0] != '"' && json.Valid([]byte(n.Value)) {
+			out.WriteString(n.Value)
+			return nil
+		}
+	}
+	text, err := plainJSON(n.Value)
+	out.Write(text)
+	return err
+}
+
+// writeCollection writes a YAML sequence as a JSON array, or a YAML mapping as a JSON object.
+func writeCollection(out *bytes.Buffer, n *yaml.Node) error {
+	isObject := n.Kind == yaml.MappingNode
+	var opening, closing byte = '[', ']'
+	if isObject {
+		opening, closing = '{', '}'
+	}
+
+	out.WriteByte(opening)
+	for i, part := range n.Content {
+		isKey := isObject && i%2 == 0 // the content of a mapping alternates between keys and values
+		if isObject && !isKey {
+			out.WriteByte(':')
+		} else if i > 0 {
+			out.WriteByte(',')
+		}
+		if isKey {
 			text, err := plainJSON(part.Value)
 			if err != nil {
 				return err
@@ -94,11 +110,11 @@ func writeList(out *bytes.Buffer, n *yaml.Node) error {
 			return err
 		}
 	}
-	out.WriteByte(map[bool]byte{false: ']', true: '}'}[object])
+	out.WriteByte(closing)
 	return nil
 }
 
-// plainJSON is a text in JSON, < and > as they are.
+// plainJSON encodes text as a JSON string, without escaping HTML characters such as < and >.
 func plainJSON(text string) ([]byte, error) {
 	var out bytes.Buffer
 	e := json.NewEncoder(&out)

@@ -22,7 +22,8 @@ import (
 )
 
 func fnSecretCommand(s *cli.Streams) *cobra.Command {
-	return cli.Group("secret", "Manage the secrets that a project's functions read as env.NAME", secretPutCommand(s), secretListCommand(s), secretDeleteCommand(s))
+	return cli.Group("secret", "Manage the secrets that a project's functions read as env.NAME",
+		secretPutCommand(s), secretListCommand(s), secretDeleteCommand(s))
 }
 
 func secretPutCommand(s *cli.Streams) *cobra.Command {
@@ -35,11 +36,12 @@ func secretPutCommand(s *cli.Streams) *cobra.Command {
 to code that you deploy later. A value can have up to 64 KiB and is stored byte for byte. Other secrets are unchanged.`,
 		Example: `  claviger fn secret put API_KEY --file key.txt --dir passwords --sim tour/world.json
   claviger fn secret put --env-file .env --dir passwords --sim tour/world.json`,
-		Args: cobra.ArbitraryArgs, // cobra's errors would quote a value
+		Args: cobra.ArbitraryArgs, // PreRunE checks them, because cobra's errors would quote a secret that was passed as an argument
 		PreRunE: func(cmd *cobra.Command, args []string) (err error) {
 			switch {
 			case len(args) > 1, len(args) == 1 && strings.Contains(args[0], "="):
-				return cli.Usagef("a value never goes on the command line, where other programs and the shell's history see it; give NAME alone, with --file or standard input")
+				return cli.Usagef(
+					"a value never goes on the command line, where other programs and the shell's history see it; give NAME alone, with --file or standard input")
 			case envFile != "" && len(args) == 0 && file == "":
 				values, notes, err = readEnvFile(s, envFile)
 			case envFile == "" && len(args) == 1:
@@ -52,15 +54,17 @@ to code that you deploy later. A value can have up to 64 KiB and is stored byte 
 			}
 			return err
 		},
-	}, func(ctx context.Context, o *owned, _ []string) error {
-		err := o.within(ctx, func(ctx context.Context) error { return o.client.PutSecrets(ctx, o.key, o.project.Project, values) })
+	}, func(ctx context.Context, o *ownerSession, _ []string) error {
+		err := o.withTimeout(ctx, func(ctx context.Context) error {
+			return o.client.PutSecrets(ctx, o.key, o.project.Project, values)
+		})
 		if err != nil {
-			return withOutcome(o.advise(s, err), err)
+			return withOutcome(o.withAdvice(s, err), err)
 		}
 		out := changedSecrets{Secrets: slices.Sorted(maps.Keys(values)), Notes: notes}
 		for _, name := range out.Secrets {
-			for _, oddity := range oddities(values[name]) {
-				out.Notes = append(out.Notes, name+" "+oddity)
+			for _, warning := range valueWarnings(values[name]) {
+				out.Notes = append(out.Notes, name+" "+warning)
 			}
 			if _, pinned := o.project.Env[name]; pinned {
 				out.Notes = append(out.Notes, name+" is hidden by env in "+projectFile+"; remove it there, and deploy")
@@ -73,18 +77,23 @@ to code that you deploy later. A value can have up to 64 KiB and is stored byte 
 	return cmd
 }
 
+// readSecret reads the value of one secret from file, and returns it as a map with one entry.
 func readSecret(s *cli.Streams, name, file string) (map[string][]byte, error) {
 	if err := client.CheckSecret(name, nil); err != nil {
-		return nil, cli.Usagef("%s", withoutKind(err))
+		return nil, cli.Usagef("%s", trimSentinel(err))
 	}
 	value, err := s.ReadFile(file, client.MaxSecret)
-	if err == nil && len(value) == 0 { // most likely a command before the pipe has failed
-		err = cli.Usagef("the value of %s is empty; if you mean that, put a line %[1]s= with --env-file", name)
+	values := map[string][]byte{name: value}
+	if err != nil {
+		return values, err
 	}
-	return map[string][]byte{name: value}, err
+	if len(value) == 0 { // most likely, the command that feeds the pipe has failed
+		return values, cli.Usagef("the value of %s is empty; if you mean that, put a line %[1]s= with --env-file", name)
+	}
+	return values, nil
 }
 
-// readEnvFile returns nil if no file is named.
+// readEnvFile returns the secrets in a .env file, and the parser's notes about them. It returns nothing if file is empty.
 func readEnvFile(s *cli.Streams, file string) (values map[string][]byte, notes []string, _ error) {
 	if file == "" {
 		return nil, nil, nil
@@ -104,7 +113,7 @@ func readEnvFile(s *cli.Streams, file string) (values map[string][]byte, notes [
 	for _, e := range entries {
 		values[e.Name] = []byte(e.Value)
 		if err := client.CheckSecret(e.Name, values[e.Name]); err != nil {
-			return nil, nil, cli.Usagef("%s: line %d: %s", file, e.Line, withoutKind(err))
+			return nil, nil, cli.Usagef("%s: line %d: %s", file, e.Line, trimSentinel(err))
 		}
 		for _, note := range e.Notes {
 			notes = append(notes, e.Name+" "+note)
@@ -113,7 +122,8 @@ func readEnvFile(s *cli.Streams, file string) (values map[string][]byte, notes [
 	return values, notes, nil
 }
 
-// readLocalSecrets is readEnvFile for a local run, whose result has no place for notes.
+// readLocalSecrets reads a .env file for a local run. It prints the notes at once, because the result of such a run has
+// no field for them.
 func readLocalSecrets(s *cli.Streams, file string) (map[string][]byte, error) {
 	values, notes, err := readEnvFile(s, file)
 	for _, note := range notes {
@@ -122,13 +132,14 @@ func readLocalSecrets(s *cli.Streams, file string) (map[string][]byte, error) {
 	return values, err
 }
 
-// withoutKind returns the text of an error without the sentinel in front.
-func withoutKind(err error) string {
-	return strings.TrimPrefix(strings.TrimPrefix(err.Error(), client.ErrFormat.Error()+": "), client.ErrTooLarge.Error()+": ")
+// trimSentinel returns the message of err without the prefix that client.ErrFormat or client.ErrTooLarge adds.
+func trimSentinel(err error) string {
+	text := strings.TrimPrefix(err.Error(), client.ErrFormat.Error()+": ")
+	return strings.TrimPrefix(text, client.ErrTooLarge.Error()+": ")
 }
 
-// oddities names what people seldom mean to have in a value.
-func oddities(value []byte) []string {
+// valueWarnings describes the properties of a secret's value that are probably unintended.
+func valueWarnings(value []byte) []string {
 	notes := files.Oddities(value)
 	if !utf8.Valid(value) {
 		notes = append(notes, "is not UTF-8, so functions get bytes instead of a string")
@@ -144,10 +155,12 @@ type changedSecrets struct {
 	Notes   []string       `json:"notes,omitempty"`
 }
 
-func (c changedSecrets) print(s *cli.Streams, o *owned, done string) error {
-	c.Project, c.Outcome = o.project.Project, client.OutcomeHappened
+// print prints the result. verb says what was done with the secrets.
+func (c changedSecrets) print(s *cli.Streams, o *ownerSession, verb string) error {
+	c.Project = o.project.Project
+	c.Outcome = client.OutcomeHappened
 	return s.Print(c, func(w io.Writer) {
-		fmt.Fprintf(w, "%s %s\n", done, strings.Join(c.Secrets, ", "))
+		fmt.Fprintf(w, "%s %s\n", verb, strings.Join(c.Secrets, ", "))
 		for _, note := range c.Notes {
 			fmt.Fprintf(s.Err, "note: %s\n", note)
 		}
@@ -159,16 +172,16 @@ func secretListCommand(s *cli.Streams) *cobra.Command {
 		Use: "list", Short: "List the names of a project's secrets, never their values",
 		Example: "  claviger fn secret list --dir passwords --sim tour/world.json",
 		Args:    noArguments,
-	}, func(ctx context.Context, o *owned, _ []string) error {
+	}, func(ctx context.Context, o *ownerSession, _ []string) error {
 		var out struct {
 			Secrets []client.SecretInfo `json:"secrets"`
 		}
-		err := o.within(ctx, func(ctx context.Context) (err error) {
+		err := o.withTimeout(ctx, func(ctx context.Context) (err error) {
 			out.Secrets, err = o.client.Secrets(ctx, o.key, o.project.Project)
 			return err
 		})
 		if err != nil {
-			return o.advise(s, err)
+			return o.withAdvice(s, err)
 		}
 		return s.Print(out, func(w io.Writer) {
 			for _, secret := range out.Secrets {
@@ -186,23 +199,23 @@ func secretDeleteCommand(s *cli.Streams) *cobra.Command {
 		Use: "delete NAME...", Short: "Delete secrets of a project",
 		Example: "  claviger fn secret delete API_KEY --dir passwords --sim tour/world.json",
 		Args:    cobra.MinimumNArgs(1),
-	}, func(ctx context.Context, o *owned, names []string) error {
-		err := o.within(ctx, func(ctx context.Context) error {
+	}, func(ctx context.Context, o *ownerSession, names []string) error {
+		err := o.withTimeout(ctx, func(ctx context.Context) error {
 			return o.client.DeleteSecrets(ctx, o.key, o.project.Project, names...)
 		})
 		if err != nil {
-			return withOutcome(o.advise(s, err), err)
+			return withOutcome(o.withAdvice(s, err), err)
 		}
 		return changedSecrets{Secrets: names}.print(s, o, "deleted")
 	})
 }
 
-// secrets copies the project's secrets to the new host.
-func (m *move) secrets(ctx context.Context) error {
-	if err := m.refuseOtherSecrets(ctx); err != nil { // the owner may have deleted one since an earlier run
+// copySecrets copies the project's secrets to the new host.
+func (m *migration) copySecrets(ctx context.Context) error {
+	if err := m.checkNoExtraSecrets(ctx); err != nil { // the owner may have deleted one since an earlier run
 		return err
 	}
-	pairs, err := call[[][2][]byte](ctx, m.old, "secrets")
+	pairs, err := callMover[[][2][]byte](ctx, m.sender, "secrets") // each pair is a name and a value
 	if err != nil || len(pairs) == 0 {
 		return err
 	}
@@ -210,31 +223,36 @@ func (m *move) secrets(ctx context.Context) error {
 	for _, pair := range pairs {
 		values[string(pair[0])] = pair[1]
 	}
-	return m.new.step(ctx, m.project.Host, func(ctx context.Context) error { return m.new.PutSecrets(ctx, m.owner, m.project.Project, values) })
+	return m.receiver.runRequest(ctx, m.project.Host, func(ctx context.Context) error {
+		return m.receiver.PutSecrets(ctx, m.owner, m.project.Project, values)
+	})
 }
 
-// refuseOtherSecrets keeps a deleted secret from coming back. An earlier move can have left it at the new host.
-func (m *move) refuseOtherSecrets(ctx context.Context) error {
-	moving, err := m.old.secretNames(ctx)
+// checkNoExtraSecrets fails if the new host has a secret that the old host does not have. An earlier migration may have
+// left it there, and a secret that the owner has deleted since must not come back.
+func (m *migration) checkNoExtraSecrets(ctx context.Context) error {
+	oldNames, err := m.sender.secretNames(ctx)
 	if err != nil && !errors.Is(err, client.ErrOutdated) {
 		return err
 	}
-	there, err := m.new.secretNames(ctx)
-	switch outdated := errors.Is(err, client.ErrOutdated); {
-	case outdated && len(moving) > 0:
-		return fmt.Errorf("the project has secrets, and this function host cannot keep them: %w", err)
-	case outdated:
+	newNames, err := m.receiver.secretNames(ctx)
+	if errors.Is(err, client.ErrOutdated) { // the new host does not support secrets
+		if len(oldNames) > 0 {
+			return fmt.Errorf("the project has secrets, and this function host cannot keep them: %w", err)
+		}
 		return nil
 	}
-	if others := slices.DeleteFunc(there, func(name string) bool { return slices.Contains(moving, name) }); len(others) > 0 {
-		return fmt.Errorf("%s has the secrets %s, which the old host lacks; remove them with 'claviger fn secret delete'", redact.URL(m.project.Host), strings.Join(others, ", "))
+	extra := slices.DeleteFunc(newNames, func(name string) bool { return slices.Contains(oldNames, name) })
+	if len(extra) > 0 {
+		return fmt.Errorf("%s has the secrets %s, which the old host lacks; remove them with 'claviger fn secret delete'",
+			redact.URL(m.project.Host), strings.Join(extra, ", "))
 	}
 	return err
 }
 
 func (v *mover) secretNames(ctx context.Context) (names []string, err error) {
-	err = v.step(ctx, v.Endpoint, func(ctx context.Context) error {
-		list, err := v.Secrets(ctx, v.move.owner, v.move.project.Project)
+	err = v.runRequest(ctx, v.Endpoint, func(ctx context.Context) error {
+		list, err := v.Secrets(ctx, v.migration.owner, v.migration.project.Project)
 		for _, secret := range list {
 			names = append(names, secret.Name)
 		}

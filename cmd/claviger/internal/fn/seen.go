@@ -15,74 +15,97 @@ import (
 	"github.com/claviger/claviger/enclave/functions/client"
 )
 
-// seenFile lies beside deployment.json. It says which state of the project's data the calls from here have seen last.
+// seenFile is stored beside deployment.json. It records the latest state of the project's data that calls from this
+// directory have seen, so that a later call can detect a rollback.
 const (
 	seenFile    = "seen.json"
 	maxSeenFile = 16 << 10 // bytes
 	acceptFlag  = "accept-older-state-unsafe"
 )
 
-// fnSeen is what a command knows of the project's data from the calls before it.
-type fnSeen struct {
-	name   string
-	before []byte
-	accept bool // the data as it is, however old
+// seenState keeps a client's rollback protection in sync with seenFile.
+type seenState struct {
+	path        string
+	content     []byte // the file's content when it was last read or written
+	acceptOlder bool   // ignore the file, and accept the host's data however old it is
 }
 
-func (m *fnSeen) register(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&m.accept, acceptFlag, false, "accept a rollback of the project's data, and the loss of later writes")
+func (m *seenState) registerFlag(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&m.acceptOlder, acceptFlag, false, "accept a rollback of the project's data, and the loss of later writes")
 }
 
-// recall shows a client what was seen.
-func (m *fnSeen) recall(s *cli.Streams, dir string, c *client.Client) error {
-	m.name = filepath.Join(dir, seenFile)
-	if _, err := os.Stat(m.name); errors.Is(err, fs.ErrNotExist) || m.accept {
+// loadInto imports the state from the seenFile in dir into c, unless the file is missing or the user accepts a rollback.
+func (m *seenState) loadInto(s *cli.Streams, dir string, c *client.Client) error {
+	m.path = filepath.Join(dir, seenFile)
+	if _, err := os.Stat(m.path); errors.Is(err, fs.ErrNotExist) || m.acceptOlder {
 		return nil
 	}
 	var err error
-	if m.before, err = s.ReadFile(m.name, maxSeenFile); err != nil {
+	m.content, err = s.ReadFile(m.path, maxSeenFile)
+	if err != nil {
 		return err
 	}
-	err = c.ImportState(m.before)
-	if errors.Is(err, client.ErrConfig) { // deployment.json is of another project by now
-		m.before = nil
+	err = c.ImportState(m.content)
+	if errors.Is(err, client.ErrConfig) { // the state belongs to another project than deployment.json now names
+		m.content = nil
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("cannot read the last seen state from %s; restore the file, or call once with --%s: %w", m.name, acceptFlag, err)
+		return fmt.Errorf("cannot read the last seen state from %s; restore the file, or call once with --%s: %w", m.path, acceptFlag, err)
 	}
 	return nil
 }
 
-// merge shows a client what other commands have written down meanwhile.
-func (m *fnSeen) merge(c *client.Client) {
-	if now, err := os.ReadFile(m.name); err == nil && !m.accept && !bytes.Equal(now, m.before) && len(now) <= maxSeenFile && c.ImportState(now) == nil {
-		m.before = now
+// mergeFromFile imports into c any state that other commands have saved in the meantime. It ignores errors.
+func (m *seenState) mergeFromFile(c *client.Client) {
+	current, err := os.ReadFile(m.path)
+	if err != nil || m.acceptOlder {
+		return
+	}
+	if bytes.Equal(current, m.content) || len(current) > maxSeenFile {
+		return
+	}
+	if err := c.ImportState(current); err == nil {
+		m.content = current
 	}
 }
 
-// keep writes down what a client has seen, beside what other commands have meanwhile. The call has happened whatever becomes of it.
-func (m *fnSeen) keep(s *cli.Streams, c *client.Client) {
-	m.merge(c)
+// saveFrom saves the state that c has seen, merged with what other commands have saved in the meantime. A failure is only a
+// warning, because the call has already been made.
+func (m *seenState) saveFrom(s *cli.Streams, c *client.Client) {
+	m.mergeFromFile(c)
+	if err := m.writeIfChanged(c); err != nil {
+		fmt.Fprintf(s.Err, "%s cannot be written, so the next call will not detect a rollback: %v\n", m.path, err)
+	}
+}
+
+// writeIfChanged writes the state of c to the file, unless it is unchanged or empty.
+func (m *seenState) writeIfChanged(c *client.Client) error {
 	raw, err := c.ExportState()
-	if raw = append(raw, '\n'); err == nil && !bytes.Equal(raw, m.before) && !bytes.Contains(raw, []byte(`"states":[]`)) {
-		if err = files.ReplaceBelow(filepath.Dir(m.name), m.name, raw); err == nil {
-			m.before = raw
-		}
-	}
 	if err != nil {
-		fmt.Fprintf(s.Err, "%s cannot be written, so the next call will not detect a rollback: %v\n", m.name, err)
+		return err
 	}
+	raw = append(raw, '\n')
+	if bytes.Equal(raw, m.content) || bytes.Contains(raw, []byte(`"states":[]`)) {
+		return nil
+	}
+	if err := files.ReplaceBelow(filepath.Dir(m.path), m.path, raw); err != nil {
+		return err
+	}
+	m.content = raw
+	return nil
 }
 
-// explain says what a caller can do about older data.
-func (m *fnSeen) explain(err error) error {
+// withRollbackAdvice appends a remedy to err if the call failed because the host's data is, or may be, rolled back.
+func (m *seenState) withRollbackAdvice(err error) error {
 	switch {
 	case errors.Is(err, client.ErrOlderState):
 		return fmt.Errorf("%w\nNothing ran. The function host's operator must restore the latest data. If it was lost and you accept that, call with --%s",
 			err, acceptFlag)
-	case errors.Is(err, client.ErrOutdated) && m.before != nil:
-		return fmt.Errorf("%w\nA newer runtime has answered before, and this older one cannot prove that its data is current. To trust it anyway, call with --%s", err, acceptFlag)
+	case errors.Is(err, client.ErrOutdated) && m.content != nil:
+		return fmt.Errorf(
+			"%w\nA newer runtime has answered before, and this older one cannot prove that its data is current. To trust it anyway, call with --%s",
+			err, acceptFlag)
 	}
 	return err
 }

@@ -9,32 +9,39 @@ import (
 	"github.com/claviger/claviger/enclave/functions/client"
 )
 
-// fnSettings are the keys of project.yaml that the owner signs beside the code.
+// fnSettings holds the settings in project.yaml that the owner signs together with the code.
 type fnSettings struct {
-	Data      string   `yaml:"data"`      // who can read what functions store: project, code or sealed
-	Continues []string `yaml:"continues"` // code hashes whose data this code takes over, or project
-	Discards  []string `yaml:"discards"`  // code hashes whose data is deleted, or project
+	Data      string   `yaml:"data"`      // which code can read the stored data: "project", "code" or "sealed"
+	Continues []string `yaml:"continues"` // the hashes of code whose data this code takes over, or sharedData
+	Discards  []string `yaml:"discards"`  // the hashes of code whose data is deleted, or sharedData
 	Fetch     []string `yaml:"fetch"`     // origins that functions may call
-	Limits    fnLimits `yaml:"limits"`    // what the project needs beyond the defaults
-	Logs      string   `yaml:"logs"`      // owner: the owner reads the logs of callers who agree
+	Limits    fnLimits `yaml:"limits"`    // the limits that the project needs above the defaults
+	Logs      string   `yaml:"logs"`      // "owner" lets the owner read the logs of calls whose callers consent
 
 	Schedules []fnSchedule `yaml:"schedules"` // calls that the runtime makes by itself
-	Callers   []fnCaller   `yaml:"callers"`   // who may call; everybody if it is left out
+	Callers   []fnCaller   `yaml:"callers"`   // who may call the project; everybody if omitted
 }
 
-// sharedData stands among code hashes for the data that all code of a project shares.
+// sharedData is used in a list of code hashes to name the data that all code of a project shares. It corresponds to the
+// zero client.CodeHash.
 const sharedData = "project"
 
-// signed returns what the enclave enforces. Errors name the key in the file.
-func (s *fnSettings) signed(file string) (out client.Settings, err error) {
-	out.Data, out.Fetch, out.Logs = s.Data, s.Fetch, s.Logs
-	if out.Continues, err = codeHashes(file+": continues", s.Continues); err != nil {
+// toSettings validates s and converts it to the settings that the runtime enforces. Errors name the file and the
+// invalid key.
+func (s *fnSettings) toSettings(file string) (out client.Settings, err error) {
+	out.Data = s.Data
+	out.Fetch = s.Fetch
+	out.Logs = s.Logs
+	out.Continues, err = parseCodeHashes(file+": continues", s.Continues)
+	if err != nil {
 		return out, err
 	}
-	if out.Discards, err = codeHashes(file+": discards", s.Discards); err != nil {
+	out.Discards, err = parseCodeHashes(file+": discards", s.Discards)
+	if err != nil {
 		return out, err
 	}
-	if out.Limits, err = s.Limits.parse(file); err != nil {
+	out.Limits, err = s.Limits.parse(file)
+	if err != nil {
 		return out, err
 	}
 	for i, schedule := range s.Schedules {
@@ -51,30 +58,41 @@ func (s *fnSettings) signed(file string) (out client.Settings, err error) {
 		}
 		out.Callers = append(out.Callers, parsed)
 	}
+
+	// Encoding the settings validates them.
 	if _, err := out.Encode(); err != nil {
 		return out, cli.Usagef("%s: %s", file, strings.TrimPrefix(err.Error(), client.ErrFormat.Error()+": "))
 	}
 	return out, nil
 }
 
-// codeHashes reads a list as the owner and callers have it.
-func codeHashes(where string, texts []string) (list []client.CodeHash, err error) {
+// parseCodeHashes parses a list of code hashes, in which sharedData stands for the zero hash. where names the setting
+// in errors.
+func parseCodeHashes(where string, texts []string) (list []client.CodeHash, err error) {
 	for _, text := range texts {
-		var h client.CodeHash
-		if text = strings.ToLower(strings.TrimSpace(text)); text != sharedData {
-			if h, err = client.ParseCodeHash(text); err != nil {
-				return nil, cli.Usagef("%s: %.80q is not a valid code hash: 'claviger fn hash' prints one, and %s has the hash of the deployed code", where, text, deploymentFile)
-			}
+		text = strings.ToLower(strings.TrimSpace(text))
+		if text == sharedData {
+			list = append(list, client.CodeHash{})
+			continue
+		}
+		h, err := client.ParseCodeHash(text)
+		if err != nil {
+			return nil, cli.Usagef("%s: %.80q is not a valid code hash: 'claviger fn hash' prints one, and %s has the hash of the deployed code",
+				where, text, deploymentFile)
 		}
 		list = append(list, h)
 	}
 	return list, nil
 }
 
-// promise is what deployment.json tells callers. Data that all code shares is no promise, and programs from before there were any
-// read the file then.
-func (d *fnDeployment) promise(s client.Settings, origins []client.CodeHash) {
-	d.Arguments, d.Logs = s.Limits.Arguments, s.Logs
+// recordSettings copies into d the settings that callers need to know. origins lists all code whose data the deployed
+// code has ever taken over.
+//
+// 'data: project' is omitted, because it guarantees nothing to callers. Clients that predate the field can then still
+// read the file.
+func (d *fnDeployment) recordSettings(s client.Settings, origins []client.CodeHash) {
+	d.Arguments = s.Limits.Arguments
+	d.Logs = s.Logs
 	if s.Data == "" || s.Data == client.DataProject {
 		return
 	}
@@ -90,5 +108,6 @@ func (d *fnDeployment) promise(s client.Settings, origins []client.CodeHash) {
 	}
 }
 
-// Restrictions implements config.Restricted. Without callers everybody may call.
+// Restrictions implements config.Restricted. An empty "callers" key must be an error, because it would allow everybody
+// to call.
 func (*fnSettings) Restrictions() []string { return []string{"callers"} }

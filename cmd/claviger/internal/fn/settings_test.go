@@ -59,7 +59,7 @@ func TestProjectSettings(t *testing.T) {
 	} {
 		p, err := config.Parse[fnProject]([]byte("project: p\n" + text + "\n"))
 		if err == nil {
-			_, err = p.signed(projectFile)
+			_, err = p.toSettings(projectFile)
 		}
 		switch {
 		case want == "" && err != nil:
@@ -69,7 +69,7 @@ func TestProjectSettings(t *testing.T) {
 		}
 	}
 	s := fnSettings{Data: "code", Continues: []string{" " + strings.ToUpper(someHash), "project"}}
-	got, err := s.signed(projectFile)
+	got, err := s.toSettings(projectFile)
 	if err != nil || got.Data != functions.DataCode || len(got.Continues) != 2 || got.Continues[0].String() != someHash || got.Continues[1] != (functions.CodeHash{}) {
 		t.Errorf("%+v, %v", got, err)
 	}
@@ -88,7 +88,7 @@ func TestScheduledArguments(t *testing.T) {
 			t.Errorf("%q: %v", text, err)
 			continue
 		}
-		s, err := p.signed(projectFile)
+		s, err := p.toSettings(projectFile)
 		if err != nil || string(s.Schedules[0].Args) != want {
 			t.Errorf("%q: %s, %v; want %s", text, s.Schedules[0].Args, err, want)
 		}
@@ -111,14 +111,14 @@ func TestDeploymentTellsThePromise(t *testing.T) {
 	t.Parallel()
 	for _, data := range []string{"", functions.DataProject} {
 		d := fnDeployment{Sequence: 1}
-		d.promise(functions.Settings{Data: data}, nil)
+		d.recordSettings(functions.Settings{Data: data}, nil)
 		if raw, err := json.Marshal((*storedDeployment)(&d)); err != nil || strings.Contains(string(raw), "data") {
 			t.Errorf("%s, %v", raw, err)
 		}
 	}
 	one, two := functions.HashCode([]byte("1")), functions.HashCode([]byte("2"))
 	var d fnDeployment
-	d.promise(functions.Settings{Data: functions.DataSealed, Continues: []functions.CodeHash{two}}, []functions.CodeHash{one, two, {}})
+	d.recordSettings(functions.Settings{Data: functions.DataSealed, Continues: []functions.CodeHash{two}}, []functions.CodeHash{one, two, {}})
 	if d.Data != "sealed" || !slices.Equal(d.Continues, []string{two.String(), one.String(), "project"}) {
 		t.Errorf("%+v", d)
 	}
@@ -128,7 +128,7 @@ func TestDeploymentTellsThePromise(t *testing.T) {
 func TestFunctionHostIsAURL(t *testing.T) {
 	t.Parallel()
 	for _, host := range []string{"127.0.0.1:7401", "localhost:7401", "fn.example", "//fn.example"} {
-		_, err := (&fnFlags{}).client(t.Context(), host, functions.Target{})
+		_, err := (&fnFlags{}).newClient(t.Context(), host, functions.Target{})
 		if _, usage := errors.AsType[*cli.UsageError](err); !usage || !strings.Contains(err.Error(), "write http:// or https:// before it") {
 			t.Errorf("%s: %v", host, err)
 		}

@@ -14,7 +14,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/client"
 )
 
-// Names of the files that code is made from, and of tests.
+// These patterns match file names: the sources of a WebAssembly module, the sources of a JavaScript bundle, all inputs
+// of a project's build, and tests.
 var (
 	moduleSource = regexp.MustCompile(`\.(go|rs|c|cc|cpp|h|zig|wat)$|^(go\.mod|Cargo\.toml|build\.sh)$`)
 	scriptSource = regexp.MustCompile(`\.([cm]?[jt]s|[jt]sx)$`)
@@ -22,18 +23,20 @@ var (
 	testSource   = regexp.MustCompile(`[._]test\.[a-z]+$|^test_`)
 )
 
-// maxSearched bounds the entries of a project's folder that newerSource looks at.
+// maxSearched is the maximum number of directory entries that newerSource examines.
 const maxSearched = 10000
 
-// newerSource returns a source of the project that has changed more than grace after a file was made, or the empty string.
-func (f *fnFlags) newerSource(source *regexp.Regexp, made string, grace time.Duration) (newer string) {
-	result, err := os.Stat(made)
+// newerSource returns the path of a project file that matches source and was modified more than grace after the file
+// output. It ignores tests, and returns "" if there is no such file.
+func (f *fnFlags) newerSource(source *regexp.Regexp, output string, grace time.Duration) (newer string) {
+	outputInfo, err := os.Stat(output)
 	if err != nil {
 		return ""
 	}
 	searched := 0
 	_ = fs.WalkDir(os.DirFS(f.dir), ".", func(path string, entry fs.DirEntry, err error) error {
-		if searched++; err != nil || path == "." {
+		searched++
+		if err != nil || path == "." {
 			return nil // an unreadable folder is no reason for a warning
 		}
 		switch name := entry.Name(); {
@@ -42,7 +45,7 @@ func (f *fnFlags) newerSource(source *regexp.Regexp, made string, grace time.Dur
 		case entry.IsDir() && (name[0] == '.' || name == "node_modules" || name == "target"):
 			return fs.SkipDir
 		case source.MatchString(name) && !testSource.MatchString(name):
-			if info, err := entry.Info(); err == nil && info.ModTime().Sub(result.ModTime()) > grace {
+			if info, err := entry.Info(); err == nil && info.ModTime().Sub(outputInfo.ModTime()) > grace {
 				newer = filepath.Join(f.dir, path)
 			}
 		}
@@ -51,36 +54,51 @@ func (f *fnFlags) newerSource(source *regexp.Regexp, made string, grace time.Dur
 	return newer
 }
 
-// staleBundle says that another tool has built the project's bundle before the last change of a source. Otherwise it is empty.
-func (f *fnFlags) staleBundle(p *fnProject) string {
+// staleBundleWarning returns a warning if another tool builds the project's bundle, and a source file is newer than the
+// bundle. Otherwise it returns "".
+func (f *fnFlags) staleBundleWarning(p *fnProject) string {
 	name := cli.Below(f.dir, p.Bundle)
 	if isModuleFile(name) {
 		if newer := f.newerSource(moduleSource, name, 0); newer != "" {
 			return fmt.Sprintf("%s is newer than %s: build the module again. A project from 'claviger fn init' has build.sh for that", newer, name)
 		}
-	} else if folder, _, found := strings.Cut(filepath.ToSlash(filepath.Clean(p.Bundle)), "/"); found && (folder == "dist" || folder == "build") {
-		if newer := f.newerSource(scriptSource, name, 2*time.Second); newer != "" { // a checkout writes both at nearly the same time
-			return fmt.Sprintf("%s is newer than %s: run your bundler again", newer, name)
-		}
+		return ""
+	}
+
+	folder, _, found := strings.Cut(filepath.ToSlash(filepath.Clean(p.Bundle)), "/")
+	isBundlerOutput := found && (folder == "dist" || folder == "build")
+	if !isBundlerOutput {
+		return ""
+	}
+	const checkoutGrace = 2 * time.Second // a checkout writes the sources and the bundle at nearly the same time
+	if newer := f.newerSource(scriptSource, name, checkoutGrace); newer != "" {
+		return fmt.Sprintf("%s is newer than %s: run your bundler again", newer, name)
 	}
 	return ""
 }
 
-// undeployedCode is the advice for a project whose code has another hash than its deployment.
+// undeployedCode is the advice for a project whose local code differs from the deployed code.
 const undeployedCode = "The code here is not the deployed code: run 'claviger fn deploy%s'"
 
-// warnOfUndeployed tells a developer that a call will not run the latest changes. It builds only if a source has changed.
+// warnOfUndeployed warns a developer that a call will not run the latest changes. It builds the project, to compare
+// code hashes, only if a source file is at least as new as deployment.json.
 func (f *fnFlags) warnOfUndeployed(s *cli.Streams) {
-	p, err := f.project()
+	p, err := f.loadProject()
 	if err != nil || s.JSON || p.Bundle == "-" {
 		return
 	}
-	if stale := f.staleBundle(p); stale != "" {
+	if stale := f.staleBundleWarning(p); stale != "" {
 		warn(s, stale)
-	} else if f.newerSource(anySource, filepath.Join(f.dir, deploymentFile), -time.Nanosecond) != "" {
-		if code, err := f.code(&cli.Streams{Env: s.Env, Out: io.Discard, Err: io.Discard}, p); err == nil && client.HashCode(code.code) != f.deployed {
-			warn(s, fmt.Sprintf(undeployedCode, f.again()))
-		}
+		return
+	}
+	// The negative grace period makes a source with the same timestamp count as newer.
+	if f.newerSource(anySource, filepath.Join(f.dir, deploymentFile), -time.Nanosecond) == "" {
+		return
+	}
+	quiet := &cli.Streams{Env: s.Env, Out: io.Discard, Err: io.Discard}
+	code, err := f.loadCode(quiet, p)
+	if err == nil && client.HashCode(code.code) != f.deployedHash {
+		warn(s, fmt.Sprintf(undeployedCode, f.repeatFlags()))
 	}
 }
 

@@ -31,7 +31,7 @@ func TestStaleBundle(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if said := f.staleBundle(&fnProject{Bundle: c.bundle}); strings.Contains(said, filepath.FromSlash(c.changed)) != c.stale {
+		if said := f.staleBundleWarning(&fnProject{Bundle: c.bundle}); strings.Contains(said, filepath.FromSlash(c.changed)) != c.stale {
 			t.Errorf("%+v: %q", c, said)
 		}
 	}

@@ -22,7 +22,7 @@ func TestDeploymentOfALaterProgram(t *testing.T) {
 	name, hash := filepath.Join(t.TempDir(), deploymentFile), functions.HashCode(nil).String()
 	text := `{"project_id":"` + hash + `","code_hash":"` + hash + `","runtime":"` + simworld.RuntimeImage.Constraint() + `","signed_by":["k"]}`
 	clitest.Write(t, name, text)
-	if to, err := readDeployment(&cli.Streams{}, name); err != nil || to.Project.String() != hash || to.Code.String() != hash {
+	if to, err := readTarget(&cli.Streams{}, name); err != nil || to.Project.String() != hash || to.Code.String() != hash {
 		t.Errorf("a member that may be missed: %v", err)
 	}
 	d, err := loadDeployment(&cli.Streams{}, name)
@@ -37,7 +37,7 @@ func TestDeploymentOfALaterProgram(t *testing.T) {
 		t.Errorf("written again: %s", clitest.Read(t, name))
 	}
 	clitest.Write(t, name, `{"version":2,`+text[1:])
-	if _, err := readDeployment(&cli.Streams{}, name); !errors.Is(err, statefile.ErrLater) {
+	if _, err := readTarget(&cli.Streams{}, name); !errors.Is(err, statefile.ErrLater) {
 		t.Errorf("a later version: %v", err)
 	}
 }
@@ -48,7 +48,7 @@ func TestDeployKeepsWhatALaterProgramWrote(t *testing.T) {
 	dir, s := filepath.Join(t.TempDir(), "pw"), &cli.Streams{Out: io.Discard, Err: io.Discard}
 	if err := fnInit(s, dir, newProject{
 		runtime: simworld.RuntimeImage.Constraint(), host: "http://127.0.0.1:1", data: functions.DataProject,
-		code: "bundle: index.js", files: []files.New{{Name: "index.js", Content: "export const f = 1"}},
+		codeSetting: "bundle: index.js", files: []files.New{{Name: "index.js", Content: "export const f = 1"}},
 	}); err != nil {
 		t.Fatal(err)
 	}

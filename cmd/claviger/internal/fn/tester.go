@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	_ "embed" // the module of tests
+	_ "embed" // for testModule
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -27,24 +27,27 @@ import (
 //go:embed testmodule.js
 var testModule string
 
-// moduleName is what tests import.
+// moduleName is the name under which tests import testModule.
 const moduleName = "claviger:test"
 
-// tester runs the tests of a project, one at a time.
+// tester runs the tests of a project, one at a time. For each test it deploys two new projects in a local runtime: one
+// with the functions under test, and one with the test's code. The test calls the functions through the tester's HTTP
+// server.
 type tester struct {
-	dir      string
-	local    *localRuntime
-	source   *fnCode
-	trace    *bundle.Trace
-	settings client.Settings
-	url      string // at which tests find the functions
-	tests    int
+	dir       string
+	local     *localRuntime
+	source    *fnCode
+	trace     *bundle.Trace
+	settings  client.Settings
+	url       string // the URL at which tests call the functions
+	testCount int    // a counter that makes the names of the projects unique
 
-	called atomic.Pointer[client.Client] // of the test that runs
+	functions atomic.Pointer[client.Client] // the client for the functions of the running test
 }
 
-// serve listens for the calls of tests. Nobody else on this machine knows the path.
-func (t *tester) serve() (stop func() error, err error) {
+// startServer starts the loopback server through which tests call the functions. Its URL has a random path, so that
+// other programs on this machine cannot use it.
+func (t *tester) startServer() (stop func() error, err error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
@@ -64,9 +67,13 @@ func (t *tester) serve() (stop func() error, err error) {
 	}, nil
 }
 
-func (t *tester) origin() string { return t.url[:strings.LastIndex(t.url[:len(t.url)-1], "/")] }
+// serverOrigin returns t.url without its random path.
+func (t *tester) serverOrigin() string {
+	trimmed := strings.TrimSuffix(t.url, "/")
+	return trimmed[:strings.LastIndex(trimmed, "/")]
+}
 
-// functionAnswer is what a test gets for a call.
+// functionAnswer is the response that a test receives for a call.
 type functionAnswer struct {
 	Value json.RawMessage  `json:"value,omitempty"`
 	Logs  []engine.LogLine `json:"logs,omitempty"`
@@ -80,10 +87,10 @@ type functionFailure struct {
 	Text    string      `json:"text"`
 }
 
-// ServeHTTP implements http.Handler: it calls the function whose name ends the path.
+// ServeHTTP implements http.Handler. It calls the function that the last element of the path names.
 func (t *tester) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	dir, name := path.Split(r.URL.Path)
-	if t.origin()+dir != t.url || r.Method != http.MethodPost {
+	if t.serverOrigin()+dir != t.url || r.Method != http.MethodPost {
 		http.NotFound(w, r)
 		return
 	}
@@ -92,33 +99,39 @@ func (t *tester) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		httpserver.Refuse(w, http.StatusBadRequest, client.CodeBadRequest, err.Error())
 		return
 	}
-	result, err := t.called.Load().Call(r.Context(), name, args)
+	result, err := t.functions.Load().Call(r.Context(), name, args)
 	answer := functionAnswer{Value: result.Value, Logs: tracedLogs(t.trace, result.Logs)}
 	if refused, ok := errors.AsType[*client.CallError](err); ok {
 		answer.Logs = tracedLogs(t.trace, refused.Logs)
-		answer.Error = &functionFailure{refused.Code, refused.Name, refused.Message, thrown(refused, t.place(refused.Stack))}
+		answer.Error = &functionFailure{
+			Code:    refused.Code,
+			Name:    refused.Name,
+			Message: refused.Message,
+			Text:    describeException(refused, t.errorLocation(refused.Stack)),
+		}
 	} else if err != nil {
 		answer.Error = &functionFailure{Message: err.Error(), Text: err.Error()}
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(answer) // a test that does not wait for it is not an error
+	_ = json.NewEncoder(w).Encode(answer) // a test need not wait for the response, so a failed write is ignored
 }
 
-// thrown says what code has thrown, and where in its sources.
-func thrown(e *client.CallError, place string) string {
+// describeException formats an exception as "Name: message (location)". It omits an empty name or location.
+func describeException(e *client.CallError, location string) string {
 	text := e.Message
 	if e.Name != "" {
 		text = e.Name + ": " + text
 	}
-	if place == "" {
+	if location == "" {
 		return text
 	}
-	return text + " (" + place + ")"
+	return text + " (" + location + ")"
 }
 
-// place returns where the functions have thrown.
-func (t *tester) place(stack string) string {
-	if at := cmp.Or(t.trace.Place(stack), pythonPlace(stack)); at != "" {
+// errorLocation returns the location at which a function under test threw an exception, or "" if the stack does not
+// show one.
+func (t *tester) errorLocation(stack string) string {
+	if at := cmp.Or(t.trace.Place(stack), pythonLocation(stack)); at != "" {
 		return at
 	}
 	if line, column, ok := engine.Place(stack); ok {
@@ -127,11 +140,12 @@ func (t *tester) place(stack string) string {
 	return ""
 }
 
-// testStack returns the frames that are not those of claviger:test.
-func testStack(t *bundle.Trace, stack string) (own, place string) {
-	if pythonPlace(stack) != "" {
+// testStack returns a test's stack without the frames of the test framework, and the location of the innermost
+// remaining frame.
+func testStack(t *bundle.Trace, stack string) (own, location string) {
+	if pythonLocation(stack) != "" {
 		own = runnerFrames.ReplaceAllString(stack, "")
-		return own, pythonPlace(own)
+		return own, pythonLocation(own)
 	}
 	var lines []string
 	for line := range strings.Lines(t.Stack(stack)) {
@@ -141,22 +155,22 @@ func testStack(t *bundle.Trace, stack string) (own, place string) {
 	}
 	if len(lines) > 0 {
 		if _, at, ok := strings.Cut(strings.TrimSpace(lines[0]), "("); ok {
-			place = strings.TrimSuffix(at, ")")
+			location = strings.TrimSuffix(at, ")")
 		}
 	}
-	return strings.Join(lines, ""), place
+	return strings.Join(lines, ""), location
 }
 
-// run runs the tests of one file.
-func (t *tester) run(ctx context.Context, s *cli.Streams, file string) ([]tested, error) {
+// runFile runs the tests of one file.
+func (t *tester) runFile(ctx context.Context, s *cli.Streams, file string) ([]testResult, error) {
 	if t.source.python != nil {
 		return t.runPython(ctx, s, file)
 	}
 	built, err := bundle.Build(bundle.Options{Dir: t.dir, Entry: file, Modules: map[string]string{
 		moduleName: fmt.Sprintf("const FUNCTIONS = %q, IS_WORKER = %t;\n%s", t.url, t.source.worker, testModule),
 	}})
-	if wrong, ok := errors.AsType[*bundle.Error](err); ok {
-		return nil, buildFailure{wrong}
+	if sourceErr, ok := errors.AsType[*bundle.Error](err); ok {
+		return nil, buildFailure{sourceErr}
 	}
 	if err != nil {
 		return nil, err
@@ -164,32 +178,38 @@ func (t *tester) run(ctx context.Context, s *cli.Streams, file string) ([]tested
 	if len(built.Exports) == 0 {
 		return nil, cli.Usagef("%s exports no test", file)
 	}
-	trace, _ := bundle.ReadTrace(built.Map, bundle.Folder) // without it, errors name places of the bundle
+	trace, _ := bundle.ReadTrace(built.Map, bundle.Folder) // without a map, errors show locations in the bundle
 	return t.runEach(ctx, s, file, built.Code, built.Exports, trace)
 }
 
-// runEach runs the named functions of a test file's code.
-func (t *tester) runEach(ctx context.Context, s *cli.Streams, file string, code []byte, names []string, trace *bundle.Trace) ([]tested, error) {
-	var list []tested
+// runEach runs the named tests in code, the bundle of one test file. Each test gets a new deployment of the project's
+// functions.
+func (t *tester) runEach(ctx context.Context, s *cli.Streams, file string, code []byte, names []string, trace *bundle.Trace) ([]testResult, error) {
+	var list []testResult
 	for _, name := range names {
-		t.tests++
-		called, err := t.local.deploy(ctx, fmt.Sprintf("functions %d", t.tests), t.source.code, t.settings)
+		t.testCount++
+		functions, err := t.local.deploy(ctx, fmt.Sprintf("functions %d", t.testCount), t.source.code, t.settings)
 		if err != nil {
-			return nil, failedCall(s, err, t.trace)
+			return nil, explainCallError(s, err, t.trace)
 		}
-		t.called.Store(called)
-		r := tested{File: file, Name: name}
+		t.functions.Store(functions)
+
+		r := testResult{File: file, Name: name}
 		start := time.Now()
 		var result client.Result
 		if t.source.python != nil {
 			result, r.Skipped, err = t.runPythonTest(ctx, code, name)
 		} else {
-			result, err = t.one(ctx, code, name, "[]")
+			result, err = t.runInFreshProject(ctx, code, name, "[]")
 		}
-		r.Milliseconds, r.Passed, r.Logs = time.Since(start).Milliseconds(), err == nil && r.Skipped == "", tracedLogs(trace, result.Logs)
+		r.Milliseconds = time.Since(start).Milliseconds()
+		r.Passed = err == nil && r.Skipped == ""
+		r.Logs = tracedLogs(trace, result.Logs)
 		if refused, ok := errors.AsType[*client.CallError](err); ok {
-			own, place := testStack(trace, refused.Stack)
-			r.Error, r.Stack, r.Logs = thrown(refused, place), own, tracedLogs(trace, refused.Logs)
+			stack, location := testStack(trace, refused.Stack)
+			r.Error = describeException(refused, location)
+			r.Stack = stack
+			r.Logs = tracedLogs(trace, refused.Logs)
 		} else if err != nil {
 			return nil, err
 		}
@@ -198,10 +218,13 @@ func (t *tester) runEach(ctx context.Context, s *cli.Streams, file string, code 
 	return list, nil
 }
 
-// one runs one test, in a project of its own: it has no data yet.
-func (t *tester) one(ctx context.Context, code []byte, name, args string) (client.Result, error) {
-	settings := client.Settings{Fetch: append([]string{t.origin()}, t.settings.Fetch...), Limits: client.Limits{Bundle: client.MostCode, Time: testTime}}
-	c, err := t.local.deploy(ctx, fmt.Sprintf("test %d", t.tests), code, settings)
+// runInFreshProject deploys test code as a new project without data, and calls the named function with args, a JSON array.
+func (t *tester) runInFreshProject(ctx context.Context, code []byte, name, args string) (client.Result, error) {
+	settings := client.Settings{
+		Fetch:  append([]string{t.serverOrigin()}, t.settings.Fetch...),
+		Limits: client.Limits{Bundle: client.MostCode, Time: testTimeout},
+	}
+	c, err := t.local.deploy(ctx, fmt.Sprintf("test %d", t.testCount), code, settings)
 	if err != nil {
 		return client.Result{}, err
 	}

@@ -18,8 +18,8 @@ import (
 	"github.com/claviger/claviger/internal/bundle"
 )
 
-// testTime is how long one test may take, calls included.
-const testTime = time.Minute
+// testTimeout is the time limit for one test, including the calls that it makes.
+const testTimeout = time.Minute
 
 var testFile = regexp.MustCompile(`\.test\.(js|mjs|jsx|ts|mts|tsx)$`)
 
@@ -70,7 +70,7 @@ unittest.TestCase. They import call from claviger.testing.`,
 
 // fnRun calls one function on this machine.
 func fnRun(ctx context.Context, s *cli.Streams, f *fnFlags, function string, args []byte) (err error) {
-	p, source, settings, err := f.source(s)
+	p, source, settings, err := f.loadSource(s)
 	if err != nil {
 		return err
 	}
@@ -79,22 +79,23 @@ func fnRun(ctx context.Context, s *cli.Streams, f *fnFlags, function string, arg
 		return err
 	}
 	defer func() { err = errors.Join(err, local.close()) }()
-	if local.secrets, err = readLocalSecrets(s, f.envFile); err != nil {
+	local.secrets, err = readLocalSecrets(s, f.envFile)
+	if err != nil {
 		return err
 	}
 	c, err := local.deploy(ctx, p.Project, source.code, settings)
 	if err != nil {
-		return failedCall(s, err, source.trace())
+		return explainCallError(s, err, source.sourceMap())
 	}
 	result, err := c.Call(ctx, function, args)
 	if err != nil {
-		return f.advise(s, failedCall(s, err, source.trace()))
+		return f.withAdvice(s, explainCallError(s, err, source.sourceMap()))
 	}
-	return printResult(s, result, source.trace())
+	return printResult(s, result, source.sourceMap())
 }
 
-// tested is the result of one test.
-type tested struct {
+// testResult is the result of one test.
+type testResult struct {
 	File         string           `json:"file"`
 	Name         string           `json:"name"`
 	Passed       bool             `json:"passed"`
@@ -105,14 +106,45 @@ type tested struct {
 	Logs         []engine.LogLine `json:"logs,omitempty"`
 }
 
+// testReport is the result of 'fn test'.
+type testReport struct {
+	Tests   []testResult `json:"tests"`
+	Passed  int          `json:"passed"`
+	Failed  int          `json:"failed"`
+	Skipped int          `json:"skipped,omitempty"`
+}
+
+func (report *testReport) add(r testResult) {
+	report.Tests = append(report.Tests, r)
+	switch {
+	case r.Passed:
+		report.Passed++
+	case r.Skipped != "":
+		report.Skipped++
+	default:
+		report.Failed++
+	}
+}
+
+func (report *testReport) printSummary(w io.Writer) {
+	summary := fmt.Sprintf("%d passed, %d failed", report.Passed, report.Failed)
+	if report.Skipped > 0 {
+		summary += fmt.Sprintf(", %d skipped", report.Skipped)
+	}
+	fmt.Fprintln(w, summary)
+}
+
+// fnTest runs all tests of the project on this machine. With logs, it also prints the logs of passing tests.
 func fnTest(ctx context.Context, s *cli.Streams, f *fnFlags, logs bool) (err error) {
-	p, source, settings, err := f.source(s)
+	p, source, settings, err := f.loadSource(s)
 	if err != nil {
 		return err
 	}
-	files, err := testFiles(f.dir)
+	var files []string
 	if source.python != nil {
 		files, err = source.python.testFiles()
+	} else {
+		files, err = testFiles(f.dir)
 	}
 	if err != nil {
 		return err
@@ -120,57 +152,46 @@ func fnTest(ctx context.Context, s *cli.Streams, f *fnFlags, logs bool) (err err
 	if len(files) == 0 {
 		return cli.Usagef("%s has no tests: write functions that throw, export them from a file called index.test.js, and see 'claviger fn test --help'", f.dir)
 	}
-	t := &tester{dir: f.dir, source: source, trace: source.trace(), settings: settings}
-	stop, err := t.serve()
+
+	t := &tester{dir: f.dir, source: source, trace: source.sourceMap(), settings: settings}
+	stop, err := t.startServer()
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
-	if t.local, err = startLocal(ctx, p.Runtime, source, settings, t.origin()); err != nil {
+	t.local, err = startLocal(ctx, p.Runtime, source, settings, t.serverOrigin())
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, t.local.close()) }()
-	if t.local.secrets, err = readLocalSecrets(s, f.envFile); err != nil {
+	t.local.secrets, err = readLocalSecrets(s, f.envFile)
+	if err != nil {
 		return err
 	}
-	var out struct {
-		Tests   []tested `json:"tests"`
-		Passed  int      `json:"passed"`
-		Failed  int      `json:"failed"`
-		Skipped int      `json:"skipped,omitempty"`
-	}
+
+	var report testReport
 	for _, file := range files {
-		list, err := t.run(ctx, s, file)
+		list, err := t.runFile(ctx, s, file)
 		if err != nil {
 			return err
 		}
 		for _, r := range list {
-			if out.Tests = append(out.Tests, r); r.Passed {
-				out.Passed++
-			} else if r.Skipped != "" {
-				out.Skipped++
-			} else {
-				out.Failed++
-			}
+			report.add(r)
 			if !s.JSON {
-				r.write(s, logs, source.python)
+				r.printText(s, logs, source.python)
 			}
 		}
 	}
-	summary := fmt.Sprintf("%d passed, %d failed", out.Passed, out.Failed)
-	if out.Skipped > 0 {
-		summary += fmt.Sprintf(", %d skipped", out.Skipped)
-	}
-	if err := s.Print(out, func(w io.Writer) { fmt.Fprintln(w, summary) }); err != nil {
+	if err := s.Print(report, report.printSummary); err != nil {
 		return err
 	}
-	if out.Failed > 0 {
-		return fmt.Errorf("%d of %d tests failed", out.Failed, len(out.Tests))
+	if report.Failed > 0 {
+		return fmt.Errorf("%d of %d tests failed", report.Failed, len(report.Tests))
 	}
 	return nil
 }
 
-func (r *tested) write(s *cli.Streams, logs bool, py *pythonCode) {
+func (r *testResult) printText(s *cli.Streams, logs bool, py *pythonCode) {
 	if r.Skipped != "" {
 		fmt.Fprintf(s.Out, "%-6s  %s  %s  %s\n", "SKIP", cli.Plain(r.File), cli.Plain(r.Name), cli.Plain(r.Skipped))
 		return
@@ -189,14 +210,15 @@ func (r *tested) write(s *cli.Streams, logs bool, py *pythonCode) {
 	}
 }
 
-// testFiles returns the test files below the project's folder, with slashes.
+// testFiles returns the JavaScript and TypeScript test files below dir, as relative paths with forward slashes.
 func testFiles(dir string) (names []string, err error) {
 	err = filepath.WalkDir(dir, func(name string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
 		base := d.Name()
-		if d.IsDir() && name != dir && (base == "node_modules" || base == bundle.Folder || strings.HasPrefix(base, ".")) {
+		excluded := base == "node_modules" || base == bundle.Folder || strings.HasPrefix(base, ".")
+		if d.IsDir() && name != dir && excluded {
 			return filepath.SkipDir
 		}
 		if !d.IsDir() && testFile.MatchString(base) {

@@ -7,17 +7,18 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 )
 
-// typescriptFiles is what a project in TypeScript begins with. 'claviger fn deploy' builds it; its editor and 'npm run check' find the
-// types.
+// typescriptFiles is the template of a TypeScript project. 'claviger fn deploy' builds it. It includes type
+// declarations for editors and for 'npm run check'.
 //
 //go:embed typescript
 var typescriptFiles embed.FS
 
-// firstTests are those of a project in JavaScript.
+// firstTests is the test file of a new JavaScript project.
 //
 //go:embed index.test.js
 var firstTests string
 
+// typescriptProject returns the files of a new TypeScript project.
 func typescriptProject() (list []files.New, err error) {
 	err = fs.WalkDir(typescriptFiles, "typescript", func(name string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {

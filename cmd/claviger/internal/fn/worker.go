@@ -2,7 +2,7 @@ package fn
 
 import (
 	"bytes"
-	_ "embed" // the first code of a worker
+	_ "embed" // for the worker template
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -18,17 +18,18 @@ import (
 	"github.com/claviger/claviger/internal/bundle"
 )
 
-// fnWorker are the keys of project.yaml that make a worker. Earlier releases refuse both. So a released project is never taken for a
-// worker, even if it exports an object with a method fetch.
+// fnWorker holds the settings in project.yaml that make the project a worker, which handles HTTP requests. Releases
+// without workers reject both keys. So a project from such a release is never mistaken for a worker, even if it exports
+// an object with a fetch method.
 type fnWorker struct {
 	Worker *bool                 `yaml:"worker"` // the code exports { fetch(request, env, ctx) } as default
-	Env    map[string]fnEnvValue `yaml:"env"`    // members of env; implies Worker
+	Env    map[string]fnEnvValue `yaml:"env"`    // the members of the worker's env object; implies Worker
 }
 
 // workerExports are the functions that a worker can have.
 var workerExports = []string{"fetch", "scheduled"}
 
-// fnEnvValue is a member of env: a KV namespace, or a value.
+// fnEnvValue is a member of env. The unquoted word kv declares a KV namespace, and anything else is a JSON value.
 type fnEnvValue struct {
 	namespace bool
 	json      json.RawMessage
@@ -36,7 +37,8 @@ type fnEnvValue struct {
 
 // UnmarshalYAML implements yaml.Unmarshaler.
 func (v *fnEnvValue) UnmarshalYAML(n *yaml.Node) error {
-	if v.namespace = n.Kind == yaml.ScalarNode && n.Style == 0 && n.Value == "kv"; v.namespace {
+	v.namespace = n.Kind == yaml.ScalarNode && n.Style == 0 && n.Value == "kv"
+	if v.namespace {
 		return nil
 	}
 	var out bytes.Buffer
@@ -47,7 +49,8 @@ func (v *fnEnvValue) UnmarshalYAML(n *yaml.Node) error {
 	return checkNumbers(n)
 }
 
-// checkNumbers refuses a number that JavaScript would not keep as it is written, at any depth. Keys are always text.
+// checkNumbers rejects any number in n, at any depth, that would not read the same after conversion to a JavaScript
+// number. It skips the keys of mappings, which are always strings.
 func checkNumbers(n *yaml.Node) error {
 	for i, part := range n.Content {
 		if n.Kind == yaml.MappingNode && i%2 == 0 {
@@ -61,17 +64,19 @@ func checkNumbers(n *yaml.Node) error {
 	if n.Kind != yaml.ScalarNode || writeJSON(&out, n) != nil {
 		return nil
 	}
-	if number, err := strconv.ParseFloat(out.String(), 64); !errors.Is(err, strconv.ErrSyntax) && strconv.FormatFloat(number, 'f', -1, 64) != n.Value {
+	number, err := strconv.ParseFloat(out.String(), 64)
+	isNumber := !errors.Is(err, strconv.ErrSyntax)
+	if isNumber && strconv.FormatFloat(number, 'f', -1, 64) != n.Value {
 		return fmt.Errorf("line %d: env: %.40s would change as a number; put it in quotes", n.Line, n.Value)
 	}
 	return nil
 }
 
-// isWorker reports whether the project asks to be one.
+// isWorker reports whether the project is configured as a worker.
 func (w *fnWorker) isWorker() bool { return w.Env != nil || (w.Worker != nil && *w.Worker) }
 
-// worker returns nil for a project of ordinary functions.
-func (w *fnWorker) worker(forTests bool) (*bundle.Worker, error) {
+// workerOptions returns the bundler's options for a worker. It returns nil if the project is not a worker.
+func (w *fnWorker) workerOptions(forTests bool) (*bundle.Worker, error) {
 	if !w.isWorker() {
 		return nil, nil
 	}
@@ -94,10 +99,16 @@ func (w *fnWorker) worker(forTests bool) (*bundle.Worker, error) {
 	return out, nil
 }
 
-// warnOfHono warns of a Hono app that is deployed as ordinary functions.
+// warnOfHono prints a warning if a Hono app is about to be deployed as ordinary functions, and project.yaml does not
+// say that this is intended.
 func (w *fnWorker) warnOfHono(s *cli.Streams, r *bundle.Result) {
-	if !s.JSON && w.Worker == nil && w.Env == nil && slices.Contains(r.Exports, "default") && bytes.Contains(r.Map, []byte("node_modules/hono/")) {
-		fmt.Fprintf(s.Err, "warning: callers can call every method of the default export. For a Hono app, write 'worker: true' into %s; else 'worker: false'\n", projectFile)
+	if s.JSON || w.Worker != nil || w.Env != nil {
+		return
+	}
+	if slices.Contains(r.Exports, "default") && bytes.Contains(r.Map, []byte("node_modules/hono/")) {
+		fmt.Fprintf(s.Err,
+			"warning: callers can call every method of the default export. For a Hono app, write 'worker: true' into %s; else 'worker: false'\n",
+			projectFile)
 	}
 }
 
@@ -108,11 +119,11 @@ var (
 	firstWorkerTests string
 )
 
-// asWorker makes a new project a worker.
+// asWorker selects the worker template for a new project.
 func (p *newProject) asWorker() {
 	p.files = []files.New{{Name: "index.js", Content: firstWorker}, {Name: "index.test.js", Content: firstWorkerTests}}
-	p.code = `entry: index.js                  # JavaScript or TypeScript, with packages from npm if you like
+	p.codeSetting = `entry: index.js                  # JavaScript or TypeScript, with packages from npm if you like
 worker: true                     # its default export has fetch(request, env, ctx)
 env: {NOTES: kv, GREETING: hello} # part of the code hash; 'claviger fn secret put' adds secrets`
-	p.first = "fetch%s -X PUT -d 'two bottles' /milk"
+	p.firstCall = "fetch%s -X PUT -d 'two bottles' /milk"
 }

@@ -27,7 +27,7 @@ func buildProject(t *testing.T, lines, code string) (*fnCode, error) {
 	f := &fnFlags{dir: t.TempDir()}
 	clitest.Write(t, filepath.Join(f.dir, "index.js"), code)
 	clitest.Write(t, filepath.Join(f.dir, projectFile), fmt.Sprintf("project: p\nbundle: index.js\nhost: %s\nruntime: %q\n%s\n", DefaultHost, simworld.RuntimeImage.Constraint(), lines))
-	_, built, _, err := f.source(&cli.Streams{Err: io.Discard})
+	_, built, _, err := f.loadSource(&cli.Streams{Err: io.Discard})
 	return built, err
 }
 

@@ -269,7 +269,7 @@ func startOurWorker(t *testing.T, origin string) sendRequest {
 	dir, _ := copyCases(t)
 	clitest.Write(t, filepath.Join(dir, projectFile), fmt.Sprintf("project: p\nentry: index.js\nhost: %s\nruntime: %q\nenv: {ORIGIN: %q, SEED: %d}\n",
 		DefaultHost, simworld.RuntimeImage.Constraint(), origin, *workerdSeed))
-	_, built, _, err := (&fnFlags{dir: dir}).source(&cli.Streams{Err: io.Discard})
+	_, built, _, err := (&fnFlags{dir: dir}).loadSource(&cli.Streams{Err: io.Discard})
 	if err != nil {
 		t.Fatal(err)
 	}
