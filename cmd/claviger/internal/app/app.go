@@ -1,4 +1,4 @@
-// Package app has 'claviger app': talk to an enclave app.
+// Package app implements 'claviger app', which sends encrypted messages to enclave apps.
 package app
 
 import (
@@ -28,9 +28,13 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Command returns the group with all its commands.
+// Command returns the command group 'claviger app'.
 func Command(s *cli.Streams) *cobra.Command {
-	cmd := &cobra.Command{Use: "app", Short: "Call enclave apps", Args: cli.NoCommand, RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
+	cmd := &cobra.Command{
+		Use: "app", Short: "Call enclave apps",
+		Args: cli.NoCommand,
+		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
 	cmd.AddCommand(appCallCommand(s))
 	return cmd
 }
@@ -38,7 +42,7 @@ func Command(s *cli.Streams) *cobra.Command {
 type appCallFlags struct {
 	cluster                  connect.Flags
 	url, constraint, version string
-	as                       string
+	senderFile               string
 	resume                   bool
 	counter                  uint64
 }
@@ -60,20 +64,16 @@ automatically.`,
   claviger app call notes read --url https://notes.example.org --constraint POLICY:4fe6… --cluster cluster.json`,
 		Args: cobra.RangeArgs(2, 3),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			body := []byte(nil)
-			if len(args) == 3 {
-				body = []byte(args[2])
+			body, err := messageBody(s, args[2:])
+			if err != nil {
+				return err
 			}
-			if len(args) == 3 && args[2] == "-" {
-				var err error
-				if body, err = s.ReadFile("-", maxLetter); err != nil {
+			if f.constraint != "" {
+				if err := cli.Unused(cmd, "with --constraint, which names the build or policy", "image-version"); err != nil {
 					return err
 				}
 			}
-			if err := cli.Unused(cmd, "with --constraint, which names the build or policy", "image-version"); err != nil && f.constraint != "" {
-				return err
-			}
-			answer, err := f.call(cmd.Context(), s, args[0], args[1], body)
+			answer, err := f.callApp(cmd.Context(), s, args[0], args[1], body)
 			if err != nil {
 				return err
 			}
@@ -85,17 +85,31 @@ automatically.`,
 	}
 	f.cluster.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&f.url, "url", "http://127.0.0.1:8080", "`address` of the app's web host")
-	cmd.Flags().StringVar(&f.constraint, "constraint", "", "`constraint` that the app's data is bound to: its Config.Policy; default, on the simulator, the policy "+policy.DevTeam+"/APP if there is one, else the build called APP")
+	cmd.Flags().StringVar(&f.constraint, "constraint", "",
+		"`constraint` that the app's data is bound to: its Config.Policy; default, on the simulator, the policy "+policy.DevTeam+
+			"/APP if there is one, else the build called APP")
 	cmd.Flags().StringVar(&f.version, "image-version", sim.App("").Version, "`version` of the simulated build: its Config.Version")
-	cmd.Flags().StringVar(&f.as, "as", "", "`file` with the sender's key and state, created if missing; default APP.sender")
+	cmd.Flags().StringVar(&f.senderFile, "as", "", "`file` with the sender's key and state, created if missing; default APP.sender")
 	cmd.Flags().BoolVar(&f.resume, "resume", false, "adopt the app's record of this sender's messages")
 	cmd.Flags().Uint64Var(&f.counter, "counter", 0, "`version` of the app's key; default the newest. Use 1 for apps built before the SDK supported rotation")
 	return cmd
 }
 
-const maxLetter = 1 << 20 // bytes
+const maxMessage = 1 << 20 // bytes
 
-func (f *appCallFlags) call(ctx context.Context, s *cli.Streams, name, topic string, body []byte) ([]byte, error) {
+// messageBody returns the message that the optional argument TEXT specifies.
+func messageBody(s *cli.Streams, text []string) ([]byte, error) {
+	if len(text) == 0 {
+		return nil, nil
+	}
+	if text[0] == "-" {
+		return s.ReadFile("-", maxMessage)
+	}
+	return []byte(text[0]), nil
+}
+
+// callApp sends body to a topic of the named app, and returns the app's response.
+func (f *appCallFlags) callApp(ctx context.Context, s *cli.Streams, name, topic string, body []byte) ([]byte, error) {
 	if f.constraint != "" {
 		c, err := userinput.ParseConstraint("--constraint", f.constraint)
 		if err != nil {
@@ -103,60 +117,81 @@ func (f *appCallFlags) call(ctx context.Context, s *cli.Streams, name, topic str
 		}
 		f.constraint = c.String()
 	}
-	if f.as == "" {
-		f.as = name + ".sender"
+	if f.senderFile == "" {
+		f.senderFile = name + ".sender"
 	}
+
 	cfg := client.Config{Host: &client.HTTP{URL: gateway.Join(f.url, "/enclave")}}
-	if err := files.StaysBelow(filepath.Dir(f.as), f.as+client.SenderMemory); err != nil {
+	if err := files.StaysBelow(filepath.Dir(f.senderFile), f.senderFile+client.SenderMemory); err != nil {
 		return nil, err
 	}
-	if err := cfg.ReadSender(f.as); errors.Is(err, client.ErrConfig) {
+	err := cfg.ReadSender(f.senderFile)
+	if errors.Is(err, client.ErrConfig) {
 		return nil, cli.Usagef("--as: %w; specify another file", err)
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
+
 	var answer []byte
 	guessed := f.constraint == ""
-	err := f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	err = f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		if err := v.Target.MaySend(f.url); err != nil {
 			return err
 		}
-		if err := f.bound(ctx, v, name); err != nil {
+		if err := f.guessConstraint(ctx, v, name); err != nil {
 			return connect.Unreached(err)
 		}
-		ask := func(ctx context.Context) (*mail.Recipient, error) {
-			request := client.KeyRequest(name, f.constraint)
-			request.Version.Counter = f.counter
-			key, err := v.Client.PublicKey(ctx, request)
-			if err != nil {
-				return nil, connect.Unreached(err)
-			}
-			return mail.ParseRecipient(key.PublicKey)
-		}
-		var err error
-		if cfg.Recipient, err = ask(ctx); err != nil {
-			return err
-		}
-		if f.counter == 0 && strings.HasPrefix(f.constraint, "POLICY:") {
-			cfg.AskKey = ask
-		}
-		to, err := client.New(cfg)
+		to, err := f.newClient(ctx, v, name, &cfg)
 		if err != nil {
 			return err
 		}
+
 		f.cluster.WaitsFor(v, "the app at "+redact.URL(f.url)+" to answer")
 		var connected atomic.Bool
-		answer, err = f.converse(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}), to, topic, body)
-		if dial, ok := errors.AsType[*net.OpError](err); ok && !connected.Load() { // without any connection, the outcome is known
-			err = fmt.Errorf("%w; the message was not sent", dial)
+		trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
+		answer, err = f.sendMessage(httptrace.WithClientTrace(ctx, trace), to, topic, body)
+		// If no connection was ever established, the app certainly has not received the message.
+		if netErr, ok := errors.AsType[*net.OpError](err); ok && !connected.Load() {
+			err = fmt.Errorf("%w; the message was not sent", netErr)
 		}
-		return f.explain(err, guessed)
+		return f.withAdvice(err, guessed)
 	})
 	return answer, err
 }
 
-// bound finds out what an app is bound to that nobody has named a constraint for.
-func (f *appCallFlags) bound(ctx context.Context, v *connect.View, name string) error {
+// newClient adds the app's public key, which it obtains from the cluster, to cfg, and returns a client for the app.
+func (f *appCallFlags) newClient(ctx context.Context, v *connect.View, name string, cfg *client.Config) (*client.Client, error) {
+	askKey := func(ctx context.Context) (*mail.Recipient, error) {
+		request := client.KeyRequest(name, f.constraint)
+		request.Version.Counter = f.counter
+		key, err := v.Client.PublicKey(ctx, request)
+		if err != nil {
+			return nil, connect.Unreached(err)
+		}
+		return mail.ParseRecipient(key.PublicKey)
+	}
+	var err error
+	cfg.Recipient, err = askKey(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if f.followsRotation() {
+		cfg.AskKey = askKey
+	}
+	return client.New(*cfg)
+}
+
+// followsRotation reports whether messages are encrypted for the newest version of a policy's key, which a rotation can
+// change.
+func (f *appCallFlags) followsRotation() bool {
+	return f.counter == 0 && strings.HasPrefix(f.constraint, "POLICY:")
+}
+
+// guessConstraint sets f.constraint if the user has not given one, which is possible only on the simulator. It uses the
+// app's development policy if that exists and --image-version has its default, and otherwise the constraint of the
+// simulated build.
+func (f *appCallFlags) guessConstraint(ctx context.Context, v *connect.View, name string) error {
 	if f.constraint != "" {
 		return nil
 	}
@@ -179,27 +214,35 @@ func (f *appCallFlags) bound(ctx context.Context, v *connect.View, name string) 
 	return nil
 }
 
-// converse sends the letter. Where the client has no memory of the topic, or is told to, it takes over what the app remembers.
-func (f *appCallFlags) converse(ctx context.Context, to *client.Client, topic string, body []byte) ([]byte, error) {
-	recall, topics := to.Recall, []string{topic}
+// sendMessage sends one message and returns the response. If the client has no state for the topic, it first adopts the
+// app's record of this sender. With --resume, it adopts that record for all its topics, even if it has state of its
+// own.
+func (f *appCallFlags) sendMessage(ctx context.Context, to *client.Client, topic string, body []byte) ([]byte, error) {
+	adoptRecord := to.Recall
+	topics := []string{topic}
 	if f.resume {
-		recall, topics = func(ctx context.Context, topic string) error { return to.Resume(ctx, topic) }, append(to.Topics(), topic)
+		adoptRecord = func(ctx context.Context, topic string) error { return to.Resume(ctx, topic) }
+		topics = append(to.Topics(), topic)
 	}
 	for _, t := range topics {
-		err := recall(ctx, t)
-		if _, refused := errors.AsType[*client.Refused](err); err != nil && !refused { // the app may not take letters there any more
+		err := adoptRecord(ctx, t)
+		_, refused := errors.AsType[*client.Refused](err) // ignored, because the app may no longer accept messages on this topic
+		if err != nil && !refused {
 			return nil, err
 		}
 	}
+
 	answer, err := to.Call(ctx, topic, body)
 	if err != nil {
 		return nil, err
 	}
-	// Nobody will ask for what else has come: it would fill the app's outbox.
-	arrived, cancel := context.WithCancel(ctx)
+
+	// Acknowledge any other messages that have arrived from the app. Nothing else will read them, and they would fill
+	// the app's outbox. With a cancelled context, Next returns only messages that are already here.
+	noWait, cancel := context.WithCancel(ctx)
 	cancel()
 	for {
-		post, err := to.Next(arrived)
+		post, err := to.Next(noWait)
 		if err != nil {
 			return answer, nil
 		}
@@ -209,23 +252,29 @@ func (f *appCallFlags) converse(ctx context.Context, to *client.Client, topic st
 	}
 }
 
-// explain says what a sender can do about an error of the app. Guessed is true if nobody has named the constraint.
-func (f *appCallFlags) explain(err error, guessed bool) error {
+// withAdvice appends a remedy to an error from calling the app. guessed is true if the user has not given --constraint.
+func (f *appCallFlags) withAdvice(err error, guessed bool) error {
 	if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" {
-		err = fmt.Errorf("no app answers at %s: %w\nStart the app, or specify its address with --url. If it has ended unexpectedly, check its log", redact.URL(f.url), err)
+		err = fmt.Errorf("no app answers at %s: %w\nStart the app, or specify its address with --url. If it has ended unexpectedly, check its log",
+			redact.URL(f.url), err)
 		if guessed {
 			err = fmt.Errorf("%w\nThis command expects an app that is bound to %s. Use --constraint or --image-version for a different one", err, f.constraint)
 		}
 		return err
 	}
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.Code == "cannot_open" {
-		err = fmt.Errorf("%w\nThe message was encrypted for %s. If the app has a different Config.Policy, name it with --constraint. For a simulated app without a policy, name its Config.Version with --image-version", err, f.constraint)
-	}
-	if p, ok := errors.AsType[*client.Problem](err); ok && p.Code == "cannot_open" && f.counter == 0 && strings.HasPrefix(f.constraint, "POLICY:") {
-		return fmt.Errorf("%w\nUse --counter 1 if the app still uses key version 1. Builds that were revoked before the rotation can read such a message", err)
+		err = fmt.Errorf(
+			"%w\nThe message was encrypted for %s. If the app has a different Config.Policy, name it with --constraint. For a simulated app without a policy, name its Config.Version with --image-version",
+			err, f.constraint)
+		if f.followsRotation() {
+			return fmt.Errorf("%w\nUse --counter 1 if the app still uses key version 1. Builds that were revoked before the rotation can read such a message",
+				err)
+		}
 	}
 	if errors.Is(err, client.ErrRolledBack) || errors.Is(err, client.ErrStale) {
-		return fmt.Errorf("%w\nThe app's operator must restore its latest data. If that data was lost or reset on purpose, or if %s was itself rolled back, continue with --resume", err, f.as+client.SenderMemory)
+		return fmt.Errorf(
+			"%w\nThe app's operator must restore its latest data. If that data was lost or reset on purpose, or if %s was itself rolled back, continue with --resume",
+			err, f.senderFile+client.SenderMemory)
 	}
 	return err
 }
