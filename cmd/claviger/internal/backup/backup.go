@@ -1,4 +1,5 @@
-// Package backup has 'claviger backup': backups of running apps and function hosts.
+// Package backup implements 'claviger backup', which creates, checks and restores backups of running apps and function
+// hosts.
 package backup
 
 import (
@@ -29,13 +30,13 @@ import (
 	"github.com/claviger/claviger/internal/remedy"
 )
 
-// Command returns the group with all its commands.
+// Command returns the command group 'claviger backup'.
 func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("backup", "Back up a running app or function host, and restore it", createCommand(s), checkCommand(s), restoreCommand(s))
 }
 
-// view is what people read of a backup.
-type view struct {
+// report describes a backup. It is the result of all three commands.
+type report struct {
 	File        string           `json:"file"`
 	Of          string           `json:"of"`
 	Constraint  string           `json:"constraint"`
@@ -43,30 +44,31 @@ type view struct {
 	Stores      int              `json:"stores"`
 	Bytes       int64            `json:"bytes"`
 	LeftOut     []backup.Left    `json:"left_out,omitempty"`
-	Others      []string         `json:"of_other_apps,omitempty"` // stores in the database with a name that the app could have
-	Signed      *bool            `json:"signed,omitempty"`        // by the enclave; absent if no cluster was asked
-	Changed     []cluster.Behind `json:"changed,omitempty"`       // stores that have changed since
-	Doubt       string           `json:"doubt,omitempty"`         // why data that an app has encrypted itself may not open
-	Recovered   bool             `json:"recovered,omitempty"`     // a recovery may have lost changes, which Changed then lacks
-	Unconfirmed bool             `json:"unconfirmed,omitempty"`   // it has lost entries, and the registers are not confirmed yet
-	Directory   string           `json:"directory,omitempty"`
-	Database    string           `json:"database,omitempty"` // that it was restored to, without role and password
-	Node        string           `json:"node,omitempty"`     // that it was restored to
-	Next        []string         `json:"next"`
+	Others      []string         `json:"of_other_apps,omitempty"` // stores in the database that are named like the app's, but are not its own
+	Signed      *bool            `json:"signed,omitempty"`        // the enclave's signature is valid; absent if no cluster was asked
+	Changed     []cluster.Behind `json:"changed,omitempty"`       // the stores that differ from their rollback registers
+	Doubt       string           `json:"doubt,omitempty"`         // why data that the app encrypted itself may be unreadable
+	Recovered   bool             `json:"recovered,omitempty"`     // the cluster has been recovered, so Changed may be incomplete
+	Unconfirmed bool             `json:"unconfirmed,omitempty"`   // the recovery lost entries, and the registers are not confirmed yet
+	Directory   string           `json:"directory,omitempty"`     // the directory that the backup was restored to
+	Database    string           `json:"database,omitempty"`      // the database that it was restored to, without role and password
+	Node        string           `json:"node,omitempty"`          // the function host that it was restored to
+	Next        []string         `json:"next"`                    // advice on what to do next
 
-	common bool // one register stands for all projects
+	sharedRegister bool // one rollback register covers all projects
 }
 
-func viewOf(file string, m *backup.Backup) *view {
-	v := &view{File: file, Of: m.What(), Constraint: m.Constraint, Moment: m.Moment, LeftOut: m.Left}
+func newReport(file string, m *backup.Backup) *report {
+	v := &report{File: file, Of: m.What(), Constraint: m.Constraint, Moment: m.Moment, LeftOut: m.Left}
 	v.Stores, v.Bytes = m.Size()
 	if m.Database != nil {
-		v.Others, v.common = m.Database.Others, m.App == ""
+		v.Others = m.Database.Others
+		v.sharedRegister = m.App == ""
 	}
 	return v
 }
 
-func (v *view) write(w io.Writer) {
+func (v *report) printText(w io.Writer) {
 	rows := cli.Rows{W: w}
 	rows.Add("backup", "%s", v.File)
 	rows.Add("of", "%s, %s", v.Of, v.Constraint)
@@ -91,8 +93,8 @@ func (v *view) write(w io.Writer) {
 	}
 }
 
-// complete is the error of a backup that lacks something.
-func (v *view) complete() error {
+// checkComplete returns an error if stores are missing from the backup, or if some of its data may be unreadable.
+func (v *report) checkComplete() error {
 	if len(v.LeftOut) > 0 {
 		return fmt.Errorf("%s can be restored, but %d stores are not in it", v.File, len(v.LeftOut))
 	}
@@ -122,39 +124,57 @@ Damaged or rolled-back stores are skipped. The exit code is then 1, but the othe
   claviger backup create production 2026-12-24.backup --node fn-a.example`,
 		Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			host, err := node.open(cmd, s, args[0], "url")
+			host, err := node.openHost(cmd, s, args[0], "url")
 			if err != nil {
 				return err
 			}
-			return create(cmd.Context(), s, args[0], args[1], url, host)
+			return createBackup(cmd.Context(), s, args[0], args[1], url, host)
 		},
 	}
 	cmd.Flags().StringVar(&url, "url", "", "`URL` of the function host's listen.admin, or of the app, if you reach it at another address, as in a container")
-	node.register(cmd)
+	node.registerFlags(cmd)
 	return cmd
 }
 
-// create asks host, or else the process that has its data in dir.
-func create(ctx context.Context, s *cli.Streams, dir, file, url string, host *managedHost) error {
+// checkCreateArguments rejects unusable arguments of 'backup create' before any data is transferred.
+func checkCreateArguments(dir, file, url string) error {
 	if isDatabase(dir) || isDatabase(file) || isDatabase(url) {
 		return cli.Usagef("specify the data directory of a running host or instance, not the database: its enclave reads the database")
 	}
-	if info, err := os.Stat(file); file == "-" || (err == nil && !info.IsDir() && !info.Mode().IsRegular()) {
+	info, err := os.Stat(file)
+	isSpecialFile := err == nil && !info.IsDir() && !info.Mode().IsRegular()
+	if file == "-" || isSpecialFile {
 		return cli.Usagef("a backup cannot be written to a pipe, because it is read back for verification: write a new file and upload that")
 	}
-	if info, err := os.Stat(file); err == nil && info.IsDir() {
+	if err == nil && info.IsDir() {
 		return cli.Usagef("%s is a directory: specify the data directory first, then a new file for the backup", file)
 	}
 	if _, err := os.Lstat(file); err == nil {
 		return cli.Usagef("%s exists: specify a new file", file)
 	}
-	if at, err := redact.Parse(url); url != "" && (err != nil || at.Host == "" || (at.Scheme != "http" && at.Scheme != "https")) {
+	if url != "" && !isHTTPURL(url) {
 		return cli.Usagef("--url %s: use the form http://127.0.0.1:17402", redact.URL(url))
+	}
+	return nil
+}
+
+// isHTTPURL reports whether text is an http or https URL with a host.
+func isHTTPURL(text string) bool {
+	u, err := redact.Parse(text)
+	return err == nil && u.Host != "" && (u.Scheme == "http" || u.Scheme == "https")
+}
+
+// createBackup requests a backup from host or, if host is nil, from the local process whose data directory is dir. It
+// creates file only after it has verified the backup.
+func createBackup(ctx context.Context, s *cli.Streams, dir, file, url string, host *managedHost) error {
+	if err := checkCreateArguments(dir, file, url); err != nil {
+		return err
 	}
 	names, err := storesIn(dir)
 	if err != nil {
 		return err
 	}
+
 	draft, err := durable.Begin(file, 0o600)
 	if errors.Is(err, fs.ErrNotExist) {
 		return cli.Usagef("%s: there is no directory %s", file, filepath.Dir(file))
@@ -164,16 +184,18 @@ func create(ctx context.Context, s *cli.Streams, dir, file, url string, host *ma
 	}
 	defer draft.Drop()
 	if host != nil {
-		err = host.fetch(ctx, draft)
+		err = host.fetchBackup(ctx, draft)
 	} else {
 		err = backup.Fetch(ctx, dir, url, backup.Request{Stores: names}, draft)
 	}
 	if errors.Is(err, backup.ErrNotRunning) {
-		return fmt.Errorf("%w\n%s is not backed up. If nothing runs there, copy the whole directory. If it runs in a container, name its address with --url", err, dir)
+		return fmt.Errorf(
+			"%w\n%s is not backed up. If nothing runs there, copy the whole directory. If it runs in a container, name its address with --url", err, dir)
 	}
 	if err != nil {
 		return fmt.Errorf("no backup was created: %w", err)
 	}
+
 	b, err := backup.Scan(draft.Name())
 	if err != nil {
 		return fmt.Errorf("no backup was created: %w", err)
@@ -182,27 +204,28 @@ func create(ctx context.Context, s *cli.Streams, dir, file, url string, host *ma
 	if err := b.Check(ctx); err != nil {
 		return fmt.Errorf("no backup was created: %w", err)
 	}
-	v := viewOf(file, b)
-	v.Next = []string{"To restore it: " + restoreLine(file, b.Manifest)}
+	v := newReport(file, b)
+	v.Next = []string{"To restore it: " + restoreCommandLine(file, b.Manifest)}
 	if host != nil {
-		if err := host.verify(ctx, b, v); err != nil {
+		if err := host.verifyBackup(ctx, b, v); err != nil {
 			return fmt.Errorf("no backup was created: %w", err)
 		}
 		if b.Database == nil {
 			v.Next[0] += " --node NEW-HOST"
 		}
 	}
+
 	if err := draft.Create(); err != nil {
 		return err
 	}
-	if err := s.Print(v, v.write); err != nil {
+	if err := s.Print(v, v.printText); err != nil {
 		return err
 	}
-	return v.complete()
+	return v.checkComplete()
 }
 
-// restoreLine is the command that restores a backup.
-func restoreLine(file string, m *backup.Manifest) string {
+// restoreCommandLine returns the command line that restores a backup.
+func restoreCommandLine(file string, m *backup.Manifest) string {
 	if m.Database != nil {
 		return "claviger backup restore " + remedy.Path(file) + " postgres://ROLE@HOST/DATABASE"
 	}
@@ -237,10 +260,13 @@ so this check needs no key. The exit code is 1 if the backup needs a disabled or
 			if isDatabase(args[0]) {
 				return cli.Usagef("specify a backup file, not a database")
 			}
-			verifies := f.Cluster != "" || connect.WorldFile(s, f.Sim) != ""
-			if err := cli.Unused(cmd, "without --cluster: no cluster is asked", "endpoint", "min-epoch"); err != nil && !verifies {
-				return err
+			hasCluster := f.Cluster != "" || connect.WorldFile(s, f.Sim) != ""
+			if !hasCluster {
+				if err := cli.Unused(cmd, "without --cluster: no cluster is asked", "endpoint", "min-epoch"); err != nil {
+					return err
+				}
 			}
+
 			b, err := backup.Scan(args[0])
 			if err != nil {
 				return err
@@ -249,23 +275,25 @@ so this check needs no key. The exit code is 1 if the backup needs a disabled or
 			if err := b.Check(ctx); err != nil {
 				return err
 			}
-			v := viewOf(args[0], b)
+			v := newReport(args[0], b)
 			v.Next = []string{"The signature was not verified: specify the cluster with --cluster"}
-			if verifies {
+			if hasCluster {
 				if err := b.Load(); err != nil {
 					return err
 				}
 				cluster.AllowForStores(cmd, &f, b.Manifest)
-				err := f.Believe(ctx, func(ctx context.Context, c *connect.View) error { return v.compare(ctx, c, b.Manifest) })
+				err := f.Believe(ctx, func(ctx context.Context, c *connect.View) error {
+					return v.compareWithCluster(ctx, c, b.Manifest)
+				})
 				if err != nil {
 					return err
 				}
-				v.Next = v.verdict()
+				v.Next = v.restoreAdvice()
 			}
-			if err := s.Print(v, v.write); err != nil {
+			if err := s.Print(v, v.printText); err != nil {
 				return err
 			}
-			return v.complete()
+			return v.checkComplete()
 		},
 	}
 	f.Register(s, cmd.Flags())
@@ -302,76 +330,92 @@ Stores that have changed since the backup stay closed until the loss is approved
 				return err
 			}
 			defer b.Close()
-			if host, err := node.open(cmd, s, args[1], "replace"); err != nil {
+
+			host, err := node.openHost(cmd, s, args[1], "replace")
+			if err != nil {
 				return err
-			} else if host != nil {
-				v := viewOf(args[0], b)
-				if err := host.restore(ctx, b, v); err != nil {
+			}
+			if host != nil {
+				v := newReport(args[0], b)
+				if err := host.restoreBackup(ctx, b, v); err != nil {
 					return err
 				}
-				return errors.Join(s.Print(v, v.write), v.complete())
+				return errors.Join(s.Print(v, v.printText), v.checkComplete())
 			}
 			if b.Database != nil || isDatabase(args[1]) {
 				return restoreDatabase(ctx, s, b, args[0], args[1], replace)
 			}
-			if err := b.Check(ctx); err != nil {
-				return err
-			}
-			dir := filepath.Clean(args[1])
-			if dir == "-" {
-				return durable.ErrDash
-			}
-			for _, left := range sweepRestores(filepath.Dir(dir)) {
-				fmt.Fprintf(s.Err, "%s belongs to another restore. If that was interrupted, delete it.\n", cli.OneLine(left))
-			}
-			old, err := restore(ctx, b, dir, replace)
-			if err != nil {
-				return err
-			}
-			v := viewOf(args[0], b)
-			v.Directory, v.Next = dir, next(b.Manifest, dir)
-			if old != "" {
-				v.Next = append(v.Next, "The previous content of "+dir+" is in "+old+".")
-			}
-			if err := s.Print(v, v.write); err != nil {
-				return err
-			}
-			return v.complete()
+			return restoreLocally(ctx, s, b, args[0], args[1], replace)
 		},
 	}
 	cmd.Flags().BoolVar(&replace, "replace", false, "replace an existing directory, and keep it under another name")
-	node.register(cmd)
+	node.registerFlags(cmd)
 	return cmd
 }
 
-// place says what is where a backup shall go.
-type place int
+// restoreLocally verifies the backup b, which was read from file, restores it into dir, and prints the result.
+func restoreLocally(ctx context.Context, s *cli.Streams, b *backup.Backup, file, dir string, replace bool) error {
+	if err := b.Check(ctx); err != nil {
+		return err
+	}
+	dir = filepath.Clean(dir)
+	if dir == "-" {
+		return durable.ErrDash
+	}
+	for _, left := range sweepRestores(filepath.Dir(dir)) {
+		fmt.Fprintf(s.Err, "%s belongs to another restore. If that was interrupted, delete it.\n", cli.OneLine(left))
+	}
+	old, err := restoreDirectory(ctx, b, dir, replace)
+	if err != nil {
+		return err
+	}
+
+	v := newReport(file, b)
+	v.Directory = dir
+	v.Next = nextSteps(b.Manifest, dir)
+	if old != "" {
+		v.Next = append(v.Next, "The previous content of "+dir+" is in "+old+".")
+	}
+	if err := s.Print(v, v.printText); err != nil {
+		return err
+	}
+	return v.checkComplete()
+}
+
+// dirState is the state of the directory that a backup is to be restored into.
+type dirState int
 
 const (
-	missing place = iota
-	empty
-	full // and may be moved away
+	dirMissing dirState = iota
+	dirEmpty
+	dirReplaceable // it contains data, and may be renamed to make way for the backup
 )
 
-func look(ctx context.Context, dir string, replace bool) (place, error) {
+// inspectTarget returns the state of dir. If dir contains data, it returns an error unless replace is set, the
+// directory can be renamed, and no process uses it.
+func inspectTarget(ctx context.Context, dir string, replace bool) (dirState, error) {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return missing, nil
+		return dirMissing, nil
 	}
 	if err != nil {
 		return 0, err
 	}
-	if !slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return !ofDisk(e) }) {
-		return empty, nil
+	hasData := slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return !isMachineEntry(e) })
+	if !hasData {
+		return dirEmpty, nil
 	}
 	if files.IsMountPoint(dir) {
-		return 0, cli.Usagef("%s is not empty, and is a mount point, which --replace cannot rename: stop the process, move its files to another disk, and restore without --replace", dir)
+		return 0, cli.Usagef(
+			"%s is not empty, and is a mount point, which --replace cannot rename: stop the process, move its files to another disk, and restore without --replace",
+			dir)
 	}
 	if !replace {
 		return 0, cli.Usagef("%s is not empty: specify a new directory, or use --replace to rename the existing one", dir)
 	}
+
 	inUse := cli.Usagef("a process has the stores in %s open: stop it first", dir)
-	if backup.Running(ctx, dir) { // it may have no store open at this moment
+	if backup.Running(ctx, dir) { // the locks below would miss a running process that has no store open
 		return 0, inUse
 	}
 	names, err := storesIn(dir)
@@ -390,54 +434,64 @@ func look(ctx context.Context, dir string, replace bool) (place, error) {
 			return 0, err
 		}
 	}
-	return full, nil
+	return dirReplaceable, nil
 }
 
-// ofDisk reports whether an entry belongs to the machine, and is no data: a restore leaves it alone.
-func ofDisk(e fs.DirEntry) bool {
+// isMachineEntry reports whether a directory entry belongs to the machine rather than to the stored data. A restore
+// leaves such entries alone.
+func isMachineEntry(e fs.DirEntry) bool {
 	return (e.IsDir() && e.Name() == "lost+found") || e.Name() == addressbook.MembersFile
 }
 
-// keepMembers copies the members' addresses into the directory that replaces another. The cluster file may name only nodes that are gone.
-func keepMembers(from, to string) error {
+// copyMembersFile copies the cached addresses of the cluster's members into the directory that replaces the old one.
+// The process may need them, because the cluster file may list only nodes that no longer exist.
+func copyMembersFile(from, to string) error {
 	raw, err := durable.Read(filepath.Join(from, addressbook.MembersFile), addressbook.MaxFile)
 	if err != nil {
-		return nil // the process could not use them either
+		return nil // the process could not have read the file either
 	}
 	return durable.Replace(filepath.Join(to, addressbook.MembersFile), raw, 0o644)
 }
 
-// restoringPrefix begins the name of a directory that is being filled.
+// restoringPrefix is the name prefix of the temporary directory into which a restore unpacks a backup.
 const restoringPrefix = ".restoring-"
 
-// sweepRestores removes the directories that killed restores have left, and returns those that may still be in use.
+// sweepRestores removes the temporary directories that interrupted restores have left in parent. It returns the ones
+// that remain, because they may still be in use or could not be removed.
 func sweepRestores(parent string) (left []string) {
-	entries, _ := os.ReadDir(parent) // the restore itself reports a directory that it cannot use
+	entries, _ := os.ReadDir(parent) // the restore itself reports an unreadable directory
 	for _, e := range entries {
-		number, ours := strings.CutPrefix(e.Name(), restoringPrefix)
-		if _, err := strconv.ParseUint(number, 10, 64); !ours || err != nil || !e.IsDir() {
+		suffix, hasPrefix := strings.CutPrefix(e.Name(), restoringPrefix)
+		_, err := strconv.ParseUint(suffix, 10, 64)
+		if !hasPrefix || err != nil || !e.IsDir() {
 			continue
 		}
 		name := filepath.Join(parent, e.Name())
-		if info, err := e.Info(); err != nil || time.Since(info.ModTime()) < durable.Abandoned || os.RemoveAll(name) != nil {
+		info, err := e.Info()
+		abandoned := err == nil && time.Since(info.ModTime()) >= durable.Abandoned
+		if !abandoned {
+			left = append(left, name)
+		} else if err := os.RemoveAll(name); err != nil {
 			left = append(left, name)
 		}
 	}
 	return left
 }
 
-// restore puts a backup into a directory. What was there stays in place until all is there, and then has the name that restore returns.
-func restore(ctx context.Context, b *backup.Backup, dir string, replace bool) (old string, err error) {
-	if real, err := filepath.EvalSymlinks(dir); err == nil { // the link stays
-		dir = real
+// restoreDirectory restores a backup into dir. Existing data stays in place until the backup is completely unpacked.
+// Its directory is then renamed, and old is the new name.
+func restoreDirectory(ctx context.Context, b *backup.Backup, dir string, replace bool) (old string, err error) {
+	if target, err := filepath.EvalSymlinks(dir); err == nil { // replace the target of a symbolic link, not the link
+		dir = target
 	}
-	there, err := look(ctx, dir, replace)
+	state, err := inspectTarget(ctx, dir, replace)
 	if err != nil {
 		return "", err
 	}
-	if there == empty { // it may be a mounted disk, and belong to the user of a service
-		return "", fill(ctx, b, dir)
+	if state == dirEmpty { // keep the directory: it may be a mount point, or be owned by a service's user
+		return "", unpackInto(ctx, b, dir)
 	}
+
 	if base := filepath.Base(dir); base == "." || base == ".." {
 		return "", cli.Usagef("you are in the directory that would be replaced: run the command from another directory")
 	}
@@ -446,17 +500,19 @@ func restore(ctx context.Context, b *backup.Backup, dir string, replace bool) (o
 	}
 	work, err := os.MkdirTemp(filepath.Dir(dir), restoringPrefix+"*")
 	if err != nil {
-		return "", fmt.Errorf("creating or replacing %s requires write permission on its parent; restore into an existing empty directory instead: %w", dir, err)
+		return "", fmt.Errorf("creating or replacing %s requires write permission on its parent; restore into an existing empty directory instead: %w",
+			dir, err)
 	}
 	defer os.RemoveAll(work)
-	if err := fill(ctx, b, work); err != nil {
+	if err := unpackInto(ctx, b, work); err != nil {
 		return "", err
 	}
-	if there == full {
-		if _, err := look(ctx, dir, replace); err != nil { // again: copying takes time
+
+	if state == dirReplaceable {
+		if _, err := inspectTarget(ctx, dir, replace); err != nil { // check again, because a process may have started meanwhile
 			return "", err
 		}
-		if err := keepMembers(dir, work); err != nil {
+		if err := copyMembersFile(dir, work); err != nil {
 			return "", err
 		}
 		old = dir + ".before-" + time.Now().UTC().Format("20060102T150405Z")
@@ -473,15 +529,16 @@ func restore(ctx context.Context, b *backup.Backup, dir string, replace bool) (o
 	return old, nil
 }
 
-// fill puts a backup into an empty directory. If it fails, the directory is empty again.
-func fill(ctx context.Context, b *backup.Backup, dir string) (err error) {
+// unpackInto unpacks a backup into an empty directory. If it fails, it removes what it has written.
+func unpackInto(ctx context.Context, b *backup.Backup, dir string) (err error) {
+	// Until the end, the list of stores contains only a marker, which keeps a process from starting with a partial restore.
 	list := filepath.Join(dir, backup.ListName)
 	if err := durable.Create(list, []byte(backup.Unfinished), 0o644); err != nil {
-		return err // another restore may have been first: its files stay
+		return err // no cleanup, because the files may belong to a concurrent restore
 	}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, wipe(dir))
+			err = errors.Join(err, removeRestored(dir))
 		}
 	}()
 	if err := b.Restore(ctx, dir); err != nil {
@@ -498,24 +555,28 @@ func fill(ctx context.Context, b *backup.Backup, dir string) (err error) {
 	return draft.Replace()
 }
 
-func wipe(dir string) error {
+// removeRestored removes everything in dir, except the entries that belong to the machine.
+func removeRestored(dir string) error {
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
-		if !ofDisk(e) {
+		if !isMachineEntry(e) {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
 		}
 	}
 	return err
 }
 
-// next says what to do with restored files.
-func next(m *backup.Manifest, dir string) []string {
-	return []string{"Start " + m.What() + " with its data in " + dir + ". If anything has changed since the backup, it waits until " + deciders(m) + " accept the loss:",
-		"  " + m.AcceptCommand(filepath.Join(dir, backup.ListName))}
+// nextSteps returns the instructions that follow a restore into dir.
+func nextSteps(m *backup.Manifest, dir string) []string {
+	return []string{
+		"Start " + m.What() + " with its data in " + dir + ". If anything has changed since the backup, it waits until " +
+			whoApproves(m) + " accept the loss:",
+		"  " + m.AcceptCommand(filepath.Join(dir, backup.ListName)),
+	}
 }
 
-// deciders are the people who accept a backup.
-func deciders(m *backup.Manifest) string {
+// whoApproves names the people who must approve the loss of the changes that were made after a backup.
+func whoApproves(m *backup.Manifest) string {
 	if strings.HasPrefix(m.Constraint, "POLICY:") {
 		return "the approvers of the policy"
 	}

@@ -80,18 +80,18 @@ func TestWhereABackupGoes(t *testing.T) {
 	interrupted, stop := context.WithCancel(t.Context())
 	stop()
 	for _, name := range []string{"disk", "link", "new", "full"} {
-		if old, err := restore(interrupted, b, in(name), true); old != "" || !errors.Is(err, context.Canceled) {
+		if old, err := restoreDirectory(interrupted, b, in(name), true); old != "" || !errors.Is(err, context.Canceled) {
 			t.Errorf("%s, interrupted: %q, %v", name, old, err)
 		}
 	}
 	if got := names(t, at) + ", " + names(t, in("disk")) + names(t, in("empty")) + ", " + names(t, in("full")); got != "disk empty full link, lost+found, precious" {
 		t.Errorf("after interruptions: %s", got)
 	}
-	if _, err := restore(t.Context(), b, in("full"), false); !isUsage(err) {
+	if _, err := restoreDirectory(t.Context(), b, in("full"), false); !isUsage(err) {
 		t.Errorf("a directory with something in it: %v", err)
 	}
 	for _, name := range []string{"disk", "link", "below/new", "full"} {
-		old, err := restore(t.Context(), b, in(name), true)
+		old, err := restoreDirectory(t.Context(), b, in(name), true)
 		if err != nil || (old != "") != (name == "full") {
 			t.Errorf("%s: %q, %v", name, old, err)
 			continue
@@ -110,7 +110,7 @@ func TestWhereABackupGoes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := restore(t.Context(), b, running, true); !isUsage(err) || !strings.Contains(err.Error(), "open") {
+	if _, err := restoreDirectory(t.Context(), b, running, true); !isUsage(err) || !strings.Contains(err.Error(), "open") {
 		t.Errorf("the directory of a running process: %v", err)
 	}
 	if err := unlock(); err != nil {
@@ -128,7 +128,7 @@ func TestRestoreKeepsTheMembers(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, replace := range []bool{false, true} {
-		old, err := restore(t.Context(), b, dir, replace)
+		old, err := restoreDirectory(t.Context(), b, dir, replace)
 		if got, _ := os.ReadFile(members); err != nil || (old != "") != replace || string(got) != "addresses" {
 			t.Errorf("replace %t: %q, %v; the file has %q", replace, old, err, got)
 		}
@@ -158,7 +158,7 @@ func TestWrongWaysToAsk(t *testing.T) {
 		{dir, dir + "/b", "postgres://role:hunter2@/db", "instance, not the database"},
 		{dir, dir + "/b", "", "no running app or function host"},
 	} {
-		if err := create(t.Context(), &cli.Streams{}, c.dir, c.file, c.url, nil); err == nil || !strings.Contains(err.Error(), c.want) {
+		if err := createBackup(t.Context(), &cli.Streams{}, c.dir, c.file, c.url, nil); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
@@ -176,10 +176,10 @@ func TestTwoRestoresAtOnce(t *testing.T) {
 	t.Parallel()
 	b, _ := oneStore(t)
 	dir := t.TempDir()
-	if err := fill(t.Context(), b, dir); err != nil {
+	if err := unpackInto(t.Context(), b, dir); err != nil {
 		t.Fatal(err)
 	}
-	if err := fill(t.Context(), b, dir); !errors.Is(err, os.ErrExist) {
+	if err := unpackInto(t.Context(), b, dir); !errors.Is(err, os.ErrExist) {
 		t.Errorf("the later one: %v", err)
 	}
 	if got := names(t, dir); got != "backup.json notes.a" {
@@ -210,7 +210,7 @@ func TestWrongPlacesForADatabase(t *testing.T) {
 		}
 	}
 	for _, url := range []string{url, "postgres://db.invalid/notes?password=hunter2", "postgres://role:12/hunter2@db.invalid/notes"} {
-		if got := placeOf(url); strings.Contains(got, "hunter2") {
+		if got := redactDatabaseURL(url); strings.Contains(got, "hunter2") {
 			t.Errorf("%s is shown as %s", url, got)
 		}
 	}

@@ -11,12 +11,15 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// compare verifies a backup's signature, and adds what the cluster knows about its stores.
-func (v *view) compare(ctx context.Context, c *connect.View, m *backup.Manifest) (err error) {
-	if v.Changed, err = cluster.Compare(ctx, c, m); err != nil {
+// compareWithCluster verifies the backup's signature, and adds to the report what the cluster knows about the backup's
+// stores.
+func (v *report) compareWithCluster(ctx context.Context, c *connect.View, m *backup.Manifest) (err error) {
+	v.Changed, err = cluster.Compare(ctx, c, m)
+	if err != nil {
 		return err
 	}
-	if v.Doubt, err = cluster.DoubtAppKeys(ctx, c, m); err != nil {
+	v.Doubt, err = cluster.DoubtAppKeys(ctx, c, m)
+	if err != nil {
 		return err
 	}
 	v.Signed = new(true)
@@ -32,8 +35,8 @@ func (v *view) compare(ctx context.Context, c *connect.View, m *backup.Manifest)
 	return nil
 }
 
-// countNewer returns how many stores of the backup are ahead of their registers.
-func (v *view) countNewer() (newer int) {
+// countNewer returns the number of stores that are newer in the backup than their rollback registers record.
+func (v *report) countNewer() (newer int) {
 	for _, store := range v.Changed {
 		if store.Newer {
 			newer++
@@ -42,11 +45,11 @@ func (v *view) countNewer() (newer int) {
 	return newer
 }
 
-// describeChanges says which stores have changed since the backup.
-func (v *view) describeChanges() string {
+// describeChanges summarises how many stores have changed since the backup.
+func (v *report) describeChanges() string {
 	changed := len(v.Changed) - v.countNewer()
 	switch {
-	case v.common && changed > 0:
+	case v.sharedRegister && changed > 0:
 		return "the hosts' shared store, which covers all projects"
 	case v.Recovered && changed == 0:
 		return "none that the recovered cluster knows of"
@@ -56,8 +59,8 @@ func (v *view) describeChanges() string {
 	return fmt.Sprintf("%d stores", changed)
 }
 
-// verdict says whether the backup can be restored, and at what cost.
-func (v *view) verdict() []string {
+// restoreAdvice returns sentences that say whether the backup can be restored, and which losses or approvals that involves.
+func (v *report) restoreAdvice() []string {
 	newer := v.countNewer()
 	var lines []string
 	switch {
@@ -76,7 +79,9 @@ func (v *view) verdict() []string {
 	case v.Unconfirmed:
 		lines = append(lines, "A recovery has lost entries, so the cluster cannot know of later writes.", keepData)
 	case v.Recovered:
-		lines = append(lines, "The cluster has been recovered. If that lost entries, it cannot know of later writes to stores that have not been opened since.", keepData)
+		lines = append(lines,
+			"The cluster has been recovered. If that lost entries, it cannot know of later writes to stores that have not been opened since.",
+			keepData)
 	}
 	return lines
 }

@@ -8,12 +8,12 @@ import (
 )
 
 func TestCheckAfterALossPromisesNothing(t *testing.T) {
-	for name, v := range map[string]*view{
+	for name, v := range map[string]*report{
 		"before the confirmation":  {Recovered: true, Unconfirmed: true},
 		"after the confirmation":   {Recovered: true},
 		"ahead of their registers": {Recovered: true, Changed: []cluster.Behind{{Version: 4, Newer: true}}},
 	} {
-		says := v.describeChanges() + "\n" + strings.Join(v.verdict(), "\n")
+		says := v.describeChanges() + "\n" + strings.Join(v.restoreAdvice(), "\n")
 		if !strings.Contains(says, "cannot know of later writes") || strings.Contains(says, "0 stores") || strings.Contains(says, "loss of later changes") {
 			t.Errorf("%s:\n%s", name, says)
 		}

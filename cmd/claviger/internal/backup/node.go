@@ -28,37 +28,43 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// nodeFlags reach a function host through its management API.
+// nodeFlags holds the flags for reaching a function host through its management API.
 //
-// The commands do not attest the host. A backup is encrypted, and they verify the enclave's signature on it with the cluster.
+// The commands do not attest the host. They need not, because a backup is encrypted, and they verify the enclave's
+// signature on it with the cluster.
 type nodeFlags struct {
 	address, keyFile, sim string
 }
 
-const nodeTimeout = time.Minute // to ask the cluster
+const nodeTimeout = time.Minute // for requests to the cluster
 
-func (f *nodeFlags) register(cmd *cobra.Command) {
+func (f *nodeFlags) registerFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.address, "node", "", "`host[:port]` of a function host's management API; DIR is then your cluster folder")
 	cmd.Flags().StringVar(&f.keyFile, "management-key", "", "with --node: `file` with your management key (default DIR/setup.key)")
 	cmd.Flags().StringVar(&f.sim, "sim", "", "with --node: "+connect.WorldHelp)
 }
 
-// managedHost is a function host, and the cluster that it belongs to.
+// managedHost is a client for the management API of a function host, and for the cluster that the host belongs to.
 type managedHost struct {
 	address   string
 	transport *http.Transport
 	cluster   connect.Flags
 }
 
-// open returns nil without --node. With it, the flag localOnly is refused.
-func (f *nodeFlags) open(cmd *cobra.Command, s *cli.Streams, folder, localOnly string) (*managedHost, error) {
+// openHost returns a client for the host that --node names, or nil if that flag is not set. folder is the cluster
+// folder. localOnly is the name of a flag that cannot be combined with --node.
+func (f *nodeFlags) openHost(cmd *cobra.Command, s *cli.Streams, folder, localOnly string) (*managedHost, error) {
 	if f.address == "" {
 		return nil, cli.Unused(cmd, "without --node", "management-key", "sim")
 	}
 	if err := cli.Unused(cmd, "with --node", localOnly); err != nil {
 		return nil, err
 	}
-	h := &managedHost{address: f.address, cluster: connect.Flags{Streams: s, Cluster: filepath.Join(folder, manageapi.ClusterFile), Sim: f.sim, Timeout: nodeTimeout}}
+
+	h := &managedHost{
+		address: f.address,
+		cluster: connect.Flags{Streams: s, Cluster: filepath.Join(folder, manageapi.ClusterFile), Sim: f.sim, Timeout: nodeTimeout},
+	}
 	if _, _, err := net.SplitHostPort(h.address); err != nil {
 		h.address = net.JoinHostPort(strings.Trim(h.address, "[]"), strconv.Itoa(manageapi.ManagementPort))
 	}
@@ -76,7 +82,8 @@ func (f *nodeFlags) open(cmd *cobra.Command, s *cli.Streams, folder, localOnly s
 	return h, err
 }
 
-// post returns a successful response, which the caller closes.
+// post sends a request to the management API. Any status other than 200 is an error. The caller must close the
+// response's body.
 func (h *managedHost) post(ctx context.Context, path, contentType string, body io.Reader) (*http.Response, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+h.address+path, body)
 	if err != nil {
@@ -86,18 +93,20 @@ func (h *managedHost) post(ctx context.Context, path, contentType string, body i
 	request.Header.Set("Expect", "100-continue") // so that a refusal arrives before a large body is sent
 	response, err := h.transport.RoundTrip(request)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w\nCheck that the function host runs, that its firewall allows this port, and that it knows your management key", h.address, err)
+		return nil, fmt.Errorf("%s: %w\nCheck that the function host runs, that its firewall allows this port, and that it knows your management key",
+			h.address, err)
 	}
 	if response.StatusCode == http.StatusOK {
 		return response, nil
 	}
 	defer response.Body.Close()
+	// The default text remains if the body is not one of our error responses.
 	problem := httpserver.Problem{Detail: "this is not the management API of a function host"}
 	_ = json.NewDecoder(io.LimitReader(response.Body, 16<<10)).Decode(&problem)
 	return nil, fmt.Errorf("%s refuses (%d): %+.1000q", h.address, response.StatusCode, problem.Detail)
 }
 
-func (h *managedHost) fetch(ctx context.Context, to io.Writer) error {
+func (h *managedHost) fetchBackup(ctx context.Context, to io.Writer) error {
 	response, err := h.post(ctx, manageapi.BackupPath, "application/json", strings.NewReader("{}"))
 	if err != nil {
 		return err
@@ -106,8 +115,9 @@ func (h *managedHost) fetch(ctx context.Context, to io.Writer) error {
 	return backup.Receive(response, to)
 }
 
-// verify checks that a function host of the cluster has signed a backup.
-func (h *managedHost) verify(ctx context.Context, b *backup.Backup, v *view) error {
+// verifyBackup checks that a function host of the cluster has signed the backup, and records in v which stores have
+// changed since.
+func (h *managedHost) verifyBackup(ctx context.Context, b *backup.Backup, v *report) error {
 	if b.App != "" {
 		return fmt.Errorf("the backup is of %s, and --node is for function hosts", b.What())
 	}
@@ -121,10 +131,11 @@ func (h *managedHost) verify(ctx context.Context, b *backup.Backup, v *view) err
 	})
 }
 
-// restore unpacks a backup into a temporary directory, and uploads its files.
-func (h *managedHost) restore(ctx context.Context, b *backup.Backup, v *view) error {
+// restoreBackup verifies a backup, unpacks it into a temporary directory, and uploads its files to the host. It records
+// the next steps in v.
+func (h *managedHost) restoreBackup(ctx context.Context, b *backup.Backup, v *report) error {
 	if b.Database != nil {
-		return cli.Usagef("this backup must be restored into a database, without --node: %s", restoreLine(v.File, b.Manifest))
+		return cli.Usagef("this backup must be restored into a database, without --node: %s", restoreCommandLine(v.File, b.Manifest))
 	}
 	dir, err := os.MkdirTemp("", "claviger-restore-")
 	if err != nil {
@@ -134,36 +145,41 @@ func (h *managedHost) restore(ctx context.Context, b *backup.Backup, v *view) er
 	if err := b.Check(ctx); err != nil {
 		return err
 	}
-	if err := h.verify(ctx, b, v); err != nil {
+	if err := h.verifyBackup(ctx, b, v); err != nil {
 		return err
 	}
-	if err := fill(ctx, b, dir); err != nil {
+	if err := unpackInto(ctx, b, dir); err != nil {
 		return err
 	}
-	state, err := h.upload(ctx, dir)
-	v.Node, v.Next = h.address, []string{"Add the host to the functions section of cluster.yaml, and run 'claviger cluster apply'. It then starts with this data."}
+
+	state, err := h.uploadFiles(ctx, dir)
+	v.Node = h.address
+	v.Next = []string{"Add the host to the functions section of cluster.yaml, and run 'claviger cluster apply'. It then starts with this data."}
 	if state == manageapi.Serving {
 		v.Next = []string{"Reboot the host before anybody deploys to it. It then starts with this data."}
 	}
 	if len(v.Changed) > 0 {
-		v.Next = append(v.Next, "It waits until "+deciders(b.Manifest)+" accept the loss of later changes:", "  "+b.AcceptCommand(v.File))
+		v.Next = append(v.Next, "It waits until "+whoApproves(b.Manifest)+" accept the loss of later changes:", "  "+b.AcceptCommand(v.File))
 	}
 	return err
 }
 
-// upload claims the host if it is new, and sends the files of a directory.
-func (h *managedHost) upload(ctx context.Context, dir string) (state manageapi.State, err error) {
-	claim, _ := json.Marshal(manageapi.Order{Start: manageapi.Waiting}) // of our own type
+// uploadFiles uploads the files in dir, and returns the state that the host reports. It first claims the host for the
+// management key, in case the host is new.
+func (h *managedHost) uploadFiles(ctx context.Context, dir string) (state manageapi.State, err error) {
+	claim, _ := json.Marshal(manageapi.Order{Start: manageapi.Waiting}) // encoding this type cannot fail
 	response, err := h.post(ctx, manageapi.OrderPath, "application/json", bytes.NewReader(claim))
 	if err != nil {
 		return "", err
 	}
 	response.Body.Close()
+
 	body, pipe := io.Pipe()
 	defer body.Close()
 	parts := multipart.NewWriter(pipe)
 	go func() { pipe.CloseWithError(writeParts(parts, dir)) }()
-	if response, err = h.post(ctx, manageapi.RestorePath, parts.FormDataContentType(), body); err != nil {
+	response, err = h.post(ctx, manageapi.RestorePath, parts.FormDataContentType(), body)
+	if err != nil {
 		return "", err
 	}
 	defer response.Body.Close()
@@ -171,18 +187,22 @@ func (h *managedHost) upload(ctx context.Context, dir string) (state manageapi.S
 	return state, err
 }
 
-// writeParts sends the list of stores last, because it marks the upload as complete.
+// writeParts writes each file in dir, except lock files, as one part. It writes the list of stores last, because that
+// file marks the upload as complete.
 func writeParts(parts *multipart.Writer, dir string) error {
 	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return err
+	}
 	for _, e := range entries {
-		if err == nil && e.Name() != backup.ListName && filepath.Ext(e.Name()) != ".lock" {
-			err = writePart(parts, dir, e.Name())
+		if e.Name() == backup.ListName || filepath.Ext(e.Name()) == ".lock" {
+			continue
+		}
+		if err := writePart(parts, dir, e.Name()); err != nil {
+			return err
 		}
 	}
-	if err == nil {
-		err = writePart(parts, dir, backup.ListName)
-	}
-	if err != nil {
+	if err := writePart(parts, dir, backup.ListName); err != nil {
 		return err
 	}
 	return parts.Close()
@@ -195,8 +215,9 @@ func writePart(parts *multipart.Writer, dir, name string) error {
 	}
 	defer file.Close()
 	part, err := parts.CreateFormField(name)
-	if err == nil {
-		_, err = io.Copy(part, file)
+	if err != nil {
+		return err
 	}
+	_, err = io.Copy(part, file)
 	return err
 }

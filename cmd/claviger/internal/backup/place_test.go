@@ -13,12 +13,12 @@ import (
 
 func TestBackupsGoIntoFiles(t *testing.T) {
 	t.Parallel()
-	if err := create(t.Context(), nil, t.TempDir(), "-", "", nil); !isUsage(err) || !strings.Contains(err.Error(), "pipe") {
+	if err := createBackup(t.Context(), nil, t.TempDir(), "-", "", nil); !isUsage(err) || !strings.Contains(err.Error(), "pipe") {
 		t.Errorf("- as the file: %v", err)
 	}
 	for _, arg := range []string{"host=db password=Hidden", "jdbc:postgresql://db/shop?password=Hidden", "POSTGRES://shop:Hidden@db/shop"} {
-		if !isDatabase(arg) || strings.Contains(placeOf(arg), "Hidden") {
-			t.Errorf("%s is taken for a directory, or shown as %s", arg, placeOf(arg))
+		if !isDatabase(arg) || strings.Contains(redactDatabaseURL(arg), "Hidden") {
+			t.Errorf("%s is taken for a directory, or shown as %s", arg, redactDatabaseURL(arg))
 		}
 	}
 }
