@@ -1,4 +1,4 @@
-// Package dev has what runs on the simulator: 'claviger demo', 'dev', 'init' and 'sim'.
+// Package dev implements the commands for development on the simulator: 'claviger demo', 'dev', 'init' and 'sim'.
 package dev
 
 import (
@@ -19,6 +19,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// DemoCommand returns the command 'claviger demo'.
 func DemoCommand(s *cli.Streams) *cobra.Command {
 	var verbose bool
 	cmd := &cobra.Command{
@@ -36,6 +37,7 @@ and the exit code is 1 if one fails. With --json, each step is one JSON object.`
 	return cmd
 }
 
+// DevCommand returns the command 'claviger dev'.
 func DevCommand(s *cli.Streams) *cobra.Command {
 	var o simsite.DevOptions
 	var limits fn.DevLimits
@@ -53,19 +55,23 @@ in apps.`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			o.Log = cli.Logger(s, verbose)
-			if o.Largest, o.SnapshotMiB, o.ProjectMiB, err = limits.Parse(); err != nil {
+			o.Largest, o.SnapshotMiB, o.ProjectMiB, err = limits.Parse()
+			if err != nil {
 				return err
 			}
-			said := ""
+
+			// Tell the user if the function host waits for a restored backup to be accepted, but do not repeat the message.
+			lastNotice := ""
 			o.Waiting = func(err error) {
-				if text := cli.OneLine(err.Error()); text != said && errors.Is(err, backup.ErrNotAccepted) {
-					said = text
+				text := cli.OneLine(err.Error())
+				if text != lastNotice && errors.Is(err, backup.ErrNotAccepted) {
+					lastNotice = text
 					fmt.Fprintf(s.Err, "The cluster is running, but its function host is waiting: %s\n", text)
 				}
 			}
 			d, err := simsite.StartDev(cmd.Context(), o)
-			if said != "" && errors.Is(err, context.Canceled) {
-				return nil // interrupted while it waited
+			if lastNotice != "" && errors.Is(err, context.Canceled) {
+				return nil // the user has interrupted that wait
 			}
 			if err != nil {
 				return err
@@ -75,7 +81,7 @@ in apps.`,
 					return errors.Join(err, d.Close())
 				}
 			}
-			if err := s.Print(d, func(w io.Writer) { writeDev(w, d) }); err != nil {
+			if err := s.Print(d, func(w io.Writer) { printDev(w, d) }); err != nil {
 				return err
 			}
 			<-cmd.Context().Done()
@@ -84,7 +90,8 @@ in apps.`,
 	}
 	cmd.Flags().StringVar(&o.Dir, "dir", connect.DevDirectory, "`directory` for world.json, cluster.json and data")
 	cmd.Flags().StringVar(&o.Functions, "functions", "127.0.0.1:7401", "`address` of the function host")
-	cmd.Flags().StringVar(&o.Public, "public", simsite.DefaultPublic, "`address` of the public API, over plain HTTP; a free port is used if the default is taken")
+	cmd.Flags().StringVar(&o.Public, "public", simsite.DefaultPublic,
+		"`address` of the public API, over plain HTTP; a free port is used if the default is taken")
 	cmd.Flags().StringSliceVar(&o.Fetch, "fetch", nil, "`origin` on this machine or in its network that functions may call, such as http://127.0.0.1:8080")
 	limits.Register(cmd)
 	cmd.Flags().BoolVar(&o.Fresh, "fresh", false, "start a new cluster, and discard the previous one's keys and data")
@@ -95,18 +102,19 @@ in apps.`,
 	return cmd
 }
 
-// allowAWS has the operator of 'claviger dev' sign for AWS, unless an earlier run has done so.
+// allowAWS makes the cluster accept AWS evidence, with a statement that the development operator key signs. It does
+// nothing if an earlier run has done so.
 func allowAWS(ctx context.Context, s *cli.Streams, d *simsite.Dev) error {
-	f := connect.Flags{Streams: s, Cluster: d.Cluster, Sim: d.World, Timeout: patienceOfInit}
+	f := connect.Flags{Streams: s, Cluster: d.Cluster, Sim: d.World, Timeout: initTimeout}
 	return f.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		if v.FromLeader(ctx).AWS {
 			return nil
 		}
-		return operate(ctx, v, s, d.Operator, &api.AWSSwitch{Allow: true})
+		return submitAsOperator(ctx, v, s, d.Operator, &api.AWSSwitch{Allow: true})
 	})
 }
 
-func writeDev(w io.Writer, d *simsite.Dev) {
+func printDev(w io.Writer, d *simsite.Dev) {
 	host := ""
 	if d.Functions != fn.DefaultHost {
 		host = " --host " + remedy.Word(d.Functions)
@@ -125,7 +133,7 @@ func writeDev(w io.Writer, d *simsite.Dev) {
 		fmt.Fprintf(w, "\n%s\n", d.Note)
 	}
 	sim := ""
-	if filepath.Dir(d.World) != connect.DevDirectory { // commands do not find it
+	if filepath.Dir(d.World) != connect.DevDirectory { // commands find the world automatically only in the default directory
 		sim = " --sim " + remedy.Path(d.World)
 	}
 	fmt.Fprintf(w, `

@@ -24,11 +24,12 @@ import (
 	"github.com/claviger/claviger/internal/sim/simworld"
 )
 
-// appFiles is what a new app begins with. NAME stands for its name.
+// appFiles is the template of a new app. templateFiles replaces the placeholders NAME, BOUND and GOVERSION in it.
 //
 //go:embed newapp
 var appFiles embed.FS
 
+// InitCommand returns the command group 'claviger init'.
 func InitCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "init", Short: "Create an app or a guest (for functions, see 'fn init')",
@@ -39,7 +40,8 @@ func InitCommand(s *cli.Streams) *cobra.Command {
   claviger fn init NAME      functions in JavaScript, Python or WebAssembly, which run on a function host
 
 Operators create a cluster with 'claviger cluster init'.`,
-		Args: cli.NoCommand, RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+		Args: cli.NoCommand,
+		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(initAppCommand(s), initGuestCommand(s))
 	return cmd
@@ -64,8 +66,9 @@ go.mod requires this command's version of Claviger, or refers to your checkout i
 			if err != nil {
 				return err
 			}
-			a.dir, a.name = args[0], filepath.Base(full)
-			return a.write(cmd.Context(), s)
+			a.dir = args[0]
+			a.name = filepath.Base(full)
+			return a.create(cmd.Context(), s)
 		},
 	}
 	a.flags.RegisterOffline(s, cmd.Flags())
@@ -74,38 +77,42 @@ go.mod requires this command's version of Claviger, or refers to your checkout i
 	return cmd
 }
 
+// newApp describes the app that 'claviger init app' creates.
 type newApp struct {
-	dir, name       string
-	flags           connect.Flags
-	cluster         string // file
-	source, version string // of Claviger: a checkout, or else a version of the module, if one is known
-	complete        bool   // go.mod and go.sum need no 'go mod tidy'
-	pins            []byte // content of the cluster file
-	policy          string // constraint; empty if nobody has made one
-	approver        string // file with the key that approves builds; empty if it is not ours
-	hardware        bool   // the cluster is not simulated
-	document        []byte // of a policy that the cluster does not have yet
+	dir, name     string
+	flags         connect.Flags
+	clusterFile   string // the path of the cluster file
+	source        string // the checkout of Claviger to build with, if there is one
+	version       string // otherwise, the version of Claviger's module, if it is known
+	tidied        bool   // go.mod and go.sum are complete, so the user need not run 'go mod tidy'
+	clusterJSON   []byte // the content of the cluster file
+	policy        string // the constraint that the app's data is bound to; empty if there is no policy yet
+	approver      string // the file with the key that approves builds; empty unless this command manages the policy
+	hardware      bool   // the cluster is not simulated
+	pendingPolicy []byte // the policy document, if it could not be submitted because the cluster is not running
 }
 
-func (a *newApp) write(ctx context.Context, s *cli.Streams) error {
+// create writes the app's folder, sets up its policy, and prints the next steps.
+func (a *newApp) create(ctx context.Context, s *cli.Streams) error {
 	if !fn.ProjectName.MatchString(a.name) {
 		return cli.Usagef("the folder name becomes the app's name, and %q is not valid: use up to 64 of a-z, 0-9 and '-'", a.name)
 	}
-	pinned, err := a.pinned(s)
+	pinned, err := a.loadClusterFile(s)
 	if err != nil {
 		return err
 	}
-	module, err := a.module()
+	module, err := a.moduleFiles()
 	if err != nil {
 		return err
 	}
-	if there, err := os.ReadDir(a.dir); (err == nil && len(there) > 0 && !(len(there) == 1 && there[0].Name() == "lost+found")) || (err != nil && !errors.Is(err, fs.ErrNotExist)) {
-		return errors.Join(fmt.Errorf("%s already exists, and nothing in it was changed: specify a new folder", a.dir), err)
-	}
-	if err := a.govern(ctx, s, pinned); err != nil {
+	if err := checkNewFolder(a.dir); err != nil {
 		return err
 	}
-	list, err := a.files()
+	if err := a.setUpPolicy(ctx, s, pinned); err != nil {
+		return err
+	}
+
+	list, err := a.templateFiles()
 	if err != nil {
 		return err
 	}
@@ -114,9 +121,11 @@ func (a *newApp) write(ctx context.Context, s *cli.Streams) error {
 		return err
 	}
 	names := files.Names(list)
-	if a.tidy(ctx, s); a.complete && a.source == "" {
+	a.runModTidy(ctx, s)
+	if a.tidied && a.source == "" { // 'go mod tidy' has written go.sum
 		names = append(names, "go.sum")
 	}
+
 	out := struct {
 		Dir   string   `json:"dir"`
 		Name  string   `json:"name"`
@@ -125,38 +134,81 @@ func (a *newApp) write(ctx context.Context, s *cli.Streams) error {
 	}{Dir: a.dir, Name: a.name, Files: names, Bound: a.policy}
 	return s.Print(out, func(w io.Writer) {
 		fmt.Fprintf(w, "Wrote %s to %s.\n", strings.Join(out.Files, ", "), a.dir)
-		a.next(w)
+		a.printNextSteps(w)
 	})
 }
 
-// next says what to do with the new folder.
-func (a *newApp) next(w io.Writer) {
-	sim, tidy, elsewhere := "", "", ""
-	if world := filepath.Join(filepath.Dir(a.cluster), simworld.WorldFile); !a.hardware && exists(world) {
-		if full, err := filepath.Abs(world); err == nil {
-			sim = "  export " + connect.SimVariable + "=" + remedy.Path(full) + "\n"
-		}
-		if findsWorld(a.dir, world) {
-			sim, elsewhere = "", "\nIf you move the app out of this folder, name the simulator:\n\n"+sim
-		}
+// checkNewFolder returns an error unless dir is missing, is empty, or contains only lost+found.
+func checkNewFolder(dir string) error {
+	entries, err := os.ReadDir(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
 	}
-	if !a.complete {
-		tidy = "  go mod tidy\n"
+	empty := len(entries) == 0 || (len(entries) == 1 && entries[0].Name() == "lost+found")
+	if err == nil && empty {
+		return nil
+	}
+	return errors.Join(fmt.Errorf("%s already exists, and nothing in it was changed: specify a new folder", dir), err)
+}
+
+// printNextSteps prints the commands that set up the policy, and that test, run and call the new app.
+func (a *newApp) printNextSteps(w io.Writer) {
+	exportLine, moveNote := a.simulatorHints()
+	tidyLine := ""
+	if !a.tidied {
+		tidyLine = "  go mod tidy\n"
 	}
 	if a.source != "" {
 		fmt.Fprintln(w, "go.mod names your checkout of Claviger. README.md says how to build with a release instead.")
 	}
-	file, approver := remedy.Path(filepath.Join(a.dir, policyFile)), remedy.Path(a.approver)
+	a.printPolicySteps(w, exportLine)
+	fmt.Fprintf(w, `
+Next:
+
+  cd %s
+%s  go test
+%s  go run .
+
+and in another terminal, in the same folder:
+
+%[3]s  claviger app call %s write 'buy milk'
+  claviger app call %[4]s read
+%[5]s`, remedy.Path(a.dir), tidyLine, exportLine, a.name, moveNote)
+}
+
+// simulatorHints explains how to select the simulated world. If commands in the app's folder cannot find it, exportLine
+// is the shell command that names it. If they can, moveNote gives that command for the case that the folder is moved.
+// Both are empty if the cluster is not simulated.
+func (a *newApp) simulatorHints() (exportLine, moveNote string) {
+	world := filepath.Join(filepath.Dir(a.clusterFile), simworld.WorldFile)
+	if a.hardware || !exists(world) {
+		return "", ""
+	}
+	if full, err := filepath.Abs(world); err == nil {
+		exportLine = "  export " + connect.SimVariable + "=" + remedy.Path(full) + "\n"
+	}
+	if findsWorld(a.dir, world) {
+		return "", "\nIf you move the app out of this folder, name the simulator:\n\n" + exportLine
+	}
+	return exportLine, ""
+}
+
+// printPolicySteps prints how to create the app's policy, or how to approve later builds if this command has created it.
+func (a *newApp) printPolicySteps(w io.Writer, exportLine string) {
+	file := remedy.Path(filepath.Join(a.dir, policyFile))
+	approver := remedy.Path(a.approver)
+	operator := remedy.Path(filepath.Join(filepath.Dir(a.clusterFile), devOperator))
 	switch {
-	case a.document != nil:
+	case a.pendingPolicy != nil:
 		fmt.Fprintf(w, `
 The cluster is not running, so it does not have the app's policy yet. Start 'claviger dev', and create it:
 
 %s  claviger cluster team %s --member %s.pub --key %s
   claviger policy propose %s --key %s
-`, sim, policy.DevTeam, approver, remedy.Path(filepath.Join(filepath.Dir(a.cluster), devOperator)), file, approver)
+`, exportLine, policy.DevTeam, approver, operator, file, approver)
 	case a.approver != "":
-		fmt.Fprintf(w, "The policy %s allows this build. Approve later builds with the key %s: a new build prints the command when it starts.\n", DevPolicy(a.name), a.approver)
+		fmt.Fprintf(w, "The policy %s allows this build. Approve later builds with the key %s: a new build prints the command when it starts.\n",
+			DevPolicy(a.name), a.approver)
 	case a.policy == "":
 		why := "Only this exact build will be able to read the app's data."
 		if a.hardware {
@@ -170,78 +222,70 @@ Before you store any data, create a policy so that you can allow later builds:
   claviger policy propose %[2]s --cluster %[3]s --key KEY
 
 and write the constraint that this prints into main.go, as Policy.
-`, a.name, file, remedy.Path(a.cluster), why)
+`, a.name, file, remedy.Path(a.clusterFile), why)
 	}
-	fmt.Fprintf(w, `
-Next:
-
-  cd %s
-%s  go test
-%s  go run .
-
-and in another terminal, in the same folder:
-
-%[3]s  claviger app call %s write 'buy milk'
-  claviger app call %[4]s read
-%[5]s`, remedy.Path(a.dir), tidy, sim, a.name, elsewhere)
 }
 
-// findsWorld reports whether commands in a folder find a world file by themselves.
+// findsWorld reports whether commands that run in dir find the given world file automatically.
 func findsWorld(dir, world string) bool {
 	dev := filepath.Dir(world)
 	_, outside := files.Outside(filepath.Join(dev, ".."), dir)
 	return filepath.Base(dev) == connect.DevDirectory && !outside
 }
 
-// pinned is the cluster file.
-func (a *newApp) pinned(s *cli.Streams) (*clusterfile.File, error) {
-	a.cluster = a.flags.ClusterFile()
+// loadClusterFile reads the cluster file that the app will pin, and notes whether that cluster runs on real hardware.
+func (a *newApp) loadClusterFile(s *cli.Streams) (*clusterfile.File, error) {
+	a.clusterFile = a.flags.ClusterFile()
 	var err error
-	if a.pins, err = s.ReadFile(a.cluster, clusterfile.MaxFile); err != nil {
+	a.clusterJSON, err = s.ReadFile(a.clusterFile, clusterfile.MaxFile)
+	if err != nil {
 		return nil, fmt.Errorf("the app needs a cluster to pin: %w; start 'claviger dev' here, or specify a cluster file with --cluster", err)
 	}
-	file, err := clusterfile.Parse(a.pins)
+	file, err := clusterfile.Parse(a.clusterJSON)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", a.cluster, err)
+		return nil, fmt.Errorf("%s: %w", a.clusterFile, err)
 	}
+
 	m, err := file.ManifestOf()
 	a.hardware = err == nil && !m.Root.Simulated
 	if err == nil && !a.flags.Named() {
+		// The cluster file was found through the working directory, so apply the checks that other commands apply to it.
 		if _, err := a.flags.Pinned(); err != nil {
 			return nil, err
 		}
-		connect.DevWorld(s, m) // for its notice
+		connect.DevWorld(s, m) // called only for the notice that it prints
 	}
 	return file, nil
 }
 
-// policyFile has the text of a policy that the cluster does not have yet.
+// policyFile is the file in the app's folder for a policy that is not on the cluster yet.
 const policyFile = "policy.yaml"
 
-// missingPolicy is no constraint, so an app with it makes no data.
+// missingPolicy is the placeholder for the app's policy on real hardware. It is not a valid constraint, so the app
+// cannot store data until the user replaces it.
 const missingPolicy = "POLICY:<id>"
 
-// files are those of the new folder.
-func (a *newApp) files() (list []files.New, err error) {
+// templateFiles returns the files of the new folder, except those of moduleFiles.
+func (a *newApp) templateFiles() (list []files.New, err error) {
 	bound := a.policy
 	if bound == "" && a.hardware {
 		bound = missingPolicy
 	}
 	toolchain, _, _ := strings.Cut(runtime.Version(), " ")
-	fill := strings.NewReplacer("NAME", a.name, "BOUND", bound, "GOVERSION", toolchain)
+	placeholders := strings.NewReplacer("NAME", a.name, "BOUND", bound, "GOVERSION", toolchain)
 	err = fs.WalkDir(appFiles, "newapp", func(name string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}
 		raw, err := appFiles.ReadFile(name)
-		list = append(list, files.New{Name: strings.TrimSuffix(filepath.Base(name), ".txt"), Content: fill.Replace(string(raw))})
+		list = append(list, files.New{Name: strings.TrimSuffix(filepath.Base(name), ".txt"), Content: placeholders.Replace(string(raw))})
 		return err
 	})
-	if a.document != nil {
-		list = append(list, files.New{Name: policyFile, Content: string(a.document)})
+	if a.pendingPolicy != nil {
+		list = append(list, files.New{Name: policyFile, Content: string(a.pendingPolicy)})
 	}
 	return append(list,
-		files.New{Name: "cluster.json", Content: string(a.pins)},
+		files.New{Name: "cluster.json", Content: string(a.clusterJSON)},
 		files.New{Name: files.Ignore, Content: "/" + a.name + "\n/" + a.name + ".exe\n/data/\n/go.work*\n/private.pem\n*.sender*\n"},
 		files.New{Name: ".gitattributes", Content: "# Line ends stay as they are, so that every clone gives the same build.\n* -text\n"},
 	), err

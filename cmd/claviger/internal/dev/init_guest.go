@@ -27,7 +27,7 @@ import (
 // devDomain is the DNS name in the certificates of simulated guests.
 const devDomain = "localhost"
 
-// guestKinds begins with the default of 'claviger run'.
+// guestKinds lists the values of --kind. The first one is the default, as in 'claviger run'.
 var guestKinds = []string{string(enclave.TDX), string(enclave.NitroTPM), string(enclave.Nitro), string(enclave.SGX)}
 
 func initGuestCommand(s *cli.Streams) *cobra.Command {
@@ -53,13 +53,24 @@ key next to the cluster file approves changes and writes secrets. For other clus
 			if err != nil {
 				return err
 			}
+
 			dir := filepath.Dir(f.ClusterFile())
-			g := &newGuest{kind: enclave.Kind(kind), Name: DevPolicy(args[0]), Image: args[0], Approver: filepath.Join(dir, policy.DevApprover), operator: filepath.Join(dir, devOperator)}
-			g.initData, g.initDataFile = digest, initData
-			if err := f.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error { return connect.Unreached(g.govern(ctx, s, v)) }); err != nil {
+			g := &newGuest{
+				Name:         DevPolicy(args[0]),
+				Image:        args[0],
+				Approver:     filepath.Join(dir, policy.DevApprover),
+				kind:         enclave.Kind(kind),
+				operator:     filepath.Join(dir, devOperator),
+				initData:     digest,
+				initDataFile: initData,
+			}
+			err = f.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+				return connect.Unreached(g.createPolicy(ctx, s, v))
+			})
+			if err != nil {
 				return err
 			}
-			return s.Print(g, g.write)
+			return s.Print(g, g.printText)
 		},
 	}
 	f.Register(s, cmd.Flags())
@@ -69,33 +80,36 @@ key next to the cluster file approves changes and writes secrets. For other clus
 	return cmd
 }
 
+// newGuest describes the simulated guest for which 'claviger init guest' creates a policy. It is also the command's result.
 type newGuest struct {
-	Name     string `json:"name"`   // of the policy
-	Policy   string `json:"policy"` // its constraint
+	Name     string `json:"name"`   // the policy's name
+	Policy   string `json:"policy"` // the constraint that refers to the policy
 	Image    string `json:"image"`
-	Approver string `json:"approver"` // file
+	Approver string `json:"approver"` // the file with the approver's key
 
 	kind     enclave.Kind
-	operator string // file
+	operator string // the file with the operator's key
 
 	clusterID    api.ID
-	initData     [48]byte // its hash; zero unless the guest is a pod
+	initData     [48]byte // the hash of the pod's init data; zero unless the guest is a pod
 	initDataFile string
 }
 
-func (g *newGuest) govern(ctx context.Context, s *cli.Streams, v *connect.View) error {
+// createPolicy creates the guest's policy on the cluster of 'claviger dev'. It succeeds if the same policy exists already.
+func (g *newGuest) createPolicy(ctx context.Context, s *cli.Streams, v *connect.View) error {
 	if v.Target.World == nil || !exists(g.operator) {
 		return cli.Usagef("this is not the cluster of 'claviger dev'; write a policy with 'claviger policy new'")
 	}
-	approver, err := approverOf(s, g.Approver)
+	approver, err := loadOrCreateApprover(s, g.Approver)
 	if err != nil {
 		return err
 	}
-	d, err := g.document(approver)
+	d, err := g.policyDocument(approver)
 	if err != nil {
 		return err
 	}
-	text, err := (&govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: v.Now.ClusterID, Document: d}).Marshal()
+	statement := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: v.Now.ClusterID, Document: d}
+	text, err := statement.Marshal()
 	if err != nil {
 		return err
 	}
@@ -106,11 +120,13 @@ func (g *newGuest) govern(ctx context.Context, s *cli.Streams, v *connect.View) 
 	if err == nil && id != govern.Hash(text) {
 		return cli.Usagef("the policy %s already exists for a different workload: choose another name", g.Name)
 	}
-	g.Policy, g.clusterID = "POLICY:"+id.String(), v.Now.ClusterID
+	g.Policy = "POLICY:" + id.String()
+	g.clusterID = v.Now.ClusterID
 	return err
 }
 
-func (g *newGuest) document(approver ssh.Signer) (*govern.Document, error) {
+// policyDocument returns a policy that allows the guest's image, and certificates for devDomain.
+func (g *newGuest) policyDocument(approver ssh.Signer) (*govern.Document, error) {
 	image := sim.Image{Kind: g.kind, Name: g.Image, Version: "1", InitData: g.initData}
 	c, err := userinput.ParseConstraint("the image", strings.TrimSuffix(image.Constraint(), " SEC:STALE"))
 	if err != nil {
@@ -120,38 +136,41 @@ func (g *newGuest) document(approver ssh.Signer) (*govern.Document, error) {
 	if err != nil {
 		return nil, err
 	}
-	return (&govern.Document{
-		Policy: g.Name, Allow: []govern.Alternative{build}, Certificates: &govern.Certificates{DNS: []string{devDomain}},
-		Approvers: govern.Approvers{Threshold: 1, Keys: []string{publicLine(approver)}},
-	}).Normal()
+	d := &govern.Document{
+		Policy:       g.Name,
+		Allow:        []govern.Alternative{build},
+		Certificates: &govern.Certificates{DNS: []string{devDomain}},
+		Approvers:    govern.Approvers{Threshold: 1, Keys: []string{publicLine(approver)}},
+	}
+	return d.Normal()
 }
 
-// grantDomain lets the team use devDomain, and founds the team if need be.
+// grantDomain allows the development team to use devDomain in certificates. It creates the team if necessary.
 func (g *newGuest) grantDomain(ctx context.Context, s *cli.Streams, v *connect.View, approver ssh.Signer) error {
 	team, err := v.Client.Team(ctx, policy.DevTeam)
 	if errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
 		team.Rights = api.TeamRights{Name: policy.DevTeam, SecretQuota: api.DefaultSecretQuota}
-		err = operate(ctx, v, s, g.operator, devTeam(approver))
+		err = submitAsOperator(ctx, v, s, g.operator, devTeam(approver))
 	}
 	if err != nil || team.Rights.MayUse(devDomain) {
 		return err
 	}
 	team.Rights.Domains = append(team.Rights.Domains, devDomain)
 	slices.Sort(team.Rights.Domains)
-	return operate(ctx, v, s, g.operator, &team.Rights)
+	return submitAsOperator(ctx, v, s, g.operator, &team.Rights)
 }
 
-func (g *newGuest) write(w io.Writer) {
-	kind := ""
+func (g *newGuest) printText(w io.Writer) {
+	runFlags := ""
 	if g.kind != enclave.TDX {
-		kind = " --kind " + string(g.kind)
+		runFlags = " --kind " + string(g.kind)
 	} else if g.initDataFile != "" {
-		kind = fmt.Sprintf(" --pod tdx --init-data %s --cluster-id %s", remedy.Path(g.initDataFile), g.clusterID)
+		runFlags = fmt.Sprintf(" --pod tdx --init-data %s --cluster-id %s", remedy.Path(g.initDataFile), g.clusterID)
 	}
 	fmt.Fprintf(w, `The policy %s allows the simulated image %s. Store a secret, and start a program with it and a certificate for %s:
 
   claviger secret put %[1]s/password --file password.txt --key %[4]s
   claviger run --machine vm%[6]s --image %[2]s --policy %[5]s \
     --secret password=password.txt --certificate -- sh -c 'ls -R $CLAVIGER_KEYS'
-`, g.Name, g.Image, devDomain, remedy.Path(g.Approver), g.Policy, kind)
+`, g.Name, g.Image, devDomain, remedy.Path(g.Approver), g.Policy, runFlags)
 }

@@ -23,33 +23,38 @@ import (
 
 const (
 	ownModule     = "github.com/claviger/claviger"
-	goVersion     = "1.26.0" // that the module needs
-	maxModuleFile = 1 << 20  // bytes of go.mod and of go.sum
+	goVersion     = "1.26.0" // the Go version that Claviger's module requires
+	maxModuleFile = 1 << 20  // the maximum size of go.mod and of go.sum, in bytes
 )
 
-// fetchable matches a version that the go command finds in the repository: a release, or a commit without changes beside it.
-var fetchable = regexp.MustCompile(`^v[0-9]+\.[0-9]+\.[0-9]+(-[0-9A-Za-z.-]+)?$`)
+// fetchableVersion matches a version that the go command can download: a release, or a commit that was built without
+// local changes.
+var fetchableVersion = regexp.MustCompile(`^v[0-9]+\.[0-9]+\.[0-9]+(-[0-9A-Za-z.-]+)?$`)
 
-// ownSource says where the sources of this command are: in a checkout, or in a version of the module. Both are empty if that is unknown.
+// ownSource returns where the sources of this binary are: either the directory of a checkout, or a version of the
+// module. Both results are empty if that is unknown.
 func ownSource() (checkout, version string) {
-	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Sum != "" { // by 'go install …@VERSION': the module cache is no checkout
+	// A binary from 'go install …@VERSION' has a module checksum. Its sources are in the module cache, which is not a
+	// checkout.
+	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Sum != "" {
 		return "", info.Main.Version
 	}
-	if _, file, _, ok := runtime.Caller(0); ok && filepath.IsAbs(file) { // a release has no paths
+	if _, file, _, ok := runtime.Caller(0); ok && filepath.IsAbs(file) { // release builds have no absolute paths
 		for dir := filepath.Dir(file); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 			if exists(filepath.Join(dir, "go.mod")) {
 				return dir, ""
 			}
 		}
 	}
-	if version = buildinfo.Read().Version; !fetchable.MatchString(version) {
+	version = buildinfo.Read().Version
+	if !fetchableVersion.MatchString(version) {
 		return "", ""
 	}
 	return "", version
 }
 
-// module returns the files that say which Claviger the app is built with.
-func (a *newApp) module() ([]files.New, error) {
+// moduleFiles returns go.mod and the related files, which select the Claviger sources that the app is built with.
+func (a *newApp) moduleFiles() ([]files.New, error) {
 	if a.source == "" {
 		a.source, a.version = ownSource()
 	}
@@ -63,7 +68,8 @@ func (a *newApp) module() ([]files.New, error) {
 	return []files.New{{Name: "go.mod", Content: mod}}, nil
 }
 
-// moduleOfCheckout takes requirements and sums from the checkout, so it needs no network.
+// moduleOfCheckout completes the go.mod text mod for a build against a checkout. It copies the checkout's requirements
+// and checksums, so it needs no network.
 func (a *newApp) moduleOfCheckout(mod string) ([]files.New, error) {
 	source, err := filepath.Abs(a.source)
 	if err != nil {
@@ -73,7 +79,7 @@ func (a *newApp) moduleOfCheckout(mod string) ([]files.New, error) {
 	if err != nil || modfile.ModulePath(raw) != ownModule {
 		return nil, cli.Usagef("--source: %s is not a checkout of Claviger; specify the folder that has its go.mod", a.source)
 	}
-	theirs, err := modfile.ParseLax(filepath.Join(a.source, "go.mod"), raw, nil)
+	checkoutMod, err := modfile.ParseLax(filepath.Join(a.source, "go.mod"), raw, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -81,34 +87,42 @@ func (a *newApp) moduleOfCheckout(mod string) ([]files.New, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	mod += fmt.Sprintf("\nrequire %s v0.0.0\n\nrequire (\n", ownModule)
-	for _, r := range theirs.Require {
+	for _, r := range checkoutMod.Require {
 		mod += fmt.Sprintf("\t%s %s // indirect\n", r.Mod.Path, r.Mod.Version)
 	}
 	path := modfile.AutoQuote(filepath.ToSlash(source))
 	mod += fmt.Sprintf(")\n\nreplace %s => %s\n", ownModule, path)
-	a.source, a.complete = source, true
+	a.source = source
+	a.tidied = true
 	return []files.New{
-		{Name: "go.mod", Content: mod}, {Name: "go.sum", Content: string(sums)},
-		{Name: "go.work", Content: fmt.Sprintf("go %s\n\nuse (\n\t.\n\t%s\n)\n", goVersion, path)}, // editors then work on both
+		{Name: "go.mod", Content: mod},
+		{Name: "go.sum", Content: string(sums)},
+		// The workspace lets an editor work on both the app and the checkout.
+		{Name: "go.work", Content: fmt.Sprintf("go %s\n\nuse (\n\t.\n\t%s\n)\n", goVersion, path)},
 	}, nil
 }
 
-// tidy has the go command complete go.mod and write go.sum. If that fails, as without a network, it is the user's first step.
-func (a *newApp) tidy(ctx context.Context, s *cli.Streams) {
+// runModTidy runs 'go mod tidy' to complete go.mod and write go.sum, if the app requires a version of the module. If
+// that fails, for example without a network, the next steps tell the user to run it.
+func (a *newApp) runModTidy(ctx context.Context, s *cli.Streams) {
 	if a.version == "" {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, patienceOfTidy)
+	ctx, cancel := context.WithTimeout(ctx, tidyTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "go", "mod", "tidy")
-	cmd.Dir, cmd.Env = a.dir, append(slices.Clone(s.Env), "GOWORK=off")
-	done := connect.Patiently(s, "'go mod tidy'", patienceOfTidy)
+	cmd.Dir = a.dir
+	cmd.Env = append(slices.Clone(s.Env), "GOWORK=off")
+	done := connect.Patiently(s, "'go mod tidy'", tidyTimeout)
 	out, err := cmd.CombinedOutput()
 	done()
-	if a.complete = err == nil; !a.complete {
-		said := strings.TrimSpace(string(out))
-		s.Notice(fmt.Sprintf("go.sum is missing, because 'go mod tidy' has failed (%v): %s", err, strings.TrimSpace(said[strings.LastIndexByte(said, '\n')+1:])))
+	a.tidied = err == nil
+	if err != nil {
+		output := strings.TrimSpace(string(out))
+		lastLine := output[strings.LastIndexByte(output, '\n')+1:]
+		s.Notice(fmt.Sprintf("go.sum is missing, because 'go mod tidy' has failed (%v): %s", err, strings.TrimSpace(lastLine)))
 	}
 }
 

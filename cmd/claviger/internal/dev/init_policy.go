@@ -29,16 +29,17 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// devOperator is the key of the operator of 'claviger dev', beside its world.
+// devOperator is the file with the operator key of 'claviger dev'. It is in the same directory as the world file.
 const devOperator = "dev-operator.key"
 
-// DevPolicy is the name of an app's policy there.
+// DevPolicy returns the name of an app's policy on the cluster of 'claviger dev'.
 func DevPolicy(app string) string { return policy.DevTeam + "/" + app[:min(len(app), api.MaxSlot)] }
 
-// govern gives the app a policy, so that its next build finds the data of this one. On the cluster of 'claviger dev' it creates one. Elsewhere
-// people do, and may have named it.
-func (a *newApp) govern(ctx context.Context, s *cli.Streams, pinned *clusterfile.File) error {
-	dir := filepath.Dir(a.cluster)
+// setUpPolicy gives the app a policy, so that later builds can read the data of this one. It uses --policy if that is
+// set. Otherwise it creates a policy on the cluster of 'claviger dev', and leaves that to the user on any other
+// cluster.
+func (a *newApp) setUpPolicy(ctx context.Context, s *cli.Streams, pinned *clusterfile.File) error {
+	dir := filepath.Dir(a.clusterFile)
 	if a.policy != "" {
 		c, err := userinput.ParseConstraint("--policy", a.policy)
 		a.policy = c.String()
@@ -47,29 +48,35 @@ func (a *newApp) govern(ctx context.Context, s *cli.Streams, pinned *clusterfile
 	if !exists(filepath.Join(dir, devOperator)) {
 		return nil
 	}
+
 	a.approver = filepath.Join(dir, policy.DevApprover)
-	approver, err := approverOf(s, a.approver)
+	approver, err := loadOrCreateApprover(s, a.approver)
 	if err != nil {
 		return err
 	}
 	code := sim.App(a.name).MREnclave()
 	d := &govern.Document{
-		Policy: DevPolicy(a.name), Allow: []govern.Alternative{{SGX: &govern.SGX{Enclave: hex.EncodeToString(code[:])}}},
+		Policy:    DevPolicy(a.name),
+		Allow:     []govern.Alternative{{SGX: &govern.SGX{Enclave: hex.EncodeToString(code[:])}}},
 		Approvers: govern.Approvers{Threshold: 1, Keys: []string{publicLine(approver)}},
 	}
-	if d, err = d.Normal(); err != nil {
-		return err
-	}
-	text, err := (&govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: pinned.ClusterID, Document: d}).Marshal()
+	d, err = d.Normal()
 	if err != nil {
 		return err
 	}
-	if !connect.Listens(pinned.Endpoints) { // the id is known all the same
-		a.policy = "POLICY:" + govern.Hash(text).String()
-		a.document, err = policy.DocumentText(d)
+	statement := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: pinned.ClusterID, Document: d}
+	text, err := statement.Marshal()
+	if err != nil {
 		return err
 	}
-	f := connect.Flags{Streams: s, Cluster: a.cluster, Sim: filepath.Join(dir, "world.json"), Timeout: patienceOfInit}
+
+	if !connect.Listens(pinned.Endpoints) {
+		// The cluster is not running. The policy's ID is the hash of the statement, so the app can name it already.
+		a.policy = "POLICY:" + govern.Hash(text).String()
+		a.pendingPolicy, err = policy.DocumentText(d)
+		return err
+	}
+	f := connect.Flags{Streams: s, Cluster: a.clusterFile, Sim: filepath.Join(dir, "world.json"), Timeout: initTimeout}
 	return f.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		id, err := makeDevPolicy(ctx, v, s, filepath.Join(dir, devOperator), approver, text, d.Policy)
 		a.policy = "POLICY:" + id.String()
@@ -78,34 +85,20 @@ func (a *newApp) govern(ctx context.Context, s *cli.Streams, pinned *clusterfile
 }
 
 const (
-	patienceOfInit = 30 * time.Second
-	patienceOfTidy = 5 * time.Minute
+	initTimeout = 30 * time.Second
+	tidyTimeout = 5 * time.Minute
 )
 
-// publicLine is the public key as in a .pub file.
+// publicLine returns the public key in the format of an SSH .pub file.
 func publicLine(key ssh.Signer) string {
 	return fmt.Sprintf("%s %s", bytes.TrimSpace(ssh.MarshalAuthorizedKey(key.PublicKey())), policy.DevApprover)
 }
 
-// approverOf reads the SSH key that approves policies of 'claviger dev', and makes it first if there is none.
-func approverOf(s *cli.Streams, name string) (ssh.Signer, error) {
+// loadOrCreateApprover returns the SSH key that approves the policies of 'claviger dev'. It generates the key if the
+// named file does not exist.
+func loadOrCreateApprover(s *cli.Streams, name string) (ssh.Signer, error) {
 	if _, err := os.Stat(name); errors.Is(err, fs.ErrNotExist) {
-		_, private, err := ed25519.GenerateKey(rand.Reader)
-		if err != nil {
-			return nil, err
-		}
-		block, err := ssh.MarshalPrivateKey(private, policy.DevApprover)
-		if err != nil {
-			return nil, err
-		}
-		signer, err := ssh.NewSignerFromKey(private)
-		if err != nil {
-			return nil, err
-		}
-		if err := files.Replace(name+".pub", []byte(publicLine(signer)+"\n")); err != nil { // first, because the secret file marks the end
-			return nil, err
-		}
-		return signer, files.WriteNew(name, pem.EncodeToMemory(block))
+		return createApprover(name)
 	}
 	raw, err := s.ReadText(name, 4<<10)
 	if err != nil {
@@ -118,7 +111,29 @@ func approverOf(s *cli.Streams, name string) (ssh.Signer, error) {
 	return signer, nil
 }
 
-// makeDevPolicy creates a policy on the cluster of 'claviger dev', or returns the one that is there.
+// createApprover generates an SSH key, and writes it to the named file and its public key to name.pub.
+func createApprover(name string) (ssh.Signer, error) {
+	_, private, err := ed25519.GenerateKey(rand.Reader)
+	if err != nil {
+		return nil, err
+	}
+	block, err := ssh.MarshalPrivateKey(private, policy.DevApprover)
+	if err != nil {
+		return nil, err
+	}
+	signer, err := ssh.NewSignerFromKey(private)
+	if err != nil {
+		return nil, err
+	}
+	// Write the public key first, because a later run assumes that both files exist if the private key does.
+	if err := files.Replace(name+".pub", []byte(publicLine(signer)+"\n")); err != nil {
+		return nil, err
+	}
+	return signer, files.WriteNew(name, pem.EncodeToMemory(block))
+}
+
+// makeDevPolicy signs and submits text, the statement that creates the named policy on the cluster of 'claviger dev',
+// and returns the policy's ID. If the policy exists already and has the same approver, it returns that policy's ID.
 func makeDevPolicy(ctx context.Context, v *connect.View, s *cli.Streams, operator string, approver ssh.Signer, text []byte, name string) (api.ID, error) {
 	p, events, err := policy.Inspect(ctx, v, name)
 	if err == nil {
@@ -130,6 +145,7 @@ func makeDevPolicy(ctx context.Context, v *connect.View, s *cli.Streams, operato
 	if !errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
 		return api.ID{}, err
 	}
+
 	signature, err := sshsig.Sign(bytes.NewReader(text), approver, sshsig.HashSHA512, govern.Namespace)
 	if err != nil {
 		return api.ID{}, err
@@ -139,20 +155,21 @@ func makeDevPolicy(ctx context.Context, v *connect.View, s *cli.Streams, operato
 	if _, refused := errors.AsType[*api.Problem](err); !refused {
 		return reply.Policy, err
 	}
-	// The team is not there yet, or was made for a key that is gone.
-	if err := operate(ctx, v, s, operator, devTeam(approver)); err != nil {
+	// The team does not exist yet, or its member is an approver key that has been deleted. Set up the team, and try again.
+	if err := submitAsOperator(ctx, v, s, operator, devTeam(approver)); err != nil {
 		return api.ID{}, err
 	}
 	reply, err = v.Client.Govern(ctx, create)
 	return reply.Policy, err
 }
 
+// devTeam returns the operator statement that sets up the development team, with approver as its only member.
 func devTeam(approver ssh.Signer) *api.Team {
 	return &api.Team{Name: policy.DevTeam, Keys: [][]byte{approver.PublicKey().Marshal()}, Policies: 1000}
 }
 
-// operate has the operator of 'claviger dev' sign a statement.
-func operate(ctx context.Context, v *connect.View, s *cli.Streams, operator string, body api.AdminBody) error {
+// submitAsOperator signs an admin statement with the key in the file operator, and submits it to the cluster.
+func submitAsOperator(ctx context.Context, v *connect.View, s *cli.Streams, operator string, body api.AdminBody) error {
 	key, err := cluster.ReadOperator(s, operator)
 	if err != nil {
 		return err
@@ -161,7 +178,8 @@ func operate(ctx context.Context, v *connect.View, s *cli.Streams, operator stri
 	if err != nil {
 		return err
 	}
-	raw, err := api.NewAdmin(now.ClusterID, now.Epoch, max(now.AdminSequence, v.FromLeader(ctx).AdminSequence)+1, body)
+	sequence := max(now.AdminSequence, v.FromLeader(ctx).AdminSequence) + 1
+	raw, err := api.NewAdmin(now.ClusterID, now.Epoch, sequence, body)
 	if err != nil {
 		return err
 	}

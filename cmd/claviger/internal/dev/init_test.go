@@ -22,7 +22,7 @@ func TestNewAppOnHardwareNeedsAPolicy(t *testing.T) {
 		t.Errorf("%s is a constraint", missingPolicy)
 	}
 	for want, a := range map[string]newApp{missingPolicy: {hardware: true}, "POLICY:4e": {hardware: true, policy: "POLICY:4e"}, "": {}} {
-		list, err := a.files()
+		list, err := a.templateFiles()
 		if err != nil || !slices.ContainsFunc(list, func(f files.New) bool { return strings.Contains(f.Content, `Policy:  "`+want+`",`) }) {
 			t.Errorf("%+v: no Policy %q; %v", a, want, err)
 		}
@@ -33,7 +33,7 @@ func TestNewAppOnHardwareNeedsAPolicy(t *testing.T) {
 func TestAppsBuildWithACheckout(t *testing.T) {
 	t.Parallel()
 	a := newApp{name: "notes", source: "../../../.."}
-	list, err := a.module()
+	list, err := a.moduleFiles()
 	if err != nil || !slices.Equal(files.Names(list), []string{"go.mod", "go.sum", "go.work"}) {
 		t.Fatalf("%v, %v", files.Names(list), err)
 	}
@@ -52,7 +52,7 @@ func TestAppsBuildWithACheckout(t *testing.T) {
 func TestNewAppNamesTheCommandsForItsHashes(t *testing.T) {
 	t.Parallel()
 	a := newApp{name: "notes"}
-	list, err := a.files()
+	list, err := a.templateFiles()
 	for _, command := range []string{"ego uniqueid notes ", "ego signerid notes "} {
 		if !slices.ContainsFunc(list, func(f files.New) bool { return f.Name == "README.md" && strings.Contains(f.Content, command) }) {
 			t.Errorf("README.md lacks %q; %v", command, err)
@@ -64,7 +64,7 @@ func TestNewAppNamesTheCommandsForItsHashes(t *testing.T) {
 func TestNewAppHasAReproducibleEnclave(t *testing.T) {
 	t.Parallel()
 	a := newApp{name: "notes"}
-	list, err := a.files()
+	list, err := a.templateFiles()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -31,12 +31,13 @@ var nodeTemplate string
 //go:embed fn.yaml.tmpl
 var fnTemplate string
 
+// SimCommand returns the command group 'claviger sim'.
 func SimCommand(s *cli.Streams) *cobra.Command {
 	return cli.Group("sim", "Create and control a simulated TEE environment (a \"world\")", simInitCommand(s), simPCSCommand(s), simQuoteCommand(s),
 		simEvaluationCommand(s), simUpdateCommand(s), simFirmwareCommand(s), simDayCommand(s))
 }
 
-// simNode is what a node's configuration file is made from.
+// simNode is the data for the configuration template of a key node or of the function host.
 type simNode struct {
 	Slot                     string
 	PeerPort, APIPort, Admin int
@@ -49,12 +50,22 @@ type simNode struct {
 }
 
 const (
-	simSlots    = "abc"
+	simSlots    = "abc" // one letter for the name of each key node
 	maxBasePort = 65000
 )
 
+// The daemons listen at these offsets from the base port. Key node i, counted from zero, adds i to its three offsets.
+const (
+	peerPortOffset    = 1
+	apiPortOffset     = 101
+	adminPortOffset   = 201
+	fnAPIPortOffset   = 301
+	fnAdminPortOffset = 302
+)
+
 func simInitCommand(s *cli.Streams) *cobra.Command {
-	port, again, aws := 7100, false, false
+	port := 7100
+	var again, aws bool
 	cmd := &cobra.Command{
 		Use: "init DIR", Short: "Write a simulated world and configurations for three key nodes and a function host",
 		Long: `Creates DIR with world.json (the seed of the simulated vendor keys), a.yaml, b.yaml and c.yaml for three key nodes, and
@@ -82,15 +93,15 @@ The simulator protects nothing: anyone with world.json can forge any evidence.`,
 	return cmd
 }
 
-// SimPorts are what the configurations listen on, above the base port.
+// SimPorts lists the offsets from the base port at which the generated configurations listen.
 var SimPorts = []int{1, 2, 3, 101, 102, 103, 201, 202, 203, 301, 302}
 
-// portsInUse returns those of the ports that somebody listens on.
+// portsInUse returns the ports of a simulation with this base port that another process is listening on.
 func portsInUse(base int) (taken []int) {
-	for _, above := range SimPorts {
-		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+above))
+	for _, offset := range SimPorts {
+		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+offset))
 		if cli.IsAddressInUse(err) {
-			taken = append(taken, base+above)
+			taken = append(taken, base+offset)
 		}
 		if err == nil {
 			_ = l.Close()
@@ -99,19 +110,25 @@ func portsInUse(base int) (taken []int) {
 	return taken
 }
 
+// portList formats ports as a list that is separated by commas.
 func portList(ports []int) string {
 	return strings.Trim(strings.ReplaceAll(fmt.Sprint(ports), " ", ", "), "[]")
 }
 
-// simRemove deletes what simInit and the daemons have written, if it is a simulated world and nobody uses it.
+// simRemove deletes the files that simInit and the daemons have written in dir. It deletes nothing unless dir contains
+// a simulated world and none of the simulation's ports is in use.
 func simRemove(dir string, port int) error {
-	if _, err := sim.OpenWorld(filepath.Join(dir, "world.json")); errors.Is(err, fs.ErrNotExist) {
+	_, err := sim.OpenWorld(filepath.Join(dir, "world.json"))
+	if errors.Is(err, fs.ErrNotExist) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("%w; nothing was deleted", err)
 	}
 	if taken := portsInUse(port); len(taken) > 0 {
-		return fmt.Errorf("something listens on port %s, perhaps nodes of the world in %s: stop it first, or choose other ports with --port; nothing was deleted", portList(taken), dir)
+		return fmt.Errorf(
+			"something listens on port %s, perhaps nodes of the world in %s: stop it first, or choose other ports with --port; nothing was deleted",
+			portList(taken), dir)
 	}
 	for _, name := range []string{"world.json", "world-history.json", "cluster.json", "operator.key", "a.yaml", "b.yaml", "c.yaml", "fn.yaml", "data"} {
 		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
@@ -121,7 +138,8 @@ func simRemove(dir string, port int) error {
 	return nil
 }
 
-func simInit(s *cli.Streams, dir string, port int, aws bool) error {
+// simFiles returns a new operator key and the configurations of the key nodes and of the function host.
+func simFiles(port int, aws bool) []files.New {
 	image := simworld.NodeImage
 	if aws {
 		image.Kind = enclave.NitroTPM
@@ -130,24 +148,39 @@ func simInit(s *cli.Streams, dir string, port int, aws bool) error {
 	list := []files.New{{Name: "operator.key", Content: seed, Secret: true}}
 	for i, slot := range strings.Split(simSlots, "") {
 		node := simNode{
-			Slot: slot, PeerPort: port + i + 1, APIPort: port + 100 + i + 1, Admin: port + 200 + i + 1,
-			NodePolicy: image.Constraint(), Operator: operator, Machine: "kds-" + slot, AWS: aws, Genesis: i == 0,
+			Slot:       slot,
+			PeerPort:   port + peerPortOffset + i,
+			APIPort:    port + apiPortOffset + i,
+			Admin:      port + adminPortOffset + i,
+			NodePolicy: image.Constraint(),
+			Operator:   operator,
+			Machine:    "kds-" + slot,
+			AWS:        aws,
+			Genesis:    i == 0,
 		}
 		for j := range simSlots {
 			if j != i {
-				node.Join = append(node.Join, fmt.Sprintf("127.0.0.1:%d", port+j+1))
-				node.Endpoints = append(node.Endpoints, fmt.Sprintf("127.0.0.1:%d", port+100+j+1))
+				node.Join = append(node.Join, fmt.Sprintf("127.0.0.1:%d", port+peerPortOffset+j))
+				node.Endpoints = append(node.Endpoints, fmt.Sprintf("127.0.0.1:%d", port+apiPortOffset+j))
 			}
 		}
-		list = append(list, fill(slot+".yaml", nodeTemplate, node))
+		list = append(list, renderTemplate(slot+".yaml", nodeTemplate, node))
 	}
-	fn := simNode{FnAPI: port + 301, FnAdmin: port + 302, Machine: "fn-1", AWS: aws}
-	list = append(list, fill("fn.yaml", fnTemplate, fn))
-	if err := createWorld(dir, list); errors.Is(err, fs.ErrExist) {
+	fn := simNode{FnAPI: port + fnAPIPortOffset, FnAdmin: port + fnAdminPortOffset, Machine: "fn-1", AWS: aws}
+	return append(list, renderTemplate("fn.yaml", fnTemplate, fn))
+}
+
+// simInit creates a simulated world with its configurations in dir, and prints how to start the daemons.
+func simInit(s *cli.Streams, dir string, port int, aws bool) error {
+	list := simFiles(port, aws)
+	err := createWorld(dir, list)
+	if errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%w; choose a directory without a world, or start again with --again", err)
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
+
 	names := append([]string{simworld.WorldFile}, files.Names(list)...)
 	out := struct {
 		Dir   string   `json:"dir"`
@@ -155,20 +188,21 @@ func simInit(s *cli.Streams, dir string, port int, aws bool) error {
 		InUse []int    `json:"ports_in_use,omitempty"`
 	}{dir, names, portsInUse(port)}
 	return s.Print(out, func(w io.Writer) {
-		in := func(name string) string { return remedy.Path(filepath.Join(dir, name)) }
+		inDir := func(name string) string { return remedy.Path(filepath.Join(dir, name)) }
 		fmt.Fprintf(w, "Wrote %s to %s. Next, run each of these in its own terminal:\n\n", strings.Join(names, ", "), dir)
-		fmt.Fprintf(w, "  clavigerd-sim --genesis %s\n", in("a.yaml"))
-		fmt.Fprintf(w, "  clavigerd-sim %s\n", in("b.yaml"))
-		fmt.Fprintf(w, "  clavigerd-sim %s\n", in("c.yaml"))
-		fmt.Fprintf(w, "  claviger-fn-sim %s\n", in("fn.yaml"))
-		fmt.Fprintf(w, "\nThen:\n\n  claviger cluster status --sim %s\n", in(simworld.WorldFile))
+		fmt.Fprintf(w, "  clavigerd-sim --genesis %s\n", inDir("a.yaml"))
+		fmt.Fprintf(w, "  clavigerd-sim %s\n", inDir("b.yaml"))
+		fmt.Fprintf(w, "  clavigerd-sim %s\n", inDir("c.yaml"))
+		fmt.Fprintf(w, "  claviger-fn-sim %s\n", inDir("fn.yaml"))
+		fmt.Fprintf(w, "\nThen:\n\n  claviger cluster status --sim %s\n", inDir(simworld.WorldFile))
 		if len(out.InUse) > 0 {
-			fmt.Fprintf(w, "\nSomething listens on port %s already, perhaps nodes of an earlier run: stop it first, or choose other ports with --port.\n", portList(out.InUse))
+			fmt.Fprintf(w, "\nSomething listens on port %s already, perhaps nodes of an earlier run: stop it first, or choose other ports with --port.\n",
+				portList(out.InUse))
 		}
 	})
 }
 
-// createWorld makes a world and the files beside it, or none of them.
+// createWorld creates a world file and the listed files in dir. If it fails, it creates none of them.
 func createWorld(dir string, list []files.New) error {
 	if err := simsite.MakeDirectory(dir); err != nil {
 		return err
@@ -183,11 +217,11 @@ func createWorld(dir string, list []files.New) error {
 	return nil
 }
 
-// fill makes a configuration from one of the embedded templates.
-func fill(name, text string, data simNode) files.New {
+// renderTemplate returns the named configuration file, generated from the template text.
+func renderTemplate(name, text string, data simNode) files.New {
 	var b strings.Builder
 	if err := template.Must(template.New(name).Parse(text)).Execute(&b, data); err != nil {
-		panic(err) // the template names a field that simNode lacks
+		panic(err) // a bug: the template uses a field that simNode does not have
 	}
 	return files.New{Name: name, Content: b.String()}
 }

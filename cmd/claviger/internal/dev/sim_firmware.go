@@ -16,7 +16,7 @@ import (
 
 func simFirmwareCommand(s *cli.Streams) *cobra.Command {
 	var announce string
-	cmd := historyCommand(s, &cobra.Command{
+	cmd := eventCommand(s, &cobra.Command{
 		Use: "firmware [MACHINE...]", Short: "Simulate a cloud provider's update of VM firmware",
 		Long: `VMs that start afterwards have a different MRTD (TDX) or MEASUREMENT (SEV-SNP). Azure's paravisor on AMD keeps its signer and gets a
 higher version. AWS instances get new values in PCR0, PCR1 and PCR7, which constraints do not use. SGX enclaves are not affected. An
@@ -29,35 +29,39 @@ already has it.
 
 Simulated nodes run in TDX guests. To do the same, set 'sim: {kind: tdx}' for a function host, or CLAVIGER_SIM_KIND=tdx for an app.`,
 		Example: "  claviger sim firmware --sim tour/world.json\n  claviger sim firmware kds-a fn-1\n  claviger sim firmware --announce next.binarypb",
-	}, func(w *sim.World, machines []string) (happened, error) {
+	}, func(w *sim.World, machines []string) (worldEvent, error) {
 		if announce != "" && len(machines) > 0 {
-			return happened{}, cli.Usagef("--announce is for all machines; name none")
+			return worldEvent{}, cli.Usagef("--announce is for all machines; name none")
 		}
 		if announce != "" {
 			return announceFirmware(w, announce)
 		}
 		firmware, err := w.UpdateVMFirmware(machines...)
 		where := cmp.Or(strings.Join(machines, ", "), "all machines")
-		return happened{Machines: machines, Firmware: firmware, says: fmt.Sprintf("Firmware update %d is on %s. VMs get it at their next start.", firmware, where)}, err
+		message := fmt.Sprintf("Firmware update %d is on %s. VMs get it at their next start.", firmware, where)
+		return worldEvent{Machines: machines, Firmware: firmware, message: message}, err
 	})
 	cmd.Flags().StringVar(&announce, "announce", "", "write the signed endorsement of the next firmware for TDX to this `file`")
 	return cmd
 }
 
-// announceFirmware writes the endorsement of the next firmware. Simulated SEV-SNP guests are not in it: their measurement covers the kernel.
-func announceFirmware(w *sim.World, file string) (happened, error) {
+// announceFirmware writes the signed endorsement of the next TDX firmware to file. It does not cover simulated SEV-SNP
+// guests, because their measurement includes the kernel.
+func announceFirmware(w *sim.World, file string) (worldEvent, error) {
 	next := w.NextVMFirmware()
 	key, certificate, err := w.PKI().FirmwareSigner(gcefirmware.SignerName)
 	if err != nil {
-		return happened{}, err
+		return worldEvent{}, err
 	}
 	mrtd := sim.Image{Firmware: next}.MRTD()
 	raw, err := gcefirmware.Sign(&gcefirmware.Firmware{
-		Signed: w.Now(), Digest: sha512.Sum384(mrtd[:]), // there is no file of a simulated firmware
-		TDX: gcefirmware.Launches{SVN: uint32(next) + 1, Values: []gcefirmware.Launch{{Measurement: mrtd}}},
+		Signed: w.Now(),
+		Digest: sha512.Sum384(mrtd[:]), // a simulated firmware has no image file to hash
+		TDX:    gcefirmware.Launches{SVN: uint32(next) + 1, Values: []gcefirmware.Launch{{Measurement: mrtd}}},
 	}, key, certificate, w.PKI().RootCertificate())
 	if err != nil {
-		return happened{}, err
+		return worldEvent{}, err
 	}
-	return happened{Firmware: next, says: fmt.Sprintf("Firmware update %d is announced in %s. No machine has it yet.", next, file)}, files.Replace(file, raw)
+	message := fmt.Sprintf("Firmware update %d is announced in %s. No machine has it yet.", next, file)
+	return worldEvent{Firmware: next, message: message}, files.Replace(file, raw)
 }

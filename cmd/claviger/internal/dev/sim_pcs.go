@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// defaultPCSPort is beside those of 'claviger sim init' and 'claviger dev'.
+// defaultPCSPort is near the default ports of 'claviger sim init' and 'claviger dev', but does not collide with them.
 const defaultPCSPort = 7500
 
 type pcsFlags struct {
@@ -62,7 +62,8 @@ redirect; and any status from 400 to 599, such as 404, 429 or 503. --fault-times
 
 func (f *pcsFlags) run(ctx context.Context, s *cli.Streams) error {
 	var err error
-	if f.world, err = connect.FindWorld(s, f.world); err != nil {
+	f.world, err = connect.FindWorld(s, f.world)
+	if err != nil {
 		return err
 	}
 	world, err := sim.OpenWorld(f.world)
@@ -72,7 +73,7 @@ func (f *pcsFlags) run(ctx context.Context, s *cli.Streams) error {
 	if f.times != -1 && len(f.faults) == 0 {
 		s.Notice("warning: --fault-times has no effect without --fault")
 	}
-	server, err := f.server(s, world)
+	server, err := f.newServer(s, world)
 	if err != nil {
 		return err
 	}
@@ -81,6 +82,7 @@ func (f *pcsFlags) run(ctx context.Context, s *cli.Streams) error {
 			return err
 		}
 	}
+
 	l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(int(f.port))))
 	if err != nil {
 		return err
@@ -102,15 +104,16 @@ func (f *pcsFlags) run(ctx context.Context, s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
+
 	err = daemon.Serve(ctx, l, server, cli.Logger(s, false))
 	if ctx.Err() != nil {
-		return nil // told to stop, and stopped
+		return nil // an interrupt is the normal way to stop
 	}
 	return err
 }
 
-// server makes the service with its faults.
-func (f *pcsFlags) server(s *cli.Streams, world *sim.World) (*pcsserver.Server, error) {
+// newServer returns the simulated collateral service, with the faults of --fault injected.
+func (f *pcsFlags) newServer(s *cli.Streams, world *sim.World) (*pcsserver.Server, error) {
 	config := pcsserver.Config{PKI: world.PKI(), Clock: world.Now, PCCS: !f.intel}
 	if f.keyFile != "" {
 		raw, err := s.ReadText(f.keyFile, collateral.MaxKeyFile)
@@ -140,17 +143,23 @@ func (f *pcsFlags) server(s *cli.Streams, world *sim.World) (*pcsserver.Server, 
 	return server, nil
 }
 
-// parseFault reads DOCUMENT=FAULT.
+// faultDocuments maps the names that --fault accepts to the documents that they select.
+var faultDocuments = map[string][]pcsserver.Document{
+	"tcb-info":    {pcsserver.TCBInfo},
+	"qe-identity": {pcsserver.QEIdentity},
+	"pck-crl":     {pcsserver.PCKCRL},
+	"root-crl":    {pcsserver.RootCRL},
+	"all":         {pcsserver.TCBInfo, pcsserver.QEIdentity, pcsserver.PCKCRL, pcsserver.RootCRL},
+}
+
+// parseFault parses a value of --fault, which has the form DOCUMENT=KIND or DOCUMENT=KIND:ARGUMENT.
 func parseFault(text string, now time.Time) ([]pcsserver.Document, pcsserver.Fault, error) {
-	name, kind, _ := strings.Cut(text, "=")
-	documents, ok := map[string][]pcsserver.Document{
-		"tcb-info": {pcsserver.TCBInfo}, "qe-identity": {pcsserver.QEIdentity}, "pck-crl": {pcsserver.PCKCRL}, "root-crl": {pcsserver.RootCRL},
-		"all": {pcsserver.TCBInfo, pcsserver.QEIdentity, pcsserver.PCKCRL, pcsserver.RootCRL},
-	}[name]
+	name, faultText, _ := strings.Cut(text, "=")
+	documents, ok := faultDocuments[name]
 	if !ok {
 		return nil, pcsserver.Fault{}, cli.Usagef("--fault %q: use DOCUMENT=FAULT; documents are tcb-info, qe-identity, pck-crl, root-crl and all", text)
 	}
-	kind, argument, _ := strings.Cut(kind, ":")
+	kind, argument, _ := strings.Cut(faultText, ":")
 	if name == "root-crl" && kind == "expired" {
 		return nil, pcsserver.Fault{}, cli.Usagef("--fault %q: the root's list is good for a year, and no simulated Intel is that old; use older", text)
 	}
@@ -161,10 +170,11 @@ func parseFault(text string, now time.Time) ([]pcsserver.Document, pcsserver.Fau
 	return documents, fault, nil
 }
 
+// faultOf returns the fault of the given kind, and reports whether the kind and its argument are valid.
 func faultOf(kind, argument string, now time.Time) (pcsserver.Fault, bool) {
-	duration := func(otherwise time.Duration) (time.Duration, bool) {
+	duration := func(defaultValue time.Duration) (time.Duration, bool) {
 		if argument == "" {
-			return otherwise, true
+			return defaultValue, true
 		}
 		d, err := time.ParseDuration(argument)
 		return d, err == nil && d > 0
@@ -180,21 +190,34 @@ func faultOf(kind, argument string, now time.Time) (pcsserver.Fault, bool) {
 		_, err := strconv.ParseUint(argument, 10, 31)
 		return pcsserver.RetryAfter(429, argument), err == nil
 	}
+
+	// The remaining kinds have no argument.
 	if argument != "" {
 		return pcsserver.Fault{}, false
 	}
 	if code, err := strconv.Atoi(kind); err == nil {
 		return pcsserver.Status(code), code >= 400 && code <= 599
 	}
-	fault, ok := map[string]pcsserver.Fault{
-		"truncated": pcsserver.Truncated(), "wrong-signature": pcsserver.WrongSignature(),
-		"expired": pcsserver.AsOf(now.Add(-60 * 24 * time.Hour)), "redirect": pcsserver.Redirect("https://elsewhere.invalid/"),
-		"html": pcsserver.Content("text/html", "<!doctype html><title>Please log in</title>"),
-		"no-chain": pcsserver.Change(func(a *pcsserver.Answer) {
-			for _, name := range []string{pcsserver.TCBInfoChain, pcsserver.TCBInfoChainOld, pcsserver.QEIdentityChain, pcsserver.PCKCRLChain} {
-				a.Header.Del(name)
-			}
-		}),
-	}[kind]
-	return fault, ok
+	switch kind {
+	case "truncated":
+		return pcsserver.Truncated(), true
+	case "wrong-signature":
+		return pcsserver.WrongSignature(), true
+	case "expired":
+		return pcsserver.AsOf(now.Add(-60 * 24 * time.Hour)), true
+	case "redirect":
+		return pcsserver.Redirect("https://elsewhere.invalid/"), true
+	case "html":
+		return pcsserver.Content("text/html", "<!doctype html><title>Please log in</title>"), true
+	case "no-chain":
+		return pcsserver.Change(removeIssuerChains), true
+	}
+	return pcsserver.Fault{}, false
+}
+
+// removeIssuerChains deletes the response headers that carry certificate chains.
+func removeIssuerChains(a *pcsserver.Answer) {
+	for _, name := range []string{pcsserver.TCBInfoChain, pcsserver.TCBInfoChainOld, pcsserver.QEIdentityChain, pcsserver.PCKCRLChain} {
+		a.Header.Del(name)
+	}
 }

@@ -29,7 +29,7 @@ under the simulated world's root of trust.`,
 			if out == "" {
 				return cli.Usagef("--out is missing; specify the file to write")
 			}
-			world, err := connect.FindWorld(s, world)
+			worldFile, err := connect.FindWorld(s, world)
 			if err != nil {
 				return err
 			}
@@ -37,7 +37,7 @@ under the simulated world's root of trust.`,
 			if err != nil {
 				return err
 			}
-			w, err := sim.OpenWorld(world)
+			w, err := sim.OpenWorld(worldFile)
 			if err != nil {
 				return &cli.UsageError{Err: err}
 			}
@@ -45,11 +45,12 @@ under the simulated world's root of trust.`,
 			if err != nil {
 				return err
 			}
-			var bound [64]byte
+
+			var reportBytes [64]byte
 			if data != nil {
-				copy(bound[:], data[:])
+				copy(reportBytes[:], data[:])
 			}
-			quote, err := tee.Quote(cmd.Context(), bound)
+			quote, err := tee.Quote(cmd.Context(), reportBytes)
 			if err != nil {
 				return err
 			}
@@ -72,6 +73,7 @@ under the simulated world's root of trust.`,
 	return cmd
 }
 
+// printQuote describes the quote that was written to the named file.
 func printQuote(s *cli.Streams, tee *sim.Enclave, quote []byte, name string) error {
 	q, err := attest.ParseEvidence(quote)
 	if err != nil {
@@ -81,11 +83,12 @@ func printQuote(s *cli.Streams, tee *sim.Enclave, quote []byte, name string) err
 	if err != nil {
 		return err
 	}
-	if p.Product != "" {
+	if p.Product != "" { // for AMD, the output's "ca" field names the product
 		p.CA = string(p.Product)
 	}
+	// On AMD, Azure and AWS, the image's own constraint is too weak for a new policy, so recommend a stronger one.
 	var recommended string
-	if q.SGX() == nil && q.TDX() == nil { // AMD, Azure and AWS: an image's own constraint is too weak for a new policy
+	if q.SGX() == nil && q.TDX() == nil {
 		c, err := policy.Recommended(q, true)
 		if err != nil {
 			return err
@@ -99,7 +102,14 @@ func printQuote(s *cli.Streams, tee *sim.Enclave, quote []byte, name string) err
 		CA          string     `json:"ca"`
 		Constraint  string     `json:"constraint"`            // matches exactly the image
 		Recommended string     `json:"recommended,omitempty"` // for policies and node policies
-	}{name, q.TEE(), hex.EncodeToString(p.FMSPC[:]), p.CA, tee.Image().Constraint(), recommended}
+	}{
+		Quote:       name,
+		TEE:         q.TEE(),
+		FMSPC:       hex.EncodeToString(p.FMSPC[:]),
+		CA:          p.CA,
+		Constraint:  tee.Image().Constraint(),
+		Recommended: recommended,
+	}
 	return s.Print(out, func(w io.Writer) {
 		table := cli.Rows{W: w}
 		table.Add("quote", "%s, SIMULATED %s", name, out.TEE)
