@@ -1,13 +1,13 @@
-// Package dotenv reads files of NAME=value lines, as people save them.
+// Package dotenv parses .env files, which consist of NAME=value lines. It accepts the common variants of the format:
 //
 //	# a comment
 //	export USER = shop     # "export" and spaces are ignored, and a space before # begins a comment
 //	PASSWORD='pa$$ #1\n'   # single quotes and backticks keep every character
-//	NAME='it\'s'           # but \' is an apostrophe where the value cannot end, as python-dotenv writes it
-//	NOTE="one\ntwo"        # double quotes know \n, \r, \t, \\, \" and \$, and keep other backslashes
+//	NAME='it\'s'           # except that \' is an apostrophe if the value cannot end there, as in python-dotenv
+//	NOTE="one\ntwo"        # double quotes unescape \n, \r, \t, \\, \" and \$, and keep other backslashes
 //
-// A value in quotes can span lines, and its line ends become "\n". Nothing is expanded: $HOME stays $HOME.
-// Errors name a line and quote nothing of it, because any part of a broken file can be a secret.
+// A quoted value can span lines, and its line endings become "\n". Variables are not expanded: $HOME stays $HOME.
+// Errors give a line number but never quote the line, because any part of a malformed file can be a secret.
 package dotenv
 
 import (
@@ -21,19 +21,21 @@ import (
 	"github.com/claviger/claviger/internal/textfile"
 )
 
-// MaxSize is the size of the largest file, in bytes.
+// MaxSize is the maximum size of a file, in bytes.
 const MaxSize = 4 << 20
 
 // Entry is one variable of a file.
 type Entry struct {
 	Name  string // ASCII letters, digits, "_", "." and "-". It begins with a letter or "_".
 	Value string // UTF-8. It can be empty.
-	Line  int    // The line of the name, from 1.
-	// Notes say where other tools read the value otherwise. Each completes a sentence about the value, and quotes nothing of it.
+	Line  int    // The number of the line with the name, counted from 1.
+	// Notes warn about parts of the value that other tools would read differently. Each note completes a sentence that
+	// begins with "the value", and never quotes the value.
 	Notes []string
 }
 
-// blanks are ignored around names and values. Text from a web page has Unicode's spaces, and joined files have byte-order marks inside.
+// blanks are the characters that are ignored around names and values. They include the Unicode spaces, which occur in
+// text copied from web pages, and the byte-order mark, which occurs in the middle of concatenated files.
 const blanks = " \t\v\f\u0085\u00a0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a\u2028\u2029\u202f\u205f\u3000\ufeff"
 
 var (
@@ -41,13 +43,15 @@ var (
 	lineEnds  = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 	escapes   = strings.NewReplacer(`\n`, "\n", `\r`, "\r", `\t`, "\t", `\\`, `\`, `\"`, `"`, `\$`, `$`)
 
-	comment       = regexp.MustCompile(`[` + blanks + `]#`)
-	reference     = regexp.MustCompile(`(^|[^\\])\$[A-Za-z_(]`)
-	singleEscapes = strings.NewReplacer(`\\`, `\`, `\'`, `'`)
-	pythonEscape  = regexp.MustCompile(`(^|[^\\])(\\\\)*\\['abfv]`)
+	commentStart      = regexp.MustCompile(`[` + blanks + `]#`)
+	variableReference = regexp.MustCompile(`(^|[^\\])\$[A-Za-z_(]`)
+	singleEscapes     = strings.NewReplacer(`\\`, `\`, `\'`, `'`)       // the escapes that python-dotenv writes in single quotes
+	pythonEscape      = regexp.MustCompile(`(^|[^\\])(\\\\)*\\['abfv]`) // escapes in double quotes that only python-dotenv expands
 )
 
-// Resembles reports whether a value is probably a whole file of variables. Base64 does not count, whose padding looks like the end of a name.
+// Resembles reports whether raw is probably a whole .env file: it parses, and has an upper-case name with a value. A
+// value that consists only of "=" does not count, because Base64 text with padding would otherwise look like an
+// assignment.
 func Resembles(raw []byte) bool {
 	entries, err := Parse(raw)
 	return err == nil && slices.ContainsFunc(entries, func(e Entry) bool {
@@ -55,7 +59,7 @@ func Resembles(raw []byte) bool {
 	})
 }
 
-// Parse returns the variables of a file in their order. It refuses a name that is set twice.
+// Parse returns the variables of a file in the order in which they appear. It rejects a file that sets a name twice.
 func Parse(raw []byte) ([]Entry, error) {
 	if len(raw) > MaxSize {
 		return nil, fmt.Errorf("larger than %d MiB", MaxSize>>20)
@@ -64,10 +68,13 @@ func Parse(raw []byte) ([]Entry, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var entries []Entry
 	lineOf := map[string]int{}
-	for rest, line := lineEnds.Replace(string(text)), 1; rest != ""; {
-		e, after, err := next(rest)
+	rest := lineEnds.Replace(string(text))
+	line := 1
+	for rest != "" {
+		e, after, err := parseEntry(rest)
 		if err != nil {
 			return nil, fmt.Errorf("line %d: %w", line, err)
 		}
@@ -75,7 +82,8 @@ func Parse(raw []byte) ([]Entry, error) {
 			return nil, fmt.Errorf("line %d: line %d sets the same name; remove one of them", line, first)
 		}
 		if e.Name != "" {
-			e.Line, lineOf[e.Name] = line, line
+			e.Line = line
+			lineOf[e.Name] = line
 			entries = append(entries, e)
 		}
 		line += strings.Count(rest[:len(rest)-len(after)], "\n")
@@ -84,8 +92,9 @@ func Parse(raw []byte) ([]Entry, error) {
 	return entries, nil
 }
 
-// next reads one variable from the start of text. The name is empty for a comment or an empty line.
-func next(text string) (e Entry, rest string, err error) {
+// parseEntry parses one variable at the start of text, and returns the remaining lines. For a comment or a blank line,
+// the entry's name is empty.
+func parseEntry(text string) (e Entry, rest string, err error) {
 	line, rest, _ := strings.Cut(text, "\n")
 	if isComment(line) {
 		return Entry{}, rest, nil
@@ -95,37 +104,41 @@ func next(text string) (e Entry, rest string, err error) {
 		return Entry{}, "", errors.New("expected NAME=value; a value of several lines needs quotes")
 	}
 	name := strings.Trim(left, blanks)
-	if after, found := strings.CutPrefix(name, "export"); found && strings.TrimLeft(after, blanks) != after {
+	if after, found := strings.CutPrefix(name, "export"); found && startsWithAny(after, blanks) {
 		name = strings.TrimLeft(after, blanks)
 	}
 	if !validName.MatchString(name) {
 		return Entry{}, "", errors.New(`a name begins with a letter or "_", and has only ASCII letters, digits, "_", "." and "-"`)
 	}
+
 	start := strings.TrimLeft(right, blanks)
 	switch {
 	case startsWithAny(start, "\"'`"):
-		e, rest, err = quoted(text[len(line)-len(start):])
+		quoteOffset := len(line) - len(start) // the value may continue past this line
+		e, rest, err = parseQuoted(text[quoteOffset:])
 		e.Name = name
 		return e, rest, err
 	case startsWithAny(start, "“”„‘’"):
 		return Entry{}, "", errors.New(`the value begins with a typographic quote; use " or '`)
 	}
-	value := strings.Trim(comment.Split(right, 2)[0], blanks)
-	return Entry{Name: name, Value: value, Notes: notesOn(value, 0)}, rest, nil
+	value := strings.Trim(commentStart.Split(right, 2)[0], blanks)
+	return Entry{Name: name, Value: value, Notes: compatibilityNotes(value, 0)}, rest, nil
 }
 
-// quoted reads a value from its opening quote to the end of its last line.
-func quoted(text string) (e Entry, rest string, err error) {
+// parseQuoted parses a value whose opening quote is text[0]. It consumes the rest of the line that has the closing quote.
+func parseQuoted(text string) (e Entry, rest string, err error) {
 	quote := text[0]
 	inner, tail, rest, closed := cutQuoted(text, quote == '"')
 	value := inner
 	if quote == '"' {
 		value = escapes.Replace(inner)
 	} else if quote == '\'' && strings.HasSuffix(inner, `\`) {
+		// The value seems to end in \'. That is either a backslash and the closing quote, or an escaped apostrophe.
 		if !isComment(tail) {
+			// The value cannot end here, so parse it again with escapes.
 			inner, tail, rest, closed = cutQuoted(text, true)
 			value = singleEscapes.Replace(inner)
-		} else if _, after, _, closes := cutQuoted("'"+tail, true); closes && isComment(after) {
+		} else if canContinue(tail) {
 			return Entry{}, "", errors.New(`\' may be an apostrophe, or a backslash at the end of the value; use double quotes`)
 		}
 	}
@@ -135,10 +148,17 @@ func quoted(text string) (e Entry, rest string, err error) {
 	case !isComment(tail):
 		return Entry{}, "", errors.New("text follows the closing quote; a quote is missing, or the value needs another kind of quotes")
 	}
-	return Entry{Value: value, Notes: notesOn(inner, quote)}, rest, nil
+	return Entry{Value: value, Notes: compatibilityNotes(inner, quote)}, rest, nil
 }
 
-// cutQuoted returns the text between the quotes, the rest of that line, and the lines after it.
+// canContinue reports whether tail would also be valid as the remainder of a single-quoted value.
+func canContinue(tail string) bool {
+	_, after, _, closed := cutQuoted("'"+tail, true)
+	return closed && isComment(after)
+}
+
+// cutQuoted splits text, which begins with a quote, at the closing quote. It returns the text between the quotes, the
+// remainder of that line, and the following lines. closed is false if there is no closing quote.
 func cutQuoted(text string, backslashEscapes bool) (inner, tail, rest string, closed bool) {
 	for end := 1; end < len(text); end++ {
 		if text[end] == text[0] {
@@ -152,15 +172,19 @@ func cutQuoted(text string, backslashEscapes bool) (inner, tail, rest string, cl
 	return "", "", "", false
 }
 
-// notesOn takes a value as it is written, and its quote or 0. No command shows a secret, so nobody else would see these mistakes.
-func notesOn(written string, quote byte) (notes []string) {
-	if strings.Contains(written, "${") || (quote != '\'' && reference.MatchString(written)) {
+// compatibilityNotes returns the notes for a value. written is the value as it appears in the file, and quote is its
+// quote character, or 0 if it has none. The notes matter because no command displays a stored secret, so these mistakes
+// would otherwise go unnoticed.
+func compatibilityNotes(written string, quote byte) (notes []string) {
+	if strings.Contains(written, "${") || (quote != '\'' && variableReference.MatchString(written)) {
 		notes = append(notes, "has a $ that other tools expand; nothing is expanded here")
 	}
 	if quote == 0 && strings.Contains(written, "#") {
 		notes = append(notes, "has a #, which is kept; a comment needs a space before it")
 	}
-	if (quote == '\'' && strings.Contains(written, `\\`)) || (quote == '"' && pythonEscape.MatchString(written)) {
+	ambiguousInSingle := quote == '\'' && strings.Contains(written, `\\`)
+	ambiguousInDouble := quote == '"' && pythonEscape.MatchString(written)
+	if ambiguousInSingle || ambiguousInDouble {
 		notes = append(notes, "has a backslash that tools read in different ways; backticks keep every character")
 	}
 	if strings.ContainsFunc(written, func(r rune) bool { return unicode.Is(unicode.Cf, r) }) {
