@@ -7,15 +7,18 @@ import (
 	"github.com/claviger/claviger/internal/platform"
 )
 
-// writeAWS says what is special about an instance or an enclave.
-func (v *view) writeAWS(table *cli.Rows) {
+// addAWSRows adds the caveats for an EC2 instance or a Nitro Enclave to the table.
+func (v *findings) addAWSRows(table *cli.Rows) {
 	table.Add("trust", "AWS itself is trusted here. A cluster accepts this evidence only if its operators allow AWS")
 	if v.NoNodes {
 		table.Add("nodes", "cannot run in an enclave. Bootstrap the cluster on instances with NitroTPM")
 	} else {
-		table.Add("programs", "are covered only if the boot measures them. With a stock AMI, any AWS customer can satisfy this constraint; see docs/how-to/guests.md")
+		table.Add("programs",
+			"are covered only if the boot measures them. With a stock AMI, any AWS customer can satisfy this constraint; see docs/how-to/guests.md")
 	}
-	if slices.ContainsFunc(v.Kinds, func(r platform.Report) bool { return r.Kind == "snp" && r.Checks[0].State == platform.Met }) {
-		table.Add("SEV-SNP", "is on too, but proves no kernel here. Nodes use NitroTPM. Start other programs with %s=1, or they use SEV-SNP", platform.NitroTPMVariable)
+	hasSNP := slices.ContainsFunc(v.Kinds, func(r platform.Report) bool { return r.Kind == "snp" && r.Checks[0].State == platform.Met })
+	if hasSNP {
+		table.Add("SEV-SNP", "is on too, but proves no kernel here. Nodes use NitroTPM. Start other programs with %s=1, or they use SEV-SNP",
+			platform.NitroTPMVariable)
 	}
 }

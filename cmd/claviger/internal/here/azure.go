@@ -6,13 +6,13 @@ import (
 	"github.com/claviger/claviger/internal/platform"
 )
 
-// assurances say which demands of a policy a VM on Azure satisfies.
+// assurances records which of a policy's optional Azure requirements a VM satisfies.
 type assurances struct {
-	StatelessTPM bool `json:"stateless_tpm"`
-	BoundReport  bool `json:"bound_report"`
+	StatelessTPM bool `json:"stateless_tpm"` // the virtual TPM is recreated at each boot
+	BoundReport  bool `json:"bound_report"`  // each quote has a fresh hardware report
 }
 
-// assurancesOf returns nil for evidence of other machines.
+// assurancesOf returns the assurances of an Azure VM's evidence, or nil for evidence from any other machine.
 func assurancesOf(q *attest.Quote) *assurances {
 	if paravisor, _ := q.Azure(); paravisor == nil {
 		return nil
@@ -22,7 +22,7 @@ func assurancesOf(q *attest.Quote) *assurances {
 	return a
 }
 
-func (a *assurances) write(table *cli.Rows) {
+func (a *assurances) addRows(table *cli.Rows) {
 	if a.StatelessTPM {
 		table.Add("virtual TPM", "is recreated at each boot")
 	} else {

@@ -1,4 +1,5 @@
-// Package here has the command 'claviger here': what this machine offers of confidential computing, and what is missing.
+// Package here implements 'claviger here', which detects this machine's TEE, verifies its evidence, and explains what
+// is missing.
 package here
 
 import (
@@ -27,38 +28,40 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// view is what the command has found out.
-type view struct {
-	Ready      bool              `json:"ready"`    // evidence comes
-	Verified   bool              `json:"verified"` // and others would take it now
+// findings is the result of the command.
+type findings struct {
+	Ready      bool              `json:"ready"`    // the machine produces evidence
+	Verified   bool              `json:"verified"` // the evidence verifies against current collateral
 	Kind       string            `json:"kind,omitempty"`
 	Title      string            `json:"title,omitempty"`
-	Seconds    float64           `json:"seconds,omitempty"` // that the evidence took
+	Seconds    float64           `json:"seconds,omitempty"` // how long it took to obtain the evidence
 	Simulated  bool              `json:"simulated,omitempty"`
 	TCB        attest.Status     `json:"tcb,omitempty"`
 	Advisories []string          `json:"advisories,omitempty"`
-	Problem    string            `json:"problem,omitempty"`    // why it is not verified
-	Constraint string            `json:"constraint,omitempty"` // that this very code satisfies
+	Problem    string            `json:"problem,omitempty"`    // why the evidence does not verify
+	Constraint string            `json:"constraint,omitempty"` // the constraint that matches exactly the running code
 	Unnamed    string            `json:"unnamed,omitempty"`    // why there is no constraint
-	Policy     string            `json:"policy,omitempty"`     // the lines for a policy
-	Kinds      []platform.Report `json:"kinds"`                // all that was looked for
+	Policy     string            `json:"policy,omitempty"`     // the same constraint as lines for a policy document
+	Kinds      []platform.Report `json:"kinds"`                // the checks for each kind of TEE that was probed
 
-	Weak     []string `json:"weak,omitempty"`     // why the constraint accepts more than it seems to
-	Reported string   `json:"reported,omitempty"` // labels the RTMR0 of --rtmr0
+	Weak     []string `json:"weak,omitempty"`     // the ways in which the constraint accepts more than it seems to
+	Reported string   `json:"reported,omitempty"` // the caveat for an RTMR0 that --rtmr0 has added
 
-	Azure    *assurances `json:"azure,omitempty"`
-	BySigner *wider      `json:"by_signer,omitempty"` // on Azure's AMD machines
+	Azure    *assurances      `json:"azure,omitempty"`
+	BySigner *broadConstraint `json:"by_signer,omitempty"` // on Azure's AMD machines
 
-	FirmwareOnly *wider `json:"firmware_only_unsafe,omitempty"` // on an SEV-SNP guest that does not prove its kernel
+	FirmwareOnly *broadConstraint `json:"firmware_only_unsafe,omitempty"` // on an SEV-SNP guest that does not prove its kernel
 
-	NoNodes bool `json:"no_nodes,omitempty"` // a provider's key has signed, or this is a Nitro Enclave
+	NoNodes bool `json:"no_nodes,omitempty"` // key nodes cannot run here: a provider's key (VLEK) signs the evidence, or this is a Nitro Enclave
 
-	tee       attest.TEE
-	vm, milan bool
+	tee   attest.TEE
+	vm    bool // the constraint pins VM firmware, which the provider may update
+	milan bool // the processor is an AMD Milan
 }
 
-// wider is a constraint that accepts more than this very code, with the trust that it takes. It is for policies and node policies.
-type wider struct {
+// broadConstraint is a constraint that accepts more than the running code, for use in a policy or in the node policy.
+// Trust explains what else the user trusts by choosing it.
+type broadConstraint struct {
 	Constraint string `json:"constraint"`
 	Policy     string `json:"policy,omitempty"`
 	Trust      string `json:"trust"`
@@ -80,7 +83,8 @@ func Command(s *cli.Streams) *cobra.Command {
 	return CommandOn(s, platform.Options{Root: attest.IntelRoot()})
 }
 
-// CommandOn is Command with the kernel and the root of trust of another machine. Tests give it a fake.
+// CommandOn is like Command, but uses the kernel interfaces and the root of trust in machine. Tests use it with a fake
+// machine.
 func CommandOn(s *cli.Streams, machine platform.Options) *cobra.Command {
 	f := flags{machine: machine}
 	cmd := &cobra.Command{
@@ -105,12 +109,7 @@ The exit code is 0 if evidence is available and verifies, and 1 otherwise.`,
   claviger here --machine laptop --image orders --kind snp`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			err := cli.Unused(cmd, "without --machine: it describes a simulated machine",
-				"sim", "kind", "image", "image-version", "signer", "prod", "svn", "debug-enclave", "out-of-date-tcb")
-			if f.image.Machine != "" {
-				err = cli.Unused(cmd, "with --machine: the simulator has its own collateral", "collateral", "offline", "url", "ca-file", "amd-url")
-			}
-			if err != nil {
+			if err := f.checkUnused(cmd); err != nil {
 				return err
 			}
 			return f.run(cmd.Context(), s)
@@ -124,11 +123,21 @@ The exit code is 0 if evidence is available and verifies, and 1 otherwise.`,
 	set.StringVar(&f.collateral.URL, "url", "", "base `URL` of a PCCS, in place of Intel's service")
 	set.StringVar(&f.collateral.CAFile, "ca-file", "", "`file` with the certificate of the PCCS or its CA")
 	set.StringVar(&f.collateral.AMDURL, "amd-url", "", "base `URL` in place of AMD's service")
-	set.BoolVar(&f.kernelHashes, "kernel-hashes", false, "the host adds the hashes of kernel, initial file system and command line to the measurements of SEV-SNP guests (QEMU: kernel-hashes=on)")
+	set.BoolVar(&f.kernelHashes, "kernel-hashes", false,
+		"the host adds the hashes of kernel, initial file system and command line to the measurements of SEV-SNP guests (QEMU: kernel-hashes=on)")
 	set.BoolVar(&f.rtmr0, "rtmr0", false, "on TDX outside Azure, add the RTMR0 that this machine reports to the constraint")
 	set.StringVar(&f.report, "report", "", "write the findings to this `file`, with the evidence; it identifies the machine, and holds no secret")
 	set.DurationVar(&f.timeout, "timeout", 2*time.Minute, "give up after this long")
 	return cmd
+}
+
+// checkUnused rejects the flags for real hardware if the machine is simulated, and the simulator's flags if it is not.
+func (f *flags) checkUnused(cmd *cobra.Command) error {
+	if f.image.Machine != "" {
+		return cli.Unused(cmd, "with --machine: the simulator has its own collateral", "collateral", "offline", "url", "ca-file", "amd-url")
+	}
+	return cli.Unused(cmd, "without --machine: it describes a simulated machine",
+		"sim", "kind", "image", "image-version", "signer", "prod", "svn", "debug-enclave", "out-of-date-tcb")
 }
 
 func (f *flags) run(ctx context.Context, s *cli.Streams) error {
@@ -139,31 +148,23 @@ func (f *flags) run(ctx context.Context, s *cli.Streams) error {
 		return err
 	}
 	defer out.Drop()
-	v := &view{}
+
+	v := &findings{}
 	if f.image.Machine != "" {
-		err = f.play(ctx, s, v)
+		err = f.examineSimulated(ctx, s, v)
 	} else {
-		err = f.look(ctx, s, v)
+		err = f.examineHardware(ctx, s, v)
 	}
 	if err != nil {
 		return err
 	}
+
 	if f.report != "" {
-		raw, err := json.MarshalIndent(struct {
-			*view
-			Build  cli.Build `json:"claviger"`
-			System string    `json:"system"`
-			Kernel string    `json:"kernel,omitempty"`
-			CPU    string    `json:"cpu,omitempty"`
-		}{v, cli.ReadBuild(), runtime.GOOS + "/" + runtime.GOARCH, line("/proc/version", ""), line("/proc/cpuinfo", "model name")}, "", "  ")
-		if err != nil {
-			return err
-		}
-		if err := out.Write(append(raw, '\n')); err != nil {
+		if err := writeReport(out, v); err != nil {
 			return err
 		}
 	}
-	if err := s.Print(v, v.write); err != nil {
+	if err := s.Print(v, v.printText); err != nil {
 		return err
 	}
 	switch {
@@ -175,24 +176,47 @@ func (f *flags) run(ctx context.Context, s *cli.Streams) error {
 	return nil
 }
 
-// line is the first line of a file that begins with a word, without the word.
-func line(name, word string) string {
+// writeReport writes the file of --report: the findings, and a description of this build and this machine.
+func writeReport(out *files.Output, v *findings) error {
+	report := struct {
+		*findings
+		Build  cli.Build `json:"claviger"`
+		System string    `json:"system"`
+		Kernel string    `json:"kernel,omitempty"`
+		CPU    string    `json:"cpu,omitempty"`
+	}{
+		findings: v,
+		Build:    cli.ReadBuild(),
+		System:   runtime.GOOS + "/" + runtime.GOARCH,
+		Kernel:   firstLineAfter("/proc/version", ""),
+		CPU:      firstLineAfter("/proc/cpuinfo", "model name"),
+	}
+	raw, err := json.MarshalIndent(report, "", "  ")
+	if err != nil {
+		return err
+	}
+	return out.Write(append(raw, '\n'))
+}
+
+// firstLineAfter finds the first line of the named file that begins with prefix, and returns the rest of that line. It
+// returns "" if there is no such line, or if the file cannot be read.
+func firstLineAfter(name, prefix string) string {
 	f, err := os.Open(name)
 	if err != nil {
 		return ""
 	}
 	defer f.Close()
-	raw, _ := io.ReadAll(io.LimitReader(f, 64<<10)) // what could be read
+	raw, _ := io.ReadAll(io.LimitReader(f, 64<<10)) // after an error, search the part that was read
 	for text := range strings.Lines(string(raw)) {
-		if rest, ok := strings.CutPrefix(text, word); ok {
+		if rest, ok := strings.CutPrefix(text, prefix); ok {
 			return strings.Trim(rest, " \t:\n")
 		}
 	}
 	return ""
 }
 
-// look examines the machine that the command runs on.
-func (f *flags) look(ctx context.Context, s *cli.Streams, v *view) error {
+// examineHardware probes this machine for each kind of TEE, and evaluates the evidence of the first kind that produces any.
+func (f *flags) examineHardware(ctx context.Context, s *cli.Streams, v *findings) error {
 	if f.collateral.Dir == "" {
 		cache, err := os.UserCacheDir()
 		if err != nil {
@@ -205,7 +229,9 @@ func (f *flags) look(ctx context.Context, s *cli.Streams, v *view) error {
 		return &cli.UsageError{Err: err}
 	}
 	f.machine.Collateral = &f.collateral
-	var challenge [64]byte // a new one, so that Azure's report of an earlier run does not count as bound
+
+	// The challenge is random, so that an Azure report from an earlier run does not appear to be bound to this quote.
+	var challenge [64]byte
 	rand.Read(challenge[:])
 	v.Kinds = platform.Look(ctx, f.machine, challenge)
 	for i := range v.Kinds {
@@ -217,17 +243,18 @@ func (f *flags) look(ctx context.Context, s *cli.Streams, v *view) error {
 		if err != nil {
 			return err
 		}
-		v.judge(ctx, r, f.machine.Root, source, f.kernelHashes, f.rtmr0)
+		v.evaluateEvidence(ctx, r, f.machine.Root, source, f.kernelHashes, f.rtmr0)
 		return stop()
 	}
 	return nil
 }
 
-// play examines a simulated machine.
-func (f *flags) play(ctx context.Context, s *cli.Streams, v *view) error {
+// examineSimulated evaluates the evidence of the simulated machine that --machine names.
+func (f *flags) examineSimulated(ctx context.Context, s *cli.Streams, v *findings) error {
 	var err error
 	f.cluster.Streams = s
-	if f.cluster.Sim, err = connect.FindWorld(s, f.cluster.Sim); err != nil {
+	f.cluster.Sim, err = connect.FindWorld(s, f.cluster.Sim)
+	if err != nil {
 		return err
 	}
 	world, err := f.cluster.World()
@@ -246,46 +273,59 @@ func (f *flags) play(ctx context.Context, s *cli.Streams, v *view) error {
 	v.Simulated = true
 	r := platform.Report{Kind: f.image.Kind, Title: "SIMULATED machine of kind " + f.image.Kind, Quote: quote, Took: time.Since(begun)}
 	v.Kinds = []platform.Report{r}
-	v.judge(ctx, &r, world.Root(), world.Collateral, true, f.rtmr0)
+	v.evaluateEvidence(ctx, &r, world.Root(), world.Collateral, true, f.rtmr0)
 	return nil
 }
 
-// judge verifies the evidence as others would, and says how a policy names it.
-func (v *view) judge(ctx context.Context, r *platform.Report, root attest.Root, source platform.Source, kernelHashes, withRTMR0 bool) {
-	v.Ready, v.Kind, v.Title, v.Seconds = true, r.Kind, r.Title, r.Took.Seconds()
+// evaluateEvidence verifies the evidence as a relying party would, and derives the constraints that match it. It
+// records results and failures in v.
+func (v *findings) evaluateEvidence(ctx context.Context, r *platform.Report, root attest.Root, source platform.Source, kernelHashes, withRTMR0 bool) {
+	v.Ready = true
+	v.Kind = r.Kind
+	v.Title = r.Title
+	v.Seconds = r.Took.Seconds()
 	q, err := attest.ParseEvidence(r.Quote)
 	if err != nil {
 		v.Problem = err.Error()
 		return
 	}
-	if err := v.verify(ctx, q, r.Quote, root, source); err != nil {
+	if err := v.verifyEvidence(ctx, q, r.Quote, root, source); err != nil {
 		v.Problem = err.Error()
 	}
 	v.tee = q.TEE()
 	v.NoNodes = v.tee == attest.Nitro || (q.SNP() != nil && q.SNP().SigningKey == snp.VLEK)
 	v.Azure = assurancesOf(q)
+	v.addConstraints(q, kernelHashes, withRTMR0)
+}
+
+// addConstraints records the recommended constraint for the evidence and its alternatives, or the reason why there is none.
+func (v *findings) addConstraints(q *attest.Quote, kernelHashes, withRTMR0 bool) {
 	c, err := policy.Recommended(q, kernelHashes)
 	if err != nil {
 		v.Unnamed = err.Error()
 		if q.SNP() != nil {
-			v.nameFirmware(q)
+			v.addFirmwareOnlyConstraint(q)
 		}
 		return
 	}
 	if withRTMR0 && q.TEE() == attest.TDX {
-		if c, err = policy.ParseConstraint(fmt.Sprintf("%s RTMR0:%x", c, q.TDX().Body.RTMR[0])); err != nil {
+		c, err = policy.ParseConstraint(fmt.Sprintf("%s RTMR0:%x", c, q.TDX().Body.RTMR[0]))
+		if err != nil {
 			v.Unnamed = err.Error()
 			return
 		}
 		v.Reported = reportedRTMR0
 	}
+
 	for _, weakness := range c.Weaknesses() {
 		v.Weak = append(v.Weak, weakness.Error())
 	}
-	v.Constraint, v.Policy, v.vm = c.String(), policyLines(c), q.SGX() == nil && !v.tee.OnAWS()
+	v.Constraint = c.String()
+	v.Policy = policyLines(c)
+	v.vm = q.SGX() == nil && !v.tee.OnAWS()
 	v.milan = policycmd.OnMilan(c)
 	if c, signed := policycmd.BySigner(q); signed {
-		v.BySigner = &wider{c.String(), policyLines(c), policycmd.SignerTrust}
+		v.BySigner = &broadConstraint{Constraint: c.String(), Policy: policyLines(c), Trust: policycmd.SignerTrust}
 	}
 }
 
@@ -294,34 +334,39 @@ const reportedRTMR0 = "RTMR0 is the value that this machine reports. It covers t
 const firmwareTrust = `If QEMU measures the kernel, run this command with --kernel-hashes. Otherwise this machine proves its firmware only.
 Anyone who can start such a machine would get the keys, so use the following only for testing.`
 
-// nameFirmware says how a policy names an SEV-SNP guest whose kernel is unknown.
-func (v *view) nameFirmware(q *attest.Quote) {
+// addFirmwareOnlyConstraint records the unsafe constraint for an SEV-SNP guest whose measurement does not cover its
+// kernel. It starts from the constraint that the guest would have with kernel hashes, and replaces that requirement.
+func (v *findings) addFirmwareOnlyConstraint(q *attest.Quote) {
 	exact, err := policy.Recommended(q, true)
 	if err != nil {
 		return
 	}
 	v.milan = policycmd.OnMilan(exact)
-	v.FirmwareOnly = &wider{Constraint: strings.Replace(exact.String(), "KERNEL_HASHES", "FIRMWARE_ONLY_UNSAFE", 1), Trust: firmwareTrust}
-	if c, err := policy.ParseConstraint(v.FirmwareOnly.Constraint); err == nil {
+	v.FirmwareOnly = &broadConstraint{Constraint: strings.Replace(exact.String(), "KERNEL_HASHES", "FIRMWARE_ONLY_UNSAFE", 1), Trust: firmwareTrust}
+	if c, err := policy.ParseConstraint(v.FirmwareOnly.Constraint); err == nil { // parsing yields the canonical form
 		v.FirmwareOnly.Constraint = c.String()
 	}
 	if a, err := govern.AlternativeOf(exact); err == nil {
-		a.SNP.KernelHashes, a.SNP.FirmwareOnly = false, true
-		v.FirmwareOnly.Policy, _ = policycmd.AllowText(a) // empty beside an error
+		a.SNP.KernelHashes = false
+		a.SNP.FirmwareOnly = true
+		v.FirmwareOnly.Policy, _ = policycmd.AllowText(a) // empty on error
 	}
 }
 
-// policyLines is empty for a constraint that no policy can have, such as that of a machine in debug mode.
+// policyLines returns the lines of a policy document that allow c. It returns "" if a policy cannot express c, as for a
+// machine in debug mode.
 func policyLines(c policy.Constraint) string {
 	a, err := govern.AlternativeOf(c)
 	if err != nil {
 		return ""
 	}
-	text, _ := policycmd.AllowText(a) // empty beside an error
+	text, _ := policycmd.AllowText(a) // empty on error
 	return text
 }
 
-func (v *view) verify(ctx context.Context, q *attest.Quote, quote []byte, root attest.Root, source platform.Source) error {
+// verifyEvidence verifies the quote against the vendor's collateral, and records its TCB status. A machine in debug
+// mode fails.
+func (v *findings) verifyEvidence(ctx context.Context, q *attest.Quote, quote []byte, root attest.Root, source platform.Source) error {
 	verifier, err := attest.NewVerifier(attest.Config{Root: root})
 	if err != nil {
 		return err
@@ -335,7 +380,8 @@ func (v *view) verify(ctx context.Context, q *attest.Quote, quote []byte, root a
 		return err
 	}
 	claims := verified.Claims()
-	v.TCB, v.Advisories = claims.TCB.Status, claims.TCB.Advisories
+	v.TCB = claims.TCB.Status
+	v.Advisories = claims.TCB.Advisories
 	if claims.Debug {
 		return errors.New("the machine is in debug mode, where its host can read its memory: restart it without debug mode")
 	}
@@ -343,11 +389,11 @@ func (v *view) verify(ctx context.Context, q *attest.Quote, quote []byte, root a
 	return nil
 }
 
-// write is for people.
-func (v *view) write(w io.Writer) {
+// printText prints the findings as text.
+func (v *findings) printText(w io.Writer) {
 	table := cli.Rows{W: w}
 	if !v.Ready {
-		v.missing(&table)
+		v.printMissing(&table)
 		return
 	}
 	table.Add("machine", "%s", v.Title)
@@ -366,17 +412,18 @@ func (v *view) write(w io.Writer) {
 		table.Add("processor", "AMD's Milan, which the lines below accept. %s", policycmd.MilanTrust)
 	}
 	if v.Azure != nil {
-		v.Azure.write(&table)
+		v.Azure.addRows(&table)
 	}
 	if v.tee.OnAWS() {
-		v.writeAWS(&table)
+		v.addAWSRows(&table)
 	} else if v.NoNodes {
 		table.Add("nodes", "cannot run here, because the evidence has no chip id. Bootstrap the cluster on another platform")
 	}
+
 	if v.Unnamed != "" {
 		table.Add("constraint", "none: %s", v.Unnamed)
 		if v.FirmwareOnly != nil {
-			v.FirmwareOnly.write(w, "", !v.NoNodes)
+			v.FirmwareOnly.printText(w, "", !v.NoNodes)
 		}
 		return
 	}
@@ -392,11 +439,11 @@ func (v *view) write(w io.Writer) {
 		fmt.Fprint(w, "\nBind keys to a policy, never to this constraint. The provider's next firmware changes it, and such keys are then lost.\n")
 	}
 	if v.BySigner != nil {
-		v.BySigner.write(w, "Alternatively, pin the paravisor by its signer, so that Azure's updates need no approval.\n", !v.NoNodes)
+		v.BySigner.printText(w, "Alternatively, pin the paravisor by its signer, so that Azure's updates need no approval.\n", !v.NoNodes)
 	}
 }
 
-func (c *wider) write(w io.Writer, title string, forNodes bool) {
+func (c *broadConstraint) printText(w io.Writer, title string, forNodes bool) {
 	fmt.Fprintf(w, "\n%s%s\n", title, c.Trust)
 	if forNodes {
 		fmt.Fprintf(w, "\nIn the node policy:\n%s\n", c.Constraint)
@@ -406,22 +453,32 @@ func (c *wider) write(w io.Writer, title string, forNodes bool) {
 	}
 }
 
-// missing tells of the kind that the machine looks most like, and names the others.
-func (v *view) missing(table *cli.Rows) {
-	closest, met := -1, -1
+// closestKind returns the kind of TEE for which the machine passes the most checks before one fails. It returns nil if
+// the machine passes the first check of none.
+func (v *findings) closestKind() *platform.Report {
+	var closest *platform.Report
+	mostPassed := 0
 	for i := range v.Kinds {
-		n := 0
+		passed := 0
 		for _, c := range v.Kinds[i].Checks {
 			if c.State != platform.Met {
 				break
 			}
-			n++
+			passed++
 		}
-		if n > met {
-			closest, met = i, n
+		if passed > mostPassed {
+			closest = &v.Kinds[i]
+			mostPassed = passed
 		}
 	}
-	if met <= 0 { // it looks like none of them
+	return closest
+}
+
+// printMissing explains why the machine produces no evidence. It lists the checks of the kind of TEE that the machine
+// resembles most, or a remedy for each kind if it resembles none.
+func (v *findings) printMissing(table *cli.Rows) {
+	closest := v.closestKind()
+	if closest == nil {
 		table.Add("machine", "no TEE was found")
 		for _, r := range v.Kinds {
 			for _, c := range r.Checks {
@@ -432,9 +489,8 @@ func (v *view) missing(table *cli.Rows) {
 		}
 		return
 	}
-	r := v.Kinds[closest]
-	table.Add("machine", "%s, without evidence", r.Title)
-	for _, c := range r.Checks {
+	table.Add("machine", "%s, without evidence", closest.Title)
+	for _, c := range closest.Checks {
 		switch c.State {
 		case platform.Met:
 			table.Add("  there", "%s", c.Title)

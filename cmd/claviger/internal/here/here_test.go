@@ -30,7 +30,7 @@ func TestSimulatedPlaces(t *testing.T) {
 		if code := cli.Run(t.Context(), Command(s), s, args); code != cli.ExitDone {
 			t.Fatalf("%s: exit code %d: %s", kind, code, errs.String())
 		}
-		var v view
+		var v findings
 		if err := json.Unmarshal(out.Bytes(), &v); err != nil {
 			t.Fatal(err)
 		}
@@ -61,7 +61,7 @@ func TestMissing(t *testing.T) {
 		{[]platform.Check{missing}, "no TEE was found"},
 	} {
 		var b bytes.Buffer
-		(&view{Kinds: []platform.Report{{Kind: "sgx", Title: "SGX", Checks: []platform.Check{missing}}, {Kind: "tdx", Title: "TDX", Checks: c.checks}}}).write(&b)
+		(&findings{Kinds: []platform.Report{{Kind: "sgx", Title: "SGX", Checks: []platform.Check{missing}}, {Kind: "tdx", Title: "TDX", Checks: c.checks}}}).printText(&b)
 		if text := b.String(); !strings.Contains(text, c.want) || !strings.Contains(text, "load it") {
 			t.Errorf("%s", text)
 		}
@@ -80,10 +80,10 @@ func TestMachineThatProvesItsFirmwareOnly(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var v view
-	v.judge(t.Context(), &platform.Report{Kind: "snp", Title: "AMD SEV-SNP guest", Quote: quote}, world.Root(), world.Collateral, false, false)
+	var v findings
+	v.evaluateEvidence(t.Context(), &platform.Report{Kind: "snp", Title: "AMD SEV-SNP guest", Quote: quote}, world.Root(), world.Collateral, false, false)
 	var out bytes.Buffer
-	v.write(&out)
+	v.printText(&out)
 	if !v.Verified || !strings.Contains(out.String(), fmt.Sprintf("SNP:%x", report.Measurement)) || !strings.Contains(out.String(), "firmware_only_unsafe: true") {
 		t.Errorf("nothing here can go into node_policy:\n%s", &out)
 	}
