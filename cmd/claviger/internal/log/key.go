@@ -41,7 +41,7 @@ epoch's log has its own name, so witnesses need the new key after a recovery.`,
 	return cmd
 }
 
-// logKey is the JSON of the log's key.
+// logKey is the result of 'claviger log key'.
 type logKey struct {
 	Epoch  uint64 `json:"epoch"`
 	Origin string `json:"origin"`

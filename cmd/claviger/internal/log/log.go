@@ -1,4 +1,4 @@
-// Package log has 'claviger log': publish, watch and verify the log of key releases.
+// Package log implements 'claviger log', which publishes, monitors and verifies the transparency log of key releases.
 package log
 
 import (
@@ -14,10 +14,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// maxReceiptFile bounds a file with a receipt: a record, a proof and a signature in JSON.
+// maxReceiptFile is the maximum size of a receipt file in bytes. A receipt consists of a record, an inclusion proof and
+// a signature, in JSON.
 const maxReceiptFile = 64 << 10
 
-// Command returns the group with all its commands.
+// Command returns the command group 'claviger log'.
 func Command(s *cli.Streams) *cobra.Command {
 	cmd := cli.Group("log", "Publish, monitor and verify the transparency log of key releases")
 	cmd.AddCommand(logVerifyCommand(s), logPublishCommand(s), logWatchCommand(s), logKeyCommand(s))
@@ -52,12 +53,12 @@ requires cosignatures on that log, so that the operator of a fork cannot show yo
 	return cmd
 }
 
-// release is the JSON of a verified receipt.
-type release struct {
+// verifiedReceipt is the result of 'claviger log verify'.
+type verifiedReceipt struct {
 	ClusterID   api.ID    `json:"cluster_id"`
 	Epoch       uint64    `json:"epoch"`
 	Index       uint64    `json:"log_index"`
-	LogSize     uint64    `json:"log_size"` // of the head that the cluster signed
+	LogSize     uint64    `json:"log_size"` // the size of the log at the head that the cluster signed
 	LogRoot     api.ID    `json:"log_root"`
 	Time        time.Time `json:"time"`
 	Name        string    `json:"name"`
@@ -72,9 +73,11 @@ type release struct {
 	TCBStatus   string    `json:"tcb_status"`
 	NodePolicy  uint64    `json:"node_policy"`
 	Collateral  uint64    `json:"collateral_version"`
-	Published   string    `json:"published,omitempty"` // where the log is that it was compared with
+	Published   string    `json:"published,omitempty"` // the location of the published log that the receipt was checked against
 }
 
+// verifyReceipt verifies the receipt in the named file, and prints what it records. If log is set, it also checks the
+// receipt against the log that is published there.
 func verifyReceipt(ctx context.Context, s *cli.Streams, cluster *connect.Flags, name, log, witnesses string) error {
 	if log == "" && witnesses != "" {
 		return cli.Usagef("--witnesses requires --log, the published log that they cosign")
@@ -96,7 +99,7 @@ func verifyReceipt(ctx context.Context, s *cli.Streams, cluster *connect.Flags, 
 		return err
 	}
 	if log != "" {
-		w, err := watcherOf(s, file, log, witnesses)
+		w, err := newWatcher(s, file, log, witnesses)
 		if err != nil {
 			return err
 		}
@@ -104,17 +107,32 @@ func verifyReceipt(ctx context.Context, s *cli.Streams, cluster *connect.Flags, 
 			return err
 		}
 	}
-	out := release{
-		Published: log,
-		ClusterID: r.ClusterID, Epoch: r.Epoch, Index: r.Index, LogSize: r.TreeSize, LogRoot: r.RootHash, Time: time.Unix(record.Time, 0).UTC(),
-		Name: record.Name, Purpose: record.Purpose, Constraint: record.Constraint, Realm: record.Realm, Generation: record.Generation, Counter: record.Counter,
-		TEE: record.TEE, Measurement: fmt.Sprintf("%x", record.Measurement), Platform: record.Platform, TCBStatus: record.Status,
-		NodePolicy: record.NodePolicy, Collateral: record.Collateral,
+
+	out := verifiedReceipt{
+		ClusterID:   r.ClusterID,
+		Epoch:       r.Epoch,
+		Index:       r.Index,
+		LogSize:     r.TreeSize,
+		LogRoot:     r.RootHash,
+		Time:        time.Unix(record.Time, 0).UTC(),
+		Name:        record.Name,
+		Purpose:     record.Purpose,
+		Constraint:  record.Constraint,
+		Realm:       record.Realm,
+		Generation:  record.Generation,
+		Counter:     record.Counter,
+		TEE:         record.TEE,
+		Measurement: fmt.Sprintf("%x", record.Measurement),
+		Platform:    record.Platform,
+		TCBStatus:   record.Status,
+		NodePolicy:  record.NodePolicy,
+		Collateral:  record.Collateral,
+		Published:   log,
 	}
-	return s.Print(out, out.write)
+	return s.Print(out, out.printText)
 }
 
-func (r release) write(w io.Writer) {
+func (r verifiedReceipt) printText(w io.Writer) {
 	table := cli.Rows{W: w}
 	table.Add("receipt", "genuine: key release %d of %d in the log of cluster %s, epoch %d", r.Index, r.LogSize, r.ClusterID, r.Epoch)
 	if r.Published != "" {

@@ -19,8 +19,8 @@ import (
 
 const (
 	maxWitnessFile = 64 << 10
-	// webPatience bounds one request to a witness, or for a file of a published log.
-	webPatience = 20 * time.Second
+	// webTimeout is the timeout of one HTTP request to a witness or to a published log.
+	webTimeout = 20 * time.Second
 )
 
 func logPublishCommand(s *cli.Streams) *cobra.Command {
@@ -56,27 +56,35 @@ func (f *publishFlags) run(ctx context.Context, s *cli.Streams, dir string) erro
 	if err != nil {
 		return err
 	}
-	p := &tiles.Publisher{ClusterID: t.File.ClusterID, IdentityKey: t.File.IdentityKey, Dir: dir, Web: &http.Client{Timeout: webPatience}}
-	if p.Witnesses, err = witnessesOf(s, f.witnesses); err != nil {
+	p := &tiles.Publisher{ClusterID: t.File.ClusterID, IdentityKey: t.File.IdentityKey, Dir: dir, Web: &http.Client{Timeout: webTimeout}}
+	p.Witnesses, err = readWitnessPolicy(s, f.witnesses)
+	if err != nil {
 		return err
 	}
 	return cli.Repeat(ctx, s, f.every, func() error {
-		nodes, done, err := f.nodes(ctx)
+		nodes, done, err := f.connectNodes(ctx)
 		if err != nil {
 			return err
 		}
 		defer done()
 		log, err := p.Publish(ctx, nodes)
-		if err != nil || (log.New == 0 && f.every > 0) {
+		if err != nil {
 			return err
 		}
-		out := published{watched{log.Epoch, log.Size, log.New, log.Root}, log.Witnessed, log.Silent}
-		return s.Print(out, out.write)
+		if log.New == 0 && f.every > 0 { // when repeating, report only rounds with new entries
+			return nil
+		}
+		out := publishResult{
+			logSummary: logSummary{Epoch: log.Epoch, Size: log.Size, New: log.New, Root: log.Root},
+			Witnessed:  log.Witnessed,
+			Silent:     log.Silent,
+		}
+		return s.Print(out, out.printText)
 	})
 }
 
-// nodes returns a client for each member.
-func (f *publishFlags) nodes(ctx context.Context) (nodes []tiles.Node, done func(), err error) {
+// connectNodes returns a client for each member of the cluster, and a function that closes them all.
+func (f *publishFlags) connectNodes(ctx context.Context) (nodes []tiles.Node, done func(), err error) {
 	var clients []*client.Client
 	done = func() {
 		for _, c := range clients {
@@ -84,14 +92,16 @@ func (f *publishFlags) nodes(ctx context.Context) (nodes []tiles.Node, done func
 		}
 	}
 	err = f.cluster.Believe(ctx, func(_ context.Context, v *connect.View) error {
-		each := f.cluster.Timeout / time.Duration(len(v.Now.Members)) // more where people give more, for nodes that are busy
+		// Each node gets an equal share of --timeout, but at least LeaderPatience. So a user can give busy nodes more time.
+		share := f.cluster.Timeout / time.Duration(len(v.Now.Members))
+		timeout := min(f.cluster.Timeout, max(share, connect.LeaderPatience))
 		for _, m := range v.Now.Members {
 			c, err := v.Ask(v.Client.NodePolicy(), m.APIAddr)
 			if err != nil {
 				return err
 			}
 			clients = append(clients, c)
-			nodes = append(nodes, patientNode{c, min(f.cluster.Timeout, max(each, connect.LeaderPatience))})
+			nodes = append(nodes, timeoutNode{c, timeout})
 		}
 		return nil
 	})
@@ -101,34 +111,35 @@ func (f *publishFlags) nodes(ctx context.Context) (nodes []tiles.Node, done func
 	return nodes, done, err
 }
 
-// patientNode waits for one answer no longer than that.
-type patientNode struct {
-	client   *client.Client
-	patience time.Duration
+// timeoutNode implements tiles.Node with a timeout for each request.
+type timeoutNode struct {
+	client  *client.Client
+	timeout time.Duration
 }
 
-func (n patientNode) LogHead(ctx context.Context) (api.LogHead, error) {
-	ctx, cancel := context.WithTimeout(ctx, n.patience)
+func (n timeoutNode) LogHead(ctx context.Context) (api.LogHead, error) {
+	ctx, cancel := context.WithTimeout(ctx, n.timeout)
 	defer cancel()
 	return n.client.LogHead(ctx)
 }
 
-func (n patientNode) LogLeaves(ctx context.Context, from uint64) (uint64, [][32]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, n.patience)
+func (n timeoutNode) LogLeaves(ctx context.Context, from uint64) (uint64, [][32]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, n.timeout)
 	defer cancel()
 	return n.client.LogLeaves(ctx, from)
 }
 
-// published is the JSON of a log that has been published.
-type published struct {
-	watched
-	Witnessed int      `json:"witnesses"`
-	Silent    []string `json:"witnesses_failed,omitempty"`
+// publishResult is the result of 'claviger log publish'.
+type publishResult struct {
+	logSummary
+	Witnessed int      `json:"witnesses"`                  // the number of witnesses that have cosigned
+	Silent    []string `json:"witnesses_failed,omitempty"` // for each other witness, why it has not
 }
 
-func (p published) write(w io.Writer) {
-	fmt.Fprint(w, p.watched)
-	if p.Witnessed+len(p.Silent) > 0 && p.New > 0 {
+func (p publishResult) printText(w io.Writer) {
+	fmt.Fprint(w, p.logSummary)
+	hasWitnesses := p.Witnessed > 0 || len(p.Silent) > 0
+	if hasWitnesses && p.New > 0 {
 		fmt.Fprintf(w, ", cosigned by %d witnesses", p.Witnessed)
 	}
 	fmt.Fprintln(w)
@@ -137,8 +148,8 @@ func (p published) write(w io.Writer) {
 	}
 }
 
-// witnessesOf reads a policy for witnesses; the empty name is none.
-func witnessesOf(s *cli.Streams, name string) (*witness.Group, error) {
+// readWitnessPolicy reads a C2SP witness policy from the named file. It returns nil if name is empty.
+func readWitnessPolicy(s *cli.Streams, name string) (*witness.Group, error) {
 	if name == "" {
 		return nil, nil
 	}

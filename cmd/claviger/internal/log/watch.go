@@ -20,7 +20,8 @@ import (
 	"github.com/claviger/claviger/kds/tiles"
 )
 
-// errRecovered fails a look that finds a new epoch, once: people must hear of it.
+// errRecovered is returned once, by the check that first finds a new epoch. It is an error so that a recovery cannot go
+// unnoticed.
 var errRecovered = errors.New("THE CLUSTER WAS RECOVERED")
 
 func logWatchCommand(s *cli.Streams) *cobra.Command {
@@ -50,13 +51,14 @@ type watchFlags struct {
 	every           time.Duration
 }
 
-// watcherOf reads a published log, under heads that the witnesses in a file have signed.
-func watcherOf(s *cli.Streams, file *clusterfile.File, log, witnesses string) (*tiles.Watcher, error) {
-	place, err := tiles.At(log, &http.Client{Timeout: webPatience})
+// newWatcher returns a watcher for the log that is published at log, a directory or URL. If witnesses names a policy
+// file, the watcher accepts only log heads that those witnesses have cosigned.
+func newWatcher(s *cli.Streams, file *clusterfile.File, log, witnesses string) (*tiles.Watcher, error) {
+	place, err := tiles.At(log, &http.Client{Timeout: webTimeout})
 	if err != nil {
 		return nil, &cli.UsageError{Err: err}
 	}
-	group, err := witnessesOf(s, witnesses)
+	group, err := readWitnessPolicy(s, witnesses)
 	return &tiles.Watcher{ClusterID: file.ClusterID, IdentityKey: file.IdentityKey, Place: place, Witnesses: group}, err
 }
 
@@ -65,12 +67,14 @@ func (f *watchFlags) run(ctx context.Context, s *cli.Streams, log string) error 
 	if err != nil {
 		return err
 	}
-	w, err := watcherOf(s, file, log, f.witnesses)
+	w, err := newWatcher(s, file, log, f.witnesses)
 	if err != nil {
 		return err
 	}
+
 	var last api.LogHead
-	if _, err := os.Stat(f.seen); f.seen != "" && !errors.Is(err, fs.ErrNotExist) {
+	_, err = os.Stat(f.seen)
+	if f.seen != "" && !errors.Is(err, fs.ErrNotExist) {
 		raw, err := s.ReadFile(f.seen, api.MaxCosignedNote)
 		if err != nil {
 			return err
@@ -78,24 +82,25 @@ func (f *watchFlags) run(ctx context.Context, s *cli.Streams, log string) error 
 		last.Note = string(raw)
 	}
 	return cli.Repeat(ctx, s, f.every, func() error {
-		sight, err := w.Look(ctx, last)
+		current, err := w.Look(ctx, last)
 		if err != nil {
 			return err
 		}
-		if f.seen != "" && sight.Note != last {
-			if err := files.Replace(f.seen, []byte(sight.Note.Note)); err != nil {
+		if f.seen != "" && current.Note != last {
+			if err := files.Replace(f.seen, []byte(current.Note.Note)); err != nil {
 				return err
 			}
 		}
-		last = sight.Note
-		if sight.New > 0 || f.every == 0 {
-			out := watched{sight.Epoch, sight.Size, sight.New, sight.Root}
+		last = current.Note
+		if current.New > 0 || f.every == 0 {
+			out := logSummary{Epoch: current.Epoch, Size: current.Size, New: current.New, Root: current.Root}
 			if err := s.Print(out, func(w io.Writer) { fmt.Fprintln(w, out) }); err != nil {
 				return err
 			}
 		}
-		if r := sight.Recovered; r != nil {
-			err := fmt.Errorf("%w: epoch %d continues from epoch %d without its newest %d key releases, of %d", errRecovered, sight.Epoch, r.From, r.Lost, r.Kept+r.Lost)
+		if r := current.Recovered; r != nil {
+			err := fmt.Errorf("%w: epoch %d continues from epoch %d without its newest %d key releases, of %d",
+				errRecovered, current.Epoch, r.From, r.Lost, r.Kept+r.Lost)
 			if r.LostBetween > 0 {
 				err = fmt.Errorf("%w, and without %d key releases of the epochs between them", err, r.LostBetween)
 			}
@@ -105,14 +110,14 @@ func (f *watchFlags) run(ctx context.Context, s *cli.Streams, log string) error 
 	})
 }
 
-// watched is the JSON of a log that was looked at.
-type watched struct {
+// logSummary describes the head of a published log. It is the result of 'claviger log watch'.
+type logSummary struct {
 	Epoch uint64 `json:"epoch"`
 	Size  int64  `json:"log_size"`
-	New   int64  `json:"new"`
+	New   int64  `json:"new"` // the number of entries that were added since the previous head
 	Root  api.ID `json:"log_root"`
 }
 
-func (l watched) String() string {
+func (l logSummary) String() string {
 	return fmt.Sprintf("epoch %d: %d leaves, %d new, head %s", l.Epoch, l.Size, l.New, l.Root)
 }
