@@ -18,71 +18,94 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// Listener is a socket on this machine, with the token that its callers need.
+// Listener is the proxy's local socket, together with the token that callers must present.
 type Listener struct {
-	socket    net.Listener
-	twin      net.Listener // at the other address of localhost; may be nil
-	guard     guard
-	tokenFile string
+	socket        net.Listener
+	otherLoopback net.Listener // the same port at the other address of localhost (IPv4 or IPv6); may be nil
+	guard         guard
+	tokenFile     string
 }
 
 // Listen listens at a loopback address or at unix:PATH, and writes a new token into a file that only this user can read.
 //
-// The token is new at each start, because another user can take the port of a stopped proxy, and collect the old token there.
+// The token is new at each start, because another user could bind the port of a stopped proxy and collect the old token
+// from its callers.
 func Listen(address, tokenFile string) (*Listener, error) {
 	path, isUnix := strings.CutPrefix(address, "unix:")
 	l := &Listener{guard: guard{token: tokenPrefix + rand.Text(), overTCP: !isUnix}, tokenFile: tokenFile}
 	var err error
 	if isUnix {
 		l.socket, err = listenUnix(path)
-	} else if l.socket, err = listenLoopback(address); err == nil {
-		if l.twin, err = listenTwin(l.socket.Addr().(*net.TCPAddr)); err != nil {
-			_ = l.socket.Close()
-		}
+	} else {
+		l.socket, l.otherLoopback, err = listenTCP(address)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if err := l.writeToken(); err != nil { // after listening, so a second start leaves the first proxy's token alone
+	// Write the token only after listening, so that a second proxy, which fails to listen, does not replace the first
+	// one's token.
+	if err := l.writeToken(); err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
 	return l, nil
 }
 
-func listenLoopback(address string) (net.Listener, error) {
-	if at, err := netip.ParseAddrPort(address); err != nil || !at.Addr().IsLoopback() {
-		return nil, cli.Usagef("--listen %.80q: the proxy accepts unencrypted requests, so use a loopback address such as 127.0.0.1:7410, or unix:PATH", address)
+// listenTCP listens at a loopback address, and at the same port of the other address of localhost, if there is one.
+func listenTCP(address string) (socket, otherLoopback net.Listener, err error) {
+	if parsed, err := netip.ParseAddrPort(address); err != nil || !parsed.Addr().IsLoopback() {
+		return nil, nil, cli.Usagef(
+			"--listen %.80q: the proxy accepts unencrypted requests, so use a loopback address such as 127.0.0.1:7410, or unix:PATH", address)
 	}
-	return net.Listen("tcp", address)
+	socket, err = net.Listen("tcp", address)
+	if err != nil {
+		return nil, nil, err
+	}
+	otherLoopback, err = listenOtherLoopback(socket.Addr().(*net.TCPAddr))
+	if err != nil {
+		_ = socket.Close()
+		return nil, nil, err
+	}
+	return socket, otherLoopback, nil
 }
 
-// listenTwin takes the same port at the other address of localhost. Another user who listens there would get the token from callers
-// that use the name. The result is nil if localhost has no such address.
-func listenTwin(at *net.TCPAddr) (net.Listener, error) {
-	other, ok := map[string]string{"127.0.0.1": "::1", "::1": "127.0.0.1"}[at.IP.String()]
-	if !ok {
+// listenOtherLoopback binds the port of addr at the other address of localhost: ::1 for 127.0.0.1, and the reverse.
+// Otherwise another user could listen there, and would receive the token from callers that connect to "localhost". It
+// returns nil if addr is neither of the two addresses, or if the machine does not have the other one.
+func listenOtherLoopback(addr *net.TCPAddr) (net.Listener, error) {
+	var other string
+	switch addr.IP.String() {
+	case "127.0.0.1":
+		other = "::1"
+	case "::1":
+		other = "127.0.0.1"
+	default:
 		return nil, nil
 	}
-	twin, err := net.Listen("tcp", net.JoinHostPort(other, strconv.Itoa(at.Port)))
+	l, err := net.Listen("tcp", net.JoinHostPort(other, strconv.Itoa(addr.Port)))
 	if err == nil {
-		return twin, nil
+		return l, nil
 	}
-	if probe, missing := net.Listen("tcp", net.JoinHostPort(other, "0")); missing == nil {
-		_ = probe.Close()
-		return nil, fmt.Errorf("callers of localhost could reach another program; choose another port with --listen: %w", err)
+
+	// Either the port is taken or the address does not exist. Listening at an arbitrary port tells the two cases apart.
+	probe, probeErr := net.Listen("tcp", net.JoinHostPort(other, "0"))
+	if probeErr != nil {
+		return nil, nil
 	}
-	return nil, nil
+	_ = probe.Close()
+	return nil, fmt.Errorf("callers of localhost could reach another program; choose another port with --listen: %w", err)
 }
 
+// listenUnix listens at a Unix socket that only this user can connect to. It replaces a socket file on which nothing
+// listens.
 func listenUnix(path string) (net.Listener, error) {
 	if path == "" || path[0] == '@' {
 		return nil, cli.Usagef("--listen: write a file's path after unix:, because every user can take the name of an abstract socket")
 	}
-	if at, err := os.Lstat(path); err == nil && at.Mode().Type() == fs.ModeSocket {
+	if info, err := os.Lstat(path); err == nil && info.Mode().Type() == fs.ModeSocket {
 		if c, err := net.Dial("unix", path); err == nil {
 			_ = c.Close()
 		} else if cli.IsConnectionRefused(err) {
-			_ = os.Remove(path) // a killed proxy has left it; Listen reports a failure
+			_ = os.Remove(path) // left by a killed proxy; if the removal fails, so does Listen below
 		}
 	}
 	l, err := net.Listen("unix", path)
@@ -95,13 +118,14 @@ func listenUnix(path string) (net.Listener, error) {
 	return l, nil
 }
 
-// tokenPrefix tells a token file from the user's other files.
+// tokenPrefix distinguishes a token file from the user's other files.
 const tokenPrefix = "claviger-proxy-"
 
-// writeToken replaces only an earlier token. It makes a new file, because others may own the old one or have it open.
+// writeToken writes the token file. It refuses to replace any file other than an earlier token file. It deletes that
+// file and creates a new one, because another user may own the old file or have it open.
 func (l *Listener) writeToken() error {
-	if at, err := os.Lstat(l.tokenFile); err == nil {
-		if !at.Mode().IsRegular() || !strings.HasPrefix(l.storedToken(), tokenPrefix) {
+	if info, err := os.Lstat(l.tokenFile); err == nil {
+		if !info.Mode().IsRegular() || !strings.HasPrefix(l.storedToken(), tokenPrefix) {
 			return cli.Usagef("%s exists and is not a proxy token file: specify another file with --token-file", l.tokenFile)
 		}
 		if err := os.Remove(l.tokenFile); err != nil {
@@ -119,7 +143,7 @@ func (l *Listener) storedToken() string {
 	return string(raw)
 }
 
-// Address is a URL, or unix:PATH.
+// Address returns the address at which callers reach the proxy: a URL, or unix:PATH.
 func (l *Listener) Address() string {
 	if l.guard.overTCP {
 		return "http://" + l.socket.Addr().String()
@@ -127,23 +151,24 @@ func (l *Listener) Address() string {
 	return "unix:" + l.socket.Addr().String()
 }
 
-func (l *Listener) sockets() []net.Listener {
-	if l.twin == nil {
+func (l *Listener) allSockets() []net.Listener {
+	if l.otherLoopback == nil {
 		return []net.Listener{l.socket}
 	}
-	return []net.Listener{l.socket, l.twin}
+	return []net.Listener{l.socket, l.otherLoopback}
 }
 
-// Close removes the token, and then frees the port.
+// Close removes the token file, and then closes the sockets.
 func (l *Listener) Close() error {
 	err := l.removeToken()
-	for _, socket := range l.sockets() {
-		_ = socket.Close() // Serve has usually closed it
+	for _, socket := range l.allSockets() {
+		_ = socket.Close() // Serve has usually closed it already
 	}
 	return err
 }
 
-// removeToken comes before the port is freed, so that callers send nothing to its next owner.
+// removeToken removes the token file if it still holds this listener's token. Call it before the port is released, so
+// that callers send nothing to the next program that binds the port.
 func (l *Listener) removeToken() error {
 	if l.storedToken() != l.guard.token {
 		return nil
@@ -157,20 +182,25 @@ type guard struct {
 	overTCP bool
 }
 
-// check refuses browsers, even with the token, and all programs without it.
+// check returns nil if the request may use the proxy. It refuses requests from browsers, even with the token, and all
+// requests without the token.
 func (g guard) check(r *http.Request) *problem {
-	// 1. A page can point its own name at loopback (DNS rebinding). The browser then sends that name, and may send neither header of step 2.
+	// 1. A web page can point its own host name at the loopback address (DNS rebinding). The browser then sends that
+	// name as Host, and may omit both headers that step 2 looks for.
 	if g.overTCP && !isLoopback(r.Host) {
-		return refusal(http.StatusMisdirectedRequest, "wrong_host", "the header Host must be localhost or a loopback address")
+		return newRefusal(http.StatusMisdirectedRequest, "wrong_host", "the header Host must be localhost or a loopback address")
 	}
-	// 2. Browsers add Sec-Fetch-Site to all requests to loopback, also for frames and navigations. Old ones add Origin to scripts' requests.
-	// The proxy serves no page, so no origin is its own.
+	// 2. Browsers add Sec-Fetch-Site to every request to a loopback address, including frames and navigations. Older
+	// browsers add Origin to requests from scripts. The proxy serves no pages, so no origin is legitimate.
 	if r.Header["Origin"] != nil || r.Header["Sec-Fetch-Site"] != nil {
-		return refusal(http.StatusForbidden, "browser_refused", "the proxy refuses requests with Origin or Sec-Fetch-Site; web pages use the TypeScript client")
+		return newRefusal(http.StatusForbidden, "browser_refused",
+			"the proxy refuses requests with Origin or Sec-Fetch-Site; web pages use the TypeScript client")
 	}
-	// 3. Other users of this machine reach loopback too. A page cannot send this header without a preflight, which step 2 refuses.
+	// 3. Other users of this machine can reach the loopback address too, so require the token. A web page cannot send
+	// this header without a CORS preflight, which step 2 refuses.
 	if g.token == "" || subtle.ConstantTimeCompare([]byte(r.Header.Get(tokenHeader)), []byte(g.token)) != 1 {
-		return refusal(http.StatusForbidden, "wrong_token", "send the content of the proxy's token file in the header %s; it is new after each start", tokenHeader)
+		return newRefusal(http.StatusForbidden, "wrong_token",
+			"send the content of the proxy's token file in the header %s; it is new after each start", tokenHeader)
 	}
 	return nil
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// problem says why a request has no answer (RFC 9457), and whether the call has happened.
+// problem is the body of an error response (RFC 9457). Its Outcome says whether the call has run.
 type problem struct {
 	Status  int            `json:"status"`
 	Code    client.Code    `json:"code"`
@@ -20,35 +20,40 @@ type problem struct {
 	callLog
 }
 
+// callLog is the function's log in a response.
 type callLog struct {
 	Logs      []client.LogLine `json:"logs,omitempty"`
 	Truncated bool             `json:"logs_truncated,omitempty"`
 }
 
-// refusal is the problem of a request that the proxy has not sent.
-func refusal(status int, code client.Code, format string, args ...any) *problem {
+// newRefusal returns the problem for a request that the proxy rejects without forwarding it.
+func newRefusal(status int, code client.Code, format string, args ...any) *problem {
 	return &problem{Status: status, Code: code, Detail: fmt.Sprintf(format, args...), Outcome: client.OutcomeNotHappened}
 }
 
 func badRequest(format string, args ...any) *problem {
-	return refusal(http.StatusBadRequest, "bad_request", format, args...)
+	return newRefusal(http.StatusBadRequest, "bad_request", format, args...)
 }
 
-// failure is the problem of a failed call. Only a sealed refusal keeps its code, because the host can say anything in the clear.
-func failure(err error) *problem {
+// failedCallProblem returns the problem for a call that has failed with err. It passes on an error code only from an
+// end-to-end encrypted response of the runtime, because the untrusted host can forge any plaintext error.
+func failedCallProblem(err error) *problem {
 	p := &problem{Status: http.StatusBadGateway, Code: "no_answer", Detail: err.Error(), Outcome: client.OutcomeOf(err)}
-	refused, sealed := errors.AsType[*client.CallError](err)
-	unsent := p.Outcome == client.OutcomeNotHappened
+	refused, fromRuntime := errors.AsType[*client.CallError](err)
+	notRun := p.Outcome == client.OutcomeNotHappened
 	switch {
-	case sealed:
-		p.Code, p.Stack, p.callLog = refused.Code, refused.Stack, callLog{refused.Logs, refused.LogsTruncated}
-		if unsent {
+	case fromRuntime:
+		p.Code = refused.Code
+		p.Stack = refused.Stack
+		p.callLog = callLog{refused.Logs, refused.LogsTruncated}
+		if notRun {
 			p.Status = http.StatusUnprocessableEntity
 		}
 	case errors.Is(err, client.ErrResult):
 		p.Code = "not_a_worker"
-	case unsent && errors.Is(err, client.ErrTooLarge):
-		p.Status, p.Code = http.StatusRequestEntityTooLarge, "too_large"
+	case notRun && errors.Is(err, client.ErrTooLarge):
+		p.Status = http.StatusRequestEntityTooLarge
+		p.Code = "too_large"
 	}
 	return p
 }
@@ -60,8 +65,9 @@ func (p *problem) write(w http.ResponseWriter) {
 
 func writeJSON(w http.ResponseWriter, status int, mediaType string, outcome client.Outcome, body any) {
 	raw, err := json.Marshal(body)
-	if err != nil { // only a function's value can fail
-		(&problem{Status: http.StatusBadGateway, Code: "no_answer", Detail: "the result is not JSON", Outcome: outcome}).write(w)
+	if err != nil { // only a function's return value can be invalid JSON
+		p := &problem{Status: http.StatusBadGateway, Code: "no_answer", Detail: "the result is not JSON", Outcome: outcome}
+		p.write(w)
 		return
 	}
 	w.Header().Set(outcomeHeader, string(outcome))

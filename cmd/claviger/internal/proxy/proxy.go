@@ -1,7 +1,8 @@
-// Package proxy turns plain HTTP requests of programs on this machine into sealed calls of one project. It serves 'claviger fn proxy'.
+// Package proxy implements the server of 'claviger fn proxy'. It turns plain HTTP requests from local programs into
+// end-to-end encrypted calls to one project.
 //
-// The proxy calls with its user's keys and returns secrets in the clear. So it answers only programs that can read its token file, and no
-// browser. docs/how-to/proxy.md describes the interface.
+// The proxy calls with its user's keys, and returns secrets in plaintext. It therefore serves only programs that can
+// read its token file, and never a browser. docs/how-to/proxy.md describes the interface.
 package proxy
 
 import (
@@ -25,7 +26,7 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// The proxy's own headers. No header with their prefix passes in either direction.
+// These are the proxy's own headers. It forwards no header with their prefix, in either direction.
 const (
 	headerPrefix  = "Claviger-"
 	tokenHeader   = headerPrefix + "Token"
@@ -34,11 +35,11 @@ const (
 )
 
 const (
-	maxCalls       = 32  // at once; further requests wait
-	maxConnections = 512 // at once
+	maxCalls       = 32  // the limit of concurrent calls; further requests wait
+	maxConnections = 512 // the limit of open connections
 )
 
-// Project makes the sealed calls. Its errors are those of client.Client.
+// Project makes the encrypted calls. Its errors are those of client.Client.
 type Project interface {
 	Call(ctx context.Context, function string, args []byte) (client.Result, error)
 	Fetch(*http.Request) (*client.Response, error)
@@ -48,33 +49,40 @@ type Project interface {
 type Config struct {
 	Project Project
 	Worker  bool          // every request goes to the project's worker
-	MaxBody int64         // bytes of a request's body
-	Timeout time.Duration // bounds the wait for a turn, and then the call
-	Log     *slog.Logger  // gets nothing of requests and answers
+	MaxBody int64         // the maximum size of a request body, in bytes
+	Timeout time.Duration // applies to the wait for a free slot, and again to the call
+	Log     *slog.Logger  // never receives the content of requests or responses
 }
 
-// Serve answers requests until ctx ends. Calls in progress then have a moment to finish.
+// Serve handles requests until ctx is cancelled or a socket fails. Calls in progress then get a short grace period.
 func Serve(ctx context.Context, l *Listener, c Config) error {
-	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
-	h, errs := newHandler(c, l.guard), make([]error, len(l.sockets()))
-	ending, end := context.WithCancel(ctx)
-	defer end()
+	// The servers have their own context, because they must keep the port until the token file is removed.
+	serverCtx, stopServers := context.WithCancel(context.WithoutCancel(ctx))
+	shutdown, beginShutdown := context.WithCancel(ctx)
+	defer beginShutdown()
+
+	h := newHandler(c, l.guard)
+	errs := make([]error, len(l.allSockets()))
 	var servers sync.WaitGroup
-	for i, socket := range l.sockets() {
+	for i, socket := range l.allSockets() {
 		servers.Go(func() {
-			defer end()
+			defer beginShutdown()
 			server := httpserver.Server{
-				Handler: h, Log: c.Log, Quiet: true,
-				Bounds: httpserver.Bounds{Conns: maxConnections}, Memory: 32<<20 + 2*maxCalls*client.MostArgs,
+				Handler: h,
+				Log:     c.Log,
+				Quiet:   true,
+				Bounds:  httpserver.Bounds{Conns: maxConnections},
+				Memory:  32<<20 + 2*maxCalls*client.MostArgs,
 			}
-			if err := server.Serve(serving, socket); !errors.Is(err, serving.Err()) {
+			if err := server.Serve(serverCtx, socket); !errors.Is(err, serverCtx.Err()) {
 				errs[i] = err
 			}
 		})
 	}
-	<-ending.Done()
+
+	<-shutdown.Done()
 	err := l.removeToken()
-	stop()
+	stopServers()
 	servers.Wait()
 	return errors.Join(append(errs, err)...)
 }
@@ -82,53 +90,59 @@ func Serve(ctx context.Context, l *Listener, c Config) error {
 type handler struct {
 	Config
 	guard guard
-	turns chan struct{} // has an entry for each request whose body is in memory
+	slots chan struct{} // a semaphore with one entry for each request whose body is in memory
 }
 
 func newHandler(c Config, g guard) *handler { return &handler{c, g, make(chan struct{}, maxCalls)} }
 
 // ServeHTTP implements http.Handler.
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	p := h.serve(w, r)
+	p := h.forwardRequest(w, r)
 	if p == nil {
 		return
 	}
-	if h.Worker { // a 401 or 404 would pass for the worker's own
+	if h.Worker { // a caller would mistake a status such as 401 or 404 for the worker's own
 		p.Status = http.StatusBadGateway
 	}
 	p.write(w)
 }
 
-// serve writes the project's answer, or returns why there is none.
-func (h *handler) serve(w http.ResponseWriter, r *http.Request) *problem {
+// forwardRequest forwards a request to the project and writes the response. If it fails, it writes nothing and returns
+// the problem.
+func (h *handler) forwardRequest(w http.ResponseWriter, r *http.Request) *problem {
 	if p := h.guard.check(r); p != nil {
 		return p
 	}
 	select {
-	case h.turns <- struct{}{}:
-		defer func() { <-h.turns }()
+	case h.slots <- struct{}{}:
+		defer func() { <-h.slots }()
 	case <-time.After(h.Timeout):
-		return refusal(http.StatusServiceUnavailable, "proxy_busy", "the proxy is at its limit of %d concurrent calls, and this one timed out after %s in the queue", maxCalls, h.Timeout)
+		return newRefusal(http.StatusServiceUnavailable, "proxy_busy",
+			"the proxy is at its limit of %d concurrent calls, and this one timed out after %s in the queue", maxCalls, h.Timeout)
 	}
+
 	body, err := httpserver.ReadBody(w, r, h.MaxBody, nil)
 	switch {
 	case errors.Is(err, httpserver.ErrTooLarge):
-		return refusal(http.StatusRequestEntityTooLarge, "too_large", "%v; send it in parts, or raise limits.arguments in the project's settings", err)
+		return newRefusal(http.StatusRequestEntityTooLarge, "too_large", "%v; send it in parts, or raise limits.arguments in the project's settings", err)
 	case err != nil:
 		return badRequest("%v", err)
 	case r.Context().Err() != nil:
 		return badRequest("the caller has closed its connection")
 	}
-	// A call goes on if its caller leaves. The runtime would run it anyway, and its answer names the newest state.
+
+	// The call continues if its caller disconnects. The runtime would run it anyway, and the response carries the
+	// newest state of the data, which rollback protection needs.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), h.Timeout)
 	defer cancel()
 	if h.Worker {
-		return h.fetch(ctx, w, r, body)
+		return h.forwardToWorker(ctx, w, r, body)
 	}
-	return h.call(ctx, w, r, body)
+	return h.forwardCall(ctx, w, r, body)
 }
 
-func (h *handler) call(ctx context.Context, w http.ResponseWriter, r *http.Request, args []byte) *problem {
+// forwardCall handles POST /call/FUNCTION.
+func (h *handler) forwardCall(ctx context.Context, w http.ResponseWriter, r *http.Request, args []byte) *problem {
 	function, found := strings.CutPrefix(r.URL.Path, "/call/")
 	if !found || r.Method != http.MethodPost || r.URL.RawQuery != "" {
 		return badRequest("send POST /call/FUNCTION, without a query; for a worker, start the proxy with --worker")
@@ -139,7 +153,7 @@ func (h *handler) call(ctx context.Context, w http.ResponseWriter, r *http.Reque
 	}
 	result, err := h.Project.Call(ctx, function, args)
 	if err != nil {
-		return failure(err)
+		return failedCallProblem(err)
 	}
 	writeJSON(w, http.StatusOK, "application/json", client.OutcomeHappened, struct {
 		Value   json.RawMessage `json:"value"`
@@ -149,7 +163,8 @@ func (h *handler) call(ctx context.Context, w http.ResponseWriter, r *http.Reque
 	return nil
 }
 
-func (h *handler) fetch(ctx context.Context, w http.ResponseWriter, r *http.Request, body []byte) *problem {
+// forwardToWorker passes an HTTP request to the project's worker, and copies its response.
+func (h *handler) forwardToWorker(ctx context.Context, w http.ResponseWriter, r *http.Request, body []byte) *problem {
 	if !strings.HasPrefix(r.RequestURI, "/") {
 		return badRequest("request a path: this proxy does not forward to other servers")
 	}
@@ -157,15 +172,16 @@ func (h *handler) fetch(ctx context.Context, w http.ResponseWriter, r *http.Requ
 	if err != nil {
 		return badRequest("the path is not a valid URL path")
 	}
-	if h.guard.overTCP { // the worker's absolute links lead back to the proxy
+	if h.guard.overTCP { // keep the Host, so that the worker's absolute links lead back to the proxy
 		req.Host = r.Host
 	}
 	copyHeaders(req.Header, r.Header)
 	response, err := h.Project.Fetch(req)
 	if err != nil {
-		return failure(err)
+		return failedCallProblem(err)
 	}
 	defer response.Body.Close()
+
 	w.Header()["Content-Type"] = nil // net/http must not guess one
 	copyHeaders(w.Header(), response.Header)
 	if r.Method != http.MethodHead {
@@ -173,19 +189,24 @@ func (h *handler) fetch(ctx context.Context, w http.ResponseWriter, r *http.Requ
 	}
 	w.Header().Set(outcomeHeader, string(client.OutcomeHappened))
 	w.WriteHeader(response.StatusCode)
-	_, _ = io.Copy(w, response.Body) // a caller that has left needs nothing
+	_, _ = io.Copy(w, response.Body) // this fails only if the caller has disconnected
 	return nil
 }
 
-// hopHeaders are about one connection (RFC 9110, 7.6.1), or would change how a client reaches the proxy.
-var hopHeaders = []string{"Alt-Svc", "Connection", "Expect", "Keep-Alive", "Proxy-Authenticate", "Proxy-Authorization", "Proxy-Connection", "Te", "Trailer", "Transfer-Encoding", "Upgrade"}
+// hopHeaders apply to a single connection (RFC 9110, 7.6.1), or would change how a client reaches the proxy.
+var hopHeaders = []string{
+	"Alt-Svc", "Connection", "Expect", "Keep-Alive", "Proxy-Authenticate", "Proxy-Authorization", "Proxy-Connection",
+	"Te", "Trailer", "Transfer-Encoding", "Upgrade",
+}
 
-// copyHeaders copies the headers that are meant for the other end. So a worker gets no token, forges no refusal, and allows no origin.
+// copyHeaders copies the end-to-end headers, except the proxy's own and those of CORS. So a worker never sees the
+// token, cannot forge an error of the proxy, and cannot grant access to a web origin.
 func copyHeaders(to, from http.Header) {
 	for name, values := range from {
 		name = http.CanonicalHeaderKey(name)
 		hop := slices.Contains(hopHeaders, name) || httpguts.HeaderValuesContainsToken(from["Connection"], name)
-		if !hop && httpguts.ValidHeaderFieldName(name) && !strings.HasPrefix(name, headerPrefix) && !strings.HasPrefix(name, "Access-Control-") {
+		reserved := strings.HasPrefix(name, headerPrefix) || strings.HasPrefix(name, "Access-Control-")
+		if !hop && !reserved && httpguts.ValidHeaderFieldName(name) {
 			to[name] = values
 		}
 	}
