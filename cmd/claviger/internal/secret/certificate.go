@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// CertificateCommand returns the group for the cluster's CA.
+// CertificateCommand returns the command group 'claviger certificate', for the cluster's CA.
 func CertificateCommand(s *cli.Streams) *cobra.Command {
 	return cli.Group("certificate", "Get the CA certificates that verify guests' TLS certificates", bundleCommand(s))
 }

@@ -16,23 +16,24 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// listFlags are those of the commands that describe secrets.
+// listFlags holds the flags of the commands 'list' and 'show'.
 type listFlags struct{ policy.Reader }
 
-func (f *listFlags) register(s *cli.Streams, cmd *cobra.Command) {
+func (f *listFlags) registerFlags(s *cli.Streams, cmd *cobra.Command) {
 	f.Streams = s
 	f.Cluster.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&f.Key, "key", "", "`file` of your SSH key; you must be a writer or approver of the policy")
 }
 
-// listSecrets returns the secrets of a policy, and its document.
+// listSecrets returns the metadata of the named policy's secrets, and the policy's current document.
 func listSecrets(ctx context.Context, f *policy.Reader, name string) (list api.SecretList, d *govern.Document, err error) {
 	team, _, valid := govern.SplitName(name)
 	if !valid {
 		return list, nil, cli.Usagef("specify the policy as TEAM/POLICY, as in acme/shop")
 	}
 	if f.Key == "" {
-		return list, nil, cli.Usagef("--key is missing: only writers and approvers of %s see its secrets' names; add --key %s", name, policy.ApproverOfDev(&f.Cluster, name))
+		return list, nil, cli.Usagef("--key is missing: only writers and approvers of %s see its secrets' names; add --key %s",
+			name, policy.ApproverOfDev(&f.Cluster, name))
 	}
 	statement, signature, err := f.Session(ctx, team)
 	if err != nil {
@@ -40,7 +41,8 @@ func listSecrets(ctx context.Context, f *policy.Reader, name string) (list api.S
 	}
 	err = f.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
 		var id api.ID
-		if id, d, err = inForce(ctx, v, name); err != nil {
+		id, d, err = currentPolicy(ctx, v, name)
+		if err != nil {
 			return err
 		}
 		list, err = v.Client.Secrets(ctx, api.SecretListRequest{Constraint: "POLICY:" + id.String(), Statement: statement, Signature: signature})
@@ -49,13 +51,13 @@ func listSecrets(ctx context.Context, f *policy.Reader, name string) (list api.S
 	return list, d, err
 }
 
-// Overview describes the secrets of a policy for the console. It has no values.
+// Overview describes the secrets of a policy for the console. It never contains their values.
 type Overview struct {
-	List    []api.SecretInfo `json:"list"` // Writers also have their names
+	List    []api.SecretInfo `json:"list"` // in Writers, each fingerprint is followed by the key's name, if it has one
 	Warning string           `json:"warning,omitempty"`
 }
 
-// OverviewOf asks for the secrets of the policy TEAM/POLICY.
+// OverviewOf fetches the overview of the policy with the given name, which has the form TEAM/POLICY.
 func OverviewOf(ctx context.Context, r *policy.Reader, name string) (*Overview, error) {
 	list, d, err := listSecrets(ctx, r, name)
 	if err != nil {
@@ -75,11 +77,12 @@ func OverviewOf(ctx context.Context, r *policy.Reader, name string) (*Overview, 
 
 func unconfirmedText(policyName string) string {
 	return "A recovery has lost entries, so later writes and deletions may be missing. Nobody can read a secret until the approvers confirm.\n" +
-		"They first sign lost changes of the policy again. Writers then repeat lost writes. The last step is: claviger policy registers " + policyName + " --confirm"
+		"They first sign lost changes of the policy again. Writers then repeat lost writes. The last step is: claviger policy registers " +
+		policyName + " --confirm"
 }
 
-func stateOf(info api.SecretInfo) string {
-	text := content(info.Format, info.Size)
+func describeState(info api.SecretInfo) string {
+	text := describeContent(info.Format, info.Size)
 	if info.Deleted {
 		text = "deleted"
 	}
@@ -103,24 +106,25 @@ func listCommand(s *cli.Streams) *cobra.Command {
 			out := struct {
 				Secrets     []api.SecretInfo `json:"secrets"`
 				Unconfirmed bool             `json:"unconfirmed"`
-				Used        uint64           `json:"used"` // bytes, of the whole team
+				Used        uint64           `json:"used"` // the bytes that the whole team uses
 				Quota       uint64           `json:"quota"`
 			}{append([]api.SecretInfo{}, list.Secrets...), list.Unconfirmed, list.Used, list.Team.SecretQuota}
 			return s.Print(out, func(w io.Writer) {
 				for _, info := range list.Secrets {
-					fmt.Fprintf(w, "%-32s version %-4d %sZ  %s\n", info.Name, info.Version, info.Time.UTC().Format(time.DateTime), stateOf(info))
+					fmt.Fprintf(w, "%-32s version %-4d %sZ  %s\n", info.Name, info.Version, info.Time.UTC().Format(time.DateTime), describeState(info))
 				}
 				if len(list.Secrets) == 0 {
 					fmt.Fprintf(w, "%s has no secrets.\n", args[0])
 				}
-				fmt.Fprintf(w, "\nTeam %s uses %d of %d KiB.\n", list.Team.Name, (list.Used+1023)>>10, list.Team.SecretQuota>>10)
+				usedKiB := (list.Used + 1023) >> 10 // rounded up
+				fmt.Fprintf(w, "\nTeam %s uses %d of %d KiB.\n", list.Team.Name, usedKiB, list.Team.SecretQuota>>10)
 				if list.Unconfirmed {
 					fmt.Fprintln(w, unconfirmedText(args[0]))
 				}
 			})
 		},
 	}
-	f.register(s, cmd)
+	f.registerFlags(s, cmd)
 	return cmd
 }
 
@@ -139,18 +143,19 @@ func showCommand(s *cli.Streams) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			at := slices.IndexFunc(list.Secrets, func(info api.SecretInfo) bool { return info.Name == p.name })
+			i := slices.IndexFunc(list.Secrets, func(info api.SecretInfo) bool { return info.Name == p.name })
 			switch {
-			case at < 0 && list.Unconfirmed:
-				return api.NewProblem(api.CodeUnconfirmed, fmt.Sprintf("%s has no secret %s now, but a recovery has lost entries; if it had one, put it again", p.policy, p.name))
-			case at < 0:
+			case i < 0 && list.Unconfirmed:
+				return api.NewProblem(api.CodeUnconfirmed,
+					fmt.Sprintf("%s has no secret %s now, but a recovery has lost entries; if it had one, put it again", p.policy, p.name))
+			case i < 0:
 				return api.NewProblem(api.CodeNoSecret, fmt.Sprintf("%s has no secret %s; see 'claviger secret list %[1]s'", p.policy, p.name))
 			}
-			info := list.Secrets[at]
+			info := list.Secrets[i]
 			return s.Print(info, func(w io.Writer) {
 				table := cli.Rows{W: w}
 				table.Add("secret", "%s", p)
-				table.Add("version", "%d, %s", info.Version, stateOf(info))
+				table.Add("version", "%d, %s", info.Version, describeState(info))
 				table.Add("written", "%sZ", info.Time.UTC().Format(time.DateTime))
 				for _, fingerprint := range info.Writers {
 					table.Add("signed by", "%s", signerText(d, fingerprint))
@@ -161,6 +166,6 @@ func showCommand(s *cli.Streams) *cobra.Command {
 			})
 		},
 	}
-	f.register(s, cmd)
+	f.registerFlags(s, cmd)
 	return cmd
 }

@@ -21,43 +21,52 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// request is a write that collects its signatures. The cluster keeps no such thing, so it travels as a file.
+// request is a write or deletion of a secret that is collecting signatures. The cluster does not store pending
+// requests, so approvers pass them to each other as files.
 type request struct {
-	write     api.SecretWrite
-	statement *govern.SecretStatement
-	signers   []govern.Key     // of write.Signatures
-	document  *govern.Document // in force
-	taken     bool             // the cluster has this version already, from this request or another
-	notes     []string
-	entry     journal.Entry
+	write         api.SecretWrite
+	statement     *govern.SecretStatement
+	signers       []govern.Key     // the keys that made write.Signatures
+	document      *govern.Document // the policy's current document
+	versionExists bool             // the cluster has this version already, from this request or another
+	notes         []string         // warnings for the user
+	entry         journal.Entry    // what recordInJournals has written
 }
 
-// newRequest checks that the parts of a write belong together.
+// newRequest parses a write, and checks that its ciphertext and its signatures match its statement.
 func newRequest(write api.SecretWrite) (*request, error) {
 	statement, err := govern.ParseSecret([]byte(write.Statement))
 	if err != nil {
 		return nil, err
 	}
-	if (statement.Delete && len(write.Ciphertext) > 0) || (!statement.Delete && sha256.Sum256(write.Ciphertext) != statement.Ciphertext) {
+	ciphertextMatches := len(write.Ciphertext) == 0 // a deletion has none
+	if !statement.Delete {
+		ciphertextMatches = sha256.Sum256(write.Ciphertext) == statement.Ciphertext
+	}
+	if !ciphertextMatches {
 		return nil, errors.New("its ciphertext is not the one that its statement names")
 	}
 	r := &request{write: write, statement: statement}
 	r.write.Signatures = nil
 	for _, signature := range write.Signatures {
-		if err := r.add(signature); err != nil {
+		if err := r.addSignature(signature); err != nil {
 			return nil, err
 		}
 	}
 	return r, nil
 }
 
+// readRequest reads and checks a request file.
 func readRequest(s *cli.Streams, file string) (*request, error) {
-	raw, err := s.ReadText(file, 4*api.MaxSecretBody) // it may be in UTF-16
+	raw, err := s.ReadText(file, 4*api.MaxSecretBody) // the limit allows for a file that was saved as UTF-16
 	if err != nil {
 		return nil, err
 	}
 	var write api.SecretWrite
-	if strictjson.Decode(raw, 3, &write) != nil || write.Statement == "" { // the cause could quote a secret's file
+	const maxDepth = 3
+	err = strictjson.Decode(raw, maxDepth, &write)
+	if err != nil || write.Statement == "" {
+		// Omit err, because it could quote the file, and the user may have named a file with a secret by mistake.
 		return nil, cli.Usagef("%s is not a valid request; 'claviger secret put --out' and 'claviger secret delete --out' write one", file)
 	}
 	r, err := newRequest(write)
@@ -67,67 +76,75 @@ func readRequest(s *cli.Streams, file string) (*request, error) {
 	return r, nil
 }
 
-// add keeps one signature of each key.
-func (r *request) add(signature []byte) error {
+// addSignature verifies a signature of the statement and adds it to the request, unless the same key has signed already.
+func (r *request) addSignature(signature []byte) error {
 	key, err := govern.Verify([]byte(r.write.Statement), signature)
 	if err != nil {
 		return err
 	}
 	if !slices.ContainsFunc(r.signers, func(k govern.Key) bool { return k.Fingerprint() == key.Fingerprint() }) {
-		r.signers, r.write.Signatures = append(r.signers, key), append(r.write.Signatures, signature)
+		r.signers = append(r.signers, key)
+		r.write.Signatures = append(r.write.Signatures, signature)
 	}
 	return nil
 }
 
-func (r *request) path() path { return path{r.statement.PolicyName, r.statement.Secret} }
+func (r *request) secretPath() path { return path{r.statement.PolicyName, r.statement.Secret} }
 
-func (r *request) hash() api.ID { return govern.Hash([]byte(r.write.Statement)) }
+func (r *request) statementHash() api.ID { return govern.Hash([]byte(r.write.Statement)) }
 
-// inForce returns the id of a policy, and its document.
-func inForce(ctx context.Context, v *connect.View, which string) (api.ID, *govern.Document, error) {
-	p, events, err := policy.Inspect(ctx, v, which)
+// currentPolicy returns the ID and the current document of a policy.
+func currentPolicy(ctx context.Context, v *connect.View, nameOrID string) (api.ID, *govern.Document, error) {
+	p, events, err := policy.Inspect(ctx, v, nameOrID)
 	if err != nil {
 		return api.ID{}, nil, connect.Unreached(err)
 	}
 	return p.ID, govern.InForce(events), nil
 }
 
-// compare checks a request from a file against the cluster, so that people see the policy's real name before they sign.
-func (r *request) compare(ctx context.Context, v *connect.View, policyID string) (err error) {
+// checkAgainstCluster checks that a request from a file fits the cluster's current state. In particular, the policy
+// name that the approver reads must belong to the policy ID that the statement applies to. If policyID is set, the
+// policy is looked up by that ID instead of by name.
+func (r *request) checkAgainstCluster(ctx context.Context, v *connect.View, policyID string) (err error) {
 	st := r.statement
 	if st.Cluster != v.Now.ClusterID {
 		return fmt.Errorf("the request is for cluster %s, but this is cluster %s; specify the right one with --cluster", st.Cluster, v.Now.ClusterID)
 	}
 	var id api.ID
-	if id, r.document, err = inForce(ctx, v, cmp.Or(policyID, st.PolicyName)); err != nil {
+	id, r.document, err = currentPolicy(ctx, v, cmp.Or(policyID, st.PolicyName))
+	if err != nil {
 		return err
 	}
-	probe, err := v.Client.DraftDeletion(ctx, id, st.Secret, v.Target.Now()) // a draft tells the next version, and changes nothing
+
+	// Drafting a deletion changes nothing, and reveals the epoch and the secret's next version.
+	probe, err := v.Client.DraftDeletion(ctx, id, st.Secret, v.Target.Now())
 	if err != nil {
 		return connect.Unreached(err)
 	}
 	next, err := govern.ParseSecret([]byte(probe.Statement))
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
+	}
+	switch {
 	case st.Policy != id:
 		return fmt.Errorf("the request names %s, but has the id of another policy; do not sign it", st.PolicyName)
 	case st.Epoch != next.Epoch:
 		return fmt.Errorf("the request is from epoch %d, but a recovery has begun epoch %d; make a new request", st.Epoch, next.Epoch)
 	case st.Version != next.Version && st.Version != next.Version-1:
-		return fmt.Errorf("the request is for version %d, and %s is at version %d; make a new request", st.Version, r.path(), next.Version-1)
+		return fmt.Errorf("the request is for version %d, and %s is at version %d; make a new request", st.Version, r.secretPath(), next.Version-1)
 	case !st.Open(v.Target.Now()):
 		return fmt.Errorf("the request's expiry date %s has passed or is too far away; make a new request", st.Expires)
 	}
-	r.taken = st.Version < next.Version
+	r.versionExists = st.Version < next.Version
 	return nil
 }
 
-// missing returns how many approvers must still sign.
-func (r *request) missing() (uint64, error) {
+// missingApprovals returns how many more approvers must sign. It fails if a signer is neither a writer nor an approver.
+func (r *request) missingApprovals() (uint64, error) {
 	var keys [][]byte
 	for _, key := range r.signers {
-		if _, approves := r.document.Approvers.Find(key.Wire); !approves && !r.document.IsWriter(key.Wire) {
+		_, isApprover := r.document.Approvers.Find(key.Wire)
+		if !isApprover && !r.document.IsWriter(key.Wire) {
 			return 0, fmt.Errorf("nothing was changed: the key %s is neither a writer nor an approver of %s", key.Fingerprint(), r.document.Policy)
 		}
 		keys = append(keys, key.Wire)
@@ -138,58 +155,68 @@ func (r *request) missing() (uint64, error) {
 	return r.document.Approvers.Threshold - uint64(len(keys)), nil
 }
 
-// advance signs a request, saves it, and sends it if it has all signatures. Without act, it only shows the request.
-func (f *writeFlags) advance(ctx context.Context, r *request, act bool) error {
+// signAndSend signs the request with each --key, and prints its state. If submit is true, it also saves the request to
+// the request file, if there is one, and sends it to the cluster if it has enough signatures.
+func (f *writeFlags) signAndSend(ctx context.Context, r *request, submit bool) error {
 	for _, key := range f.keys {
 		signature, err := policy.Sign(ctx, f.s, key, []byte(r.write.Statement))
-		if err == nil {
-			err = r.add(signature)
-		}
 		if err != nil {
 			return err
 		}
-	}
-	missing, err := r.missing()
-	switch {
-	case err != nil:
-		return err
-	case missing > 0 && r.taken:
-		return fmt.Errorf("%s has a version %d already; if it is not from a copy of this request, make a new request", r.path(), r.statement.Version)
-	case missing > 0 && f.out == "":
-		return fmt.Errorf("nothing was changed: %s needs a writer or %d approvers, and %d signed. Give more --key, or write a request for the others with --out request.json",
-			r.document.Policy, r.document.Approvers.Threshold, len(r.signers))
-	}
-	if len(f.keys) > 0 {
-		if err := f.record(ctx, r); err != nil {
+		if err := r.addSignature(signature); err != nil {
 			return err
 		}
 	}
-	if act && f.out != "" {
+
+	missing, err := r.missingApprovals()
+	switch {
+	case err != nil:
+		return err
+	case missing > 0 && r.versionExists:
+		return fmt.Errorf("%s has a version %d already; if it is not from a copy of this request, make a new request", r.secretPath(), r.statement.Version)
+	case missing > 0 && f.out == "":
+		return fmt.Errorf(
+			"nothing was changed: %s needs a writer or %d approvers, and %d signed. Give more --key, or write a request for the others with --out request.json",
+			r.document.Policy, r.document.Approvers.Threshold, len(r.signers))
+	}
+
+	if len(f.keys) > 0 {
+		if err := f.recordInJournals(ctx, r); err != nil {
+			return err
+		}
+	}
+	if submit && f.out != "" {
 		if err := r.save(f.out); err != nil {
 			return err
 		}
 	}
-	done := act && missing == 0
+	done := submit && missing == 0
 	if done {
 		if err := f.send(ctx, r); err != nil {
 			return err
 		}
 	}
-	out := r.report(f.out, missing, done)
-	return f.s.Print(out, func(w io.Writer) { out.write(w, f.s.Err) })
+	out := r.newReport(f.out, missing, done)
+	return f.s.Print(out, func(w io.Writer) { out.printText(w, f.s.Err) })
 }
 
-// record writes the statement to the journals, without the ciphertext. It refuses a new value while a lost revocation is missing.
-func (f *writeFlags) record(ctx context.Context, r *request) error {
+// recordInJournals appends the signed statement, without the ciphertext, to the journals of the signing keys. It
+// refuses to record a new value if the journals show that the cluster has lost a revocation of the policy, because the
+// revoked build could read that value.
+func (f *writeFlags) recordInJournals(ctx context.Context, r *request) error {
 	return f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		paths, at := journal.PathsToWrite(f.s, f.keys...), journal.At(&v.Now, v.Target.Now())
-		if p := policy.SaveHistory(ctx, f.s, v, paths, at, r.statement.Policy); !r.statement.Delete {
+		paths := journal.PathsToWrite(f.s, f.keys...)
+		entry := journal.At(&v.Now, v.Target.Now())
+		p := policy.SaveHistory(ctx, f.s, v, paths, entry, r.statement.Policy)
+		if !r.statement.Delete {
 			if err := policy.CheckDocument(f.s, v, f.keys, p); err != nil {
 				return err
 			}
 		}
-		at.Policy, at.Secret, at.Signatures = r.statement.Policy, r.write.Statement, r.write.Signatures
-		r.entry = at
+		entry.Policy = r.statement.Policy
+		entry.Secret = r.write.Statement
+		entry.Signatures = r.write.Signatures
+		r.entry = entry
 		journal.Append(f.s, paths, r.entry)
 		return nil
 	})
@@ -203,20 +230,23 @@ func (r *request) save(file string) error {
 	return files.Replace(file, append(text, '\n'))
 }
 
+// send submits the request to the cluster. If the cluster refuses it, send records that in the journals.
 func (f *writeFlags) send(ctx context.Context, r *request) error {
 	return f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		_, err := v.Client.WriteSecret(ctx, r.write)
-		if r.entry.Refused = journal.IsRefusal(err); r.entry.Refused {
+		r.entry.Refused = journal.IsRefusal(err)
+		if r.entry.Refused {
 			journal.Append(f.s, journal.Paths(f.keys...), r.entry)
 		}
 		if err != nil && ctx.Err() != nil {
-			return fmt.Errorf("%w; the cluster may have taken version %d: see 'claviger secret show %s'", connect.Unreached(err), r.statement.Version, r.path())
+			return fmt.Errorf("%w; the cluster may have taken version %d: see 'claviger secret show %s'",
+				connect.Unreached(err), r.statement.Version, r.secretPath())
 		}
 		return err
 	})
 }
 
-// report is the state of a request, for people and as JSON.
+// report describes the state of a request. It is the result of 'put', 'delete' and 'approve'.
 type report struct {
 	Secret    string   `json:"secret"`
 	Policy    api.ID   `json:"policy"`
@@ -224,11 +254,11 @@ type report struct {
 	Delete    bool     `json:"delete,omitempty"`
 	Format    string   `json:"format,omitempty"`
 	Size      int      `json:"size,omitempty"`
-	Statement api.ID   `json:"statement"` // its hash
+	Statement api.ID   `json:"statement"` // the hash of the statement
 	Expires   string   `json:"expires"`
-	Signed    []string `json:"signed,omitempty"` // fingerprints
+	Signed    []string `json:"signed,omitempty"` // the fingerprints of the signers
 	Done      bool     `json:"done"`
-	Missing   uint64   `json:"missing,omitempty"` // signatures
+	Missing   uint64   `json:"missing,omitempty"` // the number of signatures that are still needed
 	File      string   `json:"file,omitempty"`
 	Notes     []string `json:"notes,omitempty"`
 	Next      string   `json:"next"`
@@ -236,24 +266,37 @@ type report struct {
 	document *govern.Document
 }
 
-func (r *request) report(file string, missing uint64, done bool) *report {
+func (r *request) newReport(file string, missing uint64, done bool) *report {
 	st := r.statement
-	out := &report{Secret: r.path().String(), Policy: st.Policy, Version: st.Version, Delete: st.Delete, Format: st.Format,
-		Size: max(0, len(r.write.Ciphertext)-api.SecretOverhead), Statement: r.hash(), Expires: st.Expires,
-		Done: done, Missing: missing, File: file, Notes: r.notes, document: r.document}
+	out := &report{
+		Secret:    r.secretPath().String(),
+		Policy:    st.Policy,
+		Version:   st.Version,
+		Delete:    st.Delete,
+		Format:    st.Format,
+		Size:      max(0, len(r.write.Ciphertext)-api.SecretOverhead),
+		Statement: r.statementHash(),
+		Expires:   st.Expires,
+		Done:      done,
+		Missing:   missing,
+		File:      file,
+		Notes:     r.notes,
+		document:  r.document,
+	}
 	for _, key := range r.signers {
 		out.Signed = append(out.Signed, key.Fingerprint())
 	}
 	switch {
-	case done && r.taken:
+	case done && r.versionExists:
 		out.Next = "The cluster has already applied this request. Nothing was changed."
 	case done && st.Delete:
 		out.Next = "The secret is deleted. Programs that have read it still know it."
 	case done:
 		out.Next = "The secret is stored."
 	case missing > 0:
-		out.Next = fmt.Sprintf("Nothing has changed yet. Approvals still needed: %d. To approve: claviger secret approve %s --proposal %s --key …", missing, remedy.Path(file), out.Statement)
-	case r.taken:
+		out.Next = fmt.Sprintf("Nothing has changed yet. Approvals still needed: %d. To approve: claviger secret approve %s --proposal %s --key …",
+			missing, remedy.Path(file), out.Statement)
+	case r.versionExists:
 		out.Next = fmt.Sprintf("It has all signatures, and the cluster has a version %d already.", st.Version)
 	default:
 		out.Next = fmt.Sprintf("It has all signatures, but was not sent: claviger secret approve %s --send", remedy.Path(file))
@@ -261,13 +304,13 @@ func (r *request) report(file string, missing uint64, done bool) *report {
 	return out
 }
 
-func (r *report) write(w, notes io.Writer) {
+func (r *report) printText(w, notes io.Writer) {
 	table := cli.Rows{W: w}
 	table.Add("secret", "%s", r.Secret)
 	if r.Delete {
 		table.Add("version", "%d, which deletes the secret", r.Version)
 	} else {
-		table.Add("version", "%d, %s", r.Version, content(r.Format, r.Size))
+		table.Add("version", "%d, %s", r.Version, describeContent(r.Format, r.Size))
 	}
 	if !r.Done {
 		table.Add("statement", "%s", r.Statement)
@@ -285,14 +328,14 @@ func (r *report) write(w, notes io.Writer) {
 	}
 }
 
-func content(format string, size int) string {
+func describeContent(format string, size int) string {
 	if format == api.SecretFields {
 		return fmt.Sprintf("fields of %d bytes", size)
 	}
 	return fmt.Sprintf("%d bytes", size)
 }
 
-// signerText adds to a fingerprint the name that the document has for the key.
+// signerText returns a key's fingerprint, followed by the key's comment in the policy document, if it has one.
 func signerText(d *govern.Document, fingerprint string) string {
 	for _, text := range slices.Concat(d.Writers, d.Approvers.Keys) {
 		if key, err := govern.ParseKey(text); err == nil && key.Fingerprint() == fingerprint && key.Comment != "" {

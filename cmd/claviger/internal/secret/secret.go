@@ -1,4 +1,5 @@
-// Package secret has 'claviger secret' and 'claviger certificate'. No command here can read the value of a stored secret.
+// Package secret implements 'claviger secret' and 'claviger certificate'. None of its commands can read the value of a
+// stored secret.
 package secret
 
 import (
@@ -11,7 +12,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// Command returns the group with all its commands.
+// Command returns the command group 'claviger secret'.
 func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("secret", "Store secrets that only a policy's builds can read",
 		putCommand(s), deleteCommand(s), approveCommand(s), listCommand(s), showCommand(s))
@@ -25,7 +26,8 @@ type path struct {
 
 func (p path) String() string { return p.policy + "/" + p.name }
 
-// parsePath reads the only argument of a command. Its errors do not quote an argument that may be a value.
+// parsePath parses a command's only argument as the full name of a secret. Its errors do not quote the arguments,
+// because the user may have passed the secret's value by mistake.
 func parsePath(args []string) (path, error) {
 	if len(args) > 1 || (len(args) == 1 && strings.Contains(args[0], "=")) {
 		return path{}, cli.Usagef("give one name, as in acme/shop/payments. A value never goes on the command line, " +

@@ -52,7 +52,7 @@ func TestValues(t *testing.T) {
 		"base64 with padding": {valueFlags{}, "QUJDRA==", "QUJDRA==", ""},
 	} {
 		var stored, said string
-		if v, err := c.flags.read(&cli.Streams{In: bytes.NewBufferString(c.in)}); err != nil {
+		if v, err := c.flags.readValue(&cli.Streams{In: bytes.NewBufferString(c.in)}); err != nil {
 			said = err.Error()
 		} else {
 			stored, said = string(v.bytes), strings.Join(v.notes, "\n")

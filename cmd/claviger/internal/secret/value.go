@@ -19,26 +19,27 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// valueFlags say where the value of a secret comes from.
+// valueFlags holds the flags that select where the value of a secret comes from.
 type valueFlags struct {
 	file, envFile string
 	raw           bool
 }
 
-func (f *valueFlags) register(flags *pflag.FlagSet) {
+func (f *valueFlags) registerFlags(flags *pflag.FlagSet) {
 	flags.StringVar(&f.file, "file", "", "read the value from this `file`; default standard input. A file named .env, X.env or .env.X is read as by --env-file")
 	flags.StringVar(&f.envFile, "env-file", "", "read the lines NAME=value of this `file` as the fields of one secret; - is standard input")
 	flags.BoolVar(&f.raw, "raw", false, "store a .env file as one value instead of separate fields")
 }
 
-// value is the content of a secret. Its notes quote nothing of it.
+// value is the content of a secret. Its notes are warnings for the user, which never quote the content.
 type value struct {
 	format string
 	bytes  []byte
 	notes  []string
 }
 
-func (f *valueFlags) read(s *cli.Streams) (*value, error) {
+// readValue reads the secret from the file that the flags name, or from standard input.
+func (f *valueFlags) readValue(s *cli.Streams) (*value, error) {
 	file := cmp.Or(f.envFile, f.file, "-")
 	if in, ok := s.In.(*os.File); ok && file == "-" {
 		if info, err := in.Stat(); err == nil && info.Mode()&fs.ModeCharDevice != 0 {
@@ -50,7 +51,7 @@ func (f *valueFlags) read(s *cli.Streams) (*value, error) {
 		return nil, cli.Usagef("--env-file cannot be combined with --file or --raw")
 	case f.envFile != "":
 		return readFields(s, file)
-	case namedEnv(file) && !f.raw:
+	case hasEnvFileName(file) && !f.raw:
 		v, err := readFields(s, file)
 		if err != nil {
 			return nil, fmt.Errorf("%w; --raw stores the file as it is", err)
@@ -65,12 +66,12 @@ func (f *valueFlags) read(s *cli.Streams) (*value, error) {
 	return v, err
 }
 
-func namedEnv(file string) bool {
+func hasEnvFileName(file string) bool {
 	base := strings.ToLower(filepath.Base(file))
 	return strings.HasSuffix(base, ".env") || strings.HasPrefix(base, ".env.")
 }
 
-// sourceOf names a file in a message.
+// sourceOf returns the name by which messages refer to file.
 func sourceOf(file string) string {
 	if file == "-" {
 		return "standard input"
@@ -85,7 +86,7 @@ func readBytes(s *cli.Streams, file string) (*value, error) {
 		return nil, cli.Usagef("%s is too large: a secret has up to 64 KiB (%d bytes)", sourceOf(file), api.MaxSecret)
 	case err != nil:
 		return nil, err
-	case len(raw) == 0: // most likely a command before the pipe has failed
+	case len(raw) == 0: // most likely, the command that feeds the pipe has failed
 		return nil, cli.Usagef("%s is empty, so nothing was stored; 'claviger secret delete' removes a secret", sourceOf(file))
 	}
 	v := &value{format: api.SecretBytes, bytes: raw}
@@ -95,6 +96,7 @@ func readBytes(s *cli.Streams, file string) (*value, error) {
 	return v, nil
 }
 
+// readFields reads a .env file, and returns its variables as one JSON object.
 func readFields(s *cli.Streams, file string) (*value, error) {
 	raw, err := s.ReadFile(file, dotenv.MaxSize)
 	if err != nil {
@@ -108,21 +110,27 @@ func readFields(s *cli.Streams, file string) (*value, error) {
 	if len(entries) == 0 {
 		return nil, cli.Usagef("%s has no line NAME=value", sourceOf(file))
 	}
-	v, fields := &value{format: api.SecretFields}, map[string]string{}
+
+	v := &value{format: api.SecretFields}
+	fields := map[string]string{}
 	for _, e := range entries {
 		fields[e.Name] = e.Value
-		for _, oddity := range append(files.Oddities([]byte(e.Value)), e.Notes...) { // by line, because the name may be a part of a broken value
+		// Notes identify a value by its line, because in a malformed file a name may be part of another value.
+		for _, oddity := range append(files.Oddities([]byte(e.Value)), e.Notes...) {
 			v.notes = append(v.notes, fmt.Sprintf("the value in line %d %s", e.Line, oddity))
 		}
 	}
+
 	var text bytes.Buffer
 	encoder := json.NewEncoder(&text)
 	encoder.SetEscapeHTML(false)
 	if err := encoder.Encode(fields); err != nil {
 		return nil, err
 	}
-	if v.bytes = bytes.TrimSpace(text.Bytes()); len(v.bytes) > api.MaxSecret {
-		return nil, cli.Usagef("%s is too large: its fields take %d bytes as JSON, and a secret has up to 64 KiB (%d bytes)", sourceOf(file), len(v.bytes), api.MaxSecret)
+	v.bytes = bytes.TrimSpace(text.Bytes())
+	if len(v.bytes) > api.MaxSecret {
+		return nil, cli.Usagef("%s is too large: its fields take %d bytes as JSON, and a secret has up to 64 KiB (%d bytes)",
+			sourceOf(file), len(v.bytes), api.MaxSecret)
 	}
 	return v, nil
 }

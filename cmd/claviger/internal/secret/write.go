@@ -26,32 +26,32 @@ const howToSign = `
 The request must be signed by one of the policy's writers or by its threshold of approvers. --key is your SSH key. If
 other approvers must sign too, write a request file with --out, which they pass to 'claviger secret approve'.`
 
-// writeFlags are those of the commands that sign.
+// writeFlags holds the flags of the commands that sign: 'put', 'delete' and 'approve'.
 type writeFlags struct {
 	s       *cli.Streams
 	cluster connect.Flags
 	keys    []string
 	out     string // the request file; may be empty
 	expires string
-	id      string // of the policy; empty: it is found by its name
+	id      string // the policy's ID; if empty, the policy is looked up by name
 }
 
-func (f *writeFlags) register(s *cli.Streams, cmd *cobra.Command) {
+func (f *writeFlags) registerFlags(s *cli.Streams, cmd *cobra.Command) {
 	f.s = s
 	f.cluster.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&f.id, "id", "", "`id` of the policy, if another policy took its name after a recovery")
 	cmd.Flags().StringArrayVar(&f.keys, "key", nil, "`file` of your SSH key, to sign with; may be repeated")
 }
 
-// registerNew is register for the commands that begin a request.
+// registerNew adds the common flags, and those of the commands that start a new request.
 func (f *writeFlags) registerNew(s *cli.Streams, cmd *cobra.Command) {
-	f.register(s, cmd)
+	f.registerFlags(s, cmd)
 	cmd.Flags().StringVar(&f.out, "out", "", "`file` for the request, if others must sign too; it does not reveal the value")
 	cmd.Flags().StringVar(&f.expires, "expires", "", policy.ExpiresHelp)
 }
 
-// check finds mistakes before a value is read. Inputs are files that --out must not replace.
-func (f *writeFlags) check(p path, inputs ...string) error {
+// checkFlags validates the flags before a value is read. inputs are further files that --out must not overwrite.
+func (f *writeFlags) checkFlags(p path, inputs ...string) error {
 	switch {
 	case len(f.keys) == 0 && f.out == "":
 		return cli.Usagef("--key is missing: sign as a writer or approver of %s with --key %s, or write a request for others with --out",
@@ -62,18 +62,18 @@ func (f *writeFlags) check(p path, inputs ...string) error {
 	return files.Keeps(f.out, slices.Concat(f.keys, journal.Paths(f.keys...), inputs))
 }
 
-// drafter makes the unsigned write of a command.
+// drafter returns the unsigned write for a command. lastDay is the day on which the request expires.
 type drafter func(ctx context.Context, c *client.Client, policyID api.ID, lastDay time.Time) (api.SecretWrite, error)
 
-// begin drafts a write, and signs and sends it as far as the flags ask.
-func (f *writeFlags) begin(ctx context.Context, p path, notes []string, draft drafter) error {
+// startRequest drafts a new request, and passes it to signAndSend.
+func (f *writeFlags) startRequest(ctx context.Context, p path, notes []string, draft drafter) error {
 	lastDay, err := policy.LastDay(f.cluster.Now(), f.expires)
 	if err != nil {
 		return err
 	}
 	var r *request
 	err = f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		id, document, err := inForce(ctx, v, cmp.Or(f.id, p.policy))
+		id, document, err := currentPolicy(ctx, v, cmp.Or(f.id, p.policy))
 		if err != nil {
 			return err
 		}
@@ -84,32 +84,36 @@ func (f *writeFlags) begin(ctx context.Context, p path, notes []string, draft dr
 		if err != nil {
 			return connect.Unreached(err)
 		}
-		if r, err = newRequest(write); err == nil {
-			r.document, r.notes = document, notes
+		r, err = newRequest(write)
+		if err != nil {
+			return err
 		}
-		return err
+		r.document = document
+		r.notes = notes
+		return nil
 	})
 	if err != nil {
 		return err
 	}
-	return f.advance(ctx, r, true)
+	return f.signAndSend(ctx, r, true)
 }
 
-// checkFolders notes a new name that is a folder of another secret, or lies below one. Each agent with --files fails at its next start.
-func (f *writeFlags) checkFolders(ctx context.Context, p path, v *value) error {
+// notePathConflict adds a note to v if the new secret's name conflicts as a file path with another secret, as db does
+// with db/password. Such a conflict makes every 'claviger agent --files' fail at its next start.
+func (f *writeFlags) notePathConflict(ctx context.Context, p path, v *value) error {
 	const unchecked = "the name was not compared with those of the other secrets: "
-	if len(f.keys) == 0 || !isRegular(f.keys[0]) { // a pipe can be read only once
+	if len(f.keys) == 0 || !isRegular(f.keys[0]) { // a key in a pipe can be read only once, and the write needs it
 		v.notes = append(v.notes, unchecked+"that needs a --key in a file")
 		return nil
 	}
 	reader := policy.Reader{Streams: f.s, Cluster: f.cluster, Key: f.keys[0]}
 	list, _, err := listSecrets(ctx, &reader, p.policy)
-	if refusal, ok := errors.AsType[*api.Problem](err); ok { // the write says more about a wrong key
+	if refusal, ok := errors.AsType[*api.Problem](err); ok { // only a note, because the write itself explains a wrong key better
 		v.notes = append(v.notes, unchecked+refusal.Detail)
 	} else if err != nil {
 		return err
 	}
-	if other := inTheWay(p.name, list.Secrets); other != "" {
+	if other := conflictingSecret(p.name, list.Secrets); other != "" {
 		v.notes = append(v.notes, fmt.Sprintf("%s has the secret %s, and 'claviger agent --files' DOES NOT START with %s next to it; "+
 			"if a guest needs both as files, delete one and choose another name", p.policy, other, p.name))
 	}
@@ -121,14 +125,17 @@ func isRegular(file string) bool {
 	return err == nil && info.Mode().IsRegular()
 }
 
-// inTheWay returns a secret that cannot be a file beside a new name, or "".
-func inTheWay(name string, secrets []api.SecretInfo) (other string) {
+// conflictingSecret returns an existing secret whose name is a parent or a descendant of name, so that the two cannot
+// both be files. It returns "" if there is none.
+func conflictingSecret(name string, secrets []api.SecretInfo) (other string) {
 	for _, info := range secrets {
-		switch {
-		case info.Deleted:
-		case info.Name == name: // its first version has got the note
+		if info.Deleted {
+			continue
+		}
+		if info.Name == name { // the name is not new, so the user was warned when it was first written
 			return ""
-		case strings.HasPrefix(info.Name, name+"/") || strings.HasPrefix(name, info.Name+"/"):
+		}
+		if strings.HasPrefix(info.Name, name+"/") || strings.HasPrefix(name, info.Name+"/") {
 			other = info.Name
 		}
 	}
@@ -146,32 +153,34 @@ func putCommand(s *cli.Streams) *cobra.Command {
 		Example: `  claviger secret put acme/shop/payments --file key.txt --key ~/.ssh/id_ed25519
   claviger secret put acme/shop/env --env-file .env --key ~/.ssh/id_ed25519
   claviger secret put acme/shop/payments --file key.txt --key ~/.ssh/id_ed25519 --out request.json`,
-		Args: cobra.ArbitraryArgs, // cobra's errors would quote a value
+		Args: cobra.ArbitraryArgs, // parsePath checks them, because cobra's errors would quote a value that was passed by mistake
 		RunE: func(cmd *cobra.Command, args []string) error {
 			p, err := parsePath(args)
 			if err != nil {
 				return err
 			}
-			if err := f.check(p, from.file, from.envFile); err != nil {
+			if err := f.checkFlags(p, from.file, from.envFile); err != nil {
 				return err
 			}
-			v, err := from.read(s)
+			v, err := from.readValue(s)
 			if err != nil {
 				return err
 			}
 			defer clear(v.bytes)
 			if !withoutFiles && f.id == "" {
-				if err := f.checkFolders(cmd.Context(), p, v); err != nil {
+				if err := f.notePathConflict(cmd.Context(), p, v); err != nil {
 					return err
 				}
 			}
-			return f.begin(cmd.Context(), p, v.notes, func(ctx context.Context, c *client.Client, id api.ID, lastDay time.Time) (api.SecretWrite, error) {
+			draft := func(ctx context.Context, c *client.Client, id api.ID, lastDay time.Time) (api.SecretWrite, error) {
 				return c.DraftSecret(ctx, id, p.name, v.format, v.bytes, lastDay)
-			})
+			}
+			return f.startRequest(cmd.Context(), p, v.notes, draft)
 		},
 	}
-	from.register(cmd.Flags())
-	cmd.Flags().BoolVar(&withoutFiles, "no-files", false, "skip the check for names that conflict as files in 'claviger agent --files', such as db and db/password; saves one signature")
+	from.registerFlags(cmd.Flags())
+	cmd.Flags().BoolVar(&withoutFiles, "no-files", false,
+		"skip the check for names that conflict as files in 'claviger agent --files', such as db and db/password; saves one signature")
 	f.registerNew(s, cmd)
 	return cmd
 }
@@ -188,12 +197,13 @@ func deleteCommand(s *cli.Streams) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := f.check(p); err != nil {
+			if err := f.checkFlags(p); err != nil {
 				return err
 			}
-			return f.begin(cmd.Context(), p, nil, func(ctx context.Context, c *client.Client, id api.ID, lastDay time.Time) (api.SecretWrite, error) {
+			draft := func(ctx context.Context, c *client.Client, id api.ID, lastDay time.Time) (api.SecretWrite, error) {
 				return c.DraftDeletion(ctx, id, p.name, lastDay)
-			})
+			}
+			return f.startRequest(cmd.Context(), p, nil, draft)
 		},
 	}
 	f.registerNew(s, cmd)
@@ -214,7 +224,8 @@ You cannot see the value. Ask the first signer what it is, and compare the state
   claviger secret approve request.json --proposal 4fe6… --key ~/.ssh/id_ed25519`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if f.out = args[0]; cli.IsStdout(f.out) {
+			f.out = args[0]
+			if cli.IsStdout(f.out) {
 				return cli.Usagef("specify the request's file, because signatures are added to it")
 			}
 			if len(f.keys) > 0 && proposal == "" {
@@ -224,16 +235,19 @@ You cannot see the value. Ask the first signer what it is, and compare the state
 			if err != nil {
 				return err
 			}
-			if proposal != "" && proposal != r.hash().String() {
+			if proposal != "" && proposal != r.statementHash().String() {
 				return fmt.Errorf("nothing was signed: %s does not match --proposal; read it again, without --key and --proposal", f.out)
 			}
-			if err := f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error { return r.compare(ctx, v, f.id) }); err != nil {
+			err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+				return r.checkAgainstCluster(ctx, v, f.id)
+			})
+			if err != nil {
 				return err
 			}
-			return f.advance(cmd.Context(), r, send || len(f.keys) > 0)
+			return f.signAndSend(cmd.Context(), r, send || len(f.keys) > 0)
 		},
 	}
-	f.register(s, cmd)
+	f.registerFlags(s, cmd)
 	cmd.Flags().StringVar(&proposal, "proposal", "", "`hash` of the statement, as shown without --key")
 	cmd.Flags().BoolVar(&send, "send", false, "send a request that has all its signatures, without signing")
 	return cmd
