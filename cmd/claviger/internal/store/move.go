@@ -18,9 +18,9 @@ import (
 )
 
 const (
-	maxURL   = 8 << 10     // bytes
-	maxLeft  = 1000        // projects that the result names; the host's log has all
-	sayEvery = time.Second // between two lines of progress, and two tries while the host is busy
+	maxURL           = 8 << 10     // the maximum length of a database URL, in bytes
+	maxLeft          = 1000        // the maximum number of unmigrated stores in the result; the host's log lists all
+	progressInterval = time.Second // the delay between progress lines, and between retries while the host is busy
 )
 
 func moveCommand(s *cli.Streams) *cobra.Command {
@@ -40,31 +40,41 @@ The exit code is 0 when everything is in the database. After an interruption or 
   claviger store move data 'postgres://claviger@db.example/claviger?sslmode=verify-full&passfile=/var/lib/claviger-fn/pgpass'`,
 		Args: cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if at, err := redact.Parse(url); url != "" && (err != nil || at.Host == "" || (at.Scheme != "http" && at.Scheme != "https")) {
+			if url != "" && !isHTTPURL(url) {
 				return cli.Usagef("--url: use the form http://127.0.0.1:17402. It is the function host's, not the database's")
 			}
 			if isDatabase(args[0]) {
 				return cli.Usagef("specify the host's data directory first, and then the database")
 			}
 			if len(args) > 1 {
-				if order.Store, err = databaseURL(s, args[1]); err != nil {
+				order.Store, err = databaseURL(s, args[1])
+				if err != nil {
 					return err
 				}
 			}
-			return move(cmd.Context(), s, args[0], url, &order)
+			return migrateStores(cmd.Context(), s, args[0], url, &order)
 		},
 	}
-	cmd.Flags().StringVar(&order.Address, "address", "", "`URL` at which other function hosts reach this one; default its listen.api, if that names one address")
-	cmd.Flags().BoolVar(&order.WithoutPolicy, "without-policy", false, "let a function host of release 0.7.0 or earlier migrate projects that only its build can open")
+	cmd.Flags().StringVar(&order.Address, "address", "",
+		"`URL` at which other function hosts reach this one; default its listen.api, if that names one address")
+	cmd.Flags().BoolVar(&order.WithoutPolicy, "without-policy", false,
+		"let a function host of release 0.7.0 or earlier migrate projects that only its build can open")
 	cmd.Flags().StringVar(&url, "url", "", "`URL` of the function host's listen.admin, if you reach it at another address, as in a container")
 	return cmd
+}
+
+// isHTTPURL reports whether text is an http or https URL with a host.
+func isHTTPURL(text string) bool {
+	u, err := redact.Parse(text)
+	return err == nil && u.Host != "" && (u.Scheme == "http" || u.Scheme == "https")
 }
 
 func isDatabase(text string) bool {
 	return strings.HasPrefix(text, "postgres://") || strings.HasPrefix(text, "postgresql://")
 }
 
-// databaseURL reads the argument. No error repeats it.
+// databaseURL returns the URL that the argument DATABASE gives, or reads it from standard input if the argument is "-".
+// Its errors never quote the URL, which may contain a password.
 func databaseURL(s *cli.Streams, text string) (string, error) {
 	if text == "-" {
 		raw, err := s.ReadText(text, maxURL)
@@ -79,81 +89,93 @@ func databaseURL(s *cli.Streams, text string) (string, error) {
 	return text, nil
 }
 
-// moved is the result of the command.
-type moved struct {
-	Moved int                `json:"moved"` // by this command
-	Left  []stores.LeftStore `json:"left,omitempty"`
+// moveProgress collects the progress updates of a migration. It is also the result of the command.
+type moveProgress struct {
+	Moved int                `json:"moved"`          // the number of stores that this run has migrated
+	Left  []stores.LeftStore `json:"left,omitempty"` // the first maxLeft stores that could not be migrated
 
-	last stores.MoveNews
-	left int
-	said time.Time
+	last        stores.MoveNews // the latest update
+	leftCount   int             // the number of all stores that could not be migrated
+	lastPrinted time.Time       // when the last progress line was printed
 }
 
-func owner(news *stores.MoveNews) string {
+// processKind returns the word that messages use for the migrating process.
+func processKind(news *stores.MoveNews) string {
 	if news.App {
 		return "app"
 	}
 	return "host"
 }
 
-func unit(news *stores.MoveNews) string {
+// storeKind returns the word that messages use for that process's stores.
+func storeKind(news *stores.MoveNews) string {
 	if news.App {
 		return "maps"
 	}
 	return "projects"
 }
 
-// hear takes a line of the host.
-func (m *moved) hear(progress io.Writer, news stores.MoveNews) {
+// recordUpdate records one progress update from the process. It prints a progress line at most once per progressInterval.
+func (m *moveProgress) recordUpdate(progress io.Writer, news stores.MoveNews) {
 	if news.Begun && !m.last.Begun {
-		fmt.Fprintf(progress, "the %s now uses the database, also after a restart; %s still in files: %d\n", owner(&news), unit(&news), news.Of)
-		m.said = time.Now()
+		fmt.Fprintf(progress, "the %s now uses the database, also after a restart; %s still in files: %d\n",
+			processKind(&news), storeKind(&news), news.Of)
+		m.lastPrinted = time.Now()
 	}
-	m.last, m.Moved = news, news.Moved
+	m.last = news
+	m.Moved = news.Moved
 	if news.Left != nil {
-		if m.left++; m.left <= maxLeft {
+		m.leftCount++
+		if m.leftCount <= maxLeft {
 			m.Left = append(m.Left, *news.Left)
 		}
 	}
-	if news.Begun && time.Since(m.said) >= sayEvery {
-		fmt.Fprintf(progress, "%d of %d %s migrated\n", news.Moved, news.Of, unit(&news))
-		m.said = time.Now()
+	if news.Begun && time.Since(m.lastPrinted) >= progressInterval {
+		fmt.Fprintf(progress, "%d of %d %s migrated\n", news.Moved, news.Of, storeKind(&news))
+		m.lastPrinted = time.Now()
 	}
 }
 
-func (m *moved) write(w io.Writer) {
+func (m *moveProgress) printText(w io.Writer) {
 	rows := cli.Rows{W: w}
-	rows.Add("moved", "%d of %d %s", m.Moved, m.last.Of, unit(&m.last))
+	rows.Add("moved", "%d of %d %s", m.Moved, m.last.Of, storeKind(&m.last))
 	for _, l := range m.Left {
 		rows.Add("NOT MIGRATED", "%s: %s", cli.OneLine(l.Name), cli.OneLine(l.Reason))
 	}
-	switch {
-	case m.last.Reason != "" || m.left > 0:
-	case m.last.App:
+	if m.last.Reason != "" || m.leftCount > 0 {
+		return // the migration is incomplete
+	}
+	if m.last.App {
 		fmt.Fprintln(w, "\nAll maps are in the database. Further instances can start with the same URL in CLAVIGER_STORE. Back up the database from now on.")
-	default:
+	} else {
 		fmt.Fprintln(w, "\nAll projects are in the database. Further hosts can start with the same store and runtime. Back up the database from now on.")
 	}
 }
 
-func move(ctx context.Context, s *cli.Streams, dir, url string, order *stores.MoveOrder) error {
-	var m moved
-	give := func() error {
-		return backup.Give(ctx, dir, url, stores.MovePath, order, func(news stores.MoveNews) { m.hear(s.Err, news) })
+// migrateStores tells the process whose data directory is dir to migrate its stores, and follows its progress to the end.
+func migrateStores(ctx context.Context, s *cli.Streams, dir, url string, order *stores.MoveOrder) error {
+	var m moveProgress
+	sendOrder := func() error {
+		return backup.Give(ctx, dir, url, stores.MovePath, order, func(news stores.MoveNews) { m.recordUpdate(s.Err, news) })
 	}
-	err := give()
+	err := sendOrder()
 	if errors.Is(err, backup.ErrBusy) {
 		fmt.Fprintf(s.Err, "waiting: %v\n", err)
 	}
 	for errors.Is(err, backup.ErrBusy) {
-		_ = pause.For(ctx, sayEvery) // the next step notices the end of ctx
-		err = give()
+		_ = pause.For(ctx, progressInterval) // if ctx is cancelled, sendOrder fails
+		err = sendOrder()
 	}
+
 	switch {
 	case errors.Is(err, backup.ErrNotRunning) && url == "" && backup.Running(ctx, dir):
-		return fmt.Errorf("the process with its data in %s cannot be migrated while it is serving. Update it if it is a function host up to release 0.5.0, or an app up to 0.7.0. Otherwise its log says why", dir)
+		return fmt.Errorf(
+			"the process with its data in %s cannot be migrated while it is serving. Update it if it is a function host up to release 0.5.0, or an app up to 0.7.0. Otherwise its log says why",
+			dir)
 	case errors.Is(err, backup.ErrNotRunning):
-		return fmt.Errorf("%w\nStart the function host or app of %s. If it runs, check that this is its data directory, or specify its listen.admin with --url", err, dir)
+		return fmt.Errorf(
+			"%w\nStart the function host or app of %s. If it runs, check that this is its data directory, or specify its listen.admin with --url",
+			err, dir)
 	case !m.last.Ended && ctx.Err() != nil:
 		return errors.New("interrupted. The host continues a migration that it has started: repeat the command to see the result")
 	case !m.last.Ended && (err == nil || m.last.Begun):
@@ -161,16 +183,17 @@ func move(ctx context.Context, s *cli.Streams, dir, url string, order *stores.Mo
 	case !m.last.Ended:
 		return err
 	case !m.last.Begun:
-		return fmt.Errorf("nothing was changed at the %s: %s", owner(&m.last), m.last.Reason)
+		return fmt.Errorf("nothing was changed at the %s: %s", processKind(&m.last), m.last.Reason)
 	}
-	if err := s.Print(&m, m.write); err != nil {
+
+	if err := s.Print(&m, m.printText); err != nil {
 		return err
 	}
 	if m.last.Reason != "" {
 		return fmt.Errorf("the migration has stopped; fix this and repeat the command: %s", m.last.Reason)
 	}
-	if m.left > 0 {
-		return fmt.Errorf("%s that are not in the database: %d. Fix the cause, and repeat the command", unit(&m.last), m.left)
+	if m.leftCount > 0 {
+		return fmt.Errorf("%s that are not in the database: %d. Fix the cause, and repeat the command", storeKind(&m.last), m.leftCount)
 	}
 	return nil
 }

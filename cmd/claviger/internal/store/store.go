@@ -1,4 +1,5 @@
-// Package store has 'claviger store': look into the encrypted store of an app, and move the stores of an app or a function host into a database.
+// Package store implements 'claviger store'. It inspects the encrypted store of a simulated enclave, and migrates the
+// stores of an app or a function host to a database.
 package store
 
 import (
@@ -24,7 +25,7 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// Command returns the group with all its commands.
+// Command returns the command group 'claviger store'.
 func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("store", "Inspect simulated enclaves' stores, or migrate stores to a database",
 		storeCheckCommand(s), storeStatsCommand(s), storeExportCommand(s), moveCommand(s))
@@ -37,7 +38,7 @@ obtain the store's key (--name), and changes nothing. A real enclave's store can
 package enclave/persist. Stop any program that has the store open: the store is locked, and a copy made during writes
 may be inconsistent.`
 
-// storeFlags say whose store it is.
+// storeFlags holds the flags that select a store, the simulated enclave that owns it, and its key.
 type storeFlags struct {
 	s       *cli.Streams
 	cluster connect.Flags
@@ -49,20 +50,21 @@ type storeFlags struct {
 	schema       string
 }
 
-func (f *storeFlags) register(s *cli.Streams, cmd *cobra.Command) {
+func (f *storeFlags) registerFlags(s *cli.Streams, cmd *cobra.Command) {
 	f.s = s
 	f.cluster.Register(s, cmd.Flags())
 	f.image.Register(cmd)
 	f.key.Register(cmd, "`text` of the constraint that the store's key is bound to; default this exact image")
-	purpose := cmd.Flags().Lookup("purpose")
-	purpose.DefValue, f.key.Purpose = "aes-256", "aes-256"
+	const defaultPurpose = "aes-256"
+	cmd.Flags().Lookup("purpose").DefValue = defaultPurpose
+	f.key.Purpose = defaultPurpose
 	cmd.Flags().StringVar(&f.registerName, "register", "", "`name` of the store's rollback register, to refuse an outdated copy")
 	cmd.Flags().StringVar(&f.database, "postgres", "", "`URL` of the database that has the store")
 	cmd.Flags().StringVar(&f.schema, "schema", "", "database schema; default claviger")
 }
 
-// look opens the store at a path for reading, and gives it to do.
-func (f *storeFlags) look(ctx context.Context, path string, do func(context.Context, *persist.Map) error) error {
+// withStore opens the store at path read-only, calls do with it, and closes it.
+func (f *storeFlags) withStore(ctx context.Context, path string, do func(context.Context, *persist.Map) error) error {
 	t, err := f.cluster.Open()
 	if err != nil {
 		return err
@@ -82,12 +84,16 @@ func (f *storeFlags) look(ctx context.Context, path string, do func(context.Cont
 		return err
 	}
 	defer c.Close()
+
 	request := f.key.Request()
-	m, err := f.open(ctx, c, path, request)
-	if errors.Is(err, persist.ErrWrongKey) && f.cluster.IsDev() && request.Version == (api.Version{Counter: request.Version.Counter}) {
-		now, _ := c.Cluster(ctx) // up to 0.8.0 each start of dev added a generation; without an answer the refusal stands
-		for request.Version.Generation++; request.Version.Generation < now.Generation && errors.Is(err, persist.ErrWrongKey); request.Version.Generation++ {
-			m, err = f.open(ctx, c, path, request)
+	m, err := f.openStore(ctx, c, path, request)
+	if errors.Is(err, persist.ErrWrongKey) && f.cluster.IsDev() && !namesGeneration(request.Version) {
+		// Up to release 0.8.0, each start of 'claviger dev' added a root generation, so try the keys of the earlier
+		// ones. If the cluster does not answer, now.Generation is zero, and the original error is returned.
+		now, _ := c.Cluster(ctx)
+		for generation := uint64(1); generation < now.Generation && errors.Is(err, persist.ErrWrongKey); generation++ {
+			request.Version.Generation = generation
+			m, err = f.openStore(ctx, c, path, request)
 		}
 	}
 	if err != nil {
@@ -96,37 +102,56 @@ func (f *storeFlags) look(ctx context.Context, path string, do func(context.Cont
 	return errors.Join(do(ctx, m), m.Close())
 }
 
-func (f *storeFlags) open(ctx context.Context, c *client.Client, path string, request api.KeyRequest) (*persist.Map, error) {
+// namesGeneration reports whether v selects a particular root generation.
+func namesGeneration(v api.Version) bool {
+	return v.Generation != 0 || v.GenerationID != (api.ID{})
+}
+
+// openStore obtains the requested key from the cluster, and opens the store at path with it.
+func (f *storeFlags) openStore(ctx context.Context, c *client.Client, path string, request api.KeyRequest) (*persist.Map, error) {
+	// A store consists of the files NAME.a and NAME.b, and path may name either.
+	name := strings.TrimSuffix(filepath.Base(path), ".a")
+	name = strings.TrimSuffix(name, ".b")
 	o := persist.Options{
-		Files: persist.Dir(filepath.Dir(path)), Name: strings.TrimSuffix(strings.TrimSuffix(filepath.Base(path), ".a"), ".b"),
-		NoFreshnessUnsafe: f.registerName == "", ReadOnly: true,
+		Files:             persist.Dir(filepath.Dir(path)),
+		Name:              name,
+		NoFreshnessUnsafe: f.registerName == "",
+		ReadOnly:          true,
 	}
-	limit, cancel, err := f.cluster.Limited(ctx)
+	ctx, cancel, err := f.cluster.Limited(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer cancel()
-	answered := connect.Patiently(f.cluster.Streams, "the cluster to answer", f.cluster.Timeout)
-	o.Key, _, err = c.Key(limit, request)
-	answered()
+
+	stopKeyNotice := connect.Patiently(f.cluster.Streams, "the cluster to answer", f.cluster.Timeout)
+	o.Key, _, err = c.Key(ctx, request)
+	stopKeyNotice()
 	if err != nil {
 		return nil, connect.Unreached(err)
 	}
 	defer o.Key.Destroy()
-	defer connect.Patiently(f.cluster.Streams, "the store to open", f.cluster.Timeout)()
+
+	stopOpenNotice := connect.Patiently(f.cluster.Streams, "the store to open", f.cluster.Timeout)
+	defer stopOpenNotice()
 	if f.registerName != "" {
-		if o.Register, err = c.Register(f.key.Constraint, f.registerName); err != nil {
+		o.Register, err = c.Register(f.key.Constraint, f.registerName)
+		if err != nil {
 			return nil, err
 		}
 	}
 	if f.database != "" {
-		table, err := postgres.Open(limit, postgres.Config{URL: f.database, Schema: f.schema})
+		// The table is never closed, because its connections end with the process when the command returns.
+		table, err := postgres.Open(ctx, postgres.Config{URL: f.database, Schema: f.schema})
 		if err != nil {
 			return nil, err
 		}
-		o.Files, o.Table, o.Name = nil, table, path // the process ends with the command, and the connections with it
+		o.Files = nil
+		o.Table = table
+		o.Name = path
 	}
-	m, err := persist.Open(limit, o)
+
+	m, err := persist.Open(ctx, o)
 	switch {
 	case errors.Is(err, persist.ErrWrongKey):
 		return nil, fmt.Errorf("%w; check --name, --constraint, --image and --generation, which select the key", err)
@@ -138,23 +163,30 @@ func (f *storeFlags) open(ctx context.Context, c *client.Client, path string, re
 	return m, err
 }
 
-// command makes a command that does something with an open store.
-func (f *storeFlags) command(s *cli.Streams, use, short, long, example string, do func(context.Context, *persist.Map) error) *cobra.Command {
+// newCommand returns a command that opens the store which its argument names, and calls do with it.
+func (f *storeFlags) newCommand(s *cli.Streams, use, short, long, example string, do func(context.Context, *persist.Map) error) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: use + " PATH", Short: short, Long: long + storeHelp, Example: example, Args: cobra.ExactArgs(1),
+		Use:     use + " PATH",
+		Short:   short,
+		Long:    long + storeHelp,
+		Example: example,
+		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := cli.Unused(cmd, "without --postgres", "schema"); err != nil && f.database == "" {
-				return err
+			if f.database == "" {
+				if err := cli.Unused(cmd, "without --postgres", "schema"); err != nil {
+					return err
+				}
 			}
-			return f.look(cmd.Context(), args[0], do)
+			return f.withStore(cmd.Context(), args[0], do)
 		},
 	}
-	f.register(s, cmd)
+	f.registerFlags(s, cmd)
 	return cmd
 }
 
 func storeStatsCommand(s *cli.Streams) *cobra.Command {
-	return new(storeFlags).command(s, "stats", "Show the size and digest of a store", `Prints the number of entries, the space that they use, and the digest of the store's state. 'claviger cluster registers'
+	return new(storeFlags).newCommand(s, "stats", "Show the size and digest of a store",
+		`Prints the number of entries, the space that they use, and the digest of the store's state. 'claviger cluster registers'
 needs this digest to accept a restored backup.`,
 		`  claviger store stats data/orders.a --sim tour/world.json --machine laptop --image orders --name db`,
 		func(_ context.Context, m *persist.Map) error {
@@ -170,8 +202,8 @@ func printStats(s *cli.Streams, st persist.Stats) error {
 	return s.Print(st, func(w io.Writer) {
 		table := cli.Rows{W: w}
 		table.Add("entries", "%d", st.Entries)
-		table.Add("size", "%s, with the overhead of each entry", inUnits(st.Bytes))
-		table.Add("file", "%s, of which %s are in use", inUnits(st.FileBytes), inUnits(st.UsedBytes))
+		table.Add("size", "%s, with the overhead of each entry", formatBytes(st.Bytes))
+		table.Add("file", "%s, of which %s are in use", formatBytes(st.FileBytes), formatBytes(st.UsedBytes))
 		table.Add("version", "%d", st.Version)
 		register := "none: the store has no rollback protection"
 		if st.Registered > 0 {
@@ -182,20 +214,23 @@ func printStats(s *cli.Streams, st persist.Stats) error {
 	})
 }
 
-// inUnits writes bytes as people read them.
-func inUnits(n int64) string {
-	unit, i := float64(n), 0
-	for ; unit >= 1024 && i < 4; i++ {
-		unit /= 1024
+// formatBytes formats a size with the largest binary unit that fits, as in "1.5 MiB".
+func formatBytes(n int64) string {
+	const prefixes = "KMGT"
+	size := float64(n)
+	exponent := 0
+	for size >= 1024 && exponent < len(prefixes) {
+		size /= 1024
+		exponent++
 	}
-	if i == 0 {
+	if exponent == 0 {
 		return fmt.Sprintf("%d bytes", n)
 	}
-	return fmt.Sprintf("%.1f %ciB", unit, "KMGT"[i-1])
+	return fmt.Sprintf("%.1f %ciB", size, prefixes[exponent-1])
 }
 
 func storeCheckCommand(s *cli.Streams) *cobra.Command {
-	return new(storeFlags).command(s, "check", "Check a store for corruption", `Reads and authenticates every page of a store.`,
+	return new(storeFlags).newCommand(s, "check", "Check a store for corruption", `Reads and authenticates every page of a store.`,
 		`  claviger store check data/orders.a --sim tour/world.json --machine laptop --image orders --name db`,
 		func(ctx context.Context, m *persist.Map) error {
 			start := time.Now()
@@ -207,21 +242,22 @@ func storeCheckCommand(s *cli.Streams) *cobra.Command {
 				return err
 			}
 			return s.Print(stats, func(w io.Writer) {
-				fmt.Fprintf(w, "intact: %d entries, %s in %s\n", stats.Entries, inUnits(stats.Bytes), time.Since(start).Round(time.Millisecond))
+				fmt.Fprintf(w, "intact: %d entries, %s in %s\n", stats.Entries, formatBytes(stats.Bytes), time.Since(start).Round(time.Millisecond))
 			})
 		})
 }
 
-// exported is one entry, with text as text.
-type exported struct {
+// exportedEntry is one line of 'store export'. A key or value is written as text if it is valid UTF-8, and otherwise in
+// Base64.
+type exportedEntry struct {
 	Key         string  `json:"key,omitempty"`
 	KeyBase64   string  `json:"key_base64,omitempty"`
 	Value       *string `json:"value,omitempty"`
 	ValueBase64 string  `json:"value_base64,omitempty"`
 }
 
-func entryOf(key, value []byte) exported {
-	var e exported
+func entryOf(key, value []byte) exportedEntry {
+	var e exportedEntry
 	if utf8.Valid(key) {
 		e.Key = string(key)
 	} else {
@@ -238,7 +274,8 @@ func entryOf(key, value []byte) exported {
 
 func storeExportCommand(s *cli.Streams) *cobra.Command {
 	var prefix string
-	cmd := new(storeFlags).command(s, "export", "Write the entries of a store as JSON", `Writes one line of JSON for each entry, in the order of the keys: {"key": …, "value": …} as text, or key_base64 and
+	cmd := new(storeFlags).newCommand(s, "export", "Write the entries of a store as JSON",
+		`Writes one line of JSON for each entry, in the order of the keys: {"key": …, "value": …} as text, or key_base64 and
 value_base64 for binary data.`,
 		`  claviger store export data/orders.a --sim tour/world.json --machine laptop --image orders --name db >orders.jsonl`,
 		func(ctx context.Context, m *persist.Map) error {
