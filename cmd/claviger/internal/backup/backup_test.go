@@ -65,9 +65,9 @@ func names(t *testing.T, dir string) string {
 	return strings.Join(list, " ")
 }
 
-// TestWhereABackupGoes: a backup goes into new and empty directories, mounted disks included. Whatever fails or is interrupted, what was there
+// TestRestoreFillsEmptyDirectoriesAndKeepsOldData: a backup goes into new and empty directories, mounted disks included. Whatever fails or is interrupted, what was there
 // is still there.
-func TestWhereABackupGoes(t *testing.T) {
+func TestRestoreFillsEmptyDirectoriesAndKeepsOldData(t *testing.T) {
 	t.Parallel()
 	b, running := oneStore(t)
 	at := t.TempDir()
@@ -140,8 +140,8 @@ func isUsage(err error) bool {
 	return usage
 }
 
-// TestWrongWaysToAsk: each refusal names its cause.
-func TestWrongWaysToAsk(t *testing.T) {
+// TestCreateRejectsInvalidArguments: each refusal names its cause.
+func TestCreateRejectsInvalidArguments(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	file := filepath.Join(dir, "text")
@@ -187,8 +187,8 @@ func TestTwoRestoresAtOnce(t *testing.T) {
 	}
 }
 
-// TestWrongPlacesForADatabase: each refusal names its cause, and nothing shows a password. None of them connects.
-func TestWrongPlacesForADatabase(t *testing.T) {
+// TestRestoreRejectsInvalidDatabaseTargets: each refusal names its cause, and nothing shows a password. None of them connects.
+func TestRestoreRejectsInvalidDatabaseTargets(t *testing.T) {
 	t.Parallel()
 	files, _ := oneStore(t)
 	database := &backup.Backup{Manifest: &backup.Manifest{App: "notes", Database: &backup.Database{}}}

@@ -7,7 +7,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 )
 
-func TestCheckAfterALossPromisesNothing(t *testing.T) {
+func TestCheckWarnsOfUnknownWritesAfterRecovery(t *testing.T) {
 	for name, v := range map[string]*report{
 		"before the confirmation":  {Recovered: true, Unconfirmed: true},
 		"after the confirmation":   {Recovered: true},

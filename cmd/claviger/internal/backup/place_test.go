@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-func TestBackupsGoIntoFiles(t *testing.T) {
+func TestCreateRejectsPipesAndHidesPasswords(t *testing.T) {
 	t.Parallel()
 	if err := createBackup(t.Context(), nil, t.TempDir(), "-", "", nil); !isUsage(err) || !strings.Contains(err.Error(), "pipe") {
 		t.Errorf("- as the file: %v", err)
@@ -23,7 +23,7 @@ func TestBackupsGoIntoFiles(t *testing.T) {
 	}
 }
 
-func TestLeftoversOfRestores(t *testing.T) {
+func TestSweepRemovesOnlyAbandonedRestores(t *testing.T) {
 	t.Parallel()
 	dir, old := t.TempDir(), time.Now().Add(-2*durable.Abandoned)
 	abandoned, recent := filepath.Join(dir, ".restoring-1"), filepath.Join(dir, ".restoring-2")

@@ -24,7 +24,7 @@ func TestTextOfOthersMakesNoRows(t *testing.T) {
 }
 
 // Whoever makes a folder beside a new project writes no command for its owner to paste.
-func TestHintsNameNoCommandsOfOthers(t *testing.T) {
+func TestSimFlagSkipsUnsafeDirectoryNames(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for at, dir := range []string{"tour", "x; touch owned #", "$(touch owned)", "-x"} {
 		world := filepath.Join(dir, "world.json")

@@ -61,7 +61,7 @@ func afterMove(m *moving, function string) (answer, said string) {
 	return strings.TrimSpace(out + errs), fmt.Sprint("status ", code, ", ", regexp.MustCompile(`migrated \d+ entries`).FindString(said))
 }
 
-func TestMoveAsksTheHostWhoseDataItIs(t *testing.T) {
+func TestMoveChecksTheDeployedDataScope(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	m := newMoving(t, "--python=false")
@@ -145,7 +145,7 @@ func printedCommand(t *testing.T, message string) []string {
 	return strings.Fields(found[1])
 }
 
-func TestPrintedDeletionsEndOneCopy(t *testing.T) {
+func TestPrintedDeleteCommandRemovesOnlyItsCopy(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	m := newMoving(t, "--python=false")
@@ -178,7 +178,7 @@ func TestPrintedDeletionsEndOneCopy(t *testing.T) {
 }
 
 // The command goes on, or goes back, after each request whose answer is lost.
-func TestRuntimeMoveIsCutAtEachRequest(t *testing.T) {
+func TestRuntimeMoveSurvivesEachLostResponse(t *testing.T) {
 	m := newInterrupted(t)
 	m.released.Store(false)
 	for n := 1; m.cut(n); n++ {
@@ -208,7 +208,7 @@ func TestFrozenProjectGoesOnlyToItsHost(t *testing.T) {
 }
 
 // The hosts are updated while the script has hidden entries. The runtime would take those for the project's.
-func TestScriptEndsItsMoveAfterAnUpdate(t *testing.T) {
+func TestScriptFinishesItsMoveAfterHostsAreUpdated(t *testing.T) {
 	m := newInterrupted(t)
 	m.halfway()
 	m.released.Store(false)

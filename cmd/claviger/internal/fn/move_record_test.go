@@ -243,7 +243,7 @@ func TestMoveGoesOnOnlyAtItsHost(t *testing.T) {
 	m.refuses("If that host has lost the data")
 }
 
-func TestPartOfAProjectDoesNotMoveOn(t *testing.T) {
+func TestPartialCopyCannotBeMigrated(t *testing.T) {
 	m := newInterrupted(t)
 	third := m.start("three", "three")
 	defer m.stop(third)
@@ -254,7 +254,7 @@ func TestPartOfAProjectDoesNotMoveOn(t *testing.T) {
 	m.has(wholeStock)
 }
 
-func TestDeploymentEndsAMove(t *testing.T) {
+func TestDeploymentAbortsAMove(t *testing.T) {
 	m := newInterrupted(t)
 	m.halfway()
 	m.fn(0, "deploy")
@@ -347,7 +347,7 @@ func TestMoveToTheHostOfAnOpenMove(t *testing.T) {
 }
 
 // The new host has the beginning of a large value, and the entry's time ends before the second run.
-func TestExpiryCutsNoValue(t *testing.T) {
+func TestExpiryDuringMoveTruncatesNoValue(t *testing.T) {
 	m := newInterrupted(t)
 	var ahead atomic.Int64
 	host, err := simsite.StartFunctionHost(t.Context(), m.cluster, "three", filepath.Join(m.dir, "three"), "", slog.New(slog.DiscardHandler), func(p *fnd.Params) {

@@ -208,7 +208,7 @@ func TestLargeModuleMoves(t *testing.T) {
 }
 
 // A host keeps a copy of a project that has left. None of it comes back when the project returns.
-func TestProjectReturns(t *testing.T) {
+func TestMovingBackRevivesNoOldEntries(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	m := newMoving(t, "--python=false")

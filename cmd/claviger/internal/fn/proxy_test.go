@@ -50,7 +50,7 @@ func (f *functionHosts) proxy(args ...string) func(function, arguments, want str
 	}
 }
 
-func TestProxyHasThePinsOfCall(t *testing.T) {
+func TestProxyPinsTheSameValuesAsCall(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	const token, entry = `["my long token"]`, `["my long token", "example.org", "ada", "hunter2"]`

@@ -105,9 +105,9 @@ func TestCallersUntil(t *testing.T) {
 	}
 }
 
-// TestDeploymentTellsThePromise: callers demand what deployment.json says, and the file of a project without a promise is the one that
+// TestDeploymentFileRecordsTheDataScope: callers demand what deployment.json says, and the file of a project without a promise is the one that
 // the first release reads.
-func TestDeploymentTellsThePromise(t *testing.T) {
+func TestDeploymentFileRecordsTheDataScope(t *testing.T) {
 	t.Parallel()
 	for _, data := range []string{"", functions.DataProject} {
 		d := fnDeployment{Sequence: 1}

@@ -17,7 +17,7 @@ import (
 )
 
 // Callers pin what a later program has deployed, as long as they understand it.
-func TestDeploymentOfALaterProgram(t *testing.T) {
+func TestDeploymentFileFromALaterRelease(t *testing.T) {
 	t.Parallel()
 	name, hash := filepath.Join(t.TempDir(), deploymentFile), functions.HashCode(nil).String()
 	text := `{"project_id":"` + hash + `","code_hash":"` + hash + `","runtime":"` + simworld.RuntimeImage.Constraint() + `","signed_by":["k"]}`

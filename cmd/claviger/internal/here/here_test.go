@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-func TestSimulatedPlaces(t *testing.T) {
+func TestSimulatedPlatforms(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	world, report := filepath.Join(dir, "world.json"), filepath.Join(dir, "report.json")
@@ -50,7 +50,7 @@ func TestSimulatedPlaces(t *testing.T) {
 }
 
 // A machine that lacks something is told by its own kind what that is, and one that looks like none is told of all.
-func TestMissing(t *testing.T) {
+func TestMissingChecksOfTheClosestKindAreShown(t *testing.T) {
 	t.Parallel()
 	met, missing := platform.Check{Title: "one", State: platform.Met}, platform.Check{Title: "two", State: platform.Missing, Remedy: "load it", Reason: "no such file"}
 	for _, c := range []struct {

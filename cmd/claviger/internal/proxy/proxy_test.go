@@ -278,7 +278,7 @@ func (s watchedSocket) Close() error {
 	return s.Listener.Close()
 }
 
-func TestTokenGoesBeforeThePort(t *testing.T) {
+func TestTokenIsRemovedBeforeThePortIsFreed(t *testing.T) {
 	for _, serves := range []bool{true, false} {
 		l, err := Listen("127.0.0.1:0", filepath.Join(t.TempDir(), "token"))
 		if err != nil {
