@@ -4,23 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"regexp"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions/client"
-	"github.com/claviger/claviger/internal/redact"
-)
-
-// errNeedsScript means that the migration must use the script. Either a host runs a release that cannot migrate
-// projects, or a host still holds entries from a migration with the script.
-var errNeedsScript = errors.New("the runtimes do not support this migration")
-
-// These patterns detect code that uses a key which cannot always be migrated. They match the function names in
-// JavaScript, in Python and in the imports of a WebAssembly module.
-var (
-	namesCodeKey    = regexp.MustCompile(`getCodeKey|\bcode_key\b`)
-	namesKeyVersion = regexp.MustCompile(`getProjectKeyAt|project_key_at|project_key\(\s*[^)\s]`)
 )
 
 // ownerClient returns a copy of c for the owner's requests about the copies of a project. Its target pins only the
@@ -191,38 +177,8 @@ func (m *migration) abortByRuntime(ctx context.Context, s *cli.Streams) error {
 	return result.print(s)
 }
 
-// abortResult is the result of --back.
-type abortResult struct {
-	Project string `json:"project"`
-	Runtime string `json:"runtime"`
-	Host    string `json:"host"`
-	Kept    string `json:"kept_prefix,omitempty"`
-	Warning string `json:"warning,omitempty"`
-}
-
-func (m *migration) newAbortResult() abortResult {
-	return abortResult{Project: m.project.Project, Runtime: m.deployment.Runtime, Host: redact.URL(m.fromHost)}
-}
-
-func (b abortResult) print(s *cli.Streams) error {
-	return s.Print(b, func(w io.Writer) {
-		if b.Warning != "" {
-			fmt.Fprintf(s.Err, "warning: %s\n", b.Warning)
-		}
-		if b.Kept != "" {
-			fmt.Fprintf(w,
-				"Some entries were written again after the migration began. They keep their new values.\nThe earlier values are under keys that begin with %s\n",
-				b.Kept)
-		}
-		fmt.Fprintf(w, "The data is where it was. Write that runtime and host into %s again, and deploy:\n  runtime: %q\n  host: %s\n",
-			projectFile, b.Runtime, b.Host)
-	})
-}
-
 // These errors refuse a migration before anything has changed. Those that contain %s are format strings.
 const (
-	nothingChanged = "This command has changed nothing"
-
 	errSameCopy  moveRefusal = "--from and " + newHost + " lead to the same data, so there is nothing to migrate. " + nothingChanged
 	errDataThere moveRefusal = "the project has data at " + newHost + ", from an earlier migration or deployment. " + nothingChanged +
 		"\nIf the project was last in use there, that data is the newest: deploy there, and delete nothing.\n" +
@@ -233,8 +189,4 @@ const (
 	errFrozenForOther moveRefusal = "the --from host is frozen for a migration that " + newHost + " does not know. " + nothingChanged +
 		"\nThe migration went to %s: continue there, or specify that host with --from if it has the project.\n" +
 		"If that host has lost the data, " + moveAgain
-	errCodeKey moveRefusal = "the code uses getCodeKey, and this migration cannot transfer that key. " + nothingChanged + "\n" +
-		"First deploy code that decrypts its data with that key, and encrypts it with getProjectKey. Then deploy code without it, and migrate"
-	errKeyVersions moveRefusal = "the code uses getProjectKeyAt, and a host of an earlier software release cannot migrate those keys. " + nothingChanged +
-		"\nUpdate both function hosts, and migrate again"
 )

@@ -3,7 +3,6 @@ package fn
 import (
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -23,17 +22,10 @@ type moveRecord struct {
 	Ended    bool   `json:"ended,omitempty"` // all entries have been copied
 }
 
-// moveRefusal is an error that explains why a migration cannot continue, and what the user can do. Repeating the same
-// command would not help.
-type moveRefusal string
-
-func (r moveRefusal) Error() string { return string(r) }
-
+// These errors refuse a migration that uses the script. Those that contain %s are format strings.
 const (
-	newHost   = "the host of " + projectFile
-	moveAgain = "run the command with --back, and migrate again"
-
-	errNoProject moveRefusal = "the --from host does not have the project. This command has changed nothing"
+	errKeyVersions moveRefusal = "the code uses getProjectKeyAt, and a host of an earlier software release cannot migrate those keys. " + nothingChanged +
+		"\nUpdate both function hosts, and migrate again"
 	errSameStore moveRefusal = "--from and " + newHost + " lead to the same data, so there is nothing to migrate\n" +
 		"The data is untouched, but nobody can call the project now: run 'claviger fn deploy'"
 	errOccupied moveRefusal = "the project has data at " + newHost + ", from an earlier migration or deployment\n" +
@@ -51,9 +43,6 @@ const (
 		"If another host has the project, name it with --from.\nOtherwise " + moveAgain +
 		". That keeps what was written since, and shows all hidden entries again.\n" +
 		"If the project has left that host once and returned, entries that it has deleted since are among them"
-	errPartialCopy moveRefusal = "the --from host has only a part of the project: a migration to it did not complete\n" +
-		"All data is untouched, but nobody can call the project there now.\n" +
-		"The host that this migration came from has all entries: specify it with --from, and add --back"
 	errMovedElsewhere moveRefusal = "a migration from the --from host has begun, and " + newHost +
 		" is not expecting it\nThis command has changed nothing. The migration went to %s\n" +
 		"If that is the right host, a deployment, a deletion or a rotation there has aborted the migration: " + moveAgain
@@ -61,9 +50,6 @@ const (
 		"It went to %s: deploy there, or specify that host with --from.\nIf that host has lost the data, " + moveAgain
 	errEntriesLost moveRefusal = newHost + " has lost entries that had arrived. The --from host has them all:\n" + moveAgain
 )
-
-// errAlreadyMigrated means that an earlier run completed the migration, although it may have missed the last response.
-var errAlreadyMigrated = errors.New("an earlier run completed this migration, so no entries are copied now")
 
 // obstacleErrors maps the obstacles that the script can report to their errors.
 var obstacleErrors = map[string]moveRefusal{
@@ -86,7 +72,7 @@ func (v *mover) checkObstacle(ctx context.Context, function string, args ...any)
 
 // beginOrResume resumes the migration that the old host has recorded, or else begins a new one. On success, the sender
 // and the receiver of that migration are deployed.
-func (m *migration) beginOrResume(ctx context.Context, s *cli.Streams) (err error) {
+func (m *scriptMigration) beginOrResume(ctx context.Context, s *cli.Streams) (err error) {
 	m.sender, err = m.newMover(ctx, m.fromHost, m.deployment.Runtime, roleSender)
 	if err != nil {
 		return err
@@ -105,7 +91,7 @@ func (m *migration) beginOrResume(ctx context.Context, s *cli.Streams) (err erro
 
 // beginScript begins a new migration. It replaces the project's code at the old host, which stops the project, only
 // after the new host has passed all checks.
-func (m *migration) beginScript(ctx context.Context, s *cli.Streams) error {
+func (m *scriptMigration) beginScript(ctx context.Context, s *cli.Streams) error {
 	source, settings, err := m.loadSourceQuietly(s)
 	if err != nil {
 		return notBegunError{err}
@@ -152,16 +138,8 @@ func (m *migration) beginScript(ctx context.Context, s *cli.Streams) error {
 	return err
 }
 
-// notBegunError wraps an error that occurred before the migration changed anything at the old host.
-type notBegunError struct{ error }
-
-func (e notBegunError) Error() string {
-	return e.error.Error() + "\nThis command has changed nothing at the --from host"
-}
-func (e notBegunError) Unwrap() error { return e.error }
-
 // prepareReceiver installs the receiver at the new host. It fails if that host already has data of the project.
-func (m *migration) prepareReceiver(ctx context.Context, keeper *mover) (err error) {
+func (m *scriptMigration) prepareReceiver(ctx context.Context, keeper *mover) (err error) {
 	sequence, err := keeper.tryDeploy(ctx, keeper.code, client.Settings{})
 	if err != nil {
 		return notBegunError{err}
@@ -185,7 +163,7 @@ func (m *migration) prepareReceiver(ctx context.Context, keeper *mover) (err err
 
 // checkSeparateStores fails if both host URLs lead to the same data. That is the case if the receiver, which was just
 // installed at the new host, also answers at the old one.
-func (m *migration) checkSeparateStores(ctx context.Context) error {
+func (m *scriptMigration) checkSeparateStores(ctx context.Context) error {
 	probe, err := m.newMover(ctx, m.fromHost, m.deployment.Runtime, roleReceiver+m.record.ID)
 	if err != nil {
 		return err
@@ -206,7 +184,7 @@ func (m *migration) checkSeparateStores(ctx context.Context) error {
 
 // resumeScript checks that the recorded migration can continue. The new host must still run the receiver of this
 // migration, and must have the last entry that it acknowledged.
-func (m *migration) resumeScript(ctx context.Context) (err error) {
+func (m *scriptMigration) resumeScript(ctx context.Context) (err error) {
 	m.receiver, err = m.newMover(ctx, m.project.Host, m.project.Runtime, roleReceiver+m.record.ID)
 	if err != nil {
 		return err

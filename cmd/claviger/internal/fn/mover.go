@@ -44,12 +44,12 @@ type mover struct {
 }
 
 // newMover returns a client for the script in the given role. It changes nothing at the host; install deploys the script.
-func (m *migration) newMover(ctx context.Context, host, runtime, role string) (*mover, error) {
+func (m *scriptMigration) newMover(ctx context.Context, host, runtime, role string) (*mover, error) {
 	c, err := m.connect(ctx, host, runtime)
 	if err != nil {
 		return nil, err
 	}
-	v := &mover{Client: c, migration: m}
+	v := &mover{Client: c, migration: m.migration}
 
 	// The token depends on the runtime's key. So a compromised runtime build learns no token that is valid for another
 	// runtime, or after a key rotation.

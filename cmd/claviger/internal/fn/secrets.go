@@ -3,7 +3,6 @@ package fn
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -18,7 +17,6 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions/client"
-	"github.com/claviger/claviger/internal/redact"
 )
 
 func fnSecretCommand(s *cli.Streams) *cobra.Command {
@@ -208,55 +206,4 @@ func secretDeleteCommand(s *cli.Streams) *cobra.Command {
 		}
 		return changedSecrets{Secrets: names}.print(s, o, "deleted")
 	})
-}
-
-// copySecrets copies the project's secrets to the new host.
-func (m *migration) copySecrets(ctx context.Context) error {
-	if err := m.checkNoExtraSecrets(ctx); err != nil { // the owner may have deleted one since an earlier run
-		return err
-	}
-	pairs, err := callMover[[][2][]byte](ctx, m.sender, "secrets") // each pair is a name and a value
-	if err != nil || len(pairs) == 0 {
-		return err
-	}
-	values := map[string][]byte{}
-	for _, pair := range pairs {
-		values[string(pair[0])] = pair[1]
-	}
-	return m.receiver.runRequest(ctx, m.project.Host, func(ctx context.Context) error {
-		return m.receiver.PutSecrets(ctx, m.owner, m.project.Project, values)
-	})
-}
-
-// checkNoExtraSecrets fails if the new host has a secret that the old host does not have. An earlier migration may have
-// left it there, and a secret that the owner has deleted since must not come back.
-func (m *migration) checkNoExtraSecrets(ctx context.Context) error {
-	oldNames, err := m.sender.secretNames(ctx)
-	if err != nil && !errors.Is(err, client.ErrOutdated) {
-		return err
-	}
-	newNames, err := m.receiver.secretNames(ctx)
-	if errors.Is(err, client.ErrOutdated) { // the new host does not support secrets
-		if len(oldNames) > 0 {
-			return fmt.Errorf("the project has secrets, and this function host cannot keep them: %w", err)
-		}
-		return nil
-	}
-	extra := slices.DeleteFunc(newNames, func(name string) bool { return slices.Contains(oldNames, name) })
-	if len(extra) > 0 {
-		return fmt.Errorf("%s has the secrets %s, which the old host lacks; remove them with 'claviger fn secret delete'",
-			redact.URL(m.project.Host), strings.Join(extra, ", "))
-	}
-	return err
-}
-
-func (v *mover) secretNames(ctx context.Context) (names []string, err error) {
-	err = v.runRequest(ctx, v.Endpoint, func(ctx context.Context) error {
-		list, err := v.Secrets(ctx, v.migration.owner, v.migration.project.Project)
-		for _, secret := range list {
-			names = append(names, secret.Name)
-		}
-		return err
-	})
-	return names, err
 }
