@@ -243,7 +243,7 @@ func (f *flags) examineHardware(ctx context.Context, s *cli.Streams, v *findings
 		if err != nil {
 			return err
 		}
-		v.evaluateEvidence(ctx, r, f.machine.Root, source, f.kernelHashes, f.rtmr0)
+		v.evaluateEvidence(ctx, r, trustSources{f.machine.Root, source, time.Now}, f.kernelHashes, f.rtmr0)
 		return stop()
 	}
 	return nil
@@ -273,13 +273,20 @@ func (f *flags) examineSimulated(ctx context.Context, s *cli.Streams, v *finding
 	v.Simulated = true
 	r := platform.Report{Kind: f.image.Kind, Title: "SIMULATED machine of kind " + f.image.Kind, Quote: quote, Took: time.Since(begun)}
 	v.Kinds = []platform.Report{r}
-	v.evaluateEvidence(ctx, &r, world.Root(), world.Collateral, true, f.rtmr0)
+	v.evaluateEvidence(ctx, &r, trustSources{world.Root(), world.Collateral, world.Now}, true, f.rtmr0)
 	return nil
+}
+
+// trustSources holds what evidence is verified against.
+type trustSources struct {
+	root       attest.Root
+	collateral platform.Source
+	now        func() time.Time // a simulated world's date can be ahead of this machine's
 }
 
 // evaluateEvidence verifies the evidence as a relying party would, and derives the constraints that match it. It
 // records results and failures in v.
-func (v *findings) evaluateEvidence(ctx context.Context, r *platform.Report, root attest.Root, source platform.Source, kernelHashes, withRTMR0 bool) {
+func (v *findings) evaluateEvidence(ctx context.Context, r *platform.Report, trust trustSources, kernelHashes, withRTMR0 bool) {
 	v.Ready = true
 	v.Kind = r.Kind
 	v.Title = r.Title
@@ -289,7 +296,7 @@ func (v *findings) evaluateEvidence(ctx context.Context, r *platform.Report, roo
 		v.Problem = err.Error()
 		return
 	}
-	if err := v.verifyEvidence(ctx, q, r.Quote, root, source); err != nil {
+	if err := v.verifyEvidence(ctx, q, r.Quote, trust); err != nil {
 		v.Problem = err.Error()
 	}
 	v.tee = q.TEE()
@@ -366,16 +373,16 @@ func policyLines(c policy.Constraint) string {
 
 // verifyEvidence verifies the quote against the vendor's collateral, and records its TCB status. A machine in debug
 // mode fails.
-func (v *findings) verifyEvidence(ctx context.Context, q *attest.Quote, quote []byte, root attest.Root, source platform.Source) error {
-	verifier, err := attest.NewVerifier(attest.Config{Root: root})
+func (v *findings) verifyEvidence(ctx context.Context, q *attest.Quote, quote []byte, trust trustSources) error {
+	verifier, err := attest.NewVerifier(attest.Config{Root: trust.root})
 	if err != nil {
 		return err
 	}
-	collateral, err := source(ctx, quote)
+	collateral, err := trust.collateral(ctx, quote)
 	if err != nil {
 		return fmt.Errorf("cannot obtain the vendor's collateral for this machine: %w", err)
 	}
-	verified, err := verifier.Verify(q, collateral, time.Now())
+	verified, err := verifier.Verify(q, collateral, trust.now())
 	if err != nil {
 		return err
 	}

@@ -49,6 +49,27 @@ func TestSimulatedPlatforms(t *testing.T) {
 	}
 }
 
+// After 'claviger sim day', the world's collateral is valid only at the world's date.
+func TestSimulatedEvidenceIsVerifiedAtTheWorldsDate(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "world.json")
+	world, err := sim.CreateWorld(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := world.MoveTo(world.Now().AddDate(0, 3, 0)); err != nil {
+		t.Fatal(err)
+	}
+	for _, kind := range []string{"sgx", "tdx", "snp", "nitro"} {
+		var out bytes.Buffer
+		s := &cli.Streams{Out: &out, Err: &out}
+		args := []string{"--sim", file, "--machine", "m", "--image", "app", "--kind", kind}
+		if code := cli.Run(t.Context(), Command(s), s, args); code != cli.ExitDone {
+			t.Errorf("%s: exit code %d: %s", kind, code, out.String())
+		}
+	}
+}
+
 // A machine that lacks something is told by its own kind what that is, and one that looks like none is told of all.
 func TestMissingChecksOfTheClosestKindAreShown(t *testing.T) {
 	t.Parallel()
@@ -81,7 +102,7 @@ func TestMachineThatProvesItsFirmwareOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 	var v findings
-	v.evaluateEvidence(t.Context(), &platform.Report{Kind: "snp", Title: "AMD SEV-SNP guest", Quote: quote}, world.Root(), world.Collateral, false, false)
+	v.evaluateEvidence(t.Context(), &platform.Report{Kind: "snp", Title: "AMD SEV-SNP guest", Quote: quote}, trustSources{world.Root(), world.Collateral, world.Now}, false, false)
 	var out bytes.Buffer
 	v.printText(&out)
 	if !v.Verified || !strings.Contains(out.String(), fmt.Sprintf("SNP:%x", report.Measurement)) || !strings.Contains(out.String(), "firmware_only_unsafe: true") {
