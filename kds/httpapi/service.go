@@ -18,7 +18,19 @@ type Service interface {
 }
 
 // The following interfaces are optional, because new methods in Service would break its existing implementations. Each needs a case
-// in unsupportedDetail, and an assertion in service_test.go.
+// in unsupportedDetail, and a line in FullService.
+
+// FullService is a Service that supports every route. It exists for compile-time assertions: without one, a changed signature
+// still compiles, and the routes of its interface answer "not_found". It gains methods when the API gains routes.
+type FullService interface {
+	Service
+	Ledger
+	Governor
+	Registrar
+	holdService
+	firmwareLister
+	secretService
+}
 
 // Ledger is a Service that serves the transparency log. Other services answer "not_found".
 type Ledger interface {

@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/httpapi"
 )
 
 // maxRecent is how many key releases a node remembers, and how many refusals.
@@ -109,6 +110,9 @@ type recordingService struct {
 	*kds.Service
 	recent *recentDecisions
 }
+
+// A method below with an outdated signature would hide the embedded one, and turn off a group of routes.
+var _ httpapi.FullService = recordingService{}
 
 func (s recordingService) Release(ctx context.Context, ev api.Evidence, req api.KeyRequest) (api.KeyReply, error) {
 	reply, err := s.Service.Release(ctx, ev, req)
