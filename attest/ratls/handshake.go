@@ -61,6 +61,8 @@ type handshake struct {
 	isV2      bool      // this channel is claviger/2
 	peerClock time.Time // only over claviger/2
 	hello     Hello     // describes the peer; set by setPeerHello
+
+	sentLastFrame bool // the peer may read anything further as application data
 }
 
 // runHandshake runs a handshake within the configured timeout. On success conn has no deadline.
@@ -97,7 +99,8 @@ func wrapTimeout(ctx context.Context, err error) error {
 	return fmt.Errorf("%w: %w", ErrTimeout, err)
 }
 
-// refuseAndClose tries to send the peer the reason for err, and closes conn.
+// refuseAndClose tries to send the peer the reason for err, and closes conn. After this side's last frame it sends no
+// reason, because the peer's handshake may have succeeded by then.
 func (h *handshake) refuseAndClose(conn net.Conn, err error) {
 	defer conn.Close()
 	_, refused := errors.AsType[*RefusedError](err)
@@ -106,6 +109,10 @@ func (h *handshake) refuseAndClose(conn net.Conn, err error) {
 		return
 	}
 	conn.SetDeadline(time.Now().Add(refusalGrace))
+	if h.sentLastFrame {
+		h.tls.CloseWrite() // best effort: the peer also notices the closed connection
+		return
+	}
 	r := refusalFor(err)
 	if writeFrame(h.tls, kindRefuse, refusalFrame{Code: string(r.Code), Message: r.Message}) == nil {
 		h.tls.CloseWrite() // best effort: the refusal is valid without close_notify
@@ -215,6 +222,7 @@ func (h *handshake) runClient(ctx context.Context) (Peer, error) {
 	if err := h.raw.coalesceWrites(func() error { return h.sendEvidence(own) }); err != nil {
 		return Peer{}, err
 	}
+	h.sentLastFrame = true
 	if err := readFrame(h.tls, kindAccept, &acceptFrame{}); err != nil {
 		return Peer{}, err
 	}
@@ -266,6 +274,7 @@ func (h *handshake) runServer(ctx context.Context) (Peer, error) {
 	if err := writeFrame(h.tls, kindAccept, acceptFrame{}); err != nil {
 		return Peer{}, err
 	}
+	h.sentLastFrame = true
 	return peer, nil
 }
 
