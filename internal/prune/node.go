@@ -23,7 +23,8 @@ type Node struct {
 	ReadMembers func(context.Context) (api.Cluster, error)
 }
 
-// Prune deletes the archives of earlier boots, except the spareArchives newest ones. It returns how many it has tried to delete.
+// Prune deletes the archives of earlier boots, except the spareArchives newest ones and those that NoteEpoch has kept.
+// It returns how many it has tried to delete.
 func (n Node) Prune(ctx context.Context) (int, error) {
 	archives, err := n.surveyAll()
 	if err != nil {
@@ -46,8 +47,12 @@ func (n Node) Prune(ctx context.Context) (int, error) {
 		return 0, errors.New("no archive on this disk belongs to a running member; nothing was deleted")
 	}
 
-	unneeded := slices.DeleteFunc(archives, func(a Archive) bool { return a.Keep != "" })
-	slices.SortFunc(unneeded, func(a, b Archive) int { return b.Written.Compare(a.Written) }) // newest first
+	epochs, err := n.updateEpochRecord(cluster)
+	if err != nil {
+		return 0, err
+	}
+	unneeded := slices.DeleteFunc(archives, func(a Archive) bool { return a.Keep != "" || slices.Contains(epochs.Keep, a.Server) })
+	sortNewestFirst(unneeded)
 	unneeded = unneeded[min(spareArchives, len(unneeded)):]
 	return len(unneeded), Remove(unneeded)
 }
@@ -70,4 +75,8 @@ func (n Node) surveyAll() ([]Archive, error) {
 		archives = append(archives, more...)
 	}
 	return archives, nil
+}
+
+func sortNewestFirst(archives []Archive) {
+	slices.SortFunc(archives, func(a, b Archive) int { return b.Written.Compare(a.Written) })
 }

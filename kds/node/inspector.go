@@ -42,7 +42,7 @@ func (i *Inspector) RecoveryFiles() (files []file.Written) {
 }
 
 // ReadMembers returns the slots and voters after a quorum has confirmed that this node is up to date.
-// It fills only Ended, Voters, and each member's Slot, ServerID and Voter.
+// It fills only Epoch, Ended, Voters, and each member's Slot, ServerID and Voter.
 func (i *Inspector) ReadMembers(ctx context.Context) (api.Cluster, error) {
 	store := i.replica.store.Load()
 	if store == nil {
@@ -52,7 +52,7 @@ func (i *Inspector) ReadMembers(ctx context.Context) (api.Cluster, error) {
 		return api.Cluster{}, err
 	}
 	view := i.replica.view()
-	c := api.Cluster{Ended: view.Ended, Voters: replicationOf(store).Voters}
+	c := api.Cluster{Epoch: view.Epoch, Ended: view.Ended, Voters: replicationOf(store).Voters}
 	for _, m := range view.Members {
 		c.Members = append(c.Members, api.Member{Slot: m.Slot, ServerID: m.ServerID, Voter: slices.Contains(c.Voters, m.ServerID)})
 	}
