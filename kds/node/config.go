@@ -68,6 +68,9 @@ type Config struct {
 	// JoinKey returns the key with which this node takes its slot on another machine, if the operators allow that: see
 	// api.MovesAllowance. It is called each time the key is needed. If JoinKey is nil, the node needs a ticket on another machine.
 	JoinKey func() (ed25519.PrivateKey, error)
+	// CheckMoveAddress, if set, is called while this node is the leader, before the join key moves a slot to another API address.
+	// After an error the joining node needs a ticket. Its host chooses the address, so the check prevents only accidents.
+	CheckMoveAddress func(apiAddr string) error
 
 	// PeerListen and APIListen are the addresses of the attested listeners, as host:port. AdminListen is the address of the
 	// plain listener for /healthz, /readyz and /metrics; empty means none.

@@ -1,8 +1,12 @@
 package node
 
 import (
+	"context"
+	"errors"
 	"testing"
 	"time"
+
+	"github.com/claviger/claviger/kds/api"
 )
 
 // If the second voter of a cluster exits, the first has no quorum to admit it again.
@@ -23,5 +27,34 @@ func TestNewVoterWaitsForItsAPIPort(t *testing.T) {
 		}
 		s.awaitReady(s.run(cfg))
 		s.start("c") // needs the vote of b
+	})
+}
+
+func TestNodeThatWaitsForItsAPIPortEndsWhenRemoved(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.start("a", "b")
+		operators := s.client(s.endpoints()...)
+		cfg := s.config("c", s.launch("machine-c", nodeImage))
+		otherProgram, err := s.memory.Listen(cfg.APIListen)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer otherProgram.Close()
+		votes := make(chan struct{})
+		cfg.APIAdvertise = cfg.APIListen
+		cfg.BeforeAPI = func() error {
+			close(votes)
+			return nil
+		}
+		n := s.run(cfg)
+		<-votes
+
+		s.operate(operators, &api.RemoveSlot{Slot: "c"})
+		poll(t, "the end of the removed node", func() bool { return isClosed(n.life.finished) })
+		if cause := context.Cause(n.life.ctx); !errors.Is(cause, ErrRemoved) {
+			t.Errorf("the node has ended with %v", cause)
+		}
 	})
 }

@@ -17,6 +17,7 @@ import (
 // machineMoves reschedules slots while this node is the leader. It lets a boot that has the join key take over a slot from an
 // unresponsive node on another machine. That is called a machine move.
 type machineMoves struct {
+	cfg      *Config
 	replica  *replica
 	peers    *peers
 	moveLock contextLock // held from beginMove to endMove
@@ -36,7 +37,25 @@ func (m *machineMoves) askForMoveSignature(c *ratls.Conn, req joinRequest, platf
 	if err := m.replica.machine.Movable(req.Slot, platform); err != nil {
 		return nil, err
 	}
+	if err := m.checkAddress(req); err != nil {
+		return nil, err
+	}
 	return m.askForJoinKeySignature(c, req)
+}
+
+// checkAddress keeps a replaced machine, which still has the join key, from taking its slot back. A node that was only
+// rescheduled keeps its address. The first boot after a recovery is not checked, because a recovery replaces the join key.
+func (m *machineMoves) checkAddress(req joinRequest) error {
+	changesAddress := slices.ContainsFunc(m.replica.view().Members, func(holder state.Member) bool {
+		return holder.Slot == req.Slot && holder.Admitted != 0 && holder.APIAddr != req.APIAddr
+	})
+	if !changesAddress || m.cfg.CheckMoveAddress == nil {
+		return nil
+	}
+	if err := m.cfg.CheckMoveAddress(req.APIAddr); err != nil {
+		return fmt.Errorf("%w: %w", state.ErrMove, err)
+	}
+	return nil
 }
 
 // guardOpenSlot checks a joiner that takes a new slot without a ticket. If the cluster has a join key, the joiner must sign

@@ -237,3 +237,19 @@ func TestOneMoveAtATime(t *testing.T) {
 		}
 	})
 }
+
+func TestJoinKeyChangesAnAddressOnlyIfTheLeaderAllowsIt(t *testing.T) {
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		s := movingSite(t, 2, "a", "b", "c")
+		gone := s.crashFollower()
+		for _, n := range s.nodes {
+			n.cfg.CheckMoveAddress = func(address string) error { return errors.New(address + " is not listed") }
+		}
+		s.waitsFor("is not listed", s.mover(gone.slot, "cloud-1", testJoinKey))
+
+		rescheduled := s.mover(gone.slot, "cloud-1", testJoinKey)
+		rescheduled.APIAdvertise = gone.APIAddr()
+		s.awaitReady(s.run(rescheduled))
+	})
+}

@@ -298,7 +298,7 @@ func (n *Node) assembleLeaderParts(fence *recoveryFence, wakeReconciler wakeup) 
 		gate:         n.gate,
 		peers:        n.peers,
 		slots:        slots,
-		machineMoves: &machineMoves{replica: n.replica, peers: n.peers, moveLock: newContextLock(), tune: n.tune},
+		machineMoves: &machineMoves{cfg: &n.cfg, replica: n.replica, peers: n.peers, moveLock: newContextLock(), tune: n.tune},
 		fence:        fence,
 		configLock:   configLock,
 		metrics:      n.metrics,

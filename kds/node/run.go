@@ -31,11 +31,6 @@ func (n *Node) Run(ctx context.Context) error {
 	close(life.ready)
 	life.work.Go(func() { n.clock.keepCorrected(life.ctx, n.prover.quotes) })
 	life.work.Go(func() { n.rememberPeers(life.ctx) })
-	life.work.Go(func() {
-		if why := n.departure.awaitRemoval(life.ctx, n.survivorServer.fence.raised); why != nil {
-			life.cancel(why)
-		}
-	})
 	n.log.Info("ready", "server", n.boot.id, "api", n.listeners.apiAddr, "peer", n.listeners.peerAddr)
 
 	// From here on, the end of ctx no longer cancels the node at once. The node first hands over leadership.
@@ -63,6 +58,8 @@ func (n *Node) enterCluster(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	// The node may wait below for a long time, and must not keep the roots if it is removed meanwhile.
+	n.life.work.Go(func() { n.stopWhenRemoved(ctx) })
 	// Every disk of the cluster gets the wrapped roots, so one disk is enough for a recovery. A failure is only logged,
 	// because the host could delete the file at any time anyway.
 	if err := n.recoveryKeys.writeCurrent(); err != nil {
@@ -77,6 +74,12 @@ func (n *Node) enterCluster(ctx context.Context) (err error) {
 		}
 	}
 	return n.serveAPI()
+}
+
+func (n *Node) stopWhenRemoved(ctx context.Context) {
+	if why := n.departure.awaitRemoval(ctx, n.survivorServer.fence.raised); why != nil {
+		n.life.cancel(why)
+	}
 }
 
 func (n *Node) waitUntilStop(ctx context.Context) {
