@@ -5,9 +5,13 @@ import (
 	"encoding/hex"
 	"fmt"
 	"log/slog"
+	"path/filepath"
+	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/ceremony"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
 )
 
 const maxJoinKeyFile = 1 << 10
@@ -35,4 +39,22 @@ func (c *Config) joinKeyReader(log *slog.Logger) func() (ed25519.PrivateKey, err
 		log.Error("join_key cannot be read, so on another machine this node needs a ticket; repair the file (no restart is needed)", "reason", err)
 	}
 	return c.readJoinKey
+}
+
+// checkListed returns an error unless the API address belongs to a node of cluster.yaml. 'cluster apply' sends these addresses as
+// the endpoints of the cluster file before it starts a new machine. Any address passes if apply does not maintain that file: if
+// this node has never received management keys, or if the file lacks the node's own address.
+func checkListed(folder manageapi.Folder, ownAddress, address string) error {
+	if !folder.Has(manageapi.AccessFile) {
+		return nil
+	}
+	file, err := clusterfile.Read(filepath.Join(string(folder), manageapi.ClusterFile))
+	if err != nil {
+		return fmt.Errorf("the leader cannot read its list of nodes: %w", err)
+	}
+	if slices.Contains(file.Endpoints, address) || !slices.Contains(file.Endpoints, ownAddress) {
+		return nil
+	}
+	return fmt.Errorf("%s is not among the nodes that 'claviger cluster apply' has sent to the leader; "+
+		"if this machine was replaced, destroy it and sign no ticket", address)
 }

@@ -42,6 +42,8 @@ type Platform struct {
 	onAwaitFile   func(file string, refused error) // called with the file that a recovery is waiting for
 	onRehearsed   func(cluster api.ID)             // called after a successful rehearsal
 	onNodeCreated func(*node.Node)                 // called before the node runs; set only with --setup
+
+	checkMoveAddress func(apiAddr string) error // see node.Config.CheckMoveAddress
 }
 
 // nodeConfig returns the part of the node's configuration that does not depend on the mode.
@@ -54,6 +56,7 @@ func (c *Config) nodeConfig(p Platform, log *slog.Logger) node.Config {
 		Slot:                   c.Slot,
 		Join:                   c.Join,
 		JoinKey:                c.joinKeyReader(log),
+		CheckMoveAddress:       p.checkMoveAddress,
 		PeerListen:             c.Listen.Peer,
 		APIListen:              c.Listen.API,
 		AdminListen:            c.Listen.Admin,

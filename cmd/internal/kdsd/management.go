@@ -30,6 +30,12 @@ type runningNode struct {
 	config *Config
 }
 
+// isAdmitted reports whether the node has received the root secrets. It gets its vote only after that, once it has caught up.
+func (n *runningNode) isAdmitted() bool {
+	_, isMember := n.Pins()
+	return isMember
+}
+
 // managedNode implements manage.Daemon for a key node. It offers no orders or uploads. Those exist only at the setup
 // endpoint, which is closed while the node serves.
 type managedNode struct{ endpoint *setupEndpoint }
@@ -113,6 +119,7 @@ func (n *runningNode) keepPruning(ctx context.Context, folder manageapi.Folder, 
 	select {
 	case <-n.Ready():
 	case <-ctx.Done():
+		return
 	}
 	pruner := prune.Node{
 		Data:        n.config.Data,
@@ -125,6 +132,7 @@ func (n *runningNode) keepPruning(ctx context.Context, folder manageapi.Folder, 
 	if n.config.Archive != archiveFile {
 		return
 	}
+	_ = pruner.NoteEpoch(ctx) // at once, because this boot may be short. Prune repeats it, and reports a failure
 	for wait := firstPruneDelay; pause.For(ctx, wait) == nil; wait = pruneInterval {
 		if deleted, err := pruner.Prune(ctx); err != nil && ctx.Err() == nil {
 			log.Warn("old archives were not pruned; the node tries again in an hour", "reason", err)

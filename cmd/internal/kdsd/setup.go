@@ -271,6 +271,7 @@ func (u *supervisor) runNode(ctx context.Context, c *Config, log *slog.Logger, s
 	p.Approve = c.approveByFile(log, u.endpoint.noteAwaitedFile)
 	p.onAwaitFile = u.endpoint.noteAwaitedFile
 	p.onRehearsed = u.endpoint.noteRehearsal
+	p.checkMoveAddress = func(address string) error { return checkListed(u.endpoint.folder, c.Advertise.API, address) }
 	p.beforeAPI = func() error { return u.endpoint.closeAfterHold(ctx, ordered) }
 	defer u.endpoint.node.Store(nil)
 	p.onNodeCreated = func(n *node.Node) {

@@ -37,7 +37,11 @@ type setupEndpoint struct {
 	lastAdminRequest time.Time     // when the last such request ended
 }
 
-var errHolding = errors.New("this node has the keys of a cluster, and is about to serve")
+var (
+	errHolding  = errors.New("this node has the keys of a cluster, and is about to serve")
+	errAdmitted = errors.New("this node was admitted to the cluster and may already vote, so it accepts no order. " +
+		"Wait until it serves. If it never does, check the other nodes with 'claviger cluster status' before you restart its machine")
+)
 
 func (d *setupEndpoint) withLock(change func()) {
 	d.mu.Lock()
@@ -94,8 +98,8 @@ func (d *setupEndpoint) noteNodeEnded(problem error) {
 	}
 }
 
-// cancelNodeForOrder stops the node if the order is authorized. It never stops a node that is holding or serving,
-// because its memory may contain the only copy of the keys.
+// cancelNodeForOrder stops the node if the order is authorized. It never stops a node that has the root secrets of a
+// running cluster. The quorum may need its vote, and its memory may contain the only copy of the keys.
 func (d *setupEndpoint) cancelNodeForOrder(o order, cancel func()) error {
 	if err := d.authorizeOrder(o); err != nil {
 		return err
@@ -104,6 +108,9 @@ func (d *setupEndpoint) cancelNodeForOrder(o order, cancel func()) error {
 	defer d.mu.Unlock()
 	if d.closed || d.status.State == manageapi.Holding {
 		return errHolding
+	}
+	if n := d.node.Load(); n != nil && n.isAdmitted() {
+		return errAdmitted
 	}
 	cancel()
 	return nil

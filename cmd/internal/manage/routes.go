@@ -89,7 +89,7 @@ func (s *Server) postStage(w http.ResponseWriter, r *http.Request) (any, error) 
 		return nil, err
 	}
 	s.lease.Lock()
-	err := s.lease.checkFree(stage.Holder)
+	err := s.checkLeaseFree(stage.Holder)
 	s.lease.Unlock()
 	if err != nil && stage.Holder != "" {
 		return nil, err
@@ -109,8 +109,13 @@ type lease struct {
 	expires     time.Time
 }
 
-func (l *lease) checkFree(holder string) error {
-	if left := time.Until(l.expires); left > 0 && l.holder != holder {
+// checkLeaseFree returns an error while another holder has the lease. A lease ends when its key is revoked. The caller holds
+// the lease's mutex.
+func (s *Server) checkLeaseFree(holder string) error {
+	l := &s.lease
+	left := time.Until(l.expires)
+	inForce := left > 0 && s.settings.RoleOf(l.key) == manageapi.Admin
+	if inForce && l.holder != holder {
 		return fmt.Errorf("another command is changing this cluster, with the key %.8s. Wait until it finishes; its lease ends in %s",
 			l.key, left.Round(time.Second))
 	}
@@ -130,7 +135,7 @@ func (s *Server) postLease(w http.ResponseWriter, r *http.Request) (any, error) 
 	l := &s.lease
 	l.Lock()
 	defer l.Unlock()
-	if err := l.checkFree(asked.Holder); err != nil {
+	if err := s.checkLeaseFree(asked.Holder); err != nil {
 		return nil, err
 	}
 	l.holder = asked.Holder

@@ -126,6 +126,18 @@ func TestLeaseHasOneHolder(t *testing.T) {
 	admin.Want(http.StatusOK, "", lease, manageapi.Lease{Holder: "two", Seconds: 600})
 }
 
+func TestLeaseEndsWhenItsKeyIsRevoked(t *testing.T) {
+	t.Parallel()
+	const lease = "POST " + manageapi.LeasePath
+	admin, _ := startServer(t)
+	thief := managetest.NewClient(t, admin.Address, nil)
+	admin.Stage("", manageapi.AccessFile, "admin "+thief.Key)
+	thief.Want(http.StatusOK, "", lease, manageapi.Lease{Holder: "thief", Seconds: 600})
+	admin.Want(http.StatusConflict, "another command", lease, manageapi.Lease{Holder: "admin", Seconds: 600})
+	admin.Stage("", manageapi.AccessFile, "")
+	admin.Want(http.StatusOK, "", lease, manageapi.Lease{Holder: "admin", Seconds: 600})
+}
+
 // AllowsCollateral only parses, and opens no connection.
 func TestCollateralSections(t *testing.T) {
 	t.Parallel()
