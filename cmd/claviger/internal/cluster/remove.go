@@ -18,7 +18,8 @@ func clusterRemoveCommand(s *cli.Streams) *cobra.Command {
 server from the Raft configuration once a quorum of the remaining nodes is reachable. A removed node exits by itself.
 The last slot cannot be removed.
 
-To replace a machine, add the new one before you remove the old one.` + howToSign,
+To replace a machine, add the new one before you remove the old one. Then destroy the old machine and its disk, because
+it keeps its management keys, the join key and the wrapped root secrets.` + howToSign,
 		Example: `  claviger cluster remove a --cluster cluster.json
   claviger cluster remove a --cluster cluster.json --key alice.key --out remove-a.json
   claviger cluster remove a --cluster cluster.json --key bob.key --with remove-a.json`,

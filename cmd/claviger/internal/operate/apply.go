@@ -25,9 +25,11 @@ type applier struct {
 	operatorKeys            []string
 	dryRun, yes, newJoinKey bool
 	hookTimeout             time.Duration
+	afterRestore            bool // 'cluster restore' has started this run
 
-	lease  *lease
-	result applyResult
+	rolesAtStart map[clusterspec.Machine]map[string]manageapi.Role // the keys that each machine accepted when the run began
+	lease        *lease
+	result       applyResult
 }
 
 type applyResult struct {
@@ -55,6 +57,9 @@ cluster, adds and removes nodes, delivers keys and settings, and rolls out a new
 
 Machines restart one at a time, and a node only while the others keep the quorum. The hooks in cluster.yaml do that through your provider.
 Without a hook, the command asks you to restart the machine, and waits.
+
+Management keys that cluster.yaml no longer lists are revoked first, even without a quorum or while another run is in progress. If a
+machine does not confirm that, the command names it, and fails.
 
 Some steps need the operators' signatures. The command signs with --key, keeps the signatures in DIR/pending, and stops with exit code 0
 if more are needed. The next operator runs it with the same folder. With --json, "state" is then "approvals" instead of "applied".
@@ -114,6 +119,11 @@ func (a *applier) confirm(ctx context.Context, action string) error {
 	return errors.New(`stopped, because the answer was not "yes". In a script, use --yes`)
 }
 
+func (s step) title() string {
+	title, _, _ := strings.Cut(s.text, "\n")
+	return title
+}
+
 func (a *applier) showPlan(steps []step) {
 	for i, s := range steps {
 		if i == 0 {
@@ -124,8 +134,51 @@ func (a *applier) showPlan(steps []step) {
 	}
 }
 
-// run bootstraps the cluster if necessary. It then makes and executes plans until a plan is empty.
+// run revokes management keys, and then makes the rest of the cluster match the folder. The revocation comes first and stands
+// alone, because it must not depend on the quorum, the lease or a signature.
 func (a *applier) run(ctx context.Context) error {
+	if !a.hasFile(manageapi.ClusterFile) {
+		return a.converge(ctx)
+	}
+	machines := a.probeAll(ctx, a.spec.Machines())
+	a.rolesAtStart = map[clusterspec.Machine]map[string]manageapi.Role{}
+	for _, m := range machines {
+		a.rolesAtStart[m.Machine] = rolesOf(m.status)
+	}
+	revocations := a.planRevocations(machines)
+	if len(revocations) == 0 {
+		return a.converge(ctx)
+	}
+	if a.dryRun {
+		err := a.converge(ctx)
+		if len(a.result.Plan) == 0 { // a full plan would have shown them
+			a.showPlan(revocations)
+		}
+		return err
+	}
+
+	if err := a.executeIndependently(ctx, revocations); err != nil {
+		return err
+	}
+	incomplete := a.checkRevoked(ctx)
+	if incomplete == nil {
+		return a.converge(ctx)
+	}
+	// The remaining steps may start the machines that are missing. A run that succeeds has compared the keys of all machines.
+	a.Streams.Notice(incomplete.Error())
+	err := a.converge(ctx)
+	if err == nil || ctx.Err() != nil {
+		return err
+	}
+	incomplete = a.checkRevoked(ctx)
+	if incomplete != nil && errors.Is(err, errNeedsSignatures) {
+		return fmt.Errorf("%w\nThe plan also waits for signatures", incomplete)
+	}
+	return errors.Join(err, incomplete)
+}
+
+// converge bootstraps the cluster if necessary. It then makes and executes plans until a plan is empty.
+func (a *applier) converge(ctx context.Context) error {
 	isNew := !a.hasFile(manageapi.ClusterFile)
 	if isNew {
 		if err := a.bootstrap(ctx); err != nil || a.dryRun {
@@ -135,12 +188,13 @@ func (a *applier) run(ctx context.Context) error {
 	for round := range maxRounds {
 		p, err := a.makePlan(ctx, round == 0)
 		if err != nil {
-			return err
+			return errors.Join(err, a.sendWithoutCluster(ctx, err))
 		}
+		p.planLeavingMembers(ctx)
 		a.showPlan(p.steps)
 		problems := problemsOf(p.machines)
 		if problems == nil && len(p.steps) == 0 {
-			problems = p.awaitVoters(ctx)
+			problems = p.checkOutcome(ctx)
 		}
 		a.result.ClusterID = p.view.ClusterID
 		if a.dryRun {
@@ -172,10 +226,9 @@ func (a *applier) executePlan(ctx context.Context, p *plan) error {
 		return err
 	}
 	for i, s := range p.steps {
-		title, _, _ := strings.Cut(s.text, "\n")
-		a.printProgress("[%d/%d] %s", i+1, len(p.steps), title)
+		a.printProgress("[%d/%d] %s", i+1, len(p.steps), s.title())
 		if err := s.run(ctx); err != nil {
-			return fmt.Errorf("%s: %w\nNo later step has run. Correct the cause, and repeat this command", title, err)
+			return fmt.Errorf("%s: %w\nNo later step has run. Correct the cause, and repeat this command", s.title(), err)
 		}
 	}
 	return nil

@@ -10,7 +10,7 @@ import (
 
 // applyAfterRestore is the cluster.ApplyFunc of 'cluster restore'.
 func applyAfterRestore(ctx context.Context, order cluster.Apply) (snapshot string, waits bool, err error) {
-	a := applier{operatorKeys: order.OperatorKeys, yes: order.Yes, hookTimeout: defaultHookTimeout}
+	a := applier{operatorKeys: order.OperatorKeys, yes: order.Yes, hookTimeout: defaultHookTimeout, afterRestore: true}
 	a.Site = order.Site
 	if order.ManagementKey != "" {
 		a.keyFiles = []string{order.ManagementKey}

@@ -21,13 +21,11 @@ func (a *applier) deliverTo(ctx context.Context, to clusterspec.Machine, nodePol
 	if err := a.checkCode(m, nodePolicy); err != nil {
 		return err
 	}
-	// A machine does not let a key revoke itself. If the connection uses a key that is about to be revoked, first grant
-	// the new keys while keeping the old one, and then connect again.
-	if old := publicKeyHex(m.key); a.access.RoleOf(old) != manageapi.Admin {
-		id, _ := api.ParseID(old)
-		both := slices.DeleteFunc(slices.Clone(a.access), func(g manageapi.Grant) bool { return g.Key == id })
-		both = append(both, manageapi.Grant{Role: manageapi.Admin, Key: id})
-		interim := manageapi.Stage{Holder: a.lease.holder, Files: map[string][]byte{manageapi.AccessFile: both.Marshal()}}
+	if err := a.checkNoneRevoked(m.Machine, m.Status); err != nil {
+		return err
+	}
+	if access := a.interimAccess(m); access != nil {
+		interim := manageapi.Stage{Holder: a.lease.holder, Files: map[string][]byte{manageapi.AccessFile: access}}
 		if err := m.remote.Stage(ctx, interim); err != nil {
 			return err
 		}
@@ -87,13 +85,14 @@ func (p *plan) signPendingJoinKey(ctx context.Context) error {
 }
 
 // startMachine claims a machine that is not serving, sends its files, and waits until it is ready.
-func (p *plan) startMachine(ctx context.Context, m *machine) (err error) {
-	if m.Functions {
-		err = m.remote.Call(ctx, manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting, TakeOver: p.TakeOver}, new(bool))
-	} else {
-		err = p.StartNode(ctx, m.key, m.Name)
+func (p *plan) startMachine(ctx context.Context, m *machine) error {
+	if !m.authorized {
+		delete(p.rolesAtStart, m.Machine) // a new disk has lost its keys, and nobody has revoked them
 	}
-	if err != nil {
+	if !m.Functions {
+		p.adviseOnOldMachine(memberOf(p.view, m.Name))
+	}
+	if err := p.orderStart(ctx, m); err != nil {
 		return err
 	}
 	if err := p.deliverTo(ctx, m.Machine, p.allowedConstraints(), p.view.Moves.Key); err != nil {
@@ -103,6 +102,20 @@ func (p *plan) startMachine(ctx context.Context, m *machine) (err error) {
 		return err
 	}
 	return p.refreshView(ctx) // record the new member's address in the folder while an old member still responds
+}
+
+// orderStart sends a machine the order to start. An order stops a running node, so a node that the cluster has admitted gets
+// none. It may already vote, and the next plan restarts it safely if its settings have changed. Nodes after release 0.10.0 also
+// refuse such an order themselves.
+func (p *plan) orderStart(ctx context.Context, m *machine) error {
+	if m.Functions {
+		return m.remote.Call(ctx, manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting, TakeOver: p.TakeOver}, new(bool))
+	}
+	status := p.probeMachine(ctx, m.Machine).status // the plan may be old
+	if status.State == manageapi.Joining && status.Cluster == p.view.ClusterID {
+		return nil
+	}
+	return p.StartNode(ctx, m.key, m.Name)
 }
 
 // checkServing returns nil if the machine is ready, and otherwise the reason why it is not.
@@ -181,15 +194,16 @@ func (p *plan) removeNode(ctx context.Context, slot string) error {
 	if 2*healthy <= len(p.nodes) {
 		return fmt.Errorf("only %d of the %d remaining nodes are healthy, which is not a quorum", healthy, len(p.nodes))
 	}
-	leaving := memberOf(p.view, slot).ServerID
+	leaving := memberOf(p.view, slot)
 	if err := p.signStatement(ctx, "remove", slot); err != nil {
 		return err
 	}
+	p.adviseOnOldMachine(leaving)
 	return p.pollUntilTimeout(ctx, func() error {
 		if err := p.refreshView(ctx); err != nil {
 			return err
 		}
-		if !slices.Contains(p.view.Voters, leaving) {
+		if !slices.Contains(p.view.Voters, leaving.ServerID) {
 			return nil
 		}
 		return errors.New("the node still votes")

@@ -76,21 +76,7 @@ func checkSurvivorMayStop(view *clusterstatus.View) error {
 	return nil
 }
 
-// awaitVoters waits briefly until all nodes vote. That a node occupies its slot is not enough, because a failed node keeps
-// its slot.
-func (p *plan) awaitVoters(ctx context.Context) error {
-	if p.checkVoters(p.view) == nil {
-		return nil
-	}
-	return pollFor(ctx, min(p.Timeout, responseTimeout), func() error {
-		view, err := p.readCluster(ctx)
-		if err != nil {
-			return err
-		}
-		return p.checkVoters(view)
-	})
-}
-
+// checkVoters fails unless all nodes vote. That a node occupies its slot is not enough, because a failed node keeps its slot.
 func (p *plan) checkVoters(view *clusterstatus.View) error {
 	var reasons []error
 	for _, m := range p.nodes {

@@ -1,0 +1,43 @@
+package operate
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// isListed reports whether cluster.yaml has a node at a member's address.
+func (a *applier) isListed(member api.Member) bool {
+	return slices.ContainsFunc(a.spec.KeyNodes(), func(m clusterspec.Machine) bool { return m.API() == member.APIAddr })
+}
+
+// planLeavingMembers revokes management keys on the members that cluster.yaml no longer lists. They keep their votes until the
+// operators have signed their removal, and no later run will contact them.
+func (p *plan) planLeavingMembers(ctx context.Context) {
+	var leaving []clusterspec.Machine
+	for _, member := range p.view.Members {
+		host, port := clusterspec.SplitAddress(member.APIAddr, 0)
+		if host != "" && !p.isListed(member) && slices.Contains(p.view.Answering, member.Slot) {
+			leaving = append(leaving, clusterspec.Machine{Name: member.Slot, Host: host, Port: port - clusterspec.APIAbove})
+		}
+	}
+	p.steps = append(p.planRevocations(p.probeAll(ctx, leaving)), p.steps...)
+}
+
+// adviseOnOldMachine says what to do with the machine of a member that leaves. It says nothing about a member from before a
+// recovery, because that machine's disk may have writes that the recovery has lost.
+func (a *applier) adviseOnOldMachine(member api.Member) {
+	if member.Admitted == 0 || a.isListed(member) {
+		return
+	}
+	advice := fmt.Sprintf("node %s leaves the machine at %s. Unless that machine has only got a new address, destroy it and its disk "+
+		"once this command has succeeded. It receives no more revocations, so it may accept old management keys, and it has the wrapped root secrets",
+		member.Slot, member.APIAddr)
+	if a.spec.Moves > 0 {
+		advice += ". It also has the join key: if you cannot destroy it, or distrust its host, apply with --new-join-key"
+	}
+	a.Streams.Notice(advice)
+}

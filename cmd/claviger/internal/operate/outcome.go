@@ -1,0 +1,108 @@
+package operate
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// checkOutcome decides whether a run with an empty plan has succeeded. An empty plan only shows that apply has nothing left to
+// do. It waits briefly for differences that end by themselves.
+func (p *plan) checkOutcome(ctx context.Context) error {
+	if err := p.checkOperators(); err != nil {
+		return err
+	}
+	check := func(view *clusterstatus.View) error {
+		if err := p.checkVoters(view); err != nil {
+			return err
+		}
+		return errors.Join(checkNoFormerVoter(view), p.checkPolicyInForce(view), p.checkReady(ctx))
+	}
+	if check(p.view) == nil {
+		return nil
+	}
+	return pollFor(ctx, min(p.Timeout, responseTimeout), func() error {
+		view, err := p.readCluster(ctx)
+		if err != nil {
+			return err
+		}
+		return check(view)
+	})
+}
+
+// checkNoFormerVoter fails while a server that has lost its slot still counts for the quorum.
+func checkNoFormerVoter(view *clusterstatus.View) error {
+	for _, voter := range view.Voters {
+		if !slices.ContainsFunc(view.Members, func(m api.Member) bool { return m.ServerID == voter }) {
+			return fmt.Errorf("the server %.16s… has lost its slot, but still votes. See 'claviger cluster status', and then repeat this command", voter)
+		}
+	}
+	return nil
+}
+
+// checkPolicyInForce fails while a signed change of the node policy is pending.
+func (p *plan) checkPolicyInForce(view *clusterstatus.View) error {
+	if len(view.NextNodePolicy) == 0 {
+		return nil
+	}
+	for _, line := range p.policy {
+		if !slices.Contains(view.NextNodePolicy, line) {
+			return fmt.Errorf("%s allows a build whose revocation the operators have already signed, and which is pending:\n%s\n"+
+				"Remove that build from %[1]s, and apply. To keep it, add it again after the revocation", clusterspec.File, line)
+		}
+	}
+	return errors.New("the cluster has not revoked the old image yet. See 'claviger cluster status', and then repeat this command")
+}
+
+// checkReady fails if a machine runs, but is not ready. Otherwise repeating a run that has waited for it in vain would succeed.
+func (p *plan) checkReady(ctx context.Context) (all error) {
+	ctx, cancel := context.WithTimeout(ctx, min(p.Timeout, responseTimeout))
+	defer cancel()
+	machines := p.machines
+	if p.afterRestore { // function hosts may have to wait for a repair, which follows the restore
+		machines = p.nodes
+	}
+	for _, m := range machines {
+		if err := m.checkServing(ctx); err != nil {
+			all = errors.Join(all, fmt.Errorf("%s is not ready: %w\nSee 'claviger cluster logs', and then repeat this command", m, err))
+		}
+	}
+	return all
+}
+
+// checkOperators fails if genesis.operators was edited in the belief that this changes the operators. The section may list
+// the first operators, or the present ones.
+func (p *plan) checkOperators() error {
+	if p.spec.Genesis == nil {
+		return nil
+	}
+	manifest, err := api.ParseManifest(p.view.Manifest)
+	if err != nil {
+		return err
+	}
+	mandate, err := p.view.Cluster.Mandate(manifest)
+	if err != nil {
+		return err
+	}
+	listed := p.spec.Genesis.Operators
+	isListed := func(operators api.Operators) bool {
+		for _, key := range operators.Keys {
+			if !slices.ContainsFunc(listed.Keys, func(text string) bool { return strings.EqualFold(text, hex.EncodeToString(key)) }) {
+				return false
+			}
+		}
+		return len(operators.Keys) == len(listed.Keys) && operators.Threshold == listed.Threshold
+	}
+	if isListed(manifest.Operators) || isListed(mandate.Operators) {
+		return nil
+	}
+	return fmt.Errorf("genesis.operators in %s does not list the cluster's operators, and editing it changes nothing after the bootstrap.\n"+
+		"Change the operators with 'claviger cluster operators', or undo the edit", clusterspec.File)
+}

@@ -1,0 +1,52 @@
+package operate
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/cmd/internal/timeservers"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// sendWithoutCluster sends offline collateral and time servers although the cluster cannot be read. Expired collateral or a wrong
+// clock may be the reason, so these files must not wait for a quorum. The argument cause says why there is no plan.
+func (a *applier) sendWithoutCluster(ctx context.Context, cause error) error {
+	_, isMistake := errors.AsType[*cli.UsageError](cause)
+	if isMistake || a.dryRun || ctx.Err() != nil {
+		return nil
+	}
+	var steps []step
+	for _, m := range a.probeAll(ctx, a.spec.Machines()) {
+		if m.problem != nil || !m.authorized {
+			continue
+		}
+		all, err := a.filesOf(m.Machine, api.ID{})
+		if err != nil {
+			return err
+		}
+		stage := manageapi.Stage{Holder: a.lease.holder, Collateral: all.Collateral}
+		names := map[string][]byte{}
+		if servers := all.Files[timeservers.File]; m.status.Files[timeservers.File] != sha256.Sum256(servers) {
+			stage.Files = map[string][]byte{timeservers.File: servers}
+			names[timeservers.File] = nil
+		}
+		if len(stage.Collateral) > 0 {
+			names[manageapi.CollateralDir] = nil
+		}
+		if len(names) > 0 {
+			steps = append(steps, step{
+				text: fmt.Sprintf("send %s to %s", joinFileNames(names), m),
+				run:  func(ctx context.Context) error { return a.sendPublic(ctx, m, stage) },
+			})
+		}
+	}
+	if len(steps) == 0 {
+		return nil
+	}
+	a.printProgress("The full plan cannot be made. These steps need no quorum. Repeat this command after them.")
+	return a.executeIndependently(ctx, steps)
+}

@@ -1,0 +1,194 @@
+package operate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// probeTimeout is short, so that one machine that hangs does not delay a revocation on the others for long.
+const probeTimeout = 10 * time.Second
+
+// probedMachine is a machine whose management API was asked for its status, without attestation. It may receive only
+// public files. That way, neither the quorum nor valid collateral is needed to send them.
+type probedMachine struct {
+	*machine
+	status manageapi.Status
+}
+
+// probeMachine records any failure in the result's problem. A machine that nobody has claimed has no keys, and no problem.
+func (s *site) probeMachine(ctx context.Context, described clusterspec.Machine) probedMachine {
+	ctx, cancel := context.WithTimeout(ctx, min(s.Timeout, probeTimeout))
+	defer cancel()
+	m := probedMachine{machine: &machine{Machine: described}}
+	m.problem = s.connectWithRole(ctx, m.machine, manageapi.Admin)
+	if m.problem == nil {
+		m.problem = m.remote.Call(ctx, manageapi.StatusPath, nil, &m.status)
+		return m
+	}
+	if errors.Is(m.problem, cluster.ErrForeign) && s.connectUnclaimed(ctx, m.machine, m.problem) == nil {
+		err := m.remote.Call(ctx, manageapi.StatusPath, nil, &m.status)
+		if err == nil && !m.status.Claimed {
+			m.problem = nil
+		}
+	}
+	return m
+}
+
+func (s *site) probeAll(ctx context.Context, described []clusterspec.Machine) []probedMachine {
+	machines := make([]probedMachine, len(described))
+	var probing sync.WaitGroup
+	for i := range described {
+		probing.Go(func() { machines[i] = s.probeMachine(ctx, described[i]) })
+	}
+	probing.Wait()
+	return machines
+}
+
+// rolesOf returns the role of each key, in hex, that a machine accepts.
+func rolesOf(status manageapi.Status) map[string]manageapi.Role {
+	roles := map[string]manageapi.Role{}
+	for _, g := range status.Access {
+		roles[g.Key.String()] = g.Role
+	}
+	if status.SetupKey != "" {
+		roles[status.SetupKey] = manageapi.Admin
+	}
+	return roles
+}
+
+// grantsTooMuch reports whether a machine accepts a key that cluster.yaml does not list, or lists with a lower role.
+func (a *applier) grantsTooMuch(status manageapi.Status) bool {
+	for key, role := range rolesOf(status) {
+		if !a.access.RoleOf(key).Includes(role) {
+			return true
+		}
+	}
+	return false
+}
+
+// planRevocations returns a step for each machine that grants too much.
+func (a *applier) planRevocations(machines []probedMachine) (steps []step) {
+	for _, m := range machines {
+		if a.grantsTooMuch(m.status) {
+			steps = append(steps, step{
+				text: fmt.Sprintf("replace the management keys of %s at %s%s", m, m.Management(), describeAccess(m.status, a.access)),
+				run:  func(ctx context.Context) error { return a.replaceKeys(ctx, m.Machine) },
+			})
+		}
+	}
+	return steps
+}
+
+// replaceKeys sends the management keys of cluster.yaml. It names no holder of the lease, because the key to revoke may hold it.
+func (a *applier) replaceKeys(ctx context.Context, to clusterspec.Machine) error {
+	m := a.probeMachine(ctx, to)
+	if m.problem != nil {
+		return m.problem
+	}
+	if err := a.checkNoneRevoked(m.Machine, m.status); err != nil {
+		return err
+	}
+	if interim := a.interimAccess(m.machine); interim != nil {
+		if err := a.sendPublic(ctx, m, manageapi.Stage{Files: map[string][]byte{manageapi.AccessFile: interim}}); err != nil {
+			return err
+		}
+		m = a.probeMachine(ctx, to)
+		if m.problem != nil {
+			return m.problem
+		}
+	}
+	keys, err := a.publicFiles(manageapi.AccessFile, manageapi.SetupKeyFile)
+	if err != nil {
+		return err
+	}
+	return a.sendPublic(ctx, m, manageapi.Stage{Files: keys})
+}
+
+// interimAccess returns nil unless the connection uses a key that is about to be revoked. A machine does not let a key revoke
+// itself. So the caller first sends the returned file, which adds the new keys and keeps that one, and then connects again.
+func (a *applier) interimAccess(m *machine) []byte {
+	old := publicKeyHex(m.key)
+	if a.access.RoleOf(old) == manageapi.Admin {
+		return nil
+	}
+	id, _ := api.ParseID(old)
+	both := slices.DeleteFunc(slices.Clone(a.access), func(g manageapi.Grant) bool { return g.Key == id })
+	return append(both, manageapi.Grant{Role: manageapi.Admin, Key: id}).Marshal()
+}
+
+// publicFiles returns the named files, which must be the same for all machines.
+func (a *applier) publicFiles(names ...string) (map[string][]byte, error) {
+	stage, err := a.filesOf(a.spec.KeyNodes()[0], api.ID{})
+	maps.DeleteFunc(stage.Files, func(name string, _ []byte) bool { return !slices.Contains(names, name) })
+	return stage.Files, err
+}
+
+// sendPublic adds cluster.json to the files, so that a machine with the data of another cluster refuses them all.
+func (a *applier) sendPublic(ctx context.Context, m probedMachine, stage manageapi.Stage) error {
+	ctx, cancel := context.WithTimeout(ctx, min(a.Timeout, responseTimeout))
+	defer cancel()
+	guarded, err := a.publicFiles(manageapi.ClusterFile)
+	if err != nil {
+		return err
+	}
+	maps.Copy(guarded, stage.Files)
+	stage.Files = guarded
+	return m.remote.Stage(ctx, stage)
+}
+
+// executeIndependently shows a plan whose steps do not depend on each other. If the operator confirms it, it runs every step,
+// and prints the failures.
+func (a *applier) executeIndependently(ctx context.Context, steps []step) error {
+	a.showPlan(steps)
+	if err := a.confirm(ctx, "apply this plan"); err != nil {
+		return err
+	}
+	for i, s := range steps {
+		a.printProgress("[%d/%d] %s", i+1, len(steps), s.title())
+		if err := s.run(ctx); err != nil && ctx.Err() == nil {
+			a.Streams.Notice(fmt.Sprintf("failed to %s: %v", s.title(), err))
+		}
+	}
+	return ctx.Err()
+}
+
+// checkRevoked asks all machines again, and names each one that may still accept a revoked key.
+func (a *applier) checkRevoked(ctx context.Context) error {
+	var missed []error
+	for _, m := range a.probeAll(ctx, a.spec.Machines()) {
+		if m.problem != nil {
+			missed = append(missed, fmt.Errorf("%s at %s: %w", m, m.Management(), m.problem))
+		} else if a.grantsTooMuch(m.status) {
+			missed = append(missed, fmt.Errorf("%s at %s: it still has the old keys", m, m.Management()))
+		}
+	}
+	if len(missed) == 0 {
+		a.printProgress("All machines of %s have revoked the keys.", clusterspec.File)
+		return nil
+	}
+	return fmt.Errorf("THE REVOCATION IS INCOMPLETE. These machines have not confirmed it, and may still accept the revoked keys:\n%w\n"+
+		"Repeat this command as soon as they answer, or replace them in %s and destroy them", errors.Join(missed...), clusterspec.File)
+}
+
+// checkNoneRevoked fails if a key of this folder was revoked on a machine after this run began. A revocation does not wait for
+// the lease, so a run that waited at a prompt would otherwise grant the key again.
+func (a *applier) checkNoneRevoked(m clusterspec.Machine, status manageapi.Status) error {
+	now := rolesOf(status)
+	for key, before := range a.rolesAtStart[m] {
+		if !now[key].Includes(before) && !now[key].Includes(a.access.RoleOf(key)) {
+			return fmt.Errorf("somebody has revoked the key %+.16q during this run, but your %s still lists it. Get the current folder from the other operators",
+				key, clusterspec.File)
+		}
+	}
+	return nil
+}
