@@ -76,8 +76,12 @@ func (a *applier) grantsTooMuch(status manageapi.Status) bool {
 	return false
 }
 
-// planRevocations returns a step for each machine that grants too much.
+// planRevocations returns a step for each machine that grants too much. A folder without cluster.yaml revokes nothing, because
+// its list of keys is only a guess.
 func (a *applier) planRevocations(machines []probedMachine) (steps []step) {
+	if !a.hasFile(clusterspec.File) {
+		return nil
+	}
 	for _, m := range machines {
 		if a.grantsTooMuch(m.status) {
 			steps = append(steps, step{
