@@ -192,6 +192,7 @@ func (a *applier) converge(ctx context.Context) error {
 		}
 		p.planLeavingMembers(ctx)
 		a.showPlan(p.steps)
+		p.adviseOnOldMachines()
 		problems := problemsOf(p.machines)
 		if problems == nil && len(p.steps) == 0 {
 			problems = p.checkOutcome(ctx)

@@ -27,17 +27,19 @@ func (p *plan) planLeavingMembers(ctx context.Context) {
 	p.steps = append(p.planRevocations(p.probeAll(ctx, leaving)), p.steps...)
 }
 
-// adviseOnOldMachine says what to do with the machine of a member that leaves. It says nothing about a member from before a
+// adviseOnOldMachines says what to do with the machines of the members that leave. It says nothing about a member from before a
 // recovery, because that machine's disk may have writes that the recovery has lost.
-func (a *applier) adviseOnOldMachine(member api.Member) {
-	if member.Admitted == 0 || a.isListed(member) {
-		return
+func (p *plan) adviseOnOldMachines() {
+	for _, member := range p.view.Members {
+		if member.Admitted == 0 || p.isListed(member) {
+			continue
+		}
+		advice := fmt.Sprintf("node %s leaves the machine at %s. Unless that machine has only got a new address, destroy it and its disk "+
+			"once this command reports that the cluster matches. It will receive no more revocations of management keys, and it has the wrapped root secrets",
+			member.Slot, member.APIAddr)
+		if p.spec.Moves > 0 {
+			advice += ". It also has the join key: if you cannot destroy it, or distrust its host, then apply with --new-join-key"
+		}
+		p.Streams.Notice(advice)
 	}
-	advice := fmt.Sprintf("node %s leaves the machine at %s. Unless that machine has only got a new address, destroy it and its disk "+
-		"once this command has succeeded. It receives no more revocations, so it may accept old management keys, and it has the wrapped root secrets",
-		member.Slot, member.APIAddr)
-	if a.spec.Moves > 0 {
-		advice += ". It also has the join key: if you cannot destroy it, or distrust its host, apply with --new-join-key"
-	}
-	a.Streams.Notice(advice)
 }

@@ -89,9 +89,6 @@ func (p *plan) startMachine(ctx context.Context, m *machine) error {
 	if !m.authorized {
 		delete(p.rolesAtStart, m.Machine) // a new disk has lost its keys, and nobody has revoked them
 	}
-	if !m.Functions {
-		p.adviseOnOldMachine(memberOf(p.view, m.Name))
-	}
 	if err := p.orderStart(ctx, m); err != nil {
 		return err
 	}
@@ -194,16 +191,15 @@ func (p *plan) removeNode(ctx context.Context, slot string) error {
 	if 2*healthy <= len(p.nodes) {
 		return fmt.Errorf("only %d of the %d remaining nodes are healthy, which is not a quorum", healthy, len(p.nodes))
 	}
-	leaving := memberOf(p.view, slot)
+	leaving := memberOf(p.view, slot).ServerID
 	if err := p.signStatement(ctx, "remove", slot); err != nil {
 		return err
 	}
-	p.adviseOnOldMachine(leaving)
 	return p.pollUntilTimeout(ctx, func() error {
 		if err := p.refreshView(ctx); err != nil {
 			return err
 		}
-		if !slices.Contains(p.view.Voters, leaving.ServerID) {
+		if !slices.Contains(p.view.Voters, leaving) {
 			return nil
 		}
 		return errors.New("the node still votes")
