@@ -165,7 +165,7 @@ func (a *applier) run(ctx context.Context) error {
 		return a.converge(ctx)
 	}
 	// The remaining steps may start the machines that are missing. A run that succeeds has compared the keys of all machines.
-	a.Streams.Notice(incomplete.Error())
+	a.printProgress("%v", incomplete)
 	err := a.converge(ctx)
 	if err == nil || ctx.Err() != nil {
 		return err

@@ -171,9 +171,9 @@ func (a *applier) checkRevoked(ctx context.Context) error {
 	var missed []error
 	for _, m := range a.probeAll(ctx, a.spec.Machines()) {
 		if m.problem != nil {
-			missed = append(missed, fmt.Errorf("%s at %s: %w", m, m.Management(), m.problem))
+			missed = append(missed, fmt.Errorf("%s: %w", m, m.problem))
 		} else if a.grantsTooMuch(m.status) {
-			missed = append(missed, fmt.Errorf("%s at %s: it still has the old keys", m, m.Management()))
+			missed = append(missed, fmt.Errorf("%s: it still has the old keys", m))
 		}
 	}
 	if len(missed) == 0 {

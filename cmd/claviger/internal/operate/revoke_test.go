@@ -3,12 +3,8 @@
 package operate
 
 import (
-	"context"
 	"io"
-	"os"
-	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -61,7 +57,7 @@ func TestKeysAreRevokedWithoutLeaseOrQuorum(t *testing.T) {
 	})
 	out := l.says(1, "THE REVOCATION IS INCOMPLETE", "cluster apply @production --yes --timeout 4s --management-key @new.key")
 	missed := out[strings.LastIndex(out, "THE REVOCATION IS INCOMPLETE"):]
-	if !strings.Contains(missed, "node b at") || strings.Contains(missed, "node a at") {
+	if !strings.Contains(missed, "node b:") || strings.Contains(missed, "node a:") {
 		t.Error("the message does not name exactly the node that is down")
 	}
 	l.says(1, "lacks the role admin", "cluster logs @production a")
@@ -83,47 +79,26 @@ func TestReplacedMachineDoesNotTakeItsSlotBack(t *testing.T) {
 	l.eventually("the leader's refusal", func() bool { return strings.Contains(old.log.String(), "if this machine was replaced") })
 }
 
-// The second voter of a cluster is held between its vote and its API.
+// A second boot of slot b is admitted, but waits for its vote: with c down, the quorum needs the vote of the first boot.
+// Its setup endpoint therefore stays open.
 func TestOrderDoesNotStopAnAdmittedNode(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	l := newCluster(t, "a")
-	b := l.newVM("b")
-	votes, proceed := make(chan struct{}), make(chan struct{})
-	release := sync.OnceFunc(func() { close(proceed) })
-	defer release()
-	b.log.watch = func(line string) {
-		if strings.Contains(line, "could not save the wrapped roots") {
-			close(votes)
-			<-proceed
-		}
-	}
-	b.boot()
-	l.edit(func(s *clusterspec.Spec) { s.Nodes["b"] = b.at(0) })
-	l.says(0, "may take slot b", apply)
-	roots, _ := filepath.Glob(l.vms["a"].disk + "/data/roots-*.wrapped")
-	must(t, os.MkdirAll(filepath.Join(b.disk, "data", filepath.Base(roots[0]), "obstacle"), 0o700))
+	l := newCluster(t, "a", "b", "c")
+	l.vms["c"].stop()
+	first, second := l.vms["b"], l.newVM("b2")
+	second.name = first.name // the same physical machine, so that it needs no ticket
+	second.boot()
+	ports := strings.NewReplacer(first.at(0), second.at(0), first.at(100), second.at(100), first.at(200), second.at(200))
+	order := manageapi.Order{Start: manageapi.Joining, Config: []byte(ports.Replace(first.read("node.yaml"))), Cluster: []byte(first.read("cluster.json"))}
+	endpoint := cluster.NewRemote(second.at(100), l.openApplier().keys[0])
+	must(t, endpoint.Call(t.Context(), manageapi.OrderPath, order, new(bool)))
+	l.eventually("the admission", func() bool { return strings.Contains(second.log.String(), "the configuration has changed") })
 
-	a := l.openApplier()
-	ended := make(chan int, 1)
-	go func() {
-		code, _ := l.try(t.Context(), signed)
-		ended <- code
-	}()
-	select {
-	case <-votes:
-	case code := <-ended:
-		t.Fatalf("apply has ended with %d before the node was held", code)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	err := cluster.NewRemote(b.at(100), a.keys[0]).Call(ctx, manageapi.OrderPath, manageapi.Order{Start: manageapi.Joining}, new(bool))
+	err := endpoint.Call(t.Context(), manageapi.OrderPath, order, new(bool))
 	if err == nil || !strings.Contains(err.Error(), "may already vote") {
-		t.Errorf("the order's result: %v", err)
+		t.Errorf("the result of a second order: %v", err)
 	}
-	release()
-	<-ended
-	l.says(0, "", derive)
 }
 
 func TestEmptyPlanIsNoSuccessWhileTheClusterDiffers(t *testing.T) {
