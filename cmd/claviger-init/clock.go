@@ -30,7 +30,12 @@ const (
 	// NTP is not authenticated, so the init never steps the clock: forged replies need a week to move it by five minutes.
 	maxSlew    = clockPoll / 2000
 	ntpTimeout = 3 * time.Second
+	// pollsAfterKiss is how many polls leave out a server that has sent a kiss-o'-death. RFC 5905, section 7.4, stops for good
+	// after DENY and RSTR, but then one forged packet would end all corrections until the next boot.
+	pollsAfterKiss = 6
 )
+
+var errKissOfDeath = errors.New("the server refuses this client, or asks for fewer requests, so the init leaves it out for an hour")
 
 // Fields of an SNTP packet (RFC 4330, section 4).
 const (
@@ -40,6 +45,14 @@ const (
 	ntpModeServer         = 4
 	ntpLeapUnsynchronized = 3
 	ntpMaxStratum         = 15
+
+	// ntpMaxRootDistance bounds the error that a server may admit to (RFC 5905, appendix A.5.1.1).
+	ntpMaxRootDistance = 16 * time.Second
+
+	// Offsets of the fields that are 4 bytes each.
+	ntpRootDelayAt      = 4
+	ntpRootDispersionAt = 8
+	ntpKissCodeAt       = 12
 
 	// Offsets of the timestamps, which are 8 bytes each.
 	ntpOriginateAt = 24
@@ -55,35 +68,27 @@ type clockKeeper struct {
 	serversFile string // lists the configured time servers; see package timeservers
 	cardsFolder string // the folder of the network cards in sysfs
 	slew        func(time.Duration) error
+	pollsToSkip map[string]int // for each server that has sent a kiss-o'-death
 }
 
 // run corrects the clock now, and then every clockPoll until ctx ends.
-func (k clockKeeper) run(ctx context.Context) {
+func (k *clockKeeper) run(ctx context.Context) {
 	var problem errorThrottle
 	for wait := time.Duration(0); pause.For(ctx, wait) == nil; wait = clockPoll {
 		if err := k.correctDrift(ctx); err != nil {
-			problem.report(fmt.Errorf("clock: %+.500q", err)) // quoted, because the host chose the server names in the error
+			problem.report(fmt.Errorf("clock: %+.2000q", err)) // quoted, because the host chose the server names in the error
 		}
 	}
 }
 
-// correctDrift slews the clock towards the median of the servers that answer. It fails only if none of them does.
-func (k clockKeeper) correctDrift(ctx context.Context) error {
+// correctDrift slews the clock towards the median of the servers that answer. It returns the failures of the others even then,
+// because a median of fewer servers protects less than the operator expects.
+func (k *clockKeeper) correctDrift(ctx context.Context) error {
 	servers, err := k.chooseServers()
 	if err != nil {
 		return err
 	}
-
-	var offsets []time.Duration
-	var failures error
-	for _, server := range servers {
-		offset, err := queryOffset(ctx, server)
-		if err != nil {
-			failures = errors.Join(failures, fmt.Errorf("%s: %w", server, err))
-			continue
-		}
-		offsets = append(offsets, offset)
-	}
+	offsets, failures := k.pollServers(ctx, servers)
 	if len(offsets) == 0 {
 		return failures
 	}
@@ -96,12 +101,35 @@ func (k clockKeeper) correctDrift(ctx context.Context) error {
 	if offset.Abs() > time.Minute {
 		log.Printf("the time servers differ from the clock by %v; the init corrects at most 43 seconds a day", offset.Round(time.Second))
 	}
-	return k.slew(max(-maxSlew, min(offset, maxSlew)))
+	return errors.Join(failures, k.slew(max(-maxSlew, min(offset, maxSlew))))
+}
+
+// pollServers returns the offsets of the servers that give a usable answer, and an error that names each of the others.
+func (k *clockKeeper) pollServers(ctx context.Context, servers []string) (offsets []time.Duration, failures error) {
+	pollsToSkip := map[string]int{} // a new map forgets the servers that are no longer configured
+	for _, server := range servers {
+		if left := k.pollsToSkip[server]; left > 0 {
+			pollsToSkip[server] = left - 1
+			failures = errors.Join(failures, fmt.Errorf("%s: %w", server, errKissOfDeath))
+			continue
+		}
+		offset, err := queryOffset(ctx, server)
+		if errors.Is(err, errKissOfDeath) {
+			pollsToSkip[server] = pollsAfterKiss
+		}
+		if err != nil {
+			failures = errors.Join(failures, fmt.Errorf("%s: %w", server, err))
+			continue
+		}
+		offsets = append(offsets, offset)
+	}
+	k.pollsToSkip = pollsToSkip
+	return offsets, failures
 }
 
 // chooseServers returns the configured time servers. If there are none, it returns the NTP service of the cloud that
 // the network card indicates. It returns no servers if the configuration turns time synchronization off.
-func (k clockKeeper) chooseServers() ([]string, error) {
+func (k *clockKeeper) chooseServers() ([]string, error) {
 	raw, err := durable.Read(k.serversFile, timeservers.MaxFile)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -117,7 +145,8 @@ func (k clockKeeper) chooseServers() ([]string, error) {
 			servers = []string{server}
 		}
 	}
-	return servers, nil
+	slices.Sort(servers)
+	return slices.Compact(servers), nil // a server that is listed twice must not outvote the others
 }
 
 // queryOffset returns how far a server's clock is ahead of this machine's. It uses SNTP (RFC 4330, section 5).
@@ -148,13 +177,44 @@ func queryOffset(ctx context.Context, server string) (time.Duration, error) {
 	if n < len(reply) || mode != ntpModeServer || !bytes.Equal(reply[ntpOriginateAt:ntpReceiveAt], nonce) {
 		return 0, errors.New("the packet is not an answer to this request")
 	}
-	leap := reply[0] >> 6
-	stratum := reply[1]
-	hasTime := binary.BigEndian.Uint64(reply[ntpTransmitAt:]) != 0
-	if leap == ntpLeapUnsynchronized || stratum == 0 || stratum > ntpMaxStratum || !hasTime {
-		return 0, errors.New("the server is not synchronized, or refuses this client")
+	if err := checkUsableTime(reply[:]); err != nil {
+		return 0, err
 	}
 	return (stampOffset(reply[ntpReceiveAt:], sent) + stampOffset(reply[ntpTransmitAt:], received)) / 2, nil
+}
+
+// checkUsableTime refuses an answer whose timestamps must not move the clock.
+func checkUsableTime(reply []byte) error {
+	leap := reply[0] >> 6
+	stratum := reply[1]
+	kissCode := string(reply[ntpKissCodeAt : ntpKissCodeAt+4])
+	if stratum == 0 && slices.Contains([]string{"DENY", "RSTR", "RATE"}, kissCode) {
+		return fmt.Errorf("%w (kiss-o'-death %s)", errKissOfDeath, kissCode)
+	}
+	if leap == ntpLeapUnsynchronized || stratum == 0 || stratum > ntpMaxStratum {
+		return errors.New("the server is not synchronized")
+	}
+
+	rootDistance := shortDuration(reply[ntpRootDelayAt:])/2 + shortDuration(reply[ntpRootDispersionAt:])
+	if rootDistance >= ntpMaxRootDistance {
+		return fmt.Errorf("the server says that its time may be wrong by %v", rootDistance.Round(time.Second))
+	}
+
+	received := binary.BigEndian.Uint64(reply[ntpReceiveAt:])
+	transmitted := binary.BigEndian.Uint64(reply[ntpTransmitAt:])
+	if received == 0 || transmitted == 0 {
+		return errors.New("the answer lacks a timestamp")
+	}
+	// The server cannot have held the request for longer than the init has waited.
+	if stampDifference(transmitted, received).Abs() > ntpTimeout {
+		return errors.New("the timestamps of the answer contradict each other")
+	}
+	return nil
+}
+
+// shortDuration reads NTP's short format: seconds as a 16.16 fixed-point number.
+func shortDuration(field []byte) time.Duration {
+	return time.Duration(binary.BigEndian.Uint32(field)) * time.Second >> 16
 }
 
 // ntpStamp converts t to an NTP timestamp: the seconds since 1900, as a 32.32 fixed-point number.
@@ -165,10 +225,14 @@ func ntpStamp(t time.Time) uint64 {
 	return seconds<<32 | fraction
 }
 
-// stampOffset returns how far an NTP timestamp is ahead of t. It subtracts modulo 2^64, so it stays correct when the
-// seconds wrap in 2036.
+// stampOffset returns how far an NTP timestamp is ahead of t.
 func stampOffset(stamp []byte, t time.Time) time.Duration {
-	difference := int64(binary.BigEndian.Uint64(stamp) - ntpStamp(t))
+	return stampDifference(binary.BigEndian.Uint64(stamp), ntpStamp(t))
+}
+
+// stampDifference returns a minus b. It subtracts modulo 2^64, so it stays correct when the seconds wrap in 2036.
+func stampDifference(a, b uint64) time.Duration {
+	difference := int64(a - b)
 	seconds := float64(difference) / (1 << 32)
 	return time.Duration(seconds * 1e9)
 }

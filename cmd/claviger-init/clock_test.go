@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -41,12 +42,36 @@ func fakeTimeServer(t *testing.T, ahead time.Duration, spoil func([]byte) []byte
 	}).String()
 }
 
-// The keeper has no cards, so it has no default server. Its slew only records.
+// recordingKeeper has no cards, so it has no default server. Its slew only adds to moved.
+func recordingKeeper(t *testing.T, moved *time.Duration, servers ...string) *clockKeeper {
+	k := &clockKeeper{
+		serversFile: filepath.Join(t.TempDir(), timeservers.File),
+		cardsFolder: t.TempDir(),
+		slew: func(by time.Duration) error {
+			*moved += by
+			return nil
+		},
+	}
+	check(t, os.WriteFile(k.serversFile, timeservers.Marshal(servers), 0o600))
+	return k
+}
+
+func kissingServer(t *testing.T, code string, asked *atomic.Int32) string {
+	return fakeTimeServer(t, 0, func(reply []byte) []byte {
+		asked.Add(1)
+		reply[0] |= 0xc0
+		reply[1] = 0
+		copy(reply[12:], code)
+		return reply
+	})
+}
+
 func TestClockMovesNoFasterThanItsBound(t *testing.T) {
 	server := func(ahead time.Duration) string { return fakeTimeServer(t, ahead, bytes.Clone) }
 	flipped := func(at int, bits byte) string {
 		return fakeTimeServer(t, time.Hour, func(r []byte) []byte { r[at] ^= bits; return r })
 	}
+	liar := server(time.Hour)
 	const day = 43200 * time.Millisecond
 	for name, c := range map[string]struct {
 		servers []string
@@ -58,19 +83,76 @@ func TestClockMovesNoFasterThanItsBound(t *testing.T) {
 		"beyond 2036":       {[]string{server(20 * 365 * 24 * time.Hour)}, day, false},
 		"one liar of three": {[]string{server(-50 * time.Second), server(time.Hour), server(-50 * time.Second)}, -day, false},
 		"two that disagree": {[]string{server(time.Hour), server(-time.Hour)}, 0, false},
-		"one broken of two": {[]string{flipped(1, 2), server(time.Hour)}, day, false},
+		"one broken of two": {[]string{flipped(1, 2), server(time.Hour)}, day, true},
+		"a liar, twice":     {[]string{liar, liar, server(-time.Hour)}, 0, false},
 		"off":               {[]string{timeservers.Off}, 0, false},
 		"another request":   {[]string{flipped(24, 1)}, 0, true},
 		"unsynchronized":    {[]string{flipped(0, 0xc0)}, 0, true},
-		"kiss of death":     {[]string{flipped(1, 2)}, 0, true},
+		"stratum 0":         {[]string{flipped(1, 2)}, 0, true},
 		"short":             {[]string{fakeTimeServer(t, time.Hour, func(r []byte) []byte { return r[:47] })}, 0, true},
 	} {
 		var moved time.Duration
-		k := clockKeeper{serversFile: filepath.Join(t.TempDir(), timeservers.File), cardsFolder: t.TempDir(), slew: func(by time.Duration) error { moved += by; return nil }}
-		check(t, os.WriteFile(k.serversFile, timeservers.Marshal(c.servers), 0o600))
-		err := k.correctDrift(t.Context())
+		err := recordingKeeper(t, &moved, c.servers...).correctDrift(t.Context())
 		if inADay := moved * (24 * time.Hour / clockPoll); inADay != c.want || (err != nil) != c.fails {
 			t.Errorf("%s: %v in a day, want %v; error %v", name, inADay, c.want, err)
+		}
+	}
+}
+
+// The pause ends, so that a forged kiss cannot stop the corrections for good. INIT is no request to back off.
+func TestInitBacksOffAfterKissOfDeath(t *testing.T) {
+	const polls = 10
+	for code, want := range map[string]int32{"DENY": 2, "RSTR": 2, "RATE": 2, "INIT": polls} {
+		var asked atomic.Int32
+		var moved time.Duration
+		kissing := kissingServer(t, code, &asked)
+		k := recordingKeeper(t, &moved, kissing, fakeTimeServer(t, time.Hour, bytes.Clone))
+		for poll := range polls {
+			if err := k.correctDrift(t.Context()); err == nil || !strings.Contains(err.Error(), kissing) {
+				t.Errorf("%s: poll %d reports %v", code, poll, err)
+			}
+		}
+		if asked.Load() != want || moved != polls*maxSlew {
+			t.Errorf("%s: the server was asked in %d of %d polls, want %d; the clock moved by %v", code, asked.Load(), polls, want, moved)
+		}
+	}
+}
+
+func TestInitReportsOneFailingTimeServerOfSeveral(t *testing.T) {
+	var moved time.Duration
+	refusing := kissingServer(t, "DENY", new(atomic.Int32))
+	err := recordingKeeper(t, &moved, refusing, fakeTimeServer(t, time.Hour, bytes.Clone)).correctDrift(t.Context())
+	if err == nil || !strings.Contains(err.Error(), refusing) {
+		t.Errorf("the error does not name %s: %v", refusing, err)
+	}
+	if moved != maxSlew {
+		t.Errorf("the other server moved the clock by %v, want %v", moved, maxSlew)
+	}
+}
+
+func TestInitDiscardsAnswersWithoutUsableTime(t *testing.T) {
+	for name, c := range map[string]struct {
+		at     int
+		field  []byte
+		usable bool
+	}{
+		"root dispersion of 15 seconds": {8, []byte{0, 15, 0, 0}, true},
+		"root dispersion of 16 seconds": {8, []byte{0, 16, 0, 0}, false},
+		"root dispersion of an hour":    {8, []byte{0x0e, 0x10, 0, 0}, false},
+		"root delay of 30 seconds":      {4, []byte{0, 30, 0, 0}, true},
+		"largest root delay":            {4, []byte{0xff, 0xff, 0xff, 0xff}, false},
+		"no receive timestamp":          {32, make([]byte, 8), false},
+		"receive timestamp of 1":        {32, []byte{0, 0, 0, 0, 0, 0, 0, 1}, false},
+		"no transmit timestamp":         {40, make([]byte, 8), false},
+	} {
+		server := fakeTimeServer(t, -time.Hour, func(reply []byte) []byte {
+			copy(reply[c.at:], c.field)
+			return reply
+		})
+		var moved time.Duration
+		err := recordingKeeper(t, &moved, server).correctDrift(t.Context())
+		if (moved != 0) != c.usable || (err == nil) != c.usable {
+			t.Errorf("%s: the clock moves by %v; error %v", name, moved, err)
 		}
 	}
 }
