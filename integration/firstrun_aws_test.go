@@ -104,6 +104,25 @@ func TestFirstRunOnAWS(t *testing.T) {
 		}
 	}
 	checkAWSReport(u)
+	checkSavedVariables(u)
+}
+
+// checkSavedVariables checks that the page has saved each variable that it passes to tofu, because the hooks pass none.
+func checkSavedVariables(u *newUser) {
+	saved := strings.Fields(string(u.read("deploy/aws/terraform.tfvars")))
+	passed := regexp.MustCompile(`-var '?(\w+)=([^'\s]+)`).FindAllStringSubmatch(shellOf(readPage(u.t, awsPage)), -1)
+	if len(passed) != len(saved) {
+		u.t.Errorf("the page passes %q, and saves %q", passed, saved)
+	}
+	for _, variable := range passed {
+		name, value := variable[1], variable[2]
+		if !strings.HasPrefix(value, "[") {
+			value = `"` + value + `"`
+		}
+		if !slices.Contains(saved, name+"="+value) {
+			u.t.Errorf("terraform.tfvars lacks %s=%s: %q", name, value, saved)
+		}
+	}
 }
 
 // newAWSUser returns a user whose checkout has the programs and a small kernel image, and the flags for three nodes that wait at their doors.
@@ -112,7 +131,7 @@ func newAWSUser(t *testing.T) (u *newUser, nodes string) {
 	u = &newUser{t: t, dir: t.TempDir(), port: freePorts(t)}
 	u.env = []string{"PATH=" + programs + ":" + os.Getenv("PATH"), "HOME=" + u.dir, "CLAVIGER_SIM=" + filepath.Join(u.dir, "aws/world.json")}
 	u.aside("claviger sim init aws >/dev/null")
-	u.aside(fmt.Sprintf("mkdir -p dist/image a b c && ln -s %q dist/linux-amd64", programs))
+	u.aside(fmt.Sprintf("mkdir -p deploy/aws dist/image a b c && ln -s %q dist/linux-amd64", programs))
 	u.write("guest.yaml", []byte(readPage(t, "deploy/aws/shop.yaml")))
 	u.write("dist/image/claviger.efi", firmwaretest.Program([]firmwaretest.Section{
 		{Name: ".sdmagic", Data: []byte("#### LoaderInfo: systemd-stub 257 ####")},

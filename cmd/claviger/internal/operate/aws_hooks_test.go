@@ -10,9 +10,14 @@ import (
 	"testing"
 )
 
-// fakeProvider stands in for aws and tofu. It answers queries with $ANSWER, and prints every other call.
+// fakeProvider stands in for aws and tofu. It answers queries with $ANSWER, plans a change of each resource in $PLANNED, and prints
+// every other call. deploy/aws/tests/replace-hook tries the hook with the real OpenTofu.
 const fakeProvider = `#!/bin/sh
-case $2 in describe-instances | output) printf %s "$ANSWER" ;; *) echo "CHANGE $*" ;; esac
+case $2 in
+describe-instances | output) printf %s "$ANSWER" ;;
+plan) set -f; printf '{"change":{"resource":{"addr":"%s","module":""}},"type":"planned_change"}\n' $PLANNED ;;
+*) echo "CHANGE $*" ;;
+esac
 `
 
 func TestAWSHooksChangeOnlyTheNamedNode(t *testing.T) {
@@ -21,21 +26,25 @@ func TestAWSHooksChangeOnlyTheNamedNode(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(bin, name), []byte(fakeProvider), 0o700))
 	}
 	const nodes = "--node 192.0.2.1 --node 192.0.2.2 --node 192.0.2.3"
-	for _, c := range []struct{ call, answer, change string }{
-		{"reboot b 192.0.2.2 node", "i-0abc", "ec2 reboot-instances --instance-ids i-0abc"},
-		{"reboot b 192.0.2.2 node", "", ""},
-		{"reboot b 192.0.2.2 node", "i-0abc\ti-0def", ""},
-		{"reboot b 192.0.2.2 functions", "i-0abc", ""},
-		{"replace b 192.0.2.2 node", nodes, `-replace=aws_instance.node["b"] -target=aws_instance.node["b"] -target=aws_volume_attachment.data["b"]`},
-		{"replace b 192.0.2.3 node", nodes, ""},
-		{"replace d 192.0.2.4 node", nodes, ""},
+	const onlyB = `aws_instance.node[\"b\"] aws_volume_attachment.data[\"b\"]`
+	for _, c := range []struct{ call, answer, planned, change string }{
+		{"reboot b 192.0.2.2 node", "i-0abc", "", "ec2 reboot-instances --instance-ids i-0abc"},
+		{"reboot b 192.0.2.2 node", "", "", ""},
+		{"reboot b 192.0.2.2 node", "i-0abc\ti-0def", "", ""},
+		{"reboot b 192.0.2.2 functions", "i-0abc", "", ""},
+		{"replace b 192.0.2.2 node", nodes, onlyB, "apply -input=false .terraform-replace-b.tfplan"},
+		{"replace b 192.0.2.2 node", nodes, onlyB + " aws_ami.node", ""},
+		{"replace b 192.0.2.2 node", nodes, onlyB + ` aws_instance.node[\"a\"]`, ""},
+		{"replace b 192.0.2.2 node", nodes, "", ""},
+		{"replace b 192.0.2.3 node", nodes, onlyB, ""},
+		{"replace d 192.0.2.4 node", nodes, onlyB, ""},
 	} {
 		words := strings.Fields(c.call)
 		cmd := exec.CommandContext(t.Context(), "../../../../deploy/aws/hooks/"+words[0], words[1:]...)
-		cmd.Env = []string{"PATH=" + bin + ":/usr/bin:/bin", "ANSWER=" + c.answer}
+		cmd.Env = []string{"PATH=" + bin + ":/usr/bin:/bin", "ANSWER=" + c.answer, "PLANNED=" + c.planned}
 		out, err := cmd.CombinedOutput()
 		if changes := c.change != ""; (err == nil) != changes || strings.Contains(string(out), "CHANGE") != changes || !strings.Contains(string(out), c.change) || len(out) == 0 {
-			t.Errorf("%s with %q: %v\n%s", c.call, c.answer, err, out)
+			t.Errorf("%s with %q and the plan %q: %v\n%s", c.call, c.answer, c.planned, err, out)
 		}
 	}
 }
