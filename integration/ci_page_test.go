@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -13,7 +12,7 @@ import (
 // readerWithDev returns a reader in an empty folder where 'claviger dev' runs.
 func readerWithDev(t *testing.T) *pageReader {
 	t.Helper()
-	r := newPageReader(t, append(os.Environ(), "PATH="+filepath.Dir(binary(t, "claviger"))+":"+os.Getenv("PATH")))
+	r := newPageReader(t, readerEnvironment(filepath.Dir(binary(t, "claviger"))))
 	r.starts("claviger dev", "Interrupt to stop")
 	return r
 }

@@ -119,13 +119,27 @@ type newUser struct {
 	t          *testing.T
 	dir        string
 	env        []string
-	port       int // the base of free ports
+	variables  string // assignments that precede each command, for shell variables that a page has not exported
+	port       int    // the base of free ports; with 0, commands keep their default ports
 	count      int
 	transcript strings.Builder
 }
 
 func (u *newUser) shell(line string) *exec.Cmd {
 	fmt.Fprintf(&u.transcript, "$ %s\n", line)
+	env := u.env
+	if u.port != 0 {
+		line += u.portFlags(line)
+		env = append([]string{fmt.Sprintf("CLAVIGER_LISTEN=127.0.0.1:%d", u.port+302)}, env...)
+	}
+	cmd := exec.Command("bash", "-c", u.variables+line)
+	cmd.Dir = u.dir
+	cmd.Env = append([]string{}, env...) // nil would inherit the test's environment
+	return cmd
+}
+
+// portFlags returns the flags that move a command from its default ports to the user's free ones.
+func (u *newUser) portFlags(line string) string {
 	for start, flags := range map[string]string{
 		"claviger dev":      fmt.Sprintf(" --functions 127.0.0.1:%d --public 127.0.0.1:0", u.port+301),
 		"claviger fn init":  fmt.Sprintf(" --host http://127.0.0.1:%d", u.port+301),
@@ -133,12 +147,10 @@ func (u *newUser) shell(line string) *exec.Cmd {
 		"claviger sim init": fmt.Sprintf(" --port %d", u.port),
 	} {
 		if strings.HasPrefix(line, start) {
-			line += flags
+			return flags
 		}
 	}
-	cmd := exec.Command("bash", "-c", line)
-	cmd.Dir, cmd.Env = u.dir, append([]string{fmt.Sprintf("CLAVIGER_LISTEN=127.0.0.1:%d", u.port+302)}, u.env...)
-	return cmd
+	return ""
 }
 
 // types gives a command that counts. Its output must have lines that match the patterns.

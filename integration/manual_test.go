@@ -20,11 +20,9 @@ import (
 func TestManual(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	bin := t.TempDir()
-	env := append(os.Environ(), "GOBIN="+bin, "PATH="+bin+":"+os.Getenv("PATH"))
-	(&newUser{t: t, dir: "..", env: env}).types(shellOf(readPage(t, "docs/tutorials/first-key.md")))
+	env := readerEnvironment(installCommands(t))
 	for name, follow := range map[string]func(*pageReader){
-		"first-key": followFirstKey, "existing-service": followExistingService, "first-app": followFirstApp, "first-function": followFirstFunction,
+		"first-key": followFirstKey, "existing-service": followExistingService, "first-app": followAppGuides, "first-function": followFirstFunction,
 		"approvers": followApproverGuides, "evidence": followEvidenceGuides,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -42,14 +40,39 @@ func newPageReader(t *testing.T, env []string) *pageReader {
 		"127.0.0.1:7401", fmt.Sprint("127.0.0.1:", port+301), agentAddress, fmt.Sprint("127.0.0.1:", port+201),
 		"127.0.0.1:7500", fmt.Sprint("127.0.0.1:", port+202), "--port 7500", fmt.Sprint("--port ", port+202), " python3 ", " " + debianPython + " ",
 	}
-	if _, file, _, _ := runtime.Caller(0); !filepath.IsAbs(file) { // the tutorial asks for --source after a build with -trimpath
-		checkout, err := filepath.Abs("..")
-		if err != nil {
-			t.Fatal(err)
-		}
-		changes = append(changes, "$ claviger init app notes", "$ claviger init app notes --source "+remedy.Path(checkout))
-	}
+	changes = append(changes, sourceFlag(t)...)
 	return &pageReader{newUser: &newUser{t: t, dir: t.TempDir(), env: slices.Clone(env), port: port}, adapt: strings.NewReplacer(changes...)}
+}
+
+// sourceFlag returns the replacement that the app tutorial asks for after a build with -trimpath, and nothing after other builds.
+func sourceFlag(t *testing.T) []string {
+	t.Helper()
+	if _, file, _, _ := runtime.Caller(0); filepath.IsAbs(file) {
+		return nil
+	}
+	checkout, err := filepath.Abs("..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return []string{"$ claviger init app notes", "$ claviger init app notes --source " + remedy.Path(checkout)}
+}
+
+// installCommands installs the commands as the first tutorial says, and returns their folder.
+func installCommands(t *testing.T) string {
+	t.Helper()
+	bin := t.TempDir()
+	installer := &newUser{t: t, dir: "..", env: append(os.Environ(), "GOBIN="+bin)}
+	installer.types(shellOf(readPage(t, "docs/tutorials/first-key.md")))
+	return bin
+}
+
+// readerEnvironment returns the test's environment with bin on the path. It drops Claviger's variables, which could stand in for a
+// step that a page forgets. The one that stays only forbids a download.
+func readerEnvironment(bin string) []string {
+	env := slices.DeleteFunc(os.Environ(), func(variable string) bool {
+		return strings.HasPrefix(variable, "CLAVIGER_") && !strings.HasPrefix(variable, "CLAVIGER_PYTHON_MIRROR=")
+	})
+	return append(env, "PATH="+bin+":"+os.Getenv("PATH"))
 }
 
 func followFirstKey(r *pageReader) {
@@ -64,11 +87,16 @@ func followExistingService(r *pageReader) {
 	r.types("! claviger agent --machine m1 --image other --policy $POLICY --vault "+address(r.t)+" --vault-token-file other-token", "policy denied")
 }
 
-// followFirstApp continues with the guides that use the tutorial's app.
 func followFirstApp(r *pageReader) {
-	const tutorial, backups = "docs/tutorials/first-app.md", "docs/how-to/backups.md"
+	const tutorial = "docs/tutorials/first-app.md"
 	r.followPage(tutorial)
 	r.checkExcerpt(tutorial, "go", "notes/main.go")
+}
+
+// followAppGuides continues the tutorial with the guides that use its app.
+func followAppGuides(r *pageReader) {
+	const backups = "docs/how-to/backups.md"
+	followFirstApp(r)
 	r.followPage("docs/how-to/functions.md")
 	r.followPage(backups)
 

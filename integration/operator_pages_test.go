@@ -12,12 +12,13 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestClusterTutorial runs docs/tutorials/cluster.md in an empty folder, and expects the output that the page shows, in its order.
-// It changes only ports and timeouts.
+const clusterTutorial = "docs/tutorials/cluster.md"
+
+// TestClusterTutorial runs the cluster tutorial with free ports in place of its own.
 func TestClusterTutorial(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	page, base, spare := readPage(t, "docs/tutorials/cluster.md"), freePorts(t), freePorts(t)
+	page, base, spare := readPage(t, clusterTutorial), freePorts(t), freePorts(t)
 	script := regexp.MustCompile(`\b7[12]0[1-4]\b`).ReplaceAllStringFunc(shellOf(page), func(text string) string {
 		port, _ := strconv.Atoi(text)
 		if port%10 == 4 { // one set of ports serves three nodes
@@ -25,8 +26,27 @@ func TestClusterTutorial(t *testing.T) {
 		}
 		return strconv.Itoa(base + port - 7100)
 	})
-	script = regexp.MustCompile(`claviger (key derive|cluster status)`).ReplaceAllString(script, "$0 --timeout 2m")
-	out := runShell(t, t.TempDir(), "exec 3>&1 >transcript 2>&1\ntrap 'cat transcript >&3' EXIT\n"+script)
+	runClusterTutorial(t, readerEnvironment(filepath.Dir(binary(t, "claviger"))), script)
+}
+
+// TestClusterTutorialEditsItsOwnAddresses tries the page's edit on the file that init writes for the page's ports. One of them is
+// the default, which free ports never are. The test opens no port.
+func TestClusterTutorialEditsItsOwnAddresses(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	script := shellOf(readPage(t, clusterTutorial))
+	u := &newUser{t: t, dir: t.TempDir(), env: readerEnvironment(filepath.Dir(binary(t, "claviger")))}
+	u.types("claviger cluster operator-key --out alice.key --share-key alice-share.key >alice.txt")
+	constraint := strings.ReplaceAll("TD:x RTMR0:x RTMR1:x RTMR2:x", "x", strings.Repeat("ab", 48))
+	u.types("claviger cluster init lab --constraint '" + constraint + "' --operator alice.txt " + regexp.MustCompile(`--node .*`).FindString(script))
+	u.types(regexp.MustCompile(`(?m)^sed .*`).FindString(script))
+	u.types("cat lab/cluster.yaml", ` a: 127.0.0.1:7104$`, ` b: 127.0.0.1:7102$`, ` c: 127.0.0.1:7103$`)
+}
+
+// runClusterTutorial runs the tutorial's commands in an empty folder, and expects the output that the page shows, in its order.
+func runClusterTutorial(t *testing.T, env []string, script string) {
+	page := readPage(t, clusterTutorial)
+	out := runShellWith(t, env, t.TempDir(), "exec 3>&1 >transcript 2>&1\ntrap 'cat transcript >&3' EXIT\n"+script)
 	t.Log(out)
 
 	keys := regexp.MustCompile(`(?m)^key +[0-9a-f]{64}$`).FindAllString(out, -1)

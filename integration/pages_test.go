@@ -60,6 +60,12 @@ func TestTour(t *testing.T) {
 // runShell runs a script of a page in a directory, with the project's commands on its path, and returns what it printed.
 func runShell(t *testing.T, dir, script string) string {
 	t.Helper()
+	return runShellWith(t, append(os.Environ(), "PATH="+filepath.Dir(binary(t, "claviger"))+":"+os.Getenv("PATH")), dir, script)
+}
+
+// runShellWith is runShell with the caller's environment.
+func runShellWith(t *testing.T, env []string, dir, script string) string {
+	t.Helper()
 	ctx := t.Context()
 	if end, ok := t.Deadline(); ok { // the end of all tests would leave the daemons behind
 		var cancel context.CancelFunc
@@ -68,7 +74,7 @@ func runShell(t *testing.T, dir, script string) string {
 	}
 	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", script)
 	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(binary(t, "claviger"))+":"+os.Getenv("PATH"))
+	cmd.Env = env
 	// The daemons are children of the shell: if it fails half-way, the whole group has to end.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }

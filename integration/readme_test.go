@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -14,7 +13,7 @@ func TestReadme(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	page, bin := readPage(t, "README.md"), t.TempDir()
-	u := &newUser{t: t, dir: "..", port: freePorts(t), env: append(os.Environ(), "GOBIN="+bin, "PATH="+bin+":"+os.Getenv("PATH"))}
+	u := &newUser{t: t, dir: "..", port: freePorts(t), env: append(readerEnvironment(bin), "GOBIN="+bin)}
 	defer func() { t.Log(&u.transcript) }()
 	for line := range strings.Lines(shellOf(page)) {
 		switch line = strings.TrimSpace(line); line {

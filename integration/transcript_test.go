@@ -20,6 +20,7 @@ import (
 //   - A block that follows "`PATH`:" replaces that file, or patches it if it is a diff.
 //   - "Stop the app with Ctrl+C" stops the server that was started last.
 //
+// tutorials_test.go lists how such a run differs from a reader's.
 // TestGuidesLoseNothing reads the guides on recovery, rotation and backups in another way, which guides_notation_test.go describes.
 type pageReader struct {
 	*newUser
@@ -31,7 +32,7 @@ type pageReader struct {
 var (
 	pageStep       = regexp.MustCompile("(?s)Stop the app with Ctrl\\+C|(?:`([a-z]+/[a-z/]+\\.(?:go|js))`:\n\n)?```([a-z]+)\n(.*?)```")
 	typedCommand   = regexp.MustCompile(`^((?:.*\\\n)*.*)\n((?s).*)`)
-	setsVariable   = regexp.MustCompile(`^([A-Z0-9]+)=(\S+|\$\(.*\))$`)
+	setsVariable   = regexp.MustCompile(`^((?:export )?)([A-Z0-9_]+)=(\S+|\$\(.*\))$`)
 	startsServer   = regexp.MustCompile(`^claviger (dev|agent|sim pcs)\b|notes/notes$`)
 	showsError     = regexp.MustCompile(`(?m)^claviger [a-z ]+: |level=ERROR`)
 	shortenedValue = regexp.MustCompile(`[0-9a-f]{16}…`)
@@ -72,11 +73,12 @@ func (r *pageReader) typeCommand(command, shown string) {
 	r.t.Helper()
 	command = shortenedValue.ReplaceAllStringFunc(command, func(short string) string { return r.values[short] })
 	if variable := setsVariable.FindStringSubmatch(command); variable != nil {
-		value, err := r.shell(command + ` && printf %s "$` + variable[1] + `"`).Output()
+		export, name := variable[1], variable[2]
+		value, err := r.shell(command + ` && printf %q "$` + name + `"`).Output()
 		if err != nil {
 			r.t.Fatalf("%s: %v", command, err)
 		}
-		r.env = append(r.env, variable[1]+"="+string(value))
+		r.variables += fmt.Sprintf("%s%s=%s\n", export, name, value)
 		return
 	}
 	p := &process{Cmd: r.shell(command)}
