@@ -353,8 +353,12 @@ func TestQuoteOfOtherTDIsRefused(t *testing.T) {
 		other, err := v.machine(t, "host").QuoteTDX(tdx.Body{MRTD: [48]byte{2}, ReportData: q.ReportData()})
 		return map[string]string{"quote": base64.RawURLEncoding.EncodeToString(other)}, err
 	}
-	if _, err := v.tee(t).Quote(t.Context(), [64]byte{}); !errors.Is(err, ErrOtherTD) {
+	_, err := v.tee(t).Quote(t.Context(), [64]byte{})
+	if !errors.Is(err, ErrOtherTD) {
 		t.Errorf("%v", err)
+	}
+	if fault, ok := errors.AsType[*tsm.Fault](err); !ok || !strings.Contains(fault.Remedy, "another host") {
+		t.Errorf("the remedy does not name the host: %v", err)
 	}
 }
 

@@ -102,7 +102,7 @@ func (t *TEE) currentHardwareEvidence(ctx context.Context, reportData [64]byte) 
 // serviceFault adds a remedy to a failure of the host's service.
 func serviceFault(err error) error {
 	remedy := "Azure's instance metadata service does not respond: check that no firewall rule or route of this VM blocks 169.254.169.254"
-	if errors.Is(err, errOtherReport) {
+	if errors.Is(err, errOtherReport) || errors.Is(err, ErrOtherTD) {
 		remedy = "Azure's instance metadata service returned an invalid response: try again later, or stop and start the VM to get another host"
 	}
 	return &tsm.Fault{Need: NeedService, Err: err, Remedy: remedy}
