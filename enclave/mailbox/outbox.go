@@ -158,6 +158,19 @@ func (tx *Tx) storePost(key []byte, p *wire.Post, expires int64) error {
 	return tx.Put(tx.box.expiryKey(&stored, key), nil)
 }
 
+// getPost reads the record of a post that must exist. The post's number is only used in errors.
+func getPost(tx *persist.Tx, key []byte, number uint64) (storedPost, error) {
+	var p storedPost
+	found, err := getRecord(tx, key, &p)
+	if err != nil {
+		return p, fmt.Errorf("mailbox: reading outgoing message %d: %w", number, err)
+	}
+	if !found {
+		return p, fmt.Errorf("mailbox: outgoing message %d is missing", number)
+	}
+	return p, nil
+}
+
 // expiryKey returns the key of a post's entry in the expiry index. It consists of the expiry time and the post's own key.
 func (b *Box) expiryKey(p *storedPost, key []byte) []byte {
 	return b.key([]byte("expiry/"), encodeUint64(uint64(p.Expires)), key[len(b.cfg.Prefix):])
@@ -167,9 +180,9 @@ func (b *Box) expiryKey(p *storedPost, key []byte) []byte {
 func (tx *Tx) deletePosts(key []byte, box *outbox, through uint64) error {
 	for ; box.Floor < min(through, box.Last); box.Floor++ {
 		at := postKey(key, box.Floor+1)
-		var p storedPost
-		if ok, err := getRecord(tx.Tx, at, &p); err != nil || !ok {
-			return fmt.Errorf("mailbox: outgoing message %d is missing: %w", box.Floor+1, err)
+		p, err := getPost(tx.Tx, at, box.Floor+1)
+		if err != nil {
+			return err
 		}
 		if err := deleteWithBody(tx.Tx, at, p.Size); err != nil {
 			return err
@@ -234,9 +247,9 @@ func (b *Box) postsAfter(tx *persist.Tx, key []byte, box *outbox, after uint64) 
 	size := 0
 	for n := max(after, box.Floor) + 1; n <= box.Last && len(posts) < maxReplyPosts; n++ {
 		at := postKey(key, n)
-		var p storedPost
-		if ok, err := getRecord(tx, at, &p); err != nil || !ok {
-			return nil, fmt.Errorf("mailbox: outgoing message %d is missing: %w", n, err)
+		p, err := getPost(tx, at, n)
+		if err != nil {
+			return nil, err
 		}
 		size += int(p.Size)
 		if len(posts) > 0 && size > maxReplyPostBytes {

@@ -132,3 +132,33 @@ func TestInvalidPostsAreRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestMissingPostDiffersFromUnreadablePost(t *testing.T) {
+	t.Parallel()
+	for want, damage := range map[string]func(tx *persist.Tx, key []byte) error{
+		"outgoing message 1 is missing": (*persist.Tx).Delete,
+		"reading outgoing message 1":    func(tx *persist.Tx, key []byte) error { return tx.Put(key, []byte{0xff}) },
+	} {
+		o := newOffice(t, nil)
+		ada := o.person()
+		if err := o.post(ada, ""); err != nil {
+			t.Fatal(err)
+		}
+		err := o.store.Update(t.Context(), func(tx *persist.Tx) error {
+			var record []byte // the last key, because the post has no contents
+			for key := range tx.Keys([]byte("mailbox/post/")) {
+				record = key
+			}
+			return damage(tx, record)
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		o.now = o.now.AddDate(0, 1, 0) // the next post deletes the expired one
+		err = o.post(ada, "")
+		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "%!") {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
