@@ -23,6 +23,7 @@ type Letter struct {
 
 	box     *Box   // nil unless Next returned the message
 	arrival uint64 // its position in the queue
+	size    int64  // of its stored contents; the app may have changed Body
 	claimed bool   // this Box has written a claim for it to the store; see peerWatcher
 }
 
@@ -227,7 +228,7 @@ func (b *Box) checkOutOldest(ctx context.Context) (found *Letter, err error) {
 				continue
 			}
 			arrival := binary.BigEndian.Uint64(key[len(prefix):])
-			l, size, err := b.loadQueued(tx, key, arrival)
+			l, err := b.loadQueued(tx, key, arrival)
 			if err != nil {
 				return err
 			}
@@ -248,7 +249,7 @@ func (b *Box) checkOutOldest(ctx context.Context) (found *Letter, err error) {
 				continue
 			}
 
-			l.Body, err = getBody(tx, key, size)
+			l.Body, err = getBody(tx, key, l.size)
 			if err != nil {
 				b.queue.release(arrival)
 				return err
@@ -261,15 +262,15 @@ func (b *Box) checkOutOldest(ctx context.Context) (found *Letter, err error) {
 	return found, err
 }
 
-// loadQueued returns a queued message without its Body, and the size of the body.
-func (b *Box) loadQueued(tx *persist.Tx, key []byte, arrival uint64) (*Letter, int64, error) {
+// loadQueued returns a queued message without its Body.
+func (b *Box) loadQueued(tx *persist.Tx, key []byte, arrival uint64) (*Letter, error) {
 	var s storedLetter
 	if _, err := getRecord(tx, key, &s); err != nil {
-		return nil, 0, err
+		return nil, err
 	}
 	sender, err := mail.ParseSenderKey(s.Sender)
 	if err != nil {
-		return nil, 0, err
+		return nil, err
 	}
 	l := &Letter{
 		Heading: mail.Heading{
@@ -283,8 +284,9 @@ func (b *Box) loadQueued(tx *persist.Tx, key []byte, arrival uint64) (*Letter, i
 		Received: time.Unix(s.Received, 0),
 		box:      b,
 		arrival:  arrival,
+		size:     s.Size,
 	}
-	return l, s.Size, nil
+	return l, nil
 }
 
 // Acknowledge removes a message from the inbox, and calls act in the same transaction. act may be nil. After an error, nothing
@@ -306,12 +308,11 @@ func (l *Letter) Acknowledge(ctx context.Context, act func(tx *Tx) error) error 
 			return err
 		}
 
-		size := int64(len(l.Body))
-		if err := deleteWithBody(tx.Tx, key, size); err != nil {
+		if err := deleteWithBody(tx.Tx, key, l.size); err != nil {
 			return err
 		}
 		tx.totals.Waiting--
-		tx.totals.WaitingBytes -= size
+		tx.totals.WaitingBytes -= l.size
 		if act == nil {
 			return nil
 		}

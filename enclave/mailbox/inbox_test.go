@@ -81,3 +81,23 @@ func TestAcknowledgeTwice(t *testing.T) {
 		}
 	})
 }
+
+// An app may consume or replace Body. Acknowledge still deletes the stored contents, and frees their share of the limit.
+func TestAcknowledgeIgnoresChangedBody(t *testing.T) {
+	t.Parallel()
+	o := newOffice(t, func(c *mailbox.Config) { c.Limits.WaitingBytes = 10 })
+	ada := o.person()
+	var keys []int
+	for range 2 {
+		ada.send("later", "0123456789")
+		l := o.next()
+		l.Body = nil
+		if err := l.Acknowledge(t.Context(), nil); err != nil {
+			t.Fatal(err)
+		}
+		keys = append(keys, o.keys())
+	}
+	if keys[0] != keys[1] {
+		t.Errorf("the store grows from %d to %d keys", keys[0], keys[1])
+	}
+}
