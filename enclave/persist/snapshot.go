@@ -315,8 +315,12 @@ func Restore(files Files, name string, from io.Reader) (err error) {
 	if err := checkName(name); err != nil {
 		return err
 	}
-	if _, found, err := Size(files, name); err != nil || found {
-		return errors.Join(ErrExists, err)
+	_, found, err := Size(files, name)
+	if err != nil {
+		return err
+	}
+	if found {
+		return ErrExists
 	}
 	f, err := files.Create(name + tempSuffix)
 	if err != nil {

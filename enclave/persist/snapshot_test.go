@@ -238,3 +238,23 @@ func TestCopyOfRemovedStore(t *testing.T) {
 		t.Errorf("a store that is gone: %v", err)
 	}
 }
+
+// unopenableFiles fails to open any file.
+type unopenableFiles struct {
+	persist.Files
+	err error
+}
+
+func (f unopenableFiles) Open(string) (persist.File, error) { return nil, f.err }
+
+func TestRestoreReportsErrExistsOnlyForAStore(t *testing.T) {
+	t.Parallel()
+	l := newLedgers(t, 1)
+	if err := persist.Restore(l.files, "ledger0", new(bytes.Buffer)); !errors.Is(err, persist.ErrExists) {
+		t.Errorf("over a store: %v", err)
+	}
+	broken := unopenableFiles{l.files, errors.New("the disk fails")}
+	if err := persist.Restore(broken, "other", new(bytes.Buffer)); !errors.Is(err, broken.err) || errors.Is(err, persist.ErrExists) {
+		t.Errorf("on a failing disk: %v", err)
+	}
+}
