@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/claviger/claviger/enclave/files"
 	"github.com/claviger/claviger/enclave/persist"
@@ -400,4 +401,35 @@ func TestTransactionOfTwoEnclaves(t *testing.T) {
 		}
 		return nil
 	}))
+}
+
+// Open finds no file system in a shared store. Before it has created one, another process does, commits a transaction of the
+// ledger, and crashes. Open must recover that transaction.
+func TestOpenRecoversTransactionOfConcurrentCreator(t *testing.T) {
+	t.Parallel()
+	shared := options(t, nil)
+	shared.Table = new(persisttest.Table)
+	mine, err := persist.Create(t.Context(), shared)
+	check(t, err)
+	defer mine.Close()
+	theirs, err := persist.Open(t.Context(), shared)
+	check(t, err)
+	defer theirs.Close()
+	ledger := newMap(t)
+	withLedger := quiet
+	withLedger.Ledger = files.Ledger{Map: func(context.Context) (*persist.Map, error) { return ledger, nil }, Key: []byte("ledger")}
+
+	other := couple{m: ledger, own: theirs}
+	racing := withLedger
+	racing.Now = func() time.Time { // Open first calls it for the root directory of the new file system
+		if other.fs == nil {
+			other.fs = open(t, theirs, withLedger)
+			check(t, other.within(t, func(_ *persist.Tx, f *files.FS) error { return f.WriteFile("letter", nil, 0o600) }))
+		}
+		return time.Now()
+	}
+	f := open(t, mine, racing)
+	defer other.fs.Close()
+	_, err = f.Stat("letter")
+	check(t, err, f.Close())
 }

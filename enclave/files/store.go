@@ -117,7 +117,7 @@ func (s *store) load() error {
 		return err
 	}
 
-	return s.m.Update(s.ctx, func(tx *persist.Tx) error {
+	err = s.m.Update(s.ctx, func(tx *persist.Tx) error {
 		// Another process may have created the file system in the meantime.
 		if err := readSuperblock(tx); err != nil || found {
 			return err
@@ -129,6 +129,10 @@ func (s *store) load() error {
 			tx.Put([]byte(s.key(keyInode, rootInode, "")), root.encode()),
 			tx.Put([]byte(s.versionKey()), superblock{nextInode: s.nextInode, token: s.token}.encode()))
 	})
+	if err != nil || !hasStaged {
+		return err
+	}
+	return s.recoverJoint() // that process has also staged a joint transaction
 }
 
 // versionKey returns the key of the superblock.
