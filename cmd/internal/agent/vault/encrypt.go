@@ -124,11 +124,12 @@ func (k *transitKey) rewrap(ctx context.Context, o *options) (object, error) {
 	if err != nil {
 		return nil, err
 	}
+	defer clear(plaintext)
+
 	// A rewrap usually follows right after a rotation, which the agent may not have seen yet.
 	if err := k.agent.Refresh(ctx); err != nil {
 		return nil, err
 	}
-	defer clear(plaintext)
 	return k.encryptMessage(ctx, version, plaintext, b)
 }
 
