@@ -413,8 +413,8 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/quote":      group("cmd/claviger/internal/collateral"),
 
 	"cmd/claviger/internal/clusterspec": group(
-		"cmd/claviger/internal/firmware", "cmd/internal/fnd", "cmd/internal/kdsd", "cmd/internal/manageapi",
-		"cmd/internal/timeservers",
+		"cmd/claviger/internal/firmware", "cmd/internal/fnd", "cmd/internal/kdsd", "cmd/internal/manage",
+		"cmd/internal/manageapi", "cmd/internal/timeservers",
 	),
 	"cmd/claviger/internal/snapshot": group(
 		"cmd/claviger/internal/clusterspec", "cmd/internal/clearshare", "cmd/internal/manageapi",

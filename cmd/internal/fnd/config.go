@@ -7,10 +7,13 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/daemon"
+	"github.com/claviger/claviger/cmd/internal/manage"
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // Config is the YAML file of a function host. Paths are relative to the file's directory. Unknown keys are refused.
@@ -178,8 +181,17 @@ func (c *Config) parseAccess() (Access, error) {
 	return a, nil
 }
 
-// Resolve implements daemon.Config.
-func (c *Config) Resolve(dir string) error {
+// HashConfig returns the hash of the settings in a function host's configuration.
+func HashConfig(raw []byte) (api.ID, error) {
+	parsed, err := config.Parse[SetupConfig](raw)
+	if err != nil {
+		return api.ID{}, err
+	}
+	return manage.HashSettings(parsed.Config), nil
+}
+
+// CheckValues validates the settings that do not depend on the machine's files, and fills in the default limits.
+func (c *Config) CheckValues() error {
 	if err := daemon.Address("listen.api", c.Listen.API); err != nil {
 		return err
 	}
@@ -206,6 +218,14 @@ func (c *Config) Resolve(dir string) error {
 	}
 	if err := checkOrigins(c.CORS); err != nil {
 		return daemon.At("cors", err)
+	}
+	return nil
+}
+
+// Resolve implements daemon.Config.
+func (c *Config) Resolve(dir string) error {
+	if err := c.CheckValues(); err != nil {
+		return err
 	}
 
 	var err error

@@ -63,6 +63,7 @@ func Setup(ctx context.Context, s *cli.Streams, file, address string, open Opene
 		Extra:       []string{manageapi.StoreCAFile},
 		Log:         log,
 		CheckConfig: h.checkConfig,
+		HashConfig:  HashConfig,
 		HasData:     h.hasData,
 	}
 

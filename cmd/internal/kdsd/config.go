@@ -11,7 +11,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/daemon"
+	"github.com/claviger/claviger/cmd/internal/manage"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
@@ -127,15 +129,45 @@ type Genesis struct {
 	// ticket signed by the operators. With the default of 0, they must approve every machine except the first.
 	OpenSlots uint64 `yaml:"open_slots"`
 	// Moves allows a join key from the start, as 'claviger cluster moves' would do later.
-	Moves *struct {
-		By    string `yaml:"by"` // its public key, 64 hex digits
-		Allow uint64 `yaml:"allow"`
-	} `yaml:"moves"`
+	Moves *GenesisMoves `yaml:"moves,omitempty"`
 	// AWS allows AWS instances and enclaves from the start, as 'claviger cluster aws --allow' would do later. A NITROTPM
 	// constraint in the node policy has the same effect.
-	AWS bool `yaml:"aws"`
+	AWS bool `yaml:"aws,omitempty"`
 	// Endpoints lists further API addresses for the cluster file, besides this node's own. Clients contact them first.
 	Endpoints []string `yaml:"endpoints"`
+}
+
+// GenesisMoves is the join key of a Genesis, and the number of times that it may reschedule nodes.
+type GenesisMoves struct {
+	By    string `yaml:"by"` // its public key, 64 hex digits
+	Allow uint64 `yaml:"allow"`
+}
+
+// HashConfig returns the hash of those settings in a node.yaml that a serving node must restart for.
+func HashConfig(raw []byte) (api.ID, error) {
+	parsed, err := config.Parse[SetupConfig](raw)
+	if err != nil {
+		return api.ID{}, err
+	}
+	c := parsed.Config
+
+	// These settings are used only until the node is a member.
+	c.Join = nil
+	c.MinEpoch = 0
+	c.Genesis = nil
+	c.Recovery = nil
+
+	// Writing out a default changes nothing.
+	if c.Fsync == fsyncAlways {
+		c.Fsync = ""
+	}
+	if c.Archive == archiveFile {
+		c.Archive = ""
+	}
+	if c.TimeoutScale == 1 {
+		c.TimeoutScale = 0
+	}
+	return manage.HashSettings(c), nil
 }
 
 // Resolve validates c, fills in defaults, and makes its paths absolute. Relative paths start at dir.

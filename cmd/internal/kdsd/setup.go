@@ -91,6 +91,7 @@ func Setup(ctx context.Context, s *cli.Streams, file string, flags *ModeFlags, o
 		Extra:       []string{manageapi.JoinKeyFile, manageapi.PublicKeyFile, manageapi.PublicCertFile},
 		Log:         d.log,
 		CheckConfig: d.checkConfig,
+		HashConfig:  HashConfig,
 		HasData:     func() bool { return d.isClosed() || d.hasData() },
 	}
 

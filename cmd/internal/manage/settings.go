@@ -30,6 +30,8 @@ type Settings struct {
 	Log    *slog.Logger
 	// CheckConfig checks a configuration that has come over the network.
 	CheckConfig func(raw []byte) (Needs, error)
+	// HashConfig returns the hash of the settings in a configuration; see SettingsEntry. It may be nil.
+	HashConfig func(raw []byte) (api.ID, error)
 	// HasData reports whether the machine has data of a cluster, and so must not be assigned to another one.
 	HasData func() bool
 
@@ -77,8 +79,15 @@ func (s *Settings) readFiles() map[string][]byte {
 
 func (s *Settings) hashFiles() map[string]api.ID {
 	hashes := map[string]api.ID{}
-	for name, raw := range s.readFiles() {
+	files := s.readFiles()
+	for name, raw := range files {
 		hashes[name] = sha256.Sum256(raw)
+	}
+	if s.HashConfig == nil {
+		return hashes
+	}
+	if settings, err := s.HashConfig(files[manageapi.ConfigFile]); err == nil { // a missing or malformed file has no settings
+		hashes[SettingsEntry] = settings
 	}
 	return hashes
 }

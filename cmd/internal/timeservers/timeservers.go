@@ -25,6 +25,15 @@ const (
 
 var hostName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9.-]{0,252}$`)
 
+// Words that are valid host names, but are meant as a switch. Tools for YAML 1.1 rewrite off as false, and on as true.
+var (
+	offWords = []string{Off, "false", "no", "none", "disabled"}
+	onWords  = []string{"on", "true", "yes", "enabled"}
+)
+
+// MeansOff reports whether an entry of the list is a spelling of Off.
+func MeansOff(entry string) bool { return slices.Contains(offWords, strings.ToLower(entry)) }
+
 // Marshal returns the content of the file. It does not validate the servers; Parse does.
 func Marshal(servers []string) []byte { return []byte(strings.Join(servers, "\n") + "\n") }
 
@@ -40,8 +49,10 @@ func Parse(raw []byte) (servers []string, err error) {
 	for line := range strings.Lines(string(raw)) {
 		line, _, _ = strings.Cut(line, "#")
 		line = strings.TrimSpace(line)
-		if line == Off {
+		if MeansOff(line) {
 			servers = append(servers, Off)
+		} else if slices.Contains(onWords, strings.ToLower(line)) {
+			return nil, fmt.Errorf("%q is not a time server. Name a server, or none to use the provider's", line)
 		} else if address, ok := withPort(line); ok {
 			servers = append(servers, address)
 		} else if line != "" {

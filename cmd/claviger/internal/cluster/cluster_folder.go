@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"maps"
 	"net/http"
 	"os"
 	"path"
@@ -46,9 +45,10 @@ type clusterFolder struct {
 	keyFile     string   // file with the management key; empty means the folder's setup.key
 
 	streams   *cli.Streams
-	key       tls.Certificate // the management key, as a TLS client certificate
+	key       tls.Certificate   // the management key, as a TLS client certificate
+	spec      *clusterspec.Spec // nil if the folder has no cluster.yaml
 	nodes     []*folderNode
-	firstNode *folderNode // the node that bootstraps the cluster; nil if no node.yaml has a genesis section
+	firstNode *folderNode // the node that bootstraps the cluster; nil if no configuration has a genesis section
 }
 
 // folderNode is a node of a clusterFolder: a client for its setup endpoint, and its subfolder on this machine.
@@ -57,6 +57,7 @@ type folderNode struct {
 	folder    manageapi.Folder
 	rawConfig []byte // content of node.yaml
 	config    kdsd.SetupConfig
+	source    clusterspec.Node // where the configuration comes from
 }
 
 // registerOrderFlags adds the flags of the commands that configure nodes with a manageapi.Order.
@@ -64,46 +65,101 @@ func (t *clusterFolder) registerOrderFlags(cmd *cobra.Command) {
 	t.register(cmd)
 	cmd.Flags().StringArrayVar(&t.constraints, "constraint", nil,
 		"`constraint` that a node must satisfy before it gets the join key; default the last node policy recorded in DIR; may be repeated")
-	cmd.Flags().StringVar(&t.keyFile, "management-key", "", "`file` with your management key; default DIR/setup.key")
+	t.registerKeyFlag(cmd)
 	cmd.Flags().BoolVar(&t.takeOver, "take-over", false, "take over a node that has no data and was configured with another setup key")
 }
 
-// open reads the management key and the nodes' configurations from dir.
+func (t *clusterFolder) registerKeyFlag(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&t.keyFile, "management-key", "", "`file` with your management key; default DIR/setup.key")
+}
+
+// open reads the management key and the description of the nodes from dir. It writes nothing.
 func (t *clusterFolder) open(s *cli.Streams, dir string) error {
+	if filepath.Base(dir) == clusterspec.File {
+		dir = filepath.Dir(dir)
+	}
 	t.streams = s
 	t.dir = dir
 	key, err := ReadOperator(s, cmp.Or(t.keyFile, filepath.Join(dir, setupKeyFile)))
 	if err != nil {
-		return fmt.Errorf("%w; specify the folder that 'claviger cluster init' has written", err)
+		return fmt.Errorf("%w; specify the folder that 'claviger cluster init' has written, and your key with --management-key", err)
 	}
 	t.key, err = manageapi.Certificate(key)
 	if err != nil {
 		return err
 	}
-	return t.readNodes()
+	if err := t.readSpec(); err != nil {
+		return err
+	}
+	copies, err := t.readNodes()
+	if err != nil {
+		return err
+	}
+
+	clusterspec.AnnounceCopies(s, copies)
+	if t.spec == nil {
+		s.Notice(fmt.Sprintf("%s has no %s, so the nodes and their settings come from its %s files", dir, clusterspec.File, nodeFile))
+		return nil
+	}
+	for _, n := range t.nodes {
+		if n.source.Manual {
+			s.Notice(fmt.Sprintf("warning: %s was edited by hand, so it is used instead of the settings in %s", n.source.File(), clusterspec.File))
+		}
+	}
+	return nil
 }
 
-func (t *clusterFolder) readNodes() error {
+// readSpec reads cluster.yaml, if the folder has one.
+func (t *clusterFolder) readSpec() (err error) {
+	t.spec, err = clusterspec.Read(t.dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return clusterspec.CheckNotMisnamed(t.dir)
+	}
+	if err != nil {
+		return err
+	}
+	if isFromSnapshot(t.dir) && !manageapi.Folder(t.dir).Has(manageapi.PublicKeyFile) {
+		t.spec.DropPublicListener()
+	}
+	return nil
+}
+
+// readNodes creates a client for each node. It returns the folders that it has ignored as copies.
+func (t *clusterFolder) readNodes() (copies []string, err error) {
+	described, copies, err := clusterspec.ReadNodes(t.dir, t.spec)
+	if err != nil {
+		return nil, err
+	}
+	if len(described) == 0 {
+		return nil, cli.Usagef("%s has no %s, and no folder with a %s", t.dir, clusterspec.File, nodeFile)
+	}
 	t.nodes = nil
-	configs, readErr := clusterspec.ReadConfigs(t.dir)
-	for _, name := range slices.Sorted(maps.Keys(configs)) {
-		folder := manageapi.Folder(filepath.Join(t.dir, name))
-		n, err := t.parseNode(folder, configs[name])
+	t.firstNode = nil
+	for _, source := range described {
+		n, err := t.parseNode(source.Folder, source.Config)
 		if err != nil {
-			return cli.Usagef("%s: %w", filepath.Join(string(folder), nodeFile), err)
+			return nil, cli.Usagef("%s: %w", source.File(), err)
 		}
+		n.source = source
 		t.nodes = append(t.nodes, n)
-		if n.config.Genesis != nil {
+		isInUse := source.Listed || source.Manual || t.spec == nil
+		if n.config.Genesis != nil && isInUse {
 			t.firstNode = n
 		}
 	}
-	if readErr != nil {
-		return readErr
+	return copies, nil
+}
+
+// writeNodes brings the generated node.yaml files up to date with cluster.yaml.
+func (t *clusterFolder) writeNodes() error {
+	if t.spec == nil {
+		return nil
 	}
-	if len(t.nodes) == 0 {
-		return cli.Usagef("%s has no folder with a %s", t.dir, nodeFile)
+	var described []clusterspec.Node
+	for _, n := range t.nodes {
+		described = append(described, n.source)
 	}
-	return nil
+	return t.spec.WriteNodes(t.dir, described)
 }
 
 // parseNode parses a node.yaml, whose paths are relative to folder, and creates the client for that node.
@@ -471,6 +527,9 @@ Existing files in DIR are never replaced. Rehearse a recovery to verify that the
 			if err := t.verifyNodeWithPolicyRefresh(cmd.Context(), n); err != nil {
 				return err
 			}
+			if err := os.MkdirAll(string(n.folder), 0o700); err != nil {
+				return err
+			}
 			list, err := t.collectFiles(cmd.Context(), n, t.archivesPerNode())
 			if err != nil {
 				return err
@@ -479,6 +538,7 @@ Existing files in DIR are never replaced. Rehearse a recovery to verify that the
 		},
 	}
 	cmd.Flags().StringArrayVar(&t.constraints, "constraint", nil, "`constraint` that the node must satisfy; default the node policy; may be repeated")
+	t.registerKeyFlag(cmd)
 	cmd.Flags().StringVar(&t.sim, "sim", "", connect.WorldHelp+", if the nodes are simulated")
 	cmd.Flags().DurationVar(&t.timeout, "timeout", 10*time.Minute, "how long to wait for the node")
 	return cmd

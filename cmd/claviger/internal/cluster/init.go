@@ -118,11 +118,7 @@ func (f *initFlags) run(ctx context.Context, s *cli.Streams, dir string) error {
 	if len(c.reporters) > 0 {
 		c.Warnings = reportedValueWarnings(s, c.NodePolicy, f.image, ".")
 	}
-	list, err := c.folderFiles()
-	if err != nil {
-		return err
-	}
-	list = append(list, copies...)
+	list := append(c.folderFiles(), copies...)
 	_, err = files.CreateAll(dir, list)
 	if errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%w; specify another folder", err)

@@ -105,26 +105,14 @@ A rehearsal uses only the files in DIR. Run it on a spare machine: on a restarte
 	return cmd
 }
 
-// openWithSpec opens the cluster folder. It first updates the node.yaml files with the current addresses and settings in
-// cluster.yaml, unless the folder has no such file or was unpacked from a snapshot.
+// openWithSpec opens the cluster folder, and updates its node.yaml files. 'cluster apply' does that only while the cluster
+// has a quorum.
 func (r *recoveryRun) openWithSpec(s *cli.Streams, dir string) error {
-	r.documents = manageapi.Folder(filepath.Join(dir, "recovery"))
-	if !manageapi.Folder(dir).Has(clusterspec.File) || isFromSnapshot(dir) {
-		return r.open(s, dir)
-	}
-	spec, err := clusterspec.Load(dir, "")
-	if err != nil {
+	if err := r.open(s, dir); err != nil {
 		return err
 	}
-	edited, err := spec.WriteNodeConfigs(dir)
-	if err != nil {
-		return err
-	}
-	for _, slot := range edited {
-		s.Notice(fmt.Sprintf("warning: %s was edited by hand, so it is used instead of the settings in %s",
-			filepath.Join(dir, slot, nodeFile), clusterspec.File))
-	}
-	return r.open(s, dir)
+	r.documents = manageapi.Folder(filepath.Join(r.dir, "recovery"))
+	return r.writeNodes()
 }
 
 // run advances the recovery or rehearsal until the enclave needs the operators again, and prints the next step.

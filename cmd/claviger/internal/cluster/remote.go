@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
@@ -42,6 +43,7 @@ type Site struct {
 	Dir, Sim string
 	Timeout  time.Duration
 	TakeOver bool
+	Spec     *clusterspec.Spec // describes the nodes for Bootstrap and StartNode
 }
 
 func (s *Site) attestFlags() setupFlags {
@@ -49,8 +51,9 @@ func (s *Site) attestFlags() setupFlags {
 }
 
 func (s *Site) openFolder(key tls.Certificate) (*clusterFolder, error) {
-	t := &clusterFolder{setupFlags: s.attestFlags(), takeOver: s.TakeOver, streams: s.Streams, key: key}
-	return t, t.readNodes()
+	t := &clusterFolder{setupFlags: s.attestFlags(), takeOver: s.TakeOver, streams: s.Streams, key: key, spec: s.Spec}
+	_, err := t.readNodes()
+	return t, err
 }
 
 // Bootstrap advances the bootstrap of the cluster as far as the given operator keys allow, and reports whether it needs

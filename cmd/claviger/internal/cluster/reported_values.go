@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"fmt"
-	"path/filepath"
 	"regexp"
 	"strings"
 
@@ -54,16 +53,10 @@ func reportedRTMR0Warnings(nodePolicy []string) []string {
 	return []string{reportedRTMR0Warning, fmt.Sprintf(differentRTMR0Warning, len(values))}
 }
 
-// pinnedImage returns the image section of the folder's cluster.yaml. If that file is unreadable or missing, as in a folder
-// from release 0.9, it returns an Image that pins nothing.
+// pinnedImage returns the image section of the folder's cluster.yaml. A folder without that file pins nothing.
 func (t *clusterFolder) pinnedImage() clusterspec.Image {
-	raw, err := t.streams.ReadFile(filepath.Join(t.dir, clusterspec.File), clusterspec.MaxImageFile)
-	if err != nil {
+	if t.spec == nil {
 		return clusterspec.Image{}
 	}
-	spec, err := clusterspec.Parse(raw)
-	if err != nil {
-		return clusterspec.Image{}
-	}
-	return spec.Image
+	return t.spec.Image
 }

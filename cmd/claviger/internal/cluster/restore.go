@@ -39,7 +39,6 @@ type restorer struct {
 	apply    ApplyFunc
 	file     *clusterfile.File
 	manifest *api.Manifest
-	spec     *clusterspec.Spec
 	snapshot *snapshot.File // nil until it is read
 	record   restoreRecord
 }
@@ -149,6 +148,9 @@ func (r *restorer) openFolder(s *cli.Streams, dir string) (err error) {
 		}
 	}
 	if !manageapi.Folder(dir).Has(clusterspec.File) {
+		if err := clusterspec.CheckNotMisnamed(dir); err != nil {
+			return err
+		}
 		return cli.Usagef("%s has no %s. For a folder of release 0.9.0, use 'claviger cluster recover run'", dir, clusterspec.File)
 	}
 
@@ -163,10 +165,6 @@ func (r *restorer) openFolder(s *cli.Streams, dir string) (err error) {
 	if err != nil {
 		return err
 	}
-	r.spec, err = clusterspec.Load(dir, "")
-	if err != nil {
-		return err
-	}
 
 	if r.rehearse { // a rehearsal must change no file that a running cluster or a real restore uses
 		r.documents = manageapi.Folder(filepath.Join(dir, "recovery", "rehearsal"))
@@ -176,7 +174,7 @@ func (r *restorer) openFolder(s *cli.Streams, dir string) (err error) {
 		return err
 	}
 	// Ignore the folders of nodes that cluster.yaml no longer lists.
-	r.nodes = slices.DeleteFunc(r.nodes, func(n *folderNode) bool { return r.spec.Nodes[n.config.Slot] == "" })
+	r.nodes = slices.DeleteFunc(r.nodes, func(n *folderNode) bool { return !n.source.Listed })
 	return addEndpoints(&r.clusterFolder, r.file) // the machines may have new addresses
 }
 

@@ -39,7 +39,9 @@ what it can and prints the next step. It is safe to repeat, even after an error.
 
 The first run configures the first node, which then waits for 'claviger cluster approve --node'. The second run saves cluster.json,
 the recovery shares, the wrapped root secrets and an archive in DIR, and starts all nodes. Later runs start any node that is in
-setup mode, and leave serving nodes alone. This command reads each node.yaml; to use cluster.yaml, run 'claviger cluster apply'.
+setup mode, and leave serving nodes alone. To change serving nodes, run 'claviger cluster apply'.
+
+The nodes and their settings come from cluster.yaml. A node.yaml that was edited by hand takes precedence, with a warning.
 
 A single operator can bootstrap in one run with --key. The command shows the genesis statement, and signs it when you type "yes".
 
@@ -50,10 +52,16 @@ A node accepts only the setup.key that configured it. While it has no data, --ta
 			if err := t.open(s, args[0]); err != nil {
 				return err
 			}
+			for _, notice := range t.dropRetiredNodes() {
+				s.Notice(notice)
+			}
 			for _, address := range added {
 				if err := t.addNode(cmd.Context(), address); err != nil {
 					return err
 				}
+			}
+			if err := t.prepareNodeFolders(); err != nil {
+				return err
 			}
 			return t.setUp(cmd.Context(), keys)
 		},
@@ -61,7 +69,7 @@ A node accepts only the setup.key that configured it. While it has no data, --ta
 	t.registerOrderFlags(cmd)
 	cmd.Flags().StringArrayVar(&keys, "key", nil, "`file` with an operator's secret key, to read and sign the genesis statement in this run; may be repeated")
 	cmd.Flags().StringArrayVar(&added, "add", nil,
-		"`address` of a further node, as for 'claviger cluster init --node'; it gets a folder and the next slot; may be repeated")
+		"`address` of a further node, as for 'claviger cluster init --node'; it gets the next slot in cluster.yaml; may be repeated")
 	return cmd
 }
 
@@ -162,7 +170,7 @@ func (n *folderNode) runsWithFolderConfig(s *manageapi.Status, state manageapi.S
 func (t *clusterFolder) beginBootstrap(ctx context.Context) (waits bool, err error) {
 	n := t.firstNode
 	if n == nil {
-		return false, cli.Usagef("%s is missing, and no %s has a genesis section", t.clusterFile(), nodeFile)
+		return false, cli.Usagef("%s is missing, and %s has no genesis section for a new cluster", t.clusterFile(), t.dir)
 	}
 	s, err := n.awaitStatus(ctx, t.timeout, false, anyStatus)
 	if errors.Is(err, errServing) {

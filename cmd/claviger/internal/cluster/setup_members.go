@@ -7,6 +7,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"path/filepath"
 	"slices"
 
@@ -21,17 +23,48 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// deriveSpec derives a Spec from the folder's node.yaml files instead of cluster.yaml, so that it includes manual edits.
+// deriveSpec derives a Spec from the nodes' configurations instead of cluster.yaml, so that it includes manual edits.
 func (t *clusterFolder) deriveSpec() (*clusterspec.Spec, error) {
-	configs := map[string][]byte{}
+	var described []clusterspec.Node
 	for _, n := range t.nodes {
-		configs[n.config.Slot] = n.rawConfig
+		described = append(described, n.source)
 	}
-	return clusterspec.Derive(configs, "")
+	return clusterspec.Derive(described, "")
 }
 
-// addNode creates the folder of a new node, with the next slot and the settings of the last node. It writes nothing unless
-// the machine answers, so a mistyped address leaves no files behind.
+// dropRetiredNodes leaves out the nodes that 'cluster setup' must not start: those that cluster.yaml no longer lists, and
+// former members whose folder was deleted, which is how the operators of earlier releases retire a node. It returns a
+// notice for each of them.
+func (t *clusterFolder) dropRetiredNodes() (notices []string) {
+	if t.spec == nil {
+		return nil
+	}
+	var endpoints []string
+	if file, err := clusterfile.Read(t.clusterFile()); err == nil { // bootstrap reports a malformed file
+		endpoints = file.Endpoints
+	}
+	var remaining []*folderNode
+	for _, n := range t.nodes {
+		_, err := os.Stat(string(n.folder))
+		switch {
+		case !n.source.Listed && !n.source.Manual:
+			notices = append(notices, fmt.Sprintf("node %s is left out, because %s does not list it", n.config.Slot, clusterspec.File))
+		case errors.Is(err, fs.ErrNotExist) && slices.Contains(endpoints, n.address):
+			notices = append(notices, fmt.Sprintf("node %s is left out, because its folder was deleted. Remove it from %s, or run 'claviger cluster apply'",
+				n.config.Slot, clusterspec.File))
+		default:
+			remaining = append(remaining, n)
+		}
+	}
+	if len(remaining) == 0 {
+		return nil // no folder is left, so their absence says nothing about any one node
+	}
+	t.nodes = remaining
+	return notices
+}
+
+// addNode adds a node with the next slot. It writes nothing unless the machine answers, so a mistyped address leaves no
+// files behind.
 func (t *clusterFolder) addNode(ctx context.Context, address string) error {
 	c, err := newSetupClient(address)
 	if err != nil {
@@ -42,33 +75,72 @@ func (t *clusterFolder) addNode(ctx context.Context, address string) error {
 	}
 	last := t.nodes[len(t.nodes)-1]
 	if len(last.config.Slot) != 1 || last.config.Slot < "a" || last.config.Slot >= "z" {
-		return cli.Usagef("cannot generate a slot name after %q; copy a node's folder and edit its %s", last.config.Slot, nodeFile)
+		return cli.Usagef("cannot generate a slot name after %q; add the node to %s, or copy a node's folder and edit its %s",
+			last.config.Slot, clusterspec.File, nodeFile)
 	}
 	if _, err := c.awaitStatus(ctx, t.timeout, false, anyStatus); err != nil {
 		return fmt.Errorf("%s was not added: %w", address, err)
 	}
 
+	slot := string(last.config.Slot[0] + 1)
+	if t.spec != nil {
+		if err := clusterspec.SetNode(t.dir, slot, address); err != nil {
+			return err
+		}
+		t.spec.Nodes[slot] = address
+	}
+	if t.spec == nil || last.source.Manual {
+		err = t.copySettings(last, slot, address)
+	} else {
+		err = os.MkdirAll(filepath.Join(t.dir, slot), 0o700)
+	}
+	if err != nil {
+		return err
+	}
+	if _, err := t.readNodes(); err != nil {
+		return err
+	}
+	t.dropRetiredNodes()
+	return nil
+}
+
+// copySettings writes the node.yaml of a new node, with the settings of the last node, which cluster.yaml does not have.
+func (t *clusterFolder) copySettings(last *folderNode, slot, address string) error {
 	spec, err := t.deriveSpec()
 	if err != nil {
 		return err
 	}
-	slot := string(last.config.Slot[0] + 1)
 	spec.Nodes[slot] = address
-	var list []files.New
 	if last.config.JoinKey == "" {
 		spec.Moves = 0
-	} else {
-		key, err := t.streams.ReadFile(last.config.JoinKey, manageapi.MaxMessage)
+	}
+	_, err = files.CreateAll(t.dir, []files.New{{Name: slot + "/" + nodeFile, Content: string(spec.NodeConfig(slot, false))}})
+	return err
+}
+
+// prepareNodeFolders writes the generated files. A node whose folder has no join key gets that of the node before it.
+func (t *clusterFolder) prepareNodeFolders() error {
+	if err := t.writeNodes(); err != nil {
+		return err
+	}
+	var previous []byte
+	for _, n := range t.nodes {
+		if n.config.JoinKey == "" {
+			continue
+		}
+		key, err := readJoinKey(n.config.JoinKey)
 		if err != nil {
 			return err
 		}
-		list = append(list, files.New{Name: slot + "/" + manageapi.JoinKeyFile, Content: string(key), Secret: true})
+		if key != nil {
+			previous = key
+		} else if previous != nil {
+			if err := clusterspec.Write(string(n.folder), manageapi.JoinKeyFile, previous); err != nil {
+				return err
+			}
+		}
 	}
-	list = append(list, files.New{Name: slot + "/" + nodeFile, Content: string(spec.NodeConfig(slot, false))})
-	if _, err := files.CreateAll(t.dir, list); err != nil {
-		return err
-	}
-	return t.readNodes()
+	return nil
 }
 
 // addEndpoints adds the address of each node in the folder to the cluster file. It keeps the existing addresses, up to
@@ -176,7 +248,11 @@ func (t *clusterFolder) warnOfDrift(n *folderNode, status *manageapi.Status) {
 		t.streams.Notice(fmt.Sprintf("node %s also accepts other management keys; 'claviger cluster apply --dry-run' names those that cluster.yaml lacks",
 			n.config.Slot))
 	}
-	if status.Started[manageapi.ConfigFile] != sha256.Sum256(n.rawConfig) {
+	isCurrent := status.Started[manageapi.ConfigFile] == sha256.Sum256(n.rawConfig)
+	if !n.source.Manual { // 'cluster apply' delivers the differences that need no restart, but it refuses a manual edit
+		isCurrent = clusterspec.RunsWith(t.dir, clusterspec.Machine{Name: n.config.Slot}, status.Started, n.rawConfig)
+	}
+	if !isCurrent {
 		t.streams.Notice(fmt.Sprintf(
 			"node %s keeps running with another configuration than %s; 'claviger cluster apply' delivers settings and restarts the node",
 			n.config.Slot, filepath.Join(string(n.folder), nodeFile)))

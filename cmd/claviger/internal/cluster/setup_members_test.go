@@ -34,6 +34,7 @@ func TestSetupAddsNodesToAFolderThatPeopleHaveChanged(t *testing.T) {
 	s.says(1, "names its peer port", "setup @production --add %s --timeout 1s", s.machine("typo"))
 	s.says(1, "node b of", "setup @production --add %s --add %s --timeout 3s", c, d)
 	wantIn(d.disk+"/node.yaml", "slot: d")
+	wantIn(s.path("production/cluster.yaml"), d.String())
 	wantIn(c.disk+"/node.yaml", "min_epoch: 1")
 	wantIn(c.disk+"/node.yaml", d.String())
 	wantIn(s.path("production/cluster.json"), d.door())

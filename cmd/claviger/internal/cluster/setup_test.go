@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"errors"
+	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -60,7 +61,13 @@ func TestFilesAreCollectedFromAMemberThatRestarts(t *testing.T) {
 	a, b, c := s.machine("a").boot(), s.machine("b").boot(), s.machine("c").boot()
 	s.found(a, b, c)
 	c.boot()
-	s.says(0, "roots-1-", "collect @production c")
+	if err := os.Rename(s.path("production/setup.key"), s.path("own.key")); err != nil {
+		t.Fatal(err)
+	}
+	s.says(0, "roots-1-", "collect @production c --management-key @own.key")
+	if err := os.Rename(s.path("own.key"), s.path("production/setup.key")); err != nil {
+		t.Fatal(err)
+	}
 	if archives, _ := filepath.Glob(s.path("production/c/data/*/*.records")); len(archives) == 0 {
 		t.Error("no archive was collected")
 	}

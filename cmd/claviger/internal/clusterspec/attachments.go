@@ -1,6 +1,7 @@
 package clusterspec
 
 import (
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -8,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/durable"
@@ -52,11 +54,32 @@ func Attachments(s *cli.Streams, dir, machine string, configuration []byte) (sta
 		}
 	}
 
+	if err := checkPEMFiles(stage.Files); err != nil {
+		return stage, cli.Usagef("the files for %s in %s: %w", machine, dir, err)
+	}
+
 	var typed struct{ Collateral struct{ Offline bool } }
 	if decodeYAML(configuration, &typed) == nil && typed.Collateral.Offline {
 		stage.Collateral, err = readBundles(filepath.Join(dir, manageapi.CollateralDir))
 	}
 	return stage, err
+}
+
+// checkPEMFiles makes the checks that a machine makes when it receives these files.
+func checkPEMFiles(files map[string][]byte) error {
+	for _, name := range []string{manageapi.PCCSCAFile, manageapi.StoreCAFile} {
+		if raw, isUsed := files[name]; isUsed {
+			if _, err := paste.Authorities(raw); err != nil {
+				return fmt.Errorf("%s: %w", name, err)
+			}
+		}
+	}
+	if chain, isUsed := files[manageapi.PublicCertFile]; isUsed {
+		if _, err := tls.X509KeyPair(chain, files[manageapi.PublicKeyFile]); err != nil {
+			return fmt.Errorf("%s and %s: %w", manageapi.PublicCertFile, manageapi.PublicKeyFile, err)
+		}
+	}
+	return nil
 }
 
 // readBundles reads the collateral bundles that 'claviger collateral fetch' has written to dir. It does not verify

@@ -50,9 +50,9 @@ const maxNodes = 9
 // Settings is part of a daemon's configuration, with only the keys that the operators have written.
 type Settings = map[string]any
 
-// layout is the structure of cluster.yaml. Parse decodes the file twice. The first pass uses the daemons' configuration
-// types as Node and FunctionHost, so that it can report mistakes with their line numbers. The second pass uses Settings,
-// so that only the keys that the operators have written reach the machines.
+// layout is the structure of cluster.yaml. Parse decodes the file with the daemons' configuration types as Node and
+// FunctionHost, so that it can report mistakes with their line numbers. It then decodes the two settings sections again
+// as Settings, so that only the keys that the operators have written reach the machines.
 type layout[Node, FunctionHost any] struct {
 	Nodes       map[string]string `yaml:"nodes"` // addresses by slot
 	Image       Image             `yaml:"image,omitempty"`
@@ -90,20 +90,20 @@ type Hooks struct {
 	Replace string `yaml:"replace,omitempty"` // restarts the machine with the new image
 }
 
-// Load reads the cluster.yaml in dir. If there is none, Load derives a Spec from the node.yaml files in dir, with adminKey
-// as the only management key.
+// Load is like Read. For a folder from before cluster.yaml existed, it derives a Spec from the node.yaml files, with adminKey
+// as the only management key. A command that accepts such a folder must call AnnounceGuess.
 func Load(dir, adminKey string) (*Spec, error) {
+	s, err := Read(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return guess(dir, adminKey)
+	}
+	return s, err
+}
+
+// Read reads the cluster.yaml in dir.
+func Read(dir string) (*Spec, error) {
 	name := filepath.Join(dir, File)
 	raw, err := durable.Read(name, config.MaxFile)
-	if errors.Is(err, fs.ErrNotExist) {
-		configs, err := ReadConfigs(dir)
-		if err != nil {
-			return nil, err
-		}
-		if len(configs) > 0 {
-			return Derive(configs, adminKey)
-		}
-	}
 	if err != nil {
 		return nil, err
 	}
@@ -116,20 +116,87 @@ func Load(dir, adminKey string) (*Spec, error) {
 
 // Parse parses and checks the content of cluster.yaml.
 func Parse(raw []byte) (*Spec, error) {
-	if _, err := config.Parse[layout[kdsd.Config, fnd.Config]](raw); err != nil {
-		return nil, err
-	}
-	var s Spec
-	if err := decodeYAML(raw, &s); err != nil {
+	s, err := decodeSpec(raw)
+	if err != nil {
 		return nil, err
 	}
 	_, timeServersErr := timeservers.Parse(timeservers.Marshal(s.TimeServers))
+	if timeServersErr != nil {
+		timeServersErr = fmt.Errorf("time_servers: %w", timeServersErr)
+	}
 	_, accessErr := s.Grants()
 	if err := errors.Join(s.checkMachines(), s.checkSettings(), timeServersErr, accessErr); err != nil {
 		return nil, err
 	}
-	_, err := ParseNode(s.NodeConfig(s.Slots()[0], false))
-	return &s, err
+	_, err = ParseNode(s.NodeConfig(s.Slots()[0], false))
+	return s, err
+}
+
+// decodeSpec decodes cluster.yaml; see layout.
+func decodeSpec(raw []byte) (*Spec, error) {
+	typed, err := config.Parse[layout[kdsd.Config, fnd.Config]](raw)
+	if err != nil {
+		return nil, err
+	}
+	var written struct {
+		Settings  Settings
+		Functions struct{ Settings Settings }
+	}
+	if err := decodeYAML(raw, &written); err != nil {
+		return nil, err
+	}
+	nodeErr := keepText(written.Settings, typed.Settings)
+	functionsErr := keepText(written.Functions.Settings, typed.Functions.Settings)
+	if err := errors.Join(nodeErr, functionsErr); err != nil {
+		return nil, err
+	}
+
+	s := &Spec{
+		Nodes:       typed.Nodes,
+		Image:       typed.Image,
+		Access:      typed.Access,
+		Moves:       typed.Moves,
+		Settings:    written.Settings,
+		TimeServers: typed.TimeServers,
+		Hooks:       typed.Hooks,
+		Sim:         typed.Sim,
+		Genesis:     typed.Genesis,
+	}
+	s.Functions.Hosts = typed.Functions.Hosts
+	s.Functions.Image = typed.Functions.Image
+	s.Functions.Settings = written.Functions.Settings
+	for i, server := range s.TimeServers {
+		if timeservers.MeansOff(server) {
+			s.TimeServers[i] = timeservers.Off // the only spelling that images of release 0.10.0 know
+		}
+	}
+	return s, nil
+}
+
+// keepText corrects the strings in written that YAML has taken for numbers, such as 1.10 or a key whose hex digits are
+// all decimal. The argument typed is the same section, decoded into its configuration type.
+func keepText(written Settings, typed any) error {
+	var document yaml.Node
+	if err := document.Encode(typed); err != nil {
+		return err
+	}
+	var exact Settings
+	if err := document.Decode(&exact); err != nil {
+		return err
+	}
+	for key, value := range written {
+		switch exactValue := exact[key].(type) {
+		case string, []any:
+			if value != nil {
+				written[key] = exactValue
+			}
+		case Settings:
+			if err := keepText(sectionOf(written, key), exactValue); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // decodeYAML decodes YAML that config.Parse has accepted. Bytes of an unknown encoding can therefore occur only in

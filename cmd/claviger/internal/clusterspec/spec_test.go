@@ -50,6 +50,8 @@ func TestMistakesAreNamed(t *testing.T) {
 		minimal + "settings: {min_epoch: }":                                       "min_epoch",
 		minimal + "settings: {slot: z}":                                           "generated",
 		minimal + "image: {registers: }":                                          "registers",
+		minimal + "time_servers: [true]":                                          "time_servers",
+		minimal + "time_servers: [false, ntp.example]":                            "or only",
 		minimal + "time_servers: [a b]":                                           "time server",
 		minimal + "functions: {hosts: {f: fn.example}}":                           "functions.image",
 	} {
@@ -116,5 +118,46 @@ func TestEveryNitroTPMRegisterIsPinned(t *testing.T) {
 	}
 	if got, err := pins.NodePolicy([]string{earlierImage}, nil); err != nil || len(got) != 1 || got[0] != image {
 		t.Errorf("the node policy for an update is %q, %v", got, err)
+	}
+}
+
+func TestValuesKeepTheirMeaningInEverySpelling(t *testing.T) {
+	for _, off := range []string{"false", "no", "Off", "'OFF'", "none"} {
+		s, err := Parse([]byte(minimal + "moves: '20'\ntime_servers: [" + off + "]\n"))
+		if err != nil || s.Moves != 20 || !slices.Equal(s.TimeServers, []string{"off"}) {
+			t.Errorf("%s: %+v, %v", off, s, err)
+		}
+	}
+
+	owner := strings.Repeat("12", 32) // YAML takes it for a number
+	s, err := Parse([]byte(minimal + "genesis: {open_slots: '2'}\n" + functionHost + "  settings: {owners: [" + owner + "]}\n"))
+	if err != nil || s.Genesis.OpenSlots != 2 {
+		t.Fatalf("%+v, %v", s, err)
+	}
+	if config := string(s.FunctionsConfig(s.Machines()[2])); !strings.Contains(config, owner) {
+		t.Errorf("the owner's key has changed:\n%s", config)
+	}
+}
+
+const functionHost = "functions:\n  hosts: {f: fn.example}\n  image: {registers: fn.json}\n"
+
+func TestSettingsThatAMachineWouldRefuseAreNamed(t *testing.T) {
+	for text, want := range map[string]string{
+		minimal + functionHost:                                                    "",
+		minimal + "settings: {log: {level: loud}}":                                "loud",
+		minimal + "settings: {collateral: {url: 'http://pccs.example'}}":          "over the network",
+		minimal + "settings: {archive: remote, archive_server: 'host.example:1'}": "archive_server",
+		minimal + functionHost + "  settings: {max_calls: 99999}":                 "max_calls",
+		minimal + functionHost + "  settings: {owners: [abc]}":                    "owners",
+		strings.Replace(minimal, "'[2001:db8::1]:8101'", "kds-a.example:7201", 1): "both need kds-a.example:7201",
+	} {
+		s, err := Parse([]byte(text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = s.CheckDeliverable()
+		if (err == nil) != (want == "") || (err != nil && !strings.Contains(err.Error(), want)) {
+			t.Errorf("got %v, want %q, for:\n%s", err, want, text)
+		}
 	}
 }

@@ -47,7 +47,7 @@ func TestBootstrapNeedsPinnedFirmwareAndEachOperator(t *testing.T) {
 	if now := l.vms["b"].read("join.key"); now == old || !strings.Contains(l.says(0, "", "cluster moves --cluster @production/cluster.json"), publicKeyOfSeedFile([]byte(now)).String()) {
 		t.Error("the node lacks the new join key")
 	}
-	l.edit(func(s *clusterspec.Spec) { s.Settings = clusterspec.Settings{"min_epoch": 1} })
+	l.edit(func(s *clusterspec.Spec) { s.Settings = clusterspec.Settings{"fsync": "relaxed"} })
 	l.says(1, "would break the quorum", apply)
 	l.wantRestarts("")
 }
@@ -61,16 +61,35 @@ func TestSettingsReachOneNodeAtATime(t *testing.T) {
 	l.says(2, "edited by hand", apply)
 	l.write("production/b/node.yaml", generated)
 
-	l.edit(func(s *clusterspec.Spec) { s.Settings, s.Hooks.Reboot = clusterspec.Settings{"min_epoch": 1}, "../bad" })
-	l.says(1, "--yes", "cluster apply @production")
-	l.says(1, "no such file", apply)
+	l.edit(func(s *clusterspec.Spec) {
+		s.Settings, s.Hooks.Reboot = clusterspec.Settings{"fsync": "relaxed"}, "../bad"
+	})
+	l.says(2, "hooks.reboot", apply+" --dry-run")
 	l.script("bad", "exit 3")
+	l.says(1, "--yes", "cluster apply @production")
 	l.says(1, "exit status 3", apply)
+
+	// Taking the edit back restarts nothing, and neither does deleting a generated file.
+	edited := l.read("production/cluster.yaml")
+	l.edit(func(s *clusterspec.Spec) { s.Settings = nil })
+	must(t, os.Remove(l.path("production/c/node.yaml")))
+	l.says(0, "3 nodes vote", apply)
+	if strings.Contains(l.vms["a"].read("node.yaml"), "relaxed") {
+		t.Error("the first node would start with the edit that was taken back")
+	}
+
+	// An outdated copy of the folder, from before cluster.yaml, must not revoke the keys that the file has granted.
+	for _, name := range []string{"setup.key", "cluster.json", "a/node.yaml", "b/node.yaml", "c/node.yaml"} {
+		must(t, clusterspec.Write(l.path("old"), name, []byte(l.read("production/"+name))))
+	}
+	l.says(2, "has been managed with such a file", "cluster apply @old --yes")
+
+	l.write("production/cluster.yaml", edited)
 	l.script("bad", "exec sleep 600")
 	l.says(1, "did not finish", apply+" --hook-timeout 200ms")
 	l.script("bad", "true")
 	l.says(1, "has not restarted", "cluster apply @production --yes --timeout 8s")
-	if strings.Contains(l.vms["b"].read("node.yaml"), "min_epoch") {
+	if strings.Contains(l.vms["b"].read("node.yaml"), "relaxed") {
 		t.Error("the second node got the settings before the first had proved them")
 	}
 
@@ -82,7 +101,7 @@ func TestSettingsReachOneNodeAtATime(t *testing.T) {
 	}
 	l.says(0, "3 nodes vote", apply)
 	l.wantRestarts("a b c")
-	l.find(l.vms["c"].read("node.yaml"), `(min_epoch: 1)`)
+	l.find(l.vms["c"].read("node.yaml"), `(fsync: relaxed)`)
 	l.wantNoPlan("")
 	l.says(0, "bootstrapped a cluster", "cluster logs @production a") // from before its restart
 
@@ -105,7 +124,7 @@ func TestDeadSlowAndForeignNodes(t *testing.T) {
 	l.says(2, "same machine", apply)
 	l.edit(func(s *clusterspec.Spec) {
 		delete(s.Nodes, "d")
-		s.Settings = clusterspec.Settings{"min_epoch": 1}
+		s.Settings = clusterspec.Settings{"fsync": "relaxed"}
 	})
 
 	rejoin := func() {
@@ -186,7 +205,7 @@ func TestFolderOfSetupIsAdoptedWithoutRestarts(t *testing.T) {
 	}
 	l.typed = "yes\n"
 	l.says(0, "2 nodes vote", "cluster setup @production --key @alice.key --key @bob.key")
-	l.says(0, "2 nodes vote", apply)
+	l.find(l.says(0, "2 nodes vote", apply), `(has no cluster.yaml)`)
 	l.find(l.read("production/cluster.yaml"), `(min_epoch: 1)`)
 	l.wantNoPlan("")
 }
@@ -229,7 +248,7 @@ func TestApplyIsInterruptedAtEachRequest(t *testing.T) {
 	l.measure("production/registers.json", "2")
 	l.edit(func(s *clusterspec.Spec) {
 		delete(s.Nodes, "c")
-		s.Nodes["d"], s.Settings = l.newVM("d").boot().at(0), clusterspec.Settings{"min_epoch": 1}
+		s.Nodes["d"], s.Settings = l.newVM("d").boot().at(0), clusterspec.Settings{"fsync": "relaxed"}
 	})
 	l.applyWithInterrupts()
 	stop()

@@ -46,6 +46,10 @@ func (d *desiredState) loadFolder(dir string) (err error) {
 	if err := d.openFolder(dir); err != nil {
 		return err
 	}
+	d.Spec = d.spec
+	if err := errors.Join(d.spec.CheckDeliverable(), d.checkHooks()); err != nil {
+		return cli.Usagef("%s: %w", d.path(clusterspec.File), err)
+	}
 	var world *sim.World
 	if d.spec.Sim != nil {
 		world, err = d.connectFlags().World()
@@ -90,23 +94,37 @@ func (d *desiredState) loadFolder(dir string) (err error) {
 
 // checkManualEdits fails if a node.yaml was edited by hand, because apply would overwrite or ignore the edit.
 func (d *desiredState) checkManualEdits() error {
-	configs, err := clusterspec.ReadConfigs(d.Dir)
-	for _, slot := range slices.Sorted(maps.Keys(configs)) {
-		sum, _ := manageapi.Folder(d.path(slot)).Read(clusterspec.SumFile)
-		if string(bytes.TrimSpace(sum)) == clusterspec.Sum(configs[slot]) {
-			continue // unchanged since it was generated
+	nodes, copies, err := clusterspec.ReadNodes(d.Dir, d.spec)
+	if err != nil {
+		return err
+	}
+	clusterspec.AnnounceCopies(d.Streams, copies)
+	advice := "Move the change to " + clusterspec.File
+	if !d.hasFile(clusterspec.File) {
+		advice = "Give all nodes the same settings"
+	}
+	for _, n := range nodes {
+		if n.Manual {
+			err = errors.Join(err,
+				cli.Usagef("%s was edited by hand or added by 'cluster setup', and apply would discard that. %s, or delete the file", n.File(), advice))
 		}
-		if d.spec.Nodes[slot] != "" && bytes.Equal(configs[slot], d.configOf(clusterspec.Machine{Name: slot})) {
-			continue // apply would keep this file as it is
-		}
-		advice := "Move the change to " + clusterspec.File
-		if !d.hasFile(clusterspec.File) {
-			advice = "Give all nodes the same settings"
-		}
-		err = errors.Join(err, cli.Usagef("%s was edited by hand or added by 'cluster setup', and apply would discard that. %s, or delete the file",
-			d.path(slot+"/"+clusterspec.NodeFile), advice))
 	}
 	return err
+}
+
+// checkGuessedAccess fails if the folder has no cluster.yaml, although a machine has management keys that came from one.
+// The folder is then an outdated copy, and applying it would revoke those keys.
+func (d *desiredState) checkGuessedAccess(m *machine) error {
+	if d.hasFile(clusterspec.File) {
+		return nil
+	}
+	for _, g := range m.Status.Access {
+		if d.access.RoleOf(g.Key.String()) == "" {
+			return cli.Usagef("%s is missing, but %s has the management key %+.40q, so the cluster has been managed with such a file.\n"+
+				"Get the current folder from version control or from another operator", d.path(clusterspec.File), m, g.Name)
+		}
+	}
+	return nil
 }
 
 // checkGenesis verifies that the initial node policy allows only the pinned image. Otherwise the root secrets could go
@@ -129,18 +147,16 @@ func (d *desiredState) checkPinned(line string) error {
 	return d.pins.Check(c.String())
 }
 
-// configOf returns the configuration that a machine should have. If a node's existing file has the right settings, it
-// returns that file unchanged, because any change to the bytes would cause a restart.
-func (d *desiredState) configOf(m clusterspec.Machine) []byte {
+// configOf returns the configuration that a machine should have.
+func (d *desiredState) configOf(m clusterspec.Machine) ([]byte, error) {
 	if m.Functions {
-		return d.spec.FunctionsConfig(m)
+		return d.spec.FunctionsConfig(m), nil
 	}
-	isNew := !d.hasFile(manageapi.ClusterFile)
-	generated := d.spec.NodeConfig(m.Name, isNew && m.Name == d.spec.Slots()[0])
-	if old, err := manageapi.Folder(d.path(m.Name)).Read(clusterspec.NodeFile); err == nil && clusterspec.SameSettings(old, generated, isNew) {
-		return old
+	nodes, _, err := clusterspec.ReadNodes(d.Dir, d.spec)
+	if err != nil {
+		return nil, err
 	}
-	return generated
+	return nodes[slices.IndexFunc(nodes, func(n clusterspec.Node) bool { return n.Slot == m.Name })].Config, nil
 }
 
 // renderClusterFile returns cluster.json with the nodes of cluster.yaml as its endpoints. It keeps the old endpoints until
@@ -206,7 +222,10 @@ func (d *desiredState) findJoinKey(public api.ID) (found []byte) {
 // filesOf returns all files that a machine should have. It includes a join key only if the folder has the one with the
 // public key joinKey. Otherwise the machine keeps the join key that it has.
 func (d *desiredState) filesOf(m clusterspec.Machine, joinKey api.ID) (manageapi.Stage, error) {
-	config := d.configOf(m)
+	config, err := d.configOf(m)
+	if err != nil {
+		return manageapi.Stage{}, err
+	}
 	stage, err := clusterspec.Attachments(d.Streams, d.Dir, m.Name, config)
 	if err != nil {
 		return stage, err
@@ -228,15 +247,16 @@ func (d *desiredState) filesOf(m clusterspec.Machine, joinKey api.ID) (manageapi
 // changesOf returns the files that differ on a machine. They are split into those that can be sent now, and those that
 // take effect only with a restart, and so are sent just before one.
 func (d *desiredState) changesOf(m *machine, joinKey api.ID) (now manageapi.Stage, atRestart map[string][]byte, err error) {
+	if err := d.checkGuessedAccess(m); err != nil {
+		return now, nil, err
+	}
 	now, err = d.filesOf(m.Machine, joinKey)
+	if err != nil {
+		return now, nil, err
+	}
 	atRestart = map[string][]byte{}
-	recovery, _ := manageapi.Folder(d.Dir).Read(clusterspec.RecoverySectionFile)
-	for _, name := range []string{manageapi.ConfigFile, manageapi.PCCSCAFile, manageapi.StoreCAFile} {
-		content := now.Files[name]
-		started := m.Status.Started[name]
-		// A node that was recovered has started with the recovery section appended to its configuration.
-		isRunning := started == sha256.Sum256(content) || started == sha256.Sum256(slices.Concat(content, recovery))
-		if m.isServing() && content != nil && !isRunning && !clusterspec.DiffersOnlyInMinEpoch(d.Dir, started, content) {
+	for name, content := range now.Files {
+		if m.isServing() && d.needsRestart(m, name, content) {
 			atRestart[name] = content
 		}
 	}
@@ -248,7 +268,18 @@ func (d *desiredState) changesOf(m *machine, joinKey api.ID) (now manageapi.Stag
 		now.Files[manageapi.PublicCertFile] = whole[manageapi.PublicCertFile]
 		now.Files[manageapi.PublicKeyFile] = whole[manageapi.PublicKeyFile]
 	}
-	return now, atRestart, err
+	return now, atRestart, nil
+}
+
+// needsRestart reports whether a serving machine must restart to use this content of a file.
+func (d *desiredState) needsRestart(m *machine, name string, content []byte) bool {
+	switch name {
+	case manageapi.ConfigFile:
+		return !clusterspec.RunsWith(d.Dir, m.Machine, m.Status.Started, content)
+	case manageapi.PCCSCAFile, manageapi.StoreCAFile:
+		return m.Status.Started[name] != sha256.Sum256(content)
+	}
+	return false
 }
 
 // writeFolder updates the generated files in the operators' folder. Before the bootstrap, view is nil.
@@ -272,26 +303,34 @@ func (d *desiredState) writeFolder(view *clusterstatus.View) error {
 			return err
 		}
 	}
-	joinKey := d.findJoinKey(view.Moves.Key)
-	for _, m := range d.spec.KeyNodes() {
-		if err := d.writeNodeFiles(m, joinKey); err != nil {
-			return err
-		}
+	if err := d.writeNodeFolders(view); err != nil {
+		return err
 	}
 	return d.removeObsolete(view)
 }
 
-// writeNodeFiles writes a node's configuration, its checksum and the join key into the node's subfolder.
-func (d *desiredState) writeNodeFiles(m clusterspec.Machine, joinKey []byte) error {
-	dir := d.path(m.Name)
-	config := d.configOf(m)
-	if err := writeUnlessNil(dir, clusterspec.NodeFile, config); err != nil {
+// writeNodeFolders writes the configuration and the join key of each node into its subfolder. It deletes those files for
+// a node that has left, and keeps the data that was collected from it.
+func (d *desiredState) writeNodeFolders(view *clusterstatus.View) error {
+	nodes, _, err := clusterspec.ReadNodes(d.Dir, d.spec)
+	if err != nil {
 		return err
 	}
-	if err := writeUnlessNil(dir, clusterspec.SumFile, []byte(clusterspec.Sum(config))); err != nil {
+	if err := d.spec.WriteNodes(d.Dir, nodes); err != nil {
 		return err
 	}
-	return writeUnlessNil(dir, manageapi.JoinKeyFile, joinKey)
+	joinKey := d.findJoinKey(view.Moves.Key)
+	for _, n := range nodes {
+		if n.Listed {
+			err = writeUnlessNil(string(n.Folder), manageapi.JoinKeyFile, joinKey)
+		} else if memberOf(view, n.Slot).Slot == "" {
+			err = errors.Join(n.Folder.Remove(clusterspec.NodeFile), n.Folder.Remove(clusterspec.SumFile), n.Folder.Remove(manageapi.JoinKeyFile))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func writeUnlessNil(dir, name string, content []byte) error {
@@ -301,8 +340,8 @@ func writeUnlessNil(dir, name string, content []byte) error {
 	return clusterspec.Write(dir, name, content)
 }
 
-// removeObsolete deletes pending signatures that the cluster can no longer accept, a pending join key that is now in
-// force, and the generated files of nodes that have left. It keeps the data that was collected from those nodes.
+// removeObsolete deletes pending signatures that the cluster can no longer accept, and a pending join key that is now in
+// force.
 func (d *desiredState) removeObsolete(view *clusterstatus.View) error {
 	obsolete, _ := fs.Glob(os.DirFS(d.Dir), pendingDir+"/statement-*.json")
 	obsolete = slices.DeleteFunc(obsolete, func(name string) bool {
@@ -311,12 +350,7 @@ func (d *desiredState) removeObsolete(view *clusterstatus.View) error {
 	if key, err := manageapi.Folder(d.Dir).Read(pendingJoinKey); err == nil && publicKeyOfSeedFile(key) == view.Moves.Key {
 		obsolete = append(obsolete, pendingJoinKey)
 	}
-	configs, err := clusterspec.ReadConfigs(d.Dir)
-	for slot := range configs {
-		if d.spec.Nodes[slot] == "" && memberOf(view, slot).Slot == "" {
-			obsolete = append(obsolete, slot+"/"+clusterspec.NodeFile, slot+"/"+clusterspec.SumFile, slot+"/"+manageapi.JoinKeyFile)
-		}
-	}
+	var err error
 	for _, name := range obsolete {
 		err = errors.Join(err, manageapi.Folder(d.Dir).Remove(name))
 	}

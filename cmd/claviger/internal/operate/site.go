@@ -83,7 +83,11 @@ func (s *site) openFolder(dir string) (err error) {
 		s.keys = append(s.keys, certificate)
 	}
 	s.spec, err = clusterspec.Load(s.Dir, publicKeyHex(s.keys[0]))
-	return err
+	if err != nil {
+		return err
+	}
+	clusterspec.AnnounceGuess(s.Streams, s.Dir)
+	return nil
 }
 
 func publicKeyHex(key tls.Certificate) string { return fmt.Sprintf("%x", key.Leaf.PublicKey) }

@@ -1,7 +1,6 @@
 package clusterspec
 
 import (
-	"crypto/sha256"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -18,9 +17,18 @@ func writeDescribed(t *testing.T, dir, text string) (*Spec, []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	edited, err := spec.WriteNodeConfigs(dir)
+	nodes, _, err := ReadNodes(dir, spec)
 	if err != nil {
 		t.Fatal(err)
+	}
+	if err := spec.WriteNodes(dir, nodes); err != nil {
+		t.Fatal(err)
+	}
+	var edited []string
+	for _, n := range nodes {
+		if n.Manual {
+			edited = append(edited, n.Slot)
+		}
 	}
 	return spec, edited
 }
@@ -30,7 +38,7 @@ func TestRaisingMinEpochKeepsTheRestAndNeedsNoRestart(t *testing.T) {
 	for _, settings := range []string{"", "settings:\n", "settings: {timeout_scale: 2}\r\n", "settings:\n  min_epoch: 2 # since May\n"} {
 		dir := t.TempDir()
 		before, _ := writeDescribed(t, dir, twoNodes+settings)
-		started := sha256.Sum256(before.NodeConfig("a", false))
+		started := oldDaemon(before.NodeConfig("a", false))
 		for _, epoch := range []uint64{3, 2} {
 			if err := RaiseMinEpoch(dir, epoch); err != nil {
 				t.Fatalf("%q: %v", settings, err)
@@ -44,11 +52,11 @@ func TestRaisingMinEpochKeepsTheRestAndNeedsNoRestart(t *testing.T) {
 		if after.Settings["min_epoch"] != 3 || after.Settings["timeout_scale"] != before.Settings["timeout_scale"] || strings.Count(text, "#") != strings.Count(twoNodes+settings, "#") {
 			t.Errorf("%q becomes:\n%s", settings, text)
 		}
-		if !DiffersOnlyInMinEpoch(dir, started, after.NodeConfig("a", false)) {
+		if !RunsWith(dir, Machine{Name: "a"}, started, after.NodeConfig("a", false)) {
 			t.Errorf("%q: the node needs a restart", settings)
 		}
 		after.Settings["timeout_scale"] = 5
-		if DiffersOnlyInMinEpoch(dir, started, after.NodeConfig("a", false)) {
+		if RunsWith(dir, Machine{Name: "a"}, started, after.NodeConfig("a", false)) {
 			t.Errorf("%q: a later edit needs no restart", settings)
 		}
 	}
@@ -63,5 +71,24 @@ func TestRecoveryTakesNewAddressesButKeepsAnEditedFile(t *testing.T) {
 	_, edited := writeDescribed(t, dir, strings.ReplaceAll(twoNodes, "kds-", "new-"))
 	if !strings.Contains(clitest.Read(t, a), "new-a.example") || !strings.Contains(clitest.Read(t, b), "by-hand") || len(edited) != 1 || edited[0] != "b" {
 		t.Errorf("edited: %q\n%s\n%s", edited, clitest.Read(t, a), clitest.Read(t, b))
+	}
+}
+
+func TestAddedNodeKeepsTheComments(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	writeDescribed(t, dir, twoNodes)
+	if err := SetNode(dir, "c", "[2001:db8::1]:8101"); err != nil {
+		t.Fatal(err)
+	}
+	if err := SetNode(dir, "d", "kds-a.example"); err == nil {
+		t.Error("two nodes have one address")
+	}
+	spec, err := Read(dir)
+	if err != nil || len(spec.Nodes) != 3 || spec.Nodes["c"] != "[2001:db8::1]:8101" {
+		t.Fatalf("%+v, %v", spec, err)
+	}
+	if text := clitest.Read(t, filepath.Join(dir, File)); !strings.HasPrefix(text, "# Ask Alice first.") {
+		t.Error(text)
 	}
 }

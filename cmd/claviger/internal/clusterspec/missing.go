@@ -1,0 +1,84 @@
+package clusterspec
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/config"
+	"github.com/claviger/claviger/internal/durable"
+)
+
+// similarName matches the names under which people, editors and merge tools leave a cluster.yaml, in lower case.
+var similarName = regexp.MustCompile(`^[.#_ ]*cluster.*\.ya?ml`)
+
+// traces are files that only commands with a cluster.yaml write.
+var traces = []string{"*/" + SumFile, settingsFile, "prometheus/client.pem", "pending/statement-*.json", SnapshotsDir + "/epoch-*-policy-*.zip"}
+
+// CheckNotMisnamed is for a folder without cluster.yaml. It fails if another file there seems to be meant as cluster.yaml.
+func CheckNotMisnamed(dir string) error {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return err
+	}
+	want := filepath.Join(dir, File)
+	for _, e := range entries {
+		path := filepath.Join(dir, e.Name())
+		if e.Name() == File {
+			return cli.Usagef("%s is a link to a missing file. Restore its target", want)
+		}
+		if !e.IsDir() && (similarName.MatchString(strings.ToLower(e.Name())) || listsNodes(path)) {
+			return cli.Usagef("%s is missing, but there is %s.\nIf that file describes the cluster, rename it to %s. Otherwise move it out of the folder",
+				want, path, File)
+		}
+	}
+	return nil
+}
+
+// listsNodes reports whether a file has the keys that every cluster.yaml has.
+func listsNodes(path string) bool {
+	info, err := os.Stat(path)
+	if err != nil || !info.Mode().IsRegular() {
+		return false
+	}
+	raw, err := durable.Read(path, config.MaxFile)
+	if err != nil {
+		return false
+	}
+	var keys struct{ Nodes, Access map[string]any }
+	return decodeYAML(raw, &keys) == nil && keys.Nodes != nil && keys.Access != nil
+}
+
+// guess derives a Spec for a folder of release 0.9 or earlier, which has only node.yaml files. It refuses a folder that
+// has had a cluster.yaml, because the guess would revoke management keys, and drop the image, hooks and time servers.
+func guess(dir, adminKey string) (*Spec, error) {
+	if err := CheckNotMisnamed(dir); err != nil {
+		return nil, err
+	}
+	for _, pattern := range traces {
+		if found, _ := fs.Glob(os.DirFS(dir), pattern); len(found) > 0 {
+			return nil, cli.Usagef("%s is missing, although %s shows that the folder had one.\n"+
+				"Restore it from version control or from another operator. Each snapshot, which is a ZIP file, has a copy too",
+				filepath.Join(dir, File), filepath.Join(dir, found[0]))
+		}
+	}
+	nodes, _, err := ReadNodes(dir, nil)
+	if err != nil {
+		return nil, err
+	}
+	if len(nodes) == 0 {
+		return nil, cli.Usagef("%s has no %s. Specify the folder that 'claviger cluster init' has written", dir, File)
+	}
+	return Derive(nodes, adminKey)
+}
+
+// AnnounceGuess tells the operator if Load has derived the Spec of dir from its node.yaml files.
+func AnnounceGuess(s *cli.Streams, dir string) {
+	if _, err := os.Stat(filepath.Join(dir, File)); err != nil {
+		s.Notice(dir + " has no " + File + ", so it is taken for a folder of release 0.9 or earlier. The nodes and their settings " +
+			"come from the node.yaml files, with your key as the only management key, and without image, hooks or time servers")
+	}
+}
