@@ -20,12 +20,14 @@ const MaxFile = 4 << 10
 // errFile deliberately does not quote the file, which may contain a secret.
 var errFile = errors.New("not a share of a recovery key: want the hexadecimal digits that were written at bootstrap")
 
-// Parse decodes one share in the format of Write.
+// Parse decodes one share in the format of Write. It ignores white space, because a share that was kept on paper comes
+// back in lines or in groups of digits.
 func Parse(text []byte) (kds.Share, error) {
 	if len(text) > MaxFile {
 		return kds.Share{}, errFile
 	}
-	text = bytes.TrimSpace(text)
+	text = bytes.Join(bytes.Fields(text), nil)
+	defer clear(text)
 	raw := make([]byte, hex.DecodedLen(len(text)))
 	defer clear(raw)
 	if _, err := hex.Decode(raw, text); err != nil {

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -31,6 +32,9 @@ func TestShareFiles(t *testing.T) {
 		back, err := Parse(raw)
 		if err != nil || back.Index != s.Index || back.Threshold != 2 || back.Key != s.Key {
 			t.Errorf("%d: %v", s.Index, err)
+		}
+		if back, err := Parse(slices.Concat(raw[:8], []byte(" "), raw[8:63], []byte("\r\n\t"), raw[63:])); err != nil || back.Index != s.Index {
+			t.Errorf("share %d in lines and groups: %v", s.Index, err)
 		}
 		for _, bad := range [][]byte{nil, raw[:len(raw)-3], append([]byte("zz"), raw...), []byte(hex.EncodeToString(raw)), bytes.Repeat([]byte{'a'}, MaxFile+2)} {
 			if _, err := Parse(bad); err == nil || len(bad) > 8 && strings.Contains(err.Error(), string(bad[:8])) {
@@ -58,7 +62,7 @@ func FuzzShareFile(f *testing.F) {
 		share, err := Parse(text)
 		if err == nil {
 			again, err := share.Reveal()
-			if err != nil || !bytes.EqualFold(bytes.TrimSpace(text), hex.AppendEncode(nil, again)) {
+			if err != nil || !bytes.EqualFold(bytes.Join(bytes.Fields(text), nil), hex.AppendEncode(nil, again)) {
 				t.Fatalf("a share has two encodings, %v", err)
 			}
 			return

@@ -30,7 +30,7 @@ func readOutput(s *cli.Streams, file string, v any, names ...string) (rows map[s
 		return nil, nil
 	}
 	rows = map[string]string{}
-	for line := range strings.Lines(string(raw)) {
+	for line := range strings.Lines(unwrapRecipient(string(raw))) {
 		for _, name := range names {
 			value, found := strings.CutPrefix(strings.Join(strings.Fields(line), " "), name+" ")
 			if !found {

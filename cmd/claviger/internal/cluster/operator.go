@@ -10,6 +10,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"regexp"
 	"strings"
 
 	"filippo.io/age"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -189,4 +191,25 @@ func readKeyOfOperator(s *cli.Streams, name string, operators *api.Operators, li
 		return nil, fmt.Errorf("%s: the %s does not name this key (%x) as an operator's; nothing was signed", name, listedBy, public)
 	}
 	return key, nil
+}
+
+// wrappedRecipient matches the row of a recipient, with the following words that have only characters of the Bech32 alphabet.
+var wrappedRecipient = regexp.MustCompile(`(?m)recipient\s+age1[0-9a-z]+(\s+[02-9ac-hj-np-z]+)*[ \t\r]*$`)
+
+// maxWrappedRow bounds the work of unwrapRecipient, in bytes.
+const maxWrappedRow = 8 << 10
+
+// unwrapRecipient joins the lines of a recipient that a mail program has wrapped, which is likely for the 1,959 characters
+// of a post-quantum recipient. The recipient's checksum shows where it ends.
+func unwrapRecipient(text string) string {
+	return wrappedRecipient.ReplaceAllStringFunc(text, func(row string) string {
+		recipient := ""
+		for _, part := range strings.Fields(row[:min(len(row), maxWrappedRow)])[1:] {
+			recipient += part
+			if kds.CheckRecipient(recipient) == nil {
+				return "recipient " + recipient
+			}
+		}
+		return row
+	})
 }

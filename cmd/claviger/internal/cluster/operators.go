@@ -26,6 +26,10 @@ type operatorsFlags struct {
 	oldShares               bool
 }
 
+// managementKeyNotice follows a statement that removes an operator. The cluster does not know the machines' management keys.
+const managementKeyNotice = "this statement revokes no management key. Remove each key that a leaving operator has, such as setup.key, " +
+	"from access in cluster.yaml, and run 'claviger cluster apply'. See docs/how-to/operators.md"
+
 func clusterOperatorsCommand(s *cli.Streams) *cobra.Command {
 	var f operatorsFlags
 	cmd := &cobra.Command{
@@ -58,7 +62,13 @@ Apps built with Claviger 0.1.0 know only the original operators, and connect onl
 				}
 				f.recipients[i] = key.String() + "=" + recipient
 			}
-			return f.run(cmd, s, f.buildChange)
+			if err := f.run(cmd, s, f.buildChange); err != nil {
+				return err
+			}
+			if len(f.remove) > 0 {
+				s.Notice(managementKeyNotice)
+			}
+			return nil
 		},
 	}
 	flags := cmd.Flags()
@@ -210,6 +220,7 @@ func (f *operatorsFlags) recipientsOf(keys [][]byte) ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
+		recipient = strings.Join(strings.Fields(recipient), "") // a long recipient may have been wrapped
 		if err := kds.CheckRecipient(recipient); err != nil || list[i] != "" {
 			return nil, cli.Usagef("--recipient %.40q: not a valid age recipient, or this operator already has one", text)
 		}

@@ -1,8 +1,11 @@
 package cluster
 
 import (
+	"regexp"
 	"strings"
 	"testing"
+
+	"filippo.io/age"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
@@ -12,6 +15,22 @@ func TestPastedOutputIsRead(t *testing.T) {
 		rows, err := readOutput(&cli.Streams{In: strings.NewReader(text)}, "-", nil, "public key")
 		if err != nil || rows["public key"] != "ab" {
 			t.Errorf("%q: %v, %v", text, rows, err)
+		}
+	}
+}
+
+func TestWrappedRecipientIsRead(t *testing.T) {
+	identity, err := age.GenerateHybridIdentity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := identity.Recipient().String()
+	public, _ := NewKey()
+	wrapped := regexp.MustCompile(`.{72}`).ReplaceAllString(want, "$0\r\n  ")
+	for _, row := range []string{"recipient  " + wrapped, "recipient\n" + wrapped, "recipient " + want} {
+		text := "public key " + public + "\n" + row + "\n\nthanks\n"
+		if _, got, err := readPublicKeys(&cli.Streams{In: strings.NewReader(text)}, "-"); err != nil || got != want {
+			t.Errorf("%.30q: %.30q, %v", row, got, err)
 		}
 	}
 }

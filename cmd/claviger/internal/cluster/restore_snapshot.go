@@ -111,6 +111,9 @@ func (r *restorer) checkRecords() error {
 		return nil
 	}
 	fmt.Fprintf(r.progressWriter(), "%s was taken on %s.\n", cli.OneLine(r.snapshotName), records[at].Taken.Format(time.RFC3339))
+	if records[at].NoQuorum {
+		r.streams.Notice("warning: the snapshot was taken without a quorum, so it may lack changes from before that time")
+	}
 	if at < len(records)-1 {
 		newest := records[len(records)-1]
 		r.streams.Notice(fmt.Sprintf("warning: a later snapshot was taken on %s. It has the SHA-256 %s", newest.Taken.Format(time.RFC3339), newest.SHA256))

@@ -56,6 +56,9 @@ func (r *restorer) signStatement(ctx context.Context) error {
 	if err := st.signAndWrite(r.streams, st.verified, st.raw, st.view); err != nil {
 		return err
 	}
+	if err := clusterspec.MakeMergeable(string(r.documents), pendingApprovalsFile); err != nil {
+		return err
+	}
 	if signed := len(st.view.Approved); signed < st.view.Needed {
 		return r.awaitOperators("approvals", fmt.Sprintf("%d of %d operators have signed.", signed, st.view.Needed))
 	}
@@ -222,6 +225,9 @@ func (r *restorer) signedStatement() (*api.RecoveryStatement, error) {
 
 // readPending returns the approvals that earlier operators have given for this enclave, or nil if there are none.
 func (r *restorer) readPending(l *verifiedReport) (*signedApprovals, error) {
+	if err := r.joinPendingVersions(l.report.Enclave); err != nil {
+		return nil, err
+	}
 	pending, err := r.readApprovals(pendingApprovalsFile)
 	if err != nil {
 		return nil, err

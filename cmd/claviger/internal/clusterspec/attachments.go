@@ -49,6 +49,9 @@ func Attachments(s *cli.Streams, dir, machine string, configuration []byte) (sta
 			path = filepath.Join(dir, name)
 		}
 		stage.Files[name], err = s.ReadText(path, manageapi.MaxStagedFile)
+		if errors.Is(err, fs.ErrNotExist) && name == manageapi.PublicKeyFile {
+			return stage, fmt.Errorf("%w\nThe settings name this key, and git ignores it. Copy it from the operator who has it", err)
+		}
 		if err != nil {
 			return stage, err
 		}

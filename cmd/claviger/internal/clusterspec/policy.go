@@ -29,9 +29,26 @@ func ReadPolicy(name string, manifest []byte) (policy api.NodePolicy, epoch uint
 	if err != nil {
 		return policy, 0, err
 	}
+	text, err := textfile.Text(raw)
+	if err != nil {
+		return policy, 0, fmt.Errorf("%s: %w", name, err)
+	}
+	for i, version := range MergedVersions(text) { // two clones may have seen different policies
+		seen, seenIn, err := parseSavedPolicy(name, version, manifest)
+		if err != nil {
+			return api.NodePolicy{}, 0, err
+		}
+		isLater := seenIn > epoch || (seenIn == epoch && seen.Version > policy.Version)
+		if i == 0 || isLater {
+			policy, epoch = seen, seenIn
+		}
+	}
+	return policy, epoch, nil
+}
+
+func parseSavedPolicy(name string, raw, manifest []byte) (policy api.NodePolicy, epoch uint64, err error) {
 	var saved SavedPolicy
-	raw, err = textfile.Text(raw)
-	if err != nil || json.Unmarshal(raw, &saved) != nil || !bytes.Equal(saved.Manifest, manifest) {
+	if json.Unmarshal(raw, &saved) != nil || !bytes.Equal(saved.Manifest, manifest) {
 		return policy, 0, fmt.Errorf(
 			"%s is damaged, or belongs to another cluster. Get it from another operator's cluster folder, and never from a snapshot", name)
 	}

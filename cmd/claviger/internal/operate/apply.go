@@ -12,7 +12,6 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
-	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/remedy"
@@ -258,15 +257,8 @@ func (a *applier) finish(ctx context.Context, p *plan, problems error) error {
 	if problems != nil {
 		return problems
 	}
-	if a.spec.Moves > 0 && !a.hasUsableJoinKey(p.view) {
-		a.Streams.Notice("this folder has no usable join key, so a node on another machine may need signatures. Make one with --new-join-key")
-	}
+	a.noticeMissingSecrets(p.view)
 	return a.printResult("applied", "Cluster %s matches %s, and %d nodes vote.", p.view.ClusterID, clusterspec.File, len(p.nodes))
-}
-
-// hasUsableJoinKey reports whether the folder contains the cluster's join key, and that key has moves left.
-func (a *applier) hasUsableJoinKey(view *clusterstatus.View) bool {
-	return view.Moves.Left != 0 && publicKeyOfSeedFile(a.findJoinKey(view.Moves.Key)) == view.Moves.Key
 }
 
 // bootstrap creates the cluster on the first node, and collects the new cluster's files into the folder. It returns

@@ -72,7 +72,8 @@ func (d *desiredState) loadFolder(dir string) (err error) {
 	}
 	if own := publicKeyHex(d.keys[0]); d.access.RoleOf(own) != manageapi.Admin {
 		return cli.Usagef(
-			"%s does not list %s as an admin, so applying it would lock you out.\nAdd %s to access, or specify a listed key with --management-key",
+			"%s does not list %s as an admin, so applying it would lock you out.\nSpecify a listed key with --management-key. "+
+				"If your key is new, add %s to access. Never add a key that the operators have revoked",
 			clusterspec.File, d.keyFiles[0], own)
 	}
 	var scraper api.ID
@@ -200,7 +201,7 @@ func publicKeyOfSeedFile(file []byte) api.ID {
 }
 
 // findJoinKey searches the folder for the join key with the given public key, and returns the contents of its file. If
-// there is no such key, it returns any other join key from a node's subfolder, or nil.
+// public is zero, as before the bootstrap, it returns any join key from a node's subfolder. It returns nil if it finds none.
 func (d *desiredState) findJoinKey(public api.ID) (found []byte) {
 	names, _ := fs.Glob(os.DirFS(d.Dir), "*/"+manageapi.JoinKeyFile)
 	for _, name := range names {
@@ -212,7 +213,7 @@ func (d *desiredState) findJoinKey(public api.ID) (found []byte) {
 		if publicKeyOfSeedFile(file) == public {
 			return file
 		}
-		if name != pendingJoinKey {
+		if name != pendingJoinKey && public.IsZero() {
 			found = file
 		}
 	}
@@ -298,6 +299,9 @@ func (d *desiredState) writeFolder(view *clusterstatus.View) error {
 			return err
 		}
 	}
+	if err := clusterspec.WriteGitAttributes(d.Dir); err != nil {
+		return err
+	}
 	for _, name := range slices.Sorted(maps.Keys(d.prometheusFiles)) { // this order writes the key before its certificate
 		if err := writeUnlessNil(d.path(prometheusDir), name, d.prometheusFiles[name]); err != nil {
 			return err
@@ -340,17 +344,17 @@ func writeUnlessNil(dir, name string, content []byte) error {
 	return clusterspec.Write(dir, name, content)
 }
 
-// removeObsolete deletes pending signatures that the cluster can no longer accept, and a pending join key that is now in
-// force.
+// removeObsolete deletes pending signatures that the cluster can no longer accept, and join keys that are no longer needed.
 func (d *desiredState) removeObsolete(view *clusterstatus.View) error {
 	obsolete, _ := fs.Glob(os.DirFS(d.Dir), pendingDir+"/statement-*.json")
 	obsolete = slices.DeleteFunc(obsolete, func(name string) bool {
 		return strings.HasPrefix(name, pendingPrefix(view.Epoch, view.AdminSequence+1))
 	})
-	if key, err := manageapi.Folder(d.Dir).Read(pendingJoinKey); err == nil && publicKeyOfSeedFile(key) == view.Moves.Key {
-		obsolete = append(obsolete, pendingJoinKey)
+	joinKeyFiles, err := d.obsoleteJoinKeyFiles(view)
+	if err != nil {
+		return err
 	}
-	var err error
+	obsolete = append(obsolete, joinKeyFiles...)
 	for _, name := range obsolete {
 		err = errors.Join(err, manageapi.Folder(d.Dir).Remove(name))
 	}

@@ -6,16 +6,21 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/pause"
 )
+
+// allLines is the value of --tail that shortens nothing.
+const allLines = math.MaxUint
 
 func logsCommand(streams *cli.Streams) *cobra.Command {
 	var s site
@@ -33,6 +38,9 @@ With --json, each line is one object.`,
 			if err := s.openFolder(args[0]); err != nil {
 				return err
 			}
+			if !cmd.Flags().Changed("tail") {
+				tail = allLines
+			}
 			var known []string
 			for _, m := range s.spec.Machines() {
 				known = append(known, m.Name)
@@ -45,7 +53,7 @@ With --json, each line is one object.`,
 	}
 	s.registerFlags(streams, cmd)
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new lines, also across restarts")
-	cmd.Flags().UintVar(&tail, "tail", 0, "start with only this `number` of lines")
+	cmd.Flags().UintVar(&tail, "tail", 0, "start with only this `number` of lines; default all")
 	return cmd
 }
 
@@ -55,7 +63,7 @@ func printLog(ctx context.Context, s *site, m *machine, tail uint, follow bool) 
 	limited, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
 	if err := s.connectWithRole(limited, m, manageapi.Admin); err != nil {
-		return err
+		return explainNoLog(limited, s, m, err)
 	}
 	var position manageapi.Entry
 	lastResponse := time.Now()
@@ -65,8 +73,8 @@ func printLog(ctx context.Context, s *site, m *machine, tail uint, follow bool) 
 		if printErr != nil || !follow {
 			return errors.Join(err, printErr)
 		}
-		tail = 0 // only the first read is shortened
 		if err == nil {
+			tail = allLines // only the first complete read is shortened
 			lastResponse = time.Now()
 		} else if time.Since(lastResponse) > s.Timeout {
 			return err
@@ -77,10 +85,26 @@ func printLog(ctx context.Context, s *site, m *machine, tail uint, follow bool) 
 	}
 }
 
-// printLines prints the lines of text. If tail is not 0, it prints only that many, from the end.
+// explainNoLog returns the reason why a machine does not serve its log. The argument cause is the error of connectWithRole.
+func explainNoLog(ctx context.Context, s *site, m *machine, cause error) error {
+	if !errors.Is(cause, cluster.ErrForeign) {
+		return cause
+	}
+	address := m.API()
+	if m.Functions {
+		address = m.Management()
+	}
+	status, err := cluster.NewRemote(address, s.keys[0]).Probe(ctx)
+	if err != nil || status.Claimed {
+		return cause
+	}
+	return fmt.Errorf("%s has no management key yet, so it serves its log to nobody. 'claviger cluster apply' gives it one. Until then, read its serial console", m)
+}
+
+// printLines prints the last tail lines of text.
 func printLines(s *cli.Streams, text []byte, tail uint) error {
 	lines := bytes.FieldsFunc(text, func(r rune) bool { return r == '\n' })
-	if count := uint(len(lines)); tail > 0 && tail < count {
+	if count := uint(len(lines)); tail < count {
 		lines = lines[count-tail:]
 	}
 	for _, line := range lines {

@@ -193,6 +193,11 @@ func TestLogsAreEscapedAndFollowed(t *testing.T) {
 	if out := l.says(0, `"line"`, "cluster logs @production a --tail 2 --json"); strings.Count(out, `"line"`) != 2 {
 		t.Error("--tail 2 has not printed two lines")
 	}
+	if out := l.says(0, "", "cluster logs @production a --tail 0"); out != "" {
+		t.Error("--tail 0 has printed old lines")
+	}
+	l.edit(func(s *clusterspec.Spec) { s.Nodes["b"] = l.newVM("b").boot().at(0) })
+	l.says(1, "has no management key yet", "cluster logs @production b")
 	l.says(0, "its log", "report --cluster @production/cluster.json --setup-key @production/setup.key")
 
 	var out output

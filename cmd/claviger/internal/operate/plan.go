@@ -250,17 +250,6 @@ func (p *plan) planPolicy() {
 
 const rtmr0Warning = "WARNING: this RTMR0 comes from a machine. It covers the host's ACPI tables, which contain code. Sign only if you expect a new machine size or firmware"
 
-func (p *plan) planJoinKey() {
-	pending, _ := manageapi.Folder(p.Dir).Read(pendingJoinKey)
-	hasUnsignedKey := pending != nil && publicKeyOfSeedFile(pending) != p.view.Moves.Key
-	switch {
-	case p.spec.Moves == 0 && !p.view.Moves.Key.IsZero():
-		p.addStep(func(ctx context.Context) error { return p.signStatement(ctx, "moves", "--withdraw") }, "sign the withdrawal of the join key")
-	case p.spec.Moves > 0 && (p.newJoinKey || hasUnsignedKey):
-		p.addStep(p.replaceJoinKey, "sign a new join key for %d moves, and send it to the nodes", p.spec.Moves)
-	}
-}
-
 func (p *plan) planStarts(machines []*machine) {
 	for _, m := range machines {
 		if m.problem == nil && !m.isServing() {

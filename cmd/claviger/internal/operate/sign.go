@@ -6,11 +6,14 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/kds/api"
@@ -18,6 +21,8 @@ import (
 
 // statementResult is the JSON output of a command that creates a statement for the operators to sign.
 type statementResult struct {
+	Name                       string
+	ClusterID                  string `json:"cluster_id"`
 	Epoch, Sequence, Threshold uint64
 	Says, Signed               []string
 	Accepted                   *api.AdminReply
@@ -26,6 +31,12 @@ type statementResult struct {
 // pendingPrefix returns the start of the names of the files that collect signatures for one statement number.
 func pendingPrefix(epoch, sequence uint64) string {
 	return fmt.Sprintf("%s/statement-%d-%d-", pendingDir, epoch, sequence)
+}
+
+// pendingStatementName returns the name of the file that collects the signatures for the statement that args describe.
+func pendingStatementName(epoch, sequence uint64, args []string) string {
+	argsHash := sha256.Sum256(fmt.Append(nil, args))
+	return fmt.Sprintf("%s%s-%.4x.json", pendingPrefix(epoch, sequence), args[0], argsHash)
 }
 
 // runStatement runs a 'claviger cluster' subcommand in this process. That way, apply gets the same checks and warnings as
@@ -59,22 +70,12 @@ func (p *plan) signStatement(ctx context.Context, args ...string) error {
 	if len(p.operatorKeys) == 0 {
 		return errNeedsSignatures
 	}
+	p.printProgress("      signing for cluster %q, id %s", st.Name, st.ClusterID)
 	if err := p.confirm(ctx, "sign"); err != nil {
 		return err
 	}
-	if err := durable.MkdirAll(p.path(pendingDir), 0o700); err != nil {
-		return err
-	}
-	argsHash := sha256.Sum256(fmt.Append(nil, args))
-	pending := fmt.Sprintf("%s%s-%.4x.json", pendingPrefix(st.Epoch, st.Sequence), args[0], argsHash)
-	args = append(args, "--out", p.path(pending))
-	if p.hasFile(pending) {
-		args = append(args, "--with", p.path(pending))
-	}
-	for _, key := range p.operatorKeys {
-		args = append(args, "--key", key)
-	}
-	st, err = p.runStatement(ctx, args)
+	pending := pendingStatementName(st.Epoch, st.Sequence, args)
+	st, err = p.addSignatures(ctx, pending, args)
 	if err != nil {
 		return err
 	}
@@ -91,4 +92,60 @@ func (p *plan) signStatement(ctx context.Context, args ...string) error {
 		}
 		return fmt.Errorf("the cluster has accepted statement %d, but does not show it yet", st.Sequence)
 	})
+}
+
+// addSignatures adds this operator's signatures to the file pending, and submits the statement if they are enough. If
+// operators have signed in their clones at the same time, the merged file has a version from each, and all of them count.
+func (p *plan) addSignatures(ctx context.Context, pending string, args []string) (result statementResult, err error) {
+	if err := durable.MkdirAll(p.path(pendingDir), 0o700); err != nil {
+		return result, err
+	}
+	scratch, err := os.MkdirTemp("", "claviger-")
+	if err != nil {
+		return result, err
+	}
+	defer os.RemoveAll(scratch)
+	earlier, err := p.splitSignatures(pending, scratch)
+	if err != nil {
+		return result, err
+	}
+
+	args = append(args, "--out", p.path(pending))
+	for _, file := range earlier {
+		args = append(args, "--with", file)
+	}
+	for _, key := range p.operatorKeys {
+		args = append(args, "--key", key)
+	}
+	result, err = p.runStatement(ctx, args)
+	if err != nil && len(earlier) > 1 {
+		return result, fmt.Errorf("with the merged signatures in %s: %w", p.path(pending), err)
+	}
+	if err != nil {
+		return result, err
+	}
+	return result, clusterspec.MakeMergeable(p.Dir, pending)
+}
+
+// splitSignatures returns a file for each version in the file pending. If there are several, it writes them to scratch.
+func (p *plan) splitSignatures(pending, scratch string) (files []string, err error) {
+	if !p.hasFile(pending) {
+		return nil, nil
+	}
+	text, err := p.Streams.ReadText(p.path(pending), api.MaxLongListBody)
+	if err != nil {
+		return nil, err
+	}
+	versions := clusterspec.MergedVersions(text)
+	if bytes.Equal(bytes.TrimSpace(text), bytes.TrimSpace(versions[0])) {
+		return []string{p.path(pending)}, nil
+	}
+	for i, version := range versions {
+		file := filepath.Join(scratch, fmt.Sprintf("version-%d.json", i+1))
+		if err := os.WriteFile(file, version, 0o600); err != nil {
+			return nil, err
+		}
+		files = append(files, file)
+	}
+	return files, nil
 }

@@ -33,11 +33,15 @@ type snapshotResult struct {
 	ClusterID api.ID   `json:"cluster_id"`
 	Epoch     uint64   `json:"epoch"`
 	Nodes     []string `json:"nodes"`
+	Shares    int      `json:"shares"` // number of encrypted recovery shares
+	Quorum    bool     `json:"quorum"` // a quorum of the copies is confirmed to be up to date
 }
 
 var errNoRoots = errors.New("it has no wrapped root secrets. Either the cluster has no recovery key, or it is still making a new one")
 
 var errDamagedDisk = errors.New("its disk differs from what it has written. Restart the node, and replace the disk if that happens again")
+
+var errUnconfirmed = errors.New("no quorum has confirmed that its archive is up to date")
 
 // copyAttempts limits the attempts to copy one node. An attempt fails if the node trims its archive or renews the recovery
 // key during the copy.
@@ -51,8 +55,8 @@ func snapshotCommand(streams *cli.Streams) *cobra.Command {
 The new FILE also gets cluster.yaml, cluster.json, the node policy and the encrypted recovery shares. It has no private key.
 The nodes keep serving. A management key with the role backup is enough.
 
-Without good copies from a quorum, the command writes nothing. If it finds a damaged disk, it writes the copies of the other nodes.
-The exit code is 1 in both cases.
+The exit code is 0 only for a complete snapshot. The command still writes FILE, says what it lacks, and exits with code 1 if it finds a
+damaged disk, too few shares, or no quorum. So it can save the last running node before a restore.
 
 The command records the snapshot's SHA-256 in DIR, where 'claviger cluster restore' checks it. Commit or share that change.`,
 		Example: "  claviger cluster snapshot production monday.zip",
@@ -61,10 +65,13 @@ The command records the snapshot's SHA-256 in DIR, where 'claviger cluster resto
 			if _, err := os.Lstat(args[1]); err == nil {
 				return cli.Usagef("%s exists, and a snapshot replaces no file; choose another name", args[1])
 			}
+			if strings.HasSuffix(filepath.ToSlash(args[1]), "/") {
+				return cli.Usagef("%s names a folder; add the name of a new file, such as monday.zip", args[1])
+			}
 			if err := s.openFolder(args[0]); err != nil {
 				return err
 			}
-			r, err := s.takeSnapshot(cmd.Context(), args[1])
+			r, err := s.writeSnapshot(cmd.Context(), args[1], false)
 			if r == nil {
 				return err
 			}
@@ -85,9 +92,20 @@ func automaticSnapshotName(view *clusterstatus.View) string {
 	return fmt.Sprintf(clusterspec.SnapshotsDir+"/epoch-%d-policy-%d-%.4x.zip", view.Epoch, view.NodePolicy, hash)
 }
 
-// takeSnapshot writes a snapshot to the file name. The result is nil unless the file was written. A non-nil result comes
-// with an error only if a node's disk is damaged.
+// takeSnapshot writes the snapshot with which apply ends. It needs a quorum, because apply takes that snapshot only once.
+// Missing shares are no reason to fail, because the operators may have chosen to keep them elsewhere.
 func (s *site) takeSnapshot(ctx context.Context, name string) (*snapshotResult, error) {
+	r, err := s.writeSnapshot(ctx, name, true)
+	if errors.Is(err, errNoShares) && !errors.Is(err, errDamagedDisk) {
+		s.Streams.Notice("WARNING: " + err.Error())
+		return r, nil
+	}
+	return r, err
+}
+
+// writeSnapshot writes a snapshot to the file name. The result is nil unless the file was written. A non-nil result comes
+// with an error if the snapshot lacks a quorum or shares, or if a node's disk is damaged.
+func (s *site) writeSnapshot(ctx context.Context, name string, needsQuorum bool) (*snapshotResult, error) {
 	nodes, err := s.inspectAll(ctx, s.spec.KeyNodes(), manageapi.Backup)
 	if err != nil {
 		return nil, err
@@ -97,6 +115,10 @@ func (s *site) takeSnapshot(ctx context.Context, name string) (*snapshotResult, 
 	if err := errors.Join(readErr, mkdirErr); err != nil {
 		return nil, err
 	}
+	manifest, err := api.ParseManifest(view.Manifest)
+	if err != nil {
+		return nil, err
+	}
 	draft, err := os.MkdirTemp(filepath.Dir(name), ".snapshot-")
 	if err != nil {
 		return nil, err
@@ -104,37 +126,70 @@ func (s *site) takeSnapshot(ctx context.Context, name string) (*snapshotResult, 
 	defer os.RemoveAll(draft)
 
 	r := &snapshotResult{File: name, ClusterID: view.ClusterID, Epoch: view.Epoch}
-	for _, m := range nodes {
-		m.problem = copyNode(ctx, m, view, filepath.Join(draft, m.Name))
-		if m.problem == nil {
-			r.Nodes = append(r.Nodes, m.Name)
-		}
-	}
+	var confirmed int
+	r.Nodes, confirmed = copyNodes(ctx, nodes, view, draft)
+	r.Quorum = 2*confirmed > len(view.Members)
 	problems := problemsOf(nodes)
-	hasQuorum := 2*len(r.Nodes) > len(view.Members)
-	if !hasQuorum || ctx.Err() != nil {
-		tooFew := fmt.Errorf("no snapshot was written, because only %d of %d nodes gave a verified copy", len(r.Nodes), len(view.Members))
-		return nil, errors.Join(tooFew, problems, ctx.Err())
+	tooFew := fmt.Sprintf("%d of %d nodes gave a verified copy that is known to be up to date", confirmed, len(view.Members))
+	if len(r.Nodes) == 0 || (needsQuorum && !r.Quorum) || ctx.Err() != nil {
+		return nil, errors.Join(errors.New("no snapshot was written, because "+tooFew), problems, ctx.Err())
 	}
 
-	if err := s.addFolder(draft, view); err != nil {
+	var gaps error
+	r.Shares, gaps = s.addShares(ctx, draft, nodes, manifest)
+	if gaps != nil && !errors.Is(gaps, errNoShares) {
+		return nil, gaps
+	}
+	if err := s.packSnapshot(draft, view, r); err != nil {
 		return nil, err
 	}
-	r.SHA256, err = snapshot.Pack(draft, name)
-	if err != nil {
-		return nil, err
+	switch {
+	case !r.Quorum:
+		noQuorum := fmt.Errorf("the snapshot was written without a quorum: %s.\n"+
+			"It can be restored, but may lack the latest changes, such as a revocation. Keep your earlier snapshots, and stop no node that still runs", tooFew)
+		return r, errors.Join(noQuorum, gaps, problems)
+	case errors.Is(problems, errDamagedDisk):
+		return r, errors.Join(gaps, problems)
+	case problems != nil:
+		s.Streams.Notice("the snapshot lacks " + problems.Error())
 	}
-	if err := snapshot.AddRecord(s.Dir, snapshot.Record{SHA256: r.SHA256, Taken: time.Now()}); err != nil {
-		s.Streams.Notice(fmt.Sprintf("the snapshot was not recorded in %s, so a restore will need --sha256 %s: %v", s.Dir, r.SHA256, err))
-	}
-	if problems == nil || errors.Is(problems, errDamagedDisk) {
-		return r, problems
-	}
-	s.Streams.Notice("the snapshot lacks " + problems.Error())
-	return r, nil
+	return r, gaps
 }
 
-// copyNode copies a node's recovery files into dir, and verifies them. If it fails, it removes the partial copy.
+// packSnapshot completes the draft, writes it to r.File, and records the file's hash in r and in the operators' folder.
+func (s *site) packSnapshot(draft string, view *clusterstatus.View, r *snapshotResult) (err error) {
+	if err := s.addFolder(draft, view); err != nil {
+		return err
+	}
+	r.SHA256, err = snapshot.Pack(draft, r.File)
+	if err != nil {
+		return err
+	}
+	if err := snapshot.AddRecord(s.Dir, snapshot.Record{SHA256: r.SHA256, Taken: time.Now(), NoQuorum: !r.Quorum}); err != nil {
+		s.Streams.Notice(fmt.Sprintf("the snapshot was not recorded in %s, so a restore will need --sha256 %s: %v", s.Dir, r.SHA256, err))
+	}
+	return nil
+}
+
+// copyNodes copies each node into a subfolder of draft, and records failures in the nodes' problems. It returns the slots
+// that were copied, and how many of these copies a quorum has confirmed to be up to date.
+func copyNodes(ctx context.Context, nodes []*machine, view *clusterstatus.View, draft string) (slots []string, confirmed int) {
+	for _, m := range nodes {
+		err := copyNode(ctx, m, view, filepath.Join(draft, m.Name))
+		if err != nil && !errors.Is(err, errUnconfirmed) {
+			m.problem = err
+			continue
+		}
+		slots = append(slots, m.Name)
+		if err == nil {
+			confirmed++
+		}
+	}
+	return slots, confirmed
+}
+
+// copyNode copies a node's recovery files into dir, and verifies them. With errUnconfirmed it keeps the copy, which is
+// intact but may be outdated. After any other error it removes the partial copy.
 func copyNode(ctx context.Context, m *machine, view *clusterstatus.View, dir string) (err error) {
 	if !m.isServing() {
 		return m.checkServing(ctx)
@@ -142,15 +197,24 @@ func copyNode(ctx context.Context, m *machine, view *clusterstatus.View, dir str
 	if err := errors.Join(m.checkConstraints(view.NodePolicyNow), m.checkMember(view)); err != nil {
 		return err
 	}
+	quorumIsLost := view.Majority != nil && !*view.Majority
+	if !quorumIsLost {
+		if err := awaitNewShares(ctx, m, view); err != nil {
+			return err
+		}
+	}
 	for attempt := range copyAttempts {
 		if err := pause.For(ctx, time.Duration(attempt)*pollInterval); err != nil {
 			return err
 		}
 		err = copyFiles(ctx, m.remote, manageapi.Folder(dir))
-		if err == nil {
-			break
+		cannotImprove := quorumIsLost || attempt == copyAttempts-1
+		if err == nil || (errors.Is(err, errUnconfirmed) && cannotImprove) {
+			return err
 		}
-		err = errors.Join(err, os.RemoveAll(dir))
+		if err := os.RemoveAll(dir); err != nil {
+			return err
+		}
 	}
 	return err
 }
@@ -162,9 +226,6 @@ func copyFiles(ctx context.Context, remote cluster.Remote, to manageapi.Folder) 
 	}
 	if !slices.ContainsFunc(list.Files, func(f manageapi.Hashed) bool { return strings.HasSuffix(f.Name, ".wrapped") }) {
 		return errNoRoots
-	}
-	if !list.Current {
-		return errors.New("no quorum has confirmed that its archive is up to date")
 	}
 	for _, f := range list.Files {
 		if !manageapi.Readable.MatchString(f.Name) || f.Size < 0 || f.Size > manageapi.MaxFile {
@@ -181,6 +242,9 @@ func copyFiles(ctx context.Context, remote cluster.Remote, to manageapi.Folder) 
 			return err
 		}
 	}
+	if !list.Current {
+		return errUnconfirmed
+	}
 	return nil
 }
 
@@ -188,14 +252,8 @@ func copyFiles(ctx context.Context, remote cluster.Remote, to manageapi.Folder) 
 // shares from the draft into the folder, where the operators pick them up, together with the wrapped root secrets that
 // these shares decrypt.
 func (s *site) addFolder(draft string, view *clusterstatus.View) error {
-	if err := copyShares(s.Dir, draft); err != nil {
-		return err
-	}
 	if err := errors.Join(copyShares(draft, s.Dir), copyWrappedRoots(draft, s.Dir), clusterspec.SavePolicy(s.Dir, &view.Cluster)); err != nil {
 		s.Streams.Notice(fmt.Sprintf("%s was not updated: %v", s.Dir, err)) // the folder may be read-only for a backup job
-	}
-	if len(snapshot.ShareFiles(draft)) == 0 {
-		s.Streams.Notice(s.Dir + " has no encrypted recovery shares, so a restore needs the operators' own copies")
 	}
 
 	spec := *s.spec

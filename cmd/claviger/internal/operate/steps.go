@@ -7,7 +7,6 @@ import (
 	"io"
 	"slices"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -50,38 +49,6 @@ func (p *plan) refreshView(ctx context.Context) error {
 	}
 	p.view = view
 	return p.writeFolder(p.view)
-}
-
-// replaceJoinKey generates a join key unless one is pending, has the operators allow it, and sends it to the nodes.
-func (p *plan) replaceJoinKey(ctx context.Context) error {
-	if !p.hasFile(pendingJoinKey) {
-		_, secret := cluster.NewKey()
-		if err := clusterspec.Write(p.Dir, pendingJoinKey, []byte(secret)); err != nil {
-			return err
-		}
-	}
-	err := p.signPendingJoinKey(ctx)
-	p.newJoinKey = false // a later round must not replace the key again
-	if err != nil {
-		return err
-	}
-	for _, m := range p.nodes {
-		if !m.isServing() {
-			continue
-		}
-		if err := p.deliverTo(ctx, m.Machine, p.allowedConstraints(), p.view.Moves.Key); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (p *plan) signPendingJoinKey(ctx context.Context) error {
-	key, err := cluster.ReadOperator(p.Streams, p.path(pendingJoinKey))
-	if err != nil {
-		return err
-	}
-	return p.signStatement(ctx, "moves", "--by", fmt.Sprintf("%x", key.Public()), "--allow", fmt.Sprint(p.spec.Moves))
 }
 
 // startMachine claims a machine that is not serving, sends its files, and waits until it is ready.

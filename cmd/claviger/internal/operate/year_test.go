@@ -163,9 +163,11 @@ func TestSnapshotsAreVerifiedAndRehearsed(t *testing.T) {
 	damageArchive(t, l.vms["c"].disk)
 	l.find(l.says(1, "its disk differs", "cluster snapshot @production @two.zip"), `(nodes a, b)\.`)
 	damageArchive(t, l.vms["b"].disk)
-	l.says(1, "only 1 of 3", "cluster snapshot @production @one.zip")
-	if _, err := os.Stat(l.path("one.zip")); err == nil {
-		t.Error("a snapshot without a quorum was written")
+	l.says(1, "without a quorum: 1 of 3", "cluster snapshot @production @one.zip")
+	damageArchive(t, l.vms["a"].disk)
+	l.says(1, "no snapshot was written", "cluster snapshot @production @none.zip")
+	if _, err := os.Stat(l.path("none.zip")); err == nil {
+		t.Error("a snapshot without any good copy was written")
 	}
 }
 

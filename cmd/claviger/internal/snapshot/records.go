@@ -14,19 +14,24 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// RecordsFile lists the snapshots that were taken with an operators' folder. Each line has a SHA-256 and a time in RFC 3339.
+// RecordsFile lists the snapshots that were taken with an operators' folder. Each line has a SHA-256 and a time in RFC 3339,
+// and may end with noQuorumMark.
 const RecordsFile = "snapshot-hashes.txt"
+
+const noQuorumMark = "no-quorum"
 
 // maxRecords is enough for more than a year of hourly snapshots. An older snapshot needs its SHA-256 on the command line.
 const maxRecords = 10_000
 
 // Record is a line of RecordsFile.
 type Record struct {
-	SHA256 api.ID
-	Taken  time.Time
+	SHA256   api.ID
+	Taken    time.Time
+	NoQuorum bool // the snapshot may lack changes from before that time
 }
 
-// ReadRecords returns the records of a folder, oldest first. It skips other lines, such as the markers of a merge conflict.
+// ReadRecords returns the records of a folder, oldest first. It skips the conflict markers and the repeated lines that a
+// merge can leave.
 func ReadRecords(dir string) ([]Record, error) {
 	raw, err := manageapi.Folder(dir).Read(RecordsFile)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -40,6 +45,7 @@ func ReadRecords(dir string) ([]Record, error) {
 		return nil, fmt.Errorf("%s: %w", RecordsFile, err)
 	}
 	var records []Record
+	seen := map[api.ID]bool{}
 	for line := range strings.Lines(string(text)) {
 		fields := strings.Fields(line)
 		if len(fields) < 2 {
@@ -47,8 +53,9 @@ func ReadRecords(dir string) ([]Record, error) {
 		}
 		sum, badSum := api.ParseID(strings.ToLower(fields[0]))
 		taken, badTime := time.Parse(time.RFC3339, fields[1])
-		if badSum == nil && badTime == nil {
-			records = append(records, Record{SHA256: sum, Taken: taken})
+		if badSum == nil && badTime == nil && !seen[sum] {
+			seen[sum] = true
+			records = append(records, Record{SHA256: sum, Taken: taken, NoQuorum: slices.Contains(fields, noQuorumMark)})
 		}
 	}
 	slices.SortStableFunc(records, func(a, b Record) int { return a.Taken.Compare(b.Taken) })
@@ -64,7 +71,14 @@ func AddRecord(dir string, added Record) error {
 	records = append(records, added)
 	var text []byte
 	for _, r := range records[max(0, len(records)-maxRecords):] {
-		text = fmt.Appendf(text, "%s %s\n", r.SHA256, r.Taken.UTC().Format(time.RFC3339))
+		text = fmt.Appendf(text, "%s %s", r.SHA256, r.Taken.UTC().Format(time.RFC3339))
+		if r.NoQuorum {
+			text = append(text, " "+noQuorumMark...)
+		}
+		text = append(text, '\n')
+	}
+	if err := clusterspec.WriteGitAttributes(dir); err != nil {
+		return err
 	}
 	return clusterspec.Write(dir, RecordsFile, text)
 }

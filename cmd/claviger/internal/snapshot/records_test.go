@@ -15,7 +15,7 @@ func TestRecordsAsSavedAndMerged(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	monday, tuesday := api.ID{0xaa}, api.ID{0xbb}
-	text := fmt.Sprintf("\ufeff<<<<<<< HEAD\r\n%s  2026-01-06T03:00:00Z\r\n=======\r\n%s\t2026-01-05T03:00:00Z nightly\r\n>>>>>>> origin",
+	text := fmt.Sprintf("\ufeff<<<<<<< HEAD\r\n%s  2026-01-06T03:00:00Z\r\n=======\r\n%s\t2026-01-05T03:00:00Z nightly\r\n>>>>>>> origin\n%[2]s 2026-01-05T03:00:00Z",
 		strings.ToUpper(tuesday.String()), monday)
 	clitest.Write(t, filepath.Join(dir, RecordsFile), text)
 	records, err := ReadRecords(dir)
@@ -27,13 +27,17 @@ func TestRecordsAsSavedAndMerged(t *testing.T) {
 func TestRecordsAreBounded(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	clitest.Write(t, filepath.Join(dir, RecordsFile), strings.Repeat(api.ID{1}.String()+" 2026-01-05T03:00:00Z\n", maxRecords))
-	newest := Record{api.ID{2}, time.Date(2026, 1, 6, 0, 0, 0, 0, time.UTC)}
+	var text []byte
+	for i := range maxRecords {
+		text = fmt.Appendf(text, "%064x 2026-01-05T03:00:00Z\n", i)
+	}
+	clitest.Write(t, filepath.Join(dir, RecordsFile), string(text))
+	newest := Record{SHA256: api.ID{2}, Taken: time.Date(2026, 1, 6, 0, 0, 0, 0, time.UTC), NoQuorum: true}
 	if err := AddRecord(dir, newest); err != nil {
 		t.Fatal(err)
 	}
 	records, err := ReadRecords(dir)
-	if err != nil || len(records) != maxRecords || records[maxRecords-1].SHA256 != newest.SHA256 {
+	if err != nil || len(records) != maxRecords || records[maxRecords-1] != newest {
 		t.Errorf("%d records, %v", len(records), err)
 	}
 }

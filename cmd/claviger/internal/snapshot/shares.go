@@ -20,12 +20,37 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-const maxShareFile = 64 << 10 // bytes of an encrypted share, or of a file with age keys
+// MaxShareFile bounds an encrypted share, or a file with age keys, in bytes.
+const MaxShareFile = 64 << 10
 
 // ShareFiles returns the encrypted recovery shares in an operators' folder, relative to it.
 func ShareFiles(dir string) []string {
 	names, _ := fs.Glob(os.DirFS(dir), "*/data/shares*/share-*.age")
 	return names
+}
+
+// RenewalOf returns N for a share in a directory shares-N, and 0 for a share of the bootstrap. A later recovery key has a
+// higher number.
+func RenewalOf(name string) uint64 {
+	number, _ := strconv.ParseUint(strings.TrimPrefix(path.Base(path.Dir(name)), "shares-"), 10, 64)
+	return number
+}
+
+// IsEncryptedShare reports whether text is a complete age file in ASCII armor. Only a rehearsal shows that it decrypts.
+func IsEncryptedShare(text []byte) bool {
+	file, err := io.ReadAll(unarmor(text))
+	return err == nil && bytes.HasPrefix(file, []byte("age-encryption.org/"))
+}
+
+// unarmor decodes ASCII armor, also if a mail program has indented it or added blank lines.
+func unarmor(text []byte) io.Reader {
+	var clean []byte
+	for line := range bytes.Lines(text) {
+		if line = bytes.TrimSpace(line); len(line) > 0 {
+			clean = fmt.Appendf(clean, "%s\n", line)
+		}
+	}
+	return armor.NewReader(bytes.NewReader(clean))
 }
 
 // FindShare searches operators' folders for the shares that the age key in keyFile decrypts, and returns the path of the
@@ -37,8 +62,7 @@ func FindShare(s *cli.Streams, keyFile string, dirs ...string) (found string, er
 	var newest uint64
 	for _, dir := range slices.Backward(dirs) {
 		for _, name := range ShareFiles(dir) {
-			// Renewed shares are in a directory shares-N. Those of the bootstrap are in shares, and get the number 0.
-			number, _ := strconv.ParseUint(strings.TrimPrefix(path.Base(path.Dir(name)), "shares-"), 10, 64)
+			number := RenewalOf(name)
 			share, err := ReadShare(s, filepath.Join(dir, name), []string{keyFile})
 			clear(share)
 			if err == nil && number >= newest {
@@ -48,14 +72,14 @@ func FindShare(s *cli.Streams, keyFile string, dirs ...string) (found string, er
 		}
 	}
 	if found == "" {
-		return "", cli.Usagef("%s decrypts none of the shares in %s; specify your encrypted share with --share", keyFile, dirs[0])
+		return "", cli.Usagef("%s decrypts none of the shares in %s. A git clone has none, so specify your encrypted share with --share, or copy the folder collected from another operator", keyFile, dirs[0])
 	}
 	return found, nil
 }
 
 // ReadShare returns the text of a share. It decrypts an encrypted one in memory, with the age keys in keyFiles.
 func ReadShare(s *cli.Streams, name string, keyFiles []string) ([]byte, error) {
-	raw, err := s.ReadText(name, maxShareFile)
+	raw, err := s.ReadText(name, MaxShareFile)
 	if err != nil || !bytes.Contains(raw, []byte(armor.Header)) {
 		return raw, err
 	}
@@ -66,7 +90,7 @@ func ReadShare(s *cli.Streams, name string, keyFiles []string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	plain, err := age.Decrypt(armor.NewReader(bytes.NewReader(bytes.TrimSpace(raw))), identities...)
+	plain, err := age.Decrypt(unarmor(raw), identities...)
 	if _, wrongKey := errors.AsType[*age.NoIdentityMatchError](err); wrongKey {
 		return nil, fmt.Errorf("%s is encrypted for another share key; the name of your share has the first digits of your operator key", name)
 	}
@@ -78,7 +102,7 @@ func ReadShare(s *cli.Streams, name string, keyFiles []string) ([]byte, error) {
 
 func readIdentities(s *cli.Streams, keyFiles []string) (all []age.Identity, err error) {
 	for _, name := range keyFiles {
-		raw, err := s.ReadText(name, maxShareFile)
+		raw, err := s.ReadText(name, MaxShareFile)
 		if err != nil {
 			return nil, err
 		}

@@ -1,0 +1,71 @@
+package cluster
+
+import (
+	"bytes"
+	"fmt"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/node"
+)
+
+// joinPendingVersions turns a pendingApprovalsFile that git has merged into one document again. Operators who have signed
+// in their clones at the same time have each left a version. The signatures are verified later, like those of any file.
+func (r *restorer) joinPendingVersions(enclave api.ID) error {
+	if !r.documents.Has(pendingApprovalsFile) {
+		return nil
+	}
+	name := r.documentPath(pendingApprovalsFile)
+	text, err := r.streams.ReadText(name, node.MaxRecoveryFile)
+	if err != nil {
+		return err
+	}
+	joined, err := joinApprovals(clusterspec.MergedVersions(text), enclave)
+	if err != nil {
+		return fmt.Errorf("%s is damaged. Remove that file, and let the operators sign again: %w", name, err)
+	}
+	if joined == nil {
+		return r.documents.Remove(pendingApprovalsFile)
+	}
+	return clusterspec.WriteMergeable(string(r.documents), pendingApprovalsFile, joined.RecoveryApprovals)
+}
+
+// joinApprovals returns the statement for the enclave, with the signatures of all versions that have it, or nil. Of
+// different statements it prefers the one with the highest epoch, and then one that declares a loss.
+func joinApprovals(versions [][]byte, enclave api.ID) (joined *signedApprovals, err error) {
+	for _, raw := range versions {
+		var version signedApprovals
+		if err := api.DecodeJSON(raw, node.MaxRecoveryFile, &version.RecoveryApprovals); err != nil {
+			return nil, err
+		}
+		version.statement, err = api.ParseRecovery(version.Statement)
+		if err != nil {
+			return nil, err
+		}
+		switch {
+		case version.statement.Enclave != enclave:
+		case joined == nil || supersedes(version.statement, joined.statement):
+			joined = &version
+		case bytes.Equal(version.Statement, joined.Statement):
+			joined.addSignaturesOf(version.RecoveryApprovals)
+		}
+	}
+	return joined, nil
+}
+
+func supersedes(statement, other *api.RecoveryStatement) bool {
+	if statement.Epoch != other.Epoch {
+		return statement.Epoch > other.Epoch
+	}
+	return statement.AcceptsEntries() && !other.AcceptsEntries()
+}
+
+func (s *signedApprovals) addSignaturesOf(other node.RecoveryApprovals) {
+	s.Approvals = append(s.Approvals, other.Approvals...)
+	if s.NodePolicy != nil && other.NodePolicy != nil {
+		s.NodePolicy.Approvals = append(s.NodePolicy.Approvals, other.NodePolicy.Approvals...)
+	}
+	if s.Terms != nil && other.Terms != nil {
+		s.Terms.Approvals = append(s.Terms.Approvals, other.Terms.Approvals...)
+	}
+}

@@ -1,0 +1,159 @@
+//go:build unix
+
+package operate
+
+import (
+	"archive/zip"
+	"os"
+	"os/exec"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+// git runs git in a folder of the lab, with the conversion of line ends that is usual on Windows.
+func (l *lab) git(folder string, args ...string) {
+	l.t.Helper()
+	settings := []string{"-c", "user.name=operator", "-c", "user.email=operator@example.com", "-c", "core.autocrlf=true"}
+	cmd := exec.Command("git", append(settings, args...)...)
+	cmd.Dir = l.path(folder)
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "GIT_CONFIG_NOSYSTEM=1", "HOME=" + l.dir}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		l.t.Fatalf("git %s: %v\n%s", args, err, out)
+	}
+}
+
+func (l *lab) commit(folder string) {
+	l.git(folder, "add", "-A")
+	l.git(folder, "commit", "--allow-empty", "-m", "Work")
+}
+
+// cloneFolder puts the folder production under git, and gives Bob the clone laptop and the management key.
+func (l *lab) cloneFolder() {
+	l.git("production", "init")
+	l.commit("production")
+	l.git(".", "clone", "production", "laptop")
+	l.write("laptop/setup.key", l.read("production/setup.key"))
+}
+
+// mergeClones commits both folders, and merges each into the other. A conflict fails the test.
+func (l *lab) mergeClones() {
+	l.commit("production")
+	l.commit("laptop")
+	l.git("laptop", "pull", "--no-rebase", "--no-edit", "../production")
+	l.git("production", "pull", "--no-rebase", "--no-edit", "../laptop")
+}
+
+func onLaptop(line string) string { return strings.Replace(line, "@production", "@laptop", 1) }
+
+// sharesIn returns the directories of the shares in a snapshot, once for each share.
+func (l *lab) sharesIn(file string) (dirs []string) {
+	archive, err := zip.OpenReader(l.path(file))
+	must(l.t, err)
+	defer archive.Close()
+	for _, member := range archive.File {
+		if strings.HasSuffix(member.Name, ".age") {
+			dirs = append(dirs, path.Base(path.Dir(member.Name)))
+		}
+	}
+	return dirs
+}
+
+func (l *lab) wantJoinKeyInForce(node string) {
+	l.t.Helper()
+	l.says(0, publicKeyOfSeedFile([]byte(l.vms[node].read("join.key"))).String(), "cluster moves --cluster @production/cluster.json")
+}
+
+func TestTwoOperatorsWorkThroughGit(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	l.cloneFolder()
+	if l.read("laptop/cluster.yaml") != l.read("production/cluster.yaml") {
+		t.Error("git has converted the line ends")
+	}
+	l.find(l.says(0, "lacks the join key", onLaptop(apply)), `(client.key, which git ignores)`)
+
+	// Both clones take snapshots. Bob's has the shares from the node's disk.
+	l.says(0, "", "cluster snapshot @production @alice.zip")
+	l.says(0, `"shares":2,"quorum":true`, "cluster snapshot @laptop @bob.zip --json")
+	l.mergeClones()
+	if records, err := snapshot.ReadRecords(l.path("production")); err != nil || len(records) != 4 {
+		t.Errorf("%v, %v", records, err)
+	}
+
+	// Bob completes the replacement of a join key that he does not have, and his copy of the old one is removed.
+	l.write("laptop/a/join.key", l.read("production/a/join.key"))
+	l.says(0, "1 of 2", apply+" --new-join-key --key @alice.key")
+	l.mergeClones()
+	l.says(0, "the nodes do not have it yet", onLaptop(apply)+" --key @bob.key")
+	if _, err := os.Stat(l.path("laptop/a/join.key")); err == nil {
+		t.Error("the clone keeps the revoked join key")
+	}
+	l.mergeClones()
+	l.says(0, "send join.key", apply)
+	l.wantJoinKeyInForce("a")
+	l.mergeClones()
+
+	// Both sign at the same time, and both signatures count.
+	l.says(0, "Waiting for signatures", apply+" --new-join-key")
+	l.mergeClones()
+	l.says(0, "1 of 2", apply+" --key @alice.key")
+	l.says(0, "1 of 2", onLaptop(apply)+" --key @bob.key")
+	l.mergeClones()
+	l.says(0, "matches cluster.yaml", apply+" --key @alice.key")
+	l.wantJoinKeyInForce("a")
+	l.mergeClones()
+
+	// Without any copy of the shares, the snapshot is not reported as good.
+	must(t, os.RemoveAll(l.vms["a"].disk+"/data/shares"))
+	must(t, os.RemoveAll(l.path("laptop/collected")))
+	l.says(1, "has 0 of the 2 recovery shares", "cluster snapshot @laptop @bare.zip")
+
+	// Dana replaces Bob. Neither his share nor the join key that he has proposed lives on.
+	l.says(0, "1 of 2", onLaptop(apply)+" --new-join-key --key @bob.key")
+	l.mergeClones()
+	l.write("dana.txt", l.says(0, "", "cluster operator-key --out @dana.key --share-key @dana-share.key"))
+	publicKey := func(name string) string { return l.find(l.read(name), `public key +(\w+)`) }
+	l.says(0, "revokes no management key", "cluster operators --cluster @production/cluster.json --key @alice.key --key @bob.key"+
+		" --recipient @alice.txt --recipient @dana.txt --remove "+publicKey("bob.txt")+" --add "+publicKey("dana.txt"))
+	l.says(0, "matches cluster.yaml", apply+" --new-join-key --key @alice.key --key @dana.key")
+	l.wantJoinKeyInForce("a")
+	if l.vms["a"].read("join.key") == l.read("laptop/pending/join.key") {
+		t.Error("the former operator has the join key")
+	}
+	l.says(0, `"shares":2`, "cluster snapshot @production @later.zip --json")
+	if dirs := l.sharesIn("later.zip"); len(dirs) != 2 || slices.Contains(dirs, "shares") {
+		t.Errorf("the snapshot has shares in %q", dirs)
+	}
+}
+
+func TestSnapshotOfTheLastSurvivorIsRestoredFromTwoClones(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a", "b")
+	key := l.deriveKey()
+	l.cloneFolder()
+	l.vms["b"].stop()
+	l.says(1, "may lack the latest changes", "cluster snapshot @laptop @last.zip")
+	l.replaceMachines("a", "b")
+	l.mergeClones()
+
+	restore := restoreOf("last.zip")
+	l.says(0, "taken without a quorum", restore+" --share-key @alice-share.key")
+	l.mergeClones()
+	l.says(0, "Nothing was signed", onLaptop(restore)+" --share-key @bob-share.key")
+
+	// Both sign at the same time.
+	l.says(0, "1 of 2 operators", onLaptop(restore)+" --key @bob.key")
+	l.says(0, "1 of 2 operators", restore+" --key @alice.key")
+	l.mergeClones()
+	l.says(0, "RESTORED", restore+" --key @alice.key")
+	l.mergeClones()
+	l.wantKey(key)
+	l.says(0, "matches cluster.yaml", onLaptop(apply))
+}
