@@ -349,6 +349,15 @@ func lastSegments(list []manageapi.Entry) map[string]manageapi.Entry {
 	return last
 }
 
+// listCopies lists the files that were collected into a node's folder. A node that is new in cluster.yaml has no folder yet.
+func listCopies(folder manageapi.Folder) ([]manageapi.Entry, error) {
+	list, err := folder.List()
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	return list, err
+}
+
 // setAsideMark follows the server id in the directory name of an archive copy that setAsideDiffering has renamed.
 const setAsideMark = ".until-"
 
@@ -356,7 +365,7 @@ const setAsideMark = ".until-"
 // the files of the two versions could leave a gap, and deleting the local copy would mean trusting the node's disk. A
 // recovery reads both versions. The result lists the archives whose local copy matches the node's, and was not renamed.
 func (n *folderNode) setAsideDiffering(onNode []manageapi.Entry) (kept []string, err error) {
-	copies, err := n.folder.List()
+	copies, err := listCopies(n.folder)
 	if err != nil {
 		return nil, err
 	}
@@ -525,9 +534,6 @@ Existing files in DIR are never replaced. Rehearse a recovery to verify that the
 			}
 			t.sim = cmp.Or(connect.WorldFile(s, t.sim), n.config.Sim["world"])
 			if err := t.verifyNodeWithPolicyRefresh(cmd.Context(), n); err != nil {
-				return err
-			}
-			if err := os.MkdirAll(string(n.folder), 0o700); err != nil {
 				return err
 			}
 			list, err := t.collectFiles(cmd.Context(), n, t.archivesPerNode())

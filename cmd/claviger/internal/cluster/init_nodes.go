@@ -71,7 +71,7 @@ func (c *bootstrapPlan) folderFiles() []files.New {
 		{Name: setupKeyFile, Content: setupKey, Secret: true},
 	}
 	for i, slot := range spec.Slots() {
-		config := spec.NodeConfig(slot, i == 0)
+		config := clusterspec.WithOneLineSections(spec.NodeConfig(slot, i == 0))
 		list = append(list,
 			files.New{Name: slot + "/" + nodeFile, Content: string(config)},
 			files.New{Name: slot + "/" + clusterspec.SumFile, Content: clusterspec.Sum(config)},

@@ -61,6 +61,7 @@ func TestClusterInit(t *testing.T) {
 	c.claviger(0, append(good, "--here", c.path("config-id"))...) // the host's MRCONFIGID must not reach the node policy
 	c.claviger(1, good...)
 	c.wants(clitest.Read(t, c.path("prod/cluster.yaml")), "a: a.example:7101")
+	c.wants(clitest.Read(t, c.path("prod/a/node.yaml")), "\nlisten: {", "\ncollateral: {dir: collateral}\n")
 	for _, slot := range []string{"a", "b", "c"} {
 		n, _, err := config.Load[kdsd.Config](c.path("prod/" + slot + "/node.yaml"))
 		if err != nil {

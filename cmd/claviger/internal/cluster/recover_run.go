@@ -105,13 +105,16 @@ A rehearsal uses only the files in DIR. Run it on a spare machine: on a restarte
 	return cmd
 }
 
-// openWithSpec opens the cluster folder, and updates its node.yaml files. 'cluster apply' does that only while the cluster
-// has a quorum.
+// openWithSpec opens the cluster folder. Except in a rehearsal, it updates the node.yaml files, which 'cluster apply' does
+// only while the cluster has a quorum.
 func (r *recoveryRun) openWithSpec(s *cli.Streams, dir string) error {
 	if err := r.open(s, dir); err != nil {
 		return err
 	}
 	r.documents = manageapi.Folder(filepath.Join(r.dir, "recovery"))
+	if r.rehearse {
+		return nil
+	}
 	return r.writeNodes()
 }
 

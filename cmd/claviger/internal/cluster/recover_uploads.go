@@ -87,7 +87,7 @@ func (r *recoveryRun) archivesPerNode() int {
 
 // uploadSource uploads a source's files to the target, and lists them in the recovery section.
 func (r *recoveryRun) uploadSource(ctx context.Context, source copySource, start manageapi.State) error {
-	list, err := source.folder.List()
+	list, err := listCopies(source.folder)
 	if err != nil {
 		return err
 	}

@@ -32,26 +32,23 @@ func (t *clusterFolder) deriveSpec() (*clusterspec.Spec, error) {
 	return clusterspec.Derive(described, "")
 }
 
-// dropRetiredNodes leaves out the nodes that 'cluster setup' must not start: those that cluster.yaml no longer lists, and
-// former members whose folder was deleted, which is how the operators of earlier releases retire a node. It returns a
-// notice for each of them.
+// dropRetiredNodes leaves out the nodes that 'cluster setup' must not start: those that cluster.yaml no longer lists, and,
+// after the bootstrap, those without a folder. Deleting the folder is how operators who do not use 'cluster apply' retire a
+// node. It returns a notice for each node that it leaves out.
 func (t *clusterFolder) dropRetiredNodes() (notices []string) {
 	if t.spec == nil {
 		return nil
 	}
-	var endpoints []string
-	if file, err := clusterfile.Read(t.clusterFile()); err == nil { // bootstrap reports a malformed file
-		endpoints = file.Endpoints
-	}
+	isBootstrapped := manageapi.Folder(t.dir).Has(manageapi.ClusterFile)
 	var remaining []*folderNode
 	for _, n := range t.nodes {
 		_, err := os.Stat(string(n.folder))
 		switch {
 		case !n.source.Listed && !n.source.Manual:
 			notices = append(notices, fmt.Sprintf("node %s is left out, because %s does not list it", n.config.Slot, clusterspec.File))
-		case errors.Is(err, fs.ErrNotExist) && slices.Contains(endpoints, n.address):
-			notices = append(notices, fmt.Sprintf("node %s is left out, because its folder was deleted. Remove it from %s, or run 'claviger cluster apply'",
-				n.config.Slot, clusterspec.File))
+		case isBootstrapped && errors.Is(err, fs.ErrNotExist):
+			notices = append(notices, fmt.Sprintf("node %s is left out, because it has no folder. If it is new, pass --add %s. If it has left, remove it from %s",
+				n.config.Slot, n.nodeAddress(), clusterspec.File))
 		default:
 			remaining = append(remaining, n)
 		}
@@ -63,7 +60,7 @@ func (t *clusterFolder) dropRetiredNodes() (notices []string) {
 	return notices
 }
 
-// addNode adds a node with the next slot. It writes nothing unless the machine answers, so a mistyped address leaves no
+// addNode adds a node to cluster.yaml, and gives it a folder. It writes nothing unless the machine answers, so a mistyped address leaves no
 // files behind.
 func (t *clusterFolder) addNode(ctx context.Context, address string) error {
 	c, err := newSetupClient(address)
@@ -74,15 +71,14 @@ func (t *clusterFolder) addNode(ctx context.Context, address string) error {
 		return nil // the folder has this node already
 	}
 	last := t.nodes[len(t.nodes)-1]
-	if len(last.config.Slot) != 1 || last.config.Slot < "a" || last.config.Slot >= "z" {
-		return cli.Usagef("cannot generate a slot name after %q; add the node to %s, or copy a node's folder and edit its %s",
-			last.config.Slot, clusterspec.File, nodeFile)
+	slot, err := t.slotFor(c.address, last)
+	if err != nil {
+		return err
 	}
 	if _, err := c.awaitStatus(ctx, t.timeout, false, anyStatus); err != nil {
 		return fmt.Errorf("%s was not added: %w", address, err)
 	}
 
-	slot := string(last.config.Slot[0] + 1)
 	if t.spec != nil {
 		if err := clusterspec.SetNode(t.dir, slot, address); err != nil {
 			return err
@@ -102,6 +98,23 @@ func (t *clusterFolder) addNode(ctx context.Context, address string) error {
 	}
 	t.dropRetiredNodes()
 	return nil
+}
+
+// slotFor returns the slot that cluster.yaml lists for an API address, or else the one after that of the last node.
+func (t *clusterFolder) slotFor(apiAddress string, last *folderNode) (string, error) {
+	if t.spec != nil {
+		for _, m := range t.spec.KeyNodes() {
+			if m.API() == apiAddress {
+				return m.Name, nil
+			}
+		}
+	}
+	slot := last.config.Slot
+	if len(slot) != 1 || slot < "a" || slot >= "z" {
+		return "", cli.Usagef("cannot generate a slot name after %q; list the node in %s, or copy a node's folder and edit its %s",
+			slot, clusterspec.File, nodeFile)
+	}
+	return string(slot[0] + 1), nil
 }
 
 // copySettings writes the node.yaml of a new node, with the settings of the last node, which cluster.yaml does not have.

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 
 	"go.yaml.in/yaml/v3"
 
@@ -82,6 +83,27 @@ func (s *Spec) NodeConfig(slot string, withGenesis bool) []byte {
 		c["genesis"] = s.Genesis
 	}
 	return s.encodeConfig(c, s.Settings)
+}
+
+// WithOneLineSections writes each section of a generated node.yaml on one line, except the genesis. That is the layout of
+// 'cluster init' in all releases, which operators' scripts may edit line by line.
+func WithOneLineSections(generated []byte) []byte {
+	var document yaml.Node
+	_ = yaml.Unmarshal(generated, &document) // cannot fail for the output of NodeConfig
+	for pair := range slices.Chunk(document.Content[0].Content, 2) {
+		pair[0].HeadComment = "" // encodeYAML writes it again
+		section := pair[1]
+		if pair[0].Value == "genesis" || section.Kind == yaml.ScalarNode {
+			continue
+		}
+		section.Style = yaml.FlowStyle
+		for _, entry := range section.Content {
+			if strings.Contains(entry.Value, ":") { // an address
+				entry.Style = yaml.DoubleQuotedStyle
+			}
+		}
+	}
+	return encodeYAML(generatedComment, document.Content[0])
 }
 
 // FunctionsConfig returns the fn.yaml of a function host.
