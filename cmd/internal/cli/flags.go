@@ -39,10 +39,11 @@ type nonEmptyList struct {
 
 // singleValueFlags are the flags that must not be given twice with different values. They name a check, an input to verify,
 // or an input that other tools accumulate. If the last value silently won, the result would seem to cover both values.
-// Other flags may be overridden, as wrapper scripts do. An entry COMMAND:FLAG applies only to that command.
+// Other flags may be overridden, as wrapper scripts do, which causes a warning. An entry COMMAND:FLAG applies only to that command.
 var singleValueFlags = strings.Fields(`constraint policy runtime nonce report-data cluster-id generation-id min-epoch statement proposal witnesses
 	check register batch quote evidence root bundle collateral tcb-info qe-identity tcb-chain pck-crl root-crl amd-crl
-	log good-log machine-log firmware initrd cmdline disk env-file file fetch:data`)
+	log good-log machine-log firmware initrd cmdline disk env-file file fetch:data
+	expected node-policy min-node-policy sha256 report return:request init-data rtmr0 acpi seen`)
 
 var errTwice = errors.New("the flag is given twice, but takes only one value")
 
@@ -61,26 +62,19 @@ func (v *singleValue) Set(text string) error {
 	return nonEmptyValue{v.Value}.Set(text)
 }
 
-var (
-	// scalarTypes are the types of flags whose last value wins.
-	scalarTypes = strings.Fields("string int int64 uint uint16 uint32 uint64")
-	// quietlyOverridable are the flags that wrapper scripts commonly override, so overriding them causes no warning.
-	quietlyOverridable = strings.Fields("sim cluster dir host machine image image-version kind")
-)
-
 // overridableValue wraps a flag's value, and records whether a later value has replaced a different one.
 type overridableValue struct {
 	pflag.Value
-	last       string
+	last       *string
 	overridden bool
 }
 
 // Set implements pflag.Value.
 func (v *overridableValue) Set(text string) error {
-	if v.last != "" && v.last != text {
+	if v.last != nil && *v.last != text {
 		v.overridden = true
 	}
-	v.last = text
+	v.last = &text
 	return v.Value.Set(text)
 }
 
@@ -117,15 +111,13 @@ func addStrictChecks(cmd *cobra.Command) {
 
 // wrapFlagValue adds the checks for empty and repeated values to one flag.
 func wrapFlagValue(cmd *cobra.Command, f *pflag.Flag) {
-	if f.DefValue == "[]" {
+	if f.DefValue == "[]" || f.DefValue == "0s" {
 		f.DefValue = "" // pflag omits an empty default from the help only for its own, unwrapped types
-	}
-	if f.Annotations[mayBeEmpty] != nil {
-		return
 	}
 	list, isList := f.Value.(pflag.SliceValue)
 	isSingle := slices.Contains(singleValueFlags, f.Name) || slices.Contains(singleValueFlags, cmd.Name()+":"+f.Name)
 	switch {
+	case f.Annotations[mayBeEmpty] != nil:
 	case isList:
 		f.Value = nonEmptyList{nonEmptyValue{f.Value}, list}
 	case isSingle && f.Value.Type() != "bool":
@@ -133,7 +125,7 @@ func wrapFlagValue(cmd *cobra.Command, f *pflag.Flag) {
 	case f.Value.Type() == "string":
 		f.Value = nonEmptyValue{f.Value}
 	}
-	if slices.Contains(scalarTypes, f.Value.Type()) && !slices.Contains(quietlyOverridable, f.Name) {
+	if !isList && f.Value.Type() != "bool" {
 		f.Value = &overridableValue{Value: f.Value}
 	}
 }
@@ -166,15 +158,22 @@ func addCompletions(cmd *cobra.Command) {
 	}
 }
 
-// checkArguments returns an argument check that is derived from a usage line such as "call FUNCTION [JSON...]". It refuses
-// missing and empty arguments by name, and then runs the command's own check, if there is one.
+// checkArguments returns an argument check that is derived from a usage line such as "call FUNCTION [JSON...]". It resolves
+// old spellings of flags, refuses missing and empty arguments by name, and then runs the command's own check, if there is one.
 func checkArguments(use string, own cobra.PositionalArgs) cobra.PositionalArgs {
-	names := strings.Fields(use)[1:]
+	all := strings.Fields(use)[1:]
 	return func(cmd *cobra.Command, args []string) error {
+		if err := forwardOldSpellings(cmd); err != nil {
+			return err
+		}
+		names := all
+		if len(args) < len(all) && all[0][0] == '[' {
+			names = all[1:] // as in "logs [DIR] NAME", the first argument is the one that is left out
+		}
 		for i, name := range names {
 			switch {
 			case i >= len(args) && name[0] != '[':
-				return fmt.Errorf("%s is missing, as in '%s %s'", name, cmd.CommandPath(), strings.Join(names, " "))
+				return fmt.Errorf("%s is missing, as in '%s %s'", name, cmd.CommandPath(), strings.Join(all, " "))
 			case i < len(args) && strings.TrimSpace(args[i]) == "":
 				return fmt.Errorf("%s: %w", strings.Trim(name, "[]."), errEmpty)
 			}
@@ -196,8 +195,18 @@ func flagError(cmd *cobra.Command, err error) error {
 	if !ok {
 		return err
 	}
+	if given := cmd.Flags().Args(); cmd.HasSubCommands() && len(given) > 0 {
+		// The flag follows an unknown subcommand, which is the real mistake.
+		if err, ok := errors.AsType[*UsageError](cmd.ValidateArgs(given)); ok {
+			return err
+		}
+	}
 	var names []string
-	cmd.Flags().VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		if !IsOldSpelling(f) {
+			names = append(names, f.Name)
+		}
+	})
 	return Suggest(err, "--", unknown.GetSpecifiedName(), names)
 }
 
@@ -205,6 +214,9 @@ func flagError(cmd *cobra.Command, err error) error {
 func Suggest(err error, prefix, word string, names []string) error {
 	// Cobra offers its similarity search only for subcommands, so turn the names into commands.
 	all := &cobra.Command{SuggestionsMinimumDistance: 2}
+	if len(word) <= 3 {
+		all.SuggestionsMinimumDistance = 1 // two changes turn a short word into an unrelated one, such as "get" into "put"
+	}
 	for _, name := range names {
 		all.AddCommand(&cobra.Command{Use: name, Run: func(*cobra.Command, []string) {}})
 	}

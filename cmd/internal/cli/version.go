@@ -142,8 +142,8 @@ func asksForWork(cmd *cobra.Command) bool {
 
 func versionWithArguments(cmd *cobra.Command) error {
 	advice := ""
-	if cmd.Flags().Lookup("counter") != nil {
-		advice = "; select a key version with --counter"
+	if cmd.Flags().Lookup("key-version") != nil {
+		advice = "; select a key version with --key-version"
 	}
 	return Usagef("--version prints the program's version, and takes no arguments or other flags%s", advice)
 }
