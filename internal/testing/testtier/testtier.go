@@ -12,6 +12,7 @@ import (
 	"os"
 	"runtime"
 	"strconv"
+	"strings"
 	"testing"
 )
 
@@ -27,6 +28,14 @@ const (
 	SkipLong    = "SKIPPED: this test is in the long tier; " + Variable + "=1 runs it"
 	SkipRelease = "SKIPPED: this test is in the release tier; " + Variable + "=1 runs it"
 )
+
+// A developer's CLAVIGER_CLUSTER would lead the commands that tests start to a real cluster. Every package whose tests start
+// processes imports this one. A test binary that a script starts under the name of a command keeps the variable.
+func init() {
+	if strings.HasSuffix(strings.TrimSuffix(os.Args[0], ".exe"), ".test") {
+		_ = os.Unsetenv("CLAVIGER_CLUSTER") // the name is valid
+	}
+}
 
 // Asked says whether the long tier runs. A test that calls it runs in the short tier too, and may try fewer cases there.
 func Asked() bool { return os.Getenv(Variable) != "" }
