@@ -93,7 +93,7 @@ func (s *guideStory) followRefusedRetirement() {
 		s.t.Fatalf("the refusal does not list the project:\n%s", refusal.text)
 	}
 	move := regexp.MustCompile(`[a-z]+:\S+`).ReplaceAllString(s.reader.example(keyVersionsPage, "claviger key moved"), holder)
-	move = strings.Replace(move, "--counter 2", fmt.Sprint("--counter ", s.version), 1)
+	move = strings.Replace(move, "--key-version 2", fmt.Sprint("--key-version ", s.version), 1)
 	s.reader.carryOut(move, nil, map[string]bool{})
 }
 

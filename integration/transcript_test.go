@@ -13,7 +13,7 @@ import (
 
 // A pageReader follows pages of the manual, and compares what happens with what they show. The pages use this notation:
 //
-//   - A console block has commands after "$ ", each followed by its whole output, except progress lines and the reminder about the simulator.
+//   - A console block has commands after "$ ", each followed by its whole output, except progress lines and the reminders of the simulator and of the cluster that a command signs for.
 //   - "…" stands for any text within a line. Alone on a line, it stands for any number of lines.
 //   - 16 hexadecimal digits and "…" stand for one value throughout a page, also in commands. Other digits stand for another value.
 //   - A command must fail if its output shows an error, and succeed otherwise.
@@ -36,7 +36,7 @@ var (
 	startsServer   = regexp.MustCompile(`^claviger (dev|agent|sim pcs)\b|notes/notes$`)
 	showsError     = regexp.MustCompile(`(?m)^claviger [a-z ]+: |level=ERROR`)
 	shortenedValue = regexp.MustCompile(`[0-9a-f]{16}…`)
-	omittedLines   = regexp.MustCompile(`(?m)^(using the simulator in |go: downloading |waiting for .*, for at most ).*\n`)
+	omittedLines   = regexp.MustCompile(`(?m)^(using the simulator in |signing for cluster |go: downloading |waiting for .*, for at most ).*\n`)
 )
 
 func (r *pageReader) followPage(name string) {

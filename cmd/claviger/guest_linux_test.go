@@ -93,18 +93,18 @@ func TestDisablingAVersionRevealsAnUnknownHolder(t *testing.T) {
 	program(0, "m2", "db=k,format=hex,version=1.1", "write.sh")
 	s.say("Erin rotates. She has forgotten the job, and says that all data of the key has moved. So the cluster knows no holder of version 1.")
 	s.approve(0, "key", "rotate", "acme/orders")
-	s.approve(0, "key", "moved", "acme/orders", "named:db", "--counter", "2")
+	s.approve(0, "key", "moved", "acme/orders", "named:db", "--key-version", "2")
 	if out := s.approve(0, "key", "inventory", "acme/orders"); strings.Contains(out, "named:db, version 1") {
 		t.Errorf("the cluster knows the job:\n%s", out)
 	}
 	s.say("A retirement would lose the archive now. She disables the version instead.")
-	says(s.run(0, append([]string{"key", "retire", "acme/orders", "--counter", "1"}, s.on...)...), "NEVER disabled")
-	says(s.approve(2, "key", "disable", "acme/orders", "--counter", "2"), "must stay available")
-	s.approve(0, "key", "disable", "acme/orders", "--counter", "1")
+	says(s.run(0, append([]string{"key", "retire", "acme/orders", "--key-version", "1"}, s.on...)...), "NEVER disabled")
+	says(s.approve(2, "key", "disable", "acme/orders", "--key-version", "2"), "must stay available")
+	s.approve(0, "key", "disable", "acme/orders", "--key-version", "1")
 	s.say("The job runs again, and is refused.")
 	says(program(1, "m2", "db=k,format=hex,version=1.1", "read.sh"), "version 1 of the keys is disabled", "claviger key enable acme/orders")
 	says(s.approve(0, "key", "inventory", "acme/orders"), "disabled", "REFUSED to asked:db@", "on machine")
-	says(s.approve(1, "key", "retire", "acme/orders", "--counter", "1", "--gone", "named:db"), "needed by asked:db@")
+	says(s.approve(1, "key", "retire", "acme/orders", "--key-version", "1", "--gone", "named:db"), "needed by asked:db@")
 	s.say("Erin enables the version again, and the job has its data.")
 	s.approve(0, "key", "enable", "acme/orders")
 	says(s.approve(1, "key", "enable", "acme/orders"), "no version of acme/orders is disabled")
@@ -171,7 +171,7 @@ func TestGuest(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.run(0, append([]string{"key", "rotate", "acme/orders", "--key", "erin"}, on...)...)
-	retire := append([]string{"key", "retire", "acme/orders", "--counter", "1", "--key", "erin"}, on...)
+	retire := append([]string{"key", "retire", "acme/orders", "--key-version", "1", "--key", "erin"}, on...)
 	if out := s.run(1, retire...); !strings.Contains(out, "disk:disk/"+guestDisk) {
 		t.Errorf("the refusal does not name the disk: %s", out)
 	}

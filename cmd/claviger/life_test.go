@@ -72,7 +72,7 @@ func TestDataAndClusterLifecycle(t *testing.T) {
 	bound := strings.TrimSpace(s.answer(append([]string{"policy", "show", "acme/orders", "--constraint"}, on...)...))
 	derive := func(code int, machine, version string, more ...string) []byte {
 		t.Helper()
-		args := append([]string{"key", "derive", "--machine", machine, "--image", "orders", "--image-version", version, "--name", "db", "--purpose", "aes-256", "--constraint", bound}, more...)
+		args := append([]string{"key", "derive", "--machine", machine, "--image", "orders", "--image-version", version, "--name", "db", "--purpose", "aes-256", "--policy", bound}, more...)
 		run(code, args...)
 		if code != 0 {
 			return nil
@@ -109,10 +109,10 @@ func TestDataAndClusterLifecycle(t *testing.T) {
 
 	s.say("The key is rotated: new data gets a new one, and old data keeps its own.")
 	run(0, "key", "rotate", "acme/orders", "--key", "erin", "--key", "frank")
-	if bytes.Equal(derive(0, "server", "2"), derive(0, "server", "2", "--counter", "1")) {
+	if bytes.Equal(derive(0, "server", "2"), derive(0, "server", "2", "--key-version", "1")) {
 		t.Error("the rotation has not changed the key")
 	}
-	opens(derive(0, "server", "2", "--counter", "1"))
+	opens(derive(0, "server", "2", "--key-version", "1"))
 
 	s.say("Dave takes Alice's place, and the operators get shares of a new recovery key.")
 	change := []string{"cluster", "operators", "--remove", public["alice"][:8], "--add", public["dave"], "--key", "alice.key", "--key", "bob.key"}
@@ -145,7 +145,7 @@ func TestDataAndClusterLifecycle(t *testing.T) {
 	s.run(0, append(approve, "--statement", read, "--key", "carol.key", "--key", "dave.key")...)
 	s.ready("a")
 	s.tell("a", "RECOVERED")
-	opens(derive(0, "server", "2", "--counter", "1", "--generation", "1", "--min-epoch", "2"))
+	opens(derive(0, "server", "2", "--key-version", "1", "--generation", "1", "--min-epoch", "2"))
 	run(0, "policy", "show", "acme/orders", "--history")
 	s.matches("testdata/life.txt")
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/backup"
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/console"
 	"github.com/claviger/claviger/cmd/claviger/internal/dev"
 	"github.com/claviger/claviger/cmd/claviger/internal/evidence"
@@ -50,35 +51,46 @@ certificates to attested workloads, and runs confidential functions.
 
 Start with 'claviger demo' for a short demonstration, or 'claviger dev' to run a simulated cluster for development.
 
+Commands find their cluster through --cluster, which takes the cluster's folder or its file. To set it once, export CLAVIGER_CLUSTER.
+
 Exit codes: 0 success, 1 refused or failed, 2 usage error.`,
 		Args: cli.NoCommand,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	root.PersistentPostRun = func(cmd *cobra.Command, _ []string) { warnOfIgnoredFlags(s, cmd) }
-	// Scripts find the list of commands by this heading, and take the next unindented line as its end. So the heading
-	// precedes the first group, and the titles of the groups are indented.
-	heading := "Available Commands:\n\n"
-	addGroup := func(title string, commands ...*cobra.Command) {
-		root.AddGroup(&cobra.Group{ID: title, Title: heading + " " + title})
-		heading = ""
+	addCommands := func(title string, commands ...*cobra.Command) {
+		addGroup(root, title)
 		for _, cmd := range commands {
 			cmd.GroupID = title
 			root.AddCommand(cmd)
 		}
 	}
-	addGroup("For developers of apps and functions:",
-		dev.DemoCommand(s), dev.DevCommand(s), dev.InitCommand(s), dev.SimCommand(s),
+	addCommands("For developers of apps and functions:",
+		dev.DemoCommand(s), devCommand(s), dev.InitCommand(s), dev.SimCommand(s),
 		app.Command(s), fn.Command(s), key.Command(s), policy.Command(s), repair.Command(s))
-	addGroup("For guests, which are confidential VMs with existing services:",
+	addCommands("For guests, which are confidential VMs with existing services:",
 		append(guest.Commands(s), secret.Command(s), secret.CertificateCommand(s))...)
-	addGroup("For operators of a cluster and of function hosts:",
+	addCommands("For operators of a cluster and of function hosts:",
 		operate.Command(s), console.Command(s), log.Command(s), backup.Command(s), store.Command(s),
 		here.Command(s), measure.Command(s), firmware.Command(s), cluster.ReportCommand(s))
-	addGroup("To verify attestation evidence:",
+	addCommands("To verify attestation evidence:",
 		quote.Command(s), evidence.Command(s), attest.Command(s), collateral.Command(s), quote.BenchCommand(s))
 	const others = "Others:"
-	addGroup(others, versionCommand(s))
+	addCommands(others, versionCommand(s))
 	root.SetHelpCommandGroupID(others)
 	root.SetCompletionCommandGroupID(others)
+	arrangeHelp(root)
+	explainDefaultKinds(root)
 	return root
+}
+
+// devCommand returns 'claviger dev', with a warning if other commands in this shell would not find its cluster.
+func devCommand(s *cli.Streams) *cobra.Command {
+	cmd := dev.DevCommand(s)
+	cmd.PreRun = func(*cobra.Command, []string) {
+		if selected := s.Getenv(connect.ClusterVariable); selected != "" {
+			s.Notice("warning: " + connect.ClusterVariable + " directs commands to " + selected + "; unset it to work with the cluster of 'claviger dev'")
+		}
+	}
+	return cmd
 }

@@ -16,7 +16,7 @@ const referenceIntroduction = `# Command reference
 <!-- Generated from the help texts. To update: CLAVIGER_TRANSCRIPT=1 go test -run TestCommandReference ./cmd/claviger -->
 
 This page contains the help of every command of claviger on Linux. The flags of [claviger](#claviger) itself apply to all commands.
-For the daemons, see [Configuration](configuration.md).
+For the daemons, see [Configuration](configuration.md). [The command line](command-line.md) explains how a command finds its cluster, and lists old spellings of flags.
 
 | Command | Purpose |
 |---|---|
@@ -30,7 +30,7 @@ func TestCommandReference(t *testing.T) {
 	page.WriteString(referenceIntroduction)
 	root := newRootCommand(&cli.Streams{})
 	for _, cmd := range root.Commands() {
-		if cmd.IsAvailableCommand() {
+		if isDocumented(cmd) {
 			fmt.Fprintf(&page, "| [%s](#claviger-%[1]s) | %s |\n", cmd.Name(), cmd.Short)
 		}
 	}
@@ -49,6 +49,9 @@ func TestCommandReference(t *testing.T) {
 	}
 }
 
+// isDocumented reports whether the page describes a command. That includes the rare commands that the help does not list.
+func isDocumented(cmd *cobra.Command) bool { return cmd.IsAvailableCommand() || cmd.Hidden }
+
 // writeHelpSections writes a section for a command and for each command below it.
 func writeHelpSections(t *testing.T, page *strings.Builder, cmd *cobra.Command) {
 	words := strings.Fields(cmd.CommandPath())
@@ -66,7 +69,7 @@ func writeHelpSections(t *testing.T, page *strings.Builder, cmd *cobra.Command) 
 	help = strings.TrimSpace(strings.TrimSuffix(help, "Flags:\n"))
 	fmt.Fprintf(page, "\n%s %s\n\n```text\n%s\n```\n", strings.Repeat("#", max(2, len(words))), cmd.CommandPath(), help)
 	for _, below := range cmd.Commands() {
-		if below.IsAvailableCommand() {
+		if isDocumented(below) {
 			writeHelpSections(t, page, below)
 		}
 	}

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"context"
+	"io"
 	"strings"
 	"testing"
 
@@ -9,16 +11,26 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
+// runWithRareCommands is run with the rare commands visible, because commandtest finds commands through shell completion.
+func runWithRareCommands(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
+	root := newRootCommand(s)
+	for _, path := range rareCommands {
+		commandAt(root, path).Hidden = false
+	}
+	return cli.Run(ctx, root, s, args)
+}
+
 func TestEmptyFlagsAreRefused(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	commandtest.RefusesEmptyFlags(t, run, "--image-version")
+	commandtest.RefusesEmptyFlags(t, runWithRareCommands, "--image-version")
 }
 
 func TestUnwritableOutputFailsTheCommand(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	commandtest.FailsWithoutOutput(t, run)
+	commandtest.FailsWithoutOutput(t, runWithRareCommands)
 }
 
 func TestHelpHasGroups(t *testing.T) {

@@ -61,7 +61,7 @@ Use --resume if the two records disagree, for example after the app was restored
 lost. The sender then adopts the app's record, and missing messages stay lost. A sender with no state for a topic resumes
 automatically.`,
 		Example: `  claviger app call notes write 'buy milk'
-  claviger app call notes read --url https://notes.example.org --constraint POLICY:4fe6… --cluster cluster.json`,
+  claviger app call notes read --url https://notes.example.org --policy POLICY:4fe6… --cluster cluster.json`,
 		Args: cobra.RangeArgs(2, 3),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			body, err := messageBody(s, args[2:])
@@ -69,7 +69,7 @@ automatically.`,
 				return err
 			}
 			if f.constraint != "" {
-				if err := cli.Unused(cmd, "with --constraint, which names the build or policy", "image-version"); err != nil {
+				if err := cli.Unused(cmd, "with --policy, which names the build or policy", "image-version"); err != nil {
 					return err
 				}
 			}
@@ -85,13 +85,15 @@ automatically.`,
 	}
 	f.cluster.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&f.url, "url", "http://127.0.0.1:8080", "`address` of the app's web host")
-	cmd.Flags().StringVar(&f.constraint, "constraint", "",
+	cmd.Flags().StringVar(&f.constraint, "policy", "",
 		"`constraint` that the app's data is bound to: its Config.Policy; default, on the simulator, the policy "+policy.DevTeam+
 			"/APP if there is one, else the build called APP")
+	cli.OldSpelling(cmd.Flags(), "constraint", "policy")
 	cmd.Flags().StringVar(&f.version, "image-version", sim.App("").Version, "`version` of the simulated build: its Config.Version")
 	cmd.Flags().StringVar(&f.senderFile, "as", "", "`file` with the sender's key and state, created if missing; default APP.sender")
 	cmd.Flags().BoolVar(&f.resume, "resume", false, "adopt the app's record of this sender's messages")
-	cmd.Flags().Uint64Var(&f.counter, "counter", 0, "`version` of the app's key; default the newest. Use 1 for apps built before the SDK supported rotation")
+	cmd.Flags().Uint64Var(&f.counter, "key-version", 0, "`version` of the app's key; default the newest. Use 1 for apps built before the SDK supported rotation")
+	cli.OldSpelling(cmd.Flags(), "counter", "key-version")
 	return cmd
 }
 
@@ -111,7 +113,7 @@ func messageBody(s *cli.Streams, text []string) ([]byte, error) {
 // callApp sends body to a topic of the named app, and returns the app's response.
 func (f *appCallFlags) callApp(ctx context.Context, s *cli.Streams, name, topic string, body []byte) ([]byte, error) {
 	if f.constraint != "" {
-		c, err := userinput.ParseConstraint("--constraint", f.constraint)
+		c, err := userinput.ParseConstraint("--policy", f.constraint)
 		if err != nil {
 			return nil, err
 		}
@@ -196,7 +198,7 @@ func (f *appCallFlags) guessConstraint(ctx context.Context, v *connect.View, nam
 		return nil
 	}
 	if v.Target.World == nil {
-		return cli.Usagef("--constraint is missing: specify the app's Config.Policy")
+		return cli.Usagef("--policy is missing: specify the app's Config.Policy")
 	}
 	image := sim.App(name)
 	if f.version == image.Version {
@@ -252,22 +254,22 @@ func (f *appCallFlags) sendMessage(ctx context.Context, to *client.Client, topic
 	}
 }
 
-// withAdvice appends a remedy to an error from calling the app. guessed is true if the user has not given --constraint.
+// withAdvice appends a remedy to an error from calling the app. guessed is true if the user has not given --policy.
 func (f *appCallFlags) withAdvice(err error, guessed bool) error {
 	if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" {
 		err = fmt.Errorf("no app answers at %s: %w\nStart the app, or specify its address with --url. If it has ended unexpectedly, check its log",
 			redact.URL(f.url), err)
 		if guessed {
-			err = fmt.Errorf("%w\nThis command expects an app that is bound to %s. Use --constraint or --image-version for a different one", err, f.constraint)
+			err = fmt.Errorf("%w\nThis command expects an app that is bound to %s. Use --policy or --image-version for a different one", err, f.constraint)
 		}
 		return err
 	}
 	if p, ok := errors.AsType[*client.Problem](err); ok && p.Code == "cannot_open" {
 		err = fmt.Errorf(
-			"%w\nThe message was encrypted for %s. If the app has a different Config.Policy, name it with --constraint. For a simulated app without a policy, name its Config.Version with --image-version",
+			"%w\nThe message was encrypted for %s. If the app has a different Config.Policy, name it with --policy. For a simulated app without a policy, name its Config.Version with --image-version",
 			err, f.constraint)
 		if f.followsRotation() {
-			return fmt.Errorf("%w\nUse --counter 1 if the app still uses key version 1. Builds that were revoked before the rotation can read such a message",
+			return fmt.Errorf("%w\nUse --key-version 1 if the app still uses key version 1. Builds that were revoked before the rotation can read such a message",
 				err)
 		}
 	}

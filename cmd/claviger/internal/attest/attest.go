@@ -65,7 +65,8 @@ The exit code is 1 if the evidence was refused. The result is still printed and 
 	f.cluster.Register(s, flags)
 	f.image.Register(cmd)
 	flags.StringVar(&f.quote, "quote", "", "`file` with a raw quote, an Open Enclave report or an AWS attestation document; - is standard input")
-	flags.StringVar(&f.collateral, "collateral", "", "one-file bundle with the quote's collateral; default the cluster's own")
+	flags.StringVar(&f.collateral, "bundle", "", "bundle `file` with the quote's collateral; default the cluster's own")
+	cli.OldSpelling(flags, "collateral", "bundle")
 	flags.StringVar(&f.constraint, "constraint", "", "`text` of a policy constraint that the evidence must satisfy")
 	flags.StringVar(&f.reportData, "report-data", "",
 		"128 `hex` digits that the evidence must carry; a simulated enclave uses them as its report data")
@@ -216,7 +217,7 @@ func (f *attestFlags) buildRequest() (api.AttestRequest, error) {
 }
 
 // loadEvidence returns the quote to send, read from the --quote file or produced by a simulated enclave. It also returns the
-// collateral bundle from --collateral or from the simulator, or nil if there is none.
+// collateral bundle from --bundle or from the simulator, or nil if there is none.
 func (f *attestFlags) loadEvidence(ctx context.Context, s *cli.Streams, t *connect.Target, req api.AttestRequest) (quote, bundle []byte, err error) {
 	if f.collateral != "" {
 		c, err := files.Read(s, f.collateral, files.Bundle)

@@ -52,7 +52,7 @@ affirming. --allow-warning also accepts warnings, such as outdated firmware.`,
 	}
 	flags := cmd.Flags()
 	f.cluster.RegisterOffline(s, flags)
-	flags.Lookup("cluster").Usage = "cluster `file` that pins the cluster; needed unless a simulator is named"
+	flags.Lookup("cluster").Usage = "the cluster's folder, or the `file` that pins it; default $" + connect.ClusterVariable + "; needed unless a simulator is named"
 	flags.StringVar(&f.want.Constraint, "constraint", "", "`text` of the constraint that must have been applied")
 	flags.BoolVar(&f.want.AnyConstraintUnsafe, "any-constraint-unsafe", false, "accept a result with any constraint, or none")
 	flags.StringVar(&f.nonce, "nonce", "", "expected nonce, in padded `base64url`; by default the result must have none")

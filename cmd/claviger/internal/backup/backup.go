@@ -260,7 +260,7 @@ so this check needs no key. The exit code is 1 if the backup needs a disabled or
 			if isDatabase(args[0]) {
 				return cli.Usagef("specify a backup file, not a database")
 			}
-			hasCluster := f.Cluster != "" || connect.WorldFile(s, f.Sim) != ""
+			hasCluster := f.Named()
 			if !hasCluster {
 				if err := cli.Unused(cmd, "without --cluster: no cluster is asked", "endpoint", "min-epoch"); err != nil {
 					return err

@@ -60,6 +60,10 @@ func (f *nodeFlags) openHost(cmd *cobra.Command, s *cli.Streams, folder, localOn
 	if err := cli.Unused(cmd, "with --node", localOnly); err != nil {
 		return nil, err
 	}
+	folder, err := connect.Folder(folder)
+	if err != nil {
+		return nil, err
+	}
 
 	h := &managedHost{
 		address: f.address,

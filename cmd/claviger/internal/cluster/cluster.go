@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -20,9 +21,9 @@ func Command(s *cli.Streams) *cobra.Command {
 		clusterOperatorKeyCommand(s),
 		clusterNodeCommand(s),
 		clusterInitCommand(s),
-		clusterSetupCommand(s),
+		connect.WithFolderDefault(s, clusterSetupCommand(s)),
 		clusterApproveCommand(s),
-		clusterCollectCommand(s),
+		connect.WithFolderDefault(s, clusterCollectCommand(s)),
 		clusterJoinCommand(s),
 		clusterMovesCommand(s),
 		clusterRemoveCommand(s),

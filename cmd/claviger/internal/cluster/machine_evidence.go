@@ -111,7 +111,7 @@ func (f *setupFlags) attestMachine(ctx context.Context, s *cli.Streams, c *machi
 	if collateral, err := f.collateralFor(ctx, ev, verifier, now); err != nil {
 		view.Evidence = quote.Refused(errors.New(
 			"the node has no collateral; it must reach the service of Intel or AMD. Try again in a minute, and then read its console. " +
-				"For a node without that access, run 'claviger collateral fetch --dir DIR/collateral' with the cluster's folder"))
+				"For a node without that access, run 'claviger collateral fetch --collateral-dir DIR/collateral' with the cluster's folder"))
 	} else {
 		view.Evidence = judge.Decide(ev.Quote, collateral, now)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
@@ -23,7 +24,7 @@ import (
 
 func clusterRecoverCommand(s *cli.Streams) *cobra.Command {
 	cmd := cli.Group("recover", "Run the single steps of a recovery",
-		recoverRunCommand(s), recoverReturnCommand(s), recoverInspectCommand(s), recoverApproveCommand(s))
+		connect.WithFolderDefault(s, recoverRunCommand(s)), recoverReturnCommand(s), recoverInspectCommand(s), recoverApproveCommand(s))
 	cmd.Long = `These are the single steps of a recovery, for special cases. 'claviger cluster restore' does all of them.
 
 A running cluster holds its root secrets in its nodes' memory. If it loses its quorum, the operators must recover it. A
@@ -67,7 +68,7 @@ func (f *recoverFlags) register(flags *pflag.FlagSet) {
 	flags.StringArrayVar(&f.admit, "admit", nil,
 		"`constraint` of a newer build that runs the recovery, to add to the node policy; verify it first; may be repeated")
 	flags.StringVar(&f.bundle, "bundle", "",
-		"collateral bundle for verifying the enclave's platform; required if the supplied collateral is older than three days")
+		"collateral bundle `file` for verifying the enclave's platform; required if the supplied collateral is older than three days")
 	f.trust.Register(flags)
 	f.trust.RegisterSim(flags)
 }

@@ -49,11 +49,11 @@ func clusterRegistersCommand(s *cli.Streams) *cobra.Command {
 		Long: WhatConfirming + `
 
 Operators confirm the registers of constraints. For a policy, its approvers use 'claviger policy registers'.` + howToSign,
-		Example: `  claviger cluster registers --constraint C:4fe6… --cluster cluster.json
-  claviger cluster registers --constraint C:4fe6… --name orders --confirm --key alice.key --cluster cluster.json
+		Example: `  claviger cluster registers --policy C:4fe6… --cluster cluster.json
+  claviger cluster registers --policy C:4fe6… --name orders --confirm --key alice.key --cluster cluster.json
   claviger cluster registers --every-constraint --confirm --key alice.key --cluster cluster.json
   claviger cluster registers --accept-all data/backup.json --key alice.key --cluster cluster.json
-  claviger cluster registers --constraint C:4fe6… --name orders --accept 91c0… --key alice.key --cluster cluster.json`,
+  claviger cluster registers --policy C:4fe6… --name orders --accept 91c0… --key alice.key --cluster cluster.json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if f.drop {
@@ -72,7 +72,8 @@ Operators confirm the registers of constraints. For a policy, its approvers use 
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&f.constraint, "constraint", "", "`constraint` that the registers belong to, as the app's keys do")
+	flags.StringVar(&f.constraint, "policy", "", "`constraint` that the registers belong to, as the app's keys do")
+	cli.OldSpelling(flags, "constraint", "policy")
 	flags.StringVar(&f.name, "name", "", "`name` of one register")
 	flags.BoolVar(&f.everyConstraint, "every-constraint", false, "with --confirm: confirm the registers of all constraints, but not those of existing policies")
 	flags.BoolVar(&f.confirm, "confirm", false, "declare that the registers hold the latest state")
@@ -161,7 +162,7 @@ func (f *registersFlags) warnOfUnopened(cmd *cobra.Command) (warning []string, e
 		return nil, nil
 	}
 	if f.everyConstraint {
-		return append([]string{"stores that have not been opened are counted only with --constraint"}, unopenedWarning...), nil
+		return append([]string{"stores that have not been opened are counted only with --policy"}, unopenedWarning...), nil
 	}
 	err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		unopened, err := FindUnopened(ctx, v, f.constraint)
@@ -175,9 +176,9 @@ func (f *registersFlags) warnOfUnopened(cmd *cobra.Command) (warning []string, e
 func (f *registersFlags) dropAll(cmd *cobra.Command, s *cli.Streams) error {
 	hasOtherSelection := f.name != "" || f.everyConstraint || f.confirmsOrAccepts() || f.acceptAll != ""
 	if f.constraint == "" || hasOtherSelection {
-		return cli.Usagef("--drop-unsafe requires --constraint and no other selection: it removes all registers of that constraint")
+		return cli.Usagef("--drop-unsafe requires --policy and no other selection: it removes all registers of that constraint")
 	}
-	c, err := userinput.ParseConstraint("--constraint", f.constraint)
+	c, err := userinput.ParseConstraint("--policy", f.constraint)
 	if err != nil {
 		return err
 	}
@@ -196,7 +197,7 @@ func (f *registersFlags) dropAll(cmd *cobra.Command, s *cli.Streams) error {
 // acceptBackup creates the statement that resets the registers of a backup's stores to the states in that backup.
 func (f *registersFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams) error {
 	if f.constraint != "" || f.name != "" || f.everyConstraint || f.confirmsOrAccepts() {
-		return cli.Usagef("--accept-all cannot be combined with --constraint, --name, --accept or --confirm: the backup lists its registers")
+		return cli.Usagef("--accept-all cannot be combined with --policy, --name, --accept or --confirm: the backup lists its registers")
 	}
 	m, err := backup.ReadManifest(f.acceptAll)
 	if err != nil {
@@ -260,14 +261,14 @@ func (f *registersFlags) checkFlags() error {
 	}
 	if f.everyConstraint {
 		if f.constraint != "" || f.name != "" || !f.confirm {
-			return cli.Usagef("--every-constraint requires --confirm, and cannot be combined with --constraint or --name")
+			return cli.Usagef("--every-constraint requires --confirm, and cannot be combined with --policy or --name")
 		}
 		return nil
 	}
 	if f.constraint == "" {
-		return cli.Usagef("--constraint is missing: specify the constraint that the app's keys are bound to")
+		return cli.Usagef("--policy is missing: specify the constraint that the app's keys are bound to")
 	}
-	c, err := userinput.ParseConstraint("--constraint", f.constraint)
+	c, err := userinput.ParseConstraint("--policy", f.constraint)
 	if err != nil {
 		return err
 	}

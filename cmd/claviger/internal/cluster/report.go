@@ -71,7 +71,7 @@ the output of 'claviger cluster status'. Nodes that are not serving yet need no 
 The report contains addresses, public keys and processor ids, but no secrets. --json adds the raw quotes and each node's
 event log in base64, which 'claviger measure --log' can explain. Failures do not cut the report short, but set the exit code
 to 1.`,
-		Example: "  claviger report --node kds-a.example --setup-key production/setup.key\n" +
+		Example: "  claviger report --node kds-a.example --management-key production/setup.key\n" +
 			"  claviger report --cluster production/cluster.json --expected registers.json --json >report.json",
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -91,7 +91,9 @@ to 1.`,
 	f.cluster.Register(s, cmd.Flags())
 	cmd.Flags().StringArrayVar(&f.nodes, "node", nil, "`address` as in 'claviger cluster init'; may be repeated; default the nodes of the cluster file")
 	cmd.Flags().StringVar(&f.expectedFile, "expected", "", "`file` with the output of 'claviger measure --json'")
-	cmd.Flags().StringVar(&f.setupKey, "setup-key", "", "`file` setup.key of 'claviger cluster init'; the report then has each node's last error and log lines")
+	cmd.Flags().StringVar(&f.setupKey, "management-key", "",
+		"`file` with a management key, such as setup.key in the cluster's folder; the report then has each node's last error and log lines")
+	cli.OldSpelling(cmd.Flags(), "setup-key", "management-key")
 	return cmd
 }
 
@@ -160,7 +162,7 @@ func (f *reportFlags) listNodes(r *siteReport) (*connect.Target, error) {
 		}
 		r.Nodes = append(r.Nodes, nodeReport{Address: c.address})
 	}
-	if f.cluster.Cluster == "" {
+	if f.cluster.Selected() == "" {
 		return nil, nil
 	}
 	target, err := f.cluster.Open()
@@ -168,7 +170,7 @@ func (f *reportFlags) listNodes(r *siteReport) (*connect.Target, error) {
 	return target, nil
 }
 
-// readSetupKey returns the key of --setup-key as a client certificate. The list is empty if the flag is not set.
+// readSetupKey returns the key of --management-key as a client certificate. The list is empty if the flag is not set.
 func (f *reportFlags) readSetupKey(s *cli.Streams) ([]tls.Certificate, error) {
 	if f.setupKey == "" {
 		return nil, nil

@@ -114,7 +114,7 @@ func (r *restorer) registerFlags(cmd *cobra.Command) {
 	flags.Uint64Var(&r.abandonRoot, "abandon-root", 0, abandonRootHelp)
 	flags.StringArrayVar(&r.journals, "journal", nil, "`file` with another signer's journal, which may reveal lost entries; may be repeated")
 	flags.StringArrayVar(&r.receipts, "receipt", nil, "`file` with a key release receipt that the history must include; may be repeated")
-	flags.StringVar(&r.bundle, "bundle", "", "collateral bundle for verifying the enclave's platform, if the node's own is older than three days")
+	flags.StringVar(&r.bundle, "bundle", "", "collateral bundle `file` for verifying the enclave's platform, if the node's own is older than three days")
 	r.registerIgnoreJournal(flags)
 }
 

@@ -100,6 +100,11 @@ func (f *statementFlags) run(cmd *cobra.Command, s *cli.Streams, build func(api.
 		}
 		ch.entry.Time = v.Target.Now().UTC()
 		ch.entry.Command = journal.CommandLine(cmd)
+		if len(f.keys) > 0 {
+			if err := f.cluster.AnnounceSigning(v.Target); err != nil {
+				return err
+			}
+		}
 		if err := f.signAndSubmit(ctx, s, v.Client, ch); err != nil {
 			return err
 		}
@@ -310,7 +315,7 @@ func describeAdminDifference(theirs, ours []byte) string {
 func (f *statementFlags) nextStepText(cmd *cobra.Command, ch *adminChange) string {
 	switch {
 	case ch.Accepted != nil:
-		return "The cluster has accepted it. 'claviger cluster status' shows the result."
+		return "The cluster has accepted it. 'claviger cluster status" + f.cluster.SameCluster() + "' shows the result."
 	case len(ch.Signed) == 0:
 		return fmt.Sprintf("Nothing was signed, so nothing has changed. To sign, repeat the command with --key; %d of %d must sign.",
 			ch.Threshold, len(ch.operators.Keys))

@@ -16,16 +16,24 @@ func clusterStatusCommand(s *cli.Streams) *cobra.Command {
 	var voters int
 	var keyFile string
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show the cluster's id, epoch, policy, log and members",
+		Use: "status [DIR]", Short: "Show the cluster's id, epoch, policy, log and members",
 		Long: `Attests a node of the pinned cluster and shows the cluster's state. The manifest, identity key, log head and node policy are verified.
 The member list comes from that node, and replication lag from the leader. Only members that answer count towards fault tolerance.
 
 The output also counts the keys that a provider's firmware update would destroy and the policies that it would block. --key lists them.
 
+DIR is the cluster's folder or file, as for --cluster.
+
 --wait waits up to --timeout until the cluster file exists and that many voters answer.`,
-		Example: "  claviger cluster status --cluster production/cluster.json\n  claviger cluster status --sim tour/world.json --wait 3",
-		Args:    cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		Example: "  claviger cluster status production\n  claviger cluster status --sim tour/world.json --wait 3",
+		Args:    cobra.MaximumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 1 {
+				if cluster.Cluster != "" {
+					return cli.Usagef("the cluster is given twice, as %s and with --cluster; leave one out", args[0])
+				}
+				cluster.Cluster = args[0]
+			}
 			var operator ed25519.PrivateKey
 			if keyFile != "" {
 				var err error

@@ -90,7 +90,7 @@ func checkPEMFiles(files map[string][]byte) error {
 func readBundles(dir string) (bundles []manageapi.Bundle, err error) {
 	names, _ := fs.Glob(os.DirFS(dir), "*.json")
 	if len(names) == 0 {
-		return nil, cli.Usagef("collateral.offline is set, but %s has no collateral. Fill it with 'claviger collateral fetch --dir'", dir)
+		return nil, cli.Usagef("collateral.offline is set, but %s has no collateral. Fill it with 'claviger collateral fetch --collateral-dir'", dir)
 	}
 	for _, name := range names {
 		var b manageapi.Bundle

@@ -32,12 +32,15 @@ type View struct {
 
 	// Ahead is how far the clock of a simulated world is ahead of this machine's clock.
 	Ahead time.Duration `json:"-"`
+
+	sameCluster string // the flags with which a printed command reaches this cluster
 }
 
 // Status queries the leader, and then every member. It must ask each member, because a member's own report says nothing
 // about the health of the others, except whether one of them is the leader.
 func Status(ctx context.Context, v *connect.View) *View {
 	status := &View{Cluster: v.FromLeader(ctx), Ahead: time.Until(v.Target.Now()).Round(time.Second)}
+	status.sameCluster = v.SameCluster
 	// These two reports describe only the member that has answered. Health and FirmwareRisk cover all members instead.
 	status.Node = api.NodeReport{}
 	status.Firmware = api.FirmwareReport{}
@@ -429,7 +432,7 @@ func (c *View) writeWaiting(table cli.Rows) {
 			}
 			seen[w] = true
 			table.Add("waiting "+w.Slot, "A NODE WAITS FOR A TICKET. Anybody can start one, so compare the platform with your machine before you sign:")
-			table.Add("", "claviger cluster join --slot %s --server %s --platform %s", w.Slot, w.ServerID, w.PlatformID)
+			table.Add("", "claviger cluster join --slot %s --server %s --platform %s%s", w.Slot, w.ServerID, w.PlatformID, c.sameCluster)
 		}
 	}
 }

@@ -50,9 +50,9 @@ func collateralShowCommand(s *cli.Streams) *cobra.Command {
 		Long: `Shows the collateral's issue and expiry dates, TCB evaluation data numbers and CRL numbers.
 
 The signatures of a bundle or of single files are not verified; 'claviger quote verify' and 'collateral import' do that.
-With --dir, every set is verified under the root of trust. The exit code is 1 if anything has expired or fails
+With --collateral-dir, every set is verified under the root of trust. The exit code is 1 if anything has expired or fails
 verification.`,
-		Example: `  claviger collateral show --dir collateral
+		Example: `  claviger collateral show --collateral-dir collateral
   claviger collateral show --bundle collateral.json --json
   claviger collateral show --tcb-info tcb.json --qe-identity qe.json --pck-crl pck.der`,
 		Args: cobra.NoArgs,
@@ -65,7 +65,7 @@ verification.`,
 				return Reasoned(showDirectory(s, trust, cli.Below(base, dir)))
 			}
 			if dir != "" || t.root != "" {
-				return cli.Usagef("--dir cannot be combined with a bundle or single files, and --root requires --dir: only directories are verified")
+				return cli.Usagef("--collateral-dir cannot be combined with a bundle or single files, and --root requires --collateral-dir: only directories are verified")
 			}
 			c, err := readParts(s, f, bundle, base)
 			if err != nil {
@@ -76,8 +76,9 @@ verification.`,
 	}
 	flags := cmd.Flags()
 	t.Register(flags)
-	flags.StringVar(&dir, "dir", "", "`directory` with sets of collateral, which are verified")
-	flags.StringVar(&bundle, "bundle", "", "one-file bundle")
+	flags.StringVar(&dir, "collateral-dir", "", "`directory` with sets of collateral, which are verified")
+	cli.OldSpelling(flags, "dir", "collateral-dir")
+	flags.StringVar(&bundle, "bundle", "", "bundle `file`")
 	f.RegisterCollateral(flags)
 	flags.StringVar(&base, "base", "", "`directory` against which relative paths are resolved")
 	return cmd
@@ -88,7 +89,7 @@ func readParts(s *cli.Streams, f Files, bundle, base string) (*attest.Collateral
 	hasBundle := bundle != ""
 	hasParts := f != Files{}
 	if hasBundle == hasParts {
-		return nil, cli.Usagef("specify either --bundle or single files, as in --tcb-info FILE, or a directory with --dir")
+		return nil, cli.Usagef("specify either --bundle or single files, as in --tcb-info FILE, or a directory with --collateral-dir")
 	}
 	if hasBundle {
 		return files.Read(s, cli.Below(base, bundle), files.Bundle)

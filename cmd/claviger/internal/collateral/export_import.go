@@ -27,7 +27,7 @@ const maxSets = 1024
 func listSets(dir string) ([]pcs.Request, error) {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, cli.Usagef("%s does not exist; 'claviger collateral fetch --dir' or 'import' makes it", dir)
+		return nil, cli.Usagef("%s does not exist; 'claviger collateral fetch --collateral-dir' or 'import' makes it", dir)
 	}
 	if err != nil {
 		return nil, err
@@ -77,11 +77,11 @@ an offline site. The PCK CA chain is written next to it. Expired collateral is n
 
 If the directory has only one set, you need not select it. 'quote verify --bundle' needs only the bundle, because a
 quote contains the chain. 'collateral import' also needs the chain or a quote.`,
-		Example: "  claviger collateral export --dir collateral --tee tdx --fmspc 50806f000000 --out usb/bundle.json\n  claviger collateral export --dir collateral --quote quote.bin --out bundle.json",
+		Example: "  claviger collateral export --collateral-dir collateral --tee tdx --fmspc 50806f000000 --out usb/bundle.json\n  claviger collateral export --collateral-dir collateral --quote quote.bin --out bundle.json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			if dir == "" || out == "" {
-				return cli.Usagef("--dir and --out are required: the source directory and the file to write")
+				return cli.Usagef("--collateral-dir and --out are required: the source directory and the file to write")
 			}
 			trust, err := t.Open(s)
 			if err != nil {
@@ -92,7 +92,8 @@ quote contains the chain. 'collateral import' also needs the chain or a quote.`,
 	}
 	set.registerFlags(cmd)
 	t.Register(cmd.Flags())
-	cmd.Flags().StringVar(&dir, "dir", "", "`directory` to take the set from")
+	cmd.Flags().StringVar(&dir, "collateral-dir", "", "`directory` to take the set from")
+	cli.OldSpelling(cmd.Flags(), "dir", "collateral-dir")
 	cmd.Flags().StringVar(&out, "out", "", "`file` to write the bundle to")
 	return cmd
 }
@@ -134,7 +135,7 @@ func chooseSet(s *cli.Streams, dir string, which setFlags) (pcs.Request, error) 
 		return list[0], nil
 	}
 	return pcs.Request{}, cli.Usagef(
-		"%s holds %d sets: specify one with --quote, or --tee and --fmspc; 'claviger collateral show --dir' lists them", dir, len(list))
+		"%s holds %d sets: specify one with --quote, or --tee and --fmspc; 'claviger collateral show --collateral-dir' lists them", dir, len(list))
 }
 
 type importFlags struct {
@@ -155,12 +156,12 @@ without any change. The input is a bundle or its five separate parts. For AMD it
 needed.
 
 The PCK CA chain, which is verified too, comes from the first of: --pck-issuer, --quote, ` + issuerName("platform") + `
-or ` + issuerName("processor") + ` next to the bundle, or --dir.`,
-		Example: `  claviger collateral import --dir collateral --bundle usb/bundle.json
-  claviger collateral import --dir collateral --bundle usb/bundle.json --quote quote.bin
-  claviger collateral import --dir collateral --base parts --tcb-info tcb.json --qe-identity qe.json --pck-crl pck.der \
+or ` + issuerName("processor") + ` next to the bundle, or --collateral-dir.`,
+		Example: `  claviger collateral import --collateral-dir collateral --bundle usb/bundle.json
+  claviger collateral import --collateral-dir collateral --bundle usb/bundle.json --quote quote.bin
+  claviger collateral import --collateral-dir collateral --base parts --tcb-info tcb.json --qe-identity qe.json --pck-crl pck.der \
     --root-crl root.der --tcb-chain chain.pem --quote quote.bin
-  claviger collateral import --dir collateral --amd-crl Genoa.crl`,
+  claviger collateral import --collateral-dir collateral --amd-crl Genoa.crl`,
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error { return Reasoned(f.run(s)) },
 	}
@@ -168,11 +169,12 @@ or ` + issuerName("processor") + ` next to the bundle, or --dir.`,
 	f.trust.Register(flags)
 	f.choice.registerFlags(cmd)
 	f.files.RegisterCollateral(flags)
-	flags.StringVar(&f.dir, "dir", "", "`directory` to keep the set in; made if it does not exist")
+	flags.StringVar(&f.dir, "collateral-dir", "", "`directory` to keep the set in; made if it does not exist")
+	cli.OldSpelling(flags, "dir", "collateral-dir")
 	flags.StringVar(&f.bundle, "bundle", "", "`file` that was exported")
 	flags.StringVar(&f.issuer, "pck-issuer", "", "PEM `file` with the chain of the PCK CA")
 	flags.StringVar(&f.files.Quote, "quote", "", "`file` with a raw quote: take the chain of the PCK CA from it")
-	flags.StringVar(&f.base, "base", "", "`directory` against which relative paths other than --dir are resolved")
+	flags.StringVar(&f.base, "base", "", "`directory` against which relative paths other than --collateral-dir are resolved")
 	return cmd
 }
 
@@ -183,7 +185,7 @@ func (f *importFlags) run(s *cli.Streams) error {
 	hasParts := parts != Files{}
 	switch {
 	case f.dir == "" || hasBundle == hasParts:
-		return cli.Usagef("specify --dir, and either --bundle or the five parts of the collateral")
+		return cli.Usagef("specify --collateral-dir, and either --bundle or the five parts of the collateral")
 	case f.issuer != "" && f.files.Quote != "":
 		return cli.Usagef("--pck-issuer and --quote cannot be combined")
 	}

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/paste"
@@ -40,25 +39,25 @@ func collateralFetchCommand(s *cli.Streams) *cobra.Command {
 		Long: `Fetches the TCB info, QE identity and both revocation lists, and verifies them against Intel's pinned root key.
 It saves them as a single-file bundle, with the PCK CA chain in ` + issuerName("platform") + ` or ` + issuerName("processor") + ` next to it.
 
-The bundle is saved in --dir (default the current directory) as <tee>-<fmspc>-<ca>.json, the layout that nodes use.
-Collateral older than the stored set is refused. --out writes a copy; without --dir, nothing else is stored or compared.
+The bundle is saved in --collateral-dir (default the current directory) as <tee>-<fmspc>-<ca>.json, the layout that nodes use.
+Collateral older than the stored set is refused. --out writes a copy; without --collateral-dir, nothing else is stored or compared.
 
 For AMD, the collateral is the product's revocation list: use --tee snp with --ca Milan, Genoa (also Bergamo and Siena)
 or Turin.
 
 The service is not trusted and can only withhold collateral. Exit code 1 means that nothing was written. With --json,
 the field "reason" identifies the cause.`,
-		Example: `  claviger collateral fetch --quote quote.bin --dir collateral
-  claviger collateral fetch --tee tdx --fmspc 50806f000000 --pccs https://pccs.example:8081 --ca-file pccs.pem --out bundle.json
+		Example: `  claviger collateral fetch --quote quote.bin --collateral-dir collateral
+  claviger collateral fetch --tee tdx --fmspc 50806f000000 --url https://pccs.example:8081 --ca-file pccs.pem --out bundle.json
   claviger collateral fetch --tee sgx --fmspc 00606a000000 --update early --api-key-file key.txt
-  claviger collateral fetch --tee snp --ca Genoa --dir collateral`,
+  claviger collateral fetch --tee snp --ca Genoa --collateral-dir collateral`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return Reasoned(f.run(cmd, s)) },
 	}
 	flags := cmd.Flags()
 	f.set.registerFlags(cmd)
 	f.trust.Register(flags)
-	flags.StringVar(&f.url, "url", "", "base `URL` of a PCCS or another service with Intel's API; default Intel's own; --pccs is the same flag")
+	flags.StringVar(&f.url, "url", "", "base `URL` of a PCCS or another service with Intel's API; default Intel's own")
 	flags.StringVar(&f.rootCRLURL, "root-crl-url", "", "`URL` of the root's revocation list; default Intel's, or what a PCCS has")
 	flags.StringVar(&f.amdURL, "amd-url", "", "base `URL` in place of AMD's service")
 	flags.BoolVar(&f.plainHTTP, "plain-http-unsafe", false,
@@ -68,14 +67,10 @@ the field "reason" identifies the cause.`,
 	flags.DurationVar(&f.timeout, "timeout", pcs.DefaultTimeout, "total timeout, including retries")
 	flags.DurationVar(&f.attemptTimeout, "attempt-timeout", pcs.DefaultAttemptTimeout, "timeout for a single request")
 	flags.IntVar(&f.attempts, "attempts", pcs.DefaultAttempts, "maximum number of attempts for each request after temporary failures")
-	flags.StringVar(&f.dir, "dir", "", "`directory` to keep the set in; made if it does not exist")
+	flags.StringVar(&f.dir, "collateral-dir", "", "`directory` to keep the set in; made if it does not exist")
+	cli.OldSpelling(flags, "dir", "collateral-dir")
 	flags.StringVar(&f.out, "out", "", "write the bundle to this `file`, and the chain of the PCK CA next to it")
-	flags.SetNormalizeFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName {
-		if name == "pccs" {
-			name = "url"
-		}
-		return pflag.NormalizedName(name)
-	})
+	cli.OldSpelling(flags, "pccs", "url")
 	return cmd
 }
 
@@ -170,7 +165,7 @@ func (f *fetchFlags) newClient(s *cli.Streams, t *Trust) (*pcs.Client, error) {
 }
 
 // openDirectory opens the directory in which to store the set, and creates it if needed. It returns nil if the user gave
-// --out without --dir.
+// --out without --collateral-dir.
 func (f *fetchFlags) openDirectory(t *Trust) (*pcs.Directory, error) {
 	if f.dir == "" && f.out != "" {
 		return nil, nil

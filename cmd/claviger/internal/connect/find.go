@@ -1,6 +1,7 @@
 package connect
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -21,6 +22,9 @@ import (
 const (
 	// SimVariable is the environment variable that provides a default for --sim.
 	SimVariable = "CLAVIGER_SIM"
+	// ClusterVariable is the environment variable that provides a default for --cluster. Only claviger reads it. Code in a
+	// real guest or enclave must not, because the host controls its environment and could name a cluster of its own.
+	ClusterVariable = "CLAVIGER_CLUSTER"
 	// DevDirectory is where 'claviger dev' keeps its world unless told otherwise.
 	DevDirectory = simworld.DevDirectory
 
@@ -29,7 +33,7 @@ const (
 
 // Help texts for --cluster, and for --sim in commands that work only with the simulator.
 const (
-	ClusterHelp = "cluster `file` that pins the cluster; default " + clusterName + " next to the world file, else in this folder, else that of 'claviger dev'"
+	ClusterHelp = "the cluster's folder, or the `file` that pins it; default $" + ClusterVariable + ", else " + clusterName + " next to the world file, in this folder or of 'claviger dev'"
 	WorldHelp   = "world `file` of the simulator; default $" + SimVariable + ", else that of 'claviger dev'"
 )
 
@@ -74,11 +78,28 @@ func (f *Flags) IsDev() bool {
 	return err == nil && f.Simulated()
 }
 
-// findCluster returns the name of the cluster file. All commands search in this order: --cluster, beside the named world
-// file, the working directory, and the directory of 'claviger dev'. Only in the last case, dev is that directory.
-func (f *Flags) findCluster() (name, dev string) {
+// Selected returns the folder or file that --cluster or ClusterVariable selects, or "" if neither does.
+func (f *Flags) Selected() string { return cmp.Or(f.Cluster, f.fromVariable()) }
+
+// fromVariable returns the value of ClusterVariable, unless the command line selects a cluster. --sim does so if a cluster
+// file is beside its world.
+func (f *Flags) fromVariable() string {
 	if f.Cluster != "" {
-		return f.Cluster, ""
+		return ""
+	}
+	if f.Sim != "" {
+		if _, err := os.Lstat(filepath.Join(filepath.Dir(f.Sim), clusterName)); err == nil {
+			return ""
+		}
+	}
+	return f.Streams.Getenv(ClusterVariable)
+}
+
+// findCluster returns the name of the cluster file. All commands search in this order: what is Selected, beside the named
+// world file, the working directory, and the directory of 'claviger dev'. Only in the last case, dev is that directory.
+func (f *Flags) findCluster() (name, dev string) {
+	if selected := f.Selected(); selected != "" {
+		return clusterFileAt(selected), ""
 	}
 	if world := WorldFile(f.Streams, f.Sim); world != "" {
 		return filepath.Join(filepath.Dir(world), clusterName), ""
@@ -92,14 +113,13 @@ func (f *Flags) findCluster() (name, dev string) {
 // Pinned reads the cluster file. It does not use the network.
 func (f *Flags) Pinned() (*clusterfile.File, error) {
 	name, dev := f.findCluster()
-	if info, err := os.Stat(name); err == nil && info.IsDir() {
-		return nil, fmt.Errorf("%s is a directory; --cluster takes a file, such as %s", name, filepath.Join(name, clusterName))
-	}
 	file, err := clusterfile.Read(name)
 	missing := errors.Is(err, fs.ErrNotExist)
 	switch {
 	case missing && dev != "":
 		return nil, devStoppedError(dev)
+	case missing && f.fromVariable() != "":
+		return nil, cli.Usagef("%s does not exist; set %s to the folder or file of a bootstrapped cluster, or unset it", name, ClusterVariable)
 	case missing && f.Cluster != "":
 		return nil, cli.Usagef("%s does not exist; specify the cluster file with --cluster", name)
 	case missing && name != clusterName:
@@ -107,8 +127,8 @@ func (f *Flags) Pinned() (*clusterfile.File, error) {
 			"%s does not exist; start 'claviger dev' or a node with --genesis in this world, or specify the cluster file with --cluster", name)
 	case missing:
 		return nil, cli.Usagef(
-			"%s does not exist; specify the cluster file with --cluster. For a simulated cluster, start 'claviger dev' in this folder, or specify its world with --sim or %s",
-			name, SimVariable)
+			"%s does not exist; specify the cluster file with --cluster, or set %s. For a simulated cluster, start 'claviger dev' in this folder, or specify its world with --sim or %s",
+			name, ClusterVariable, SimVariable)
 	case err != nil || dev == "":
 		return file, err
 	}
@@ -146,7 +166,7 @@ func (f *Flags) PinnedOffline() (*clusterfile.File, error) {
 }
 
 // Named reports whether a flag or the environment names the cluster. Otherwise the working directory decides.
-func (f *Flags) Named() bool { return f.Cluster != "" || WorldFile(f.Streams, f.Sim) != "" }
+func (f *Flags) Named() bool { return f.Selected() != "" || WorldFile(f.Streams, f.Sim) != "" }
 
 // Simulated reports whether a simulator is named, or the cluster file is that of 'claviger dev'.
 func (f *Flags) Simulated() bool {

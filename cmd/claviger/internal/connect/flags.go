@@ -160,6 +160,8 @@ type View struct {
 	Now       api.Cluster    // the member's response, verified as far as client.Client.Cluster does
 	Manifest  *api.Manifest  // the verified manifest from Now
 
+	SameCluster string // the result of Flags.SameCluster, for printed commands
+
 	stopNotice func() // cancels the notice that says what the command is waiting for
 }
 
@@ -194,6 +196,7 @@ func (f *Flags) withView(ctx context.Context, anyMember bool, use func(context.C
 	}
 	defer cancel()
 	v := &View{Target: t, anyMember: anyMember, stopNotice: Patiently(f.Streams, "the cluster to answer", f.Timeout)}
+	v.SameCluster = f.SameCluster()
 	defer func() { v.stopNotice() }() // WaitsFor may replace the function
 	v.Client, err = v.Ask(0, t.File.Endpoints...)
 	if err != nil {

@@ -118,7 +118,8 @@ The exit code is 0 if evidence is available and verifies, and 1 otherwise.`,
 	set := cmd.Flags()
 	set.StringVar(&f.cluster.Sim, "sim", "", connect.WorldHelp+", if --machine is given")
 	f.image.Register(cmd)
-	set.StringVar(&f.collateral.Dir, "collateral", "", "`directory` for the vendors' collateral; default one in your cache directory")
+	set.StringVar(&f.collateral.Dir, "collateral-dir", "", "`directory` for the vendors' collateral; default one in your cache directory")
+	cli.OldSpelling(set, "collateral", "collateral-dir")
 	set.BoolVar(&f.collateral.Offline, "offline", false, "use only the collateral in that directory")
 	set.StringVar(&f.collateral.URL, "url", "", "base `URL` of a PCCS, in place of Intel's service")
 	set.StringVar(&f.collateral.CAFile, "ca-file", "", "`file` with the certificate of the PCCS or its CA")
@@ -134,7 +135,7 @@ The exit code is 0 if evidence is available and verifies, and 1 otherwise.`,
 // checkUnused rejects the flags for real hardware if the machine is simulated, and the simulator's flags if it is not.
 func (f *flags) checkUnused(cmd *cobra.Command) error {
 	if f.image.Machine != "" {
-		return cli.Unused(cmd, "with --machine: the simulator has its own collateral", "collateral", "offline", "url", "ca-file", "amd-url")
+		return cli.Unused(cmd, "with --machine: the simulator has its own collateral", "collateral-dir", "offline", "url", "ca-file", "amd-url")
 	}
 	return cli.Unused(cmd, "without --machine: it describes a simulated machine",
 		"sim", "kind", "image", "image-version", "signer", "prod", "svn", "debug-enclave", "out-of-date-tcb")
@@ -220,7 +221,7 @@ func (f *flags) examineHardware(ctx context.Context, s *cli.Streams, v *findings
 	if f.collateral.Dir == "" {
 		cache, err := os.UserCacheDir()
 		if err != nil {
-			return cli.Usagef("--collateral is missing: there is no directory for caches here (%v)", err)
+			return cli.Usagef("--collateral-dir is missing: there is no directory for caches here (%v)", err)
 		}
 		f.collateral.Dir = filepath.Join(cache, "claviger", "collateral")
 	}

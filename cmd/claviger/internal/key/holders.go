@@ -28,8 +28,8 @@ func keyMovedCommand(s *cli.Streams) *cobra.Command {
 kind program receives this version of its key. To undo this, run the command with the earlier version.
 
 HOLDER is a program, named, asked or build entry from 'claviger key inventory'.`,
-		Example: `  claviger key moved acme/orders program:db --counter 2 --cluster cluster.json --key ~/.ssh/id_ed25519
-  claviger key moved acme/orders --all-asked --counter 2 --cluster cluster.json --key ~/.ssh/id_ed25519`,
+		Example: `  claviger key moved acme/orders program:db --key-version 2 --cluster cluster.json --key ~/.ssh/id_ed25519
+  claviger key moved acme/orders --all-asked --key-version 2 --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.MinimumNArgs(1),
 		PreRunE: func(cmd *cobra.Command, args []string) error {
 			if err := checkHolders("", args[1:]); err != nil {
@@ -52,7 +52,8 @@ HOLDER is a program, named, asked or build entry from 'claviger key inventory'.`
 		st.Generation = to.Generation
 		return st.checkMove(holders)
 	})
-	cmd.Flags().Uint64Var(&to.Counter, "counter", 0, "key `version` with which the data is now encrypted")
+	cmd.Flags().Uint64Var(&to.Counter, "key-version", 0, "key `version` with which the data is now encrypted")
+	cli.OldSpelling(cmd.Flags(), "counter", "key-version")
 	cmd.Flags().Uint64Var(&to.Generation, "generation", 0, "root `generation` of that version; the command says when it is needed")
 	cmd.Flags().BoolVar(&allAsked, "all-asked", false, "also move all holders that were refused an earlier version")
 	return cmd
@@ -64,9 +65,9 @@ func (st *keyStep) checkMove(named []string) error {
 	movesProgram := slices.ContainsFunc(named, func(h string) bool { return strings.HasPrefix(h, api.HolderProgram+":") })
 	switch {
 	case st.Counter == 0:
-		return cli.Usagef("--counter is missing: write the version that the data has now, from %d to %d", p.Retired+1, p.Counter)
+		return cli.Usagef("--key-version is missing: write the version that the data has now, from %d to %d", p.Retired+1, p.Counter)
 	case st.Counter > p.Counter:
-		return cli.Usagef("--counter %d: use the version that the data has now, from %d to %d", st.Counter, p.Retired+1, p.Counter)
+		return cli.Usagef("--key-version %d: use the version that the data has now, from %d to %d", st.Counter, p.Retired+1, p.Counter)
 	case st.Holders == "":
 		return cli.Usagef("there is no holder to move: specify one as 'claviger key inventory %s --key YOUR_KEY' shows it", p.Name)
 	case movesProgram && st.Generation == 0 && p.RootOf(st.Counter) < st.newestRoot:

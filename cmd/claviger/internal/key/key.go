@@ -47,10 +47,11 @@ type Flags struct {
 	version                   api.Version
 }
 
-// Register adds the flags to cmd. constraint is the help text of --constraint.
+// Register adds the flags to cmd. constraint is the help text of --policy.
 func (f *Flags) Register(cmd *cobra.Command, constraint string) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.Constraint, "constraint", "", constraint)
+	flags.StringVar(&f.Constraint, "policy", "", constraint)
+	cli.OldSpelling(flags, "constraint", "policy")
 	flags.StringVar(&f.name, "name", "", "`name` of the key: 1 to 256 visible ASCII characters")
 	flags.StringVar(&f.Purpose, "purpose", "", "purpose: raw/1 to raw/64, aes-256, x25519, ed25519, p256 or age")
 	cli.Choices(cmd, "purpose", "aes-256", "x25519", "ed25519", "p256", "age", "raw/16", "raw/32", "raw/64")
@@ -58,7 +59,8 @@ func (f *Flags) Register(cmd *cobra.Command, constraint string) {
 	flags.TextVar(&f.version.GenerationID, "generation-id", api.ID{},
 		"expected `id` of the root generation, as printed with a key; the request fails if the cluster's root differs")
 	flags.Lookup("generation-id").DefValue = "" // do not show 64 zeros as the default in the help
-	flags.Uint64Var(&f.version.Counter, "counter", 0, "key version; 0 is the current one")
+	flags.Uint64Var(&f.version.Counter, "key-version", 0, "`version` of the key; 0 is the current one")
+	cli.OldSpelling(flags, "counter", "key-version")
 }
 
 // Check validates the flags before anything is sent, and puts the constraint into its canonical form.
@@ -69,12 +71,12 @@ func (f *Flags) Check() error {
 	if _, err := derive.ParsePurpose(f.Purpose); err != nil {
 		return &cli.UsageError{Err: err}
 	}
-	c, err := userinput.ParseConstraint("--constraint", f.Constraint)
+	c, err := userinput.ParseConstraint("--policy", f.Constraint)
 	f.Constraint = c.String()
 	return err
 }
 
-// checkPublic is Check for a public key request. It requires --constraint, because there is no image to take a default from.
+// checkPublic is Check for a public key request. It requires --policy, because there is no image to take a default from.
 func (f *Flags) checkPublic(asAge bool) error {
 	if asAge && f.Purpose == "" {
 		f.Purpose = derive.Age.String()
@@ -83,7 +85,7 @@ func (f *Flags) checkPublic(asAge bool) error {
 		return cli.Usagef("--age needs purpose age, not %s", f.Purpose)
 	}
 	if f.Constraint == "" {
-		return cli.Usagef("--constraint is missing: specify which code may obtain the private key")
+		return cli.Usagef("--policy is missing: specify which code may obtain the private key")
 	}
 	return f.Check()
 }
@@ -123,7 +125,7 @@ this exact image, which gets the same key on every machine, while other code is 
 requirement, not an error: it also accepts platforms that await a security update. Real enclaves use the Go package kds/client.`,
 		Example: `  claviger key derive --sim tour/world.json --machine laptop --image orders --name db --purpose aes-256
   claviger key derive --sim tour/world.json --machine laptop --image other --name db --purpose aes-256 \
-    --constraint "$(claviger key derive … --json | jq -r .constraint)"    # refused: another measurement`,
+    --policy "$(claviger key derive … --json | jq -r .constraint)"    # refused: another measurement`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			t, err := cluster.Open()
@@ -155,7 +157,7 @@ requirement, not an error: it also accepts platforms that await a security updat
 	}
 	cluster.Register(s, cmd.Flags())
 	image.Register(cmd)
-	key.Register(cmd, "`text` of the constraint the key is bound to; default this exact image")
+	key.Register(cmd, "`constraint` that the key is bound to, such as POLICY:<id>; default this exact image")
 	cmd.Flags().StringVar(&receipt, "receipt", "", "write the key release receipt to this `file`; a recovery can use it to detect a rollback")
 	return cmd
 }
@@ -228,9 +230,9 @@ exist yet, so you can encrypt data for it in advance. The command verifies the c
 --age prints an age recipient.
 
 By default you get the version that programs receive for this name, even after a rotation or recovery, or the newest
-version if no program has requested it. For a key from App.Key, pass --app. For a program with version=N, pass --counter N.`,
-		Example: `  claviger key public --sim tour/world.json --constraint "C:$MRENCLAVE" --name mail --purpose x25519
-  age -r "$(claviger key public --sim tour/world.json --constraint "C:$MRENCLAVE" --name inbox --age)" <plain >sealed.age`,
+version if no program has requested it. For a key from App.Key, pass --app. For a program with version=N, pass --key-version N.`,
+		Example: `  claviger key public --sim tour/world.json --policy "C:$MRENCLAVE" --name mail --purpose x25519
+  age -r "$(claviger key public --sim tour/world.json --policy "C:$MRENCLAVE" --name inbox --age)" <plain >sealed.age`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := key.checkPublic(asAge); err != nil {
@@ -251,7 +253,7 @@ version if no program has requested it. For a key from App.Key, pass --app. For 
 			}
 			given := cmd.Flags().Changed
 			namesRoot := given("generation") || given("generation-id")
-			wantsCurrent := given("counter") && req.Version.Counter == 0
+			wantsCurrent := given("key-version") && req.Version.Counter == 0
 			return cluster.Call(cmd.Context(), t, nil, func(ctx context.Context, c *client.Client) error {
 				if !namesRoot && !wantsCurrent {
 					version, note, err := versionInUse(ctx, c, &req, app != "")
@@ -275,7 +277,7 @@ version if no program has requested it. For a key from App.Key, pass --app. For 
 		},
 	}
 	cluster.Register(s, cmd.Flags())
-	key.Register(cmd, "`text` of the constraint that the private key is bound to")
+	key.Register(cmd, "`constraint` that the private key is bound to, such as POLICY:<id>")
 	cmd.Flags().StringVar(&app, "app", "", "`name` of the app whose code gets the key with App.Key")
 	cmd.Flags().BoolVar(&asPEM, "pem", false, "print the key as PEM and nothing else, as OpenSSL reads it")
 	cmd.Flags().BoolVar(&asAge, "age", false, "print an age recipient and nothing else; implies --purpose age")

@@ -25,7 +25,7 @@ func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyReque
 	case req.Version.Counter > 0:
 		return versionOfCounter(req.Version.Counter, versions.Pinned), "", nil
 	case versions.HandedOver:
-		return v, "", fmt.Errorf("programs get the key that an image has handed over as %s: use that image's --constraint", req.Name)
+		return v, "", fmt.Errorf("programs get the key that an image has handed over as %s: use that image's --policy", req.Name)
 	case forApp && !governed:
 		return api.Version{Generation: api.FirstGeneration, Counter: 1}, "", nil
 	case versions.Pinned.Counter > 0:
@@ -57,12 +57,12 @@ func versionOfUnusedName(name string, versions *api.VersionsReply, governed, for
 	v, err = workloadkeys.FirstVersion(&workloadkeys.Workload{NewestGeneration: !forApp}, hold)
 	switch {
 	case err != nil:
-		return api.Version{}, "", fmt.Errorf("key %s: %w. Specify the version that the program uses, with --generation and --counter", name, err)
+		return api.Version{}, "", fmt.Errorf("key %s: %w. Specify the version that the program uses, with --generation and --key-version", name, err)
 	case versions.Loss.To > 0:
 		return v, "No program has pinned this key. It would get this version, as it would have before a recovery lost entries.", nil
 	case forApp:
 		return v, "The app has not asked for this key yet. Do not rotate or retire the keys before it has.", nil
 	}
 	return v, fmt.Sprintf("No program has pinned the key %s, so this is its newest version, which 'claviger run' gets with version=%s. "+
-		"For a program with another version=, specify that with --counter. For a key of App.Key, add --app.", name, workloadkeys.VersionText(v)), nil
+		"For a program with another version=, specify that with --key-version. For a key of App.Key, add --app.", name, workloadkeys.VersionText(v)), nil
 }

@@ -73,7 +73,7 @@ keeps its version until it has re-encrypted its data: see docs/how-to/rotation.m
 The new version is derived from the newest root secret, unless a recovery has lost entries. The statement names the root.
 If a recovery has lost a rotation, use 'claviger repair', which finds the original root in your journal.
 
-Without a journal, --counter and --generation assign a different root to an existing version. This changes its keys, so stop
+Without a journal, --key-version and --generation assign a different root to an existing version. This changes its keys, so stop
 its workloads first. 'claviger key inventory' shows which root a refused workload needs.`,
 		Example: "  claviger key rotate acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
@@ -103,7 +103,8 @@ its workloads first. 'claviger key inventory' shows which root a refused workloa
 	})
 	cmd.Flags().BoolVar(&changeKeys, "change-keys-unsafe", false, "give an existing version a newer root, although holders use its keys")
 	cmd.Flags().Uint64Var(&version.Generation, "generation", 0, "root `generation` of the new version; by default the cluster chooses")
-	cmd.Flags().Uint64Var(&version.Counter, "counter", 0, "with --generation: the `version` of a lost rotation that was repeated with the wrong root")
+	cmd.Flags().Uint64Var(&version.Counter, "key-version", 0, "with --generation: the `version` of a lost rotation that was repeated with the wrong root")
+	cli.OldSpelling(cmd.Flags(), "counter", "key-version")
 	return cmd
 }
 
@@ -175,7 +176,7 @@ func (st *keyStep) checkRootChange(holders []api.PolicyHolder, accepted bool) er
 	}
 	if len(names) > 0 && st.Generation > root && !accepted {
 		return fmt.Errorf("nothing was signed: this changes the keys of version %d, which these holders may use: %s.\n"+
-			"To move to a new root, rotate without --counter. If their data needs root %d, add --change-keys-unsafe",
+			"To move to a new root, rotate without --key-version. If their data needs root %d, add --change-keys-unsafe",
 			st.Counter, strings.Join(names, ", "), st.Generation)
 	}
 	return nil
@@ -187,9 +188,9 @@ func (st *keyStep) selectOldVersion(counter uint64) error {
 	p := st.policy
 	switch {
 	case counter == 0:
-		return cli.Usagef("--counter is missing: specify the newest of the old versions, from 1 on; 'claviger key versions %s' lists them", p.Name)
+		return cli.Usagef("--key-version is missing: specify the newest of the old versions, from 1 on; 'claviger key versions %s' lists them", p.Name)
 	case counter >= p.Counter:
-		return cli.Usagef("--counter %d: the current version is %d and must stay available; choose a lower one, or rotate first", counter, p.Counter)
+		return cli.Usagef("--key-version %d: the current version is %d and must stay available; choose a lower one, or rotate first", counter, p.Counter)
 	case counter <= p.Retired && st.Kind == govern.DisableKeys:
 		return fmt.Errorf("version %d is already retired, which cannot be undone", counter)
 	}
@@ -207,7 +208,7 @@ func keyDisableCommand(s *cli.Streams) *cobra.Command {
 
 'claviger key inventory' lists workloads that request a disabled version. A running process keeps the keys in its memory, so the
 list is complete only after every workload has restarted.`,
-		Example: "  claviger key disable acme/orders --counter 1 --cluster cluster.json --key ~/.ssh/id_ed25519",
+		Example: "  claviger key disable acme/orders --key-version 1 --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		PreRunE: func(cmd *cobra.Command, args []string) (err error) {
 			if f.Signs() {
@@ -229,7 +230,8 @@ list is complete only after every workload has restarted.`,
 		}
 		return nil
 	})
-	cmd.Flags().Uint64Var(&counter, "counter", 0, "last `version` to disable")
+	cmd.Flags().Uint64Var(&counter, "key-version", 0, "last `version` to disable")
+	cli.OldSpelling(cmd.Flags(), "counter", "key-version")
 	return cmd
 }
 
@@ -269,8 +271,8 @@ The cluster refuses while a holder still needs these keys. 'claviger key invento
             for build:lost, which a recovery adds, finish 'claviger repair' with --all-started
 
 Use --gone for a holder that no longer exists.`,
-		Example: `  claviger key retire acme/orders --counter 1 --cluster cluster.json --key ~/.ssh/id_ed25519
-  claviger key retire acme/orders --counter 1 --gone store:old-app --cluster cluster.json --key ~/.ssh/id_ed25519`,
+		Example: `  claviger key retire acme/orders --key-version 1 --cluster cluster.json --key ~/.ssh/id_ed25519
+  claviger key retire acme/orders --key-version 1 --gone store:old-app --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args:    cobra.ExactArgs(1),
 		PreRunE: func(*cobra.Command, []string) error { return checkHolders("--gone ", gone) },
 	}, func(st *keyStep, _ []string) error {
@@ -293,7 +295,8 @@ Use --gone for a holder that no longer exists.`,
 			"version %d %s, so the cluster may not know all workloads that use it. 'claviger key disable' finds them, and can be undone", counter, status))
 		return nil
 	})
-	cmd.Flags().Uint64Var(&counter, "counter", 0, "last `version` to retire")
+	cmd.Flags().Uint64Var(&counter, "key-version", 0, "last `version` to retire")
+	cli.OldSpelling(cmd.Flags(), "counter", "key-version")
 	cmd.Flags().StringArrayVar(&gone, "gone", nil,
 		"`KIND:NAME` of a holder that no longer exists, so that it does not prevent the retirement; may be repeated")
 	cmd.Flags().BoolVar(&loseData, "lose-data-unsafe", false, "retire the keys even though holders need them: their data is lost")

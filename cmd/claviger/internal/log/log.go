@@ -48,7 +48,7 @@ requires cosignatures on that log, so that the operator of a fork cannot show yo
 		},
 	}
 	cluster.RegisterOffline(s, cmd.Flags())
-	cmd.Flags().StringVar(&log, "log", "", "directory or `address` of the published log")
+	cmd.Flags().StringVar(&log, "log", "", "`directory` or address of the published log")
 	cmd.Flags().StringVar(&witnesses, "witnesses", "", "`file` with the log's witnesses and their quorum")
 	return cmd
 }

@@ -117,7 +117,7 @@ An event log is not authenticated. Only evidence proves the values of the regist
 Exit code 0 means that no register differs.`,
 		Example: `  claviger measure node.efi --kind tdx --firmware OVMF.fd --machine-log CCEL --machine-memory 4096
   claviger measure node.efi --kind nitro-tpm
-  claviger measure vmlinuz --kind snp --firmware OVMF.amdsev.fd --initrd initrd.img --cmdline 'console=ttyS0' --cpus 4 --cpu EPYC-Milan
+  claviger measure vmlinuz --kind snp --firmware OVMF.amdsev.fd --initrd initrd.img --cmdline 'console=ttyS0' --vcpus 4 --cpu EPYC-Milan
   claviger measure --kind azure --disk disk.raw --secure-boot --partition hd0,gpt1=/mnt --partition hd0,gpt15=/mnt/boot/efi \
     --known 'fwsetup --is-supported=0'
   claviger measure --log CCEL --good-log CCEL.before
@@ -154,7 +154,8 @@ Exit code 0 means that no register differs.`,
 	set.BoolVar(&f.oldHost, "old-host", false, "the TDX host runs Intel's patches from before TDX was in Linux; its guests have another MRTD")
 	set.BoolVar(&f.oldFirmware, "old-firmware", false,
 		"the firmware is EDK2 from before 2024.11, as in Ubuntu 24.04; its TDX guests have another RTMR0 and RTMR1")
-	set.IntVar(&f.cpus, "cpus", 1, "`number` of virtual processors (SEV-SNP)")
+	set.IntVar(&f.cpus, "vcpus", 1, "`number` of virtual processors (SEV-SNP)")
+	cli.OldSpelling(set, "cpus", "vcpus")
 	set.StringVar(&f.cpu, "cpu", "EPYC-Milan",
 		"`model` of CPU that QEMU emulates (SEV-SNP): "+strings.Join(measure.CPUs(), ", ")+"; for a pod, the default is Kata's "+kataCPU)
 	set.StringVar(&f.hypervisor, "hypervisor", string(measure.QEMU), "`name` of the hypervisor (SEV-SNP): qemu, ec2 or gce")

@@ -81,7 +81,7 @@ func TestFiles(t *testing.T) {
 	if err := os.WriteFile(firmware, firmwaretest.Image(true), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	v, _, problem, code := run(t, "--json", kernel, "--kind", "snp", "--firmware", firmware, "--cmdline", "quiet", "--cpus", "2")
+	v, _, problem, code := run(t, "--json", kernel, "--kind", "snp", "--firmware", firmware, "--cmdline", "quiet", "--vcpus", "2")
 	if c, err := policy.ParseConstraint(v.Constraint); code != cli.ExitDone || err != nil || !strings.Contains(c.String(), "KERNEL_HASHES") || !strings.Contains(v.Policy, "kernel_hashes: true") {
 		t.Errorf("SEV-SNP: %d, %s, %+v, %v", code, problem, v, err)
 	}
@@ -241,12 +241,12 @@ func TestFlagsOfOtherModes(t *testing.T) {
 	t.Parallel()
 	log, kernel := "--log="+recorded("qemu-tdx.bin"), recorded("boot/app.efi")
 	for mode, flags := range map[string]string{
-		log:                                 "--cmdline=x --initrd=x --firmware=x --disk=x --secure-boot --old-host --old-firmware --memory=1 --cpus=2 --phase=ready --kind=azure --kind=sgx",
+		log:                                 "--cmdline=x --initrd=x --firmware=x --disk=x --secure-boot --old-host --old-firmware --memory=1 --vcpus=2 --phase=ready --kind=azure --kind=sgx",
 		log + " " + kernel:                  "--firmware=x --features=1 --kind=snp",
 		"--kind=snp --firmware=x":           "--cmdline=x --initrd=x --events",
 		"--kind=snp --firmware=x " + kernel: "--disk=x --secure-boot --memory=1 --old-host --old-firmware --phase=none --firmware=y",
 		"--kind=snp --firmware=x --hypervisor=gce": "--cpu=EPYC-Genoa",
-		"--kind=tdx " + kernel:                     "--cpus=2 --cpu=EPYC --hypervisor=gce --old-host --phase=ready",
+		"--kind=tdx " + kernel:                     "--vcpus=2 --cpu=EPYC --hypervisor=gce --old-host --phase=ready",
 		"--kind=azure --disk=x " + kernel:          "--firmware=x --old-firmware --phase=redy",
 	} {
 		for flag := range strings.FieldsSeq(flags) {

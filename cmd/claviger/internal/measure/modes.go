@@ -103,7 +103,7 @@ func (f *flags) conditionalFlags(image string) map[string]flagUse {
 		"rtmr0":          {computes(tdx), "--kind tdx and IMAGE or --firmware, without --log"},
 		"machine-memory": machine,
 		"acpi":           machine,
-		"cpus":           launch,
+		"vcpus":          launch,
 		"features":       launch,
 		"hypervisor":     launch,
 		"cpu":            {launch.applies && f.hypervisor == string(measure.QEMU), "--kind snp and --hypervisor qemu, without --log"},

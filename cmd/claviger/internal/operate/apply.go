@@ -79,7 +79,8 @@ For a folder of an earlier software release, the first run writes cluster.yaml.`
 			err := a.run(cmd.Context())
 			if errors.Is(err, errNeedsSignatures) {
 				return a.printResult("approvals",
-					"Waiting for signatures. The next operator runs, with this folder:\n\n  claviger cluster apply %s --key KEY", remedy.Path(a.Dir))
+					"Waiting for signatures. The next operator runs, with this folder:\n\n  claviger cluster apply %s --key KEY%s",
+					remedy.Path(a.Dir), a.flagsOfNextOperator(cmd))
 			}
 			return err
 		},

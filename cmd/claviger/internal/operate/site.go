@@ -27,7 +27,9 @@ import (
 // Command returns 'claviger cluster', with the commands of this package added.
 func Command(s *cli.Streams) *cobra.Command {
 	group := cluster.Command(s)
-	group.AddCommand(applyCommand(s), cluster.RestoreCommand(s, applyAfterRestore), snapshotCommand(s), logsCommand(s))
+	for _, cmd := range []*cobra.Command{applyCommand(s), cluster.RestoreCommand(s, applyAfterRestore), snapshotCommand(s), logsCommand(s)} {
+		group.AddCommand(connect.WithFolderDefault(s, cmd))
+	}
 	return group
 }
 

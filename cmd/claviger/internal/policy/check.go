@@ -76,7 +76,7 @@ and a remedy. AWS attestation documents need no collateral.`,
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&f.Files.Quote, "quote", "", "raw quote `file` to evaluate")
-	flags.StringVar(&f.Bundle, "bundle", "", "one-file bundle with the collateral")
+	flags.StringVar(&f.Bundle, "bundle", "", "bundle `file` with the collateral")
 	flags.StringVar(&f.Dir, "collateral-dir", "", "`directory` with sets of collateral, one of them for the quote")
 	flags.StringVar(&f.At, "at", "", "verify as of this `time`, RFC 3339; default now")
 	flags.StringVar(&f.Root, "root", "", "PEM `file` with a root of trust to use instead of Intel's")

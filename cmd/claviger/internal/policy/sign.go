@@ -189,6 +189,9 @@ func (f *StepFlags) signAndSubmit(ctx context.Context, s *cli.Streams, v *submis
 
 	var signatures [][]byte
 	for _, name := range f.keys {
+		if err := f.cluster.OpenAndAnnounceSigning(); err != nil {
+			return err
+		}
 		raw, err := Sign(ctx, s, name, v.text)
 		if err != nil {
 			return err
@@ -226,7 +229,7 @@ func (f *StepFlags) submitAndPrint(ctx context.Context, s *cli.Streams, v *submi
 		}
 	}
 
-	v.Next = v.nextAction(ApproverOfDev(&f.cluster, v.Name))
+	v.Next = v.nextAction(ApproverOfDev(&f.cluster, v.Name), f.cluster.SameCluster())
 	if f.dryRun && v.File == "" {
 		v.Next = "Nothing was signed, so nothing has changed. To sign, repeat the command without --dry-run."
 	} else if f.review && v.File == "" {
@@ -288,8 +291,9 @@ func (f *StepFlags) describeNonApprovers(ctx context.Context, c *connect.View, v
 	return lines
 }
 
-// nextAction tells the user what has happened and what to do next. key is the value to suggest for --key.
-func (v *submission) nextAction(key string) string {
+// nextAction tells the user what has happened and what to do next. key is the value to suggest for --key, and
+// sameCluster has the flags that select the cluster.
+func (v *submission) nextAction(key, sameCluster string) string {
 	switch {
 	case v.Done && v.Kind == string(govern.Create):
 		return fmt.Sprintf("The policy exists. Keys are bound to it by the constraint POLICY:%s", v.Policy)
@@ -298,8 +302,8 @@ func (v *submission) nextAction(key string) string {
 	case v.Missing > 0 && v.backup:
 		return fmt.Sprintf("Approvals still needed: %d. The other approvers run the same command with the same backup and their --key.", v.Missing)
 	case v.Missing > 0:
-		return fmt.Sprintf("Approvals still needed: %d. To approve: claviger policy approve %s --proposal %s --key %s",
-			v.Missing, cmp.Or(v.reference, v.Name), v.Statement, key)
+		return fmt.Sprintf("Approvals still needed: %d. To approve: claviger policy approve %s --proposal %s%s --key %s",
+			v.Missing, cmp.Or(v.reference, v.Name), v.Statement, sameCluster, key)
 	case v.File != "":
 		file := remedy.Path(v.File)
 		backupFlag := ""
@@ -307,8 +311,8 @@ func (v *submission) nextAction(key string) string {
 			backupFlag = " --accept-all BACKUP"
 		}
 		return fmt.Sprintf(
-			"Nothing was signed, so nothing has changed. Sign the file with\n  ssh-keygen -Y sign -n %s -f KEY %s\nand send it with\n  claviger policy submit %s %s.sig%s",
-			govern.Namespace, file, file, file, backupFlag)
+			"Nothing was signed, so nothing has changed. Sign the file with\n  ssh-keygen -Y sign -n %s -f KEY %s\nand send it with\n  claviger policy submit %s %s.sig%s%s",
+			govern.Namespace, file, file, file, backupFlag, sameCluster)
 	}
 	// If key is only the placeholder, leave it out at the end of the sentence.
 	return strings.TrimSuffix("Nothing was signed, so nothing has changed. To sign, repeat the command with --key "+key, " …") + "."

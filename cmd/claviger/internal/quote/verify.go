@@ -95,7 +95,7 @@ be processed.`,
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&f.Files.Quote, "quote", "", "raw quote `file`")
-	flags.StringVar(&f.Bundle, "bundle", "", "one-file bundle with the collateral")
+	flags.StringVar(&f.Bundle, "bundle", "", "bundle `file` with the collateral")
 	flags.StringVar(&f.Dir, "collateral-dir", "", "`directory` with sets of collateral, one of them for the quote")
 	f.Files.RegisterCollateral(flags)
 	flags.StringVar(&f.At, "at", "", "verify as of this `time`, RFC 3339; default now")

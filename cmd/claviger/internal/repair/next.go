@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/internal/remedy"
 )
@@ -16,9 +17,12 @@ import (
 const keyPlaceholder = "YOUR_KEY"
 
 // connectionFlags returns the flags of this run that select the cluster, so that a printed command reaches the same one.
-func connectionFlags(flags *pflag.FlagSet) (words []string) {
+func connectionFlags(cluster *connect.Flags, flags *pflag.FlagSet) (words []string) {
+	if cluster.Selected() != "" {
+		words = []string{"--cluster", cluster.ClusterFile()} // see connect.Flags.SameCluster
+	}
 	flags.Visit(func(f *pflag.Flag) {
-		if !slices.Contains([]string{"cluster", "sim", "endpoint", "min-epoch"}, f.Name) {
+		if !slices.Contains([]string{"sim", "endpoint", "min-epoch"}, f.Name) {
 			return
 		}
 		value := f.Value.String()

@@ -294,6 +294,9 @@ func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.S
 // addSignatures signs a step with every --key, and adds the approvers' signatures to step.Signatures. It reports whether any
 // of the keys is an approver's.
 func (c *command) addSignatures(ctx context.Context, step plan.Step) (added bool, err error) {
+	if err := c.cluster.OpenAndAnnounceSigning(); err != nil {
+		return false, err
+	}
 	for _, name := range c.keys {
 		signature, err := policy.Sign(ctx, c.s, name, step.Text)
 		if err != nil {

@@ -150,7 +150,7 @@ func (c *command) adviseOnRotation(task *plan.Task, p *api.Policy, repaired *pla
 		task.Says = append(task.Says, "the report does not name its root: add a --journal that has this rotation, or see 'claviger key rotate --help'")
 	default:
 		task.Says = append(task.Says, "add a --journal that has this rotation, or repeat it by hand:")
-		task.Command = []string{"key", "rotate", p.ID.String(), "--counter", fmt.Sprint(w.Counter), "--generation", fmt.Sprint(w.Generation)}
+		task.Command = []string{"key", "rotate", p.ID.String(), "--key-version", fmt.Sprint(w.Counter), "--generation", fmt.Sprint(w.Generation)}
 	}
 	return true
 }

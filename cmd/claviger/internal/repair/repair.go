@@ -77,7 +77,7 @@ Without --key and --journal, it reads the journals in the current folder and in 
   claviger repair --journal operator.key.journal`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			c.report.connection = connectionFlags(cmd.Flags())
+			c.report.connection = connectionFlags(&c.cluster, cmd.Flags())
 			return c.run(cmd.Context(), args)
 		},
 	}

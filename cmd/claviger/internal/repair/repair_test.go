@@ -142,9 +142,9 @@ func TestRotationByHandTakesTheLostRoot(t *testing.T) {
 		s.run("key rotate acme/shop"+both, "key version 3 is derived from the root of generation 2")
 		s.expect(1, "key rotate acme/shop --counter 2 --generation 2"+both, "named:db", "--change-keys-unsafe")
 		s.run("key rotate acme/shop --counter 2 --generation 2 --change-keys-unsafe"+both, "named:db", "WARNING")
-		s.expect(2, "key disable acme/shop", "--counter is missing")
-		s.expect(2, "key disable acme/shop --version 1"+both, "with --counter")
-		s.expect(2, "key retire acme/shop --version=1"+both, "with --counter")
+		s.expect(2, "key disable acme/shop", "--key-version is missing")
+		s.expect(2, "key disable acme/shop --version 1"+both, "with --key-version")
+		s.expect(2, "key retire acme/shop --version=1"+both, "with --key-version")
 	})
 }
 

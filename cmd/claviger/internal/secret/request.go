@@ -159,6 +159,9 @@ func (r *request) missingApprovals() (uint64, error) {
 // the request file, if there is one, and sends it to the cluster if it has enough signatures.
 func (f *writeFlags) signAndSend(ctx context.Context, r *request, submit bool) error {
 	for _, key := range f.keys {
+		if err := f.cluster.OpenAndAnnounceSigning(); err != nil {
+			return err
+		}
 		signature, err := policy.Sign(ctx, f.s, key, []byte(r.write.Statement))
 		if err != nil {
 			return err
@@ -196,7 +199,7 @@ func (f *writeFlags) signAndSend(ctx context.Context, r *request, submit bool) e
 			return err
 		}
 	}
-	out := r.newReport(f.out, missing, done)
+	out := r.newReport(f.out, f.cluster.SameCluster(), missing, done)
 	return f.s.Print(out, func(w io.Writer) { out.printText(w, f.s.Err) })
 }
 
@@ -266,7 +269,7 @@ type report struct {
 	document *govern.Document
 }
 
-func (r *request) newReport(file string, missing uint64, done bool) *report {
+func (r *request) newReport(file, sameCluster string, missing uint64, done bool) *report {
 	st := r.statement
 	out := &report{
 		Secret:    r.secretPath().String(),
@@ -294,12 +297,12 @@ func (r *request) newReport(file string, missing uint64, done bool) *report {
 	case done:
 		out.Next = "The secret is stored."
 	case missing > 0:
-		out.Next = fmt.Sprintf("Nothing has changed yet. Approvals still needed: %d. To approve: claviger secret approve %s --proposal %s --key …",
-			missing, remedy.Path(file), out.Statement)
+		out.Next = fmt.Sprintf("Nothing has changed yet. Approvals still needed: %d. To approve: claviger secret approve %s --proposal %s%s --key …",
+			missing, remedy.Path(file), out.Statement, sameCluster)
 	case r.versionExists:
 		out.Next = fmt.Sprintf("It has all signatures, and the cluster has a version %d already.", st.Version)
 	default:
-		out.Next = fmt.Sprintf("It has all signatures, but was not sent: claviger secret approve %s --send", remedy.Path(file))
+		out.Next = fmt.Sprintf("It has all signatures, but was not sent: claviger secret approve %s --send%s", remedy.Path(file), sameCluster)
 	}
 	return out
 }

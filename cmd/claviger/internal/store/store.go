@@ -27,7 +27,7 @@ import (
 
 // Command returns the command group 'claviger store'.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("store", "Inspect simulated enclaves' stores, or migrate stores to a database",
+	return cli.Group("store", "Migrate stores to a database, or inspect those of simulated enclaves",
 		storeCheckCommand(s), storeStatsCommand(s), storeExportCommand(s), moveCommand(s))
 }
 
@@ -154,7 +154,7 @@ func (f *storeFlags) openStore(ctx context.Context, c *client.Client, path strin
 	m, err := persist.Open(ctx, o)
 	switch {
 	case errors.Is(err, persist.ErrWrongKey):
-		return nil, fmt.Errorf("%w; check --name, --constraint, --image and --generation, which select the key", err)
+		return nil, fmt.Errorf("%w; check --name, --policy, --image and --generation, which select the key", err)
 	case errors.Is(err, persist.ErrLocked):
 		return nil, fmt.Errorf("%w; stop the program that has it open first: a copy that is made meanwhile may be inconsistent", err)
 	case errors.Is(err, persist.ErrNotFound):

@@ -1,0 +1,46 @@
+package connect
+
+import (
+	"fmt"
+
+	"github.com/claviger/claviger/internal/remedy"
+)
+
+// AnnounceSigning prints which cluster a command is about to sign for, so that the user sees it before a passphrase prompt or
+// the touch of a security key. With --json it prints only if ClusterVariable has selected the cluster, because a script that
+// names its cluster may expect nothing but an error on standard error.
+func (f *Flags) AnnounceSigning(t *Target) error {
+	source := f.ClusterFile()
+	if f.fromVariable() != "" {
+		source += ", from " + ClusterVariable
+	} else if f.Streams.JSON {
+		return nil
+	}
+	m, err := t.File.ManifestOf()
+	if err != nil {
+		return err
+	}
+	f.Streams.Notice(fmt.Sprintf("signing for cluster %q, id %s (%s)", m.Name, t.File.ClusterID, source))
+	return nil
+}
+
+// OpenAndAnnounceSigning is AnnounceSigning for a command that has no open target when it signs.
+func (f *Flags) OpenAndAnnounceSigning() error {
+	t, err := f.Open()
+	if err != nil {
+		return err
+	}
+	return f.AnnounceSigning(t)
+}
+
+// SameCluster returns the flags with which a printed command reaches this cluster, each with a space in front. It names the
+// cluster's file, because the command may be for somebody who has not set ClusterVariable, or whose release takes no folder.
+func (f *Flags) SameCluster() (flags string) {
+	if f.Selected() != "" {
+		flags += " --cluster " + remedy.Path(f.ClusterFile())
+	}
+	if f.Sim != "" {
+		flags += " --sim " + remedy.Path(f.Sim)
+	}
+	return flags
+}

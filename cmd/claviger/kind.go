@@ -1,0 +1,42 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// explainDefaultKinds makes each command that launches a simulated enclave name its default kind of TEE, if that may be why a
+// policy has refused it. The defaults differ between commands, and cannot be unified because keys depend on them.
+func explainDefaultKinds(cmd *cobra.Command) {
+	for _, sub := range cmd.Commands() {
+		explainDefaultKinds(sub)
+	}
+	if !launchesEnclave(cmd) {
+		return
+	}
+	run := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		err := run(cmd, args)
+		if err == nil || !usesDefaultKind(cmd) || !slices.ContainsFunc(cli.Describe(err).Failures, wantsOtherKind) {
+			return err
+		}
+		return fmt.Errorf("%w\nThis command has simulated the kind %s. Without --kind, 'key derive' simulates sgx, and the commands for guests tdx. "+
+			"Specify the build's kind with --kind", err, cmd.Flag("kind").DefValue)
+	}
+}
+
+// usesDefaultKind reports whether a command line describes a simulated enclave, but not its kind.
+func usesDefaultKind(cmd *cobra.Command) bool {
+	given := cmd.Flags().Changed
+	return given("image") && !slices.ContainsFunc([]string{"kind", "pod", "gramine"}, given)
+}
+
+// wantsOtherKind reports whether a clause has failed because of the kind of TEE. Such a clause has no measurement to show,
+// and reports the kind in its place, as in "TDX evidence".
+func wantsOtherKind(f api.Failure) bool { return strings.HasSuffix(f.Got, " evidence") }
