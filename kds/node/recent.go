@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/evidence"
 	"github.com/claviger/claviger/kds/httpapi"
 )
 
@@ -33,6 +34,7 @@ type decision struct {
 	Key        string `json:"key,omitempty"`
 	Constraint string `json:"constraint,omitempty"`
 	Reason     string `json:"reason,omitempty"`
+	refusedBuild
 }
 
 // recentDecisions serves GET /recent on the admin listener. Releases and refusals have separate lists, so that many refusals
@@ -109,6 +111,7 @@ func withClientAddress(s *http.Server) *http.Server {
 type recordingService struct {
 	*kds.Service
 	recent *recentDecisions
+	judge  *evidence.Judge
 }
 
 // A method below with an outdated signature would hide the embedded one, and turn off a group of routes.
@@ -116,48 +119,53 @@ var _ httpapi.FullService = recordingService{}
 
 func (s recordingService) Release(ctx context.Context, ev api.Evidence, req api.KeyRequest) (api.KeyReply, error) {
 	reply, err := s.Service.Release(ctx, ev, req)
-	s.recordOutcome(ctx, "key", req.Constraint, req.Name, err)
+	s.recordOutcome(ctx, ev, "key", req.Constraint, req.Name, err)
 	return reply, err
 }
 
 func (s recordingService) ReadSecret(ctx context.Context, ev api.Evidence, req api.SecretRequest) (api.SecretReply, error) {
 	reply, err := s.Service.ReadSecret(ctx, ev, req)
-	s.recordOutcome(ctx, "secret", req.Constraint, req.Name, err)
+	s.recordOutcome(ctx, ev, "secret", req.Constraint, req.Name, err)
 	return reply, err
 }
 
 func (s recordingService) Certificate(ctx context.Context, ev api.Evidence, req api.CertificateRequest) (api.CertificateReply, error) {
 	reply, err := s.Service.Certificate(ctx, ev, req)
-	s.recordOutcome(ctx, "certificate", req.Constraint, "", err)
+	s.recordOutcome(ctx, ev, "certificate", req.Constraint, "", err)
 	return reply, err
 }
 
 func (s recordingService) Hold(ctx context.Context, ev api.Evidence, req api.HoldRequest) (api.HoldReply, error) {
 	reply, err := s.Service.Hold(ctx, ev, req)
-	s.recordIfEvidenceRefused(ctx, "key holder", req.Constraint, req.Holder.Name, err)
+	s.recordIfEvidenceRefused(ctx, ev, "key holder", req.Constraint, req.Holder.Name, err)
 	return reply, err
 }
 
 func (s recordingService) ListSecrets(ctx context.Context, ev api.Evidence, req api.SecretListRequest) (api.SecretList, error) {
 	reply, err := s.Service.ListSecrets(ctx, ev, req)
-	s.recordIfEvidenceRefused(ctx, "list of secrets", req.Constraint, "", err)
+	s.recordIfEvidenceRefused(ctx, ev, "list of secrets", req.Constraint, "", err)
 	return reply, err
 }
 
 func (s recordingService) Registers(ctx context.Context, ev api.Evidence, req api.RegisterRequest) (api.RegisterReply, error) {
 	reply, err := s.Service.Registers(ctx, ev, req)
-	s.recordIfEvidenceRefused(ctx, "register", req.Constraint, "", err)
+	s.recordIfEvidenceRefused(ctx, ev, "register", req.Constraint, "", err)
 	return reply, err
 }
 
-func (s recordingService) recordIfEvidenceRefused(ctx context.Context, kind, constraint, name string, err error) {
+func (s recordingService) recordIfEvidenceRefused(ctx context.Context, ev api.Evidence, kind, constraint, name string, err error) {
 	if p, ok := errors.AsType[*api.Problem](err); ok && (p.Code == api.CodePolicyDenied || p.Code == api.CodeEvidenceRefused) {
-		s.recordOutcome(ctx, kind, constraint, name, err)
+		s.recordOutcome(ctx, ev, kind, constraint, name, err)
 	}
 }
 
-func (s recordingService) recordOutcome(ctx context.Context, kind, constraint, name string, err error) {
+func (s recordingService) recordOutcome(ctx context.Context, ev api.Evidence, kind, constraint, name string, err error) {
 	from, _ := ctx.Value(clientAddressKey{}).(string)
 	problem, _ := errors.AsType[*api.Problem](err) // every error of a Service is a Problem
-	s.recent.add(decision{From: from, Kind: kind}, &api.KeyRequest{Constraint: constraint, Name: name}, problem)
+	d := decision{From: from, Kind: kind}
+	denied := problem != nil && problem.Code == api.CodePolicyDenied
+	if denied && s.recent.simulated {
+		d.refusedBuild = describeRefusedBuild(ctx, s.judge, ev, problem)
+	}
+	s.recent.add(d, &api.KeyRequest{Constraint: constraint, Name: name}, problem)
 }

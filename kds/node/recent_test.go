@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 
@@ -79,5 +80,27 @@ func TestRecentOfANode(t *testing.T) {
 	if len(got.Releases) != 1 || got.Releases[0].From == "" || denied.Code != api.CodePolicyDenied || denied.Key != "other" ||
 		!strings.Contains(denied.Reason, "want") || forged.Code != api.CodeEvidenceRefused || forged.Stage != "binding" || forged.From == "" {
 		t.Error(text)
+	}
+	if want := (refusedBuild{Build: appImage.Constraint(), Unlisted: true}); denied.refusedBuild != want || forged.Build != "" {
+		t.Errorf("want the build %+v in the first refusal only: %s", want, text)
+	}
+
+	// The same denial of genuine evidence names no build on hardware, and neither does a denial of a changed quote.
+	genuine, err := s.attest(s.launch("app", appImage))(t.Context(), [64]byte{1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	changed := slices.Clone(genuine.Quote)
+	changed[120] ^= 1 // in MRENCLAVE
+	for _, c := range []struct {
+		simulated, named bool
+		quote            []byte
+	}{{true, true, genuine.Quote}, {false, false, genuine.Quote}, {true, false, changed}} {
+		service := recordingService{recent: &recentDecisions{simulated: c.simulated}, judge: n.gate.judge}
+		ev := api.Evidence{Quote: c.quote, Collateral: genuine.Collateral}
+		service.recordOutcome(t.Context(), ev, "key", other.Constraint, "db", api.NewProblem(api.CodePolicyDenied, ""))
+		if text, _ := readRecent(t, service.recent); strings.Contains(text, `"build"`) != c.named {
+			t.Errorf("simulated %v, want a build %v: %s", c.simulated, c.named, text)
+		}
 	}
 }

@@ -92,7 +92,8 @@ func (n *Node) serveAPI() error {
 	if err != nil {
 		return err
 	}
-	handler, err := httpapi.New(httpapi.Config{Service: recordingService{service, &n.recent}, Logger: n.log, Registerer: n.registry})
+	recording := recordingService{Service: service, recent: &n.recent, judge: n.gate.judge}
+	handler, err := httpapi.New(httpapi.Config{Service: recording, Logger: n.log, Registerer: n.registry})
 	if err != nil {
 		return err
 	}
