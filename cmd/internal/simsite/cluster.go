@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/internal/sim/simcluster"
 )
 
-// ErrStep means that an expectation of the demo was not met, or that 'claviger dev' found its directory locked.
-var ErrStep = errors.New("story")
+// ErrStep means that an expectation of the demo was not met.
+var ErrStep = errors.New("a step of the demo failed")
 
 // Cluster is three simulated key nodes in this process.
 type Cluster = simcluster.Cluster

@@ -2,7 +2,6 @@ package simsite
 
 import (
 	"errors"
-	"fmt"
 	"os"
 
 	"github.com/claviger/claviger/internal/durable"
@@ -17,7 +16,7 @@ func lockFile(name string) (unlock func() error, err error) {
 	}
 	if err := durable.Lock(f, false); err != nil {
 		if errors.Is(err, durable.ErrLocked) {
-			err = fmt.Errorf("%w: another 'claviger dev' runs in this directory; stop it, or use another --dir", ErrStep)
+			err = errors.New("another 'claviger dev' runs in this directory; stop it, or use another --dir")
 		}
 		return nil, errors.Join(err, f.Close())
 	}

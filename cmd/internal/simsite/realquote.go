@@ -17,7 +17,7 @@ import (
 // realQuoteTime is a time at which the sample's collateral was valid. It has expired since.
 var realQuoteTime = time.Date(2023, time.July, 1, 1, 0, 0, 0, time.UTC)
 
-var errSample = errors.New("story: the sample of go-tdx-guest has no TCB signing chain")
+var errSample = errors.New("the sample of go-tdx-guest has no TCB signing chain")
 
 // verifyRealQuote verifies a quote from real hardware against Intel's certificates, at realQuoteTime. It also checks that
 // the quote is refused after one bit is changed, because otherwise a verifier that accepts everything would pass.

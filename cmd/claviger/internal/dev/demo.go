@@ -81,8 +81,8 @@ in apps.`,
 					return errors.Join(err, d.Close())
 				}
 			}
-			if err := s.Print(d, func(w io.Writer) { printDev(w, d) }); err != nil {
-				return err
+			if err := s.Print(d, func(w io.Writer) { printDev(w, d, devClusterFlags(s, d)) }); err != nil {
+				return errors.Join(err, d.Close())
 			}
 			<-cmd.Context().Done()
 			return d.Close()
@@ -114,7 +114,23 @@ func allowAWS(ctx context.Context, s *cli.Streams, d *simsite.Dev) error {
 	})
 }
 
-func printDev(w io.Writer, d *simsite.Dev) {
+// devClusterFlags returns the flags that a command in this folder needs to reach d, each with a space in front. It needs
+// none, unless --dir, the environment or a cluster.json in this folder would lead it elsewhere.
+func devClusterFlags(s *cli.Streams, d *simsite.Dev) string {
+	f := connect.Flags{Streams: s}
+	isDefaultDirectory := filepath.Dir(d.World) == connect.DevDirectory
+	if isDefaultDirectory && f.ClusterFile() == d.Cluster {
+		return ""
+	}
+	flags := " --sim " + remedy.Path(d.World)
+	f.Sim = d.World
+	if f.ClusterFile() != d.Cluster {
+		flags += " --cluster " + remedy.Path(d.Cluster)
+	}
+	return flags
+}
+
+func printDev(w io.Writer, d *simsite.Dev, clusterFlags string) {
 	host := ""
 	if d.Functions != fn.DefaultHost {
 		host = " --host " + remedy.Word(d.Functions)
@@ -132,10 +148,6 @@ func printDev(w io.Writer, d *simsite.Dev) {
 	if d.Note != "" {
 		fmt.Fprintf(w, "\n%s\n", d.Note)
 	}
-	sim := ""
-	if filepath.Dir(d.World) != connect.DevDirectory { // commands find the world automatically only in the default directory
-		sim = " --sim " + remedy.Path(d.World)
-	}
 	fmt.Fprintf(w, `
 Simulated: this protects nothing. In another terminal, in this folder:
 
@@ -144,6 +156,10 @@ Simulated: this protects nothing. In another terminal, in this folder:
   claviger fn call%[1]s --dir passwords --deploy add 'my long token' example.org ada hunter2
   claviger init app%[1]s notes
 
+To see key releases, refusals and function calls in your browser:
+
+  claviger console%[1]s
+
 Interrupt to stop.
-`, sim, host)
+`, clusterFlags, host)
 }

@@ -73,7 +73,7 @@ go.mod requires this command's version of Claviger, or refers to your checkout i
 	}
 	a.flags.RegisterOffline(s, cmd.Flags())
 	cmd.Flags().StringVar(&a.policy, "policy", "", "`constraint` that the app's data is bound to, such as POLICY:4fe6…")
-	cmd.Flags().StringVar(&a.source, "source", "", "`folder` with a checkout of Claviger to build with")
+	cmd.Flags().StringVar(&a.source, "source", "", "`directory` with a checkout of Claviger to build with")
 	return cmd
 }
 

@@ -2,6 +2,7 @@ package dev
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -102,7 +103,7 @@ func (f *pcsFlags) run(ctx context.Context, s *cli.Streams) error {
 		}
 	})
 	if err != nil {
-		return err
+		return errors.Join(err, l.Close())
 	}
 
 	err = daemon.Serve(ctx, l, server, cli.Logger(s, false))
