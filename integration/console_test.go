@@ -270,7 +270,7 @@ func lookAtConsole(ctx context.Context, t *testing.T, url, save string) error {
 			t.Errorf("too small for a finger: %q", page.Small)
 		}
 		want := []string{"Simulated.", "3 of 3 nodes answer", "Keys, secrets and certificates", "db key, policy acme/orders", "policy_denied", "days left", "passwords", "Team acme",
-			"Waiting: change", "LOSES access", "want ISVSVN of at least 2, got ISVSVN 1",
+			"Refused build: C:", "Waiting: change", "LOSES access", "want ISVSVN of at least 2, got ISVSVN 1",
 			"A change to the policy acme/orders needs 1 more signature", "It can be signed by bob", "answered in the last ten minutes"}
 		if save == "" {
 			want = append(want, hostile, `says: "reason `+hostile, "missing "+hostile, "outcome "+hostile, "function "+hostile, "id "+hostile, "refusal "+hostile, "1 of 2 hosts are ready", "__proto__")

@@ -34,6 +34,7 @@ type consoleReader struct {
 	hosts, nodes *adminClient
 	names        map[string]string // of projects, by id; empty without --deployment
 	simulated    bool
+	sameCluster  string // the flags with which a printed command reaches this cluster
 	history      history
 	watched      chan struct{} // signalled when a page asks for the overview
 
@@ -77,6 +78,7 @@ func newConsoleReader(s *cli.Streams, f *consoleFlags) (*consoleReader, error) {
 		watched: make(chan struct{}, 1),
 	}
 	r.Cluster.Streams = &silent
+	r.sameCluster = "" // TEMP
 	if f.operator != "" {
 		r.operator, err = cluster.ReadOperator(s, f.operator)
 		if err != nil {
@@ -173,6 +175,9 @@ func (r *consoleReader) getProjects(req *http.Request) (any, error) {
 	return map[string]any{"projects": found}, nil
 }
 
+// takesCluster matches the commands of findings that need the console's own --cluster and --sim.
+var takesCluster = regexp.MustCompile(`^claviger (cluster (status|may-stop|moves|quotas)|key|policy|repair)\b`)
+
 // getFindings returns the list of problems, based on the most recent observations. It sends no requests itself.
 func (r *consoleReader) getFindings(*http.Request) (any, error) {
 	select {
@@ -182,7 +187,13 @@ func (r *consoleReader) getFindings(*http.Request) (any, error) {
 	names := r.projectNames()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return map[string]any{"waits": r.observed.findings(time.Now(), names), "simulated": r.simulated}, nil
+	all := r.observed.findings(time.Now(), names)
+	for i := range all {
+		if takesCluster.MatchString(all[i].Command) {
+			all[i].Command += r.sameCluster
+		}
+	}
+	return map[string]any{"waits": all, "simulated": r.simulated}, nil
 }
 
 // teamPolicies is a team on the page.
@@ -272,11 +283,13 @@ func (r *consoleReader) getPolicy(req *http.Request) (any, error) {
 		Effects map[string]*policy.Trial `json:"effects"` // by statement
 		Problem string                   `json:"effects_problem,omitempty"`
 
+		SameCluster string `json:"same_cluster"` // flags for the commands on the page
+
 		Inventory        *policy.Inventory `json:"inventory,omitempty"`
 		InventoryProblem string            `json:"inventory_problem,omitempty"`
 		Secrets          *secret.Overview  `json:"secrets,omitempty"`
 		SecretsProblem   string            `json:"secrets_problem,omitempty"`
-	}{Effects: map[string]*policy.Trial{}}
+	}{Effects: map[string]*policy.Trial{}, SameCluster: r.sameCluster}
 	var p api.Policy
 	err := r.Cluster.Believe(req.Context(), func(ctx context.Context, v *connect.View) error {
 		found, events, err := policy.Inspect(ctx, v, which)

@@ -17,7 +17,7 @@ import (
 // maxEvents bounds each list of the newest releases and refusals.
 const maxEvents = 30
 
-// event is a key release or a refusal. Only a simulated node reveals Key, Constraint and Reason.
+// event is a key release or a refusal. Only a simulated node reveals Key, Constraint, Reason, Build and Unlisted.
 type event struct {
 	Time       time.Time `json:"time"`
 	By         string    `json:"by"`             // the node or the function hosts
@@ -31,6 +31,11 @@ type event struct {
 	Stage      string    `json:"stage,omitempty"`
 	Means      string    `json:"means,omitempty"`  // the console's explanation of Code
 	Reason     string    `json:"reason,omitempty"` // the node's own text
+
+	Build    string `json:"build,omitempty"`    // the measurements that a policy has refused
+	Unlisted bool   `json:"unlisted,omitempty"` // the only fault is that the policy does not list Build
+	Policy   string `json:"policy,omitempty"`   // the name of the policy in Constraint, from the cluster's verified response
+	Command  string `json:"command,omitempty"`  // the console's own command that proposes Build
 }
 
 // events are the newest key releases and refusals. Missing explains which daemons are not included.
@@ -78,6 +83,12 @@ func (r *consoleReader) getRecent(req *http.Request) (any, error) {
 	}
 	all.Releases = newestEvents(all.Releases)
 	all.Refusals = newestEvents(all.Refusals)
+	if r.simulated {
+		r.explainPolicies(ctx, all.Refusals, all.Releases)
+	} else {
+		dropSimulatorFields(all.Refusals)
+		dropSimulatorFields(all.Releases)
+	}
 	return all, nil
 }
 
@@ -124,6 +135,8 @@ func sanitizeEvents(list []event, slot string) (all []event) {
 			Stage:      sanitizeText(e.Stage, maxNameText),
 			Means:      keyRefusals[api.Code(e.Code)],
 			Reason:     sanitizeText(e.Reason, 2*maxReasonText),
+			Build:      sanitizeText(e.Build, maxBuildText),
+			Unlisted:   e.Unlisted,
 		})
 	}
 	return all

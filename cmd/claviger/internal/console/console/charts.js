@@ -45,6 +45,13 @@ function bar(t, i, top) {
 }
 
 /**
+ * Reports whether any chart would have a bar above zero.
+ * @param {Activity} a
+ */
+const hasRequests = (a) => a.bars.some((b) => b.releases.count || b.calls.count || b.refusals.count);
+
+/**
+ * A card with a total, and with its chart unless all charts would be empty.
  * @param {Activity} a
  * @param {keyof Sample} kind
  * @param {string} title
@@ -52,18 +59,21 @@ function bar(t, i, top) {
  */
 function chart(a, kind, title, since) {
 	const ms = a.bar_seconds * 1000, total = a.totals[kind], whole = span(a.bars.length * ms);
+	const card = el('div', `card ${kind}`, el('h3', '', title),
+		el('p', '', el('span', total.heard && !total.partial ? 'figure' : 'figure care', amount(total)), ' ', el('span', 'quiet', total.heard ? since : '')));
+	if (!hasRequests(a)) return card;
 	const bars = a.bars.map((b, i) => ({ ...b[kind], at: `${new Date(Date.parse(a.start) + i * ms).toISOString().slice(11, 19)} UTC` }));
 	const heard = bars.filter((b) => b.heard), top = ceiling(Math.max(...bars.map((b) => b.count))), sum = heard.reduce((n, b) => n + b.count, 0);
 	const label = `${title} in the last ${whole}: ${heard.length ? `${sum} counted, with data for ${heard.length} of ${bars.length} bars` : 'no data'}.`;
 	const numbers = keep(`${kind} list`, el('ul', 'quiet', ...bars.filter((b, i) => b.heard || bars[i + 1]?.heard !== false).toReversed()
 		.map((b) => el('li', '', b.heard ? `${b.at}: ${amount(b)}` : `up to ${b.at}: no data`))));
 	numbers.tabIndex = 0; // it scrolls
-	return el('div', `card ${kind}`, el('h3', '', title),
-		el('p', '', el('span', total.heard && !total.partial ? 'figure' : 'figure care', amount(total)), ' ', el('span', 'quiet', total.heard ? since : '')),
+	card.append(
 		el('p', 'scale', heard.length ? `${top.toLocaleString('en')} in ${span(ms)}` : 'no data in this time'),
 		shape('svg', { viewBox: `0 0 ${bars.length * step} ${height}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': label }, ...bars.map((b, i) => bar(b, i, top))),
 		el('p', 'axis', el('span', '', `${whole} ago`), el('span', '', 'now')),
 		keep(kind, el('details', '', el('summary', '', 'Numbers'), numbers)));
+	return card;
 }
 
 /**
@@ -80,11 +90,14 @@ export async function showCharts() {
 	const a = await ask(`/data/activity?span=${asked}`);
 	if (asked !== chosen) return; // a later answer counts
 	const refused = a.nodes && a.hosts ? 'Refusals' : a.nodes ? 'Refusals by nodes' : 'Refused calls';
+	const notes = hasRequests(a)
+		? [el('p', 'quiet legend', el('span', '', 'no data'), el('span', 'partial', 'incomplete data')), el('p', 'quiet', 'The charts begin when the console starts.')]
+		: [el('p', 'quiet', 'Charts appear when the console counts a request in this time range.')];
 	fill('charts', el('div', 'charts',
 		a.nodes ? chart(a, 'releases', 'Keys, secrets and certificates', 'released since the nodes started') : chart(a, 'releases', 'Transparency log entries', 'in this epoch'),
 		a.hosts ? chart(a, 'calls', 'Calls answered', 'since the hosts started') : unknown('Calls answered', '--functions URL'),
 		a.nodes || a.hosts ? chart(a, 'refusals', refused, `since the ${a.nodes && a.hosts ? 'daemons' : a.nodes ? 'nodes' : 'hosts'} started`) : unknown('Refusals', '--node URL')),
-	el('p', 'quiet legend', el('span', '', 'no data'), el('span', 'partial', 'incomplete data')), el('p', 'quiet', 'The charts begin when the console starts.'));
+	...notes);
 }
 
 /** @param {() => unknown} refresh */

@@ -108,5 +108,4 @@ await Promise.all([
 	follow('cluster', showCluster, seldom), follow('hosts', showFunctions, often), follow('charts', showCharts, often), follow('recent', showRecent, often),
 	follow('policies', () => showPolicies().then(showVisiblePolicy), seldom),
 ]);
-await guarded('recent', showRecent); // with the names of policies
 document.body.dataset['ready'] = 'yes';

@@ -13,12 +13,6 @@ import { ask, count, el, facts, fill, link, list, part, prose, route, short, tab
 /** @typedef {{list: {name: string, version: number, size?: number, time?: string, writers?: string[], deleted?: boolean}[], warning?: string}} Secrets */
 /** @typedef {{id: string, name: string, open: number, counter: number, accepted: number}} PolicyLine */
 
-/**
- * The names of the teams' policies, by constraint.
- * @type {Map<string, string>}
- */
-export const policyNames = new Map();
-
 let first = '', shown = '';
 
 /** The policy in the address, or else the first one that waits for approvals. */
@@ -28,7 +22,6 @@ export async function showPolicies() {
 	/** @type {{teams: {team: string, policies: PolicyLine[] | null, problem?: string}[]}} */
 	const { teams } = await ask('/data/policies');
 	const all = teams.flatMap((t) => t.policies ?? []);
-	for (const p of all) policyNames.set(`POLICY:${p.id}`, p.name);
 	first = (all.find((p) => p.open) ?? all[0])?.name ?? '';
 	fill('policies', teams.length ? '' : el('div', 'card', el('p', '', 'Policies are shown to the members of their team and to their approvers. Start the console with your team and your SSH key:'),
 		el('pre', '', el('code', '', 'claviger console --team TEAM --key ~/.ssh/id_ed25519'))),
@@ -124,8 +117,8 @@ const secretTable = (secrets) => [secrets.warning ? el('p', 'bad', secrets.warni
 
 /** @param {string} name */
 async function showPolicy(name) {
-	/** @type {{policy: Policy, effects: Record<string, Trial>, effects_problem?: string, inventory?: Inventory, inventory_problem?: string, secrets?: Secrets, secrets_problem?: string}} */
-	const { policy: p, effects, effects_problem: problem, inventory, inventory_problem: noInventory, secrets, secrets_problem: noSecrets }
+	/** @type {{policy: Policy, effects: Record<string, Trial>, effects_problem?: string, inventory?: Inventory, inventory_problem?: string, secrets?: Secrets, secrets_problem?: string, same_cluster: string}} */
+	const { policy: p, effects, effects_problem: problem, inventory, inventory_problem: noInventory, secrets, secrets_problem: noSecrets, same_cluster: sameCluster }
 		= await ask(`/data/policies/${name.split('/').map(encodeURIComponent).join('/')}`);
 	if (name !== chosen()) return; // a later answer counts
 	const waiting = p.open.map((o) => {
@@ -135,8 +128,8 @@ async function showPolicy(name) {
 			...(effect ? [affected('LOSES access', 'bad', effect.lose), affected('Gains access', 'good', effect.gain), affected('Keeps access', '', effect.keep),
 				effect.missing ? el('p', 'bad', `No answer from ${effect.missing.join(', ')}: workloads that obtained keys there may also lose access.`)
 					: effect.lose.length + effect.gain.length + effect.keep.length ? '' : 'No workload has obtained keys of this policy since the nodes started.'] : []),
-			el('p', 'label', 'To approve it'), el('pre', '', el('code', '', o.accepts_backup ? `claviger policy registers ${p.name} --accept-all BACKUP --key YOUR_KEY`
-				: `claviger policy approve ${p.name} --proposal ${o.statement} --key YOUR_KEY`)));
+			el('p', 'label', 'To approve it'), el('pre', '', el('code', '', o.accepts_backup ? `claviger policy registers ${p.name} --accept-all BACKUP --key YOUR_KEY${sameCluster}`
+				: `claviger policy approve ${p.name} --proposal ${o.statement} --key YOUR_KEY${sameCluster}`)));
 	});
 	fill('policy',
 		el('h2', '', p.name), el('div', 'card', list(p.says.map(prose)), el('p', 'label', 'Constraint for requesting its keys'), el('pre', '', el('code', '', p.constraint))),

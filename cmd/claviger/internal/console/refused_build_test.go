@@ -1,0 +1,70 @@
+package console
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/kds/govern"
+)
+
+func TestAllowCommandIsNoGuess(t *testing.T) {
+	t.Parallel()
+	listed := strings.Repeat("a1", 32)
+	build := "C:" + strings.Repeat("b2", 32) + " SEC:STALE"
+	history := []govern.Event{
+		{Statement: &govern.Statement{Document: &govern.Document{Allow: []govern.Alternative{{SGX: &govern.SGX{Enclave: listed}}}}}},
+		{Statement: &govern.Statement{}},
+		{Statement: &govern.Statement{Document: &govern.Document{}}},
+	}
+	e := event{Code: "policy_denied", Policy: "acme/orders", Build: build, Unlisted: true}
+	got := allowCommand(&e, history, " --sim w.json")
+	if want := "claviger policy allow acme/orders '" + build + "' --key YOUR_KEY --sim w.json"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	strict := &govern.Document{Allow: []govern.Alternative{{SGX: &govern.SGX{Enclave: listed}, TCB: &govern.TCB{Accept: []string{"UpToDate"}}}}}
+	if got := allowCommand(&e, []govern.Event{{Statement: &govern.Statement{Document: strict}}}, ""); got != "" {
+		t.Errorf("a command that omits the policy's TCB rule: %s", got)
+	}
+	for name, change := range map[string]func(*event){
+		"another fault":     func(e *event) { e.Unlisted = false },
+		"refused evidence":  func(e *event) { e.Code = "evidence_refused" },
+		"a revoked build":   func(e *event) { e.Build = "C:" + listed },
+		"shell syntax":      func(e *event) { e.Build += "; echo other" },
+		"a signer":          func(e *event) { e.Build = "S:" + strings.Repeat("c3", 32) + " PROD:1" },
+		"an unknown kernel": func(e *event) { e.Build = "SNP:" + strings.Repeat("d4", 48) },
+	} {
+		changed := e
+		change(&changed)
+		if got := allowCommand(&changed, history, ""); got != "" {
+			t.Errorf("%s: %s", name, got)
+		}
+	}
+}
+
+func TestHostCannotSuggestABuild(t *testing.T) {
+	t.Parallel()
+	forged := func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, `{"slot": "a", "refusals": [{"time": "2026-01-01T00:00:00Z", "code": "policy_denied", "build": "forged-build",
+			"unlisted": true, "key": "forged-key", "constraint": "forged-id", "reason": "forged-reason", "policy": "own-name", "command": "own-command"}]}`)
+	}
+	for _, simulated := range []bool{false, true} {
+		nodes := &adminClient{addresses: []string{"http://node"}, client: http.Client{Transport: roads{"node": forged}}}
+		r := &consoleReader{nodes: nodes, hosts: &adminClient{}, simulated: simulated}
+		answer, err := r.getRecent(httptest.NewRequest(http.MethodGet, "/data/recent", nil))
+		if err != nil {
+			t.Fatal(err)
+		}
+		raw, err := json.Marshal(answer)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text := string(raw)
+		if !strings.Contains(text, "policy_denied") || strings.Contains(text, "forged") != simulated || strings.Contains(text, "own-") {
+			t.Errorf("simulated %v: %s", simulated, text)
+		}
+	}
+}
