@@ -217,7 +217,7 @@ func (c *Cluster) newGenesis() (*node.Genesis, error) {
 	}
 	c.Operator = private
 	return &node.Genesis{
-		Name:       "story",
+		Name:       "dev", // a label in the manifest; a restored cluster keeps its manifest, and so its name, id and keys
 		NodePolicy: []string{c.image.Constraint()},
 		Operators:  api.Operators{Threshold: 1, Keys: [][]byte{public}},
 		OpenSlots:  api.MaxOpenSlots, // simulated machines join without an operator's approval
