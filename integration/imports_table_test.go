@@ -459,6 +459,7 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/fn": group(
 		"cmd/claviger/internal/dotenv", "cmd/claviger/internal/proxy", "cmd/internal/simsite",
 	),
+	"cmd/claviger/internal/manpage":  {may: []string{"cmd/internal/cli"}},
 	"cmd/claviger/internal/initdata": {may: []string{"cmd/internal/cli"}},
 	"cmd/claviger/internal/proxy":    {may: []string{"cmd/internal/cli", "enclave/functions/client"}},
 	"cmd/claviger/internal/dev": group(
