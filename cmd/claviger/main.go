@@ -22,6 +22,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/here"
 	"github.com/claviger/claviger/cmd/claviger/internal/key"
 	"github.com/claviger/claviger/cmd/claviger/internal/log"
+	"github.com/claviger/claviger/cmd/claviger/internal/manpage"
 	"github.com/claviger/claviger/cmd/claviger/internal/measure"
 	"github.com/claviger/claviger/cmd/claviger/internal/operate"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
@@ -76,7 +77,7 @@ Exit codes: 0 success, 1 refused or failed, 2 usage error.`,
 	addCommands("To verify attestation evidence:",
 		quote.Command(s), evidence.Command(s), attest.Command(s), collateral.Command(s), quote.BenchCommand(s))
 	const others = "Others:"
-	addCommands(others, versionCommand(s))
+	addCommands(others, manpage.Command(s, isSimulatorFlag), versionCommand(s))
 	root.SetHelpCommandGroupID(others)
 	root.SetCompletionCommandGroupID(others)
 	arrangeHelp(root)

@@ -34,7 +34,6 @@ type consoleReader struct {
 	hosts, nodes *adminClient
 	names        map[string]string // of projects, by id; empty without --deployment
 	simulated    bool
-	sameCluster  string // the flags with which a printed command reaches this cluster
 	history      history
 	watched      chan struct{} // signalled when a page asks for the overview
 
@@ -78,7 +77,6 @@ func newConsoleReader(s *cli.Streams, f *consoleFlags) (*consoleReader, error) {
 		watched: make(chan struct{}, 1),
 	}
 	r.Cluster.Streams = &silent
-	r.sameCluster = "" // TEMP
 	if f.operator != "" {
 		r.operator, err = cluster.ReadOperator(s, f.operator)
 		if err != nil {
@@ -190,7 +188,7 @@ func (r *consoleReader) getFindings(*http.Request) (any, error) {
 	all := r.observed.findings(time.Now(), names)
 	for i := range all {
 		if takesCluster.MatchString(all[i].Command) {
-			all[i].Command += r.sameCluster
+			all[i].Command += r.Cluster.SameCluster()
 		}
 	}
 	return map[string]any{"waits": all, "simulated": r.simulated}, nil
@@ -289,7 +287,7 @@ func (r *consoleReader) getPolicy(req *http.Request) (any, error) {
 		InventoryProblem string            `json:"inventory_problem,omitempty"`
 		Secrets          *secret.Overview  `json:"secrets,omitempty"`
 		SecretsProblem   string            `json:"secrets_problem,omitempty"`
-	}{Effects: map[string]*policy.Trial{}, SameCluster: r.sameCluster}
+	}{Effects: map[string]*policy.Trial{}, SameCluster: r.Cluster.SameCluster()}
 	var p api.Policy
 	err := r.Cluster.Believe(req.Context(), func(ctx context.Context, v *connect.View) error {
 		found, events, err := policy.Inspect(ctx, v, which)

@@ -58,7 +58,7 @@ func (r *consoleReader) explainPolicies(ctx context.Context, lists ...[]event) {
 			}
 			for _, e := range events {
 				e.Policy = p.Name
-				e.Command = allowCommand(e, history, r.sameCluster)
+				e.Command = allowCommand(e, history, v.SameCluster)
 			}
 		}
 		return nil

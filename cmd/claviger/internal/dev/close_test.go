@@ -55,6 +55,7 @@ func TestPrintedCommandsReachTheDevCluster(t *testing.T) {
 	for _, c := range []struct{ dir, env, want string }{
 		{"claviger-dev", "CLAVIGER_SIM=claviger-dev/world.json", "claviger console\n"},
 		{"claviger-dev", "CLAVIGER_SIM=other/world.json", "claviger console --sim claviger-dev/world.json\n"},
+		{"play", "CLAVIGER_CLUSTER=prod", "claviger console --sim play/world.json --cluster play/cluster.json\n"},
 		{"play", "", "claviger console --sim play/world.json\n"},
 	} {
 		d := &simsite.Dev{World: filepath.Join(c.dir, "world.json"), Cluster: filepath.Join(c.dir, "cluster.json")}
