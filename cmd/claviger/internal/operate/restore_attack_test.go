@@ -100,11 +100,14 @@ func (l *lab) swapSnapshot(name string) {
 	l.write("host.txt", host+"recipient "+l.find(l.read("alice.txt"), `recipient +(\w+)`)+"\n")
 	l.says(0, "", "cluster init @theirs --name production --from-nodes --expected @hostile.json --operator @host.txt --node "+l.newVM("theirs").boot().at(0))
 	l.says(0, "1 nodes vote", "cluster apply @theirs --yes --key @host.key")
-	must(t, os.RemoveAll(l.path("theirs/a/data/shares")))
-	must(t, os.RemoveAll(l.path("theirs/collected/data/shares")))
-	must(t, os.CopyFS(l.path("theirs/collected/data/shares"), os.DirFS(l.path("stolen/collected/data/shares"))))
+	l.says(0, "", "cluster snapshot @theirs @theirs.zip")
+	theirs := l.read("theirs.zip")
+	must(t, snapshot.Unpack(strings.NewReader(theirs), int64(len(theirs)), manageapi.Folder(l.path("forged"))))
+	must(t, os.RemoveAll(l.path("forged/collected/data/shares")))
+	must(t, os.CopyFS(l.path("forged/collected/data/shares"), os.DirFS(l.path("stolen/collected/data/shares"))))
 	must(t, os.Remove(l.path(name)))
-	l.says(0, "", "cluster snapshot @theirs @"+name)
+	_, err := snapshot.Pack(l.path("forged"), l.path(name))
+	must(t, err)
 }
 
 // The store hands back a genuine snapshot from before an upgrade, and the host boots the build that the upgrade has revoked.
