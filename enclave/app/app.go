@@ -31,7 +31,8 @@ type App struct {
 	Cluster *client.Client
 	// Policy is the constraint that keys and data are bound to, in canonical form.
 	Policy string
-	// Box receives letters and stores their answers. It is nil without Config.Topics.
+	// Box receives letters, which are the clients' end-to-end encrypted messages, and stores the answers to them. It is nil
+	// without Config.Topics.
 	Box *mailbox.Box
 	// URL is the address of the web host, as seen from this machine. It is empty without a web host. Clients send letters to the
 	// path /enclave below it.
@@ -39,11 +40,11 @@ type App struct {
 
 	cfg      Config
 	dataDir  string
-	place    *platform.Place
-	listener net.Listener // nil without a web host
+	place    *platform.Place // the platform that the app runs on
+	listener net.Listener    // nil without a web host
 
-	// buildConstraint is the constraint that only this build satisfies. It is set to Policy if the app must not use any data
-	// under that constraint.
+	// buildConstraint is the constraint that only this build satisfies. If the app must not use any data under that constraint,
+	// this field has the same value as Policy instead.
 	buildConstraint string
 	policyKeys      *workloadkeys.Keys
 	rotation        *stores.Rotation
@@ -164,8 +165,8 @@ func (a *App) close() error {
 	return errors.Join(errs...)
 }
 
-// addAdmissionHint extends err with the command that allows this build, if err is a refusal by the policy. It returns any other
-// error, including nil, unchanged.
+// addAdmissionHint adds a remedy to the cluster's refusal of this build: the command with which the policy's approvers allow the
+// build. It returns any other error, including nil, unchanged.
 func (a *App) addAdmissionHint(ctx context.Context, constraint string, err error) error {
 	ownConstraint := func() (string, error) { return holder.Constraint(ctx, a.place) }
 	return stores.Admission(err, constraint, ownConstraint, cmp.Or(a.place.Approver, "KEY"))

@@ -15,8 +15,8 @@ import (
 )
 
 // addAdminRoutes adds the routes for backups and store migration to a handler. Only people who can read the data directory may use
-// these routes. If the app has no web host, a new server on loopback serves them. The function wait blocks until that server has
-// stopped. Call it after ctx ends.
+// these routes. If the app has no web host, a new server on loopback serves them. The returned function blocks until that server
+// has stopped. Call it after ctx ends.
 func (a *App) addAdminRoutes(ctx context.Context, handler http.Handler) (extended http.Handler, wait func(), err error) {
 	hasWebHost := a.listener != nil
 	listener := a.listener
@@ -26,7 +26,7 @@ func (a *App) addAdminRoutes(ctx context.Context, handler http.Handler) (extende
 			return nil, nil, err
 		}
 	}
-	door, err := backup.NewDoor(a.dataDir, listener.Addr(), a.writeBackup)
+	endpoint, err := backup.NewDoor(a.dataDir, listener.Addr(), a.writeBackup)
 	if err != nil {
 		if !hasWebHost {
 			err = errors.Join(err, listener.Close())
@@ -37,7 +37,7 @@ func (a *App) addAdminRoutes(ctx context.Context, handler http.Handler) (extende
 	migrate := func(o *stores.MoveOrder, progress *stores.MoveNews, send func(stores.MoveNews)) error {
 		return a.migration.migrateAllMaps(ctx, o, progress, send)
 	}
-	extended = stores.ServeMoves(door, a.dataDir, a.Log, door.With(handler), migrate)
+	extended = stores.ServeMoves(endpoint, a.dataDir, a.Log, endpoint.With(handler), migrate)
 	if hasWebHost {
 		return extended, func() {}, nil
 	}
@@ -55,8 +55,8 @@ const acceptanceLogInterval = time.Minute
 
 // awaitAcceptance waits until people have accepted a backup that was restored here. It returns at once if there is no such backup.
 func (a *App) awaitAcceptance(ctx context.Context) error {
-	// A restored map may still use the keys of this build's constraint, so include that constraint. The map changes to the policy's
-	// keys when the app opens it.
+	// Describe this app to package backup. A restored map may still use the keys of this build's own constraint, so include that
+	// constraint. The map changes to the policy's keys when the app opens it.
 	home := stores.Home(a.Cluster, a.place.Cluster.ClusterID, a.cfg.Name, a.Policy, a.buildConstraint)
 	var lastLog time.Time
 	logWaiting := func(err error) {
@@ -115,20 +115,20 @@ func (a *App) fillBackup(ctx context.Context, w *backup.Writer, requested []stri
 	return a.backupFiles(ctx, w)
 }
 
-// backupFiles copies the open maps, and the store of the key records.
+// backupFiles copies the open maps, and the store of the key records, in which the app notes the keys that it has received.
 func (a *App) backupFiles(ctx context.Context, w *backup.Writer) error {
 	list := func() []string { return a.keys.records.appendStoreName(ctx, a.maps.listOpenStores()) }
 	open := func(storeName string) (register string, err error) {
 		if storeName == a.keys.records.storeName() {
-			_, err := a.keys.records.openIfNeeded(ctx, false)
-			return "", err // this store has no register
+			_, err := a.keys.records.openIfNeeded(ctx, onlyIfExists)
+			return "", err // this store has no rollback register
 		}
 		return a.storeNames.registerOfStore(storeName), nil
 	}
 	if _, err := stores.CopyFiles(ctx, w, &a.maps.backupGroup, persist.Dir(a.dataDir), list, open); err != nil {
 		return err
 	}
-	if len(w.Stores) == 0 && len(w.Left) == 0 {
+	if len(w.Stores) == 0 && len(w.Left) == 0 { // no store was copied, and none was left out
 		return errors.New("the app has no data")
 	}
 	return nil
@@ -138,7 +138,7 @@ func (a *App) backupFiles(ctx context.Context, w *backup.Writer) error {
 func (a *App) backupTable(ctx context.Context, w *backup.Writer) error {
 	t := backup.Table{RegisterOf: a.storeNames.registerOfStore}
 	t.Table = a.maps.database()
-	if err := a.storeNames.chooseStoreName(ctx, ""); err != nil {
+	if err := a.storeNames.chooseStoreName(ctx, ownMapName); err != nil {
 		return err
 	}
 	// Expected lists the stores that the backup must contain. The database could hide a store, but the store's register in the cluster
@@ -147,7 +147,7 @@ func (a *App) backupTable(ctx context.Context, w *backup.Writer) error {
 		if a.cfg.NoFreshnessUnsafe {
 			return a.maps.listOpenStores(), nil
 		}
-		return append(a.maps.listOpenStores(), a.storeNames.storeOf("")), nil
+		return append(a.maps.listOpenStores(), a.storeNames.storeOf(ownMapName)), nil
 	}
 	records := a.keys.records.storeName()
 	t.Owns = func(storeName string) bool {
@@ -174,7 +174,7 @@ func (a *App) backupTable(ctx context.Context, w *backup.Writer) error {
 	t.Foreign = func(s persist.CopiedStore) bool {
 		if s.Name == records {
 			// If the app ignores its key records, the backup is complete without them.
-			m, err := a.keys.records.openIfNeeded(ctx, false)
+			m, err := a.keys.records.openIfNeeded(ctx, onlyIfExists)
 			return m == nil && err == nil
 		}
 		if a.storeNames.takenByOtherApp(ctx, s.Name) {

@@ -11,7 +11,9 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
-// A build without a policy records each key that it uses as a hold. The hold's name is usedKeyPrefix, followed by PURPOSE:NAME.
+// A build without a policy records each key that it uses, so that it can later hand its keys over to a policy. It keeps one list
+// in a local file, and one in the cluster. Each entry in the cluster has the form of a hold, which is how the cluster notes that a
+// key version is needed. The hold's name is usedKeyPrefix, followed by PURPOSE:NAME.
 const usedKeyPrefix = "used/"
 
 // levelWithOffers is the feature level from which a handover is only an offer until the approvers sign it.
@@ -30,8 +32,8 @@ type buildKeys struct {
 	clusterFull    bool                // the cluster's quota for this build's records is used up
 }
 
-// mayHaveData reports whether data may be encrypted under this build's own key with that name. Without Config.Policy it is true for every
-// name, because the record of a key can be missing.
+// mayHaveData reports whether data may be encrypted under this build's own key with the given name. Without Config.Policy it is
+// true for every name, because a used key can be missing from the lists.
 func (b *buildKeys) mayHaveData(name string) bool {
 	return b.app.cfg.Policy == "" || len(b.purposesOf(name)) > 0
 }
@@ -42,7 +44,8 @@ func (b *buildKeys) purposesOf(name string) []string {
 	return b.purposesByName[name]
 }
 
-// keepsOwnKey reports whether the build must still use its own key, because the policy has not inherited that key yet.
+// keepsOwnKey reports whether the build must still use its own key, because the policy has not inherited that key yet. The last
+// argument describes the policy's key of the same name.
 func (b *buildKeys) keepsOwnKey(name, purpose string, policyName *workloadkeys.Name) bool {
 	notInherited := func(purpose string) bool { return !policyName.Inherits(b.app.buildConstraint, purpose) }
 	if slices.ContainsFunc(b.purposesOf(name), notInherited) {
@@ -91,7 +94,7 @@ func (b *buildKeys) recordUse(ctx context.Context, name, purpose string) {
 	case a.policyKeys.Governed():
 		err = b.offerKey(ctx, name, purpose)
 	case clusterFull:
-		err = nil // the file is enough, and the handover warns if it is lost
+		err = nil // the file is enough; if it is lost, the handover logs a warning
 	case err != nil:
 		a.Log.Warn("the cluster did not record a key of this build. After a handover to a policy, make this build use each of its keys once",
 			"key", name, "error", err)
@@ -198,8 +201,9 @@ func (b *buildKeys) handOverKey(ctx context.Context, name, purpose string, targe
 	if err != nil {
 		return err
 	}
-	own = own.Unpinned()
-	err = own.HandOver(ctx, purpose, target, false)
+	own = own.Unpinned() // always offer the first version
+	const keepExisting, replaceExisting = false, true
+	err = own.HandOver(ctx, purpose, target, keepExisting)
 	if !errors.Is(err, workloadkeys.ErrTaken) {
 		return err
 	}
@@ -209,5 +213,5 @@ func (b *buildKeys) handOverKey(ctx context.Context, name, purpose string, targe
 	if clusterErr != nil || cluster.Level < levelWithOffers {
 		return err
 	}
-	return own.HandOver(ctx, purpose, target, true)
+	return own.HandOver(ctx, purpose, target, replaceExisting)
 }

@@ -71,8 +71,8 @@ type Config struct {
 	// Table keeps all maps in a database instead of files, so that several instances can use them at the same time. It is for tests, and for
 	// databases other than PostgreSQL. For PostgreSQL, leave it empty and set CLAVIGER_STORE: see the package documentation.
 	Table persist.Table
-	// NoFreshnessUnsafe runs the stores without registers, which are their rollback counters. The host can then roll back all data, and the app
-	// does not notice.
+	// NoFreshnessUnsafe runs the stores without rollback registers, which are counters in the cluster. The host can then roll
+	// back all data, and the app does not notice.
 	NoFreshnessUnsafe bool
 	// Version is only for the simulator, where the measurement is a hash of Name and Version. Real hardware measures the program itself.
 	Version string
@@ -131,8 +131,8 @@ func (c *Config) bindToSigner(ctx context.Context, tee enclave.TEE) error {
 	if err != nil {
 		return fmt.Errorf("app: Config.SealToSigner: %w", err)
 	}
-	// Keys are derived from the constraint, so an update must not change it. The last constraint is the one without a security
-	// version. Its SEC clause is dropped, so that Policy may set its own.
+	// Keys are derived from the constraint, so a software update must not change it. The last constraint in the list is the one
+	// without a security version. Its SEC clause is dropped, so that Policy may set its own.
 	own, _, _ := strings.Cut(constraints[len(constraints)-1], " SEC:")
 	p, err := policy.ParseConstraint(strings.TrimSpace(own + " " + c.Policy))
 	if err != nil {

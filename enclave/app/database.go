@@ -38,7 +38,7 @@ func (ms *mapSet) connectDatabase(ctx context.Context) error {
 	ms.table = a.cfg.Table
 	url := a.cfg.Getenv("CLAVIGER_STORE")
 	if url == "" && ms.table == nil {
-		note, err := stores.ReadNote(a.dataDir)
+		note, err := stores.ReadNote(a.dataDir) // 'claviger store move' may have saved a database's URL there
 		if err != nil {
 			return fmt.Errorf("%w: set CLAVIGER_STORE: %w", ErrConfig, err)
 		}
@@ -89,7 +89,8 @@ const readCheckTimeout = 10 * time.Second
 func (ms *mapSet) checkDatabaseReads(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readCheckTimeout)
 	defer cancel()
-	if _, err := ms.database().Head(ctx, ms.app.cfg.Name, 0); err != nil {
+	const newestVersion = 0
+	if _, err := ms.database().Head(ctx, ms.app.cfg.Name, newestVersion); err != nil {
 		return err
 	}
 	m, _ := ms.ownMapParts()

@@ -14,8 +14,9 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// HeirRegister is the prefix of a register's name. The app's Name follows it. Operators write a policy's id into that register, to hand over
-// the data of an app without Config.Policy. The register belongs to the build's constraint, and only the operators can write it.
+// HeirRegister is the prefix of the name of a rollback register in the cluster. The app's Name follows it. That register does not
+// protect a store. Instead, operators write a policy's id into it, to hand the data of an app without Config.Policy over to that
+// policy, the "heir". The register belongs to the build's own constraint, and only the operators can write it.
 //
 // The name describes the effect, so that operators see what they sign. They copy the command from a log that the host may have changed.
 const HeirRegister = "enclave/app/readable-by-policy/"

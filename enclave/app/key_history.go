@@ -22,7 +22,8 @@ import (
 //
 // When a name moves, keyHistory records the current version of each map's rollback register. An accepted state of a map contains the
 // register version at which it was written. Together they give the key version that this state needs. The cluster stores the records,
-// and the register authenticates the state, so a disk snapshot works as well as a backup. See key_restore.go for how the records are used.
+// in further registers, and the map's register authenticates the state. So a disk snapshot works as well as a backup. See
+// key_restore.go for how the records are used.
 type keyHistory struct {
 	app *App
 
@@ -46,23 +47,23 @@ func (h *keyHistory) firstVersionRegister(version uint64) (persist.Register, err
 	return h.app.policyKeys.Register(h.app.keyName(fmt.Sprint("began/", version)))
 }
 
-// recordMove records that a name changes its version. For a new name, from is 0.
-func (h *keyHistory) recordMove(ctx context.Context, name string, from, to uint64) error {
-	if from != 0 && from != to {
-		return h.recordVersionChange(ctx, name, from)
+// recordMove records that a name changes its version. For a new name, oldVersion is 0.
+func (h *keyHistory) recordMove(ctx context.Context, name string, oldVersion, newVersion uint64) error {
+	if oldVersion != 0 && oldVersion != newVersion {
+		return h.recordVersionChange(ctx, name, oldVersion)
 	}
-	if from != 0 || to <= 1 || h.app.cfg.NoFreshnessUnsafe {
+	if oldVersion != 0 || newVersion <= 1 || h.app.cfg.NoFreshnessUnsafe {
 		return nil
 	}
 	// Mark that a name has started at this version. If that fails, a later acceptance may set the name further back than needed.
-	if r, err := h.firstVersionRegister(to); err == nil {
-		_ = r.Swap(ctx, 1, [32]byte{1})
+	if r, err := h.firstVersionRegister(newVersion); err == nil {
+		_ = r.Swap(ctx, 1, [32]byte{1}) // only the register's version matters, and the digest is arbitrary
 	}
 	return nil
 }
 
-// forEachRegisteredMap calls use with each map that has a register, and with the version of that register.
-func (h *keyHistory) forEachRegisteredMap(ctx context.Context, use func(mapName string, registerVersion uint64) error) error {
+// forEachRegisteredMap calls a function for each map that has a rollback register, with the version of that register.
+func (h *keyHistory) forEachRegisteredMap(ctx context.Context, visit func(mapName string, registerVersion uint64) error) error {
 	a := h.app
 	if a.cfg.NoFreshnessUnsafe {
 		return nil
@@ -71,7 +72,7 @@ func (h *keyHistory) forEachRegisteredMap(ctx context.Context, use func(mapName 
 	if err != nil && !errors.Is(err, errCannotList) {
 		return err
 	}
-	names := []string{""} // always include the app's own map, which this instance may not see
+	names := []string{ownMapName} // always include the app's own map, which this instance may not see
 	for _, storeName := range all {
 		name, _ := a.storeNames.mapOfStore(storeName)
 		names = append(names, name)
@@ -90,15 +91,15 @@ func (h *keyHistory) forEachRegisteredMap(ctx context.Context, use func(mapName 
 		if err != nil || registerVersion == 0 {
 			continue // the register was removed, or never written
 		}
-		if err := use(name, registerVersion); err != nil && !errors.Is(err, persist.ErrRemoved) {
+		if err := visit(name, registerVersion); err != nil && !errors.Is(err, persist.ErrRemoved) {
 			return err
 		}
 	}
 	return nil
 }
 
-// recordVersionChange records that a name is about to change from the version from to another version.
-func (h *keyHistory) recordVersionChange(ctx context.Context, name string, from uint64) error {
+// recordVersionChange records that a name is about to move away from oldVersion.
+func (h *keyHistory) recordVersionChange(ctx context.Context, name string, oldVersion uint64) error {
 	quota, err := h.app.Cluster.CountRegisters(ctx, api.RegisterCountRequest{Constraint: h.app.Policy})
 	if err != nil {
 		return err
@@ -121,7 +122,7 @@ func (h *keyHistory) recordVersionChange(ctx context.Context, name string, from 
 				return nil
 			}
 		}
-		err = history.Add(ctx, stores.Change{At: registerVersion, From: from})
+		err = history.Add(ctx, stores.Change{At: registerVersion, From: oldVersion})
 		if errors.Is(err, persist.ErrConflict) {
 			return nil // another call has just recorded it
 		}
@@ -133,11 +134,11 @@ func (h *keyHistory) recordVersionChange(ctx context.Context, name string, from 
 		// Only warn, because after an error the app could neither get its key nor start.
 		h.app.Log.Warn(
 			"the policy's register quota is exhausted, so the change of key version was not recorded. If you restore older data, reset the key's version with 'claviger key moved'",
-			"key", name, "was", from)
+			"key", name, "was", oldVersion)
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("app: recording that backups need version %d of %s: %w", from, name, err)
+		return fmt.Errorf("app: recording that backups need version %d of %s: %w", oldVersion, name, err)
 	}
 	return nil
 }
@@ -148,7 +149,8 @@ func (h *keyHistory) recordApproversChange(ctx context.Context, name string, n *
 	return n.FollowApprovers(ctx, func(from uint64) error { return h.recordVersionChange(ctx, name, from) })
 }
 
-// recordApproversChanges calls recordApproversChange for each of the listed holds that the approvers have moved.
+// recordApproversChanges calls recordApproversChange for each listed name that the approvers have moved. The list is from
+// appKeys.listHolds.
 func (h *keyHistory) recordApproversChanges(ctx context.Context, held []api.PolicyHolder) error {
 	for _, holder := range held {
 		if holder.MovedFrom == 0 {

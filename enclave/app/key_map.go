@@ -16,8 +16,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// keyMap stores the key record (workloadkeys.Record) of each name of App.Key, in a separate store beside the app's maps. It cannot use
-// one of those maps, because the app may ask for a key inside a transaction. While the app has no map, the records stay in memory.
+// keyMap stores a key record (workloadkeys.Record) for each name of App.Key. The record says which keys the app has received under
+// that name. The records are in a separate store beside the app's maps. They cannot be in one of those maps, because the app may ask
+// for a key inside a transaction. While the app has no map, the records stay in memory.
 //
 // The store has no rollback register. Records matter when the cluster is rolled back, and a register would be rolled back with it.
 type keyMap struct {
@@ -29,8 +30,8 @@ type keyMap struct {
 	disabled bool                           // the app has ended, or the key of the store is denied or retired
 }
 
-// completeSinceName is the name of a special record that belongs to no key. It exists once the store has a record for every key name,
-// and the generation of its version is the value of workloadkeys.Workload.RecordsSince.
+// completeSinceName is the name of a special record that belongs to no key. It exists once the store has a record for every key name.
+// Its field Version.Generation says since which root generation that is so; see workloadkeys.Workload.RecordsSince.
 const completeSinceName = "since"
 
 // maxRecordsPerCommit bounds the size of a transaction.
@@ -45,16 +46,22 @@ func (km *keyMap) storeKeys() stores.Keys {
 	return stores.Keys{Source: km.app.policyKeys, Name: km.app.storeNames.registerOfMap("key.records")}
 }
 
-// appHasMaps reports whether the app has asked for a map. Until then the store must not be created, because no rotation would rekey
-// it, and no hold would protect its key version.
+// appHasMaps reports whether the app has asked for a map. Until then the store must not be created, because no rotation would
+// re-encrypt it, and nothing would protect its key version from retirement.
 func (km *keyMap) appHasMaps() (has bool) {
 	ms := &km.app.maps
 	ms.updateUnlessClosed(func() { has = len(ms.stores) > 0 })
 	return has
 }
 
-// openIfNeeded returns the open store, or nil if there is none. If create is set and the app has maps, it creates a missing store. If
-// the app has a database, it migrates the records there.
+// Values of the argument create of openIfNeeded.
+const (
+	onlyIfExists    = false
+	createIfMissing = true
+)
+
+// openIfNeeded returns the open store, or nil if there is none. With createIfMissing, it creates a missing store, provided that the
+// app has maps. If the app has a database, it migrates the records there.
 func (km *keyMap) openIfNeeded(ctx context.Context, create bool) (*persist.Map, error) {
 	a := km.app
 	km.mu.Lock()
@@ -62,6 +69,7 @@ func (km *keyMap) openIfNeeded(ctx context.Context, create bool) (*persist.Map, 
 
 	if km.store != nil {
 		_, statsErr := km.store.Stats() // fails if the store has stopped
+		// A store is Shared if it is in a database. It must be there exactly if the app has one.
 		if statsErr == nil && km.store.Shared() == (a.maps.database() != nil) {
 			return km.store, nil
 		}
@@ -113,7 +121,7 @@ func (km *keyMap) warnIfStoreKeyUnavailable(ctx context.Context, openErr error) 
 	return false
 }
 
-// openStore opens the store and sets km.store, unless the store does not exist and create is false. The caller holds km.mu.
+// openStore opens the store and sets km.store. It does nothing if the store neither exists nor is to be created. The caller holds km.mu.
 func (km *keyMap) openStore(ctx context.Context, create bool) error {
 	a := km.app
 	inFiles := persist.Options{
@@ -159,7 +167,8 @@ func (km *keyMap) openStore(ctx context.Context, create bool) error {
 	return nil
 }
 
-// importRecords adds to m the records from the store in files, if mustMigrate is set, and then the records that are in memory.
+// importRecords fills a newly opened store m. If mustMigrate is set, it first adds the records from the old store in files. Then it
+// adds the records that are in memory.
 func (km *keyMap) importRecords(ctx context.Context, m *persist.Map, inFiles persist.Options, mustMigrate bool) error {
 	if mustMigrate {
 		if err := migrateRecords(ctx, inFiles, m); err != nil {
@@ -197,13 +206,13 @@ func getRecord(tx *persist.Tx, name string) (r workloadkeys.Record, _ error) {
 	return r, err
 }
 
-// swapRecord replaces the record before with next. It returns errRecordChanged if the stored record is neither of the two.
-func swapRecord(tx *persist.Tx, name string, before, next workloadkeys.Record) error {
+// swapRecord replaces the expected record with the next one. It returns errRecordChanged if the stored record is neither of the two.
+func swapRecord(tx *persist.Tx, name string, expected, next workloadkeys.Record) error {
 	stored, err := getRecord(tx, name)
 	if err != nil || stored.Equal(&next) {
 		return err
 	}
-	if !stored.Equal(&before) {
+	if !stored.Equal(&expected) {
 		return errRecordChanged
 	}
 	raw, err := json.Marshal(next)
@@ -228,13 +237,13 @@ func readRecords(ctx context.Context, m *persist.Map) (map[string]workloadkeys.R
 	return all, err
 }
 
-// replaceRecords writes the records in next, in the order of their names. It skips a record whose stored value differs from the one
-// in before.
-func replaceRecords(ctx context.Context, m *persist.Map, before, next map[string]workloadkeys.Record) error {
+// replaceRecords calls swapRecord for each of the next records, in the order of their names. It skips a record whose stored value
+// is not the expected one.
+func replaceRecords(ctx context.Context, m *persist.Map, expected, next map[string]workloadkeys.Record) error {
 	for names := range slices.Chunk(slices.Sorted(maps.Keys(next)), maxRecordsPerCommit) {
 		err := m.Update(ctx, func(tx *persist.Tx) error {
 			for _, name := range names {
-				if err := swapRecord(tx, name, before[name], next[name]); err != nil && !errors.Is(err, errRecordChanged) {
+				if err := swapRecord(tx, name, expected[name], next[name]); err != nil && !errors.Is(err, errRecordChanged) {
 					return err
 				}
 			}
@@ -250,7 +259,7 @@ func replaceRecords(ctx context.Context, m *persist.Map, before, next map[string
 // readWorkload returns what the app has recorded about a name.
 func (km *keyMap) readWorkload(ctx context.Context, name string) (*workloadkeys.Workload, error) {
 	w := &workloadkeys.Workload{Authentic: true}
-	m, err := km.openIfNeeded(ctx, false)
+	m, err := km.openIfNeeded(ctx, onlyIfExists)
 	if m == nil {
 		km.mu.Lock()
 		defer km.mu.Unlock()
@@ -269,19 +278,19 @@ func (km *keyMap) readWorkload(ctx context.Context, name string) (*workloadkeys.
 	return w, err
 }
 
-// compareAndSwap replaces the record before with next, or returns errRecordChanged.
-func (km *keyMap) compareAndSwap(ctx context.Context, name string, before, next workloadkeys.Record) error {
-	m, err := km.openIfNeeded(ctx, true)
+// compareAndSwap replaces the expected record with the next one, or returns errRecordChanged.
+func (km *keyMap) compareAndSwap(ctx context.Context, name string, expected, next workloadkeys.Record) error {
+	m, err := km.openIfNeeded(ctx, createIfMissing)
 	if err != nil {
 		return err
 	}
 	if m != nil {
-		return m.Update(ctx, func(tx *persist.Tx) error { return swapRecord(tx, name, before, next) })
+		return m.Update(ctx, func(tx *persist.Tx) error { return swapRecord(tx, name, expected, next) })
 	}
 
 	km.mu.Lock()
 	defer km.mu.Unlock()
-	if stored := km.inMemory[name]; km.store != nil || !stored.Equal(&before) {
+	if stored := km.inMemory[name]; km.store != nil || !stored.Equal(&expected) {
 		return errRecordChanged
 	}
 	if km.inMemory == nil {
@@ -297,14 +306,14 @@ func (km *keyMap) flushInMemory(ctx context.Context) (err error) {
 	waiting := len(km.inMemory) > 0
 	km.mu.Unlock()
 	if waiting {
-		_, err = km.openIfNeeded(ctx, true)
+		_, err = km.openIfNeeded(ctx, createIfMissing)
 	}
 	return err
 }
 
 // appendStoreName appends the store's name to a list of stores, if the store exists or fails to open. It opens the store to find out.
 func (km *keyMap) appendStoreName(ctx context.Context, list []string) []string {
-	if m, err := km.openIfNeeded(ctx, false); m != nil || err != nil {
+	if m, err := km.openIfNeeded(ctx, onlyIfExists); m != nil || err != nil {
 		return append(list, km.storeName())
 	}
 	return list

@@ -11,9 +11,14 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// withRecord calls use with a key name and its record, and then stores the record if use has changed it. The Name is nil if the key
-// belongs to this build alone. If another caller has changed the record meanwhile, use runs again.
-func (k *appKeys) withRecord(ctx context.Context, name, purpose string, use func(*workloadkeys.Name, *workloadkeys.Workload) error) error {
+// The version of each key name is noted in two places, which can be rolled back separately. The cluster has the name's hold,
+// which also protects that version from retirement. The app has the name's record, in its keyMap. This file keeps the two in
+// agreement.
+
+// withRecord calls fn with what the cluster knows about a key name (the Name), and with the app's record of it (in the Workload).
+// It then stores the record if fn has changed it. The Name is nil if the key belongs to this build alone. If another caller has
+// changed the record meanwhile, fn runs again.
+func (k *appKeys) withRecord(ctx context.Context, name, purpose string, fn func(*workloadkeys.Name, *workloadkeys.Workload) error) error {
 	for {
 		w, err := k.records.readWorkload(ctx, name)
 		if err != nil {
@@ -24,7 +29,7 @@ func (k *appKeys) withRecord(ctx context.Context, name, purpose string, use func
 			return err
 		}
 		before := w.Record
-		if err := use(n, w); err != nil {
+		if err := fn(n, w); err != nil {
 			return fmt.Errorf("app: key %s: %w", strings.TrimPrefix(name, keyPrefix), k.app.addAdmissionHint(ctx, k.app.Policy, err))
 		}
 		if w.Record.Equal(&before) {
@@ -39,7 +44,7 @@ func (k *appKeys) withRecord(ctx context.Context, name, purpose string, use func
 // selectVersion returns the key version of a name. A new name gets its version here.
 func (k *appKeys) selectVersion(ctx context.Context, name string, n *workloadkeys.Name, w *workloadkeys.Workload) (uint64, error) {
 	if n == nil || !n.Recorded() {
-		return 1, nil // without holds, the version is always 1, as it was in releases up to 0.7.0
+		return 1, nil // if the cluster keeps no holds, the version is always 1, as it was in releases up to 0.7.0
 	}
 
 	before := w.Record
@@ -60,13 +65,13 @@ func (k *appKeys) selectVersion(ctx context.Context, name string, n *workloadkey
 }
 
 // syncRecords compares all records with the holds, including those of names that the app does not currently use. This adds the names
-// and moves that earlier releases did not record, restores lost holds, and reports each conflict to the approvers.
+// and version changes that earlier releases did not record, restores lost holds, and reports each conflict to the approvers.
 func (k *appKeys) syncRecords(ctx context.Context) error {
 	a := k.app
 	if !a.policyKeys.Governed() || k.history.awaitsAcceptance() {
 		return nil
 	}
-	m, err := k.records.openIfNeeded(ctx, false)
+	m, err := k.records.openIfNeeded(ctx, onlyIfExists)
 	if err != nil {
 		return err
 	}
@@ -110,7 +115,7 @@ func (k *appKeys) syncRecords(ctx context.Context) error {
 	if _, complete := before[completeSinceName]; !complete && !baseView.Unconfirmed {
 		next[completeSinceName] = workloadkeys.Record{Version: api.Version{Generation: baseView.Live.Generation}}
 	}
-	m, err = k.records.openIfNeeded(ctx, true)
+	m, err = k.records.openIfNeeded(ctx, createIfMissing)
 	if m == nil {
 		return err
 	}

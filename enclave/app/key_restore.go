@@ -17,6 +17,9 @@ import (
 // A map that is older than its rollback register does not open until people accept its state, as they do after restoring a backup.
 // This file applies such an acceptance: it resets the key names of App.Key and App.Seal to the versions that the accepted data needs.
 // See keyHistory for the records that it uses.
+//
+// Below, a "name" is such a key name. Its current version is stored in the cluster, in the name's "hold". A name "moves" when that
+// version changes.
 
 // recordOpenResult remembers whether a map waits for people to accept it, given the error from opening it.
 func (h *keyHistory) recordOpenResult(mapName string, err error) {
@@ -53,7 +56,7 @@ func (h *keyHistory) applyAllAcceptances(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("app: listing the maps, whose states decide the versions of its keys: %w", err)
 	}
-	anyNameMoved := slices.ContainsFunc(held, func(h api.PolicyHolder) bool { return h.Counter > 1 })
+	anyNameMoved := slices.ContainsFunc(held, func(hold api.PolicyHolder) bool { return hold.Counter > 1 })
 	for _, storeName := range all {
 		if a.storeNames.isForeignStore(ctx, storeName) {
 			continue
@@ -119,7 +122,8 @@ func (h *keyHistory) applyAcceptance(ctx context.Context, mapName string, m *per
 		return err
 	}
 	defer unlock()
-	if h.applied[mapName] != stats.Registered && h.app.policyKeys.Live().Newest > 1 {
+	registerVersion := stats.Registered
+	if h.applied[mapName] != registerVersion && h.app.policyKeys.Live().Newest > 1 {
 		err = h.restoreNames(ctx, mapName, stats)
 	}
 	if errors.Is(err, workloadkeys.ErrNoHolds) {
@@ -132,13 +136,13 @@ func (h *keyHistory) applyAcceptance(ctx context.Context, mapName string, m *per
 	return stores.CommitUnchanged(ctx, m)
 }
 
-// restoreNames resets all names after the map named accepted was accepted. It considers all maps at once, because they share the keys.
-func (h *keyHistory) restoreNames(ctx context.Context, accepted string, stats persist.Stats) error {
+// restoreNames resets all names after people have accepted one map. It considers all maps at once, because they share the keys.
+func (h *keyHistory) restoreNames(ctx context.Context, acceptedMap string, stats persist.Stats) error {
 	held, err := h.app.keys.listHolds(ctx)
 	if err != nil || len(held) == 0 {
 		return err
 	}
-	survey, err := h.surveyMaps(ctx, accepted, stats)
+	survey, err := h.surveyMaps(ctx, acceptedMap, stats)
 	if err != nil {
 		return err
 	}
@@ -149,7 +153,7 @@ func (h *keyHistory) restoreNames(ctx context.Context, accepted string, stats pe
 	var changedKey string
 	for _, hold := range held {
 		var differs bool
-		differs, err = h.restoreName(ctx, hold.Name, accepted, survey)
+		differs, err = h.restoreName(ctx, hold.Name, acceptedMap, survey)
 		if differs && strings.HasPrefix(hold.Name, keyPrefix) {
 			changedKey = hold.Name
 		}
@@ -160,7 +164,7 @@ func (h *keyHistory) restoreNames(ctx context.Context, accepted string, stats pe
 	// Even after an error, the app must end if it may be using a key whose version has changed.
 	if changedKey != "" && h.returnedKey.Load() {
 		err = fmt.Errorf("an accepted copy of the data needs a different version of %s than this process may be using", changedKey)
-		h.app.end(&mapStoppedError{accepted, err})
+		h.app.end(&mapStoppedError{acceptedMap, err})
 	}
 	if err != nil {
 		return err
@@ -181,10 +185,10 @@ type mapSurvey struct {
 }
 
 // surveyMaps finds the state of each map. It fails if a state is unknown for a temporary reason, such as an outage or a lock.
-func (h *keyHistory) surveyMaps(ctx context.Context, accepted string, stats persist.Stats) (mapSurvey, error) {
-	survey := mapSurvey{stats: map[string]persist.Stats{accepted: stats}}
+func (h *keyHistory) surveyMaps(ctx context.Context, acceptedMap string, stats persist.Stats) (mapSurvey, error) {
+	survey := mapSurvey{stats: map[string]persist.Stats{acceptedMap: stats}}
 	err := h.forEachRegisteredMap(ctx, func(mapName string, registerVersion uint64) error {
-		if mapName == accepted {
+		if mapName == acceptedMap {
 			return nil
 		}
 		other, err := h.app.maps.peekStats(ctx, mapName)
@@ -218,8 +222,9 @@ func isPermanentlyUnreadable(err error) bool {
 }
 
 // restoreName sets a name to the version that all maps need. If they disagree, App.Key refuses from then on. It reports whether any data
-// needs a different version than the name had. While another map is undecided, it changes no name of App.Key, and returns that error.
-func (h *keyHistory) restoreName(ctx context.Context, name, accepted string, survey mapSurvey) (differs bool, _ error) {
+// needs a different version than the name had. While another map still waits for people, it changes no name of App.Key, and returns
+// the error survey.undecided.
+func (h *keyHistory) restoreName(ctx context.Context, name, acceptedMap string, survey mapSurvey) (differs bool, _ error) {
 	a := h.app
 	w, err := a.keys.records.readWorkload(ctx, name)
 	if err != nil {
@@ -232,16 +237,18 @@ func (h *keyHistory) restoreName(ctx context.Context, name, accepted string, sur
 	before := w.Record
 	current := n.Version().Counter
 
-	states, alreadyApplied, err := h.statesOfMaps(ctx, name, accepted, survey, current)
+	states, alreadyApplied, err := h.statesOfMaps(ctx, name, acceptedMap, survey, current)
 	if err != nil || alreadyApplied {
 		return false, err
 	}
 	version, agreed := workloadkeys.ChooseAfterRestore(&w.Record, n.View(), states)
 
-	// The other names belong to App.Seal. Each blob names its own version, so their hold only has to cover the oldest one.
+	// Names without keyPrefix belong to App.Seal. Each blob names its own version, so their hold only has to cover the oldest one.
 	isAppKey := strings.HasPrefix(name, keyPrefix)
+	needsNoChange := agreed && version == current
+	coversOldestBlob := !isAppKey && !agreed && version >= current
 	switch {
-	case agreed && version == current, !isAppKey && !agreed && version >= current:
+	case needsNoChange, coversOldestBlob:
 		return false, nil
 	case isAppKey && survey.undecided != nil:
 		return false, survey.undecided
@@ -268,17 +275,17 @@ func (h *keyHistory) resetName(ctx context.Context, name string, n *workloadkeys
 	return n.SetBack(ctx, version)
 }
 
-// statesOfMaps calls stateOfMap for each map in the survey. If the name has moved since the map named accepted was accepted, another
+// statesOfMaps calls stateOfMap for each map in the survey. If the name has moved since people accepted acceptedMap, another
 // instance has applied that acceptance, and alreadyApplied is true.
 func (h *keyHistory) statesOfMaps(
-	ctx context.Context, name, accepted string, survey mapSurvey, current uint64,
+	ctx context.Context, name, acceptedMap string, survey mapSurvey, current uint64,
 ) (states []workloadkeys.StoreState, alreadyApplied bool, _ error) {
 	for mapName, stats := range survey.stats {
 		changes, err := h.historyOf(name, mapName).Read(ctx)
 		if err != nil {
 			return nil, false, err
 		}
-		if mapName == accepted && stores.VersionAt(changes, stats.Registered) != 0 {
+		if mapName == acceptedMap && stores.VersionAt(changes, stats.Registered) != 0 {
 			return nil, true, nil
 		}
 		state, err := h.stateOfMap(ctx, changes, &stats, current)
@@ -290,7 +297,7 @@ func (h *keyHistory) statesOfMaps(
 	return states, false, nil
 }
 
-// stateOfMap returns the version that a name had when a map was last written. The argument current is the name's version now.
+// stateOfMap returns the version that a name had when a map was last written. The last argument is the name's version now.
 func (h *keyHistory) stateOfMap(ctx context.Context, changes []stores.Change, stats *persist.Stats, current uint64) (workloadkeys.StoreState, error) {
 	if len(changes) == 0 && stats.AcceptedFrom > 0 && stats.KeyVersion < current {
 		// Either the name is younger than the map, or release 0.8.0 has moved it without recording a history. If no name is known to

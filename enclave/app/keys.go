@@ -13,16 +13,18 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Key returns the app's key with this name. The key stays the same after a rotation, a recovery and a handover. It changes only with
-// 'claviger key moved' or [App.MoveKey], and until then approvers cannot retire its version. One exception is a restore: if people accept
-// an older copy of a map, Key again returns the version that was current when that copy was written.
+// Key returns the app's key with this name. The key stays the same after a rotation of the policy's keys, a recovery of the cluster,
+// and a handover of the app's data to a policy. It changes only when 'claviger key moved' or [App.MoveKey] moves the name to another
+// version, and until then approvers cannot retire its version. One exception is a restore: if people accept an older copy of a map,
+// Key again returns the version that was current when that copy was written.
 //
 // An app with maps records which keys it has received. If a restore or a recovery makes it unclear which version the data needs, Key returns
 // an error until the approvers or [App.MoveKey] decide.
 //
 // Purposes are aes-256, x25519, ed25519, p256, age and raw/1 to raw/64. The caller destroys the key.
 func (a *App) Key(ctx context.Context, name, purpose string) (secret.Key, error) {
-	return a.keys.getKey(ctx, keyPrefix+name, purpose, 0)
+	const currentVersion = 0
+	return a.keys.getKey(ctx, keyPrefix+name, purpose, currentVersion)
 }
 
 // KeyVersions returns the version that [App.Key] uses for a name, and the newest version. They differ after a rotation of the policy's keys.
@@ -96,24 +98,24 @@ func (a *App) newAppKeys() *appKeys {
 // keyName returns a key's full name in the cluster.
 func (a *App) keyName(name string) string { return a.cfg.Name + "/" + name }
 
-// lookUpName returns the key name under the policy, or nil if the key belongs to this build alone. The purpose is empty if the caller needs no
-// key.
+// lookUpName returns what the cluster knows about a key name of the policy, or nil if the key belongs to this build alone. The
+// purpose is empty if the caller needs no key.
 func (k *appKeys) lookUpName(ctx context.Context, name, purpose string) (*workloadkeys.Name, error) {
 	a := k.app
 	if !a.policyKeys.Governed() {
 		return nil, nil
 	}
-	n, err := a.policyKeys.Name(ctx, a.keyName(name))
+	policyName, err := a.policyKeys.Name(ctx, a.keyName(name))
 	if err != nil {
 		return nil, a.addAdmissionHint(ctx, a.Policy, err)
 	}
-	if err := k.history.recordApproversChange(ctx, name, n); err != nil {
+	if err := k.history.recordApproversChange(ctx, name, policyName); err != nil {
 		return nil, a.addAdmissionHint(ctx, a.Policy, err)
 	}
-	if k.buildKeys.keepsOwnKey(name, purpose, n) {
+	if k.buildKeys.keepsOwnKey(name, purpose, policyName) {
 		return nil, nil
 	}
-	return n, nil
+	return policyName, nil
 }
 
 // getKey returns one version of a key, after it has recorded the key. Version 0 means the current version of the name.
@@ -151,7 +153,8 @@ func (k *appKeys) getPolicyKey(
 		k.history.returnedKey.Store(true)
 	}
 
-	// The name's hold protects only its current version and later ones. So an earlier version needs a hold of its own.
+	// The cluster keeps a hold for the name, which protects the current version and later ones from retirement. An earlier version
+	// needs a hold of its own, which Name.Need creates.
 	v := inFirstGeneration(cmp.Or(version, current))
 	needsOwnHold := undecided || (v.Counter < current && !n.MovedPast(v))
 	if needsOwnHold && v.Counter > n.Live().Retired {
@@ -166,7 +169,7 @@ func inFirstGeneration(counter uint64) api.Version {
 	return api.Version{Generation: api.FirstGeneration, Counter: counter}
 }
 
-// checkVersion fails if the name cannot move to this version. A nil name has version 1 only.
+// checkVersion fails if the name cannot move to this version. If n is nil, the key belongs to this build, and has only version 1.
 func checkVersion(n *workloadkeys.Name, version uint64) error {
 	oldest, newest := uint64(1), uint64(1)
 	if n != nil {
@@ -181,7 +184,7 @@ func checkVersion(n *workloadkeys.Name, version uint64) error {
 	return nil
 }
 
-// moveToVersion moves a name to a version, after recording the move in the key history. A nil name has nothing to move.
+// moveToVersion moves a name to a version, after recording the move in the key history. If n is nil, it only checks the version.
 func (k *appKeys) moveToVersion(ctx context.Context, name string, n *workloadkeys.Name, version uint64) error {
 	if err := checkVersion(n, version); err != nil || n == nil {
 		return err

@@ -16,7 +16,7 @@ import (
 )
 
 // letterKey is one version of the key that decrypts letters, which are the encrypted messages of clients. No stored data depends on this
-// key, so it needs no hold against retirement.
+// key, so its versions need no protection from retirement.
 type letterKey struct {
 	identity    *mail.Identity
 	attestation http.Handler // serves the attestation of this version's public key
@@ -30,7 +30,7 @@ func (a *App) openMailbox(ctx context.Context, mux *http.ServeMux) error {
 	if len(a.cfg.Topics) == 0 {
 		return nil
 	}
-	store, err := a.Map(ctx, "")
+	store, err := a.Map(ctx, ownMapName)
 	if err != nil {
 		return err
 	}
@@ -44,7 +44,7 @@ func (a *App) openMailbox(ctx context.Context, mux *http.ServeMux) error {
 		Versions: keys.listIdentities,
 		Store:    store,
 		Topics:   a.durableTopics(),
-		Beside:   a.maps.countChangesOutsideLetter,
+		Beside:   a.maps.countChangesOutsideLetter, // lets the mailbox notice effects that a failed letter leaves behind
 		Padding:  a.cfg.Padding,
 		Logger:   a.Log,
 	})

@@ -21,7 +21,8 @@ type mapSet struct {
 	app         *App
 	cache       *persist.Cache
 	backupGroup persist.Group // lets a backup copy all maps in files at one moment
-	// acceptanceLock is held while an acceptance is applied, which concerns all maps. See lockAcceptances.
+	// acceptanceLock is held while the app's key versions are reset because people have accepted a restored map. That concerns
+	// all maps. See lockAcceptances.
 	acceptanceLock chan struct{}
 
 	mu         sync.Mutex        // guards the following fields
@@ -43,6 +44,10 @@ type store struct {
 	givenToApp   bool               // App.Map has returned the map; guarded by mapSet.mu
 }
 
+// ownMapName is the name of the app's own map. That map also stores the letters, which are the clients' messages. Each letter
+// is handled in a transaction of that map.
+const ownMapName = ""
+
 // getMap implements App.Map.
 func (ms *mapSet) getMap(ctx context.Context, name string) (*persist.Map, error) {
 	s, unlock, err := ms.lockStore(ctx, name)
@@ -63,9 +68,10 @@ func (ms *mapSet) getMap(ctx context.Context, name string) (*persist.Map, error)
 // filesPrefix is the prefix of the map keys under which files are stored.
 const filesPrefix = "files/"
 
-// ledgerOf returns the entry in the app's own map that records which letter has changed the file system with this name.
+// ledgerOf returns the ledger of the named file system. That is the entry in the app's own map that records which letter has
+// changed the file system.
 func (ms *mapSet) ledgerOf(name string) files.Ledger {
-	if name == "" {
+	if name == ownMapName {
 		return files.Ledger{} // these files are in the app's own map already
 	}
 	getOwnMap := func(ctx context.Context) (*persist.Map, error) {
@@ -74,7 +80,7 @@ func (ms *mapSet) ledgerOf(name string) files.Ledger {
 		if m, _ := ms.ownMapParts(); m != nil {
 			return m, nil
 		}
-		return ms.getMap(ctx, "")
+		return ms.getMap(ctx, ownMapName)
 	}
 	return files.Ledger{Key: []byte("mailbox/files/" + name), Map: getOwnMap}
 }
@@ -170,10 +176,10 @@ func (ms *mapSet) openedParts(s *store) (*persist.Map, *files.FS) {
 	return s.openMap, s.fileSystem
 }
 
-// ownMapParts is openedParts for the app's own map, which has the empty name.
+// ownMapParts is openedParts for the app's own map.
 func (ms *mapSet) ownMapParts() (*persist.Map, *files.FS) {
 	ms.mu.Lock()
-	own := ms.stores[""]
+	own := ms.stores[ownMapName]
 	ms.mu.Unlock()
 	if own == nil {
 		return nil, nil
@@ -225,7 +231,8 @@ func (ms *mapSet) openMap(ctx context.Context, name string) (*persist.Map, error
 	}
 
 	a.holdBeforeFirstMap(ctx)
-	// Hand the map over before opening it. Otherwise a map that still belongs to this build would request the policy's disabled keys.
+	// If some of the policy's key versions are disabled, hand the map over to the policy before opening it. Otherwise a map that
+	// still belongs to this build would request the disabled keys.
 	if a.cfg.Policy == "" && a.policyKeys.Live().Disabled > 0 {
 		_ = a.handOverMap(ctx, name, nil) // opening the map reports any failure
 	}
@@ -297,7 +304,7 @@ func (ms *mapSet) openOrHandOver(ctx context.Context, name string, o persist.Opt
 	return persist.Open(ctx, o)
 }
 
-// fileOptions returns the options of a map in files. The argument keys determines the constraint of the map's key and register.
+// fileOptions returns the options of a map in files. The map's key and rollback register belong to the constraint of the given keys.
 func (ms *mapSet) fileOptions(name string, keys *workloadkeys.Keys) (persist.Options, error) {
 	a := ms.app
 	o := persist.Options{
@@ -350,7 +357,7 @@ func (ms *mapSet) listOpenStores() (names []string) {
 // openOrCreate is persist.OpenOrCreate, with advice in the error for a map whose data is missing or outdated.
 func (ms *mapSet) openOrCreate(ctx context.Context, o persist.Options) (*persist.Map, error) {
 	m, err := persist.OpenOrCreate(ctx, o)
-	if stores.IsNewer(err) {
+	if stores.IsNewer(err) { // the data is ahead of its register, and not outdated
 		return nil, err
 	}
 	if errors.Is(err, persist.ErrRolledBack) || (o.Table != nil && errors.Is(err, persist.ErrExists)) {
@@ -404,7 +411,8 @@ func storeExists(ctx context.Context, o persist.Options) (bool, error) {
 	if o.Table == nil {
 		return persist.Exists(o.Files, o.Name)
 	}
-	h, err := o.Table.Head(ctx, o.Name, 0)
+	const newestVersion = 0
+	h, err := o.Table.Head(ctx, o.Name, newestVersion)
 	return h.Version > 0, err
 }
 
@@ -416,7 +424,7 @@ func (ms *mapSet) countChangesOutsideLetter() (n uint64) {
 		if s.fileSystem != nil {
 			n += s.fileSystem.Changes()
 		}
-		if name == "" || s.openMap == nil {
+		if name == ownMapName || s.openMap == nil {
 			continue // the app's own map is part of the letter's transaction
 		}
 		if s.fileSystem != nil && !s.givenToApp {
@@ -433,7 +441,7 @@ func (ms *mapSet) syncFiles(inLetterTx bool) error {
 	var fileSystems []*files.FS
 	ms.mu.Lock()
 	for name, s := range ms.stores {
-		if s.fileSystem != nil && (name != "" || !inLetterTx) {
+		if s.fileSystem != nil && (name != ownMapName || !inLetterTx) {
 			fileSystems = append(fileSystems, s.fileSystem)
 		}
 	}
@@ -493,7 +501,7 @@ func (ms *mapSet) listSavedStores(ctx context.Context) ([]string, error) {
 // rekeyStore re-encrypts one store with the newest key version. It skips the stores of other apps.
 func (ms *mapSet) rekeyStore(ctx context.Context, storeName string) error {
 	if records := &ms.app.keys.records; storeName == records.storeName() {
-		m, err := records.openIfNeeded(ctx, false)
+		m, err := records.openIfNeeded(ctx, onlyIfExists)
 		if m == nil {
 			return err
 		}

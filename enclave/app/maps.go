@@ -8,8 +8,8 @@ import (
 )
 
 // Map returns the app's encrypted map with this name, and creates the map if needed. The empty name means the app's own map, which also
-// stores the letters. See Tx. The map stays open until the app ends. If several instances share the maps, a function in Map.Update runs again
-// when another instance has committed first.
+// stores the letters (the clients' messages). See Tx. The map stays open until the app ends. If several instances share the maps, a
+// function in Map.Update runs again when another instance has committed first.
 func (a *App) Map(ctx context.Context, name string) (*persist.Map, error) {
 	return a.maps.getMap(ctx, name)
 }

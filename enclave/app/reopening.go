@@ -8,19 +8,21 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
-// followRecoveries opens all maps whenever a recovery of the cluster has left their registers unconfirmed, until stop is called. It runs the
-// first check before it returns, because the app exits during startup if its own map still waits for the confirmation.
+// followRecoveries starts a background task, which runs until the returned function is called. A recovery of the cluster that loses
+// log entries leaves the maps' rollback registers unconfirmed. The task then opens all maps, so that each brings its register up to
+// date. The first check runs before followRecoveries returns, because the app exits during startup if its own map still waits for
+// the confirmation.
 func (a *App) followRecoveries(ctx context.Context) (stop func(), err error) {
 	if a.cfg.NoFreshnessUnsafe {
 		return func() {}, nil
 	}
-	unused, err := a.policyKeys.Register(a.keyName("ready"))
+	neverWritten, err := a.policyKeys.Register(a.keyName("ready"))
 	if err != nil {
 		return nil, err
 	}
 	reopening := &stores.Reopening{
 		Keys:   a.policyKeys,
-		Unused: unused,
+		Unused: neverWritten,
 		Log:    a.Log,
 		Holder: func() (string, error) { return a.holderName(), nil },
 		List:   a.maps.listKnownStores,
@@ -47,7 +49,8 @@ func (ms *mapSet) listKnownStores(ctx context.Context) ([]string, error) {
 	return all, nil
 }
 
-// presentReceipt opens a map, so that it brings an unconfirmed register up to date.
+// presentReceipt opens a map, and makes it present the cluster's receipt for its last write. That brings an unconfirmed register up
+// to date.
 func (ms *mapSet) presentReceipt(ctx context.Context, storeName string) error {
 	names := &ms.app.storeNames
 	if names.isForeignStore(ctx, storeName) || names.hasOtherAppsNote(ctx, storeName) {

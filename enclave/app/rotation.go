@@ -24,7 +24,8 @@ func (a *App) newRotation() *stores.Rotation {
 	}
 }
 
-// followRotations updates the maps and the letter key to the newest key version after each rotation, until stop is called.
+// followRotations updates the maps, and the key that decrypts the clients' messages, to the newest key version after each rotation.
+// It does so until the returned function is called.
 func (a *App) followRotations(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup
@@ -42,7 +43,8 @@ func (a *App) followRotations(ctx context.Context) (stop func()) {
 	}
 }
 
-// holderName returns the name under which the cluster records the key version that the app's stores need.
+// holderName returns the name of the app's hold. A hold is the cluster's record of the key version that the app's stores need, and
+// protects that version from retirement.
 func (a *App) holderName() string { return "app/" + a.cfg.Name }
 
 // awaitFirstMap waits until this instance sees a map. It returns false if ctx ends first. All instances of an app share one holder name.
@@ -62,8 +64,8 @@ func (a *App) awaitFirstMap(ctx context.Context) bool {
 	return true
 }
 
-// holdBeforeFirstMap records a hold in the cluster before the first map is created, which protects the map's key version from retirement.
-// Otherwise a short first run would leave a map without a hold. If this fails, the rotation records the hold later.
+// holdBeforeFirstMap records the app's hold before the first map is created. Otherwise a short first run would leave a map whose key
+// version is not protected. If this fails, the rotation records the hold later.
 func (a *App) holdBeforeFirstMap(ctx context.Context) {
 	if !workloadkeys.Rotates(a.policyKeys) || len(a.maps.listOpenStores()) > 0 {
 		return

@@ -209,7 +209,8 @@ func overridesSDK(routes *http.ServeMux, r *http.Request) bool {
 	return r.URL.Path == "/enclave" && path != ""
 }
 
-// webBounds allows enough connections for all letters and polls that the web host accepts. Many of them may come from one proxy.
+// webBounds allows enough connections for all messages and long polls that the web host accepts from clients. Many of them may come
+// from one proxy.
 var webBounds = httpserver.Bounds{Conns: 8192}
 
 // openListener binds the address of the web host, if the app has one. Clients that connect from now on wait until the app serves.

@@ -139,7 +139,7 @@ func (b *blobKeys) sealerFor(ctx context.Context, constraint string) (*seal.Seal
 	return sealer, nil
 }
 
-// recordHold records in the cluster that the app has blobs, which protects their key versions from retirement.
+// recordHold creates a hold for the app's blobs. That is a record in the cluster which protects their key versions from retirement.
 func (b *blobKeys) recordHold(ctx context.Context) error {
 	a := b.app
 	if !a.policyKeys.Governed() {
@@ -150,7 +150,7 @@ func (b *blobKeys) recordHold(ctx context.Context) error {
 	if err != nil {
 		return a.addAdmissionHint(ctx, a.Policy, err)
 	}
-	if !n.Recorded() {
+	if !n.Recorded() { // the cluster is too old to keep holds
 		return nil
 	}
 
@@ -184,14 +184,14 @@ func (b *blobKeys) inheritsFrom(ctx context.Context, constraint string) (bool, e
 	if n.Inherits(constraint, seal.Purpose) {
 		return true, nil
 	}
-	return false, n.Waiting()
+	return false, n.Waiting() // nil unless the handover waits for the approvers
 }
 
 // Key implements seal.Keys.
 func (b *blobKeys) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.KeyReply, error) {
 	a := b.app
 	if req.Constraint == a.Policy || req.Constraint == a.buildConstraint {
-		req.Held = true
+		req.Held = true                     // the app records the holds itself
 		req.Root = req.Version.GenerationID // a blob's header names the root that has derived its key
 		b.protectVersion(ctx, &req)
 		return a.Cluster.Key(ctx, req)
@@ -224,6 +224,6 @@ func (b *blobKeys) protectVersion(ctx context.Context, req *api.KeyRequest) {
 		return
 	}
 	if v.Counter < n.Version().Counter && !n.MovedPast(v) {
-		_ = n.Need(ctx, v)
+		_ = n.Need(ctx, v) // adds the hold
 	}
 }

@@ -29,7 +29,8 @@ func (c *Config) makeDataDir() (string, error) {
 		name = "data"
 	}
 	// Refuse an unexpanded ~ or variable. It would create a directory in a place that no backup covers.
-	if _, err := os.Lstat(name); err != nil && textfile.ForShell(name) {
+	needsShellExpansion := textfile.ForShell(name)
+	if _, err := os.Lstat(name); err != nil && needsShellExpansion {
 		return "", fmt.Errorf("%w: CLAVIGER_DATA is %s, but ~ and variables are not expanded: use the full path", ErrConfig, name)
 	}
 	if err := durable.MkdirAll(name, 0o700); err != nil {

@@ -51,7 +51,8 @@ func (sm *storeMigration) planMigration(name string) (*stores.Move, error) {
 		if err := checkNoFileSystem(ctx, m); err != nil {
 			return err
 		}
-		// Apply the acceptance now, because the copy in the database will not show that people have accepted the map.
+		// If people have accepted this map after a restore, reset the key versions now. The copy in the database will not show that
+		// acceptance.
 		return a.keys.history.applyAcceptance(ctx, name, m)
 	}
 	mv := &stores.Move{From: o, To: a.maps.withDatabase(o), Check: check}
@@ -119,7 +120,7 @@ func (sm *storeMigration) finishMigration(name string, moveErr error) error {
 	if moveErr != nil {
 		return fmt.Errorf("migrating it into the database: %w", moveErr)
 	}
-	prefix := stores.Departed
+	prefix := stores.Departed // marks the file of a store that has migrated
 	if owner, _ := a.storeNames.readOwnerFile(prefix + a.storeNames.storeOf(name)); owner != "" {
 		// The file's new name is taken by a store of another app.
 		prefix += "old."
@@ -137,20 +138,21 @@ func (sm *storeMigration) migrateOpenMap(ctx context.Context, name string, m *pe
 	}
 	err = mv.Continue(ctx, m)
 	if err == nil {
-		sm.app.storeNames.writeOwnerNote(ctx, name, true)
+		const inDatabase = true
+		sm.app.storeNames.writeOwnerNote(ctx, name, inDatabase)
 	}
 	return sm.finishMigration(name, err)
 }
 
-// migrateAllMaps carries out 'claviger store move'.
-func (sm *storeMigration) migrateAllMaps(ctx context.Context, o *stores.MoveOrder, progress *stores.MoveNews, send func(stores.MoveNews)) error {
+// migrateAllMaps carries out 'claviger store move'. It keeps the progress report up to date, and sends it after each map.
+func (sm *storeMigration) migrateAllMaps(ctx context.Context, request *stores.MoveOrder, progress *stores.MoveNews, send func(stores.MoveNews)) error {
 	a := sm.app
 	progress.App = true
 	inFiles, err := sm.mapsInFiles(ctx)
 	if err != nil {
 		return err
 	}
-	if err := sm.adoptDatabase(ctx, o, inFiles); err != nil {
+	if err := sm.adoptDatabase(ctx, request, inFiles); err != nil {
 		return err
 	}
 
@@ -159,7 +161,7 @@ func (sm *storeMigration) migrateAllMaps(ctx context.Context, o *stores.MoveOrde
 		return err
 	}
 	progress.Begun = true
-	progress.Of = len(inFiles)
+	progress.Of = len(inFiles) // the total
 	send(*progress)
 
 	for _, name := range inFiles {
@@ -168,7 +170,7 @@ func (sm *storeMigration) migrateAllMaps(ctx context.Context, o *stores.MoveOrde
 			return errors.New("the app is shutting down")
 		}
 		if err != nil {
-			send(progress.Leaving(a.storeNames.storeOf(name), err.Error()))
+			send(progress.Leaving(a.storeNames.storeOf(name), err.Error())) // report that this map stays in files
 			continue
 		}
 		progress.Moved++
@@ -176,7 +178,7 @@ func (sm *storeMigration) migrateAllMaps(ctx context.Context, o *stores.MoveOrde
 	}
 
 	// Opening the key records migrates them too.
-	if _, err := a.keys.records.openIfNeeded(ctx, false); err != nil {
+	if _, err := a.keys.records.openIfNeeded(ctx, onlyIfExists); err != nil {
 		return err
 	}
 	if a.Box == nil {
@@ -200,19 +202,19 @@ func (sm *storeMigration) mapsInFiles(ctx context.Context) (names []string, err 
 // connectTimeout bounds the first connection to the database, because a person waits for the answer.
 const connectTimeout = 10 * time.Second
 
-// adoptDatabase switches the app to the database that the request o names, and saves that choice for the next start. It first checks that
-// each map in inFiles can be migrated. After an error the app is unchanged.
-func (sm *storeMigration) adoptDatabase(ctx context.Context, o *stores.MoveOrder, inFiles []string) error {
+// adoptDatabase switches the app to the requested database, and saves that choice for the next start. It first checks that each map
+// in inFiles can be migrated. After an error the app is unchanged.
+func (sm *storeMigration) adoptDatabase(ctx context.Context, request *stores.MoveOrder, inFiles []string) error {
 	a := sm.app
 	hasDatabase := a.maps.database() != nil
 	switch {
-	case o.Address != "":
+	case request.Address != "":
 		return errors.New("--address applies only to function hosts")
-	case hasDatabase && o.Store != "" && o.Store != a.maps.tableURL:
+	case hasDatabase && request.Store != "" && request.Store != a.maps.tableURL:
 		return errors.New("the app already uses a database with a different URL. Omit the URL to continue with that database")
 	case hasDatabase:
 		return nil
-	case o.Store == "":
+	case request.Store == "":
 		return errors.New("the app has no database yet: pass its URL")
 	case a.cfg.NoFreshnessUnsafe:
 		return errors.New("migrating maps requires rollback registers, but this app sets Config.NoFreshnessUnsafe")
@@ -230,11 +232,11 @@ func (sm *storeMigration) adoptDatabase(ctx context.Context, o *stores.MoveOrder
 
 	connectCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	table, err := postgres.Open(connectCtx, postgres.Config{URL: o.Store, Logger: a.Log})
+	table, err := postgres.Open(connectCtx, postgres.Config{URL: request.Store, Logger: a.Log})
 	if err != nil {
 		return fmt.Errorf("the database: %w", err)
 	}
-	if err := a.maps.switchToDatabase(table, o.Store); err != nil {
+	if err := a.maps.switchToDatabase(table, request.Store); err != nil {
 		table.Close()
 		return err
 	}

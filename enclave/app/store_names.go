@@ -20,8 +20,8 @@ import (
 // get the same store name if they share a directory or a database. The first app keeps the name, and writes its own name into an owner note
 // beside the store. The other app reads that note, and uses a fallback name, which ends with a hash of its own name.
 //
-// The host can forge a note. So a note never changes the store name of a map whose register was already used. The names of keys and registers
-// are never ambiguous.
+// The host can forge a note. So a note never changes the store name of a map whose rollback register in the cluster was already used.
+// The names of keys and registers are never ambiguous.
 
 // ownerSuffix is the suffix of an owner note's name, in files and in a database. No store has a dot in its name.
 const ownerSuffix = ".owner"
@@ -162,10 +162,11 @@ func (n *storeNames) findStore(ctx context.Context, storeName string) (exists bo
 	if table == nil {
 		return false, "", nil
 	}
-	if h, err := table.Head(ctx, storeName, 0); err != nil || h.Version == 0 {
+	const newestVersion = 0
+	if h, err := table.Head(ctx, storeName, newestVersion); err != nil || h.Version == 0 {
 		return false, "", err
 	}
-	note, err := table.Head(ctx, storeName+ownerSuffix, 0)
+	note, err := table.Head(ctx, storeName+ownerSuffix, newestVersion) // see writeNoteInDatabase
 	return true, string(note.Sealed), err
 }
 
@@ -197,10 +198,12 @@ func (n *storeNames) writeOwnerNote(ctx context.Context, mapName string, inDatab
 	}
 }
 
-// writeNoteInDatabase writes an owner note into the database. There, a note is a store whose head contains the app's name in plain text.
+// writeNoteInDatabase writes an owner note into the database. There, a note has the form of a store. The field Sealed of its head
+// contains the app's name, in plain text.
 func (n *storeNames) writeNoteInDatabase(ctx context.Context, storeName string) error {
 	a := n.app
-	note, err := a.maps.database().Head(ctx, storeName+ownerSuffix, 0)
+	const newestVersion = 0
+	note, err := a.maps.database().Head(ctx, storeName+ownerSuffix, newestVersion)
 	if err != nil {
 		return err
 	}

@@ -17,15 +17,18 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// usedKeysFile is a second record of the keys that a build without a policy has used. The cluster's record is limited to a few hundred
-// keys, and a recovery can lose it. The file is sealed to the build, so the host cannot add a name.
+// usedKeysFile is the local list of the keys that a build without a policy has used. When the build later hands its data over to a
+// policy, it offers that policy each listed key.
+//
+// The cluster keeps a list of the same keys. But the cluster's list is limited to a few hundred keys, and a recovery of the cluster
+// can lose it. The local list is sealed to the build, so the host cannot add a key to it.
 type usedKeysFile struct {
 	app  *App
 	mu   sync.Mutex
-	full bool
+	full bool // the file has reached maxUsedKeysFile
 }
 
-// usedKey is an entry of that file.
+// usedKey is an entry of the local list.
 type usedKey struct{ Name, Purpose string }
 
 // maxUsedKeysFile limits the file's size, in bytes. That is enough for 3,000 of the longest names.
@@ -64,33 +67,37 @@ func (f *usedKeysFile) readKeys(ctx context.Context) (used []usedKey, _ error) {
 }
 
 const (
-	// nearlyFullBytes is the size above which the cluster's record may have refused a name. The cluster allows a build 64 KiB.
+	// nearlyFullBytes is the size of the cluster's list above which the cluster may have refused to add a key. The cluster allows
+	// each build 64 KiB.
 	nearlyFullBytes = 56 << 10
-	// holdOverheadBytes is what the cluster charges for each name, besides its text.
-	holdOverheadBytes = 128
+	// entryOverheadBytes is what each entry of the cluster's list counts towards that size, in addition to its name.
+	entryOverheadBytes = 128
 )
 
-// readOrWarn reads the keys for a handover. It logs a warning if the file and the cluster's record together may be incomplete. The file can
-// be missing or outdated after a restore, because backups do not include it.
-func (f *usedKeysFile) readOrWarn(ctx context.Context, inCluster []api.PolicyHolder) []usedKey {
-	used, readErr := f.readKeys(ctx)
-	size := 0
-	for _, h := range inCluster {
-		size += holdOverheadBytes + len(h.Name)
+// readOrWarn returns the local list, for a handover to a policy. It logs a warning if a used key may be missing from both the
+// local list and the cluster's list. The local list can be missing or outdated after a restore, because backups do not include it.
+func (f *usedKeysFile) readOrWarn(ctx context.Context, clusterList []api.PolicyHolder) []usedKey {
+	localList, readErr := f.readKeys(ctx)
+
+	// If the cluster's list is full, some keys may be only in the local list.
+	clusterListBytes := 0
+	for _, entry := range clusterList {
+		clusterListBytes += entryOverheadBytes + len(entry.Name)
 	}
-	if size > nearlyFullBytes {
+	if clusterListBytes > nearlyFullBytes {
 		f.app.Log.Warn(
 			"this build has more keys than the cluster can list, so it offers the policy those in its local key list. If that file is full or was restored, make the build use each of its keys once",
-			"file", f.path(), "keys", len(used))
+			"file", f.path(), "keys", len(localList))
 	}
-	if len(used) > 0 {
-		return used
+	if len(localList) > 0 {
+		return localList
 	}
 
-	// Without the file, only the cluster's record is left. Look up a key name to learn whether a recovery may have lost entries.
-	n, err := f.app.policyKeys.Name(ctx, f.app.keyName(sealName))
-	holdsConfirmed := err == nil && n.Confirmed() == nil
-	if readErr != nil || !holdsConfirmed {
+	// The local list is empty or unreadable, so only the cluster's list is left, and a recovery may have lost some of it. The
+	// cluster reports such a loss in its reply about a key name, so look one up.
+	keyInfo, lookupErr := f.app.policyKeys.Name(ctx, f.app.keyName(sealName))
+	noLossReported := lookupErr == nil && keyInfo.Confirmed() == nil // Confirmed returns an error after a possible loss
+	if readErr != nil || !noLossReported {
 		f.app.Log.Warn(
 			"this build's key list may be incomplete. If a recovery has lost entries, make the build use each of its keys once, so that it offers them to the policy",
 			"file", f.path(), "error", cmp.Or(readErr, fs.ErrNotExist))
@@ -102,7 +109,7 @@ func (f *usedKeysFile) readOrWarn(ctx context.Context, inCluster []api.PolicyHol
 func (f *usedKeysFile) addKey(ctx context.Context, key usedKey) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.full { // this was logged once, and the handover warns again
+	if f.full { // the caller has already logged that once, and readOrWarn warns again at the handover
 		return nil
 	}
 	used, err := f.readKeys(ctx)

@@ -33,9 +33,10 @@ func (c *Config) parseWaitLimit() (time.Duration, error) {
 	return d, nil
 }
 
-// awaitAnswer retries ask after each timeout, because the other machine may still be booting. Any other error is returned at once. If
-// CLAVIGER_WAIT passes without an answer, timedOut is true. The arguments what and at describe the other machine in the log.
-func (a *App) awaitAnswer(ctx context.Context, what, at string, ask func(context.Context) error) (timedOut bool, err error) {
+// awaitAnswer calls tryOnce, and repeats it after each timeout, because the other machine may still be booting. Any other error is
+// returned at once. If CLAVIGER_WAIT passes without an answer, timedOut is true. The log describes the other machine by peerName and
+// peerAddress.
+func (a *App) awaitAnswer(ctx context.Context, peerName, peerAddress string, tryOnce func(context.Context) error) (timedOut bool, err error) {
 	limit, err := a.cfg.parseWaitLimit()
 	if err != nil {
 		return false, err
@@ -44,7 +45,7 @@ func (a *App) awaitAnswer(ctx context.Context, what, at string, ask func(context
 	var lastLog time.Time
 	for {
 		attemptCtx, cancel := context.WithTimeout(ctx, requestTimeout)
-		err := ask(attemptCtx)
+		err := tryOnce(attemptCtx)
 		attemptTimedOut := attemptCtx.Err() != nil
 		cancel()
 		switch {
@@ -59,13 +60,13 @@ func (a *App) awaitAnswer(ctx context.Context, what, at string, ask func(context
 		}
 		if lastLog.IsZero() || time.Since(lastLog) >= waitLogInterval {
 			lastLog = time.Now()
-			a.Log.Warn("waiting for "+what, "at", at, "reason", err)
+			a.Log.Warn("waiting for "+peerName, "at", peerAddress, "reason", err)
 		}
 	}
 }
 
-// awaitEnabled calls get. If a key version is disabled while the app starts, awaitEnabled waits and retries, because an error would end the
-// app.
+// awaitEnabled returns the result of the given function. If that function needs a disabled key version while the app starts, an error
+// would end the app. So awaitEnabled then waits for the approvers to enable the version, and retries.
 func awaitEnabled[T any](ctx context.Context, a *App, get func() (T, error)) (T, error) {
 	for {
 		before := a.policyKeys.Live()
