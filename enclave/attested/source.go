@@ -115,7 +115,8 @@ func (s *Source) Challenged(ctx context.Context, challenge []byte) ([]byte, erro
 	return b.wait(ctx)
 }
 
-// joinBatch returns the batch in the field that pending points to. If there is none, it starts one. The caller holds mu.
+// joinBatch returns the batch that is open to new callers, and starts one if there is none. The argument points to
+// s.renewalBatch or s.challengeBatch. The caller holds mu.
 func (s *Source) joinBatch(pending **batch) *batch {
 	if *pending == nil {
 		*pending = &batch{done: make(chan struct{})}
