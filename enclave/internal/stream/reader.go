@@ -22,7 +22,8 @@ type Reader struct {
 	err           error
 }
 
-// NewReader returns a Reader that decrypts in with box. It passes each error, whether from in or from this package, through wrapErr.
+// NewReader returns a Reader that decrypts the given input. It passes each error, whether from the input or from this package,
+// through wrapErr.
 func NewReader(in io.Reader, box *Box, padded bool, wrapErr func(error) error) *Reader {
 	return &Reader{
 		in:      in,
