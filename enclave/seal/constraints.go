@@ -25,7 +25,8 @@ func Unique(ctx context.Context, tee enclave.TEE) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	c, err := policy.Of(q, false)
+	const kernelHashes = false // an SEV-SNP guest cannot tell whether its measurement covers the kernel
+	c, err := policy.Of(q, kernelHashes)
 	if errors.Is(err, policy.ErrUnknownKernel) {
 		return nil, fmt.Errorf("seal: %w: %w; use a policy that lists the approved builds", enclave.ErrUnsupported, err)
 	}

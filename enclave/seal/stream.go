@@ -28,5 +28,6 @@ func (s *Sealer) Reader(ctx context.Context, src io.Reader, additionalData []byt
 	if err != nil {
 		return nil, err
 	}
-	return stream.NewReader(src, box, false, h.wrapStreamError), nil
+	const padded = false
+	return stream.NewReader(src, box, padded, h.wrapStreamError), nil
 }
