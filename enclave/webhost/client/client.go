@@ -38,8 +38,8 @@ type Config struct {
 	Sender *mail.Sender
 	// State is the value that was last passed to Save, or nil for the first run.
 	State []byte
-	// Save stores the client's state. The client sends a letter, or marks a post as done, only after Save has succeeded. If Save is
-	// nil, the state is not stored.
+	// Save stores the client's state. The client sends a letter, or marks a post (a message from the app) as done, only after
+	// Save has succeeded. If Save is nil, the state is not stored.
 	Save func(state []byte) error
 	// Envelope is attached to each letter unencrypted, for example for routing. Intermediaries can read it, but cannot change it.
 	Envelope []byte
@@ -139,7 +139,7 @@ func (c *Client) updateState(change func(s *state)) error {
 	return nil
 }
 
-// saveIfChanged calls Config.Save, unless the state's encoding still equals before. The caller holds mu.
+// saveIfChanged calls Config.Save, unless the state still has the given encoding. The caller holds mu.
 func (c *Client) saveIfChanged(before []byte) error {
 	raw, err := c.state.marshal()
 	if err != nil {
@@ -160,8 +160,8 @@ func (c *Client) Connect(ctx context.Context) (*attested.Proof, error) {
 	return c.proof, err
 }
 
-// currentRecipient returns the app's public key, and refreshes it if it is old. The argument rejected is nil, or a key for which the host
-// has reported that the app cannot decrypt. If that is still the current key, it is refreshed too.
+// currentRecipient returns the app's public key, and refreshes it if it is old. If the host has reported that the app cannot decrypt
+// with some key, the caller passes that rejected key, and otherwise nil. The current key is also refreshed if it is the rejected one.
 func (c *Client) currentRecipient(ctx context.Context, rejected *mail.Recipient) (*mail.Recipient, error) {
 	if c.cfg.Recipient != nil && c.cfg.AskKey == nil {
 		return c.cfg.Recipient, nil
@@ -343,7 +343,7 @@ func (c *Client) sendPoll(ctx context.Context, p wire.Poll) (reply *wire.Reply, 
 	if err != nil {
 		return reply, err
 	}
-	if reply.Code != wire.OK && reply.Code != wire.Forked {
+	if reply.Code != wire.OK && reply.Code != wire.Forked { // Forked means that the enclave does not know the last post; callers handle that
 		return reply, &Refused{reply.Code, reply.Detail}
 	}
 	return reply, nil
@@ -392,6 +392,7 @@ func (c *Client) startLetter(out io.Writer, to *mail.Recipient, h mail.Heading) 
 	if err != nil {
 		return nil, err
 	}
+	// Tell the app which post the client has processed last, so that it can delete the posts up to that one.
 	c.mu.Lock()
 	front := wire.Front{Had: c.state.Post.Number, HadID: wire.ID(c.state.Post.ID), At: c.cfg.Clock().Unix()}
 	c.mu.Unlock()

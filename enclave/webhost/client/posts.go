@@ -22,7 +22,7 @@ type Post struct {
 	Body   []byte
 
 	id         id
-	receivedAt int64 // see postMark.Had
+	receivedAt int64 // Unix time, by this client's clock
 	client     *Client
 	numbering  int // the value of Client.numbering when the post arrived
 }
@@ -79,7 +79,8 @@ func (c *Client) awaitPost(ctx context.Context, wanted func(*Post) bool) (*Post,
 	}
 }
 
-// pollPosts asks the app for new posts, unless changed shows that some have arrived in the meantime.
+// pollPosts asks the app for new posts. It does nothing if the given channel is closed, which means that some posts have arrived in the
+// meantime.
 func (c *Client) pollPosts(ctx context.Context, changed <-chan struct{}) error {
 	select {
 	case <-changed:
@@ -129,7 +130,7 @@ func (c *Client) skipDroppedPosts(reply *wire.Reply) error {
 	return fmt.Errorf("%w: %d to %d", ErrMissed, from, reply.Dropped)
 }
 
-// restartPostsAt saves that all posts up to last count as processed, and no later ones. The caller holds mu.
+// restartPostsAt saves that the given post and all earlier ones count as processed, and no later ones. The caller holds mu.
 func (c *Client) restartPostsAt(last postMark) error {
 	return c.updateState(func(s *state) {
 		s.Post = last

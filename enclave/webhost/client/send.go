@@ -16,16 +16,18 @@ import (
 )
 
 // Send delivers a letter (a message to the app), and returns its id once the enclave confirms that it has accepted it. Use Next to receive
-// what the app posts in answer. After ErrUnknown, call Taken to find out whether the letter was accepted. After a *Refused that does not match
-// ErrUnknown, the letter has had no effect.
+// the posts (messages from the app) that answer it. After ErrUnknown, call Taken to find out whether the letter was accepted. After a
+// *Refused that does not match ErrUnknown, the letter has had no effect.
 func (c *Client) Send(ctx context.Context, topic string, body []byte) (mail.LetterID, error) {
-	return c.send(ctx, topic, false, c.deliverBytes(body))
+	const isCall = false
+	return c.send(ctx, topic, isCall, c.deliverBytes(body))
 }
 
 // Call sends a letter, and waits for the app's answer to it. If the app never answers, Call waits until ctx ends. An answer that arrives
 // after Call has returned is dropped.
 func (c *Client) Call(ctx context.Context, topic string, body []byte) ([]byte, error) {
-	id, err := c.send(ctx, topic, true, c.deliverBytes(body))
+	const isCall = true
+	id, err := c.send(ctx, topic, isCall, c.deliverBytes(body))
 	if err != nil {
 		return nil, err
 	}
@@ -93,7 +95,8 @@ func (c *Client) Stream(ctx context.Context, topic string, contents io.Reader) (
 		return reply, err
 	}
 
-	if _, err := c.send(ctx, topic, false, deliver); err != nil {
+	const isCall = false
+	if _, err := c.send(ctx, topic, isCall, deliver); err != nil {
 		if response != nil {
 			response.Close()
 		}
@@ -180,7 +183,8 @@ func (c *Client) upload(ctx context.Context, to *mail.Recipient, h mail.Heading,
 	return reply, &answerStream{rest, body}, nil
 }
 
-// writeLetter encrypts contents to out. Before it reads contents, it sends the keys that decrypt the response on the channel answers.
+// writeLetter writes an encrypted letter with the given contents. Before it reads the contents, it passes the keys that decrypt the
+// response to the caller, through the channel.
 func (c *Client) writeLetter(out io.Writer, to *mail.Recipient, h mail.Heading, contents io.Reader, answers chan<- *mail.Answers) error {
 	w, err := c.startLetter(out, to, h)
 	if err != nil {
@@ -193,8 +197,8 @@ func (c *Client) writeLetter(out io.Writer, to *mail.Recipient, h mail.Heading, 
 	return w.Close()
 }
 
-// send delivers the next letter on a topic. If the enclave has forgotten this sender after a long idle time, send restarts the numbering
-// and tries again.
+// send delivers the next letter on a topic. If isCall is set, the letter's answer is reserved for Call. If the enclave has forgotten
+// this sender after a long idle time, send restarts the numbering and tries again.
 func (c *Client) send(ctx context.Context, topic string, isCall bool, deliver delivery) (none mail.LetterID, _ error) {
 	unlock, err := c.lockTopic(ctx, topic)
 	if err != nil {
@@ -217,8 +221,8 @@ func (c *Client) send(ctx context.Context, topic string, isCall bool, deliver de
 	}
 }
 
-// sendOnce creates the letter that follows last, delivers it, and records the outcome. If retry is true, the client has reset its
-// state, and the letter must be sent again.
+// sendOnce creates the next letter after the given last one, delivers it, and records the outcome. If it returns true, the client has
+// reset its state, and the letter must be sent again.
 func (c *Client) sendOnce(
 	ctx context.Context, topic string, last letterRecord, isCall bool, deliver delivery,
 ) (_ mail.LetterID, retry bool, _ error) {
@@ -236,7 +240,7 @@ func (c *Client) sendOnce(
 	if err != nil {
 		return h.ID, false, fmt.Errorf("%w: %w", ErrUnknown, err)
 	}
-	if reply.Code == wire.Gap || reply.Code == wire.Forked {
+	if reply.Code == wire.Gap || reply.Code == wire.Forked { // the enclave does not know the client's last letter or post
 		if reset, err := c.resetIfForgotten(topic, last, reply); reset || err != nil {
 			return h.ID, reset, err
 		}
@@ -276,7 +280,7 @@ func (c *Client) recordOutcome(topic string, sent letterRecord, reply *wire.Repl
 	case !recorded:
 		// The app has not recorded its refusal, so the host can still deliver the letter later. The next letter cancels it.
 		return fmt.Errorf("%w: %w", ErrUnknown, &Refused{reply.Code, reply.Detail})
-	case !reply.LastVoid:
+	case !reply.LastVoid: // a void letter is one that was refused or cancelled
 		// The letter was accepted, regardless of the code. The host may be showing the refusal of a second delivery, by another build.
 		c.receivePosts(reply.Posts)
 		return c.saveLastLetter(topic, sent)
@@ -359,7 +363,7 @@ type topicLock struct {
 }
 
 // saveLastLetter saves the record of the last letter on a topic. The zero record removes the topic. It also stops expecting answers to
-// the letters in refused.
+// any refused letters that the caller names.
 func (c *Client) saveLastLetter(topic string, last letterRecord, refused ...id) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -17,7 +17,8 @@ const (
 	maxStateDepth = 8        // of the JSON's nesting
 )
 
-// state is what a client saves between runs, as JSON. It tracks the letters that the client has sent, and the posts that it has received.
+// state is what a client saves between runs, as JSON. It tracks the letters, which are the messages that the client has sent to the
+// app, and the posts, which are the messages that it has received from the app.
 type state struct {
 	Version    int                     `json:"claviger_client"`
 	Sender     string                  `json:"sender"`
