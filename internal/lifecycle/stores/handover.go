@@ -14,20 +14,20 @@ import (
 // ErrOutdated means that the store was handed over, and that these files are older than the handover.
 var ErrOutdated = errors.New("it was handed over to a policy, but its files predate the handover")
 
-// ErrRegisterGone means that a store has a register, but the handover runs without registers. That is refused, because the host
-// decides whether a process uses registers. The host must not be able to remove a store's rollback protection.
+// ErrRegisterGone means that a store has a rollback register, but the handover runs without registers. That is refused, because the
+// host decides whether a process uses registers. The host must not be able to remove a store's rollback protection.
 var ErrRegisterGone = fmt.Errorf("%w: it has a rollback register in the cluster, but this host runs without registers", persist.ErrRolledBack)
 
 // Handover transfers a store from the running build to a policy. Only this build can do that, because the keys of a build
 // without a policy are bound to its own code. The store may be in files or in a database. Its copy is always in files.
 type Handover struct {
-	// From opens the build's store, and To opens the policy's. Either both have a Register, or both have no Register. From.Register
-	// must be removable.
+	// From has the options that open the build's store, and To those for the policy's. Either both have a Register, or neither
+	// has. From.Register must be removable.
 	From, To persist.Options
 	// Copied is a second register of the build, which holds the digest of the copy. It is nil without registers.
 	Copied persist.Register
-	// Arriving is the directory in which the copy is made. Arrive moves a file from Arriving into To.Files, and replaces any file
-	// with the same name.
+	// Arriving is the directory in which the copy is made. The function Arrive moves a file from that directory into To.Files, and
+	// replaces any file with the same name.
 	Arriving persist.Files
 	Arrive   func(file string) error
 	// Begin and End are optional. Begin changes the copy while it is empty, and End changes it when it is complete.
@@ -139,8 +139,8 @@ func ignoreError(expected, err error) error {
 	return err
 }
 
-// copyAndRemoveOld copies the old store and closes it. It then writes the digest of the copy to the register Copied, as the
-// version copiedVersion, and removes the old store's register.
+// copyAndRemoveOld copies the old store and closes it. It then writes the digest of the copy to the register s.Copied, with the
+// given version, and removes the old store's register.
 func (s *Handover) copyAndRemoveOld(ctx context.Context, old *persist.Map, copiedVersion uint64) error {
 	oldStats, copyDigest, err := s.reserveAndCopy(ctx, old)
 	if err := errors.Join(err, old.Close()); err != nil {
@@ -201,7 +201,7 @@ func (s *Handover) makeCopy(ctx context.Context, from *persist.Map) (digest [32]
 	return digestOf(&stats)
 }
 
-// fillCopy copies all entries into the empty store to, between the calls of Begin and End.
+// fillCopy copies all entries into an empty store. It calls s.Begin before that, and s.End afterwards.
 func (s *Handover) fillCopy(ctx context.Context, to, from *persist.Map) error {
 	if s.Begin != nil {
 		if err := s.Begin(ctx, to); err != nil {

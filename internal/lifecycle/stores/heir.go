@@ -18,7 +18,7 @@ import (
 const policyPrefix = "POLICY:"
 
 // Heir returns the constraint of the policy that should take over a build's stores, or "" if there is no such policy. Operators
-// choose the policy by writing its id into the register r, in the field that normally holds the digest of a store's state.
+// choose the policy by writing its id into the rollback register r, in the field that normally holds the digest of a store's state.
 //
 // Operators copy the command for that from a log, which the host may have changed. So the name of r must make clear to them what
 // they are signing.
@@ -44,8 +44,8 @@ func Command(build, register, policy string) string {
 }
 
 // Admission adds a remedy to the cluster's refusal of a workload: the command that creates the missing policy, or the one that
-// allows this build. It returns any other error unchanged. The function ownConstraint returns the build's constraint. The argument
-// approver is the value of --key in the command.
+// allows this build. It returns any other error unchanged. The function ownConstraint returns the build's constraint. The last
+// argument is the approver's key file, which the command passes with --key.
 func Admission(err error, constraint string, ownConstraint func() (string, error), approver string) error {
 	problem, refused := errors.AsType[*api.Problem](err)
 	id, isPolicy := strings.CutPrefix(constraint, policyPrefix)

@@ -8,16 +8,19 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// History records which version a key had for each state of a store. The records are kept in registers, so the host cannot change
-// them, and they survive the loss of the store's disk. Each register holds one page of records, and the History itself is the
-// function that returns the register of a page. Pages are numbered from 0.
+// History records which version a key had for each state of a store. The records are kept in the cluster's rollback registers, so
+// the host cannot change them, and they survive the loss of the store's disk. Each register holds one page of records, and the History
+// itself is the function that returns the register of a page. Pages are numbered from 0.
 type History func(page int) (persist.Register, error)
 
-// Change records that a key changed from version From to another version. At is the version of the store's register at that time.
-type Change struct{ At, From uint64 }
+// Change records that a key has changed its version.
+type Change struct {
+	At   uint64 // the version of the store's own register at the time of the change
+	From uint64 // the key's version before the change
+}
 
-// A page stores up to four changes in the 32-byte digest of its register, and the register's version is their number. Each
-// change is a big-endian 64-bit word, with From in the low versionBits bits and At in the others.
+// A page stores up to four changes in the 32-byte digest of its register, and the register's version counts them. Each change is a
+// big-endian 64-bit word. Its low versionBits bits are Change.From, and the other bits are Change.At.
 const (
 	changesInPage = 4
 	versionBits   = 20
@@ -43,8 +46,8 @@ func (h History) Read(ctx context.Context) (changes []Change, err error) {
 	return changes, nil
 }
 
-// Add records a change. If two changes have the same At, only the first is recorded. Concurrent writers can get
-// persist.ErrConflict.
+// Add records a change. If two changes happen at the same version of the store's register, only the first is recorded. Concurrent
+// writers can get persist.ErrConflict.
 func (h History) Add(ctx context.Context, c Change) error {
 	if c.At >= 1<<(64-versionBits) || c.From >= 1<<versionBits {
 		return fmt.Errorf("%w: version %d of a key, at version %d of a store", persist.ErrTooLarge, c.From, c.At)
@@ -70,8 +73,9 @@ func (h History) Add(ctx context.Context, c Change) error {
 	return r.Swap(ctx, uint64(len(inPage)), raw)
 }
 
-// VersionAt returns the version that the key had for a state of the store, or 0 if the version has not changed since. The state at
-// the time of a change counts as after the change, because the owner re-encrypts its data before it records the change.
+// VersionAt returns the version that the key had for a state of the store, or 0 if the version has not changed since. A state is
+// identified by the version of the store's register. The state at the time of a change already uses the new key version, because the
+// owner re-encrypts its data before it records the change.
 func VersionAt(changes []Change, state uint64) uint64 {
 	for _, c := range changes {
 		if state < c.At {

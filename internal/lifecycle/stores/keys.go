@@ -31,7 +31,7 @@ func (k Keys) Key(ctx context.Context, version uint64) (secret.Key, error) {
 	return k.Source.At(ctx, k.Name, "aes-256", version)
 }
 
-// Unused reports whether a register is known to be empty. In that case the owner has never created the store.
+// Unused reports whether a store's rollback register is known to be empty. In that case the owner has never created the store.
 func Unused(ctx context.Context, r persist.Register) bool {
 	n, _, err := r.Read(ctx)
 	return err == nil && n == 0

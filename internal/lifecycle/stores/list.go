@@ -19,7 +19,7 @@ func InDirectory(dir string) (stores []string, err error) {
 	defer f.Close()
 	names, err := f.Readdirnames(0)
 	for _, name := range names {
-		if store, ok := strings.CutSuffix(name, ".a"); ok {
+		if store, ok := strings.CutSuffix(name, ".a"); ok { // each store has a file with this extension
 			stores = append(stores, store)
 		}
 	}

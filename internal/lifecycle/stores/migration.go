@@ -16,15 +16,15 @@ const Departed = "moved-"
 // ErrNameTaken means that the database already has another owner's store with this name.
 var ErrNameTaken = fmt.Errorf("%w: the database has another store of this name", persist.ErrWrongKey)
 
-// Move migrates one store from files into a database. The store's register identifies the newest state. So the store is in exactly
-// one of the two places at any time, and an interrupted Move can run again.
+// Move migrates one store from files into a database. The store's rollback register identifies the newest state. So the store is in
+// exactly one of the two places at any time, and an interrupted Move can run again.
 type Move struct {
-	// From opens the store in files, with a register and with Keys. To opens it in the database.
+	// From has the options that open the store in files, including a register and Keys. To has those that open it in the database.
 	From, To persist.Options
 	// Check, if it is set, can refuse a store before anything is copied.
 	Check func(context.Context, *persist.Map) error
-	// Former, if it is set, opens the database's store with the keys and register that a build used before a handover. The
-	// migration replaces that store if its register has been removed.
+	// Former is optional. It opens the database's store with the keys and register that a build used before it handed the store over
+	// to a policy. The migration replaces that store if its register has been removed.
 	Former *persist.Options
 }
 
@@ -32,7 +32,8 @@ type Move struct {
 // another process with a copy of the files.
 func (mv *Move) Run(ctx context.Context) error {
 	err := mv.openAndMigrate(ctx)
-	if WentOn(err) && tryOpen(ctx, mv.To) == nil {
+	continuedElsewhere := WentOn(err)
+	if continuedElsewhere && tryOpen(ctx, mv.To) == nil {
 		return nil
 	}
 	return err

@@ -46,8 +46,8 @@ type LeftStore struct {
 }
 
 // ServeMoves extends the handler h with the endpoint for 'claviger store move', which is open to people who can read the data
-// directory. The function move does the migration. It must keep progress up to date, and may call send to send a progress
-// report. A migration continues even if the command is interrupted.
+// directory. The callback in the last argument does the migration. It must keep the progress report up to date, and may send that
+// report at any time. A migration continues even if the command is interrupted.
 func ServeMoves(
 	door *backup.Door, dataDir string, log *slog.Logger, h http.Handler,
 	move func(o *MoveOrder, progress *MoveNews, send func(MoveNews)) error,
@@ -132,7 +132,8 @@ func readNoteFile(name string) (Note, error) {
 		return Note{}, err
 	}
 	var n Note
-	if err := statefile.Read(raw, 1, &n); err != nil || n.Store == "" {
+	const maxFormatVersion = 1
+	if err := statefile.Read(raw, maxFormatVersion, &n); err != nil || n.Store == "" {
 		return Note{}, errors.New("it is damaged") // the parser's error is dropped, because it may show the password
 	}
 	return n, nil

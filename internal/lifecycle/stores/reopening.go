@@ -12,13 +12,14 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// Reopening opens all stores of one owner after a cluster recovery that lost log entries. Each store then presents its receipt
-// (the cluster's proof of the store's last register update), which brings its register up to date. That must happen before people
-// confirm the registers, because a store that is newer than a confirmed register stays closed until they accept it.
+// Reopening opens all stores of one owner after a cluster recovery that lost log entries. Such a recovery leaves the stores'
+// rollback registers unconfirmed. Each opened store presents its receipt (the cluster's proof of the store's last register update),
+// which brings its register up to date. That must happen before people confirm the registers, because a store that is newer than a
+// confirmed register stays closed until they accept it.
 type Reopening struct {
 	// Keys must be refreshed by the owner: see workloadkeys.Watch.
 	Keys workloadkeys.Source
-	// Unused is a register that is never written. It reads as unconfirmed from such a recovery until people confirm all registers.
+	// Unused is a register that is never written. After such a recovery it reads as unconfirmed, until people confirm all registers.
 	Unused persist.Register
 	// Holder and List are as in Rotation.
 	Holder func() (string, error)
@@ -87,7 +88,7 @@ func (r *Reopening) Check(ctx context.Context) {
 	}
 }
 
-// policyKeys returns nil if the stores do not belong to a policy. Only a policy has holds, and only its keys are refreshed.
+// policyKeys returns nil if the stores do not belong to a policy. Only a policy can store reports, and only its keys are refreshed.
 func (r *Reopening) policyKeys() *workloadkeys.Keys {
 	if keys, ok := r.Keys.(*workloadkeys.Keys); ok && keys.Governed() {
 		return keys
@@ -187,7 +188,8 @@ func (r *Reopening) withdrawAfterConfirmation(ctx context.Context, epoch uint64)
 	return r.replaceReports(ctx, name, nil)
 }
 
-// replaceReports removes the reports of a workload, and records next unless it is nil.
+// replaceReports removes the reports of a workload, and then records the next report, unless that is nil. The cluster stores a report
+// as a hold, which normally notes the key version that a backup needs; see Report.
 func (r *Reopening) replaceReports(ctx context.Context, workload string, next *Report) error {
 	keys := r.policyKeys()
 	if keys == nil {
@@ -200,7 +202,8 @@ func (r *Reopening) replaceReports(ctx context.Context, workload string, next *R
 		return ignoreError(workloadkeys.ErrNoHolds, err)
 	}
 	for _, held := range earlier {
-		if err := keys.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Backup, Name: held.Name}, 0); err != nil {
+		const removeHold = 0
+		if err := keys.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Backup, Name: held.Name}, removeHold); err != nil {
 			return err
 		}
 	}
@@ -216,7 +219,7 @@ func (r *Reopening) replaceReports(ctx context.Context, workload string, next *R
 
 // PresentReceipt makes an open store compare itself with its register. It presents its newest receipt if the register is unconfirmed.
 func PresentReceipt(ctx context.Context, m *persist.Map) error {
-	if m.Shared() {
+	if m.Shared() { // in a database, each transaction compares the store with its register
 		return m.View(ctx, func(*persist.Tx) error { return nil })
 	}
 	return m.Confirm(ctx)

@@ -7,9 +7,10 @@ import (
 
 // A Report informs the approvers that a workload has tried to open all its stores since a recovery that lost entries.
 //
-// An unchanged store cannot signal that through its register, because an unconfirmed register accepts only a newer receipt. So the
-// report is encoded in the name of a hold of the kind backup. Such a hold prevents no retirement, needs no confirmation, and can be
-// read without evidence.
+// An unchanged store cannot signal that through its rollback register, because after such a recovery the register accepts only proof
+// of a newer version. So the report is encoded in the name of a hold, which is the cluster's record that some data needs a key
+// version. The hold has the kind "backup". Such a hold prevents no retirement, needs no confirmation, and can be read without
+// evidence.
 type Report struct {
 	Workload  string // as in Rotation.Holder
 	Epoch     uint64

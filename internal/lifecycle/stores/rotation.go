@@ -13,10 +13,10 @@ import (
 )
 
 // Rotation re-encrypts all stores of one owner with the newest version of their keys, while the owner keeps serving. It records in
-// the cluster which version the stores still need, so that approvers cannot retire that version.
+// the cluster which version the stores still need, so that approvers cannot retire that version. That record is called a hold.
 //
 // No file records that a rotation has finished, because older copies of the stores may have been restored since. So each start
-// checks all stores, until the old versions are retired. During that pass, the Rotation holds the oldest live version.
+// checks all stores, until the old versions are retired. During that pass, the hold is on the oldest version that is not retired.
 type Rotation struct {
 	// Keys must be refreshed by the owner: see workloadkeys.Watch.
 	Keys workloadkeys.Source
