@@ -8,8 +8,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Candidates is the range of versions that a name may have had before a recovery lost its hold. The range contains every
-// combination of a generation and a counter from Oldest to Newest. As an error, Candidates matches ErrAmbiguous.
+// Candidates is the range of versions that a key name may have had, before a recovery lost the cluster's record of its version. The
+// range contains every combination of a generation and a counter from Oldest to Newest. As an error, Candidates matches ErrAmbiguous.
 type Candidates struct{ Oldest, Newest api.Version }
 
 func (c Candidates) Error() string {
@@ -47,9 +47,9 @@ func (c Candidates) Report() *api.Wanted {
 	}
 }
 
-// ReportedCandidates decodes a report that Candidates.Report has made. For any other report, ambiguous is false. The
-// version and root fields of an ambiguous report only encode the range, and do not describe any data. The range is an
-// unverified claim by a workload, so do not iterate over it without a bound.
+// ReportedCandidates decodes a report that Candidates.Report has made. For any other report, it returns false. In such a report,
+// the version and root fields only encode the range, and do not describe any data. The range is an unverified claim by a
+// workload, so do not iterate over it without a bound.
 func ReportedCandidates(w *api.Wanted) (_ Candidates, ambiguous bool) {
 	newest, marked := bytes.CutPrefix(w.Root[:], []byte(rangeLabel))
 	if !marked || w.Reason != api.WantedConflict {

@@ -10,6 +10,10 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// The version of a key name is noted in two places, which can be rolled back separately. The cluster has the name's hold, which
+// also protects that version from retirement. The workload has a Record beside its data. A "move" is a deliberate change of the
+// hold's version. This file decides which version is right.
+
 // Choose returns these errors when it refuses to select a version.
 var (
 	ErrConflict  = errors.New("the data and the cluster disagree about the key version")
@@ -64,8 +68,8 @@ const (
 	RestoreHold               // a recovery has lost the hold's last change, which must be repeated from the record
 )
 
-// Choose selects the version of a key name, for every kind of workload. The first matching case applies. With ErrConflict, the
-// version is the one that the data most likely needs, for the report to the approvers.
+// Choose selects the version of a key name, for every kind of workload. The first matching case applies. If the error is
+// ErrConflict, the returned version is the one that the data most likely needs, for the report to the approvers.
 func Choose(w *Workload, h *HoldView) (api.Version, Action, error) {
 	r := &w.Record
 	first, ambiguityErr := FirstVersion(w, h)
@@ -179,7 +183,7 @@ func FirstVersion(w *Workload, h *HoldView) (api.Version, error) {
 	return oldest, Candidates{Oldest: oldest, Newest: newest}
 }
 
-// FirstOfApp returns the initial version for an app's key name. The argument first comes from api.HoldReply.First.
+// FirstOfApp returns the initial version for an app's key name. The proposed counter comes from api.HoldReply.First.
 func FirstOfApp(live api.LiveVersions, first uint64) api.Version {
 	return api.Version{Generation: api.FirstGeneration, Counter: max(first, live.Retired+1)}
 }
@@ -195,8 +199,8 @@ type StoreState struct {
 }
 
 // ChooseAfterRestore selects the counter of a name after people have accepted a restored copy of some stores. If the stores
-// and the record do not all need the same counter, ok is false, and counter is the one to report to the approvers. The slice
-// states must not be empty.
+// and the record do not all need the same counter, it returns false, together with the counter to report to the approvers. There
+// must be at least one StoreState.
 func ChooseAfterRestore(r *Record, h *HoldView, states []StoreState) (counter uint64, ok bool) {
 	// An up-to-date record says nothing about the restored copy. Any other record may have been restored with it.
 	recordRestored := r.Version.Counter > 0 && (r.Version != h.Version || r.Revision != h.revision())

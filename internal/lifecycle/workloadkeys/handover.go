@@ -15,6 +15,10 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// In a handover, a build without a policy transfers its keys to a policy, so that later builds get the same bytes. The keys are
+// encrypted (wrapped) with the policy's own key, and stored in the key name's hold, which is the cluster's entry for that name.
+// Until the policy's approvers sign, they are only an offer.
+
 // ErrTaken means that a handover would replace a key that the policy's programs have already received.
 var ErrTaken = errors.New("workloads of the policy have already used another key with this name")
 
@@ -146,16 +150,16 @@ func (n *Name) Unpinned() *Name {
 	return &bare
 }
 
-// HandOver offers this name's keys of one purpose, in all generations, to target, which is a key name of a policy. It returns
-// ErrWaiting until the approvers have signed the offer. Programs of the policy then get the same bytes.
+// HandOver offers this name's keys of one purpose, in all generations, to a policy. The target is a key name of that policy.
+// HandOver returns ErrWaiting until the approvers have signed the offer. Programs of the policy then get the same bytes.
 //
-// The receiver must already have a version, and must belong to an inline constraint. Purposes that this constraint has offered
-// before stay in the offer. With replaceUnsafe, the offer replaces any other key that the policy had for the name.
+// The receiver must already have a version, and must belong to a constraint without a policy. Purposes that this constraint has
+// offered before stay in the offer. With replaceUnsafe, the offer replaces any other key that the policy had for the name.
 func (n *Name) HandOver(ctx context.Context, purpose string, target *Name, replaceUnsafe bool) error {
 	if n.keys.Governed() || !target.keys.Governed() {
 		return errors.New("keys can only be handed over from a constraint to a policy")
 	}
-	if !target.Recorded() {
+	if !target.Recorded() { // the cluster is too old
 		return ErrNoHolds
 	}
 

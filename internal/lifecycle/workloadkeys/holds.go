@@ -9,7 +9,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// These errors are refusals by a cluster that records holds.
+// These errors are refusals by a cluster that records holds. A hold is the cluster's record that a holder, such as a store or a
+// program, still needs a key version. It protects that version from retirement.
 var (
 	ErrRetired     = errors.New("the approvers of the policy have retired this key version")
 	ErrNoVersion   = errors.New("the cluster has no such key version")
@@ -30,16 +31,16 @@ func (k *Keys) waitingError(name string) error {
 // Governed reports whether the keys belong to a policy. Only such keys are rotated and retired.
 func (k *Keys) Governed() bool { return strings.HasPrefix(k.constraint, "POLICY:") }
 
-// readOrSwapHold reads the hold of h if set is nil. Otherwise it replaces the hold with set, provided that the hold has not
-// changed since the reply previous. A conflict is not an error: the reply then contains the holder's current hold.
-func (k *Keys) readOrSwapHold(ctx context.Context, h Holder, set *api.Hold, previous *api.HoldReply) (api.HoldReply, error) {
-	req := api.HoldRequest{Holder: api.Holder{Kind: string(h.Kind), Name: h.Name}, Set: set}
-	if set != nil {
+// readOrSwapHold only reads the holder's hold if newHold is nil. Otherwise it replaces the hold with newHold, provided that the hold
+// has not changed since the previous reply. A conflict is not an error: the reply then contains the holder's current hold.
+func (k *Keys) readOrSwapHold(ctx context.Context, h Holder, newHold *api.Hold, previous *api.HoldReply) (api.HoldReply, error) {
+	req := api.HoldRequest{Holder: api.Holder{Kind: string(h.Kind), Name: h.Name}, Set: newHold}
+	if newHold != nil {
 		req.Revision = &previous.Stamp.Revision
 	}
-	// The cluster would refuse the condition If for a program whose hold is unconfirmed. With If, it would also let a
-	// program hold a retired version.
-	if set != nil && h.Kind != Program {
+	// A program's request has no condition in req.If, for two reasons. The cluster would refuse the condition while the hold is
+	// unconfirmed. And with the condition, it would let the program hold a retired version.
+	if newHold != nil && h.Kind != Program {
 		req.If = &previous.Hold
 	}
 	return k.requestHold(ctx, req)
@@ -97,7 +98,7 @@ func (k *Keys) List(ctx context.Context, kind Kind, prefix string) (all []api.Po
 	}
 }
 
-// Held implements Source. Under an inline constraint every holder needs version 1.
+// Held implements Source. Without a policy, every holder needs version 1.
 func (k *Keys) Held(ctx context.Context, h Holder) (uint64, error) {
 	if !k.Governed() {
 		return 1, nil
@@ -174,8 +175,8 @@ func Need(ctx context.Context, source Source, name string, version uint64) error
 	return n.Need(ctx, api.Version{Generation: api.FirstGeneration, Counter: version})
 }
 
-// withName looks up a name, and calls do with it. It is for callers that get their keys from At. For an inline constraint,
-// it returns version 1 and does not call do.
+// withName looks up a name, and passes it to the callback. It is for callers that get their keys from At. Without a policy, it
+// returns version 1 and skips the callback.
 func (k *Keys) withName(ctx context.Context, name string, do func(*Name) (uint64, error)) (uint64, error) {
 	if !k.Governed() {
 		return 1, nil

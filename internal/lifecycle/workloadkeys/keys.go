@@ -90,7 +90,7 @@ func (k *Keys) At(ctx context.Context, name, purpose string, version uint64) (se
 	return k.AtVersion(ctx, name, purpose, api.Version{Generation: api.FirstGeneration, Counter: version})
 }
 
-// AtVersion is like At, for any root generation. The caller must record a hold for the key.
+// AtVersion is like At, for any root generation. The caller must record in the cluster that it needs this version; see HoldVersion.
 func (k *Keys) AtVersion(ctx context.Context, name, purpose string, v api.Version) (secret.Key, error) {
 	key, _, err := k.fetchKey(ctx, api.KeyRequest{Name: name, Purpose: purpose, Version: v})
 	return key, err
@@ -100,7 +100,7 @@ func (k *Keys) AtVersion(ctx context.Context, name, purpose string, v api.Versio
 // the error also matches ErrRetired or ErrNoVersion.
 func (k *Keys) fetchKey(ctx context.Context, req api.KeyRequest) (key secret.Key, root api.ID, _ error) {
 	req.Constraint = k.constraint
-	req.Held = true
+	req.Held = true // the caller records which versions it needs, so the cluster does not have to
 	key, reply, err := k.cluster.Key(ctx, req)
 	if !errors.Is(err, &api.Problem{Code: api.CodeNotFound}) || !k.Governed() {
 		return key, reply.Root, err

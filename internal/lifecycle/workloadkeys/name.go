@@ -66,12 +66,12 @@ func (n *Name) requestHold(ctx context.Context, req api.HoldRequest) error {
 	return err
 }
 
-// swapHold replaces the name's hold with next, unless the hold has changed since it was read. It therefore cannot overwrite a
-// concurrent handover. The argument hashes is empty unless next offers keys for a handover.
+// swapHold replaces the name's hold, unless the hold has changed since it was read. It therefore cannot overwrite a concurrent
+// handover. The hashes are empty unless the new hold offers keys for a handover.
 func (n *Name) swapHold(ctx context.Context, next *api.Hold, hashes string) error {
 	req := api.HoldRequest{Set: next, If: new(n.lastReply.Hold), Hashes: hashes}
 	if n.lastReply.Unconfirmed && hashes == "" {
-		// After a recovery that lost entries, only a write without the condition If confirms the hold.
+		// After a recovery that lost entries, only an unconditional write confirms the hold.
 		req.If = nil
 	}
 	if err := n.requestHold(ctx, req); err != nil {
@@ -108,7 +108,7 @@ func (n *Name) Newest() api.Version {
 	return api.Version{Generation: n.lastReply.Live.Generation, Counter: n.lastReply.Live.Counter}
 }
 
-// Enabled returns up to limit versions that a caller can request, newest first. If there are more, complete is false.
+// Enabled returns the versions that a caller can request, newest first, up to the given limit. It returns false if there are more.
 func (n *Name) Enabled(limit int) (list []api.Version, complete bool) {
 	live := n.lastReply.Live
 	newestUnavailable := max(live.Retired, live.Disabled)
@@ -146,8 +146,8 @@ func (n *Name) Confirmed() error {
 	return nil
 }
 
-// Pin returns the name's version. If the name has none yet, Pin sets it to first, and assigned reports whether this call was
-// the one that set it. If the cluster does not record versions, Pin returns first.
+// Pin returns the name's version. If the name has none yet, Pin gives it the proposed first version, and the second result reports
+// whether this call was the one that did so. If the cluster does not record versions, Pin returns the proposed version.
 func (n *Name) Pin(ctx context.Context, first api.Version) (v api.Version, assigned bool, err error) {
 	if !n.Recorded() {
 		return first, false, nil

@@ -21,8 +21,8 @@ func (e *OtherVersionError) Error() string {
 	return "its key record says that the data has version " + VersionText(e.Recorded)
 }
 
-// OtherRootError means that a workload has no key record, and that the name's hold has the requested counter, but with a
-// different root. The data may be encrypted with either key.
+// OtherRootError means that a workload has no key record, and that the name's hold (the version that the cluster has pinned the name
+// to) has the requested counter, but with a different root. The data may be encrypted with either key.
 type OtherRootError struct{ Held api.Version }
 
 func (e *OtherRootError) Error() string {
@@ -50,7 +50,7 @@ func (w *Workload) SelectNumbered(ctx context.Context, n *Name, counter uint64) 
 			_ = n.Need(ctx, recorded) // if this fails, the next attempt repeats it
 			return api.Version{}, &OtherVersionError{Recorded: recorded}
 		}
-		v = recorded // the record stores the check value under its own name for this key
+		v = recorded // both versions give the same key, and the record has its check value under the recorded one
 	}
 
 	// 2. Without a record, the data may be encrypted with the key that the name's hold pins. Refuse if that key has the same

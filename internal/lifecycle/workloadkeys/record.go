@@ -19,7 +19,8 @@ const (
 	checkSize  = 16 // bytes
 )
 
-// Record is what a workload stores beside its data about one key name. The zero Record means that there is none.
+// Record is what a workload stores beside its data about one key name. Its counterpart in the cluster is the name's hold. The zero
+// Record means that there is none.
 type Record struct {
 	Version api.Version `json:"version,omitzero"`
 	// Revision is the hold's revision at the time when the hold last agreed with the record. If the hold had no revision, only
@@ -67,8 +68,8 @@ func (r *Record) mayHaveMoved() bool {
 	return slices.ContainsFunc(r.Keys, func(k KeyCheck) bool { return k.Version.Counter > r.Version.Counter })
 }
 
-// Follow makes the record agree with a hold, and drops the checks of other versions that are retired. It never changes the
-// elements of Keys in place, so copies of a Record are independent.
+// Follow makes the record agree with a hold. It drops the KeyChecks of retired versions, except those of the hold's version. It never
+// changes the elements of Keys in place, so copies of a Record are independent.
 func (r *Record) Follow(h *HoldView) {
 	r.Keys = slices.DeleteFunc(slices.Clone(r.Keys), func(k KeyCheck) bool {
 		return k.Version.Counter <= h.Live.Retired && k.Version != h.Version

@@ -46,8 +46,8 @@ type derivedVersions[T any] struct {
 	newestFirst []T
 }
 
-// NewRing fetches the key versions that keys.Live returns, and calls derive for each. The function derive must not keep the
-// key, because the Ring destroys it.
+// NewRing fetches the key versions that keys.Live returns, and passes each to the callback, which derives the Ring's value from it.
+// The callback must not keep the key, because the Ring destroys it.
 func NewRing[T any](ctx context.Context, keys Source, name string, derive func(context.Context, uint64, secret.Key) (T, error)) (*Ring[T], error) {
 	r := &Ring[T]{
 		keys:        keys,
@@ -63,7 +63,8 @@ func NewRing[T any](ctx context.Context, keys Source, name string, derive func(c
 	return r, nil
 }
 
-// All returns the live versions, newest first. There is at least one. The caller must not change the slice.
+// All returns the versions that are neither retired nor disabled, newest first. There is at least one. The caller must not change
+// the slice.
 func (r *Ring[T]) All() []T { return r.current.Load().newestFirst }
 
 // Newest returns the version that senders should encrypt to.

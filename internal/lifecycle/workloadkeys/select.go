@@ -9,7 +9,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// maxHoldWrites bounds how often a hold is written while other workloads keep changing it.
+// maxHoldWrites bounds how often a hold is written while other workloads keep changing it. A name's hold is the cluster's entry that
+// pins the name to a key version, and protects that version from retirement.
 const maxHoldWrites = 8
 
 var errContended = errors.New("another workload changed the key's version concurrently: try again")
@@ -79,8 +80,8 @@ func (r *Record) reportMissing(ctx context.Context, n *Name, v api.Version) erro
 	return reportRefusal(ctx, n, cause, api.WantedMissing, v, root)
 }
 
-// reportRefusal reports to the approvers that a workload needs version v, unless v is zero. It returns cause, extended by
-// advice on how to repair it. Without a policy there are no approvers, so it only returns cause.
+// reportRefusal reports to the approvers that a workload needs version v, unless v is zero. It returns the given error, extended by
+// advice on how to repair it. Without a policy there are no approvers, so it only returns that error.
 func reportRefusal(ctx context.Context, n *Name, cause error, reason string, v api.Version, root api.ID) error {
 	policy, governed := strings.CutPrefix(n.keys.constraint, "POLICY:")
 	if !governed {
@@ -155,8 +156,8 @@ func SelectForWriting(ctx context.Context, n *Name, first uint64) (uint64, error
 }
 
 // ForReading reports whether the caller may decrypt a ciphertext with the given counter. Call it for a counter that the name's
-// hold is not known to cover. A recovery may have lost the hold, so after one, ForReading also protects the version from
-// retirement.
+// hold is not known to cover. If the cluster was ever recovered, the hold may have been lost. So ForReading then also protects the
+// version from retirement.
 func (k *Keys) ForReading(ctx context.Context, name string, counter uint64) (allowed bool, _ error) {
 	n, err := k.Name(ctx, name)
 	if err != nil {

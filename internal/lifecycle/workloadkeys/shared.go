@@ -10,8 +10,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Shared is a key that several hosts must agree on although they share no store, such as the key of a project without data.
-// Each host either derives the key at the version of the name's hold, or has a copy of the key in its own store.
+// Shared is a key that several hosts must agree on although they share no store, such as the key of a project without data. They
+// agree through the name's hold, which is the cluster's entry that pins the name to a version. Each host either derives the key at
+// that version, or has a copy of the key in its own store.
 type Shared struct {
 	Source        Source
 	Name, Purpose string
@@ -19,11 +20,11 @@ type Shared struct {
 	Record        Record // from this host's store; the methods update it
 }
 
-// Derive returns the name's counter and its key. If withKey is false, it requests the key only if another host has published
-// a copy, to compare the two. The caller destroys the key.
+// Derive returns the name's counter and its key. If withKey is false, it requests the key only to compare it with a check value that
+// another host has published; see Publish. The caller destroys the key.
 func (s *Shared) Derive(ctx context.Context, withKey bool) (counter uint64, key secret.Key, err error) {
 	k, ofCluster := s.Source.(*Keys)
-	if !ofCluster {
+	if !ofCluster { // other sources have no holds
 		counter, err = s.Source.Pin(ctx, s.Name, s.First)
 		if err != nil || !withKey {
 			return counter, secret.Key{}, err
@@ -56,8 +57,8 @@ func (s *Shared) Derive(ctx context.Context, withKey bool) (counter uint64, key 
 var ErrOnlyInCopy = fmt.Errorf("%w: another host has the key in its store, from before a handover, a migration or a rotation", ErrOtherKey)
 
 // Publish stores the check value of this host's copy of the key in the hold, so that no other host derives a different key. The
-// argument counter is the version of the copy, or 0 if the copy is not known to be one of the policy's keys. If another host
-// has published a different copy, the error matches ErrOtherKey.
+// counter is the version of the copy, or 0 if the copy is not known to be one of the policy's keys. If another host has published
+// a different check value, the error matches ErrOtherKey.
 func (s *Shared) Publish(ctx context.Context, storedKey secret.Key, counter uint64) error {
 	k, ofCluster := s.Source.(*Keys)
 	if !ofCluster {
@@ -73,7 +74,7 @@ func (s *Shared) Publish(ctx context.Context, storedKey secret.Key, counter uint
 	return err
 }
 
-// publishCheckValue writes check to the name's hold, unless the other hosts derive the same key anyway.
+// publishCheckValue writes a check value to the name's hold, unless the other hosts derive the same key anyway.
 func (s *Shared) publishCheckValue(ctx context.Context, n *Name, check string, counter uint64) error {
 	// If this host once received the key from the cluster, its record knows the counter.
 	for _, received := range s.Record.Keys {
@@ -101,7 +102,7 @@ func (s *Shared) publishCheckValue(ctx context.Context, n *Name, check string, c
 			hold = *holdOf(FirstOfApp(n.Live(), cmp.Or(counter, s.First)))
 		}
 
-		// With Repeats, the write does not count as a move, and also works while the holds are unconfirmed.
+		// Repeats marks the write as no deliberate change of the version. Such a write also works while the holds are unconfirmed.
 		req := api.HoldRequest{Set: &hold, KeyCheck: check, Repeats: true}
 		if !n.lastReply.Unconfirmed {
 			req.If = new(n.lastReply.Hold)

@@ -56,8 +56,8 @@ type Source interface {
 	Held(ctx context.Context, h Holder) (uint64, error)
 	// Hold records the oldest version that a holder needs. Version 0 removes the holder.
 	Hold(ctx context.Context, h Holder, version uint64) error
-	// Pin returns the version that application code gets for a key name. If the name has no version yet, Pin atomically sets it
-	// to the argument first. To move the name to another version, call Hold with the kind Program.
+	// Pin returns the version that application code gets for a key name. If the name has no version yet, Pin atomically gives it the
+	// proposed first version. To change the name's version, call Hold with the kind Program.
 	Pin(ctx context.Context, name string, first uint64) (uint64, error)
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// keyWrapper encrypts the keys of a handover with the policy's keys of the same name.
+// keyWrapper encrypts the keys that a build hands over to a policy. It uses the policy's keys of the same name.
 type keyWrapper struct {
 	keys *Keys
 	name string
@@ -61,8 +61,8 @@ func (w keyWrapper) unwrapKeys(ctx context.Context, h *handedKeys, p handover.Pu
 	return plain, nil
 }
 
-// wrapKeys encrypts the keys of each purpose with the policy's newest version. It returns the hold that carries them, and their
-// hashes for the approvers to sign. It gets each plaintext from the function plain, and clears it after use.
+// wrapKeys encrypts the keys of each purpose with the policy's newest version. It returns the hold (the cluster's entry for the name)
+// that carries them, and their hashes for the approvers to sign. It gets each plaintext from the callback, and clears it after use.
 func (w keyWrapper) wrapKeys(
 	ctx context.Context, keys handover.Keys, plain func(handover.Purpose) ([]byte, error),
 ) (_ *api.Hold, hashes string, _ error) {
