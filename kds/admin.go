@@ -24,7 +24,8 @@ const (
 )
 
 // Operate commits a statement of the operators. Anybody may send one, because only its signatures count. Operate verifies the
-// signatures, so that no unsigned statement reaches the log. Apply verifies them again, and makes the final decision.
+// signatures, so that no unsigned statement reaches the Raft log. The state machine's Apply verifies them again, and makes the
+// final decision.
 //
 // An exact repetition of the last accepted statement succeeds and changes nothing. So a client can retry after a lost reply.
 func (s *Service) Operate(ctx context.Context, req api.AdminRequest) (api.AdminReply, error) {
@@ -35,8 +36,11 @@ func (s *Service) Operate(ctx context.Context, req api.AdminRequest) (api.AdminR
 	return reply, s.finishRequest("operate", err)
 }
 
+// checkAndCommitStatement makes one attempt of Operate. The last three arguments are the statement's optional attachments:
+// the recipients of new recovery shares, an encoded list of states for rollback registers to accept, and a node policy
+// that comes into force later.
 func (s *Service) checkAndCommitStatement(
-	ctx context.Context, signed api.SignedAdmin, recipients []string, states []byte, then *api.FollowingPolicy,
+	ctx context.Context, signed api.SignedAdmin, recipients []string, states []byte, followUp *api.FollowingPolicy,
 ) (api.AdminReply, error) {
 	if _, _, err := s.checkedView(); err != nil {
 		return api.AdminReply{}, err
@@ -58,7 +62,7 @@ func (s *Service) checkAndCommitStatement(
 	if err != nil {
 		return api.AdminReply{}, err
 	}
-	if err := checkFollowingPolicy(view, st, then); err != nil {
+	if err := checkFollowingPolicy(view, st, followUp); err != nil {
 		return api.AdminReply{}, refuseStatement(stageContent, err)
 	}
 
@@ -70,11 +74,11 @@ func (s *Service) checkAndCommitStatement(
 		return api.AdminReply{}, refuseStatement(stageContent, state.ErrOneState)
 	}
 
-	reply.Index, err = s.commitStatement(ctx, signed, recipients, states, then)
+	reply.Index, err = s.commitStatement(ctx, signed, recipients, states, followUp)
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Stage == stageContent {
 		// Apply may have rejected the statement because a concurrent request has committed the same one. That is a success.
 		latest := s.machine.View()
-		if isLastStatement(latest, signed) && checkFollowingPolicy(latest, st, then) == nil {
+		if isLastStatement(latest, signed) && checkFollowingPolicy(latest, st, followUp) == nil {
 			reply.Index = latest.Applied
 			return reply, nil
 		}
@@ -87,14 +91,16 @@ func isLastStatement(view state.View, signed api.SignedAdmin) bool {
 	return sha256.Sum256(signed.Statement) == view.LastStatement
 }
 
-// commitStatement commits the statement together with its attachment, if it has one: a follow-up node policy, the
-// recipients of new recovery shares, or a list of register states. If Apply rejects it, the error names the stage.
-func (s *Service) commitStatement(ctx context.Context, signed api.SignedAdmin, recipients []string, states []byte, then *api.FollowingPolicy) (uint64, error) {
+// commitStatement commits the statement together with its attachment, if it has one. If Apply rejects the statement, the error
+// names the stage.
+func (s *Service) commitStatement(
+	ctx context.Context, signed api.SignedAdmin, recipients []string, states []byte, followUp *api.FollowingPolicy,
+) (uint64, error) {
 	entry := state.Operate{Statement: signed.Statement, Approvals: signed.Approvals}
 	proposed := state.Entry(&entry)
 	switch {
-	case then != nil:
-		proposed = &state.BeginRollout{Operate: entry, Then: state.Operate{Statement: then.Statement, Approvals: then.Approvals}}
+	case followUp != nil:
+		proposed = &state.BeginRollout{Operate: entry, Then: state.Operate{Statement: followUp.Statement, Approvals: followUp.Approvals}}
 	case len(recipients) > 0:
 		proposed = &state.HandOver{Operate: entry, Recipients: recipients}
 	case len(states) > 0:
@@ -115,7 +121,8 @@ func (s *Service) commitStatement(ctx context.Context, signed api.SignedAdmin, r
 	if err != nil {
 		return 0, err
 	}
-	// The rejection of a list is returned as it is. decideWithRetry then tries again, and Plan reports the reason.
+	// If Apply rejects an entry with a list of states, that error is returned unchanged. decideWithRetry then makes another
+	// attempt, in which Machine.Plan reports the reason.
 	_, hasList := proposed.(*state.OperateStates)
 	if r, ok := errors.AsType[*state.Rejected](asError(result)); ok && !hasList {
 		return 0, refuseStatement(stageContent, r.Err)
@@ -169,17 +176,17 @@ func checkStatement(view state.View, signed api.SignedAdmin, recipients []string
 	return st, checkContent(body, view.Level)
 }
 
-// checkFollowingPolicy checks the node policy that will follow the statement. The operators must have signed that policy,
-// and all nodes must be able to read the entry. If the statement has already been applied, that policy must be pending or
-// in force.
-func checkFollowingPolicy(view state.View, st *api.AdminStatement, then *api.FollowingPolicy) error {
-	if then == nil {
+// checkFollowingPolicy checks the follow-up node policy, if the statement has one. The operators must have signed that policy,
+// and all nodes must be able to read the log entry. If the statement has already been applied, the follow-up policy must be
+// pending or in force.
+func checkFollowingPolicy(view state.View, st *api.AdminStatement, followUp *api.FollowingPolicy) error {
+	if followUp == nil {
 		return nil
 	}
 	if view.Level < state.LevelMoves {
 		return fmt.Errorf("a pending node policy needs feature level %d, the cluster is at %d; update all nodes first", state.LevelMoves, view.Level)
 	}
-	signed := api.SignedAdmin{Statement: then.Statement, Approvals: then.Approvals}
+	signed := api.SignedAdmin{Statement: followUp.Statement, Approvals: followUp.Approvals}
 	_, body, err := signed.Verify(&view.Operators, view.ClusterID)
 	if err != nil {
 		return fmt.Errorf("the follow-up policy: %w", err)
@@ -253,7 +260,7 @@ func checkEachRecipient(recipients []string) error {
 	return nil
 }
 
-// checkRegistersOf accepts only a constraint whose registers the operators may confirm or drop.
+// checkRegistersOf accepts only a constraint whose rollback registers the operators may confirm or drop.
 func checkRegistersOf(text string) error {
 	c, err := parseCanonical(text)
 	if err != nil {

@@ -113,7 +113,7 @@ func (s *Service) appraiseAndSign(req api.AttestRequest, verdict api.Verdict, v 
 }
 
 // applyConstraint checks genuine evidence against a constraint or policy. It returns the verdict, which includes any
-// denial, and the result in the form that package ear needs.
+// denial. It also returns the outcome of the check in the form that package ear needs for the attestation result.
 func (s *Service) applyConstraint(
 	verdict api.Verdict, v *attest.Verified, claims attest.Claims, c policy.Constraint,
 ) (api.Verdict, ear.Policy, error) {
@@ -131,8 +131,9 @@ func (s *Service) applyConstraint(
 		verdict, err = refusalAsVerdict(verdict, s.withholdVerdict(denied))
 		return verdict, result, err
 	}
+	// A policy that checks only the firmware does not recognize the executables, because the firmware may have booted anything.
 	if condition.policy != nil && !condition.rules.Knows(v, verdict.Time) {
-		result.Executables = ear.Unrecognized // the policy checks only the firmware, which may have booted anything
+		result.Executables = ear.Unrecognized
 	}
 	return verdict, result, nil
 }

@@ -7,7 +7,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Bindings lists the ids of the constraints that have registers. An id reveals nothing unless the reader can guess the constraint.
+// Bindings lists the ids of the constraints that have rollback registers. An id is a hash, so it reveals nothing unless the
+// reader can guess the constraint.
 func (s *Service) Bindings(ctx context.Context, req api.BindingsRequest) (api.BindingList, error) {
 	if err := s.store.Read(ctx); err != nil {
 		return api.BindingList{}, s.finishRequest("bindings", err)

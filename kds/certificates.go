@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// maxChainLinks limits the cross-certificates in a chain, in each of which one CA signs its successor. Each recovery
-// creates a new CA, so a peer can verify a certificate if its trust bundle is at most this many recoveries old.
+// maxChainLinks limits the number of cross-certificates in a chain. In a cross-certificate, one CA signs its successor. Each
+// recovery creates a new CA, so a peer can verify a certificate if its trust bundle is at most this many recoveries old.
 const maxChainLinks = 4
 
 // authorityCache holds the CAs of all generations. They are created on first use.
@@ -82,7 +82,7 @@ func (s *Service) currentBundle(ctx context.Context) (api.Bundle, error) {
 
 // Certificate issues a certificate to the enclave whose evidence is bound to the request's channel. All names come from the policy.
 func (s *Service) Certificate(ctx context.Context, ev api.Evidence, req api.CertificateRequest) (api.CertificateReply, error) {
-	charged := false
+	charged := false // set once the request has counted against the quotas, so that a retry does not count again
 	reply, err := decideRelease(ctx, s, func() (api.CertificateReply, error) { return s.issueCertificate(ctx, ev, &req, &charged) })
 	return reply, s.finishRequest("certificate", err)
 }
@@ -125,7 +125,7 @@ func (s *Service) issueCertificate(ctx context.Context, ev api.Evidence, req *ap
 	return reply, nil
 }
 
-// leafFor returns the fields of a certificate, taken from the policy in force.
+// leafFor returns the fields of a certificate, taken from the policy in force. The grant g is the decision to issue it.
 func (s *Service) leafFor(ctx context.Context, g *grant, key *ecdsa.PublicKey) (authority.Leaf, error) {
 	if err := s.checkConfirmed(g.condition.policy); err != nil {
 		return authority.Leaf{}, err

@@ -43,9 +43,10 @@ type agreedClock struct {
 	seenAt time.Time // when agreed last changed; used only to measure elapsed time
 }
 
-// advanceFrom updates the estimate with state.Authority.AtLeast, which is zero while too few nodes have answered the last
-// query. It returns the last agreed time, and a time that the majority's clocks have reached by now.
-func (c *agreedClock) advanceFrom(agreed time.Time) (last, now time.Time) {
+// advanceFrom updates the estimate. Its argument is state.Authority.AtLeast, a lower bound on the median of the nodes' clocks,
+// which is zero while too few nodes have answered the last query. It returns the last agreed time, and a time that the
+// majority's clocks have reached since.
+func (c *agreedClock) advanceFrom(agreed time.Time) (last, reached time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	changed := !agreed.IsZero() && !agreed.Equal(c.agreed)
@@ -56,12 +57,12 @@ func (c *agreedClock) advanceFrom(agreed time.Time) (last, now time.Time) {
 	return c.agreed, c.agreed.Add(time.Since(c.seenAt))
 }
 
-// disagreesWith updates the estimate, and reports whether this node's time now is more than tolerance away from the last
-// agreed time. It also reports true if now is so far behind the majority that a certificate with this lifetime could
+// disagreesWith updates the estimate, and reports whether localTime differs from the last agreed time by more than the
+// tolerance. It also reports true if localTime is so far behind the majority that a certificate with the given lifetime could
 // expire before its renewal.
-func (c *agreedClock) disagreesWith(now, agreed time.Time, tolerance, lifetime time.Duration) bool {
+func (c *agreedClock) disagreesWith(localTime, agreed time.Time, tolerance, lifetime time.Duration) bool {
 	last, reached := c.advanceFrom(agreed)
-	return now.Sub(last).Abs() > tolerance || reached.Sub(now) > max(lifetime/4, clockQueryInterval)
+	return localTime.Sub(last).Abs() > tolerance || reached.Sub(localTime) > max(lifetime/4, clockQueryInterval)
 }
 
 // timeOfIssue returns the issue time for a certificate. It fails if this node's clock may be ahead. Otherwise a host could
@@ -75,10 +76,12 @@ func (c *clockChecker) timeOfIssue(ctx context.Context, assessment *evidence.Ass
 	// A process that has just started always asks for the other nodes' clocks, because it does not know how old the agreed
 	// time is. Later it asks when half of the tolerance is used up, so that frequent callers never have to wait.
 	drifting := c.agreed.disagreesWith(now, clocks.AtLeast, authority.ClockSlack/2, lifetime)
-	reportedRecently := !clocks.Told.IsZero() && now.Sub(clocks.Told).Abs() < clockQueryInterval
+	lastOwnReport := clocks.Told
+	reportedRecently := !lastOwnReport.IsZero() && now.Sub(lastOwnReport).Abs() < clockQueryInterval
 	if (drifting && !reportedRecently) || !c.asked.Load() {
+		const askOthers = true
 		var err error
-		if clocks, err = c.reportClock(ctx, true); err != nil {
+		if clocks, err = c.reportClock(ctx, askOthers); err != nil {
 			return time.Time{}, err
 		}
 		c.asked.Store(true)
@@ -91,8 +94,8 @@ func (c *clockChecker) timeOfIssue(ctx context.Context, assessment *evidence.Ass
 			"this node's clock shows %s, which no quorum has confirmed yet; if this persists, compare the nodes' clocks", now.Format(time.RFC3339)))
 	}
 
-	// Intel's collateral and AWS's document are renewed daily, so their time limits how far the clock can be ahead. AMD issues
-	// its revocation lists too rarely for that.
+	// Intel's collateral and AWS's attestation documents are renewed daily. So the clock may be ahead of their newest date, the
+	// TimeFloor, only by the lead that the operators allow. AMD issues its revocation lists too rarely for this check.
 	key, _ := assessment.Collateral()
 	if key.TEE != "snp" && now.Sub(c.machine.TimeFloor()) > clocks.Lead {
 		return time.Time{}, api.NewProblem(api.CodeBusy, fmt.Sprintf(
@@ -102,14 +105,15 @@ func (c *clockChecker) timeOfIssue(ctx context.Context, assessment *evidence.Ass
 	return now, nil
 }
 
-// awaitClockReports waits briefly until the other nodes' reports confirm this node's time now, and returns the newest
-// reports. The first request after an idle period needs this wait, because a refusal would alarm the operators. The wait
-// uses at most half of the request's remaining time, because the record must still be committed.
+// awaitClockReports waits briefly until the other nodes' reports confirm this node's clock, and returns the newest reports.
+// The first request after an idle period needs this wait, because a refusal would alarm the operators. The wait uses at most
+// half of the request's remaining time, because the certificate must still be recorded in the log.
 func (c *clockChecker) awaitClockReports(
 	ctx context.Context, clocks state.Authority, now time.Time, lifetime time.Duration, firstCheck bool,
 ) state.Authority {
 	deadline, _ := ctx.Deadline()
-	wait := min(clockAnswerWait-now.Sub(clocks.Told).Abs(), time.Until(deadline)/2)
+	sinceOwnReport := now.Sub(clocks.Told).Abs()
+	wait := min(clockAnswerWait-sinceOwnReport, time.Until(deadline)/2)
 	for ; wait > 0; wait -= clockPollInterval {
 		disagrees := c.agreed.disagreesWith(now, clocks.AtLeast, authority.ClockSlack, lifetime)
 		awaitsFirstAnswers := firstCheck && clocks.AtMost.IsZero()
@@ -130,11 +134,11 @@ func (c *clockChecker) clockAhead(now time.Time) time.Duration {
 	return min(max(now.Sub(reached), 0), authority.ClockSlack).Truncate(time.Minute)
 }
 
-// reportClock commits this node's time. If asks is set, the entry also asks the other nodes for their times. Concurrent callers share
-// one entry.
-func (c *clockChecker) reportClock(ctx context.Context, asks bool) (state.Authority, error) {
-	result, err, _ := c.commits.Do(fmt.Sprint(asks), func() (any, error) {
-		entry := &state.TellClock{Slot: c.slot, Time: c.judge.Now().Unix(), Asks: asks}
+// reportClock commits this node's time. If askOthers is set, the entry also asks the other nodes for their times. Concurrent
+// callers share one entry.
+func (c *clockChecker) reportClock(ctx context.Context, askOthers bool) (state.Authority, error) {
+	result, err, _ := c.commits.Do(fmt.Sprint(askOthers), func() (any, error) {
+		entry := &state.TellClock{Slot: c.slot, Time: c.judge.Now().Unix(), Asks: askOthers}
 		return state.Commit[state.Authority](ctx, c.store.Submit, entry)
 	})
 	return result.(state.Authority), err
@@ -155,6 +159,7 @@ func (s *Service) AnswerClock(ctx context.Context) error {
 	if _, _, err := s.liveView(); err != nil {
 		return err
 	}
-	_, err := s.clock.reportClock(ctx, false)
+	const askOthers = false
+	_, err := s.clock.reportClock(ctx, askOthers)
 	return err
 }

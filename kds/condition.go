@@ -15,10 +15,11 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// condition decides which enclaves get keys now. It is either a constraint, which never changes, or a policy.
+// condition decides which enclaves get keys now. It is either a constraint, which never changes, or a policy, which its
+// approvers can change.
 type condition struct {
-	binding          derive.Binding
-	counter, retired uint64 // the newest key counter, and the highest retired one
+	binding          derive.Binding // identifies the constraint or policy in key derivation
+	counter, retired uint64         // the newest key version, and the highest retired one
 	constraint       policy.Constraint
 	policy           *state.Policy // nil for a constraint
 	rules            *govern.Rules // of the policy
@@ -45,7 +46,8 @@ func (s *Service) lookUpCondition(c policy.Constraint) (condition, error) {
 	return condition{binding: derive.Policy(id), counter: p.Counter, retired: p.Retired, policy: p, rules: rules}, err
 }
 
-// rulesOf returns the rules of a policy's document in force, raised to the policy's minimum security versions.
+// rulesOf returns the rules of a policy's document in force. They include the minimum security versions that apply to the
+// policy, which Policy.Held returns.
 func (s *Service) rulesOf(p *state.Policy) (*govern.Rules, error) {
 	content := cache.Content{p.InForce.Statement}
 	if r, ok := s.rulesCache.Get(content); ok {
@@ -81,9 +83,9 @@ func (c *condition) checkSender(ctx context.Context, a *evidence.Assessment) err
 	if c.policy == nil {
 		return nil
 	}
-	client := httpserver.GuestOf(ctx)
-	if client.Bounded() && !v.Claims().Debug && c.rules.Knows(v, a.Now()) {
-		client.Exempt()
+	connection := httpserver.GuestOf(ctx)
+	if connection.Bounded() && !v.Claims().Debug && c.rules.Knows(v, a.Now()) {
+		connection.Exempt()
 	}
 	return nil
 }
@@ -97,8 +99,8 @@ func (c *condition) evidenceChecker() func(*attest.Verified, time.Time) error {
 	return c.rules.Admit
 }
 
-// checkKeyBoundAllowed returns a *policy.Denied if keyBound is true and the condition forbids such evidence. Key-bound evidence
-// covers only a TLS key, so its age is unknown.
+// checkKeyBoundAllowed returns a *policy.Denied if the evidence is key-bound and the condition forbids that. Key-bound evidence
+// covers only a TLS key and not the connection, so its age is unknown.
 func (c *condition) checkKeyBoundAllowed(keyBound bool) error {
 	if c.policy == nil && keyBound {
 		return govern.NotFresh("use a policy with 'freshness: key' instead of a constraint")
@@ -121,7 +123,7 @@ func (c *condition) checkKeyAllowed(request releaseRequest) error {
 // isMutable reports whether approvers can give the keys to other code.
 func (c *condition) isMutable() bool { return c.policy != nil && !c.rules.Frozen }
 
-// releaseEntry returns the log entry for a release. Apply rejects it if the policy has changed since the decision.
+// releaseEntry returns the log entry for a key release. The state machine rejects it if the policy has changed since the decision.
 func (c *condition) releaseEntry(r *state.Release, a *evidence.Assessment, counter uint64) state.Entry {
 	if c.policy == nil {
 		return r

@@ -83,8 +83,8 @@ func tokenExpiry(now time.Time, claims attest.Claims) time.Time {
 	return expires
 }
 
-// earPolicyOf converts the result of a constraint's check for package ear. The argument denied is the error of that check.
-// The failed clauses decide the rating of the executables in the attestation result.
+// earPolicyOf converts the outcome of checking a constraint into the form that package ear needs. The last argument is the
+// error from that check, or nil. The failed clauses decide how the attestation result rates the executables.
 func earPolicyOf(c policy.Constraint, claims attest.Claims, denied error) (ear.Policy, error) {
 	id, err := api.PolicyURN(c.String())
 	if err != nil {

@@ -20,8 +20,8 @@ import (
 )
 
 // firmwareWatch finds the keys that would be lost if a cloud provider updated its VM firmware. It also finds the policies
-// that would then need new signatures. Both name a firmware "by value", that is by its measurement and not by its signer.
-// The watch only warns, and affects no key release. See "Warnings decide nothing" in DESIGN.md.
+// that would then need new signatures. Keys and policies are affected if they name a firmware "by value", that is by its
+// measurement and not by its signer. The watch only warns, and affects no key release. See "Warnings decide nothing" in DESIGN.md.
 type firmwareWatch struct {
 	started        time.Time
 	keys, policies firmwareUses // separate tables, so that unknown clients cannot use up the capacity for policies
@@ -56,7 +56,8 @@ func (w *firmwareWatch) noteRelease(c *condition, request releaseRequest, claims
 	switch {
 	case claims.SGX != nil || claims.Nitro != nil: // the measurements of SGX and Nitro contain no firmware of a provider
 	case c.policy != nil:
-		w.policies.noteUse(c.policy.ID, "", "", claims, now)
+		const noKeyName, noPurpose = "", "" // these apply only to the table of keys
+		w.policies.noteUse(c.policy.ID, noKeyName, noPurpose, claims, now)
 	case !namesSigner(c.binding.Text, claims):
 		purpose := request.purpose.String()
 		id := sha256.Sum256(framing.Fields("claviger/firmware-use/v1", []byte(c.binding.Text), []byte(request.name), []byte(purpose)))
@@ -118,8 +119,8 @@ func (s *Service) firmwareReport(view state.View) api.FirmwareReport {
 	if last := w.lastReport.Load(); last != nil && now.Sub(last.at).Abs() < cacheReportFor {
 		return last.FirmwareReport
 	}
-	keys, keysMissing := w.keys.count(now)
-	policies, policiesMissing := w.policies.count(now)
+	keys, keysIncomplete := w.keys.count(now)
+	policies, policiesIncomplete := w.policies.count(now)
 	since := now.Add(-firmwareUseLifetime)
 	if w.started.After(since) {
 		since = w.started
@@ -129,7 +130,7 @@ func (s *Service) firmwareReport(view state.View) api.FirmwareReport {
 		Keys:       keys,
 		Policies:   len(w.policiesByValue(s.machine, now)),
 		NodePolicy: slices.ContainsFunc(view.NodePolicyText, constraintByValue),
-		Incomplete: keysMissing || policiesMissing,
+		Incomplete: keysIncomplete || policiesIncomplete,
 	}
 	if policies >= cacheReportFrom {
 		w.lastReport.Store(&datedReport{report, now})
@@ -161,13 +162,13 @@ func (s *Service) firmwareList(ctx context.Context, req api.FirmwareRequest) (ap
 	}
 
 	var uses []api.FirmwareUse
-	add := func(id api.ID, use firmwareUse, key, policy string) {
+	add := func(id api.ID, use firmwareUse, keyName, policyName string) {
 		if slices.Compare(id[:], req.After[:]) > 0 {
 			uses = append(uses, api.FirmwareUse{
 				ID:      id,
-				Key:     key,
+				Key:     keyName,
 				Purpose: use.purpose,
-				Policy:  policy,
+				Policy:  policyName,
 				Build:   buildOf(string(use.tee), use.code),
 				Last:    use.lastRelease.UTC(),
 			})

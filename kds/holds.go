@@ -20,9 +20,10 @@ const maxListedHolders = 500
 
 var errInlineHolder = api.NewProblem(api.CodeBadRequest, "keys of a constraint are never retired, so it has holders of the kind program only")
 
-// Hold reads or writes one hold for the enclave whose evidence is bound to the request's channel. A hold records which key
-// version a holder, such as a program or a store, still needs. An enclave that may obtain the keys of a constraint or
-// policy may also use its holds. A request that changes nothing adds no entry to the log.
+// Hold reads or writes one hold for the enclave whose evidence is bound to the request's channel. A hold is an entry in the
+// cluster's state. It records which key version a holder, such as a program or a store, still needs, and so keeps the approvers
+// from retiring that version. An enclave that may obtain the keys of a constraint or policy may also use its holds. A request
+// that changes nothing adds no entry to the log.
 func (s *Service) Hold(ctx context.Context, ev api.Evidence, req api.HoldRequest) (api.HoldReply, error) {
 	if isPoll(ctx, &req) {
 		time.Sleep(s.polls.nextDelay())
@@ -48,38 +49,38 @@ func (s *Service) readOrWriteHold(ctx context.Context, ev api.Evidence, req *api
 		}, nil
 	}
 
-	u, err := s.authorizeBindingClient(ctx, ev, current.constraint)
+	client, err := s.authorizeBindingClient(ctx, ev, current.constraint)
 	if err != nil {
 		return api.HoldReply{}, err
 	}
-	if err := u.assessment.Replicate(ctx, s.store.Submit, u.view.Epoch); err != nil {
+	if err := client.assessment.Replicate(ctx, s.store.Submit, client.view.Epoch); err != nil {
 		return api.HoldReply{}, err
 	}
 	if req.Report != nil {
-		if err := s.noteRefusal(ctx, u, req.Holder.Name, *req.Report, req.Dispute); err != nil {
+		if err := s.noteRefusal(ctx, client, req.Holder.Name, *req.Report, req.Dispute); err != nil {
 			return api.HoldReply{}, err
 		}
 	}
 
-	holding, err := s.applyHoldRequest(ctx, u, req, current.view.Level)
+	holding, err := s.applyHoldRequest(ctx, client, req, current.view.Level)
 	if err != nil {
 		return api.HoldReply{}, err
 	}
-	reply := s.holdReply(u, req, holding)
+	reply := s.holdReply(client, req, holding)
 	if isPoll(ctx, req) {
-		reply.Changes = s.changesFor(u)
-		reply.Members = memberAddresses(u.view.Members)
+		reply.Changes = s.changesFor(client)
+		reply.Members = memberAddresses(client.view.Members)
 	}
 	return reply, nil
 }
 
 // applyHoldRequest tries the request on this node's state, and commits it if it changes the hold. It returns the resulting
 // hold. If the state refuses the write, the reason is in the result's field Err.
-func (s *Service) applyHoldRequest(ctx context.Context, u *bindingClient, req *api.HoldRequest, level uint64) (state.Holding, error) {
-	claims := u.assessment.Verified().Claims()
+func (s *Service) applyHoldRequest(ctx context.Context, client *bindingClient, req *api.HoldRequest, level uint64) (state.Holding, error) {
+	claims := client.assessment.Verified().Claims()
 	put := &state.PutHold{
-		Basis:       u.decisionBasis(),
-		Binding:     u.bindingID,
+		Basis:       client.decisionBasis(),
+		Binding:     client.bindingID,
 		Kind:        req.Holder.Kind,
 		Name:        req.Holder.Name,
 		Set:         toStateHold(req.Set),
@@ -88,11 +89,11 @@ func (s *Service) applyHoldRequest(ctx context.Context, u *bindingClient, req *a
 		Measurement: claims.Code(),
 	}
 	entry, holding, changes, err := s.tryHoldEntry(put, req, claims.Debug, level)
-	if changes && s.quotas.awsCapacityExhausted(u) {
+	if changes && s.quotas.awsCapacityExhausted(client) {
 		holding, changes, err = s.refuseHoldGrowth(*put, holding)
 	}
 	if changes {
-		if err := s.quotas.spendSteps(u, 1, true); err != nil {
+		if err := s.quotas.spendSteps(client, 1, refuseAndReport); err != nil {
 			return state.Holding{}, err
 		}
 		holding, err = state.Commit[state.Holding](ctx, s.store.Submit, entry)
@@ -101,9 +102,10 @@ func (s *Service) applyHoldRequest(ctx context.Context, u *bindingClient, req *a
 		return state.Holding{}, err
 	}
 
-	// A write that hands over the keys of a constraint needs the approvers' signatures. Until then it is stored as an offer.
+	// A write that hands the keys of a constraint over to a policy needs the signatures of the policy's approvers. Until they
+	// sign, it is stored as an offer.
 	if errors.Is(holding.Err, state.ErrHoldUnsigned) {
-		offer := &state.OfferKeys{Basis: put.Basis, Name: put.Name, Hold: *put.Set, Hashes: req.Hashes, By: requesterOf(u.assessment)}
+		offer := &state.OfferKeys{Basis: put.Basis, Name: put.Name, Hold: *put.Set, Hashes: req.Hashes, By: requesterOf(client.assessment)}
 		offered, err := state.Commit[state.Holding](ctx, s.store.Submit, offer)
 		if err != nil {
 			return state.Holding{}, err
@@ -113,8 +115,8 @@ func (s *Service) applyHoldRequest(ctx context.Context, u *bindingClient, req *a
 	return holding, nil
 }
 
-// tryHoldEntry wraps put in the newest kind of entry that the feature level allows. It returns that entry, the result that
-// it would have, and whether it would change the state.
+// tryHoldEntry wraps the write in the newest kind of log entry that the cluster's feature level allows. It returns that entry,
+// the result that it would have, and whether it would change the state.
 func (s *Service) tryHoldEntry(
 	put *state.PutHold, req *api.HoldRequest, debug bool, level uint64,
 ) (entry state.Entry, holding state.Holding, changes bool, err error) {
@@ -136,9 +138,9 @@ func (s *Service) tryHoldEntry(
 	}
 }
 
-// refuseHoldGrowth decides about a write when no capacity is left. It allows the write only if the hold exists and does
-// not grow. The argument next is the result that the write would otherwise have.
-func (s *Service) refuseHoldGrowth(e state.PutHold, next state.Holding) (existing state.Holding, changes bool, err error) {
+// refuseHoldGrowth decides about a write when the state has no capacity left. It allows the write only if the hold exists and
+// does not grow. The second argument is the result that the write would have if there were capacity.
+func (s *Service) refuseHoldGrowth(e state.PutHold, proposed state.Holding) (existing state.Holding, changes bool, err error) {
 	// Without Set and If, the entry only reads the existing hold.
 	e.Set = nil
 	e.If = nil
@@ -146,19 +148,19 @@ func (s *Service) refuseHoldGrowth(e state.PutHold, next state.Holding) (existin
 	if err != nil {
 		return existing, false, err
 	}
-	if existing.Hold.Counter > 0 && len(next.Hold.Wrapped) <= len(existing.Hold.Wrapped) {
-		return next, true, nil
+	if existing.Hold.Counter > 0 && len(proposed.Hold.Wrapped) <= len(existing.Hold.Wrapped) {
+		return proposed, true, nil
 	}
 	existing.Err = state.ErrHoldRoom
 	return existing, false, nil
 }
 
-func (s *Service) holdReply(u *bindingClient, req *api.HoldRequest, holding state.Holding) api.HoldReply {
+func (s *Service) holdReply(client *bindingClient, req *api.HoldRequest, holding state.Holding) api.HoldReply {
 	hold := holding.Hold
 	reply := api.HoldReply{
-		ClusterID:   u.view.ClusterID,
-		Epoch:       u.view.Epoch,
-		Live:        liveVersionsOf(u.view, &u.condition),
+		ClusterID:   client.view.ClusterID,
+		Epoch:       client.view.Epoch,
+		Live:        liveVersionsOf(client.view, &client.condition),
 		Outcome:     holdOutcome(holding.Err),
 		Hold:        api.Hold{Generation: hold.Generation, Counter: hold.Counter, Wrapped: hold.Wrapped, Kept: hold.Kept},
 		Unconfirmed: holding.Unconfirmed,
@@ -166,11 +168,11 @@ func (s *Service) holdReply(u *bindingClient, req *api.HoldRequest, holding stat
 		Stamp:       holding.Stamp,
 	}
 	if req.Holder.Kind == api.HolderProgram && hold.Counter == 0 {
-		reply.Loss = s.machine.Loss(u.condition.policy)
+		reply.Loss = s.machine.Loss(client.condition.policy)
 	}
 
 	if req.List {
-		for _, n := range s.machine.Holders(u.decisionBasis().Policy, u.bindingID, req.Holder, req.After, maxListedHolders) {
+		for _, n := range s.machine.Holders(client.decisionBasis().Policy, client.bindingID, req.Holder, req.After, maxListedHolders) {
 			reply.Listed = append(reply.Listed, api.PolicyHolder{
 				Kind:       n.Holder.Kind,
 				Name:       n.Holder.Name,
@@ -183,7 +185,7 @@ func (s *Service) holdReply(u *bindingClient, req *api.HoldRequest, holding stat
 		}
 		return reply
 	}
-	if p := u.condition.policy; p != nil && req.Holder.Kind == api.HolderProgram {
+	if p := client.condition.policy; p != nil && req.Holder.Kind == api.HolderProgram {
 		if hold.Counter == 0 {
 			reply.First = s.machine.FirstCounter(p)
 		}
@@ -197,12 +199,13 @@ func requesterOf(a *evidence.Assessment) state.Requester {
 	return state.Requester{Time: a.Now().Unix(), TEE: string(claims.TEE), Measurement: claims.Code(), Platform: claims.Platform.ID()}
 }
 
-// noteRequest records a key request in the holds, if that changes them. It also records whether the client uses the key
-// without a hold (Unheld). How the node learns that depends on the client's API revision:
+// noteRequest records a key request in the policy's holds, if that changes them. It also sets NoteRequest.Unheld if the client
+// uses the key without writing a hold for it. How the node learns that depends on the client's API revision, which api.Reader
+// returns:
 //
 //   - From revision 13 on, the request says so.
-//   - For revisions 11 and 12 it is unknown. The state then goes by whether the client's build has ever recorded a hold.
-//   - Earlier clients never record a hold, but another program in the same image may do so. Their request is marked as
+//   - For revisions 11 and 12 it is unknown. The state machine then goes by whether the client's build has ever written a hold.
+//   - Earlier clients never write a hold, but another program in the same image may do so. Their request is marked as
 //     Unheld only in that case.
 func (s *Service) noteRequest(ctx context.Context, g *grant, req *api.KeyRequest) error {
 	p := g.condition.policy
@@ -233,14 +236,14 @@ func (g *grant) bindingClient() *bindingClient {
 }
 
 // noteRefusal records that a workload cannot get the key of its data, so that the policy's approvers can see it.
-func (s *Service) noteRefusal(ctx context.Context, u *bindingClient, name string, w api.Wanted, dispute bool) error {
+func (s *Service) noteRefusal(ctx context.Context, client *bindingClient, name string, w api.Wanted, dispute bool) error {
 	wanted := state.Wanted{Reason: w.Reason, Generation: w.Generation, Counter: w.Counter, Root: w.Root}
-	// The root id identifies the generation more exactly than its number. But a conflict keeps the reported generation,
-	// because the approvers resolve it by signing exactly the version that the key name has.
+	// The root id identifies the generation more exactly than the generation's number does. But the report of a conflict keeps the
+	// reported number, because the approvers resolve a conflict by signing exactly the version that the key name has.
 	if w.Reason != api.WantedConflict {
-		wanted.Generation = cmp.Or(generationOf(u.view, w.Root), w.Generation)
+		wanted.Generation = cmp.Or(generationOf(client.view, w.Root), w.Generation)
 	}
-	entry := &state.NoteRefusal{Basis: u.decisionBasis(), Name: name, Dispute: dispute, By: requesterOf(u.assessment), Wanted: wanted}
+	entry := &state.NoteRefusal{Basis: client.decisionBasis(), Name: name, Dispute: dispute, By: requesterOf(client.assessment), Wanted: wanted}
 	if !s.machine.IsNewRefusal(entry) {
 		return nil
 	}
@@ -281,7 +284,7 @@ func liveVersionsOf(view state.View, c *condition) api.LiveVersions {
 	return live
 }
 
-// bindingState is the state of a constraint or policy. It is not older than the request.
+// bindingState is the state of a binding, that is of a constraint or policy. It is at least as new as the request.
 type bindingState struct {
 	view       state.View
 	realm      derive.Realm
@@ -357,8 +360,8 @@ func (s *Service) describeVersions(ctx context.Context, req *api.VersionsRequest
 	return reply, nil
 }
 
-// retirementOf describes the holders that would lose their keys if all counters up to counter were retired. The argument
-// retired is the highest counter that is already retired.
+// retirementOf describes the holders that would lose their keys if the approvers retired all key versions up to the given
+// counter. The second argument is the highest counter that is already retired.
 func retirementOf(needs []state.Need, retired, counter uint64) *api.Retirement {
 	r := &api.Retirement{Backups: []string{}}
 	for _, n := range needs {

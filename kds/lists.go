@@ -7,9 +7,11 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// lockForLongList takes a lock if states is a long list of register states, so that a node processes only one such list at
-// a time. Otherwise each copy of a request would write the whole list to the log. Any client can make the node take this
-// lock. So the caller must check the signatures before it waits for other nodes with the lock held.
+// lockForLongList takes a lock if a statement comes with a long list of states for rollback registers to accept. So a node
+// processes only one such list at a time. Otherwise each copy of a request would write the whole list to the log.
+//
+// Any client can make the node take this lock. So while the caller has the lock, it must check the statement's signatures before
+// it waits for other nodes.
 func (s *Service) lockForLongList(ctx context.Context, states []byte) (unlock func(), err error) {
 	if len(states) <= api.MaxStates {
 		return func() {}, nil
@@ -22,7 +24,8 @@ func (s *Service) lockForLongList(ctx context.Context, states []byte) (unlock fu
 	}
 }
 
-// commitParts commits all entries of a plan except the last. It returns the last entry, which is the statement.
+// commitParts commits all entries of a plan from state.Machine.Plan except the last one. These entries carry the parts of a long
+// list. It returns the last entry, which is the statement itself.
 func (s *Service) commitParts(ctx context.Context, plan []state.Entry) (state.Entry, error) {
 	for _, part := range plan[:len(plan)-1] {
 		if _, err := state.Commit[state.PartKept](ctx, s.store.Submit, part); err != nil {

@@ -21,8 +21,8 @@ func (s *Service) logHead() (api.LogHead, error) {
 	return api.SignLogHead(s.secrets.Identity(), view.ClusterID, view.Epoch, view.Log.Size, view.Log.Root)
 }
 
-// LogLeaves returns at most api.MaxLeaves leaves of the transparency log. They begin at the index from. If this node does
-// not have that leaf, they begin at the next leaf that it has.
+// LogLeaves returns at most api.MaxLeaves leaves of the transparency log, beginning at the given index. If this node does not
+// have that leaf, they begin at the next leaf that it has.
 func (s *Service) LogLeaves(_ context.Context, from uint64) (api.LogLeaves, error) {
 	if _, _, err := s.checkedView(); err != nil {
 		return api.LogLeaves{}, s.finishRequest("log_leaves", err)

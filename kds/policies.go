@@ -14,7 +14,8 @@ import (
 )
 
 // Govern submits a statement about a policy, with signatures. Anybody may send one, because only its signatures count.
-// Govern refuses a statement that Apply would reject, so that it stays out of the log. Apply makes the final decision.
+// Govern refuses a statement that the state machine's Apply would reject, so that it stays out of the Raft log. Apply makes the
+// final decision.
 func (s *Service) Govern(ctx context.Context, req api.StatementRequest) (api.StatementReply, error) {
 	reply, err := decideWithRetry(ctx, s, func() (api.StatementReply, error) { return s.submitPolicyStatement(ctx, req) })
 	return reply, s.finishRequest("govern", err)
@@ -64,7 +65,8 @@ func (s *Service) submitPolicyStatement(ctx context.Context, req api.StatementRe
 	if err != nil {
 		// An old client may have built on an outdated statement, because trimForClient hides the newer ones from it.
 		p, refused := errors.AsType[*api.Problem](err)
-		if refused && p.Stage == stageSequence && api.Reader(ctx) < revisionDisabling {
+		clientRevision := api.Reader(ctx)
+		if refused && p.Stage == stageSequence && clientRevision < revisionDisabling {
 			p.Detail += "; if the policy shows no newer statement, update the client"
 		}
 		return api.StatementReply{}, err
@@ -160,13 +162,14 @@ func (s *Service) findPolicy(ctx context.Context, idOrName string) (api.Policy, 
 
 // Each constant is the first API revision whose clients can read a feature.
 const (
-	revisionHolds     = 11 // a retirement with --gone or --lose-data-unsafe
+	revisionHolds     = 11 // retiring key versions with --gone or --lose-data-unsafe
 	revisionSecrets   = 12 // a document with writers or certificates
-	revisionDisabling = 13 // the statements of state.LevelDisabling
+	revisionDisabling = 13 // the statements about keys that state.LevelDisabling has introduced
 )
 
-// trimForClient leaves out the statements that an older client cannot read. A client accepts gaps in the history. But it needs the
-// last statement, and the statement with the document in force. If the client cannot read these, trimForClient fails.
+// trimForClient leaves out the statements that an older client cannot read. The statements that were carried out are the
+// policy's Steps, and inForce is the number of the step with the document in force. A client accepts gaps in these steps, but it
+// needs that step and the last one. If the client cannot read those two, trimForClient fails.
 func trimForClient(p api.Policy, inForce, clientRevision uint64) (api.Policy, error) {
 	if clientRevision >= revisionDisabling {
 		return p, nil

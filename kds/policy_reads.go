@@ -111,8 +111,9 @@ func (s *Service) listPolicies(ctx context.Context, req api.ListRequest) (api.Po
 	return s.listTeamPolicies(ctx, view.ClusterID, st.Name, req.After, key)
 }
 
-// listTeamPolicies returns one page of the team's policies that the signer may see. The page begins after the name after.
-func (s *Service) listTeamPolicies(ctx context.Context, clusterID api.ID, team, after string, signer govern.Key) (api.PolicyList, error) {
+// listTeamPolicies returns one page of the team's policies that the signer may see. The cursor is the name of the last policy on
+// the previous page.
+func (s *Service) listTeamPolicies(ctx context.Context, clusterID api.ID, team, cursor string, signer govern.Key) (api.PolicyList, error) {
 	out := api.PolicyList{ClusterID: clusterID, Team: team, Policies: []api.PolicyLine{}}
 	isMember := s.isTeamMember(team, signer)
 
@@ -122,12 +123,12 @@ func (s *Service) listTeamPolicies(ctx context.Context, clusterID api.ID, team, 
 	keySuffix := []byte(keyText[max(0, len(keyText)-32):])
 
 	for ctx.Err() == nil {
-		scanned := s.machine.PoliciesOf(team, after, policyScanBatch)
+		scanned := s.machine.PoliciesOf(team, cursor, policyScanBatch)
 		if len(scanned) == 0 {
 			return out, nil
 		}
 		for _, p := range scanned {
-			after = p.Name
+			cursor = p.Name
 			visible := isMember || (bytes.Contains(p.InForce.Statement, keySuffix) && s.isApprover(p, signer))
 			if !visible {
 				continue

@@ -16,8 +16,8 @@ const (
 	pollSpacing   = 150 * time.Millisecond // between the starts of two groups of polls
 )
 
-// isPoll reports whether a request is an agent's poll for changes. An agent polls by reading a hold with a reserved name.
-// See "Polls" in DESIGN.md.
+// isPoll reports whether a request is an agent's poll for changes. A poll has the form of a request that reads a hold (the
+// cluster's record of a needed key version), but with a reserved name. See "Polls" in DESIGN.md.
 func isPoll(ctx context.Context, req *api.HoldRequest) bool {
 	pollHolder := api.Holder{Kind: api.HolderProgram, Name: api.PollHolder}
 	return req.Holder == pollHolder && req.Set == nil && api.Reader(ctx) >= revisionPolls
@@ -45,14 +45,14 @@ func (p *pollPacer) nextDelay() time.Duration {
 }
 
 // changesFor returns two opaque tags, which change when the policy's secrets or the CA bundle change.
-func (s *Service) changesFor(u *bindingClient) api.Changes {
-	if u.condition.policy == nil {
+func (s *Service) changesFor(client *bindingClient) api.Changes {
+	if client.condition.policy == nil {
 		return api.Changes{}
 	}
-	writes, confirmed := s.machine.SecretWrites(u.condition.policy.ID)
+	writes, confirmed := s.machine.SecretWrites(client.condition.policy.ID)
 	return api.Changes{
-		Secrets: fmt.Sprint(u.view.Epoch, writes, confirmed),
-		Bundle:  fmt.Sprint(u.view.Epoch, u.view.Generation, s.machine.Authority(s.slot).Oldest),
+		Secrets: fmt.Sprint(client.view.Epoch, writes, confirmed),
+		Bundle:  fmt.Sprint(client.view.Epoch, client.view.Generation, s.machine.Authority(s.slot).Oldest),
 	}
 }
 

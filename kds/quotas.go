@@ -32,19 +32,20 @@ func sharedQuotaError(limits api.ReleaseQuotas) *quotaError {
 	return &quotaError{"the pool that all constraints share", limits.Constraints, "constraints"}
 }
 
-// The last 1/reserveDivisor of the constraints' shared quota is a reserve. A machine gets keys from the reserve only if it has used
-// at most 1/newcomerDivisor of its own quota. So a few machines cannot block all others with endless requests. On AWS each launch is
-// a new machine, so its machines get only the first half of the reserve.
+// The last 1/reserveDivisor of the quota that all constraints share is a reserve. A machine gets keys from the reserve only if it
+// has used at most 1/newcomerDivisor of its own quota. So a few machines cannot block all others with endless requests. On AWS
+// each launch counts as a new machine, so machines on AWS may use only the first half of the reserve.
 const (
 	newcomerDivisor = 100
 	reserveDivisor  = 8
 )
 
-// quotaEnforcer enforces the operators' quotas for each machine, constraint and policy, and the rate limits of policies. This file
-// has its methods for key releases, and steps_quota.go has those for registers and holds.
+// quotaEnforcer enforces the operators' quotas for each machine, constraint and policy, and the rate limits of policies. The owner
+// of a quota is called a spender. This file has the methods for key releases. The file steps_quota.go has those for "steps",
+// which are writes to rollback registers and to holds (the records of needed key versions).
 //
-// Its counts are in memory only, and a restart forgets them. The quota that all constraints share is counted in the replicated state
-// instead. The state survives a restart, and does not trust this node's clock.
+// The counts are in memory only, and a restart forgets them. One further quota, which all constraints share, is counted in the
+// replicated state instead. The state survives a restart, and does not trust this node's clock.
 type quotaEnforcer struct {
 	store          Store
 	machine        *state.Machine
@@ -61,7 +62,7 @@ type quotaEnforcer struct {
 	costlySteps, debugCostlySteps spenders // by machine; see spendSteps
 	stepRates, debugStepRates     spenders // by machine; see limitStepRate
 
-	refusedMachines, refusedBindings recentRefusals
+	refusedMachines, refusedBindings recentRefusals // a binding is a constraint or a policy
 }
 
 // recentRefusals holds the spenders that were refused because their own quota was used up.
@@ -119,7 +120,7 @@ type spending struct {
 // spenders is a table in two halves. When the newer half is full, the older half is forgotten. To fill a table of machines, an
 // attacker needs tens of thousands of genuine machines. A table of constraints is easy to fill with invented constraints. But that
 // gains nothing, because a new constraint has a full quota anyway.
-type spenders struct{ new, old map[spender]*spending }
+type spenders struct{ newer, older map[spender]*spending }
 
 const maxSpenders = 1 << 15 // in each half
 
@@ -127,17 +128,17 @@ const quotaPeriodSeconds = 24 * 60 * 60
 
 // spendingOf returns a spender's entry. It first refills the entry, at a rate of one full quota per day.
 func (s *spenders) spendingOf(who spender, now time.Time, quota uint64) *spending {
-	u := s.new[who]
+	u := s.newer[who]
 	if u == nil {
-		u = s.old[who]
+		u = s.older[who]
 		if u == nil {
 			u = &spending{refilledAt: now}
 		}
-		if s.new == nil || len(s.new) >= maxSpenders {
-			s.old = s.new
-			s.new = map[spender]*spending{}
+		if s.newer == nil || len(s.newer) >= maxSpenders {
+			s.older = s.newer
+			s.newer = map[spender]*spending{}
 		}
-		s.new[who] = u
+		s.newer[who] = u
 	}
 	if elapsed := now.Sub(u.refilledAt).Seconds(); elapsed > 0 {
 		refill := elapsed * float64(quota) / quotaPeriodSeconds
@@ -148,8 +149,9 @@ func (s *spenders) spendingOf(who spender, now time.Time, quota uint64) *spendin
 	return u
 }
 
-// chargeRelease counts a release against the quotas and the policy's rate limit. If a limit is reached, it counts nothing, and
-// returns a *quotaError or errRateLimit. A release counts only once, so the caller sets charged when it repeats a decision.
+// chargeRelease counts a key release against the quotas and the policy's rate limit. If a limit is reached, it counts nothing,
+// and returns a *quotaError or errRateLimit. A release counts only once, so a caller that repeats a decision passes true as the
+// last argument.
 func (q *quotaEnforcer) chargeRelease(c condition, a *evidence.Assessment, platform attest.Platform, charged bool) error {
 	limits, sharedFree := q.machine.ReleaseQuotas(q.slot, a.Now())
 	hasQuotas := limits != api.ReleaseQuotas{}

@@ -8,11 +8,13 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// HoldReceipt checks that the history replayed into h contains the release that a receipt proves. It returns nil if so.
+// HoldReceipt compares a receipt with the Raft history from which a recovery would continue. The caller has replayed that history
+// into h. HoldReceipt returns nil if the history contains the key release that the receipt proves.
 //
-// If the error is state.ErrBelow or state.ErrOtherLog, the cluster must not be recovered from that history. The error
-// state.ErrUnseen means that the history begins after the receipt, so the check has no result. Other errors mean that the receipt
-// is not valid for this cluster. The returned record lets the caller show which release would be lost.
+// If the error is state.ErrBelow (the history ends too early) or state.ErrOtherLog (it has other entries), the cluster must not be
+// recovered from that history. The error state.ErrUnseen means that the history begins after the receipt, so the check has no
+// result. Other errors mean that the receipt is not valid for this cluster. The returned record lets the caller show which key
+// release would be lost.
 func HoldReceipt(h *state.Heads, r *api.Receipt, identity ed25519.PublicKey, clusterID api.ID) (*api.Record, error) {
 	record, err := r.Verify(identity, clusterID)
 	if err != nil {
@@ -24,8 +26,8 @@ func HoldReceipt(h *state.Heads, r *api.Receipt, identity ed25519.PublicKey, clu
 	return record, h.Check(r.TreeSize, r.RootHash)
 }
 
-// HoldFinal checks that the history replayed into h does not end before a final checkpoint, which a node signs after the
-// operators have ended the epoch. Its errors are the same as those of HoldReceipt.
+// HoldFinal is like HoldReceipt, for a final checkpoint, which a node signs after the operators have ended the epoch. It checks
+// that the history does not end before that checkpoint. Its errors are the same as those of HoldReceipt.
 func HoldFinal(h *state.Heads, f *api.SignedFinal, identity ed25519.PublicKey, clusterID api.ID) error {
 	if err := f.Verify(identity, clusterID); err != nil {
 		return err

@@ -9,8 +9,9 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// releaseEntriesInFlight limits the release entries that are being committed at one time. Meanwhile new releases collect in the
-// next batch. A limit of 2 would halve the size of the batches, because a batch would start with the first few releases.
+// releaseEntriesInFlight limits how many log entries with key releases are being committed at one time. Meanwhile new releases
+// collect in the next batch. A limit of 2 would halve the size of the batches, because a batch would start with the first few
+// releases.
 const releaseEntriesInFlight = 1
 
 // releasesPerEntry limits the key releases in one log entry. It is below state.MaxReleases, so that the entry stays within
@@ -19,14 +20,15 @@ const releasesPerEntry = 200
 
 // pendingRelease is a key release that waits to be recorded in the log.
 type pendingRelease struct {
-	soloEntry       state.Entry // used if the release gets an entry of its own
-	release         state.Joining
+	soloEntry       state.Entry   // used if the release gets an entry of its own
+	release         state.Joining // the form of the release in an entry for a whole batch
 	clusterID       api.ID
 	epoch           uint64
 	usesSharedQuota bool // the release counts against the quota that all constraints share; from state.LevelQuotas on
 }
 
-// logPosition is the place of a release in the log, under a signed head. All releases of an entry share the head.
+// logPosition is the place of a key release in the transparency log, under a signed tree head. All releases of one Raft entry
+// share the head.
 type logPosition struct {
 	state.Head
 	signature []byte
@@ -35,9 +37,10 @@ type logPosition struct {
 	rejection error // set if Apply rejected the release
 }
 
-// decideRelease is decideWithRetry for a key, a secret or a certificate. It also decides again if the leader was lost and the record
-// may or may not be committed. That is safe. At worst the log records a release that reached nobody, which also happens when a
-// reply is lost. Register steps, holds and statements are not repeated in this way, because the second result could hide the first.
+// decideRelease is decideWithRetry for a key, a secret or a certificate. It also decides again if the leader was lost, so that the
+// record of the release may or may not be committed. That is safe. At worst the log records a release that reached nobody, which
+// also happens when a reply is lost. Other writes, such as operators' statements and changes of rollback registers or holds, are
+// not repeated in this way, because the second result could hide the first.
 func decideRelease[T any](ctx context.Context, s *Service, decide func() (T, error)) (T, error) {
 	return decideWithRetry(ctx, s, func() (T, error) {
 		for round := 1; ; round++ {
@@ -57,13 +60,13 @@ func (s *Service) commitRecord(ctx context.Context, view state.View, e state.Ent
 	if err != nil {
 		return logPosition{}, err
 	}
-	_, inline := e.(*state.Release)
+	_, forConstraint := e.(*state.Release) // a release for a policy has another type of entry
 	r := &pendingRelease{
 		soloEntry:       e,
 		release:         release,
 		clusterID:       view.ClusterID,
 		epoch:           view.Epoch,
-		usesSharedQuota: inline && s.slot != "" && view.Level >= state.LevelQuotas,
+		usesSharedQuota: forConstraint && s.slot != "" && view.Level >= state.LevelQuotas,
 	}
 	var done []logPosition
 	if view.Level < state.LevelBatches {
@@ -82,6 +85,7 @@ func (s *Service) commitRecord(ctx context.Context, view state.View, e state.Ent
 
 // commitReleases commits one entry for all releases, and signs one head for the accepted ones.
 func (s *Service) commitReleases(ctx context.Context, list []*pendingRelease) ([]logPosition, error) {
+	// Only an entry of the type state.Rationed counts against the shared quota.
 	rationed := slices.ContainsFunc(list, func(r *pendingRelease) bool { return r.usesSharedQuota })
 	if len(list) == 1 && !rationed {
 		done, err := state.Commit[state.Released](ctx, s.store.Submit, list[0].soloEntry)

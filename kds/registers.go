@@ -15,7 +15,8 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// errNoRegisters is returned until all nodes support registers.
+// errNoRegisters is returned until all nodes support rollback registers. Such a register is a version and a digest in the
+// cluster's state, with which a store detects that its data was rolled back. One operation on a register is called a step.
 var errNoRegisters = api.NewProblem(api.CodeNodeOutdated, fmt.Sprintf(
 	"rollback registers need feature level %d, which the cluster reaches automatically once every node is updated; 'claviger cluster status' shows which are outdated",
 	state.LevelRegisters))
@@ -28,16 +29,17 @@ var errDropped = api.NewProblem(api.CodeBadRequest,
 var errHandoverRegister = api.NewProblem(api.CodeBadRequest,
 	"a workload cannot change the register that hands its data to a policy; the operators sign that with 'claviger cluster registers --accept'")
 
-// changesHandoverRegister reports whether a step writes app.HeirRegister or functions.HeirRegister. Workloads treat the
-// value of these registers as signed by the operators. A build's own constraint can be weaker than its policy, so an
-// enclave that satisfies only that constraint must not be able to write them.
+// changesHandoverRegister reports whether a step writes a register that hands a workload's data over to a policy
+// (app.HeirRegister or functions.HeirRegister). Workloads treat the value of these registers as signed by the operators. A
+// build's own constraint can be weaker than its policy, so an enclave that satisfies only that constraint must not be able to
+// write them.
 func changesHandoverRegister(step api.RegisterStep) bool {
 	writes := step.Kind == api.RegisterSwap || step.Kind == api.RegisterRemove
 	isHandover := strings.HasPrefix(step.Name, "enclave/app/readable-by-policy/") || step.Name == "enclave/functions/readable-by-policy"
 	return writes && isHandover
 }
 
-// proposedStep is a step, that is one operation on a rollback register, together with the decision that allows it.
+// proposedStep is a step together with its basis, which is the state that the decision to allow the step relied on.
 type proposedStep struct {
 	basis state.Basis
 	step  state.RegisterStep
@@ -93,26 +95,26 @@ func (s *Service) runRegisterSteps(ctx context.Context, ev api.Evidence, req *ap
 			return api.RegisterReply{}, err
 		}
 	}
-	u, err := s.authorizeBindingClient(ctx, ev, constraint)
+	client, err := s.authorizeBindingClient(ctx, ev, constraint)
 	if err != nil {
 		return api.RegisterReply{}, err
 	}
-	reply := api.RegisterReply{ClusterID: u.view.ClusterID, Epoch: u.view.Epoch, Constraint: constraint.String(), Realm: string(u.realm)}
-	results, err := s.commitChanges(ctx, u, req.Steps)
+	reply := api.RegisterReply{ClusterID: client.view.ClusterID, Epoch: client.view.Epoch, Constraint: constraint.String(), Realm: string(client.realm)}
+	results, err := s.commitChanges(ctx, client, req.Steps)
 	if err != nil {
 		return api.RegisterReply{}, err
 	}
-	if reply.Results, err = s.describeResults(u, req.Steps, results); err != nil {
+	if reply.Results, err = s.describeResults(client, req.Steps, results); err != nil {
 		return api.RegisterReply{}, err
 	}
-	if err := reply.Sign(s.secrets.Identity(), u.bindingID, req.Steps); err != nil {
+	if err := reply.Sign(s.secrets.Identity(), client.bindingID, req.Steps); err != nil {
 		return api.RegisterReply{}, err
 	}
 	return reply, nil
 }
 
-// mayReadRegister reports whether a step may read a register. That includes proofs, because a proof with an invalid receipt is
-// treated as a read.
+// mayReadRegister reports whether any step may read a register. That includes steps of the kind RegisterProve, because such a step
+// is treated as a read if its receipt is invalid.
 func mayReadRegister(steps []api.RegisterStep) bool {
 	for i := range steps {
 		if k := steps[i].Kind; k == api.RegisterRead || k == api.RegisterProve {
@@ -131,8 +133,8 @@ type bindingClient struct {
 	bindingID  [32]byte // covers the realm too; see derive.Registers
 }
 
-// authorizeBindingClient decides whether the sender of evidence may use the registers and holds of a constraint. It makes
-// the checks of steps 1 and 2 in the function release, but refuses evidence that is bound only to a TLS key.
+// authorizeBindingClient decides whether the sender of evidence may use the registers and holds of a constraint. It authenticates
+// and checks the evidence as Service.release does, but refuses evidence that is bound only to a TLS key.
 func (s *Service) authorizeBindingClient(ctx context.Context, ev api.Evidence, constraint policy.Constraint) (*bindingClient, error) {
 	view, _, err := s.liveView()
 	if err != nil {
@@ -149,43 +151,43 @@ func (s *Service) authorizeBindingClient(ctx context.Context, ev api.Evidence, c
 	if err := checkBinding(claims, ev.Binding); err != nil {
 		return nil, err
 	}
-	u := &bindingClient{view: view, assessment: a, realm: derive.RealmOf(claims.Root.Simulated, claims.Debug)}
-	if u.condition, err = s.lookUpCondition(constraint); err != nil {
+	client := &bindingClient{view: view, assessment: a, realm: derive.RealmOf(claims.Root.Simulated, claims.Debug)}
+	if client.condition, err = s.lookUpCondition(constraint); err != nil {
 		return nil, err
 	}
-	if err := u.condition.checkSender(ctx, a); err != nil {
+	if err := client.condition.checkSender(ctx, a); err != nil {
 		return nil, err
 	}
-	u.bindingID, err = derive.Registers(u.realm, u.condition.binding)
-	return u, err
+	client.bindingID, err = derive.Registers(client.realm, client.condition.binding)
+	return client, err
 }
 
 // decisionBasis returns the state that the decision relied on. Apply checks that this state is unchanged.
-func (u *bindingClient) decisionBasis() state.Basis {
-	key, version := u.assessment.Collateral()
-	b := state.Basis{Epoch: u.view.Epoch, NodePolicy: u.view.NodePolicy, CollateralKey: key, CollateralVersion: version}
-	if p := u.condition.policy; p != nil {
+func (client *bindingClient) decisionBasis() state.Basis {
+	key, version := client.assessment.Collateral()
+	b := state.Basis{Epoch: client.view.Epoch, NodePolicy: client.view.NodePolicy, CollateralKey: key, CollateralVersion: version}
+	if p := client.condition.policy; p != nil {
 		b.Policy = p.ID
 		b.Last = p.Last
 	}
 	return b
 }
 
-// commitChanges commits the steps that change registers, and returns their results by their index in steps. They share one entry
-// and one basis, so a change of the basis cancels all of them together.
-func (s *Service) commitChanges(ctx context.Context, u *bindingClient, steps []api.RegisterStep) ([]*state.StepResult, error) {
+// commitChanges commits the steps that change registers. Each result has the same index as its step, and is nil for a step that
+// changes nothing. The steps share one log entry and one basis, so a change of the basis cancels all of them together.
+func (s *Service) commitChanges(ctx context.Context, client *bindingClient, steps []api.RegisterStep) ([]*state.StepResult, error) {
 	results := make([]*state.StepResult, len(steps))
 	var changes []proposedStep
 	var stepIndexes []int
 	for i := range steps {
-		if step, ok := s.toLogStep(u, &steps[i]); ok {
+		if step, ok := s.toLogStep(client, &steps[i]); ok {
 			changes = append(changes, proposedStep{step: step})
 			stepIndexes = append(stepIndexes, i)
 		}
 	}
 
 	// Steps that exceed the machine's quota get their results here, and stay out of the log.
-	refused, err := s.quotas.chargeCostlySteps(ctx, u, changes)
+	refused, err := s.quotas.chargeCostlySteps(ctx, client, changes)
 	if err != nil {
 		return nil, err
 	}
@@ -204,13 +206,13 @@ func (s *Service) commitChanges(ctx context.Context, u *bindingClient, steps []a
 	}
 	changes = changes[:kept]
 
-	if err := s.quotas.limitStepRate(u, kept); err != nil {
+	if err := s.quotas.limitStepRate(client, kept); err != nil {
 		return nil, err
 	}
-	if err := u.assessment.Replicate(ctx, s.store.Submit, u.view.Epoch); err != nil {
+	if err := client.assessment.Replicate(ctx, s.store.Submit, client.view.Epoch); err != nil {
 		return nil, err
 	}
-	basis := u.decisionBasis() // the collateral has a version only after Replicate
+	basis := client.decisionBasis() // the collateral has a version only after Replicate
 	for i := range changes {
 		changes[i].basis = basis
 	}
@@ -218,7 +220,7 @@ func (s *Service) commitChanges(ctx context.Context, u *bindingClient, steps []a
 	if err != nil {
 		return nil, err
 	}
-	if done[0].Void {
+	if done[0].Void { // the basis has changed
 		return nil, &state.Rejected{Err: done[0].Err}
 	}
 	for i := range done {
@@ -228,12 +230,12 @@ func (s *Service) commitChanges(ctx context.Context, u *bindingClient, steps []a
 }
 
 // describeResults converts the results for the reply. If a step has no result yet, it reads the step's register.
-func (s *Service) describeResults(u *bindingClient, steps []api.RegisterStep, results []*state.StepResult) ([]api.RegisterResult, error) {
+func (s *Service) describeResults(client *bindingClient, steps []api.RegisterStep, results []*state.StepResult) ([]api.RegisterResult, error) {
 	out := make([]api.RegisterResult, len(steps))
 	for i := range steps {
 		r := results[i]
 		if r == nil {
-			r = s.readRegister(u, api.RegisterName(steps[i].Name))
+			r = s.readRegister(client, api.RegisterName(steps[i].Name))
 		}
 		register := r.Register
 		if register.Dropped {
@@ -253,8 +255,9 @@ func (s *Service) describeResults(u *bindingClient, steps []api.RegisterStep, re
 	return out, nil
 }
 
-func (s *Service) readRegister(u *bindingClient, name [32]byte) *state.StepResult {
-	r := &state.StepResult{Register: s.machine.Register(u.bindingID, name, u.condition.policy != nil)}
+func (s *Service) readRegister(client *bindingClient, name [32]byte) *state.StepResult {
+	isPolicy := client.condition.policy != nil
+	r := &state.StepResult{Register: s.machine.Register(client.bindingID, name, isPolicy)}
 	switch {
 	case r.Register.Removed:
 		r.Err = state.ErrGone
@@ -264,22 +267,22 @@ func (s *Service) readRegister(u *bindingClient, name [32]byte) *state.StepResul
 	return r
 }
 
-// toLogStep converts a step for the log. It also verifies the receipt of a proof, with the cluster's identity key. ok is false for
-// a read and for an invalid receipt, because such steps change nothing.
-func (s *Service) toLogStep(u *bindingClient, st *api.RegisterStep) (out state.RegisterStep, ok bool) {
+// toLogStep converts a step for the log. For the kind RegisterProve, it also verifies the step's receipt with the cluster's
+// identity key. It returns false for a read and for an invalid receipt, because such steps change nothing.
+func (s *Service) toLogStep(client *bindingClient, st *api.RegisterStep) (out state.RegisterStep, ok bool) {
 	if st.Kind == api.RegisterRead {
 		return out, false
 	}
-	out = state.RegisterStep{Binding: u.bindingID, Name: api.RegisterName(st.Name), Version: st.Version, Digest: st.Digest}
+	out = state.RegisterStep{Binding: client.bindingID, Name: api.RegisterName(st.Name), Version: st.Version, Digest: st.Digest}
 	switch st.Kind {
 	case api.RegisterSwap:
-		if u.view.Level >= state.LevelDebugRoom && u.condition.policy == nil && u.assessment.Verified().Claims().Debug {
+		if client.view.Level >= state.LevelDebugRoom && client.condition.policy == nil && client.assessment.Verified().Claims().Debug {
 			out.Kind = state.StepDebugSwap
 		}
 	case api.RegisterRemove:
 		out.Kind = state.StepRemove
 	case api.RegisterProve:
-		receipt, err := api.OpenRegisterReceipt(st.Receipt, s.secrets.Identity().Public(), u.view.ClusterID)
+		receipt, err := api.OpenRegisterReceipt(st.Receipt, s.secrets.Identity().Public(), client.view.ClusterID)
 		if err != nil {
 			return out, false
 		}

@@ -40,8 +40,9 @@ func decideWithRetry[T any](ctx context.Context, s *Service, decide func() (T, e
 	}
 }
 
-// shouldDecideAgain reports true in two cases. Either Apply rejected the record, because the state had changed. Or the decision was
-// a refusal, and this node turns out to have been behind. A refusal is final only if it is based on the newest state.
+// shouldDecideAgain reports true in two cases. Either the state machine rejected the log entry, because the state had changed. Or
+// the decision was a refusal, and this node turns out to have been behind. A refusal is final only if it is based on the newest
+// state.
 func (s *Service) shouldDecideAgain(ctx context.Context, applied uint64, err error) (bool, error) {
 	if err == nil {
 		return false, nil
@@ -71,16 +72,17 @@ func (s *Service) releaseKey(ctx context.Context, ev api.Evidence, req *api.KeyR
 	g, err := s.release(ctx, ev, request, charged, func(g *grant) (err error) {
 		var wanted *api.Wanted
 		g.version, wanted, err = resolveVersionAndRoot(s.machine, g.view, g.condition, req)
-		if wanted != nil {
-			if noteErr := s.noteRefusal(ctx, g.bindingClient(), req.Name, *wanted, false); noteErr != nil {
+		if wanted != nil { // let the approvers see which version the workload was refused
+			const dispute = false
+			if noteErr := s.noteRefusal(ctx, g.bindingClient(), req.Name, *wanted, dispute); noteErr != nil {
 				return noteErr
 			}
 		}
 		if err != nil {
 			return err
 		}
-		// Record the request in the holds first, even if its version is disabled. Otherwise a retirement could overlook this
-		// client.
+		// First record that this client needs the version, even if the version is disabled. Otherwise the approvers could overlook
+		// this client when they retire the version.
 		if err := s.noteRequest(ctx, g, req); err != nil {
 			return err
 		}
@@ -124,10 +126,11 @@ type grant struct {
 	receipt    *api.Receipt
 }
 
-// release makes the checks of one request for a key, a secret or a certificate, in order. Before it, package ratls has bound the
-// evidence to the channel, and package httpapi has checked the channel's age.
+// release makes the checks of one request for a key, a secret or a certificate, in order. Before it runs, package ratls has bound
+// the evidence to the channel, and package httpapi has checked the channel's age.
 //
-// The function find looks up or derives the requested value. The caller may send that value only if release returns no error.
+// The callback in the last argument looks up or derives the requested value. The caller may send that value only if release
+// returns no error.
 func (s *Service) release(ctx context.Context, ev api.Evidence, request releaseRequest, charged *bool, find func(*grant) error) (*grant, error) {
 	view, manifest, err := s.liveView()
 	if err != nil {
@@ -162,7 +165,7 @@ func (s *Service) release(ctx context.Context, ev api.Evidence, request releaseR
 	if err := a.Replicate(ctx, s.store.Submit, view.Epoch); err != nil {
 		return nil, err
 	}
-	// 3. Find the requested value. The evidence determines the realm.
+	// 3. Find the requested value. The evidence determines the realm, which keeps the keys of simulated and debug enclaves apart.
 	realm := derive.RealmOf(claims.Root.Simulated, claims.Debug)
 	g := &grant{view: view, manifest: manifest, assessment: a, condition: condition, realm: realm}
 	if err := find(g); err != nil {

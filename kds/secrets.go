@@ -71,7 +71,7 @@ func (s *Service) keyOfSecret(clusterID api.ID, stored *state.Secret) (secret.Ke
 
 // ReadSecret releases the newest version of a secret, with its key, to the enclave whose evidence is bound to the request's channel.
 func (s *Service) ReadSecret(ctx context.Context, ev api.Evidence, req api.SecretRequest) (api.SecretReply, error) {
-	charged := false
+	charged := false // set once the request has counted against the quotas, so that a retry does not count again
 	reply, err := decideRelease(ctx, s, func() (api.SecretReply, error) { return s.readSecret(ctx, ev, &req, &charged) })
 	return reply, s.finishRequest("read_secret", err)
 }
@@ -93,7 +93,8 @@ func (s *Service) readSecret(ctx context.Context, ev api.Evidence, req *api.Secr
 	if err != nil {
 		return api.SecretReply{}, err
 	}
-	// This node has now applied the record. So it has also applied every write that was committed before the request.
+	// This node has now applied the log entry that records the release. So it has also applied every write that was committed
+	// before the request.
 	if latest, _ := s.machine.Secret(stored.Policy, stored.Name); latest == nil || latest.Version != stored.Version {
 		return api.SecretReply{}, errSecretChanged
 	}
@@ -108,7 +109,8 @@ func (s *Service) readSecret(ctx context.Context, ev api.Evidence, req *api.Secr
 // checkConfirmed refuses the secrets and certificates of a policy that a recovery may have rolled back. That is necessary because
 // the host can choose which entries a recovery loses.
 func (s *Service) checkConfirmed(p *state.Policy) error {
-	if _, confirmed := s.machine.Secret(p.ID, ""); confirmed {
+	const noName = "" // the confirmation applies to the whole policy
+	if _, confirmed := s.machine.Secret(p.ID, noName); confirmed {
 		return nil
 	}
 	return api.NewProblem(api.CodeUnconfirmed, fmt.Sprintf("a recovery has lost entries, perhaps a change of the policy or of a secret; "+
@@ -255,7 +257,7 @@ func (s *Service) listSecrets(ctx context.Context, ev api.Evidence, req *api.Sec
 	page := s.machine.Secrets(p, req.After, api.MaxSecretPage+1)
 	list := api.SecretList{
 		More:        len(page.Secrets) > api.MaxSecretPage,
-		Unconfirmed: page.Doubt > 0,
+		Unconfirmed: page.Doubt > 0, // Doubt is the epoch of a recovery that may have lost writes
 		Team:        s.machine.Rights(team),
 		Used:        page.Used,
 	}

@@ -73,12 +73,12 @@ type Config struct {
 	Store      Store
 	Judge      *evidence.Judge       // Store must apply entries to the judge's machine; the judge's root of trust must match the manifest
 	Secrets    *Secrets              // must belong to the cluster in the judge's machine
-	Slot       string                // this node's slot, for the quota that all constraints share; if empty, that quota has no limit
+	Slot       string                // this node's name in the cluster, for the quota that all constraints share; if empty, that quota has no limit
 	Peers      func() Peers          // nil: Cluster shows no voters and no leader
 	Logger     *slog.Logger          // nil: silent
 	Registerer prometheus.Registerer // nil: metrics are not exported
-	// Leaves returns the available leaves of the release log, and the index of the first leaf. That index is at least from. If
-	// Leaves is nil, the service uses the machine's Leaves.
+	// Leaves returns the available leaves of the transparency log, beginning at the given index or later. It also returns the
+	// index of the first leaf. If Leaves is nil, the service uses the machine's Leaves.
 	Leaves func(from uint64) (first uint64, leaves [][32]byte)
 	// Report describes this node's disk and certificates. If Report is nil, Cluster leaves them out.
 	Report func() api.NodeReport
@@ -286,7 +286,7 @@ func (s *Service) Cluster(ctx context.Context) (api.Cluster, error) {
 	if err != nil {
 		return c, s.finishRequest("cluster", err)
 	}
-	if api.Reader(ctx) < api.RevisionMandates {
+	if clientRevision := api.Reader(ctx); clientRevision < api.RevisionMandates { // such a client knows only the manifest's operators
 		err = c.ForOldMandates()
 	}
 	return c, s.finishRequest("cluster", err)

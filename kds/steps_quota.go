@@ -9,8 +9,9 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// A step is one operation on a rollback register. It is costly if its name has no register yet. A change of a hold also
-// counts as a costly step. A machine's quota for costly steps is a fraction of its quota for keys.
+// A step is one operation on a rollback register. It is costly if no register with its name exists yet. A change of a hold (the
+// record of a needed key version) also counts as a costly step. A machine's daily quota for costly steps is its quota for keys,
+// divided by keysPerStep.
 const (
 	keysPerStep  = 60 // by default, one day's quota is enough to create all registers of a constraint
 	minStepQuota = 4 * api.MaxRegisterSteps
@@ -31,16 +32,16 @@ const (
 // chargeCostlySteps counts the costly steps of a request against the quota of its machine. If they exceed the quota, it returns
 // their results, keyed by their index in changes. The caller must keep these steps out of the log. The other steps still run,
 // because a client sends the steps of all its stores together.
-func (q *quotaEnforcer) chargeCostlySteps(ctx context.Context, u *bindingClient, changes []proposedStep) (map[int]*state.StepResult, error) {
-	if u.condition.policy != nil {
+func (q *quotaEnforcer) chargeCostlySteps(ctx context.Context, client *bindingClient, changes []proposedStep) (map[int]*state.StepResult, error) {
+	if client.condition.policy != nil {
 		return nil, nil
 	}
 	costly := q.findCostlySteps(changes)
-	noCapacity := q.awsCapacityExhausted(u)
+	noCapacity := q.awsCapacityExhausted(client)
 	if len(costly) == 0 {
 		return nil, nil
 	}
-	if !noCapacity && q.spendSteps(u, q.costOfSteps(u, costly), false) == nil {
+	if !noCapacity && q.spendSteps(client, q.costOfSteps(client, costly), refuseSilently) == nil {
 		return nil, nil
 	}
 
@@ -49,7 +50,7 @@ func (q *quotaEnforcer) chargeCostlySteps(ctx context.Context, u *bindingClient,
 		return nil, err
 	}
 	costly = q.findCostlySteps(changes)
-	if !noCapacity && q.spendSteps(u, q.costOfSteps(u, costly), true) == nil {
+	if !noCapacity && q.spendSteps(client, q.costOfSteps(client, costly), refuseAndReport) == nil {
 		return nil, nil
 	}
 	return costly, nil
@@ -57,14 +58,14 @@ func (q *quotaEnforcer) chargeCostlySteps(ctx context.Context, u *bindingClient,
 
 // awsCapacityExhausted reports whether a constraint on AWS must get no new register or hold. On AWS, each launch is a new
 // machine with a full quota. So these machines may use only the first half of the state's capacity for constraints.
-func (q *quotaEnforcer) awsCapacityExhausted(u *bindingClient) bool {
-	key, _ := u.assessment.Collateral()
-	return u.condition.policy == nil && attest.TEE(key.TEE).OnAWS() && q.machine.ConstraintsHalfFull()
+func (q *quotaEnforcer) awsCapacityExhausted(client *bindingClient) bool {
+	key, _ := client.assessment.Collateral()
+	return client.condition.policy == nil && attest.TEE(key.TEE).OnAWS() && q.machine.ConstraintsHalfFull()
 }
 
 // costOfSteps returns how much of the quota the costly steps use.
-func (q *quotaEnforcer) costOfSteps(u *bindingClient, costly map[int]*state.StepResult) int {
-	if len(costly) > 0 && !q.machine.HasBinding(u.bindingID) {
+func (q *quotaEnforcer) costOfSteps(client *bindingClient, costly map[int]*state.StepResult) int {
+	if len(costly) > 0 && !q.machine.HasBinding(client.bindingID) {
 		return len(costly) + bindingCost - 1
 	}
 	return len(costly)
@@ -79,7 +80,8 @@ func (q *quotaEnforcer) findCostlySteps(changes []proposedStep) map[int]*state.S
 	costly := map[int]*state.StepResult{}
 	for i := range changes {
 		step := &changes[i].step
-		register := q.machine.Register(step.Binding, step.Name, false)
+		const isPolicy = false
+		register := q.machine.Register(step.Binding, step.Name, isPolicy)
 		var err error
 		switch {
 		case register.Dropped:
@@ -98,18 +100,24 @@ func (q *quotaEnforcer) findCostlySteps(changes []proposedStep) map[int]*state.S
 	return costly
 }
 
+// Values of the argument reportRefusal of spendSteps.
+const (
+	refuseSilently  = false
+	refuseAndReport = true
+)
+
 // spendSteps counts n costly steps. If they exceed the quota, it counts nothing and fails. Debug enclaves have a separate
 // quota on each machine. If reportRefusal is set, a refusal shows in the status, the metrics and the log.
-func (q *quotaEnforcer) spendSteps(u *bindingClient, n int, reportRefusal bool) error {
-	if n == 0 || u.condition.policy != nil {
+func (q *quotaEnforcer) spendSteps(client *bindingClient, n int, reportRefusal bool) error {
+	if n == 0 || client.condition.policy != nil {
 		return nil
 	}
-	now := u.assessment.Now()
+	now := client.assessment.Now()
 	limits, _ := q.machine.ReleaseQuotas(q.slot, now)
 	if limits == (api.ReleaseQuotas{}) {
 		return nil
 	}
-	claims := u.assessment.Verified().Claims()
+	claims := client.assessment.Verified().Claims()
 	keys, flag := machineKeyQuota(claims.Platform, limits)
 	quota := max(keys/keysPerStep, minStepQuota)
 	platform := claims.Platform.ID()
@@ -133,7 +141,7 @@ func (q *quotaEnforcer) spendSteps(u *bindingClient, n int, reportRefusal bool) 
 	if reportRefusal && usage.refilledAt.Sub(usage.loggedAt) >= quotaLogInterval {
 		usage.loggedAt = usage.refilledAt
 		q.logger.Warn("a quota for new registers and holds is used up", "quota", quota, "platform", api.ID(platform).String(),
-			"constraint", u.condition.binding.Text)
+			"constraint", client.condition.binding.Text)
 	}
 	return api.NewProblem(api.CodeQuota, fmt.Sprintf(
 		"this machine has used its daily quota of %d new registers and changes of holds, and nothing has changed; "+
@@ -152,16 +160,16 @@ func machineKeyQuota(platform attest.Platform, limits api.ReleaseQuotas) (keys u
 
 // limitStepRate counts n steps of a constraint before they go into the log. If they exceed the rate limit, it refuses all of them.
 // A machine may use one minute's allowance at once.
-func (q *quotaEnforcer) limitStepRate(u *bindingClient, n int) error {
-	if u.condition.policy != nil {
+func (q *quotaEnforcer) limitStepRate(client *bindingClient, n int) error {
+	if client.condition.policy != nil {
 		return nil
 	}
-	now := u.assessment.Now()
+	now := client.assessment.Now()
 	limits, _ := q.machine.ReleaseQuotas(q.slot, now)
 	if limits == (api.ReleaseQuotas{}) {
 		return nil
 	}
-	claims := u.assessment.Verified().Claims()
+	claims := client.assessment.Verified().Claims()
 	keys, flag := machineKeyQuota(claims.Platform, limits)
 	defaultKeys, _ := machineKeyQuota(claims.Platform, api.DefaultReleaseQuotas())
 	// Use at least the default quota, so that a low quota for keys does not slow down stores in production.

@@ -196,7 +196,7 @@ func TestStepsOfConstraintsHaveARateLimit(t *testing.T) {
 	on := w.platform("fast", attest.StatusUpToDate)
 	ev := w.evidence(on, app())
 	w.outcomes(ev, swap("db", 1, 1))
-	for _, one := range w.service.quotas.stepRates.new {
+	for _, one := range w.service.quotas.stepRates.newer {
 		one.used += 711_000 // a minute of its pace has 711,111
 	}
 	steps := slices.Repeat([]api.RegisterStep{swap("db", 9, 1)}, 100)

@@ -23,8 +23,8 @@ import (
 // evidenceUses records the kinds of evidence to which this node has released keys of policies. The table has two halves. When the
 // newer half is full, the older half is forgotten.
 type evidenceUses struct {
-	mu       sync.Mutex
-	new, old map[evidenceKind]*evidenceUse
+	mu           sync.Mutex
+	newer, older map[evidenceKind]*evidenceUse
 }
 
 const maxEvidenceUses = 8192 // in each half
@@ -82,25 +82,26 @@ func (u *evidenceUse) checkAgainst(r *govern.Rules, at time.Time) error {
 	return r.Admit(u.evidence, at)
 }
 
-func (l *evidenceUses) noteRelease(c condition, a *evidence.Assessment, keyBound bool) {
+// noteRelease counts a key release under a policy. It ignores releases under a constraint.
+func (t *evidenceUses) noteRelease(c condition, a *evidence.Assessment, keyBound bool) {
 	if c.policy == nil {
 		return
 	}
 	claims := a.Verified().Claims()
 	key := kindOfEvidence(c.policy.ID, &claims, keyBound)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	use := l.new[key]
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	use := t.newer[key]
 	if use == nil {
-		use = l.old[key]
+		use = t.older[key]
 		if use == nil {
 			use = &evidenceUse{keyBound: keyBound}
 		}
-		if l.new == nil || len(l.new) >= maxEvidenceUses {
-			l.old = l.new
-			l.new = map[evidenceKind]*evidenceUse{}
+		if t.newer == nil || len(t.newer) >= maxEvidenceUses {
+			t.older = t.newer
+			t.newer = map[evidenceKind]*evidenceUse{}
 		}
-		l.new[key] = use
+		t.newer[key] = use
 	}
 	use.evidence = a.Verified()
 	use.lastRelease = a.Now()
@@ -108,16 +109,16 @@ func (l *evidenceUses) noteRelease(c condition, a *evidence.Assessment, keyBound
 }
 
 // usesOfPolicy returns the uses of one policy, the latest first.
-func (l *evidenceUses) usesOfPolicy(id [32]byte) (list []evidenceUse) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for key, use := range l.new {
+func (t *evidenceUses) usesOfPolicy(id [32]byte) (list []evidenceUse) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for key, use := range t.newer {
 		if key.policy == id {
 			list = append(list, *use)
 		}
 	}
-	for key, use := range l.old {
-		if key.policy == id && l.new[key] == nil {
+	for key, use := range t.older {
+		if key.policy == id && t.newer[key] == nil {
 			list = append(list, *use)
 		}
 	}
@@ -183,7 +184,8 @@ func (s *Service) describeUsage(ctx context.Context, req api.UsageRequest) (api.
 // maxUsageEvidence limits the kinds of evidence in one reply, so that they fit with their failures.
 const maxUsageEvidence = 64
 
-// changeRank returns 1 if the draft would change the verdict on this evidence, and otherwise 0.
+// changeRank returns 1 if the draft would change the verdict on this evidence, and otherwise 0. The field Allowed is the current
+// verdict, and the field Would is the draft's.
 func changeRank(w api.PolicyWitness) int {
 	if w.Allowed != w.Would {
 		return 1
@@ -212,7 +214,7 @@ func parseDocument(raw []byte, p *state.Policy, level uint64) (*govern.Rules, er
 	return normal.Enforce().Above(floors), nil
 }
 
-// buildOf splits attest.Claims.Code into its measurements. For a TD, code may end after MRTD.
+// buildOf splits a value of attest.Claims.Code into its measurements. For a TD, the value may end after MRTD.
 func buildOf(tee string, code []byte) api.Build {
 	const registerSize = len(attest.TDXClaims{}.MRTD) // also the size of an SNP measurement; the whole code of SGX is shorter
 	firstSize := min(registerSize, len(code))
@@ -241,7 +243,7 @@ func buildOf(tee string, code []byte) api.Build {
 	return b
 }
 
-// splitRegisters returns the SHA-384 PCRs in code, keyed by their numbers.
+// splitRegisters splits concatenated SHA-384 PCRs, and returns them keyed by the given PCR numbers.
 func splitRegisters(code []byte, numbers []int) map[int]string {
 	pcrs := make(map[int]string)
 	for i, n := range numbers {

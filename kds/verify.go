@@ -47,8 +47,8 @@ func checkChannelOrKeyBinding(claims attest.Claims, ev *api.Evidence) error {
 	return checkBinding(claims, ev.Binding)
 }
 
-// checkBinding refuses evidence whose report data differs from binding. The channel's handshake supplies that value. It always
-// refuses a zero binding.
+// checkBinding refuses evidence whose report data differs from the given value, which the channel's handshake supplies. It always
+// refuses a value of all zeros.
 func checkBinding(claims attest.Claims, binding [64]byte) error {
 	if err := checkReportData(claims, binding); err != nil {
 		return err
@@ -59,7 +59,7 @@ func checkBinding(claims attest.Claims, binding [64]byte) error {
 	return nil
 }
 
-// checkReportData refuses evidence whose report data differs from want. An AWS attestation document has report data only
+// checkReportData refuses evidence that does not have the wanted report data. An AWS attestation document has report data only
 // if its user_data is exactly 64 bytes long.
 func checkReportData(claims attest.Claims, want [64]byte) error {
 	switch {

@@ -12,24 +12,24 @@ import (
 // ErrVersion means that a request names a version which does not exist.
 var ErrVersion = errors.New("kds: no such key version")
 
-// resolveVersionAndRoot is like resolveVersion, but it also checks the root that would derive the key. That must be the
-// root that the request names. If the request names none, it must be the root that programs have already used for this
-// key name. If a recovery may have caused the refusal, the result wanted describes the needed version for the approvers.
+// resolveVersionAndRoot is like resolveVersion, but it also checks the root secret that would derive the key. That must be the
+// root that the request names. If the request names none, it must be the root that programs have already used for this key name.
+// If a recovery may have caused a refusal, the second result describes the needed version for the approvers.
 func resolveVersionAndRoot(m *state.Machine, view state.View, c condition, req *api.KeyRequest) (_ api.Version, wanted *api.Wanted, _ error) {
-	asked := req.Version
+	requested := req.Version
 	if !req.Root.IsZero() {
-		asked = api.Version{Counter: asked.Counter, GenerationID: req.Root}
+		requested = api.Version{Counter: requested.Counter, GenerationID: req.Root}
 	}
-	v, err := resolveVersion(view, c, asked)
+	v, err := resolveVersion(view, c, requested)
 	if c.policy == nil {
 		return v, nil, err
 	}
 	if err != nil {
 		neverRecovered := view.Generation == api.FirstGeneration
-		if neverRecovered || asked.Counter <= c.retired {
+		if neverRecovered || requested.Counter <= c.retired {
 			return v, nil, err
 		}
-		wanted = &api.Wanted{Reason: api.WantedMissing, Generation: req.Version.Generation, Counter: asked.Counter, Root: req.Root}
+		wanted = &api.Wanted{Reason: api.WantedMissing, Generation: req.Version.Generation, Counter: requested.Counter, Root: req.Root}
 		return v, wanted, fmt.Errorf("%w. If a recovery has lost it, the approvers run 'claviger repair %s'", err, c.policy.Name)
 	}
 
@@ -47,8 +47,8 @@ func resolveVersionAndRoot(m *state.Machine, view state.View, c condition, req *
 	return v, nil, nil
 }
 
-// resolveVersion completes a requested version. In the request, 0 means the newest. It fails if the version does not exist or is
-// retired.
+// resolveVersion completes a requested version. A version consists of a generation, which selects a root secret, and a counter,
+// which grows with each key rotation. In the request, 0 means the newest. It fails if the version does not exist or is retired.
 func resolveVersion(view state.View, c condition, v api.Version) (api.Version, error) {
 	if v.Generation == 0 && !v.GenerationID.IsZero() {
 		v.Generation = generationOf(view, v.GenerationID)
@@ -74,8 +74,8 @@ func resolveVersion(view state.View, c condition, v api.Version) (api.Version, e
 	return v, nil
 }
 
-// rootOf returns the generation of the root that derives a key version. A counter never uses a root that is older than the
-// rotation that created the counter, because former operators may know that root.
+// rootOf returns the generation of the root that derives a key version. A counter never uses a root that is older than the one
+// at the time of the counter's rotation, because former operators may know the older root.
 func (c *condition) rootOf(v api.Version) uint64 {
 	if c.policy == nil {
 		return v.Generation
