@@ -59,8 +59,8 @@ type NodePolicyChange struct {
 	Constraints []string `json:"constraints"` // canonical, sorted ascending, distinct
 }
 
-// Ticket allows one boot of a node, that is one run of its process, to take one slot on one platform. It can be used once.
-// The slot may be new.
+// Ticket allows one boot of a node, that is one run of its process, to take one slot on one platform. A slot is a named place for
+// a node in the cluster, and may be new. A ticket can be used once.
 type Ticket struct {
 	_          struct{} `cbor:",toarray"`
 	Slot       string   `json:"slot"`

@@ -40,8 +40,8 @@ type PendingTicket struct {
 	PlatformID ID     `json:"platform_id"`
 }
 
-// Cluster describes the cluster; GET /v1/cluster. Verify checks the manifest, the identity key and the log head. Policy checks
-// the node policy. The other fields are unverified, and help to find the nodes.
+// Cluster describes the cluster; GET /v1/cluster. The method Verify checks the manifest, the identity key and the log head. The
+// method Policy checks the node policy. The other fields are unverified, and help to find the nodes.
 type Cluster struct {
 	ClusterID   ID       `json:"cluster_id"`
 	Epoch       uint64   `json:"epoch"`
@@ -72,7 +72,7 @@ type Cluster struct {
 
 	Node NodeReport `json:"node,omitzero" since:"10"` // of the node that answers
 
-	Moves          Moves    `json:"moves,omitzero" since:"11"`
+	Moves          Moves    `json:"moves,omitzero" since:"11"`             // nodes that were rescheduled to other machines
 	NextNodePolicy []string `json:"next_node_policy,omitempty" since:"11"` // comes into force when all members satisfy it; unverified
 
 	AWS bool `json:"aws,omitempty" since:"14"` // the cluster accepts evidence from AWS; see AWSSwitch
@@ -80,8 +80,8 @@ type Cluster struct {
 
 // Policy verifies the reply's node policy under the manifest that Verify returned. The operators must have signed its version and
 // its constraints. The reply cannot prove that there is no newer policy.
-func (c *Cluster) Policy(m *Manifest) (NodePolicy, error) {
-	p, err := ParseNodePolicy(m, c.ClusterID, c.PolicySigned)
+func (c *Cluster) Policy(manifest *Manifest) (NodePolicy, error) {
+	p, err := ParseNodePolicy(manifest, c.ClusterID, c.PolicySigned)
 	if err != nil {
 		return NodePolicy{}, err
 	}
@@ -91,7 +91,7 @@ func (c *Cluster) Policy(m *Manifest) (NodePolicy, error) {
 	return p, nil
 }
 
-// Mandate is like Policy, but also verifies and returns the operators.
+// Mandate is like Policy, but also verifies the operators who are in force, and returns them together with the node policy.
 func (c *Cluster) Mandate(m *Manifest) (Mandate, error) {
 	if _, err := c.Policy(m); err != nil {
 		return Mandate{}, err
@@ -153,7 +153,8 @@ func (m *Member) wellFormed() bool {
 	if !ValidSlot(m.Slot) || !ValidAddress(m.APIAddr) {
 		return false
 	}
-	if len(m.RTMR) != 0 && len(m.RTMR) != 4 {
+	const rtmrCount = 4
+	if len(m.RTMR) != 0 && len(m.RTMR) != rtmrCount {
 		return false
 	}
 	build := m.Build()
@@ -168,9 +169,9 @@ type AdminRequest struct {
 	Recipients []string `json:"recipients,omitempty" since:"6"`
 	// States is the list whose hash is in a RegistersConfirmation; see EncodeStates.
 	States []byte `json:"states,omitempty" since:"9"`
-	// Then is a second, narrower node policy. It is allowed only if Statement changes the node policy. It comes into force when all
-	// members satisfy it. Both statements have the same epoch and sequence number. The parent of Then is the version that Statement
-	// creates.
+	// The field Then holds a second, narrower node policy, which comes into force when all members satisfy it. It is allowed only
+	// if Statement changes the node policy. Both statements have the same epoch and sequence number. The parent of the second
+	// policy is the version that Statement creates.
 	Then *FollowingPolicy `json:"then,omitempty" since:"11"`
 }
 

@@ -12,8 +12,8 @@ const MaxNextEvaluations = 32
 // NextEvaluation predicts the effect of Intel's next TCB evaluation on machines of one kind that get keys today. It covers
 // the machines that the answering node has seen in the last 30 days. It is unverified.
 //
-// If TEE is "snp", it describes AMD's next security bulletins. Then FMSPC is all zeros, From is exact, and Evaluation is
-// zero.
+// If TEE is "snp", it describes AMD's next security bulletins instead. In that case FMSPC is all zeros, Evaluation is zero, and
+// the date in From is exact.
 type NextEvaluation struct {
 	TEE        string    `json:"tee,omitempty" since:"8"`
 	FMSPC      string    `json:"fmspc,omitempty" since:"8"`      // the platform family, hex

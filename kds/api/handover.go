@@ -2,10 +2,11 @@ package api
 
 import "fmt"
 
-// HandedOver returns the operators that the statement with this sequence number has appointed. A later statement may have
-// replaced them. The argument signed is an encoded mandate that ParseMandate has verified.
-func HandedOver(signed []byte, sequence uint64) (Operators, error) {
-	list, err := parseMandates(signed)
+// HandedOver returns the operators who were appointed by the statement with this sequence number. A later statement may have
+// replaced them. The mandate is the encoded chain of statements that proves who the operators are, and ParseMandate must have
+// verified it.
+func HandedOver(mandate []byte, sequence uint64) (Operators, error) {
+	list, err := parseMandates(mandate)
 	if err != nil {
 		return Operators{}, err
 	}

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// Limits of holds.
+// Limits of holds. A hold is the cluster's record of a key version that is still needed, which keeps the approvers from retiring
+// that version.
 const (
 	MaxHolderName = MaxName + 64 // bytes; a key's name, plus a suffix that distinguishes the key's holders
 	MaxWrapped    = 4 << 10      // bytes of Hold.Wrapped
@@ -14,7 +15,7 @@ const (
 	MaxHoldBody   = 32 << 10     // JSON body of a HoldRequest
 )
 
-// The kinds of holders. A holder is something that needs a key version, and its hold records that version in the cluster.
+// The kinds of holders. A holder is something that needs a key version, and has a hold on it.
 const (
 	HolderStore   = "store"   // all stores of one app or function host
 	HolderDisk    = "disk"    // an encrypted disk
@@ -27,14 +28,14 @@ const (
 	HolderHandover = "handover" // keys that a build has offered for a name, until the approvers sign; only the cluster lists this kind
 )
 
-// These names of holders of the kind HolderBuild stand for workloads that the cluster cannot list individually.
+// The cluster cannot list some workloads individually. Holders of the kind HolderBuild with these names stand for them.
 const (
 	LostHolders  = "lost"   // workloads whose entries may have been lost in a recovery
 	OtherHolders = "others" // workloads that did not fit into the list
 )
 
-// EarlierBuilds is the name of another such holder of the kind HolderBuild. It stands for workloads that got a key below
-// feature level 12, or that were dropped from the policy's list of uses.
+// EarlierBuilds is another name of that sort. It stands for workloads that got a key below feature level 12, or that were
+// dropped from the policy's list of uses.
 const EarlierBuilds = "earlier"
 
 // Holder is something that needs a version of a key.
@@ -72,7 +73,8 @@ func (h Holder) Check() error {
 	return nil
 }
 
-// Hold is the version that a holder needs. The zero Hold means that there is no such holder.
+// Hold is the version that a holder needs. Its generation selects a root secret, and its counter grows with each key rotation.
+// The zero Hold means that there is no such holder.
 type Hold struct {
 	Generation uint64 `json:"generation"`
 	Counter    uint64 `json:"counter"`
@@ -103,7 +105,7 @@ type HoldRequest struct {
 	Constraint string `json:"constraint"`
 	Holder     Holder `json:"holder"`
 	Set        *Hold  `json:"set,omitempty"` // absent: only read; zero: remove the holder
-	If         *Hold  `json:"if,omitempty"`  // Set is applied only if the current hold equals If
+	If         *Hold  `json:"if,omitempty"`  // if present, Set is applied only while the current hold equals this value
 
 	// Hashes are the hashes of wrapped keys that are offered to a policy. The cluster stores the hashes that the approvers
 	// signed, and builds cannot change them. So later builds can detect that the wrapped keys have been replaced.
@@ -117,14 +119,14 @@ type HoldRequest struct {
 	// Revision is the revision that the caller has read. Set is applied only if the hold still has it, so a delayed copy of the
 	// request cannot undo a later write.
 	Revision *HoldRevision `json:"revision,omitempty" since:"15,hint"`
-	// Repeats means that Set restores a hold that a recovery has lost. Such a write does not count as a move, that is as a
-	// deliberate change of the version, and it does not confirm the hold.
+	// Repeats is true if Set restores a hold that a recovery has lost. Such a write does not confirm the hold. Nor does it count
+	// as a move, which is a deliberate change of the version.
 	Repeats bool `json:"repeats,omitempty" since:"15,hint"`
 	// KeyCheck is the check value of a key that the caller stores itself. It is published with Set, so that workloads which
 	// would derive another key for the name can refuse. A move to another version clears it.
 	KeyCheck string `json:"key_check,omitempty" since:"15,hint"`
-	// Report tells the approvers that the caller's data needs a version that it cannot get. With Dispute, the hold is also marked
-	// as disputed.
+	// Report tells the approvers that the caller's data needs a version that the caller cannot get. If Dispute is true, the hold
+	// is also marked as disputed.
 	Report  *Wanted `json:"report,omitempty" since:"15,hint"`
 	Dispute bool    `json:"dispute,omitempty" since:"15,hint"`
 }
@@ -169,11 +171,11 @@ func (r *HoldRequest) validReport() bool {
 // Outcomes of a HoldRequest. The hold can have changed only if the outcome is HoldDone.
 const (
 	HoldDone        = "done"
-	HoldConflict    = "conflict"    // the holder's hold differs from If, or has another revision
+	HoldConflict    = "conflict"    // the current hold differs from HoldRequest.If, or has another revision
 	HoldRetired     = "retired"     // the version of Set is retired
 	HoldNoVersion   = "no_version"  // the version of Set does not exist yet
 	HoldFull        = "full"        // the cluster has no capacity for the hold
-	HoldUnconfirmed = "unconfirmed" // the cluster cannot compare the hold with If; see HoldReply.Unconfirmed
+	HoldUnconfirmed = "unconfirmed" // the cluster cannot compare the hold with HoldRequest.If; see HoldReply.Unconfirmed
 	HoldUnsupported = "unsupported" // the cluster is below feature level 12
 
 	// HoldOffered means that keys were offered for the name, and wait for the policy's approvers. They may be the keys in Set.
@@ -188,7 +190,8 @@ type HoldReply struct {
 	Outcome   string       `json:"outcome"`
 	Hold      Hold         `json:"hold"`
 	// Unconfirmed means that a recovery has lost entries, so a program may have had another version. It is cleared when the
-	// operators or approvers confirm the registers of the constraint or policy, or by a request that has Set but not If.
+	// operators or approvers confirm the rollback registers of the constraint or policy. An unconditional write, which has no
+	// HoldRequest.If, clears it too.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
 
 	// MovedFrom is the program's previous counter, if approvers have changed the counter. It is cleared when the program next writes its
@@ -197,8 +200,8 @@ type HoldReply struct {
 	// First is the counter that an app's key name gets if it has no hold yet. It is the newest counter, unless older data may exist that the
 	// cluster has no record of.
 	First uint64 `json:"first,omitempty" since:"13"`
-	// Handed are the keys that were handed over to a program. They are its counter 1, and the field stays set after a move to
-	// a later counter.
+	// Handed contains the keys that a program's name had under another constraint, and that were handed over to it. Counter 1
+	// refers to these keys. The field stays set after a move to a later counter.
 	Handed  *HandedKeys    `json:"handed,omitempty" since:"13"`
 	Offered *HandedKeys    `json:"offered,omitempty" since:"13"` // for a program: keys that wait for the approvers
 	Listed  []PolicyHolder `json:"listed,omitempty" since:"13"`  // the reply to List, sorted by name; ask for the next page until it is empty

@@ -8,8 +8,8 @@ import (
 // MaxKeyCheck is the longest key check value of a hold, in bytes.
 const MaxKeyCheck = 24
 
-// HoldRevision is the position of the log entry that last changed a hold. It is zero if there is no hold, or if the hold has not
-// changed since feature level 17.
+// HoldRevision is the position of the log entry that last changed a hold, which is the cluster's record of a needed key version.
+// It is zero if there is no hold, or if the hold has not changed since feature level 17.
 type HoldRevision struct {
 	Epoch uint64 `json:"epoch,omitempty" since:"15,hint"`
 	Index uint64 `json:"index,omitempty" since:"15,hint"`
@@ -25,7 +25,7 @@ func (r HoldRevision) Before(other HoldRevision) bool {
 type HoldStamp struct {
 	Revision HoldRevision `json:"revision,omitzero" since:"15"`
 	Moved    bool         `json:"moved,omitempty" since:"15"`     // a workload or the approvers chose the version; false for a first use or a restored hold
-	Disputed bool         `json:"disputed,omitempty" since:"15"`  // restored data needs another version; the next move to a version clears this
+	Disputed bool         `json:"disputed,omitempty" since:"15"`  // restored data needs another version; cleared when a version is next chosen deliberately
 	KeyCheck string       `json:"key_check,omitempty" since:"15"` // see HoldRequest
 }
 
@@ -53,8 +53,8 @@ func (w *Wanted) Check() error {
 	return nil
 }
 
-// Loss describes the recoveries that may have lost the hold of a key name. If the name was first used in the lost log
-// entries, its key came from one of the root generations in the range From to To.
+// Loss describes the recoveries that may have lost the hold of a key name. If the name was first used in the lost log entries,
+// its key came from a root generation in the range [From, To].
 type Loss struct {
 	From uint64 `json:"from,omitempty" since:"15"`
 	To   uint64 `json:"to,omitempty" since:"15"`

@@ -13,10 +13,10 @@ type KeyStatement struct {
 	Key         PublicKeyReply `json:"key"`
 }
 
-// Verify returns the public key if the cluster with that id has signed it for exactly the request asked. The request's
-// constraint must be canonical. A zero field in its version matches any value. The statement may be outdated, so callers
-// should set the generation that they expect.
-func (s *KeyStatement) Verify(clusterID ID, asked PublicKeyRequest) ([]byte, error) {
+// Verify returns the public key if the cluster with the given id has signed it, and if it is exactly the key that req describes.
+// The constraint in req must be canonical. A zero field in req.Version matches any value. The statement may be outdated, so
+// callers should set the generation that they expect.
+func (s *KeyStatement) Verify(clusterID ID, req PublicKeyRequest) ([]byte, error) {
 	id, err := ClusterID(s.Manifest, s.IdentityKey)
 	if err != nil {
 		return nil, err
@@ -28,8 +28,8 @@ func (s *KeyStatement) Verify(clusterID ID, asked PublicKeyRequest) ([]byte, err
 	if err := k.Verify(s.IdentityKey, clusterID); err != nil {
 		return nil, err
 	}
-	sameKey := k.Constraint == asked.Constraint && k.Name == asked.Name && k.Purpose == asked.Purpose
-	if !sameKey || !k.Version.matchesRequest(asked.Version) {
+	sameKey := k.Constraint == req.Constraint && k.Name == req.Name && k.Purpose == req.Purpose
+	if !sameKey || !k.Version.matchesRequest(req.Version) {
 		return nil, fmt.Errorf("%w: the statement is about the key %q %q of generation %d for %q",
 			ErrSignature, k.Name, k.Purpose, k.Version.Generation, k.Constraint)
 	}
@@ -39,9 +39,10 @@ func (s *KeyStatement) Verify(clusterID ID, asked PublicKeyRequest) ([]byte, err
 	return k.PublicKey, nil
 }
 
-func (v Version) matchesRequest(asked Version) bool {
-	generationMatches := asked.Generation == 0 || asked.Generation == v.Generation
-	counterMatches := asked.Counter == 0 || asked.Counter == v.Counter
-	rootMatches := asked.GenerationID.IsZero() || asked.GenerationID == v.GenerationID
-	return generationMatches && counterMatches && rootMatches
+// matchesRequest reports whether v equals the requested version in each field that the request sets.
+func (v Version) matchesRequest(requested Version) bool {
+	generationMatches := requested.Generation == 0 || requested.Generation == v.Generation
+	counterMatches := requested.Counter == 0 || requested.Counter == v.Counter
+	generationIDMatches := requested.GenerationID.IsZero() || requested.GenerationID == v.GenerationID
+	return generationMatches && counterMatches && generationIDMatches
 }

@@ -31,7 +31,7 @@ const (
 	MaxRecovery    = 16 << 10  // bytes of an encoded recovery statement
 	MaxOldServers  = 128       // servers that a recovery statement names
 	MaxRecoveryKey = 2048      // bytes of the public key that the roots are encrypted to
-	MaxEpoch       = 1024      // small, because a recovery tries each epoch to open an archive; there are at most 256 root generations anyway
+	MaxEpoch       = 1024      // small, because a recovery opens an archive by trying every epoch; there are at most 256 root generations anyway
 	MaxPolicies    = 1 << 17   // policies in a cluster
 	MaxTeamKeys    = 16        // people who create policies for a team
 	maxRecipient   = 4 << 10   // bytes of an age recipient; post-quantum recipients are long

@@ -117,8 +117,8 @@ func (s *AdminStatement) follows(other *AdminStatement) bool {
 	return cmp.Or(cmp.Compare(s.Epoch, other.Epoch), cmp.Compare(s.Sequence, other.Sequence)) > 0
 }
 
-// NextMandate appends an executed statement to the proof of the mandate. It drops the statements that are no longer needed. It
-// keeps the newest node policy, and also the newest node policy that the manifest's operators have signed (see OldMandate).
+// NextMandate appends an executed statement to the proof of the mandate, and drops the node policies that are no longer needed.
+// It keeps the newest node policy, and also the newest one that the manifest's operators have signed (see OldMandate).
 func NextMandate(signed []byte, next *SignedAdmin) ([]byte, error) {
 	list, err := parseMandates(signed)
 	if err != nil {
@@ -130,14 +130,15 @@ func NextMandate(signed []byte, next *SignedAdmin) ([]byte, error) {
 	}
 
 	var kept []SignedAdmin
-	operatorsChanged := false // by a statement in kept
+	operatorsChanged := false // true once the loop has passed a change of the operators
 	for i := range list {
 		earlier, err := ParseAdmin(list[i].Statement)
 		if err != nil {
 			return nil, err
 		}
 		if earlier.Kind == AdminNodePolicy && st.Kind == AdminNodePolicy {
-			// The new policy replaces this one, unless the manifest's operators signed this one and have been replaced since.
+			// The new policy replaces this earlier one. But old builds still need the earlier one if the manifest's operators
+			// signed it, and a later statement replaced those operators.
 			neededByOldBuilds := !operatorsChanged && changesOperators(list[i:])
 			if !neededByOldBuilds {
 				continue

@@ -24,7 +24,7 @@ type Membership struct {
 	_           struct{} `cbor:",toarray"`
 	ClusterID   [32]byte
 	Epoch       uint64   // from 1
-	Slot        string   // 1..32 bytes of a-z, 0-9 and '-'
+	Slot        string   // the node's name in the cluster; 1..32 bytes of a-z, 0-9 and '-'
 	Incarnation uint64   // counts the boots of this slot, from 1
 	ServerID    [32]byte // SHA-256 of the boot key's SubjectPublicKeyInfo
 }
@@ -143,9 +143,9 @@ func ParseNodeStatement(raw []byte) (*NodeStatement, error) {
 	return &s, nil
 }
 
-// Verify checks the statement against the pinned cluster id and the lowest accepted epoch, and returns the manifest. The parameter
-// peer is the SHA-256 of the key that the peer used on this channel. The caller must then check the peer's evidence against the
-// node policy.
+// Verify checks the statement against the pinned cluster id and the lowest accepted epoch, and returns the manifest. The last
+// argument is the SHA-256 of the key that the peer used on this channel. The caller must then check the peer's evidence against
+// the node policy.
 func (s *NodeStatement) Verify(clusterID ID, minEpoch uint64, peer [32]byte) (*Manifest, error) {
 	id, err := ClusterID(s.Manifest, s.IdentityKey)
 	if err != nil {

@@ -6,12 +6,12 @@ import (
 	"slices"
 )
 
-// MaxMoves is how many machine moves one statement can allow, and how many the cluster keeps on record. In a machine move,
-// a node is rescheduled: its slot in the cluster goes to another machine.
+// MaxMoves is how many machine moves one statement can allow, and how many the cluster keeps on record. In a machine move, a node
+// is rescheduled: its slot, which is its named place in the cluster, goes to another machine.
 const MaxMoves = 100
 
-// MovesAllowance lets nodes that have the join key take existing slots on other machines, without a ticket. It replaces the previous
-// allowance. The zero value withdraws the join key.
+// MovesAllowance is the operators' statement that names a join key. Nodes that have this key may take existing slots on other
+// machines, without a Ticket from the operators. It replaces the previous allowance. The zero value withdraws the join key.
 type MovesAllowance struct {
 	_     struct{} `cbor:",toarray"`
 	Key   ID       `json:"key"`   // ed25519 public key
@@ -30,7 +30,8 @@ func (a *MovesAllowance) Check() error {
 	return nil
 }
 
-// MoveClaim is the message that a join key signs. It names one boot, so another boot cannot reuse the signature.
+// MoveClaim is the message that a node signs with the join key. It names one boot, that is one run of the node's process, so
+// another boot cannot reuse the signature.
 type MoveClaim struct {
 	_         struct{} `cbor:",toarray"`
 	ClusterID ID

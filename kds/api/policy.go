@@ -10,7 +10,7 @@ import (
 const (
 	MaxPolicyStatement = 16 << 10 // bytes of a statement's text
 	MaxPolicyBody      = 64 << 10 // JSON body with a statement and its signatures
-	MaxStatesBody      = 96 << 10 // JSON body that also has up to MaxAcceptedStates states; for more, see MaxLongListBody
+	MaxStatesBody      = 96 << 10 // JSON body that also has up to MaxAcceptedStates states of rollback registers; for more, see MaxLongListBody
 	maxSignatures      = 16
 	maxSSHSignature    = 1 << 10
 )
@@ -20,7 +20,8 @@ const (
 type StatementRequest struct {
 	Statement  string   `json:"statement"`  // text that was signed, see package govern
 	Signatures [][]byte `json:"signatures"` // SSH signatures in binary, in any order
-	// States is the list whose hash is in the statement, if it accepts several states; see EncodeStates.
+	// States is set if the statement makes several rollback registers accept a state. It is the list of these states, whose hash
+	// is in the statement; see EncodeStates.
 	States []byte `json:"states,omitempty" since:"9"`
 }
 
@@ -76,7 +77,8 @@ type Policy struct {
 	Roots    []CounterRoot `json:"roots,omitempty" since:"13"`    // the last entry may be for the next counter, which does not exist yet
 }
 
-// CounterRoot says that the keys of counter From and later use the root of Generation, or a newer one.
+// CounterRoot says which root secret derives a policy's keys. All counters that are at least From use the root of the given
+// Generation, or a newer one.
 type CounterRoot struct {
 	From       uint64 `json:"from"`
 	Generation uint64 `json:"generation"`
@@ -111,7 +113,7 @@ type PolicyProposal struct {
 // UsageRequest asks which builds use a policy, and which would lose or gain access under another document; POST
 // /v1/policies/usage. Only the policy's approvers may ask.
 type UsageRequest struct {
-	Statement string          `json:"statement"`       // a statement of the kind read, see package govern
+	Statement string          `json:"statement"`       // a statement of the kind "read", see package govern
 	Signature []byte          `json:"signature"`       // by an approver
 	Policy    ID              `json:"policy,omitzero"` // selects the policy if the statement is about a team
 	Document  json.RawMessage `json:"document,omitempty"`
@@ -125,15 +127,15 @@ func (r *UsageRequest) Check() error {
 	return checkSignedStatement(r.Statement, r.Signature)
 }
 
-// Usage lists the builds and holders that use a policy.
+// Usage lists the builds that use a policy, and its holders: the programs, stores, disks and backups that still need a key version.
 type Usage struct {
 	ClusterID ID              `json:"cluster_id"`
 	Policy    ID              `json:"policy"`
 	Uses      []PolicyUse     `json:"uses"`     // from the whole cluster, newest last
-	Evidence  []PolicyWitness `json:"evidence"` // seen by this node since its start, newest first
+	Evidence  []PolicyWitness `json:"evidence"` // seen by this node since its start; changed verdicts first, and then the newest
 	More      uint64          `json:"more"`     // number of kinds of evidence that are not listed
 
-	Holders     []PolicyHolder `json:"holders,omitempty" since:"11"`      // the oldest counter first, and retired ones last
+	Holders     []PolicyHolder `json:"holders,omitempty" since:"11"`      // refused requests and offers first, then by counter, and retired ones last
 	MoreHolders uint64         `json:"more_holders,omitempty" since:"11"` // number of holders that are not listed
 }
 
@@ -177,13 +179,13 @@ type PolicyWitness struct {
 	Releases   uint64    `json:"releases"`
 	Allowed    bool      `json:"allowed"`            // the document in force accepts this evidence
 	Would      bool      `json:"would"`              // the document in the request would accept this evidence
-	Failures   []Failure `json:"failures,omitempty"` // why Would is false
+	Failures   []Failure `json:"failures,omitempty"` // why the document in the request would refuse it
 }
 
 // ListRequest asks for the policies of a team; POST /v1/policies/list. A member of the team sees all of them. An approver sees
 // only the policies that list this approver.
 type ListRequest struct {
-	Statement string `json:"statement"` // a statement of the kind read, about the team
+	Statement string `json:"statement"` // a statement of the kind "read", about the team
 	Signature []byte `json:"signature"`
 	After     string `json:"after,omitempty"` // the list starts after the policy with this name
 }

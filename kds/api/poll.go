@@ -1,8 +1,8 @@
 package api
 
-// PollHolder is the reserved name of a hold of the kind HolderProgram that is never written. A workload reads it
-// periodically, to learn in one request whether the cluster still allows the workload, which key versions are live, and
-// what has changed. A node may delay the answer by 150 ms, so that many polls share one confirmation by a quorum.
+// PollHolder is a reserved name for HoldRequest.Holder, with the kind HolderProgram. Nothing is ever written under this name. A
+// workload reads it periodically, and learns in one request whether the cluster still allows the workload, which key versions are
+// live, and what has changed. A node may delay the answer by 150 ms, so that many polls share one confirmation by a quorum.
 const PollHolder = "claviger/agent"
 
 // Changes tells a polling workload what it must read again. Each field is an opaque tag, which changes whenever the content

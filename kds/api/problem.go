@@ -147,9 +147,9 @@ func NewProblem(code Code, detail string) *Problem {
 }
 
 // For returns the problem with a code that a client of that revision knows.
-func (p *Problem) For(reader uint64) *Problem {
+func (p *Problem) For(clientRevision uint64) *Problem {
 	code := p.Code
-	for code.Since() > reader {
+	for code.Since() > clientRevision {
 		code = laterCodes[code].before
 	}
 	if code == p.Code {

@@ -2,14 +2,21 @@ package api
 
 import "fmt"
 
-// ReleaseQuotas bound how many keys each node releases in a day, so that no client can flood the transparency log. A whole
-// day's quota may be used at once, and it refills evenly. Anybody can make up constraints, so all constraints share one
-// quota. Each policy has its own quota. Only the builds that the policy accepts can use that quota.
+// ReleaseQuotas limit how many keys each node releases in a day, so that no client can flood the transparency log. A whole day's
+// quota may be used at once, and it refills evenly.
+//
+// There are three quotas, and a key release must fit into each one that applies to it. Only the builds that a policy accepts can
+// use up the quotas of that policy.
 type ReleaseQuotas struct {
-	_           struct{} `cbor:",toarray"`
-	Machine     uint64   `json:"machine,omitempty" since:"9"`     // to one machine; all constraints count together, and each policy counts separately
-	Binding     uint64   `json:"binding,omitempty" since:"9"`     // for one constraint or policy, to all machines
-	Constraints uint64   `json:"constraints,omitempty" since:"9"` // for all constraints together
+	_ struct{} `cbor:",toarray"`
+	// Machine limits the keys for one machine. The machine has this quota once for each policy, and once for all constraints
+	// together.
+	Machine uint64 `json:"machine,omitempty" since:"9"`
+	// Binding limits the keys of one constraint or one policy, for all machines together.
+	Binding uint64 `json:"binding,omitempty" since:"9"`
+	// Constraints limits the keys of all constraints together, because anybody can make up new constraints. It does not apply
+	// to policies.
+	Constraints uint64 `json:"constraints,omitempty" since:"9"`
 }
 
 // DefaultReleaseQuotas are in force until the operators change them. They are enough for 1,000 machines whose app restarts every ten
@@ -35,8 +42,8 @@ func (q *ReleaseQuotas) Check() error {
 	return nil
 }
 
-// ReleaseUse is how much of its quota for constraints a node has used.
+// ReleaseUse is how much of the quota ReleaseQuotas.Constraints a node has used.
 type ReleaseUse struct {
-	Slot string `json:"slot,omitempty" since:"9"`
+	Slot string `json:"slot,omitempty" since:"9"` // identifies the node
 	Used uint64 `json:"used,omitempty" since:"9"` // releases of the last day that still count
 }

@@ -22,7 +22,7 @@ const (
 // A hash replaces long recipients, to keep the statement small. The cluster keeps each change for ever as proof of the
 // next operators, and clients read all changes. Older builds mistake the hash for a list of recipients. That does no harm,
 // because they use only the operators.
-func (c *OperatorsChange) Abridged() (signed *OperatorsChange, beside []string) {
+func (c *OperatorsChange) Abridged() (signed *OperatorsChange, attached []string) {
 	if !slices.ContainsFunc(c.Recipients, func(r string) bool { return len(r) > longRecipient }) {
 		return c, nil
 	}
@@ -31,15 +31,15 @@ func (c *OperatorsChange) Abridged() (signed *OperatorsChange, beside []string) 
 
 // Full reverses Abridged. It returns the change with the recipients that were sent together with its statement, and checks
 // them against the signed hash.
-func (c *OperatorsChange) Full(beside []string) (*OperatorsChange, error) {
+func (c *OperatorsChange) Full(attached []string) (*OperatorsChange, error) {
 	abridged := len(c.Recipients) > 0 && strings.HasPrefix(c.Recipients[0], recipientsHashPrefix)
-	if !abridged && len(beside) == 0 {
+	if !abridged && len(attached) == 0 {
 		return c, nil
 	}
-	if !abridged || !slices.Equal(c.Recipients, abridgeRecipients(beside)) {
+	if !abridged || !slices.Equal(c.Recipients, abridgeRecipients(attached)) {
 		return nil, fmt.Errorf("%w: the attached recipients are not those that the operators signed", ErrAdmin)
 	}
-	full := &OperatorsChange{Operators: c.Operators, Recipients: beside}
+	full := &OperatorsChange{Operators: c.Operators, Recipients: attached}
 	return full, full.Check()
 }
 

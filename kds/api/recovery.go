@@ -107,7 +107,7 @@ func (s *RecoveryStatement) checkForm() error {
 		return fmt.Errorf("%w: epoch %d does not follow the source's epoch %d", ErrRecovery, s.Epoch, s.Source.Epoch)
 	case s.Epoch > MaxEpoch:
 		return fmt.Errorf("%w: epoch %d; epochs end at %d, beyond which no archive could be opened again", ErrRecovery, s.Epoch, MaxEpoch)
-	case s.Generation < 2:
+	case s.Generation <= FirstGeneration:
 		return fmt.Errorf("%w: a new epoch needs a new root generation", ErrRecovery)
 	case s.Accept != AcceptSentence(s.AcceptsServers(), s.AcceptsEntries()):
 		return fmt.Errorf("%w: data loss must be accepted with the exact predefined text", ErrRecovery)
@@ -180,7 +180,7 @@ func (s *RecoveryStatement) Check(clusterID ID, operators *Operators, approvals 
 	return nil
 }
 
-// Names reports whether Old lists this server in this slot.
+// Names reports whether the statement lists this server, in this slot, among the servers of the old epoch.
 func (s *RecoveryStatement) Names(slot string, serverID ID) bool {
 	for _, o := range s.Old {
 		if o.ServerID == serverID {

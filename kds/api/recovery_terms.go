@@ -19,11 +19,11 @@ type RecoveryTerms struct {
 	ClusterID ID             `json:"cluster_id"`
 	Epoch     uint64         `json:"epoch"`    // as in the statement
 	Enclave   ID             `json:"enclave"`  // as in the statement
-	Moves     MovesAllowance `json:"moves"`    // machine moves for the new epoch; the old epoch's allowance ends
+	Moves     MovesAllowance `json:"moves"`    // lets nodes be rescheduled to other machines in the new epoch; the old epoch's allowance ends
 	Machines  []SlotMachine  `json:"machines"` // sorted by slot, distinct
 }
 
-// SlotMachine gives an existing slot to another machine.
+// SlotMachine gives an existing slot, which is a node's named place in the cluster, to another machine.
 type SlotMachine struct {
 	_          struct{} `cbor:",toarray"`
 	Slot       string   `json:"slot"`
@@ -66,8 +66,8 @@ func ParseRecoveryTerms(raw []byte) (*RecoveryTerms, error) {
 	return &t, nil
 }
 
-// termsIDPrefix is the prefix of the server id in the entry that BindTerms adds. The rest of the id is the start of the
-// terms' hash.
+// termsIDPrefix marks the dummy entry that BindTerms adds to RecoveryStatement.Old. That entry's server id consists of this
+// prefix and the start of the terms' hash.
 const termsIDPrefix = "terms/v1"
 
 func termsEntry(terms []byte) OldServer {

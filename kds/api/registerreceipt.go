@@ -9,7 +9,7 @@ import (
 	"golang.org/x/mod/sumdb/tlog"
 )
 
-// ErrRegisterReceipt means that a register's receipt is malformed, or not signed by the cluster.
+// ErrRegisterReceipt means that the receipt of a rollback register is malformed, or not signed by the cluster.
 var ErrRegisterReceipt = errors.New("api: receipt of a register refused")
 
 const (
@@ -20,13 +20,13 @@ const (
 // RegisterName returns the hash under which the cluster keeps a register's name.
 func RegisterName(name string) [32]byte { return sha256.Sum256([]byte(name)) }
 
-// RegisterWord is the cluster's statement that a register held a version. To find the newer of two such statements, compare the
-// epochs first, and then the versions.
+// RegisterWord is the cluster's statement that a rollback register had a certain version and digest. This file calls such a
+// statement a word. To find the newer of two words, compare the epochs first, and then the versions.
 type RegisterWord struct {
 	_         struct{} `cbor:",toarray"`
 	Label     string   // registerLabel
 	ClusterID [32]byte
-	Binding   [32]byte // see derive.Registers
+	Binding   [32]byte // id of the constraint or policy that the register belongs to; see derive.Registers
 	Name      [32]byte // see RegisterName
 	Epoch     uint64   // the epoch in which that version was written or confirmed
 	Version   uint64
@@ -144,8 +144,8 @@ func (r *RegisterReply) buildWordTree(binding [32]byte, steps []RegisterStep) (*
 	return w, err
 }
 
-// Sign signs the reply's results, with the binding's id and the names in the request's steps. Call it only with results that have
-// been committed.
+// Sign signs the reply's results. The signature also covers the id of the constraint or policy (the binding), and the registers'
+// names from the request's steps. Call it only with results that have been committed.
 func (r *RegisterReply) Sign(s Signer, binding [32]byte, steps []RegisterStep) error {
 	w, err := r.buildWordTree(binding, steps)
 	if err != nil {

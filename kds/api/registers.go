@@ -5,7 +5,8 @@ import (
 	"math"
 )
 
-// RevisionRegisters is the first revision of the API that has registers.
+// RevisionRegisters is the first revision of the API that has rollback registers. Such a register holds the version and digest of
+// a store's data, so that the store can detect a rollback.
 const RevisionRegisters = 5
 
 // Limits of requests about registers.
@@ -32,8 +33,7 @@ const (
 	RegisterFull        = "full"        // the cluster has no capacity for another register of this constraint or policy
 )
 
-// RegisterRequest reads and changes rollback registers; POST /v1/registers. A register holds the version and digest of a
-// store's data, so that the store can detect a rollback. The steps may run in any order.
+// RegisterRequest reads and changes rollback registers; POST /v1/registers. The steps may run in any order.
 type RegisterRequest struct {
 	Constraint string         `json:"constraint"` // an enclave that gets the constraint's keys may also use its registers
 	Steps      []RegisterStep `json:"steps" since:"5"`
@@ -43,9 +43,9 @@ type RegisterRequest struct {
 type RegisterStep struct {
 	Kind    string `json:"kind"`
 	Name    string `json:"name"`
-	Version uint64 `json:"version,omitempty"` // for swap, the new version, from 1; for remove, the current version
+	Version uint64 `json:"version,omitempty"` // the new version (from 1) for RegisterSwap; the current version for RegisterRemove
 	Digest  ID     `json:"digest,omitzero"`   // the digest of that version
-	Receipt []byte `json:"receipt,omitempty"` // only for prove
+	Receipt []byte `json:"receipt,omitempty"` // only for RegisterProve
 }
 
 // Check verifies the request's size and form. Call it before using the request.
@@ -151,9 +151,11 @@ type RegisterCount struct {
 	Holds       bool   `json:"holds,omitempty" since:"9"` // the named register is confirmed, and holds the digest in the request
 }
 
-// RegistersConfirmation is a statement of the operators about the registers of constraints. Without Accept, it confirms their
-// current values after a recovery that lost entries. With Accept, it makes a register accept an earlier state of its store as the
-// newest. Accept can also be the hash of a list of registers and states.
+// RegistersConfirmation is a statement of the operators about the registers of constraints. Its effect depends on the field Accept:
+//
+//   - If Accept is zero, it confirms the registers' current values after a recovery that lost entries.
+//   - If Accept and Name are set, that register accepts an earlier state of its store as the newest.
+//   - If Accept is set without Name, it is the hash of a list of registers and the states that they accept.
 type RegistersConfirmation struct {
 	_          struct{} `cbor:",toarray"`
 	Constraint string   `json:"constraint"`        // canonical; empty: all constraints

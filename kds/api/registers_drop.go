@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// RegistersDrop removes all registers of a constraint permanently, and frees the capacity that they use. The constraint can
-// never have a register again. So its stores can no longer be opened, and no host can roll them back to an old state.
+// RegistersDrop removes all rollback registers of a constraint permanently, and frees the capacity that they use. The constraint
+// can never have a register again. So its stores can no longer be opened, and no host can roll them back to an old state.
 type RegistersDrop struct {
 	_          struct{} `cbor:",toarray"`
 	Constraint string   `json:"constraint"` // canonical
@@ -58,7 +58,7 @@ type BindingsRequest struct {
 // Check returns nil.
 func (*BindingsRequest) Check() error { return nil }
 
-// BindingList is a page of the constraints that have registers or removed names, sorted by id.
+// BindingList is a page of the constraints that have registers, or have removed some. It is sorted by id.
 type BindingList struct {
 	Bindings []Binding `json:"bindings,omitempty" since:"12"`
 	Next     ID        `json:"next,omitzero" since:"12"` // zero on the last page

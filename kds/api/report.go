@@ -11,8 +11,8 @@ type NodeReport struct {
 	Disk         string           `json:"disk,omitempty" since:"10"` // DiskFull, DiskHangs or DiskFailed; empty while it works
 	Certificates []CertificateEnd `json:"certificates,omitempty" since:"10"`
 
-	// These fields count the clients that reached their own quota in the last 15 minutes, and so were refused keys, new registers
-	// or holds. The counts stop at MaxAtQuota.
+	// These fields count the clients that reached their own quota in the last 15 minutes, and so were refused keys or other
+	// writes to the cluster's state (new rollback registers and holds). The counts stop at MaxAtQuota.
 	MachinesAtQuota int `json:"machines_at_quota,omitempty" since:"10"`
 	BindingsAtQuota int `json:"bindings_at_quota,omitempty" since:"10"` // constraints and policies
 

@@ -54,8 +54,8 @@ func ParseRevision(values []string) (uint64, error) {
 	return n, nil
 }
 
-// MarshalFor encodes a message in JSON for a reader of that revision. It leaves out later fields, at any depth. If that would
-// change the meaning, the error is a *Problem with CodeClientOutdated.
+// MarshalFor encodes a message in JSON for a reader that has the given API revision. It leaves out later fields, at any depth. If
+// that would change the meaning, the error is a *Problem with CodeClientOutdated.
 func MarshalFor(v any, reader uint64) ([]byte, error) {
 	known, err := revision.For(v, reader)
 	if err != nil {
@@ -77,8 +77,8 @@ func WithReader(ctx context.Context, revision uint64) context.Context {
 	return context.WithValue(ctx, readerKey{}, revision)
 }
 
-// Reader returns the revision that WithReader has set, or else KnownRevision. Code that signs a reply must use only the fields of
-// this revision, because a field cannot be left out after signing.
+// Reader returns the API revision of the request's client, as WithReader has set it, or else KnownRevision. Code that signs a reply
+// must use only the fields of this revision, because a field cannot be left out after signing.
 func Reader(ctx context.Context) uint64 {
 	if r, ok := ctx.Value(readerKey{}).(uint64); ok {
 		return r

@@ -124,7 +124,7 @@ func (w *SecretWrite) Check() error {
 // that the policy allows sends its evidence instead.
 type SecretListRequest struct {
 	Constraint string `json:"constraint,omitempty" since:"12"` // POLICY:<id>
-	Statement  string `json:"statement,omitempty" since:"12"`  // a statement of the kind read, about the policy or its team; see package govern
+	Statement  string `json:"statement,omitempty" since:"12"`  // a statement of the kind "read", about the policy or its team; see package govern
 	Signature  []byte `json:"signature,omitempty" since:"12"`
 	After      string `json:"after,omitempty" since:"12"` // the last name of the previous page
 }

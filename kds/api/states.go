@@ -11,7 +11,8 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// RevisionStates is the first revision of the API that has lists of accepted states.
+// RevisionStates is the first revision of the API that has lists of accepted states. After a restore from a backup, people sign
+// such a list, so that the stores' rollback registers accept the restored data as the newest.
 const RevisionStates = 9
 
 // Limits of a list of accepted states. An encoded state has at most 80 bytes.
@@ -19,7 +20,7 @@ const (
 	MaxAcceptedStates = 512                        // states at feature level 10, where the list must fit into one log entry
 	MaxStates         = MaxAcceptedStates*80 + 256 // bytes of such a list
 
-	MaxLongList     = 1 << 14                              // states from feature level 11 on; enough for all registers of a binding
+	MaxLongList     = 1 << 14                              // states from feature level 11 on; enough for all registers of a constraint or policy
 	MaxLongStates   = MaxLongList*80 + 256                 // bytes of such a list
 	MaxLongListBody = MaxAdminBody + (MaxLongStates+2)/3*4 // JSON body of a statement with such a list in base64
 )
@@ -27,7 +28,7 @@ const (
 // statesCodec reads longer arrays than codec does.
 var statesCodec = canonical.New(MaxLongList)
 
-// AcceptedState makes one register accept the state of a restored backup.
+// AcceptedState makes one rollback register accept the state of a restored backup.
 type AcceptedState struct {
 	_        struct{} `cbor:",toarray"`
 	Register ID       // see RegisterName
