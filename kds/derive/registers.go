@@ -5,7 +5,8 @@ import (
 	"fmt"
 )
 
-// Registers returns the id of a binding's group of registers. The id is a hash of realm and binding, and is not secret.
+// Registers returns the id under which the cluster keeps the rollback registers of a constraint or policy. The id is a hash of
+// realm and binding, and is not secret.
 func Registers(r Realm, b Binding) ([32]byte, error) {
 	if err := r.checkKnown(); err != nil {
 		return [32]byte{}, err
