@@ -10,12 +10,14 @@ import (
 	"github.com/claviger/claviger/internal/readiness"
 )
 
-// Admin returns the handler of the operator's plain HTTP listener. GET /healthz answers 200 as long as the process serves
-// at all. GET /readyz answers 200 if ready returns nil, and otherwise 503 with the error's text on one line. GET /metrics
-// exports the metrics of gatherer, and the readiness. The function ready can name the missing dependency by returning a
-// [Lack].
+// Admin returns the handler of the operator's plain HTTP listener. It has three routes:
 //
-// The host reads all of this, so ready's errors and the metrics must hold nothing secret. To prevent DNS rebinding,
+//   - GET /healthz answers 200 as long as the process serves at all.
+//   - GET /readyz calls the readiness check in the first argument. It answers 200 if the check returns nil, and otherwise 503
+//     with the error's text on one line. The check can name the missing dependency by returning a [Lack].
+//   - GET /metrics exports the gatherer's metrics, and the readiness.
+//
+// The host reads all of this, so the check's errors and the metrics must hold nothing secret. To prevent DNS rebinding,
 // browsers get the metrics only if the URL has an IP address or a private host name.
 func Admin(ready func(context.Context) error, gatherer prometheus.Gatherer, log *slog.Logger) http.Handler {
 	return readiness.Admin(ready, gatherer, log)

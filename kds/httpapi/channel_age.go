@@ -48,7 +48,7 @@ func checkChannelAge(ctx context.Context, w http.ResponseWriter) error {
 	if peer, _ := ratls.FromContext(ctx); peer.Verified == nil {
 		return nil
 	}
-	w.Header().Set("Connection", "close") // with HTTP/2 and frames, requests that have already arrived still get answers
+	w.Header().Set("Connection", "close") // with multiplexed protocols such as HTTP/2, requests that have already arrived still get answers
 	if age >= channelMaxAge {
 		return api.NewProblem(api.CodeBusy, "the evidence of this channel is too old; connect again")
 	}

@@ -125,7 +125,7 @@ func methodsAtPath(router *mux.Router, r *http.Request) (methods []string) {
 // Handlers find the peer through its ConnContext.
 func Server(h http.Handler, log *slog.Logger) *http.Server {
 	settings := httpserver.Server{Handler: h, Log: log, Quiet: true, Read: 15 * time.Second, Write: 30 * time.Second}
-	s := settings.NewWithoutRoom()
+	s := settings.NewWithoutRoom() // without the limits for unknown clients; the caller adds them with httpserver.Guard
 	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		return context.WithValue(ctx, handshakeTimeKey{}, time.Now().Add(-initialAge(c)))
 	}

@@ -24,7 +24,8 @@ func (h *handler) serveLogLeaves(r *http.Request, _ []byte) (any, error) {
 		return nil, err
 	}
 	text := mux.Vars(r)["from"]
-	from, err := strconv.ParseUint(text, 10, 63)
+	const bitSize = 63 // a leaf's index must fit into an int64
+	from, err := strconv.ParseUint(text, 10, bitSize)
 	if err != nil || strconv.FormatUint(from, 10) != text {
 		return nil, api.NewProblem(api.CodeBadRequest, "leaves are numbered from 0, in decimal digits")
 	}
@@ -36,8 +37,10 @@ func (h *handler) serveLogLeaves(r *http.Request, _ []byte) (any, error) {
 	case <-r.Context().Done():
 		return nil, errLeavesBusy
 	}
-	// Take fails if the server has closed this connection during the wait, to free capacity for other clients.
-	if !httpserver.GuestOf(r.Context()).Take(0) {
+	// The server may have closed this connection during the wait, to free capacity for other clients. Reserving zero bytes
+	// tests for that.
+	stillConnected := httpserver.GuestOf(r.Context()).Take(0)
+	if !stillConnected {
 		return nil, errLeavesBusy
 	}
 	leaves, err := ledger.LogLeaves(r.Context(), from)
@@ -45,7 +48,8 @@ func (h *handler) serveLogLeaves(r *http.Request, _ []byte) (any, error) {
 		return nil, err
 	}
 	// Encode before the slot is released, because encoding uses most of the memory.
-	body, err := api.MarshalFor(leaves, api.Reader(r.Context()))
+	clientRevision := api.Reader(r.Context())
+	body, err := api.MarshalFor(leaves, clientRevision)
 	return encodedReply(body), err
 }
 

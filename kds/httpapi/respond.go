@@ -19,7 +19,7 @@ const codeOK = "ok"
 
 // writeResponse writes the one response of a request and returns its code for the metrics.
 func (h *handler) writeResponse(w http.ResponseWriter, r *http.Request, rt route, reply any, err error) string {
-	body, encoded := reply.(encodedReply)
+	body, encoded := reply.(encodedReply) // a route may have encoded its reply itself
 	if err == nil && !encoded {
 		body, err = api.MarshalFor(reply, api.Reader(r.Context()))
 		if err != nil {

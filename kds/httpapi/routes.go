@@ -87,7 +87,7 @@ var routes = []route{
 	{
 		method: http.MethodPost, path: "/v1/keys/versions", maxBody: api.MaxKeyBody,
 		serve:  serveJSON(holdService.Versions),
-		public: true, // names only the holders that are backups
+		public: true, // of the data that still needs a key version, it names only backups
 	},
 	{
 		method: http.MethodPost, path: "/v1/policies", maxBody: api.MaxLongListBody,
