@@ -14,7 +14,7 @@ import (
 // newest root can change it. A signature would not protect it, because former operators may know the identity key.
 type rootOrigins struct {
 	_         struct{} `cbor:",toarray"`
-	Epochs    []uint64 // index 0 is generation 1; the value is 0 if genesis, or a recovery below feature level 14, made the root
+	Epochs    []uint64 // for each root, from generation 1; 0 if genesis, or a recovery below feature level 14, made the root
 	Operators [32]byte // hash of the operators who authorized the last of these recoveries
 }
 
@@ -71,8 +71,8 @@ func (s *Secrets) OpenedBy(o *api.Operators) bool {
 	return err == nil && s.origins != nil && hash == s.origins.Operators
 }
 
-// ArchiveKey returns the 32-byte key that encrypts the archive of one server. The key is derived from the newest root if NextEpoch
-// made that root. Otherwise it is derived from the first root.
+// ArchiveKey returns the 32-byte key that encrypts one server's archive of the Raft log. The key is derived from the newest root
+// if NextEpoch made that root. Otherwise it is derived from the first root.
 func (s *Secrets) ArchiveKey(serverID [32]byte) (secret.Key, error) {
 	if n := len(s.roots); n > 0 && s.RootEpochs()[n-1] != 0 {
 		return s.ArchiveKeyOf(uint64(n), serverID)

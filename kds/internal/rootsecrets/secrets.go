@@ -166,11 +166,11 @@ func DerivationRoot(s *Secrets, clusterID api.ID, generation uint64) (derive.Roo
 	return ready.roots[generation-1], nil
 }
 
-// logKeyLabel is the HKDF label for a root's log key. The openings are derived from that key.
+// logKeyLabel is the HKDF label for a root's log key, from which DeriveOpening derives its results.
 const logKeyLabel = "claviger/log-key/v1"
 
-// DeriveOpening returns the HMAC key of one leaf's commitment in the transparency log. With it, a client can check that
-// leaf and no other.
+// DeriveOpening returns the opening of one leaf in the transparency log. That is the HMAC key of the leaf's commitment. With it, a
+// client can check that leaf and no other.
 func DeriveOpening(s *Secrets, generation uint64, request [16]byte) ([32]byte, error) {
 	if _, err := Root(s, generation); err != nil {
 		return [32]byte{}, err
@@ -191,7 +191,7 @@ type secretsForm struct {
 	Roots [][]byte
 }
 
-// secretsFormV2 is the form of secrets with origins. Earlier releases refuse it.
+// secretsFormV2 is the encoded form of secrets that record which recovery made each root. Earlier releases refuse it.
 type secretsFormV2 struct {
 	_       struct{} `cbor:",toarray"`
 	Secrets *secretsForm
@@ -230,6 +230,7 @@ func ParseSecrets(raw []byte, identityKey ed25519.PublicKey) (*Secrets, error) {
 	var form secretsForm
 	defer func() { form.wipeSecrets() }()
 	v2 := secretsFormV2{Secrets: &form}
+	// Try the first form, and then the second. Both fill in the variable form.
 	if err := api.UnmarshalCanonical(raw, maxSecrets, &form); err != nil {
 		err = api.UnmarshalCanonical(raw, maxSecrets, &v2)
 		if err != nil || v2.Origins == nil {

@@ -262,8 +262,8 @@ func ParseShare(raw []byte) (Share, error) {
 	return s, nil
 }
 
-// Seal encrypts the share to an enclave's public key, given in the argument to; see NewShareRecipient. The caller must have
-// verified that the enclave's evidence covers this key. Open needs the same info to decrypt the share.
+// Seal encrypts the share to an enclave's public key; see NewShareRecipient. The caller must have verified that the enclave's
+// evidence covers this key. ShareRecipient.Open needs the same info to decrypt the share.
 func (s Share) Seal(to, info []byte) ([]byte, error) {
 	plain, err := s.Reveal()
 	if err != nil {
