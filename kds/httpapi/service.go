@@ -18,20 +18,7 @@ type Service interface {
 }
 
 // The following interfaces are optional, because new methods in Service would break its existing implementations. Each needs a case
-// in unsupportedDetail, and a line in FullService.
-
-// FullService is a Service that supports every route. It exists for compile-time assertions. Without such an assertion, a service
-// still compiles after the signature of an optional method has changed, but the routes of that method's interface answer
-// "not_found". FullService gains methods when the API gains routes.
-type FullService interface {
-	Service
-	Ledger
-	Governor
-	Registrar
-	holdService
-	firmwareLister
-	secretService
-}
+// in unsupportedDetail, and an assertion in service_test.go.
 
 // Ledger is a Service that serves the transparency log. Other services answer "not_found".
 type Ledger interface {

@@ -10,8 +10,17 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// This assertion is in a test file, because this package must not depend on package kds.
-var _ FullService = (*kds.Service)(nil)
+// Without these assertions, a changed signature in package kds would compile, and its routes would answer "not_found". They are in a
+// test file, because this package must not depend on package kds.
+var (
+	_ Service        = (*kds.Service)(nil)
+	_ Ledger         = (*kds.Service)(nil)
+	_ Governor       = (*kds.Service)(nil)
+	_ Registrar      = (*kds.Service)(nil)
+	_ holdService    = (*kds.Service)(nil)
+	_ firmwareLister = (*kds.Service)(nil)
+	_ secretService  = (*kds.Service)(nil)
+)
 
 // A service that has only the required methods answers "not_found" on the other routes, and names the missing feature.
 func TestMissingOptionalInterfaceIsNamed(t *testing.T) {

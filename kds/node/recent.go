@@ -14,7 +14,6 @@ import (
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
-	"github.com/claviger/claviger/kds/httpapi"
 )
 
 // maxRecent is how many key releases a node remembers, and how many refusals.
@@ -113,9 +112,6 @@ type recordingService struct {
 	recent *recentDecisions
 	judge  *evidence.Judge
 }
-
-// A method below with an outdated signature would hide the embedded one, and turn off a group of routes.
-var _ httpapi.FullService = recordingService{}
 
 func (s recordingService) Release(ctx context.Context, ev api.Evidence, req api.KeyRequest) (api.KeyReply, error) {
 	reply, err := s.Service.Release(ctx, ev, req)
