@@ -86,7 +86,7 @@ func (f *usedKeysFile) readOrWarn(ctx context.Context, clusterList []api.PolicyH
 	}
 	if clusterListBytes > nearlyFullBytes {
 		f.app.Log.Warn(
-			"this build has more keys than the cluster can list, so it offers the policy those in its local key list. If that file is full or was restored, make the build use each of its keys once",
+			"this build has more keys than the cluster can list, so only the keys in its local key list are offered to the policy. If that file is full or was restored, make the build use each of its keys once",
 			"file", f.path(), "keys", len(localList))
 	}
 	if len(localList) > 0 {
