@@ -117,6 +117,24 @@ func TestOnlyReadingOrdersAreRepeated(t *testing.T) {
 	}
 }
 
+// A change of secrets is sent only after the listing that precedes it has succeeded. So the change has not happened if the
+// listing fails, even if the outcome of the listing itself is unknown.
+func TestChangeOfSecretsIsNotSentAfterAFailedListing(t *testing.T) {
+	t.Parallel()
+	_, c := newFake(t, wire.ReplyMessage{Code: CodeStaleSession})
+	if _, err := c.Secrets(t.Context(), testOwner, "p"); OutcomeOf(err) != OutcomeUnknown {
+		t.Fatalf("the listing: %s (%v), want an unknown outcome", OutcomeOf(err), err)
+	}
+	for name, err := range map[string]error{
+		"put":    c.PutSecrets(t.Context(), testOwner, "p", map[string][]byte{"KEY": []byte("value")}),
+		"delete": c.DeleteSecrets(t.Context(), testOwner, "p", "KEY"),
+	} {
+		if OutcomeOf(err) != OutcomeNotHappened || errors.Is(err, ErrUnknown) || !errors.Is(err, ErrStaleSession) {
+			t.Errorf("%s: %s (%v), want a stale session and no change", name, OutcomeOf(err), err)
+		}
+	}
+}
+
 // The refusal names other code that the caller accepts. Without the fetch, the client would repeat the call for that code.
 func TestCallThatHasFetchedIsNotRepeated(t *testing.T) {
 	t.Parallel()

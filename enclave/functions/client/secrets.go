@@ -57,7 +57,7 @@ func (c *Client) changeSecrets(ctx context.Context, owner crypto.Signer, m wire.
 	for attempt := 1; ; attempt++ {
 		list, err := sendOrder[wire.SecretList](ctx, c, owner, wire.OrderMessage{Do: wire.OrderSecrets, Project: m.Project})
 		if err != nil {
-			return wire.NotSent(err)
+			return wire.BeforeRequest(err)
 		}
 		m.After = list.Version
 		_, err = sendOrder[struct{}](ctx, c, owner, m)
