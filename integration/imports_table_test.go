@@ -402,7 +402,7 @@ var importTable = map[string]rule{
 	}},
 	"cmd/internal/agent/agenttest": {may: []string{"*", "cmd/internal/agent", "internal/sim/simcluster"}, sim: true},
 
-	"cmd/claviger":                    {may: append([]string{"*", "internal/sim/simworld"}, groups...), sim: true},
+	"cmd/claviger":                    {may: append([]string{"cmd/claviger/internal/connect", "cmd/claviger/internal/manpage", "*", "internal/sim/simworld"}, groups...), sim: true},
 	"cmd/claviger/internal/jsonlines": {may: []string{"cmd/internal/cli"}},
 	"cmd/claviger/internal/files": {may: []string{
 		"attest", "attest/paste", "cmd/internal/cli", "raftstore/archive/file",
