@@ -3,6 +3,7 @@ package files
 import (
 	"io"
 	"io/fs"
+	"os"
 	"syscall"
 )
 
@@ -49,14 +50,14 @@ func (d dirEntry) Info() (fs.FileInfo, error) {
 // readDirPageSize is the largest number of entries that ReadDir reads from one consistent state.
 const readDirPageSize = 1024
 
-// listEntries returns up to max entries of a directory whose names sort after the given name.
-func (s *store) listEntries(dir uint64, after string, max int) ([]fs.DirEntry, error) {
+// listEntries returns up to limit entries of a directory whose names sort after afterName.
+func (s *store) listEntries(dir uint64, afterName string, limit int) ([]fs.DirEntry, error) {
 	var list []fs.DirEntry
 	err := s.read(func(v *view) error {
 		from := v.key(keyEntry, dir, "")
 		prefixLen := len(from)
-		if after != "" {
-			from += after + "\x00"
+		if afterName != "" {
+			from += afterName + "\x00"
 		}
 		var err error
 		v.scan(from, v.key(keyEntry, dir, keyUpperBound), func(key string, value []byte) bool {
@@ -66,7 +67,7 @@ func (s *store) listEntries(dir uint64, after string, max int) ([]fs.DirEntry, e
 				return false
 			}
 			list = append(list, dirEntry{s, key[prefixLen:], e})
-			return len(list) < max
+			return len(list) < limit
 		})
 		return err
 	})
@@ -111,7 +112,7 @@ func (f *File) ReadDir(n int) (list []fs.DirEntry, err error) {
 // ReadDir returns all entries of a directory, sorted by name. To list a very large directory, open it and read it page
 // by page with File.ReadDir.
 func (f *FS) ReadDir(name string) ([]fs.DirEntry, error) {
-	d, err := f.OpenFile(name, 0, 0)
+	d, err := f.OpenFile(name, os.O_RDONLY, 0)
 	if err != nil {
 		return nil, err
 	}

@@ -33,7 +33,8 @@ var (
 	ErrOptions = errors.New("files: invalid options")
 )
 
-// These errors are internal signals. Each names a condition that must be met before the operation is tried again.
+// These errors are internal signals. Each names a condition that must be met before the operation is tried again. A joint
+// transaction is a transaction of a Map that also changes files; see FS.In. A sweep frees the data of removed files.
 var (
 	errBufferFull        = errors.New("files: the changes in memory must be committed first")
 	errTruncationPending = errors.New("files: blocks left over from a truncation must be removed first")
@@ -63,18 +64,18 @@ func checkPath(name string) error {
 	if len(name) > MaxPath {
 		return syscall.ENAMETOOLONG
 	}
-	for part := 0; part < len(name); {
-		end := part
+	for start := 0; start < len(name); {
+		end := start
 		for end < len(name) && name[end] != '/' {
 			if name[end] == 0 {
 				return fs.ErrInvalid
 			}
 			end++
 		}
-		if end-part > MaxName {
+		if end-start > MaxName {
 			return syscall.ENAMETOOLONG
 		}
-		part = end + 1
+		start = end + 1
 	}
 	return nil
 }

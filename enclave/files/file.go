@@ -193,7 +193,7 @@ func (f *File) write(p []byte, off int64) (n int, end int64, err error) {
 	}
 	for {
 		piece := p[n:min(len(p), n+pieceSize)]
-		at := off
+		var at int64 // where the piece is written; the end of the file is known only inside the operation
 		err := f.changeContents(func(o *op, a attr) (attr, error) {
 			at = off
 			if off == atEnd {
@@ -247,11 +247,11 @@ func (f *File) changeContentsSync(fn func(*op, attr) (attr, error)) error {
 	return f.changeContentsWith(f.s.updateSync, fn)
 }
 
-// changeContentsWith runs fn through update, which is store.update or store.updateSync, and sets the modification time.
-// If fn reports data left over from a truncation, it removes that data and runs fn again.
-func (f *File) changeContentsWith(update func(func(*op) error) error, fn func(*op, attr) (attr, error)) error {
+// changeContentsWith runs fn as an operation, and sets the modification time. runUpdate is store.update or store.updateSync.
+// If fn reports data left over from a truncation, changeContentsWith removes that data and runs fn again.
+func (f *File) changeContentsWith(runUpdate func(func(*op) error) error, fn func(*op, attr) (attr, error)) error {
 	for {
-		err := update(func(o *op) error {
+		err := runUpdate(func(o *op) error {
 			a, err := fn(o, f.node.attr)
 			if err != nil {
 				return err
@@ -314,23 +314,23 @@ func (f *File) TruncateSync(size int64) error {
 	return f.checkAndTruncate(size, f.changeContentsSync)
 }
 
-func (f *File) checkAndTruncate(size int64, change func(func(*op, attr) (attr, error)) error) error {
+func (f *File) checkAndTruncate(size int64, applyChange func(func(*op, attr) (attr, error)) error) error {
 	return f.runOp("truncate", func() error {
 		if err := f.checkWritable(); err != nil || size < 0 {
 			return fs.ErrInvalid
 		}
-		return f.truncate(size, change)
+		return f.truncate(size, applyChange)
 	})
 }
 
-// truncate sets the size through change, which is changeContents or changeContentsSync. It then removes the data that a
-// large truncation has left beyond the new end.
-func (f *File) truncate(size int64, change func(func(*op, attr) (attr, error)) error) error {
+// truncate sets the file's size, and then removes the data that a large truncation has left beyond the new end. applyChange
+// is changeContents or changeContentsSync.
+func (f *File) truncate(size int64, applyChange func(func(*op, attr) (attr, error)) error) error {
 	if size > MaxSize {
 		return syscall.EFBIG
 	}
 	var more bool
-	err := change(func(o *op, a attr) (attr, error) {
+	err := applyChange(func(o *op, a attr) (attr, error) {
 		a, err := o.resize(f.node, a, size)
 		more = a.truncating
 		return a, err

@@ -54,11 +54,11 @@ const (
 	orphanTruncated = 2 // the file was truncated by a large amount, and the data beyond its end is removed
 )
 
-// key returns the key of a record of the given kind. rest follows the inode number.
-func (s *store) key(kind byte, inode uint64, rest string) string {
-	b := make([]byte, 0, len(s.prefix)+9+len(rest))
+// key returns the key of a record of the given kind. The suffix follows the inode number.
+func (s *store) key(kind byte, inode uint64, suffix string) string {
+	b := make([]byte, 0, len(s.prefix)+9+len(suffix))
 	b = append(append(b, s.prefix...), kind)
-	return string(append(binary.BigEndian.AppendUint64(b, inode), rest...))
+	return string(append(binary.BigEndian.AppendUint64(b, inode), suffix...))
 }
 
 // chunkKey returns the key of a file's chunk.

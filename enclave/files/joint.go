@@ -70,8 +70,8 @@ const jointWaitTimeout = time.Minute
 
 // joinTx makes the file system a partner of tx. Only one joint transaction runs at a time, so it waits for the current one.
 func (s *store) joinTx(tx *persist.Tx) (persist.Partner, error) {
-	same := tx.Map() == s.m
-	if !same {
+	sameMap := tx.Map() == s.m
+	if !sameMap {
 		if s.ledger.Map == nil {
 			return nil, fmt.Errorf("%w: the transaction belongs to another map, which is not set in Ledger", ErrOptions)
 		}
@@ -84,7 +84,7 @@ func (s *store) joinTx(tx *persist.Tx) (persist.Partner, error) {
 		}
 	}
 	for {
-		j, err := s.beginJoint(tx, same)
+		j, err := s.beginJoint(tx, sameMap)
 		if err != errWaitForJoint {
 			return j, err
 		}
@@ -95,7 +95,7 @@ func (s *store) joinTx(tx *persist.Tx) (persist.Partner, error) {
 }
 
 // beginJoint registers a new joint transaction. It returns errWaitForJoint if one is already running.
-func (s *store) beginJoint(tx *persist.Tx, same bool) (persist.Partner, error) {
+func (s *store) beginJoint(tx *persist.Tx, sameMap bool) (persist.Partner, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -103,7 +103,7 @@ func (s *store) beginJoint(tx *persist.Tx, same bool) (persist.Partner, error) {
 		return nil, s.stopErr
 	case s.joint != nil:
 		return nil, errWaitForJoint
-	case same && s.frozen != nil:
+	case sameMap && s.frozen != nil:
 		return nil, fmt.Errorf("%w: the outcome of a commit is not known yet", ErrBusy)
 	}
 	inner := &store{
@@ -117,10 +117,10 @@ func (s *store) beginJoint(tx *persist.Tx, same bool) (persist.Partner, error) {
 		active: newLayer(),
 		nodes:  map[uint64]*node{},
 	}
-	if !same {
+	if !sameMap {
 		inner.commitLock = s.commitLock
 	}
-	s.joint = &jointTx{outer: s, inner: inner, tx: tx, sameMap: same, done: make(chan struct{})}
+	s.joint = &jointTx{outer: s, inner: inner, tx: tx, sameMap: sameMap, done: make(chan struct{})}
 	return s.joint, nil
 }
 

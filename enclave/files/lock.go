@@ -107,12 +107,12 @@ func (l *handleLock) releaseOrCancel(lock *semaphore.Weighted) {
 }
 
 // Shared returns a value that all handles of the file share, regardless of the name they were opened with. The first call
-// creates the value with make, and it lives until the last handle is closed. It is meant for custom locking protocols, such
-// as a database's. For a file that was opened through FS.In, Shared returns nil.
-func (f *File) Shared(make func() any) any {
+// creates the value with newValue, and it lives until the last handle is closed. It is meant for custom locking protocols,
+// such as a database's. For a file that was opened through FS.In, Shared returns nil.
+func (f *File) Shared(newValue func() any) any {
 	if f.s.outer != nil {
 		return nil
 	}
-	f.node.once.Do(func() { f.node.shared = make() })
+	f.node.once.Do(func() { f.node.shared = newValue() })
 	return f.node.shared
 }

@@ -186,7 +186,7 @@ func (o *op) rename(from, to string) error {
 		}
 	}
 	if e.dir && fromDir != toDir {
-		// If a joint transaction and another user both moved directories, each directory could end up inside the other.
+		// If a transaction (see FS.In) and another user both moved directories, each directory could end up inside the other.
 		// So every such move deletes the same key, which is never stored. That makes the two conflict, and one of them waits.
 		o.delete(o.prefix + string(byte(keyDirMove)))
 	}

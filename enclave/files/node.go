@@ -43,6 +43,7 @@ func (s *store) releaseHandle(n *node) {
 	}
 	delete(s.nodes, n.inode)
 	orphan := n.unlinked && !n.dir && s.stopErr == nil
+	// If a transaction (see FS.In) still has the file open, the data is removed when that transaction ends.
 	if j := s.joint; orphan && j.hasOpenFile(n.inode) {
 		j.sweepDeferred = true
 		orphan = false
@@ -53,24 +54,24 @@ func (s *store) releaseHandle(n *node) {
 	}
 }
 
-// write writes p at off, and returns a with the new size. The caller limits the length of p, to keep the operation small.
-func (o *op) write(n *node, a attr, p []byte, off int64) (attr, error) {
+// write writes p at off, and returns attrs with the new size. The caller limits the length of p, to keep the operation small.
+func (o *op) write(n *node, attrs attr, p []byte, off int64) (attr, error) {
 	end := off + int64(len(p))
-	if a.truncating && end > a.size {
-		return a, errTruncationPending
+	if attrs.truncating && end > attrs.size {
+		return attrs, errTruncationPending
 	}
 	for len(p) > 0 {
 		index, start := off/chunkSize, int(off%chunkSize)
 		length := min(chunkSize-start, len(p))
 		key := o.chunkKey(n.inode, index)
-		replacesChunk := start == 0 && (length == chunkSize || off+int64(length) >= a.size)
+		replacesChunk := start == 0 && (length == chunkSize || off+int64(length) >= attrs.size)
 		var chunk []byte
 		if replacesChunk {
 			chunk = slices.Clone(p[:length])
 		} else {
 			old, err := o.get(key)
 			if err != nil {
-				return a, err
+				return attrs, err
 			}
 			chunk = make([]byte, max(len(old), start+length))
 			copy(chunk, old)
@@ -80,34 +81,34 @@ func (o *op) write(n *node, a attr, p []byte, off int64) (attr, error) {
 		p = p[length:]
 		off += int64(length)
 	}
-	a.size = max(a.size, end)
-	return a, nil
+	attrs.size = max(attrs.size, end)
+	return attrs, nil
 }
 
-// resize returns a with the new size, and removes the data beyond it. If there are too many chunks for one step, it only
+// resize returns attrs with the new size, and removes the data beyond it. If there are too many chunks for one step, it only
 // marks the file as truncating, and trimTail removes them later.
-func (o *op) resize(n *node, a attr, size int64) (attr, error) {
-	if size > a.size {
-		if a.truncating {
-			return a, errTruncationPending
+func (o *op) resize(n *node, attrs attr, size int64) (attr, error) {
+	if size > attrs.size {
+		if attrs.truncating {
+			return attrs, errTruncationPending
 		}
-		a.size = size
-		return a, nil
+		attrs.size = size
+		return attrs, nil
 	}
 	o.freesSpace = true
 	if tail := size % chunkSize; tail != 0 {
 		key := o.chunkKey(n.inode, size/chunkSize)
 		old, err := o.get(key)
 		if err != nil {
-			return a, err
+			return attrs, err
 		}
 		if int64(len(old)) > tail {
 			o.put(key, slices.Clone(old[:tail]))
 		}
 	}
-	from, to := chunkCount(size), chunkCount(a.size)
+	from, to := chunkCount(size), chunkCount(attrs.size)
 	if to-from > int64(o.limits.chunksPerStep) {
-		a.truncating = true
+		attrs.truncating = true
 		if !n.unlinked {
 			o.put(o.key(keyOrphan, n.inode, ""), []byte{orphanTruncated})
 		}
@@ -116,8 +117,8 @@ func (o *op) resize(n *node, a attr, size int64) (attr, error) {
 			o.delete(o.chunkKey(n.inode, i))
 		}
 	}
-	a.size = size
-	return a, nil
+	attrs.size = size
+	return attrs, nil
 }
 
 // readAt fills p with the file's contents from off, and returns the number of bytes read. That is less than len(p) if the

@@ -13,6 +13,9 @@ import (
 
 // view is a consistent state of a file system: the buffered changes on top of a snapshot of the Map. It is valid only
 // while store.mu is held.
+//
+// A joint transaction, which is a transaction of a Map that also changes files (see jointTx), has a store of its own. Its
+// view has that store's changes on top of those of the outer store.
 type view struct {
 	*store
 	tx *persist.Tx
@@ -63,16 +66,16 @@ func (v *view) scan(from, to string, visit func(key string, value []byte) bool) 
 	v.mergeChanges(v.tx.Scan([]byte(from), []byte(to)), from, to, visit)
 }
 
-// scanKeys is like scan, but reads no values. It visits the keys that begin with prefix and are greater than after.
-func (v *view) scanKeys(prefix, after string, visit func(key string) bool) {
+// scanKeys is like scan, but reads no values. It visits the keys that begin with prefix and are greater than afterKey.
+func (v *view) scanKeys(prefix, afterKey string, visit func(key string) bool) {
 	stored := func(yield func(key, value []byte) bool) {
-		for k := range v.tx.KeysAfter([]byte(prefix), []byte(after)) {
+		for k := range v.tx.KeysAfter([]byte(prefix), []byte(afterKey)) {
 			if !yield(k, nil) {
 				return
 			}
 		}
 	}
-	from := max(prefix, after+"\x00")
+	from := max(prefix, afterKey+"\x00")
 	v.mergeChanges(stored, from, prefix+keyUpperBound, func(key string, _ []byte) bool { return visit(key) })
 }
 
@@ -172,7 +175,7 @@ type op struct {
 	attrs         []attrChange // changes to the nodes of open files
 	size          int          // total cost of changes
 	freesSpace    bool         // the operation frees space in the Map
-	needsSweep    bool         // it leaves an orphan to remove
+	needsSweep    bool         // it leaves an orphan: data that no file uses, and that store.sweep must remove
 	background    bool         // it only frees space, and no caller waits for it
 	forJoint      bool         // it stages or publishes the changes of a joint transaction
 	stagesChanges bool         // it stages them
@@ -233,9 +236,9 @@ func (o *op) apply() {
 	}
 }
 
-// addHandle makes apply add a handle to a file or directory. After apply, o.opened is its node. a must be the attributes
-// that it has after this operation.
-func (o *op) addHandle(inode uint64, a attr) { o.opened = newNode(inode, a) }
+// addHandle makes the later call of op.apply add a handle to a file or directory, whose node is then in o.opened. attrs must
+// be the attributes that it has after this operation.
+func (o *op) addHandle(inode uint64, attrs attr) { o.opened = newNode(inode, attrs) }
 
 // setAttr changes the attributes of a file or directory.
 func (o *op) setAttr(inode uint64, a attr) {

@@ -6,7 +6,8 @@ import (
 	"iter"
 )
 
-// recordSize is the approximate size of the records in which the changes of a joint transaction are staged.
+// recordSize is the approximate size of one record of staged changes. A transaction of another Map stages its changes to
+// files: it stores them in such records until its outcome is known. See jointTx.
 const recordSize = 256 << 10
 
 // encodeRecords yields all changes of the layer, packed into records of about recordSize bytes. Each change is encoded as:

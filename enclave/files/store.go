@@ -18,7 +18,8 @@ import (
 // Operations change only memory. A commit writes all buffered changes to the Map in one transaction. So a crash leaves all
 // files as they were at a single earlier point in time.
 //
-// A joint transaction (see jointTx) has a store of its own, which overlays the file system's store.
+// A joint transaction is a transaction of a Map that also changes files; see jointTx. It belongs either to the file
+// system's own Map or to a second one, the ledger. It has a store of its own, which overlays the file system's store.
 type store struct {
 	m      *persist.Map
 	ctx    context.Context
@@ -32,9 +33,9 @@ type store struct {
 	// commitLock serializes commits; see lockCommits. A joint transaction's store shares it if the transaction belongs to
 	// the ledger, and otherwise has none.
 	commitLock chan struct{}
-	token      token          // the Map's token when it was last read; guarded by commitLock
+	token      token          // identifies the last commit, as last read from the superblock; guarded by commitLock
 	triedToken token          // token of the latest commit, which may have taken effect despite an error; guarded by commitLock
-	sweepMu    sync.Mutex     // held while orphans are removed; acquired before mu
+	sweepMu    sync.Mutex     // held during a sweep, which removes data that no file uses; acquired before mu
 	sweeper    sync.WaitGroup // background sweeps
 	changes    atomic.Uint64  // see FS.Changes
 
@@ -288,7 +289,8 @@ func (s *store) commit() error {
 		defer s.mu.RUnlock()
 		return s.checkRunning()
 	}
-	if err := s.waitToCommit(false); err != nil {
+	const withOp = false
+	if err := s.waitToCommit(withOp); err != nil {
 		return err
 	}
 	defer s.unlockCommits()
@@ -328,7 +330,8 @@ func (s *store) updateSync(fn func(*op) error) error {
 		return fn(o)
 	}
 
-	if err := s.waitToCommit(true); err != nil {
+	const withOp = true
+	if err := s.waitToCommit(withOp); err != nil {
 		return err
 	}
 	err := s.commitWithOp(syncOp)

@@ -59,7 +59,8 @@ func (s *store) nextOrphan() (found uint64, kind byte, err error) {
 // sweepStep removes part of an orphan, and reports whether more may remain.
 func (s *store) sweepStep(inode uint64, kind byte) (more bool, err error) {
 	if kind == orphanTruncated {
-		return s.trimTailStep(inode, true)
+		const background = true
+		return s.trimTailStep(inode, background)
 	}
 	err = s.update(func(o *op) error {
 		o.freesSpace = true
@@ -80,7 +81,10 @@ func (s *store) sweepStep(inode uint64, kind byte) (more bool, err error) {
 }
 
 // trimTail removes part of the data beyond the end of a truncated file, and reports whether more may remain.
-func (s *store) trimTail(inode uint64) (more bool, err error) { return s.trimTailStep(inode, false) }
+func (s *store) trimTail(inode uint64) (more bool, err error) {
+	const background = false
+	return s.trimTailStep(inode, background)
+}
 
 // trimTailStep implements trimTail. background is true if a sweep calls it; see op.background.
 func (s *store) trimTailStep(inode uint64, background bool) (more bool, err error) {
@@ -115,12 +119,12 @@ func (s *store) trimTailStep(inode uint64, background bool) (more bool, err erro
 	return more, err
 }
 
-// deleteChunks deletes up to chunksPerStep chunks of a file, starting at index from. It reports whether more may remain.
-func (o *op) deleteChunks(inode uint64, from int64) bool {
+// deleteChunks deletes up to chunksPerStep chunks of a file, starting at firstIndex. It reports whether more may remain.
+func (o *op) deleteChunks(inode uint64, firstIndex int64) bool {
 	count := 0
 	after := ""
-	if from > 0 {
-		after = o.chunkKey(inode, from-1)
+	if firstIndex > 0 {
+		after = o.chunkKey(inode, firstIndex-1)
 	}
 	o.scanKeys(o.key(keyData, inode, ""), after, func(key string) bool {
 		o.delete(key)

@@ -4,12 +4,13 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"os"
 	"syscall"
 )
 
 // ReadFile returns the contents of a file.
 func (f *FS) ReadFile(name string) ([]byte, error) {
-	file, err := f.OpenFile(name, 0, 0)
+	file, err := f.OpenFile(name, os.O_RDONLY, 0)
 	if err != nil {
 		return nil, err
 	}
