@@ -26,11 +26,11 @@ const lockWaitTimeout = 10 * time.Millisecond
 
 func newLocks() any { return &locks{index: indexName()} }
 
-// waitUntil waits up to lockWaitTimeout for ready to return true, and reports whether it did. It stops early if giveUp
+// waitUntil waits up to lockWaitTimeout for isReady to return true, and reports whether it did. It stops early if giveUp
 // returns true. The caller holds l.mu, which waitUntil releases while it waits.
-func (l *locks) waitUntil(ready, giveUp func() bool) bool {
+func (l *locks) waitUntil(isReady, giveUp func() bool) bool {
 	var timeout <-chan time.Time
-	for !ready() {
+	for !isReady() {
 		if giveUp() {
 			return false
 		}
@@ -47,7 +47,7 @@ func (l *locks) waitUntil(ready, giveUp func() bool) bool {
 			l.mu.Lock()
 		case <-timeout:
 			l.mu.Lock()
-			return ready()
+			return isReady()
 		}
 	}
 	return true
@@ -124,7 +124,9 @@ func (f *file) Lock(level vfs.LockLevel) error {
 // lockExclusive blocks new readers, and waits for the current ones to finish. Even if that times out, new readers stay
 // blocked until Unlock. The caller holds f.locks.mu.
 func (f *file) lockExclusive() error {
-	if f.joint != nil { // readers do not see a joint transaction's writes, so only jointTx.Prepare needs to block them
+	// A joint transaction is one that is part of a Map's transaction; see Update. Readers do not see its writes, so only
+	// jointTx.Prepare needs to block them.
+	if f.joint != nil {
 		f.level = vfs.LOCK_EXCLUSIVE
 		return nil
 	}

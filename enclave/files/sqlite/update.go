@@ -28,7 +28,7 @@ var (
 	errReaders        = errors.New("sqlite: the transaction cannot commit while the database is being read: close all rows and transactions")
 )
 
-// readerWaitTimeout is how long a joint transaction waits for readers before it commits. It equals the driver's default
+// readerWaitTimeout is how long a transaction of Update waits for readers before it commits. It equals the driver's default
 // timeout for locks.
 const readerWaitTimeout = time.Minute
 
@@ -189,9 +189,9 @@ func (f *file) useMemoryJournal(conn *sqlite3.Conn, pragma string) (mode string,
 
 // end restores the connection before it returns to the pool. After an error, the pool closes the connection instead.
 //
-// The Map's transaction has not committed yet, so the connection must not keep anything that it has seen in it. end drops
-// the page cache, and reloads the schema now, while the schema version on file still differs from the cached one. Later it
-// might not: if the transaction is rolled back, the next schema change gets the same version number.
+// The Map's transaction has not committed yet, so the connection must not keep anything that it has seen in it. This method
+// drops the page cache, and reloads the schema now, while the schema version on file still differs from the cached one.
+// Later it might not: if the transaction is rolled back, the next schema change gets the same version number.
 func (s *session) end() error {
 	if len(s.dbs) > 0 && !s.conn.GetAutocommit() {
 		// The context has ended. Package sql then rolls back, but asynchronously. Roll back now, so that this does not
@@ -223,8 +223,8 @@ func (s *session) end() error {
 	return nil
 }
 
-// abandon replaces end if package sql has closed the connection because the context ended. Closing the connection closed
-// only the transaction's file handles, so abandon closes the original ones.
+// abandon is called instead of session.end if package sql has closed the connection because the context ended. Closing the
+// connection closed only the transaction's file handles, so abandon closes the original ones.
 func (s *session) abandon() {
 	for _, db := range s.dbs {
 		_ = db.original.Close()

@@ -31,7 +31,7 @@ type vfsAdapter struct {
 	openFiles int              // number of open files
 	onUnused  func()           // if set, it is called once no file is open
 	noSync    map[string]*file // databases with file.noSync set, by the names of their journals
-	leftover  map[string]bool  // names of leftover journals that were closed without being written
+	leftover  map[string]bool  // names of leftover journals (from a crash or a failed commit) that were closed without being written
 }
 
 // noteJournalClosed records whether a journal was a leftover one when it was closed. Delete needs to know that.
@@ -88,13 +88,13 @@ func (s *vfsAdapter) addOpenFiles(n int) {
 	}
 }
 
-// whenUnused calls end as soon as no file is open. That can be later than sql.DB.Close, because connections that are in use
+// whenUnused calls fn as soon as no file is open. That can be later than sql.DB.Close, because connections that are in use
 // outlive it.
-func (s *vfsAdapter) whenUnused(end func()) {
+func (s *vfsAdapter) whenUnused(fn func()) {
 	s.mu.Lock()
-	s.onUnused = end
+	s.onUnused = fn
 	s.mu.Unlock()
-	s.addOpenFiles(0) // calls end if no file is open now
+	s.addOpenFiles(0) // calls fn if no file is open now
 }
 
 // FullPathname converts a name, with or without a leading slash, to a path of io/fs.
