@@ -22,7 +22,14 @@ const (
 // maxStoredKeySize bounds the key in an encoded ReturnAddress or Answers.
 const maxStoredKeySize = 4 << 10
 
-// ReturnAddress encrypts answers to the sender of one letter, immediately or much later. It is redacted when formatted.
+// Sizes in bytes of an encoded Suite, and of an answer's number.
+const (
+	suiteSize  = 1
+	numberSize = 8
+)
+
+// ReturnAddress encrypts answers to the sender of one letter, immediately or much later. A letter is an end-to-end encrypted
+// message, and an answer is a response to it. A ReturnAddress is redacted when formatted.
 type ReturnAddress struct {
 	redacted
 	suite     Suite
@@ -40,12 +47,12 @@ func (r *ReturnAddress) Bytes() []byte {
 // ParseReturnAddress decodes what Bytes returns.
 func ParseReturnAddress(raw []byte) (*ReturnAddress, error) {
 	in := bytes.NewReader(raw)
-	fields, err := readFields(in, returnLabel, 1, maxStoredKeySize, exportSize)
+	fields, err := readFields(in, returnLabel, suiteSize, maxStoredKeySize, exportSize)
 	if err != nil || in.Len() != 0 {
 		return nil, fmt.Errorf("%w: not a return address", ErrFormat)
 	}
 	suite, publicKey, secret := fields[0], fields[1], fields[2]
-	if len(suite) != 1 || len(secret) != exportSize {
+	if len(suite) != suiteSize || len(secret) != exportSize {
 		return nil, fmt.Errorf("%w: not a return address", ErrFormat)
 	}
 	to, err := ParseRecipientOf(Suite(suite[0]), publicKey)
@@ -143,11 +150,11 @@ func (a *Answers) Open(in io.Reader) (*Answer, error) {
 	if err != nil {
 		return nil, err
 	}
-	fields, err := readFields(chunks, answerHeadLabel, 8)
+	fields, err := readFields(chunks, answerHeadLabel, numberSize)
 	if err != nil {
 		return nil, err
 	}
-	if len(fields[0]) != 8 {
+	if len(fields[0]) != numberSize {
 		return nil, ErrFormat
 	}
 	number := binary.BigEndian.Uint64(fields[0])
@@ -178,12 +185,12 @@ func (a *Answers) Bytes() ([]byte, error) {
 // ParseAnswers decodes what Bytes returns.
 func ParseAnswers(raw []byte) (*Answers, error) {
 	in := bytes.NewReader(raw)
-	fields, err := readFields(in, openerLabel, 1, maxStoredKeySize, exportSize, 8)
+	fields, err := readFields(in, openerLabel, suiteSize, maxStoredKeySize, exportSize, numberSize)
 	if err != nil || in.Len() != 0 {
 		return nil, fmt.Errorf("%w: invalid response opener", ErrFormat)
 	}
 	suite, private, secret, next := fields[0], fields[1], fields[2], fields[3]
-	if len(suite) != 1 || len(secret) != exportSize || len(next) != 8 {
+	if len(suite) != suiteSize || len(secret) != exportSize || len(next) != numberSize {
 		return nil, fmt.Errorf("%w: invalid response opener", ErrFormat)
 	}
 	params, ok := knownSuites[Suite(suite[0])]

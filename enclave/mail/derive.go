@@ -7,8 +7,8 @@ import (
 
 // deriveKeys returns 64 bytes of HKDF-SHA256 (RFC 5869), the same bytes as hkdf.Key.
 //
-// It is written out here for speed. This derivation is most of the cost of a message on a Line, and package hkdf spends most
-// of its time on 20 allocations. This version reuses one hash for all steps.
+// It is written out here for speed. This derivation is most of the cost of a message that reuses a key agreement (see Line),
+// and package hkdf spends most of its time on 20 allocations. This version reuses one hash for all steps.
 func deriveKeys(secret, salt, info []byte) []byte {
 	m := hmacSHA256{hash: sha256.New()}
 	extracted := m.sum(salt, secret)

@@ -15,6 +15,9 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
+// A letter is an end-to-end encrypted message with an authenticated sender and a sequence number. Its envelope is the part
+// that is not encrypted, and its answers are the responses to it.
+
 const (
 	// MaxEnvelope is the maximum size of an envelope, in bytes.
 	MaxEnvelope = 4 << 10
@@ -158,8 +161,8 @@ func (s *Sender) Seal(to *Recipient, info []byte, h Heading, body []byte) (lette
 }
 
 // beginMessage starts a letter or an answer. It writes the plaintext header and the encapsulated key enc to out. It then
-// starts the stream of chunks, encrypted with key, and writes head to it.
-func beginMessage(out io.Writer, version byte, s Suite, envelope, enc, key, head []byte, padding Padding) (*stream.Writer, error) {
+// starts the stream of chunks, encrypted with key, and writes headFields to it.
+func beginMessage(out io.Writer, version byte, s Suite, envelope, enc, key, headFields []byte, padding Padding) (*stream.Writer, error) {
 	front := binary.BigEndian.AppendUint16([]byte{version, byte(s)}, uint16(len(envelope)))
 	front = append(append(front, envelope...), enc...)
 	chunks, err := newWriter(out, key, padding)
@@ -169,7 +172,7 @@ func beginMessage(out io.Writer, version byte, s Suite, envelope, enc, key, head
 	if _, err := out.Write(front); err != nil {
 		return nil, err
 	}
-	_, err = chunks.Write(head)
+	_, err = chunks.Write(headFields)
 	return chunks, err
 }
 
@@ -276,14 +279,14 @@ func headerReadError(err error) error {
 // infoFunc returns the HPKE info of a message with the given suite and envelope.
 type infoFunc func(s Suite, envelope []byte) []byte
 
-// readAgreement reads everything before the chunks of a message, whose version must be want. It completes the key agreement
-// with key, and returns the exported secrets.
-func readAgreement(in io.Reader, want byte, key hpke.PrivateKey, info infoFunc) (s Suite, envelope []byte, _ exportedSecrets, _ error) {
+// readAgreement reads everything before the chunks of a message, which must have the format wantVersion. It completes the key
+// agreement with the private key, and returns the exported secrets.
+func readAgreement(in io.Reader, wantVersion byte, key hpke.PrivateKey, info infoFunc) (s Suite, envelope []byte, _ exportedSecrets, _ error) {
 	version, s, envelope, err := readPlainHeader(in)
 	if err != nil {
 		return 0, nil, exportedSecrets{}, err
 	}
-	if version != want {
+	if version != wantVersion {
 		return 0, nil, exportedSecrets{}, ErrFormat
 	}
 	if s != suiteOf(key.KEM()) {
@@ -336,12 +339,12 @@ func (i *Identity) OpenLetter(in io.Reader, info []byte) (*Letter, error) {
 
 // readHead reads the encrypted fields that precede the contents, in the order in which Sender.Write writes them.
 func (l *Letter) readHead(answerKeySize int) error {
-	const idSize = len(LetterID{})
-	fields, err := readFields(l.chunks, headLabel, idSize, idSize, 8, MaxTopic, p256PublicKeySize, signatureSize, answerKeySize)
+	const idSize, sequenceSize = len(LetterID{}), 8
+	fields, err := readFields(l.chunks, headLabel, idSize, idSize, sequenceSize, MaxTopic, p256PublicKeySize, signatureSize, answerKeySize)
 	if err != nil {
 		return err
 	}
-	if len(fields[0]) != idSize || len(fields[1]) != idSize || len(fields[2]) != 8 {
+	if len(fields[0]) != idSize || len(fields[1]) != idSize || len(fields[2]) != sequenceSize {
 		return ErrFormat
 	}
 

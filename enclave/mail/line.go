@@ -12,10 +12,10 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// For a small message, the key agreement costs more than everything else together. A Line therefore uses one agreement for
-// many messages. Each message has its own key, which is derived from the secret that both sides export from the agreement.
-// Each message also carries the agreement's encapsulated key. So a receiver can open any message without state, and can cache
-// the agreement to save work.
+// For a small message, the key agreement costs more than everything else together. A Line is therefore a session that uses
+// one agreement for many messages. Each message has its own key, which is derived from the secret that both sides export from
+// the agreement. Each message also carries the agreement's encapsulated key. So a receiver can open any message without state,
+// and can cache the agreement to save work.
 const (
 	lineVersion = 2
 	saltSize    = 32

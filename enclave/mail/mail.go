@@ -29,8 +29,8 @@ var (
 const (
 	// MaxPlaintext is the maximum size of the plaintext of a request or a reply, in bytes.
 	MaxPlaintext = maxBucket - prefixSize
-	// MaxSealed is the maximum size of a sealed request or reply, in bytes. A Line's messages may be longer by their
-	// 32-byte salt.
+	// MaxSealed is the maximum size of a sealed request or reply, in bytes. Messages that share a key agreement (see Line) may be
+	// longer by their 32-byte salt.
 	MaxSealed = 1 + encSize + maxBucket + tagSize
 
 	// version1 also identifies the cipher suite below. Another suite would get another version byte.

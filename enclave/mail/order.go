@@ -10,7 +10,8 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// Errors with which an Order refuses a letter; match them with errors.Is. An Order can also return ErrSender.
+// Errors with which an [Order] refuses a letter, which is a message with an authenticated sender and a sequence number. Match
+// them with errors.Is. An Order can also return ErrSender.
 var (
 	// ErrDuplicate means that a letter with this sequence number has already been accepted.
 	ErrDuplicate = errors.New("mail: the message was already accepted")

@@ -5,8 +5,9 @@ import (
 	"sync"
 )
 
-// Padding hides the exact size of letters from observers. Size receives the number of bytes that a letter needs, and returns
-// the padded size. A result below needed means no padding. A Padding must be safe for concurrent use.
+// Padding hides the exact size of letters (encrypted messages) from observers. Size receives the number of bytes that a letter
+// needs, and returns the padded size. A result smaller than the argument means no padding. A Padding must be safe for
+// concurrent use.
 type Padding interface{ Size(needed int64) int64 }
 
 // PowersOfTwo is the default padding. It rounds up to the next power of two, and to at least 1 KiB. Above 4 MiB it rounds up

@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// Suite is the type of key that letters are sealed to. Each letter contains its suite's number.
+// Suite is the type of key that letters (encrypted messages) are sealed to. Each letter contains its suite's number.
 type Suite byte
 
 // The suites. All use HKDF-SHA256 and AES-256-GCM, which browsers have built in. The zero Suite is invalid.
