@@ -20,7 +20,7 @@ import (
 var (
 	// ErrConfig means that the Config is invalid. The message names the field.
 	ErrConfig = errors.New("mailbox: invalid configuration")
-	// ErrFull means that a limit leaves no capacity for another message, post or sender.
+	// ErrFull means that a limit leaves no capacity for another incoming message, post (outgoing message) or sender.
 	ErrFull = errors.New("mailbox: no capacity")
 	// ErrBusy means that too many messages are arriving at once. The same message can be delivered again.
 	ErrBusy = errors.New("mailbox: too many concurrent messages")
@@ -56,8 +56,8 @@ type Config struct {
 	Topics map[string]Topic
 	// Senders reports whether a sender's messages are accepted. Nil allows all senders.
 	Senders func(mail.SenderKey) bool
-	// Beside returns a counter of the changes that the functions in Topics make outside the message's transaction, for
-	// example in files. If a message fails and the counter has grown, the sender is told that the message may have had an
+	// Beside returns a counter of side effects: the changes that the functions in Topics make outside the message's transaction,
+	// for example in files. If a message fails and the counter has grown, the sender is told that the message may have had an
 	// effect. Nil means that the functions change nothing but Store.
 	Beside func() uint64
 	// Padding pads the replies. Nil means mail.PowersOfTwo.
@@ -237,9 +237,15 @@ func (b *Box) isClosed() bool { return b.lifetime.Err() != nil }
 
 // Update runs fn in a transaction of the store, in which the app can post messages to clients.
 func (b *Box) Update(ctx context.Context, fn func(tx *Tx) error) error {
-	_, err := b.update(ctx, false, fn)
+	_, err := b.update(ctx, ownCommit, fn)
 	return err
 }
+
+// Values for the argument grouped of Box.update.
+const (
+	ownCommit   = false
+	groupCommit = true
+)
 
 // update runs fn in a transaction. After the commit, it wakes the callers that wait for the new posts and queued messages. If
 // grouped is true, fn may read changes that are never committed, and then runs again.

@@ -20,14 +20,14 @@ func (b *Box) Deliver(ctx context.Context, in io.Reader, out io.Writer) error {
 	if b.isClosed() {
 		return ErrClosed
 	}
-	sealed := &limitedReader{in: in, left: sealedSize(b.cfg.Limits.Letter)}
+	sealed := &limitedReader{in: in, remaining: sealedSize(b.cfg.Limits.Letter)}
 	letter, err := b.openLetter(ctx, sealed, wire.LetterInfo)
 	if err != nil {
 		return err
 	}
 	l := &delivery{Letter: letter.Letter, keyUse: letter.keyUse}
 	if b.cfg.Topics[l.Topic].Stream != nil {
-		sealed.left += sealedSize(b.cfg.Limits.Stream)
+		sealed.remaining += sealedSize(b.cfg.Limits.Stream)
 	}
 
 	tx, stream, err := b.processLetter(ctx, l)
@@ -56,10 +56,10 @@ func (b *Box) Deliver(ctx context.Context, in io.Reader, out io.Writer) error {
 // delivery is the state of one message while Deliver processes it.
 type delivery struct {
 	*mail.Letter
-	keyUse       *keyUse
-	front        wire.Front
-	appRan       bool   // one of the app's functions has been called
-	besideBefore uint64 // the value of Config.Beside before the first such call
+	keyUse            *keyUse    // which key version the message uses; nil unless several are live
+	front             wire.Front // the header before the message's contents
+	appRan            bool       // one of the app's functions has been called
+	sideEffectsBefore uint64     // the counter of side effects, Config.Beside, before the first such call
 	// rerunAfterSideEffects is set if the transaction ran again after an earlier run had made changes outside of it.
 	rerunAfterSideEffects bool
 }
@@ -92,7 +92,7 @@ func (e appError) Unwrap() error { return e.error }
 func (b *Box) runAppFunc(l *delivery, function func() error) error {
 	if !l.appRan {
 		l.appRan = true
-		l.besideBefore = b.cfg.Beside()
+		l.sideEffectsBefore = b.cfg.Beside()
 	}
 	return callRecovering(function)
 }
@@ -165,7 +165,7 @@ func (b *Box) readBody(in io.Reader) (body []byte, free func(), err error) {
 // processStream passes a message's contents to topic.Stream, and then accepts the message. It returns the app's
 // Outcome.Answer even with an error, so that the caller can close it.
 func (b *Box) processStream(ctx context.Context, l *delivery, topic Topic) (*Tx, io.Reader, error) {
-	in := &limitedReader{in: l, left: b.cfg.Limits.Stream}
+	in := &limitedReader{in: l, remaining: b.cfg.Limits.Stream}
 	var outcome Outcome
 	err := b.runAppFunc(l, func() (err error) {
 		outcome, err = topic.Stream(ctx, &Letter{Heading: l.Heading, Sender: l.Sender, Received: b.cfg.Clock()}, in)
@@ -193,11 +193,12 @@ func (b *Box) processStream(ctx context.Context, l *delivery, topic Topic) (*Tx,
 	return tx, outcome.Answer, err
 }
 
-// limitedReader fails with mail.ErrTooLarge after left bytes. It remembers the first error other than io.EOF.
+// limitedReader fails with mail.ErrTooLarge once its remaining bytes are exceeded. It remembers the first error other than
+// io.EOF.
 type limitedReader struct {
-	in   io.Reader
-	left int64
-	err  error
+	in        io.Reader
+	remaining int64
+	err       error
 }
 
 func (r *limitedReader) Read(p []byte) (int, error) {
@@ -205,8 +206,8 @@ func (r *limitedReader) Read(p []byte) (int, error) {
 		return 0, r.err
 	}
 	n, err := r.in.Read(p)
-	r.left -= int64(n)
-	if r.left < 0 {
+	r.remaining -= int64(n)
+	if r.remaining < 0 {
 		err = mail.ErrTooLarge
 	}
 	if err != nil && err != io.EOF {
@@ -216,16 +217,16 @@ func (r *limitedReader) Read(p []byte) (int, error) {
 }
 
 // acceptLetter runs the transaction that accepts a message. That transaction advances the sender's sequence, deletes the posts
-// that the sender has acknowledged, and calls act.
+// (outgoing messages) that the sender has acknowledged, and calls act.
 func (b *Box) acceptLetter(ctx context.Context, l *delivery, grouped bool, act func(tx *Tx) error) (*Tx, error) {
 	runs := 0
-	var besideAtFirstRun uint64
+	var sideEffectsAtFirstRun uint64
 	return b.update(ctx, grouped, func(tx *Tx) error {
 		runs++
 		if runs == 1 {
 			// Read the counter only now, because other messages may have raised it while this one waited for the store.
-			besideAtFirstRun = b.cfg.Beside()
-		} else if b.cfg.Beside() != besideAtFirstRun {
+			sideEffectsAtFirstRun = b.cfg.Beside()
+		} else if b.cfg.Beside() != sideEffectsAtFirstRun {
 			l.rerunAfterSideEffects = true
 		}
 
@@ -256,15 +257,15 @@ func (b *Box) acceptLetter(ctx context.Context, l *delivery, grouped bool, act f
 // refuseLetter returns the reply for a message that was not accepted because of cause. An error means that the sender cannot
 // be given a reply now.
 //
-// If the message could still be accepted later, refuseLetter voids it. Otherwise the host could deliver it again at a time
-// when the app would accept it, while its sender believes that it had no effect.
+// If the message could still be accepted later, refuseLetter voids it, which uses up its sequence number. Otherwise the host
+// could deliver it again at a time when the app would accept it, while its sender believes that it had no effect.
 func (b *Box) refuseLetter(ctx context.Context, l *delivery, cause error) (*wire.Reply, error) {
 	reply := new(wire.Reply)
 	reply.Code, reply.Detail = codeOf(cause)
 
 	// During an outage of a shared store, the sender should try another instance. But that must not repeat changes that the app
 	// has already made outside the transaction.
-	hasSideEffects := l.appRan && b.cfg.Beside() != l.besideBefore
+	hasSideEffects := l.appRan && b.cfg.Beside() != l.sideEffectsBefore
 	tryElsewhere := func(err error) bool { return b.isStoreOutage(err) && !hasSideEffects }
 	if isFailure(reply.Code) && tryElsewhere(cause) {
 		return nil, b.reportUnavailable(ctx, cause)
@@ -325,7 +326,7 @@ func mustVoid(code wire.Code) bool {
 // voidLetter ensures that a message will never be accepted, or reports that it already has been. errForgotten also means that
 // it will not be accepted in future, but the Box no longer knows whether it was accepted in the past.
 func (b *Box) voidLetter(ctx context.Context, from mail.SenderKey, h mail.Heading, at int64) (accepted bool, err error) {
-	_, err = b.update(ctx, true, func(tx *Tx) error {
+	_, err = b.update(ctx, groupCommit, func(tx *Tx) error {
 		if err := tx.admitSender(from, h.Topic, at); err != nil {
 			return err
 		}

@@ -15,9 +15,9 @@ import (
 // A web page is a new sender each time it is opened, so senders accumulate. When Limits.Remembered is reached, the Box evicts
 // the records of senders and receivers that have long been inactive.
 //
-// That alone would allow the host to replay their messages. So the Box stores in totals.Since the first day from which it has
-// evicted nothing, and refuses a message from an unknown sender that is dated earlier. The date comes from the sender's clock,
-// which the host does not control.
+// That alone would allow the host to replay their messages. So the Box stores a cutoff day, totals.Since. Every
+// evicted record was last used before that day, and the Box refuses a message from an unknown sender that is dated before
+// it. The date comes from the sender's clock, which the host does not control.
 
 const daySeconds = 24 * 60 * 60
 
@@ -30,7 +30,7 @@ func (l *Limits) idleDays() int64 { return int64(l.Idle.Seconds()) / daySeconds 
 
 var (
 	errClock = errors.New("mailbox: the message's timestamp is outside the accepted range: correct the client's clock")
-	// errForgotten means that a message from an unknown sender is dated before totals.Since. It will never be accepted.
+	// errForgotten means that a message from an unknown sender is dated before the cutoff day. It will never be accepted.
 	errForgotten = fmt.Errorf("%w, or send a new message", errClock)
 )
 
@@ -131,12 +131,12 @@ type idleRecord struct {
 	key []byte // without Config.Prefix
 }
 
-// idleRecords returns the states that were last used before the day since, oldest first.
-func (tx *Tx) idleRecords(since int64) (all []idleRecord) {
+// idleRecords returns the states that were last used before cutoffDay, oldest first.
+func (tx *Tx) idleRecords(cutoffDay int64) (all []idleRecord) {
 	prefix := tx.box.key([]byte("idle/"))
 	for key, day := range tx.Prefix(prefix) {
 		record := idleRecord{day: int64(binary.BigEndian.Uint64(day)), key: key[len(prefix):]}
-		if record.day < since {
+		if record.day < cutoffDay {
 			all = append(all, record)
 		}
 	}
@@ -144,7 +144,8 @@ func (tx *Tx) idleRecords(since int64) (all []idleRecord) {
 	return all
 }
 
-// evictRecord deletes a state, unless it is an outbox that still holds posts. It reports whether it deleted the state.
+// evictRecord deletes a state, unless it is an outbox that still holds outgoing messages. It reports whether it deleted the
+// state.
 func (tx *Tx) evictRecord(relativeKey []byte) (bool, error) {
 	key := tx.box.key(relativeKey)
 	if bytes.HasPrefix(relativeKey, []byte("post/")) {

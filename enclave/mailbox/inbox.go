@@ -24,7 +24,7 @@ type Letter struct {
 	box     *Box   // nil unless Next returned the message
 	arrival uint64 // its position in the queue
 	size    int64  // of its stored contents; the app may have changed Body
-	claimed bool   // this Box has written a claim for it to the store; see peerWatcher
+	claimed bool   // this Box has reserved it in the store, against other Boxes that share the store; see peerWatcher
 }
 
 // storedLetter is the record of a queued message. Its contents are stored separately.

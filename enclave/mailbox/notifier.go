@@ -13,8 +13,8 @@ type waiterGroup struct {
 	notified chan struct{}
 	count    int
 
-	// The remaining fields are used only for polls, whose name is the key of an outbox. They tell peerWatcher.checkStore
-	// what the waiters already know.
+	// The remaining fields are used only for polls, in which clients wait for posts (the app's outgoing messages). The event's
+	// name is then the key of an outbox. The fields tell peerWatcher.checkStore what the waiters already know.
 	hasLastPost  bool   // lastPost is set
 	lastPost     uint64 // number of the last post that every waiter knows of
 	hasNewWaiter bool   // setLastPost was called since the last call of awaitedPosts
@@ -75,14 +75,14 @@ func (b *notifier) setLastPost(name string, last uint64) {
 	r.hasNewWaiter = true
 }
 
-// awaitedPosts returns the outboxes that polls wait for, each with the last post that all its waiters know of. Unless all is
-// true, it returns only the outboxes that have gained a waiter since the previous call.
-func (b *notifier) awaitedPosts(all bool) map[string]uint64 {
+// awaitedPosts returns the outboxes that polls wait for, each with the last post that all its waiters know of. Unless
+// includeAll is true, it returns only the outboxes that have gained a waiter since the previous call.
+func (b *notifier) awaitedPosts(includeAll bool) map[string]uint64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	list := map[string]uint64{}
 	for name, r := range b.waiting {
-		if r.hasLastPost && (all || r.hasNewWaiter) {
+		if r.hasLastPost && (includeAll || r.hasNewWaiter) {
 			list[name] = r.lastPost
 		}
 		r.hasNewWaiter = false

@@ -30,6 +30,7 @@ func (b *Box) openLetter(ctx context.Context, in io.Reader, info string) (opened
 	}
 
 	var tried []*mail.Identity
+	// The first pass uses the cached versions, and the second one refreshes them.
 	for refresh := false; ; refresh = true {
 		keys, err := b.cfg.Versions(ctx, refresh)
 		if err != nil {
@@ -60,11 +61,11 @@ func (r *replayReader) stopRecording() {
 	r.recorded = nil
 }
 
-// tryKeys tries to open the message with each key that is not in tried. It returns the index of the key that fits.
-func (r *replayReader) tryKeys(keys, tried []*mail.Identity, info string) (l *mail.Letter, index int, err error) {
+// tryKeys tries to open the message with each key that is not in alreadyTried. It returns the index of the key that fits.
+func (r *replayReader) tryKeys(keys, alreadyTried []*mail.Identity, info string) (l *mail.Letter, index int, err error) {
 	err = mail.ErrOpen
 	for i, key := range keys {
-		if slices.Contains(tried, key) {
+		if slices.Contains(alreadyTried, key) {
 			continue
 		}
 		r.replay = r.recorded

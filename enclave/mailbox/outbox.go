@@ -176,9 +176,9 @@ func (b *Box) expiryKey(p *storedPost, key []byte) []byte {
 	return b.key([]byte("expiry/"), encodeUint64(uint64(p.Expires)), key[len(b.cfg.Prefix):])
 }
 
-// deletePosts deletes the posts numbered up to through from the outbox under key, and stores the updated outbox.
-func (tx *Tx) deletePosts(key []byte, box *outbox, through uint64) error {
-	for ; box.Floor < min(through, box.Last); box.Floor++ {
+// deletePosts deletes the posts up to and including lastNumber from the outbox under key, and stores the updated outbox.
+func (tx *Tx) deletePosts(key []byte, box *outbox, lastNumber uint64) error {
+	for ; box.Floor < min(lastNumber, box.Last); box.Floor++ {
 		at := postKey(key, box.Floor+1)
 		p, err := getPost(tx.Tx, at, box.Floor+1)
 		if err != nil {
@@ -237,15 +237,15 @@ const (
 	maxReplyPosts     = wire.MaxPosts / 2
 )
 
-// postsAfter returns the posts of an outbox that follow the number after, as many as fit into a reply. It skips expired posts at
-// the beginning, and advances box.Floor past them, as expirePosts will.
-func (b *Box) postsAfter(tx *persist.Tx, key []byte, box *outbox, after uint64) (posts []wire.Post, err error) {
+// postsAfter returns the posts of an outbox with numbers above afterNumber, as many as fit into a reply. It skips expired
+// posts at the beginning, and advances box.Floor past them, as expirePosts will.
+func (b *Box) postsAfter(tx *persist.Tx, key []byte, box *outbox, afterNumber uint64) (posts []wire.Post, err error) {
 	now := b.cfg.Clock().Unix()
-	if after >= box.Last {
+	if afterNumber >= box.Last {
 		return nil, nil
 	}
 	size := 0
-	for n := max(after, box.Floor) + 1; n <= box.Last && len(posts) < maxReplyPosts; n++ {
+	for n := max(afterNumber, box.Floor) + 1; n <= box.Last && len(posts) < maxReplyPosts; n++ {
 		at := postKey(key, n)
 		p, err := getPost(tx, at, n)
 		if err != nil {

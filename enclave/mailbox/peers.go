@@ -14,8 +14,9 @@ import (
 )
 
 // Boxes in several processes can share a store. The store's transactions decide which messages are accepted, and in which order.
-// This file covers what else a Box needs to know about its peers: whether they have added posts or queued messages that local
-// callers wait for, and which queued messages they have in flight (returned by Next, and not yet acknowledged).
+// This file covers what else a Box needs to know about its peers: whether they have added posts (outgoing messages) or queued
+// messages that local callers wait for, and which queued messages they have in flight (returned by Next, and not yet
+// acknowledged).
 //
 // A message in flight has a claim in the store. While the claim's Box is alive, no other Box returns that message from Next, or a
 // later one from the same sender on that topic. Acknowledge checks the claim in its transaction. So it is safe to declare a Box

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// MaxWait is the longest time that a poll waits for a post.
+// MaxWait is the longest time that a client's poll waits for a post, which is an outgoing message from the app.
 const MaxWait = 50 * time.Second
 
 // Poll answers a client's request for its posts, which are the app's outgoing messages to it. It deletes the posts that the client
@@ -20,7 +20,7 @@ func (b *Box) Poll(ctx context.Context, in io.Reader, out io.Writer) error {
 	if b.isClosed() {
 		return ErrClosed
 	}
-	l, err := b.openLetter(ctx, &limitedReader{in: in, left: sealedSize(b.cfg.Limits.Letter)}, wire.PollInfo)
+	l, err := b.openLetter(ctx, &limitedReader{in: in, remaining: sealedSize(b.cfg.Limits.Letter)}, wire.PollInfo)
 	if err != nil {
 		return err
 	}
@@ -53,7 +53,7 @@ func (b *Box) Poll(ctx context.Context, in io.Reader, out io.Writer) error {
 	return b.writeReply(l, reply, nil, out)
 }
 
-// handlePoll voids the message that the client has abandoned, if there is one, and then waits for posts.
+// handlePoll makes sure that a message which the client has abandoned is never accepted, and then waits for posts.
 func (b *Box) handlePoll(ctx context.Context, sender mail.SenderKey, p *wire.Poll) (*wire.Reply, error) {
 	if p.GiveUp != nil {
 		h := mail.Heading{
@@ -153,7 +153,7 @@ func (b *Box) readPosts(ctx context.Context, sender mail.SenderKey, key []byte, 
 		return reply, last, err
 	}
 
-	_, err = b.update(ctx, true, func(tx *Tx) error {
+	_, err = b.update(ctx, groupCommit, func(tx *Tx) error {
 		if err := tx.acknowledgePosts(sender, p.After, p.AfterID); err != nil {
 			return err
 		}
@@ -162,9 +162,9 @@ func (b *Box) readPosts(ctx context.Context, sender mail.SenderKey, key []byte, 
 	return reply, last, err
 }
 
-// acknowledgePosts deletes the posts that a client has processed. had and id are the number and the ID of the last of them.
-func (tx *Tx) acknowledgePosts(from mail.SenderKey, had uint64, id wire.ID) error {
-	if had == 0 {
+// acknowledgePosts deletes the posts that a client has processed. lastNumber and lastID identify the last of them.
+func (tx *Tx) acknowledgePosts(from mail.SenderKey, lastNumber uint64, lastID wire.ID) error {
+	if lastNumber == 0 {
 		return nil
 	}
 	key := tx.box.outboxKey(from)
@@ -172,37 +172,38 @@ func (tx *Tx) acknowledgePosts(from mail.SenderKey, had uint64, id wire.ID) erro
 	if _, err := getRecord(tx.Tx, key, &box); err != nil {
 		return err
 	}
-	if err := checkLastPost(tx.Tx, key, &box, had, id); err != nil {
+	if err := checkLastPost(tx.Tx, key, &box, lastNumber, lastID); err != nil {
 		return err
 	}
-	if err := tx.recordUse(key, tx.box.currentDay()); err != nil || had <= box.Floor {
+	if err := tx.recordUse(key, tx.box.currentDay()); err != nil || lastNumber <= box.Floor {
 		return err
 	}
-	return tx.deletePosts(key, &box, had)
+	return tx.deletePosts(key, &box, lastNumber)
 }
 
 // errStoreRolledBack means that the client has a post that this mailbox has no record of sending. So the store was rolled back.
 var errStoreRolledBack = errors.New("mailbox: the client has received a message that this mailbox has no record of: its store was rolled back")
 
-// checkLastPost returns errStoreRolledBack unless the client's last post, with the number had and the given ID, is the one that the
-// mailbox sent under that number. Below box.Floor the IDs are no longer known, so any ID passes.
-func checkLastPost(tx *persist.Tx, key []byte, box *outbox, had uint64, id wire.ID) error {
+// checkLastPost returns errStoreRolledBack unless the client's last post, which lastNumber and lastID identify, is the one that
+// the mailbox sent under that number. The posts up to box.Floor have been deleted. Below that number the IDs are no longer
+// known, so any ID passes.
+func checkLastPost(tx *persist.Tx, key []byte, box *outbox, lastNumber uint64, lastID wire.ID) error {
 	var known wire.ID
 	switch {
-	case had == 0 || had < box.Floor:
+	case lastNumber == 0 || lastNumber < box.Floor:
 		return nil
-	case had > box.Last:
+	case lastNumber > box.Last:
 		return errStoreRolledBack
-	case had == box.Floor:
+	case lastNumber == box.Floor:
 		known = box.FloorID
 	default:
 		var stored storedPost
-		if _, err := getRecord(tx, append(key[:len(key):len(key)], encodeUint64(had)...), &stored); err != nil {
+		if _, err := getRecord(tx, append(key[:len(key):len(key)], encodeUint64(lastNumber)...), &stored); err != nil {
 			return err
 		}
 		known = stored.ID
 	}
-	if known != id {
+	if known != lastID {
 		return errStoreRolledBack
 	}
 	return nil

@@ -22,7 +22,7 @@ import (
 //	idle/order/<hash>                   the day on which that order state was last used
 //	idle/post/<receiver>/               the day on which that outbox was last used
 //	expiry/<time>/post/<receiver>/<n>   no value; an index of posts by expiry time
-//	hand/order/<hash>                   in a shared store, a Box's claim on a queued message
+//	hand/order/<hash>                   in a shared store, the claim of the Box that is handling a queued message
 //	box/<id>                            in a shared store, the heartbeat counter of a Box that has claims
 
 const (
@@ -33,11 +33,14 @@ const (
 // totals holds the counters that are compared with the Limits.
 type totals struct {
 	Arrivals     uint64 `cbor:"1,keyasint"` // number of messages that have ever been queued
-	Waiting      int64  `cbor:"2,keyasint"`
-	WaitingBytes int64  `cbor:"3,keyasint"`
-	Remembered   int64  `cbor:"4,keyasint"`
-	PostBytes    int64  `cbor:"5,keyasint"`
-	Since        int64  `cbor:"6,keyasint"` // the first day from which no record has been evicted
+	Waiting      int64  `cbor:"2,keyasint"` // number of messages in the queue
+	WaitingBytes int64  `cbor:"3,keyasint"` // total size of their contents
+	Remembered   int64  `cbor:"4,keyasint"` // number of order states and outboxes, each of which has a key under idle/
+	PostBytes    int64  `cbor:"5,keyasint"` // total size of the stored posts, plus postCost for each
+
+	// Since is a cutoff day, counted from the Unix epoch. Idle order states and outboxes are evicted to make space, and all
+	// those that were evicted had last been used before this day.
+	Since int64 `cbor:"6,keyasint"`
 }
 
 func encodeUint64(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }

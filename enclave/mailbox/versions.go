@@ -108,7 +108,7 @@ func (u *keyUse) updateRecord(ctx context.Context) (record []byte, err error) {
 		return record, nil
 	}
 
-	_, err = b.update(ctx, true, func(tx *Tx) (err error) {
+	_, err = b.update(ctx, groupCommit, func(tx *Tx) (err error) {
 		record, _, err = tx.Get(u.recordKey)
 		if err != nil || u.isOlderThan(record) {
 			return err
