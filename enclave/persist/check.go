@@ -12,18 +12,19 @@ import (
 	"github.com/claviger/claviger/enclave/persist/internal/v1"
 )
 
-// Stats says how large a store is.
+// Stats says how large a store is. It describes the newest confirmed state: the last one that was committed and, if the
+// store has a rollback register, recorded there.
 type Stats struct {
 	Version    uint64 `json:"version"`    // counts the commits
-	Registered uint64 `json:"registered"` // version of the register; 0 for a store without one
+	Registered uint64 `json:"registered"` // version number in the rollback register; 0 for a store without one
 	Entries    int64  `json:"entries"`
 	Bytes      int64  `json:"bytes"`      // accounted size, as returned by Map.Bytes
 	FileBytes  int64  `json:"file_bytes"` // on the disk; 0 in a Table
 	UsedBytes  int64  `json:"used_bytes"` // the part of FileBytes that is in use
-	Digest     string `json:"digest"`     // in hexadecimal; identifies this state when signers accept it as the newest
+	Digest     string `json:"digest"`     // in hexadecimal; identifies this state, for example to approve a rollback to it
 
-	// AcceptedFrom is 0 unless signers have accepted this state as the newest, for example after a restore. It is then the
-	// version that the register had when the state was written. The next commit resets it to 0.
+	// AcceptedFrom is 0 unless the register's signers have approved a rollback to this state, for example after a restore.
+	// It is then the version that the register had when the state was written. The next commit resets it to 0.
 	AcceptedFrom uint64 `json:"-"`
 
 	// Versions of the key; see KeyVersions. They are 0 for a store that was never rotated and was opened with Options.Key.
@@ -85,8 +86,8 @@ func (m *Map) Check(ctx context.Context) error {
 
 func runOf(r *tree.Ref) space.Run { return space.Run{At: r.At, Pages: uint64(r.Pages)} }
 
-// checkAllocation returns ErrCorrupt if a later version could overwrite pages that v needs. seen holds the pages of v's
-// entries.
+// checkAllocation returns ErrCorrupt if a later version could overwrite pages that v needs. The argument seen must hold
+// the pages of v's entries.
 func (p *fileBackend) checkAllocation(ctx context.Context, v *version, seen *space.Census) error {
 	free, _, err := p.compareWithBitmap(ctx, v, seen)
 	if err != nil {
@@ -98,8 +99,9 @@ func (p *fileBackend) checkAllocation(ctx context.Context, v *version, seen *spa
 	return nil
 }
 
-// compareWithBitmap adds the reserved pages and the bitmap's own pages to seen, and compares the result with v's
-// allocation bitmap. It returns the results of space.Census.Compare.
+// compareWithBitmap adds the reserved pages and the bitmap's own pages to the census, and compares it with v's
+// allocation bitmap. It returns how many referenced pages are marked free, and how many unreferenced (idle) pages are
+// marked used.
 func (p *fileBackend) compareWithBitmap(ctx context.Context, v *version, seen *space.Census) (free, idle uint64, err error) {
 	seen.Add(space.Run{Pages: reservedPages})
 	bitmap := tree.Open(filePages{p, v.seal}, p.cache, v.alloc.bitmap)

@@ -8,8 +8,9 @@ import (
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 )
 
-// commitVersion writes one version in this order: pages, fsync, register, publish. The order guarantees that the register
-// confirms only durable data, and that only confirmed data is visible or acknowledged.
+// commitVersion commits the changes in t as the successor of v. It writes the pages, syncs them, advances the rollback
+// register, and then publishes the version to readers. This order guarantees that the register confirms only durable
+// data, and that only confirmed data is visible or acknowledged.
 func (m *Map) commitVersion(ctx context.Context, v *version, next head, t *tree.Tree, jointCommits ...StoreCommit) error {
 	m.group.waitForMoment()
 	next.receipt = receiptOf(m.register)
@@ -41,6 +42,7 @@ const compactStepPages = 256
 func (m *Map) Compact(ctx context.Context) error {
 	var firstReadErr error
 	var from []byte // the key at which the next transaction continues
+	// A store in a Table has no file to compact.
 	for m.table() == nil {
 		tx, err := m.Begin(ctx)
 		if err != nil {

@@ -8,9 +8,10 @@ import (
 	"github.com/claviger/claviger/internal/canonical"
 )
 
-// Under Heads, every commit updates the heads store. Such an update is called a step; see headStep. If the processes take
+// [Heads] protects many stores against rollback by recording their newest versions in one more store, the heads store.
+// Every commit therefore updates the heads store. Such an update is called a step; see headStep. If several processes take
 // turns at that store's lock, each additional process slows down all of them. They can instead forward their steps to one
-// process, and share its commits and register swaps.
+// process, and share its commits and its updates of the rollback register.
 
 // Courier delivers a message to [Heads.Serve] in another process, and returns the answer.
 //
@@ -86,8 +87,8 @@ func (s *forwardedStep) toHeadStep() headStep {
 func (h *Heads) HandOver(getCourier func() Courier) {
 	h.courier = getCourier
 	h.forwards.Do = h.forwardSteps
-	h.forwards.Most = maxForwardedSteps
-	h.forwards.Width = maxForwardsInFlight
+	h.forwards.Most = maxForwardedSteps    // steps per batch
+	h.forwards.Width = maxForwardsInFlight // concurrent batches
 }
 
 // canForward reports whether s can be sent to another process now.

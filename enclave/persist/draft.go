@@ -31,7 +31,7 @@ func (m *Map) Draft(ctx context.Context, timeout time.Duration) (*Tx, error) {
 			return nil, ctx.Err()
 		}
 	}
-	tx, err := m.startRefreshed(ctx, false)
+	tx, err := m.startRefreshed(ctx, forReader)
 	if err != nil {
 		return nil, err
 	}

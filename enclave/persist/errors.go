@@ -8,7 +8,8 @@ import (
 	"github.com/claviger/claviger/internal/register"
 )
 
-// Errors of this package; match them with errors.Is.
+// Errors of this package; match them with errors.Is. "Register" means a store's rollback register. Its signers are the
+// people who can approve a rollback, by accepting an earlier state as the newest.
 var (
 	// ErrExists means that Create found an existing store, or a register that is already in use. Use Open instead.
 	ErrExists = errors.New("persist: the store already exists")

@@ -6,9 +6,9 @@ import (
 )
 
 // After a database failover, the former primary can serve stale reads for a while if it was frozen or partitioned. That
-// looks like a restored backup, and signers would be asked to accept it. But no standby follows such a server, so it cannot
-// complete [Replicated.Lasting], which waits for the standbys. Whatever looks outdated or missing in a Replicated table is
-// therefore read again with Lasting.
+// looks like a restored backup, and people would be asked to approve the rollback. But no standby follows such a server,
+// so it cannot complete [Replicated.Lasting], a read that waits for the standbys. If a head (the root record of a version)
+// looks outdated or is missing in a Replicated table, it is therefore read again with Lasting.
 
 // canVerifyPrimary reports whether a stale answer can be checked with Lasting. A read-only store cannot do that, because
 // Lasting may write.
@@ -20,7 +20,7 @@ func (p *tableBackend) canVerifyPrimary() bool {
 // readPrimaryHead reads the newest head from a server that proves to be the primary. A restored database cannot prove that
 // either while it is read-only or has no standby, so the error names both possible causes.
 func (p *tableBackend) readPrimaryHead(ctx context.Context) (Head, error) {
-	h, err := p.readDurableHead(ctx, 0)
+	h, err := p.readDurableHead(ctx, latestVersion)
 	if err != nil {
 		return h, fmt.Errorf(
 			"persist: the database returned outdated or incomplete data and cannot confirm a write; it may be a replaced primary, or a restored backup: %w",
@@ -29,16 +29,16 @@ func (p *tableBackend) readPrimaryHead(ctx context.Context) (Head, error) {
 	return h, nil
 }
 
-// neverCreated reports whether the register says that no such store was ever confirmed.
+// neverCreated reports whether the rollback register says that no such store was ever confirmed.
 func (p *tableBackend) neverCreated(ctx context.Context) bool {
 	n, _, err := p.readRegister(ctx)
 	return p.register != nil && err == nil && n == 0
 }
 
-// newestHead reads the Table's newest head. If that head is invalid, or older than known or than the register's value, it
+// newestHead reads the Table's newest head. If that head is invalid, or is older than lastSeen or the register's value, it
 // reads the head again with readPrimaryHead.
-func (p *tableBackend) newestHead(ctx context.Context, known *version, regVersion uint64, regDigest [32]byte) (*version, error) {
-	h, err := p.table.Head(ctx, p.name, 0)
+func (p *tableBackend) newestHead(ctx context.Context, lastSeen *version, regVersion uint64, regDigest [32]byte) (*version, error) {
+	h, err := p.table.Head(ctx, p.name, latestVersion)
 	if err != nil {
 		return nil, fmt.Errorf("persist: reading: %w", err)
 	}
@@ -46,7 +46,7 @@ func (p *tableBackend) newestHead(ctx context.Context, known *version, regVersio
 	if !p.canVerifyPrimary() {
 		return v, err
 	}
-	if err == nil && !p.looksOutdated(v, known, regVersion, regDigest) {
+	if err == nil && !p.looksOutdated(v, lastSeen, regVersion, regDigest) {
 		return v, nil
 	}
 	h, err = p.readPrimaryHead(ctx)
@@ -56,16 +56,16 @@ func (p *tableBackend) newestHead(ctx context.Context, known *version, regVersio
 	return p.openHead(ctx, h)
 }
 
-// looksOutdated reports whether v is older than known or than the register's value, or belongs to another history.
-func (p *tableBackend) looksOutdated(v, known *version, regVersion uint64, regDigest [32]byte) bool {
-	if !v.isAtLeast(known) {
+// looksOutdated reports whether v is older than lastSeen or the register's value, or belongs to another history.
+func (p *tableBackend) looksOutdated(v, lastSeen *version, regVersion uint64, regDigest [32]byte) bool {
+	if !v.isAtLeast(lastSeen) {
 		return true
 	}
 	clone := *v // compareToRegister may modify it
 	return p.register != nil && clone.compareToRegister(regVersion, regDigest) == versionStale
 }
 
-// isAtLeast reports whether v equals known or has a higher version number.
-func (v *version) isAtLeast(known *version) bool {
-	return v.version > known.version || (v.version == known.version && v.digest == known.digest)
+// isAtLeast reports whether v is the same version as the other one, or has a higher version number.
+func (v *version) isAtLeast(other *version) bool {
+	return v.version > other.version || (v.version == other.version && v.digest == other.digest)
 }

@@ -113,7 +113,8 @@ func (d dirFiles) lockExclusive(name string) (func() error, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := lockFile(f, false); err != nil {
+	const shared = false
+	if err := lockFile(f, shared); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	return f.Close, nil

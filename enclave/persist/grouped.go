@@ -14,6 +14,9 @@ import (
 
 // Group commit lets several transactions share one commit. Each transaction sees the changes of the earlier ones, even
 // while those are still being committed. DESIGN.md has the rules.
+//
+// A group is confirmed once its commit is durable and the rollback register has recorded it. A refresh picks up the
+// commits that other hosts have made to a store in a Table; see refresh.go.
 
 const (
 	// maxGroupBytes is the size at which a group accepts no more transactions. Each transaction counts with the size of its
@@ -81,8 +84,8 @@ func (q *commitQueue) nextGroup() *commitGroup {
 	return q.next
 }
 
-// committedAfter reports whether this Map committed g as the direct successor of version. If g was queued as that
-// successor, it waits for the outcome.
+// committedAfter reports whether this Map committed g as the direct successor of the given version. If g was queued as
+// that successor, it waits for the outcome.
 func (q *commitQueue) committedAfter(ctx context.Context, g *commitGroup, version uint64) bool {
 	q.mu.Lock()
 	added := g != q.next && g.baseVersion == version
@@ -191,30 +194,30 @@ func (m *Map) BeginGrouped(ctx context.Context) (*Tx, error) {
 // beginGrouped implements BeginGrouped. The caller holds the write lock.
 func (m *Map) beginGrouped(ctx context.Context) (*Tx, error) {
 	m.retained.release()
-	g := &groupedTxState{since: sinceOf(ctx), changes: map[string]change{}}
+	state := &groupedTxState{since: sinceOf(ctx), changes: map[string]change{}}
 	m.queue.mu.Lock()
-	g.next = m.queue.nextGroup()
+	state.next = m.queue.nextGroup()
 	m.queue.mu.Unlock()
 	for {
 		groups := m.queue.pendingGroups()
 		if len(groups) == 0 && m.groupNeedsRefresh() {
-			if _, err := m.refreshes.Call(ctx, true); err != nil {
+			if _, err := m.refreshes.Call(ctx, forWriter); err != nil {
 				return nil, err
 			}
 		}
-		g.fresh = m.table() == nil || m.refreshedAfter(g.since)
+		state.fresh = m.table() == nil || m.refreshedAfter(state.since)
 		tx, err := m.startOnCached(ctx)
 		if err != nil {
 			return nil, err
 		}
-		tx.grouped = g
-		g.version = tx.base.version + uint64(len(groups))
+		tx.grouped = state
+		state.version = tx.base.version + uint64(len(groups))
 		if len(groups) == 0 {
 			return tx, nil
 		}
 
-		g.dependsOn = groups[len(groups)-1]
-		if tx.base.version == groups[0].baseVersion && g.dependsOn.size < maxGroupBytes {
+		state.dependsOn = groups[len(groups)-1]
+		if tx.base.version == groups[0].baseVersion && state.dependsOn.size < maxGroupBytes {
 			if err := tx.buildOn(groups); err != nil {
 				tx.unpin()
 				return nil, err
@@ -225,7 +228,7 @@ func (m *Map) beginGrouped(ctx context.Context) (*Tx, error) {
 		// The first group has finished meanwhile, another host has committed first, or the last group is full. Wait for the
 		// first group, and start over.
 		tx.unpin()
-		g.dependsOn = nil
+		state.dependsOn = nil
 		if err := m.queue.awaitGroup(ctx, groups[0]); err != nil {
 			return nil, err
 		}
@@ -296,26 +299,26 @@ func (m *Map) UpdateGrouped(ctx context.Context, fn func(*Tx) error) error {
 // BeginGrouped describes the errors. Call it before the transaction has an external effect, or after Rollback before
 // you reveal the reason. Other transactions always read a confirmed state, so for them it does nothing.
 func (tx *Tx) Confirm(ctx context.Context) error {
-	g := tx.grouped
-	if g == nil {
+	state := tx.grouped
+	if state == nil {
 		return nil
 	}
-	if g.dependsOn != nil {
-		if err := tx.m.queue.awaitGroup(ctx, g.dependsOn); err != nil {
+	if state.dependsOn != nil {
+		if err := tx.m.queue.awaitGroup(ctx, state.dependsOn); err != nil {
 			return err
 		}
-		if g.dependsOn.err != nil {
+		if state.dependsOn.err != nil {
 			return ErrAborted
 		}
-		// If the group's commit began after g.since, its success proves that the starting state was the newest.
-		if g.dependsOn.began.n > g.since.n {
-			g.fresh = true
+		// If the group's commit began after state.since, its success proves that the starting state was the newest.
+		if state.dependsOn.began.n > state.since.n {
+			state.fresh = true
 		}
 	}
-	if g.fresh {
+	if state.fresh {
 		return nil
 	}
-	if err := tx.m.refreshIfNeeded(Since(ctx, g.since), false); err != nil {
+	if err := tx.m.refreshIfNeeded(Since(ctx, state.since), forReader); err != nil {
 		return err
 	}
 	now, err := tx.m.currentVersion()
@@ -323,23 +326,23 @@ func (tx *Tx) Confirm(ctx context.Context) error {
 		return err
 	}
 	// The starting state was the newest if it still is, or if this Map has committed the next group directly on top of it.
-	if now.version != g.version && !tx.m.queue.committedAfter(ctx, g.next, g.version) {
+	if now.version != state.version && !tx.m.queue.committedAfter(ctx, state.next, state.version) {
 		return errLostRace
 	}
-	g.fresh = true
+	state.fresh = true
 	return nil
 }
 
 // leaveGroup makes a grouped transaction an ordinary one, with a commit of its own.
 func (tx *Tx) leaveGroup() error {
-	g := tx.grouped
-	if g == nil {
+	state := tx.grouped
+	if state == nil {
 		return nil
 	}
 	if err := tx.Confirm(tx.ctx); err != nil {
 		return err
 	}
-	if g.dependsOn != nil {
+	if state.dependsOn != nil {
 		base, done, err := tx.m.pinCurrent()
 		if err != nil {
 			return err
@@ -349,12 +352,12 @@ func (tx *Tx) leaveGroup() error {
 			unpinOldBase()
 			done()
 		}
-		if base.version != g.version {
+		if base.version != state.version {
 			return errLostRace
 		}
 		tx.base = base
 		tx.tree = tx.m.treeAt(base)
-		if err := applyChanges(tx.ctx, tx.tree, g.changes); err != nil {
+		if err := applyChanges(tx.ctx, tx.tree, state.changes); err != nil {
 			return err
 		}
 	}
@@ -383,25 +386,25 @@ func (tx *Tx) commitGrouped(ctx context.Context) error {
 // commit has failed.
 func (m *Map) enqueueTx(tx *Tx) *commitGroup {
 	q := &m.queue
-	g := tx.grouped
+	state := tx.grouped
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if g.dependsOn != nil && g.dependsOn.err != nil {
+	if state.dependsOn != nil && state.dependsOn.err != nil {
 		return nil
 	}
 	if len(q.groups) == 0 {
 		go m.commitGroups()
 	}
 	if len(q.groups) == 0 || (len(q.groups) == 1 && q.writing) {
-		q.nextGroup().baseVersion = g.version
+		q.nextGroup().baseVersion = state.version
 		q.groups = append(q.groups, q.next)
 		q.next = nil
 	}
 
 	open := q.groups[len(q.groups)-1]
-	maps.Copy(open.changes, g.changes)
+	maps.Copy(open.changes, state.changes)
 	open.count++
-	open.size += max(tx.size, tx.tree.Held())
+	open.size += max(tx.size, tx.tree.Held()) // see maxGroupBytes
 	open.entries = tx.entries
 	open.accountedBytes = tx.accountedBytes
 	open.tree = tx.tree

@@ -20,7 +20,7 @@ type head struct {
 	bytes      uint64     // see accountedSize
 	receipt    []byte     // the register's receipt for an earlier version
 	alloc      allocation // in files only
-	seal       *sealer
+	seal       *sealer    // encrypts and decrypts this version
 }
 
 // allocation describes which pages of the file a version uses.
@@ -137,11 +137,11 @@ func (s *sealer) openHead(raw []byte) (*version, error) {
 	return v, v.decode(plain)
 }
 
-// nextHead returns the head of v's successor, with the fields that are known before its pages are written. registered says
-// whether the store has a register.
-func (v *version) nextHead(registered bool) head {
+// nextHead returns the head of v's successor, with the fields that are known before its pages are written. hasRegister says
+// whether the store has a rollback register.
+func (v *version) nextHead(hasRegister bool) head {
 	h := head{version: v.version + 1, prev: v.digest, entries: v.entries, bytes: v.bytes, seal: v.seal}
-	if registered {
+	if hasRegister {
 		h.registered = v.registered + 1
 	}
 	return h

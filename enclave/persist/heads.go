@@ -57,24 +57,24 @@ func NewHeads(store *Map, prefix string, mayMigrate func() bool) (*Heads, error)
 	}
 	h := &Heads{store: store, prefix: prefix, mayMigrate: mayMigrate}
 	h.steps.Do = h.commitSteps
-	h.steps.Most = maxStepsPerCommit
-	h.steps.Width = 1
+	h.steps.Most = maxStepsPerCommit // steps per batch
+	h.steps.Width = 1                // one batch at a time
 	return h, nil
 }
 
-// Register returns the register for a store in the same Table. The result uses own, the store's own register, until the
-// store has migrated. If own is not a RemovableRegister, it is returned unchanged.
+// Register returns the register for a store in the same Table. The result uses ownRegister until the store has migrated.
+// If ownRegister is not a RemovableRegister, it is returned unchanged.
 //
-// After the migration, own no longer exists. To accept an earlier state of the store, signers then use a separate
-// acceptance register. That register is specific to the version that they replace, so their approval lapses with the
-// next commit. The function accepted returns the acceptance register for a version's id, and is called only when
-// needed. Pass nil if no signers can accept a state.
-func (h *Heads) Register(name string, own Register, accepted func(newest [32]byte) Register) Register {
-	r, ok := own.(RemovableRegister)
+// After the migration, ownRegister no longer exists. Its signers, who may approve a rollback, then accept an earlier state
+// of the store in a separate acceptance register. That register is specific to the version that they replace, so their
+// approval lapses with the next commit. acceptanceFor returns the acceptance register for a version's id, and is called
+// only when needed. Pass nil if no signers can accept a state.
+func (h *Heads) Register(name string, ownRegister Register, acceptanceFor func(newest [32]byte) Register) Register {
+	r, ok := ownRegister.(RemovableRegister)
 	if !ok {
-		return own
+		return ownRegister
 	}
-	return &headsRegister{heads: h, key: []byte(h.prefix + name), own: r, acceptanceFor: accepted}
+	return &headsRegister{heads: h, key: []byte(h.prefix + name), ownRegister: r, acceptanceFor: acceptanceFor}
 }
 
 // headEntry says which version of a store is the newest.
@@ -82,11 +82,11 @@ type headEntry struct {
 	state   byte // entryAbsent, entryMigrating or entryActive
 	version uint64
 	digest  [32]byte
-	lead    uint64 // the value of leadOf when the entry was written
+	lead    uint64 // the lead of the heads store's register when the entry was written; see leadOf
 }
 
-// leadOf returns how far the heads store's register is ahead of that store's version. Only accepting a backup changes
-// the lead, and raises it by more than the number of lost versions.
+// leadOf returns the lead: the version number in the heads store's register, minus that store's own version number. The
+// lead changes only when a backup of the heads store is accepted. It then grows by more than the number of lost versions.
 func leadOf(tx *Tx) uint64 { return tx.base.registered - tx.base.version }
 
 // nextEntry returns the entry for the next version. After the heads store was restored from a backup, it skips every number
@@ -293,8 +293,9 @@ func (h *Heads) beginAttempt(ctx context.Context, isRetry, busy bool) (tx *Tx, r
 	lockRetained := m.retained.unlock != nil
 	refreshed = isRetry || (busy && !lockRetained)
 	if refreshed {
-		tx, err = m.beginWithTableLock(ctx, true, func() (*Tx, error) {
-			if _, err := m.refreshes.Call(ctx, true); err != nil {
+		const forceLock = true
+		tx, err = m.beginWithTableLock(ctx, forceLock, func() (*Tx, error) {
+			if _, err := m.refreshes.Call(ctx, forWriter); err != nil {
 				return nil, err
 			}
 			return m.startOnCached(ctx)
@@ -319,10 +320,10 @@ func (h *Heads) beginAttempt(ctx context.Context, isRetry, busy bool) (tx *Tx, r
 type headsRegister struct {
 	heads           *Heads
 	key             []byte
-	own             RemovableRegister
+	ownRegister     RemovableRegister
 	acceptanceFor   func(newest [32]byte) Register // see Heads.Register; may be nil
-	newest          atomic.Pointer[headEntry]      // the entry that was last read; nil while own is authoritative
-	migrationFailed atomic.Bool                    // own could not be removed; the next Open tries again
+	newest          atomic.Pointer[headEntry]      // the entry that was last read; nil while ownRegister is authoritative
+	migrationFailed atomic.Bool                    // ownRegister could not be removed; the next Open tries again
 	lastReading     atomic.Pointer[registerReading]
 }
 
@@ -365,9 +366,9 @@ func (r *headsRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 	if e.state == entryActive {
 		return r.answerFromEntry(e)
 	}
-	n, digest, err := r.own.Read(ctx)
+	n, digest, err := r.ownRegister.Read(ctx)
 	if err == nil && e.state == entryMigrating && e.supersedes(n, digest) {
-		return r.answerFromEntry(e) // a recovery has brought back an outdated value of own
+		return r.answerFromEntry(e) // a recovery has brought back an outdated value of ownRegister
 	}
 	if !errors.Is(err, ErrRemoved) {
 		r.lastReading.Store(&registerReading{e, n, digest})
@@ -420,7 +421,7 @@ func (r *headsRegister) Remove(ctx context.Context, version uint64, digest [32]b
 // Swap implements Register.
 func (r *headsRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
 	if !r.isMigrated() {
-		if err := r.own.Swap(ctx, version, digest); !errors.Is(err, ErrRemoved) {
+		if err := r.ownRegister.Swap(ctx, version, digest); !errors.Is(err, ErrRemoved) {
 			return err
 		}
 	}
@@ -473,14 +474,14 @@ func (r *headsRegister) migrateToHeads(ctx context.Context, v *version) {
 	r.migrationFailed.Store(err != nil && !errors.Is(err, ErrConflict))
 }
 
-// replaceOwnRegister writes the entry for v, provided that the entry still equals previous, and then removes the store's
-// own register.
-func (r *headsRegister) replaceOwnRegister(ctx context.Context, v *version, previous *headEntry) error {
-	if err := r.submitStep(ctx, headStep{version: v.registered, digest: v.digest, migratesFrom: previous}); err != nil {
+// replaceOwnRegister writes the entry for v, provided that the entry still equals expectedEntry, and then removes the
+// store's own register.
+func (r *headsRegister) replaceOwnRegister(ctx context.Context, v *version, expectedEntry *headEntry) error {
+	if err := r.submitStep(ctx, headStep{version: v.registered, digest: v.digest, migratesFrom: expectedEntry}); err != nil {
 		return err
 	}
-	// A host that writes a different entry must have read a later version from own. In that case this Remove fails.
-	if err := r.own.Remove(ctx, v.registered, v.digest); err != nil {
+	// A host that writes a different entry must have read a later version from ownRegister. In that case this Remove fails.
+	if err := r.ownRegister.Remove(ctx, v.registered, v.digest); err != nil {
 		return err
 	}
 	r.newest.Store(&headEntry{state: entryMigrating, version: v.registered, digest: v.digest})
@@ -489,7 +490,7 @@ func (r *headsRegister) replaceOwnRegister(ctx context.Context, v *version, prev
 
 // Receipt implements Prover. A migrated store needs no receipt, because the heads store keeps one for its own register.
 func (r *headsRegister) Receipt() []byte {
-	if p, ok := r.own.(Prover); ok && !r.isMigrated() {
+	if p, ok := r.ownRegister.(Prover); ok && !r.isMigrated() {
 		return p.Receipt()
 	}
 	return nil
@@ -497,7 +498,7 @@ func (r *headsRegister) Receipt() []byte {
 
 // Prove implements Prover.
 func (r *headsRegister) Prove(ctx context.Context, receipt []byte) error {
-	if p, ok := r.own.(Prover); ok {
+	if p, ok := r.ownRegister.(Prover); ok {
 		return p.Prove(ctx, receipt)
 	}
 	return ErrUnconfirmed
@@ -505,7 +506,7 @@ func (r *headsRegister) Prove(ctx context.Context, receipt []byte) error {
 
 // HowToAccept implements Acceptor.
 func (r *headsRegister) HowToAccept(state [32]byte) string {
-	target := Register(r.own)
+	target := Register(r.ownRegister)
 	if newest := r.newest.Load(); newest != nil {
 		target = r.acceptanceRegister(newest)
 	}

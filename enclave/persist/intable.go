@@ -13,8 +13,10 @@ import (
 )
 
 // tableBackend keeps a store in a Table that other hosts write to as well. The first commit of a version wins, and the
-// register is the final authority. If a host fails to confirm its version, any host that finds it confirms it. That is
-// safe because the Table accepted it, so no other version can have the same predecessor.
+// rollback register is the final authority: a version is pending until a host confirms it by writing its digest there.
+//
+// If a host fails to confirm its version, any host that finds the version confirms it. That is safe because the Table
+// accepted it, so no other version can have the same predecessor.
 type tableBackend struct {
 	table      Table
 	name       string
@@ -104,7 +106,7 @@ func (p *tableBackend) fetchPage(ctx context.Context, id PageID) ([]byte, error)
 // (ErrGone), the Table may have been rolled back (ErrRolledBack), or the page is lost (ErrCorrupt). If the page was
 // missing only on a former primary that a failover has replaced, it is returned.
 func (p tablePages) resolveMissingPage(ctx context.Context, id PageID) ([]byte, error) {
-	h, err := p.table.Head(ctx, p.name, 0)
+	h, err := p.table.Head(ctx, p.name, latestVersion)
 	if err != nil {
 		return nil, fmt.Errorf("persist: reading: %w", err)
 	}
@@ -157,7 +159,7 @@ func (w *rowWriter) Write(content []byte) (tree.Ref, error) {
 	return ref, err
 }
 
-// openHead opens a row's head, which begins with the store's header.
+// openHead decrypts a head from the Table. Each such head is stored with the store's header in front of it.
 func (p *tableBackend) openHead(ctx context.Context, h Head) (*version, error) {
 	if len(h.Sealed) < headerSize || len(h.Sealed) > MaxHead {
 		return nil, fmt.Errorf("%w: a head has an invalid size of %d bytes", ErrCorrupt, len(h.Sealed))
@@ -175,16 +177,16 @@ func (p *tableBackend) openHead(ctx context.Context, h Head) (*version, error) {
 	return v, nil
 }
 
-// writeVersion encrypts the head next, and commits it to the Table with its pages. The register has not confirmed the
-// result, unless its field confirmed is set. With ErrConflict, the version is returned too, so that the caller can check
-// whether the Table has stored it after all.
+// writeVersion encrypts newHead, and commits it to the Table with its pages. The register has not confirmed the result,
+// unless version.confirmed is set. With ErrConflict, the version is returned too, so that the caller can check whether the
+// Table has stored it after all.
 func (p *tableBackend) writeVersion(
-	ctx context.Context, next *head, rows []Page, unused []PageID, jointCommits ...StoreCommit,
+	ctx context.Context, newHead *head, rows []Page, unused []PageID, jointCommits ...StoreCommit,
 ) (*version, error) {
 	if time.Since(time.Unix(0, p.fullAt.Load())) < fullBackoff {
 		return nil, ErrNoRoom // nothing was sent, so this failure is definite even with a hostile Table
 	}
-	v, raw, err := next.sealVersion(rowUnit)
+	v, raw, err := newHead.sealVersion(rowUnit)
 	if err != nil {
 		return nil, err
 	}
@@ -192,7 +194,7 @@ func (p *tableBackend) writeVersion(
 	for _, row := range rows {
 		p.written.Add(int64(len(row.Data)))
 	}
-	err = p.sendCommit(ctx, v, &Commit{Head: Head{next.version, raw}, Pages: rows, Unused: unused}, jointCommits)
+	err = p.sendCommit(ctx, v, &Commit{Head: Head{newHead.version, raw}, Pages: rows, Unused: unused}, jointCommits)
 	if err == nil || errors.Is(err, ErrConflict) {
 		return v, err
 	}
@@ -202,7 +204,7 @@ func (p *tableBackend) writeVersion(
 	// The request or its reply was lost. Ask the Table whether it stored the version.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTimeout)
 	defer cancel()
-	stored, readErr := p.readDurableHead(ctx, next.version)
+	stored, readErr := p.readDurableHead(ctx, newHead.version)
 	switch {
 	case readErr != nil:
 		return nil, fmt.Errorf("%w: %w", ErrOutcome, errors.Join(err, readErr))
@@ -270,7 +272,7 @@ func (m *Map) createInTable(ctx context.Context, opts *Options) error {
 
 func (m *Map) openInTable(ctx context.Context, opts *Options) error {
 	p := &tableBackend{table: opts.Table, name: opts.Name, cache: m.cache, register: m.register, readOnly: opts.ReadOnly}
-	h, err := opts.Table.Head(ctx, opts.Name, 0)
+	h, err := opts.Table.Head(ctx, opts.Name, latestVersion)
 	if err != nil {
 		return fmt.Errorf("persist: opening: %w", err)
 	}
@@ -308,11 +310,11 @@ type versionQuery struct {
 	readOnly   bool   // the caller will not write, so a commit in progress does not matter
 }
 
-// newestConfirmed returns the newest confirmed version, which is the argument known or a later one. Other hosts may commit
-// between the reads of the register and of the Table, so it repeats both until they agree.
-func (p *tableBackend) newestConfirmed(ctx context.Context, known *version, want versionQuery) (*version, error) {
-	clone := *known // compareToRegister may modify it, and other goroutines read it
-	known = &clone
+// newestConfirmed returns the newest confirmed version, which is lastSeen or a later one. Other hosts may commit between the
+// reads of the register and of the Table, so it repeats both until they agree.
+func (p *tableBackend) newestConfirmed(ctx context.Context, lastSeen *version, want versionQuery) (*version, error) {
+	clone := *lastSeen // compareToRegister may modify it, and other goroutines read it
+	lastSeen = &clone
 	var v *version
 	var regVersion uint64
 	for round := range maxRounds {
@@ -326,14 +328,14 @@ func (p *tableBackend) newestConfirmed(ctx context.Context, known *version, want
 			return nil, err
 		}
 		if err == nil {
-			if found := p.findByRegister(ctx, known, want, round, regVersion, regDigest); found != nil {
+			if found := p.findByRegister(ctx, lastSeen, want, round, regVersion, regDigest); found != nil {
 				return found, nil
 			}
 		}
 
-		// 2. Read the Table's newest version. An unconfirmed register gets a receipt only now, because the receipt of an
-		// earlier version could confirm it at too low a version.
-		v, err = p.newestSince(ctx, known, regVersion, regDigest)
+		// 2. Read the Table's newest version. A register that is unconfirmed after a recovery of its cluster needs a receipt (see
+		// Prover). It gets one only now, because the receipt of an earlier version could confirm it at too low a version.
+		v, err = p.newestSince(ctx, lastSeen, regVersion, regDigest)
 		if err != nil {
 			return nil, err
 		}
@@ -358,7 +360,7 @@ func (p *tableBackend) newestConfirmed(ctx context.Context, known *version, want
 		if registerAdvanced && v.registered > regVersion && v.registered-regVersion < v.version {
 			ahead := v.registered - regVersion
 			found := p.registeredVersion(ctx, v.version-ahead, regVersion, regDigest)
-			if found != nil && found.version >= max(want.minVersion, known.version) {
+			if found != nil && found.version >= max(want.minVersion, lastSeen.version) {
 				return found, nil
 			}
 		}
@@ -375,19 +377,19 @@ func (p *tableBackend) newestConfirmed(ctx context.Context, known *version, want
 	return nil, p.refuseRollback(v, regVersion) // the register never caught up with the Table
 }
 
-// findByRegister tries to find the result of newestConfirmed without reading the Table's newest head. It returns known if
-// the register still holds that version. For a reader's first round, it fetches the later version that the register
-// names. Otherwise it returns nil.
+// findByRegister tries to find the result of newestConfirmed without reading the Table's newest head. It returns lastSeen if
+// the register still holds that version. In the first round of a read-only caller, it fetches the later version that the
+// register names. Otherwise it returns nil.
 func (p *tableBackend) findByRegister(
-	ctx context.Context, known *version, want versionQuery, round int, regVersion uint64, regDigest [32]byte,
+	ctx context.Context, lastSeen *version, want versionQuery, round int, regVersion uint64, regDigest [32]byte,
 ) *version {
-	recentEnough := known.version > 0 && known.version >= want.minVersion
-	if p.register != nil && recentEnough && known.compareToRegister(regVersion, regDigest) == versionCurrent {
-		return known
+	recentEnough := lastSeen.version > 0 && lastSeen.version >= want.minVersion
+	if p.register != nil && recentEnough && lastSeen.compareToRegister(regVersion, regDigest) == versionCurrent {
+		return lastSeen
 	}
-	registerAdvanced := known.registered > 0 && regVersion > known.registered
+	registerAdvanced := lastSeen.registered > 0 && regVersion > lastSeen.registered
 	if want.readOnly && round == 0 && registerAdvanced {
-		return p.registeredVersion(ctx, known.version+regVersion-known.registered, regVersion, regDigest)
+		return p.registeredVersion(ctx, lastSeen.version+regVersion-lastSeen.registered, regVersion, regDigest)
 	}
 	return nil
 }
@@ -421,16 +423,16 @@ func (p *tableBackend) readRegister(ctx context.Context) (n uint64, digest [32]b
 	return readRegister(ctx, p.register)
 }
 
-// newestSince returns the Table's newest version, and rejects it as a rollback if it is older than known.
-func (p *tableBackend) newestSince(ctx context.Context, known *version, regVersion uint64, regDigest [32]byte) (*version, error) {
-	v, err := p.newestHead(ctx, known, regVersion, regDigest)
+// newestSince returns the Table's newest version, and rejects it as a rollback if it is older than lastSeen.
+func (p *tableBackend) newestSince(ctx context.Context, lastSeen *version, regVersion uint64, regDigest [32]byte) (*version, error) {
+	v, err := p.newestHead(ctx, lastSeen, regVersion, regDigest)
 	if err != nil {
 		return nil, err
 	}
-	if !v.isAtLeast(known) {
-		return nil, p.refuseRollback(v, known.registered)
+	if !v.isAtLeast(lastSeen) {
+		return nil, p.refuseRollback(v, lastSeen.registered)
 	}
-	if p.register == nil && known.version > 0 && known.registered == 0 && v.registered > 0 {
+	if p.register == nil && lastSeen.version > 0 && lastSeen.registered == 0 && v.registered > 0 {
 		return nil, fmt.Errorf("%w: it now has a rollback register, but was opened here without one", ErrRolledBack)
 	}
 	return v, nil
@@ -491,7 +493,8 @@ func (p *tableBackend) confirmPending(ctx context.Context, v *version, regVersio
 // adoptRegister writes a successor of v that has the same content, and records that the store has a register. The
 // successor is then pending, and is confirmed like any other pending version.
 func (p *tableBackend) adoptRegister(ctx context.Context, v *version) error {
-	next := v.nextHead(true)
+	const hasRegister = true
+	next := v.nextHead(hasRegister)
 	next.root = v.root
 	_, err := p.writeVersion(ctx, &next, nil, nil)
 	if errors.Is(err, ErrConflict) { // another host is adopting the register too
@@ -530,7 +533,7 @@ const slowTxThreshold = time.Second
 // first.
 func (p *tableBackend) checkNotSuperseded(ctx context.Context, tx *Tx) error {
 	if time.Since(tx.began) > slowTxThreshold {
-		if err := tx.m.refreshIfNeeded(ctx, true); err != nil {
+		if err := tx.m.refreshIfNeeded(ctx, forWriter); err != nil {
 			return err
 		}
 	}
@@ -588,20 +591,20 @@ func (p *tableBackend) commitTree(
 	return written, nil
 }
 
-// resolveTableConflict finds out whether written, the successor of v, was committed although the Table reported a conflict.
+// resolveTableConflict finds out whether the attempted successor of v was committed although the Table reported a conflict.
 // A hostile Table could store the version anyway, and reveal it when the transaction is retried. The history that the
 // register confirms therefore decides.
-func (p *tableBackend) resolveTableConflict(ctx context.Context, v, written *version) (*version, error) {
+func (p *tableBackend) resolveTableConflict(ctx context.Context, v, attempted *version) (*version, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTimeout)
 	defer cancel()
-	now, err := p.newestConfirmed(ctx, v, versionQuery{minVersion: written.version})
+	now, err := p.newestConfirmed(ctx, v, versionQuery{minVersion: attempted.version})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
 	}
-	if now.version < written.version {
-		return nil, fmt.Errorf("%w: the database rejected version %d, but has no conflicting version", ErrOutcome, written.version)
+	if now.version < attempted.version {
+		return nil, fmt.Errorf("%w: the database rejected version %d, but has no conflicting version", ErrOutcome, attempted.version)
 	}
-	included, err := p.historyIncludes(ctx, now, written)
+	included, err := p.historyIncludes(ctx, now, attempted)
 	if err != nil {
 		return nil, err
 	}
@@ -630,9 +633,9 @@ func (p *tableBackend) checkConfirmed(ctx context.Context, v *version) (*version
 	return now, nil
 }
 
-// historyIncludes reports whether v is newest or one of its ancestors. It follows the chain of digests backwards.
-func (p *tableBackend) historyIncludes(ctx context.Context, newest, v *version) (bool, error) {
-	at := newest
+// historyIncludes reports whether v is part of the history that ends at tip. It follows the chain of digests backwards.
+func (p *tableBackend) historyIncludes(ctx context.Context, tip, v *version) (bool, error) {
+	at := tip
 	for range maxHistoryDepth {
 		if at.version <= v.version {
 			return at.version == v.version && at.digest == v.digest, nil

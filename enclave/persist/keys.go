@@ -43,8 +43,8 @@ func askVersions(ctx context.Context, keys KeyVersions) (oldest, newest uint64, 
 	return oldest, newest, err
 }
 
-// withKey calls use with one version of the key.
-func withKey(ctx context.Context, keys KeyVersions, version uint64, use func(secret.Key, uint64) error) error {
+// withKey calls fn with one version of the key.
+func withKey(ctx context.Context, keys KeyVersions, version uint64, fn func(secret.Key, uint64) error) error {
 	failure := func(err error) error {
 		return keyFailure{fmt.Errorf("persist: getting version %d of the store's key: %w", version, err)}
 	}
@@ -56,10 +56,11 @@ func withKey(ctx context.Context, keys KeyVersions, version uint64, use func(sec
 		return failure(fmt.Errorf("%w: a key needs at least 32 bytes", ErrOptions))
 	}
 	defer key.Destroy()
-	return use(key, version)
+	return fn(key, version)
 }
 
-// freshSealer returns the sealer for a new store, which uses the newest key version. Options.Key counts as version 0.
+// freshSealer returns the sealer (the cipher and its keys) for a new store. It uses the newest key version. Options.Key
+// counts as version 0.
 func (o *Options) freshSealer(ctx context.Context) (s *sealer, err error) {
 	if o.Keys == nil {
 		return freshSealer(o.Key, 0, o.Name)
@@ -76,18 +77,18 @@ func (o *Options) freshSealer(ctx context.Context) (s *sealer, err error) {
 	return s, err
 }
 
-// tryKeys calls use with each live key version, newest first, until it returns something other than ErrWrongKey. The search
+// tryKeys calls fn with each live key version, newest first, until fn returns something other than ErrWrongKey. The search
 // is necessary because a store records its key version only after its first rotation.
 //
 // If the key service refuses one of the versions during the search, the search continues. The cluster must see a
 // request for the version that the store needs.
-func (o *Options) tryKeys(ctx context.Context, use func(secret.Key, uint64) error) error {
+func (o *Options) tryKeys(ctx context.Context, fn func(secret.Key, uint64) error) error {
 	if o.Keys == nil {
-		return use(o.Key, 0)
+		return fn(o.Key, 0)
 	}
 	// Usually the newest known version is the right one, and no call to Ask is needed.
 	_, tried := o.Keys.Known()
-	err := withKey(ctx, o.Keys, tried, use)
+	err := withKey(ctx, o.Keys, tried, fn)
 	if !errors.Is(err, ErrWrongKey) && !isKeyFailure(err) {
 		return err
 	}
@@ -105,7 +106,7 @@ func (o *Options) tryKeys(ctx context.Context, use func(secret.Key, uint64) erro
 		if version == tried {
 			continue
 		}
-		err := withKey(ctx, o.Keys, version, use)
+		err := withKey(ctx, o.Keys, version, fn)
 		if isKeyFailure(err) {
 			firstKeyFailure = cmp.Or(firstKeyFailure, err)
 		} else if !errors.Is(err, ErrWrongKey) {
@@ -121,7 +122,7 @@ func (o *Options) tryKeys(ctx context.Context, use func(secret.Key, uint64) erro
 	return ErrWrongKey
 }
 
-// storeKeys finds the key of each head of one store.
+// storeKeys finds the keys for the heads of one store. A head is the encrypted root record of a version of the store.
 type storeKeys struct {
 	name     string
 	header   []byte
@@ -171,8 +172,8 @@ func (k *storeKeys) cachedSealer(id keyID) *sealer {
 	return k.known[id]
 }
 
-// openHead decrypts a head with the key that its label identifies. A head without a label uses the key that the store's
-// header identifies.
+// openHead decrypts a head. After a key rotation, a head begins with a plaintext label that identifies its key. A head
+// without a label uses the key that the store's header identifies.
 func (k *storeKeys) openHead(ctx context.Context, raw []byte) (*version, error) {
 	label, labelled := labelOf(raw)
 	if !labelled {

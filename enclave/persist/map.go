@@ -15,7 +15,7 @@ import (
 // Map is an open store. It is safe for concurrent use: readers never block, and writers run one at a time.
 type Map struct {
 	name     string
-	register Register
+	register Register // the rollback register; may be nil
 	limits   Limits
 	cache    *tree.Cache
 	readOnly bool
@@ -50,7 +50,8 @@ func Create(ctx context.Context, opts Options) (*Map, error) {
 	if err := m.createStore(ctx, &opts); err != nil {
 		return nil, errors.Join(err, m.releaseResources())
 	}
-	m.group.addMap(m, true)
+	const created = true
+	m.group.addMap(m, created)
 	return m, nil
 }
 
@@ -87,7 +88,7 @@ func Open(ctx context.Context, opts Options) (*Map, error) {
 	}
 	err = m.openStore(ctx, &opts)
 	if r, ok := m.register.(*headsRegister); ok && err != nil && !m.readOnly {
-		// Under Heads, signers may have accepted the state that was just refused.
+		// The store uses a register from Heads. Its signers may have approved a rollback to the state that was just refused.
 		reopen, acceptErr := r.applyAcceptance(ctx, err)
 		if reopen {
 			err = m.openStore(ctx, &opts)
@@ -96,10 +97,12 @@ func Open(ctx context.Context, opts Options) (*Map, error) {
 		}
 	}
 	if err != nil {
-		m.group.removeMap(m, false)
+		const clean = false
+		m.group.removeMap(m, clean)
 		return nil, errors.Join(withAcceptAdvice(m.register, err), m.releaseResources())
 	}
-	m.group.addMap(m, false)
+	const created = false
+	m.group.addMap(m, created)
 	return m, nil
 }
 
@@ -131,7 +134,7 @@ func lockStore(ctx context.Context, opts *Options) (*Map, error) {
 	}
 	m.writeLock <- struct{}{}
 	m.refreshes.Do = m.refreshBatch
-	m.refreshes.Most = maxRefreshBatch
+	m.refreshes.Most = maxRefreshBatch // transactions per refresh
 	m.refreshes.Width = maxConcurrentRefreshes
 	if opts.Table != nil {
 		return m, nil
@@ -255,9 +258,10 @@ func (m *Map) currentVersion() (*version, error) {
 	return m.current, m.stopErr
 }
 
-// refreshAndPin returns the newest confirmed version, and keeps its pages from being reused until done is called.
+// refreshAndPin picks up the commits of other hosts, and returns the newest confirmed version. It keeps that version's pages
+// from being reused until done is called.
 func (m *Map) refreshAndPin(ctx context.Context) (v *version, done func(), err error) {
-	if err := m.refreshIfNeeded(ctx, false); err != nil {
+	if err := m.refreshIfNeeded(ctx, forReader); err != nil {
 		return nil, nil, err
 	}
 	return m.pinCurrent()

@@ -13,9 +13,9 @@ import (
 // copyBatchBytes is the approximate size of one batch when a store is migrated, copied or restored.
 const copyBatchBytes = 4 << 20
 
-// MoveTo migrates a store from files to a Table, where it keeps its name, key and register. Reads continue during the
-// migration, and writers wait. Afterwards the Map returns ErrFailed: close it, and open the store in the Table. The
-// files are then an outdated copy. A store with Options.Keys uses the newest key version, and ignores key.
+// MoveTo migrates a store from files to a Table, where it keeps its name, key and rollback register. Reads continue during
+// the migration, and writers wait. Afterwards the Map returns ErrFailed: close it, and open the store in the Table. The
+// files are then an outdated copy. A store with Options.Keys uses the newest key version, and ignores the argument key.
 //
 // One register swap decides where the store is. After an error, open the store in the files. If that returns
 // ErrRolledBack, the migration succeeded. If it opens, Remove the partial copy from the Table, or the next attempt
@@ -29,7 +29,8 @@ func (m *Map) MoveTo(ctx context.Context, key secret.Key, to Table) error {
 // ContinueIn is like MoveTo, but the Map stays open and uses the Table from then on; see Shared. It requires Options.Keys.
 func (m *Map) ContinueIn(ctx context.Context, to Table) error {
 	return m.moveTo(ctx, secret.Key{}, to, func(p *tableBackend, v *version) {
-		m.group.removeMap(m, true)
+		const clean = true
+		m.group.removeMap(m, clean)
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		m.keys = p.keys
@@ -100,6 +101,7 @@ func (p *tableBackend) copyEntries(ctx context.Context, v *version, tx *Tx) (*ve
 			continue
 		}
 
+		// A partial version does not get the next register number, but keeps that of v.
 		partial := v.nextHead(false)
 		partial.registered = v.registered
 		var err error
@@ -114,20 +116,21 @@ func (p *tableBackend) copyEntries(ctx context.Context, v *version, tx *Tx) (*ve
 		return nil, tx.err
 	}
 
-	last := tx.base.nextHead(true)
+	const hasRegister = true
+	last := tx.base.nextHead(hasRegister)
 	last.version = v.version + 1
 	last.receipt = receiptOf(p.register)
 	last.seal = v.seal
 	return p.writeTree(ctx, last, t)
 }
 
-// writeTree writes the changes in t to the Table as the version next. It does not advance the store's register.
-func (p *tableBackend) writeTree(ctx context.Context, next head, t *tree.Tree) (*version, error) {
-	w := &rowWriter{seal: next.seal}
+// writeTree writes the changes in t to the Table, under newHead. It does not advance the store's register.
+func (p *tableBackend) writeTree(ctx context.Context, newHead head, t *tree.Tree) (*version, error) {
+	w := &rowWriter{seal: newHead.seal}
 	root, err := t.Flush(w)
 	if err != nil {
 		return nil, err
 	}
-	next.root = root
-	return p.writeVersion(ctx, &next, w.rows, freedPageIDs(t))
+	newHead.root = root
+	return p.writeVersion(ctx, &newHead, w.rows, freedPageIDs(t))
 }

@@ -16,6 +16,10 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
+// A head is the root record of a version. It also records which pages are in use: as a base bitmap, which is stored in
+// pages of its own, and the allocation changes since that bitmap was written. To rebase means to rewrite the bitmap with
+// those changes. A run is a range of consecutive pages.
+
 const (
 	pageSize      = tree.PageSize
 	reservedPages = 4 // the header, two alternating heads, and the close marker
@@ -164,7 +168,8 @@ func chunkLoader(bitmap *tree.Tree) space.Load {
 
 // undoFailedCommit restores p's state after a commit that failed without leaving a head on disk.
 func (p *fileBackend) undoFailedCommit(v *version) error {
-	// Keep holding the pages that earlier commits freed, but not those that the failed one freed.
+	// Pages that earlier commits freed must stay unavailable for reuse ("held"), because readers may need them. That does
+	// not apply to the pages that the failed commit freed.
 	held := p.space.Held()
 	for len(held) > 0 && held[len(held)-1].Version > v.version {
 		held = held[:len(held)-1]
@@ -465,8 +470,8 @@ func (p *fileBackend) makeDurable(v *version) error {
 	return nil
 }
 
-// reclaimPages is called when no version before the given one has readers. It makes their pages reusable, and may
-// shrink the file.
+// reclaimPages allows the reuse of pages that only versions before the given one use, and may shrink the file. Those
+// versions must have no readers.
 func (p *fileBackend) reclaimPages(version uint64) {
 	p.space.Release(version)
 	end := p.space.Trim()
@@ -494,14 +499,15 @@ func (p *fileBackend) compactIfSparse(ctx context.Context, v *version, t *tree.T
 	p.compactFrom, _ = p.compactPages(ctx, v, t, p.compactFrom, sparseStepPages)
 }
 
-// compactPages marks the pages for rewriting that lie well beyond the size that the file needs. The arguments from and
-// budget and the results are those of tree.Tree.Move.
+// compactPages looks for pages that lie well beyond the size that the file needs, and marks them for rewriting. It starts
+// at the given key, visits about budget pages, and returns the key at which to continue, or nil at the end.
 func (p *fileBackend) compactPages(ctx context.Context, v *version, t *tree.Tree, from []byte, budget int) (next []byte, err error) {
 	limit := v.alloc.used + v.alloc.used/8 + slackPages/8
 	return p.rewritePages(ctx, t, from, budget, func(r *tree.Ref) bool { return r.At+uint64(r.Pages) > limit })
 }
 
-// rewritePages calls Move on t. When that has reached the last key, it also moves the selected pages of the whole bitmap.
+// rewritePages marks the pages of t that shouldMove selects for rewriting, as tree.Tree.Move does. When that has reached
+// the last key, it also marks the selected pages of the whole bitmap.
 func (p *fileBackend) rewritePages(
 	ctx context.Context, t *tree.Tree, from []byte, budget int, shouldMove func(*tree.Ref) bool,
 ) (next []byte, err error) {
@@ -511,7 +517,7 @@ func (p *fileBackend) rewritePages(
 	}
 	const unlimitedBudget = 1 << 30
 	_, bitmapErr := p.bitmap.Move(ctx, nil, unlimitedBudget, shouldMove)
-	p.bitmapMoved = p.bitmap.Held() > 0
+	p.bitmapMoved = p.bitmap.Held() > 0 // the bitmap has unwritten changes
 	return nil, errors.Join(err, bitmapErr)
 }
 

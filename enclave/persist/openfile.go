@@ -180,8 +180,8 @@ func (m *Map) openPages(ctx context.Context, opts *Options, f File, header []byt
 	return m.reconcileWithRegister(ctx, opts, v, lost, &closed)
 }
 
-// newestIntactVersion returns the newest complete version in the file. A later version that a crash left incomplete,
-// and that was therefore never acknowledged, is returned as lost.
+// newestIntactVersion returns v, the newest complete version in the file. If a crash left a later version incomplete, that
+// one is the second result. Such a lost version was never acknowledged.
 func (p *fileBackend) newestIntactVersion(ctx context.Context, keys *storeKeys) (v, lost *version, err error) {
 	heads, err := p.sealedHeads()
 	if err != nil {
@@ -273,15 +273,16 @@ func (p *fileBackend) checkIntact(ctx context.Context, v *version) error {
 	return nil
 }
 
-// reconcileWithRegister compares the file's newest version with the register, and refuses a rollback. The file may be
-// exactly one version ahead. That version was written but never confirmed or acknowledged, so it is confirmed now.
+// reconcileWithRegister compares the file's newest version with the rollback register, and refuses a rollback. The file may
+// be exactly one version ahead. That pending version was written, but never recorded in the register or acknowledged, so it
+// is confirmed now.
 func (m *Map) reconcileWithRegister(ctx context.Context, opts *Options, v, lost *version, closed *closeMarker) error {
-	found, regVersion, err := m.checkFreshness(ctx, v, lost, closed)
+	status, regVersion, err := m.checkFreshness(ctx, v, lost, closed)
 	if err != nil {
 		return err
 	}
 	mayAdopt := !opts.ReadOnly && (opts.AdoptRegister || v.version == 1)
-	acceptable := found == versionCurrent || found == versionPending || (found == versionUnregistered && mayAdopt)
+	acceptable := status == versionCurrent || status == versionPending || (status == versionUnregistered && mayAdopt)
 	if !acceptable {
 		return newRollbackError(v, regVersion)
 	}
@@ -292,13 +293,13 @@ func (m *Map) reconcileWithRegister(ctx context.Context, opts *Options, v, lost 
 
 	// The close marker and the register are both written after an fsync, so either proves that v is durable.
 	closedCleanly := closed.digest == v.digest
-	inRegister := m.register != nil && found == versionCurrent
+	inRegister := m.register != nil && status == versionCurrent
 	if !closedCleanly && !inRegister {
 		if err := m.files.makeDurable(v); err != nil {
 			return err
 		}
 	}
-	if found == versionPending {
+	if status == versionPending {
 		err := advanceRegister(ctx, m.register, v.registered, v.digest)
 		if errors.Is(err, ErrConflict) {
 			return fmt.Errorf("%w: another writer committed version %d", ErrRolledBack, v.registered)
@@ -308,9 +309,10 @@ func (m *Map) reconcileWithRegister(ctx context.Context, opts *Options, v, lost 
 		}
 	}
 	m.publishVersion(v)
-	if found == versionUnregistered {
+	if status == versionUnregistered {
 		// Adopt the register by committing a version without changes.
-		return m.commitVersion(ctx, v, v.nextHead(true), m.treeAt(v))
+		const hasRegister = true
+		return m.commitVersion(ctx, v, v.nextHead(hasRegister), m.treeAt(v))
 	}
 	return nil
 }

@@ -28,7 +28,8 @@ func (d readOnlyDir) Lock(name string) (func() error, error) {
 		if err != nil {
 			return nil, err
 		}
-		if err := lockFile(f, true); err != nil {
+		const shared = true
+		if err := lockFile(f, shared); err != nil {
 			return nil, errors.Join(err, f.Close())
 		}
 		return f.Close, nil

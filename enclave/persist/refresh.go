@@ -8,12 +8,18 @@ import (
 	"time"
 )
 
-// Other hosts can change a store in a Table, so a transaction begins with a refresh. A refresh reads the register, and
-// also the Table if the register has changed.
+// Other hosts can change a store in a Table, so a transaction begins with a refresh. A refresh reads the store's rollback
+// register, and also the Table if the register has changed.
 
 const (
 	maxRefreshBatch        = 1 << 12 // transactions that can share one refresh
 	maxConcurrentRefreshes = 2
+)
+
+// Values for the argument that says whether the transaction that needs a refresh may write.
+const (
+	forReader = false
+	forWriter = true
 )
 
 // Instant is a point in this process's logical time. It is a counter, because the host controls the clocks.
@@ -67,14 +73,14 @@ func (m *Map) refreshedAfter(t Instant) bool {
 	return m.refreshedAt.n > t.n
 }
 
-// recordRefresh records that the newest known state includes all commits from before began.
-func (m *Map) recordRefresh(began Instant) {
+// recordRefresh records that the newest known state includes all commits from before t.
+func (m *Map) recordRefresh(t Instant) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.refreshedAt.n = max(m.refreshedAt.n, began.n)
+	m.refreshedAt.n = max(m.refreshedAt.n, t.n)
 }
 
-// refreshBatch performs one refresh for several transactions. The argument writes says which of them may write.
+// refreshBatch performs one refresh for several transactions. writes[i] is true if transaction i may write.
 func (m *Map) refreshBatch(ctx context.Context, writes []bool) ([]struct{}, error) {
 	began := Now()
 	known, err := m.currentVersion()

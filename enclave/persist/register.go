@@ -23,7 +23,8 @@ type Register interface {
 
 // Prover is a Register that issues signed receipts, and that can fall behind when its cluster is recovered from an
 // earlier state. It is then unconfirmed: Read returns the possibly outdated value together with ErrUnconfirmed, and
-// Swap returns that error and changes nothing. A newer receipt, or a statement by its signers, confirms it.
+// Swap returns that error and changes nothing. A newer receipt confirms it. So does a statement by its signers, the
+// people who may override its value.
 type Prover interface {
 	Register
 	// Receipt returns the signed receipt for the newest version that this Prover has read or swapped in, or nil. It has at

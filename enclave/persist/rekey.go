@@ -98,7 +98,7 @@ func (p *rekeyPass) runStep(ctx context.Context, m *Map) (done bool, err error) 
 	}
 
 	keysChanged := next.seal != tx.base.seal
-	pagesChanged := tx.tree.Held() > 0 || (tx.base.inFile() && m.files.bitmapMoved)
+	pagesChanged := tx.tree.Held() > 0 || (tx.base.inFile() && m.files.bitmapMoved) // Held is the size of the unwritten changes
 	if keysChanged || pagesChanged {
 		tx.unpinBase()
 		if err := m.commitVersion(ctx, tx.base, next, tx.tree); err != nil {
@@ -110,8 +110,8 @@ func (p *rekeyPass) runStep(ctx context.Context, m *Map) (done bool, err error) 
 	return false, nil
 }
 
-// rewritePages is like tree.Tree.Move, but also covers the allocation bitmap of a store in files. The caller holds the
-// write lock.
+// rewritePages marks the pages that shouldMove selects for rewriting, as tree.Tree.Move does. It also covers the allocation
+// bitmap of a store in files. The caller holds the write lock.
 func (m *Map) rewritePages(
 	ctx context.Context, t *tree.Tree, from []byte, budget int, shouldMove func(*tree.Ref) bool,
 ) (next []byte, err error) {

@@ -17,9 +17,9 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// sealer encrypts and decrypts the pages and heads of one version of a store. Its keys are derived from the caller's
-// key and the store's random id, so two stores cannot decrypt each other's data even if the caller uses one key for
-// both. A sealer is immutable.
+// sealer encrypts and decrypts the pages and the head (the root record) of one version of a store. Its keys are derived
+// from the caller's key and the store's random id, so two stores cannot decrypt each other's data even if the caller uses
+// one key for both. A sealer is immutable.
 type sealer struct {
 	name       string
 	storeID    [32]byte
@@ -30,7 +30,7 @@ type sealer struct {
 	version uint64 // key version; 0 if the caller's key has no versions
 	pageKey
 
-	// After a key rotation, heads carry a key label and the following fields.
+	// Each key rotation starts a new era. After the first one, heads carry a keyLabel and the following fields.
 	labelled bool
 	first    uint64    // the key version that the store was created with
 	era      uint8     // stored in the reference to each page that is encrypted with this key
@@ -105,7 +105,7 @@ func freshSealer(key secret.Key, version uint64, name string) (*sealer, error) {
 	return newSealer(key, version, name, id)
 }
 
-// rotatedFrom returns a copy of s that succeeds old: it starts the next era, and carries old's keys.
+// rotatedFrom returns a copy of s that succeeds the old sealer: it starts the next era, and carries the old sealer's keys.
 func (s *sealer) rotatedFrom(old *sealer) *sealer {
 	next := *s
 	next.labelled = true

@@ -209,7 +209,8 @@ func (mo *Moment) unpinStore(name string) {
 	}
 }
 
-// Copied identifies the state of a store that a copy contains, by the values that its register held for that state.
+// Copied identifies the state of a store that a copy contains. Registered and Digest are the version number and the digest
+// that the store's rollback register held for that state.
 type Copied struct {
 	Registered uint64 // 0 for a store without a register
 	Digest     [32]byte
@@ -217,7 +218,7 @@ type Copied struct {
 }
 
 // Copy writes a store's state at the Moment in the format that [Restore] reads, and releases that state. It reads the pages
-// through the file layer files. The store may be closed by now, but it must have been open at the Moment or since.
+// through the given file layer. The store may be closed by now, but it must have been open at the Moment or since.
 // Otherwise the error is ErrNotFound. Copy succeeds only if every page is authentic.
 func (mo *Moment) Copy(ctx context.Context, files Files, name string, to io.Writer) (Copied, error) {
 	g := mo.group
@@ -380,11 +381,11 @@ func restoreFile(from io.Reader, f File) error {
 	return errors.Join(f.Truncate(int64(end)*pageSize), f.Sync())
 }
 
-// allocateReserve writes zeros to up to count unused pages before end, so that entries can be deleted on a full disk. The
-// bitmap written marks the used pages. All other unused pages stay holes in the file.
-func allocateReserve(f File, written []uint64, end, count uint64) error {
+// allocateReserve writes zeros to unused pages, so that entries can be deleted on a full disk. It fills at most count
+// pages, all with numbers below end. usedBitmap marks the used pages. All other unused pages stay holes in the file.
+func allocateReserve(f File, usedBitmap []uint64, end, count uint64) error {
 	for at := uint64(0); at < end && count > 0; at++ {
-		if written[at/64]&(1<<(at%64)) != 0 {
+		if usedBitmap[at/64]&(1<<(at%64)) != 0 {
 			continue
 		}
 		if _, err := f.WriteAt(make([]byte, pageSize), int64(at)*pageSize); err != nil {

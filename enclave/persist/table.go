@@ -5,8 +5,9 @@ import (
 	"fmt"
 )
 
-// Table keeps the pages of stores where several hosts can reach them, typically in a database. Like [Files] it is
-// untrusted: pages and heads are encrypted, and a Table does not interpret them. It is safe for concurrent use.
+// Table keeps the pages of stores where several hosts can reach them, typically in a database. It also keeps a head, or root
+// record, for each version of a store. Like [Files] it is untrusted: pages and heads are encrypted, and a Table does not
+// interpret them. It is safe for concurrent use.
 type Table interface {
 	// Head returns the head of a version, or of the newest if version is 0. The Table keeps a head at least as long as
 	// that version's pages. A missing version yields the zero Head and no error.
@@ -22,6 +23,9 @@ type Table interface {
 	// Remove deletes a store and all its data. A missing store is not an error.
 	Remove(ctx context.Context, store string) error
 }
+
+// latestVersion is the version number with which Table.Head returns the newest head.
+const latestVersion = 0
 
 // Queue is a Table with an advisory write lock for each store, which avoids wasted work when many hosts write to one
 // store. Writers may commit without the lock, so a Table that grants it to everyone does not affect correctness.

@@ -15,8 +15,8 @@ import (
 )
 
 // A copy of a Table is a sequence of records. Each has a kind (1 byte), the size of its body (4 bytes), and the body.
-// Pages of different stores are interleaved, because they are read together. A store's head comes last and marks it as
-// complete. Pages of a store without a head are garbage.
+// Pages of different stores are interleaved, because they are read together. A store's head (its root record) comes last
+// and marks the store as complete. Pages of a store without a head are garbage.
 const (
 	recordStore = 'S' // the name of the store that the next records belong to
 	recordPage  = 'P' // page id, encrypted page
@@ -27,7 +27,7 @@ const (
 	recordBufferSize = 64 << 10
 )
 
-// CopiedStore is the result of copying one store of a Table. Registered is 0 unless the store has its own register.
+// CopiedStore is the result of copying one store of a Table. Registered is 0 unless the store has its own rollback register.
 type CopiedStore struct {
 	Name string
 	Copied
@@ -35,11 +35,13 @@ type CopiedStore struct {
 }
 
 // Copy writes a point-in-time copy of the stores for [RestoreRows], while all hosts keep working. Each store is copied
-// in a confirmed version that was the newest when Copy began, or is later. Stores under the Heads in Common have
-// exactly the versions that their entries name in the snapshot. Every page is authenticated. A store that fails any of
-// these checks is omitted, and the result says why.
+// in a confirmed version that was the newest when Copy began, or is later. Every page is authenticated.
 //
-// Stores that still have their own register migrate to the Heads before the snapshot is taken.
+// c.Common is the heads store, which records the newest versions of other stores in place of their own registers; see
+// [Heads]. Those stores are copied in exactly the versions that it names in the snapshot. Stores that still have their own
+// register migrate to Heads before the snapshot is taken.
+//
+// A store that fails any of these checks is omitted, and the result says why.
 func (c *TableCopy) Copy(ctx context.Context, to io.Writer) (moment time.Time, stores []CopiedStore, err error) {
 	t := &tableSnapshot{TableCopy: c, baselines: map[string]*baseline{}}
 	if err := t.findVersions(ctx); err != nil {
@@ -74,8 +76,8 @@ func (c *TableCopy) Copy(ctx context.Context, to io.Writer) (moment time.Time, s
 
 // pendingPage is a page that has to be copied.
 type pendingPage struct {
-	tree.Below
-	store *copyState
+	tree.Below // identifies the page
+	store      *copyState
 }
 
 // copyStores writes a batch of stores. It reads their pages together, so the number of queries depends on their size
@@ -273,10 +275,10 @@ func (w *recordWriter) writeRecord(kind byte, first, rest []byte) error {
 // RestoreRows reads the output of [TableCopy.Copy], and returns the number of stores in it. It needs no key, so it does
 // not authenticate the data.
 //
-// It calls put with batches of a few megabytes. A store appears at most once per batch, but may span several. Its last
-// batch has its head, and the earlier ones have version 0. A store that never gets a head was omitted from the copy,
+// It calls putBatch with batches of a few megabytes. A store appears at most once per batch, but may span several. Its
+// last batch has its head, and the earlier ones have version 0. A store that never gets a head was omitted from the copy,
 // and its pages are garbage.
-func RestoreRows(from io.Reader, put func([]StoreCommit) error) (stores int, err error) {
+func RestoreRows(from io.Reader, putBatch func([]StoreCommit) error) (stores int, err error) {
 	in := bufio.NewReaderSize(from, recordBufferSize)
 	var (
 		name      string // the store that the next records belong to
@@ -290,7 +292,7 @@ func RestoreRows(from io.Reader, put func([]StoreCommit) error) (stores int, err
 			return 0, err
 		}
 		if kind == recordEnd || batchSize >= copyBatchBytes || len(batch) >= storesPerQuery {
-			if err := put(batch); err != nil {
+			if err := putBatch(batch); err != nil {
 				return 0, err
 			}
 			batch = nil

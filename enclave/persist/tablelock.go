@@ -28,13 +28,13 @@ func (p *tableBackend) hasTableLock() bool {
 }
 
 // acquireTableLock takes over the table lock if this host has retained it. Otherwise it waits for the lock, but only if
-// always is set or the store is contended. It returns the function that releases the lock, or nil if it took none. The
+// forceLock is set or the store is contended. It returns the function that releases the lock, or nil if it took none. The
 // caller holds m.writeLock.
-func (m *Map) acquireTableLock(ctx context.Context, always bool) (done func(), err error) {
+func (m *Map) acquireTableLock(ctx context.Context, forceLock bool) (done func(), err error) {
 	if done := m.retained.takeOver(); done != nil {
 		return done, nil
 	}
-	if t := m.table(); t != nil && (always || t.isContended()) {
+	if t := m.table(); t != nil && (forceLock || t.isContended()) {
 		if q, ok := t.table.(Queue); ok {
 			return q.Turn(ctx, m.name)
 		}
@@ -96,7 +96,7 @@ type lastCommit struct {
 	took  time.Duration
 }
 
-// finishedCommit describes a commit that started at began and has just ended.
+// finishedCommit describes a commit that started at the given time and has just ended.
 func finishedCommit(began time.Time) lastCommit {
 	return lastCommit{ended: time.Now(), took: time.Since(began)}
 }

@@ -22,12 +22,12 @@ type Snapshotter interface {
 // Snapshot is the state of a Table at one point in time. It keeps all pages until it is closed, however long that takes. It
 // is not safe for concurrent use.
 type Snapshot interface {
-	// Stores returns up to limit store names that are greater than after, in bytewise order. An empty result marks the end.
-	Stores(ctx context.Context, after string, limit int) ([]string, error)
-	// Heads is like Table.Head for several stores. The results are in the order of asked.
-	Heads(ctx context.Context, asked []StoreVersion) ([]Head, error)
-	// Pages is Table.Pages for several stores.
-	Pages(ctx context.Context, asked []StorePage) ([][]byte, error)
+	// Stores returns up to limit store names that follow afterName in bytewise order. An empty result marks the end.
+	Stores(ctx context.Context, afterName string, limit int) ([]string, error)
+	// Heads is like Table.Head for several stores. The results are in the order of the requests.
+	Heads(ctx context.Context, requests []StoreVersion) ([]Head, error)
+	// Pages is like Table.Pages for several stores.
+	Pages(ctx context.Context, requests []StorePage) ([][]byte, error)
 	Close()
 }
 
@@ -47,7 +47,8 @@ type StorePage struct {
 // Register and Key are called from several goroutines.
 type TableCopy struct {
 	Table Table // must be a Snapshotter
-	// Common is the open heads store, or nil if Heads is not used. It is copied too.
+	// Common is the open heads store, or nil if Heads is not used. That store has an entry with the newest version of each
+	// store that has migrated from its own rollback register to [Heads]. It is copied too.
 	Common *Map
 	// Expected returns the stores that the Table must contain, unless their registers are unused. Its argument is a
 	// transaction that reads Common in the snapshot, or nil without Common. Expected is called once for each snapshot.
@@ -175,7 +176,7 @@ func (t *tableSnapshot) takeSnapshot(ctx context.Context, table Snapshotter) (er
 	return nil
 }
 
-// selectVersions adds each store to t.states or t.needBaseline. common is the baseline of Common, or nil.
+// selectVersions adds each store to t.states or t.needBaseline. Its argument is the baseline of the heads store, or nil.
 func (t *tableSnapshot) selectVersions(ctx context.Context, common *baseline) (err error) {
 	var tx *Tx
 	if common != nil {
@@ -407,7 +408,7 @@ func (t *tableSnapshot) takeBaseline(ctx context.Context, name string) (*baselin
 	if err != nil {
 		return nil, err
 	}
-	h, err := t.Table.Head(ctx, name, 0)
+	h, err := t.Table.Head(ctx, name, latestVersion)
 	if err != nil && !errors.Is(err, ErrCorrupt) {
 		return nil, err
 	}
@@ -508,16 +509,16 @@ func (b *baseline) stateOf(v *version) *copyState {
 	return s
 }
 
-// inParallel calls do for each i from 0 to n-1, in up to maxParallelLookups goroutines. The first error cancels the other
+// inParallel calls fn for each i from 0 to n-1, in up to maxParallelLookups goroutines. The first error cancels the other
 // calls, and is returned.
-func inParallel(ctx context.Context, n int, do func(ctx context.Context, i int) error) error {
+func inParallel(ctx context.Context, n int, fn func(ctx context.Context, i int) error) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	var all sync.WaitGroup
 	for first := range min(n, maxParallelLookups) {
 		all.Go(func() {
 			for i := first; i < n && ctx.Err() == nil; i += maxParallelLookups {
-				if err := do(ctx, i); err != nil {
+				if err := fn(ctx, i); err != nil {
 					fail(err)
 				}
 			}

@@ -42,8 +42,9 @@ type Tx struct {
 	grouped *groupedTxState // nil unless the transaction is from BeginGrouped
 }
 
-// View runs fn on the newest confirmed state, and returns fn's error. The state does not change while fn runs. Any
-// number of Views can run concurrently with each other and with a writer.
+// View runs fn on the newest confirmed state, and returns fn's error. A state is confirmed once it is durable and the
+// rollback register, if there is one, has recorded it. The state does not change while fn runs. Any number of Views can run
+// concurrently with each other and with a writer.
 func (m *Map) View(ctx context.Context, fn func(*Tx) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -140,21 +141,23 @@ func (m *Map) acquireWriteLock(ctx context.Context) error {
 
 // beginLocked starts a writing transaction. The caller holds m.writeLock.
 func (m *Map) beginLocked(ctx context.Context) (*Tx, error) {
-	return m.beginWithTableLock(ctx, false, func() (*Tx, error) { return m.startRefreshed(ctx, true) })
+	const forceLock = false
+	return m.beginWithTableLock(ctx, forceLock, func() (*Tx, error) { return m.startRefreshed(ctx, forWriter) })
 }
 
-// beginWithTableLock waits for all groups, calls acquireTableLock, and then start. On error it releases m.writeLock.
-func (m *Map) beginWithTableLock(ctx context.Context, always bool, start func() (*Tx, error)) (*Tx, error) {
+// beginWithTableLock waits for all pending group commits, calls acquireTableLock, and then calls startTx. On error it
+// releases m.writeLock.
+func (m *Map) beginWithTableLock(ctx context.Context, forceLock bool, startTx func() (*Tx, error)) (*Tx, error) {
 	if err := m.queue.awaitAll(ctx); err != nil {
 		m.releaseWriteLocks(nil)
 		return nil, err
 	}
-	unlockTable, err := m.acquireTableLock(ctx, always)
+	unlockTable, err := m.acquireTableLock(ctx, forceLock)
 	if err != nil {
 		m.releaseWriteLocks(nil)
 		return nil, err
 	}
-	tx, err := start()
+	tx, err := startTx()
 	if err != nil {
 		m.releaseWriteLocks(unlockTable)
 		return nil, err
@@ -163,8 +166,8 @@ func (m *Map) beginWithTableLock(ctx context.Context, always bool, start func() 
 	return tx, nil
 }
 
-// beginWithoutRefresh waits for all groups, and starts a transaction on the cached state. The caller holds m.writeLock. On
-// error, the lock is released.
+// beginWithoutRefresh waits for all pending group commits, and starts a transaction on the cached state. The caller holds
+// m.writeLock. On error, the lock is released.
 func (m *Map) beginWithoutRefresh(ctx context.Context) (*Tx, error) {
 	if err := m.queue.awaitAll(ctx); err != nil {
 		m.releaseWriteLocks(nil)
@@ -178,7 +181,7 @@ func (m *Map) beginWithoutRefresh(ctx context.Context) (*Tx, error) {
 	return tx, nil
 }
 
-// startRefreshed starts a transaction on the newest state.
+// startRefreshed picks up the commits of other hosts, and starts a transaction on the newest state.
 func (m *Map) startRefreshed(ctx context.Context, writes bool) (*Tx, error) {
 	if err := m.refreshIfNeeded(ctx, writes); err != nil {
 		return nil, err
@@ -431,7 +434,7 @@ func (tx *Tx) checkChangeSize(key []byte, valueSize int) (size int, err error) {
 	if tx.size+size-tx.changes[string(key)] > tx.m.limits.Txn {
 		return 0, fmt.Errorf("%w: a transaction may change at most %d bytes", ErrTooLarge, tx.m.limits.Txn)
 	}
-	if tx.tree.Held() > maxHeld {
+	if unwrittenBytes := tx.tree.Held(); unwrittenBytes > maxHeld {
 		return 0, fmt.Errorf("%w: a transaction may touch at most %d bytes of pages; split it into several", ErrTooLarge, maxHeld)
 	}
 	return size, nil
@@ -450,7 +453,7 @@ func accountedSize(keySize, valueSize int) uint64 {
 	return uint64(keySize) + uint64(valueSize) + entryCost
 }
 
-// Scan yields copies of the entries with from ≤ key < to in ascending order. A nil to means no upper bound. The loop
+// Scan yields copies of the entries with from ≤ key < to in ascending order. A nil upper bound means no limit. The loop
 // sees the transaction as it was when the loop began, and may modify it. A finished transaction yields nothing. A read
 // error ends the loop and fails the transaction; see Err.
 func (tx *Tx) Scan(from, to []byte) iter.Seq2[[]byte, []byte] {
@@ -491,15 +494,15 @@ func (tx *Tx) Prefix(prefix []byte) iter.Seq2[[]byte, []byte] {
 // without the values.
 func (tx *Tx) Keys(prefix []byte) iter.Seq[[]byte] { return tx.KeysAfter(prefix, nil) }
 
-// KeysAfter is like Keys, but yields only the keys that are greater than after. The store need not contain after.
-func (tx *Tx) KeysAfter(prefix, after []byte) iter.Seq[[]byte] {
+// KeysAfter is like Keys, but yields only the keys that are greater than afterKey, which need not be in the store.
+func (tx *Tx) KeysAfter(prefix, afterKey []byte) iter.Seq[[]byte] {
 	return func(yield func(key []byte) bool) {
 		from := prefix
-		if bytes.Compare(after, prefix) > 0 {
-			from = after
+		if bytes.Compare(afterKey, prefix) > 0 {
+			from = afterKey
 		}
 		tx.ascendFrom(from, func(key []byte, _ tree.Value) bool {
-			if len(after) > 0 && bytes.Equal(key, after) {
+			if len(afterKey) > 0 && bytes.Equal(key, afterKey) {
 				return true
 			}
 			return bytes.HasPrefix(key, prefix) && yield(bytes.Clone(key))
