@@ -28,7 +28,8 @@ type Run struct{ At, Pages uint64 }
 // Load returns one chunk of the base bitmap. It returns nil for a chunk that was never stored, in which all pages are free.
 type Load func(chunk uint64) ([]byte, error)
 
-// Space allocates the pages of one file. It is not safe for concurrent use.
+// Space allocates the pages of one file. It records which pages are in use as a stored bitmap, called the base, and the
+// changes since that bitmap was stored. It is not safe for concurrent use.
 type Space struct {
 	load    Load
 	end     uint64            // size of the file in pages
@@ -40,7 +41,7 @@ type Space struct {
 	firstWithRoom [hintCount]uint64
 }
 
-// Held is a run that Version has freed, and that has not been released for reuse yet.
+// Held is a run that was freed, but is held back from reuse until Release. Version is the version that freed it.
 type Held struct {
 	Version uint64
 	Run
@@ -58,7 +59,8 @@ type chunk struct {
 // ErrState means that the stored state of a Space is malformed.
 var ErrState = errors.New("space: malformed state")
 
-// New returns the Space of a file that has end pages. changes is the result of [Space.State] for the same version.
+// New returns the Space of a file. end is the size of the file in pages, and changes is the result of [Space.State] for the
+// same version.
 func New(load Load, end uint64, changes []byte) (*Space, error) {
 	s := &Space{load: load, end: end, chunks: map[uint64]*chunk{}, changed: map[uint64][]Run{}}
 	if end > MaxPages {
@@ -233,8 +235,8 @@ func (b *bitmap) countFree(start, limit uint64) (n uint64) {
 	return min(n, limit)
 }
 
-// Free records that version and its successors no longer use r. The pages are not allocated again until Release is
-// called with this version or a later one.
+// Free records that r is unused from the given version on. The pages are not allocated again until Release is called with
+// this version or a later one.
 func (s *Space) Free(version uint64, r Run) (err error) {
 	forEachChunk(r, func(index uint64, part Run) {
 		c, loadErr := s.loadChunk(index)
@@ -268,8 +270,8 @@ func (s *Space) resetHints(index uint64) {
 	}
 }
 
-// Release allows the reuse of the pages that were freed by version or by an earlier one. The caller guarantees that
-// versions older than version are no longer needed.
+// Release allows the reuse of the pages that the given version or an earlier one has freed. The caller guarantees that all
+// older versions are no longer needed.
 func (s *Space) Release(version uint64) {
 	n := 0
 	for ; n < len(s.held) && s.held[n].Version <= version; n++ {
@@ -370,15 +372,15 @@ func (c *chunk) writeChanges(firstPage uint64, w *runWriter) {
 	}
 }
 
-// Rebase makes the current state the new base. It calls store for every chunk that differs from the old base. After an
+// Rebase makes the current state the new base. It calls save for every chunk that differs from the old base. After an
 // error, the Space must not be used again.
-func (s *Space) Rebase(store func(chunk uint64, raw []byte) error) error {
-	for at := range s.changed {
-		if _, err := s.loadChunk(at); err != nil {
+func (s *Space) Rebase(save func(chunk uint64, raw []byte) error) error {
+	for index := range s.changed {
+		if _, err := s.loadChunk(index); err != nil {
 			return err
 		}
 	}
-	for at, c := range s.chunks {
+	for index, c := range s.chunks {
 		if c.used == c.base {
 			continue
 		}
@@ -387,7 +389,7 @@ func (s *Space) Rebase(store func(chunk uint64, raw []byte) error) error {
 		for _, w := range c.base {
 			raw = binary.LittleEndian.AppendUint64(raw, w)
 		}
-		if err := store(at, raw); err != nil {
+		if err := save(index, raw); err != nil {
 			return err
 		}
 	}
