@@ -208,12 +208,12 @@ func (t *Tree) freeValue(v *value) {
 	}
 }
 
-// splitIfTooLarge splits n if it exceeds maxNodeSize, and returns the new right sibling and the separator key. changed is
-// the index of the entry that was just set.
+// splitIfTooLarge splits n if it exceeds maxNodeSize, and returns the new right sibling and the separator key.
+// changedIndex is the index of the entry that was just set.
 //
 // A node is normally split in half. If its last entry changed, keys are probably being inserted in ascending order, so
 // the node is left full instead.
-func (t *Tree) splitIfTooLarge(n *node, changed int) (right child, sep []byte, err error) {
+func (t *Tree) splitIfTooLarge(n *node, changedIndex int) (right child, sep []byte, err error) {
 	if n.size <= maxNodeSize {
 		return child{}, nil, nil
 	}
@@ -227,7 +227,7 @@ func (t *Tree) splitIfTooLarge(n *node, changed int) (right child, sep []byte, e
 	}
 	cut := balancedCut(sizes)
 	last := len(n.keys) - 1
-	if changed == last && n.size-sizes[last] <= maxNodeSize {
+	if changedIndex == last && n.size-sizes[last] <= maxNodeSize {
 		cut = last
 		if !n.leaf {
 			cut-- // one key moves up to the parent, and the right node needs another
@@ -354,22 +354,22 @@ func (n *node) removeChild(at int) {
 	n.keys = slices.Delete(n.keys, key, key+1)
 }
 
-// mergeChildren merges the children at and at+1 of n if they fit into one node. Merging is only an optimization, so read
-// errors are ignored: an unreadable child stays in place, and the error surfaces when an operation needs that child.
-func (t *Tree) mergeChildren(ctx context.Context, n *node, at int) {
-	left, leftErr := t.loadNode(ctx, &n.children[at])
-	right, rightErr := t.loadNode(ctx, &n.children[at+1])
+// mergeChildren merges n's children i and i+1 if they fit into one node. Merging is only an optimization, so read errors are
+// ignored: an unreadable child stays in place, and the error surfaces when an operation needs that child.
+func (t *Tree) mergeChildren(ctx context.Context, n *node, i int) {
+	left, leftErr := t.loadNode(ctx, &n.children[i])
+	right, rightErr := t.loadNode(ctx, &n.children[i+1])
 	if leftErr != nil || rightErr != nil {
 		return
 	}
-	sep := n.keys[at]
+	sep := n.keys[i]
 	if left.size+right.size+innerEntrySize(sep) > maxMergedSize {
 		return
 	}
 
 	// The right node is made writable too, because that frees its page.
-	left, leftErr = t.loadWritable(ctx, &n.children[at])
-	right, rightErr = t.loadWritable(ctx, &n.children[at+1])
+	left, leftErr = t.loadWritable(ctx, &n.children[i])
+	right, rightErr = t.loadWritable(ctx, &n.children[i+1])
 	if leftErr != nil || rightErr != nil {
 		return
 	}
@@ -383,17 +383,17 @@ func (t *Tree) mergeChildren(ctx context.Context, n *node, at int) {
 	left.children = append(left.children, right.children...)
 
 	n.size -= innerEntrySize(sep)
-	n.keys = slices.Delete(n.keys, at, at+1)
-	n.children = slices.Delete(n.children, at+1, at+2)
+	n.keys = slices.Delete(n.keys, i, i+1)
+	n.children = slices.Delete(n.children, i+1, i+2)
 }
 
-// Ascend calls yield for each key that is at least from, in ascending order, until yield returns false. The keys are
+// Ascend calls yield for each key that is at least fromKey, in ascending order, until yield returns false. The keys are
 // shared, so yield must not modify them.
-func (t *Tree) Ascend(ctx context.Context, from []byte, yield func(key []byte, v Value) bool) error {
+func (t *Tree) Ascend(ctx context.Context, fromKey []byte, yield func(key []byte, v Value) bool) error {
 	if t.root.isEmpty() {
 		return nil
 	}
-	_, err := t.ascend(ctx, &t.root, from, yield)
+	_, err := t.ascend(ctx, &t.root, fromKey, yield)
 	return err
 }
 

@@ -12,18 +12,19 @@ type Found struct {
 	Bytes                  int64 // total size of the keys and values
 }
 
-// Walk calls want for each page that it reaches, and reads the page if want returns true. If want rejects a node, Walk
-// skips its whole subtree. Walk bypasses the cache, and fails at the first page that is not authentic or not valid.
-func (t *Tree) Walk(ctx context.Context, want func(*Ref) bool) (f Found, err error) {
+// Walk calls shouldRead for each page that it reaches, and reads the page if the result is true. If shouldRead rejects a
+// node, Walk skips its whole subtree. Walk bypasses the cache, and fails at the first page that is not authentic or not
+// valid.
+func (t *Tree) Walk(ctx context.Context, shouldRead func(*Ref) bool) (f Found, err error) {
 	if t.root.isEmpty() {
 		return f, nil
 	}
-	err = t.walk(ctx, &t.root.ref, want, &f)
+	err = t.walk(ctx, &t.root.ref, shouldRead, &f)
 	return f, err
 }
 
-func (t *Tree) walk(ctx context.Context, r *Ref, want func(*Ref) bool, f *Found) error {
-	if !want(r) {
+func (t *Tree) walk(ctx context.Context, r *Ref, shouldRead func(*Ref) bool, f *Found) error {
+	if !shouldRead(r) {
 		return nil
 	}
 	raw, err := t.pages.Read(ctx, r)
@@ -36,7 +37,7 @@ func (t *Tree) walk(ctx context.Context, r *Ref, want func(*Ref) bool, f *Found)
 	}
 	f.Nodes++
 	for i := range n.children {
-		if err := t.walk(ctx, &n.children[i].ref, want, f); err != nil {
+		if err := t.walk(ctx, &n.children[i].ref, shouldRead, f); err != nil {
 			return err
 		}
 	}
@@ -48,7 +49,7 @@ func (t *Tree) walk(ctx context.Context, r *Ref, want func(*Ref) bool, f *Found)
 			continue
 		}
 		f.Values++
-		if !want(&v.ref) {
+		if !shouldRead(&v.ref) {
 			continue
 		}
 		raw, err := t.pages.Read(ctx, &v.ref)
@@ -62,16 +63,16 @@ func (t *Tree) walk(ctx context.Context, r *Ref, want func(*Ref) bool, f *Found)
 	return nil
 }
 
-// Move marks the pages that shouldMove selects as changed, so that the next Flush rewrites them. It starts at the key from
-// and visits approximately budget pages. It returns the key at which to continue, or nil if it has reached the end.
+// Move marks the pages that shouldMove selects as changed, so that the next Flush rewrites them. It starts at fromKey and
+// visits approximately budget pages. It returns the key at which to continue, or nil if it has reached the end.
 //
 // A page that cannot be read stays in place. Move continues after it, and returns the first such error.
-func (t *Tree) Move(ctx context.Context, from []byte, budget int, shouldMove func(*Ref) bool) (next []byte, err error) {
+func (t *Tree) Move(ctx context.Context, fromKey []byte, budget int, shouldMove func(*Ref) bool) (next []byte, err error) {
 	if t.root.isEmpty() {
 		return nil, nil
 	}
 	m := &mover{t: t, shouldMove: shouldMove, budget: budget}
-	m.moveSubtree(ctx, &t.root, from)
+	m.moveSubtree(ctx, &t.root, fromKey)
 	return m.next, m.err
 }
 
@@ -84,7 +85,7 @@ type mover struct {
 	err        error  // the first error
 }
 
-func (m *mover) moveSubtree(ctx context.Context, c *child, from []byte) {
+func (m *mover) moveSubtree(ctx context.Context, c *child, fromKey []byte) {
 	m.budget--
 	n, err := m.t.loadNode(ctx, c)
 	if err != nil {
@@ -95,13 +96,13 @@ func (m *mover) moveSubtree(ctx context.Context, c *child, from []byte) {
 		n = m.t.makeWritable(c, n)
 	}
 	if n.leaf {
-		m.moveValues(ctx, c, n, from)
+		m.moveValues(ctx, c, n, fromKey)
 		return
 	}
-	for at := n.childIndex(from); at < len(n.children) && m.next == nil; at++ {
+	for at := n.childIndex(fromKey); at < len(n.children) && m.next == nil; at++ {
 		subtree := n.children[at]
-		m.moveSubtree(ctx, &subtree, from)
-		from = nil
+		m.moveSubtree(ctx, &subtree, fromKey)
+		fromKey = nil
 		if subtree.node != n.children[at].node {
 			n = m.t.makeWritable(c, n)
 			n.children[at] = subtree
@@ -112,9 +113,9 @@ func (m *mover) moveSubtree(ctx context.Context, c *child, from []byte) {
 	}
 }
 
-// moveValues marks the selected overflow values of the leaf n as changed, starting at the key from.
-func (m *mover) moveValues(ctx context.Context, c *child, n *node, from []byte) {
-	first, _ := n.findKey(from)
+// moveValues marks the selected overflow values of the leaf n as changed, starting at fromKey.
+func (m *mover) moveValues(ctx context.Context, c *child, n *node, fromKey []byte) {
+	first, _ := n.findKey(fromKey)
 	for i := first; i < len(n.vals); i++ {
 		if i > first && m.budget <= 0 {
 			m.next = slices.Clone(n.keys[i])
