@@ -133,7 +133,7 @@ func (c Config) poolConfig() (*pgxpool.Config, error) {
 // Table keeps stores in PostgreSQL. It is safe for concurrent use.
 type Table struct {
 	pool *pgxpool.Pool
-	// lockPool holds the connections on which Turn waits for and holds locks.
+	// lockPool holds the connections on which writers wait for and hold the advisory write locks of stores; see Table.Turn.
 	lockPool *pgxpool.Pool
 	// commonLockPool is used instead for the lock of commonStore. Writers of other stores wait for that store's commit
 	// while they hold their own locks, so they could occupy all of lockPool.
@@ -151,7 +151,7 @@ type Table struct {
 	sweeping      bool       // a goroutine is deleting unused pages
 	lastSweep     time.Time  // when the last sweep ended
 	sweeper       sync.WaitGroup
-	commonStore   string          // the first store of the last joint commit, which is the heads store
+	commonStore   string          // the first store of the last joint commit, which records the newest versions of the others; see persist.Heads
 	closing       context.Context // is cancelled by Close
 	cancelClosing context.CancelFunc
 }

@@ -41,19 +41,19 @@ func recordWarnings(next pgconn.NoticeHandler) pgconn.NoticeHandler {
 	}
 }
 
-// commitTx sends the statements that queue adds, followed by COMMIT. If it returns nil, the transaction's writes are as
-// durable as the server's settings promise, and so is all data that the transaction has read. For a transaction that writes
-// nothing, that guarantee needs queueDurabilityBarrier.
+// commitTx sends the statements that addStatements queues, followed by COMMIT. If it returns nil, the transaction's writes
+// are as durable as the server's settings promise, and so is all data that the transaction has read. For a transaction that
+// writes nothing, that guarantee needs queueDurabilityBarrier.
 //
 // If it returns errNotReplicated, the transaction is committed and visible on the primary, but a failover could lose
 // it. The caller must not report success until a later transaction has read the result and has been committed without
 // an error.
-func (t *Table) commitTx(ctx context.Context, c *pgx.Conn, queue func(*pgx.Batch)) error {
+func (t *Table) commitTx(ctx context.Context, c *pgx.Conn, addStatements func(*pgx.Batch)) error {
 	delete(c.PgConn().CustomData(), warningKey)
 	var tag string // the server's response to COMMIT
 	warned := false
 	err := sendBatch(ctx, c, func(b *pgx.Batch) {
-		queue(b)
+		addStatements(b)
 		b.Queue("commit").Exec(func(response pgconn.CommandTag) error {
 			tag = response.String()
 			warned = c.PgConn().CustomData()[warningKey] != nil
@@ -90,7 +90,8 @@ func (t *Table) queueDurabilityBarrier(c *pgx.Conn, b *pgx.Batch) {
 	})
 }
 
-// Lasting implements [persist.Replicated]. It reads the head in a transaction that ends with a durability barrier.
+// Lasting implements [persist.Replicated]. It is like Head, but waits until the head is durable, by reading it in a
+// transaction that ends with a durability barrier.
 func (t *Table) Lasting(ctx context.Context, store string, version uint64) (persist.Head, error) {
 	if version > math.MaxInt64 { // such a version cannot be stored, so it is missing
 		return persist.Head{}, ctx.Err()

@@ -49,8 +49,8 @@ const (
 	untilTimeout = 1 << 30
 )
 
-// classifyError classifies the error of an attempt. broken says that the connection was lost, or could not be established.
-func classifyError(err error, broken bool) errorClass {
+// classifyError classifies the error of an attempt. connBroken says that the connection was lost, or could not be established.
+func classifyError(err error, connBroken bool) errorClass {
 	if server, ok := errors.AsType[*pgconn.PgError](err); ok {
 		if v, refused := classifyLoginError(server); refused {
 			return v
@@ -68,7 +68,7 @@ func classifyError(err error, broken bool) errorClass {
 		return errorClass{ErrUnavailable, untilTimeout}
 	case badCertificate:
 		return errorClass{ErrUnavailable, noRetry}
-	case broken:
+	case connBroken:
 		return errorClass{ErrUnavailable, untilTimeout}
 	}
 	return errorClass{nil, noRetry}

@@ -13,24 +13,24 @@ import (
 // storesPerQuery is the number of store names that one query lists.
 const storesPerQuery = 1024
 
-// Fill restores stores from a backup. It calls read with a function put, which accepts the batches that
-// [persist.RestoreRows] produces. Everything happens in one transaction, so other hosts never see a partial restore, and
-// nothing is written if read returns an error.
+// Fill restores stores from a backup. It passes readBackup a function that writes the batches from [persist.RestoreRows].
+// Everything happens in one transaction, so other hosts never see a partial restore, and nothing is written if readBackup
+// returns an error.
 //
-// Fill returns persist.ErrExists if the schema already has a store for which conflicts returns true. conflicts must return
-// true for every store that read passes to put.
+// Fill returns persist.ErrExists if the schema already has a store for which isConflict returns true. isConflict must
+// return true for every store in the backup.
 func (t *Table) Fill(
-	ctx context.Context, conflicts func(store string) bool, read func(put func([]persist.StoreCommit) error) error,
+	ctx context.Context, isConflict func(store string) bool, readBackup func(put func([]persist.StoreCommit) error) error,
 ) error {
 	l, err := t.beginLong(ctx, beginReadCommitted)
 	if err != nil {
 		return err
 	}
 	defer l.Close()
-	if err := l.checkCanFill(ctx, conflicts); err != nil {
+	if err := l.checkCanFill(ctx, isConflict); err != nil {
 		return err
 	}
-	if err := read(func(part []persist.StoreCommit) error { return l.insertBatch(ctx, part) }); err != nil {
+	if err := readBackup(func(part []persist.StoreCommit) error { return l.insertBatch(ctx, part) }); err != nil {
 		return err
 	}
 
@@ -49,7 +49,7 @@ func (t *Table) Fill(
 
 // checkCanFill acquires the schema's restore lock for this transaction. It fails if another restore holds the lock, or if
 // the schema has a conflicting store.
-func (l *longTx) checkCanFill(ctx context.Context, conflicts func(store string) bool) error {
+func (l *longTx) checkCanFill(ctx context.Context, isConflict func(store string) bool) error {
 	const tryLock = `select pg_try_advisory_xact_lock(hashtextextended('claviger/fill/' || $1::text, 0))`
 	locked := false
 	if err := l.queryRows(ctx, tryLock, []any{l.t.sql.schema}, 1, []any{&locked}, func() {}); err != nil {
@@ -66,7 +66,7 @@ func (l *longTx) checkCanFill(ctx context.Context, conflicts func(store string) 
 			return err
 		}
 		for _, name := range names {
-			if conflicts(name) {
+			if isConflict(name) {
 				return fmt.Errorf("%w: schema %q contains %.128q", persist.ErrExists, l.t.sql.schema, name)
 			}
 			if name <= after {

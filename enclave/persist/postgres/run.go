@@ -23,15 +23,15 @@ const (
 	longestPause       = 500 * time.Millisecond
 )
 
-// runWithRetry calls work on a pooled connection. It retries transient errors with exponential backoff, until
-// Config.Timeout has passed. work must be safe to repeat.
-func (t *Table) runWithRetry(ctx context.Context, work func(context.Context, *pgx.Conn) error) error {
+// runWithRetry calls fn on a pooled connection. It retries transient errors with exponential backoff, until
+// Config.Timeout has passed. fn must be safe to repeat.
+func (t *Table) runWithRetry(ctx context.Context, fn func(context.Context, *pgx.Conn) error) error {
 	callCtx, cancel := context.WithTimeout(ctx, t.timeout)
 	defer cancel()
 	delay := firstPause
 	var informative error // see isMoreInformative
 	for attempt := 1; ; attempt++ {
-		broken, err := t.runOnce(callCtx, work)
+		broken, err := t.runOnce(callCtx, fn)
 		if err == nil {
 			return nil
 		}
@@ -65,9 +65,9 @@ func (t *Table) runWithRetry(ctx context.Context, work func(context.Context, *pg
 	}
 }
 
-// isMoreInformative reports whether err should replace previous as the error that is quoted if later attempts fail without
-// an explanation. An error from the server explains more than a missing response. A commit timeout explains the most,
-// because later attempts may only be waiting for the locks of that commit.
+// isMoreInformative reports whether err explains more than the previous error. The most informative error is quoted if later
+// attempts fail without an explanation. An error from the server explains more than a missing response. A commit timeout
+// explains the most, because later attempts may only be waiting for the locks of that commit.
 func isMoreInformative(err, previous error) bool {
 	if errors.Is(err, errCommitTimeout) {
 		return true
@@ -77,7 +77,7 @@ func isMoreInformative(err, previous error) bool {
 }
 
 // runOnce makes one attempt. It also reports whether the connection broke or could not be acquired.
-func (t *Table) runOnce(ctx context.Context, work func(context.Context, *pgx.Conn) error) (broken bool, err error) {
+func (t *Table) runOnce(ctx context.Context, fn func(context.Context, *pgx.Conn) error) (broken bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, t.timeout/attemptsPerTimeout)
 	defer cancel()
 	c, err := t.pool.Acquire(ctx)
@@ -85,7 +85,7 @@ func (t *Table) runOnce(ctx context.Context, work func(context.Context, *pgx.Con
 		return true, err
 	}
 	defer c.Release()
-	err = work(ctx, c.Conn())
+	err = fn(ctx, c.Conn())
 	return c.Conn().IsClosed(), err
 }
 
@@ -95,9 +95,9 @@ func sleepWithJitter(ctx context.Context, d time.Duration) bool {
 	return pause.For(ctx, d/2+rand.N(d)) == nil
 }
 
-// sendBatch sends the statements that queue adds in one round trip, and waits for all their results.
-func sendBatch(ctx context.Context, c *pgx.Conn, queue func(*pgx.Batch)) error {
+// sendBatch sends the statements that addStatements queues in one round trip, and waits for all their results.
+func sendBatch(ctx context.Context, c *pgx.Conn, addStatements func(*pgx.Batch)) error {
 	b := &pgx.Batch{}
-	queue(b)
+	addStatements(b)
 	return c.SendBatch(ctx, b).Close()
 }

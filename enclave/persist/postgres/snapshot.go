@@ -43,7 +43,8 @@ func (t *Table) beginLong(ctx context.Context, beginSQL string) (*longTx, error)
 	defer cancel()
 	pooled, err := t.pool.Acquire(acquireCtx)
 	if err != nil {
-		return nil, classifyError(err, true).wrap(err)
+		const connBroken = true
+		return nil, classifyError(err, connBroken).wrap(err)
 	}
 
 	l := &longTx{t: t, c: pooled.Hijack()}
@@ -70,10 +71,10 @@ func (t *Table) beginLong(ctx context.Context, beginSQL string) (*longTx, error)
 }
 
 // sendBatch sends statements in one round trip. It never retries, because a new connection would mean a new transaction.
-func (l *longTx) sendBatch(ctx context.Context, queue func(*pgx.Batch)) error {
+func (l *longTx) sendBatch(ctx context.Context, addStatements func(*pgx.Batch)) error {
 	ctx, cancel := context.WithTimeout(ctx, l.t.timeout)
 	defer cancel()
-	return l.wrapError(sendBatch(ctx, l.c, queue))
+	return l.wrapError(sendBatch(ctx, l.c, addStatements))
 }
 
 // wrapError adds the matching error of this package to err, which may be nil.

@@ -76,13 +76,13 @@ func (t *Table) Pages(ctx context.Context, store string, ids []persist.PageID) (
 	return pages, nil
 }
 
-// readPages sets pages[i] to the page ids[i], for each index i in missing. It returns the indexes that the server has
+// readPages sets pages[i] to the page ids[i], for each i in pendingIndexes. It returns the indexes that the server has
 // answered for, even after an error. A retry can then skip those, so that a slow connection still makes progress.
 func (t *Table) readPages(
-	ctx context.Context, c *pgx.Conn, store string, ids []persist.PageID, missing []int, pages [][]byte,
+	ctx context.Context, c *pgx.Conn, store string, ids []persist.PageID, pendingIndexes []int, pages [][]byte,
 ) (map[int]bool, error) {
-	asked := make([]pgtype.UUID, len(missing))
-	for n, i := range missing {
+	asked := make([]pgtype.UUID, len(pendingIndexes))
+	for n, i := range pendingIndexes {
 		asked[n] = toUUID(ids[i])
 	}
 	rows, err := c.Query(ctx, t.sql.pages, store, asked)
@@ -90,7 +90,7 @@ func (t *Table) readPages(
 		return nil, err
 	}
 
-	answered := make(map[int]bool, len(missing))
+	answered := make(map[int]bool, len(pendingIndexes))
 	var standby bool
 	var n int // position in asked, counted from 1
 	var data []byte
@@ -98,10 +98,10 @@ func (t *Table) readPages(
 		switch {
 		case standby:
 			return errServerIsStandby // a page that is missing on a standby may exist on the primary
-		case n < 1 || n > len(missing) || len(data) > persist.MaxPage:
+		case n < 1 || n > len(pendingIndexes) || len(data) > persist.MaxPage:
 			return fmt.Errorf("%w: the server returned a page that is too long or was not requested", persist.ErrCorrupt)
 		}
-		i := missing[n-1]
+		i := pendingIndexes[n-1]
 		pages[i] = data
 		answered[i] = true
 		return nil
@@ -109,8 +109,8 @@ func (t *Table) readPages(
 	if err != nil {
 		return answered, err
 	}
-	if len(answered) != len(missing) {
-		return answered, fmt.Errorf("%w: the server returned %d of %d requested pages", persist.ErrCorrupt, len(answered), len(missing))
+	if len(answered) != len(pendingIndexes) {
+		return answered, fmt.Errorf("%w: the server returned %d of %d requested pages", persist.ErrCorrupt, len(answered), len(pendingIndexes))
 	}
 	return answered, nil
 }

@@ -25,12 +25,13 @@ const (
 
 var _ persist.Queue = (*Table)(nil)
 
-// HasTurns reports whether Turn provides a working lock. It returns false once Turn has detected a connection pooler.
+// HasTurns reports whether the write locks that Turn acquires work. It returns false once Turn has detected a connection
+// pooler.
 func (t *Table) HasTurns() bool { return !t.behindPooler.Load() }
 
-// Turn implements [persist.Queue] with an advisory lock, which a transaction on a separate connection holds. If it
-// cannot get the lock, it returns without it. That is safe: at worst, the writer loses the race for a version and
-// retries.
+// Turn implements [persist.Queue]. It waits for the store's write lock, an advisory lock that a transaction on a separate
+// connection holds. If it cannot get the lock, it returns without it. That is safe: at worst, the writer loses the race for
+// a version and retries.
 func (t *Table) Turn(ctx context.Context, store string) (done func(), err error) {
 	lockCtx, cancel := context.WithTimeout(ctx, lockWaitTimeout+t.timeout/attemptsPerTimeout)
 	defer cancel()
@@ -70,8 +71,8 @@ func (t *Table) lockPoolFor(store string) *pgxpool.Pool {
 	return t.lockPool
 }
 
-// lockIfDirect begins a transaction and waits for the store's lock, but only if c leads directly to the server. It reports
-// whether it does.
+// lockIfDirect begins a transaction, and reports whether c leads directly to the server. Only in that case does it wait
+// for the store's lock.
 //
 // Behind a pooler, a waiting writer would occupy a server connection that the lock's holder may need for its commit. A
 // pooler is detected by the process id that it announced at login, which differs from that of the server process.

@@ -104,17 +104,17 @@ func explainURLError(text string, err error) error {
 	return fmt.Errorf("%w: URL: %s", ErrConfig, refusal)
 }
 
-// redactParameterError replaces err if the server has rejected a parameter that follows password= in the connection string
-// text. Such a parameter may really be the rest of a password that contains an & or a space.
-func redactParameterError(text string, err error) error {
+// redactParameterError replaces err if the server has rejected a parameter that follows password= in connString. Such a
+// parameter may really be the rest of a password that contains an & or a space.
+func redactParameterError(connString string, err error) error {
 	server, ok := errors.AsType[*pgconn.PgError](err)
-	match := passwordKey.FindStringIndex(text)
+	match := passwordKey.FindStringIndex(connString)
 	if !ok || match == nil || !errors.Is(err, errParameter) {
 		return err
 	}
 	// The server's message names the parameter in double quotes. It is safe to show if that name does not follow the
 	// password.
-	afterPassword := text[match[1]:]
+	afterPassword := connString[match[1]:]
 	parts := strings.Split(server.Message, `"`)
 	if len(parts) > 2 && !strings.Contains(afterPassword, parts[1]) {
 		return err
