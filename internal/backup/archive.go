@@ -41,8 +41,8 @@ func (w *Writer) Fits(stores int) error {
 	return nil
 }
 
-// Store copies a file-based store in the state that it had at mo. register is the name of the store's rollback
-// register, and is ignored for a store that has none.
+// Store copies a file-based store in the state that it has in the snapshot mo. The argument register is the name of the
+// store's rollback register, and is ignored for a store that has none.
 //
 // If the store cannot be copied, Store records it as left out and returns false, and the backup can continue. An error
 // means that the whole backup has failed.
@@ -318,14 +318,15 @@ func (b *Backup) Check(ctx context.Context) error {
 }
 
 // readStore calls readMember for a file-based store.
-func (b *Backup) readStore(ctx context.Context, s *Store, use func(io.Reader) error) error {
-	return b.readMember(ctx, storePrefix+s.Name, "store "+s.Name, s.Bytes, s.SHA256, use)
+func (b *Backup) readStore(ctx context.Context, s *Store, consume func(io.Reader) error) error {
+	return b.readMember(ctx, storePrefix+s.Name, "store "+s.Name, s.Bytes, s.SHA256, consume)
 }
 
-// readMember passes the content of the named member to use. Afterwards it returns ErrDamaged unless the content has the
-// given size and hash, so use sees data that is not verified yet. description names the member in error messages.
+// readMember passes the content of the named member to consume. Afterwards it returns ErrDamaged unless the content has the
+// given size and hash. So the data that consume reads is not verified yet. Error messages call the member by the given
+// description.
 func (b *Backup) readMember(
-	ctx context.Context, name, description string, bytes int64, hash api.ID, use func(io.Reader) error,
+	ctx context.Context, name, description string, bytes int64, hash api.ID, consume func(io.Reader) error,
 ) error {
 	damaged := func(why error) error { return fmt.Errorf("%w: %s: %w", ErrDamaged, description, why) }
 	m, ok := b.members[keyOf(name)]
@@ -338,7 +339,7 @@ func (b *Backup) readMember(
 	}
 
 	sum := &hashingWriter{Writer: cancellableDiscard{ctx}, hash: sha256.New()}
-	err = useAndDrain(io.TeeReader(r, sum), use)
+	err = consumeAndDrain(io.TeeReader(r, sum), consume)
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
@@ -352,9 +353,9 @@ func (b *Backup) readMember(
 	return nil
 }
 
-// useAndDrain passes r to use, and then reads whatever use has left unread.
-func useAndDrain(r io.Reader, use func(io.Reader) error) error {
-	if err := use(r); err != nil {
+// consumeAndDrain passes r to consume, and then reads whatever is left.
+func consumeAndDrain(r io.Reader, consume func(io.Reader) error) error {
+	if err := consume(r); err != nil {
 		return err
 	}
 	_, err := io.Copy(io.Discard, r)

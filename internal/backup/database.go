@@ -70,9 +70,9 @@ func (w *Writer) Table(ctx context.Context, t *Table) ([]persist.CopiedStore, er
 	return stores, nil
 }
 
-// readRows passes the rows of the database copy to put in batches. It can verify them against the manifest only after
-// the last batch, so the caller must discard all of them after an error.
-func (b *Backup) readRows(ctx context.Context, put func([]persist.StoreCommit) error) error {
+// readRows passes the rows of the database copy to putBatch. It can verify them against the manifest only after the last
+// batch, so the caller must discard all of them after an error.
+func (b *Backup) readRows(ctx context.Context, putBatch func([]persist.StoreCommit) error) error {
 	d := b.Database
 	var putErr error // kept separately, so that it is not reported as damage to the backup
 	checkAndPut := func(batch []persist.StoreCommit) error {
@@ -81,7 +81,7 @@ func (b *Backup) readRows(ctx context.Context, put func([]persist.StoreCommit) e
 				return fmt.Errorf("%w: %s is not a store of %s", persist.ErrCorrupt, s.Store, b.What())
 			}
 		}
-		putErr = put(batch)
+		putErr = putBatch(batch)
 		return putErr
 	}
 	err := b.readMember(ctx, databaseName, "the copy of the database", d.Bytes, d.SHA256, func(r io.Reader) error {
@@ -122,13 +122,13 @@ type Filler interface {
 
 // Fill restores a database backup. It returns persist.ErrExists if the database already has stores of the backup's owner.
 //
-// Processes that start on the restored database wait until signers have accepted the backup; see AwaitTable. file is the
-// backup's file name, which those processes show in the command that accepts it.
-func (b *Backup) Fill(ctx context.Context, to Filler, file string) error {
+// Processes that start on the restored database wait until the signers of the rollback registers have accepted the backup;
+// see AwaitTable. Those processes show fileName, the name of the backup's file, in the command that accepts it.
+func (b *Backup) Fill(ctx context.Context, to Filler, fileName string) error {
 	if b.Database == nil {
 		return errors.New("this is a backup of files, which must be restored into a directory")
 	}
-	manifest, err := b.asCommit(filepath.Base(file))
+	manifest, err := b.asCommit(filepath.Base(fileName))
 	if err != nil {
 		return err
 	}
@@ -143,9 +143,9 @@ func (b *Backup) Fill(ctx context.Context, to Filler, file string) error {
 }
 
 // conflictsWith reports whether a store that already exists in the database belongs to the backup's owner, and therefore
-// prevents a restore. A matching name is not enough, because the app "shop" can be restored next to "shop-admin". others is
-// Database.Others in sorted order.
-func (m *Manifest) conflictsWith(store string, others []string) bool {
+// prevents a restore. A matching name is not enough, because the app "shop" can be restored next to "shop-admin".
+// sortedOthers is Database.Others in sorted order.
+func (m *Manifest) conflictsWith(store string, sortedOthers []string) bool {
 	if !m.mayOwnStore(store) {
 		return false
 	}
@@ -157,7 +157,7 @@ func (m *Manifest) conflictsWith(store string, others []string) bool {
 	if m.App != "" && store == KeyMapName(app) {
 		return app == m.App
 	}
-	_, foreign := slices.BinarySearch(others, store)
+	_, foreign := slices.BinarySearch(sortedOthers, store)
 	return !foreign
 }
 
@@ -241,7 +241,7 @@ func (h *Home) readOwnManifest(ctx context.Context, table persist.Table, name st
 }
 
 // AwaitTable is like Await for a database. Any number of processes may wait on the same database.
-func AwaitTable(ctx context.Context, table persist.Table, h *Home, waiting func(error)) error {
+func AwaitTable(ctx context.Context, table persist.Table, h *Home, onWait func(error)) error {
 	name := manifestStoreName(h.App)
 	m, file, err := h.readOwnManifest(ctx, table, name)
 	if errors.Is(err, ErrDamaged) {
@@ -255,7 +255,7 @@ func AwaitTable(ctx context.Context, table persist.Table, h *Home, waiting func(
 	}
 
 	pending := m.Stores
-	err = poll(ctx, waiting, func() error {
+	err = poll(ctx, onWait, func() error {
 		unaccepted, err := h.unacceptedStores(ctx, m, pending)
 		if err != nil {
 			return err

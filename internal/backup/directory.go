@@ -99,8 +99,8 @@ func findDirectory(f *io.SectionReader) (*io.SectionReader, uint64, error) {
 	return io.NewSectionReader(f, int64(start), int64(size)), count, nil
 }
 
-// eachMember calls use for each entry of the central directory. It rejects compressed members.
-func eachMember(f *io.SectionReader, use func(name string, m member) error) error {
+// eachMember calls visit for each entry of the central directory. It rejects compressed members.
+func eachMember(f *io.SectionReader, visit func(name string, m member) error) error {
 	directory, count, err := findDirectory(f)
 	if err != nil {
 		return err
@@ -133,7 +133,7 @@ func eachMember(f *io.SectionReader, use func(name string, m member) error) erro
 		if fileSize := uint64(f.Size()); size != compressedSize || headerOffset > fileSize || size > fileSize {
 			return fmt.Errorf("%w: archive entry %.80q is larger than the file, or has inconsistent sizes", ErrDamaged, name)
 		}
-		if err := use(name, member{headerOffset: int64(headerOffset), size: int64(size), crc: crc}); err != nil {
+		if err := visit(name, member{headerOffset: int64(headerOffset), size: int64(size), crc: crc}); err != nil {
 			return err
 		}
 	}

@@ -56,11 +56,11 @@ type Door struct {
 	write func(context.Context, *Request, io.Writer) error
 }
 
-// NewDoor creates a Door with a new token, and writes its URL and token to the data directory dir. at is the address on
-// which the caller will serve it. The Door calls write to make a backup.
-func NewDoor(dir string, at net.Addr, write func(context.Context, *Request, io.Writer) error) (*Door, error) {
-	d := &Door{token: rand.Text(), write: write}
-	host, port, err := net.SplitHostPort(at.String())
+// NewDoor creates a Door with a new token, and writes its URL and token to the data directory dir. The caller will serve
+// the Door on addr. The Door calls writeBackup to make a backup.
+func NewDoor(dir string, addr net.Addr, writeBackup func(context.Context, *Request, io.Writer) error) (*Door, error) {
+	d := &Door{token: rand.Text(), write: writeBackup}
+	host, port, err := net.SplitHostPort(addr.String())
 	if err != nil {
 		return nil, err
 	}
@@ -251,9 +251,9 @@ func Running(ctx context.Context, dir string) bool {
 	return res.Body.Close() == nil && res.StatusCode == http.StatusNoContent
 }
 
-// Fetch requests a backup from the process that uses the data directory dir, and writes it to to. url is usually empty.
+// Fetch requests a backup from the process that uses the data directory dir, and writes it to w. url is usually empty.
 // Set it if the caller must use a different address than the one that the process has recorded in the directory.
-func Fetch(ctx context.Context, dir, url string, r Request, to io.Writer) error {
+func Fetch(ctx context.Context, dir, url string, r Request, w io.Writer) error {
 	body, err := json.Marshal(r)
 	if err != nil {
 		return err
@@ -266,7 +266,7 @@ func Fetch(ctx context.Context, dir, url string, r Request, to io.Writer) error 
 	if res.StatusCode != http.StatusOK {
 		return responseError(res)
 	}
-	return Receive(res, to)
+	return Receive(res, w)
 }
 
 // responseError returns the error for an unsuccessful response. It uses the server's explanation if the body has one, and

@@ -17,9 +17,9 @@ func unreadableManifestError(why error) error {
 	return fmt.Errorf("%w: its manifest cannot be read: %w", ErrDamaged, why)
 }
 
-// streamManifest reads a manifest's JSON without holding its long lists in memory. It calls use for each entry of the lists
-// "stores" and "files", and returns the JSON of the manifest with those two lists emptied.
-func streamManifest(r io.Reader, use func(list string, entry []byte) error) (header []byte, err error) {
+// streamManifest reads a manifest's JSON without holding its long lists in memory. It calls visit for each entry of the
+// lists "stores" and "files", and returns the JSON of the manifest with those two lists emptied.
+func streamManifest(r io.Reader, visit func(list string, entry []byte) error) (header []byte, err error) {
 	in := json.NewDecoder(bufio.NewReaderSize(r, 64<<10))
 	if t, err := in.Token(); t != json.Delim('{') {
 		return nil, unreadableManifestError(errors.Join(strictjson.ErrForm, err))
@@ -32,7 +32,7 @@ func streamManifest(r io.Reader, use func(list string, entry []byte) error) (hea
 		}
 		var value json.RawMessage
 		if key == "stores" || key == "files" {
-			value, err = streamList(in, key.(string), use)
+			value, err = streamList(in, key.(string), visit)
 			if err != nil {
 				return nil, err
 			}
@@ -58,9 +58,9 @@ func streamManifest(r io.Reader, use func(list string, entry []byte) error) (hea
 	return append(header, '}'), nil
 }
 
-// streamList reads a JSON array or null, and calls use for each entry. It returns the JSON that replaces the list in the
+// streamList reads a JSON array or null, and calls visit for each entry. It returns the JSON that replaces the list in the
 // manifest's header: an empty array, or null.
-func streamList(in *json.Decoder, list string, use func(list string, entry []byte) error) (json.RawMessage, error) {
+func streamList(in *json.Decoder, list string, visit func(list string, entry []byte) error) (json.RawMessage, error) {
 	t, err := in.Token()
 	if err == nil && t == nil {
 		return json.RawMessage("null"), nil
@@ -73,7 +73,7 @@ func streamList(in *json.Decoder, list string, use func(list string, entry []byt
 		if err := in.Decode(&entry); err != nil {
 			return nil, unreadableManifestError(err)
 		}
-		if err := use(list, entry); err != nil {
+		if err := visit(list, entry); err != nil {
 			return nil, err
 		}
 	}
@@ -102,23 +102,23 @@ func (b *Backup) eachEntry(store func(*Store) error, file func(*File) error) (*e
 	check := newEntryCheck(b.Manifest)
 	_, err = streamManifest(r, func(list string, entry []byte) error {
 		if list == "files" {
-			return useEntry(entry, check.checkFile, file)
+			return checkAndVisitEntry(entry, check.checkFile, file)
 		}
-		return useEntry(entry, check.checkStore, store)
+		return checkAndVisitEntry(entry, check.checkStore, store)
 	})
 	return check, err
 }
 
-// useEntry decodes and checks one entry, and then passes it to use, unless that is nil.
-func useEntry[T any](raw []byte, check, use func(*T) error) error {
+// checkAndVisitEntry decodes and checks one entry. It then calls visit, which may be nil, with the entry.
+func checkAndVisitEntry[T any](raw []byte, check, visit func(*T) error) error {
 	var entry T
 	if err := strictjson.DecodeOpen(raw, maxEntryDepth, &entry); err != nil {
 		return unreadableManifestError(err)
 	}
-	if err := check(&entry); err != nil || use == nil {
+	if err := check(&entry); err != nil || visit == nil {
 		return err
 	}
-	return use(&entry)
+	return visit(&entry)
 }
 
 // Load reads the lists of stores and files into the Manifest. Verify needs them, because the Ed25519 signature covers

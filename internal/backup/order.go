@@ -27,8 +27,8 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// Besides backups, a Door accepts commands for other work on the stores, such as a migration into a database. This
-// package calls them orders. Like backups, they are available to anyone who can read the data directory.
+// Besides backups, the backup endpoint (Door) accepts commands for other work on the stores, such as a migration into a
+// database. This package calls them orders. Like backups, they are available to anyone who can read the data directory.
 //
 // An order may contain a password. The order and its response are therefore encrypted and authenticated with a secret
 // from the data directory that is never transmitted. Neither an attacker on the network nor a process that has taken
@@ -65,10 +65,10 @@ func lineAssociatedData(order [sha256.Size]byte, line uint64) []byte {
 // WithOrders returns a handler that accepts orders at path, and passes all other requests to h. dir is the Door's data
 // directory.
 //
-// The handler calls do at most once for each order, and never during a backup or another order. Each value that do
-// passes to respond is sent to the client as one line, as long as the client is still listening.
+// The handler calls runOrder at most once for each order, and never during a backup or another order. Each call of the
+// callback respond sends one line to the client, as long as the client is still listening.
 func WithOrders[Order, Line any](
-	d *Door, dir, path string, do func(order *Order, respond func(Line)), h http.Handler,
+	d *Door, dir, path string, runOrder func(order *Order, respond func(Line)), h http.Handler,
 ) (http.Handler, error) {
 	secret := rand.Text()
 	if err := durable.Replace(filepath.Join(dir, secretName), []byte(secret), 0o600); err != nil {
@@ -97,7 +97,7 @@ func WithOrders[Order, Line any](
 		clearDeadlines(c)
 		w.Header().Set("Content-Type", linesType)
 		var lineNumber uint64
-		do(&order, func(line Line) {
+		runOrder(&order, func(line Line) {
 			// Errors are ignored, because the order continues even if the client has gone.
 			if err := writeLine(w, key, lineAssociatedData(id, lineNumber), line); err == nil {
 				_ = c.Flush()

@@ -18,7 +18,8 @@ import (
 
 // ListName is the file in which a restore leaves the backup's manifest, next to the restored stores. A process that
 // finds it in its data directory waits until the rollback registers hold the states that the manifest lists, and then
-// removes it. No store is therefore modified before signers have accepted all of them.
+// removes it. No store is therefore modified before the registers' signers, who approve rollbacks, have accepted all of
+// them.
 const ListName = "backup.json"
 
 // IsRestoredName reports whether a restore can create a file of this name.
@@ -79,9 +80,9 @@ func (h *Home) checkBelongsHere(m *Manifest) error {
 // Await blocks while the data directory dir holds a restored backup that signers have not accepted. It returns at once
 // if there is no restored backup.
 //
-// After each unsuccessful check, it calls waiting with the reason. If waiting is nil, Await returns that reason as an
+// After each unsuccessful check, it calls onWait with the reason. If onWait is nil, Await returns that reason as an
 // error instead of blocking.
-func Await(ctx context.Context, dir string, h *Home, waiting func(error)) error {
+func Await(ctx context.Context, dir string, h *Home, onWait func(error)) error {
 	name := filepath.Join(dir, ListName)
 	raw, err := durable.Read(name, MaxManifest)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -102,7 +103,7 @@ func Await(ctx context.Context, dir string, h *Home, waiting func(error)) error 
 	}
 
 	pending := m.Stores
-	err = poll(ctx, waiting, func() error {
+	err = poll(ctx, onWait, func() error {
 		unaccepted, err := h.unacceptedStores(ctx, m, pending)
 		if err != nil {
 			return err
@@ -121,14 +122,15 @@ func Await(ctx context.Context, dir string, h *Home, waiting func(error)) error 
 	return durable.Remove(name)
 }
 
-// poll calls try until it succeeds or ctx ends, and reports each error to waiting. If waiting is nil, it tries only once.
-func poll(ctx context.Context, waiting func(error), try func() error) error {
+// poll calls attempt until it succeeds or ctx ends, and reports each error to onWait. If onWait is nil, it makes only one
+// attempt.
+func poll(ctx context.Context, onWait func(error), attempt func() error) error {
 	for {
-		err := try()
-		if err == nil || waiting == nil {
+		err := attempt()
+		if err == nil || onWait == nil {
 			return err
 		}
-		waiting(err)
+		onWait(err)
 		select {
 		case <-time.After(pollInterval):
 		case <-ctx.Done():
