@@ -114,32 +114,32 @@ func stringLiteralAt(at *api.Location) (string, bool) {
 	return text, err == nil
 }
 
-// missingImportText explains why the import of name in the file importer cannot be resolved, and what to do about it.
-func (r *resolver) missingImportText(name, importer string) string {
-	builtin, hasNodePrefix := strings.CutPrefix(name, "node:")
+// missingImportText explains why the file at importerPath cannot import the given specifier, and what to do about it.
+func (r *resolver) missingImportText(specifier, importerPath string) string {
+	builtin, hasNodePrefix := strings.CutPrefix(specifier, "node:")
 	instead, known := nodeBuiltins[packageName(builtin)]
 	from := ""
-	if pkg := packageOf(importer); pkg != "" {
+	if pkg := packageOf(importerPath); pkg != "" {
 		from = ", which the package " + pkg + " imports,"
 	}
 	switch {
 	case hasNodePrefix || known:
-		text := fmt.Sprintf("%s%s is part of Node, and functions do not run in Node", name, from)
+		text := fmt.Sprintf("%s%s is part of Node, and functions do not run in Node", specifier, from)
 		if instead != "" {
 			text += ": use " + instead
 		}
 		return text
-	case strings.HasPrefix(name, "."), filepath.IsAbs(name):
-		return fmt.Sprintf("%s does not exist", name)
+	case strings.HasPrefix(specifier, "."), filepath.IsAbs(specifier):
+		return fmt.Sprintf("%s does not exist", specifier)
 	}
-	pkg := packageName(name)
+	pkg := packageName(specifier)
 	if r.workspace.isInstalled(r.dir, pkg) {
-		return fmt.Sprintf("the package %s has no browser export named %s", pkg, name)
+		return fmt.Sprintf("the package %s has no browser export named %s", pkg, specifier)
 	}
 	if r.isListedDependency(pkg) {
 		return fmt.Sprintf("the package %s%s is not installed: run 'npm install'", pkg, from)
 	}
-	return fmt.Sprintf("the package %s%s is not installed: run 'npm install %[1]s'", pkg, from)
+	return fmt.Sprintf("the package %s%s is not installed: run 'npm install %s'", pkg, from, pkg)
 }
 
 // isListedDependency reports whether the project's package.json mentions a package.

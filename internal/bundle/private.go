@@ -49,37 +49,37 @@ type markedSource struct{ original, withMarks string }
 // accessModifier matches what may be the modifier private or protected.
 var accessModifier = regexp.MustCompile(`\b(private|protected)\b`)
 
-// hidePrivateMembers builds the project again with its private members hidden. It returns before, the result of the first build,
-// if that exposes no private members.
-func (r *resolver) hidePrivateMembers(options api.BuildOptions, before *Result) (*Result, error) {
+// hidePrivateMembers builds the project again with its private members hidden. If firstBuild exposes no private members, it
+// is returned unchanged.
+func (r *resolver) hidePrivateMembers(options api.BuildOptions, firstBuild *Result) (*Result, error) {
 	// A script has no exports, and assigns its object to the global cclexports instead.
-	isScript := len(before.Exports) == 0 && bytes.Contains(before.Code, []byte("cclexports"))
-	if !isScript && !slices.Contains(before.Exports, "default") {
-		return before, nil
+	isScript := len(firstBuild.Exports) == 0 && bytes.Contains(firstBuild.Code, []byte("cclexports"))
+	if !isScript && !slices.Contains(firstBuild.Exports, "default") {
+		return firstBuild, nil
 	}
 	entry := options.EntryPoints[0]
 	raw, err := os.ReadFile(filepath.Join(r.dir, entry))
 	if err != nil {
-		return before, err
+		return firstBuild, err
 	}
 	isJSX := strings.HasSuffix(entry, "x")
 	if !isScript && scanClasses(string(raw), isJSX).exportsLiteral() {
-		return before, nil
+		return firstBuild, nil
 	}
 
-	var copied bool
-	r.marked, copied, err = r.markSources(before.meta.Outputs[outfile].Inputs)
+	var mayCopy bool
+	r.marked, mayCopy, err = r.markSources(firstBuild.meta.Outputs[outfile].Inputs)
 	if err != nil || len(r.marked) == 0 {
-		return before, err
+		return firstBuild, err
 	}
 	helper := callableJS
-	if copied {
+	if mayCopy {
 		helper = callableCopiesJS
 	}
 	if isScript {
 		wrapScriptExports(&options, helper)
 	} else {
-		isCommonJS := before.meta.Inputs[strings.TrimPrefix(entry, "./")].Format == "cjs"
+		isCommonJS := firstBuild.meta.Inputs[strings.TrimPrefix(entry, "./")].Format == "cjs"
 		r.wrapDefaultExport(&options, helper, isCommonJS)
 	}
 
@@ -87,12 +87,13 @@ func (r *resolver) hidePrivateMembers(options api.BuildOptions, before *Result) 
 	if err != nil {
 		return nil, err
 	}
-	after.Warnings = before.Warnings
+	after.Warnings = firstBuild.Warnings
 	after.Map, err = r.restoreSources(after.Map)
 	return after, err
 }
 
-// wrapScriptExports appends code that passes the global cclexports through callable, which helper defines.
+// wrapScriptExports appends code that passes the global cclexports through the JavaScript function callable. The argument
+// helper is the source of that function.
 func wrapScriptExports(options *api.BuildOptions, helper string) {
 	footer := api.Transform("{"+helper+"globalThis.cclexports = callable(globalThis.cclexports);}", api.TransformOptions{
 		MinifyWhitespace:  options.MinifyWhitespace,
@@ -102,11 +103,11 @@ func wrapScriptExports(options *api.BuildOptions, helper string) {
 	options.Footer = map[string]string{"js": string(footer.Code)}
 }
 
-// wrapDefaultExport replaces the entry point with a module that passes the original default export through callable, which helper
-// defines.
+// wrapDefaultExport replaces the entry point with a module that passes the original default export through the JavaScript
+// function callable. The argument helper is the source of that function.
 func (r *resolver) wrapDefaultExport(options *api.BuildOptions, helper string, isCommonJS bool) {
 	entry := options.EntryPoints[0]
-	imports := fmt.Sprintf("import entry from %q;\nexport * from %[1]q;\n", entry)
+	imports := fmt.Sprintf("import entry from %q;\nexport * from %q;\n", entry, entry)
 	if isCommonJS {
 		imports = fmt.Sprintf("const entry = require(%q);\n", entry)
 	}
@@ -136,9 +137,9 @@ func (r *resolver) restoreSources(raw []byte) ([]byte, error) {
 	return json.Marshal(m)
 }
 
-// markSources adds marks to the classes in the TypeScript files among inputs. It returns the files that have changed, by path, so
-// the list is empty if no class has private members. copied reports whether any of the TypeScript files may copy objects.
-func (r *resolver) markSources(inputs map[string]metaInput) (list map[string]markedSource, copied bool, err error) {
+// markSources adds marks to the classes in the TypeScript files among inputs. It returns the files that have changed, by path,
+// so the list is empty if no class has private members. mayCopy reports whether any of the TypeScript files may copy objects.
+func (r *resolver) markSources(inputs map[string]metaInput) (list map[string]markedSource, mayCopy bool, err error) {
 	scanned := map[string]*scanner{}
 	hidden := map[string]bool{} // the names that some class declares private or protected
 	for name, in := range inputs {
@@ -160,16 +161,16 @@ func (r *resolver) markSources(inputs map[string]metaInput) (list map[string]mar
 			}
 		}
 		scanned[path] = s
-		copied = copied || mayCopyObject.Match(raw)
+		mayCopy = mayCopy || mayCopyObject.Match(raw)
 	}
 
 	list = map[string]markedSource{}
 	for path, s := range scanned {
-		if text := s.markedText(hidden, copied); text != s.src {
+		if text := s.markedText(hidden, mayCopy); text != s.src {
 			list[path] = markedSource{s.src, text}
 		}
 	}
-	return list, copied, nil
+	return list, mayCopy, nil
 }
 
 // loaderOf returns esbuild's loader for a TypeScript file, and LoaderDefault for any other file.

@@ -64,9 +64,9 @@ func checkTSConfig(dir string, w workspace, name string, seen map[string]bool) e
 	return nil
 }
 
-// checkExtends checks base, one value of "extends" in the file name. It is either a path or a package.
-func checkExtends(dir string, w workspace, name, base string, seen map[string]bool) error {
-	relName, _ := filepath.Rel(dir, name)
+// checkExtends checks base, which is one value of "extends" in the file at configPath. The value is either a path or a package.
+func checkExtends(dir string, w workspace, configPath, base string, seen map[string]bool) error {
+	relName, _ := filepath.Rel(dir, configPath)
 	switch {
 	case base == "":
 		return nil
@@ -77,7 +77,7 @@ func checkExtends(dir string, w workspace, name, base string, seen map[string]bo
 		return nil
 	}
 	if !filepath.IsAbs(base) {
-		base = filepath.Join(filepath.Dir(name), filepath.FromSlash(base))
+		base = filepath.Join(filepath.Dir(configPath), filepath.FromSlash(base))
 	}
 	inWorkspace := w.root != "" && isInside(w.root, base)
 	if !isInside(dir, base) && !inWorkspace {

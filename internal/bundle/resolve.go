@@ -14,7 +14,7 @@ type resolver struct {
 	dir       string
 	workspace workspace
 	modules   map[string]string       // virtual modules, by import name
-	marked    map[string]markedSource // by path
+	marked    map[string]markedSource // sources with marks for their private members, by path; see private.go
 	// recordMissing enables the recording of unresolved imports. It resolves each import a second time, which makes a build many
 	// times slower.
 	recordMissing bool

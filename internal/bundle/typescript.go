@@ -132,10 +132,11 @@ func (s *scanner) scanCode() {
 	}
 }
 
-// indexOrEnd returns the index of the first occurrence of end in text at or after from, or len(text) if there is none.
-func indexOrEnd(text, end string, from int) int {
-	if i := strings.Index(text[from:], end); i >= 0 {
-		return from + i
+// indexOrEnd returns the index of the first occurrence of substr in text, searching from the index start. It returns
+// len(text) if there is none.
+func indexOrEnd(text, substr string, start int) int {
+	if i := strings.Index(text[start:], substr); i >= 0 {
+		return start + i
 	}
 	return len(text)
 }
@@ -435,15 +436,15 @@ const modifiers = " public private protected static readonly override abstract a
 // oneOf reports whether text is in list, whose items are each preceded and followed by a space.
 func oneOf(list, text string) bool { return text != "" && strings.Contains(list, " "+text+" ") }
 
-// findMembers returns the members that are declared between the brackets with the token indexes open and end. These enclose a
+// findMembers returns the members that are declared between the bracket tokens at openIndex and closeIndex. These enclose a
 // class body or, in a recursive call, the parameters of a constructor, which can declare members too.
 //
 // In a class, private and protected are reserved words. So if a name follows them, they are modifiers.
-func (s *scanner) findMembers(open, end int) (list []member) {
+func (s *scanner) findMembers(openIndex, closeIndex int) (list []member) {
 	var m member               // collects the modifiers of the current declaration
 	inDeclarationHead := false // only decorators and modifiers precede the current token in its declaration
 	afterPrefix := false       // the previous token ended a decorator or was a modifier
-	for i := open + 1; i < end; i++ {
+	for i := openIndex + 1; i < closeIndex; i++ {
 		t := s.tokens[i]
 		before := s.tokens[i-1]
 		after := s.tokens[i+1]
@@ -550,21 +551,21 @@ func (s *scanner) exportsLiteral() bool {
 	return false
 }
 
-// markedText returns the source with marks added at the end of its classes. It marks each private or protected member, and each
-// public field of a derived class whose name is in hidden, because that field may make an inherited member public. If copied is
-// true, objects may be copied, and it also adds copiedMark.
-func (s *scanner) markedText(hidden map[string]bool, copied bool) string {
+// markedText returns the source with marks added at the end of its classes. It marks each private or protected member. In a
+// derived class it also marks each public field that is listed in hiddenNames, because that field may make an inherited member
+// public. If mayCopy is true, objects may be copied, and it also adds copiedMark.
+func (s *scanner) markedText(hiddenNames map[string]bool, mayCopy bool) string {
 	var out strings.Builder
 	at := 0
 	for _, c := range s.classes { // in the order of their ends
 		var marks []string
 		for _, m := range c.members {
-			needsMark := m.hidden || (c.derived && hidden[m.name])
+			needsMark := m.hidden || (c.derived && hiddenNames[m.name])
 			if mark := m.markerMethod(); needsMark && !slices.Contains(marks, mark) {
 				marks = append(marks, mark)
 			}
 		}
-		if copied && slices.ContainsFunc(c.members, func(m member) bool { return m.hidden && !m.static }) {
+		if mayCopy && slices.ContainsFunc(c.members, func(m member) bool { return m.hidden && !m.static }) {
 			marks = append(marks, copiedMark)
 		}
 		if len(marks) > 0 {

@@ -9,8 +9,9 @@ import (
 	"github.com/evanw/esbuild/pkg/api"
 )
 
-// Worker describes an entry whose default export is { fetch(request, env, ctx) }, as in Cloudflare Workers. Both this fact and env are
-// compiled into the bundle. So callers pin them with the code hash, and code that was built without Worker is never run as one.
+// Worker describes an entry whose default export is { fetch(request, env, ctx) }, as in Cloudflare Workers. The wrapper that runs
+// the entry as a worker is compiled into the bundle, and so is env. So callers pin both with the code hash, and code that was
+// built without Worker is never run as a worker.
 type Worker struct {
 	Values     map[string]json.RawMessage // the plain values in env
 	Namespaces []string                   // the names in env that are KV namespaces

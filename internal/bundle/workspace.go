@@ -77,14 +77,14 @@ func readConfig(name string) ([]byte, error) {
 	return os.ReadFile(name)
 }
 
-// readJSON decodes a JSON file, which may have comments, into to. It reports whether that succeeded.
-func readJSON(name string, to any) bool {
+// readJSON decodes a JSON file, which may have comments, into v. It reports whether that succeeded.
+func readJSON(name string, v any) bool {
 	raw, err := readConfig(name)
 	if err != nil {
 		return false
 	}
 	text, err := textfile.Text(raw)
-	return err == nil && json.Unmarshal(jsonc.ToJSON(text), to) == nil
+	return err == nil && json.Unmarshal(jsonc.ToJSON(text), v) == nil
 }
 
 // isMember reports whether a folder is one of the workspace's packages. The last matching pattern decides, and a pattern that begins
