@@ -14,13 +14,13 @@ import (
 // pollInterval is how often Await checks for a file.
 const pollInterval = 500 * time.Millisecond
 
-// Begin creates the directory of a ceremony. It removes the files named in stale, which an earlier ceremony may have left there and
-// which were meant for another enclave.
-func Begin(dir string, stale ...string) error {
+// Begin creates the directory of a key ceremony, and removes the files that staleNames lists. An earlier ceremony may have left
+// them there, and they were meant for another enclave.
+func Begin(dir string, staleNames ...string) error {
 	if err := durable.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	for _, name := range stale {
+	for _, name := range staleNames {
 		if err := durable.Remove(filepath.Join(dir, name)); err != nil {
 			return err
 		}
@@ -28,13 +28,13 @@ func Begin(dir string, stale ...string) error {
 	return nil
 }
 
-// Await calls read repeatedly until it succeeds or ctx ends. An enclave has no other way to learn that a file has arrived. Every
-// error is retried, because a file that does not parse may still be incomplete.
-func Await(ctx context.Context, read func() error) error {
+// Await calls tryRead repeatedly until it succeeds or ctx ends. An enclave has no other way to learn that a file has arrived.
+// Every error is retried, because a file that does not parse may still be incomplete.
+func Await(ctx context.Context, tryRead func() error) error {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
-		err := read()
+		err := tryRead()
 		if err == nil {
 			return nil
 		}
