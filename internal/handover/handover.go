@@ -1,8 +1,8 @@
 // Package handover defines the format of api.Hold.Wrapped. In a handover, a key name moves from an inline constraint to a policy,
-// and keeps the keys that it had under the constraint.
+// and keeps the keys that it had under the constraint. An api.Hold records which version of a policy's keys a key name needs.
 //
-// Those keys are encrypted under the policy's key with the same name and purpose, in the key version that the hold names. So nodes
-// store them without decrypting them.
+// The handed-over keys are encrypted under the policy's key with the same name and purpose, in that version. So nodes store them
+// without decrypting them.
 package handover
 
 import (
@@ -46,10 +46,10 @@ func (k *Keys) Find(purpose string) int {
 	return slices.IndexFunc(k.Purposes, func(p Purpose) bool { return p.Name == purpose })
 }
 
-// Extends reports whether later gives a name the same keys as earlier, possibly with keys for more purposes.
-func Extends(earlier, later []byte) bool {
-	x, xerr := Parse(earlier)
-	y, yerr := Parse(later)
+// Extends reports whether newWrapped describes the same keys as oldWrapped, possibly with keys for more purposes.
+func Extends(oldWrapped, newWrapped []byte) bool {
+	x, xerr := Parse(oldWrapped)
+	y, yerr := Parse(newWrapped)
 	if xerr != nil || yerr != nil {
 		return false
 	}
