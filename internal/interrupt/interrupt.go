@@ -22,14 +22,14 @@ const exitCode = 130
 // holdCount is the number of calls of Hold that have not been released.
 var holdCount atomic.Int32
 
-// Context is like [signal.NotifyContext]. If the process is still running shortly after an interrupt, Context calls slow once, and
-// the next interrupt exits the process. SIGTERM never forces an exit, because supervisors have SIGKILL for that.
-func Context(slow func(), signals ...os.Signal) (context.Context, context.CancelFunc) {
+// Context is like [signal.NotifyContext]. If the process is still running shortly after an interrupt, Context calls onSlowStop
+// once, and the next interrupt exits the process. SIGTERM never forces an exit, because supervisors have SIGKILL for that.
+func Context(onSlowStop func(), signals ...os.Signal) (context.Context, context.CancelFunc) {
 	interrupts := make(chan os.Signal, 1)
 	signal.Notify(interrupts, os.Interrupt)
 	ctx, cancel := signal.NotifyContext(context.Background(), signals...)
 	watching, stop := context.WithCancel(context.Background())
-	go watchInterrupts(watching, interrupts, slow, func() { os.Exit(exitCode) })
+	go watchInterrupts(watching, interrupts, onSlowStop, func() { os.Exit(exitCode) })
 	return ctx, func() {
 		stop()
 		signal.Stop(interrupts)
@@ -37,14 +37,14 @@ func Context(slow func(), signals ...os.Signal) (context.Context, context.Cancel
 	}
 }
 
-// Hold makes Context neither call slow nor exit for interrupts that arrive before release is called. It is for a process that
-// forwards signals to a child.
+// Hold suspends that behaviour: interrupts that arrive before release is called lead neither to onSlowStop nor to an exit. It is
+// for a process that forwards signals to a child.
 func Hold() (release func()) {
 	holdCount.Add(1)
 	return func() { holdCount.Add(-1) }
 }
 
-func watchInterrupts(ctx context.Context, interrupts <-chan os.Signal, slow, exit func()) {
+func watchInterrupts(ctx context.Context, interrupts <-chan os.Signal, onSlowStop, exit func()) {
 	var graceEnds <-chan time.Time
 	armed := false // the grace period is over, so the next interrupt exits
 	for {
@@ -53,7 +53,7 @@ func watchInterrupts(ctx context.Context, interrupts <-chan os.Signal, slow, exi
 			return
 		case <-graceEnds:
 			armed = true
-			slow()
+			onSlowStop()
 		case <-interrupts:
 			switch {
 			case holdCount.Load() > 0:
