@@ -28,8 +28,8 @@ var (
 	ErrEnclave = errors.New("a Nitro Enclave cannot be a node, because it has no disk and no network; use an instance with NitroTPM")
 )
 
-// MaxDocumentAge is how long operators accept the AWS attestation document in a statement. AWS does not revoke keys, so this is the
-// only limit on how long a leaked key can be abused.
+// MaxDocumentAge is how long operators accept the AWS attestation document in a statement that they are asked to sign. AWS does not
+// revoke keys, so this is the only limit on how long a leaked key can be abused.
 const MaxDocumentAge = 30 * 24 * time.Hour
 
 // TimeToJudge returns the time as of which operators verify the quote in a statement. That is normally now.
