@@ -40,8 +40,8 @@ type Collateral struct {
 	// CAFile holds the trust anchor for the PCCS's TLS certificate. That is either its CA, or the self-signed certificate that the
 	// installation of a PCCS creates. The self-signed one expires after a year, so prefer a CA. Empty means the system's CAs.
 	CAFile string `yaml:"ca_file"`
-	// Update selects which of Intel's data applies during a TCB recovery: standard, which is the default, or early. A cluster never
-	// returns to a lower TCB evaluation number, so after early it keeps the early data until the standard data has caught up.
+	// Update selects which of Intel's data applies during a TCB recovery: "standard", which is the default, or "early". A cluster never
+	// returns to a lower TCB evaluation number. So once it has used the early data, it keeps them until the standard data has caught up.
 	Update pcs.Update `yaml:"update"`
 	// Offline takes collateral only from Dir.
 	Offline bool `yaml:"offline"`
@@ -81,9 +81,9 @@ func (c *Collateral) Open(root attest.Root, log *slog.Logger) (source Source, st
 	return source, stop, err
 }
 
-// openSources is like Open, but also returns early, the source for Intel's upcoming TCB evaluation. early is nil if c is offline, or
-// already uses that evaluation.
-func (c *Collateral) openSources(root attest.Root, log *slog.Logger) (source, early Source, stop func() error, err error) {
+// openSources is like Open, but also returns a second source, for Intel's upcoming TCB evaluation. That source is nil if c is
+// offline, or already uses that evaluation.
+func (c *Collateral) openSources(root attest.Root, log *slog.Logger) (source, upcoming Source, stop func() error, err error) {
 	if c.Dir == "" {
 		return nil, nil, nil, errNoDir
 	}
@@ -111,11 +111,11 @@ func (c *Collateral) openSources(root attest.Root, log *slog.Logger) (source, ea
 		return nil, nil, nil, err
 	}
 	if c.Update != pcs.Early {
-		early = earlySource(s)
+		upcoming = earlySource(s)
 	}
 	source = refreshingSource(s, c.Update, maxCollateralAge, log)
 	source = withCAExpiryWarning(source, c.CAFile, caExpiry, log)
-	return withAWS(source), early, s.Close, nil
+	return withAWS(source), upcoming, s.Close, nil
 }
 
 // withAWS wraps source so that it also handles AWS attestation documents. The collateral for such a document is the document itself,
@@ -250,10 +250,10 @@ func (c *Collateral) loadCAFile() (pool *x509.CertPool, until time.Time, err err
 // caExpiryWarning is how long before the expiry of the certificates in CAFile the warnings begin.
 const caExpiryWarning = 30 * 24 * time.Hour
 
-// withCAExpiryWarning wraps source so that it logs a warning once a day if the certificates in file expire soon. After they expire, a
-// node gets no newer collateral, and the other symptoms of that appear only when it is almost too late.
-func withCAExpiryWarning(source Source, file string, expiry time.Time, log *slog.Logger) Source {
-	var lastWarnedDay atomic.Int64 // day
+// withCAExpiryWarning wraps source so that it logs a warning once a day if the certificates in caFile expire soon. After they expire,
+// a node gets no newer collateral, and the other symptoms of that appear only when it is almost too late.
+func withCAExpiryWarning(source Source, caFile string, expiry time.Time, log *slog.Logger) Source {
+	var lastWarnedDay atomic.Int64 // in days since the Unix epoch
 	return func(ctx context.Context, quote []byte) (*attest.Collateral, error) {
 		const secondsPerDay = 24 * 60 * 60
 		now := time.Now()
@@ -261,7 +261,7 @@ func withCAExpiryWarning(source Source, file string, expiry time.Time, log *slog
 		expiresSoon := !expiry.IsZero() && expiry.Sub(now) < caExpiryWarning
 		if expiresSoon && lastWarnedDay.Swap(day) != day {
 			log.WarnContext(ctx, "THE PCCS CERTIFICATE IS EXPIRING: after that, collateral cannot be refreshed, and key releases stop within 30 days. "+
-				"Renew it, configure the new certificate or its CA, and restart the nodes one by one", "collateral.ca_file", file, "until", expiry)
+				"Renew it, configure the new certificate or its CA, and restart the nodes one by one", "collateral.ca_file", caFile, "until", expiry)
 		}
 		return source(ctx, quote)
 	}

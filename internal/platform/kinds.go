@@ -120,8 +120,8 @@ var kinds = []kind{
 }
 
 // NitroTPMVariable names the environment variable that selects the evidence of an EC2 instance that has both NitroTPM and SEV-SNP. "0"
-// selects SEV-SNP, and any other value selects NitroTPM. If it is not set, nodes and Look prefer NitroTPM. Other programs use SEV-SNP,
-// because their existing policies may require it.
+// selects SEV-SNP, and any other value selects NitroTPM. If it is not set, nodes prefer NitroTPM, and so does the diagnostic function
+// [Look]. Other programs use SEV-SNP, because their existing policies may require it.
 const NitroTPMVariable = "CLAVIGER_NITRO_TPM"
 
 // choosesNitroTPM reports whether NitroTPMVariable selects NitroTPM. If the variable is not set, it returns byDefault.
@@ -134,8 +134,8 @@ func choosesNitroTPM(byDefault bool) bool {
 }
 
 func openNitroTPM(o *Options) (enclave.TEE, error) {
-	// This default changes no existing node's identity. BesideSNP matters only on instances whose SEV-SNP reports are signed with a VLEK,
-	// and nodes have never run with those reports.
+	// This default changes no existing node's identity. BesideSNP, which allows NitroTPM on an instance that also has SEV-SNP, matters only
+	// where SEV-SNP reports are signed with a VLEK, and nodes have never run with those reports.
 	preferNitroTPM := choosesNitroTPM(o.Node || o.forLook)
 	tee, err := awsnitro.OpenInstance(awsnitro.Config{Kernel: o.Kernel, BesideSNP: preferNitroTPM})
 	if err != nil {

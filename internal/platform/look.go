@@ -43,8 +43,8 @@ func (e *MissingError) Error() string { return e.err.Error() }
 
 func (e *MissingError) Unwrap() error { return e.err }
 
-// checksFor returns the state of each of k's needs, given err, the result of opening the TEE or of requesting a quote. If err does
-// not name one of the needs, it is attributed to the need at defaultIndex.
+// checksFor returns the state of each of k's needs, which are its prerequisites for evidence. err is the result of opening the TEE or
+// of requesting a quote. If err does not name one of the needs, it is attributed to the need at defaultIndex.
 func (k *kind) checksFor(err error, defaultIndex int) []Check {
 	failed := len(k.needs) // index of the unmet need
 	if err != nil {
