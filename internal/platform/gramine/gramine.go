@@ -120,7 +120,7 @@ func (e Enclave) CheckMounts(keyNames []string) error {
 		key, err := e.readFile("keys/"+name, keySize)
 		clear(key)
 		if err != nil {
-			return fmt.Errorf(`no encrypted mount uses the key %q: %w; run under Gramine, with a mount that has type = "encrypted" and key_name = %[1]q`, name, err)
+			return fmt.Errorf(`no encrypted mount uses the key %q: %w; run under Gramine, with a mount that has type = "encrypted" and key_name = %q`, name, err, name)
 		}
 	}
 
