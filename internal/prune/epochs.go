@@ -17,7 +17,8 @@ const (
 	maxEpochFile = 1 << 20              // bytes
 )
 
-// epochRecord is the content of epochFile. An archive does not show its epoch, so the node records when the epoch changes.
+// epochRecord is the content of epochFile. Each recovery of the cluster starts a new epoch. A log archive does not show its epoch, so
+// the node records when the epoch changes.
 type epochRecord struct {
 	Epoch uint64   `json:"epoch"` // in which a node last served from this disk
 	Keep  []string `json:"keep"`  // server ids of the last archives of earlier epochs
@@ -44,6 +45,7 @@ func (n Node) updateEpochRecord(cluster api.Cluster) (epochRecord, error) {
 	if err != nil {
 		return record, err
 	}
+	// Set Keep only for the archives of current members. The others are from earlier boots.
 	Judge(archives, cluster.Members, func(Archive) bool { return false })
 	earlier := slices.DeleteFunc(archives, func(a Archive) bool {
 		return a.Keep != "" || a.Bytes == 0 || slices.Contains(record.Keep, a.Server)

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// spareArchives is how many archives of earlier boots a node keeps, in case its current archive is damaged.
+// spareArchives is how many log archives of earlier boots a node keeps, in case its current archive is damaged.
 const spareArchives = 2
 
 // Node prunes a node's own disk.
@@ -42,7 +42,7 @@ func (n Node) Prune(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	isRecent := func(a Archive) bool { return n.Idle > 0 && time.Since(a.Written) < n.Idle }
-	hasMember := Judge(archives, cluster.Members, isRecent)
+	hasMember := Judge(archives, cluster.Members, isRecent) // sets Keep for the archives that are still needed
 	if !hasMember {
 		return 0, errors.New("no archive on this disk belongs to a running member; nothing was deleted")
 	}
