@@ -18,14 +18,14 @@ import (
 // Admin returns the handler for the operator's plain HTTP listener. It serves three paths:
 //
 //   - GET /healthz returns 200 as long as the process serves requests at all.
-//   - GET /readyz returns 200 if ready returns nil. Otherwise it returns 503, with the error's text on one line. If the error is a
-//     [Lack], it names the missing component.
-//   - GET /metrics exports gatherer, and the result of ready.
+//   - GET /readyz returns 200 if isReady returns nil. Otherwise it returns 503, with the error's text on one line. If the error is a
+//     readiness failure of the type [Lack], it names the missing component.
+//   - GET /metrics exports the metrics of gatherer, and the result of isReady.
 //
-// The host can read all of this, so neither the errors of ready nor any metric may contain a secret. To prevent DNS rebinding,
+// The host can read all of this, so neither the errors of isReady nor any metric may contain a secret. To prevent DNS rebinding,
 // browsers can fetch the metrics only through an IP address or a private host name.
-func Admin(ready func(context.Context) error, gatherer prometheus.Gatherer, log *slog.Logger) http.Handler {
-	state := &probe{ready: ready, log: log}
+func Admin(isReady func(context.Context) error, gatherer prometheus.Gatherer, log *slog.Logger) http.Handler {
+	state := &probe{ready: isReady, log: log}
 	own := prometheus.NewRegistry()
 	own.MustRegister(state)
 	own.MustRegister(droppedLogLinesMetric("overflow", &logqueue.Overflowed))
@@ -45,6 +45,7 @@ func Admin(ready func(context.Context) error, gatherer prometheus.Gatherer, log 
 		}
 		writeText(w, http.StatusOK, "ready\n")
 	}).Methods(readMethods()...)
+	// InTurns limits the number of concurrent requests.
 	r.Handle("/metrics", httpserver.InTurns(metrics)).Methods(readMethods()...)
 	r.MethodNotAllowedHandler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Allow", strings.Join(readMethods(), ", "))
