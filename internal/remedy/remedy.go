@@ -47,7 +47,7 @@ func isLabel(text string) bool {
 // Split splits one line of an error into the problem and its remedy. Errors are written as "what is wrong; what to do", and the remedy
 // begins with a verb. A colon or a full stop can also separate the two. Split never cuts inside double quotes or parentheses. If the line
 // has no remedy, remedy is empty.
-func Split(line string) (refusal, remedy string) {
+func Split(line string) (problem, remedy string) {
 	depth := 0 // of parentheses
 	quoted := false
 	for i := 0; i < len(line); i++ {
