@@ -26,7 +26,8 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// Slots are the names of a cluster's slots. The node of each slot runs on its own simulated machine, which is named kds-<slot>.
+// Slots are the names of a cluster's slots, the positions that its nodes occupy. The node of each slot runs on its own simulated machine,
+// which is named kds-<slot>.
 var Slots = []string{"a", "b", "c"}
 
 // bootTimeout limits how long a node may take from its start until it is a voter.
@@ -38,7 +39,7 @@ var ErrCluster = errors.New("simulated cluster")
 // Cluster is a group of simulated key nodes in this process. It is not safe for concurrent use.
 type Cluster struct {
 	World *sim.World
-	Pins  node.Pins
+	Pins  node.Pins // the cluster's identity; zero until the first node has bootstrapped it
 
 	image     sim.Image // the image that the nodes run
 	dir       string
@@ -136,7 +137,8 @@ const anyPort = "127.0.0.1:0"
 
 // baseConfig returns the part of the configuration that all boots of a slot share.
 func (c *Cluster) baseConfig(slot string) (node.Config, error) {
-	place, err := simworld.At(c.World, "kds-"+slot, false)
+	const outOfDateTCB = false
+	place, err := simworld.At(c.World, "kds-"+slot, outOfDateTCB)
 	if err != nil {
 		return node.Config{}, err
 	}
@@ -280,8 +282,9 @@ func (c *Cluster) AwaitVoters(ctx context.Context, n int) ([]api.Member, error) 
 	return c.awaitStatus(ctx, fmt.Sprintf("%d voters and a leader", n), settled)
 }
 
-// awaitStatus polls the cluster's status until wanted accepts it, and returns the members. what describes the condition in the error.
-func (c *Cluster) awaitStatus(ctx context.Context, what string, wanted func(*api.Cluster) bool) ([]api.Member, error) {
+// awaitStatus polls the cluster's status until isWanted returns true, and returns the members. The description names that condition in
+// the error.
+func (c *Cluster) awaitStatus(ctx context.Context, description string, isWanted func(*api.Cluster) bool) ([]api.Member, error) {
 	cl, err := c.Client(nil)
 	if err != nil {
 		return nil, err
@@ -291,11 +294,11 @@ func (c *Cluster) awaitStatus(ctx context.Context, what string, wanted func(*api
 	defer cancel()
 	for {
 		reply, err := cl.Cluster(ctx)
-		if err == nil && wanted(&reply) {
+		if err == nil && isWanted(&reply) {
 			return reply.Members, nil
 		}
 		if pause.For(ctx, pollInterval) != nil {
-			return nil, errors.Join(fmt.Errorf("%w: it does not have %s, but %+v", ErrCluster, what, reply.Members), err)
+			return nil, errors.Join(fmt.Errorf("%w: it does not have %s, but %+v", ErrCluster, description, reply.Members), err)
 		}
 	}
 }

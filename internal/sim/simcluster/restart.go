@@ -58,7 +58,8 @@ func (c *Cluster) Memory() *Memory {
 // Restart recovers a cluster whose nodes have all stopped. The simulated operator opens a new epoch from the disks below dir, as
 // docs/how-to/recovery.md describes, and the other nodes then join it. Nodes listen on their previous addresses if they can.
 func Restart(ctx context.Context, world *sim.World, dir string, slots []string, m *Memory, log *slog.Logger) (*Cluster, error) {
-	return New(world, dir, log).restart(ctx, slots, m, false)
+	const acceptLoss = false
+	return New(world, dir, log).restart(ctx, slots, m, acceptLoss)
 }
 
 // Resume is like Restart, but continues the same epoch with the same root secrets, and can be repeated any number of times. This is not
@@ -66,13 +67,15 @@ func Restart(ctx context.Context, world *sim.World, dir string, slots []string, 
 func Resume(ctx context.Context, world *sim.World, dir string, slots []string, m *Memory, log *slog.Logger) (*Cluster, error) {
 	c := New(world, dir, log)
 	c.resumes = true
-	return c.restart(ctx, slots, m, false)
+	const acceptLoss = false
+	return c.restart(ctx, slots, m, acceptLoss)
 }
 
 // RestartWithLoss is like Restart, but recovers from the oldest archive below dir. The operator accepts the loss of all later entries, even
 // if no archive has any.
 func RestartWithLoss(ctx context.Context, world *sim.World, dir string, slots []string, m *Memory, log *slog.Logger) (*Cluster, error) {
-	return New(world, dir, log).restart(ctx, slots, m, true)
+	const acceptLoss = true
+	return New(world, dir, log).restart(ctx, slots, m, acceptLoss)
 }
 
 func (c *Cluster) restart(ctx context.Context, slots []string, m *Memory, acceptLoss bool) (*Cluster, error) {
@@ -112,7 +115,7 @@ func (c *Cluster) recoverCluster(ctx context.Context, slot string, acceptLoss bo
 		return err
 	}
 
-	offered := slices.Clone(wrapped) // the files of wrapped roots that the recovery gets
+	offered := slices.Clone(wrapped) // the files of wrapped root secrets that the recovery gets
 	for {
 		config, err := c.baseConfig(slot)
 		if err != nil {
@@ -253,7 +256,9 @@ func (o *operator) approve(_ context.Context, r *node.RecoveryReport, refused er
 		return nil, errUnopened
 	}
 
-	s.Accept = api.AcceptSentence(false, o.acceptLoss || sourceLosesEntries)
+	const acceptLostServers = false
+	s.Accept = api.AcceptSentence(acceptLostServers, o.acceptLoss || sourceLosesEntries)
+	// The statement must declare the fate of each server of the source's epoch and of later ones.
 	for _, server := range node.AccountFor(r.Servers, source.Epoch) {
 		s.Old = append(s.Old, api.OldServer{Slot: server.Slot, ServerID: server.ServerID, Fate: api.FateDestroyed})
 	}
