@@ -51,6 +51,7 @@ func (r Reports) diagnose(err error) error {
 	const useOtherMachine = "; use a machine of that type, and check that its confidential mode is enabled"
 	fault := func(need, remedy string) error { return &Fault{Need: need, Remedy: remedy, Err: err} }
 
+	// p.Flag is a processor flag, and p.Sign is a path, that every guest of the provider has.
 	switch {
 	case errors.Is(err, ErrProvider):
 		return fault(NeedGuest, wrongGuest)

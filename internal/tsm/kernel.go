@@ -18,8 +18,8 @@ type Kernel interface {
 	Read(path string, limit int) ([]byte, error) // at most limit bytes
 	// Open opens a device for reading and writing.
 	Open(device string) (io.ReadWriteCloser, error)
-	// Ioctl sends a request to a device, which may read and modify buffer. It first writes the addresses that pointers describe. The device
-	// may also modify the memory at those addresses.
+	// Ioctl sends a request to a device, which may read and modify buffer. Before that, it fills in the address for each [Pointer]. The
+	// device may also modify the memory at those addresses.
 	Ioctl(device string, request uintptr, buffer []byte, pointers ...Pointer) error
 }
 

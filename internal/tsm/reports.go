@@ -83,14 +83,14 @@ func (r Reports) Make(ctx context.Context, data []byte, limit int) ([]byte, erro
 	return raw, err
 }
 
-// MakeWith is like Make, but also returns up to limit+1 bytes of the file named other, from the same entry.
-func (r Reports) MakeWith(ctx context.Context, data []byte, limit int, other string) (raw, more []byte, err error) {
+// MakeWith is like Make, but also reads extraFile from the same entry, and returns up to limit+1 bytes of it.
+func (r Reports) MakeWith(ctx context.Context, data []byte, limit int, extraFile string) (raw, more []byte, err error) {
 	limited, cancel := context.WithTimeout(ctx, busyTimeout)
 	defer cancel()
 	pause := firstPause
 	disturbed := 0
 	for {
-		raw, more, err := r.requestReport(data, limit, other)
+		raw, more, err := r.requestReport(data, limit, extraFile)
 		if errors.Is(err, ErrDisturbed) {
 			disturbed++
 		} else if !Busy(err) {
@@ -126,7 +126,7 @@ func Busy(err error) bool {
 }
 
 // requestReport makes one attempt to get a report, in a new entry.
-func (r Reports) requestReport(data []byte, limit int, other string) (raw, more []byte, err error) {
+func (r Reports) requestReport(data []byte, limit int, extraFile string) (raw, more []byte, err error) {
 	e, err := r.createEntry()
 	if err != nil {
 		return nil, nil, err
@@ -149,8 +149,8 @@ func (r Reports) requestReport(data []byte, limit int, other string) (raw, more 
 	if err != nil {
 		return nil, nil, err
 	}
-	if other != "" {
-		more, err = e.readFile(other, limit+1)
+	if extraFile != "" {
+		more, err = e.readFile(extraFile, limit+1)
 		if err != nil {
 			return nil, nil, err
 		}
