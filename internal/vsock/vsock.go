@@ -54,8 +54,8 @@ func (p Ports) Check() error {
 	return nil
 }
 
-// Route makes a process connect to the nodes through the parent. place must already have joined its cluster. The nodes in p replace the
-// endpoints of the cluster file. If p is empty, Route does nothing. A nil dial uses the kernel's vsock.
+// Route makes a process connect to the nodes through the parent. place.Cluster must already be set. The nodes in p replace the
+// endpoints of the cluster file. If p is empty, Route does nothing. If dial is nil, the kernel's vsock is used.
 func (p Ports) Route(place *platform.Place, dial Dialer) error {
 	if len(p) == 0 {
 		return nil
