@@ -58,6 +58,7 @@ func (v *Verifier) verifyAzure(q *Quote, c *Collateral, now time.Time, opts []Op
 	}
 
 	const hint = "ask the machine for new evidence; if that does not help, its virtual TPM is not the one that the hardware vouches for"
+	// Vouched checks that the hardware's report data is the hash of the paravisor's runtime data.
 	if err := e.report.Vouched(claims.ReportData); err != nil {
 		return nil, refuse(StageQE, hint, err)
 	}
@@ -137,16 +138,16 @@ var amdRootIDs = sync.OnceValue(func() map[snp.Product][32]byte {
 	return ids
 })
 
-// TrustCovers reports whether a verifier that is configured with the root ID trusted accepts evidence under the root
-// ID root. A verifier with Intel's root accepts the genuine hardware of every vendor, so it covers AMD's and AWS's roots.
-func TrustCovers(trusted, root [32]byte) bool {
-	if trusted == root {
+// TrustCovers reports whether a verifier whose configured root has the ID trustedID accepts evidence whose root has the ID
+// rootID. A verifier with Intel's root accepts the genuine hardware of every vendor, so it covers AMD's and AWS's roots.
+func TrustCovers(trustedID, rootID [32]byte) bool {
+	if trustedID == rootID {
 		return true
 	}
-	if trusted != IntelRoot().ID() {
+	if trustedID != IntelRoot().ID() {
 		return false
 	}
-	return root == awsRootID() || slices.Contains(slices.Collect(maps.Values(amdRootIDs())), root)
+	return rootID == awsRootID() || slices.Contains(slices.Collect(maps.Values(amdRootIDs())), rootID)
 }
 
 // amdTCB compares a machine's firmware with the AMD security bulletins that are enforced at the given time.
@@ -190,8 +191,8 @@ func (v *Verifier) verifyAMDCollateral(c *Collateral, now time.Time, opts []Opti
 	}, nil
 }
 
-// Revocable returns an identifier of the credential that the vendor would revoke to revoke the machine that made the
-// evidence. For Intel it is the hash of the PCK key. For AMD it is the hash of the intermediate certificate that
+// Revocable returns an identifier of the credential that the vendor would list in order to revoke the machine that made
+// the evidence. For Intel it is the hash of the PCK key. For AMD it is the hash of the intermediate certificate that
 // issued the machine's key. AWS has no revocation list, so the instance's platform ID is used instead.
 //
 // The result is NOT verified. VerifyChain verifies it.

@@ -64,7 +64,7 @@ func (v *Verified) Claims() Claims {
 type Claims struct {
 	TEE          TEE
 	QuoteVersion int      // see Quote.Version
-	Root         Root     // the root of trust that the verifier was configured with
+	Root         Root     // the configured root of trust, or AMD's or AWS's root for their genuine hardware
 	Debug        bool     // the host can read the enclave's or TD's memory
 	ReportData   [64]byte // chosen by the enclave; the protocol defines its meaning
 	SGX          *SGXClaims

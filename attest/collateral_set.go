@@ -93,9 +93,9 @@ func (v *Verifier) verifyDocuments(c *Collateral, set *collateralSet, now time.T
 }
 
 // verifyDocumentSignatures verifies the TCB info and the QE identity with a signing chain that the caller has checked. It
-// returns a new set and leaves lists unchanged, because other callers may share those lists.
-func (v *Verifier) verifyDocumentSignatures(c *Collateral, lists *collateralSet, signing *pck.SigningChain) (*collateralSet, error) {
-	set := &collateralSet{rootCRL: lists.rootCRL, pckCRL: lists.pckCRL, signing: signing}
+// returns a new, complete set. It does not modify the incomplete one, whose revocation lists other callers may share.
+func (v *Verifier) verifyDocumentSignatures(c *Collateral, incomplete *collateralSet, signing *pck.SigningChain) (*collateralSet, error) {
+	set := &collateralSet{rootCRL: incomplete.rootCRL, pckCRL: incomplete.pckCRL, signing: signing}
 	verifyInfo := tcb.VerifyInfo
 	verifyIdentity := tcb.VerifyIdentity
 	if v.acceptReserialized {

@@ -69,7 +69,7 @@ func parseOwned(raw []byte) (*Quote, error) {
 	case sgx.Version:
 		q.sgx, err = sgx.ParseQuote(q.raw)
 	case tdx.Version5:
-		if binary.LittleEndian.Uint32(raw[4:]) == sgx.TEEType {
+		if teeType := binary.LittleEndian.Uint32(raw[4:]); teeType == sgx.TEEType {
 			q.sgx, err = sgx.ParseQuote(q.raw)
 		} else {
 			q.tdx, err = tdx.ParseQuote(q.raw)
@@ -98,6 +98,7 @@ func parseOwned(raw []byte) (*Quote, error) {
 func malformedHint(raw []byte) string {
 	// CBOR arrays and tags begin with this byte or a higher one. A DCAP quote begins with a small version number.
 	const firstCBORArrayByte = 0x80
+	const openEnclaveReportVersion = 1
 	size, err := QuoteSize(raw)
 	switch {
 	case len(raw) > 0 && raw[0] >= firstCBORArrayByte:
@@ -109,7 +110,7 @@ func malformedHint(raw []byte) string {
 		return "this is another vendor's evidence: read it with ParseEvidence, or update this program"
 	case beginsWithText(raw):
 		return "this is text: a quote is binary, so decode the hexadecimal digits or Base64 first"
-	case len(raw) >= 4 && binary.LittleEndian.Uint32(raw) == 1:
+	case len(raw) >= 4 && binary.LittleEndian.Uint32(raw) == openEnclaveReportVersion:
 		return "this begins as an Open Enclave report: the quote is what follows its header of 16 bytes"
 	}
 	return "ask the enclave for a new quote, and pass on its bytes unchanged"
