@@ -171,9 +171,9 @@ func ParseQuote(message []byte) (*Quote, error) {
 // Bank holds the values of one bank's PCRs, by PCR number. A PCR that is absent was not recorded.
 type Bank map[int][]byte
 
-// VerifyQuote verifies that the attestation key of r signed the message. It returns the parsed quote, and those values
-// from banks that the quote covers. The caller must check the challenge. The caller must also call Vouched first,
-// because until then nothing shows that the attestation key is genuine.
+// VerifyQuote verifies that the attestation key of r signed the message. It returns the parsed quote, and the subset of
+// the given PCR values that the quote covers. The caller must check the challenge. The caller must also call Vouched
+// first, because until then nothing shows that the attestation key is genuine.
 func (r *Report) VerifyQuote(message, signature []byte, banks map[Algorithm]Bank) (*Quote, map[Algorithm]Bank, error) {
 	q, err := ParseQuote(message)
 	if err != nil {

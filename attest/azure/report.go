@@ -146,8 +146,8 @@ type parsedRuntimeData struct {
 	vm       map[string]json.RawMessage
 }
 
-// runtimeDataCache holds the parsed runtime data of recently seen VMs. A VM's runtime data stays the same while the VM
-// runs, and the VM sends it with every quote.
+// runtimeDataCache holds the parsed runtime data of up to 256 recently seen VMs, if it is at most 4 KiB long. A VM's
+// runtime data stays the same while the VM runs, and the VM sends it with every quote.
 var runtimeDataCache = cache.New[*parsedRuntimeData](256, 4<<10)
 
 // readRuntimeData sets the fields AK, UserData and VM from r.RuntimeData.
