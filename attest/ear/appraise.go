@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 )
 
-// Labels of the single submodule of a result. Evidence that was not verified gets LabelUnverified, because the kind that it
-// claims to be cannot be trusted.
+// A result has a single submodule, which is labelled with the kind of evidence. Evidence that was not verified gets
+// LabelUnverified, because its claim to be of some kind cannot be trusted.
 const (
 	LabelSGX        = string(attest.SGX)
 	LabelTDX        = string(attest.TDX)

@@ -233,7 +233,7 @@ func (e *Evidence) readTDX(o object) error {
 	return nil
 }
 
-// readHex reads a required member that holds exactly len(into) bytes in lower-case hexadecimal.
+// readHex decodes a required member, which must be lower-case hexadecimal and must fill the destination exactly.
 func (o object) readHex(name string, into []byte) error {
 	var text string
 	if err := o.readRequired(name, &text); err != nil {

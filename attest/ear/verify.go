@@ -129,7 +129,8 @@ func (r *Result) verifySignature(token string, keys Keys) ([]byte, error) {
 	if parts[0] != key.encodedHeader(r.Algorithm) {
 		return nil, ErrType
 	}
-	if !ed25519.Verify(key.key, []byte(parts[0]+"."+parts[1]), raw[2]) {
+	signed, signature := parts[0]+"."+parts[1], raw[2]
+	if !ed25519.Verify(key.key, []byte(signed), signature) {
 		return nil, ErrSignature
 	}
 	r.KeyID = key.id
