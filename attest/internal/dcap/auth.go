@@ -21,7 +21,7 @@ type Auth struct {
 const signatureAndKeySize = 64 + 64
 
 // Parse decodes the length-prefixed signature data of a quote of the given version. All bytes of raw must belong to it.
-// The slices in a are copies and do not share memory with raw. After an error, a must not be used.
+// The receiver's slices are copies and do not share memory with raw. After an error, the receiver must not be used.
 func (a *Auth) Parse(version uint16, raw []byte) error {
 	if len(raw) < 4 {
 		return fmt.Errorf("%w: no signature data", ErrShort)
@@ -89,7 +89,7 @@ func minQESection(version uint16) int {
 	return certHeaderSize + minQESize
 }
 
-// Append appends the length-prefixed encoding of a to b. It is the exact inverse of Parse.
+// Append appends the length-prefixed encoding of the signature data to b. It is the exact inverse of Parse.
 func (a *Auth) Append(b []byte, version uint16) []byte {
 	variableSize := len(a.QEAuthData) + len(a.CertData)
 	b = binary.LittleEndian.AppendUint32(b, uint32(signatureAndKeySize+minQESection(version)+variableSize))
