@@ -81,8 +81,8 @@ func (d *Document) Debug() bool {
 	return !d.TPM && ok && len(bytes.TrimLeft(image, "\x00")) == 0
 }
 
-// NotAfter returns the time at which the first certificate of the document's chain expires, so that a machine can renew
-// its own document in time. The result is not verified. It is the zero time if a certificate is malformed.
+// NotAfter returns the earliest expiry of a certificate in the document's chain, so that a machine can renew its own
+// document in time. The result is not verified. It is the zero time if a certificate is malformed.
 func (d *Document) NotAfter() (end time.Time) {
 	for _, der := range d.chainBelowRoot() {
 		c, err := x509.ParseCertificate(der)

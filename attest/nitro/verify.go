@@ -168,14 +168,14 @@ func signsCertificates(c *x509.Certificate) bool {
 // limitsPath reports whether the certificate has a path length constraint.
 func limitsPath(c *x509.Certificate) bool { return c.MaxPathLen > 0 || c.MaxPathLenZero }
 
-// checkIssuer applies sections 3.2.3.2 and 3.2.3.3 of AWS's "Nitro Enclaves Attestation Process" to an issuer. The
-// argument below is the number of CA certificates below it in the chain.
-func checkIssuer(c *x509.Certificate, below int) error {
+// checkIssuer applies sections 3.2.3.2 and 3.2.3.3 of AWS's "Nitro Enclaves Attestation Process" to an issuer. casBelow
+// is the number of CA certificates below that issuer in the chain.
+func checkIssuer(c *x509.Certificate, casBelow int) error {
 	switch {
 	case !signsCertificates(c):
 		return fmt.Errorf("%w: %.100q may not sign certificates", ErrChain, c.Subject.CommonName)
-	case limitsPath(c) && below > c.MaxPathLen:
-		return fmt.Errorf("%w: %.100q allows %d authorities below it, and has %d", ErrChain, c.Subject.CommonName, c.MaxPathLen, below)
+	case limitsPath(c) && casBelow > c.MaxPathLen:
+		return fmt.Errorf("%w: %.100q allows %d authorities below it, and has %d", ErrChain, c.Subject.CommonName, c.MaxPathLen, casBelow)
 	}
 	return nil
 }
