@@ -10,8 +10,9 @@ import (
 )
 
 // decodeBinaryOrText returns the binary content of a file. If isBinary accepts raw, that is raw itself. Otherwise the file
-// must be text: a hex dump, hexadecimal digits, a list of decimal bytes, or Base64. Errors call the content what.
-func decodeBinaryOrText(raw []byte, what string, isBinary func([]byte) bool) ([]byte, error) {
+// must be text: a hex dump, hexadecimal digits, a list of decimal bytes, or Base64. contentName, such as "quote", is for
+// error messages.
+func decodeBinaryOrText(raw []byte, contentName string, isBinary func([]byte) bool) ([]byte, error) {
 	if err := checkSize(raw); err != nil {
 		return nil, err
 	}
@@ -20,7 +21,7 @@ func decodeBinaryOrText(raw []byte, what string, isBinary func([]byte) bool) ([]
 	}
 	plain, err := readText(raw)
 	if errors.Is(err, textfile.ErrText) {
-		return nil, formatError("neither a binary %s nor text", what)
+		return nil, formatError("neither a binary %s nor text", contentName)
 	}
 	if err != nil {
 		return nil, err
@@ -50,9 +51,9 @@ func decodeBinaryOrText(raw []byte, what string, isBinary func([]byte) bool) ([]
 		return nil, formatError("a hex dump in which * stands for missing lines; 'od -v' writes all of them")
 	}
 	if plain[0] == '{' || plain[0] == '<' {
-		return nil, formatError("a whole document; save the value of the %s alone", what)
+		return nil, formatError("a whole document; save the value of the %s alone", contentName)
 	}
-	return nil, formatError("text that is neither hexadecimal digits nor Base64 of a %s; 'xxd -p FILE' and 'base64 FILE' write them", what)
+	return nil, formatError("text that is neither hexadecimal digits nor Base64 of a %s; 'xxd -p FILE' and 'base64 FILE' write them", contentName)
 }
 
 // separators are the characters that may occur between groups of digits.
@@ -90,7 +91,7 @@ func fromHex(text []byte) []byte {
 }
 
 // Binary returns the binary content of a file. The file is taken as binary if it begins with magic. Otherwise it must hold
-// the content as text, such as hexadecimal digits or Base64. The argument what names the content in errors.
-func Binary(raw []byte, what, magic string) ([]byte, error) {
-	return decodeBinaryOrText(raw, what, func(raw []byte) bool { return bytes.HasPrefix(raw, []byte(magic)) })
+// the content as text, such as hexadecimal digits or Base64. contentName is for error messages.
+func Binary(raw []byte, contentName, magic string) ([]byte, error) {
+	return decodeBinaryOrText(raw, contentName, func(raw []byte) bool { return bytes.HasPrefix(raw, []byte(magic)) })
 }

@@ -25,10 +25,11 @@ func fromDump(text []byte) []byte {
 	if !bytes.HasPrefix(text, []byte("000000")) {
 		return nil
 	}
-	if out := fromDumpInBase(16, string(text)); out != nil {
+	const hexadecimal, octal = 16, 8
+	if out := fromDumpInBase(hexadecimal, string(text)); out != nil {
 		return out
 	}
-	return fromDumpInBase(8, string(text))
+	return fromDumpInBase(octal, string(text))
 }
 
 // fromDumpInBase is like fromDump, for offsets in the given base.
