@@ -128,7 +128,7 @@ func sameKey(a, b *ecdsa.PublicKey) bool {
 	return a == b || a.Equal(b)
 }
 
-// isSignedBy reports whether signature is a valid ASN.1 signature by key over the SHA-256 of signed.
+// isSignedBy reports whether signature is a valid ASN.1 signature by key over the SHA-256 of the signed bytes.
 func isSignedBy(key *ecdsa.PublicKey, signed, signature []byte) bool {
 	digest := sha256.Sum256(signed)
 	return ecdsa.VerifyASN1(key, digest[:], signature)
@@ -140,7 +140,8 @@ func (c *certificate) checkValidity(now time.Time) error {
 	return checkValidity("certificate ", c.Subject.CommonName, c.NotBefore, c.NotAfter, now)
 }
 
-// checkValidity checks that now lies within [from, to], both ends included. Errors call the object kind followed by name.
+// checkValidity checks that now lies within [from, to], both ends included. The arguments kind and name are joined to
+// describe the object in error messages.
 func checkValidity(kind, name string, from, to, now time.Time) error {
 	const layout = time.RFC3339
 	switch {

@@ -28,7 +28,8 @@ type Chain struct {
 func ParseChain(raw []byte) (*Chain, error) { return parseChain(raw, nil) }
 
 func parseChain(raw []byte, store *Store) (*Chain, error) {
-	certs, err := parsePEM(raw, 3, store)
+	const chainLength = 3
+	certs, err := parsePEM(raw, chainLength, store)
 	if err != nil {
 		return nil, err
 	}
@@ -147,7 +148,8 @@ type SigningChain struct {
 func ParseSigningChain(raw []byte) (*SigningChain, error) { return parseSigningChain(raw, nil) }
 
 func parseSigningChain(raw []byte, store *Store) (*SigningChain, error) {
-	certs, err := parsePEM(raw, 2, store)
+	const chainLength = 2
+	certs, err := parsePEM(raw, chainLength, store)
 	if err != nil {
 		return nil, err
 	}

@@ -19,7 +19,8 @@ type IssuerChain struct {
 func ParseIssuerChain(raw []byte) (*IssuerChain, error) { return parseIssuerChain(raw, nil) }
 
 func parseIssuerChain(raw []byte, store *Store) (*IssuerChain, error) {
-	certs, err := parsePEM(raw, 2, store)
+	const chainLength = 2
+	certs, err := parsePEM(raw, chainLength, store)
 	if err != nil {
 		return nil, err
 	}
