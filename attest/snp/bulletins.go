@@ -10,7 +10,7 @@ type Minimum struct {
 	Product  Product
 	Model    uint8 // the CPU's model masked with 0xF0; together with Stepping it determines the microcode
 	Stepping uint8
-	Least    Components
+	Least    Components // the minimum version of each component
 }
 
 // bulletin holds the requirements that one AMD security bulletin places on a report.
@@ -141,9 +141,8 @@ func Deadlines(now time.Time) (days []time.Time) {
 	return slices.CompactFunc(days, time.Time.Equal)
 }
 
-// Lacks compares the report with the bulletins that apply to its product and are enforced at the given time. It returns
-// the sorted names of those whose fix the report does not show, and the publication date of the newest bulletin that it
-// compared.
+// Lacks returns the sorted names of the bulletins whose fix the report does not show. It considers only the bulletins that
+// apply to the product and are enforced at the given time, and also returns the publication date of the newest of those.
 func (r *Report) Lacks(p Product, at time.Time) (names []string, newest time.Time) {
 	var mitigated uint64 // reports before version 5 have no mitigation vectors
 	if r.Mitigations != nil {

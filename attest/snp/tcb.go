@@ -61,19 +61,19 @@ func (c Components) TCB(p Product) TCB {
 	return TCB{0: c.BootLoader, 1: c.TEE, 6: c.SNP, 7: c.Microcode}
 }
 
-// Below describes the components of c that are older than those of least, separated by semicolons. It returns "" if
-// there are none.
-func (c Components) Below(least Components) string {
+// Below describes the components of c that are older than the minimum, separated by semicolons. It returns "" if there
+// are none.
+func (c Components) Below(minimum Components) string {
 	var names []string
 	for _, part := range []struct {
 		name      string
 		got, want uint8
 	}{
-		{"fmc", c.FMC, least.FMC},
-		{"boot_loader", c.BootLoader, least.BootLoader},
-		{"tee", c.TEE, least.TEE},
-		{"snp", c.SNP, least.SNP},
-		{"microcode", c.Microcode, least.Microcode},
+		{"fmc", c.FMC, minimum.FMC},
+		{"boot_loader", c.BootLoader, minimum.BootLoader},
+		{"tee", c.TEE, minimum.TEE},
+		{"snp", c.SNP, minimum.SNP},
+		{"microcode", c.Microcode, minimum.Microcode},
 	} {
 		if part.got < part.want {
 			names = append(names, fmt.Sprintf("%s %d, minimum is %d", part.name, part.got, part.want))
@@ -82,16 +82,16 @@ func (c Components) Below(least Components) string {
 	return strings.Join(names, "; ")
 }
 
-// Below describes the components of the report's firmware that are older than those of least, as [Components.Below]
-// does. It checks three TCB versions, and describes the first one that is too old:
+// Below describes the components of the report's firmware that are older than the minimum, as [Components.Below] does.
+// It checks three TCB versions, and describes the first one that is too old:
 //
 //   - the reported TCB, to which the signing key belongs;
 //   - the committed TCB, to which the host can roll back at any time;
 //   - the launch TCB, whose firmware made the measurement. A host could use old firmware to launch a guest with contents
 //     of its choice, and then update the firmware while the guest runs.
-func (r *Report) Below(p Product, least Components) string {
+func (r *Report) Below(p Product, minimum Components) string {
 	for _, t := range []TCB{r.ReportedTCB, r.CommittedTCB, r.LaunchTCB} {
-		if below := t.Components(p).Below(least); below != "" {
+		if below := t.Components(p).Below(minimum); below != "" {
 			return below
 		}
 	}

@@ -95,11 +95,12 @@ func NewVerifier(roots Roots, caches Caches) (*Verifier, error) {
 			return nil, fmt.Errorf("%w: %s has a key of type %T", ErrConfig, product, key)
 		}
 	}
+	const rootSignedCapacity = 16 // of each cache of what the root keys sign: intermediates and revocation lists
 	return &Verifier{
 		roots:   maps.Clone(roots),
-		issuers: cache.New[*issuer](16, MaxCertificate),
+		issuers: cache.New[*issuer](rootSignedCapacity, MaxCertificate),
 		leaves:  cache.New[*leaf](cmp.Or(caches.Leaves, 2048), 2*MaxCertificate),
-		lists:   cache.New[*x509.RevocationList](16, MaxCRL),
+		lists:   cache.New[*x509.RevocationList](rootSignedCapacity, MaxCRL),
 		reports: cache.New[struct{}](cmp.Or(caches.Reports, 4096), ReportSize+2*MaxCertificate),
 	}, nil
 }
