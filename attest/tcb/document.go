@@ -35,8 +35,8 @@ var (
 )
 
 // verifyEnvelope decodes a signed envelope {name: {…}, "signature": "…"}, and verifies the signature by signer over the
-// exact bytes of the inner object. It returns the inner object. That was decoded from the signed bytes and nothing else,
-// because every jsonValue refers to its own slice of the input.
+// exact bytes of the inner object. It returns the inner object, which contains nothing but the signed bytes, because
+// every jsonValue refers to its own slice of the input.
 func (d *decoder) verifyEnvelope(envelope []byte, name string, signer *ecdsa.PublicKey) (jsonValue, error) {
 	inner, signature, err := d.splitEnvelope(envelope, name)
 	if err != nil {
@@ -46,7 +46,7 @@ func (d *decoder) verifyEnvelope(envelope []byte, name string, signer *ecdsa.Pub
 		return jsonValue{}, fmt.Errorf("%w: envelope has keys other than %s and signature", ErrFormat, name)
 	}
 	if !isSignedBy(signer, inner.text, &signature) {
-		if intelForm := inner.appendCompact(nil, true); !bytes.Equal(intelForm, inner.text) {
+		if intelForm := inner.appendCompact(nil, intelKeyOrder); !bytes.Equal(intelForm, inner.text) {
 			return jsonValue{}, fmt.Errorf("%w: %s", ErrRewritten, name)
 		}
 		return jsonValue{}, fmt.Errorf("%w: %s", ErrSignature, name)

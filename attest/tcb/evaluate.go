@@ -22,6 +22,12 @@ type TD struct {
 	SEAMAttributes [8]byte
 }
 
+// The first two bytes of a TEE_TCB_SVN describe the TDX module. These are their indexes.
+const (
+	moduleSVNByte   = 0
+	moduleMajorByte = 1 // the module's major version
+)
+
 // Part is the evaluation of one part of the TCB. Date is zero and Advisories is empty if no level matched. The same holds
 // for a TDX module of major version 0, because the platform's level covers such a module.
 type Part struct {
@@ -38,8 +44,9 @@ type Result struct {
 	Platform   Part
 	QE         Part
 	Module     *Part // TDX only
-	// Unknown is usually empty. If Status is NotSupported because the matching level has a status that this version does
-	// not know, or that such a level cannot have, Unknown holds that status.
+	// Unknown is usually empty. It is set if Status is NotSupported because the document gives one of the parts an invalid
+	// status, and it then holds that status. A status is invalid if this version does not know it, or if it is not defined
+	// for that kind of part.
 	Unknown Status
 }
 
@@ -125,21 +132,21 @@ func (r *Result) unknownStatus() Status {
 }
 
 // matchLevel returns the highest level whose SVNs are all at most the platform's. SVNs are compared one by one, never as
-// one number, so a higher first component does not make up for a lower second one. If td is not nil, it is a TD's
-// TEE_TCB_SVN, and the level's TDX components are compared with it too.
-func (info *Info) matchLevel(p Platform, td *[16]byte) Part {
+// one number, so a higher first component does not make up for a lower second one. teeTCBSVN is nil for SGX. For a TD,
+// it is compared with the level's TDX components too.
+func (info *Info) matchLevel(p Platform, teeTCBSVN *[16]byte) Part {
 	for i := range info.Levels {
 		level := &info.Levels[i]
 		if level.PCESVN > p.PCESVN || !allAtLeast(p.Components[:], level.SGX[:]) {
 			continue
 		}
-		if td != nil {
+		if teeTCBSVN != nil {
 			// From module major version 1 on, the first two SVNs belong to the module and are evaluated with its identity.
 			first := 0
-			if td[1] > 0 {
+			if teeTCBSVN[moduleMajorByte] > 0 {
 				first = 2
 			}
-			if !allAtLeast(td[first:], level.TDX[first:]) {
+			if !allAtLeast(teeTCBSVN[first:], level.TDX[first:]) {
 				continue
 			}
 		}
@@ -148,10 +155,10 @@ func (info *Info) matchLevel(p Platform, td *[16]byte) Part {
 	return Part{Status: NotSupported}
 }
 
-// allAtLeast reports whether each byte of have is at least its counterpart in need.
-func allAtLeast(have, need []byte) bool {
-	for i := range have {
-		if have[i] < need[i] {
+// allAtLeast reports whether each SVN is at least the minimum with the same index.
+func allAtLeast(svns, minimums []byte) bool {
+	for i := range svns {
+		if svns[i] < minimums[i] {
 			return false
 		}
 	}
@@ -175,14 +182,14 @@ func (info *Info) CheckModule(td *TD) error {
 		return fmt.Errorf("%w: the document describes none", ErrModule)
 	}
 	want := info.Module
-	if version := td.TEETCBSVN[1]; version > 0 {
+	if version := td.TEETCBSVN[moduleMajorByte]; version > 0 {
 		identity := info.findModule("TDX_" + hexID(version))
 		if identity == nil {
 			return fmt.Errorf("%w: no identity TDX_%s", ErrModule, hexID(version))
 		}
 		want = &identity.Module
 	}
-	// Intel's library requires SEAMATTRIBUTES to be zero and does not apply the mask; so do we.
+	// Like Intel's library, this check ignores the document's attributes mask and requires SEAMATTRIBUTES to be zero.
 	if td.SEAMAttributes != want.Attributes || td.SEAMAttributes != [8]byte{} {
 		return fmt.Errorf("%w: SEAMATTRIBUTES are %x", ErrModule, td.SEAMAttributes)
 	}
@@ -192,14 +199,14 @@ func (info *Info) CheckModule(td *TD) error {
 	return nil
 }
 
-// matchModule evaluates the TDX module. In svn, byte 0 is the module's SVN and byte 1 is its major version. A module of
-// major version 0 has no levels of its own, because the platform's level covers it.
+// matchModule evaluates the TDX module that a TEE_TCB_SVN describes. A module of major version 0 has no levels of its
+// own, because the platform's level covers it.
 func (info *Info) matchModule(svn [16]byte) Part {
-	if svn[1] == 0 {
+	if svn[moduleMajorByte] == 0 {
 		return Part{Status: UpToDate}
 	}
-	if identity := info.findModule("TDX_" + hexID(svn[1])); identity != nil {
-		return matchISV(identity.Levels, uint16(svn[0]))
+	if identity := info.findModule("TDX_" + hexID(svn[moduleMajorByte])); identity != nil {
+		return matchISV(identity.Levels, uint16(svn[moduleSVNByte]))
 	}
 	return Part{Status: NotSupported}
 }

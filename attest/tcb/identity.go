@@ -98,7 +98,7 @@ func (id *Identity) Check(r EnclaveReport) error {
 	return nil
 }
 
-// equalUnderMask reports whether got, masked with mask, equals want. All three must have the same length.
+// equalUnderMask reports whether got&mask == want, byte by byte. All three must have the same length.
 func equalUnderMask(got, mask, want []byte) bool {
 	for i := range got {
 		if got[i]&mask[i] != want[i] {

@@ -17,7 +17,7 @@ const (
 	maxValues = 1 << 14
 )
 
-// The kinds of a jsonValue. That of an object, an array or a string is its first character.
+// The kinds of a jsonValue. The kind of an object, an array or a string is the character with which it begins.
 const (
 	kindObject  = '{'
 	kindArray   = '['
@@ -65,17 +65,17 @@ func (d *decoder) release() {
 	decoders.Put(d)
 }
 
-// closeContainer finishes the object or array at d.stack[from-1]. It moves that container's members, d.stack[from:], from
-// the stack to the slab.
-func (d *decoder) closeContainer(from int) {
-	n := len(d.stack) - from
+// closeContainer finishes the object or array at d.stack[firstMember-1]. It moves that container's members,
+// d.stack[firstMember:], from the stack to the slab.
+func (d *decoder) closeContainer(firstMember int) {
+	n := len(d.stack) - firstMember
 	if len(d.slab)+n > cap(d.slab) {
 		d.slab = make([]jsonValue, 0, max(n, 2*cap(d.slab))) // earlier values keep referring to the old slab
 	}
 	start := len(d.slab)
-	d.slab = append(d.slab, d.stack[from:]...)
-	d.stack = d.stack[:from]
-	d.stack[from-1].members = d.slab[start : start+n : start+n]
+	d.slab = append(d.slab, d.stack[firstMember:]...)
+	d.stack = d.stack[:firstMember]
+	d.stack[firstMember-1].members = d.slab[start : start+n : start+n]
 }
 
 // decode reads all of data as one value. The value is valid until d is released or decodes again.
@@ -158,8 +158,8 @@ func (d *decoder) parseValue(key []byte, depth int) (err error) {
 	return err
 }
 
-// parseObject reads an object whose opening brace is next. Its members are collected on the stack, from the index from on.
-func (d *decoder) parseObject(from, depth int) error {
+// parseObject reads an object whose opening brace is next. Its members are collected in d.stack[firstMember:].
+func (d *decoder) parseObject(firstMember, depth int) error {
 	d.pos++
 	if d.accept('}') {
 		return nil
@@ -173,12 +173,12 @@ func (d *decoder) parseObject(from, depth int) error {
 		if err != nil {
 			return err
 		}
-		for i := from; i < len(d.stack); i++ {
+		for i := firstMember; i < len(d.stack); i++ {
 			if bytes.Equal(d.stack[i].key, key) {
 				return d.syntaxError("repeated key " + strconv.Quote(string(key)))
 			}
 		}
-		if len(d.stack)-from == maxKeys {
+		if len(d.stack)-firstMember == maxKeys {
 			return d.syntaxError("too many keys")
 		}
 		if !d.accept(':') {
@@ -188,7 +188,7 @@ func (d *decoder) parseObject(from, depth int) error {
 			return err
 		}
 		if d.accept('}') {
-			d.closeContainer(from)
+			d.closeContainer(firstMember)
 			return nil
 		}
 		if !d.accept(',') {
@@ -197,8 +197,8 @@ func (d *decoder) parseObject(from, depth int) error {
 	}
 }
 
-// parseArray reads an array whose opening bracket is next. Its members are collected on the stack, from the index from on.
-func (d *decoder) parseArray(from, depth int) error {
+// parseArray reads an array whose opening bracket is next. Its members are collected in d.stack[firstMember:].
+func (d *decoder) parseArray(firstMember, depth int) error {
 	d.pos++
 	if d.accept(']') {
 		return nil
@@ -208,7 +208,7 @@ func (d *decoder) parseArray(from, depth int) error {
 			return err
 		}
 		if d.accept(']') {
-			d.closeContainer(from)
+			d.closeContainer(firstMember)
 			return nil
 		}
 		if !d.accept(',') {
@@ -284,7 +284,7 @@ func (d *decoder) parseLiteral() error {
 type jsonPath struct {
 	parent *jsonPath
 	name   string
-	index  int // the index in the array called name; negative if this is not an array element
+	index  int // the element's index in the named array; negative if this is not an array element
 }
 
 func rootPath(name string) *jsonPath {
@@ -327,7 +327,7 @@ func newObjectReader(v jsonValue, path *jsonPath) objectReader {
 	return r
 }
 
-// recordError records what is wrong with the member key, unless an error is recorded already.
+// recordError records what is wrong with the member that has the given key, unless an error is recorded already.
 func (r *objectReader) recordError(key, what string) {
 	if r.err == nil {
 		r.err = fmt.Errorf("%w: %s.%s %s", ErrFormat, r.path, key, what)

@@ -44,8 +44,8 @@ func (d *decoder) verifyReserialized(envelope []byte, name string, signer *ecdsa
 	// Try the most likely encodings first: as received, then without white space, then also in Intel's order of keys.
 	for _, encode := range []func() []byte{
 		func() []byte { return bytes.Clone(inner.text) },
-		func() []byte { return inner.appendCompact(nil, false) },
-		func() []byte { return inner.appendCompact(nil, true) },
+		func() []byte { return inner.appendCompact(nil, receivedKeyOrder) },
+		func() []byte { return inner.appendCompact(nil, intelKeyOrder) },
 	} {
 		if encoded := encode(); isSignedBy(signer, encoded, &signature) {
 			return d.decode(encoded)
@@ -86,6 +86,12 @@ func version2KeyOrder() (keys []string) {
 	}
 	return append(keys, "pcesvn")
 }
+
+// The values of appendCompact's argument "ordered".
+const (
+	receivedKeyOrder = false
+	intelKeyOrder    = true
+)
 
 // appendCompact appends v as JSON without white space and without unnecessary escapes. If ordered is true, it sorts the
 // keys of each object that it recognises into Intel's order.
