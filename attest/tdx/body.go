@@ -69,27 +69,27 @@ func (e *Body15Ex) byteFields() [][]byte {
 	}
 }
 
-// Append appends the BodySize10 bytes of b10 to b.
-func (b10 *Body) Append(b []byte) []byte {
-	b = append(b, b10.TEETCBSVN[:]...)
-	b = append(b, b10.MRSEAM[:]...)
-	b = append(b, b10.MRSignerSEAM[:]...)
-	b = append(b, b10.SEAMAttributes[:]...)
-	b = append(b, b10.TDAttributes[:]...)
-	b = append(b, b10.XFAM[:]...)
-	b = append(b, b10.MRTD[:]...)
-	b = append(b, b10.MRConfigID[:]...)
-	b = append(b, b10.MROwner[:]...)
-	b = append(b, b10.MROwnerConfig[:]...)
-	for i := range b10.RTMR {
-		b = append(b, b10.RTMR[i][:]...)
+// Append appends the BodySize10 bytes of the body to b.
+func (body *Body) Append(b []byte) []byte {
+	b = append(b, body.TEETCBSVN[:]...)
+	b = append(b, body.MRSEAM[:]...)
+	b = append(b, body.MRSignerSEAM[:]...)
+	b = append(b, body.SEAMAttributes[:]...)
+	b = append(b, body.TDAttributes[:]...)
+	b = append(b, body.XFAM[:]...)
+	b = append(b, body.MRTD[:]...)
+	b = append(b, body.MRConfigID[:]...)
+	b = append(b, body.MROwner[:]...)
+	b = append(b, body.MROwnerConfig[:]...)
+	for i := range body.RTMR {
+		b = append(b, body.RTMR[i][:]...)
 	}
-	return append(b, b10.ReportData[:]...)
+	return append(b, body.ReportData[:]...)
 }
 
 // Debug reports whether the TD runs in debug mode. The host can then read the TD's memory, including any key that is
 // released to it.
-func (b10 *Body) Debug() bool { return b10.TDAttributes[0]&tdAttributeDebug != 0 }
+func (body *Body) Debug() bool { return body.TDAttributes[0]&tdAttributeDebug != 0 }
 
 // parseBody decodes the first BodySize10 bytes of raw, which the caller has checked to be there.
 func parseBody(raw []byte) (b Body) {
