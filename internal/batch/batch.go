@@ -19,7 +19,7 @@ type Group[Q, A any] struct {
 	// it may be running on a caller's goroutine.
 	Do    func(context.Context, []Q) ([]A, error)
 	Most  int // maximum number of requests in one batch, and therefore in one call
-	Width int // maximum number of concurrent batches
+	Width int // maximum number of concurrent batches; each running batch occupies one of these slots
 	// Patience is how long calls may stay queued while no new batch starts. After that time the group adds a slot,
 	// because the running batches may be stuck on a peer that is gone. Zero means that the group never adds a slot.
 	Patience time.Duration
