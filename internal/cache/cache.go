@@ -143,18 +143,18 @@ func (c *Cache[V]) Put(key Content, value V) {
 }
 
 // chooseVictim returns the index of the entry to evict from a full bucket, and clears the used flags of all entries. It
-// prefers an entry that was not read since the bucket's last eviction. The caller varies start, so that a new entry is not
-// always the first to be evicted.
-func chooseVictim[V any](bucket *[ways]atomic.Pointer[entry[V]], start uint64) int {
+// prefers an entry that was not read since the bucket's last eviction. The caller varies startIndex, at which the search
+// begins, so that a new entry is not always the first to be evicted.
+func chooseVictim[V any](bucket *[ways]atomic.Pointer[entry[V]], startIndex uint64) int {
 	found := -1
 	for n := range uint64(ways) {
-		i := int((start + n) % ways)
+		i := int((startIndex + n) % ways)
 		if !bucket[i].Load().used.Swap(false) && found < 0 {
 			found = i
 		}
 	}
 	if found < 0 {
-		found = int(start % ways)
+		found = int(startIndex % ways)
 	}
 	return found
 }
