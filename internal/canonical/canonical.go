@@ -101,13 +101,13 @@ var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 // maxPooledBuffer is the capacity of the largest buffer that is reused.
 const maxPooledBuffer = 1 << 20
 
-// withEncoding calls use with the encoding of v. It wipes the encoding afterwards, because v may be a secret.
-func (c *Codec) withEncoding(v any, use func(b []byte)) error {
+// withEncoding calls f with the encoding of v. It wipes the encoding afterwards, because v may be a secret.
+func (c *Codec) withEncoding(v any, f func(b []byte)) error {
 	buffer := buffers.Get().(*bytes.Buffer)
 	buffer.Reset()
 	err := c.MarshalToBuffer(v, buffer)
 	if err == nil {
-		use(buffer.Bytes())
+		f(buffer.Bytes())
 	}
 	clear(buffer.Bytes())
 	if buffer.Cap() <= maxPooledBuffer {
