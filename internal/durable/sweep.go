@@ -7,14 +7,15 @@ import (
 	"time"
 )
 
-// Abandoned is how long a draft must go without a write before it counts as the leftover of a killed process.
+// Abandoned is how long a temporary file (a Draft) must go without a write before it counts as the leftover of a killed
+// process.
 const Abandoned = 12 * time.Hour
 
 // lastSweep maps a directory to the time when removeAbandonedDrafts last searched it.
 var lastSweep sync.Map
 
-// removeAbandonedDrafts removes the abandoned drafts in a directory, at most once in the period Abandoned. It ignores
-// errors, because they do not affect the file that the caller is writing.
+// removeAbandonedDrafts removes the abandoned drafts (temporary files) in a directory. It skips a directory that it has
+// searched within the last 12 hours. It ignores errors, because they do not affect the file that the caller is writing.
 func removeAbandonedDrafts(dir string) {
 	if last, ok := lastSweep.Load(dir); ok && time.Since(last.(time.Time)) < Abandoned {
 		return
@@ -27,7 +28,8 @@ func removeAbandonedDrafts(dir string) {
 	defer d.Close()
 	for err == nil {
 		var names []string
-		names, err = d.Readdirnames(1024)
+		const namesPerRead = 1024
+		names, err = d.Readdirnames(namesPerRead)
 		for _, name := range names {
 			if IsDraft(name) {
 				removeIfAbandoned(filepath.Join(dir, name))
