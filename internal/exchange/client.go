@@ -29,7 +29,7 @@ var (
 type clientConn struct {
 	conn    net.Conn
 	in      *Input
-	retired *atomic.Bool // set when the pool is retired; the connection then closes after its last request
+	retired *atomic.Bool // set when the pool will get no new requests; the connection then closes after its last request
 
 	writing chan struct{} // a lock that a writer can wait for in a select; guards out and lastID
 	out     output
@@ -140,7 +140,7 @@ func (c *clientConn) roundTrip(ctx context.Context, frame []byte) ([]byte, error
 		return nil, context.Cause(ctx)
 	}
 
-	w := &call{done: make(chan struct{})}
+	pending := &call{done: make(chan struct{})}
 	c.mu.Lock()
 	if c.err != nil {
 		c.releaseSlot()
@@ -150,7 +150,7 @@ func (c *clientConn) roundTrip(ctx context.Context, frame []byte) ([]byte, error
 	}
 	c.lastID++
 	id := c.lastID
-	c.waiting[id] = w
+	c.waiting[id] = pending
 	if id == math.MaxUint32 { // the ids are exhausted
 		c.closing = true
 	}
@@ -160,10 +160,10 @@ func (c *clientConn) roundTrip(ctx context.Context, frame []byte) ([]byte, error
 	// Write a copy in the background, because a write of any size can block, and the caller may give up before it ends.
 	go c.writeAndUnlock(bytes.Clone(frame))
 	select {
-	case <-w.done:
-		return w.response, w.err
+	case <-pending.done:
+		return pending.response, pending.err
 	case <-ctx.Done():
-		c.abandonCall(id, w)
+		c.abandonCall(id, pending)
 		return nil, context.Cause(ctx)
 	}
 }
@@ -184,21 +184,24 @@ func (c *clientConn) sendControl(k kind, id uint32) {
 }
 
 // abandonCall tells the server that the caller no longer waits for a response. The slot stays in use until the response arrives.
-func (c *clientConn) abandonCall(id uint32, w *call) {
+func (c *clientConn) abandonCall(id uint32, pending *call) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	w.abandoned = true
-	clear(w.response)
-	if c.waiting[id] == w {
+	pending.abandoned = true
+	clear(pending.response)
+	if c.waiting[id] == pending {
 		go c.sendControl(kindCancel, id)
 	}
 }
 
 func isServerFrame(k kind) bool { return k == kindResponse || k == kindPong || k == kindClosing }
 
+// reserveNothing is the client's argument for readFrame. Unlike the server, the client does not account for memory.
+func reserveNothing(kind, int) error { return nil }
+
 func (c *clientConn) readLoop() {
 	for {
-		k, id, raw, err := c.in.readFrame(isServerFrame, func(kind, int) error { return nil })
+		k, id, raw, err := c.in.readFrame(isServerFrame, reserveNothing)
 		if err != nil {
 			c.fail(err)
 			return
@@ -218,11 +221,11 @@ func (c *clientConn) handleFrame(k kind, id uint32, raw []byte) error {
 	c.pinged = false
 	switch k {
 	case kindResponse:
-		w := c.waiting[id]
-		if w == nil {
+		pending := c.waiting[id]
+		if pending == nil {
 			return fmt.Errorf("%w: unexpected response to request %d", ErrFrame, id)
 		}
-		if w.abandoned {
+		if pending.abandoned {
 			clear(raw) // it may hold a key
 			raw = nil
 		}
@@ -243,11 +246,11 @@ func (c *clientConn) handleFrame(k kind, id uint32, raw []byte) error {
 
 // finishCall delivers the result of a call and frees its slot. The caller holds mu.
 func (c *clientConn) finishCall(id uint32, answer []byte, err error) {
-	w := c.waiting[id]
+	pending := c.waiting[id]
 	delete(c.waiting, id)
-	w.response = answer
-	w.err = err
-	close(w.done)
+	pending.response = answer
+	pending.err = err
+	close(pending.done)
 	c.releaseSlot()
 }
 

@@ -126,7 +126,13 @@ type message struct {
 	body      []byte
 }
 
-// parseMessage parses the contents of a frame after its id. startFields is the number of strings that precede the headers.
+// The number of strings that precede the headers in a message.
+const (
+	requestStartFields  = 3 // the method, the target and the host
+	responseStartFields = 1 // the status
+)
+
+// parseMessage parses the contents of a frame after its id. startFields is requestStartFields or responseStartFields.
 func parseMessage(raw []byte, startFields int) (m message, err error) {
 	head, body, err := framing.First(raw, MaxHead)
 	if err != nil {
@@ -144,31 +150,32 @@ func parseMessage(raw []byte, startFields int) (m message, err error) {
 	return m, err
 }
 
-// headReader reads the strings of a message's head. They are all substrings of whole, so they need only one allocation.
+// headReader reads the strings of a message's head. They are all substrings of one copy of the head, so they need only one
+// allocation.
 type headReader struct {
 	unread []byte
 	whole  string
 }
 
-func (t *headReader) readString() (string, error) {
-	value, rest, err := framing.First(t.unread, MaxHead)
+func (r *headReader) readString() (string, error) {
+	value, rest, err := framing.First(r.unread, MaxHead)
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", ErrFrame, err)
 	}
-	end := len(t.whole) - len(rest)
-	t.unread = rest
-	return t.whole[end-len(value) : end], nil
+	end := len(r.whole) - len(rest)
+	r.unread = rest
+	return r.whole[end-len(value) : end], nil
 }
 
-func (t *headReader) readHeader() (http.Header, error) {
+func (r *headReader) readHeader() (http.Header, error) {
 	h := make(http.Header, 8)
 	values := make([]string, 0, 8) // a shared backing array for the first value of each header
-	for n := 0; len(t.unread) > 0; n++ {
-		name, err := t.readString()
+	for n := 0; len(r.unread) > 0; n++ {
+		name, err := r.readString()
 		if err != nil {
 			return nil, err
 		}
-		value, err := t.readString()
+		value, err := r.readString()
 		if err != nil {
 			return nil, err
 		}
@@ -255,14 +262,15 @@ func (in *Input) Contents(n int) (id uint32, rest []byte, err error) {
 	return binary.BigEndian.Uint32(raw), raw[idSize:], nil
 }
 
-// readFrame reads a frame, whose kind must satisfy expected. It calls reserve before it allocates memory for the contents.
-func (in *Input) readFrame(expected func(kind) bool, reserve func(k kind, n int) error) (k kind, id uint32, rest []byte, err error) {
+// readFrame reads a frame, and refuses it unless isExpected accepts its kind. It calls reserve with the size of the contents
+// before it allocates memory for them.
+func (in *Input) readFrame(isExpected func(kind) bool, reserve func(k kind, n int) error) (k kind, id uint32, rest []byte, err error) {
 	raw, n, err := in.Head()
 	if err != nil {
 		return 0, 0, nil, err
 	}
 	k = kind(raw)
-	if !expected(k) || n > k.maxContentSize() {
+	if !isExpected(k) || n > k.maxContentSize() {
 		return 0, 0, nil, fmt.Errorf("%w: kind %d with %d bytes", ErrFrame, k, n)
 	}
 	if err := reserve(k, int(n)); err != nil {

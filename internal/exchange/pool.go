@@ -121,14 +121,15 @@ func dialAddress(u *url.URL) string {
 
 // acquireConn returns a connection to addr on which it has reserved a slot. It dials if necessary.
 func (p *Pool) acquireConn(ctx context.Context, addr string) (*clientConn, error) {
-	for first := true; ; first = false {
+	waitedForDial := false
+	for {
 		if err := context.Cause(ctx); err != nil {
 			return nil, err
 		}
 		c, d := p.reserveOrDial(ctx, addr)
 		if c != nil {
 			if t := httptrace.ContextClientTrace(ctx); t != nil && t.GotConn != nil {
-				t.GotConn(httptrace.GotConnInfo{Conn: c.conn, Reused: first})
+				t.GotConn(httptrace.GotConnInfo{Conn: c.conn, Reused: !waitedForDial})
 			}
 			return c, nil
 		}
@@ -143,6 +144,7 @@ func (p *Pool) acquireConn(ctx context.Context, addr string) (*clientConn, error
 		if closing, err := d.conn.isClosing(); closing && err != nil {
 			return nil, fmt.Errorf("%s: %w", addr, err)
 		}
+		waitedForDial = true
 	}
 }
 
@@ -195,7 +197,7 @@ func (p *Pool) connect(ctx context.Context, addr string, d *pendingDial) {
 
 // parseResponse converts the contents of a response frame to an http.Response.
 func parseResponse(r *http.Request, raw []byte) (*http.Response, error) {
-	m, err := parseMessage(raw, 1)
+	m, err := parseMessage(raw, responseStartFields)
 	if err != nil {
 		return nil, err
 	}

@@ -31,11 +31,11 @@ type Server struct {
 	drained  chan struct{} // closed once the server is stopping and has no framed connections
 }
 
-// NewServer returns a Server that wraps s. The function framed reports whether a connection uses the framed protocol.
-func NewServer(s *http.Server, framed func(net.Conn) bool) *Server {
+// NewServer returns a Server that wraps s. isFramed reports whether a connection uses the framed protocol.
+func NewServer(s *http.Server, isFramed func(net.Conn) bool) *Server {
 	return &Server{
 		http:    s,
-		framed:  framed,
+		framed:  isFramed,
 		workers: newWorkerPool(),
 		conns:   map[*serverConn]bool{},
 		drained: make(chan struct{}),

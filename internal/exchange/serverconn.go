@@ -33,7 +33,7 @@ type serverConn struct {
 	ctx    context.Context // the parent of the requests' contexts; ends with the connection
 	cancel context.CancelFunc
 	in     *Input
-	guest  *httpserver.Guest // nil if the connection has no capacity limit
+	guest  *httpserver.Guest // the connection's memory account, which Take charges and Give refunds; nil if there is no limit
 
 	writing chan struct{} // a lock that guards out
 	out     output
@@ -286,7 +286,7 @@ func (c *serverConn) closeAfterLinger() { time.AfterFunc(lingerTime, func() { c.
 
 // parseRequest converts the contents of a request frame to an http.Request.
 func (j *job) parseRequest() (*http.Request, error) {
-	m, err := parseMessage(j.raw, 3)
+	m, err := parseMessage(j.raw, requestStartFields)
 	if err != nil {
 		return nil, err
 	}

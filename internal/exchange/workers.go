@@ -19,28 +19,28 @@ func newWorkerPool() workerPool {
 }
 
 // submit passes a job to an idle worker, or starts a new worker if none is idle.
-func (c workerPool) submit(j *job) {
+func (p workerPool) submit(j *job) {
 	select {
-	case c.jobs <- j:
+	case p.jobs <- j:
 	default:
-		go c.runWorker(j)
+		go p.runWorker(j)
 	}
 }
 
 // stopIdleWorkers makes each worker exit once it is idle. The caller must not submit any more jobs.
-func (c workerPool) stopIdleWorkers() { close(c.jobs) }
+func (p workerPool) stopIdleWorkers() { close(p.jobs) }
 
-func (c workerPool) runWorker(j *job) {
+func (p workerPool) runWorker(j *job) {
 	w := &responseWriter{header: map[string][]string{}}
 	for j != nil {
 		j.conn.serveJob(j, w)
 		w.reset()
-		if c.idle.Add(1) > maxIdleWorkers {
-			c.idle.Add(-1)
+		if p.idle.Add(1) > maxIdleWorkers {
+			p.idle.Add(-1)
 			return
 		}
-		j = c.awaitJob()
-		c.idle.Add(-1)
+		j = p.awaitJob()
+		p.idle.Add(-1)
 	}
 }
 
@@ -48,8 +48,8 @@ func (c workerPool) runWorker(j *job) {
 // collector halves a stack of which less than a quarter is in use. During a job, the handler can use that space.
 //
 //go:noinline
-func (c workerPool) awaitJob() *job {
-	j := <-c.jobs
+func (p workerPool) awaitJob() *job {
+	j := <-p.jobs
 	if j == nil { // only the last call pays for clearing the frame
 		var used [stackInUse]byte
 		keepOnStack(&used)
