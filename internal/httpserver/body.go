@@ -32,7 +32,7 @@ func (p Pace) Body(w http.ResponseWriter, r *http.Request) io.ReadCloser {
 	return &deadlineBody{ReadCloser: r.Body, setDeadline: http.NewResponseController(w).SetReadDeadline, deadlineFor: until}
 }
 
-// withBodyStallTimeout makes reading a request's body fail if it makes no progress for Stall.
+// withBodyStallTimeout makes reading a request's body fail if it makes no progress for 30 seconds (the constant Stall).
 func withBodyStallTimeout(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ContentLength != 0 {
@@ -80,11 +80,12 @@ var (
 	ErrNoRoom   = errors.New("other requests are using all the memory for request bodies")
 )
 
-// Own is how many bytes of a body ReadBody reads without reserving memory.
+// Own is the memory that each request may use for its body without a reservation, in bytes.
 const Own = 64 << 10
 
-// ReadBody reads a body of at most limit bytes. It allocates memory as the data arrives, so a large Content-Length
-// alone reserves nothing. If reserve is not nil, it must approve all memory beyond Own.
+// ReadBody reads a body of at most limit bytes. It allocates memory as the data arrives, so a large Content-Length alone
+// reserves nothing. The first 64 KiB (the constant Own) need no reservation. Before the buffer grows beyond that,
+// ReadBody calls the optional reserve function with the number of additional bytes, and returns ErrNoRoom if it refuses.
 func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(more int64) bool) ([]byte, error) {
 	return ReadBounded(http.MaxBytesReader(w, r.Body, limit), r.ContentLength, limit, reserve)
 }

@@ -30,7 +30,7 @@ func (b Bounds) Listen(l net.Listener, log *slog.Logger) net.Listener { return b
 // Use reports a listener's usage of its Bounds.
 type Use struct {
 	Open, BusiestSource int // connections now
-	Refused             int // since the start
+	Refused             int // connections refused since the start
 }
 
 // ListenCounted is like Listen, and also returns a function that reports the listener's use.
@@ -66,8 +66,8 @@ type limitedListener struct {
 	mu       sync.Mutex
 	open     int
 	sources  map[netip.Addr]int
-	refused  int // connections refused since loggedAt
-	logged   int // refused before that
+	refused  int // connections refused since the last log line, which was written at loggedAt
+	logged   int // connections refused before that log line
 	loggedAt time.Time
 }
 
@@ -140,7 +140,7 @@ func (l *limitedListener) logRefusal(from netip.Addr) {
 // Stall is how long a client may make no progress in reading a response or sending a body.
 const Stall = 30 * time.Second
 
-// writeChunkSize is how many bytes a client must read within Stall.
+// writeChunkSize is how many bytes a client must read within the Stall timeout.
 const writeChunkSize = 64 << 10
 
 // limitedConn releases its slot in the listener when it is closed. Its writes time out if the client stops reading.

@@ -14,7 +14,8 @@ import (
 
 type guestKey struct{}
 
-// GuestOf returns the Guest in the context of a connection or request, or nil.
+// GuestOf returns the Guest in the context of a connection or request, or nil. A Guest is one connection's account in a Room,
+// which is a limit on connections and memory that clients share. Guest.Take reserves memory, and Guest.Give releases it.
 func GuestOf(ctx context.Context) *Guest {
 	g, _ := ctx.Value(guestKey{}).(*Guest)
 	return g
@@ -124,7 +125,8 @@ func (m *headerMeter) setAwaitingHeader(waiting bool) {
 
 // requestSize estimates the memory of a request, excluding its response.
 func (g *Guest) requestSize(r *http.Request) int {
-	body := int64(cmp.Or(g.room.Body, Own))
+	const defaultBodyCharge = Own
+	body := int64(cmp.Or(g.room.Body, defaultBodyCharge))
 	if r.ContentLength >= 0 {
 		body = min(body, r.ContentLength)
 	}

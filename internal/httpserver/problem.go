@@ -39,9 +39,9 @@ var (
 )
 
 // Write sends a response with caching and content sniffing disabled.
-func Write(w http.ResponseWriter, status int, kind string, body []byte) {
+func Write(w http.ResponseWriter, status int, contentType string, body []byte) {
 	h := w.Header()
-	h.Set("Content-Type", kind)
+	h.Set("Content-Type", contentType)
 	h["Cache-Control"] = noStore
 	h["X-Content-Type-Options"] = noSniff
 	w.WriteHeader(status)

@@ -12,12 +12,12 @@ import (
 // maxTrackedSources is the number of sources in each of a sourceRateLimiter's two generations.
 const maxTrackedSources = 4096
 
-// sourceRateLimiter keeps a token bucket for each recent source. To bound memory it has two generations, and drops the old one when
-// the new one is full.
+// sourceRateLimiter keeps a token bucket for each recent source, which is an IPv4 address or an IPv6 /64. To bound memory it
+// has two generations of buckets, and drops the previous one when the current one is full.
 type sourceRateLimiter struct {
-	bounds   Bounds
-	mu       sync.Mutex
-	new, old map[netip.Addr]*rate.Limiter
+	bounds            Bounds
+	mu                sync.Mutex
+	current, previous map[netip.Addr]*rate.Limiter
 }
 
 // allowSource takes a token from the source's bucket. Loopback clients are exempt, because they are a proxy or the operator.
@@ -26,17 +26,17 @@ func (p *sourceRateLimiter) allowSource(from netip.Addr) bool {
 		return true
 	}
 	p.mu.Lock()
-	limiter := p.new[from]
+	limiter := p.current[from]
 	if limiter == nil {
-		limiter = p.old[from]
+		limiter = p.previous[from]
 		if limiter == nil {
 			limiter = rate.NewLimiter(rate.Limit(p.bounds.Rate), p.bounds.Burst)
 		}
-		if p.new == nil || len(p.new) >= maxTrackedSources {
-			p.old = p.new
-			p.new = map[netip.Addr]*rate.Limiter{}
+		if p.current == nil || len(p.current) >= maxTrackedSources {
+			p.previous = p.current
+			p.current = map[netip.Addr]*rate.Limiter{}
 		}
-		p.new[from] = limiter
+		p.current[from] = limiter
 	}
 	p.mu.Unlock()
 	return limiter.Allow()

@@ -59,7 +59,7 @@ func TestTooManyRequests(t *testing.T) {
 		for i := range 3 * maxTrackedSources {
 			p.allowSource(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}))
 		}
-		if n := len(p.new) + len(p.old); n > 2*maxTrackedSources {
+		if n := len(p.current) + len(p.previous); n > 2*maxTrackedSources {
 			t.Errorf("%d addresses are remembered", n)
 		}
 	})

@@ -13,11 +13,11 @@ var privateZones = []string{".localhost", ".internal", ".local", ".home.arpa"}
 
 // RefuseRebinding protects an unauthenticated plain HTTP listener from DNS rebinding, in which a web page points its
 // own name at the listener's address and then reads the responses. Browsers must use the listener's IP address, or a
-// name that an attacker cannot register. Other programs, such as Prometheus, may use any name. The paths in open are
-// exempt.
-func RefuseRebinding(next http.Handler, open ...string) http.Handler {
+// name that an attacker cannot register. Other programs, such as Prometheus, may use any name. Requests for exemptPaths
+// are never refused.
+func RefuseRebinding(next http.Handler, exemptPaths ...string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if isPlainHTTPBrowser(r.Header) && isPublicName(r.Host) && !slices.Contains(open, r.URL.Path) {
+		if isPlainHTTPBrowser(r.Header) && isPublicName(r.Host) && !slices.Contains(exemptPaths, r.URL.Path) {
 			Write(w, http.StatusMisdirectedRequest, "text/plain; charset=utf-8",
 				[]byte("in a browser, open this page by the server's IP address: public host names are refused to prevent DNS rebinding\n"))
 			return

@@ -12,14 +12,14 @@ import (
 // Room is a capacity limit that a class of clients shares. It bounds their connections, and the memory of their
 // requests and responses. Several servers may share one Room; see Guard.
 //
-// At the limit, it evicts a connection of the source that uses the most. A flood from a few addresses therefore closes
-// its own connections, and a new client is always accepted.
+// At the limit, it evicts a connection of the source (an IPv4 address or an IPv6 /64) that uses the most. A flood from a
+// few addresses therefore closes its own connections, and a new client is always accepted.
 type Room struct {
 	Name  string // describes the clients in the log
 	Conns int    // maximum number of connections
 	Bytes int64  // memory limit
 	Each  int64  // extra bytes per connection, so that all connections can wait for a response at once
-	Body  int    // how many bytes of a request body are charged (default: Own); a handler that reads more must limit that itself
+	Body  int    // how many bytes of a request body are charged (default: 64 KiB); a handler that reads more must limit that itself
 	Log   *slog.Logger
 
 	mu       sync.Mutex

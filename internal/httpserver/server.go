@@ -25,7 +25,8 @@ type Server struct {
 	// Quiet logs client errors at level Debug, so that unauthenticated clients cannot fill the log.
 	Quiet  bool
 	Bounds Bounds
-	// Memory is the memory limit of the server's Room, in bytes [32 MiB, plus 32 KiB for each of Bounds.Conns].
+	// Memory is the limit that all clients share for their requests and responses, in bytes; see Room [32 MiB, plus 32 KiB
+	// for each of Bounds.Conns].
 	Memory int64
 	Header int         // bytes of a request's header [32 KiB]
 	TLS    *tls.Config // nil: plain HTTP
@@ -41,8 +42,9 @@ type Server struct {
 	Upgrades *Upgrades
 }
 
-// NewWithoutRoom returns a server for attested connections, whose Room depends on their evidence. Pass it to Guard, and
-// wrap the underlying listener with Bounds.Listen. All other servers use Serve.
+// NewWithoutRoom returns a server that has no shared capacity limit (Room) yet. It is for attested connections, whose Room
+// depends on their evidence. Pass it to Guard, and wrap the underlying listener with Bounds.Listen. All other servers use
+// Serve.
 func (s Server) NewWithoutRoom() *http.Server {
 	errorLevel := slog.LevelWarn
 	if s.Quiet {

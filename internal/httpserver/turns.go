@@ -11,7 +11,7 @@ const maxConcurrentResponses = 4
 
 // InTurns limits the concurrency of a handler that needs much memory for a small request without a body, such as the
 // metrics handler. Each response is buffered, and written after the handler's slot is released. It then counts against
-// the Room's memory limit, and a client that stops reading cannot block other requests.
+// the server's memory limit (see Room), and a client that stops reading cannot block other requests.
 func InTurns(h http.Handler) http.Handler {
 	taken := make(chan struct{}, maxConcurrentResponses)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

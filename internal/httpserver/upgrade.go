@@ -60,20 +60,21 @@ func (s *upgradeServer) Close() error {
 	return s.Server.Close()
 }
 
-// Upgraded is a connection that has switched from HTTP to another protocol. It still counts against the server's Room.
+// Upgraded is a connection that has switched from HTTP to another protocol. It still counts against the server's limits on
+// connections and memory (its Room).
 type Upgraded struct {
 	net.Conn
 	Upgrades
 	Ending   context.Context // done when shutdown begins
 	Idle     time.Duration   // timeout between two requests
-	guest    *Guest
-	buffered []byte // bytes that net/http read beyond the upgrade request
+	guest    *Guest          // the connection's account in the Room
+	buffered []byte          // bytes that net/http read beyond the upgrade request
 }
 
-// Upgrade switches a connection to protocol, and runs serve in a new goroutine. The connection is closed when serve
-// returns, and serve's context ends when the server is closed. If the request or the server does not allow the upgrade,
-// Upgrade writes nothing and returns false.
-func Upgrade(w http.ResponseWriter, r *http.Request, protocol string, serve func(context.Context, *Upgraded)) bool {
+// Upgrade switches a connection to the given protocol, and runs serveConn in a new goroutine. The connection is closed when
+// serveConn returns, and its context ends when the server is closed. If the request or the server does not allow the
+// upgrade, Upgrade writes nothing and returns false.
+func Upgrade(w http.ResponseWriter, r *http.Request, protocol string, serveConn func(context.Context, *Upgraded)) bool {
 	s, _ := r.Context().Value(upgradeServerKey{}).(*upgradeServer)
 	if s == nil || !asksForUpgrade(r, protocol) || !s.Ready() || !s.open.TryAcquire(1) {
 		return false
@@ -110,7 +111,7 @@ func Upgrade(w http.ResponseWriter, r *http.Request, protocol string, serve func
 			}
 		}()
 		u.guest.idle.Store(true)
-		serve(s.closeCtx, u)
+		serveConn(s.closeCtx, u)
 	}()
 	return true
 }
@@ -129,14 +130,17 @@ func asksForUpgrade(r *http.Request, protocol string) bool {
 // has been evicted.
 func (u *Upgraded) Begin(length int64) bool {
 	u.guest.idle.Store(false)
-	return u.guest.Take(requestBytes + int(min(length, Own)))
+	return u.guest.Take(upgradedRequestCharge(length))
 }
 
 // End releases the memory that Begin reserved for the same length.
 func (u *Upgraded) End(length int64) {
-	u.guest.Give(requestBytes + int(min(length, Own)))
+	u.guest.Give(upgradedRequestCharge(length))
 	u.guest.idle.Store(true)
 }
+
+// upgradedRequestCharge returns the bytes to reserve for a request. At most 64 KiB (the constant Own) of its body count.
+func upgradedRequestCharge(bodyLength int64) int { return requestBytes + int(min(bodyLength, Own)) }
 
 // Read implements net.Conn.
 func (u *Upgraded) Read(b []byte) (int, error) {
