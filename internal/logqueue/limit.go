@@ -83,8 +83,8 @@ type repeats struct {
 	windows map[message]window
 }
 
-// countLine counts a line, and reports whether it is within the limit. If the line starts a new window, a positive value of
-// suppressed is the number of lines that were dropped in the previous window.
+// countLine counts a line, and reports whether it is within the limit. If the line starts a new window, and lines were dropped
+// in the previous window, the first result is their number. Otherwise that result is zero or negative.
 func (r *repeats) countLine(m message) (suppressed int, pass bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
