@@ -92,9 +92,9 @@ func Parse(text string) (*url.URL, error) {
 }
 
 // Text returns a message with the passwords of its URLs masked. It finds a URL that contains a space only if that URL is
-// listed in known.
-func Text(message string, known ...string) string {
-	for _, text := range known {
+// one of knownURLs.
+func Text(message string, knownURLs ...string) string {
+	for _, text := range knownURLs {
 		if hasSecret(text) {
 			quoted := strconv.Quote(text)
 			message = strings.NewReplacer(text, URL(text), quoted[1:len(quoted)-1], URL(text)).Replace(message)
@@ -124,11 +124,11 @@ func hasSecret(text string) bool {
 }
 
 // Error returns an error whose message is redacted by [Text]. errors.Is and errors.As still find err.
-func Error(err error, known ...string) error {
+func Error(err error, knownURLs ...string) error {
 	if err == nil {
 		return nil
 	}
-	if message := Text(err.Error(), known...); message != err.Error() {
+	if message := Text(err.Error(), knownURLs...); message != err.Error() {
 		return &redactedError{message, err}
 	}
 	return err
