@@ -28,7 +28,7 @@ func latestRevision(t reflect.Type) uint64 {
 	return found
 }
 
-// computeLatestRevision implements latestRevision without the cache. It records the visited types in seen, so that it
+// computeLatestRevision implements latestRevision without the cache. It skips types that it has already seen, so that it
 // terminates for recursive types.
 func computeLatestRevision(t reflect.Type, seen map[reflect.Type]bool) uint64 {
 	if t.Implements(valueType) || t.Kind() == reflect.Interface {

@@ -76,8 +76,8 @@ func TagOf(f reflect.StructField) Tag {
 	return Tag{Since: since, Hint: option == "hint", Signed: option == "signed"}
 }
 
-// Of returns two revisions for a request. A reader of revision needs understands all of it except perhaps its hints. A reader
-// of revision uses understands the hints too. Both are the lowest such revisions.
+// Of returns two revisions for a request. The first is the lowest revision that understands all of the request except perhaps
+// its hints. The second is the lowest revision that understands the hints too.
 func Of(request any) (needs, uses uint64) {
 	s := requirement{needs: 1, uses: 1}
 	s.addValue(reflect.ValueOf(request))
