@@ -74,11 +74,11 @@ func explainSyntaxError(raw []byte, err *json.SyntaxError) error {
 	return fmt.Errorf("line %d: %w", line, err)
 }
 
-// adviceFor returns advice for the unexpected character c, which follows the input in before. It returns "" if it has none.
-func adviceFor(c rune, before []byte) string {
+// adviceFor returns advice for the unexpected character c, given the input that precedes it. It returns "" if it has none.
+func adviceFor(c rune, preceding []byte) string {
 	switch c {
 	case '}', ']':
-		if bytes.HasSuffix(before, []byte(",")) {
+		if bytes.HasSuffix(preceding, []byte(",")) {
 			return "remove the comma before it"
 		}
 	case '/', '#':

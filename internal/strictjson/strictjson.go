@@ -20,7 +20,8 @@ var ErrForm = errors.New("not strict JSON")
 
 // Check returns an error unless raw is a single JSON value without duplicate keys, nested at most depth levels deep.
 func Check(raw []byte, depth int) error {
-	return checkForm(raw, depth, false)
+	const structKeys = false
+	return checkForm(raw, depth, structKeys)
 }
 
 // Decode decodes a single value into v. It refuses fields that v does not have.
@@ -39,7 +40,8 @@ func DecodeOpen(raw []byte, depth int, v any) error {
 }
 
 func decode(raw []byte, depth int, v any, unmarshal func([]byte, any) error) error {
-	if err := checkForm(raw, depth, true); err != nil {
+	const structKeys = true
+	if err := checkForm(raw, depth, structKeys); err != nil {
 		return err
 	}
 	if err := unmarshal(raw, v); err != nil {
