@@ -146,8 +146,9 @@ func (a *Alternative) equal(b *Alternative) bool { return reflect.DeepEqual(a, b
 
 // check returns the first fault of an alternative. An alternative that is not in canonical form is invalid.
 func (a *Alternative) check() error {
+	kindIsSet := []bool{a.SGX != nil, a.TDX != nil, a.SNP != nil, a.NitroTPM != nil, a.Nitro != nil}
 	kinds := 0
-	for _, isSet := range []bool{a.SGX != nil, a.TDX != nil, a.SNP != nil, a.NitroTPM != nil, a.Nitro != nil} {
+	for _, isSet := range kindIsSet {
 		if isSet {
 			kinds++
 		}

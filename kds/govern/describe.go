@@ -100,13 +100,14 @@ func (x *SNP) describe() string {
 // Describe describes the document in words, with one line for each setting.
 func (d *Document) Describe() []string { return Differences(nil, d) }
 
-// Differences describes the changes from old to d, for approvers. old is nil for the first document.
-func Differences(old, d *Document) []string {
+// Differences describes, for approvers, the changes from the previous document to d. For a policy's first document,
+// previous is nil.
+func Differences(previous, d *Document) []string {
 	var out []string
 	addLine := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	before := &Document{}
-	if old != nil {
-		before = old
+	if previous != nil {
+		before = previous
 	}
 
 	for i := range d.Allow {
@@ -124,7 +125,7 @@ func Differences(old, d *Document) []string {
 	}
 
 	keyRules := describeKeyRules(d.Keys)
-	if (old == nil && len(d.Keys) > 0) || (old != nil && keyRules != describeKeyRules(old.Keys)) {
+	if (previous == nil && len(d.Keys) > 0) || (previous != nil && keyRules != describeKeyRules(previous.Keys)) {
 		addLine("has keys  %s", keyRules)
 	}
 	if d.Freshness != before.Freshness {
@@ -138,7 +139,7 @@ func Differences(old, d *Document) []string {
 		addLine("no longer an approver: %s", key)
 	}
 	if before.Approvers.Threshold != d.Approvers.Threshold || len(before.Approvers.Keys) != len(d.Approvers.Keys) {
-		addLine("changes   need %d of %d approvers%s", d.Approvers.Threshold, len(d.Approvers.Keys), describeFormerThreshold(old))
+		addLine("changes   need %d of %d approvers%s", d.Approvers.Threshold, len(d.Approvers.Keys), describeFormerThreshold(previous))
 	}
 
 	if limits := describeLimits(d.Limits); limits != describeLimits(before.Limits) {
@@ -159,7 +160,7 @@ func Differences(old, d *Document) []string {
 	return out
 }
 
-// keysNotIn returns the keys that others does not contain.
+// keysNotIn returns the elements of the first list that are not in the second.
 func keysNotIn(keys, others []string) []string {
 	return slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return slices.Contains(others, key) })
 }

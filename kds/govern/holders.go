@@ -10,6 +10,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// A holder is a store, disk or program that needs a particular version of a key. To move a holder means to record that
+// its data now uses another version.
+
 // Handover lists keys that one build has offered to a policy. Once the approvers accept the offers, the policy's
 // programs get these keys, which the build obtained under an inline constraint.
 type Handover struct {
@@ -26,7 +29,8 @@ type OfferedKey struct {
 	Replaces bool   `json:"replaces,omitempty"` // see api.Offer
 }
 
-// GivesUpHolders reports whether a statement sets Gone or LoseDataUnsafe. These fields need feature level 12.
+// GivesUpHolders reports whether a statement retires keys although holders may still need them, by setting Gone or
+// LoseDataUnsafe. These fields need feature level 12.
 func (s *Statement) GivesUpHolders() bool { return s.LoseDataUnsafe || s.Gone != "" }
 
 // NeedsDisabling reports whether a statement needs feature level 15 (state.LevelDisabling).
@@ -39,8 +43,7 @@ func (s *Statement) NeedsDisabling() bool {
 	})
 }
 
-// checkHolders checks the fields that name holders and offers. A holder is a store, disk or program that needs a
-// particular version of a key.
+// checkHolders checks the fields that name holders and offers.
 func (s *Statement) checkHolders() error {
 	moved := strings.Fields(s.Holders)
 	isMove := s.Kind == MoveHolders

@@ -58,14 +58,15 @@ func (d *Document) lowestFloors() (list []Floor) {
 	return list
 }
 
-// Follow checks that the document may replace old, given the policy's floors. old is nil for the first document. Follow returns the
-// new floors. A product keeps its floor even if the document leaves it out, because a later document may name the product again.
-func (d *Document) Follow(old *Document, floors []Floor) ([]Floor, error) {
-	if old != nil && old.Frozen {
+// Follow checks that the document may replace the previous one, which is nil for a policy's first document. It takes the
+// policy's floors, and returns the new ones. A product keeps its floor even if the document leaves it out, because a
+// later document may name the product again.
+func (d *Document) Follow(previous *Document, floors []Floor) ([]Floor, error) {
+	if previous != nil && previous.Frozen {
 		return nil, ErrFrozen
 	}
-	if old != nil && old.Policy != d.Policy {
-		return nil, fmt.Errorf("%w: it is %s", ErrName, old.Policy)
+	if previous != nil && previous.Policy != d.Policy {
+		return nil, fmt.Errorf("%w: it is %s", ErrName, previous.Policy)
 	}
 	next := slices.Clone(floors)
 	for _, f := range d.lowestFloors() {

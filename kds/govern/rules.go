@@ -15,7 +15,7 @@ import (
 type Rules struct {
 	*Document
 	constraints []policy.Constraint // one for each alternative; zero if the alternative is invalid
-	floors      []Floor             // see Above
+	floors      []Floor             // the minimum security version of each product; see Above
 }
 
 // Rules checks the document and prepares it, as if it were the first document of a policy.
@@ -36,8 +36,8 @@ func (d *Document) Enforce() *Rules {
 	return r
 }
 
-// Above returns rules that also apply these floors to SGX builds that are named by MRENCLAVE. Alternatives that name a signer are
-// checked by Follow instead.
+// Above returns rules that also apply the given floors (minimum security versions) to SGX builds that are named by
+// MRENCLAVE. For alternatives that name a signer, Document.Follow enforces the floors instead.
 func (r *Rules) Above(floors []Floor) *Rules {
 	next := *r
 	next.floors = floors

@@ -85,7 +85,8 @@ func (s *SecretStatement) check() error {
 	return api.CheckSecretName(s.Secret)
 }
 
-// Open reports whether the statement can be carried out at the time now. See Statement.Expired and Statement.TooLong.
+// Open reports whether the statement can be carried out at the time now: it has not expired, and its expiry is not too far
+// ahead. See Statement.Expired and Statement.TooLong.
 func (s *SecretStatement) Open(now time.Time) bool {
 	statement := Statement{Expires: s.Expires}
 	return !statement.Expired(now) && !statement.TooLong(now)

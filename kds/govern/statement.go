@@ -23,7 +23,8 @@ const (
 	maxDepth     = 8
 )
 
-// Kind is the type of a statement.
+// Kind is the type of a statement. The kinds below use two terms. A counter is the version number of a policy's keys,
+// which each rotation raises. A holder is a store, disk or program that needs a particular version of a key.
 type Kind string
 
 // The kinds of statements.

@@ -20,8 +20,8 @@ var ErrTrace = errors.New("the policy's statements do not form a valid chain")
 
 // Trace parses the policy's past statements, as far as p contains them. It checks that each statement follows the
 // previous one, and that enough of the approvers at that time signed it. At the start of the list and after a gap, the
-// approvers are unknown, so Trace counts approvers only after it has seen a document. The last event that contains a
-// document contains the one that is in force.
+// approvers are unknown, so Trace counts approvers only after it has seen a document. The document in force is the last
+// one among the events; see InForce.
 func Trace(p *api.Policy) ([]Event, error) {
 	var events []Event
 	var inForce *Document

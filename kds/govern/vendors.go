@@ -79,7 +79,7 @@ func normalizeNames(list []string) []string {
 	return list
 }
 
-// OtherMakers reports whether the document names AMD machines or VMs on Azure. Software releases before 0.4 cannot read
+// OtherMakers reports whether the document names AMD machines or VMs on Azure. Builds before feature level 8 cannot read
 // such a document.
 func (d *Document) OtherMakers() bool {
 	return slices.ContainsFunc(d.Allow, func(a Alternative) bool { return a.SNP != nil || a.PCRs != nil })
@@ -116,7 +116,8 @@ type parsedTokens struct {
 	values     map[string]string // all other tokens, by name
 }
 
-// splitTokens splits a constraint into its tokens. It returns errNotOneBuild if a token in values appears twice.
+// splitTokens splits a constraint into its tokens. It returns errNotOneBuild if a token other than a PCR or AMDCPU appears
+// twice.
 func splitTokens(c policy.Constraint) (parsedTokens, error) {
 	t := parsedTokens{pcrs: make(PCRs), values: make(map[string]string)}
 	for _, token := range strings.Fields(c.String()) {
