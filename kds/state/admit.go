@@ -12,8 +12,8 @@ func (d *data) findSlot(name string) (at int, taken bool) {
 	return slices.BinarySearchFunc(d.members, name, func(m Member, s string) int { return cmp.Compare(m.Slot, s) })
 }
 
-// admitBoot gives a slot to a boot (one start of a node). The argument move is nil unless the boot has presented a
-// signature by the join key.
+// admitBoot gives a slot (a named place in the cluster) to a boot (one start of a node). The *Move is nil unless the boot
+// has presented a signature by the join key.
 func (d *data) admitBoot(e *Admit, move *Move) (any, error) {
 	at, taken := d.findSlot(e.Slot)
 	var old Member
@@ -24,9 +24,9 @@ func (d *data) admitBoot(e *Admit, move *Move) (any, error) {
 		return nil, err
 	}
 
-	how, err := d.checkEntitlement(e, old)
+	entitledBy, err := d.checkEntitlement(e, old)
 	if err != nil && move != nil { // the join key is used only if nothing else entitles the boot
-		how = byJoinKey
+		entitledBy = byJoinKey
 		err = d.checkMachineMove(move)
 	}
 	if err != nil {
@@ -56,8 +56,8 @@ func (d *data) admitBoot(e *Admit, move *Move) (any, error) {
 	} else {
 		d.members = slices.Insert(d.members, at, m)
 	}
-	d.consumeEntitlement(e, how)
-	if how == byJoinKey {
+	d.consumeEntitlement(e, entitledBy)
+	if entitledBy == byJoinKey {
 		return d.recordMachineMove(old, m), nil
 	}
 	return Admitted{m}, nil
@@ -107,9 +107,10 @@ func (e *Admit) toMember(index uint64) Member {
 	}
 }
 
-// keepLast returns list with more appended, and drops the oldest elements beyond limit. It does not change list.
-func keepLast[T any](limit int, list []T, more ...T) []T {
-	out := slices.Concat(list, more)
+// keepLast returns a copy of the list with the added elements at its end. If the copy would be longer than limit, its
+// oldest elements are dropped.
+func keepLast[T any](limit int, list []T, added ...T) []T {
+	out := slices.Concat(list, added)
 	return slices.Clone(out[max(0, len(out)-limit):])
 }
 
@@ -142,8 +143,8 @@ func (d *data) checkEntitlement(e *Admit, old Member) (entitlement, error) {
 	return 0, ErrTicket
 }
 
-// isFounder reports whether a boot counts as the first node of the epoch. A recovery names that boot. At genesis
-// founderID is zero, because no other boot exists.
+// isFounder reports whether a boot is the founder, which is the first node of the epoch. A recovery names that boot. At
+// genesis founderID is zero, because no other boot exists.
 func (d *data) isFounder(serverID [32]byte) bool {
 	return d.founderID == [32]byte{} || d.founderID == serverID
 }
@@ -160,8 +161,8 @@ func (d *data) findTicket(e *Admit) int {
 
 // consumeEntitlement uses up the open slot, if the boot took one. It drops all tickets of the boot, because a boot gets
 // only one slot. The boot's platform no longer counts as removed.
-func (d *data) consumeEntitlement(e *Admit, how entitlement) {
-	if how == byOpenSlot {
+func (d *data) consumeEntitlement(e *Admit, entitledBy entitlement) {
+	if entitledBy == byOpenSlot {
 		d.openSlotsTaken++
 	}
 	if d.isFounder(e.ServerID) {

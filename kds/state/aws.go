@@ -24,8 +24,8 @@ const (
 // are in progress.
 const awsRefreshSeconds = secondsPerDay
 
-// Replaces reports whether the entry would replace the stored set of collateral. The argument old describes that set,
-// and is zero if there is none.
+// Replaces reports whether the entry would replace the stored set of collateral, whose metadata is passed in. The metadata
+// is zero if no set is stored.
 func (e *PutCollateral) Replaces(old CollateralMeta) bool {
 	return e.Meta.Newer(old) && (e.Key.TEE != teeNitro || e.Meta.LatestIssue-old.LatestIssue >= awsRefreshSeconds)
 }
@@ -42,8 +42,9 @@ func (m *Machine) AllowsAWS() bool {
 	return m.data.allowsAWS
 }
 
-// ConstraintsHalfFull reports whether inline constraints have used half of their capacity for registers, for bindings
-// or for holds. Registers and removed names are counted together, because each register can become a removed name.
+// ConstraintsHalfFull reports whether inline constraints have used half of any of their three capacities: for rollback
+// registers, for bindings (constraints that have registers), or for holds (records of the key versions in use).
+// Registers and removed register names are counted together, because each register can become a removed name.
 func (m *Machine) ConstraintsHalfFull() bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -97,7 +98,7 @@ func (d *data) restoreAWS(src *snapshotReader) error {
 	if d.level < LevelAWS {
 		return nil
 	}
-	if err := src.readValue(1, &d.allowsAWS); err != nil {
+	if err := src.readValue(boolSize, &d.allowsAWS); err != nil {
 		return err
 	}
 	if !d.allowsAWS && slices.ContainsFunc(d.members, runsOnAWS) {

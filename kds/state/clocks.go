@@ -36,7 +36,7 @@ type authority struct {
 	_      struct{}      `cbor:",toarray"`
 	Clocks []clockReport // sorted by slot
 	Round  uint64        // rises each time that a member asks for reports
-	Lead   uint64        // in hours, see api.ClockLead; 0: the default
+	Lead   uint64        // Authority.Lead in hours; 0: the default
 	Oldest uint64        // generation of the oldest CA in the trust bundle; 0: no certificate was issued
 	Until  int64         // when the older CAs leave the bundle, in Unix seconds; 0: not set yet in this epoch
 }
@@ -44,7 +44,7 @@ type authority struct {
 // Authority is the state that a node needs to issue certificates. It is also the result of TellClock.
 type Authority struct {
 	Agreed time.Time     // the latest time that a majority of the members' clocks have reached; zero if too few have reported
-	Lead   time.Duration // see api.ClockLead
+	Lead   time.Duration // how far an issue time may be ahead of the newest time that Intel has signed; see api.ClockLead
 	Oldest uint64        // generation of the oldest CA in the bundle
 	Told   time.Time     // the time in this member's last report; zero if it has not reported
 	Asked  bool          // another member waits for this member's clock

@@ -10,7 +10,7 @@ import (
 type Submit func(ctx context.Context, entry []byte) (index uint64, result any, err error)
 
 // Commit submits an entry and returns its result. T is the result type of that kind of entry. The error is a *Rejected if Apply
-// refused the entry. It matches ErrHalted if the state machine has stopped. Errors of submit are returned as they are.
+// refused the entry. It matches ErrHalted if the state machine has stopped. Errors of the Submit function are returned as they are.
 func Commit[T any](ctx context.Context, submit Submit, e Entry) (T, error) {
 	var none T
 	raw, err := Encode(e)

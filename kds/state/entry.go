@@ -250,8 +250,8 @@ func Encode(e Entry) ([]byte, error) {
 // Decode reads one entry. It returns ErrKind for an entry of a later build, and ErrEntry for bytes that Encode does not write.
 func Decode(raw []byte) (Entry, error) { return decodeAtLevel(raw, highestLevel) }
 
-// decodeAtLevel is Decode for a build whose highest feature level is level.
-func decodeAtLevel(raw []byte, level uint64) (Entry, error) {
+// decodeAtLevel is Decode for a build whose highest feature level is knownLevel.
+func decodeAtLevel(raw []byte, knownLevel uint64) (Entry, error) {
 	var env envelope
 	if err := api.UnmarshalCanonical(raw, MaxEntry, &env); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrEntry, err)
@@ -263,8 +263,8 @@ func decodeAtLevel(raw []byte, level uint64) (Entry, error) {
 	if err := api.UnmarshalCanonical(env.Body, MaxEntry, e); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrEntry, err)
 	}
-	if e.requiredLevel() > level {
-		return nil, fmt.Errorf("%w: feature level %d, this build knows %d", ErrKind, e.requiredLevel(), level)
+	if e.requiredLevel() > knownLevel {
+		return nil, fmt.Errorf("%w: feature level %d, this build knows %d", ErrKind, e.requiredLevel(), knownLevel)
 	}
 	if err := e.checkWellFormed(); err != nil {
 		return nil, err

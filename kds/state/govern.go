@@ -37,7 +37,7 @@ type Governed struct {
 	Missing uint64 // how many more signatures the statement needs
 
 	Switched bool   // the statement has disabled or enabled keys
-	Disabled uint64 // set only if Switched is true; see Policy.Disabled
+	Disabled uint64 // set only if Switched is true: the highest key counter that is now disabled, or 0
 }
 
 func (*Govern) kindNumber() uint64          { return kindGovern }
@@ -160,8 +160,8 @@ func (e *Govern) verifySignatures() ([]approval, error) {
 	return list, nil
 }
 
-// applyPolicyStatement adds signatures to a statement, and carries it out if there are enough. The argument states is the
-// list of accepted store states that accompanies the statement, if any.
+// applyPolicyStatement adds signatures to a statement, and carries it out if there are enough. A statement about rollback
+// registers may come with a list of the store states that they are to accept. For other statements, "states" is empty.
 func (d *data) applyPolicyStatement(e *Govern, states []byte) (any, error) {
 	s, err := govern.Parse(e.Statement)
 	if err != nil {
@@ -306,7 +306,7 @@ func (d *data) checkStatementIsNext(p *Policy, s *govern.Statement, now time.Tim
 // confirmation that would have no effect is done at once.
 func (d *data) approveConfirmation(p *Policy, inForce *govern.Document, e *Govern, s *govern.Statement, signers []approval, states []byte) (any, error) {
 	c := &confirmation{name: s.Register, accept: s.Accept, version: s.Version, states: states}
-	confirmed, unchanged, err := d.registersAfterConfirmation(derive.Policy(p.ID), c, true)
+	confirmed, unchanged, err := d.registersAfterConfirmation(derive.Policy(p.ID), c, policyBinding)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 	}
@@ -324,7 +324,8 @@ func (d *data) approveConfirmation(p *Policy, inForce *govern.Document, e *Gover
 }
 
 // recordApprovals stores the verified signatures of approvers in the policy. If there are enough, it carries the
-// statement out on the policy and its holds. After an error, nothing has changed.
+// statement out on the policy and on its holds (the records of which key versions are still needed). After an error,
+// nothing has changed.
 func (d *data) recordApprovals(p *Policy, inForce *govern.Document, e *Govern, s *govern.Statement, signers []approval) (Governed, error) {
 	next := *p
 	next.Open = withoutExpired(p.Open, time.Unix(e.Time, 0))
@@ -462,39 +463,39 @@ func (s *policies) checkMayCreate(name string, signers []approval) (int, error) 
 	return at, nil
 }
 
-// addApprovals adds signatures to a proposal, and carries it out if there are enough. The argument old is the document in
-// force. p.Open must be a private copy, because addApprovals changes it in place.
-func (p *Policy) addApprovals(e *Govern, s *govern.Statement, old *govern.Document, signers []approval) (done bool, missing uint64, err error) {
-	floors, err := p.checkStatement(s, old)
+// addApprovals adds signatures to a proposal, and carries it out if there are enough. p.Open must be a private copy,
+// because addApprovals changes it in place.
+func (p *Policy) addApprovals(e *Govern, s *govern.Statement, inForce *govern.Document, signers []approval) (done bool, missing uint64, err error) {
+	floors, err := p.checkStatement(s, inForce)
 	if err != nil {
 		return false, 0, err
 	}
 	if err := p.checkNotWithdrawn(e.Statement, s, signers); err != nil {
 		return false, 0, err
 	}
-	at := slices.IndexFunc(p.Open, func(o Proposal) bool { return bytes.Equal(o.Statement, e.Statement) })
-	o := Proposal{Proposer: signers[0].key, Statement: e.Statement}
+	at := slices.IndexFunc(p.Open, func(proposal Proposal) bool { return bytes.Equal(proposal.Statement, e.Statement) })
+	proposal := Proposal{Proposer: signers[0].key, Statement: e.Statement}
 	if at >= 0 {
-		o = p.Open[at]
+		proposal = p.Open[at]
 	}
-	o.Signatures, err = mergeSignatures(&o, signers)
+	proposal.Signatures, err = mergeSignatures(&proposal, signers)
 	if err != nil {
 		return false, 0, err
 	}
-	if have := uint64(len(o.Signatures)); have < old.Approvers.Threshold {
+	if have := uint64(len(proposal.Signatures)); have < inForce.Approvers.Threshold {
 		if at < 0 { // a new proposal replaces the same approver's older proposal
-			p.Open = slices.DeleteFunc(p.Open, func(other Proposal) bool { return bytes.Equal(other.Proposer, o.Proposer) })
-			p.Open = append(p.Open, o)
+			p.Open = slices.DeleteFunc(p.Open, func(other Proposal) bool { return bytes.Equal(other.Proposer, proposal.Proposer) })
+			p.Open = append(p.Open, proposal)
 		} else {
-			p.Open[at] = o
+			p.Open[at] = proposal
 		}
-		return false, old.Approvers.Threshold - have, nil
+		return false, inForce.Approvers.Threshold - have, nil
 	}
 	if s.Kind == govern.ConfirmRegisters { // the policy stays as it is
-		p.Open = slices.DeleteFunc(p.Open, func(other Proposal) bool { return bytes.Equal(other.Statement, o.Statement) })
+		p.Open = slices.DeleteFunc(p.Open, func(other Proposal) bool { return bytes.Equal(other.Statement, proposal.Statement) })
 		return true, 0, nil
 	}
-	p.carryOut(s, Step{Number: p.Accepted + 1, Time: e.Time, Statement: e.Statement, Signatures: o.Signatures}, floors)
+	p.carryOut(s, Step{Number: p.Accepted + 1, Time: e.Time, Statement: e.Statement, Signatures: proposal.Signatures}, floors)
 	return true, 0, nil
 }
 
@@ -530,10 +531,10 @@ func (p *Policy) carryOut(s *govern.Statement, step Step, floors []govern.Floor)
 
 // checkStatement refuses a statement that is not valid for the policy's current state. It returns the policy's floors (the
 // minimum security versions) after the statement.
-func (p *Policy) checkStatement(s *govern.Statement, old *govern.Document) ([]govern.Floor, error) {
+func (p *Policy) checkStatement(s *govern.Statement, inForce *govern.Document) ([]govern.Floor, error) {
 	switch s.Kind {
 	case govern.Change:
-		floors, err := s.Document.Follow(old, p.Floors)
+		floors, err := s.Document.Follow(inForce, p.Floors)
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 		}
@@ -557,13 +558,13 @@ func (o *Proposal) approvals() ([]approval, error) {
 
 // mergeSignatures returns the proposal's signatures together with the new signatures, sorted by key. It refuses an approver who
 // has rejected the proposal, because other people could replay that approver's old signature.
-func mergeSignatures(o *Proposal, signers []approval) ([][]byte, error) {
-	list, err := o.approvals()
+func mergeSignatures(proposal *Proposal, signers []approval) ([][]byte, error) {
+	list, err := proposal.approvals()
 	if err != nil {
 		return nil, err
 	}
 	for _, by := range signers {
-		if containsBytes(o.Rejected, by.key) {
+		if containsBytes(proposal.Rejected, by.key) {
 			return nil, fmt.Errorf("%w: this approver has rejected the statement; propose it again", ErrApprover)
 		}
 		at, found := slices.BinarySearchFunc(list, by, func(a, b approval) int { return bytes.Compare(a.key, b.key) })
@@ -581,35 +582,35 @@ func mergeSignatures(o *Proposal, signers []approval) ([][]byte, error) {
 // rejectProposal records rejections of an open proposal. The proposal ends if its proposer rejects it, or if too few approvers
 // are left to sign it.
 func (p *Policy) rejectProposal(s *govern.Statement, a *govern.Approvers, signers []approval) error {
-	at := slices.IndexFunc(p.Open, func(o Proposal) bool { return govern.Hash(o.Statement) == s.Proposal })
+	at := slices.IndexFunc(p.Open, func(proposal Proposal) bool { return govern.Hash(proposal.Statement) == s.Proposal })
 	if at < 0 {
 		return ErrProposal
 	}
-	o := p.Open[at]
-	list, err := o.approvals()
+	proposal := p.Open[at]
+	list, err := proposal.approvals()
 	if err != nil {
 		return err
 	}
-	o.Rejected = slices.Clone(o.Rejected)
+	proposal.Rejected = slices.Clone(proposal.Rejected)
 	withdrawn := false
 	for _, by := range signers {
-		if bytes.Equal(by.key, o.Proposer) {
+		if bytes.Equal(by.key, proposal.Proposer) {
 			withdrawn = true
 		}
-		if !containsBytes(o.Rejected, by.key) {
-			o.Rejected = append(o.Rejected, by.key)
+		if !containsBytes(proposal.Rejected, by.key) {
+			proposal.Rejected = append(proposal.Rejected, by.key)
 		}
 		list = slices.DeleteFunc(list, func(old approval) bool { return bytes.Equal(old.key, by.key) })
 	}
-	possibleSigners := uint64(len(a.Keys) - len(o.Rejected))
+	possibleSigners := uint64(len(a.Keys) - len(proposal.Rejected))
 	if withdrawn || possibleSigners < a.Threshold {
 		p.Open = slices.Delete(p.Open, at, at+1)
 		return nil
 	}
-	o.Signatures = nil
+	proposal.Signatures = nil
 	for _, by := range list {
-		o.Signatures = append(o.Signatures, by.signature)
+		proposal.Signatures = append(proposal.Signatures, by.signature)
 	}
-	p.Open[at] = o
+	p.Open[at] = proposal
 	return nil
 }

@@ -22,15 +22,15 @@ type governedSnapshot struct {
 	Policies uint64 // how many policies follow
 }
 
-// parseGoverned parses a snapshot in the format of LevelPolicies. The argument level is this build's highest feature level.
-func parseGoverned(raw []byte, level uint64) (*data, error) {
+// parseGoverned parses a snapshot in the format of LevelPolicies. knownLevel is this build's highest feature level.
+func parseGoverned(raw []byte, knownLevel uint64) (*data, error) {
 	var s governedSnapshot
 	rest, err := api.UnmarshalFirst(raw, maxStateSize, &s)
 	switch {
 	case err != nil:
 		return nil, err
-	case s.State.Level > level:
-		return nil, fmt.Errorf("%w: feature level %d, this build knows %d", ErrKind, s.State.Level, level)
+	case s.State.Level > knownLevel:
+		return nil, fmt.Errorf("%w: feature level %d, this build knows %d", ErrKind, s.State.Level, knownLevel)
 	case s.State.Level >= LevelRegisters:
 		return nil, fmt.Errorf("no registers at level %d", s.State.Level)
 	}
@@ -57,8 +57,8 @@ func parseGoverned(raw []byte, level uint64) (*data, error) {
 // errExtraData refuses a snapshot with content that Machine.Snapshot never writes.
 var errExtraData = errors.New("it contains unexpected data")
 
-// restoreState builds the state from the snapshot. It calls next to read each policy.
-func (s *governedSnapshot) restoreState(next func(*Policy) error) (*data, error) {
+// restoreState builds the state from the snapshot. It calls readNext once for each policy.
+func (s *governedSnapshot) restoreState(readNext func(*Policy) error) (*data, error) {
 	validLabels := s.Label == governedLabel && s.State.Label == snapshotLabel
 	if !validLabels || s.State.Level < LevelPolicies || s.State.isRecovering() {
 		return nil, fmt.Errorf("label %.40q at level %d", s.Label, s.State.Level)
@@ -75,6 +75,6 @@ func (s *governedSnapshot) restoreState(next func(*Policy) error) (*data, error)
 	if d.level >= LevelKeptRoom {
 		capacity += reservedPolicyBytes
 	}
-	d.policies, err = restorePolicies(s.Teams, s.Policies, capacity, next)
+	d.policies, err = restorePolicies(s.Teams, s.Policies, capacity, readNext)
 	return d, err
 }

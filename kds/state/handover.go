@@ -25,8 +25,8 @@ func (e *HandOver) checkWellFormed() error {
 	return e.Operate.checkWellFormed()
 }
 
-// shareRecipients returns the recipients of the shares of a new recovery key. The argument attached is the full list from
-// a HandOver entry.
+// shareRecipients returns the recipients of the shares of a new recovery key. From LevelRecipients on, that is the list
+// attached to the HandOver entry, which must match the hash in the statement.
 func (d *data) shareRecipients(c *api.OperatorsChange, attached []string) ([]string, error) {
 	if d.level < LevelRecipients {
 		return c.Recipients, nil

@@ -58,7 +58,7 @@ func (h *Heads) Restore(r io.Reader) error {
 	return nil
 }
 
-// startAt forgets the remembered heads, and continues from log.
+// startAt forgets the remembered heads, and continues from the given log.
 func (h *Heads) startAt(log frontier) {
 	h.startLog = log
 	h.rootsAfterStart = nil

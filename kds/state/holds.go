@@ -10,6 +10,13 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// A hold records which version of a key a holder (a store, disk or program) needs, so that approvers do not retire that
+// version. A version consists of a root generation and a counter, which each rotation raises. Holds belong to a binding,
+// which is a policy or an inline constraint.
+//
+// In a handover, a workload that changes from a constraint to a policy brings its old keys along, wrapped in a hold.
+// Until the approvers accept these keys, they are called an offer.
+
 // Size limits for holds, in bytes. The holds of inline constraints have their own capacity, because every genuine enclave
 // can invent constraints. No policy or constraint gets more than an eighth of the free capacity.
 const (
@@ -37,7 +44,7 @@ type Hold struct {
 	_                   struct{} `cbor:",toarray"`
 	Generation, Counter uint64
 	Wrapped             []byte // read only
-	Kept                bool
+	Kept                bool   // a program has declared this version for its data; see api.Hold
 }
 
 func (h *Hold) toAPI() api.Hold {
@@ -54,7 +61,7 @@ type PutHold struct {
 	Basis       Basis
 	Binding     [32]byte // see derive.Registers
 	Kind, Name  string
-	Set, If     *Hold // as in api.HoldRequest
+	Set, If     *Hold // the hold to write (nil: only read), and the one that must be stored now; as in api.HoldRequest
 	TEE         string
 	Measurement []byte // as in Admit
 }
@@ -80,7 +87,7 @@ func (e *PutDebugHold) checkWellFormed() error {
 type Holding struct {
 	Hold        Hold
 	Unconfirmed bool   // see api.HoldReply
-	Err         error  // why Set was not written
+	Err         error  // why PutHold.Set was not written
 	MovedFrom   uint64 // see api.HoldReply
 	Stamp       api.HoldStamp
 
@@ -193,7 +200,7 @@ func (r *holdRow) checkWellFormed() error {
 type holds struct {
 	rows            tree // of *holdRow, by their keys
 	bytesByOwner    tree // of int
-	buildMarks      tree // of *buildMarks, by policy
+	buildMarks      tree // of *buildMarks, by policy: the builds that are known to record holds
 	policyBytes     int  // of the policies' rows and build marks
 	constraintBytes int
 	debugBytes      int    // a part of constraintBytes
@@ -270,8 +277,8 @@ func (s *holds) hasRoomFor(r *holdRow) bool {
 	return ownerBytes*freeShareDivisor <= free
 }
 
-// replaceRow stores next in place of old, which may be nil. It returns ErrHoldRoom if next does not fit, and then changes
-// nothing. A hold that does not grow always fits.
+// replaceRow stores the next row in place of the old one, which may be nil. It returns ErrHoldRoom if the next row does not
+// fit, and then changes nothing. A hold that does not grow always fits.
 func (s *holds) replaceRow(old, next *holdRow) error {
 	after := *s
 	if old == nil && next.Kind == api.HolderBackup {
@@ -304,8 +311,8 @@ func (s *holds) backupToEvict(next *holdRow) *holdRow {
 	return list[0]
 }
 
-// holdsConfirmed reports whether people have confirmed the registers of a binding since the last recovery that lost entries. It
-// is true if there was no such recovery.
+// holdsConfirmed reports whether people have confirmed the rollback registers of a binding since the last recovery that
+// lost entries, which confirms its holds too. It is true if there was no such recovery.
 func (d *data) holdsConfirmed(binding [32]byte, governed bool) bool {
 	h, _ := d.registers.findBinding(binding, governed)
 	return d.registers.lastConfirmedEpoch(&h) >= d.holds.lossEpoch
@@ -313,9 +320,9 @@ func (d *data) holdsConfirmed(binding [32]byte, governed bool) bool {
 
 // readHold returns the stored hold with the same owner, kind and name as the given row. The returned row is nil if there is no
 // such holder.
-func (d *data) readHold(which *holdRow, binding [32]byte) (h Holding, row *holdRow) {
+func (d *data) readHold(lookup *holdRow, binding [32]byte) (h Holding, row *holdRow) {
 	var epoch uint64
-	row = d.holds.rowByKey(which.key())
+	row = d.holds.rowByKey(lookup.key())
 	if row != nil {
 		h.Hold = row.Hold
 		h.MovedFrom = row.note.MovedFrom
@@ -323,12 +330,15 @@ func (d *data) readHold(which *holdRow, binding [32]byte) (h Holding, row *holdR
 		epoch = row.Epoch
 	}
 	predatesLoss := epoch < d.holds.lossEpoch
-	h.Unconfirmed = which.Kind == api.HolderProgram && predatesLoss && !d.holdsConfirmed(binding, which.Governed)
+	h.Unconfirmed = lookup.Kind == api.HolderProgram && predatesLoss && !d.holdsConfirmed(binding, lookup.Governed)
 	return h, row
 }
 
-// liveCounters are the counters of a binding that exist and are not retired: those above retired, up to newest.
-type liveCounters struct{ retired, newest uint64 }
+// liveCounters describes the counters of a binding that exist and are not retired.
+type liveCounters struct {
+	retired uint64 // the highest retired counter; the live ones begin above it
+	newest  uint64 // the highest live counter
+}
 
 // putHold reads a hold, and writes it if the entry has Set. The error rejects the whole entry. If only the write is
 // refused, the reason is in Holding.Err.
@@ -369,8 +379,8 @@ func (d *data) putHold(e *PutHold, debug bool) (Holding, error) {
 	return result, nil
 }
 
-// writeHold replaces the row old by next, or removes old if the entry sets the zero Hold. The arguments current and old
-// are the results of readHold.
+// writeHold replaces the old row by the next one, or removes the old row if the entry sets the zero Hold. The current
+// holding and the old row are the results of readHold.
 func (d *data) writeHold(e *PutHold, current *Holding, old, next *holdRow, live liveCounters) (written bool, refusal error) {
 	signedHandovers := next.Governed && d.level >= LevelDisabling
 	var handoverErr error // returned only if no other reason refuses the write
@@ -419,8 +429,8 @@ func (e *PutHold) mayRestoreRetired() bool {
 	return e.Kind == api.HolderProgram && e.If != nil && isPlainVersion
 }
 
-// removeHold removes the row old, which may be nil. If handovers need the approvers' signatures, then handed-over keys that
-// are not retired become an offer again instead.
+// removeHold removes a row, which may be nil. There is one exception. If handovers need the approvers' signatures, and the
+// row has handed-over keys that are not retired, these keys become an offer again.
 func (d *data) removeHold(e *PutHold, old *holdRow, signedHandovers bool, retired uint64) (written bool, refusal error) {
 	if old == nil {
 		return false, nil
@@ -461,19 +471,19 @@ func (m *Machine) tryHold(e Entry) (h Holding, changes bool, err error) {
 	return h, h.changed, nil
 }
 
-// Pinned returns the version that programs get for a key name. The argument policy is zero for a constraint.
+// Pinned returns the version that programs get for a key name. For an inline constraint, pass a zero policy id.
 func (m *Machine) Pinned(policy, binding [32]byte, name string) Holding {
-	which := &PutHold{Basis: Basis{Policy: policy}, Kind: api.HolderProgram, Name: name, Binding: binding}
-	h, _ := m.frozenData().readHold(which.rowWith(Hold{}), binding)
+	lookup := &PutHold{Basis: Basis{Policy: policy}, Kind: api.HolderProgram, Name: name, Binding: binding}
+	h, _ := m.frozenData().readHold(lookup.rowWith(Hold{}), binding)
 	return h
 }
 
-// Holders returns up to limit holders whose kind is which.Kind, and whose names begin with which.Name. It skips the names
-// up to and including after. The argument policy is zero for a constraint.
-func (m *Machine) Holders(policy, binding [32]byte, which api.Holder, after string, limit int) (list []Need) {
+// Holders returns up to limit holders whose kind is filter.Kind, and whose names begin with filter.Name. It skips the names
+// up to and including afterName. For an inline constraint, pass a zero policy id.
+func (m *Machine) Holders(policy, binding [32]byte, filter api.Holder, afterName string, limit int) (list []Need) {
 	s := m.frozenData().holds
-	for r := range s.rowsOf(ownerOf(policy, binding), which.String()) {
-		if r.Name > after && len(list) < limit {
+	for r := range s.rowsOf(ownerOf(policy, binding), filter.String()) {
+		if r.Name > afterName && len(list) < limit {
 			list = append(list, s.needOf(r))
 		}
 	}

@@ -10,8 +10,9 @@ import (
 )
 
 // Builds of earlier software releases, and programs that use kds/client directly, do not record which key versions they
-// need (their holds). The cluster knows such builds only from a policy's Uses. To distinguish them from the other builds,
-// the cluster marks each build that does record holds.
+// need (their holds). The cluster knows such builds only from Policy.Uses, which lists the builds that got keys and the
+// counter (version number) of those keys. To distinguish them from the other builds, the cluster marks each build that
+// does record holds. An unmarked build counts as a holder: it blocks the retirement of the keys that it got.
 const (
 	maxBuildMarks = 2 * MaxUses // of one policy
 	buildMarkSize = 32          // bytes that one mark is charged
@@ -88,14 +89,14 @@ func (s *holds) markRecording(p *Policy, tee string, measurement []byte) bool {
 	return s.setMarks(marks)
 }
 
-// markUse updates the marks after a use that is new to policy p. The argument kept is the policy's new list of uses. A use that
-// did not fit into that list must still block a retirement, so markUse records its counter in Earlier.
-func (s *holds) markUse(p *Policy, u Use, kept []Use) {
+// markUse updates the marks after a use that is new to policy p. newUses is the list that replaces p.Uses. A use that did
+// not fit into that list must still block a retirement, so markUse records its counter in Earlier.
+func (s *holds) markUse(p *Policy, u Use, newUses []Use) {
 	marks, stored := s.marksOf(p)
 	before := marks.Earlier
 	atRisk := append([]Use{u}, p.Uses[:min(1, len(p.Uses))]...) // only the new use or the oldest one can have been dropped
 	for _, use := range atRisk {
-		dropped := !slices.ContainsFunc(kept, use.sameBuildAndCounter)
+		dropped := !slices.ContainsFunc(newUses, use.sameBuildAndCounter)
 		if dropped && !slices.Contains(marks.Recording, use.buildID()) {
 			marks.Earlier = max(marks.Earlier, use.Counter)
 		}
@@ -105,28 +106,28 @@ func (s *holds) markUse(p *Policy, u Use, kept []Use) {
 	}
 }
 
-// endBuildHolder records that a holder of the kind api.HolderBuild no longer needs the counters below counter. A build that asks
-// for such a counter again becomes a holder again.
-func (d *data) endBuildHolder(p *Policy, name string, counter uint64) error {
+// endBuildHolder records that a holder of the kind api.HolderBuild no longer needs the counters below oldestNeeded. A build
+// that asks for such a counter again becomes a holder again.
+func (d *data) endBuildHolder(p *Policy, name string, oldestNeeded uint64) error {
 	marks, _ := d.holds.marksOf(p)
 	switch {
 	case name == api.LostHolders:
 		p.versions.Checked = d.epoch
-	case name == api.OtherHolders && p.versions.Unlisted < counter:
+	case name == api.OtherHolders && p.versions.Unlisted < oldestNeeded:
 		p.versions.Unlisted = 0
-	case name == api.OtherHolders || (name == api.EarlierBuilds && marks.Earlier >= counter):
+	case name == api.OtherHolders || (name == api.EarlierBuilds && marks.Earlier >= oldestNeeded):
 		return errors.New("it may have this version too, so name a later one")
 	default:
-		return d.holds.forgetUses(p, marks, name, counter)
+		return d.holds.forgetUses(p, marks, name, oldestNeeded)
 	}
 	return nil
 }
 
-// forgetUses removes the uses of the counters below counter from a policy. The argument name is the name of one build, or
-// api.EarlierBuilds.
-func (s *holds) forgetUses(p *Policy, marks buildMarks, name string, counter uint64) error {
+// forgetUses removes a policy's uses of the counters below oldestNeeded. It does so for the one build with the given name,
+// or, if that name is api.EarlierBuilds, for all uses up to marks.Earlier.
+func (s *holds) forgetUses(p *Policy, marks buildMarks, name string, oldestNeeded uint64) error {
 	p.Uses = orNil(slices.DeleteFunc(slices.Clone(p.Uses), func(u Use) bool {
-		if u.Counter == 0 || u.Counter >= counter {
+		if u.Counter == 0 || u.Counter >= oldestNeeded {
 			return false
 		}
 		if name == api.EarlierBuilds {

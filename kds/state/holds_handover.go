@@ -14,15 +14,15 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// Reasons why the hold of a program is not written.
+// Reasons why the hold of a program is not written. A hold records which key version a key name needs.
 var (
 	ErrHoldUnsigned = errors.New("state: a key handover needs an offer that the approvers sign")
 	ErrHoldOffered  = errors.New("state: a handover of the name waits for the approvers")
 )
 
 // OfferKeys begins a handover, with which a workload keeps its keys when it changes from an inline constraint to a policy.
-// The entry offers the policy the keys that a key name had under the constraint. The policy's programs get these keys when
-// the approvers have signed.
+// The entry carries the keys that a key name had under the constraint, and offers them to the policy. The policy's programs
+// get these keys when the approvers have signed.
 type OfferKeys struct {
 	_      struct{} `cbor:",toarray"`
 	Basis  Basis
@@ -74,7 +74,7 @@ func (d *data) offerKeys(e *OfferKeys) (any, error) {
 	return Holding{Err: ErrHoldOffered}, nil
 }
 
-// repeatsOffer reports whether the same build has already offered the same keys in the stored offer old.
+// repeatsOffer reports whether the stored offer has the same keys as this one, and comes from the same build.
 func (e *OfferKeys) repeatsOffer(old *holdRow) bool {
 	return old.note.Hashes == e.Hashes &&
 		old.Hold.Counter == e.Hold.Counter &&

@@ -9,7 +9,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Wanted is a key version that a workload needs and was refused. See api.Wanted.
+// Wanted is a key version that a workload needs and was refused. See api.Wanted. If the reason is a conflict, the
+// workload's data needs a version other than the one that is recorded for the key name (its hold).
 type Wanted struct {
 	_                   struct{} `cbor:",toarray"`
 	Reason              string
@@ -26,8 +27,8 @@ func (w *Wanted) toAPI() *api.Wanted {
 
 func isConflict(w *Wanted) bool { return w.Reason == api.WantedConflict }
 
-// settlesConflict reports whether w is the report of a conflict, and the program's row now has the wanted version and is
-// not disputed. The receiver may be nil.
+// settlesConflict reports whether the row resolves a reported conflict. That is so if the reason in w is a conflict, and the
+// row, which is a program's, now has the wanted version and is not disputed. The receiver may be nil.
 func (r *holdRow) settlesConflict(w *Wanted) bool {
 	if r == nil || !isConflict(w) || r.stamp.Disputed {
 		return false
@@ -35,8 +36,9 @@ func (r *holdRow) settlesConflict(w *Wanted) bool {
 	return r.Hold.Generation == w.Generation && r.Hold.Counter == w.Counter
 }
 
-// NoteRefusal reports that a workload cannot get the key that its data is encrypted with. The state stores the report as a
-// holder of the kind api.HolderAsked, so approvers see it, and it prevents a retirement. The result is Noted.
+// NoteRefusal reports that a workload cannot get the key that its data is encrypted with. The state lists the report among
+// the holders (the stores, disks and programs that need a key version), with the kind api.HolderAsked. So approvers see it,
+// and it prevents the retirement of that version. The result is Noted.
 type NoteRefusal struct {
 	_       struct{} `cbor:",toarray"`
 	Basis   Basis
@@ -114,9 +116,9 @@ func (s *holds) addReport(p *Policy, e *NoteRefusal) (changed bool) {
 	return true
 }
 
-// supersedesReport reports whether the new report r replaces the same requester's stored report. A report of an older
-// counter always does. A conflict keeps the oldest counter that any data has needed. Otherwise the stored report stays for
-// refusalIntervalSeconds.
+// supersedesReport reports whether the new report r replaces the same requester's stored report. It always does if it
+// names an older counter. It never does if it is a conflict that names a newer counter, so that the oldest counter that any
+// data has needed stays on record. Otherwise it does once the stored report is refusalIntervalSeconds old.
 func (r *holdRow) supersedesReport(old *holdRow) bool {
 	switch {
 	case r.Hold.Counter < old.Hold.Counter:

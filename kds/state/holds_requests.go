@@ -9,7 +9,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Limits of the holders that key requests create. Further holders count as api.OtherHolders.
+// A hold records which version (counter) of a key a holder needs, so that approvers do not retire that version. A holder
+// is a store, disk or program. This file adds holders for clients that only request keys, and record no holds themselves.
+
+// Limits of the holders that key requests create. Further holders are not listed by name: the policy only keeps their
+// highest counter, in keyVersions.Unlisted, and reports them as api.OtherHolders.
 const (
 	maxAsked               = 32  // refused requesters for each policy; few enough for one statement to name them all
 	maxNamed               = 256 // holders of the kind api.HolderNamed, for each policy
@@ -137,8 +141,8 @@ func (d *data) noteUnlisted(p *Policy, counter uint64) {
 	d.policies.byID.put(p.ID[:], &next)
 }
 
-// rowsForRequest returns the row that represents a request, before and after the request. The result next is nil if nothing
-// changes.
+// rowsForRequest returns the row that represents a request, as it is now and as it will be after the request. The second
+// result is nil if nothing changes.
 func (s *holds) rowsForRequest(p *Policy, e *NoteRequest) (old, next *holdRow) {
 	kind, ok := s.holderKindForRequest(p, e)
 	if !ok {

@@ -119,11 +119,11 @@ func (d *data) policyConfirmed(p *Policy) bool {
 		return false
 	}
 	binding, err := derive.Registers(derive.RealmOf(m.Root.Simulated, false), derive.Policy(p.ID))
-	return err == nil && d.holdsConfirmed(binding, true)
+	return err == nil && d.holdsConfirmed(binding, policyBinding)
 }
 
-// changeHolds applies a statement to the holds. The arguments before and p are the policy before and after the statement.
-// changeHolds may change p further.
+// changeHolds applies a statement to the holds, which record the version that each holder needs. It is given the policy as
+// it was before the statement, and as it is afterwards (p). It may change p further.
 func (d *data) changeHolds(before, p *Policy, s *govern.Statement) error {
 	switch s.Kind {
 	case govern.RetireKeys:
@@ -174,8 +174,9 @@ func (d *data) retireHolders(p *Policy, retiredBefore uint64, st *govern.Stateme
 	}
 }
 
-// resetFormerKeys sets the counter of a row's handed-over keys to 1 at a retirement. Clients then treat them as the oldest
-// live version. The keys themselves are kept, because the old build must still see the handover.
+// resetFormerKeys runs at a retirement, for a name that once used keys handed over from an inline constraint. It sets the
+// counter of those keys to 1, and clients then treat them as the oldest live version. The keys themselves are kept,
+// because the old build must still see the handover.
 func (s *holds) resetFormerKeys(r *holdRow) {
 	former := *r.note.Former
 	former.Counter = 1
@@ -211,10 +212,10 @@ func (d *data) holdLaterVersions(p *Policy, r *holdRow, oldestLive uint64) {
 // setHolderVersions carries out a MoveHolders statement. With it, the approvers confirm that the holders' data uses the
 // version that the statement names.
 func (d *data) setHolderVersions(p *Policy, s *govern.Statement) error {
-	to := Hold{Generation: max(s.Generation, api.FirstGeneration), Counter: s.Counter}
-	if to.Counter > p.Counter || to.Generation > d.generation {
+	target := Hold{Generation: max(s.Generation, api.FirstGeneration), Counter: s.Counter}
+	if target.Counter > p.Counter || target.Generation > d.generation {
 		return fmt.Errorf("%w: version %d.%d does not exist; the newest is %d.%d",
-			ErrCounter, to.Generation, to.Counter, d.generation, p.Counter)
+			ErrCounter, target.Generation, target.Counter, d.generation, p.Counter)
 	}
 	needsBefore := d.listNeeds(p)
 	isRepetition := s.Repeats > 0
@@ -235,10 +236,10 @@ func (d *data) setHolderVersions(p *Policy, s *govern.Statement) error {
 		}
 
 		isListed := slices.ContainsFunc(needsBefore, func(n Need) bool { return n.Holder == api.Holder{Kind: kind, Name: name} })
-		undoesMove := old != nil && old.note.MovedFrom == to.Counter
+		undoesMove := old != nil && old.note.MovedFrom == target.Counter
 		switch {
 		case isListed && kind == api.HolderBuild:
-			if err := d.endBuildHolder(p, name, to.Counter); err != nil {
+			if err := d.endBuildHolder(p, name, target.Counter); err != nil {
 				return fmt.Errorf("%w: %s: %w", ErrStatement, text, err)
 			}
 		case kind == api.HolderProgram && isFunctionsKey(name) && !mayBeLost && !undoesMove:
@@ -249,7 +250,7 @@ func (d *data) setHolderVersions(p *Policy, s *govern.Statement) error {
 		case !isListed:
 			return fmt.Errorf("%w: %s is not a holder; see 'claviger key inventory %s'", ErrStatement, text, p.Name)
 		}
-		if err := d.setHolderVersion(p, old, to, isRepetition); err != nil {
+		if err := d.setHolderVersion(p, old, target, isRepetition); err != nil {
 			return fmt.Errorf("%w: %s: %w", ErrStatement, text, err)
 		}
 	}
@@ -262,13 +263,13 @@ func isFunctionsKey(name string) bool {
 	return strings.HasPrefix(name, "functions/project/") || strings.HasPrefix(name, "functions/code/")
 }
 
-// setHolderVersion moves the holder with the row old to the version to.
-func (d *data) setHolderVersion(p *Policy, old *holdRow, to Hold, isRepetition bool) error {
+// setHolderVersion changes the version that a holder needs to the target version. It is given the holder's current row.
+func (d *data) setHolderVersion(p *Policy, old *holdRow, target Hold, isRepetition bool) error {
 	if old == nil { // the holder is a build, or an earlier holder in the statement has removed it
 		return nil
 	}
 	if old.Kind == api.HolderAsked {
-		if to.Counter <= old.highestCounter() && old.stamp.Wanted == nil {
+		if target.Counter <= old.highestCounter() && old.stamp.Wanted == nil {
 			return fmt.Errorf("it has asked for version %d, so name a later one", old.highestCounter())
 		}
 		d.holds.removeRow(old)
@@ -277,7 +278,7 @@ func (d *data) setHolderVersion(p *Policy, old *holdRow, to Hold, isRepetition b
 
 	isProgram := old.Kind == api.HolderProgram
 	next := *old
-	next.Hold = to
+	next.Hold = target
 	next.Hold.Kept = isProgram
 	next.Epoch = d.epoch
 	next.stamp = d.newStamp(!isRepetition)
@@ -296,11 +297,11 @@ func (d *data) setHolderVersion(p *Policy, old *holdRow, to Hold, isRepetition b
 	}
 
 	if isProgram {
-		if from := cmp.Or(old.note.MovedFrom, old.Hold.counterOfName()); from != to.Counter {
+		if from := cmp.Or(old.note.MovedFrom, old.Hold.counterOfName()); from != target.Counter {
 			next.note.MovedFrom = from
 		}
 		// The move also covers the program's requests for older versions by number.
-		if named := d.holds.findRow(p.ID, api.HolderNamed, old.Name); named != nil && named.Hold.Counter < to.Counter {
+		if named := d.holds.findRow(p.ID, api.HolderNamed, old.Name); named != nil && named.Hold.Counter < target.Counter {
 			d.holds.removeRow(named)
 		}
 	}

@@ -8,8 +8,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Size limits, in bytes, for the holds section of a snapshot and for the values in it. A hold is charged at least its
-// encoded size, so the capacities for holds also bound the section.
+// Size limits, in bytes, for the holds section of a snapshot and for the values in it. A hold records which key version a
+// store, disk or program needs. Each hold counts against a capacity with at least its encoded size, so the capacities for
+// holds also bound the section.
 const (
 	maxHoldsSize  = policyHoldsCapacity + constraintHoldsCapacity + 64
 	maxLossesSize = 16 * MaxGenerations
@@ -24,7 +25,7 @@ var errHoldRows = errors.New("the holds are inconsistent with the state")
 type holdsSnapshot struct {
 	_           struct{} `cbor:",toarray"`
 	Lost        uint64   // the epoch of the last recovery that lost entries
-	Rows, Marks uint64   // how many of each follow
+	Rows, Marks uint64   // how many rows (one for each hold) and how many buildMarks follow
 }
 
 func (d *data) writeHolds(w io.Writer) (int64, error) {

@@ -7,6 +7,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// A hold records which key version (a root generation and a counter) a store, disk or program needs. A move is a
+// deliberate change of that version. A report says that a workload was refused the version that its data needs.
+
 // holdStamp records when and how a hold got its version; see api.HoldStamp. From LevelKeyRecords on, a snapshot stores it
 // after the row.
 type holdStamp struct {
@@ -110,9 +113,9 @@ func (d *data) swapHold(e *SwapHold) (any, error) {
 	return result, nil
 }
 
-// stampAfterWrite returns the stamp of a row that a workload has written. The argument old is the row before the write, or
-// nil. If the workload declares which version its data uses, stampAfterWrite also removes the reports of conflicts about
-// the name.
+// stampAfterWrite returns the stamp of a row that a workload has written. It is also given the old row, which is nil if
+// the write has created the hold. If the workload declares which version its data uses, stampAfterWrite also removes the
+// reports of conflicts about the name.
 func (d *data) stampAfterWrite(e *SwapHold, old, row *holdRow) (stamp holdStamp) {
 	declaresVersion := row.Kind == api.HolderProgram && row.Hold.Kept && !e.Repeats
 	switch {
@@ -200,8 +203,8 @@ func (s *holds) noteRelease(p *Policy, e *NoteRequest) bool {
 	return changed
 }
 
-// bindEarlierHolds records the current root in the holds of a counter that were written below LevelKeyRecords, and so name
-// no root. It must run before approvers give that counter another root.
+// bindEarlierHolds updates the holds of a counter that were written below LevelKeyRecords. Such holds name no root, so it
+// records the counter's current root in them. It must run before approvers give that counter another root.
 func (s *holds) bindEarlierHolds(p *Policy, counter uint64) {
 	for r := range s.rowsOf(p.ID, api.HolderProgram+":") {
 		if r.Hold.Counter == counter && r.stamp.Epoch == 0 && r.stamp.Root == 0 {
@@ -213,7 +216,7 @@ func (s *holds) bindEarlierHolds(p *Policy, counter uint64) {
 // loss is a recovery that lost entries. See api.Loss.
 type loss struct {
 	_               struct{} `cbor:",toarray"`
-	Epoch, From, To uint64
+	Epoch, From, To uint64   // the epoch that the recovery began, and the range of root generations that lost holds may have used
 }
 
 // Loss describes the recoveries that may have lost holds of a policy. It is zero once the approvers have declared that no

@@ -105,7 +105,7 @@ func (l partialLists) assembleList(hash [32]byte, attached []byte) ([]byte, erro
 	return states, nil
 }
 
-// missingParts returns a StatesPart for each part of the list states that is not stored yet.
+// missingParts splits an encoded list of states into parts, and returns a StatesPart for each part that is not stored yet.
 func (l partialLists) missingParts(hash [32]byte, states []byte) (entries []Entry) {
 	have := l.partsOf(hash)
 	for i, part := range slices.Collect(slices.Chunk(states, MaxPart)) {

@@ -208,8 +208,8 @@ type data struct {
 	removedPlatforms  [][32]byte   // oldest first
 	collateral        collateralSets
 	policies          policies
-	registers         registers
-	holds             holds
+	registers         registers // rollback registers
+	holds             holds     // which key versions are still needed
 	secrets           secrets
 	teamRights        tree // of *api.TeamRights, by name
 	authority         authority
@@ -227,7 +227,7 @@ type Machine struct {
 	mu         sync.RWMutex
 	data       data  // guarded by mu
 	halted     error // guarded by mu; nil while running
-	tail       tail  // guarded by mu
+	tail       tail  // the newest leaves of the transparency log; guarded by mu
 
 	writeCounts writeCounts
 }
@@ -235,7 +235,7 @@ type Machine struct {
 // New returns an empty machine, which waits for Genesis or Recover.
 func New() *Machine { return &Machine{knownLevel: highestLevel} }
 
-// NewAt returns the machine of a build whose highest feature level is level. It knows no later entries.
+// NewAt returns the machine of a build with the given highest feature level. That machine knows no later entries.
 //
 // Deprecated: use New. Only tests need the machines of other builds.
 func NewAt(level uint64) *Machine { return &Machine{knownLevel: level} }
@@ -305,15 +305,15 @@ func (m *Machine) Halted() error {
 	return m.halted
 }
 
-// applyEntry applies a well-formed entry. The argument known is this build's highest feature level.
-func (d *data) applyEntry(e Entry, known uint64) (any, error) {
+// applyEntry applies a well-formed entry. knownLevel is this build's highest feature level.
+func (d *data) applyEntry(e Entry, knownLevel uint64) (any, error) {
 	switch e := e.(type) {
 	case *Recover:
 		return d.beginRecovery(e, nil)
 	case *RecoverMandated:
 		return d.beginRecovery(&e.Recover, e.Mandate)
 	case *RecoverPart:
-		return d.addRecoveryPart(e, known)
+		return d.addRecoveryPart(e, knownLevel)
 	}
 	if d.pendingRecovery != nil {
 		return nil, ErrRecovering
@@ -333,11 +333,11 @@ func (d *data) applyEntry(e Entry, known uint64) (any, error) {
 	if awaitsRecoveringBoot && !d.allowedBeforeFounder(e) {
 		return nil, ErrFounder
 	}
-	return d.applyToRunningCluster(e, known)
+	return d.applyToRunningCluster(e, knownLevel)
 }
 
 // applyToRunningCluster calls the function for the entry's kind.
-func (d *data) applyToRunningCluster(e Entry, known uint64) (any, error) {
+func (d *data) applyToRunningCluster(e Entry, knownLevel uint64) (any, error) {
 	switch e := e.(type) {
 	case *Admit:
 		return d.admitBoot(e, nil)
@@ -386,7 +386,7 @@ func (d *data) applyToRunningCluster(e Entry, known uint64) (any, error) {
 	case *TellClock:
 		return d.recordClock(e)
 	case *RaiseLevel:
-		return d.raiseLevel(e, known)
+		return d.raiseLevel(e, knownLevel)
 	case *CommitRoots:
 		return d.commitRootIDs(e)
 	case *Operate:
@@ -399,8 +399,9 @@ func (d *data) applyToRunningCluster(e Entry, known uint64) (any, error) {
 	return nil, ErrKind
 }
 
-// allowedBeforeFounder reports whether an entry is allowed between a recovery and the admission of the first node. Only the
-// enclave that the recovery statement names can be admitted. So a second enclave that replayed the statement could never serve.
+// allowedBeforeFounder reports whether an entry is allowed between a recovery and the admission of the founder, which is the
+// first node of the new epoch. Only the enclave that the recovery statement names can be admitted. So a second enclave that
+// replayed the statement could never serve.
 func (d *data) allowedBeforeFounder(e Entry) bool {
 	switch e := e.(type) {
 	case *Admit:
@@ -470,7 +471,7 @@ func (d *data) appendEpochLeaf() error {
 
 // raiseLevel raises the feature level. All builds must reject the same entries. So a build that does not know the new level halts
 // only after all other checks have passed.
-func (d *data) raiseLevel(e *RaiseLevel, known uint64) (any, error) {
+func (d *data) raiseLevel(e *RaiseLevel, knownLevel uint64) (any, error) {
 	switch {
 	case e.Epoch != d.epoch:
 		return nil, ErrEpoch
@@ -482,8 +483,8 @@ func (d *data) raiseLevel(e *RaiseLevel, known uint64) (any, error) {
 			return nil, fmt.Errorf("%w: slot %s knows level %d only", ErrLevel, m.Slot, m.Level)
 		}
 	}
-	if e.Level > known {
-		return nil, fmt.Errorf("%w: feature level %d, this build knows %d", ErrKind, e.Level, known)
+	if e.Level > knownLevel {
+		return nil, fmt.Errorf("%w: feature level %d, this build knows %d", ErrKind, e.Level, knownLevel)
 	}
 	d.level = e.Level
 	return Raised{e.Level}, nil
@@ -523,8 +524,8 @@ func (d *data) putCollateral(e *PutCollateral) (any, error) {
 	return Put{old.Version + 1}, nil
 }
 
-// Newer reports whether m may replace old. No evaluation number, issue date or CRL number may decrease, and at least one of them
-// must increase. In practice the dates order the CRLs, because Intel has given all of them the number 1.
+// Newer reports whether m may replace the old metadata. No evaluation number, issue date or CRL number may decrease, and at
+// least one of them must increase. In practice the dates order the CRLs, because Intel has given all of them the number 1.
 func (m CollateralMeta) Newer(old CollateralMeta) bool {
 	order := []int{
 		cmp.Compare(m.TCBEvaluation, old.TCBEvaluation),

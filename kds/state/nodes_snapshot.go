@@ -5,8 +5,8 @@ import "github.com/claviger/claviger/kds/api"
 // maxNodesSize bounds an encoded nodesSnapshot in bytes.
 const maxNodesSize = api.MaxSignedAdmin + api.MaxMoves*128 + 1<<10
 
-// nodesSnapshot is the part of a snapshot that stores the join key, the record of machine moves, and a pending rollout of a
-// node policy. It exists from LevelMoves on.
+// nodesSnapshot is the part of a snapshot that stores the join key, the record of the nodes that it has rescheduled to other
+// machines (moves), and a pending rollout of a node policy. It exists from LevelMoves on.
 type nodesSnapshot struct {
 	_       struct{} `cbor:",toarray"`
 	Moves   machineMoves

@@ -15,7 +15,7 @@ var errUnknownAdminKind = fmt.Errorf("%w: unknown kind", ErrStatement)
 // applyAdminStatement carries out one statement of the operators. The statement must have the next sequence number of this
 // cluster and epoch, and enough operators must have signed it. The attachments must belong to the statement. A rejected
 // statement uses no sequence number.
-func (d *data) applyAdminStatement(e *Operate, with attachments) (any, error) {
+func (d *data) applyAdminStatement(e *Operate, attached attachments) (any, error) {
 	s, err := api.ParseAdmin(e.Statement)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
@@ -32,13 +32,13 @@ func (d *data) applyAdminStatement(e *Operate, with attachments) (any, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 	}
-	if err := with.checkBelongTo(body); err != nil {
+	if err := attached.checkBelongTo(body); err != nil {
 		return nil, err
 	}
 	if err := d.operators.Check(e.Statement, e.Approvals); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 	}
-	if err := d.applyAdminBody(e, body, with); err != nil {
+	if err := d.applyAdminBody(e, body, attached); err != nil {
 		return nil, err
 	}
 	d.adminSequence++
@@ -47,7 +47,7 @@ func (d *data) applyAdminStatement(e *Operate, with attachments) (any, error) {
 }
 
 // applyAdminBody makes the change that a verified statement asks for.
-func (d *data) applyAdminBody(e *Operate, body api.AdminBody, with attachments) error {
+func (d *data) applyAdminBody(e *Operate, body api.AdminBody, attached attachments) error {
 	if d.level < RequiredLevel(body) { // builds below that level do not know the kind, and all builds must give the same result
 		return errUnknownAdminKind
 	}
@@ -55,7 +55,7 @@ func (d *data) applyAdminBody(e *Operate, body api.AdminBody, with attachments) 
 	case *api.NodePolicyChange:
 		return d.changeNodePolicy(e, b)
 	case *api.OperatorsChange:
-		return d.changeOperators(e, b, with.recipients)
+		return d.changeOperators(e, b, attached.recipients)
 	case *api.Ticket:
 		return d.issueTicket(*b)
 	case *api.RemoveSlot:
@@ -66,7 +66,7 @@ func (d *data) applyAdminBody(e *Operate, body api.AdminBody, with attachments) 
 	case *api.Team:
 		return d.policies.setTeam(b)
 	case *api.RegistersConfirmation:
-		return d.confirmConstraint(b, with.states)
+		return d.confirmConstraint(b, attached.states)
 	case *api.RegistersDrop:
 		return d.dropRegisters(b)
 	case *api.ReleaseQuotas:
@@ -95,6 +95,7 @@ func (d *data) changeNodePolicy(e *Operate, change *api.NodePolicyChange) error 
 	if d.level >= LevelAWS && !d.allowsAWS && NamesAWS(change.Constraints) {
 		return ErrAWS
 	}
+	// The mandate is the chain of signed statements that proves the current node policy and operators to clients.
 	mandate, err := api.NextMandate(d.mandate, &api.SignedAdmin{Statement: e.Statement, Approvals: e.Approvals})
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrStatement, err)
@@ -132,7 +133,7 @@ func (d *data) changeOperators(e *Operate, change *api.OperatorsChange, attached
 	return nil
 }
 
-// issueTicket stores a ticket, which allows one boot (one start of a node) to take a slot, until it is used. A newer ticket
+// issueTicket stores a ticket until it is used. A ticket allows one boot (one start of a node) to take a slot. A newer ticket
 // for the same boot replaces it.
 func (d *data) issueTicket(t ticket) error {
 	for _, m := range d.members {

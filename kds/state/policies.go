@@ -32,15 +32,15 @@ type Policy struct {
 	_        struct{} `cbor:",toarray"`
 	ID       [32]byte // hash of its first statement
 	Name     string
-	Accepted uint64   // how many statements were carried out
-	Last     [32]byte // hash of the last statement that was carried out
-	Counter  uint64   // the newest version of its keys, from 1
-	Retired  uint64   // the keys of this counter and of all earlier counters are retired; 0 if nothing is retired
-	Floors   []govern.Floor
-	InForce  Step       // the statement with the document in force
-	Past     []Step     // other statements that were carried out, oldest first, up to maxPast bytes
-	Open     []Proposal // statements that wait for approvals
-	Uses     []Use      // the builds that got keys, sorted by day
+	Accepted uint64         // how many statements were carried out
+	Last     [32]byte       // hash of the last statement that was carried out
+	Counter  uint64         // the newest version of its keys, from 1
+	Retired  uint64         // the keys of this counter and of all earlier counters are retired; 0 if nothing is retired
+	Floors   []govern.Floor // the minimum security version of each product
+	InForce  Step           // the statement with the document in force
+	Past     []Step         // other statements that were carried out, oldest first, up to maxPast bytes
+	Open     []Proposal     // statements that wait for approvals
+	Uses     []Use          // the builds that got keys, sorted by day
 
 	// A snapshot stores these two fields from LevelWithdrawals on: see policyExtension.
 	floorsBindNamedBuilds bool          // the document came into force at LevelNamedBuilds or later
@@ -257,8 +257,8 @@ func (s *policies) findTeam(name string) (at int, found bool) {
 	return slices.BinarySearchFunc(s.teams, name, func(t Team, name string) int { return cmp.Compare(t.Team.Name, name) })
 }
 
-// restorePolicies calls next to read each of n policies, which must be sorted by id. Together they may take capacity bytes.
-func restorePolicies(teams []Team, n uint64, capacity int, next func(*Policy) error) (s policies, err error) {
+// restorePolicies calls readNext to read each of n policies, which must be sorted by id. Together they may take capacity bytes.
+func restorePolicies(teams []Team, n uint64, capacity int, readNext func(*Policy) error) (s policies, err error) {
 	if len(teams) > MaxTeams || n > api.MaxPolicies {
 		return s, ErrFull
 	}
@@ -278,7 +278,7 @@ func restorePolicies(teams []Team, n uint64, capacity int, next func(*Policy) er
 	}
 	for range n {
 		p := new(Policy)
-		if err := next(p); err != nil {
+		if err := readNext(p); err != nil {
 			return s, err
 		}
 		if err := p.checkRestored(); err != nil {
@@ -397,14 +397,14 @@ func (m *Machine) PolicyNamed(name string) (id [32]byte, ok bool) {
 	return m.data.policies.idOfName(name)
 }
 
-// PoliciesOf returns up to limit policies of a team, sorted by name. It skips the names up to and including after. The
+// PoliciesOf returns up to limit policies of a team, sorted by name. It skips the names up to and including afterName. The
 // policies are read only.
-func (m *Machine) PoliciesOf(team, after string, limit int) (list []*Policy) {
+func (m *Machine) PoliciesOf(team, afterName string, limit int) (list []*Policy) {
 	m.mu.RLock()
 	policies := m.data.policies
 	m.mu.RUnlock()
 	prefix := team + "/"
-	start := max(prefix, after+"\x00") // appending a zero byte gives the next possible name
+	start := max(prefix, afterName+"\x00") // appending a zero byte gives the next possible name
 	for name, id := range policies.idsByName.iterateFrom([]byte(start)) {
 		if len(list) >= limit || !bytes.HasPrefix(name, []byte(prefix)) {
 			break

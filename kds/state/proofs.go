@@ -13,7 +13,7 @@ type proofTree struct {
 	startSize      uint64 // leaves of the log that the tree starts from
 	size           uint64
 	startHashCount int64               // number of hashes that tlog stores for the first startSize leaves
-	startPeaks     map[int64]tlog.Hash // by tlog's index
+	startPeaks     map[int64]tlog.Hash // the roots of the complete subtrees of that log, by tlog's index
 	hashes         []tlog.Hash         // by tlog's index, from startHashCount on
 }
 
@@ -109,7 +109,7 @@ func (r *proofTree) proveInclusion(index, size uint64) (proof [][32]byte, ok boo
 	return proof, true
 }
 
-// nodeHash returns the hash of node n of a level, in the tree of size leaves. The node may be incomplete.
+// nodeHash returns the hash of node n of a level, in a tree with the given number of leaves. The node may be incomplete.
 func (r *proofTree) nodeHash(level int, n, size uint64) (tlog.Hash, bool) {
 	if (n+1)<<level <= size {
 		return r.completeNodeHash(level, n)

@@ -68,7 +68,7 @@ func (q *quotas) findUse(slot string) (at int, found bool) {
 	return slices.BinarySearchFunc(q.Uses, slot, func(u NodeUse, slot string) int { return cmp.Compare(u.Slot, slot) })
 }
 
-// useOf returns how much of its quota a node has used. The argument now is the time on that node's clock.
+// useOf returns how much of its quota a node has used at the given time, which comes from that node's clock.
 func (d *data) useOf(slot string, now int64) NodeUse {
 	at, found := d.quotas.findUse(slot)
 	if !found { // the quota is still full, so a clock that is ahead gains nothing
@@ -146,9 +146,8 @@ func (q *quotas) checkRestored(d *data) error {
 	return nil
 }
 
-// ReleaseQuotas returns how many keys each node may release in a day. The quotas are zero below LevelQuotas, where there is no
-// limit. The result free is how many releases for constraints the node has left. The argument now is the time on that node's
-// clock.
+// ReleaseQuotas returns how many keys each node may release in a day, and how many releases for constraints the node in the
+// slot has left. Pass the time on that node's clock. The quotas are zero below LevelQuotas, where there is no limit.
 func (m *Machine) ReleaseQuotas(slot string, now time.Time) (quotas api.ReleaseQuotas, free uint64) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

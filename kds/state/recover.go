@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// pendingRecovery is a recovery whose snapshot has not fully arrived. Copies of the state may share the array behind
-// received. That is safe, because append writes a new part only beyond the length of their slices.
+// pendingRecovery is a recovery whose snapshot has not fully arrived. Copies of the state may share the array that holds the
+// received bytes. That is safe, because append writes a new part only beyond the length of their slices.
 type pendingRecovery struct {
 	entry     *Recover
 	mandate   []byte // proves the current operators; nil if they are still as in the manifest
@@ -93,7 +93,7 @@ func (d *data) beginRecovery(e *Recover, mandate []byte) (any, error) {
 
 // addRecoveryPart stores the next piece of the snapshot. The last piece completes the recovery. If that fails, the machine is
 // empty again.
-func (d *data) addRecoveryPart(e *RecoverPart, known uint64) (any, error) {
+func (d *data) addRecoveryPart(e *RecoverPart, knownLevel uint64) (any, error) {
 	p := d.pendingRecovery
 	if p == nil {
 		return nil, fmt.Errorf("%w: received a snapshot part before a recovery began", ErrRecovery)
@@ -108,7 +108,7 @@ func (d *data) addRecoveryPart(e *RecoverPart, known uint64) (any, error) {
 		d.pendingRecovery = next
 		return Recovering{uint64(len(next.received))}, nil
 	}
-	recovered, err := next.buildNewEpoch(known)
+	recovered, err := next.buildNewEpoch(knownLevel)
 	if err != nil {
 		*d = data{applied: d.applied}
 		return nil, fmt.Errorf("%w: %w", ErrRecovery, err)
@@ -118,13 +118,13 @@ func (d *data) addRecoveryPart(e *RecoverPart, known uint64) (any, error) {
 	return Recovered{d.clusterID, d.epoch, d.generation}, nil
 }
 
-// buildNewEpoch parses and checks the complete snapshot, and returns the state with which the new epoch begins. The argument
-// known is this build's highest feature level.
-func (p *pendingRecovery) buildNewEpoch(known uint64) (*data, error) {
+// buildNewEpoch parses and checks the complete snapshot, and returns the state with which the new epoch begins. knownLevel
+// is this build's highest feature level.
+func (p *pendingRecovery) buildNewEpoch(knownLevel uint64) (*data, error) {
 	if sha256.Sum256(p.received) != p.entry.SHA256 {
 		return nil, fmt.Errorf("the snapshot has another hash than the operators signed")
 	}
-	d, err := parseSnapshot(bytes.NewReader(p.received), maxStateSize, known)
+	d, err := parseSnapshot(bytes.NewReader(p.received), maxStateSize, knownLevel)
 	if err != nil {
 		return nil, err
 	}
@@ -181,8 +181,8 @@ func (d *data) beginRecoveredEpoch(s *api.RecoveryStatement, level uint64) {
 	}
 }
 
-// recordLoss records that the recovery which began this epoch has lost entries. These entries may have changed registers,
-// holds and secrets, which are now unconfirmed.
+// recordLoss records that the recovery which began this epoch has lost entries. These entries may have changed rollback
+// registers, holds (the records of needed key versions) and secrets. So all of those are now unconfirmed.
 func (d *data) recordLoss() {
 	if d.level >= LevelRegisters {
 		d.registers.lossEpoch = d.epoch

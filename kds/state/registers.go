@@ -84,20 +84,26 @@ type bindingRow struct {
 	dropped        bool   // the operators have removed all its names
 }
 
-func (c registerRow) key() (k [keySize]byte) {
-	binary.BigEndian.PutUint32(k[:], c.bindingNumber)
-	copy(k[4:], c.name[:])
+// The values of the argument "governed", which says what kind of binding a function works on.
+const (
+	policyBinding     = true
+	constraintBinding = false
+)
+
+func (r registerRow) key() (k [keySize]byte) {
+	binary.BigEndian.PutUint32(k[:], r.bindingNumber)
+	copy(k[4:], r.name[:])
 	return k
 }
 
-func (g tombstone) key() (k [keySize]byte) {
-	binary.BigEndian.PutUint32(k[:], g.bindingNumber)
-	binary.BigEndian.PutUint64(k[4:], g.namePrefix)
+func (t tombstone) key() (k [keySize]byte) {
+	binary.BigEndian.PutUint32(k[:], t.bindingNumber)
+	binary.BigEndian.PutUint64(k[4:], t.namePrefix)
 	return k
 }
 
-func (h bindingRow) key() (k [keySize]byte) {
-	copy(k[:], h.id[:])
+func (r bindingRow) key() (k [keySize]byte) {
+	copy(k[:], r.id[:])
 	return k
 }
 
@@ -120,9 +126,9 @@ type registers struct {
 	countsDroppedBindings bool
 }
 
-// hasRoom reports whether a binding may add one more item, such as a register. The argument own is the binding's number of
-// items, used is the total from useCountedFor, and limit is the limit for the cluster.
-func (s *registers) hasRoom(own, used, limit uint64, governed bool) bool {
+// hasRoom reports whether a binding may add one more item, such as a register. It is given the binding's own number of such
+// items, the total from useCountedFor, and the limit for the cluster.
+func (s *registers) hasRoom(ownCount, used, limit uint64, governed bool) bool {
 	if !governed {
 		limit /= 2
 	}
@@ -130,11 +136,11 @@ func (s *registers) hasRoom(own, used, limit uint64, governed bool) bool {
 		return false
 	}
 	free := limit - used
-	if own*freeShareDivisor >= free {
+	if ownCount*freeShareDivisor >= free {
 		return false
 	}
 	onlyReserveLeft := s.reservesLastEighth && free <= limit/freeShareDivisor
-	return !onlyReserveLeft || own < smallBindingRegisters
+	return !onlyReserveLeft || ownCount < smallBindingRegisters
 }
 
 // useCountedFor returns the use that counts against a binding's limits. For a constraint, that is the use of all constraints. For
@@ -147,44 +153,44 @@ func (s *registers) useCountedFor(governed bool) registerUsage {
 }
 
 // findBinding returns the row of a binding. For an unknown binding it returns a new row, which is not stored yet.
-func (s *registers) findBinding(id [32]byte, governed bool) (h bindingRow, known bool) {
-	h, known = s.bindings.get(bindingRow{id: id}.key())
+func (s *registers) findBinding(id [32]byte, governed bool) (binding bindingRow, known bool) {
+	binding, known = s.bindings.get(bindingRow{id: id}.key())
 	if !known {
-		h = bindingRow{id: id, number: uint32(s.bindings.count), governed: governed}
+		binding = bindingRow{id: id, number: uint32(s.bindings.count), governed: governed}
 	}
-	return h, known
+	return binding, known
 }
 
-// readRegister returns a register and its binding. The result live reports whether the register is stored.
-func (s *registers) readRegister(id, name [32]byte, governed bool) (r Register, h bindingRow, live bool) {
-	h, known := s.findBinding(id, governed)
-	if h.dropped {
-		return Register{Removed: true, Dropped: true}, h, false
+// readRegister returns a register and its binding, and reports whether a row is stored for the register.
+func (s *registers) readRegister(id, name [32]byte, governed bool) (r Register, binding bindingRow, live bool) {
+	binding, known := s.findBinding(id, governed)
+	if binding.dropped {
+		return Register{Removed: true, Dropped: true}, binding, false
 	}
-	var c registerRow
+	var stored registerRow
 	if known {
-		c, live = s.live.get(registerRow{bindingNumber: h.number, name: name}.key())
+		stored, live = s.live.get(registerRow{bindingNumber: binding.number, name: name}.key())
 	}
 	if !live && known {
-		if _, gone := s.tombstones.get(tombstoneOf(&h, name).key()); gone {
-			return Register{Removed: true}, h, false
+		if _, gone := s.tombstones.get(tombstoneOf(&binding, name).key()); gone {
+			return Register{Removed: true}, binding, false
 		}
 	}
-	r = Register{Version: c.version, Digest: c.digest, Epoch: max(uint64(c.epoch), s.lastConfirmedEpoch(&h))}
+	r = Register{Version: stored.version, Digest: stored.digest, Epoch: max(uint64(stored.epoch), s.lastConfirmedEpoch(&binding))}
 	r.Confirmed = r.Epoch >= s.lossEpoch
-	return r, h, live
+	return r, binding, live
 }
 
 // lastConfirmedEpoch returns the last epoch in which people confirmed all registers of a binding.
-func (s *registers) lastConfirmedEpoch(h *bindingRow) uint64 {
-	if h.governed {
-		return uint64(h.confirmedEpoch)
+func (s *registers) lastConfirmedEpoch(binding *bindingRow) uint64 {
+	if binding.governed {
+		return uint64(binding.confirmedEpoch)
 	}
-	return max(uint64(h.confirmedEpoch), s.constraintsConfirmedEpoch)
+	return max(uint64(binding.confirmedEpoch), s.constraintsConfirmedEpoch)
 }
 
-func tombstoneOf(h *bindingRow, name [32]byte) tombstone {
-	return tombstone{namePrefix: binary.BigEndian.Uint64(name[:]), bindingNumber: h.number}
+func tombstoneOf(binding *bindingRow, name [32]byte) tombstone {
+	return tombstone{namePrefix: binary.BigEndian.Uint64(name[:]), bindingNumber: binding.number}
 }
 
 func (s *registers) beginBatch() {
@@ -201,7 +207,7 @@ func (s *registers) endBatch() {
 
 // applyStep applies one operation. It returns the content of the register afterwards, even if it refuses the operation.
 func (s *registers) applyStep(e *RegisterStep, governed bool, epoch uint64) (Register, error) {
-	current, h, live := s.readRegister(e.Binding, e.Name, governed)
+	current, binding, live := s.readRegister(e.Binding, e.Name, governed)
 	if current.Removed {
 		if e.Kind == StepRemove {
 			return current, nil // a retry of a removal that has succeeded
@@ -226,7 +232,7 @@ func (s *registers) applyStep(e *RegisterStep, governed bool, epoch uint64) (Reg
 		if !sameContent || !live {
 			return current, ErrRegister
 		}
-		return s.removeRegister(&h, e.Name, current)
+		return s.removeRegister(&binding, e.Name, current)
 	default: // StepSwap and StepDebugSwap
 		if sameContent {
 			return current, nil // a retry of a swap that has succeeded
@@ -237,24 +243,24 @@ func (s *registers) applyStep(e *RegisterStep, governed bool, epoch uint64) (Reg
 	}
 
 	if !live {
-		if err := s.allocateForStep(&h, e.Kind); err != nil {
+		if err := s.allocateForStep(&binding, e.Kind); err != nil {
 			return current, err
 		}
 	}
-	s.live.put(registerRow{version: e.Version, bindingNumber: h.number, epoch: uint32(epoch), name: e.Name, digest: e.Digest})
+	s.live.put(registerRow{version: e.Version, bindingNumber: binding.number, epoch: uint32(epoch), name: e.Name, digest: e.Digest})
 	return Register{Version: e.Version, Digest: e.Digest, Epoch: epoch, Confirmed: true}, nil
 }
 
 // allocateForStep counts the register that a step creates. A StepDebugSwap also charges the binding to the capacity for debug
 // enclaves. After an error, the counts have not changed.
-func (s *registers) allocateForStep(h *bindingRow, kind uint64) error {
+func (s *registers) allocateForStep(binding *bindingRow, kind uint64) error {
 	debugUseBefore := s.debugUse
 	if kind == StepDebugSwap {
-		if err := s.markDebug(h); err != nil {
+		if err := s.markDebug(binding); err != nil {
 			return err
 		}
 	}
-	if err := s.allocateRegister(h); err != nil {
+	if err := s.allocateRegister(binding); err != nil {
 		s.debugUse = debugUseBefore
 		return err
 	}
@@ -262,37 +268,37 @@ func (s *registers) allocateForStep(h *bindingRow, kind uint64) error {
 }
 
 // allocateRegister counts a new register, if there is room for it.
-func (s *registers) allocateRegister(h *bindingRow) error {
-	fits := h.live < MaxRegistersOf &&
-		s.hasRoom(uint64(h.live), s.useCountedFor(h.governed).registers, MaxRegisters, h.governed) &&
-		s.hasDebugRoom(h, h.live, s.debugUse.registers, MaxRegisters)
+func (s *registers) allocateRegister(binding *bindingRow) error {
+	fits := binding.live < MaxRegistersOf &&
+		s.hasRoom(uint64(binding.live), s.useCountedFor(binding.governed).registers, MaxRegisters, binding.governed) &&
+		s.hasDebugRoom(binding, binding.live, s.debugUse.registers, MaxRegisters)
 	if !fits {
-		return fmt.Errorf("%w: it has %d", ErrNoRoom, h.live)
+		return fmt.Errorf("%w: it has %d", ErrNoRoom, binding.live)
 	}
-	if err := s.addBinding(h); err != nil {
+	if err := s.addBinding(binding); err != nil {
 		return err
 	}
-	h.live++
-	s.bindings.put(*h)
-	if !h.governed {
+	binding.live++
+	s.bindings.put(*binding)
+	if !binding.governed {
 		s.constraintUse.registers++
 	}
-	if h.debug {
+	if binding.debug {
 		s.debugUse.registers++
 	}
 	return nil
 }
 
 // addBinding stores a new binding, if there is room. It does nothing if the binding is already stored.
-func (s *registers) addBinding(h *bindingRow) error {
-	if _, known := s.bindings.get(h.key()); known {
+func (s *registers) addBinding(binding *bindingRow) error {
+	if _, known := s.bindings.get(binding.key()); known {
 		return nil
 	}
-	if !s.hasRoomForBinding(h.governed) {
+	if !s.hasRoomForBinding(binding.governed) {
 		return fmt.Errorf("%w: too many bindings have registers", ErrNoRoom)
 	}
-	s.bindings.put(*h)
-	if !h.governed {
+	s.bindings.put(*binding)
+	if !binding.governed {
 		s.constraintUse.bindings++
 	}
 	return nil
@@ -300,26 +306,26 @@ func (s *registers) addBinding(h *bindingRow) error {
 
 // removeRegister removes a register permanently, and remembers its name. If the name could start again at version 0, the host
 // could replay the store's old versions one after another.
-func (s *registers) removeRegister(h *bindingRow, name [32]byte, current Register) (Register, error) {
-	fits := s.hasRoom(uint64(h.removed), s.useCountedFor(h.governed).removed, MaxRemovedRegisters, h.governed) &&
-		s.hasDebugRoom(h, h.removed, s.debugUse.removed, MaxRemovedRegisters)
+func (s *registers) removeRegister(binding *bindingRow, name [32]byte, current Register) (Register, error) {
+	fits := s.hasRoom(uint64(binding.removed), s.useCountedFor(binding.governed).removed, MaxRemovedRegisters, binding.governed) &&
+		s.hasDebugRoom(binding, binding.removed, s.debugUse.removed, MaxRemovedRegisters)
 	if !fits {
-		return current, fmt.Errorf("%w: %d names were removed, which is the most that the cluster can track", ErrNoRoom, h.removed)
+		return current, fmt.Errorf("%w: %d names were removed, which is the most that the cluster can track", ErrNoRoom, binding.removed)
 	}
 
-	s.live.remove(registerRow{bindingNumber: h.number, name: name}.key())
+	s.live.remove(registerRow{bindingNumber: binding.number, name: name}.key())
 	before := s.tombstones.count
-	s.tombstones.put(tombstoneOf(h, name))
+	s.tombstones.put(tombstoneOf(binding, name))
 	added := s.tombstones.count - before // 0 if another name has the same tombstone
 
-	h.live--
-	h.removed += uint32(added)
-	s.bindings.put(*h)
-	if !h.governed {
+	binding.live--
+	binding.removed += uint32(added)
+	s.bindings.put(*binding)
+	if !binding.governed {
 		s.constraintUse.registers--
 		s.constraintUse.removed += uint64(added)
 	}
-	if h.debug {
+	if binding.debug {
 		s.debugUse.registers--
 		s.debugUse.removed += uint64(added)
 	}
@@ -330,62 +336,62 @@ func (s *registers) removeRegister(h *bindingRow, name [32]byte, current Registe
 // binding, including unused registers.
 func (s *registers) markConfirmed(id, name [32]byte, governed bool, epoch uint64) error {
 	if name == [32]byte{} {
-		h, _ := s.findBinding(id, governed)
-		if err := s.addBinding(&h); err != nil {
+		binding, _ := s.findBinding(id, governed)
+		if err := s.addBinding(&binding); err != nil {
 			return err
 		}
-		h.confirmedEpoch = uint32(epoch)
-		s.bindings.put(h)
+		binding.confirmedEpoch = uint32(epoch)
+		s.bindings.put(binding)
 		return nil
 	}
-	now, h, live := s.readRegister(id, name, governed)
-	if now.Removed {
+	current, binding, live := s.readRegister(id, name, governed)
+	if current.Removed {
 		return ErrGone
 	}
 	if !live {
-		if err := s.allocateRegister(&h); err != nil {
+		if err := s.allocateRegister(&binding); err != nil {
 			return err
 		}
 	}
-	s.live.put(registerRow{version: now.Version, bindingNumber: h.number, epoch: uint32(epoch), name: name, digest: now.Digest})
+	s.live.put(registerRow{version: current.Version, bindingNumber: binding.number, epoch: uint32(epoch), name: name, digest: current.Digest})
 	return nil
 }
 
 // acceptState sets a register to an earlier state of its store, which people have accepted. The state gets the next version, so
 // everything that was signed before is older. The confirmation names the register's current version, so it cannot be replayed.
-func (s *registers) acceptState(id, name [32]byte, governed bool, epoch uint64, w *confirmation) error {
-	now, h, live := s.readRegister(id, name, governed)
+func (s *registers) acceptState(id, name [32]byte, governed bool, epoch uint64, c *confirmation) error {
+	current, binding, live := s.readRegister(id, name, governed)
 	switch {
-	case now.Removed:
+	case current.Removed:
 		return ErrGone
-	case now.Version != w.version || now.Version == math.MaxUint64:
+	case current.Version != c.version || current.Version == math.MaxUint64:
 		return fmt.Errorf("%w: %d, but the statement replaces version %d; check the register, and sign a new statement",
-			ErrRegister, now.Version, w.version)
+			ErrRegister, current.Version, c.version)
 	}
 	if !live {
-		if err := s.allocateRegister(&h); err != nil {
+		if err := s.allocateRegister(&binding); err != nil {
 			return err
 		}
 	}
-	s.live.put(registerRow{version: now.Version + 1, bindingNumber: h.number, epoch: uint32(epoch), name: name, digest: w.accept})
+	s.live.put(registerRow{version: current.Version + 1, bindingNumber: binding.number, epoch: uint32(epoch), name: name, digest: c.accept})
 	return nil
 }
 
 func (s *registers) countRegisters(id [32]byte, governed bool) (n RegisterCount) {
-	h, known := s.findBinding(id, governed)
+	binding, known := s.findBinding(id, governed)
 	if !known {
 		return n
 	}
-	n.Registers = uint64(h.live)
-	n.Removed = uint64(h.removed)
-	if s.lastConfirmedEpoch(&h) >= s.lossEpoch {
+	n.Registers = uint64(binding.live)
+	n.Removed = uint64(binding.removed)
+	if s.lastConfirmedEpoch(&binding) >= s.lossEpoch {
 		return n
 	}
-	for c := range s.live.iterateFrom(registerRow{bindingNumber: h.number}.key()) {
-		if c.bindingNumber != h.number {
+	for register := range s.live.iterateFrom(registerRow{bindingNumber: binding.number}.key()) {
+		if register.bindingNumber != binding.number {
 			break
 		}
-		if uint64(c.epoch) < s.lossEpoch {
+		if uint64(register.epoch) < s.lossEpoch {
 			n.Unconfirmed++
 		}
 	}

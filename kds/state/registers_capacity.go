@@ -9,6 +9,9 @@ import (
 	"github.com/claviger/claviger/kds/derive"
 )
 
+// Each rollback register belongs to a binding, which is a policy or an inline constraint. Operators can drop a constraint's
+// binding, which permanently removes all its registers.
+
 // debugShareDivisor sets the limits for debug enclaves. They may use a sixteenth of the capacity for inline constraints.
 const debugShareDivisor = 16
 
@@ -29,12 +32,13 @@ func (s *registers) hasRoomForBinding(governed bool) bool {
 	if !governed && !s.countsDroppedBindings && s.bindings.count < MaxRegisterBindings {
 		taken -= min(s.droppedBindings, maxUncountedDropped)
 	}
-	return s.hasRoom(0, taken, MaxRegisterBindings, governed)
+	const ownCount = 0 // a new binding has no items yet
+	return s.hasRoom(ownCount, taken, MaxRegisterBindings, governed)
 }
 
-func (s *registers) countDropped(h *bindingRow) {
+func (s *registers) countDropped(binding *bindingRow) {
 	s.droppedBindings++
-	if h.debug {
+	if binding.debug {
 		s.droppedDebugBindings++
 	}
 }
@@ -43,75 +47,76 @@ func (s *registers) countDropped(h *bindingRow) {
 func (m *Machine) HasBinding(id [32]byte) bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	_, known := m.data.registers.findBinding(id, false)
+	_, known := m.data.registers.findBinding(id, constraintBinding)
 	return known
 }
 
 // hasDebugRoom is like hasRoom, for the capacity of debug enclaves. It is always true for a binding that is not marked as debug.
-func (s *registers) hasDebugRoom(h *bindingRow, own uint32, used, limit uint64) bool {
-	return !h.debug || s.hasRoom(uint64(own), used, limit/debugShareDivisor, false)
+func (s *registers) hasDebugRoom(binding *bindingRow, ownCount uint32, used, limit uint64) bool {
+	return !binding.debug || s.hasRoom(uint64(ownCount), used, limit/debugShareDivisor, constraintBinding)
 }
 
 // markDebug charges a binding to the capacity for debug enclaves, including its registers from before LevelDebugRoom. After an
 // error, nothing has changed.
-func (s *registers) markDebug(h *bindingRow) error {
-	if h.debug || h.governed {
+func (s *registers) markDebug(binding *bindingRow) error {
+	if binding.debug || binding.governed {
 		return nil
 	}
 	taken := s.debugUse.bindings
 	if !s.countsDroppedBindings {
 		taken -= s.droppedDebugBindings
 	}
-	if !s.hasRoom(0, taken, MaxRegisterBindings/debugShareDivisor, false) {
+	const ownCount = 0 // the binding is not counted among the debug bindings yet
+	if !s.hasRoom(ownCount, taken, MaxRegisterBindings/debugShareDivisor, constraintBinding) {
 		return fmt.Errorf("%w: too many bindings of debug enclaves have registers", ErrNoRoom)
 	}
-	h.debug = true
-	s.debugUse.addBinding(h)
+	binding.debug = true
+	s.debugUse.addBinding(binding)
 	return nil
 }
 
-func (u *registerUsage) addBinding(h *bindingRow) {
+func (u *registerUsage) addBinding(binding *bindingRow) {
 	u.bindings++
-	u.registers += uint64(h.live)
-	u.removed += uint64(h.removed)
+	u.registers += uint64(binding.live)
+	u.removed += uint64(binding.removed)
 }
 
 // dropBinding frees all registers and removed names of a constraint. The binding's row stays, and marks all its names as
 // permanently removed. If a register could start again at version 0, the host could replay a store's old versions one after
 // another.
 func (s *registers) dropBinding(id [32]byte) error {
-	h, known := s.findBinding(id, false)
-	if !known || h.governed {
+	binding, known := s.findBinding(id, constraintBinding)
+	if !known || binding.governed {
 		return fmt.Errorf("%w: the constraint has no registers", ErrStatement)
 	}
 	before := *s // iterate over a copy, which the removals do not affect
 	s.beginBatch()
 	defer s.endBatch()
-	for c := range before.live.iterateFrom(registerRow{bindingNumber: h.number}.key()) {
-		if c.bindingNumber != h.number {
+	for register := range before.live.iterateFrom(registerRow{bindingNumber: binding.number}.key()) {
+		if register.bindingNumber != binding.number {
 			break
 		}
-		s.live.remove(c.key())
+		s.live.remove(register.key())
 	}
-	for g := range before.tombstones.iterateFrom(tombstone{bindingNumber: h.number}.key()) {
-		if g.bindingNumber != h.number {
+	for removed := range before.tombstones.iterateFrom(tombstone{bindingNumber: binding.number}.key()) {
+		if removed.bindingNumber != binding.number {
 			break
 		}
-		s.tombstones.remove(g.key())
+		s.tombstones.remove(removed.key())
 	}
-	s.constraintUse.registers -= uint64(h.live)
-	s.constraintUse.removed -= uint64(h.removed)
-	if h.debug {
-		s.debugUse.registers -= uint64(h.live)
-		s.debugUse.removed -= uint64(h.removed)
+	s.constraintUse.registers -= uint64(binding.live)
+	s.constraintUse.removed -= uint64(binding.removed)
+	if binding.debug {
+		s.debugUse.registers -= uint64(binding.live)
+		s.debugUse.removed -= uint64(binding.removed)
 	}
-	if !h.dropped {
-		s.countDropped(&h)
+	if !binding.dropped {
+		s.countDropped(&binding)
 	}
-	h.live = 0
-	h.removed = 0
-	h.dropped = true
-	s.bindings.put(h)
+	binding.live = 0
+	binding.removed = 0
+	binding.dropped = true
+	s.bindings.put(binding)
 	return nil
 }
 
@@ -134,8 +139,8 @@ func (s *registers) checkLevel(level uint64) error {
 	if level >= LevelDebugRoom {
 		return nil
 	}
-	for h := range s.bindings.iterateFrom([keySize]byte{}) {
-		if h.debug || h.dropped {
+	for binding := range s.bindings.iterateFrom([keySize]byte{}) {
+		if binding.debug || binding.dropped {
 			return errRegisterRows
 		}
 	}
@@ -158,22 +163,22 @@ func (d *data) dropBindings(b *api.BindingsDrop) error {
 // starting after the given id.
 func (m *Machine) Bindings(after api.ID) (list api.BindingList) {
 	scanned := 0
-	for h := range m.frozenData().registers.bindings.iterateFrom(bindingRow{id: after}.key()) {
-		if h.id == after {
+	for binding := range m.frozenData().registers.bindings.iterateFrom(bindingRow{id: after}.key()) {
+		if binding.id == after {
 			continue
 		}
-		if !h.governed && (h.live > 0 || h.removed > 0) {
+		if !binding.governed && (binding.live > 0 || binding.removed > 0) {
 			list.Bindings = append(list.Bindings, api.Binding{
-				ID:        h.id,
-				Number:    uint64(h.number) + 1,
-				Registers: uint64(h.live),
-				Removed:   uint64(h.removed),
-				Debug:     h.debug,
+				ID:        binding.id,
+				Number:    uint64(binding.number) + 1,
+				Registers: uint64(binding.live),
+				Removed:   uint64(binding.removed),
+				Debug:     binding.debug,
 			})
 		}
 		scanned++
 		if scanned == api.MaxBindings {
-			list.Next = h.id
+			list.Next = binding.id
 			break
 		}
 	}

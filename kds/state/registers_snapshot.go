@@ -35,9 +35,9 @@ type registersSnapshot struct {
 	Governed governedSnapshot
 	Lost     uint64 // registers.lossEpoch
 	Assured  uint64 // registers.constraintsConfirmedEpoch
-	Holders  uint64 // number of bindings
+	Holders  uint64 // number of bindings: the policies and constraints that have rollback registers
 	Cells    uint64 // number of registers
-	Graves   uint64 // number of tombstones
+	Graves   uint64 // number of tombstones, which mark removed register names
 }
 
 // policyExtension holds more fields of a policy. From LevelWithdrawals on, a snapshot stores it after each policy.
@@ -93,18 +93,18 @@ const (
 	maxRegisterBytes = MaxRegisterBindings*bindingRowBytes + maxTotalRegisters*registerRowBytes + maxTotalRemovedRegisters*tombstoneBytes
 )
 
-func (h bindingRow) appendRecord(b []byte) []byte {
-	b = append(b, h.id[:]...)
-	b = binary.BigEndian.AppendUint32(b, h.number)
-	b = binary.BigEndian.AppendUint32(b, h.confirmedEpoch)
+func (r bindingRow) appendRecord(b []byte) []byte {
+	b = append(b, r.id[:]...)
+	b = binary.BigEndian.AppendUint32(b, r.number)
+	b = binary.BigEndian.AppendUint32(b, r.confirmedEpoch)
 	var flags byte
-	if h.governed {
+	if r.governed {
 		flags |= flagGoverned
 	}
-	if h.debug {
+	if r.debug {
 		flags |= flagDebug
 	}
-	if h.dropped {
+	if r.dropped {
 		flags |= flagDropped
 	}
 	return append(b, flags)
@@ -117,22 +117,22 @@ const (
 	flagDropped
 )
 
-func (c registerRow) appendRecord(b []byte) []byte {
-	b = binary.BigEndian.AppendUint32(b, c.bindingNumber)
-	b = append(b, c.name[:]...)
-	b = binary.BigEndian.AppendUint64(b, c.version)
-	b = binary.BigEndian.AppendUint32(b, c.epoch)
-	return append(b, c.digest[:]...)
+func (r registerRow) appendRecord(b []byte) []byte {
+	b = binary.BigEndian.AppendUint32(b, r.bindingNumber)
+	b = append(b, r.name[:]...)
+	b = binary.BigEndian.AppendUint64(b, r.version)
+	b = binary.BigEndian.AppendUint32(b, r.epoch)
+	return append(b, r.digest[:]...)
 }
 
-func (g tombstone) appendRecord(b []byte) []byte {
-	b = binary.BigEndian.AppendUint32(b, g.bindingNumber)
-	return binary.BigEndian.AppendUint64(b, g.namePrefix)
+func (t tombstone) appendRecord(b []byte) []byte {
+	b = binary.BigEndian.AppendUint32(b, t.bindingNumber)
+	return binary.BigEndian.AppendUint64(b, t.namePrefix)
 }
 
 func parseBindingRow(b []byte) (bindingRow, error) {
 	flags := b[40]
-	h := bindingRow{
+	binding := bindingRow{
 		id:             [32]byte(b),
 		number:         binary.BigEndian.Uint32(b[32:]),
 		confirmedEpoch: binary.BigEndian.Uint32(b[36:]),
@@ -140,24 +140,24 @@ func parseBindingRow(b []byte) (bindingRow, error) {
 		debug:          flags&flagDebug != 0,
 		dropped:        flags&flagDropped != 0,
 	}
-	if !h.governed && flags&^(flagDebug|flagDropped) != 0 {
-		return h, errRegisterRows
+	if !binding.governed && flags&^(flagDebug|flagDropped) != 0 {
+		return binding, errRegisterRows
 	}
-	return h, nil
+	return binding, nil
 }
 
 func parseRegisterRow(b []byte) (registerRow, error) {
-	c := registerRow{
+	register := registerRow{
 		bindingNumber: binary.BigEndian.Uint32(b),
 		name:          [32]byte(b[4:]),
 		version:       binary.BigEndian.Uint64(b[36:]),
 		epoch:         binary.BigEndian.Uint32(b[44:]),
 		digest:        [32]byte(b[48:]),
 	}
-	if c.epoch == 0 || (c.version == 0 && c.digest != [32]byte{}) {
-		return c, errRegisterRows
+	if register.epoch == 0 || (register.version == 0 && register.digest != [32]byte{}) {
+		return register, errRegisterRows
 	}
-	return c, nil
+	return register, nil
 }
 
 func parseTombstone(b []byte) (tombstone, error) {
@@ -214,7 +214,7 @@ func readRows[R row](r io.Reader, n uint64, size int, parse func([]byte) (R, err
 	})
 }
 
-// restoreRegisters reads the records that head announces, and refuses values that Apply cannot produce.
+// restoreRegisters reads the records that the header announces, and refuses values that Apply cannot produce.
 func restoreRegisters(head *registersSnapshot, epoch uint64, r io.Reader) (s registers, err error) {
 	if head.Cells > maxTotalRegisters || head.Graves > maxTotalRemovedRegisters || head.Holders > MaxRegisterBindings {
 		return s, ErrFull
@@ -245,25 +245,25 @@ func restoreRegisters(head *registersSnapshot, epoch uint64, r io.Reader) (s reg
 // recountBindings counts the registers and removed names of each binding, because its record does not have these counts.
 func (s *registers) recountBindings(epoch uint64) error {
 	sorted := slices.Collect(s.bindings.iterateFrom([keySize]byte{}))
-	list := make([]*bindingRow, len(sorted)) // by number
+	byNumber := make([]*bindingRow, len(sorted))
 	for i := range sorted {
-		h := &sorted[i]
-		if int(h.number) >= len(list) || list[h.number] != nil || uint64(h.confirmedEpoch) > epoch {
+		binding := &sorted[i]
+		if int(binding.number) >= len(byNumber) || byNumber[binding.number] != nil || uint64(binding.confirmedEpoch) > epoch {
 			return errRegisterRows
 		}
-		list[h.number] = h
+		byNumber[binding.number] = binding
 	}
-	for c := range s.live.iterateFrom([keySize]byte{}) {
-		if int(c.bindingNumber) >= len(list) || uint64(c.epoch) > epoch {
+	for register := range s.live.iterateFrom([keySize]byte{}) {
+		if int(register.bindingNumber) >= len(byNumber) || uint64(register.epoch) > epoch {
 			return errRegisterRows
 		}
-		list[c.bindingNumber].live++
+		byNumber[register.bindingNumber].live++
 	}
-	for g := range s.tombstones.iterateFrom([keySize]byte{}) {
-		if int(g.bindingNumber) >= len(list) {
+	for removed := range s.tombstones.iterateFrom([keySize]byte{}) {
+		if int(removed.bindingNumber) >= len(byNumber) {
 			return errRegisterRows
 		}
-		list[g.bindingNumber].removed++
+		byNumber[removed.bindingNumber].removed++
 	}
 	return s.replaceBindings(sorted)
 }
@@ -272,35 +272,35 @@ func (s *registers) recountBindings(epoch uint64) error {
 func (s *registers) replaceBindings(sorted []bindingRow) (err error) {
 	next := 0
 	s.bindings, err = collectSortedRows(len(sorted), func() (bindingRow, error) {
-		h := sorted[next]
+		binding := sorted[next]
 		next++
-		if !h.validCounts() {
-			return h, errRegisterRows
+		if !binding.validCounts() {
+			return binding, errRegisterRows
 		}
-		if !h.governed {
-			s.constraintUse.addBinding(&h)
+		if !binding.governed {
+			s.constraintUse.addBinding(&binding)
 		}
-		if h.debug {
-			s.debugUse.addBinding(&h)
+		if binding.debug {
+			s.debugUse.addBinding(&binding)
 		}
-		if h.dropped {
-			s.countDropped(&h)
+		if binding.dropped {
+			s.countDropped(&binding)
 		}
-		return h, nil
+		return binding, nil
 	})
 	return err
 }
 
 // validCounts reports whether Apply can produce a binding with these numbers of registers and removed names.
-func (h *bindingRow) validCounts() bool {
-	if h.live > MaxRegistersOf {
+func (r *bindingRow) validCounts() bool {
+	if r.live > MaxRegistersOf {
 		return false
 	}
-	names := h.live + h.removed
-	if h.dropped {
+	names := r.live + r.removed
+	if r.dropped {
 		return names == 0
 	}
-	return names+h.confirmedEpoch != 0 // a binding gets its row with its first register or its first confirmation
+	return names+r.confirmedEpoch != 0 // a binding gets its row with its first register or its first confirmation
 }
 
 // headExtension holds the values that follow a registersSnapshot. A value is zero below the level that added it.
@@ -374,15 +374,15 @@ func readPolicy(src *snapshotReader, level uint64, p *Policy) error {
 	return checkWithdrawals(p.withdrawn)
 }
 
-// parseRegisters parses a snapshot of LevelRegisters or later. The argument known is this build's highest feature level.
-func parseRegisters(src *snapshotReader, known uint64) (*data, error) {
+// parseRegisters parses a snapshot of LevelRegisters or later. knownLevel is this build's highest feature level.
+func parseRegisters(src *snapshotReader, knownLevel uint64) (*data, error) {
 	var s registersSnapshot
 	if err := src.readValue(maxStateSize, &s); err != nil {
 		return nil, err
 	}
 	level := s.Governed.State.Level
-	if level > known {
-		return nil, fmt.Errorf("%w: feature level %d, this build knows %d", ErrKind, level, known)
+	if level > knownLevel {
+		return nil, fmt.Errorf("%w: feature level %d, this build knows %d", ErrKind, level, knownLevel)
 	}
 	if level < LevelRegisters || s.Label != registersLabelAt(level) {
 		return nil, fmt.Errorf("label %.40q at level %d", s.Label, level)

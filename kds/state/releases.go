@@ -168,16 +168,16 @@ func (d *Decision) checkWellFormed() error {
 }
 
 // checkDecisionCurrent returns the error that a single release under this decision would get, or nil.
-func (d *data) checkDecisionCurrent(by *Decision) error {
-	b := &by.Basis
-	if by.hasPolicy() {
+func (d *data) checkDecisionCurrent(decision *Decision) error {
+	b := &decision.Basis
+	if decision.hasPolicy() {
 		if err := d.checkPolicyUnchanged(b.Policy, b.Last); err != nil {
 			return err
 		}
 	}
 	return d.checkReleaseCurrent(&Release{
 		Epoch:             b.Epoch,
-		Generation:        by.Generation,
+		Generation:        decision.Generation,
 		NodePolicy:        b.NodePolicy,
 		CollateralKey:     b.CollateralKey,
 		CollateralVersion: b.CollateralVersion,

@@ -57,7 +57,7 @@ func (e *FinishRollout) checkWellFormed() error {
 // rollout is a node policy that waits until all members satisfy it. Any other change of the node policy or of the operators
 // cancels the rollout.
 type rollout struct {
-	mandate     []byte // replaces data.mandate when the rollout finishes
+	mandate     []byte // the signed statements that prove this policy; they replace data.mandate when the rollout finishes
 	constraints []string
 }
 

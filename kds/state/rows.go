@@ -33,9 +33,9 @@ func (s *rows[R]) endBatch() {
 	s.unsharedLeaves = nil
 }
 
-// putLeaf stores a newly allocated leaf under the key where.
-func (s *rows[R]) putLeaf(where []byte, leaf []R) {
-	s.leaves.put(where, leaf)
+// putLeaf stores a newly allocated leaf in the tree.
+func (s *rows[R]) putLeaf(leafKey []byte, leaf []R) {
+	s.leaves.put(leafKey, leaf)
 	if s.unsharedLeaves != nil {
 		s.unsharedLeaves[&leaf[0]] = true
 	}
@@ -69,7 +69,7 @@ func (s *rows[R]) get(k [keySize]byte) (r R, ok bool) {
 // put adds a row, or replaces the row with the same key.
 func (s *rows[R]) put(r R) {
 	k := r.key()
-	where, leaf := s.findLeaf(&k)
+	leafKey, leaf := s.findLeaf(&k)
 	at, found := findInLeaf(leaf, &k)
 	if found && s.unsharedLeaves[&leaf[0]] {
 		leaf[at] = r
@@ -88,26 +88,26 @@ func (s *rows[R]) put(r R) {
 	}
 	if len(leaf) > maxRowsPerLeaf { // split the leaf
 		half := len(leaf) / 2
-		s.putLeaf(where, slices.Clone(leaf[:half]))
+		s.putLeaf(leafKey, slices.Clone(leaf[:half]))
 		leaf = slices.Clone(leaf[half:])
 		k = leaf[0].key()
-		where = bytes.Clone(k[:])
+		leafKey = bytes.Clone(k[:])
 	}
-	s.putLeaf(where, leaf)
+	s.putLeaf(leafKey, leaf)
 }
 
 func (s *rows[R]) remove(k [keySize]byte) {
-	where, leaf := s.findLeaf(&k)
+	leafKey, leaf := s.findLeaf(&k)
 	if at, found := findInLeaf(leaf, &k); found {
-		s.leaves.put(where, slices.Delete(slices.Clone(leaf), at, at+1))
+		s.leaves.put(leafKey, slices.Delete(slices.Clone(leaf), at, at+1))
 		s.count--
 	}
 }
 
 func (s *rows[R]) iterateFrom(k [keySize]byte) iter.Seq[R] {
 	return func(yield func(R) bool) {
-		where, _ := s.findLeaf(&k)
-		for _, leaf := range s.leaves.iterateFrom(where) {
+		leafKey, _ := s.findLeaf(&k)
+		for _, leaf := range s.leaves.iterateFrom(leafKey) {
 			rows := leaf.([]R)
 			at, _ := findInLeaf(rows, &k)
 			for _, r := range rows[at:] {
@@ -119,10 +119,10 @@ func (s *rows[R]) iterateFrom(k [keySize]byte) iter.Seq[R] {
 	}
 }
 
-// collectSortedRows builds rows from n calls of next. It returns errOrder unless the keys are strictly increasing.
+// collectSortedRows builds a set of n rows, and calls next() for each. It returns errOrder unless the keys are strictly increasing.
 func collectSortedRows[R row](n int, next func() (R, error)) (s rows[R], err error) {
 	var last [keySize]byte
-	where := make([]byte, keySize) // the first leaf is stored under the lowest possible key
+	leafKey := make([]byte, keySize) // the first leaf is stored under the lowest possible key
 	if n > 0 {
 		s.beginBatch()
 	}
@@ -139,10 +139,10 @@ func collectSortedRows[R row](n int, next func() (R, error)) (s rows[R], err err
 			}
 			last = k
 			if i == 0 && s.count > 0 {
-				where = bytes.Clone(k[:])
+				leafKey = bytes.Clone(k[:])
 			}
 		}
-		s.leaves.put(where, leaf)
+		s.leaves.put(leafKey, leaf)
 		s.count += len(leaf)
 	}
 	if n > 0 {

@@ -86,7 +86,7 @@ func (s *secrets) usedBy(team string) uint64 {
 	return n
 }
 
-// replaceSecret stores next in place of old, which may be nil.
+// replaceSecret stores the next version of a secret in place of the old one, which may be nil.
 func (s *secrets) replaceSecret(team string, old, next *Secret) {
 	s.rows.put(next)
 	s.bytesByTeam.put([]byte(team), s.usedBy(team)+next.size()-old.size())
@@ -143,8 +143,8 @@ func (s *Secret) sameWrite(o *Secret) bool {
 	return sameVersion && sameContent
 }
 
-// secretMayExist reports whether there may be a secret to delete. The argument stored is its newest version, or nil. After a
-// recovery that lost entries, a writer may delete a missing secret once, because a lost write may have created it.
+// secretMayExist reports whether there may be a secret to delete, given its newest stored version or nil. After a recovery
+// that lost entries, a writer may delete a missing secret once, because a lost write may have created it.
 func (d *data) secretMayExist(p *Policy, stored *Secret) bool {
 	if stored != nil && !stored.Deleted() {
 		return true
@@ -212,8 +212,9 @@ func ciphertextMatches(s *govern.SecretStatement, ciphertext []byte) bool {
 	return len(ciphertext) >= api.SecretOverhead && sha256.Sum256(ciphertext) == s.Ciphertext
 }
 
-// secretsConfirmed reports whether the approvers have confirmed a policy's registers since the last recovery that lost
-// entries. A new write confirms nothing, because the same recovery may have lost a statement that revoked a build.
+// secretsConfirmed reports whether the approvers have confirmed a policy's rollback registers since the last recovery that
+// lost entries, which confirms its secrets too. A new write confirms nothing, because the same recovery may have lost a
+// statement that revoked a build.
 func (d *data) secretsConfirmed(policy [32]byte) bool {
 	if d.secrets.lossEpoch == 0 {
 		return true
@@ -223,8 +224,8 @@ func (d *data) secretsConfirmed(policy [32]byte) bool {
 		if err != nil {
 			continue
 		}
-		h, _ := d.registers.findBinding(binding, true)
-		if d.registers.lastConfirmedEpoch(&h) >= d.secrets.lossEpoch {
+		row, _ := d.registers.findBinding(binding, policyBinding)
+		if d.registers.lastConfirmedEpoch(&row) >= d.secrets.lossEpoch {
 			return true
 		}
 	}
@@ -247,10 +248,10 @@ type SecretPage struct {
 	Used    uint64 // bytes that the team uses of its quota
 }
 
-// Secrets returns up to limit secrets of a policy. Names up to and including after are skipped.
-func (m *Machine) Secrets(p *Policy, after string, limit int) (page SecretPage) {
+// Secrets returns up to limit secrets of a policy. Names up to and including afterName are skipped.
+func (m *Machine) Secrets(p *Policy, afterName string, limit int) (page SecretPage) {
 	d := m.frozenData()
-	for s := range d.secrets.rows.iterateFrom(p.ID, after+"\x00") {
+	for s := range d.secrets.rows.iterateFrom(p.ID, afterName+"\x00") {
 		if s.Policy != p.ID || len(page.Secrets) == limit {
 			break
 		}

@@ -18,8 +18,8 @@ type secretRows struct {
 func secretKey(policy [32]byte, name string) []byte { return append(policy[:], name...) }
 
 // findLeaf returns the leaf for a secret, the leaf's key in the tree, and the secret's index in the leaf.
-func (s *secretRows) findLeaf(policy [32]byte, name string) (where []byte, leaf []*Secret, at int, found bool) {
-	where, rows, ok := s.leaves.findAtOrBelow(secretKey(policy, name))
+func (s *secretRows) findLeaf(policy [32]byte, name string) (leafKey []byte, leaf []*Secret, at int, found bool) {
+	leafKey, rows, ok := s.leaves.findAtOrBelow(secretKey(policy, name))
 	if !ok {
 		return make([]byte, len(policy)), nil, 0, false
 	}
@@ -27,7 +27,7 @@ func (s *secretRows) findLeaf(policy [32]byte, name string) (where []byte, leaf 
 	at, found = slices.BinarySearchFunc(leaf, name, func(s *Secret, name string) int {
 		return cmp.Or(bytes.Compare(s.Policy[:], policy[:]), strings.Compare(s.Name, name))
 	})
-	return where, leaf, at, found
+	return leafKey, leaf, at, found
 }
 
 // get returns a secret, or nil.
@@ -40,7 +40,7 @@ func (s *secretRows) get(policy [32]byte, name string) *Secret {
 
 // put adds a secret, or replaces the secret with the same policy and name.
 func (s *secretRows) put(row *Secret) {
-	where, leaf, at, found := s.findLeaf(row.Policy, row.Name)
+	leafKey, leaf, at, found := s.findLeaf(row.Policy, row.Name)
 	rest := leaf[at:]
 	if found {
 		rest = rest[1:]
@@ -50,17 +50,17 @@ func (s *secretRows) put(row *Secret) {
 	leaf = slices.Concat(leaf[:at], []*Secret{row}, rest)
 	if len(leaf) > maxRowsPerLeaf { // split the leaf
 		half := len(leaf) / 2
-		s.leaves.put(where, slices.Clone(leaf[:half]))
+		s.leaves.put(leafKey, slices.Clone(leaf[:half]))
 		leaf = slices.Clone(leaf[half:])
-		where = secretKey(leaf[0].Policy, leaf[0].Name)
+		leafKey = secretKey(leaf[0].Policy, leaf[0].Name)
 	}
-	s.leaves.put(where, leaf)
+	s.leaves.put(leafKey, leaf)
 }
 
 func (s *secretRows) iterateFrom(policy [32]byte, name string) iter.Seq[*Secret] {
 	return func(yield func(*Secret) bool) {
-		where, _, at, _ := s.findLeaf(policy, name)
-		for _, leaf := range s.leaves.iterateFrom(where) {
+		leafKey, _, at, _ := s.findLeaf(policy, name)
+		for _, leaf := range s.leaves.iterateFrom(leafKey) {
 			for _, row := range leaf.([]*Secret)[at:] {
 				if !yield(row) {
 					return

@@ -9,8 +9,8 @@ type writeCounts struct {
 	byPolicy map[[32]byte]uint64
 }
 
-// SecretWrites counts the writes and deletions of a policy's secrets. Within an epoch the count only rises. The result
-// confirmed is the same as that of Machine.Secret.
+// SecretWrites counts the writes and deletions of a policy's secrets. Within an epoch the count only rises. Like
+// Machine.Secret, it also reports whether the policy's secrets are confirmed.
 func (m *Machine) SecretWrites(policy [32]byte) (writes uint64, confirmed bool) {
 	c := &m.writeCounts
 	c.mu.Lock()

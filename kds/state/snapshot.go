@@ -308,31 +308,31 @@ func (m *Machine) Restore(r io.Reader) error {
 	return nil
 }
 
-// parseSnapshot parses a snapshot of at most limit bytes. It refuses a snapshot whose feature level is above level.
-func parseSnapshot(r io.Reader, limit int, level uint64) (*data, error) {
+// parseSnapshot parses a snapshot of at most limit bytes. It refuses a snapshot whose feature level is above knownLevel.
+func parseSnapshot(r io.Reader, limit int, knownLevel uint64) (*data, error) {
 	src := &snapshotReader{r: r, bytesLeft: limit}
 	if err := src.fillBuffer(1); err != nil {
 		return nil, err
 	}
 	if len(src.buf) > 0 && src.buf[0] == arrayOfSeven {
-		return parseRegisters(src, level)
+		return parseRegisters(src, knownLevel)
 	}
 	raw, err := io.ReadAll(src)
 	if err != nil {
 		return nil, err
 	}
 	if len(raw) > 0 && raw[0] == arrayOfSix {
-		return parseGoverned(raw, level)
+		return parseGoverned(raw, knownLevel)
 	}
 	s, roots, err := decodeSnapshot(raw, limit)
 	if err != nil {
 		return nil, err
 	}
 	switch {
-	case s.Level > level:
-		return nil, fmt.Errorf("%w: feature level %d, this build knows %d", ErrKind, s.Level, level)
+	case s.Level > knownLevel:
+		return nil, fmt.Errorf("%w: feature level %d, this build knows %d", ErrKind, s.Level, knownLevel)
 	case s.isRecovering():
-		return s.restoreRecovering(level)
+		return s.restoreRecovering(knownLevel)
 	case s.Level == 0:
 		return s.restoreEmpty()
 	}
@@ -375,8 +375,8 @@ func (s *snapshot) restoreEmpty() (*data, error) {
 }
 
 // restoreRecovering returns a state whose recovery is not complete.
-func (s *snapshot) restoreRecovering(level uint64) (*data, error) {
-	e, err := decodeAtLevel(s.Recover, level)
+func (s *snapshot) restoreRecovering(knownLevel uint64) (*data, error) {
+	e, err := decodeAtLevel(s.Recover, knownLevel)
 	if err != nil {
 		return nil, err
 	}
@@ -630,8 +630,8 @@ func (s *snapshot) checkCluster(d *data) error {
 	return d.checkNodePolicy(s.Policy)
 }
 
-// checkNodePolicy compares the node policy with the policy that the operators have signed. It also sets the operators from the
-// mandate.
+// checkNodePolicy compares the node policy with the policy that the operators have signed. It also sets the operators from
+// the mandate, which is the chain of their signed statements.
 func (d *data) checkNodePolicy(list []string) error {
 	m, err := api.ParseManifest(d.manifest)
 	if err != nil {

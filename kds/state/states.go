@@ -144,8 +144,8 @@ func (d *data) operateStates(e *OperateStates) (any, error) {
 // acceptAll sets registers of a binding to the states of a list. Each state names the register version that people saw, so the
 // list cannot be replayed. It returns true if nothing had to change, because all registers were confirmed and had these
 // states.
-func (s *registers) acceptAll(id [32]byte, governed bool, epoch, level uint64, w *confirmation) (unchanged bool, err error) {
-	list, err := api.OpenStates(w.states, w.accept)
+func (s *registers) acceptAll(id [32]byte, governed bool, epoch, level uint64, c *confirmation) (unchanged bool, err error) {
+	list, err := api.OpenStates(c.states, c.accept)
 	if err != nil {
 		return false, err
 	}

@@ -176,7 +176,7 @@ func (d *data) confirmConstraint(b *api.RegistersConfirmation, states []byte) er
 		return nil
 	}
 	c := &confirmation{name: b.Name, accept: b.Accept, version: b.Version, states: states}
-	next, _, err := d.registersAfterConfirmation(derive.Constraint(b.Constraint), c, false)
+	next, _, err := d.registersAfterConfirmation(derive.Constraint(b.Constraint), c, constraintBinding)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrStatement, err)
 	}
@@ -196,7 +196,7 @@ func (d *data) registersWithNewPolicy(policy [32]byte, signedEpoch uint64) regis
 	if d.registers.lossEpoch == 0 || signedEpoch < d.registers.lossEpoch {
 		return d.registers
 	}
-	next, _, err := d.registersAfterConfirmation(derive.Policy(policy), new(confirmation), true)
+	next, _, err := d.registersAfterConfirmation(derive.Policy(policy), new(confirmation), policyBinding)
 	if err != nil { // there is no room now, so the approvers must confirm the registers later
 		return d.registers
 	}
@@ -204,19 +204,19 @@ func (d *data) registersWithNewPolicy(policy [32]byte, signedEpoch uint64) regis
 }
 
 // confirmation is a statement by operators or approvers about registers. It applies to the named register. Without a name, it
-// applies to all registers of a binding, or to the registers in states.
+// applies to all registers of a binding (a policy or constraint), or to those in an attached list of states.
 type confirmation struct {
 	name string
-	// With a name, accept is the register's new digest, or zero to keep the digest. Without a name, it is the hash of the
-	// field states, or zero to confirm all registers as they are.
+	// If the confirmation has a name, accept is the register's new digest, or zero to keep the digest. Otherwise it is the
+	// hash of the attached list, or zero to confirm all registers as they are.
 	accept  [32]byte
 	version uint64 // the version that the accepted state replaces
-	states  []byte // see api.EncodeStates
+	states  []byte // the attached list; see api.EncodeStates
 }
 
-// registersAfterConfirmation returns the registers with a confirmation applied. It reports unchanged if the confirmation
-// has no effect. A constraint that accepts debug enclaves has its keys and its registers in a separate realm.
-func (d *data) registersAfterConfirmation(b derive.Binding, w *confirmation, governed bool) (next registers, unchanged bool, err error) {
+// registersAfterConfirmation returns the registers with a confirmation applied, and reports whether they are unchanged. A
+// constraint that accepts debug enclaves has its keys and its registers in a separate realm.
+func (d *data) registersAfterConfirmation(b derive.Binding, c *confirmation, governed bool) (next registers, unchanged bool, err error) {
 	m, err := api.ParseManifest(d.manifest)
 	if err != nil {
 		return next, false, err
@@ -228,26 +228,26 @@ func (d *data) registersAfterConfirmation(b derive.Binding, w *confirmation, gov
 	}
 	next = d.registers
 	next.useRulesOfLevel(d.level)
-	if w.name == "" && w.accept != [32]byte{} {
-		unchanged, err = next.acceptAll(id, governed, d.epoch, d.level, w)
+	if c.name == "" && c.accept != [32]byte{} {
+		unchanged, err = next.acceptAll(id, governed, d.epoch, d.level, c)
 		return next, unchanged, err
 	}
 
 	var nameHash [32]byte // zero means all registers of the binding
-	if w.name == "" {
-		h, _ := next.findBinding(id, governed)
-		unchanged = next.lastConfirmedEpoch(&h) >= next.lossEpoch
+	if c.name == "" {
+		binding, _ := next.findBinding(id, governed)
+		unchanged = next.lastConfirmedEpoch(&binding) >= next.lossEpoch
 	} else {
-		nameHash = api.RegisterName(w.name)
+		nameHash = api.RegisterName(c.name)
 		r, _, _ := next.readRegister(id, nameHash, governed)
-		unchanged = r.Confirmed && (w.accept == [32]byte{} || w.accept == r.Digest)
+		unchanged = r.Confirmed && (c.accept == [32]byte{} || c.accept == r.Digest)
 	}
 	if unchanged {
 		return next, true, nil
 	}
 
-	if w.accept != [32]byte{} {
-		err = next.acceptState(id, nameHash, governed, d.epoch, w)
+	if c.accept != [32]byte{} {
+		err = next.acceptState(id, nameHash, governed, d.epoch, c)
 	} else {
 		err = next.markConfirmed(id, nameHash, governed, d.epoch)
 	}

@@ -14,8 +14,8 @@ type tail struct {
 	restoredLog frontier // the log of the snapshot or the recovery, for Prove
 }
 
-// addLeaves appends the newest leaves of the log. The argument size is the log's size including them. If there is a gap before
-// these leaves, the tail starts again with them. That happens after a recovery, which brings the size of the old log but not its
+// addLeaves appends the newest leaves of the log, whose size with these leaves is given. If there is a gap before these
+// leaves, the tail starts again with them. That happens after a recovery, which brings the size of the old log but not its
 // leaves.
 func (t *tail) addLeaves(size uint64, leaves [][32]byte) {
 	if first := size - uint64(len(leaves)); first != t.firstIndex+uint64(len(t.leaves)) {
@@ -28,15 +28,15 @@ func (t *tail) addLeaves(size uint64, leaves [][32]byte) {
 	t.leaves = append(growByDoubling(t.leaves, len(leaves)), leaves...)
 }
 
-// Leaves returns the recent leaves of the transparency log, starting at the index from. If the machine no longer has that
-// leaf, the result starts at a later leaf. The result first is the index of the first leaf returned. Leaves are commitments,
+// Leaves returns the recent leaves of the transparency log from the start index on, and the index of the first one returned.
+// If the machine no longer has the leaf at the start index, the result begins at a later leaf. Leaves are commitments,
 // which reveal nothing.
-func (m *Machine) Leaves(from uint64) (first uint64, leaves [][32]byte) {
+func (m *Machine) Leaves(start uint64) (first uint64, leaves [][32]byte) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	skip := uint64(0)
-	if from > m.tail.firstIndex {
-		skip = min(from-m.tail.firstIndex, uint64(len(m.tail.leaves)))
+	if start > m.tail.firstIndex {
+		skip = min(start-m.tail.firstIndex, uint64(len(m.tail.leaves)))
 	}
 	return m.tail.firstIndex + skip, slices.Clone(m.tail.leaves[skip:])
 }

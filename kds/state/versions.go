@@ -21,7 +21,7 @@ type keyVersions struct {
 	Disabled uint64   // this counter and all earlier counters are refused; 0 if nothing is disabled
 	NextRoot uint64   // the root generation for new counters; 0: they use the generation that a request names
 	Roots    []counterRoot
-	Unlisted uint64 // the highest counter with a holder that did not fit into the list of holders
+	Unlisted uint64 // the highest counter with a holder (a store, disk or program that needs it) that did not fit into the list
 	Checked  uint64 // the last epoch in which approvers confirmed that no recovery has lost a holder
 	LostAt   uint64 // the newest counter when a recovery first lost entries after Checked
 }
@@ -97,11 +97,11 @@ func (d *data) checkRotation(p *Policy, s *govern.Statement) error {
 // recoverVersions chooses the root for new counters when an epoch begins. No other event changes that root. So if a recovery has
 // lost a rotation or a creation, people can sign it again and get the same keys.
 //
-// After a recovery without loss, the argument root is the new generation. After a loss, it is the generation of the last discarded
+// After a recovery without loss, newRoot is the new generation. After a loss, it is the generation of the last discarded
 // epoch, or 0 if no epoch was discarded. The root for new counters does not change while an earlier loss is unconfirmed.
-func (d *data) recoverVersions(root uint64, losesEntries bool) {
-	if root > 0 && d.registers.constraintsConfirmedEpoch >= d.registers.lossEpoch {
-		d.holds.nextRoot = root
+func (d *data) recoverVersions(newRoot uint64, losesEntries bool) {
+	if newRoot > 0 && d.registers.constraintsConfirmedEpoch >= d.registers.lossEpoch {
+		d.holds.nextRoot = newRoot
 	}
 	before := d.policies
 	_ = before.forEach(func(p *Policy) error {
@@ -109,8 +109,8 @@ func (d *data) recoverVersions(root uint64, losesEntries bool) {
 		if losesEntries && p.versions.Checked >= d.holds.lossEpoch {
 			next.versions.LostAt = p.Counter
 		}
-		if root > 0 && d.policyConfirmed(p) {
-			next.versions.NextRoot = root
+		if newRoot > 0 && d.policyConfirmed(p) {
+			next.versions.NextRoot = newRoot
 		}
 		d.policies.byID.put(p.ID[:], &next)
 		return nil

@@ -41,8 +41,9 @@ func (w *withdrawals) covers(s withdrawal) bool {
 	return s.Expires <= w.Until || slices.Contains(w.List, s)
 }
 
-// add remembers one more withdrawal. If the list overflows, Until replaces the withdrawals that expire first. That also withdraws
-// all other statements that expire by that day. The approver must then sign a new statement with a later expiry.
+// add remembers one more withdrawal. If the list overflows, the withdrawals that expire first leave it, and w.Until is set to
+// their expiry day. That also withdraws all other statements that expire by that day. The approver must then sign a new
+// statement with a later expiry.
 func (w *withdrawals) add(s withdrawal) {
 	if w.covers(s) {
 		return
@@ -58,28 +59,28 @@ func findWithdrawals(list []withdrawals, key []byte) (at int, found bool) {
 	return slices.BinarySearchFunc(list, key, func(w withdrawals, key []byte) int { return bytes.Compare(w.Key, key) })
 }
 
-// recordWithdrawals records the withdrawals that statement s causes. The argument text is the text of s, and before lists the
-// proposals that were open before s. If a proposal has ended without being carried out, everybody who signed or rejected it
+// recordWithdrawals records the withdrawals that statement s causes. It is given s both as text and parsed, and the proposals
+// that were open before s. If a proposal has ended without being carried out, everybody who signed or rejected it
 // withdraws it. An approver who rejects a proposal withdraws it even if the proposal stays open.
-func (p *Policy) recordWithdrawals(before []Proposal, text []byte, s *govern.Statement, signers []approval) error {
-	for i := range before {
-		o := &before[i]
-		if bytes.Equal(o.Statement, text) { // this is statement s itself
+func (p *Policy) recordWithdrawals(openBefore []Proposal, text []byte, s *govern.Statement, signers []approval) error {
+	for i := range openBefore {
+		proposal := &openBefore[i]
+		if bytes.Equal(proposal.Statement, text) { // this is statement s itself
 			continue
 		}
 		var keys [][]byte // of the approvers who withdraw this proposal
-		stillOpen := slices.ContainsFunc(p.Open, func(open Proposal) bool { return bytes.Equal(open.Statement, o.Statement) })
+		stillOpen := slices.ContainsFunc(p.Open, func(open Proposal) bool { return bytes.Equal(open.Statement, proposal.Statement) })
 		if !stillOpen {
-			list, err := o.approvals()
+			list, err := proposal.approvals()
 			if err != nil {
 				return err
 			}
-			keys = slices.Clone(o.Rejected)
+			keys = slices.Clone(proposal.Rejected)
 			for _, by := range list {
 				keys = append(keys, by.key)
 			}
 		}
-		id := govern.Hash(o.Statement)
+		id := govern.Hash(proposal.Statement)
 		if s.Proposal == id { // s rejects this proposal
 			for _, by := range signers {
 				keys = append(keys, by.key)
@@ -89,7 +90,7 @@ func (p *Policy) recordWithdrawals(before []Proposal, text []byte, s *govern.Sta
 			continue
 		}
 
-		proposed, err := govern.Parse(o.Statement)
+		proposed, err := govern.Parse(proposal.Statement)
 		if err != nil {
 			return err
 		}
@@ -105,7 +106,7 @@ func (p *Policy) recordWithdrawals(before []Proposal, text []byte, s *govern.Sta
 	return nil
 }
 
-// checkNotWithdrawn returns ErrWithdrawn if one of the signers has withdrawn the statement s, whose text is text.
+// checkNotWithdrawn returns ErrWithdrawn if one of the signers has withdrawn the statement, which is given as text and parsed.
 func (p *Policy) checkNotWithdrawn(text []byte, s *govern.Statement, signers []approval) error {
 	for _, by := range signers {
 		at, found := findWithdrawals(p.withdrawn, by.key)
