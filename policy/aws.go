@@ -75,7 +75,7 @@ func awsKindOf(tee attest.TEE) *awsKind {
 	return nil
 }
 
-// findAWSKind returns the first kind of which the constraint has a token, or nil if it has no AWS token.
+// findAWSKind returns the first kind of AWS evidence for which the constraint has a token, or nil if there is none.
 func (c *clauses) findAWSKind() *awsKind {
 	for _, kind := range awsKinds {
 		if slices.ContainsFunc(kind.registers, func(r awsRegister) bool { return c.fields[r.token] != nil }) {

@@ -15,7 +15,8 @@ import (
 // must match one of the alternatives, such as a C, S or TD token, and every other token that applies to its TEE. Check
 // returns nil, or a *Denied that names every failed clause of every alternative.
 func (c Constraint) Check(v *attest.Verified, now time.Time) error {
-	return c.checkClaims(v.Claims(), now, false)
+	const forNode = false
+	return c.checkClaims(v.Claims(), now, forNode)
 }
 
 // CheckNode is like Check, but for a node of a cluster, which holds root secrets. It additionally denies:
@@ -25,7 +26,8 @@ func (c Constraint) Check(v *attest.Verified, now time.Time) error {
 //     provider could take its place in the cluster;
 //   - every Nitro Enclave.
 func (c Constraint) CheckNode(v *attest.Verified, now time.Time) error {
-	return c.checkClaims(v.Claims(), now, true)
+	const forNode = true
+	return c.checkClaims(v.Claims(), now, forNode)
 }
 
 // checker collects failures over one set of claims.
@@ -206,7 +208,8 @@ func (k *checker) checkTDX(e *attest.TDXClaims) {
 func tdxField(e *attest.TDXClaims, key string) []byte {
 	switch key {
 	case "RTMR0", "RTMR1", "RTMR2", "RTMR3":
-		return e.RTMR[key[4]-'0'][:]
+		index := key[len("RTMR")] - '0'
+		return e.RTMR[index][:]
 	case "SEAM":
 		return e.MRSignerSEAM[:]
 	case "MRCONFIGID":

@@ -72,12 +72,12 @@ func (c Constraint) String() string { return c.canonical }
 func (c Constraint) IsZero() bool { return c.canonical == "" }
 
 // Insecure reports whether c accepts debug enclaves, and therefore no others. The keys of such a constraint are derived in
-// a separate realm.
+// a separate realm, so they never equal production keys.
 func (c Constraint) Insecure() bool {
 	return slices.Contains(strings.Fields(c.canonical), "SEC:"+string(Insecure))
 }
 
-// Recent reports whether c has an EVALUATION, ADVISORY or GRACE token. Claviger's first version cannot parse these.
+// Recent reports whether c has an EVALUATION, ADVISORY or GRACE token. These need feature level 5; see FeatureLevel.
 func (c Constraint) Recent() bool {
 	return slices.ContainsFunc(strings.Fields(c.canonical), func(token string) bool {
 		key, _, _ := strings.Cut(token, ":")
@@ -85,7 +85,8 @@ func (c Constraint) Recent() bool {
 	})
 }
 
-// OtherMakers reports whether c has a token for AMD machines or for VMs on Azure. Versions before 0.4 cannot parse these.
+// OtherMakers reports whether c has a token for AMD machines or a PCR token for VMs on Azure. These need feature level 8;
+// see FeatureLevel.
 func (c Constraint) OtherMakers() bool {
 	return slices.ContainsFunc(strings.Fields(c.canonical), func(token string) bool {
 		key, _, _ := strings.Cut(token, ":")
@@ -93,7 +94,8 @@ func (c Constraint) OtherMakers() bool {
 	})
 }
 
-// FeatureLevel returns the lowest feature level of a cluster at which all nodes can parse c.
+// FeatureLevel returns the lowest feature level of a cluster at which all nodes can parse c. Software releases that add
+// tokens introduce a new level.
 func (c Constraint) FeatureLevel() uint64 {
 	parsed, perr := parseCached(c.canonical)
 	switch {
@@ -183,7 +185,7 @@ func parse(text string) (*clauses, *ParseError) {
 	return c, nil
 }
 
-// addToken parses one token, stores it in c, and returns its key. The map seen holds the keys of the earlier tokens.
+// addToken parses one token, stores it in c, and returns its key. The set "seen" holds the keys of the earlier tokens.
 func (c *clauses) addToken(token string, seen map[string]bool) (string, *ParseError) {
 	key, value, hasColon := strings.Cut(token, ":")
 	if perr := checkAWSRegisterToken(key); perr != nil {

@@ -52,7 +52,8 @@ func Recommended(q *attest.Quote, kernelHashes bool) (Constraint, error) {
 	if bound {
 		extraTokens += " " + boundReportToken
 	}
-	return constraintFor(q, kernelHashes, []int{2, 4, 8, 9, 11, 12}, extraTokens)
+	azurePCRs := []int{2, 4, 8, 9, 11, 12}
+	return constraintFor(q, kernelHashes, azurePCRs, extraTokens)
 }
 
 // constraintFor returns the constraint for the code that produced the evidence. On Azure it names the PCRs in azurePCRs.
@@ -73,9 +74,9 @@ func constraintFor(q *attest.Quote, kernelHashes bool, azurePCRs []int, extraTok
 	if err != nil {
 		return Constraint{}, err
 	}
-	if parsed, perr := parse(c.canonical); perr == nil && parsed.zeroKernelRTMRs() != "" {
+	if registers := c.zeroKernelRTMRs(); registers != "" {
 		return Constraint{}, fmt.Errorf("%w: %s of this TD are all zeros, so any kernel could run there. %s",
-			ErrUnknownKernel, parsed.zeroKernelRTMRs(), hintUnmeasured)
+			ErrUnknownKernel, registers, hintUnmeasured)
 	}
 	return c, nil
 }

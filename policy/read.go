@@ -47,8 +47,8 @@ func ReadConstraint(text string) (Constraint, error) {
 	if err != nil {
 		return Constraint{}, err
 	}
-	if parsed, perr := parse(c.canonical); perr == nil && parsed.zeroKernelRTMRs() != "" {
-		return Constraint{}, newParseError(parsed.zeroKernelRTMRs(), ErrValue,
+	if registers := c.zeroKernelRTMRs(); registers != "" {
+		return Constraint{}, newParseError(registers, ErrValue,
 			"all zeros prove nothing: no kernel was measured there, and the host could boot any. %s", hintUnmeasured)
 	}
 	return c, nil

@@ -21,7 +21,7 @@ type Security string
 const (
 	Secure   Security = "SECURE"   // UpToDate only
 	Stale    Security = "STALE"    // also platforms that are behind on patches; the default
-	Insecure Security = "INSECURE" // only debug enclaves; their keys are derived in a separate realm
+	Insecure Security = "INSECURE" // only debug enclaves; their keys are derived separately from production keys
 )
 
 // clauses holds the parsed tokens of a constraint. A pointer is nil if its token is absent.
@@ -112,7 +112,8 @@ var flagTokens = []string{firmwareOnlyToken, kernelHashesToken, statelessTPMToke
 // repeatableTokens are the tokens that may occur more than once.
 var repeatableTokens = []string{"C", "S", "TD", "SNP", "SNPKEY", advisoryToken, cpuToken, amdTCBToken}
 
-// Tokens for AMD machines, in addition to SNP and SNPKEY. Versions before 0.4 know none of them.
+// Tokens for AMD machines, in addition to SNP and SNPKEY. They need feature level 8. A cluster's feature level says what
+// all of its nodes can parse; see Constraint.FeatureLevel.
 const (
 	// kernelHashesToken states that the launch measurement covers the kernel, the initial file system and the command line,
 	// or covers firmware that checks them against HOSTDATA.
@@ -130,12 +131,12 @@ const (
 	boundReportToken  = "BOUND_REPORT"  // the hardware's report was made for the evidence's report data
 )
 
-// machineTokens are the tokens for AMD machines and VMs on Azure, which versions before 0.4 do not know.
+// machineTokens are the tokens for AMD machines and the PCR tokens for VMs on Azure. They need feature level 8.
 var machineTokens = slices.Concat([]string{
 	"SNP", "SNPKEY", kernelHashesToken, hostDataToken, guestSVNToken, vmplToken, cpuToken, amdTCBToken,
 }, pcrTokens)
 
-// Tokens that Claviger's first version does not know.
+// Tokens about collateral and advisories. They need feature level 5.
 const (
 	evaluationToken = "EVALUATION"
 	advisoryToken   = "ADVISORY"
@@ -157,7 +158,8 @@ const amdAdvisoryPrefix = "AMD-SB-"
 // advisoryPattern matches the names of Intel's advisories and of AMD's bulletins.
 var advisoryPattern = regexp.MustCompile(`^(INTEL-SA-[0-9]{5}|` + amdAdvisoryPrefix + `[0-9]{4})$`)
 
-// governedToken refers to a governed policy of the cluster. It cannot be combined with other tokens.
+// governedToken refers to a governed policy: one that the cluster stores, and that its approvers can change. It cannot be
+// combined with other tokens.
 const governedToken = "POLICY"
 
 // firmwareOnlyToken accepts a TD or an SEV-SNP guest by its firmware alone, with any kernel. It takes no value.

@@ -175,9 +175,9 @@ func isUnusedPCR(register []byte, newHash func() hash.Hash) bool {
 // isAllZeros reports whether a register is all zeros, which means that nothing was measured into it.
 func isAllZeros(register []byte) bool { return bytes.Count(register, []byte{0}) == len(register) }
 
-// zeroKernelRTMRs returns the names of those of RTMR1 and RTMR2 that the constraint requires to be all zeros, or "" if there
-// are none. Such values come from machines whose firmware measures no kernel. Constraints like that already exist, so
-// ParseConstraint still accepts them, but no evidence satisfies them.
+// zeroKernelRTMRs returns the names of the kernel's measurement registers, RTMR1 and RTMR2, that the constraint requires
+// to be all zeros. It returns "" if there are none. Such values come from machines whose firmware measures no kernel.
+// Constraints like that already exist, so ParseConstraint still accepts them, but no evidence satisfies them.
 func (c *clauses) zeroKernelRTMRs() string {
 	var names []string
 	for _, key := range []string{"RTMR1", "RTMR2"} {
@@ -186,6 +186,15 @@ func (c *clauses) zeroKernelRTMRs() string {
 		}
 	}
 	return strings.Join(names, " and ")
+}
+
+// zeroKernelRTMRs is like the method of clauses. It returns "" for the zero Constraint.
+func (c Constraint) zeroKernelRTMRs() string {
+	parsed, perr := parse(c.canonical)
+	if perr != nil {
+		return ""
+	}
+	return parsed.zeroKernelRTMRs()
 }
 
 const hintUnmeasured = "On Azure name the PCRs of the virtual TPM instead; elsewhere use firmware that measures what it boots"
