@@ -21,7 +21,7 @@ type ackRound struct {
 	stamp uint64
 	term  uint64 // the term whose leadership the round proves
 	from  map[raft.ServerID]bool
-	acked chan struct{} // holds one token when from has grown
+	acked chan struct{} // receives a token when another server has acknowledged
 }
 
 func newAckTracker() *ackTracker { return &ackTracker{rounds: map[*ackRound]bool{}} }
@@ -33,7 +33,7 @@ func (a *ackTracker) currentStamp() uint64 {
 	return a.stamp
 }
 
-// beginRound starts a round that counts only requests of term that are sent from now on.
+// beginRound starts a round that counts only requests that are sent from now on, in the given term.
 func (a *ackTracker) beginRound(term uint64) *ackRound {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -50,7 +50,7 @@ func (r *ackRound) stopCounting() {
 	delete(r.acks.rounds, r)
 }
 
-// recordAck records peer's successful reply, in term, to a request with the given stamp.
+// recordAck records a peer's successful reply to a request with the given term and stamp.
 func (a *ackTracker) recordAck(peer raft.ServerID, term, stamp uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -73,8 +73,8 @@ func (r *ackRound) hasAckFrom(peer raft.ServerID) bool {
 	return r.from[peer]
 }
 
-// hasQuorum reports whether self and the servers that acknowledged form a quorum of c's voters. Self counts only if it
-// is a voter in c, so a leader that is being removed needs a quorum of the others.
+// hasQuorum reports whether this server (self) and the servers that acknowledged form a quorum of c's voters. This server
+// counts only if it is a voter in c, so a leader that is being removed needs a quorum of the others.
 func (r *ackRound) hasQuorum(c raft.Configuration, self raft.ServerID) bool {
 	r.acks.mu.Lock()
 	defer r.acks.mu.Unlock()

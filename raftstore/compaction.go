@@ -92,8 +92,8 @@ func (s *Store) snapshotDue() bool {
 	return size < largeState || int64(grown) >= size
 }
 
-// trailingEntries returns how many entries to keep after a snapshot. That is maxEntries, or fewer if so many of the newest
-// entries would exceed maxBytes.
+// trailingEntries returns how many of the newest entries to keep after a snapshot: at most maxEntries, and no more than
+// fit into maxBytes.
 func (s *logStore) trailingEntries(maxEntries, maxBytes uint64) uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

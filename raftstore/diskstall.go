@@ -14,8 +14,8 @@ type waitingArchive interface{ WaitWhile(context.Context) }
 var errDiskStalled = errors.New("raftstore: an archive write has stalled; check the disk")
 
 // checkDiskResponsive stops a leader from sending while its disk is stalled. Raft keeps sending heartbeats while its main loop
-// waits for the disk, so nothing would commit and no other server would be elected. To the other servers, this one now
-// looks partitioned. When the disk recovers, it becomes a follower.
+// waits for the disk, so without this check nothing would commit and no other server would be elected. With it, this server
+// looks partitioned to the others. When the disk recovers, it becomes a follower.
 func (t *transport) checkDiskResponsive() error {
 	d := t.store.pendingWriteAge()
 	if d < t.timeouts.Disk {

@@ -308,10 +308,10 @@ var errStreamAge = errors.New("raftstore: the stream has reached its maximum age
 // the entry at index must have the given hash and term. The leader reported a commit, so every failure is an unknown
 // outcome.
 func (s *Store) awaitResult(ctx context.Context, hash [32]byte, index, term uint64) (any, error) {
-	limit, cancel := context.WithTimeout(ctx, forwardTimeout)
+	limited, cancel := context.WithTimeout(ctx, forwardTimeout)
 	defer cancel()
-	if err := s.awaitApplied(limit, index); err != nil {
-		if limit.Err() != nil { // this server is partitioned, or was removed
+	if err := s.awaitApplied(limited, index); err != nil {
+		if limited.Err() != nil { // this server is partitioned, or was removed
 			err = ErrOutcomeUnknown
 		}
 		return nil, s.unknownOutcome(ctx, err)

@@ -62,7 +62,7 @@ func (s *Store) whileLeader(ctx context.Context, id ServerID) (context.Context, 
 	go func() {
 		for {
 			leaderChanged := s.leaders.nextChange()
-			if now, _, ok := s.Leader(); !ok || now != id {
+			if leader, _, ok := s.Leader(); !ok || leader != id {
 				cancel()
 				return
 			}

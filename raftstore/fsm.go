@@ -187,8 +187,8 @@ func (f *fsm) Restore(rc io.ReadCloser) error {
 	if err != nil {
 		return err
 	}
-	if now, _ := f.progress.get(); applied < now { // installSnapshot already prevents this
-		return fmt.Errorf("%w: the snapshot at index %d is older than the applied index %d", ErrPeer, applied, now)
+	if current, _ := f.progress.get(); applied < current { // installSnapshot already prevents this
+		return fmt.Errorf("%w: the snapshot at index %d is older than the applied index %d", ErrPeer, applied, current)
 	}
 	f.restored.Add(1)
 	if err := f.restoreMachine(rc, applied); err != nil {

@@ -29,18 +29,18 @@ type commitHints struct {
 	work    sync.WaitGroup
 }
 
-// offerHint replaces any older hint with n. It never blocks.
-func (h *commitHints) offerHint(n commitHint) {
-	if n.index == 0 || n.term == 0 || h.s.raft.CommitIndex() >= n.index {
+// offerHint makes this hint the pending one, unless the pending hint is at least as new. It never blocks.
+func (h *commitHints) offerHint(hint commitHint) {
+	if hint.index == 0 || hint.term == 0 || h.s.raft.CommitIndex() >= hint.index {
 		return
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	superseded := h.next.leaderTerm > n.leaderTerm || (h.next.leaderTerm == n.leaderTerm && h.next.index >= n.index)
+	superseded := h.next.leaderTerm > hint.leaderTerm || (h.next.leaderTerm == hint.leaderTerm && h.next.index >= hint.index)
 	if h.closed || superseded {
 		return
 	}
-	h.next = n
+	h.next = hint
 	if !h.running {
 		h.running = true
 		h.work.Go(h.deliverLoop)
@@ -55,38 +55,38 @@ func (h *commitHints) close() {
 }
 
 // takeHint removes and returns the pending hint. If there is none, deliverLoop must exit.
-func (h *commitHints) takeHint() (n commitHint, ok bool) {
+func (h *commitHints) takeHint() (hint commitHint, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	n = h.next
+	hint = h.next
 	h.next = commitHint{}
-	if n.index == 0 {
+	if hint.index == 0 {
 		h.running = false
 	}
-	return n, n.index != 0
+	return hint, hint.index != 0
 }
 
 func (h *commitHints) deliverLoop() {
 	for {
-		n, ok := h.takeHint()
+		hint, ok := h.takeHint()
 		if !ok {
 			return
 		}
-		if h.awaitEntry(n) {
-			h.s.trans.commitUpTo(n)
+		if h.awaitEntry(hint) {
+			h.s.trans.commitUpTo(hint)
 		}
 	}
 }
 
 // awaitEntry waits until the hinted entry is in the local log. It returns false if the hint becomes obsolete.
-func (h *commitHints) awaitEntry(n commitHint) bool {
+func (h *commitHints) awaitEntry(hint commitHint) bool {
 	for {
 		last, grown := h.s.logs.watchLastIndex()
 		leaderChanged := h.s.leaders.nextChange()
-		if h.s.raft.CommitIndex() >= n.index || h.s.raft.CurrentTerm() != n.leaderTerm {
+		if h.s.raft.CommitIndex() >= hint.index || h.s.raft.CurrentTerm() != hint.leaderTerm {
 			return false
 		}
-		if last >= n.index {
+		if last >= hint.index {
 			return true
 		}
 		select {
@@ -99,16 +99,16 @@ func (h *commitHints) awaitEntry(n commitHint) bool {
 }
 
 // commitUpTo passes the hint to raft's main loop, as an AppendEntries request without entries.
-func (t *transport) commitUpTo(n commitHint) {
-	addr := raftAddress(n.leader, n.addr)
-	h := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.leader.String()), Addr: []byte(addr)}
+func (t *transport) commitUpTo(hint commitHint) {
+	addr := raftAddress(hint.leader, hint.addr)
+	h := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(hint.leader.String()), Addr: []byte(addr)}
 	// Raft's reply is discarded, so a hint never produces an acknowledgement.
 	_, _ = t.dispatchToRaft(&raft.AppendEntriesRequest{
 		RPCHeader:         h,
-		Term:              n.leaderTerm,
+		Term:              hint.leaderTerm,
 		Leader:            h.Addr,
-		PrevLogEntry:      n.index,
-		PrevLogTerm:       n.term,
-		LeaderCommitIndex: n.index,
+		PrevLogEntry:      hint.index,
+		PrevLogTerm:       hint.term,
+		LeaderCommitIndex: hint.index,
 	}, nil)
 }

@@ -76,9 +76,9 @@ func (c *inboundConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// registerInbound adds a connection. If the peer already has maxInboundPerPeer, the new one replaces the one that has been idle
-// longest, which the caller must close. The network can hide a disconnect indefinitely, and a peer that lost all its
-// connections that way must be able to reconnect.
+// registerInbound adds a connection. If the peer already has maxInboundPerPeer connections, the new one replaces the one that
+// has been idle longest. That one is returned, and the caller must close it. The network can hide a disconnect indefinitely,
+// and a peer that lost all its connections that way must be able to reconnect.
 //
 // A connection with a request in progress is never replaced, because the request would keep waiting for raft. While the
 // host stalls raft's disk, a peer that times out and redials could otherwise exhaust memory.
@@ -155,7 +155,8 @@ func (t *transport) logRefusal(peer ServerID, err error) {
 // serveRequest handles one request, and reports whether the connection is still usable.
 func (t *transport) serveRequest(conn net.Conn, r *bufio.Reader, w *bufio.Writer, peer ServerID, ft frameType, payload []byte) bool {
 	rep, err := t.handleRequest(conn, r, peer, ft, payload)
-	// Check the fence after raft has replied, so that a write that failed during the request is not acknowledged.
+	// The fence trips when an archive write fails. Check it after raft has replied, so that a write that failed during the
+	// request is not acknowledged.
 	if t.fence.check() != nil || t.ctx.Err() != nil {
 		return false
 	}

@@ -152,8 +152,8 @@ type Record struct {
 	Data  []byte
 }
 
-// journal encrypts records and writes them to the archive. The first failure is final: it trips the fence, and every later
-// call fails.
+// journal encrypts records and writes them to the archive. The first failure is final: it trips the fence, which stops the
+// store, and every later call fails.
 type journal struct {
 	mu            diskLock // guards the fields below; held across archive calls to keep the chain in order
 	seal          *sealer
@@ -273,8 +273,8 @@ func (j *journal) writeCheckpoint(recs ...Record) error {
 	if err := j.archive.Cut(); err != nil {
 		return j.tripFence("cut", err)
 	}
-	mark := j.seal.checkpointRecord()
-	if err := j.appendRecord(&mark, j.seal.chainPrefix(checkpointLabel)); err != nil {
+	checkpoint := j.seal.checkpointRecord()
+	if err := j.appendRecord(&checkpoint, j.seal.chainPrefix(checkpointLabel)); err != nil {
 		return err
 	}
 	for i := range recs {
@@ -293,7 +293,8 @@ func (j *journal) trimArchive() (trimErr, err error) {
 	if err := j.fence.check(); err != nil {
 		return nil, err
 	}
-	if err := j.syncArchive(false); err != nil {
+	const skipSync = false
+	if err := j.syncArchive(skipSync); err != nil {
 		return nil, err
 	}
 	return j.archive.Drop(), nil
@@ -390,7 +391,10 @@ func (o *Opener) Begin() uint64 { return o.begin }
 // Head returns the sequence number and the hash of the last record that was opened.
 func (o *Opener) Head() (sequence uint64, hash [32]byte) { return o.seal.seq - 1, o.seal.prev }
 
-var codec = canonical.NewWithNull(1024)
+// maxArrayElements bounds the arrays in a record or a message.
+const maxArrayElements = 1024
+
+var codec = canonical.NewWithNull(maxArrayElements)
 
 // decodeCBOR decodes data that the channel or the AEAD has already authenticated.
 func decodeCBOR(b []byte, v any) error { return codec.UnmarshalAny(b, v) }

@@ -67,7 +67,8 @@ func (w *leaderWatch) observeLeader(id raft.ServerID) (isNew bool) {
 // watchLeader follows raft's observations until the store stops. Observations that are dropped in a burst do no harm,
 // because others are still queued, and each one makes it read the current state.
 func (s *Store) watchLeader() {
-	s.raft.RegisterObserver(raft.NewObserver(s.leaders.seen, false, func(o *raft.Observation) bool {
+	const blocking = false
+	s.raft.RegisterObserver(raft.NewObserver(s.leaders.seen, blocking, func(o *raft.Observation) bool {
 		switch o.Data.(type) {
 		case raft.RaftState, raft.LeaderObservation:
 			return true
@@ -98,8 +99,8 @@ type leaderRetry struct {
 	until time.Time // zero before the first failure
 }
 
-// leaderWaitTimeout is how long a call waits for a leader: twice the time of a failover, so 7 s by default. Followers notice the loss of a leader
-// after up to three heartbeat timeouts, and one round of an election takes up to two election timeouts.
+// leaderWaitTimeout is how long a call waits for a leader: twice the time of a failover, so 7 s by default. Followers notice
+// the loss of a leader after up to three heartbeat timeouts, and one round of an election takes up to two election timeouts.
 //
 // After several such periods without a leader, the cluster is considered down. The timeout is then shorter, so that
 // callers with short deadlines get the real cause.

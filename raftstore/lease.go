@@ -33,7 +33,7 @@ type heartbeatState struct {
 	mu          sync.Mutex
 	sent        time.Time     // when the newest acknowledged heartbeat was sent
 	term        uint64        // its term
-	stamp       uint64        // its stamp; see ackTracker
+	stamp       uint64        // the newest ackRound when it was sent; see ackTracker
 	peakLatency time.Duration // the slowest recent round trip
 	rejected    bool          // the peer rejected the newest heartbeat
 }

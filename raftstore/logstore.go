@@ -226,7 +226,7 @@ func (s *logStore) sizeAfter(index uint64) (entries, bytes int) {
 	if last <= index {
 		return 0, 0
 	}
-	// from and to are cumulative sizes; see logEntry.
+	// Both ends of the range are cumulative sizes; see logEntry.
 	from := s.entries[0].end - uint64(len(s.entries[0].Data))
 	if index >= s.first {
 		from = s.entries[index-s.first].end

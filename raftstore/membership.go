@@ -47,7 +47,8 @@ func (s *Store) AddVoter(ctx context.Context, id ServerID, addr string, prevInde
 // Remove removes a server permanently: its identity can never be added again. The rules of AddNonvoter apply. Removing
 // a voter fails with ErrNoQuorum unless a quorum of the remaining voters responds promptly.
 func (s *Store) Remove(ctx context.Context, id ServerID, prevIndex uint64) (uint64, error) {
-	return s.changeMembership(ctx, opRemove, id, "removed", prevIndex, func() raft.IndexFuture {
+	const unusedAddress = "removed" // only has to pass the check of the address
+	return s.changeMembership(ctx, opRemove, id, unusedAddress, prevIndex, func() raft.IndexFuture {
 		return s.raft.RemoveServer(id.raftID(), prevIndex, enqueueTimeoutFor(ctx))
 	})
 }
@@ -86,7 +87,7 @@ func (s *Store) changeMembership(ctx context.Context, op string, id ServerID, ad
 // checkNewQuorum rejects a change of the voters unless a quorum of the resulting voters has just acknowledged this
 // leader. A configuration takes effect when it is appended, and needs its own quorum to commit. Without that quorum the
 // cluster would be stuck permanently. This can happen with only one of three voters down, if the leader removes the
-// older boot of its own slot.
+// server that it has itself replaced after a restart.
 func (s *Store) checkNewQuorum(ctx context.Context, op string, id ServerID) error {
 	var next raft.Configuration
 	votersChange := op == opAddVoter

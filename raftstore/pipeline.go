@@ -97,14 +97,14 @@ type lastAppend struct {
 // isRepeat reports whether args only repeats the previous request, which an idle raft does every 20 to 40 ms. One repeat
 // per interval is still sent, so that a dead connection is found before entries need it. The caller also sends repeats
 // after a rejected heartbeat, because raft looks for a later term only in these replies.
-func (s *lastAppend) isRepeat(args *raft.AppendEntriesRequest, every time.Duration) bool {
+func (s *lastAppend) isRepeat(args *raft.AppendEntriesRequest, interval time.Duration) bool {
 	next := lastAppend{
 		at:     time.Now(),
 		last:   args.PrevLogEntry + uint64(len(args.Entries)),
 		commit: args.LeaderCommitIndex,
 	}
 	nothingNew := len(args.Entries) == 0 && next.last == s.last && next.commit == s.commit
-	if nothingNew && next.at.Sub(s.at) < every {
+	if nothingNew && next.at.Sub(s.at) < interval {
 		return true
 	}
 	*s = next

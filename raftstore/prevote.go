@@ -12,7 +12,7 @@ const yieldPause = 10
 // yieldRound reports whether this server abandons the round of pre-votes that it began at the given time, in favour of a
 // candidate with a lower id; see RequestPreVote. It does so for at most one round in each yieldPause.
 func (t *transport) yieldRound(began time.Time) bool {
-	// If the last yield came after began, it was for this same round, and the answer must stay the same.
+	// If the last yield came after this round began, it was for this same round, and the answer must stay the same.
 	last := t.yieldedAt.Load()
 	if last != nil && began.After(*last) && began.Sub(*last) < yieldPause*t.timeouts.Election {
 		return false
@@ -27,7 +27,7 @@ const maxRefusedPreVotes = 32
 
 // preVoteRate measures how often a peer requests pre-votes. A peer with much shorter timeouts than this server, such as one that
 // runs release 0.8.0, cannot stay leader in a cluster that spans regions. Yet each of its elections resets the timers of the
-// servers that could, so this server refuses its pre-votes for a while.
+// servers that could stay leader. So this server refuses that peer's pre-votes for a while.
 type preVoteRate struct {
 	mu         sync.Mutex
 	lastAsked  time.Time

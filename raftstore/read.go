@@ -148,8 +148,8 @@ func (s *Store) leaderTerm() (term uint64, ok bool) {
 }
 
 func (s *Store) stillLeads(term uint64) bool {
-	now, ok := s.leaderTerm()
-	return ok && now == term
+	current, ok := s.leaderTerm()
+	return ok && current == term
 }
 
 // proveLeadership runs one read round on the leader, with the steps that SafeRead describes.
@@ -189,7 +189,8 @@ func (s *Store) latestConfiguration() raft.Configuration {
 	return f.Configuration()
 }
 
-// awaitQuorumAcks waits until a quorum of each configuration has acknowledged requests of term that were sent after this call.
+// awaitQuorumAcks waits until a quorum of each configuration has acknowledged requests that were sent after this call, in the
+// given term.
 func (s *Store) awaitQuorumAcks(term uint64, limit <-chan time.Time, configurations ...func() raft.Configuration) error {
 	self := s.cfg.ID.raftID()
 	round := s.trans.acks.beginRound(term)
@@ -235,9 +236,9 @@ const maxHeartbeatTriggers = 8
 // a TimeoutNow. If that server then dies, raft rejects all other candidates forever, because it believes that it has a leader.
 // Raft skips this check for a vote after a leadership transfer, and for a pre-vote from the leader itself. While this server is
 // a candidate, handleVote presents requests to raft in those two forms. This bypasses no other check.
-func (s *Store) candidateState() (last raft.ServerAddress, ok bool) {
-	last, _ = s.raft.LeaderWithID()
-	return last, s.raft.State() == raft.Candidate
+func (s *Store) candidateState() (leader raft.ServerAddress, ok bool) {
+	leader, _ = s.raft.LeaderWithID()
+	return leader, s.raft.State() == raft.Candidate
 }
 
 // isCompacted returns the applied index, and reports whether the entry at index is applied and no longer in the log.
@@ -246,8 +247,8 @@ func (s *Store) isCompacted(index uint64) (applied uint64, gone bool) {
 	return applied, index > 0 && index <= applied && !s.logs.hasIndex(index)
 }
 
-// awaitCommitIn waits until an entry of term is committed. Raft appends such an entry as soon as it becomes leader. Until it is
-// committed, the commit index may not cover all entries that an earlier leader has acknowledged.
+// awaitCommitIn waits until an entry of the given term is committed. Raft appends such an entry as soon as it becomes leader.
+// Until it is committed, the commit index may not cover all entries that an earlier leader has acknowledged.
 func (s *Store) awaitCommitIn(term uint64, limit <-chan time.Time) error {
 	committed := func() bool {
 		first, ok := s.logs.firstIndexOfTerm(term)
@@ -266,8 +267,9 @@ func (s *Store) awaitCommitIn(term uint64, limit <-chan time.Time) error {
 	return nil
 }
 
-// waitWhileLeader waits for a value on wake, or for a possible leader change, after which the caller checks its condition
-// again. It fails if this server no longer leads term, the store stops, or limit fires.
+// waitWhileLeader waits for a value on the wake channel, or for a possible leader change, after which the caller checks its
+// condition again. It fails if this server is no longer the leader of the given term, if the store stops, or if the limit
+// timer fires.
 func waitWhileLeader[T any](s *Store, term uint64, wake <-chan T, limit <-chan time.Time) error {
 	changed := s.leaders.nextChange() // subscribe first, so that no change after the check is missed
 	if !s.stillLeads(term) {

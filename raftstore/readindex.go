@@ -62,10 +62,10 @@ func (s *Store) readOnce(ctx context.Context) error {
 	if r.err != nil {
 		return r.err
 	}
-	limit, cancel := context.WithTimeout(ctx, readRoundTimeout)
+	limited, cancel := context.WithTimeout(ctx, readRoundTimeout)
 	defer cancel()
-	err := s.awaitApplied(limit, r.index)
-	if err != nil && ctx.Err() == nil && limit.Err() != nil {
+	err := s.awaitApplied(limited, r.index)
+	if err != nil && ctx.Err() == nil && limited.Err() != nil {
 		return ErrNoQuorum // this server is partitioned, or was removed
 	}
 	return err

@@ -9,7 +9,7 @@ import (
 )
 
 // ResumeUnsafe replaces Genesis in a simulator. The new store becomes the only voter, and continues after the last
-// entry of another server's log, which has the given index, term and running hash. The argument state is the machine's
+// entry of another server's log, which has the given index, term and running hash. The last argument is the machine's
 // snapshot at that entry.
 //
 // Nothing proves that this log is the newest, or that its servers are gone, so a host could roll back or fork the

@@ -95,8 +95,8 @@ func (t *transport) handleForwards(peer ServerID, payload []byte, seq uint64) (*
 	return fr, t.store.proposeFor(peer, entries, fr)
 }
 
-// answerForwards writes the replies in order. After an error it keeps receiving from frames without replying, so that
-// serveForwards never blocks on the channel.
+// answerForwards writes the replies in order. After an error it keeps draining the channel without replying, so that
+// serveForwards never blocks on it.
 func (t *transport) answerForwards(conn net.Conn, w *bufio.Writer, frames <-chan *forwardedBatch) {
 	broken := false
 	for fr := range frames {
@@ -128,7 +128,7 @@ func (t *transport) answerForward(conn net.Conn, w *bufio.Writer, fr *forwardedB
 	case <-t.ctx.Done():
 		return ErrStopped
 	}
-	// As for every reply, check the fence after raft has answered.
+	// As for every reply, check the fence, which trips when an archive write fails, after raft has answered.
 	if err := t.fence.check(); err != nil {
 		return err
 	}

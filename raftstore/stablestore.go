@@ -19,7 +19,7 @@ const (
 // rejects a decreasing term and a second vote in one term.
 type stableStore struct {
 	journal   *journal
-	fence     *fence
+	fence     *fence   // once tripped, it stops the store and all its messages
 	mu        diskLock // held while the archive is written
 	term      uint64
 	voteTerm  uint64 // the term of the last vote

@@ -186,7 +186,8 @@ func (s *Store) raftConfig() *raft.Config {
 	return rc
 }
 
-// watchFailures stops the store when the fence trips, and makes a halted server give up leadership.
+// watchFailures stops the store after a fatal error, which trips the fence. It also makes a server whose state machine has
+// halted give up leadership.
 func (s *Store) watchFailures() {
 	halted := s.fsm.haltedCh
 	wait := s.cfg.Timeouts.Election

@@ -69,7 +69,7 @@ func (s *Store) transferLeadership(ctx context.Context, eligible func(raft.Serve
 // transferInTerm picks a successor, stops accepting proposals, waits until the successor has caught up, and tells it to campaign.
 func (s *Store) transferInTerm(ctx context.Context, term uint64, eligible func(raft.Server) bool) error {
 	election := s.raft.ReloadableConfig().ElectionTimeout
-	to, err := s.awaitSuccessor(ctx, term, election, s.raft.LastIndex(), eligible)
+	successor, err := s.awaitSuccessor(ctx, term, election, s.raft.LastIndex(), eligible)
 	if err != nil {
 		return err
 	}
@@ -83,12 +83,12 @@ func (s *Store) transferInTerm(ctx context.Context, term uint64, eligible func(r
 	if err := s.awaitRaft(limited, s.raft.Barrier(enqueueTimeoutFor(limited))); err != nil {
 		return s.transferError(ctx, err)
 	}
-	isChosen := func(v raft.Server) bool { return v.ID == to.ID }
-	to, err = s.awaitSuccessor(limited, term, election, s.raft.LastIndex(), isChosen)
+	isChosen := func(v raft.Server) bool { return v.ID == successor.ID }
+	successor, err = s.awaitSuccessor(limited, term, election, s.raft.LastIndex(), isChosen)
 	if err != nil {
 		return s.transferError(ctx, err)
 	}
-	return s.sendTimeoutNow(ctx, term, election, to)
+	return s.sendTimeoutNow(ctx, term, election, successor)
 }
 
 // transferError translates the error of a transfer that failed before it changed anything.
@@ -102,8 +102,8 @@ func (s *Store) transferError(ctx context.Context, err error) error {
 	return s.translateError(err)
 }
 
-// awaitSuccessor waits for an eligible voter that has the log up to index, and has acknowledged a request of term sent after
-// this call.
+// awaitSuccessor waits for an eligible voter that has the log up to the given index, and has acknowledged a request that was
+// sent after this call, in the given term.
 func (s *Store) awaitSuccessor(ctx context.Context, term uint64, timeout time.Duration, index uint64, eligible func(raft.Server) bool) (raft.Server, error) {
 	round := s.trans.acks.beginRound(term)
 	defer round.stopCounting()
@@ -129,11 +129,11 @@ func (s *Store) awaitSuccessor(ctx context.Context, term uint64, timeout time.Du
 
 // sendTimeoutNow tells the target to campaign, and waits until this server is no longer the leader. The request may arrive
 // later than that. This is harmless, because a server accepts TimeoutNow only from its current leader.
-func (s *Store) sendTimeoutNow(ctx context.Context, term uint64, timeout time.Duration, to raft.Server) error {
+func (s *Store) sendTimeoutNow(ctx context.Context, term uint64, timeout time.Duration, successor raft.Server) error {
 	sent := make(chan error, 1)
 	go func() { // ends with the request's own deadline, or with the transport
 		request := &raft.TimeoutNowRequest{RPCHeader: s.trans.rpcHeader()}
-		sent <- s.trans.TimeoutNow(to.ID, to.Address, request, &raft.TimeoutNowResponse{})
+		sent <- s.trans.TimeoutNow(successor.ID, successor.Address, request, &raft.TimeoutNowResponse{})
 	}()
 	limit := time.NewTimer(timeout)
 	defer limit.Stop()

@@ -29,7 +29,7 @@ type transport struct {
 	addr          raft.ServerAddress
 	dialer        Dialer
 	timeouts      Timeouts
-	fence         *fence
+	fence         *fence // once tripped by a fatal error, it stops all messages
 	log           *slog.Logger
 	consumer      chan raft.RPC
 	members       *members
@@ -163,7 +163,8 @@ func (t *transport) sendEntries(id raft.ServerID, target raft.ServerAddress, arg
 	return nil
 }
 
-// awaitLocalSync holds back a successful reply to entries until they are durable locally; see fence.awaitDurable.
+// awaitLocalSync delays a peer's acknowledgement of entries until they are durable on this server too. "written" is the number
+// of asynchronous writes before the request was sent; see fence.awaitDurable.
 func (t *transport) awaitLocalSync(args *raft.AppendEntriesRequest, rep wireReply, written uint64) error {
 	if !rep.OK || len(args.Entries) == 0 {
 		return t.fence.check()

@@ -56,9 +56,9 @@ func (a *unsyncedWrites) watchUnlessDurable(n uint64) <-chan struct{} {
 	return a.changed
 }
 
-// awaitDurable waits until the first n asynchronous writes are durable, and fails if the fence has tripped. A follower's
-// reply to entries is held back until everything written before the request is durable, so an entry commits only when
-// it is on the leader's disk too.
+// awaitDurable waits until the first n asynchronous writes are durable, and fails if a fatal error has tripped the fence. A
+// follower's reply to entries is held back until everything written before the request is durable, so an entry commits only
+// when it is on the leader's disk too.
 //
 // This server's own acknowledgements need no such wait. It acknowledges only to a leader of a later term, and before it
 // replies it has written and synced that term after its own entries.

@@ -134,13 +134,13 @@ func (t *transport) hasWarmConns(peer ServerID) bool {
 }
 
 // closeIdleBefore closes the idle connections that were dialled before the given time.
-func (t *transport) closeIdleBefore(old time.Time) {
+func (t *transport) closeIdleBefore(cutoff time.Time) {
 	var aged []*peerConn
 	t.mu.Lock()
 	for peer, list := range t.idle {
 		var keep []*peerConn
 		for _, c := range list {
-			if c.dialledAt.Before(old) {
+			if c.dialledAt.Before(cutoff) {
 				aged = append(aged, c)
 			} else {
 				keep = append(keep, c)
