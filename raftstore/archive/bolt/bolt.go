@@ -138,7 +138,9 @@ func (a *Archive) Drop() error {
 	}
 	if err := a.db.DeleteRange(a.oldest, a.cut-1); err != nil {
 		failed := fmt.Errorf("archive/bolt: %w", err)
-		if e, ok := errors.AsType[*fs.PathError](err); !ok || e.Op != "write" {
+		pathErr, ok := errors.AsType[*fs.PathError](err)
+		rolledBack := ok && pathErr.Op == "write"
+		if !rolledBack {
 			a.err = failed
 		}
 		return failed
