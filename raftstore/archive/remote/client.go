@@ -41,21 +41,21 @@ type clientConn struct {
 }
 
 // renewDeadline sets the deadline for the next read or write.
-func (l *clientConn) renewDeadline() error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.noDeadline {
-		return l.conn.SetDeadline(time.Time{})
+func (c *clientConn) renewDeadline() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.noDeadline {
+		return c.conn.SetDeadline(time.Time{})
 	}
-	return l.conn.SetDeadline(time.Now().Add(l.timeout))
+	return c.conn.SetDeadline(time.Now().Add(c.timeout))
 }
 
 // setNoDeadline disables or enables the timeout. The change also applies to an exchange that is in progress.
-func (l *clientConn) setNoDeadline(noDeadline bool) {
-	l.mu.Lock()
-	l.noDeadline = noDeadline
-	l.mu.Unlock()
-	_ = l.renewDeadline() // fails only on a closed connection
+func (c *clientConn) setNoDeadline(noDeadline bool) {
+	c.mu.Lock()
+	c.noDeadline = noDeadline
+	c.mu.Unlock()
+	_ = c.renewDeadline() // fails only on a closed connection
 }
 
 func (o Options) dial(ctx context.Context, address string) (*clientConn, error) {
@@ -74,29 +74,29 @@ func (o Options) dial(ctx context.Context, address string) (*clientConn, error) 
 	return &clientConn{conn: conn, r: bufio.NewReaderSize(conn, 4096), timeout: o.timeout()}, nil
 }
 
-// send writes complete frames before the deadline. If the write fails, the server may have sent a fault before it closed the
-// connection. In that case send returns the fault.
-func (l *clientConn) send(frames []byte) error {
-	if err := l.renewDeadline(); err != nil {
+// send writes complete frames before the deadline. If the write fails, the server may have sent a fault (an error frame) before
+// it closed the connection. In that case send returns the fault.
+func (c *clientConn) send(frames []byte) error {
+	if err := c.renewDeadline(); err != nil {
 		return err
 	}
-	_, err := l.conn.Write(frames)
+	_, err := c.conn.Write(frames)
 	if err == nil {
 		return nil
 	}
-	l.conn.SetReadDeadline(time.Now().Add(min(l.timeout, time.Second)))
-	if _, payload, rerr := readFrame(l.r, nil, frameFault); rerr == nil {
+	c.conn.SetReadDeadline(time.Now().Add(min(c.timeout, time.Second)))
+	if _, payload, rerr := readFrame(c.r, nil, frameFault); rerr == nil {
 		return parseFault(payload)
 	}
 	return err
 }
 
 // readReply reads one frame of an allowed type before the deadline. If the server sends a fault, readReply returns it as an error.
-func (l *clientConn) readReply(allowed ...frameType) (frameType, []byte, error) {
-	if err := l.renewDeadline(); err != nil {
+func (c *clientConn) readReply(allowed ...frameType) (frameType, []byte, error) {
+	if err := c.renewDeadline(); err != nil {
 		return 0, nil, err
 	}
-	t, payload, err := readFrame(l.r, nil, append(allowed, frameFault)...)
+	t, payload, err := readFrame(c.r, nil, append(allowed, frameFault)...)
 	switch {
 	case err != nil:
 		return 0, nil, noEOF(err)
@@ -123,15 +123,15 @@ func Create(ctx context.Context, address string, name Name, o Options) (*Archive
 	if err := name.check(); err != nil {
 		return nil, err
 	}
-	l, err := o.dial(ctx, address)
+	server, err := o.dial(ctx, address)
 	if err != nil {
 		return nil, err
 	}
-	a := &Archive{server: l}
-	unwatch := context.AfterFunc(ctx, func() { l.conn.Close() })
+	a := &Archive{server: server}
+	unwatch := context.AfterFunc(ctx, func() { server.conn.Close() })
 	err = a.roundTrip(appendFrame(nil, frameCreate, encodeHello(&name)))
 	if !unwatch() || err != nil {
-		return nil, errors.Join(ctx.Err(), err, l.conn.Close())
+		return nil, errors.Join(ctx.Err(), err, server.conn.Close())
 	}
 	return a, nil
 }
@@ -139,9 +139,9 @@ func Create(ctx context.Context, address string, name Name, o Options) (*Archive
 // WaitWhile disables the timeout until ctx ends. A store calls it for its whole lifetime, because a failed write would stop the
 // store permanently, and a silent server may only be paused.
 func (a *Archive) WaitWhile(ctx context.Context) {
-	if l := a.server; l != nil {
-		l.setNoDeadline(true)
-		context.AfterFunc(ctx, func() { l.setNoDeadline(false) })
+	if server := a.server; server != nil {
+		server.setNoDeadline(true)
+		context.AfterFunc(ctx, func() { server.setNoDeadline(false) })
 	}
 }
 
@@ -256,7 +256,7 @@ func Records(ctx context.Context, address string, name Name, o Options) iter.Seq
 			fail(err)
 			return
 		}
-		l, stop, err := o.dialAndSend(ctx, address, appendFrame(nil, frameRecords, encodeHello(&name)))
+		server, stop, err := o.dialAndSend(ctx, address, appendFrame(nil, frameRecords, encodeHello(&name)))
 		if err != nil {
 			fail(err)
 			return
@@ -265,7 +265,7 @@ func Records(ctx context.Context, address string, name Name, o Options) iter.Seq
 
 		var received uint64
 		for {
-			batch, err := l.readBatch(received)
+			batch, err := server.readBatch(received)
 			if err != nil {
 				fail(errors.Join(err, ctx.Err()))
 				return
@@ -291,8 +291,8 @@ func Records(ctx context.Context, address string, name Name, o Options) iter.Seq
 
 // readBatch returns the next batch of records, or nil at the end of the archive. At the end, it checks that the server reports
 // the number of records that were received.
-func (l *clientConn) readBatch(received uint64) ([]byte, error) {
-	t, payload, err := l.readReply(frameBatch, frameEnd)
+func (c *clientConn) readBatch(received uint64) ([]byte, error) {
+	t, payload, err := c.readReply(frameBatch, frameEnd)
 	if err != nil {
 		return nil, err
 	}
@@ -306,33 +306,33 @@ func (l *clientConn) readBatch(received uint64) ([]byte, error) {
 }
 
 // dialAndSend opens a connection and sends one request on it. The connection is closed when ctx ends or stop is called.
-func (o Options) dialAndSend(ctx context.Context, address string, frame []byte) (l *clientConn, stop func(), err error) {
-	l, err = o.dial(ctx, address)
+func (o Options) dialAndSend(ctx context.Context, address string, frame []byte) (server *clientConn, stop func(), err error) {
+	server, err = o.dial(ctx, address)
 	if err != nil {
 		return nil, nil, err
 	}
-	unwatch := context.AfterFunc(ctx, func() { l.conn.Close() })
+	unwatch := context.AfterFunc(ctx, func() { server.conn.Close() })
 	stop = func() {
 		unwatch()
-		l.conn.Close()
+		server.conn.Close()
 	}
-	if err := l.send(frame); err != nil {
+	if err := server.send(frame); err != nil {
 		stop()
 		return nil, nil, err
 	}
-	return l, stop, nil
+	return server, stop, nil
 }
 
 // List returns the names of the archives that the server claims to have. It fails if there are more than MaxList.
 func List(ctx context.Context, address string, o Options) ([]Name, error) {
-	l, stop, err := o.dialAndSend(ctx, address, appendFrame(nil, frameList, encodeHello(nil)))
+	server, stop, err := o.dialAndSend(ctx, address, appendFrame(nil, frameList, encodeHello(nil)))
 	if err != nil {
 		return nil, err
 	}
 	defer stop()
 	var names []Name
 	for {
-		t, payload, err := l.readReply(frameNames, frameEnd)
+		t, payload, err := server.readReply(frameNames, frameEnd)
 		if err != nil {
 			return nil, fmt.Errorf("archive/remote: listing: %w", errors.Join(err, ctx.Err()))
 		}

@@ -16,12 +16,13 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// Directory is a Backend that keeps its archives below one directory. It uses the same layout as a node with its own disk: the
-// first attempt of a server id is in Root/<server id>, and later attempts are in Root/attempt-<n>/<server id>. It lists
-// directories, so it is meant for the host and not for a TEE. The methods List and Dir need only the field Root.
+// Directory is a Backend that keeps its archives below one directory. A boot may need several attempts, each with its own
+// archive. The layout is the same as on a node with its own disk: the first attempt of a server id is in Root/<server id>, and
+// later attempts are in Root/attempt-<n>/<server id>. Directory lists directories, so it is meant for the host and not for a
+// TEE. The methods List and Dir need only the field Root.
 type Directory struct {
 	Root string
-	// Make creates an archive in root/<server id>. If that exists, the error must match fs.ErrExist.
+	// Make creates an archive in attemptDir/<server id>. If that exists, the error must match fs.ErrExist.
 	Make func(attemptDir string, id raftstore.ServerID) (raftstore.Archive, error)
 	// Read reads the archive in dir.
 	Read func(ctx context.Context, dir string) iter.Seq2[[]byte, error]

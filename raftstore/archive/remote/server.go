@@ -43,8 +43,9 @@ type Backend interface {
 type Server struct {
 	backend Backend
 	log     *slog.Logger
-	// room limits the connections that are not writing an archive. Writers are exempt, because the limit is enforced by closing
-	// connections, and that would stop a writing node permanently.
+	// room limits the number and the memory of the connections that are not writing an archive. Each of them has an account in
+	// it, a Guest, whose method Take reserves memory. Writers are exempt, because the limit is enforced by closing connections,
+	// and that would stop a writing node permanently.
 	room    *httpserver.Room
 	listing sync.Mutex // allows only one listing at a time
 
@@ -87,7 +88,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	return err
 }
 
-// acceptLoop serves each connection of l in a goroutine of work, until Accept fails.
+// acceptLoop serves each connection of l in its own goroutine, which it adds to the WaitGroup, until Accept fails.
 func (s *Server) acceptLoop(ctx context.Context, l net.Listener, work *sync.WaitGroup) error {
 	for {
 		conn, err := l.Accept()
@@ -198,8 +199,8 @@ func writeWithoutDeadline(conn net.Conn, frame []byte) error {
 	}
 }
 
-// sendFault tells the client why its connection is ending. It then discards the client's input for a moment, because closing a
-// socket with unread input resets the connection, and the client could lose the fault.
+// sendFault sends an error frame that tells the client why its connection is ending. It then discards the client's input for a
+// moment, because closing a socket with unread input resets the connection, and the client could lose that frame.
 func sendFault(conn net.Conn, err error) {
 	if writeWithTimeout(conn, appendFrame(nil, frameFault, encodeFault(err))) != nil {
 		return
@@ -317,7 +318,8 @@ func (s *Server) writeArchive(conn net.Conn, r io.Reader, name Name, log *slog.L
 // handleWriteRequests handles a writer's requests until it asks to close the archive, or disconnects.
 func (s *Server) handleWriteRequests(conn net.Conn, r io.Reader, archive raftstore.Archive, log *slog.Logger) (stored uint64, closed bool, err error) {
 	for {
-		t, payload, err := s.readRequest(conn, r, 0, frameAppend, frameSync, frameCut, frameDrop, frameClose)
+		const noTimeout = 0
+		t, payload, err := s.readRequest(conn, r, noTimeout, frameAppend, frameSync, frameCut, frameDrop, frameClose)
 		if errors.Is(err, io.EOF) {
 			return stored, false, nil
 		}
@@ -350,7 +352,8 @@ func (s *Server) handleWriteRequests(conn net.Conn, r io.Reader, archive raftsto
 	}
 }
 
-// appendBatch appends the records of a batch to the archive, and returns stored plus the number of records appended.
+// appendBatch appends the records of a batch to the archive. It takes the number of records stored so far, and returns the new
+// number.
 func appendBatch(archive raftstore.Archive, batch []byte, stored uint64) (uint64, error) {
 	for len(batch) > 0 {
 		record, rest, err := nextRecord(batch)
