@@ -25,8 +25,8 @@ const (
 	// entries with the same index and term. No failure that Raft tolerates can cause this. Either an archive that others had built on
 	// was rolled back, or two epochs ran at the same time. Choosing either history loses entries that may have been acknowledged.
 	Forked Relation = "forked"
-	// Unknown means that the entries which would decide the relation have been compacted in one of the histories. If Pair.Part is set,
-	// the histories are known to differ, but may be either Diverged or Forked.
+	// Unknown means that the entries which would decide the relation have been compacted in one of the histories. If Pair.Part,
+	// the index of the first difference, is set, the histories are known to differ, but may be either Diverged or Forked.
 	Unknown Relation = "unknown"
 	// Unrelated means that the histories belong to different clusters or epochs.
 	Unrelated Relation = "unrelated"
@@ -52,7 +52,7 @@ type Comparison struct {
 func Compare(list []*History) Comparison {
 	c := Comparison{Newest: -1}
 	for i, h := range list {
-		if h.Complete() != nil {
+		if h.Complete() != nil { // an error means that the history is incomplete
 			continue
 		}
 		if c.Newest < 0 || compareRecency(h, list[c.Newest]) > 0 {
@@ -110,7 +110,7 @@ func newComparableLog(h *History) *comparableLog {
 		e := &h.Entries[i]
 		p.sums = append(p.sums, sha256.Sum256(append([]byte{e.Type}, e.Data...)))
 	}
-	if h.Complete() != nil {
+	if h.Complete() != nil { // the history is incomplete
 		return p
 	}
 

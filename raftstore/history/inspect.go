@@ -94,7 +94,7 @@ type builder struct {
 	h           History
 	logSize     int       // total bytes of h.Entries
 	pending     *Snapshot // the snapshot whose chunks are being read; nil if there is none
-	pendingSize uint64    // the size that pending will have when it is complete
+	pendingSize uint64    // the size that the pending snapshot will have when it is complete
 }
 
 func (b *builder) addRecord(r *raftstore.Record) error {
