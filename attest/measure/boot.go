@@ -146,11 +146,11 @@ func hashInitrd(kind Kind, data []byte, r io.Reader) (hashedFile, error) {
 	return hashedFile{h.Sum(nil), uint64(n)}, nil
 }
 
-// firmwareSteps returns what the firmware measures before it starts the first program of its boot options. The argument
-// old is Boot.OldFirmware.
-func firmwareSteps(kind Kind, old bool) []step {
+// firmwareSteps returns what the firmware measures before it starts the first program of its boot options. For oldFirmware,
+// see Boot.OldFirmware.
+func firmwareSteps(kind Kind, oldFirmware bool) []step {
 	steps := []step{{pcr: 4, eventType: evAction, data: []byte("Calling EFI Application from Boot Option")}}
-	if kind == RTMR && old {
+	if kind == RTMR && oldFirmware {
 		return steps
 	}
 	if kind == NitroPCR {
@@ -231,7 +231,7 @@ func (b *Boot) patchKernel(kernel *io.SectionReader, initrd hashedFile) (*io.Sec
 	return patched, nil
 }
 
-// patchedFile reads a file whose first bytes are replaced by start.
+// patchedFile reads a file as if its first bytes were those in the field start.
 type patchedFile struct {
 	start []byte
 	file  io.ReaderAt
@@ -424,7 +424,7 @@ var stubExtraFiles = []struct {
 }
 
 // stubInitrdDigest returns the digest of the initial file system that the stub passes to its kernel, or nil if there is
-// none. The map parts holds the sections that the stub has measured, by name.
+// none. The last argument maps the name of each section that the stub has measured to its contents.
 func (b *Boot) stubInitrdDigest(image *program, version int, parts map[string]*io.SectionReader) ([]byte, error) {
 	var initrds []*io.SectionReader
 	for _, name := range []string{".ucode", ".initrd"} {

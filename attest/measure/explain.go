@@ -22,19 +22,26 @@ type Difference struct {
 	Phase string
 }
 
+// The measurement registers into which systemd measures its boot phases.
+const (
+	phasePCR  = 11
+	phaseRTMR = 2
+)
+
 // phases are the strings that systemd measures into PCR 11 or RTMR 2, in this order, while a system boots.
 var phases = []string{"enter-initrd", "leave-initrd", "sysinit", "ready"}
 
 // Phases returns the boot phases that systemd measures, in their order.
 func Phases() []string { return slices.Clone(phases) }
 
-// Start appends the events that systemd measures into PCR 11 while the system boots, up to and including phase, which is
-// one of Phases. Evidence that is created after that phase contains the resulting value.
-func (l *Log) Start(phase string) {
-	for _, p := range phases[:slices.Index(phases, phase)+1] {
+// Start extends the log by the start-up of the operating system: it appends one event for each boot phase that systemd
+// measures, up to and including lastPhase, which must be one of Phases. Evidence that is created after that phase contains
+// the resulting value of PCR 11. Start is only for the log of a TPM, not for that of a TDX guest.
+func (l *Log) Start(lastPhase string) {
+	for _, p := range phases[:slices.Index(phases, lastPhase)+1] {
 		l.Events = append(l.Events, Event{
 			Number:   len(l.Events) + 1,
-			Register: 11,
+			Register: phasePCR,
 			Type:     evIPL,
 			Digest:   l.Kind.sum([]byte(p)),
 			subject:  "phase " + p,
@@ -49,8 +56,8 @@ const maxSearch = 512
 // Explain replays the log and compares the result with the register values in want. For each register that differs, it
 // identifies the first event that may be the cause.
 //
-// The log other supplies the expected events, and may be nil. It comes from a known-good machine or from Boot.Log. If
-// want is nil, other supplies the expected values too.
+// The second argument is a log with the expected events, and may be nil. It comes from a known-good machine or from
+// Boot.Log. If the map of wanted values is nil, that log supplies the expected values too.
 func (l *Log) Explain(want map[int][]byte, other *Log) ([]Difference, error) {
 	if other != nil && other.Kind != l.Kind {
 		return nil, fmt.Errorf("%w: one log is of %ss, the other of %ss", ErrAlgorithm, l.Kind, other.Kind)
@@ -88,9 +95,9 @@ func (l *Log) Explain(want map[int][]byte, other *Log) ([]Difference, error) {
 // explainByPhases reports whether the boot phases that systemd measures account for the whole difference. If so, it sets
 // Phase and Reason.
 func (d *Difference) explainByPhases(kind Kind) bool {
-	phaseRegister := 11
+	phaseRegister := phasePCR
 	if kind == RTMR {
-		phaseRegister = 2
+		phaseRegister = phaseRTMR
 	}
 	if d.Register != phaseRegister {
 		return false
@@ -107,9 +114,9 @@ func (d *Difference) explainByPhases(kind Kind) bool {
 	return false
 }
 
-// explainByOtherLog records the first event in which the two logs differ, and reports whether there is one. The argument
-// exact indicates that the other log produces the wanted value.
-func (d *Difference) explainByOtherLog(events, others []Event, exact bool) bool {
+// explainByOtherLog records the first event in which the two logs differ, and reports whether there is one. If otherIsExact
+// is false, the other log does not produce the wanted value either, and the reason says so.
+func (d *Difference) explainByOtherLog(events, others []Event, otherIsExact bool) bool {
 	at := 0
 	for at < len(events) && at < len(others) && bytes.Equal(events[at].Digest, others[at].Digest) {
 		at++
@@ -136,7 +143,7 @@ func (d *Difference) explainByOtherLog(events, others []Event, exact bool) bool 
 	default:
 		return false // the logs agree, and neither produces the wanted value
 	}
-	if !exact {
+	if !otherIsExact {
 		d.Reason += "; but the other log does not lead to the expected value either"
 	}
 	return true

@@ -47,6 +47,12 @@ var (
 	}
 )
 
+// The size in bytes of one section descriptor in the firmware's metadata.
+const (
+	sevDescriptorSize = 12
+	tdxDescriptorSize = 32
+)
+
 // igvmMagic begins an IGVM file. That format packages firmware together with a monitor that runs below the guest.
 const igvmMagic = "IGVM"
 
@@ -112,9 +118,9 @@ func (f *firmware) tableUint32(g guid) (uint32, bool) {
 	return binary.LittleEndian.Uint32(data), true
 }
 
-// metadataSections returns the section descriptors, of size bytes each, in the metadata that the table entry g points to.
-// The descriptors follow a 16-byte header with magic, size, version and count.
-func (f *firmware) metadataSections(g guid, magic string, size int) ([][]byte, error) {
+// metadataSections returns the section descriptors in the metadata that the table entry g points to. Each is descriptorSize
+// bytes long. The descriptors follow a 16-byte header with magic, size, version and count.
+func (f *firmware) metadataSections(g guid, magic string, descriptorSize int) ([][]byte, error) {
 	fromEnd, ok := f.tableUint32(g)
 	if !ok {
 		return nil, fmt.Errorf("%w: it has no %s metadata", ErrUnsupported, magic)
@@ -125,12 +131,12 @@ func (f *firmware) metadataSections(g guid, magic string, size int) ([][]byte, e
 	data := f.raw[len(f.raw)-int(fromEnd):]
 	version := binary.LittleEndian.Uint32(data[8:])
 	count := binary.LittleEndian.Uint32(data[12:])
-	if string(data[:4]) != magic || version != 1 || uint64(count)*uint64(size) > uint64(len(data)-16) {
+	if string(data[:4]) != magic || version != 1 || uint64(count)*uint64(descriptorSize) > uint64(len(data)-16) {
 		return nil, fmt.Errorf("%w: its %s metadata have version %d and %d sections", ErrFirmware, magic, version, count)
 	}
 	sections := make([][]byte, count)
 	for i := range sections {
-		sections[i] = data[16+i*size:][:size]
+		sections[i] = data[16+i*descriptorSize:][:descriptorSize]
 	}
 	return sections, nil
 }

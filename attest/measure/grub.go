@@ -55,14 +55,15 @@ func (b *GRUBBoot) Log() (*Log, error) {
 	steps := append(firmwareSteps(b.Kind, b.OldFirmware), step{pcr: 5, eventType: evGPT, data: gpt})
 	steps = append(steps, chainSteps...)
 
-	shimMeasuresKernel := b.SecureBoot && len(programs) > 1
+	hasShim := len(programs) > 1
+	shimMeasuresKernel := b.SecureBoot && hasShim
 	for i, e := range boot.Events {
 		s := step{pcr: 9, eventType: evIPL, data: e.Data, subject: e.Subject}
 		if e.Command {
 			s.pcr = 8
 		}
 		steps = append(steps, s)
-		if i == boot.Before && shimMeasuresKernel {
+		if i == boot.Before && shimMeasuresKernel { // boot.Before is the index of the event in which GRUB loads the kernel
 			kernel, err := parseProgram(boot.Kernel)
 			if err != nil {
 				return nil, err
@@ -75,7 +76,7 @@ func (b *GRUBBoot) Log() (*Log, error) {
 		}
 	}
 
-	if loader.Stub() {
+	if loader.Stub() { // this GRUB starts Linux by its EFI stub, which measures command line and initial file system again
 		options := utf16Bytes(boot.Cmdline)
 		options = options[:len(options)-2] // GRUB does not count the terminating zero
 		steps = append(steps, step{pcr: 9, eventType: evEventTag, data: options, subject: "command line of the kernel"})

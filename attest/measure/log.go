@@ -79,7 +79,8 @@ type Log struct {
 	Events []Event
 	// Unchecked contains a warning for each group of computed events that no log of a real machine has confirmed yet.
 	Unchecked []string
-	// NoPhases is set in a computed log if the kernel offers no UEFI variables. systemd then measures none of the Phases.
+	// NoPhases is set in a computed log if the kernel offers no UEFI variables. In that case systemd measures no boot
+	// phases (see Phases).
 	NoPhases bool
 
 	locality byte // the locality that started the TPM, which determines the initial value of PCR 0
@@ -199,8 +200,8 @@ func parseFirstEvent(r *reader) (map[uint16]int, error) {
 	return parseDigestSizes(data[len(specID):])
 }
 
-// isPadding reports whether rest, which must not be empty, is unused log memory: all zeros or all ones. No measurement is
-// lost by that, because an event of zeros extends nothing.
+// isPadding reports whether the rest of a log, which must not be empty, is unused memory: all zeros or all ones. Skipping
+// it loses no measurement, because an event of zeros extends nothing.
 func isPadding(rest []byte) bool {
 	switch rest[0] {
 	case 0:

@@ -110,8 +110,8 @@ func (p *program) authenticodeDigest(kind Kind) ([]byte, error) {
 		parts = append(parts, p.byteRange(int(s.Offset), end))
 	}
 	// What follows the sections is hashed too, up to the signatures.
-	if rest := int(p.file.Size()) - p.signaturesSize; rest > end {
-		parts = append(parts, p.byteRange(end, rest))
+	if signaturesStart := int(p.file.Size()) - p.signaturesSize; signaturesStart > end {
+		parts = append(parts, p.byteRange(end, signaturesStart))
 	}
 	return kind.sumParts(parts...)
 }

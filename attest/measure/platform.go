@@ -30,15 +30,15 @@ type Platform struct {
 	// Log is the event log of a machine of the same kind, which may have run a different firmware. If ACPI is nil, that
 	// machine must have had the same memory, processors and devices, and the same version and options of QEMU.
 	Log *Log
-	// OldFirmware is as in Boot. It must also be true of the firmware that wrote Log.
+	// OldFirmware is as in Boot. The value must fit both Firmware and the firmware that wrote Log.
 	OldFirmware bool
 }
 
 // RTMR0 returns the expected events of RTMR0. It computes the host's memory map and the configuration volume from Firmware
 // and Memory. It also computes the events for the Secure Boot keys, if the firmware contains no keys.
 //
-// It copies all other events from p.Log, and also returns these as taken: the boot variables, the ACPI tables unless
-// their files are given, and anything that newer firmware adds.
+// It copies all other events from p.Log, and lists the copied events in its second result. They are the boot variables, the
+// ACPI tables unless their files are given, and anything that newer firmware adds.
 func (p *Platform) RTMR0() (l *Log, taken []Event, err error) {
 	if p.Log == nil || p.Log.Kind != RTMR {
 		return nil, nil, fmt.Errorf("%w: RTMR0 needs the log of a TDX guest", ErrAlgorithm)
@@ -47,7 +47,7 @@ func (p *Platform) RTMR0() (l *Log, taken []Event, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	sections, err := f.metadataSections(guidTDX, "TDVF", 32)
+	sections, err := f.metadataSections(guidTDX, "TDVF", tdxDescriptorSize)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -8,11 +8,12 @@ import (
 	"slices"
 )
 
-const vendorCert = ".vendor_cert" // the section with the keys that shim was built with
+// vendorCert is the PE section with the keys that shim, the first-stage boot loader for Secure Boot, was built with.
+const vendorCert = ".vendor_cert"
 
 func isVendorCert(s *pe.Section) bool { return s.Name == vendorCert }
 
-// Types of signature lists (UEFI 2.10, section 32.4.1), and the owner that shim names.
+// Types of signature lists (UEFI 2.10, section 32.4.1), and the owner GUID that shim puts into its entries.
 var (
 	certX509   = newGUID(0xa5c059a1, 0x94e4, 0x4aa7, 0x87b5, 0xab155c2bf072)
 	certSHA256 = newGUID(0xc1c41626, 0x504c, 0x4092, 0xaca9, 0x41f936934328)
@@ -43,6 +44,7 @@ func (p *program) shimSteps() ([]step, error) {
 	if len(table) < head {
 		return nil, fmt.Errorf("%w: shim with %d bytes of keys", ErrImage, len(table))
 	}
+	const allowedKeys, revokedKeys = 0, 1 // indexes into lists
 	var lists [2][]byte
 	for i := range lists {
 		size := uint64(binary.LittleEndian.Uint32(table[4*i:]))
@@ -54,15 +56,15 @@ func (p *program) shimSteps() ([]step, error) {
 		switch {
 		case size == 0:
 			lists[i] = signatureList(certSHA256, make([]byte, 32)) // a placeholder hash that matches no file
-		case i == 0 && !bytes.HasPrefix(list, certX509[:]) && !bytes.HasPrefix(list, certSHA256[:]):
+		case i == allowedKeys && !bytes.HasPrefix(list, certX509[:]) && !bytes.HasPrefix(list, certSHA256[:]):
 			lists[i] = signatureList(certX509, list) // a bare certificate, which shim wraps in a list
 		default:
 			lists[i] = list
 		}
 	}
 	steps := []step{
-		{pcr: 14, eventType: evIPL, data: lists[0], subject: "MokList"},
-		{pcr: 14, eventType: evIPL, data: lists[1], subject: "MokListX"},
+		{pcr: 14, eventType: evIPL, data: lists[allowedKeys], subject: "MokList"},
+		{pcr: 14, eventType: evIPL, data: lists[revokedKeys], subject: "MokListX"},
 	}
 	name := utf16Bytes("MokListTrusted")
 	if bytes.Contains(p.raw, name) { // older versions of shim do not have this variable

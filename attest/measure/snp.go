@@ -31,7 +31,7 @@ type SNPGuest struct {
 	Firmware   []byte // OVMF with SEV metadata
 	Hypervisor Hypervisor
 	CPUs       int
-	CPU        string // one of the models from CPUs; it affects the measurement only under QEMU
+	CPU        string // a model from the function CPUs; it affects the measurement only under QEMU
 	Features   uint64 // SEV_FEATURES of the guest; 1 is SEV-SNP alone. KVM adds 0x20, debug swap, in some versions
 
 	// Hashes indicates that QEMU adds the hashes of kernel, initial file system and command line (kernel-hashes=on).
@@ -84,7 +84,7 @@ func (l *launchDigest) addPage(kind byte, address uint64, contents []byte) {
 	*l = sha512.Sum384(info)
 }
 
-// addEmptyPages extends the measurement by size bytes of pages whose contents are not hashed.
+// addEmptyPages extends the measurement by a range of pages whose contents are not hashed. The size is in bytes.
 func (l *launchDigest) addEmptyPages(kind byte, address, size uint64) {
 	for at := uint64(0); at < size; at += pageSize {
 		l.addPage(kind, address+at, nil)
@@ -150,7 +150,7 @@ func (g *SNPGuest) Measurement() ([]byte, error) {
 
 // addSections measures the pages that the firmware's SEV metadata declares in addition to the firmware image.
 func (g *SNPGuest) addSections(l *launchDigest, f *firmware) error {
-	sections, err := f.metadataSections(guidSEV, "ASEV", 12)
+	sections, err := f.metadataSections(guidSEV, "ASEV", sevDescriptorSize)
 	if err != nil {
 		return err
 	}
@@ -217,12 +217,12 @@ func (g *SNPGuest) kernelHashesPage(f *firmware) ([]byte, error) {
 	if !ok {
 		return nil, fmt.Errorf("%w: it has no address for the kernel hashes", ErrUnsupported)
 	}
-	initrd, err := hashInitrd(PCR, g.Initrd, g.InitrdReader) // SHA-256, as for PCRs
+	initrd, err := hashInitrd(PCR, g.Initrd, g.InitrdReader) // no TPM is involved: here and below, PCR only selects SHA-256
 	if err != nil {
 		return nil, err
 	}
 	if initrd.digest == nil {
-		initrd.digest = PCR.sum()
+		initrd.digest = PCR.sum() // the hash of no bytes
 	}
 	kernel, err := PCR.sumParts(cmp.Or(g.KernelFile, inMemory(g.Kernel)))
 	if err != nil {
@@ -257,8 +257,8 @@ func (g *SNPGuest) kernelHashesPage(f *firmware) ([]byte, error) {
 	return page, nil
 }
 
-// initialVMSA returns the VMSA page, which holds the registers, of a virtual processor that begins to execute at the
-// address start (AMD APM, volume 2, table B-4).
+// initialVMSA returns the VMSA page, which holds the registers, of a virtual processor that begins to execute at the given
+// address (AMD APM, volume 2, table B-4).
 func (g *SNPGuest) initialVMSA(start uint32) ([]byte, error) {
 	// These values differ between hypervisors.
 	var (

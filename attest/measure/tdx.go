@@ -16,14 +16,14 @@ const (
 // MRTD returns the measurement of a TD that starts with the given firmware. It covers the firmware's pages in the order in
 // which the host adds them (Intel TDX Module Base Architecture Specification, TDH.MEM.PAGE.ADD and TDH.MR.EXTEND).
 //
-// Linux adds and measures one page at a time. If sections is true, MRTD instead models a host with Intel's patches from
+// Linux adds and measures one page at a time. If wholeSections is true, MRTD instead models a host with Intel's patches from
 // before Linux supported TDX. Such a host adds all pages of a section before it measures them.
-func MRTD(firmware []byte, sections bool) ([]byte, error) {
+func MRTD(firmware []byte, wholeSections bool) ([]byte, error) {
 	f, err := parseFirmware(firmware)
 	if err != nil {
 		return nil, err
 	}
-	metadata, err := f.metadataSections(guidTDX, "TDVF", 32)
+	metadata, err := f.metadataSections(guidTDX, "TDVF", tdxDescriptorSize)
 	if err != nil {
 		return nil, err
 	}
@@ -57,11 +57,11 @@ func MRTD(firmware []byte, sections bool) ([]byte, error) {
 		measured := attributes&tdxMeasured != 0
 		for page := uint64(0); page < size; page += pageSize {
 			hashTDXOperation(h, "MEM.PAGE.ADD", address+page)
-			if measured && !sections {
+			if measured && !wholeSections {
 				hashTDXContents(h, address, contents, page, page+pageSize)
 			}
 		}
-		if measured && sections {
+		if measured && wholeSections {
 			hashTDXContents(h, address, contents, 0, size)
 		}
 		if measured && size > 0 {
@@ -82,8 +82,8 @@ func hashTDXOperation(h hash.Hash, operation string, address uint64) {
 	h.Write(record[:])
 }
 
-// hashTDXContents measures the bytes between the offsets start and end of the section at address, in the chunks that
-// TDH.MR.EXTEND uses. The section is zero after its contents.
+// hashTDXContents measures a range of the section at the given address, in the chunks that TDH.MR.EXTEND uses. The range is
+// given as offsets into the section. Bytes beyond the section's contents are zero.
 func hashTDXContents(h hash.Hash, address uint64, contents []byte, start, end uint64) {
 	const chunkSize = 256
 	for at := start; at < end; at += chunkSize {
