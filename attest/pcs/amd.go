@@ -29,7 +29,8 @@ const AMDURL = "https://kdsintf.amd.com"
 // amdProducts lists AMD's products. Each has its own revocation list.
 var amdProducts = []string{string(snp.Milan), string(snp.Genoa), string(snp.Turin)}
 
-// fetchAMDParts fetches AMD's revocation list for a product. The second result, the chain of a PCK CA, is always nil.
+// fetchAMDParts fetches AMD's revocation list for a product, whose name is in r.CA. The second result, the chain of a PCK
+// CA, is always nil.
 func (c *Client) fetchAMDParts(ctx context.Context, r Request) (*attest.Collateral, []byte, error) {
 	a, err := c.get(ctx, document{part: "AMD's revocation list", url: c.config.AMDURL + "/vcek/v1/" + r.CA + "/crl", limit: maxHexCRL})
 	if err != nil {
@@ -42,9 +43,10 @@ func (c *Client) fetchAMDParts(ctx context.Context, r Request) (*attest.Collater
 	return &attest.Collateral{AMDCRL: c.chooseRevocationList(ctx, r, list)}, nil, nil
 }
 
-// chooseRevocationList returns the one list that goes into the collateral. That is normally vcekDER, the list for the
-// keys of chips. It is the list named by the issuers of cloud providers' keys (ASVK) instead, if that list revokes more
-// and is not older. The same root key signs both lists, and neither limits its scope, so each is valid for all issuers.
+// chooseRevocationList returns the one list that goes into the collateral. AMD publishes two: one for the keys of chips
+// (VCEK), and one for the keys of cloud providers (VLEK), to which their issuers (ASVK) refer. The result is normally the
+// VCEK list. It is the VLEK list if that revokes more and is not older. The same root key signs both lists, and neither
+// limits its scope, so each is valid for all issuers.
 func (c *Client) chooseRevocationList(ctx context.Context, r Request, vcekDER []byte) []byte {
 	log := c.config.Logger.With("product", r.CA)
 	a, failed := c.getOnce(ctx, document{part: "AMD's VLEK revocation list", url: c.config.AMDURL + "/vlek/v1/" + r.CA + "/crl", limit: maxHexCRL})
@@ -82,7 +84,7 @@ func (c *Client) verifyAMDList(r Request, body []byte) ([]byte, *x509.Revocation
 	return der, list, err
 }
 
-// revokesAllOf reports whether list contains every serial number that other contains.
+// revokesAllOf reports whether the first list contains every serial number of the second.
 func revokesAllOf(list, other *x509.RevocationList) bool {
 	revoked := make(map[string]bool)
 	for _, entry := range list.RevokedCertificateEntries {
@@ -93,8 +95,8 @@ func revokesAllOf(list, other *x509.RevocationList) bool {
 	})
 }
 
-// isOlderList reports whether list has an earlier date or a lower number than other. A cluster that has seen other would
-// refuse such a list as a rollback, and the cluster's collateral would eventually expire.
+// isOlderList reports whether the first list has an earlier date or a lower number than the second. A cluster that has seen
+// the second list would refuse the first as a rollback, and the cluster's collateral would eventually expire.
 func isOlderList(list, other *x509.RevocationList) bool {
 	lowerNumber := list.Number != nil && other.Number != nil && list.Number.Cmp(other.Number) < 0
 	return list.ThisUpdate.Before(other.ThisUpdate) || lowerNumber
@@ -154,7 +156,7 @@ func (e *Endorser) Endorse(ctx context.Context, r *snp.Report) (leaf, issuer []b
 	}
 
 	chainName := "amd-" + string(product) + ".pem"
-	chain, err := e.loadOrFetch(ctx, chainName, e.vcekURL(product, "cert_chain", nil), nil)
+	chain, err := e.loadOrFetch(ctx, chainName, e.vcekURL(product, "cert_chain", nil), nil) // checked below, with the leaf
 	if err != nil {
 		return nil, nil, err
 	}
@@ -198,6 +200,7 @@ func (e *Endorser) Issuer(ctx context.Context, r *snp.Report, leaf []byte) ([]by
 	}
 
 	name := "amd-vlek-" + string(product) + ".pem"
+	// Without a Client nothing can be fetched or checked, and these two stay empty.
 	var from string
 	var check func(chain []byte) error
 	if c := e.config.Client; c != nil {
@@ -304,8 +307,7 @@ func vcekFileName(product snp.Product, r *snp.Report) string {
 	return fmt.Sprintf("vcek-%s-%x-%x.der", product, chip[:8], r.ReportedTCB)
 }
 
-// loadOrFetch returns a certificate from memory, from the disk, or from the URL from. A fetched certificate must pass
-// check, unless check is nil.
+// loadOrFetch returns a certificate from memory or from the disk, or else downloads it with fetch.
 func (e *Endorser) loadOrFetch(ctx context.Context, name, from string, check func([]byte) error) ([]byte, error) {
 	if cached := e.cache[name]; cached != nil {
 		return cached, nil
@@ -326,11 +328,14 @@ func (e *Endorser) loadOrFetch(ctx context.Context, name, from string, check fun
 	return e.fetch(ctx, name, from, check)
 }
 
-// fetch requests a certificate from the service. A response that passes check replaces the cached one.
+// fetch downloads a certificate from the service, and caches it under the given name. If a check function is given, the
+// response must pass it first. That function is nil only for the chain of the VCEKs' issuer, which cannot be checked
+// without a VCEK.
 func (e *Endorser) fetch(ctx context.Context, name, from string, check func([]byte) error) ([]byte, error) {
-	// The rate limit applies to the certificates of chips. The VCEK chain, which is fetched without a check, need not wait.
+	// The rate limit applies to the certificates of chips. The VCEK chain need not wait.
+	isVCEKChain := check == nil
 	get := e.config.Client.get
-	if check != nil {
+	if !isVCEKChain {
 		get = e.getPaced
 	}
 	a, err := get(ctx, document{part: name, url: from, limit: 4 * snp.MaxCertificate})
@@ -338,7 +343,7 @@ func (e *Endorser) fetch(ctx context.Context, name, from string, check func([]by
 		return nil, err
 	}
 	raw := bytes.TrimSpace(a.body)
-	if check != nil {
+	if !isVCEKChain {
 		raw = a.body
 		if err := check(raw); err != nil {
 			return nil, a.decodeError(&attestError{ErrVerify, err})

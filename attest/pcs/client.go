@@ -224,7 +224,7 @@ func checkRedirect(next *http.Request, via []*http.Request) error {
 	return nil
 }
 
-// Set is verified collateral, together with the request that it answers.
+// Set is one complete set of verified collateral, together with the request that it answers.
 type Set struct {
 	Request    Request
 	Collateral *attest.Collateral

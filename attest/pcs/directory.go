@@ -31,8 +31,8 @@ type DirectoryConfig struct {
 // Directory stores collateral in files. It is the cache of a Source, and the only source for a site without a network.
 //
 // Each set is one bundle (attest.Collateral.Marshal) named <tee>-<fmspc>-<ca>.json, with -early, -standard or -e<number>
-// before the dot if the request makes that choice. The files pck-platform.pem and pck-processor.pem hold the chains of the
-// PCK CAs. Files that an operator copies into the directory under these names are served too.
+// before the dot if the request sets Update or Evaluation. The files pck-platform.pem and pck-processor.pem hold the chains
+// of the PCK CAs. Files that an operator copies into the directory under these names are served too.
 //
 // Nothing in the directory is trusted: every load verifies signatures and validity. Writes are atomic. It is safe for
 // concurrent use, also by several processes. If two write the same file, the last one wins.
@@ -280,11 +280,11 @@ func (d *Directory) issuerPath(ca string) string {
 	return filepath.Join(d.config.Path, "pck-"+ca+".pem")
 }
 
-// prune deletes the oldest bundles, so that the directory stays within maxFiles once the file next is written. It gives up
-// if the directory cannot be listed. That does little harm, because only requests that Intel answered reach the disk, and
-// there are only a few hundred of those.
-func (d *Directory) prune(next string) {
-	if _, err := os.Stat(next); err == nil {
+// prune deletes the oldest bundles, so that the directory stays within maxFiles once the bundle at newPath is written. It
+// gives up if the directory cannot be listed. That does little harm, because only requests that Intel answered reach the
+// disk, and there are only a few hundred of those.
+func (d *Directory) prune(newPath string) {
+	if _, err := os.Stat(newPath); err == nil {
 		return
 	}
 	entries, err := os.ReadDir(d.config.Path)
@@ -316,7 +316,8 @@ func (d *Directory) prune(next string) {
 	}
 }
 
-// readFile reads a regular file of at most limit bytes, and also returns its modification time.
+// readFile reads a regular file of at most limit bytes, and also returns its modification time. It runs under
+// threads.HoldFor, which limits how many threads may block on the host at once.
 func readFile(path string, limit int) (raw []byte, written time.Time, err error) {
 	err = threads.HoldFor(func() error {
 		raw, written, err = readRegularFile(path, limit)
@@ -343,7 +344,7 @@ func readRegularFile(path string, limit int) ([]byte, time.Time, error) {
 	return raw, info.ModTime(), nil
 }
 
-// writeFile replaces a file atomically, and sets its modification time to written.
+// writeFile replaces a file atomically, and gives it the given modification time.
 func writeFile(path string, raw []byte, written time.Time) error {
 	return threads.HoldFor(func() error { return replaceFile(path, raw, written) })
 }

@@ -138,7 +138,7 @@ func (r *attestError) Unwrap() []error { return []error{r.sentinel, r.err} }
 // RollbackError says which part of a set is older than one seen before. It matches ErrRollback.
 type RollbackError struct {
 	What      string // such as "PCK CRL number"
-	Have, Got string
+	Have, Got string // the value that was seen before, and the older value that came now
 }
 
 // Error names the part, and both of its values.

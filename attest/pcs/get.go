@@ -87,7 +87,7 @@ func isTransient(e *Error) bool {
 
 // getOnce makes a single attempt at a request.
 func (c *Client) getOnce(ctx context.Context, d document) (*reply, *Error) {
-	target := c.rootCRL
+	target := c.rootCRL // a document with neither URL nor path is the root's revocation list
 	switch {
 	case d.url != "":
 		target = d.url

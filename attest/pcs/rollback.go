@@ -8,9 +8,9 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// checkNotOlder returns ErrRollback if any part of got is older than in have, an earlier set for the same request. Without
-// this check, a host or cache that can choose among genuine, unexpired sets could hide a revocation or a TCB recovery
-// until the old sets expire.
+// checkNotOlder returns ErrRollback if any part of a new collateral set (got) is older than the same part of the set that
+// was seen before for the same request (have). Without this check, a host or cache that can choose among genuine, unexpired
+// sets could hide a revocation or a TCB recovery until the old sets expire.
 func checkNotOlder(have, got *attest.CollateralClaims) error {
 	if have == nil {
 		return nil

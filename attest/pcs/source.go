@@ -37,8 +37,9 @@ type SourceConfig struct {
 	Logger *slog.Logger
 }
 
-// Source serves collateral from a cache, which it fills and renews. Nodes and attesters get their collateral from its
-// method Collateral. It is safe for concurrent use. Close stops its goroutines.
+// Source serves collateral from a cache, which it fills and renews. The cache holds one Set (all collateral for one kind of
+// platform) for each Request. Nodes and attesters get their collateral from its method Collateral. It is safe for
+// concurrent use. Close stops its goroutines.
 type Source struct {
 	config SourceConfig
 	disk   *Directory // nil for memory only
@@ -60,12 +61,12 @@ type entry struct {
 	renewAt  time.Time // the earliest time for a renewal
 	lastUsed time.Time // for evicting the least recently used entry
 	failure  error     // of the last fetch
-	retryAt  time.Time // until then, failure is returned without a new fetch
+	retryAt  time.Time // until then, callers get that failure without a new fetch
 }
 
 // flight is a fetch in progress.
 type flight struct {
-	done chan struct{} // closed after set and err are assigned
+	done chan struct{} // closed when the two fields below hold the result
 	set  *Set
 	err  error
 }
@@ -344,8 +345,8 @@ func (s *Source) putEntry(r Request, e *entry) {
 	delete(s.entries, victim)
 }
 
-// evictBefore reports whether e should be evicted before other. Entries that hold only a failure go first. Among entries
-// of the same kind, the least recently used goes first.
+// evictBefore reports whether e should be evicted before the other entry. Entries that hold only a failure go first. Among
+// entries of the same kind, the least recently used goes first.
 func (e *entry) evictBefore(other *entry) bool {
 	if (e.set == nil) != (other.set == nil) {
 		return e.set == nil
@@ -392,8 +393,8 @@ func (s *Source) cacheLoadedSet(r Request, set *Set, now time.Time) {
 	s.putEntry(r, loaded)
 }
 
-// reloadFromDisk caches and returns the set on disk, which is newer than fetched. If that set cannot be loaded, it returns
-// fetched.
+// reloadFromDisk caches and returns the set on disk, which is newer than the one that was just fetched. If the set on disk
+// cannot be loaded, it returns the fetched one.
 func (s *Source) reloadFromDisk(r Request, fetched *Set) *Set {
 	set, err := s.disk.load(r, nil)
 	if err != nil {

@@ -40,17 +40,17 @@ func newHTTPTransport(config *tls.Config) *http.Transport {
 func (t *perHostTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	host := r.URL.Hostname()
 	t.mu.Lock()
-	own := t.hosts[host]
-	if own == nil {
-		own = newHTTPTransport(&tls.Config{
+	transport := t.hosts[host]
+	if transport == nil {
+		transport = newHTTPTransport(&tls.Config{
 			MinVersion:         tls.VersionTLS12,
 			InsecureSkipVerify: true, // VerifyConnection verifies the certificate instead
 			VerifyConnection:   func(cs tls.ConnectionState) error { return verifyServerCertificate(cs.PeerCertificates, t.roots, host) },
 		})
-		t.hosts[host] = own
+		t.hosts[host] = transport
 	}
 	t.mu.Unlock()
-	return own.RoundTrip(r)
+	return transport.RoundTrip(r)
 }
 
 // verifyServerCertificate does the usual TLS verification, with one exception: a certificate that is itself in roots need
