@@ -6,9 +6,9 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// Attester returns a function that combines a quote and its collateral into Evidence, for use by a Boot or a client of
-// the key service. If collateral returns nil without an error, only the quote is sent, since key nodes have their own
-// collateral.
+// Attester returns a function that combines a quote and its collateral into Evidence, for use as Boot.Attest or by a client of
+// the key service. If the collateral function returns nil without an error, only the quote is sent, since key nodes have
+// their own collateral.
 func Attester(
 	quote func(ctx context.Context, reportData [64]byte) ([]byte, error),
 	collateral func(ctx context.Context, quote []byte) (*attest.Collateral, error),

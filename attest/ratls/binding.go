@@ -45,7 +45,7 @@ func exporterOf(cs tls.ConnectionState) ([exporterSize]byte, error) {
 	return [exporterSize]byte(out), nil
 }
 
-// checkBound compares the report data in verified claims with what this channel demands.
+// checkBound compares the report data in verified claims with the value that binds a quote to this channel.
 func checkBound(got, want [64]byte) error {
 	if got != want {
 		return fmt.Errorf("%w: its report data is for another connection, key, role, protocol, cluster or epoch", ErrUnbound)

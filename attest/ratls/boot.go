@@ -15,9 +15,10 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// Age limits for a boot quote. Each channel verifies the quote again with current collateral. But an old quote shows
-// neither what was loaded since (which a TD's RTMRs would), nor whether its enclave is still running. An open channel
-// has the same blind spot, so the limits are of the same order as a channel's lifetime.
+// Age limits for a boot quote, which is a quote that one process reuses for all its channels (see Boot). Each channel
+// verifies the quote again with current collateral. But an old quote shows neither what was loaded since (which a TD's
+// RTMRs would), nor whether its enclave is still running. An open channel has the same blind spot, so the limits are of the
+// same order as a channel's lifetime.
 const (
 	// MaxBootAge is the age beyond which peers reject a boot quote.
 	MaxBootAge = 30 * time.Minute
@@ -78,7 +79,7 @@ type bootStatement struct {
 	_     struct{} `cbor:",toarray"`
 	Label string
 	Key   []byte // Ed25519
-	Made  uint64 // Unix time in seconds, by the enclave's own clock
+	Made  uint64 // when the quote was made: Unix time in seconds, by the enclave's own clock
 }
 
 func bootReportData(key []byte, made uint64) [64]byte {

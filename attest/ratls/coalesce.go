@@ -15,8 +15,8 @@ type coalescingConn struct {
 	flushErr error         // sticky, because TLS considers buffered records sent and would continue after the gap
 }
 
-// coalesceWrites runs step, and buffers its writes until it reads or returns. The writes of a failed step are sent too, because
-// they may contain an alert. No other goroutine may use the connection meanwhile.
+// coalesceWrites runs one step of the handshake, and buffers the step's writes until the step reads or returns. The writes
+// of a failed step are sent too, because they may contain an alert. No other goroutine may use the connection meanwhile.
 func (c *coalescingConn) coalesceWrites(step func() error) error {
 	c.buffered = frameBuffers.Get().(*bytes.Buffer)
 	c.buffered.Reset()

@@ -76,10 +76,11 @@ type Config struct {
 
 	// Attest produces this side's evidence, a quote over exactly reportData. It is nil if this side has no evidence.
 	Attest func(ctx context.Context, reportData [64]byte) (Evidence, error)
-	// Boot, if set, replaces Attest for every peer that supports it, so that one quote serves all channels. Attest may then be nil.
+	// Boot, if set, supplies one reusable quote for all channels. It replaces Attest for every peer that supports such
+	// quotes. Attest may then be nil.
 	Boot *Boot
 	// Fresh lists those of Protocols that carry data so sensitive that both sides must produce a new quote for the
-	// channel. Such channels use claviger/1.
+	// channel. Such channels use the ALPN protocol claviger/1, which has no reusable quotes.
 	Fresh []string
 	// Clock is used to check the age of a peer's boot evidence; nil means time.Now.
 	Clock func() time.Time

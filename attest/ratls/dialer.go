@@ -18,7 +18,7 @@ type Dialer struct {
 	Net func(ctx context.Context, network, addr string) (net.Conn, error)
 
 	once sync.Once
-	leaf *leaf
+	leaf *leaf // the key and certificate of all channels
 	err  error
 }
 
@@ -28,7 +28,7 @@ func (d *Dialer) DialContext(ctx context.Context, network, addr string) (net.Con
 }
 
 func (d *Dialer) dialChannel(ctx context.Context, network, addr string) (*Conn, error) {
-	threads.GrowStack[handshakeStack]()
+	threads.GrowStack[handshakeStack]() // once, instead of several times during the handshake
 	d.once.Do(func() {
 		d.err = d.Config.checkForRole(RoleClient)
 		if d.err != nil {

@@ -37,7 +37,7 @@ var (
 	// ErrUnbound says that evidence, whether genuine or not, belongs to another connection, role, key or cluster, as it does
 	// if it was relayed or replayed.
 	ErrUnbound = errors.New("ratls: peer's evidence is not bound to this connection")
-	// ErrStale says that the quote of a peer's boot is too old, or dated in the future.
+	// ErrStale says that a peer's reusable quote (see Boot) is too old, or dated in the future.
 	ErrStale = errors.New("ratls: peer's evidence is too old or dated in the future")
 	// ErrFrame says that a frame is not what the protocol allows at this point.
 	ErrFrame = errors.New("ratls: malformed frame")
@@ -64,7 +64,7 @@ const (
 	CodeNoEvidence Code = "no_evidence"      // evidence is required
 	CodeEvidence   Code = "evidence_refused" // the verifier rejected the evidence
 	CodeUnbound    Code = "evidence_unbound" // evidence belongs to another connection
-	CodeStale      Code = "evidence_stale"   // boot evidence is too old, or dated in the future
+	CodeStale      Code = "evidence_stale"   // a reusable quote is too old, or dated in the future
 	CodeFrame      Code = "malformed"        // a frame did not parse
 	CodeFrameSize  Code = "too_large"        // a frame exceeds its bound
 	CodeInternal   Code = "unavailable"      // this side failed; nothing is wrong with the peer

@@ -51,15 +51,15 @@ type evidenceFrame struct {
 	Attachment []byte
 }
 
-// evidenceFrame2 is the form of evidenceFrame in claviger/2. Key, Made and Signature come from a Boot. They are empty for a
-// per-channel quote.
+// evidenceFrame2 is the form of evidenceFrame in claviger/2. Key, Made and Signature are set for boot evidence, which is
+// one quote that a process reuses for all its channels (see Boot). They are empty for a per-channel quote.
 type evidenceFrame2 struct {
 	_          struct{} `cbor:",toarray"`
 	Quote      []byte
 	Collateral []byte
 	Attachment []byte
 	Key        []byte // Ed25519
-	Made       uint64 // Unix time in seconds
+	Made       uint64 // when the quote was made, as Unix time in seconds
 	Signature  []byte // of the report data that a quote for this channel would carry
 }
 
@@ -104,7 +104,10 @@ type refusalFrame struct {
 	Message string
 }
 
-var codec = canonical.New(16)
+// maxArrayElements bounds every CBOR array in a frame.
+const maxArrayElements = 16
+
+var codec = canonical.New(maxArrayElements)
 
 func must[T any](v T, err error) T {
 	if err != nil {

@@ -12,11 +12,11 @@ import (
 )
 
 // FramesTransport sends requests over channels that f opens, in the framed protocol of Claviger's nodes, which is
-// cheaper than HTTP/2. If a server refuses f's protocol, the transport uses HTTP/2 over channels from h until the next
-// Renew. Requests to one address share a connection.
-func (f DialFunc) FramesTransport(h DialFunc) *Transport {
+// cheaper than HTTP/2. If a server refuses f's protocol, the transport uses HTTP/2 over channels that the fallback function
+// opens, until the next call of Transport.Renew. Requests to one address share a connection.
+func (f DialFunc) FramesTransport(fallback DialFunc) *Transport {
 	return newTransport(func() connPool {
-		return &framesPool{frames: exchange.NewPool(f.dialNetConn), http: newHTTPPool(h.dialNetConn, onlyHTTP2)}
+		return &framesPool{frames: exchange.NewPool(f.dialNetConn), http: newHTTPPool(fallback.dialNetConn, onlyHTTP2)}
 	})
 }
 
@@ -38,7 +38,7 @@ func (p *framesPool) RoundTrip(req *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	if exchange.Carries(req, body) {
+	if exchange.Carries(req, body) { // the request is within the limits of the framed protocol
 		res, err := p.frames.Do(req, body)
 		if r, ok := errors.AsType[*RefusedError](err); !ok || r.Code != CodeProtocol {
 			return res, err

@@ -210,7 +210,9 @@ func (h *handshake) runClient(ctx context.Context) (Peer, error) {
 	}
 
 	h.setPeerHello(RoleServer, protocol, server.Epoch)
-	peer, err := h.verifyPeerEvidence(ctx, server.Evidence, h.cfg.Verify != nil, true)
+	asked := h.cfg.Verify != nil
+	const required = true // a server that was asked for evidence must send it
+	peer, err := h.verifyPeerEvidence(ctx, server.Evidence, asked, required)
 	if err != nil {
 		return Peer{}, err
 	}
@@ -327,14 +329,15 @@ func (h *handshake) ownEvidence(ctx context.Context, wanted bool) (evidenceFrame
 	return f.toV2(), err
 }
 
-// verifyPeerEvidence verifies the peer's frame and returns the Peer. The result never contains unverified evidence.
+// verifyPeerEvidence verifies the peer's frame and returns the Peer. The result never contains unverified evidence. The
+// last two arguments say whether this side has asked for evidence, and whether it refuses a peer that sends none.
 func (h *handshake) verifyPeerEvidence(ctx context.Context, f evidenceFrame2, asked, required bool) (Peer, error) {
 	peer := Peer{Key: h.peerKey, Protocol: h.hello.Protocol, Epoch: h.hello.Epoch}
 	ev, err := evidenceOf(f.toV1())
 	if err != nil {
 		return Peer{}, err
 	}
-	fromBoot := len(f.Key) != 0 || f.Made != 0 || len(f.Signature) != 0
+	fromBoot := len(f.Key) != 0 || f.Made != 0 || len(f.Signature) != 0 // a reusable quote; see Boot
 	if fromBoot && len(ev.Quote) == 0 {
 		return Peer{}, fmt.Errorf("%w: boot signature without a quote", ErrFrame)
 	}
@@ -377,7 +380,12 @@ func (h *handshake) verifyPeerEvidence(ctx context.Context, f evidenceFrame2, as
 }
 
 // sharedCollateral lets channels share one copy of a bundle, because all platforms of one kind send the same bytes.
-var sharedCollateral = cache.New[[]byte](64, 64<<10)
+var sharedCollateral = cache.New[[]byte](maxSharedBundles, maxSharedBundleSize)
+
+const (
+	maxSharedBundles    = 64
+	maxSharedBundleSize = 64 << 10 // bytes
+)
 
 func shareCollateral(bundle []byte) []byte {
 	if len(bundle) == 0 {

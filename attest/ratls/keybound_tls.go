@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/attest/oereport"
 )
 
-// keyBound holds one side's configuration and certificate. It is prepared once, so the quote in the certificate is never
-// renewed.
+// keyBound holds one side's configuration and certificate for key-bound TLS, in which the certificate carries a quote over
+// its own key (see KeyBoundConfig). It is prepared once, so the quote in the certificate is never renewed.
 type keyBound struct {
 	cfg  *KeyBoundConfig
 	role Role
@@ -62,10 +62,10 @@ func newKeyBound(ctx context.Context, cfg *KeyBoundConfig, role Role) (*keyBound
 	return k, err
 }
 
-// tlsConfig returns a configuration that passes the verified peer to done. Connections can share it only if done
-// ignores the peer. It allows only TLS 1.3. It issues no session tickets, and offers none because it has no session
-// cache.
-func (k *keyBound) tlsConfig(ctx context.Context, done func(KeyBoundPeer)) *tls.Config {
+// tlsConfig returns a configuration that calls onVerified with each verified peer. Connections can share the configuration
+// only if that callback ignores the peer. The configuration allows only TLS 1.3. It issues no session tickets, and offers
+// none because it has no session cache.
+func (k *keyBound) tlsConfig(ctx context.Context, onVerified func(KeyBoundPeer)) *tls.Config {
 	c := &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		MaxVersion:             tls.VersionTLS13,
@@ -81,7 +81,7 @@ func (k *keyBound) tlsConfig(ctx context.Context, done func(KeyBoundPeer)) *tls.
 			if err != nil {
 				return err
 			}
-			done(peer)
+			onVerified(peer)
 			return nil
 		},
 	}
@@ -318,8 +318,8 @@ func KeyBoundFromContext(ctx context.Context) (KeyBoundPeer, bool) {
 // Accept returns only established connections. They have type *tls.Conn; see KeyBoundPeerOf.
 type KeyBoundListener struct{ acceptor }
 
-// NewKeyBoundListener attests this side's key, takes ownership of inner, and starts accepting on it. ctx applies to Attest.
-// On error, inner is left untouched.
+// NewKeyBoundListener attests this side's key, takes ownership of the inner listener, and starts accepting on it. ctx
+// applies to Attest. On error, the inner listener is left untouched.
 func NewKeyBoundListener(ctx context.Context, inner net.Listener, cfg *KeyBoundConfig) (*KeyBoundListener, error) {
 	k, err := newKeyBound(ctx, cfg, RoleServer)
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/crypto/cryptobyte/asn1"
 )
 
-// The ALPN protocols of a channel. A peer must offer one of them. Only claviger/2 supports boot evidence.
+// The ALPN protocols of a channel. A peer must offer one of them. Only claviger/2 supports reusable quotes (see Boot).
 const (
 	alpn  = "claviger/1"
 	alpn2 = "claviger/2"
@@ -94,12 +94,16 @@ type leaf struct {
 
 // newLeaf creates a self-signed certificate for key, or for a new key if key is nil. Its dates are fixed, so it needs no clock.
 func newLeaf(key *ecdsa.PrivateKey, extensions ...pkix.Extension) (*leaf, error) {
-	return makeLeaf(key, extensions, true)
+	const signed = true
+	return makeLeaf(key, extensions, signed)
 }
 
 // newClientLeaf is like newLeaf, but leaves the signature empty. Only this package's servers see such a certificate,
 // and no released version of them checks the signature; see peerKeyHash.
-func newClientLeaf(key *ecdsa.PrivateKey) (*leaf, error) { return makeLeaf(key, nil, false) }
+func newClientLeaf(key *ecdsa.PrivateKey) (*leaf, error) {
+	const signed = false
+	return makeLeaf(key, nil, signed)
+}
 
 func makeLeaf(key *ecdsa.PrivateKey, extensions []pkix.Extension, signed bool) (*leaf, error) {
 	given := key != nil

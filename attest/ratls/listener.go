@@ -19,7 +19,7 @@ import (
 // Accept returns only established channels, of type *Conn. Close stops all handshakes and waits for them.
 type Listener struct{ acceptor }
 
-// NewListener takes ownership of inner and starts accepting on it. The first Accept reports an invalid Config.
+// NewListener takes ownership of the inner listener, and starts accepting on it. The first Accept reports an invalid Config.
 func NewListener(inner net.Listener, cfg *Config) *Listener {
 	l := &Listener{}
 	l.init(inner)
@@ -55,7 +55,7 @@ type acceptor struct {
 	limiter        *sourceLimiter
 	done           chan net.Conn  // unbuffered, so an established channel keeps its slot until Accept takes it
 	failed         chan struct{}  // closed when accepting has failed
-	cause          error          // the failure; read only after failed is closed
+	cause          error          // the failure; read it only after the channel above is closed
 	wg             sync.WaitGroup // the accepting goroutine and all handshakes
 }
 

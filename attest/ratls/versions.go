@@ -3,7 +3,7 @@ package ratls
 import "slices"
 
 // The handshake uses the frame types of claviger/2 internally. This file converts to and from those of claviger/1,
-// which carry neither timestamps nor boot evidence.
+// which carry neither timestamps nor reusable quotes (see Boot).
 
 // offeredALPN returns this side's protocols in order of preference. Offering only claviger/1 forces per-channel quotes.
 func (h *handshake) offeredALPN() []string {
