@@ -261,7 +261,7 @@ func (m *Platform) QuoteSNP(r snp.Report) ([]byte, error) {
 	return attest.SNPEvidence(raw, e.Leaf, e.Issuer)
 }
 
-// amdCollateral returns the revocation list of AMD's root key, issued at the start of at's UTC day.
+// amdCollateral returns the revocation list of AMD's root key, issued at the start of the UTC day of the given time.
 func (p *PKI) amdCollateral(ca CA, at time.Time) (*attest.Collateral, error) {
 	product := amdProduct
 	if ca == CA(snp.Milan) {
@@ -278,7 +278,7 @@ func (p *PKI) amdCollateral(ca CA, at time.Time) (*attest.Collateral, error) {
 // amdRootIssuer identifies AMD's root as the issuer of a revocation.
 const amdRootIssuer = "amd"
 
-// RevokeAMD puts the intermediate certificate (ASK) on the revocation list of AMD's root, starting at the time at.
+// RevokeAMD puts the intermediate certificate (ASK) on the revocation list of AMD's root, from the given time on.
 func (p *PKI) RevokeAMD(at time.Time) {
 	p.revoke(revocation{amdRootIssuer, big.NewInt(amdIssuerSerial), at})
 }

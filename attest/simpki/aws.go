@@ -39,7 +39,8 @@ type NitroDocument struct {
 
 	LeafBegin time.Time     // zero means up to 3 s before At
 	LeafLife  time.Duration // zero means three hours
-	// EditCertificate changes a certificate before it is signed. Depth 1 is the region's, 2 the zone's, 3 the instance's and 4 the leaf.
+	// EditCertificate changes a certificate before it is signed. Depth 1 is the region's, 2 the zone's, 3 the instance's
+	// and 4 the leaf.
 	EditCertificate func(depth int, template *x509.Certificate)
 	// EditFields changes the payload before it is signed.
 	EditFields func([]NitroField) []NitroField
@@ -69,7 +70,7 @@ type aws struct {
 	issued *cache.Cache[authority] // by name and period
 }
 
-// timeCollateral returns AWS's form of collateral: a signed document that proves that the time at has been reached.
+// timeCollateral returns AWS's form of collateral: a signed document that proves that the given time has been reached.
 func (a *aws) timeCollateral(at time.Time) (*attest.Collateral, error) {
 	raw, err := a.signDocument(awsInstanceID(nil), NitroDocument{TPM: true, At: at, PCRs: map[int][]byte{0: make([]byte, sha512.Size384)}})
 	if err != nil {
@@ -172,6 +173,7 @@ func (a *aws) issueChain(instance, module string, d NitroDocument) (bundle [][]b
 	if begin.IsZero() {
 		begin = d.At.Truncate(3 * time.Second)
 	}
+	// From the root down, each with its name, the start of its validity, its lifetime and its path length.
 	templates := []*x509.Certificate{
 		awsTemplate("aws.nitro-enclaves", a.pki.created.Add(-backdate), rootLife, 3),
 		awsTemplate("regional"+domain, d.At.Truncate(5*day).Add(-day), 20*day, 2),
@@ -213,8 +215,8 @@ func awsTemplate(name string, begin time.Time, life time.Duration, pathLength in
 	return t
 }
 
-// issueCertificate signs template for a key that is derived from its name and validity period. With the zero issuer it
-// creates the self-signed root, whose key id is the whole public key; see amdRoot.
+// issueCertificate signs template for a key that is derived from its name and validity period. If the issuer is the zero
+// value, it creates the self-signed root, whose key id is the whole public key; see amdRoot.
 func (a *aws) issueCertificate(issuer authority, template *x509.Certificate, useCache bool) (next authority, err error) {
 	id := fmt.Sprint(template.Subject.CommonName, " ", template.NotBefore.Unix(), " ", template.NotAfter.Unix())
 	content := cache.Content{[]byte(id)}

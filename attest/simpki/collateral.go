@@ -22,14 +22,15 @@ const (
 // timeFormat is the only form of a time in Intel's collateral.
 const timeFormat = "2006-01-02T15:04:05Z"
 
-// Collateral returns what Intel would serve at the time at for the platform family fmspc, which may have any value. That
+// Collateral returns what Intel would serve at the given time for a platform family. The FMSPC may have any value. That
 // is TCB info version 3 and QE identity version 2 in signed envelopes, their signing chain, and the revocation lists of
 // the root and of the platform CA.
 //
-// The collateral is issued at the start of at's UTC day, and expires 30 days later (the root's list after a year). So its
-// bytes stay the same for a whole day, unless a scripted event changes them.
+// The collateral is issued at the start of that time's UTC day, and expires 30 days later (the root's list after a year).
+// So its bytes stay the same for a whole day, unless a revocation or a TCB recovery changes them. The list of such events
+// that callers have added to a PKI is called its script.
 //
-// It fails with ErrTime if at is more than a year before the PKI's creation, or after its certificates have expired. It
+// It fails with ErrTime if the time is more than a year before the PKI's creation, or after its certificates have expired. It
 // fails with ErrConfig for an unknown TEE.
 func (p *PKI) Collateral(tee attest.TEE, fmspc [6]byte, at time.Time) (*attest.Collateral, error) {
 	return p.CollateralFor(tee, fmspc, PlatformCA, at)
@@ -37,14 +38,20 @@ func (p *PKI) Collateral(tee attest.TEE, fmspc [6]byte, at time.Time) (*attest.C
 
 // CollateralFor is like Collateral, but includes the revocation list of the given CA.
 func (p *PKI) CollateralFor(tee attest.TEE, fmspc [6]byte, ca CA, at time.Time) (*attest.Collateral, error) {
-	return p.collateralAt(tee, fmspc, ca, at, false)
+	return p.collateralAt(tee, fmspc, ca, at, standardUpdate)
 }
 
 // EarlyCollateralFor is like CollateralFor, but includes TCB recoveries that are published and not yet in force, as Intel
 // does for update=early. See Announce.
 func (p *PKI) EarlyCollateralFor(tee attest.TEE, fmspc [6]byte, ca CA, at time.Time) (*attest.Collateral, error) {
-	return p.collateralAt(tee, fmspc, ca, at, true)
+	return p.collateralAt(tee, fmspc, ca, at, earlyUpdate)
 }
+
+// Values for the last argument of collateralAt.
+const (
+	standardUpdate = false
+	earlyUpdate    = true
+)
 
 func (p *PKI) collateralAt(tee attest.TEE, fmspc [6]byte, ca CA, at time.Time, early bool) (*attest.Collateral, error) {
 	switch tee {
@@ -97,7 +104,7 @@ type collateralKey struct {
 	ca                  CA
 	issued              time.Time
 	recoveries, revoked int
-	script              int
+	script              int // the length of the script
 }
 
 // maxCached limits the sets of collateral that a PKI caches.
@@ -157,7 +164,8 @@ func (p *PKI) buildCollateral(r collateralKey, issuer authority, e events) (*att
 	return c, err
 }
 
-// signEnvelope returns a JSON object with body under name, and a signature over exactly the bytes of that member.
+// signEnvelope returns a JSON object with two members: the body under the given name, and a signature over exactly the
+// bytes of that body.
 func (p *PKI) signEnvelope(name string, body any) ([]byte, error) {
 	inner, err := json.Marshal(body)
 	if err != nil {
@@ -294,7 +302,8 @@ func (p *PKI) tcbInfo(tee attest.TEE, fmspc [6]byte, issued time.Time, e events)
 		tcb := platformTCB{SGX: tcbComponents(l.versions.sgxComponents(), sgxTypes), PCESVN: pceSVN}
 		if tee == attest.TDX {
 			// The levels require no major version. That version selects the module identity instead.
-			svns := l.versions.tdxComponents(5, 0)
+			const moduleSVN, noMajorVersion = 5, 0
+			svns := l.versions.tdxComponents(moduleSVN, noMajorVersion)
 			tcb.TDX = tcbComponents(svns, tdxTypes)
 		}
 		info.Levels = append(info.Levels, tcbLevel{tcb, l.date.Format(timeFormat), string(l.status), l.advisories})

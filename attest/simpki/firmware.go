@@ -9,7 +9,7 @@ import (
 )
 
 // FirmwareSigner returns a new key with which a simulated provider signs its firmware, and the key's certificate in DER.
-// The root issues the certificate, with name as the common name.
+// The root issues the certificate, with the given common name.
 func (p *PKI) FirmwareSigner(name string) (*rsa.PrivateKey, []byte, error) {
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {

@@ -22,7 +22,7 @@ import (
 // seedLabel separates everything that this package derives from other uses of a seed.
 const seedLabel = "claviger/simpki/v1"
 
-// deriveBytes returns n bytes determined by the seed and the framed parts.
+// deriveBytes returns n bytes determined by the seed and the parts. Each part is framed with its length.
 func (p *PKI) deriveBytes(n int, parts ...string) ([]byte, error) {
 	info := framing.Fields(seedLabel)
 	for _, part := range parts {

@@ -39,7 +39,7 @@ const (
 	moduleMajor = 1 // the default TEE_TCB_SVN[1], which selects the identity TDX_01
 )
 
-// tcbVersions holds the three variable versions of a simulated processor.
+// tcbVersions holds the three variable versions of a simulated processor. The literals below list them in this order.
 type tcbVersions struct{ microcode, hardening, configuration byte }
 
 // sgxComponents returns the 16 SGX TCB components.
@@ -102,7 +102,7 @@ func (p *PKI) microcodeDate(microcode byte, recoveries []time.Time) time.Time {
 	return p.created.Add(-oldAge)
 }
 
-// versionsFor returns versions that evaluate to status after n recoveries. The zero status means UpToDate.
+// versionsFor returns versions that evaluate to the given status after n TCB recoveries. The zero status means UpToDate.
 func versionsFor(status attest.Status, n int) (tcbVersions, error) {
 	top := byte(microcodeTop + n)
 	switch status {

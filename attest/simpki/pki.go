@@ -33,8 +33,8 @@ const (
 	signingName   = "Intel SGX TCB Signing"
 )
 
-// Lifetimes and revocation list URLs of certificates. Certificates are valid from backdate before the PKI's creation, so
-// that the PKI can also issue old collateral.
+// Lifetimes and revocation list URLs of certificates. The validity of certificates begins a year (backdate) before the
+// PKI's creation, so that the PKI can also issue old collateral.
 const (
 	day       = 24 * time.Hour
 	year      = 365 * day
@@ -96,7 +96,8 @@ func New(config Config) (*PKI, error) {
 	}
 	p := &PKI{seed: config.Seed, created: config.Now.UTC().Truncate(day), ca: map[CA]authority{}}
 	p.ak = sync.OnceValues(func() (*rsa.PrivateKey, error) { return rsa.GenerateKey(rand.Reader, 2048) })
-	p.aws = aws{pki: p, issued: cache.New[authority](256, 4<<10)}
+	const cacheEntries, cacheKeyBytes = 256, 4 << 10
+	p.aws = aws{pki: p, issued: cache.New[authority](cacheEntries, cacheKeyBytes)}
 
 	var err error
 	p.root, err = p.issueAuthority(nil, rootName, rootLife, 1)
@@ -133,7 +134,7 @@ func (p *PKI) RootCertificate() []byte { return append([]byte(nil), p.root.cert.
 const notCA = -1
 
 // issueAuthority creates a key and a certificate with the given common name. If issuer is nil, the certificate is
-// self-signed. Its validity starts backdate before the PKI's creation, and lasts for life.
+// self-signed. Its validity starts a year before the PKI's creation, and has the given lifetime.
 func (p *PKI) issueAuthority(issuer *authority, name string, life time.Duration, pathLength int) (authority, error) {
 	return p.issueNumbered(issuer, name, 0, life, pathLength)
 }

@@ -100,18 +100,18 @@ func (m *Platform) QuoteTDX(body tdx.Body) ([]byte, error) {
 	return m.quoteTDX(tdx.Quote{Header: tdx.Header{Version: tdx.Version4}, Body: body})
 }
 
-// QuoteTDX5 is like QuoteTDX, but returns a version 5 quote. If more is nil, the quote has a TDX 1.0 body (type 2).
-// Otherwise it has a TDX 1.5 body (type 3), in which TEE_TCB_SVN_2 is overwritten. If extended is also set, it has an
+// QuoteTDX5 is like QuoteTDX, but returns a version 5 quote. If body15 is nil, the quote has a TDX 1.0 body (type 2).
+// Otherwise it has a TDX 1.5 body (type 3), in which TEE_TCB_SVN_2 is overwritten. If body15Ex is also set, it has an
 // extended TDX 1.5 body (type 4).
-func (m *Platform) QuoteTDX5(body tdx.Body, more *tdx.Body15, extended *tdx.Body15Ex) ([]byte, error) {
+func (m *Platform) QuoteTDX5(body tdx.Body, body15 *tdx.Body15, body15Ex *tdx.Body15Ex) ([]byte, error) {
 	q := tdx.Quote{Header: tdx.Header{Version: tdx.Version5}, Body: body, BodyType: tdx.BodyTD10}
-	if more != nil {
+	if body15 != nil {
 		q.BodyType = tdx.BodyTD15
-		q.Body15 = new(*more)
+		q.Body15 = new(*body15)
 		q.Body15.TEETCBSVN2 = m.versions.tdxComponents(m.moduleNow, m.moduleMajor)
-		if extended != nil {
+		if body15Ex != nil {
 			q.BodyType = tdx.BodyTD15Ex
-			q.Body15Ex = extended
+			q.Body15Ex = body15Ex
 		}
 	}
 	return m.quoteTDX(q)

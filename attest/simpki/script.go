@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// events holds the scripted TCB recoveries and revocations of a PKI, in the order in which they were added.
+// events holds the script of a PKI: the TCB recoveries and revocations that callers have added, in the order of the calls.
 type events struct {
 	recoveries []time.Time // when each recovery was published, which is the date of its TCB levels
 	inForce    []time.Time // when each recovery came into force for standard collateral
@@ -23,12 +23,12 @@ type revocation struct {
 
 const rootIssuer = "root"
 
-// Revoke puts the platform's PCK certificate on its CA's revocation list, starting at the time at.
+// Revoke puts the platform's PCK certificate on its CA's revocation list, from the given time on.
 func (p *PKI) Revoke(m *Platform, at time.Time) {
 	p.revoke(revocation{string(m.ca), m.pck.cert.SerialNumber, at})
 }
 
-// RevokeCA puts a PCK CA's certificate on the root's revocation list, starting at the time at. It fails with ErrConfig for
+// RevokeCA puts a PCK CA's certificate on the root's revocation list, from the given time on. It fails with ErrConfig for
 // an unknown CA.
 func (p *PKI) RevokeCA(ca CA, at time.Time) error {
 	a, ok := p.ca[ca]
@@ -39,7 +39,7 @@ func (p *PKI) RevokeCA(ca CA, at time.Time) error {
 	return nil
 }
 
-// RevokeTCBSigning puts the certificate that signs collateral on the root's revocation list, starting at the time at.
+// RevokeTCBSigning puts the certificate that signs collateral on the root's revocation list, from the given time on.
 func (p *PKI) RevokeTCBSigning(at time.Time) {
 	p.revoke(revocation{rootIssuer, p.currentSigner().cert.SerialNumber, at})
 }
@@ -68,7 +68,7 @@ func (p *PKI) revoke(r revocation) {
 // maxRecoveries limits the TCB recoveries of one PKI.
 const maxRecoveries = 100
 
-// Recover performs a TCB recovery at the time at. The evaluation number rises by one, and only a newer microcode is up to
+// Recover performs a TCB recovery at the given time. The evaluation number rises by one, and only a newer microcode is up to
 // date from then on. Existing platforms are out of date until PKI.Platform creates them again. It fails with ErrConfig if
 // recoveries are not added in order of time, or if there would be more than 100.
 func (p *PKI) Recover(at time.Time) error { return p.Announce(at, at) }
@@ -96,8 +96,8 @@ func (p *PKI) recoveryCount() int {
 	return len(p.events.recoveries)
 }
 
-// eventsUntil returns the events that are in force at the time at.
-func (p *PKI) eventsUntil(at time.Time) events { return p.visibleEvents(at, false) }
+// eventsUntil returns the events that are in force at the given time.
+func (p *PKI) eventsUntil(at time.Time) events { return p.visibleEvents(at, standardUpdate) }
 
 // visibleEvents is like eventsUntil. If early is true, it also includes recoveries that are published but not yet in force.
 func (p *PKI) visibleEvents(at time.Time, early bool) (e events) {
