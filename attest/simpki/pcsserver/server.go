@@ -91,12 +91,12 @@ func New(config Config) (*Server, error) {
 	return &Server{config: config, faults: map[Document]*injection{}}, nil
 }
 
-// Inject applies f to the next times responses for the document d, or to all of them if times is negative. It replaces the
-// document's previous fault, so a times of 0 removes that fault.
-func (s *Server) Inject(d Document, times int, f Fault) {
+// Inject applies the fault f to the next n responses for the document d, or to all of them if n is negative. It replaces
+// the document's previous fault, so n = 0 removes that fault.
+func (s *Server) Inject(d Document, n int, f Fault) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.faults[d] = &injection{times, f}
+	s.faults[d] = &injection{n, f}
 }
 
 // Requests returns the requests received so far, in order.
@@ -286,11 +286,11 @@ func (s *Server) knowsFamily(document Document, fmspc [6]byte) bool {
 	return false
 }
 
-// signedAnswer returns a response with a signed document, and its chain in the header name. If the query asks for a
-// different evaluation number, the status is 404 for a future one, and 410 for one that is no longer published.
-func signedAnswer(body []byte, name string, chain []byte, query url.Values) *Answer {
+// signedAnswer returns a response with a signed document, and its chain in the header called headerName. If the query asks
+// for a different evaluation number, the status is 404 for a future one, and 410 for one that is no longer published.
+func signedAnswer(body []byte, headerName string, chain []byte, query url.Values) *Answer {
 	a := &Answer{Status: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}}, Body: body}
-	a.Header.Set(name, EncodeChain(chain))
+	a.Header.Set(headerName, EncodeChain(chain))
 	asked := query.Get("tcbEvaluationDataNumber")
 	if asked == "" {
 		return a
