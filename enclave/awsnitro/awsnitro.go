@@ -37,7 +37,7 @@ func (c Config) kernel() tsm.Kernel {
 // concurrent use.
 type TEE struct {
 	kind   enclave.Kind
-	device *queue.Device // serializes the requests
+	device *queue.Device // serializes the requests: queue.Take waits until the device is free
 	// exchange sends a request to the device, and returns the response, which may be followed by padding.
 	exchange func(ctx context.Context, request []byte) ([]byte, error)
 }

@@ -28,7 +28,8 @@ const (
 	registerImage = "register the AMI with '--boot-mode uefi --tpm-support v2.0', and launch a new instance from it"
 )
 
-// instance is the kernel of an EC2 instance.
+// instance gives access to the devices and files of an EC2 instance. Its errors are tsm.Faults, which name an unmet
+// requirement (Need) and say what to do about it (Remedy).
 type instance struct{ tsm.Kernel }
 
 // OpenInstance returns the TEE of this EC2 instance. On any other machine it fails with enclave.ErrUnsupported, and says what
@@ -107,9 +108,10 @@ func (m instance) awaitDevice(ctx context.Context) (io.ReadWriteCloser, error) {
 			return nil, m.explainOpen(err)
 		case !time.Now().Before(end):
 			return nil, &tsm.Fault{
-				Need:   tsm.NeedRights,
-				Err:    err,
-				Remedy: fmt.Sprintf("another program has kept %s open for %s; find it with 'fuser %[1]s', and let it use /dev/tpmrm0", tpmDevice, busyLimit),
+				Need: tsm.NeedRights,
+				Err:  err,
+				Remedy: fmt.Sprintf("another program has kept %s open for %s; find it with 'fuser %s', and let it use /dev/tpmrm0",
+					tpmDevice, busyLimit, tpmDevice),
 			}
 		}
 		if err := pause.For(ctx, busyPause); err != nil {

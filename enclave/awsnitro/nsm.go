@@ -30,7 +30,8 @@ func OpenEnclave(c Config) (*TEE, error) {
 			Remedy: "this is not a Nitro Enclave: it has no " + nsmDevice + ". Start an enclave with 'nitro-cli run-enclave'",
 		})
 	}
-	if err := refuseOtherGuests(k, false); err != nil {
+	const besideSNP = false // see Config.BesideSNP, which is only for instances
+	if err := refuseOtherGuests(k, besideSNP); err != nil {
 		return nil, unsupportedError(err)
 	}
 	if deviceErr != nil {

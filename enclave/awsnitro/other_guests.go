@@ -8,11 +8,12 @@ import (
 )
 
 // refuseOtherGuests fails unless the kernel shows that this machine is not a guest of TDX, SEV-SNP or Hyper-V. The host of
-// such a guest controls its devices and its vendor name, and so could pose as AWS. For besideSNP, see Config.BesideSNP.
+// such a guest controls its devices and its vendor name, and so could pose as AWS. If besideSNP is true, an SEV-SNP guest
+// passes if a cloud provider's key signs its reports.
 func refuseOtherGuests(k tsm.Kernel, besideSNP bool) error {
 	const device = "AWS's device"
 	switch signs := tsm.ReadSigns(k); {
-	case signs.Hidden != nil:
+	case signs.Hidden != nil: // a sandbox hides some of the files that would show the kind of guest
 		return &tsm.Fault{
 			Need:   tsm.NeedGuest,
 			Err:    signs.Hidden,
