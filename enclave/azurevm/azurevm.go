@@ -84,7 +84,8 @@ func Open(c Config) (*TEE, error) {
 }
 
 // refuseOtherGuests fails on a TDX or SEV-SNP guest without a paravisor, because the host controls such a guest's TPM. It
-// does not fail if the indicators are hidden, because programs on Azure may run in a sandbox without /sys.
+// does not fail if the files that show the kind of guest are hidden, because programs on Azure may run in a sandbox without
+// /sys.
 func refuseOtherGuests(k tsm.Kernel) error {
 	const device = "Azure's TPM"
 	switch signs := tsm.ReadSigns(k); {
@@ -142,7 +143,8 @@ func (t *TEE) readConsistentReport() (*hclReport, error) {
 	return t.readReport()
 }
 
-// isConsistent reports whether the hardware's part of the report binds the report's runtime data.
+// isConsistent reports whether the hardware's part of the report binds the report's runtime data. The method Vouched checks
+// that binding, and returns nil if it holds.
 func (p *hclReport) isConsistent() bool {
 	if p.SNP != nil {
 		return p.Vouched(p.SNP.ReportData) == nil

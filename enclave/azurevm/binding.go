@@ -13,8 +13,8 @@ import (
 // REPORT_TIMER_PERIOD). An earlier read returns the previous report, without an error.
 const reportInterval = 2100 * time.Millisecond
 
-// maxBindAttempts limits the attempts to get one bound report. Other programs in the VM share the index and the rate limit,
-// so an attempt can return a report with their data.
+// maxBindAttempts limits the attempts to get one bound report, which is a report with this program's data. Other programs
+// in the VM share the TPM's NV index for user data and the rate limit, so an attempt can return a report with their data.
 const maxBindAttempts = 5
 
 var errUnbound = errors.New("the paravisor returned no report that binds this program's data")

@@ -137,7 +137,7 @@ func (t *TEE) fetchCertificates(ctx context.Context, r *snp.Report) (leaf, issue
 	return first.Bytes, second.Bytes, nil
 }
 
-// issuedBy reports whether the key of the certificate issuer signed the certificate leaf.
+// issuedBy reports whether the first certificate was signed with the key of the second.
 func issuedBy(leaf, issuer []byte) bool {
 	leafCert, err := x509.ParseCertificate(leaf)
 	if err != nil {
@@ -173,14 +173,14 @@ func (t *TEE) fetchTDQuote(ctx context.Context, r *hclReport) ([]byte, error) {
 		return nil, err
 	case q.TDX() == nil || !tdxguest.SameTD(raw, r.TDReport):
 		return nil, ErrOtherTD
-	case r.Vouched(q.ReportData()) != nil:
+	case r.Vouched(q.ReportData()) != nil: // the quote does not bind the runtime data in the paravisor's report
 		return nil, fmt.Errorf("%w: its quote has different report data", errOtherReport)
 	}
 	return raw, nil
 }
 
-// callService sends a request to a service of the host, and decodes the JSON response into the argument into.
-func (t *TEE) callService(ctx context.Context, method, url string, body []byte, into any) error {
+// callService sends a request to a service of the host, and decodes the JSON response into result.
+func (t *TEE) callService(ctx context.Context, method, url string, body []byte, result any) error {
 	ctx, cancel := context.WithTimeout(ctx, serviceTimeout)
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
@@ -203,5 +203,5 @@ func (t *TEE) callService(ctx context.Context, method, url string, body []byte, 
 	case len(raw) > maxResponse:
 		return fmt.Errorf("%s returned more than %d bytes", url, maxResponse)
 	}
-	return json.Unmarshal(raw, into)
+	return json.Unmarshal(raw, result)
 }
