@@ -72,6 +72,7 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 	if err := t.checkReady(ctx); err != nil {
 		return nil, err
 	}
+	// This call blocks on the host, and threads.Hold limits how many of the enclave's threads may do that at once.
 	report, err := threads.Hold(func() ([]byte, error) { return t.rt.RemoteReport(bytes.Clone(reportData[:])) })
 	if err != nil {
 		return nil, fmt.Errorf("ego: remote report (is the AESM service up and the PCCS reachable?): %w", err)

@@ -15,8 +15,8 @@ const Built = true
 
 // Open returns the TEE of this process. It fails with ErrSimulation outside an enclave and in EGo's simulation mode.
 //
-// On machines with many processors, it lowers GOMAXPROCS to threads.Running. An enclave has 30 threads, of which EGo lets 28
-// run Go code. When all 30 are busy, further work has to wait for one of them.
+// On machines with many processors, it lowers GOMAXPROCS to the limit threads.Running. An enclave has 30 threads, of which
+// EGo lets 28 run Go code. When all 30 are busy, further work has to wait for one of them.
 func Open() (*TEE, error) {
 	goruntime.GOMAXPROCS(min(goruntime.GOMAXPROCS(0), threads.Running))
 	return open(edgeless{})
