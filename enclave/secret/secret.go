@@ -56,8 +56,8 @@ type Key struct {
 type buf struct {
 	mu   sync.RWMutex
 	view func() []byte // returns the bytes themselves, never a copy; nil once destroyed
-	// mac caches an HMAC that is keyed with the bytes, so that a key that derives many others is absorbed only once. It is nil
-	// before the first derivation, and while a derivation is using the HMAC.
+	// mac caches an HMAC that is keyed with the bytes, so that the HMAC's key setup runs only once, however many keys are
+	// derived. It is nil before the first derivation, and while a derivation is using the HMAC.
 	mac atomic.Pointer[func() hash.Hash]
 }
 
@@ -121,7 +121,7 @@ func (k Key) Reveal() (out []byte) {
 	return out
 }
 
-// Equal reports whether k and other hold the same bytes. For keys of the same size it takes constant time. A zero or
+// Equal reports whether the two keys hold the same bytes. For keys of the same size it takes constant time. A zero or
 // destroyed key equals nothing, not even itself, so that two missing keys never match.
 func (k Key) Equal(other Key) bool {
 	a := k.Reveal()
