@@ -13,9 +13,9 @@ import (
 // NitroPCR returns the value of PCR n for the image on AWS. It panics unless n is 0 to 23.
 //
 // For an instance (enclave.NitroTPM), PCRs 0, 1 and 7 measure AWS's firmware, 4 the whole image, 9 its initial file system,
-// and 11 its parts. For an enclave (enclave.Nitro), PCR 0 measures the image, 1 the kernel, 2 the application, and 3 the role
-// of the parent instance, for which Signer stands. An enclave's documents also have the parent's instance id in PCR 4, and in
-// debug mode they have zeros in PCRs 0, 1 and 2.
+// and 11 its parts. For an enclave (enclave.Nitro), PCR 0 measures the image, 1 the kernel, 2 the application, and 3 the
+// parent instance's IAM role, which Image.Signer represents here. An enclave's documents also have the parent's instance id
+// in PCR 4, and in debug mode they have zeros in PCRs 0, 1 and 2.
 func (i Image) NitroPCR(n int) [48]byte {
 	sum := func(parts ...string) [48]byte {
 		return sha512.Sum384(measurementInput(fmt.Sprint(i.Kind, " PCR", n), parts...))
@@ -49,7 +49,7 @@ func (i Image) NitroPCR(n int) [48]byte {
 // extendZero returns the value of a zero register after it has been extended with data.
 func extendZero(data []byte) [48]byte { return sha512.Sum384(append(make([]byte, 48), data...)) }
 
-// awsTokens returns the tokens of the constraint for an image on AWS.
+// awsTokens returns the tokens (space-separated terms) of the policy constraint for an image on AWS.
 func (i Image) awsTokens() []string {
 	name := "NITRO"
 	first := 0 // the PCR of the leading token
@@ -72,7 +72,7 @@ func (i Image) awsTokens() []string {
 // example, it can shorten the leaf certificate's life, or shift AWS's clock. Nil removes the fault.
 func (m *Machine) SetNitroFault(fault func(*simpki.NitroDocument)) { m.nitroFault.Store(&fault) }
 
-// quoteNitro returns an AWS attestation document with the world's current time.
+// quoteNitro returns an AWS attestation document with the current time of the simulation.
 func (e *Enclave) quoteNitro(reportData [enclave.ReportDataSize]byte) ([]byte, error) {
 	m := e.machine
 	d := simpki.NitroDocument{

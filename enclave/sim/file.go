@@ -21,7 +21,7 @@ const (
 // ErrFile is returned for a file that is not a valid world file.
 var ErrFile = errors.New("sim: not a world file")
 
-// worldFile is the JSON form of a World.
+// worldFile is the JSON form of a World, which is one simulation: a root of trust with its machines.
 type worldFile struct {
 	Version int    `json:"version"`
 	Seed    string `json:"seed"`    // 32 bytes in lower-case hex
@@ -47,8 +47,8 @@ func CreateWorld(path string) (*World, error) {
 }
 
 // OpenWorld opens the world in a file that CreateWorld wrote. It fails with ErrFile for unknown, missing or repeated keys,
-// for trailing data, and for files over 4 KiB. The world's clock is time.Now until MoveTo advances it. Changes to the world
-// are recorded in a history file in the same directory.
+// for trailing data, and for files over 4 KiB. The world's clock is time.Now until World.MoveTo advances it. Changes to the
+// world are recorded in a history file in the same directory.
 func OpenWorld(path string) (*World, error) {
 	raw, err := durable.ReadStart(path, maxFile+1)
 	if err != nil {

@@ -13,8 +13,8 @@ const maxVMFirmware = 1000 // updates in one world
 // again. An update cannot be undone.
 //
 // If no machines are named, all machines get a new firmware version. Otherwise the named machines get the newest version that
-// any machine has, or a new version if one of them already has the newest. The result is the Image.Firmware of their VMs. It
-// fails with ErrHistory.
+// any machine has, or a new version if one of them already has the newest. The result is the version that their VMs then
+// have, as in Image.Firmware. It fails with ErrHistory.
 func (w *World) UpdateVMFirmware(machines ...string) (firmware uint16, err error) {
 	err = w.changeHistory(func(h *history) error {
 		firmware = h.newestVMFirmware()

@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/internal/textfile"
 )
 
-// ErrHistory says that a change to a world is not allowed. The wrapping error says why.
+// ErrHistory says that a change to a World (one simulation) is not allowed. The wrapping error says why.
 var ErrHistory = errors.New("sim: invalid change to the simulated world")
 
 const (
@@ -172,7 +172,8 @@ func (w *World) applyHistory(h history) error {
 	return nil
 }
 
-// changeHistory applies edit to the history. When it returns, all processes that have the world open see the change.
+// changeHistory calls the edit function on the history, and stores the result. When it returns, all processes that have the
+// world open see the change.
 func (w *World) changeHistory(edit func(*history) error) error {
 	p := &w.tracker
 	p.mu.Lock()
@@ -186,7 +187,7 @@ func (w *World) changeHistory(edit func(*history) error) error {
 		}
 	}
 
-	// Copy what edit may modify, because readers may still hold the old history.
+	// Copy what the edit function may modify, because readers may still hold the old history.
 	firmware := map[string]int{}
 	maps.Copy(firmware, h.Firmware)
 	h.Firmware = firmware
@@ -217,7 +218,7 @@ func (w *World) changeHistory(edit func(*history) error) error {
 	return w.applyHistory(h)
 }
 
-// PublishEvaluation makes the simulated Intel publish its next TCB evaluation, which comes into force on the day from. Like
+// PublishEvaluation makes the simulated Intel publish its next TCB evaluation, which comes into force on the given day. Like
 // the real Intel, it publishes the evaluation a year earlier. So the day must be in the future, at most a year from now, and
 // at least eleven months after the world's creation. Machines need a firmware update by that day; see UpdateFirmware. It
 // fails with ErrHistory.
@@ -251,8 +252,8 @@ func (w *World) UpdateFirmware(machines ...string) error {
 	})
 }
 
-// MoveTo advances the world's date to a later day. The time of day stays the same. It fails with ErrHistory, because time
-// never goes back, if day is not after the current date.
+// MoveTo advances the world's date to a later day. The time of day stays the same. Time never goes back, so MoveTo fails
+// with ErrHistory unless the given day is after the current date.
 func (w *World) MoveTo(day time.Time) error {
 	now := startOfDay(w.Now())
 	day = startOfDay(day)

@@ -31,7 +31,7 @@ type MachineOption func(*simpki.PlatformConfig)
 // OutOfDateTCB makes a machine that misses a microcode update.
 func OutOfDateTCB() MachineOption { return WithTCB(attest.StatusOutOfDate) }
 
-// WithTCB makes a machine whose platform evaluates to status.
+// WithTCB makes a machine whose platform evaluates to the given TCB status.
 func WithTCB(status attest.Status) MachineOption {
 	return func(c *simpki.PlatformConfig) { c.TCB = status }
 }
@@ -94,8 +94,8 @@ func (m *Machine) PlatformID() [32]byte { return attest.Platform{PPID: m.platfor
 // Revoke puts the machine's PCK certificate on the revocation list from now on.
 func (m *Machine) Revoke() { m.world.pki.Revoke(m.platform, m.world.Now()) }
 
-// SetQuoteTime makes every later quote of the machine's enclaves take d, and makes each enclave produce one quote at a time. A
-// TDX guest under Linux needs a second. With the default of 0, quotes are produced concurrently and without delay.
+// SetQuoteTime sets how long every later quote of the machine's enclaves takes. Each enclave then produces one quote at a
+// time. A TDX guest under Linux needs a second. With the default of 0, quotes are produced concurrently and without delay.
 func (m *Machine) SetQuoteTime(d time.Duration) { m.quoteTime.Store(int64(d)) }
 
 // Launch starts an image. A VM gets the machine's current firmware. It fails with ErrImage.

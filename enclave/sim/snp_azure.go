@@ -37,7 +37,8 @@ func (i Image) PCR(n int) [32]byte {
 	}[n]
 }
 
-// snpOrAzureTokens returns the tokens of the constraint for an image on SEV-SNP or on Azure, and nil for other kinds.
+// snpOrAzureTokens returns the tokens (space-separated terms) of the policy constraint for an image on SEV-SNP or on Azure,
+// and nil for other kinds.
 func (i Image) snpOrAzureTokens() []string {
 	hardware := i.Measurement()
 	launch := "SNP:" + hex.EncodeToString(hardware[:])

@@ -20,8 +20,8 @@ type World struct {
 	tracker   historyTracker
 }
 
-// NewWorld returns the world that a seed determines, without a file. Its creation time is the current time of clock (nil means
-// time.Now). It panics if that is the zero time.
+// NewWorld returns the world that a seed determines, without a file. Its creation time is what the given clock shows now; a
+// nil clock means time.Now. It panics if that is the zero time.
 func NewWorld(seed [32]byte, clock func() time.Time) *World {
 	if clock == nil {
 		clock = time.Now
@@ -70,14 +70,15 @@ func (w *World) Now() time.Time {
 // Collateral returns what Intel serves now for the platform and TEE of a quote. The quote is parsed, but not verified. For an
 // AWS attestation document, the collateral is taken from the document itself.
 func (w *World) Collateral(ctx context.Context, quote []byte) (*attest.Collateral, error) {
-	if nitro.Begins(quote) && ctx.Err() == nil {
+	isAWSDocument := nitro.Begins(quote)
+	if isAWSDocument && ctx.Err() == nil {
 		return attest.NitroCollateral(quote)
 	}
 	return w.CollateralAt(ctx, quote, w.Now())
 }
 
-// CollateralAt returns what Intel served at the time at. If that is more than 30 days ago, the collateral has expired. For AWS
-// it returns a document of that time.
+// CollateralAt returns what Intel served at the given time. If that is more than 30 days ago, the collateral has expired.
+// For AWS it returns a document of that time.
 func (w *World) CollateralAt(ctx context.Context, quote []byte, at time.Time) (*attest.Collateral, error) {
 	return w.collateralForQuote(ctx, quote, at, w.pki.CollateralFor)
 }
@@ -85,7 +86,7 @@ func (w *World) CollateralAt(ctx context.Context, quote []byte, at time.Time) (*
 // EarlyCollateral is like Collateral, but includes TCB recoveries that Intel has published and that are not yet in force. See
 // simpki.PKI.Announce.
 func (w *World) EarlyCollateral(ctx context.Context, quote []byte) (*attest.Collateral, error) {
-	if nitro.Begins(quote) {
+	if nitro.Begins(quote) { // an AWS attestation document
 		return w.Collateral(ctx, quote)
 	}
 	return w.collateralForQuote(ctx, quote, w.Now(), w.pki.EarlyCollateralFor)
