@@ -14,6 +14,7 @@ func (c Config) CompleteChain(ctx context.Context, r *snp.Report, leaf, issuer [
 	if r.SigningKey == snp.VCEK && c.Endorse != nil && !r.SignedBy(leaf) {
 		leaf = nil // a host may still supply the certificate for its earlier firmware
 	}
+	// A cloud provider's key (VLEK) has signed, and the host has supplied that key's certificate without the issuer's.
 	onlyVLEK := r.SigningKey == snp.VLEK && leaf != nil && issuer == nil
 	switch {
 	case leaf != nil && issuer != nil:

@@ -112,7 +112,7 @@ func (t *TEE) requestReport(ctx context.Context, reportData [64]byte) (a kernelR
 	if t.useIoctl {
 		return t.reportByIoctl(reportData)
 	}
-	a.report, a.table, err = t.reports.MakeWith(ctx, reportData[:], maxTable, "auxblob")
+	a.report, a.table, err = t.reports.MakeWith(ctx, reportData[:], maxTable, "auxblob") // auxblob holds the certificates
 	return a, err
 }
 
