@@ -13,11 +13,11 @@ import (
 // revisionSecrets is the first revision of the API that has secrets, certificates and the rights of teams.
 const revisionSecrets = 12
 
-// maxBindingPages limits the pages that Bindings reads. All bindings that a cluster can store fit into that many pages.
+// maxBindingPages limits the pages that Bindings reads. The longest list that a cluster can have fits into that many pages.
 const maxBindingPages = 1024
 
-// Bindings lists the ids of the constraints that have registers. Operators use it to find the constraints that use up the
-// cluster's capacity.
+// Bindings lists the constraints that have rollback registers, by their ids. A binding is the constraint or policy that
+// owns a register. Operators use it to find the constraints that use up the cluster's capacity.
 func (c *Client) Bindings(ctx context.Context) ([]api.Binding, error) {
 	var all []api.Binding
 	var req api.BindingsRequest
@@ -47,7 +47,7 @@ func (c *Client) Bindings(ctx context.Context) ([]api.Binding, error) {
 
 // Team returns the rights of a team, and how much of its quota for secrets it uses.
 func (c *Client) Team(ctx context.Context, name string) (api.TeamUse, error) {
-	if !api.ValidSlot(name) {
+	if !api.ValidSlot(name) { // the names of teams have the same syntax as those of nodes (slots)
 		return api.TeamUse{}, fmt.Errorf("%w: team %.40q: up to %d of a-z, 0-9 and -", api.ErrMalformed, name, api.MaxSlot)
 	}
 	var use api.TeamUse

@@ -72,7 +72,7 @@ func New(cfg Config) (*Client, error) {
 	}
 	c.poolRenewedAt = c.cfg.Clock()
 	c.loadMembers()
-	if cfg.Attest != nil { // nodes accept frames only from enclaves
+	if cfg.Attest != nil { // nodes accept the cheaper framed protocol only from enclaves
 		c.transport = c.dialerFor(ProtocolFrames).FramesTransport(c.dialerFor(Protocol))
 	} else {
 		c.transport = c.dialerFor(Protocol).HTTP2Transport()
@@ -88,7 +88,8 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// Key asks for the key that req names, and verifies its receipt. The caller must destroy the key.
+// Key asks for the key that req names, and verifies its receipt, which is the cluster's signed record of this key release.
+// The caller must destroy the key.
 //
 // The reply has everything but the key. Its Constraint is in canonical form, and its Version is the key's actual version. Store
 // both with the data that the key protects, and use them to ask again.
@@ -230,8 +231,9 @@ func (c *Client) checkKey(reply *api.KeyReply, constraint policy.Constraint, epo
 	return c.checkRealmAndEpoch(reply.Realm, reply.Epoch, constraint, epoch)
 }
 
-// checkRealmAndEpoch refuses a debug key for a production constraint, a simulated key for hardware, and a key of an old epoch.
-func (c *Client) checkRealmAndEpoch(realm string, got uint64, constraint policy.Constraint, epoch uint64) error {
+// checkRealmAndEpoch refuses a key of the wrong realm: a debug key for a production constraint, or a simulated key for
+// hardware. It also refuses a key of an epoch below minEpoch.
+func (c *Client) checkRealmAndEpoch(realm string, keyEpoch uint64, constraint policy.Constraint, minEpoch uint64) error {
 	want := "hw"
 	if c.cfg.Root.Simulated {
 		want = "sim"
@@ -242,8 +244,8 @@ func (c *Client) checkRealmAndEpoch(realm string, got uint64, constraint policy.
 	if realm != want {
 		return fmt.Errorf("key of realm %q, want %q", realm, want)
 	}
-	if got < epoch {
-		return fmt.Errorf("key of epoch %d, but epoch %d was already seen", got, epoch)
+	if keyEpoch < minEpoch {
+		return fmt.Errorf("key of epoch %d, but epoch %d was already seen", keyEpoch, minEpoch)
 	}
 	return nil
 }

@@ -6,8 +6,8 @@
 // The cluster file has the id of the cluster and the addresses of its nodes. In an enclave, compile the id in, so that it is
 // measured, and set Config.ClusterID. The addresses can come from the host. [New] needs no file.
 //
-// The function evidence returns a quote of this enclave with its collateral. See the package's example. Without that function, a client
-// can still ask for public keys and signed attestation results.
+// In the example, evidence is a function that returns a quote of this enclave with its collateral. See the package's
+// example. Without that function, a client can still ask for public keys and signed attestation results.
 //
 // Most apps use package enclave/app, which contains such a client.
 //
@@ -43,8 +43,8 @@
 // majority confirmed their refusal.
 //
 // If a node has not answered within a second, the client also asks the next node, and uses the first answer. So the transparency log can
-// have two records of one key release. Signed statements, and writes of secrets and of holds, are sent to one node at a time, and only
-// after that node has answered a probe.
+// have two records of one key release. Signed statements, and writes of secrets and of holds (see [Client.Hold]), are sent
+// to one node at a time, and only after that node has answered a probe.
 //
 // Nodes can be older or newer than the client; package api explains how. If a request needs a newer node, the client sends it to an
 // updated node. If no node is updated yet, the call fails with [ErrOutdated].

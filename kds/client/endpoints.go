@@ -10,6 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// A slot is a node's stable name in the cluster. A boot is one run of a node's process, and has its own server id.
+
 // endpoints are the addresses that a client knows, and how they have answered.
 type endpoints struct {
 	configured []string
@@ -37,7 +39,8 @@ func newEndpoints(configured []string) *endpoints {
 // Endpoints that gave no answer last time come last. Otherwise calls with a short deadline would all time out at
 // the same silent endpoint.
 //
-// Configured endpoints that gave no answer and are not members have probably been replaced. They are returned as spare.
+// Configured endpoints that gave no answer and are not members have probably been replaced. They are returned separately,
+// as spares.
 func (e *endpoints) orderForCall() (list, spare []string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -76,7 +79,7 @@ func (e *endpoints) putFirst(address string) {
 }
 
 // noteSuccess is like putFirst, but does not replace a preferred endpoint. Otherwise a call that was in progress during a
-// failback would undo it.
+// failback (the return to an endpoint of better rank) would undo the failback.
 func (e *endpoints) noteSuccess(address string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	revisionHolds    = 11 // first revision of the API that has holds
+	revisionHolds    = 11 // first revision of the API that has holds; see Client.Hold
 	maxHoldsAttempts = 3  // during an update, a request may reach old and updated nodes alternately
 )
 
@@ -19,8 +19,8 @@ const (
 // unknown policy.
 var errNotFound = &api.Problem{Code: api.CodeNotFound}
 
-// Hold reads or writes a hold, which records the key version that a workload (the holder) still needs. A policy's approvers then
-// cannot retire that version by mistake. A refused write is not an error; see HoldReply.Outcome.
+// Hold reads or writes a hold: a note in the cluster of the key version that a workload (the holder) still needs. A
+// policy's approvers then cannot retire that version by mistake. A refused write is not an error; see HoldReply.Outcome.
 func (c *Client) Hold(ctx context.Context, req api.HoldRequest) (api.HoldReply, error) {
 	if c.cfg.Attest == nil {
 		return api.HoldReply{}, ErrNoEvidence
@@ -29,6 +29,7 @@ func (c *Client) Hold(ctx context.Context, req api.HoldRequest) (api.HoldReply, 
 		return api.HoldReply{}, err
 	}
 	var reply api.HoldReply
+	// The result old is set only if the cluster is too old to have holds.
 	old, err := c.runHoldsCall(ctx, req.Constraint, call{http.MethodPost, "/v1/holds", req, &reply, func(epoch uint64) error {
 		return errors.Join(c.checkLiveVersions(reply.ClusterID, reply.Epoch, epoch, reply.Live), reply.Hold.Check())
 	}})

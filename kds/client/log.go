@@ -32,8 +32,9 @@ func (c *Client) LogHead(ctx context.Context) (api.LogHead, error) {
 	return reply, nil
 }
 
-// LogLeaves returns leaves of the transparency log, and the index of the first leaf. That index equals the parameter from, or is
-// higher if the node does not have that leaf. The leaves are unverified until they are checked against a head; see package tiles.
+// LogLeaves returns leaves of the transparency log, and the index of the first leaf. That is the requested index, or a
+// higher one if the node does not have that leaf. The leaves are unverified until they are checked against a head; see
+// package tiles.
 func (c *Client) LogLeaves(ctx context.Context, from uint64) (first uint64, leaves [][32]byte, err error) {
 	var reply api.LogLeaves
 	err = c.runCall(ctx, call{http.MethodGet, fmt.Sprintf("/v1/log/leaves/%d", from), nil, &reply, func(uint64) error {

@@ -13,7 +13,7 @@ import (
 
 const (
 	memberPollInterval = 15 * time.Second
-	memberPollDelay    = time.Second     // from a new node's first answer to the poll, so that a short command exits without polling
+	memberPollDelay    = time.Second     // between a new node's first answer and the poll, so that a short command exits without polling
 	firstPollTimeout   = 2 * time.Second // how long the first call waits for the members, if there is a MembersFile
 )
 
@@ -59,7 +59,8 @@ func (c *Client) addressBook() addressbook.Book {
 // loadMembers reads the members of the last run from the file.
 func (c *Client) loadMembers() {
 	if c.cfg.MembersFile != "" && !c.cfg.NoMembers {
-		c.endpoints.setMembers(c.addressBook().Load(), 0)
+		const unknownSlots = 0 // the file does not say how many nodes these addresses belong to
+		c.endpoints.setMembers(c.addressBook().Load(), unknownSlots)
 	}
 }
 
@@ -80,7 +81,7 @@ func (c *Client) trackMembers(ctx context.Context, cl call) {
 	if cluster, ok := cl.reply.(*api.Cluster); ok {
 		c.noteMembers(cluster)
 	} else if named := membersIn(cl.reply); named != "" {
-		addresses := strings.Split(named, " ") // one for each slot
+		addresses := strings.Split(named, " ") // one for each slot, which is a node's stable name in the cluster
 		c.storeMembers(addresses, len(addresses), time.Now())
 	} else if first && c.cfg.MembersFile != "" { // ask now, because the process may end before the first poll
 		ctx, cancel := context.WithTimeout(ctx, firstPollTimeout)

@@ -21,7 +21,7 @@ type provenNode struct {
 	earliestExpiry time.Time         // the earliest expiry time in its collateral; zero on AWS
 	oldestIssue    time.Time         // the oldest issue time in its collateral; zero for AMD collateral and on AWS
 	policy         api.NodePolicy    // the node policy that its evidence was checked against
-	server         api.ID            // the server id of the node's current boot
+	server         api.ID            // the server id, which changes with each start of the node
 	clockAhead     time.Duration
 }
 
@@ -105,7 +105,8 @@ func (c *Client) dialAndVerify(ctx context.Context, protocol, network, addr stri
 	return conn, nil
 }
 
-// verifyNode does steps 2 to 5 of the package comment. Package ratls checks that the evidence is bound to the channel.
+// verifyNode checks the node's membership, its root of trust, its quote and the node policy, which are steps 2 to 5 of the
+// package comment. Package ratls checks that the evidence is bound to the channel.
 func (c *Client) verifyNode(hello ratls.Hello, ev ratls.Evidence) (*attest.Verified, *provenNode, error) {
 	statement, err := api.ParseNodeStatement(ev.Attachment)
 	if err != nil {
@@ -239,7 +240,7 @@ func checkNodePolicy(nodePolicy []string, v *attest.Verified, now time.Time) err
 	return errors.Join(denials...)
 }
 
-// noteProvenNode records the result of a handshake. The epoch and the time floor only rise.
+// noteProvenNode records the result of a handshake. The epoch and the time floor (the latest signed time seen) only rise.
 func (c *Client) noteProvenNode(n *provenNode) {
 	c.mu.Lock()
 	epochRose := c.identity != nil && n.epoch > c.epoch

@@ -16,7 +16,7 @@ import (
 // between rounds. A leader that a node has named comes first.
 type endpointPicker struct {
 	all          []string
-	spare        []string // probably gone; see endpoints.orderForCall
+	spare        []string // endpoints that are probably gone; see endpoints.orderForCall
 	nodeAnswered bool     // whether a node has answered in this round
 	sparesTried  bool     // whether the spares were tried in this round
 	round        []string // not yet asked in this round
@@ -33,7 +33,7 @@ type endpointPicker struct {
 
 // refuser is a node that has refused the call. Its refusal is final only if a majority agrees.
 type refuser struct {
-	slot string
+	slot string // the node's stable name in the cluster
 	err  error
 }
 
@@ -115,8 +115,9 @@ func (t *endpointPicker) nextPause() time.Duration {
 }
 
 // countRefusal counts a refusal that one host could have caused. It returns nil until a refusal is final, and then returns that
-// refusal. A refusal is final when a majority of the nodes has given the same kind of refusal. If every endpoint has refused, the
-// refusal with the lowest refusal.Kind is final. Nodes are counted by slot, because one host can have several addresses and boots.
+// refusal. A refusal is final when a majority of the nodes has given the same kind of refusal. If every endpoint has
+// refused, the mildest refusal is final, which is the one with the lowest refusal.Kind. Nodes are counted by slot, because
+// one host can have several addresses, and can start its node several times.
 func (t *endpointPicker) countRefusal(endpoint, slot string, err error) error {
 	if t.refusers == nil {
 		t.refusers = map[string]refuser{}

@@ -19,9 +19,10 @@ const firstHedgeDelay = time.Second
 // the request.
 var errOvertaken = errors.New("kds client: another node has answered first")
 
-// oneAtATime reports whether the call must go to only one node at a time. A delayed copy of a write to a hold could undo a newer
-// write, unless the write specifies the revision that it replaces. The second copy of a statement could be refused because of the
-// first. Register operations specify the register's version, so sending them twice is safe.
+// oneAtATime reports whether the call must go to only one node at a time. A delayed copy of a write to a hold (see
+// Client.Hold) could undo a newer write, unless the write specifies the revision that it replaces. The second copy of a
+// statement could be refused because of the first. Operations on a rollback register specify the register's version, so
+// sending them twice is safe.
 func (cl call) oneAtATime() bool {
 	switch r := cl.request.(type) {
 	case api.AdminRequest, api.StatementRequest, api.SecretWrite:
@@ -32,8 +33,9 @@ func (cl call) oneAtATime() bool {
 	return false
 }
 
-// raceEndpoints asks the endpoints that picker chooses, until one gives a final answer. A slow attempt continues while the next
-// one starts, because it may only be waiting for a slow quote. The caller cancels ctx afterwards.
+// raceEndpoints asks the endpoints that picker chooses, until one gives a final answer. It passes the error of each failed
+// attempt to the callback. A slow attempt continues while the next one starts, because it may only be waiting for a slow
+// quote. The caller cancels ctx afterwards.
 //
 // If a call must go to one node at a time, the endpoints first get a probe that changes nothing. The node that answers first gets
 // the call.

@@ -17,16 +17,16 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Errors of registers, in addition to persist.ErrConflict and persist.ErrUnconfirmed.
+// Errors of rollback registers (see Register), in addition to persist.ErrConflict and persist.ErrUnconfirmed.
 var (
 	// ErrRegisterRemoved means that the register was removed permanently. Any remaining data of its store is out of date.
 	ErrRegisterRemoved = register.ErrRemoved
-	// ErrRegisterRoom means that the cluster has no capacity for another register of the binding, or that the machine has used its
-	// daily quota.
+	// ErrRegisterRoom means that the cluster has no capacity for another register of the binding (the constraint or policy
+	// that owns the register), or that the machine has used its daily quota.
 	ErrRegisterRoom = errors.New("kds client: the cluster has no capacity for another register of this binding; remove some that are no longer used, " +
 		"or ask the operators whether this machine has used its daily quota")
-	// ErrOutcome means that the answer to a swap was lost, and that the register has another version. The swap may have
-	// succeeded, or a delayed copy of it may still apply.
+	// ErrOutcome means that the answer to a swap (a compare-and-swap of the register) was lost, and that the register has
+	// another version. The swap may have succeeded, or a delayed copy of it may still apply.
 	ErrOutcome = errors.New("kds client: the answer to a swap was lost, and the register has another version")
 )
 
@@ -98,7 +98,7 @@ func (c *Client) batcherOf(constraint policy.Constraint) (*stepBatcher, error) {
 	}
 	realm := derive.RealmOf(c.cfg.Root.Simulated, constraint.Insecure())
 	binding := derive.Constraint(constraint.String())
-	if id, governed := constraint.Governed(); governed {
+	if id, governed := constraint.Governed(); governed { // the constraint is POLICY:<id>
 		binding = derive.Policy(id)
 	}
 	id, err := derive.Registers(realm, binding)
@@ -107,8 +107,8 @@ func (c *Client) batcherOf(constraint policy.Constraint) (*stepBatcher, error) {
 	}
 	batcher := &stepBatcher{client: c, constraint: constraint, bindingID: id, realm: string(realm)}
 	batcher.steps.Do = batcher.sendSteps
-	batcher.steps.Most = api.MaxRegisterSteps
-	batcher.steps.Width = registerRequestsInFlight
+	batcher.steps.Most = api.MaxRegisterSteps      // steps in one batch
+	batcher.steps.Width = registerRequestsInFlight // concurrent batches
 	if c.batchers == nil {
 		c.batchers = map[string]*stepBatcher{}
 	}
@@ -192,7 +192,8 @@ func (r *Register) runStep(ctx context.Context, st api.RegisterStep) (registerAn
 	return a, r.errorOf(&st, &a)
 }
 
-// isNewer reports whether a is a later state of the register than b.
+// isNewer reports whether a is a later state of the register than b. A RegisterWord is the cluster's statement of one such
+// state.
 func isNewer(a, b *api.RegisterWord) bool {
 	return a.Epoch > b.Epoch || (a.Epoch == b.Epoch && a.Version > b.Version)
 }
@@ -256,7 +257,8 @@ func outcomeError(name string, version, now uint64) error {
 	return fmt.Errorf("%w: to version %d, and %s is at %d", ErrOutcome, version, name, now)
 }
 
-// Receipt implements persist.Prover.
+// Receipt implements persist.Prover. It returns the cluster's signed receipt for the newest state of the register that this
+// value has seen, or nil.
 func (r *Register) Receipt() []byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -270,7 +272,7 @@ func (r *Register) Receipt() []byte {
 	return raw
 }
 
-// Prove implements persist.Prover.
+// Prove implements persist.Prover. It shows a receipt to the cluster, to confirm a register that is in doubt after a recovery.
 func (r *Register) Prove(ctx context.Context, receipt []byte) error {
 	// A receipt of this size is invalid. Only read the register, which succeeds if the register is already confirmed.
 	if len(receipt) == 0 || len(receipt) > api.MaxRegisterReceipt {
@@ -281,7 +283,8 @@ func (r *Register) Prove(ctx context.Context, receipt []byte) error {
 	return err
 }
 
-// HowToAccept implements persist.Acceptor.
+// HowToAccept implements persist.Acceptor. It returns advice for people: who can accept the given state of the store, and
+// with which command.
 func (r *Register) HowToAccept(state [32]byte) string {
 	people := "operators"
 	command := "claviger cluster registers --constraint " + remedy.Word(r.batcher.constraint.String())

@@ -27,7 +27,7 @@ const (
 	pathAdmin   = "/v1/admin/statements"
 )
 
-// call holds one request, and the check for its reply. The function check gets the epoch of the answering node, and must refuse
+// call holds one request, and the check for its reply. The check function gets the epoch of the answering node, and must refuse
 // a reply with a lower epoch.
 type call struct {
 	method, path string
@@ -108,7 +108,7 @@ func (c *Client) runCall(ctx context.Context, cl call) error {
 	return c.runCallObserved(ctx, cl, func(error) {})
 }
 
-// runCallObserved is like runCall. It also calls failed with the error of each attempt that fails.
+// runCallObserved is like runCall. It also passes the error of each failed attempt to the callback.
 func (c *Client) runCallObserved(ctx context.Context, cl call, failed func(error)) error {
 	err := c.askEndpoints(ctx, cl, failed)
 	if err == nil {

@@ -48,8 +48,8 @@ func (c *Client) encodeForNode(ctx context.Context, endpoint string, request any
 	return e, err
 }
 
-// revisionOf returns the API revision of the node at an endpoint. It uses the cached revision if that is high enough. Otherwise it
-// asks the node, which may have been updated since.
+// revisionOf returns the API revision of the node at an endpoint. It uses the cached revision if that is at least the
+// needed one. Otherwise it asks the node, which may have been updated since.
 func (c *Client) revisionOf(ctx context.Context, endpoint string, needs uint64) (uint64, error) {
 	c.mu.Lock()
 	known := c.nodeRevisions[endpoint]
@@ -82,9 +82,9 @@ func (c *Client) noteRevision(endpoint string, res *http.Response) uint64 {
 
 type shownRevisionKey struct{}
 
-// withShownRevision returns a context that makes a call store the API revision of the answering node in *to.
-func withShownRevision(ctx context.Context, to *uint64) context.Context {
-	return context.WithValue(ctx, shownRevisionKey{}, to)
+// withShownRevision returns a context that makes a call store the API revision of the answering node in *shown.
+func withShownRevision(ctx context.Context, shown *uint64) context.Context {
+	return context.WithValue(ctx, shownRevisionKey{}, shown)
 }
 
 // setRevisionHeaders names the client's revision, and the revision that the node needs for this request.

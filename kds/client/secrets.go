@@ -89,7 +89,8 @@ func (c *Client) Secret(ctx context.Context, constraint, name string) (*Secret, 
 	return &Secret{SecretInfo: reply.Secret, Value: value, Epoch: reply.Receipt.Epoch, Receipt: reply.Receipt}, nil
 }
 
-// checkRecord verifies that a receipt records the release of this name and purpose, in this cluster, epoch and realm.
+// checkRecord verifies that a receipt records the release of this name and purpose, in this cluster, epoch and realm
+// (hardware or simulated, production or debug).
 func (c *Client) checkRecord(receipt *api.Receipt, constraint policy.Constraint, purpose, name string, epoch uint64) (*api.Record, error) {
 	record, err := receipt.Verify(c.identityKey(), c.cfg.ClusterID)
 	if err != nil {

@@ -23,7 +23,7 @@ const (
 type failbackSchedule struct {
 	pause time.Duration
 	due   time.Time
-	armed bool // whether an attempt is scheduled for due
+	armed bool // whether an attempt is scheduled for that time
 }
 
 // ranked returns the configured endpoints, and then the other members. Each client has its own fixed random order within these
@@ -45,7 +45,7 @@ func (e *endpoints) dueForFailback() []string {
 	all := e.ranked()
 	r := &e.failback
 	switch rank := slices.Index(all, e.preferred); {
-	case rank <= 0: // the first choice is in use, or no ranked endpoint is
+	case rank <= 0: // the first choice is in use, or the endpoint in use is not in the list
 		r.armed = false
 		if time.Since(r.due) > maxFailbackPause {
 			r.pause = 0
@@ -68,7 +68,8 @@ func (c *Client) failBackToFirstHealthy(endpoints []string) {
 		var cluster api.Cluster
 		cl := call{http.MethodGet, pathCluster, nil, &cluster, func(uint64) error { return nil }}
 		err := c.fetchAnswer(c.ctx, endpoint, cl).decodeAndCheck(c.ctx, cl)
-		if err == nil && hasLeader(&cluster) && cluster.Node.Disk == "" {
+		diskHealthy := cluster.Node.Disk == ""
+		if err == nil && hasLeader(&cluster) && diskHealthy {
 			c.endpoints.putFirst(endpoint)
 			return
 		}

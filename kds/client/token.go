@@ -86,8 +86,8 @@ type Expect struct {
 	MinEpoch uint64
 }
 
-// Verify checks a result at the time now. A negative result is not an error, so check Appraisal.Status. Only ear.Affirming is an
-// approval.
+// Verify checks a result as of the given time. A negative result is not an error, so check Appraisal.Status. Only
+// ear.Affirming is an approval.
 func (v *TokenVerifier) Verify(token string, now time.Time, want Expect) (*ear.Result, error) {
 	policyID, err := want.policyID()
 	if err != nil {
