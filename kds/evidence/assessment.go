@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// Assessment is verified evidence, with its deciding set. The deciding set is the collateral set that was used to verify the
-// evidence.
+// Assessment is verified evidence, with its deciding set. The deciding set is the collateral set that was used to verify
+// the evidence. The cluster replicates one set for each kind of platform, and numbers the versions of that set.
 type Assessment struct {
 	verified       *attest.Verified
 	now            time.Time
@@ -21,7 +21,7 @@ type Assessment struct {
 	toReplicate    *state.PutCollateral // the deciding set, if it is not replicated yet
 	errUnsupported error                // set if nothing about this evidence may be written to the Raft log
 	facts          *quoteFacts
-	rawQuote       []byte // set if facts.quote may be nil, so that See can parse the quote again
+	rawQuote       []byte // set if facts.quote may be nil, so that Judge.See can parse the quote again
 }
 
 // Verified returns the verified evidence.

@@ -28,11 +28,13 @@ func (j *Judge) refuseAWS() error {
 }
 
 // assessAWS verifies an AWS attestation document, which needs no collateral. For AWS, the replicated collateral set is an earlier
-// document, whose only purpose is to raise the time floor. This document becomes the deciding set if it is a day later than that one.
+// document, whose only purpose is to raise the time floor (the latest signed time that the cluster has seen). If the new
+// document is a day later than the replicated one, it becomes the deciding set, which is the set that the assessment names
+// and replicates.
 func (j *Judge) assessAWS(q *attest.Quote, d Demand, now time.Time) (*verification, error) {
 	issued, _ := q.Timestamp()
-	// A member's document is verified as of its own time. Followers have no channels to each other, so one may have no newer
-	// document of another. That is safe, because AWS revokes nothing.
+	// A member's document is verified as of its own time. Followers have no channels to each other, so a follower may have
+	// only an old document of another follower. That is safe, because AWS revokes nothing.
 	if d == ForMembers && issued.Before(now) {
 		now = issued
 	}

@@ -9,15 +9,16 @@ import (
 	"github.com/claviger/claviger/internal/cache"
 )
 
-// channelQuotes caches the facts of a verified quote, keyed by the memory address of the quote's bytes. An entry lives as long as
-// the channel that holds those bytes. So the cache serves any number of channels, other evidence cannot evict an entry, and the
-// connection limit bounds its memory.
+// channelQuotes caches what is known about a verified quote (its quoteFacts), keyed by the memory address of the quote's
+// bytes. An entry lives as long as the channel that holds those bytes. So the cache serves any number of channels, other
+// evidence cannot evict an entry, and the connection limit bounds its memory.
 type channelQuotes struct {
 	seed      maphash.Seed
 	byAddress sync.Map // sliceAddress -> *quoteFacts
 }
 
-// keepFacts stores a copy without the parsed quote, which is large. Reusing a judgement does not need it.
+// keepFacts stores a copy without the parsed quote, which is large. The parsed quote is not needed to reuse a cached
+// verification (a judgement).
 func (c *channelQuotes) keepFacts(quote []byte, facts *quoteFacts) {
 	if facts.tooLargeToCache {
 		return

@@ -28,12 +28,14 @@ var (
 	errRevoked = fmt.Errorf("evidence: %w", pck.ErrRevoked)
 )
 
-// Demand specifies how recent the collateral must be.
+// Demand specifies how recent the collateral must be. Below, a set is the collateral for one kind of platform, and the
+// source is Config.Source.
 type Demand int
 
 const (
-	// ForChannel is for releases and for channels between members. The judge asks the source, and waits, if it has no set or if all
-	// known sets are at least a day old. For AMD it asks once an hour. If the source fails, the judge uses the known sets.
+	// ForChannel is for key releases and for channels between members. The judge asks the source, and waits, if it has no
+	// set or if all known sets are at least a day old. For AMD it asks once an hour. If the source fails, the judge uses
+	// the known sets.
 	ForChannel Demand = iota
 	// ForMembers is for checking members again. The judge asks the source, unless the source has answered in the last minute. An AWS
 	// attestation document is verified as of its own timestamp.
@@ -55,8 +57,8 @@ type Config struct {
 	Machine  *state.Machine   // required: holds the replicated collateral
 	Verifier *attest.Verifier // required
 	Source   Source           // nil: only evidence and the replicated state supply collateral
-	Early    Source           // optional: supplies the TCB data that Intel will enforce next, so that Foretell can warn early
-	Clock    func() time.Time // required: local clock; never moves the time floor
+	Early    Source           // optional: supplies the TCB data that Intel will enforce next, for the forecast of Judge.Foretell
+	Clock    func() time.Time // required: local clock; never moves the time floor (see Judge.Now)
 	Logger   *slog.Logger     // nil: silent
 }
 
@@ -136,7 +138,8 @@ func (j *Judge) Assess(ctx context.Context, quote, bundle []byte, d Demand) (*As
 // AssessMember is like Assess, for this node itself and for a peer that has proved its membership. It also accepts AWS while the
 // state does not allow it, because a node that joins or lags behind gets that state from the members.
 func (j *Judge) AssessMember(ctx context.Context, quote, bundle []byte, d Demand) (*Assessment, error) {
-	a, err := j.assessEvidence(ctx, quote, bundle, d, true)
+	const allowsAWS = true
+	a, err := j.assessEvidence(ctx, quote, bundle, d, allowsAWS)
 	// Keep a newer AWS document for the leader to replicate, so that the time floor also rises while nobody asks for keys.
 	if err == nil && isAWS(a.key) && a.toReplicate != nil {
 		j.memory.keepIfNewer(a.toReplicate, &candidate{}, state.CollateralMeta{})
@@ -171,14 +174,14 @@ func (j *Judge) assessEvidence(ctx context.Context, quote, bundle []byte, d Dema
 		return nil, err
 	}
 	if d == ForChannel {
-		h.cacheJudgement([2]*candidate{}, nil, nil)
+		h.cacheJudgement([2]*candidate{}, nil, nil) // neither the source nor a bundle has played a part
 		j.memory.quotes.Put(cache.Content{quote}, h.parsed)
 		j.memory.channels.keepFacts(quote, h.parsed)
 	}
 	return &h.Assessment, nil
 }
 
-// assessWithCollateral verifies evidence of Intel or AMD. The argument known is nil unless the quote was in the cache.
+// assessWithCollateral verifies evidence of Intel or AMD. The quoteFacts are nil unless the quote was in the cache.
 func (j *Judge) assessWithCollateral(
 	ctx context.Context, q *attest.Quote, known *quoteFacts, quote, bundle []byte, d Demand, now time.Time,
 ) (*Assessment, error) {
@@ -193,8 +196,8 @@ func (j *Judge) assessWithCollateral(
 	if err := h.tryReplicatedSet(); err != nil {
 		return nil, err
 	}
-	own := j.setsFromSource(ctx, h, quote, d)
-	for _, c := range append(own[:], offered) {
+	fromSource := j.setsFromSource(ctx, h, quote, d)
+	for _, c := range append(fromSource[:], offered) {
 		if err := h.adoptIfNewer(c); err != nil {
 			return nil, err
 		}
@@ -208,7 +211,7 @@ func (j *Judge) assessWithCollateral(
 	if mustBeRecent && h.now.Sub(oldestIssueTime(h.meta)) > RootsAge {
 		return nil, ErrStale
 	}
-	h.cacheJudgement(own, offered, bundle)
+	h.cacheJudgement(fromSource, offered, bundle)
 	if d == ForChannel {
 		j.memory.channels.keepFacts(quote, h.parsed)
 	}

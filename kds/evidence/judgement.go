@@ -17,16 +17,17 @@ type judgement struct {
 	from, until time.Time // the result is valid in this period, inclusive; no relevant validity period begins or ends inside it
 }
 
-// judgementInputs are the inputs of a judgement, except the quote, the time and the remembered revocations. Each set is named by
-// its hash, or by zero if there is none.
+// judgementInputs are the inputs of a judgement, except the quote, the time and the remembered revocations. Each collateral
+// set is named by its hash, or by zero if there is none.
 type judgementInputs struct {
-	version               uint64   // of the replicated set, which was the deciding set
+	version               uint64   // of the replicated set, with which the quote was verified
 	replicated            [32]byte // hash of that set, because a recovery may reuse version numbers
 	pending, sourceAnswer [32]byte // see Judge.setsFromSource
 	offered               [32]byte // came with the evidence
 	grace                 time.Duration
 }
 
+// currentInputs returns the inputs as they are now. The array holds the two results of Judge.setsFromSource.
 func (h *verification) currentInputs(own [2]*candidate, offered [32]byte) judgementInputs {
 	return judgementInputs{
 		version:      h.replicated.Version,
@@ -59,8 +60,8 @@ func addressOf(bundle []byte) sliceAddress {
 	return sliceAddress{weak.Make(&bundle[0]), len(bundle)}
 }
 
-// cacheJudgement caches the result, if the replicated set was the deciding set. Otherwise this request replicates the deciding set,
-// and the next request verifies again.
+// cacheJudgement caches the result, if the quote was verified with the replicated set. Otherwise this request replicates
+// the newer set that it has used, and the next request verifies again.
 func (h *verification) cacheJudgement(own [2]*candidate, offered *candidate, bundle []byte) {
 	if h.version == 0 || h.errUnsupported != nil || h.setNotYetValid {
 		return

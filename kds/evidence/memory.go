@@ -48,8 +48,8 @@ type memory struct {
 	revoked     map[[32]byte]bool                    // see attest.Revocable; guarded by mu
 }
 
-// sourceAnswer is an unverified set from the source. Each request verifies the set with the request's own evidence. So forged
-// evidence cannot make the set unusable for other requests.
+// sourceAnswer is an unverified collateral set from the node's Source. Each request verifies the set with the request's own
+// evidence. So forged evidence cannot make the set unusable for other requests.
 type sourceAnswer struct {
 	*candidate           // nil if the source has never answered successfully
 	at         time.Time // when the source was last asked
@@ -69,12 +69,12 @@ func newMemory() memory {
 	}
 }
 
-// pendingSetAndAnswer returns the pending set and the source's last answer for a kind of platform. It forgets the pending set once
-// the replicated set, which known describes, has caught up.
-func (m *memory) pendingSetAndAnswer(key state.CollateralKey, known state.CollateralMeta) (pendingSet, sourceAnswer) {
+// pendingSetAndAnswer returns the pending set and the source's last answer for a kind of platform. It forgets the pending
+// set once the replicated set has caught up with it.
+func (m *memory) pendingSetAndAnswer(key state.CollateralKey, replicated state.CollateralMeta) (pendingSet, sourceAnswer) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.pendingSets[key].put.Meta.Newer(known) {
+	if !m.pendingSets[key].put.Meta.Newer(replicated) {
 		delete(m.pendingSets, key)
 	}
 	return m.pendingSets[key], m.answers[key]
@@ -94,11 +94,11 @@ func (m *memory) noteAnswer(key state.CollateralKey, c *candidate, now time.Time
 }
 
 // keepIfNewer makes a verified set the pending set, if it is newer than both the replicated and the current pending set.
-func (m *memory) keepIfNewer(put *state.PutCollateral, c *candidate, known state.CollateralMeta) {
+func (m *memory) keepIfNewer(put *state.PutCollateral, c *candidate, replicated state.CollateralMeta) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	old, have := m.pendingSets[put.Key]
-	isNewest := put.Meta.Newer(known) && put.Meta.Newer(old.put.Meta)
+	isNewest := put.Meta.Newer(replicated) && put.Meta.Newer(old.put.Meta)
 	full := !have && len(m.pendingSets) >= maxPlatformKinds
 	if !isNewest || full {
 		return
@@ -119,7 +119,7 @@ func (j *Judge) Pending() (list []*state.PutCollateral) {
 	defer m.mu.Unlock()
 	for key, k := range m.pendingSets {
 		if key.TEE == string(attest.SNP) && j.machine.Level() < state.LevelMakers {
-			continue // some nodes cannot read it
+			continue // below this feature level, some nodes cannot read AMD's collateral
 		}
 		if isAWS(key) && !j.machine.AllowsAWS() {
 			continue

@@ -17,7 +17,8 @@ import (
 
 // Intel publishes each TCB evaluation months before it takes effect. The outlook is a forecast: it checks recently seen machines
 // against that next evaluation, so that people can update firmware before keys are refused. It does the same for AMD's bulletins
-// that are not in effect yet. The outlook only warns, and affects no key release. A sighting is the record of one such machine.
+// that are not in effect yet. The outlook only warns, and affects no key release. A sighting is the record of one such
+// machine. Judge.See records a sighting, and Judge.Foretell computes the forecast from all sightings.
 
 const (
 	maxSightings     = 2048                // about 10 KiB each; see evictSightings
@@ -37,9 +38,10 @@ type outlook struct {
 	mu         sync.Mutex
 	overflowed bool                     // sightings were dropped since the last Foretell; guarded by mu
 	sightings  map[sightingKey]sighting // guarded by mu
-	next       []api.NextEvaluation     // guarded by mu; never changed in place
+	next       []api.NextEvaluation     // the current forecast; guarded by mu; never changed in place
 
-	runsStarted, publishedRun uint64 // the number of Foretell calls started, and the number of the call that computed next; guarded by mu
+	runsStarted  uint64 // how many calls of Foretell have started; guarded by mu
+	publishedRun uint64 // which of those calls computed the current forecast; guarded by mu
 }
 
 // sightingKey identifies a machine, and the constraint or policy of its request. The same machine may satisfy one policy and not
@@ -55,12 +57,12 @@ type sighting struct {
 	admits func(*attest.Verified, time.Time) error
 }
 
-// sightingRefresh is the age at which a sighting, with its rule, is recorded again.
+// sightingRefresh is the age at which a sighting is recorded again, with the current check of its constraint.
 const sightingRefresh = time.Hour
 
 // Unseen reports whether the caller should call See, because the machine's sighting is missing or out of date. It is cheaper than
 // calling See each time. Evidence of more than 16 KiB is not recorded, because anybody can pad a quote.
-func (j *Judge) Unseen(a *Assessment, asks string) bool {
+func (j *Judge) Unseen(a *Assessment, constraint string) bool {
 	o := &j.outlook
 	if a.facts == nil || a.facts.tooLargeToCache {
 		return false
@@ -71,13 +73,13 @@ func (j *Judge) Unseen(a *Assessment, asks string) bool {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	s, known := o.sightings[sightingKey{a.facts.machine, asks}]
+	s, known := o.sightings[sightingKey{a.facts.machine, constraint}]
 	return !known || s.facts.hash != a.facts.hash || a.now.Sub(s.at) >= sightingRefresh
 }
 
-// See records an admitted machine for Foretell. The argument asks names the constraint or policy, and admits checks evidence
-// against it.
-func (j *Judge) See(a *Assessment, asks string, admits func(*attest.Verified, time.Time) error) {
+// See records an admitted machine for Foretell. The second argument names the constraint or policy that has admitted the
+// machine. The third is a function that checks evidence against it.
+func (j *Judge) See(a *Assessment, constraint string, admits func(*attest.Verified, time.Time) error) {
 	facts := a.facts
 	if facts.quote == nil && a.rawQuote != nil {
 		quote, _, err := j.parseQuoteCached(a.rawQuote)
@@ -89,7 +91,7 @@ func (j *Judge) See(a *Assessment, asks string, admits func(*attest.Verified, ti
 	o := &j.outlook
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	key := sightingKey{a.facts.machine, asks}
+	key := sightingKey{a.facts.machine, constraint}
 	if _, known := o.sightings[key]; !known && len(o.sightings) >= maxSightings {
 		o.evictSightings()
 		o.overflowed = true

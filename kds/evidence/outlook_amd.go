@@ -12,7 +12,8 @@ import (
 func isAMD(key state.CollateralKey) bool { return key.TEE == string(attest.SNP) }
 
 // forecastAMD checks the machines of one product against the bulletins that are not in effect yet. The result describes the first
-// deadline at which a machine would be refused. It is nil if all bulletins are in effect already.
+// deadline at which a machine would be refused. It is nil if all bulletins are in effect already. A sighting is the last
+// evidence with which a machine was admitted under one constraint.
 func (j *Judge) forecastAMD(key state.CollateralKey, seen map[sightingKey]sighting, now time.Time) (*api.NextEvaluation, error) {
 	known, haveSet := j.machine.Collateral(key)
 	deadlines := snp.Deadlines(now)
@@ -42,7 +43,7 @@ func (j *Judge) forecastAMD(key state.CollateralKey, seen map[sightingKey]sighti
 			if s.at.After(latest[k.machine].seen) {
 				latest[k.machine] = firmware{c.SNP.ReportedTCB, s.at}
 			}
-			if s.admits(v, now) != nil {
+			if s.admits(v, now) != nil { // the constraint would refuse the machine
 				refused[k] = c
 			}
 		}

@@ -8,7 +8,8 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// Source fetches collateral for a raw quote. The judge does not trust the result, and verifies it like any other set.
+// Source fetches collateral for a raw quote. The judge does not trust the result, and verifies it like any other collateral
+// set.
 type Source interface {
 	Collateral(ctx context.Context, quote []byte) (*attest.Collateral, error)
 }
@@ -54,6 +55,7 @@ func shouldAskSource(h *verification, pending pendingSet, answer sourceAnswer, d
 	if h.key.TEE == string(attest.SNP) {
 		return d != ForChannel || h.now.Sub(answer.at) >= amdRefreshAfter
 	}
+	// A set is as old as its oldest part. The newer of the two known sets decides.
 	newest := max(h.replicated.Meta.Oldest(), pending.put.Meta.Oldest())
 	return d != ForChannel || h.now.Sub(time.Unix(newest, 0)) >= refreshAfter
 }

@@ -47,7 +47,7 @@ func (j *Judge) checkPlatform(q *attest.Quote, known *quoteFacts, raw []byte, no
 	h := j.newVerification(facts, now)
 	tee := facts.quote.TEE()
 	isIntel := tee == attest.SGX || tee == attest.TDX
-	if !isIntel && j.machine.Level() < state.LevelMakers {
+	if !isIntel && j.machine.Level() < state.LevelMakers { // the feature level that adds AMD and Azure
 		h.errUnsupported = &attest.Error{
 			Stage: attest.StageParse,
 			Err:   fmt.Errorf("%w: some nodes of this cluster do not know evidence of %s", attest.ErrUnsupported, tee),
@@ -66,7 +66,7 @@ func (j *Judge) newVerification(facts *quoteFacts, now time.Time) *verification 
 	return h
 }
 
-// parseQuoteCached parses a quote, and checks no signature. The result known is nil unless the quote was in the cache.
+// parseQuoteCached parses a quote, and checks no signature. The second result is nil unless the quote was in the cache.
 func (j *Judge) parseQuoteCached(raw []byte) (q *attest.Quote, known *quoteFacts, err error) {
 	if facts, ok := j.memory.quotes.Get(cache.Content{raw}); ok {
 		return facts.quote, facts, nil
@@ -75,7 +75,7 @@ func (j *Judge) parseQuoteCached(raw []byte) (q *attest.Quote, known *quoteFacts
 	return q, nil, err
 }
 
-// verifyPlatform verifies that the platform of a quote is under the root of trust at the time now.
+// verifyPlatform verifies that the platform of a quote is under the root of trust at the given time.
 func (j *Judge) verifyPlatform(q *attest.Quote, known *quoteFacts, raw []byte, now time.Time) (*quoteFacts, error) {
 	if known != nil {
 		return known, j.verifier.VerifyChain(q, now)
