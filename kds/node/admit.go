@@ -24,7 +24,9 @@ const (
 	catchUpTimeout = time.Minute     // for a nonvoter to catch up
 )
 
-// admissions admits boots (starts of a node) to the cluster while this node is the leader.
+// admissions admits new boots to the cluster while this node is the leader. A boot is one run of a node's process. It asks
+// for a slot, which is the node's stable name, and replaces the slot's older boot. An admitted boot receives the roots (the
+// cluster's root secrets).
 type admissions struct {
 	life         *lifecycle
 	replica      *replica
@@ -40,8 +42,8 @@ type admissions struct {
 	log          *slog.Logger
 }
 
-// serveJoin answers one join/1 channel. ratls and the gate have already checked that the channel is attested in both
-// directions, and that the joiner satisfies the node policy.
+// serveJoin answers one join/1 channel. Package ratls and the gate (this node's verifier of peers) have already checked
+// that the channel is attested in both directions, and that the joiner satisfies the node policy.
 func (a *admissions) serveJoin(c *ratls.Conn) {
 	ctx, cancel := context.WithTimeout(a.life.ctx, admitTimeout)
 	defer cancel()
@@ -164,8 +166,9 @@ func (a *admissions) admitJoiner(ctx context.Context, c *ratls.Conn, req joinReq
 	return a.promoteToVoter(ctx, member, policyVersion)
 }
 
-// checkRightToSlot checks that the joiner may have the slot, and returns the slot's holder. It returns a machine move only
-// if the joiner's right comes from the join key.
+// checkRightToSlot checks that the joiner may have the slot, and returns the slot's holder. The slot of another machine
+// needs either a ticket (the operators' signed permission for this boot) or the join key, which lets a node move to another
+// machine without the operators. Only in the second case does checkRightToSlot return a machineMove.
 func (a *admissions) checkRightToSlot(ctx context.Context, c *ratls.Conn, req joinRequest) (state.Member, *machineMove, error) {
 	joiner := c.Peer().Key
 	platform := c.Peer().Verified.Claims().Platform.ID()
@@ -206,7 +209,7 @@ func (a *admissions) checkRightToSlot(ctx context.Context, c *ratls.Conn, req jo
 func ticketRefusal(slot string, joiner, platform [32]byte, moveErr error) error {
 	why := strings.TrimPrefix(moveErr.Error(), state.ErrMove.Error()+": ")
 	text := fmt.Sprintf("slot %s on this machine needs a ticket from the operators (%s); to admit it, run: "+
-		"claviger cluster join --slot %[1]s --server %[3]s --platform %s", slot, why, api.ID(joiner), api.ID(platform))
+		"claviger cluster join --slot %s --server %s --platform %s", slot, why, slot, api.ID(joiner), api.ID(platform))
 	return &frame.Refusal{Retry: true, Text: text}
 }
 
@@ -359,7 +362,7 @@ func (a *admissions) commitAdmission(
 
 // sendSecrets sends the membership statement and the secrets, and waits for the joiner's acknowledgement.
 func (a *admissions) sendSecrets(c *ratls.Conn, member state.Member) error {
-	if a.fence.isRaised() {
+	if a.fence.isRaised() { // this node has stopped for a recovery
 		return &frame.Refusal{Retry: true, Text: ErrFenced.Error()}
 	}
 	m := a.replica.member.Load()
@@ -420,7 +423,8 @@ func (a *admissions) addNonvoter(ctx context.Context, member state.Member) (uint
 	if !a.holdsSlot(member) {
 		return 0, errSuperseded
 	}
-	index, err := a.removeSuperseded(ctx, "") // superseded nonvoters may fill the configuration
+	const noSlot = "" // remove no voter, only the superseded nonvoters, which may fill the configuration
+	index, err := a.removeSuperseded(ctx, noSlot)
 	if err != nil {
 		return 0, err
 	}

@@ -14,8 +14,9 @@ import (
 
 const archiveRetryPause = time.Second
 
-// archiveMaker creates the archive of this boot. A joiner creates its archive just before a leader admits it. If it did so earlier,
-// each refused boot would leave an empty archive behind. If it did so later, a boot with a broken disk could take the slot from the
+// archiveMaker creates the archive (the encrypted copy of the Raft log on disk) of this boot, that is, of this run of the
+// node. A joiner creates its archive just before a leader admits it. If it did so earlier, each refused boot would leave an
+// empty archive behind. If it did so later, a boot with a broken disk could take the node's place in the cluster from the
 // older boot.
 type archiveMaker struct {
 	cfg *Config

@@ -56,7 +56,7 @@ type clockSettingTEE struct {
 func (t clockSettingTEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte) ([]byte, error) {
 	asked := t.clock.host()
 	quote, err := t.TEE.Quote(ctx, reportData)
-	if err == nil && nitro.Begins(quote) {
+	if err == nil && nitro.Begins(quote) { // the quote is an AWS attestation document
 		t.clock.updateOffset(quote, asked, t.clock.host())
 	}
 	return quote, err

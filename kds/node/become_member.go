@@ -14,9 +14,9 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
 
-// becomeMember opens the store, keeps the secrets and the membership statement, and starts the peer listener. A repeated
-// grant after an interrupted admission changes nothing. After an error, the node keeps nothing, and a later grant may try
-// again.
+// becomeMember opens the store, keeps the secrets and the membership statement, and starts the peer listener. The leader
+// sends the secrets and the statement in a message called the grant. A repeated grant after an interrupted admission
+// changes nothing. After an error, the node keeps nothing, and a later grant may try again.
 func (n *Node) becomeMember(s *kds.Secrets, m *membership) error {
 	if n.replica.store.Load() != nil {
 		if existing := n.replica.member.Load(); existing.Membership != m.Membership || existing.clusterID != m.clusterID {
@@ -31,7 +31,7 @@ func (n *Node) becomeMember(s *kds.Secrets, m *membership) error {
 	if err != nil {
 		return err
 	}
-	markKey, err := recovery.MarkKey(s, n.replica.id)
+	markKey, err := recovery.MarkKey(s, n.replica.id) // marks the archive with its epoch, for a recovery that has only older root secrets
 	if err != nil {
 		return err
 	}

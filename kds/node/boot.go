@@ -52,7 +52,7 @@ var errOwnCollateral = errors.New("collateral for this node's platform")
 
 // prover makes this node's evidence. Once the boot is a member, the prover attaches its membership statement.
 type prover struct {
-	boot     *ratls.Boot // reusable evidence for members and clients; sending roots needs evidence that is bound to the channel
+	boot     *ratls.Boot // reusable evidence for members and clients; sending root secrets needs a quote for the channel
 	quotes   *quoteQueue
 	cfg      *Config
 	verifier *attest.Verifier
@@ -66,7 +66,7 @@ type prover struct {
 	bundle           *attest.Collateral
 	rawBundle        []byte
 	fetchedAt        time.Time
-	fetchedByClock   time.Time // fetchedAt by Config.Clock
+	fetchedByClock   time.Time // the same moment, as Config.Clock showed it
 	expiresAt        time.Time // earliest expiry in the bundle; zero until a bundle matches this node's quote
 	warnedAt         time.Time // time of the last warning about the expiry
 }

@@ -7,11 +7,12 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// bootRateLimiter slows down a slot whose boots keep replacing each other. Each boot costs three changes of the
-// configuration, and also an election if the slot is the leader's. No boot is locked out, and clone alarms are still raised.
+// bootRateLimiter slows down a slot whose boots keep replacing each other. A slot is a node's stable name, and a boot is
+// one run of that node's process. Each boot costs three changes of the configuration, and also an election if the slot is
+// the leader's. No boot is locked out, and the alarm about two live boots of one slot is still raised.
 //
-// The buckets are in one leader's memory, and the next leader starts with full buckets. So an attacker needs an election to
-// gain a few more admissions.
+// Each slot has a token bucket. The buckets are in one leader's memory, and the next leader starts with full buckets. So an
+// attacker needs an election to gain a few more admissions.
 type bootRateLimiter struct {
 	mu    sync.Mutex
 	slots map[string]tokenBucket // guarded by mu; at most api.MaxMembers

@@ -27,9 +27,9 @@ func newChannels() *raftChannels {
 	return &raftChannels{open: map[raftstore.ServerID]map[*raftChannel]bool{}}
 }
 
-// trackChannel records conn, and closes it at a random time in the last third of age. The random time keeps the channels of
+// trackChannel records conn, and closes it at a random time in the last third of maxAge. The random time keeps the channels of
 // a cluster from closing all at once.
-func (cs *raftChannels) trackChannel(peer raftstore.ServerID, conn net.Conn, age time.Duration) net.Conn {
+func (cs *raftChannels) trackChannel(peer raftstore.ServerID, conn net.Conn, maxAge time.Duration) net.Conn {
 	c := &raftChannel{Conn: conn, peer: peer, owner: cs}
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -37,7 +37,7 @@ func (cs *raftChannels) trackChannel(peer raftstore.ServerID, conn net.Conn, age
 		cs.open[peer] = map[*raftChannel]bool{}
 	}
 	cs.open[peer][c] = true
-	c.expiry = time.AfterFunc(age-rand.N(age/3+1), func() { c.Close() })
+	c.expiry = time.AfterFunc(maxAge-rand.N(maxAge/3+1), func() { c.Close() })
 	return c
 }
 

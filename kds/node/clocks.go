@@ -50,14 +50,14 @@ func (c *peerClocks) recordClock(id raftstore.ServerID, reported time.Time) {
 		c.lastReported = map[raftstore.ServerID]reportedTime{}
 	}
 	c.lastReported[id] = reportedTime{reported, time.Now()}
-	if len(c.lastReported) > 2*api.MaxMembers { // each boot has a new id
+	if len(c.lastReported) > 2*api.MaxMembers { // each start of a node has a new id
 		maps.DeleteFunc(c.lastReported, func(_ raftstore.ServerID, t reportedTime) bool { return time.Since(t.received) > time.Hour })
 	}
 }
 
-// mostAreBehind reports whether the clocks of at least half of the slots are more than clockMargin behind the given time. Only the
-// newest boot of a slot counts, and an unknown clock counts as agreeing. Otherwise one host could make all other nodes doubt their
-// clocks, and withhold their refusals.
+// mostAreBehind reports whether the clocks of at least half of the members are more than clockMargin behind the given time.
+// Each slot (a node's stable name) counts once, with the clock of its newest process, and an unknown clock counts as
+// agreeing. Otherwise one host could make all other nodes doubt their clocks, and withhold their refusals.
 func (c *peerClocks) mostAreBehind(now time.Time, slots []state.Member) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

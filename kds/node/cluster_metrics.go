@@ -12,10 +12,11 @@ import (
 // memberSilence is the longest time that a healthy member may take to answer its leader.
 const memberSilence = 5 * time.Second
 
-// clusterMetrics are computed at each scrape: answering members, registers, quotas, stored secrets and the forecast.
+// clusterMetrics are computed at each scrape: answering members, rollback registers, quotas, stored secrets, and the
+// forecast of machines that the next TCB evaluation will refuse.
 type clusterMetrics struct {
 	replica *replica
-	slot    string
+	slot    string // this node's name in the cluster
 	outlook func() []api.NextEvaluation
 	now     func() time.Time
 }
@@ -81,7 +82,8 @@ func (f *clusterMetrics) Collect(out chan<- prometheus.Metric) {
 
 	machine := f.replica.machine
 	constraints, policies := machine.RegisterUse()
-	for owner, u := range map[string]state.Used{"constraints": constraints, "policies": policies} {
+	registersByOwner := map[string]state.Used{"constraints": constraints, "policies": policies}
+	for owner, u := range registersByOwner {
 		gauge(registersDesc, float64(u.Registers), owner)
 		gauge(registersLimitDesc, float64(u.Limit), owner)
 	}

@@ -19,9 +19,9 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// MaxSlots bounds the slots of a cluster. The bound is in measured code, because a host can run any number of genuine
-// enclaves. Without it, a host could fill the configuration with its own voters. A slot belongs to one platform at a time,
-// and a platform has only one slot.
+// MaxSlots bounds the slots of a cluster. A slot is the stable name of one node. The bound is in measured code, because a
+// host can run any number of genuine enclaves. Without it, a host could fill the configuration with its own voters. A slot
+// belongs to one platform at a time, and a platform has only one slot.
 const MaxSlots = 9
 
 // ErrConfig wraps every fault of a Config.
@@ -41,7 +41,8 @@ type Config struct {
 	// this collateral only to forecast which machines will be refused, and never for a decision. Nil means no forecast.
 	EarlyCollateral func(ctx context.Context, quote []byte) (*attest.Collateral, error)
 
-	// Slot is this node's stable name in the cluster (see api.ValidSlot). Each boot is a new incarnation of the slot.
+	// Slot is this node's stable name in the cluster (see api.ValidSlot). Each boot (one run of the node's process) is a
+	// new incarnation of the slot.
 	Slot string
 	// Genesis bootstraps a cluster. There is no other way to create one.
 	Genesis *Genesis
@@ -66,7 +67,8 @@ type Config struct {
 	// metadata services. Set it if the addresses of peers come from the network.
 	RefuseLinkLocalNames bool
 	// JoinKey returns the key with which this node takes its slot on another machine, if the operators allow that: see
-	// api.MovesAllowance. It is called each time the key is needed. If JoinKey is nil, the node needs a ticket on another machine.
+	// api.MovesAllowance. It is called each time the key is needed. If JoinKey is nil, the node needs a ticket (the
+	// operators' signed permission) on another machine.
 	JoinKey func() (ed25519.PrivateKey, error)
 	// CheckMoveAddress, if set, is called while this node is the leader, before the join key moves a slot to another API address.
 	// After an error the joining node needs a ticket. Its host chooses the address, so the check prevents only accidents.
@@ -86,7 +88,7 @@ type Config struct {
 	// BeforeAPI requires APIAdvertise. An error stops the node.
 	BeforeAPI func() error
 
-	// DataDir holds the archives. Each boot creates a new directory in it.
+	// DataDir holds the archives, which are the encrypted copies of the Raft log. Each boot creates a new directory in it.
 	DataDir string
 	// Archive makes the archive of this boot below DataDir; nil means raftstore/archive/file. The binary must choose this function
 	// itself, and must not take it from a setting of the host. Inside a TEE, the host must not be able to select a database that
@@ -129,16 +131,17 @@ type Genesis struct {
 	// Approve receives the statement with its evidence. It returns signatures over the statement's Messages, from at least the threshold
 	// of operators. It is called before the node serves anything, and may wait for people until ctx ends.
 	Approve func(ctx context.Context, s *Statement) ([]Approval, error)
-	// Shares receives the shares of the recovery key, one for each operator. Operators.Threshold shares are enough to recover the
-	// roots. Shares is called after Approve, and before the cluster exists. An error stops the node. Nil means that the cluster has
-	// no recovery key. Its roots are then lost when a majority of its nodes is lost.
+	// Shares receives the shares of the recovery key, one for each operator. Operators.Threshold shares are enough to
+	// recover the root secrets. Shares is called after Approve, and before the cluster exists. An error stops the node. Nil
+	// means that the cluster has no recovery key. Its root secrets are then lost when a majority of its nodes is lost.
 	Shares func([]kds.Share) error
 	// Recipients are age recipients, one for each of Operators.Keys and in the same order. The shares leave the enclave encrypted
 	// to them. The recipients are part of the statement that the operators approve. With Recipients, the node calls ShareFiles
 	// instead of Shares.
 	Recipients []string
 	ShareFiles func([]ShareFile) error
-	// Founded, if set, is called with the pins of the new cluster before the cluster serves. An error stops the node.
+	// Founded, if set, is called when the cluster is bootstrapped, before it serves. It receives the values that clients
+	// must pin. An error stops the node.
 	Founded func(Pins) error
 }
 
@@ -200,7 +203,8 @@ func (c *Config) checkStartMode() error {
 }
 
 func (c *Config) checkAddresses() error {
-	for name, a := range map[string]string{"PeerListen": c.PeerListen, "APIListen": c.APIListen} {
+	required := map[string]string{"PeerListen": c.PeerListen, "APIListen": c.APIListen}
+	for name, a := range required {
 		if a == "" {
 			return fmt.Errorf("%w: %s is missing", ErrConfig, name)
 		}

@@ -14,7 +14,8 @@ import (
 
 const removalPollInterval = 100 * time.Millisecond
 
-// departure records why this boot must leave the cluster, and detects when the boot has been removed.
+// departure records why this boot must leave the cluster, and detects when the boot has been removed. A boot is one run of
+// a node's process, and its slot is the node's stable name.
 type departure struct {
 	replica *replica
 	checks  *memberChecks
@@ -47,11 +48,12 @@ func (d *departure) reasonToLeave() error {
 	return nil
 }
 
-// awaitRemoval waits until this boot is out of the configuration, and returns the reason. It returns nil when ctx ends or
-// fenced is closed. A recovery may still ask a fenced boot for its roots.
+// awaitRemoval waits until this boot is out of the configuration, and returns the reason. It returns nil when ctx ends, or
+// when the boot is fenced, which means stopped for a recovery. The recovery may still ask a fenced boot for the root
+// secrets.
 //
 // The boot stays a voter until it is removed, because the admission of the newer boot may never finish, and this boot may
-// hold the last copy of the roots.
+// hold the last copy of the root secrets.
 //
 // The leader stops talking to a removed server, perhaps before that server learns of its removal or of the cause. So the
 // boot asks its peers when the leader is silent. The boot stops only if a peer confirms the removal.

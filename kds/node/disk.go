@@ -22,7 +22,8 @@ const diskCheckEvery = time.Second
 
 var errNoSpace = api.NewProblem(api.CodeNoQuorum, "the disk of this node is full, and nothing was released or changed; ask another node")
 
-// dataDisk decides what a node does when its disk fills up. See "Disk space" in DESIGN.md.
+// dataDisk decides what a node does when its disk fills up. The disk holds the archive (the encrypted Raft log), the leaves
+// of the transparency log, and a reserve of space for the archive. See "Disk space" in DESIGN.md.
 type dataDisk struct {
 	leaves  *disk.Leaves
 	reserve *disk.Reserve
@@ -78,8 +79,8 @@ func (d *dataDisk) refusesEntry(entry []byte) bool {
 	return true
 }
 
-// awaitSpace is the archive's OnFull, and reports whether the write should be tried again. When the reserve is used up, the write
-// waits, and the store treats the disk as hanging.
+// awaitSpace is called when the archive finds the disk full, and reports whether the write should be tried again. When the
+// reserve is used up, the write waits, and the store treats the disk as hanging.
 func (d *dataDisk) awaitSpace(bytes int) bool {
 	if d.reserve.Spend(bytes) {
 		return true
@@ -87,7 +88,7 @@ func (d *dataDisk) awaitSpace(bytes int) bool {
 	if err := pause.For(d.life.ctx, diskCheckEvery/4); err != nil {
 		return false
 	}
-	return !d.fence.isRaised()
+	return !d.fence.isRaised() // give up if the node has stopped for a recovery
 }
 
 func (d *dataDisk) registerMetrics(r prometheus.Registerer, view func() state.View) {

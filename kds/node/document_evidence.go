@@ -28,6 +28,7 @@ func parseAndVerify(v *attest.Verifier, quote, bundle []byte, now time.Time) (*a
 			return nil, fmt.Errorf("node: the AWS attestation document is dated %s, and is accepted for %d days; restart the node, and use its new files",
 				issued.Format(time.DateOnly), nodepolicy.MaxDocumentAge/(24*time.Hour))
 		}
+		// An AWS document expires within hours, but operators may need days. So it is verified as of its own timestamp.
 		return v.Verify(q, nil, nodepolicy.TimeToJudge(quote, now))
 	}
 	c, err := attest.ParseCollateral(bundle)
@@ -41,8 +42,9 @@ func parseAndVerify(v *attest.Verifier, quote, bundle []byte, now time.Time) (*a
 // its host chooses which revocation list it sends.
 var ErrOldCollateral = errors.New("node: the collateral supplied with the evidence is too old")
 
-// checkCollateralAge refuses collateral that is older than evidence.RootsAge. Nodes get this check from evidence.ForRoots.
-// Operators need this function, because they verify evidence without a source of collateral.
+// checkCollateralAge refuses collateral that is older than evidence.RootsAge. Nodes make the same check when they assess
+// evidence with evidence.ForRoots. Operators need this function, because they verify evidence without a source of
+// collateral.
 func checkCollateralAge(v *attest.Verified, now time.Time) error {
 	claims := v.Claims()
 	p := claims.Platform

@@ -15,7 +15,7 @@ import (
 )
 
 // egoHandshakes is how many handshakes with EGo's helpers run at once. This limit is separate from the limit of the attested
-// listener, so that they cannot slow down its handshakes.
+// listener, so that EGo's clients cannot slow down the handshakes there.
 const egoHandshakes = 16
 
 const egoQuoteRetryPause = 10 * time.Second
@@ -51,6 +51,7 @@ func (n *Node) serveEGo(handler http.Handler, service *kds.Service) {
 			n.listeners.ego.Close()
 			return
 		}
+		// guardServer applies the limits on the connections and memory of unknown clients.
 		server := n.servers.rooms.guardServer(withClientAddress(httpapi.Server(handler, n.log)))
 		n.servers.startServer("ego", server, l, n.servers.draining, nil)
 	})

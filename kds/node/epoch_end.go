@@ -32,7 +32,7 @@ const (
 func FinalFile(id api.ID) string { return "final-" + id.String() + ".json" }
 
 // epochEnd stops this node's work when the operators end the epoch. The process keeps running, because its memory holds the
-// roots.
+// root secrets.
 type epochEnd struct {
 	life    *lifecycle
 	replica *replica
@@ -42,7 +42,8 @@ type epochEnd struct {
 	begun   chan struct{} // closed when this node has applied the end of the epoch
 }
 
-// begin is called by the goroutine that applies entries, so it must not wait for replication.
+// begin starts to write the final checkpoint. It is called by the goroutine that applies entries, so it must not wait for
+// replication.
 func (e *epochEnd) begin() {
 	e.once.Do(func() {
 		e.log.Warn("the operators have ended the epoch; no further writes are accepted")

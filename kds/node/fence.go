@@ -16,12 +16,12 @@ var ErrFenced = errors.New(
 		"Restart it once the new epoch is serving, so that it joins")
 
 // recoveryFence permanently stops a survivor (an old node that still runs during a recovery), and remembers the highest
-// epoch that it was stopped for. The fence is only in memory, like the key of the boot that it stops.
+// epoch that it was stopped for. The fence is only in memory, like the key that identifies this run of the node.
 type recoveryFence struct {
-	raised chan struct{} // closed when this boot has stopped for a recovery
+	raised chan struct{} // closed when this node has stopped for a recovery
 
 	mu        sync.Mutex
-	statement []byte // the statement with the highest epoch so far; nil until the fence is raised
+	statement []byte // the operators' recovery statement with the highest epoch so far; nil until the fence is raised
 	epoch     uint64
 }
 

@@ -17,6 +17,10 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
+// A boot is one run of a node's process, and has its own server id. Its slot is the node's stable name, and its incarnation
+// counts the boots of that slot. The roots are the cluster's root secrets. Peers speak three protocols: raft/1 between
+// members, and join/1 and recover/1 for boots that ask for the roots.
+
 var (
 	// ErrNotMember means that a peer is not, or no longer, a member of the cluster.
 	ErrNotMember = errors.New("node: the peer is not a member")
@@ -85,9 +89,9 @@ func (g *gate) checkRoot(m *api.Manifest) error {
 	return nil
 }
 
-// verifyNodeEvidence verifies a member's evidence with the newest collateral, and checks that it satisfies the constraints. If the
-// evidence is genuine but the policy refuses it, both the evidence and the error are returned. The caller needs the evidence
-// because a refused member may have to stay connected: see refuseUnlessNeeded.
+// verifyNodeEvidence verifies a member's evidence with the newest collateral, and checks that it satisfies the constraints.
+// If the evidence is genuine but the policy refuses it, both the evidence and the error are returned. The caller needs the
+// evidence because a refused member may have to stay connected: see refuseUnlessNeeded.
 func (g *gate) verifyNodeEvidence(ctx context.Context, constraints []string, ev ratls.Evidence, d evidence.Demand) (*attest.Verified, error) {
 	a, err := g.judge.AssessMember(ctx, ev.Quote, ev.Collateral, d)
 	if err != nil {
@@ -117,8 +121,8 @@ func (g *gate) checkNodePolicy(constraints []string, a *evidence.Assessment) (*a
 	return a.Verified(), err
 }
 
-// verifyRaftEvidence verifies the other end of a raft/1 channel, and records the verdict for the sweeper. A slow source of
-// collateral must not delay elections.
+// verifyRaftEvidence verifies the other end of a raft/1 channel, and records the verdict for the periodic check of all
+// members. A slow source of collateral must not delay elections.
 func (g *gate) verifyRaftEvidence(
 	ctx context.Context, m *membership, peer raftstore.ServerID, st *api.NodeStatement, ev ratls.Evidence,
 ) (*attest.Verified, error) {
@@ -254,7 +258,8 @@ func refuseEarlierEpoch(m *membership, st *api.NodeStatement, peer [32]byte) err
 	if st.Membership.Epoch >= m.Epoch {
 		return nil
 	}
-	if _, err := st.Verify(m.clusterID, 1, peer); err != nil {
+	const firstEpoch = 1 // accept a statement of any epoch
+	if _, err := st.Verify(m.clusterID, firstEpoch, peer); err != nil {
 		return fmt.Errorf("%w: %w", ErrNotMember, err)
 	}
 	return &ratls.RefusedError{Code: codeRecovered, Message: fmt.Sprintf(

@@ -16,13 +16,13 @@ import (
 
 // bootstrapCluster makes a new cluster with this node as its only member:
 //
-//  1. This enclave makes the identity key, the first root and the log key.
+//  1. This enclave makes the identity key, the first root secret and the log key.
 //  2. The manifest commits to the root of trust, the node policy and the operators.
 //  3. This enclave makes a quote over the manifest and the identity key. The operators verify the quote, and sign both. A
 //     host can bootstrap a cluster too. Only the signatures show that a cluster belongs to the operators.
 //  4. The store begins with the entries Genesis and Admit, and the operators' statements about a join key and AWS.
 //
-// Nothing is served before the last step.
+// Nothing is served before the last step. A join key lets nodes move to other machines without the operators.
 func (n *Node) bootstrapCluster(ctx context.Context) error {
 	raw, err := newManifest(n.cfg.Genesis, n.cfg.Root)
 	if err != nil {
@@ -66,7 +66,7 @@ func (n *Node) bootstrapCluster(ctx context.Context) error {
 			return fmt.Errorf("node: genesis: the operators' first statements: %w", err)
 		}
 	}
-	if n.cfg.Genesis.Founded != nil {
+	if n.cfg.Genesis.Founded != nil { // the caller wants to know the identity of the new cluster
 		if err := n.cfg.Genesis.Founded(m.pins(n.listeners)); err != nil {
 			return fmt.Errorf("node: genesis: %w", err)
 		}
@@ -136,7 +136,8 @@ func (n *Node) becomeFirstMember(s *kds.Secrets, manifest []byte, self api.Membe
 	return m, n.becomeMember(s, m)
 }
 
-// beginEpochLog commits the given entries, the ids of the roots, this platform's collateral and this boot's admission.
+// beginEpochLog commits the given entries, the ids of the root secrets, this platform's collateral, and the admission of
+// this boot (this run of the node).
 func (n *Node) beginEpochLog(ctx context.Context, m *membership, ev ratls.Evidence, first ...state.Entry) error {
 	if err := n.replica.store.Load().Genesis(); err != nil {
 		return err
@@ -164,7 +165,7 @@ func (n *Node) admitFirstBoot(ctx context.Context, m *membership, ev ratls.Evide
 			return err
 		}
 	}
-	// The stricter ForRoots is not needed. The operators have checked this evidence, and this node already has the roots.
+	// The stricter ForRoots is not needed. The operators have checked this evidence, and this node already has the root secrets.
 	a, err := n.gate.judge.Assess(ctx, ev.Quote, ev.Collateral, evidence.ForChannel)
 	if err != nil {
 		return err

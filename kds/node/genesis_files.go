@@ -29,17 +29,17 @@ type GenesisFiles struct {
 	onWritten func(path string)
 }
 
-// NewGenesisFiles returns a GenesisFiles that exchanges its files in dir. The function told is called with the path of the
+// NewGenesisFiles returns a GenesisFiles that exchanges its files in dir. The callback onWritten is called with the path of the
 // file that the node has written for the operators.
-func NewGenesisFiles(dir string, told func(path string)) *GenesisFiles {
-	return &GenesisFiles{dir: dir, onWritten: told}
+func NewGenesisFiles(dir string, onWritten func(path string)) *GenesisFiles {
+	return &GenesisFiles{dir: dir, onWritten: onWritten}
 }
 
-// ApproveByFile returns the Approve of NewGenesisFiles.
+// ApproveByFile returns the method Approve of a new GenesisFiles.
 //
 // Deprecated: use NewGenesisFiles.
-func ApproveByFile(dir string, told func(path string)) func(context.Context, *Statement) ([]Approval, error) {
-	return NewGenesisFiles(dir, told).Approve
+func ApproveByFile(dir string, onWritten func(path string)) func(context.Context, *Statement) ([]Approval, error) {
+	return NewGenesisFiles(dir, onWritten).Approve
 }
 
 // Approve writes the statement, which the operators verify and sign elsewhere. It then waits for enough approvals in the

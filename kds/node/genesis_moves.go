@@ -7,7 +7,8 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// checkJoinKey refuses a join key that the new cluster would refuse. Nil means no join key.
+// checkJoinKey refuses a join key that the new cluster would refuse. A join key lets nodes move to other machines without
+// the operators, a limited number of times. Nil means no join key.
 func checkJoinKey(moves *api.MovesAllowance, operators *api.Operators) error {
 	switch {
 	case moves == nil:
@@ -40,7 +41,9 @@ func (s *Statement) Messages() ([][]byte, error) {
 	}
 	messages := [][]byte{message}
 	for i, body := range bodies {
-		statement, err := api.NewAdmin(id, 1, uint64(i+1), body)
+		const firstEpoch = 1
+		sequence := uint64(i + 1)
+		statement, err := api.NewAdmin(id, firstEpoch, sequence, body)
 		if err != nil {
 			return nil, err
 		}

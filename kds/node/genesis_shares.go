@@ -58,8 +58,8 @@ func (g *Genesis) recipientsInManifestOrder(m *api.Manifest) (list []string) {
 	return list
 }
 
-// createRecoveryKey makes the cluster's recovery key, and writes the wrapped roots to disk. The private key leaves this
-// enclave only as shares. The operators must have approved the statement.
+// createRecoveryKey makes the cluster's recovery key, and writes the root secrets to disk, encrypted to that key. The
+// private key leaves this enclave only as shares. The operators must have approved the statement.
 func (n *Node) createRecoveryKey(s *kds.Secrets, approved *Statement) (public []byte, err error) {
 	g := n.cfg.Genesis
 	if g.Shares == nil && g.ShareFiles == nil {

@@ -25,11 +25,12 @@ func (n *Node) Inspector() *Inspector { return n.inspector }
 // Admin returns the handler of the admin listener.
 func (i *Inspector) Admin() http.Handler { return i.admin }
 
-// RecoveryFiles lists what this boot has written for a recovery: its wrapped roots, the shares of a renewed recovery key, and its
-// archive unless Config.Archive is set. The hashes come from memory. While the recovery key is being renewed, it lists no wrapped
-// roots, because the new operators could not open them.
+// RecoveryFiles lists what this run of the node has written for a recovery: its wrapped roots (the root secrets, encrypted
+// to the recovery key), the shares of a renewed recovery key, and its archive unless Config.Archive is set. The hashes come
+// from memory. While the recovery key is being renewed, it lists no wrapped roots, because the new operators could not open
+// them.
 func (i *Inspector) RecoveryFiles() (files []file.Written) {
-	sequence, _, _ := i.replica.machine.Shares()
+	sequence, _, _ := i.replica.machine.Shares() // of the statement that renewed the recovery key; 0 if it was never renewed
 	isNewShare := func(f file.Written) bool { return filepath.Base(filepath.Dir(f.Path)) == SharesDir(sequence) }
 	written := i.keyFiles.Load()
 	if written != nil && (sequence == 0 || slices.ContainsFunc(*written, isNewShare)) {
@@ -41,7 +42,7 @@ func (i *Inspector) RecoveryFiles() (files []file.Written) {
 	return files
 }
 
-// ReadMembers returns the slots and voters after a quorum has confirmed that this node is up to date.
+// ReadMembers returns the members and voters after a quorum has confirmed that this node is up to date.
 // It fills only Epoch, Ended, Voters, and each member's Slot, ServerID and Voter.
 func (i *Inspector) ReadMembers(ctx context.Context) (api.Cluster, error) {
 	store := i.replica.store.Load()

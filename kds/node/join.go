@@ -30,7 +30,7 @@ const (
 	progressEvery   = 10 * time.Millisecond
 )
 
-// joiner gets this boot admitted to a cluster that exists.
+// joiner gets this boot (this run of the node's process) admitted to an existing cluster.
 type joiner struct {
 	cfg          *Config
 	listeners    *listeners
@@ -105,8 +105,8 @@ func (j *joiner) joinCluster(ctx context.Context) error {
 	}
 }
 
-// logPlatformID logs the id of this machine, and reports whether that succeeded. The operators need the id for the terms of
-// a recovery. A leader's refusal would contain the id, but there may be no leader.
+// logPlatformID logs the id of this machine, and reports whether that succeeded. The operators need the id when they sign
+// how the nodes rejoin after a recovery. A leader's refusal would contain the id, but there may be no leader.
 func (j *joiner) logPlatformID(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, slowSourceTimeout)
 	defer cancel()
@@ -232,7 +232,7 @@ func (j *joiner) dialAndAsk(ctx context.Context, addr string) (next string, err 
 	return next, err
 }
 
-// channelConfig configures a channel on which this boot, which is not a member yet, receives roots from a member.
+// channelConfig configures a channel on which this boot, which is not a member yet, receives the root secrets from a member.
 func (j *joiner) channelConfig(protocol string) *ratls.Config {
 	return &ratls.Config{
 		Protocols: []string{protocol},
@@ -292,7 +292,8 @@ func (j *joiner) newJoinRequest() joinRequest {
 	return joinRequest{Version: 1, Slot: j.cfg.Slot, RaftAddr: j.listeners.peerAddr, APIAddr: j.listeners.apiAddr, Level: j.replica.level}
 }
 
-// acceptGrant makes this boot a member, follows the log to the target index, and waits for the vote.
+// acceptGrant handles the leader's grant, which contains the membership statement and the secrets. It makes this boot a
+// member, follows the log to the target index, and waits for the vote.
 func (j *joiner) acceptGrant(ctx context.Context, c *ratls.Conn, g *joinGrant) error {
 	defer clear(g.Secrets)
 	m, err := parseMembership(g.Statement, j.gate.clusterID, c.Peer().Epoch, j.replica.id)

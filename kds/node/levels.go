@@ -9,7 +9,7 @@ import (
 )
 
 // raiseLevelAndCommitRoots raises the feature level by one if every member's build knows the next level. It then commits
-// the ids of the roots, if the level needs them.
+// the ids of the root secrets, if the level needs them.
 func (r *reconciler) raiseLevelAndCommitRoots(ctx context.Context) error {
 	if err := r.configLock.lock(ctx); err != nil {
 		return err
@@ -30,8 +30,9 @@ func (r *reconciler) raiseLevelAndCommitRoots(ctx context.Context) error {
 	return nil
 }
 
-// levelDue returns the level to raise the state to, or 0. It returns 0 while the older boot of a slot is still a voter. That
-// boot may run an older build, which would halt at the new level. And it may hold the last copy of the roots.
+// levelDue returns the level to raise the state to, or 0. It returns 0 while a process that a restart of its node has
+// superseded is still a voter. That process may run an older build, which would halt at the new level. And it may hold the
+// last copy of the root secrets.
 func (r *reconciler) levelDue(view state.View, members []raftstore.Member) uint64 {
 	if slices.ContainsFunc(members, func(m raftstore.Member) bool { return m.Voter && slotStatusOf(view, m.ID) == wasSuperseded }) {
 		return 0
@@ -39,11 +40,12 @@ func (r *reconciler) levelDue(view state.View, members []raftstore.Member) uint6
 	return nextLevel(view, r.replica.level)
 }
 
-// nextLevel returns the state's level plus 1 if every slot's build supports that level. Otherwise it returns 0. Members that
-// are offline count too, because they return with the same build and would halt. A cluster at level 1 cannot be raised.
-func nextLevel(view state.View, known uint64) uint64 {
+// nextLevel returns the state's level plus 1 if this build and every member's build support that level. Otherwise it
+// returns 0. Members that are offline count too, because they return with the same build and would halt. A cluster at level
+// 1 cannot be raised.
+func nextLevel(view state.View, ownLevel uint64) uint64 {
 	next := view.Level + 1
-	if view.Ended || view.Level < 2 || next > known || len(view.Members) == 0 {
+	if view.Ended || view.Level < 2 || next > ownLevel || len(view.Members) == 0 {
 		return 0
 	}
 	for _, m := range view.Members {

@@ -14,7 +14,7 @@ type lifecycle struct {
 	cancel   context.CancelCauseFunc
 	work     sync.WaitGroup // goroutines that use the store
 	running  atomic.Bool
-	ready    chan struct{} // closed when this boot has become a voter
+	ready    chan struct{} // closed when this node has become a voter
 	finished chan struct{} // closed when Run has torn everything down
 }
 

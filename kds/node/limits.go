@@ -22,8 +22,8 @@ type Limits struct {
 
 const defaultLeavesBytes = 2 << 30
 
-// apiBounds are the default connection limits. They exceed the budgets of all rooms together (see rooms), so connections always
-// remain for workloads with a policy.
+// apiBounds are the default connection limits. They exceed the sum of the budgets for unknown clients (see the type rooms),
+// so connections always remain for workloads with a policy.
 var apiBounds = httpserver.Bounds{Conns: 4 * enclaveConns, PerSource: 2048}
 
 func (l Limits) anyNegative() bool {

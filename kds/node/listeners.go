@@ -21,9 +21,9 @@ type listeners struct {
 	peerAddr, apiAddr string
 }
 
-// openListeners binds the listeners, but serves nothing yet. Until the node serves, the function answer handles connections
-// to the peer listener.
-func openListeners(c *Config, answer func(net.Conn)) (_ *listeners, err error) {
+// openListeners binds the listeners, but serves nothing yet. Until the node serves, connections to the peer listener go to
+// handleEarly, which may be nil.
+func openListeners(c *Config, handleEarly func(net.Conn)) (_ *listeners, err error) {
 	l := &listeners{}
 	defer func() {
 		if err != nil {
@@ -31,7 +31,7 @@ func openListeners(c *Config, answer func(net.Conn)) (_ *listeners, err error) {
 		}
 	}()
 
-	l.peer, err = openPending(c, c.PeerListen, answer)
+	l.peer, err = openPending(c, c.PeerListen, handleEarly)
 	if err != nil {
 		return nil, fmt.Errorf("node: peer listener: %w", err)
 	}
@@ -68,8 +68,9 @@ func (l *listeners) bindAPI(c *Config) (err error) {
 	return nil
 }
 
-// bindAPIWhenFree waits for the port that BeforeAPI has given up. A socket can outlive the call that closes it, for example
-// if another goroutine is closing it too. The node already votes, so its exit could cost the cluster its quorum.
+// bindAPIWhenFree binds the API port, which the caller may have used until Config.BeforeAPI returned. It waits while the
+// port is in use. A socket can outlive the call that closes it, for example if another goroutine is closing it too. The
+// node already votes, so its exit could cost the cluster its quorum.
 func (l *listeners) bindAPIWhenFree(ctx context.Context, c *Config, log *slog.Logger) error {
 	for wait := 10 * time.Millisecond; ; wait = min(2*wait, 10*time.Second) {
 		err := l.bindAPI(c)
@@ -80,12 +81,12 @@ func (l *listeners) bindAPIWhenFree(ctx context.Context, c *Config, log *slog.Lo
 	}
 }
 
-func openPending(c *Config, addr string, answer func(net.Conn)) (*pendingListener, error) {
+func openPending(c *Config, addr string, handleEarly func(net.Conn)) (*pendingListener, error) {
 	l, err := c.listen(addr)
 	if err != nil {
 		return nil, err
 	}
-	return newPendingListener(l, answer), nil
+	return newPendingListener(l, handleEarly), nil
 }
 
 func (l *listeners) close() {

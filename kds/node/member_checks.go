@@ -68,8 +68,8 @@ func (s *memberChecks) recordVerdict(peer raftstore.ServerID, ev ratls.Evidence,
 //     uses that time to remove the peer from the configuration.
 //
 // When Intel raises its TCB requirements, all members may be behind at once. If they then refused each other, they could not
-// even admit the repaired nodes. A peer that stays connected gains nothing, because it already holds the roots. No new node
-// gets roots unless it satisfies the policy.
+// even admit the repaired nodes. A peer that stays connected gains nothing, because it already holds the root secrets. No
+// new node gets them unless it satisfies the policy.
 func (s *memberChecks) refuseUnlessNeeded(peer raftstore.ServerID, err error) error {
 	if errors.Is(err, nodepolicy.ErrOutdated) && s.neededForMajority(peer) {
 		s.log.Warn("a member that fails the node policy stays connected, because the quorum depends on it", "server", peer)
@@ -121,8 +121,8 @@ func (s *memberChecks) isExpelled(id raftstore.ServerID) bool {
 	return errors.Is(s.byServer[id].unfit, nodepolicy.ErrCode)
 }
 
-// checksOfOthers returns the last checks of all other servers. It first deletes the checks of servers that have no slot and
-// are not in the configuration.
+// checksOfOthers returns the last checks of all other servers. It first deletes the checks of servers that are neither
+// members in the state nor in the Raft configuration.
 func (s *memberChecks) checksOfOthers() map[raftstore.ServerID]memberCheck {
 	inCluster := map[raftstore.ServerID]bool{s.replica.id: true}
 	for _, m := range s.replica.members() {

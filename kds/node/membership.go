@@ -8,7 +8,8 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// membership holds this boot's signed membership, and the identity of the cluster that has admitted it.
+// membership holds the signed membership of this boot (this run of the node), and the identity of the cluster that has
+// admitted it.
 type membership struct {
 	api.Membership
 	clusterID   api.ID

@@ -93,8 +93,8 @@ func newStateMetrics(r prometheus.Registerer, view func() state.View) {
 	})
 }
 
-// movesLeftMetric exports how many moves to another machine this node's join key has left. Only a voter with a join key has
-// the metric.
+// movesLeftMetric exports how many more times this node's join key may be used. That key lets a node move to another
+// machine without the operators. Only a voter with a join key has the metric.
 type movesLeftMetric struct {
 	cfg     *Config
 	replica *replica

@@ -14,6 +14,10 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
+// A slot is a node's stable name in the cluster, and belongs to one machine. A boot is one run of a node's process. To take
+// a slot on another machine, a boot needs either a ticket (the operators' signed permission for that boot) or the join key,
+// which the operators have authorized in advance.
+
 // machineMoves reschedules slots while this node is the leader. It lets a boot that has the join key take over a slot from an
 // unresponsive node on another machine. That is called a machine move.
 type machineMoves struct {
@@ -27,14 +31,14 @@ type machineMoves struct {
 // machineMove is the decision that a boot may take a slot with the join key.
 type machineMove struct {
 	silentHolder state.Member
-	earlierMoves uint64 // see state.Move
+	earlierMoves uint64 // the cluster's count of moves at this decision; see state.Move
 	signature    []byte
 }
 
 // askForMoveSignature asks a joiner without a ticket for the join key's signature. The error matches state.ErrMove if the
 // join key cannot help, so that the joiner needs a ticket.
 func (m *machineMoves) askForMoveSignature(c *ratls.Conn, req joinRequest, platform [32]byte) ([]byte, error) {
-	if err := m.replica.machine.Movable(req.Slot, platform); err != nil {
+	if err := m.replica.machine.Movable(req.Slot, platform); err != nil { // the join key could not give this slot to this machine
 		return nil, err
 	}
 	if err := m.checkAddress(req); err != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/internal/tcp"
 )
 
-// network carries a node's connections. Parallel tests in fake time have one network each.
+// network carries a node's connections. Tests replace it, so that each parallel test with a fake clock has its own.
 type network = tcp.Network
 
 func (c *Config) listen(addr string) (net.Listener, error) {

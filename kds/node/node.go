@@ -21,6 +21,9 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
+// A boot is one run of a node's process, and has its own key and server id. A slot is the node's stable name, which passes
+// from one boot to the next.
+
 var (
 	// ErrClosed is the result of Run after Close.
 	ErrClosed = errors.New("node: closed")
@@ -47,8 +50,8 @@ type tuning struct {
 	joinWarnAfter        time.Duration // a joiner warns of a lost majority after no member has answered this long
 	reachTimeout         time.Duration // for a joiner to open its archive and to answer at its peer address
 	cloneProbeTimeout    time.Duration // an older boot that answers within this time raises the clone alarm
-	majorityProbeTimeout time.Duration // a survivor looks for a majority this long before it takes part in a recovery
-	moveSilence          time.Duration // a join key may replace a slot's holder that has not answered the leader this long
+	majorityProbeTimeout time.Duration // an old node looks for a majority this long before it takes part in a recovery
+	moveSilence          time.Duration // a slot may move to another machine if its holder has not answered the leader this long
 	moveProbeTimeout     time.Duration // for that holder to answer over a new channel
 }
 
@@ -151,11 +154,11 @@ func New(cfg Config) (*Node, error) {
 		return nil, err
 	}
 	n.archiveMaker = &archiveMaker{cfg: &n.cfg, id: n.boot.id, log: n.log}
-	var answer func(net.Conn)
+	var handleEarly func(net.Conn)
 	if cfg.Genesis == nil && cfg.Recovery == nil { // only a joiner must prove that it is reachable
-		answer = n.answerReachCheck
+		handleEarly = n.answerReachCheck
 	}
-	n.listeners, err = openListeners(&n.cfg, answer)
+	n.listeners, err = openListeners(&n.cfg, handleEarly)
 	if err != nil {
 		return nil, err
 	}
@@ -178,6 +181,7 @@ func (n *Node) assembleParts(verifier *attest.Verifier) error {
 	n.servers = newHTTPServers(n.life, n.log)
 	quotes := newQuoteQueue(clockSettingTEE{n.cfg.TEE, n.clock}, n.registry)
 	n.prover = newProver(&n.cfg, quotes, verifier, n.log)
+	// Enclaves that satisfy no policy yet may use a quarter of the connections, and at least the default.
 	n.servers.rooms.enclaves.Conns = max(enclaveConns, n.cfg.Limits.Connections/4)
 	newCollateralMetric(n.registry, n.cfg.TEE.Kind(), n.prover.collateralTimeLeft)
 	n.replica = &replica{id: n.boot.id, level: state.KnownLevel(), machine: state.New()}
@@ -389,7 +393,7 @@ func (n *Node) AdminAddr() string {
 // Ready is closed when this boot has become a voter.
 func (n *Node) Ready() <-chan struct{} { return n.life.ready }
 
-// Pins returns the cluster's pins; ok is false before this boot is a member.
+// Pins returns the cluster's identity and this node's addresses; ok is false before this boot is a member.
 func (n *Node) Pins() (pins Pins, ok bool) {
 	m := n.replica.member.Load()
 	if m == nil {

@@ -16,7 +16,7 @@ import (
 type observedMachine struct {
 	*state.Machine
 	replica             *replica
-	slot                string
+	slot                string // this node's stable name, which passes from one boot to the next
 	policies            *nodePolicies
 	departure           *departure
 	epochEnd            *epochEnd
@@ -41,12 +41,12 @@ func (w *observedMachine) Apply(index uint64, entry []byte) any {
 	case state.RolloutFinished:
 		w.logEvent(slog.LevelInfo, "all members satisfy the pending node policy, which is now in force", "version", r.NodePolicy)
 		w.applyOperatorDecisions(w.View())
-	case state.Put:
+	case state.Put: // new collateral, with which the members must be verified again
 		w.wakeSweeper.notify()
 	case state.Operated:
 		w.logEvent(slog.LevelInfo, "a statement of the operators was carried out", "kind", r.Kind, "sequence", r.Sequence)
 		w.applyOperatorDecisions(w.View())
-	case state.Governed:
+	case state.Governed: // a statement of a policy's approvers; Switched means that it has disabled or enabled keys
 		if r.Switched && r.Disabled > 0 {
 			w.logEvent(slog.LevelInfo, "approvers have disabled keys", "policy", api.ID(r.Policy), "up_to_counter", r.Disabled)
 		} else if r.Switched {
@@ -58,8 +58,8 @@ func (w *observedMachine) Apply(index uint64, entry []byte) any {
 	return result
 }
 
-// logEvent logs the effect of an entry. Every boot replays the entries from before its own admission. These old entries are
-// logged at debug level, so that they raise no alarm.
+// logEvent logs the effect of an entry. Every boot (one run of a node) replays the entries from before its own admission.
+// These old entries are logged at debug level, so that they raise no alarm.
 func (w *observedMachine) logEvent(level slog.Level, message string, args ...any) {
 	if !w.ownAdmissionApplied {
 		w.ownAdmissionApplied = slices.ContainsFunc(w.View().Members, func(m state.Member) bool { return m.ServerID == w.replica.id })

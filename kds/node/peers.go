@@ -34,7 +34,8 @@ func (p *peers) Dial(ctx context.Context, id raftstore.ServerID, addr string) (n
 		return nil, errNotJoined
 	}
 	key := [32]byte(id)
-	conn, err := p.prover.cfg.dial(ctx, addr, 0)
+	const noTimeout = 0
+	conn, err := p.prover.cfg.dial(ctx, addr, noTimeout)
 	if err != nil {
 		return nil, err
 	}
@@ -97,7 +98,7 @@ func (p *peers) countAnswering(ctx context.Context, list []raftstore.Member) int
 	return count
 }
 
-// errMinority means that too few reachable holders of the roots would remain after a change.
+// errMinority means that too few reachable holders of the root secrets would remain after a change.
 var errMinority = errors.New("too few of the remaining servers are reachable and satisfy the node policy; " +
 	"wait until the other nodes are healthy")
 
@@ -105,17 +106,18 @@ var errMinority = errors.New("too few of the remaining servers are reachable and
 type pendingRemoval struct {
 	raftstore.Member
 	reason   string
-	lostSlot bool // its slot was removed or has a newer boot; false if only its code is no longer accepted
+	lostSlot bool // its slot (the node's name) was removed, or passed to a newer process; false if only its code is no longer accepted
 }
 
-// checkRemoval refuses a removal after which the cluster could not commit, or would have too few holders of its roots.
+// checkRemoval refuses a removal after which the cluster could not commit, or would have too few holders of its root
+// secrets. The third argument lists all servers that must leave.
 //
 // It probes the remaining voters on authenticated channels. Raft uses a new configuration as soon as it is in the log. So
 // the cluster would stop if the remaining voters could not commit the change.
 //
 // If the server has lost its slot, a majority of the remaining voters must answer. An expulsion by the node policy needs
 // more, because no operator has named the server. The remaining voters that answer and satisfy the policy must then be a
-// majority of the current voters. If a policy would expel most holders of the roots, the cluster keeps them, warns, and
+// majority of the current voters. If a policy would expel most holders of the root secrets, the cluster keeps them, warns, and
 // waits for nodes that the policy accepts.
 func (p *peers) checkRemoval(ctx context.Context, members []raftstore.Member, due []pendingRemoval, removal pendingRemoval) error {
 	if !removal.Voter {

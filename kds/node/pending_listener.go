@@ -10,15 +10,15 @@ import (
 const maxPendingConns = 64
 
 // pendingListener is a bound listener that is not served yet. It closes each connection at once. Otherwise a connection
-// would wait in the kernel's queue until its timeout, and clients would think that the node is slow. The restarted boot of a
-// leader would even wait for itself, because members still redirect it to its own address.
+// would wait in the kernel's queue until its timeout, and clients would think that the node is slow. A leader that has
+// restarted would even wait for itself, because members still redirect it to its own address.
 type pendingListener struct {
 	net.Listener
 	answeringEnded chan struct{} // closed when answerPendingConns has returned
 }
 
-// newPendingListener closes incoming connections until Close or startServing. If answer is set, it handles each connection
-// first, and may be slow.
+// newPendingListener closes incoming connections until Close or startServing. If a callback is given, it handles each
+// connection before that is closed, and may be slow.
 func newPendingListener(l net.Listener, answer func(net.Conn)) *pendingListener {
 	p := &pendingListener{Listener: l, answeringEnded: make(chan struct{})}
 	if answer == nil {

@@ -29,7 +29,7 @@ type nodePolicies struct {
 	log            *slog.Logger
 	tune           *tuning
 	minVersion     uint64                         // members must know at least this version
-	setAttachments func(statement, legacy []byte) // attaches the statement to this node's evidence
+	setAttachments func(statement, legacy []byte) // attaches the membership statement to this node's evidence
 	changed        wakeup                         // notified when the members must be verified again
 	inForce        atomic.Pointer[policyInForce]
 	attachMu       sync.Mutex // keeps the attachments in the order of the policies
@@ -149,6 +149,7 @@ func attachmentsWithPolicy(statement, signed []byte) (current, legacy []byte, er
 	if err != nil {
 		return nil, nil, err
 	}
+	// Earlier builds know only the manifest's operators. OldMandate returns the newest policy that those have signed.
 	legacy, err = withPolicy(statement, api.OldMandate(signed))
 	return current, legacy, err
 }

@@ -17,11 +17,11 @@ import (
 type quotePriority int
 
 const (
-	forBoot    quotePriority = iota // the quote that this boot shows to all peers; highest priority
-	forRoots                        // channels that may carry roots, which includes every connection to the peer listener
-	forMembers                      // members that need a quote for their channel, because of an older build or a different clock
-	forClients                      // clients that need such a quote, for the same reasons
-	quotePriorities
+	forBoot         quotePriority = iota // the reusable quote that this node shows to all peers; highest priority
+	forRoots                             // channels that may carry root secrets, which includes every connection to the peer listener
+	forMembers                           // members that need a quote for their channel, because of an older build or a different clock
+	forClients                           // clients that need such a quote, for the same reasons
+	quotePriorities                      // the number of priorities
 )
 
 // quoteQueue makes this enclave's quotes one at a time, so many requests take only one thread. A cancelled request leaves

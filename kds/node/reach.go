@@ -19,8 +19,9 @@ import (
 
 // reachLabel versions the proof that a joiner is reachable. The proof is a TLS handshake with this protocol (ALPN).
 //
-// Once Admit is committed, the slot belongs to the new boot, and the older boot cannot return. So the leader first connects
-// to the joiner's peer address. The boot there must prove that it has the joiner's key and a writable archive.
+// Once the admission is committed, the joiner has permanently replaced the previous process of the same node. So the leader
+// first connects to the joiner's peer address. The process there must prove that it has the joiner's key, and that it can
+// write its archive (the Raft log on disk).
 //
 // A joiner that can give the proof attaches this label to its evidence. Members of older builds ignore the label. Without
 // the label, the leader only checks that the address accepts connections.

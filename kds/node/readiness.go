@@ -13,7 +13,7 @@ import (
 )
 
 var (
-	// ErrNotReady is the readiness error until this boot is a voter.
+	// ErrNotReady is the readiness error until this node is a voter.
 	ErrNotReady = errors.New("not ready: this node is not a voter yet")
 	// ErrStoreFailed is the readiness error after the store has stopped by itself.
 	ErrStoreFailed = errors.New("not ready: the archive cannot be written, or the store violated an invariant (see the log); " +
@@ -30,7 +30,8 @@ var (
 
 const lostMajorityAdvice = "do not stop any node that is still running, because its memory may hold the last copy of the root secrets; see docs/how-to/recovery.md"
 
-// checkReadiness returns nil if this node can serve requests. Otherwise it returns the first reason why it cannot.
+// checkReadiness returns nil if this node can serve requests. Otherwise it returns the first reason why it cannot. An
+// httpapi.Lack is a reason that also names the failing dependency (Part).
 func (n *Node) checkReadiness(context.Context) error {
 	switch {
 	case !isClosed(n.life.ready):
@@ -111,7 +112,7 @@ func (n *Node) whyNotVoter() error {
 // older versions send no error code for this case.
 const noLeaderText = "no leader is known; try again when a quorum of nodes is up"
 
-// failingPart returns the httpapi.Part constant for the reason why a boot is not admitted.
+// failingPart returns the httpapi.Part constant for the reason why this node is not admitted.
 func failingPart(why error) string {
 	switch {
 	case errors.Is(why, errOwnCollateral), errors.Is(why, evidence.ErrStale):
@@ -126,7 +127,7 @@ func failingPart(why error) string {
 		if r.Text == noLeaderText {
 			return httpapi.PartQuorum
 		}
-		return httpapi.PartAdmission // a member has refused, for example because a ticket is missing
+		return httpapi.PartAdmission // a member has refused, for example because the operators have not allowed this machine
 	}
 	return httpapi.PartCluster
 }

@@ -15,7 +15,7 @@ import (
 // host of a node does not otherwise learn the measurements of its clients.
 type refusedBuild struct {
 	Build    string `json:"build,omitempty"`    // the verified measurements, in the syntax of a constraint
-	Unlisted bool   `json:"unlisted,omitempty"` // the only fault is that no entry has these measurements
+	Unlisted bool   `json:"unlisted,omitempty"` // the only fault is that no entry of the policy has these measurements
 }
 
 // describeRefusedBuild returns the build of a client that a policy has denied. It returns nothing for evidence that does not
@@ -31,7 +31,8 @@ func describeRefusedBuild(ctx context.Context, judge *evidence.Judge, ev api.Evi
 	}
 	// An SEV-SNP report does not show whether its measurement covers the kernel. Claim that it does in order to get a
 	// constraint, and then remove the claim.
-	constraint, err := policy.Recommended(quote, true)
+	const kernelHashes = true
+	constraint, err := policy.Recommended(quote, kernelHashes)
 	if err != nil {
 		return refusedBuild{}
 	}

@@ -11,6 +11,9 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
+// A boot is one run of a node's process, and is one server for Raft. A slot is the node's stable name; a newer boot of the
+// slot supersedes the older one. The roots are the cluster's root secrets, whose ids the state records.
+
 const reconcileTimeout = 30 * time.Second // for one check of the configuration, including the change
 
 // reconciler updates the Raft configuration and the feature level to match the state, while this node is the leader.
@@ -25,7 +28,7 @@ type reconciler struct {
 	log        *slog.Logger
 
 	cannotJudge   func() error  // returns an error if this node's own clock or collateral is unreliable
-	handedOverAt  time.Time     // when this node last gave up leadership because of cannotJudge
+	handedOverAt  time.Time     // when this node last gave up leadership for that reason
 	handOverPause time.Duration // minimum time between two leadership transfers; it grows, because this node may be elected again at once
 }
 

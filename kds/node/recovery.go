@@ -17,6 +17,10 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
 
+// The roots are the cluster's root secrets, one for each generation. Wrapped roots are encrypted to the recovery key, of
+// which the operators hold shares. An archive is a server's encrypted Raft log on disk, and a history is the log of one old
+// server. A boot is one run of a node's process.
+
 // Errors and bounds of a recovery.
 var (
 	// ErrRecovery wraps every refusal of a recovery.
@@ -181,7 +185,7 @@ func (n *Node) beginRecoveredEpoch(ctx context.Context, manifest []byte, e *reco
 	if err := n.beginEpochLog(ctx, m, e.Evidence, e.Entries...); err != nil {
 		return fmt.Errorf("node: recovery: epoch %d was begun and could not be finished; start again, with a later epoch: %w", s.Epoch, err)
 	}
-	for _, entry := range e.Then {
+	for _, entry := range e.Then { // the entries that follow this boot's admission: a node policy that allows this build
 		if _, err := n.replica.propose(ctx, entry); err != nil {
 			return fmt.Errorf("node: recovery: epoch %d was begun, but this build could not be added to the node policy; start again, with a later epoch: %w",
 				s.Epoch, err)
@@ -250,6 +254,7 @@ func (r recoveringBoot) Dial(ctx context.Context, addr string, key *[32]byte) (*
 	return ratls.Client(ctx, raw, channel)
 }
 
+// Final reports whether another attempt is useless after this error.
 func (recoveringBoot) Final(err error) bool { return isFinalRefusal(err) }
 
 func (r recoveringBoot) Evidence(ctx context.Context) (ratls.Evidence, *attest.Verified, error) {

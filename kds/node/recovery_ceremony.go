@@ -14,12 +14,12 @@ import (
 const maxShares = 64
 
 // recoveryCeremony talks to the operators through the functions of a Recovery. This enclave quotes its documents, and the
-// operators seal their shares to it.
+// operators seal (encrypt) their shares of the recovery key to it.
 type recoveryCeremony struct {
 	*Recovery
 	self    api.ID
 	prove   func(ctx context.Context, reportData [64]byte) (ratls.Evidence, error)
-	key     *kds.ShareRecipient // lives in this boot's memory only
+	key     *kds.ShareRecipient // exists only in this process's memory
 	request *RecoveryRequest
 }
 
@@ -43,7 +43,8 @@ func (p *recoveryCeremony) makeRequest(ctx context.Context) error {
 	return nil
 }
 
-// collectShares asks until it gets shares that are sealed to this enclave.
+// collectShares asks until it gets shares that are sealed to this enclave. The error argument says why the previous answer
+// was refused, and is nil at first.
 func (p *recoveryCeremony) collectShares(ctx context.Context, refused error) ([]kds.Share, error) {
 	if p.request == nil {
 		if err := p.makeRequest(ctx); err != nil {
@@ -117,6 +118,7 @@ func (p *recoveryCeremony) makeReport(ctx context.Context, f *recovery.Findings)
 	return r, err
 }
 
+// archiveReportOf describes one old server's log for the report. The second argument holds the manifest's operators.
 func archiveReportOf(h *recovery.History, operators *api.Operators) ArchiveReport {
 	if h.Problem != "" {
 		return ArchiveReport{Path: h.Path, Kind: h.Kind, Problem: h.Problem, Epoch: h.Epoch}

@@ -15,6 +15,10 @@ import (
 	"github.com/claviger/claviger/kds/node/internal/recovery"
 )
 
+// The roots are the cluster's root secrets. An archive is a server's encrypted Raft log on disk. A history is the log of
+// one old server, from its archive or its memory, and the source is the history that the new epoch continues. A survivor is
+// an old server that still runs. A boot is one run of a node's process.
+
 const (
 	recoveryRequestLabel = "claviger/recovery-request/v1"
 	recoveryShareLabel   = "claviger/recovery-share/v1"
@@ -52,7 +56,7 @@ type Judge struct {
 	Now        time.Time
 }
 
-// verifyQuote checks that the quote is genuine, that its report data equals want, and that its enclave satisfies the node
+// verifyQuote checks that the quote is genuine, that it has the wanted report data, and that its enclave satisfies the node
 // policy.
 func (q *Quoted) verifyQuote(j Judge, m *api.Manifest, want [64]byte) error {
 	if root := j.Verifier.Root(); m.Root.ID != root.ID() || m.Root.Simulated != root.Simulated {
@@ -194,14 +198,14 @@ type ArchiveReport struct {
 
 	Verdict string `json:"verdict"`           // "newest", "equal to the newest", "behind …", "diverged …", "FORKED …"
 	Refused string `json:"refused,omitempty"` // why this archive cannot be the source
-	Leaves  string `json:"leaves,omitempty"`  // the entries that are lost if this archive is the source; operators must explicitly accept the loss
+	Leaves  string `json:"leaves,omitempty"`  // the entries left behind if this archive is the source; operators must explicitly accept the loss
 	// Operators are the people who must sign a recovery from this history. The field is set only if they differ from the
 	// manifest's.
 	Operators *ReportedOperators `json:"operators,omitempty"`
 	// Admit is the sequence number for a statement that allows the recovering build. It is 0 if this history's node policy
 	// already allows that build.
 	Admit uint64 `json:"admit,omitempty"`
-	// JoinKey is the join key of this history, if it has machine moves left. A new epoch does not inherit it.
+	// JoinKey is this history's key for moving nodes to other machines, unless it is used up. A new epoch does not inherit it.
 	JoinKey *api.MovesAllowance `json:"join_key,omitempty"`
 	AWS     bool                `json:"aws,omitempty"` // this history allows AWS evidence, and so will a new epoch that continues it
 }

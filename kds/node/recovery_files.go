@@ -41,20 +41,20 @@ type fileVersion struct {
 }
 
 // NewRecoveryFiles begins a ceremony in dir. It removes the files of an earlier ceremony, because they are for another
-// enclave. The function told is called after each write. Its arguments are the written file, the file that is expected next,
-// and the reason if the last answer was refused. It is also called when the expected file is malformed.
-func NewRecoveryFiles(dir string, told func(path, next string, refused error)) (*RecoveryFiles, error) {
+// enclave. The callback onWritten is called after each write. Its arguments are the written file, the file that is expected
+// next, and the reason if the last answer was refused. It is also called when the expected file is malformed.
+func NewRecoveryFiles(dir string, onWritten func(path, next string, refused error)) (*RecoveryFiles, error) {
 	if err := ceremony.Begin(dir, RecoveryRequestFile, RecoverySharesFile, RecoveryReportFile, RecoveryApprovalsFile); err != nil {
 		return nil, fmt.Errorf("node: recovery files: %w", err)
 	}
-	return &RecoveryFiles{dir: dir, onWritten: told, lastRead: map[string]fileVersion{}}, nil
+	return &RecoveryFiles{dir: dir, onWritten: onWritten, lastRead: map[string]fileVersion{}}, nil
 }
 
 // RecoverByFile is NewRecoveryFiles.
 //
 // Deprecated: use NewRecoveryFiles.
-func RecoverByFile(dir string, told func(path, next string, refused error)) (*RecoveryFiles, error) {
-	return NewRecoveryFiles(dir, told)
+func RecoverByFile(dir string, onWritten func(path, next string, refused error)) (*RecoveryFiles, error) {
+	return NewRecoveryFiles(dir, onWritten)
 }
 
 // Shares writes the request and waits for shares.
@@ -95,7 +95,7 @@ func writeAndAwait[T any](ctx context.Context, f *RecoveryFiles, writeName strin
 
 var errFileUnchanged = errors.New("the file has not been written since it was refused")
 
-// readIfChanged decodes a file into answer, unless this version of the file was read before. It reports a malformed file once for
+// readIfChanged decodes the named file, unless this version of the file was read before. It reports a malformed file once for
 // each time that it is written.
 func (f *RecoveryFiles) readIfChanged(name string, answer any, report func(error)) error {
 	path := filepath.Join(f.dir, name)

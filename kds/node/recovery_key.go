@@ -19,9 +19,9 @@ import (
 )
 
 // recoveryKeyRenewer replaces the recovery key when the operators have changed. The leader makes the new key. The private
-// key leaves its enclave only as encrypted shares. Every node writes the shares to its disk, with the roots wrapped to the
-// new key. The old wrapped roots stay beside them. The old shares can always decrypt the old wrapped roots, and that cannot
-// be revoked.
+// key leaves its enclave only as encrypted shares. Every node writes the shares to its disk, with the root secrets wrapped
+// (encrypted) to the new key. The old wrapped root secrets stay beside them. The old shares can always decrypt those, and
+// that cannot be revoked.
 type recoveryKeyRenewer struct {
 	replica *replica
 	dataDir string
@@ -63,7 +63,8 @@ func (s *recoveryKeyRenewer) run(ctx context.Context) {
 // proposeNewKey makes a recovery key, and replicates the public key with the encrypted shares.
 func (s *recoveryKeyRenewer) proposeNewKey(ctx context.Context, sequence uint64, recipients []string) error {
 	view := s.replica.view()
-	operators, err := api.HandedOver(view.NodePolicySigned, sequence) // the operators may have changed again since
+	// HandedOver returns the operators whom that statement appointed. The operators may have changed again since.
+	operators, err := api.HandedOver(view.NodePolicySigned, sequence)
 	if err != nil {
 		return err
 	}
@@ -89,7 +90,8 @@ func (s *recoveryKeyRenewer) writeRenewed(sequence uint64, files [][]byte) error
 	return s.writeSharesAndRoots(sequence, files)
 }
 
-// writeCurrent writes the roots, wrapped to the recovery key in force. If that key was renewed, it writes the shares too.
+// writeCurrent writes the root secrets, wrapped to the recovery key in force. If that key was renewed, it writes the shares
+// too.
 func (s *recoveryKeyRenewer) writeCurrent() error {
 	s.writing.Lock()
 	defer s.writing.Unlock()

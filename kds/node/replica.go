@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// replica holds this boot's copy of the state. Once the boot is a member, it also holds the store, the membership and the
-// secrets.
+// replica holds the copy of the state of this boot (this run of the node). Once the boot is a member, it also holds the
+// store, the membership and the secrets.
 type replica struct {
 	id      raftstore.ServerID
 	level   uint64 // highest feature level of this build
@@ -94,7 +94,7 @@ func (s *replica) awaitLeadership(ctx context.Context) error {
 	}
 }
 
-// commitRoots puts the ids of the roots into the state, if they are missing and the feature level is at least
+// commitRoots puts the ids of the root secrets into the state, if they are missing and the feature level is at least
 // state.LevelRoots. That happens at the beginning of an epoch, and when an older cluster reaches that level.
 func (s *replica) commitRoots(ctx context.Context) error {
 	view := s.view()
@@ -105,7 +105,7 @@ func (s *replica) commitRoots(ctx context.Context) error {
 	return err
 }
 
-// rootsDue reports whether the id of a root is still missing from the state.
+// rootsDue reports whether the id of a root secret is still missing from the state.
 func rootsDue(view state.View) bool {
 	return !view.Ended && view.Level >= state.LevelRoots && uint64(len(view.GenerationIDs)) < view.Generation
 }

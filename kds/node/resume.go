@@ -11,8 +11,8 @@ import (
 )
 
 // NewResumingUnsafe is like New, for a simulated cluster whose nodes are all gone. The node decrypts the archives of cfg.Recovery
-// with shares, and continues in the same epoch. It needs no new root and no statement of the operators. If that is not possible, it
-// recovers as usual.
+// with shares, and continues in the same epoch. It needs no new root secret and no statement of the operators. If that is
+// not possible, it recovers as usual.
 //
 // A host could roll such a cluster back. So the manifest, which the cluster id covers, must name a simulated root of trust. No
 // configuration option calls this function, and the linker leaves this code out of the daemons.
@@ -41,7 +41,7 @@ func resumeEpoch(ctx context.Context, n *Node, manifest *api.Manifest) error {
 	if err != nil {
 		return err
 	}
-	if h == nil {
+	if h == nil { // no old server's log allows the epoch to continue
 		return n.recoverIntoNewEpoch(ctx)
 	}
 
@@ -50,7 +50,7 @@ func resumeEpoch(ctx context.Context, n *Node, manifest *api.Manifest) error {
 	if err != nil {
 		return err
 	}
-	lastLeaves := newLeaves(&n.cfg, machine, n.log) // the old boots may have ended before they wrote their last leaves
+	lastLeaves := newLeaves(&n.cfg, machine, n.log) // the old nodes may have ended before they stored the last leaves of the transparency log
 	if err := lastLeaves.Flush(); err != nil {
 		return err
 	}

@@ -84,14 +84,14 @@ func (r *rollout) finishIfAllSatisfy(ctx context.Context) error {
 	return err
 }
 
-// votersMatchSlots reports whether the voters are exactly the holders of the slots. While they differ, a replaced boot may
-// still hold the last copy of the roots.
+// votersMatchSlots reports whether the Raft voters are exactly the members in the state, which has one for each slot (node
+// name). While they differ, a replaced process may still hold the last copy of the root secrets.
 func votersMatchSlots(view state.View, members []raftstore.Member) bool {
 	hasNoVote := func(m state.Member) bool { return !isVoter(members, m.ServerID) }
 	return len(members) == len(view.Members) && !slices.ContainsFunc(view.Members, hasNoVote)
 }
 
-// checkMember checks a member's last evidence against the constraints. For this node, it uses the evidence of this boot.
+// checkMember checks a member's last evidence against the constraints. For this node, it uses the node's current evidence.
 func (r *rollout) checkMember(ctx context.Context, id raftstore.ServerID, ev ratls.Evidence, constraints []string) (err error) {
 	if id == r.replica.id {
 		ev, err = r.prover.boot.Evidence(ctx)

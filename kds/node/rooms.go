@@ -10,22 +10,23 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// These are the budgets of the rooms (see rooms). Apps that use a constraint and no policy always count against the budget for
-// enclaves. That budget must therefore allow one request from each app of a large installation.
+// These constants are the budgets of connections and memory for unknown clients. A room is such a budget for one class of
+// clients. Apps that use a constraint and no policy always count against the budget for enclaves. That budget must
+// therefore allow one request from each app of a large installation.
 const (
 	roomConns    = 1024
 	roomBytes    = 32 << 20
 	enclaveConns = 4096
-	enclaveBytes = 40 << 10
+	enclaveBytes = 40 << 10 // for each connection, in addition to roomBytes
 )
 
 // maxHeader limits the size of HTTP headers, because a room cannot count the decrypted bytes of an unfinished header. The
 // HTTP/1 server allows 4 KiB more than this.
 const maxHeader = 4 << 10
 
-// rooms limit the connections and memory that unknown clients use, on all attested listeners together. A room is the budget
-// for one class of clients. Anybody can rent a production enclave, so an enclave's connection also counts against a budget,
-// until the service finds that the enclave satisfies a policy.
+// rooms limit the connections and memory that unknown clients use, on all attested listeners together. Anybody can rent a
+// production enclave, so an enclave's connection also counts against a budget, until the service finds that the enclave
+// satisfies a policy.
 type rooms struct {
 	unauthenticated *httpserver.Room // clients without evidence
 	debug           *httpserver.Room // debug enclaves

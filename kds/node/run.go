@@ -45,7 +45,7 @@ func (n *Node) Run(ctx context.Context) error {
 	return life.runResult(nil)
 }
 
-// enterCluster makes this boot a voter, and starts the API.
+// enterCluster makes this node a voter, and starts the API.
 func (n *Node) enterCluster(ctx context.Context) (err error) {
 	switch {
 	case n.cfg.Genesis != nil:
@@ -58,10 +58,11 @@ func (n *Node) enterCluster(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	// The node may wait below for a long time, and must not keep the roots if it is removed meanwhile.
+	// The node may wait below for a long time, and must not keep the roots (the cluster's root secrets) if it is removed
+	// meanwhile.
 	n.life.work.Go(func() { n.stopWhenRemoved(ctx) })
-	// Every disk of the cluster gets the wrapped roots, so one disk is enough for a recovery. A failure is only logged,
-	// because the host could delete the file at any time anyway.
+	// Every disk of the cluster gets the roots, encrypted to the recovery key, so one disk is enough for a recovery. A
+	// failure is only logged, because the host could delete the file at any time anyway.
 	if err := n.recoveryKeys.writeCurrent(); err != nil {
 		n.log.Error("could not save the wrapped roots on this disk; a recovery will need those of another node", "reason", err)
 	}
@@ -100,7 +101,7 @@ func (n *Node) waitUntilStop(ctx context.Context) {
 			n.keepRootsUntilStopped(ctx, s.Err())
 			return
 		case <-lost:
-			lost = nil
+			lost = nil // log only once
 			n.log.Warn("this node will stop once it is removed from the Raft configuration", "reason", n.departure.lostReason)
 		case <-changed:
 		}
@@ -115,7 +116,8 @@ func (n *Node) waitUntilStop(ctx context.Context) {
 //
 // A failed node takes part in nothing. Its transport is fenced, its API answers no_quorum, and it is not ready.
 func (n *Node) keepRootsUntilStopped(ctx context.Context, cause error) {
-	if !n.survivorServer.fence.isRaised() {
+	stoppedForRecovery := n.survivorServer.fence.isRaised()
+	if !stoppedForRecovery {
 		if cause == nil {
 			n.life.cancel(raftstore.ErrStopped) // the store was shut down, and has not failed
 			return

@@ -21,7 +21,7 @@ import (
 // httpServers runs the node's HTTP servers, and stops them together.
 type httpServers struct {
 	life     *lifecycle
-	rooms    rooms
+	rooms    rooms // the budgets of connections and memory for unknown clients
 	running  sync.WaitGroup
 	draining chan struct{} // closed when the API takes no more requests
 	drained  chan struct{} // closed when the last request has been answered
@@ -41,15 +41,15 @@ func (s *httpServers) drain() {
 	}
 }
 
-// httpServer is an http.Server, or the server for frames.
+// httpServer is an http.Server, or the server that also speaks the framed protocol.
 type httpServer interface {
 	Serve(net.Listener) error
 	Shutdown(context.Context) error
 	Close() error
 }
 
-// startServer runs srv until the node stops or drain is closed. Requests in progress then have stopGrace to finish. After
-// Close or a failure, they get no time. At the end, the channel done is closed if it is not nil.
+// startServer runs srv until the node stops or the drain channel is closed. Requests in progress then have stopGrace to
+// finish. After Close or a failure, they get no time. At the end it closes the done channel. Both channels may be nil.
 func (s *httpServers) startServer(what string, srv httpServer, l net.Listener, drain <-chan struct{}, done chan<- struct{}) {
 	ctx := s.life.ctx
 	s.running.Go(func() {
@@ -73,7 +73,7 @@ func (s *httpServers) startServer(what string, srv httpServer, l net.Listener, d
 	})
 }
 
-// serveAPI starts the key derivation service. A boot may serve it only after it has become a voter.
+// serveAPI starts the key derivation service. A node may serve it only after it has become a voter.
 func (n *Node) serveAPI() error {
 	m := n.replica.member.Load()
 	store := n.replica.store.Load()
@@ -170,7 +170,8 @@ func (n *Node) answerClocks(ctx context.Context, service *kds.Service) {
 // a code that the first release knows.
 func asRefusal(err error) error {
 	if p, ok := errors.AsType[*api.Problem](err); ok {
-		return refusedProblem{&ratls.RefusedError{Code: ratls.Code(p.For(1).Code), Message: p.Error()}, p}
+		const firstRevision = 1
+		return refusedProblem{&ratls.RefusedError{Code: ratls.Code(p.For(firstRevision).Code), Message: p.Error()}, p}
 	}
 	return err
 }

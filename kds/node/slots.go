@@ -13,7 +13,8 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// slots decides which boot may have a slot. It raises the clone alarm if two live boots claim the same slot.
+// slots decides which boot (one run of a node's process) may have a slot (a node's stable name). It raises the clone alarm
+// if two live boots claim the same slot.
 type slots struct {
 	life        *lifecycle
 	replica     *replica
@@ -26,8 +27,8 @@ type slots struct {
 }
 
 // checkAndFindHolder checks that the joiner may have the slot, and returns its holder, or zero for a free slot. A slot belongs to the
-// platform that took it first, or that has a ticket from the operators. The state machine enforces this rule too. The early check
-// keeps an unauthorised machine from raising the clone alarm.
+// platform that took it first, or that has a ticket (a signed permission) from the operators. The state machine enforces
+// this rule too. The early check keeps an unauthorised machine from raising the clone alarm.
 func (s *slots) checkAndFindHolder(slot string, joiner, platform [32]byte) (state.Member, error) {
 	if err := s.checkTicket(slot, joiner, platform); err != nil {
 		return state.Member{}, err
@@ -61,7 +62,7 @@ func (s *slots) checkClaim(ctx context.Context, slot string, joiner, platform [3
 // checkTicket refuses a boot that Apply would reject for a missing ticket. It does so before anything is written, and before
 // a clone alarm. A host can run any number of genuine enclaves, and each of them can retry without end.
 func (s *slots) checkTicket(slot string, joiner, platform [32]byte) error {
-	err := s.replica.machine.Entitled(slot, joiner, platform)
+	err := s.replica.machine.Entitled(slot, joiner, platform) // nil if the joiner has a right to the slot
 	switch {
 	case err == nil:
 		return nil
@@ -69,7 +70,7 @@ func (s *slots) checkTicket(slot string, joiner, platform [32]byte) error {
 		return &state.Rejected{Err: err}
 	case !errors.Is(err, state.ErrSuperseded) && !errors.Is(err, state.ErrRemoved):
 		return &frame.Refusal{Text: err.Error()}
-	case s.replica.inConfiguration(joiner): // the boot must not give up, because its roots may be needed
+	case s.replica.inConfiguration(joiner): // the boot must not give up, because its copy of the root secrets may be needed
 		return &frame.Refusal{Retry: true, Text: err.Error() + "; it is still in the configuration"}
 	}
 	return &frame.Refusal{Superseded: true, Text: err.Error()}

@@ -41,7 +41,8 @@ type Statement struct {
 	// Recipients are the age recipients of the recovery key's shares, one for each operator in the order of the manifest. If
 	// the list is empty, the shares are not encrypted.
 	Recipients []string `json:"recipients,omitempty"`
-	// Moves is the join key with which the cluster begins, or nil. Operators sign it, too: see Messages.
+	// Moves is the join key with which the cluster begins, or nil. That key lets nodes move to other machines. Operators
+	// sign it, too: see Messages.
 	Moves *api.MovesAllowance `json:"moves,omitempty"`
 	// AWS allows AWS evidence from the start, even if the node policy names no AWS instance. Operators sign it, too: see Messages.
 	AWS bool `json:"aws,omitempty"`
@@ -125,12 +126,12 @@ func (s *Statement) Verify(v *attest.Verifier, now time.Time) (*api.Manifest, er
 
 // checkApprovals fails unless the threshold of distinct operators has signed each message.
 func (s *Statement) checkApprovals(operators api.Operators, approvals []Approval) error {
-	_, valid, err := s.validApprovals(&operators, approvals)
+	_, signers, err := s.validApprovals(&operators, approvals)
 	if err != nil {
 		return err
 	}
-	if operators.Threshold == 0 || uint64(valid) < operators.Threshold {
-		return fmt.Errorf("%w: %d valid signatures of distinct operators, %d are needed", ErrApproval, valid, operators.Threshold)
+	if operators.Threshold == 0 || uint64(signers) < operators.Threshold {
+		return fmt.Errorf("%w: %d valid signatures of distinct operators, %d are needed", ErrApproval, signers, operators.Threshold)
 	}
 	return nil
 }
@@ -153,8 +154,8 @@ func Sign(s *Statement, v *attest.Verifier, now time.Time, keys ...ed25519.Priva
 	return out, nil
 }
 
-// ApproveWith returns an Approve that verifies and signs with the given keys, for simulated clusters. In production, people
-// hold the keys: see GenesisFiles.
+// ApproveWith returns a function for Genesis.Approve that verifies and signs with the given keys, for simulated clusters.
+// In production, people hold the keys: see GenesisFiles.
 func ApproveWith(root attest.Root, clock func() time.Time, keys ...ed25519.PrivateKey) func(context.Context, *Statement) ([]Approval, error) {
 	return func(_ context.Context, s *Statement) ([]Approval, error) {
 		v, err := attest.NewVerifier(attest.Config{Root: root})

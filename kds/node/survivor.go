@@ -17,6 +17,10 @@ import (
 	"github.com/claviger/claviger/raftstore/history"
 )
 
+// A survivor is an old server that still runs during a recovery. The recovering boot is the new enclave process that opens
+// the next epoch. The source is the server whose log that epoch continues, and the roots are the cluster's root secrets.
+// Raising the fence stops this server permanently.
+
 // survivorServer answers recover/1. A cluster that has lost its majority may continue from this server.
 type survivorServer struct {
 	life        *lifecycle
@@ -34,8 +38,9 @@ type recoveringBootVerifier interface {
 	verifyRecoveringBoot(ctx context.Context, c *ratls.Conn) error
 }
 
-// serveRecover answers one channel from a recovering boot. The gate has checked that boot against the node policy, with
-// recent collateral. The boot asks for this server's log, or brings the operators' statement that stops this server.
+// serveRecover answers one channel from a recovering boot. The gate (this node's verifier of peers) has checked that boot
+// against the node policy, with recent collateral. The boot asks for this server's log, or brings the operators' statement
+// that stops this server.
 func (s *survivorServer) serveRecover(c *ratls.Conn) {
 	ctx, cancel := context.WithTimeout(s.life.ctx, survivor.Patience)
 	defer cancel()
@@ -84,7 +89,7 @@ func (s *survivorServer) answerRequest(ctx context.Context, c *ratls.Conn, req *
 	// since the store may still be taking entries.
 	store := s.replica.store.Load()
 	stopped := s.fence.isRaised() && isClosed(store.Done())
-	return survivor.Show(c, stopped, store.Export())
+	return survivor.Show(c, stopped, store.Export()) // sends the whole log
 }
 
 // openerOf returns an Opener for the archive of a server. It decrypts only archives of this epoch. Those archives reveal the

@@ -102,7 +102,7 @@ func (s *sweeper) replicateCollateral(ctx context.Context, epoch uint64) {
 	if s.replica.view().Ended { // the entry would be refused, and would delay the final checkpoints
 		return
 	}
-	for _, put := range s.gate.judge.Pending() {
+	for _, put := range s.gate.judge.Pending() { // newer collateral that is not replicated yet
 		put.Epoch = epoch
 		if _, err := s.replica.propose(ctx, put); err != nil {
 			s.log.Info("collateral was not replicated", "reason", err)

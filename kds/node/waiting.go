@@ -10,11 +10,12 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// waitingAge is how long a boot counts as waiting after its last request. A joiner asks again after maxJoinWait, but may first try
-// addresses that do not answer.
+// waitingAge is how long a boot (one run of a joining node) counts as waiting after its last request. A joiner asks again
+// after maxJoinWait, but may first try addresses that do not answer.
 const waitingAge = 30 * time.Second
 
-// waitingBoots are the boots that this leader has refused for a missing ticket, one for each machine.
+// waitingBoots are the boots that this leader has refused for a missing ticket (the operators' signed permission to join),
+// one for each machine.
 type waitingBoots struct {
 	mu   sync.Mutex
 	list []waitingBoot // guarded by mu; the newest request is last

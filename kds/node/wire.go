@@ -19,7 +19,7 @@ var ErrJoin = frame.ErrProtocol
 // The messages of join/1:
 //
 //	joiner → member: request
-//	member → joiner: ask for the join key (for a machine move or an open slot, from feature level 12 on)
+//	member → joiner: ask for the join key (to move a node to another machine, or to add one; from feature level 12 on)
 //	joiner → member: signature (likewise)
 //	member → joiner: redirect | refusal | grant
 //	joiner → member: ack (the store runs, the secrets are held)
@@ -73,7 +73,7 @@ type joinIndex = frame.Index
 // RefusedError is a member's refusal to admit this node, with the member's text.
 type RefusedError struct {
 	Retry      bool // a later attempt may succeed
-	Superseded bool // a newer boot has permanently taken the slot, and this boot has left the configuration
+	Superseded bool // this process has permanently lost its node's place in the cluster, and has left the configuration
 	Text       string
 }
 
