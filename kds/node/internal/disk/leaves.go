@@ -1,5 +1,5 @@
 // Package disk bounds a key node's use of its data disk. Leaves stores the newest leaves of the transparency log, and Reserve keeps
-// space for the archive. Neither lists a directory.
+// space for the archive (the Raft log on disk). Neither lists a directory.
 package disk
 
 import (
@@ -26,10 +26,10 @@ const (
 	LeafSize = 32
 
 	segmentDir    = "leaves"
-	segmentLeaves = 8192
-	collectEvery  = 16      // applied entries between two collections; the state machine remembers the leaves of at least 36
+	segmentLeaves = 8192    // leaves in one segment, which is one file in segmentDir
+	collectEvery  = 16      // applied entries between two calls of collectRecent; the state machine remembers the leaves of at least 36
 	maxPending    = 1 << 20 // leaves that may wait in memory while the disk fails
-	maxRemovals   = 256     // segments removed in one call, because each boot searches for old segments from number 0 on
+	maxRemovals   = 256     // segments removed in one call, because each boot (run of the node) searches for old segments from number 0 on
 
 	maxApplyWait = time.Second
 )
@@ -51,7 +51,7 @@ type Leaves struct {
 	flushed chan struct{} // closed when the last Flush that NoteApplied started has ended
 
 	mu          sync.Mutex // never held during I/O
-	pending     [][32]byte // not written yet; they end at next
+	pending     [][32]byte // not written yet; the last one has the index next-1
 	next        uint64     // the index of the next leaf to collect
 	gaplessFrom uint64     // this boot has seen all leaves from this index on
 
@@ -212,12 +212,12 @@ func (l *Leaves) dropOldSegments(logSize uint64) error {
 	return nil
 }
 
-// From returns leaves from memory, or else from the files, which earlier boots may have written. If this node does not have the leaf
-// at from, the result begins at a later leaf.
+// From returns leaves from memory, or else from the files, which earlier boots may have written. They begin at the given
+// index. If this node does not have that leaf, the result begins at a later leaf.
 func (l *Leaves) From(from uint64) (first uint64, leaves [][32]byte) {
-	recent, leaves := l.Recent(from)
-	if recent <= from {
-		return recent, leaves
+	firstRecent, leaves := l.Recent(from)
+	if firstRecent <= from {
+		return firstRecent, leaves
 	}
 	l.mu.Lock()
 	gaplessFrom := l.gaplessFrom
@@ -225,7 +225,7 @@ func (l *Leaves) From(from uint64) (first uint64, leaves [][32]byte) {
 	firstPending := l.firstPending()
 	l.mu.Unlock()
 	oldest := max(from, l.Oldest.Load())
-	end := recent
+	end := firstRecent
 	if len(pending) > 0 {
 		end = min(end, firstPending)
 	}
@@ -239,7 +239,7 @@ func (l *Leaves) From(from uint64) (first uint64, leaves [][32]byte) {
 			return first, stored
 		}
 	}
-	return recent, leaves
+	return firstRecent, leaves
 }
 
 // readStored returns at most api.MaxLeaves leaves. A leaf that cannot be read counts as missing.

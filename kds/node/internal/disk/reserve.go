@@ -14,13 +14,13 @@ import (
 
 const (
 	minFree     = 1 << 20  // with less free space beside the reserve, the disk counts as full
-	lowFree     = 2 << 30  // with less free space, and less than a fifth of the disk, the node warns
+	lowFree     = 2 << 30  // the node warns if the free space is below both this and a fifth of the disk
 	spendMargin = 16 << 10 // freed beyond the size of a write, for the file system's own blocks
 	warnEvery   = time.Hour
 )
 
-// Reserve is preallocated space that only the archive can use. It is an open file without a name, so no backup copies it, and the
-// next boot finds the space free.
+// Reserve is preallocated space that only the archive (the Raft log on disk) can use. It is an open file without a name, so
+// no backup copies it, and the next start of the node finds the space free.
 type Reserve struct {
 	Dir  string
 	Size int64 // bytes; at most an eighth of the disk is taken
