@@ -22,7 +22,8 @@ const Refused Kind = 3
 const (
 	// Max is the largest message in bytes. A membership statement and the secrets fit into it.
 	Max = api.MaxStatement + 160<<10
-	// Step bounds the wait for one message, including the peer's work before it sends the message.
+	// Step is the timeout of one protocol step. It bounds the wait for one message, including the peer's work before it
+	// sends the message.
 	Step = 15 * time.Second
 )
 
@@ -76,7 +77,7 @@ func ReceiveUpTo(c net.Conn, limit int, wait time.Duration) (Kind, []byte, error
 	return k, body, err
 }
 
-// Expect reads a message of kind want. If the peer refuses, the error is a *Refusal.
+// Expect reads a message of the wanted kind into v. If the peer refuses, the error is a *Refusal.
 func Expect(c net.Conn, want Kind, v any) error {
 	k, body, err := Receive(c)
 	if err != nil {
@@ -85,7 +86,7 @@ func Expect(c net.Conn, want Kind, v any) error {
 	return Decode(k, body, want, v)
 }
 
-// Decode decodes a message that must be of kind want. If the message is a refusal, the error is a *Refusal.
+// Decode decodes a message that must be of the wanted kind. If the message is a refusal, the error is a *Refusal.
 func Decode(k Kind, body []byte, want Kind, v any) error { return DecodeUpTo(k, body, want, v, Max) }
 
 // DecodeUpTo is Decode with another limit.

@@ -7,7 +7,7 @@ import (
 // Refusal is a peer's refusal, with the peer's text.
 type Refusal struct {
 	Retry      bool // a later attempt may succeed
-	Superseded bool // the requesting boot has permanently lost its slot, and has left the configuration
+	Superseded bool // a newer process of the same node has replaced the requester, or the node was removed; it has left the configuration
 	Text       string
 }
 
