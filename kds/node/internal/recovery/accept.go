@@ -14,6 +14,10 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
+// The statement is the operators' signed decision on a recovery. A history is the log of one old server, and the source is
+// the history that the new epoch continues. A survivor is an old server that still runs. The roots are the cluster's root
+// secrets. A boot is one run of a node's process, and a slot is a node's stable name.
+
 // acceptedStatement is a statement that this enclave may act on.
 type acceptedStatement struct {
 	statement   *api.RecoveryStatement
@@ -56,7 +60,7 @@ func (r *recovery) acceptApprovals(ctx context.Context, approvals *Approvals) (*
 	// Check everything before a live server stops for this statement. Check again afterwards, because more archives may be
 	// decrypted by then.
 	accepted := &acceptedStatement{statement: s, approvals: approvals}
-	if err := r.checkStatement(ctx, accepted, false); err != nil {
+	if err := r.checkStatement(ctx, accepted, beforeStop); err != nil {
 		return nil, err
 	}
 	if len(r.Survivors) == 0 {
@@ -75,11 +79,17 @@ func (r *recovery) acceptApprovals(ctx context.Context, approvals *Approvals) (*
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	if err := r.checkStatement(ctx, accepted, true); err != nil {
+	if err := r.checkStatement(ctx, accepted, afterStop); err != nil {
 		return nil, err
 	}
 	return accepted, nil
 }
+
+// Values for the last argument of checkStatement.
+const (
+	beforeStop = false
+	afterStop  = true
+)
 
 // checkStatement compares the statement with the present findings. The argument askedToStop means that the survivors have been asked
 // to stop.
@@ -184,7 +194,8 @@ func (r *recovery) checkFates(s *api.RecoveryStatement, source *History, askedTo
 
 // checkLoss refuses to lose entries that another history shows, unless the operators explicitly accept the loss.
 func checkLoss(s *api.RecoveryStatement, loss string) error {
-	if loss != "" && !s.AcceptsEntries() {
+	acceptsLoss := s.AcceptsEntries()
+	if loss != "" && !acceptsLoss {
 		return fmt.Errorf("%w: %s; recover from another history, or explicitly accept that its entries are lost", ErrRefused, loss)
 	}
 	return nil
@@ -232,7 +243,8 @@ func (r *recovery) prepareFirstMember(ctx context.Context, accepted *acceptedSta
 	return err
 }
 
-// termsEntry returns the log entry for the recovery's terms, or nil if no terms came with the statement.
+// termsEntry returns the log entry for the recovery's terms, which say how the other nodes rejoin, or nil if no terms came
+// with the statement.
 func (a *acceptedStatement) termsEntry() *state.RecoverTerms {
 	if a.approvals.Terms == nil {
 		return nil
@@ -259,7 +271,7 @@ func (r *recovery) checkNewNodePolicy(accepted *acceptedStatement) (api.NodePoli
 // parseNextNodePolicy returns the node policy that results from a signed change to the source's policy.
 func (r *recovery) parseNextNodePolicy(source *state.View, change *api.AdminRequest) (api.NodePolicy, error) {
 	signed := api.SignedAdmin{Statement: change.Statement, Approvals: change.Approvals}
-	raw, err := api.NextMandate(source.NodePolicySigned, &signed)
+	raw, err := api.NextMandate(source.NodePolicySigned, &signed) // appends the change to the chain of signed statements
 	if err != nil {
 		return api.NodePolicy{}, err
 	}
@@ -300,7 +312,7 @@ func (r *recovery) buildEpoch(accepted *acceptedStatement) (*Epoch, error) {
 		SHA256:      accepted.statement.Source.StateSHA256,
 	}
 	entries := []state.Entry{begin}
-	if !r.manifest.Operators.Equal(&accepted.sourceView.Operators) {
+	if !r.manifest.Operators.Equal(&accepted.sourceView.Operators) { // the operators have changed, so add the proof of that
 		entries[0] = &state.RecoverMandated{Recover: *begin, Mandate: accepted.sourceView.NodePolicySigned}
 	}
 	at := 0

@@ -14,6 +14,9 @@ import (
 	"github.com/claviger/claviger/raftstore/history"
 )
 
+// An archive is an old server's encrypted Raft log on disk. Its key is derived from one of the roots (the cluster's root
+// secrets). A survivor is an old server that still runs.
+
 // maxEpochs bounds the search for the epoch of an archive. The name of an archive does not contain its epoch, and a record
 // decrypts only with the right epoch.
 const maxEpochs = api.MaxEpoch
@@ -35,7 +38,7 @@ func (r *recovery) openArchives(ctx context.Context) {
 	r.previewedBy = nil
 	r.openedWithRoots = len(r.roots) > 0
 	if r.openedWithRoots {
-		r.inspectAll(ctx, nil)
+		r.inspectAll(ctx, nil) // no survivor is needed
 		return
 	}
 	if r.previewArchives(ctx) {
@@ -51,9 +54,9 @@ func (r *recovery) openArchives(ctx context.Context) {
 // openFunc decrypts an archive, and stores its log in h. It sets the epoch and server of h once a record has been decrypted.
 type openFunc func(ctx context.Context, dir string, h *History, id raftstore.ServerID) error
 
-// inspectAll reads every archive once. If open is nil, it decrypts them with the roots.
-func (r *recovery) inspectAll(ctx context.Context, open openFunc) {
-	i := &inspector{clusterID: r.ClusterID, self: r.Self, roots: r.roots, records: r.Records, openAtSurvivor: open}
+// inspectAll reads every archive once. It decrypts them with openAtSurvivor, or with the roots if that function is nil.
+func (r *recovery) inspectAll(ctx context.Context, openAtSurvivor openFunc) {
+	i := &inspector{clusterID: r.ClusterID, self: r.Self, roots: r.roots, records: r.Records, openAtSurvivor: openAtSurvivor}
 	for _, dir := range r.Archives {
 		if ctx.Err() != nil {
 			return
@@ -64,7 +67,7 @@ func (r *recovery) inspectAll(ctx context.Context, open openFunc) {
 			// A server belongs to one epoch. If two archives belong to the same server, the longer archive counts. The order
 			// in which the host lists them does not matter.
 			if h.Sequence > old.Sequence {
-				*old, *h = *h, *old
+				*old, *h = *h, *old // now h is the shorter one
 			}
 			h.markUnusable(errShorterCopy)
 		}
@@ -190,10 +193,11 @@ func (i *inspector) findArchiveKey(ctx context.Context, dir string, h *History, 
 	return secret.Key{}, failed
 }
 
-// findEpoch returns the epoch with which the first record decrypts. A record that is encrypted under a later root carries a mark
-// from the first root; see MarkKey. For such a record, findEpoch returns the marked epoch together with errLaterRoot.
+// findEpoch returns the epoch with which the first record decrypts. A record that is encrypted under a later root carries a
+// mark, which lets the holder of only the first root recognize the epoch; see MarkKey. For such a record, findEpoch returns
+// the marked epoch together with errLaterRoot.
 func (i *inspector) findEpoch(ctx context.Context, dir string, key secret.Key, id raftstore.ServerID, candidate archiveRoot) (uint64, error) {
-	for first, err := range i.records(dir) {
+	for first, err := range i.records(dir) { // only the first record is read
 		if err != nil {
 			return 0, err
 		}

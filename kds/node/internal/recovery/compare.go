@@ -7,7 +7,7 @@ import (
 	"github.com/claviger/claviger/raftstore/history"
 )
 
-// comparison relates a history to the newest one.
+// comparison relates a history (the log of one old server) to the newest one.
 type comparison struct {
 	relation   history.Relation
 	divergesAt uint64

@@ -12,9 +12,9 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// Former operators can have old roots and the identity key. With those they can write any history, and name themselves in it as
-// operators. The rules in this file ensure that such a history gets no newer roots. They trust only the facts that are stored
-// inside the secrets, beside the newest root.
+// Former operators can have old roots (root secrets) and the identity key. With those they can write any history (log of a
+// server), and name themselves in it as operators. The rules in this file ensure that such a history gets no newer roots.
+// They trust only the facts that are stored inside the secrets, beside the newest root.
 
 // levelEpochRoots is the feature level from which a recovery makes a root that encrypts the archives of the new epoch. Older builds
 // cannot join that epoch.
@@ -39,7 +39,8 @@ func MarkKey(s *kds.Secrets, server raftstore.ServerID) (secret.Key, error) {
 	if epochOfRoots(s) == 0 {
 		return secret.Key{}, nil
 	}
-	return s.ArchiveKeyOf(1, server)
+	const firstGeneration = 1
+	return s.ArchiveKeyOf(firstGeneration, server)
 }
 
 // checkArchiveRoot refuses an archive that is encrypted under an outdated root. A root is outdated from the epoch in which a newer root
@@ -60,8 +61,8 @@ func (rs rootSets) checkArchiveRoot(root api.ID, epoch uint64) error {
 	return nil
 }
 
-// checkMayGetNewestRoot refuses a history that must not get the newest root of s. A survivor proves its root only when it
-// stops: see checkHandover.
+// checkMayGetNewestRoot refuses a history that must not get the newest root of s. A survivor (an old server that still
+// runs) proves its root only when it stops: see checkHandover.
 func checkMayGetNewestRoot(s *kds.Secrets, h *History) error {
 	epoch := epochOfRoots(s)
 	operators := h.Outcome.Machine.View().Operators
@@ -73,7 +74,7 @@ func checkMayGetNewestRoot(s *kds.Secrets, h *History) error {
 		return fmt.Errorf("%w: this history of epoch %d is not encrypted under the root of %s, which belongs to epoch %d",
 			ErrRefused, h.Epoch, wrapped.FileOf(s), epoch)
 	}
-	if h.Epoch < epoch && !s.OpenedBy(&operators) {
+	if h.Epoch < epoch && !s.OpenedBy(&operators) { // OpenedBy: these operators opened the epoch of the newest root
 		return fmt.Errorf("%w: epoch %d was opened by different operators than this history has, so the history does not get the roots of %s",
 			ErrRefused, epoch, wrapped.FileOf(s))
 	}
@@ -92,8 +93,8 @@ func (r *recovery) checkHandover(s *kds.Secrets, h *History) error {
 	return fmt.Errorf("%w: server %.16s has not handed over the root of epoch %d", ErrRefused, h.Server, h.Epoch)
 }
 
-// hiddenEpoch detects that the host has hidden an epoch. It returns a placeholder history if the newest epoch in the roots has no
-// history in shown. Otherwise it returns nil. Operators must accept the loss of that epoch.
+// hiddenEpoch detects that the host has hidden an epoch. It returns a placeholder history if the newest epoch in the roots
+// has no history among those that were shown. Otherwise it returns nil. Operators must accept the loss of that epoch.
 func (rs rootSets) hiddenEpoch(shown []*History) (hidden *History) {
 	for _, s := range rs {
 		epoch := epochOfRoots(s)

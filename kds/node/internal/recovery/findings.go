@@ -13,10 +13,10 @@ import (
 	"github.com/claviger/claviger/kds/node/internal/frame"
 )
 
-// Findings describe the histories that the recovering enclave has read. They never prove that no newer history exists
-// elsewhere.
+// Findings describe the histories (logs of old servers) that the recovering enclave has read. They never prove that no
+// newer history exists elsewhere.
 type Findings struct {
-	Roots            bool // whether this enclave holds the roots; if not, only a survivor can decrypt archives for it
+	Roots            bool // whether this enclave holds the root secrets; if not, only a survivor (a live old server) can decrypt archives for it
 	Histories        []*History
 	Newest           api.ID   // server whose history is the newest; zero if none can be used
 	Servers          []Server // from all histories
@@ -61,7 +61,7 @@ func (r *recovery) collectFindings(ctx context.Context) (*Findings, error) {
 		}
 		h.Final = r.proofs.finalOf(h.Server) != nil
 		h.Generation = r.roots.generationFor(h)
-		h.Leaves = frame.Printable(h.describeLoss(r.newest, r.histories))
+		h.Leaves = frame.Printable(h.describeLoss(r.newest, r.histories)) // what a recovery from h leaves behind
 		h.Refused = ""
 		if err := r.checkMayBeSource(h); err != nil {
 			h.Refused = frame.Printable(strings.TrimPrefix(err.Error(), ErrRefused.Error()+": "))
@@ -123,7 +123,7 @@ func (r *recovery) knownServers() []Server {
 			}
 			continue
 		}
-		slot, _ := h.Place()
+		slot, _ := h.Place() // the server's slot (stable name), according to its own history
 		add(slot, h.Server, h.Epoch)
 		for _, m := range h.members {
 			add(m.Slot, m.ServerID, h.Epoch)

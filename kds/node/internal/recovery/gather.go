@@ -22,8 +22,9 @@ func (r *recovery) readReceipts() error {
 	return nil
 }
 
-// gatherHistories collects the current histories of survivors and archives. The log in a live server's memory replaces its
-// archive, because the archive cannot have more entries.
+// gatherHistories collects the current histories (logs of old servers) from survivors, which are old servers that still
+// run, and from the archives on disk. The log in a live server's memory replaces its archive, because the archive cannot
+// have more entries.
 func (r *recovery) gatherHistories(ctx context.Context) {
 	r.openArchives(ctx)
 	r.distrustExpelledSurvivors()
@@ -67,11 +68,11 @@ func (r *recovery) distrustExpelledSurvivors() {
 		}
 		signed := h.Outcome.Machine.View().NodePolicySigned
 		if p, err := api.ParseNodePolicy(r.manifest, r.ClusterID, signed); err == nil {
-			r.Node.Learn(p, signed)
+			r.Node.Learn(p, signed) // adopts the policy if it is the newest so far
 		}
 	}
-	// Use the archives' policies only if this enclave has the roots. Otherwise a policy could expel the survivor that holds the
-	// only copy of the roots.
+	// Use the archives' policies only if this enclave has the root secrets. Otherwise a policy could expel the survivor
+	// that holds their only copy.
 	if r.openedWithRoots {
 		for _, h := range r.archives {
 			learn(h)

@@ -27,7 +27,7 @@ type History struct {
 
 	Epoch          uint64 // the epoch with which a record decrypted; otherwise 0
 	Server         api.ID // zero if no record could be decrypted
-	encryptedUnder api.ID // id of the root with which this enclave decrypted the archive; otherwise zero
+	encryptedUnder api.ID // id of the root secret with which this enclave decrypted the archive; otherwise zero
 	unreplayedEnd  End    // the end of a log that this build can decrypt but not replay; otherwise zero
 
 	Outcome         *replay.Outcome
@@ -44,8 +44,8 @@ type History struct {
 	Verdict    string     // the comparison as text
 	Generation uint64     // the newest root generation that this enclave or the survivor holds for this history, or 0
 	Final      bool       // this server's signed final checkpoint has been shown
-	Refused    string     // why it cannot be the source
-	Leaves     string     // describes the entries that are lost if this history is the source
+	Refused    string     // why it cannot be the source, which is the history that the new epoch continues
+	Leaves     string     // describes the entries that this history leaves behind (loses) if it is the source
 	Admit      uint64     // sequence number for a statement that allows this build; 0 if the history's policy already allows it
 }
 
@@ -91,8 +91,8 @@ func (h *History) replayLog(clusterID api.ID) error {
 	return nil
 }
 
-// Place returns the server's slot and incarnation, according to its own history. The slot is empty if the history does not
-// list the server.
+// Place returns the server's slot (its node's stable name) and incarnation (the number of its boot in that slot), according
+// to its own history. The slot is empty if the history does not list the server.
 func (h *History) Place() (slot string, incarnation uint64) {
 	return slotOf(h.members, h.Server)
 }

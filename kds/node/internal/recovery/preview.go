@@ -13,9 +13,9 @@ import (
 	"github.com/claviger/claviger/raftstore/history"
 )
 
-// previewArchives asks a survivor to decrypt the archives of its epoch while this enclave has no roots. So the operators see
-// the archives before they sign. It reports whether a survivor has done so. The archives are decrypted and checked again
-// when this enclave has the roots.
+// previewArchives asks a survivor (an old server that still runs) to decrypt the archives of its epoch while this enclave
+// has no roots (root secrets). So the operators see the archives before they sign. It reports whether a survivor has done
+// so. The archives are decrypted and checked again when this enclave has the roots.
 func (r *recovery) previewArchives(ctx context.Context) bool {
 	if len(r.Archives) == 0 {
 		return false
@@ -76,8 +76,9 @@ func (r *recovery) previewAt(ctx context.Context, v *Survivor) error {
 	return nil
 }
 
-// rootsProvider returns the survivor that hands over the roots: the source, or the survivor that has decrypted the source's
-// archive. It returns nil if the source is an archive and this enclave already has the roots.
+// rootsProvider returns the survivor that hands over the roots. That is the source (the server whose log the new epoch
+// continues), or the survivor that has decrypted the source's archive. It returns nil if the source is an archive and this
+// enclave already has the roots.
 func (r *recovery) rootsProvider(s *api.RecoveryStatement) *Survivor {
 	if source := r.survivors.byServerID(s.Source.ServerID); source != nil {
 		return source

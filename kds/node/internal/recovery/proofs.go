@@ -23,7 +23,7 @@ const (
 	maxProofSize  = 64 << 10 // size limit of one such file, in bytes
 )
 
-// ErrBelow means that a history is missing entries that the cluster has acknowledged.
+// ErrBelow means that a history (the log of an old server) is missing entries that the cluster has acknowledged.
 var ErrBelow = errors.New("the history lacks acknowledged entries")
 
 // proofs are receipts that clients have kept, and final checkpoints of stopped servers. A new epoch must include all entries
@@ -115,8 +115,8 @@ func (f *finalFile) readAndVerify(identity ed25519.PublicKey, id api.ID) error {
 	return f.final.Verify(identity, id)
 }
 
-// expandProofDirs replaces each directory by its files prefix*.json. It runs at every reading, because files may have been
-// added. A path that cannot be listed stays in the list, and is read as a file.
+// expandProofDirs replaces each directory by those of its .json files whose names begin with the prefix. It runs at every
+// reading, because files may have been added. A path that cannot be listed stays in the list, and is read as a file.
 func expandProofDirs(paths []string, prefix string) (files []string) {
 	for _, path := range paths {
 		entries, err := os.ReadDir(path)
@@ -147,7 +147,8 @@ func readProof(path string, v any) error {
 	return api.DecodeJSON(raw, maxProofSize, v)
 }
 
-// finalOf returns the final checkpoint of a server, or nil. The id is enough, because a server is one boot in one epoch.
+// finalOf returns the final checkpoint of a server, or nil. The id is enough, because a server id belongs to one run of a
+// node, in one epoch.
 func (p *proofs) finalOf(id api.ID) *api.FinalCheckpoint {
 	for i := range p.finals {
 		if f := &p.finals[i]; f.err == nil && f.final.Checkpoint.ServerID == id {
@@ -157,7 +158,8 @@ func (p *proofs) finalOf(id api.ID) *api.FinalCheckpoint {
 	return nil
 }
 
-// checkHistory refuses a history that is missing the entries of any proof.
+// checkHistory refuses a history that is missing the entries of any proof. kds.HoldReceipt and kds.HoldFinal compare one
+// proof with the history's transparency log.
 func (p *proofs) checkHistory(h *History, identity ed25519.PublicKey, id api.ID) error {
 	for _, s := range p.receipts {
 		if s.err != nil {

@@ -1,6 +1,7 @@
-// Package recovery opens a new epoch of a cluster that has lost its majority, or was stopped as planned. A new boot reads
-// the disks of old servers and the memory of live ones, and shows its findings to the operators. The operators then sign a
-// statement that selects the history to continue. Nothing is served until the returned epoch begins.
+// Package recovery opens a new epoch of a cluster that has lost its majority, or was stopped as planned. A new boot (one
+// run of a node's process) reads the disks of old servers and the memory of live ones, and shows its findings to the
+// operators. The operators then sign a statement that selects the history (one server's log) to continue. Nothing is served
+// until the returned epoch begins.
 package recovery
 
 import (
@@ -36,9 +37,10 @@ type Config struct {
 	Node  Node
 	Log   *slog.Logger
 
-	// Shares returns shares of the recovery key. If it is nil, a survivor must hand over the roots. Approve receives the findings, and
-	// returns the statement that the operators have signed. Both may wait for people until ctx ends. If the recovery refuses an answer,
-	// it calls the function again with the reason. The function gives up by returning an error.
+	// Shares returns shares of the recovery key. If it is nil, a survivor (an old server that still runs) must hand over
+	// the roots (the root secrets). Approve receives the findings, and returns the statement that the operators have
+	// signed. Both may wait for people until ctx ends. If the recovery refuses an answer, it calls the function again with
+	// the reason. The function gives up by returning an error.
 	Shares  func(ctx context.Context, refused error) ([]kds.Share, error)
 	Approve func(ctx context.Context, f *Findings, refused error) (*Approvals, error)
 }

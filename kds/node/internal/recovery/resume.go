@@ -10,8 +10,9 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// Resumable returns the newest history and its roots, for a simulated cluster that continues in the same epoch. The history
-// is nil if a recovery is needed: entries are lost, operators have ended the epoch, or an earlier recovery was interrupted.
+// Resumable returns the newest history (log of an old server) and its root secrets, for a simulated cluster that continues
+// in the same epoch. The history is nil if a recovery is needed: entries are lost, operators have ended the epoch, or an
+// earlier recovery was interrupted.
 func Resumable(ctx context.Context, c Config, manifest *api.Manifest) (*History, *kds.Secrets, error) {
 	r := &recovery{Config: c, manifest: manifest, survivors: NewSurvivors(&c)}
 	if err := r.unwrapRoots(ctx); err != nil {
@@ -23,6 +24,7 @@ func Resumable(ctx context.Context, c Config, manifest *api.Manifest) (*History,
 	}
 	h := r.newest
 	view := h.Outcome.Machine.View()
+	// An epoch is fully open once a node was admitted in it. Members from earlier epochs have Admitted == 0.
 	opened := slices.ContainsFunc(view.Members, func(m state.Member) bool { return m.Admitted > 0 })
 	if !opened || view.Ended {
 		return nil, nil, nil

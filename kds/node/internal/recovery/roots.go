@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// ErrShares means that the shares do not decrypt the wrapped roots.
+// ErrShares means that the shares do not decrypt the wrapped roots, which are the root secrets, encrypted to the recovery key.
 var ErrShares = errors.New("node: the shares do not restore the roots")
 
 // unwrapRoots asks for shares until they decrypt the wrapped roots.
@@ -87,8 +87,8 @@ func (rs *rootSets) addOnce(s *kds.Secrets) {
 	slices.SortStableFunc(*rs, func(a, b *kds.Secrets) int { return cmp.Compare(b.Generation(), a.Generation()) })
 }
 
-// secretsFor returns the roots of a history, or nil. It compares root ids, and not only generation numbers, because two
-// recoveries from the same epoch make different roots with the same number.
+// secretsFor returns the roots of a history (the log of an old server), or nil. It compares root ids, and not only
+// generation numbers, because two recoveries from the same epoch make different roots with the same number.
 func (rs rootSets) secretsFor(h *History) *kds.Secrets {
 	v := h.Outcome.Machine.View()
 	for _, s := range rs {
@@ -99,8 +99,8 @@ func (rs rootSets) secretsFor(h *History) *kds.Secrets {
 	return nil
 }
 
-// checkHeldFor refuses a history whose roots are not in rs. It returns nil while rs is empty. A survivor must then hand over
-// the roots, and they are checked at that time.
+// checkHeldFor refuses a history whose roots are not in rs. It returns nil while rs is empty. A survivor (an old server
+// that still runs) must then hand over the roots, and they are checked at that time.
 func (rs rootSets) checkHeldFor(h *History) error {
 	if len(rs) == 0 || rs.secretsFor(h) != nil {
 		return nil
@@ -130,7 +130,7 @@ func (rs rootSets) generationFor(h *History) uint64 {
 // history, and each added a root. The new epoch can keep only one of these sets.
 func (rs rootSets) logAbandonedRoots(log *slog.Logger, source state.View, carried *kds.Secrets) {
 	for _, s := range rs {
-		if checkRootsFit(s, source) == nil && carried.Check(s.GenerationIDs()) != nil {
+		if checkRootsFit(s, source) == nil && carried.Check(s.GenerationIDs()) != nil { // s has a root that is not carried over
 			log.Error(
 				"ROOTS ARE LEFT BEHIND: this recovery abandons two epochs, and the new epoch inherits the roots of only one. Keep the wrapped roots of the other",
 				"file", wrapped.FileOf(s))

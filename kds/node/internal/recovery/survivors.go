@@ -23,7 +23,7 @@ const (
 )
 
 var (
-	// errSurvivor wraps every failure to stop a survivor.
+	// errSurvivor wraps every failure to stop a survivor, which is an old server that still runs.
 	errSurvivor = fmt.Errorf("%w: a survivor", ErrRefused)
 	// ErrMoved means that a survivor's state has changed between the report and its stop.
 	ErrMoved = errors.New("its log has advanced since the report, and it is now stopped; get a new report, and sign a statement for a higher epoch")
@@ -93,7 +93,7 @@ func (s *Survivors) Visit(ctx context.Context, addr string) (*Survivor, error) {
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
-	stopped, records, err := survivor.Look(c)
+	stopped, records, err := survivor.Look(c) // asks for the log
 	if err != nil {
 		return v, err
 	}
@@ -139,7 +139,8 @@ func declaresFate(s *api.RecoveryStatement, id api.ID, fate string) bool {
 }
 
 // Stop sends a statement to one survivor, and retries until it answers. The connection may be lost after the survivor has
-// stopped, so the survivor answers the same statement again. Only the source returns secrets.
+// stopped, so the survivor answers the same statement again. Only the source (the server whose log the new epoch continues)
+// returns the root secrets.
 func (s *Survivors) Stop(ctx context.Context, v *Survivor, approvals *Approvals) (*kds.Secrets, error) {
 	return s.stopWithRetries(ctx, v, survivor.VersionLog, approvals)
 }
@@ -153,7 +154,7 @@ func (s *Survivors) stopForRoots(ctx context.Context, v *Survivor, approvals *Ap
 func (s *Survivors) stopWithRetries(ctx context.Context, v *Survivor, version uint64, approvals *Approvals) (*kds.Secrets, error) {
 	for try := 1; ; try++ {
 		secrets, err := s.askToStop(ctx, v, version, approvals)
-		if err == nil || try == maxStopAttempts || errors.Is(err, ErrMoved) || s.cfg.Node.Final(err) {
+		if err == nil || try == maxStopAttempts || errors.Is(err, ErrMoved) || s.cfg.Node.Final(err) { // Final: a retry is useless
 			return secrets, err
 		}
 		s.cfg.Log.Info("a survivor has not answered the operators' statement; asking again", "address", v.Addr, "reason", err)
@@ -205,14 +206,16 @@ func (r *recovery) stopSurvivors(ctx context.Context, approvals *Approvals, s *a
 		if v == provider {
 			continue
 		}
-		if err := r.stopSurvivor(ctx, v, false, approvals, s); err != nil {
+		const providesRoots = false
+		if err := r.stopSurvivor(ctx, v, providesRoots, approvals, s); err != nil {
 			return err
 		}
 	}
 	if provider == nil {
 		return nil
 	}
-	return r.stopSurvivor(ctx, provider, true, approvals, s)
+	const providesRoots = true
+	return r.stopSurvivor(ctx, provider, providesRoots, approvals, s)
 }
 
 // stopSurvivor stops one survivor if the statement lists it as stopped, and keeps the roots that it hands over. A survivor that has
