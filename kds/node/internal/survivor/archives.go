@@ -32,15 +32,16 @@ type openedBatch struct {
 	Head            [32]byte
 }
 
-// OpenArchives decrypts records for a recovering boot, until the boot closes the channel. The survivor keeps one batch in
-// memory. It never sends the key, because the boot could forge records with it.
+// OpenArchives decrypts records for a recovering boot (the new node that runs a recovery), until the boot closes the
+// channel. It runs on the survivor (an old server that still runs), which keeps one batch in memory. The survivor never
+// sends the key, because the boot could forge records with it.
 func OpenArchives(c net.Conn, openerOf func(raftstore.ServerID) (*raftstore.Opener, error)) error {
 	if err := frame.Send(c, kindReady, frame.Index{}); err != nil {
 		return err
 	}
 	var o *raftstore.Opener
 	for {
-		// The timeout is long, because the boot may replay an archive between two batches.
+		// The timeout (Patience) is long, because the boot may replay an archive between two batches.
 		k, body, err := frame.ReceiveUpTo(c, maxRecordsMessage, Patience)
 		if errors.Is(err, io.EOF) {
 			return nil

@@ -16,7 +16,7 @@ const (
 	batchRecords      = 512       // number of records after which a batch is sent
 )
 
-// ErrRecords means that a log is truncated or out of order.
+// ErrRecords means that the log of a survivor (an old server that still runs during a recovery) is truncated or out of order.
 var ErrRecords = errors.New("the survivor's log is incomplete")
 
 type recordsMessage struct {
@@ -95,7 +95,8 @@ func receiveRecords(c net.Conn) iter.Seq2[raftstore.Record, error] {
 	}
 }
 
-// receiveBatch returns the next records, or no records at the end of the log. The end must come after exactly count records.
+// receiveBatch returns the next records, or no records at the end of the log. The argument is the number of records
+// received so far, which must match the total in the end message.
 func receiveBatch(c net.Conn, count uint64) ([]raftstore.Record, error) {
 	k, body, err := frame.ReceiveUpTo(c, maxRecordsMessage, frame.Step)
 	if err != nil {

@@ -1,5 +1,5 @@
-// Package survivor implements the protocol recover/1, between a recovering boot and a survivor (an old server that still
-// runs). Messages are framed as in join/1. Each channel carries one request:
+// Package survivor implements the protocol recover/1, between a recovering boot (the new node that runs a recovery) and a
+// survivor (an old server that still runs). Messages are framed as in join/1. Each channel carries one request:
 //
 //	recovering boot → survivor: request, without a statement: send your log
 //	survivor → recovering boot: refusal | head, records …, end
@@ -7,7 +7,7 @@
 //	recovering boot → survivor: request, with the operators' statement: stop
 //	survivor → recovering boot: refusal | stopped (with the secrets, if the statement makes it the source)
 //
-// Version 2 of the request is for a boot without the roots:
+// Version 2 of the request is for a boot without the root secrets:
 //
 //	recovering boot → survivor: request, without a statement: open archives
 //	survivor → recovering boot: refusal | ready
@@ -43,7 +43,7 @@ const (
 	VersionArchives = 2
 )
 
-// Patience bounds the wait for an answer that needs a replay of the log, or the shutdown of a store.
+// Patience is the timeout for an answer that needs a replay of the log, or the shutdown of a store.
 const Patience = 2 * time.Minute
 
 // Request is the first message of a recovering boot.
