@@ -34,8 +34,8 @@ func FileOf(s *kds.Secrets) string {
 	return File(uint64(len(ids)), ids[len(ids)-1])
 }
 
-// Write writes all roots, wrapped, into dir, and lists that file. Without a recovery key it writes nothing, and the cluster cannot be recovered
-// from its disks.
+// Write writes all roots, wrapped, into dir, and returns a list with that one file. Without a recovery key it writes
+// nothing, and the cluster cannot be recovered from its disks.
 func Write(dir string, s *kds.Secrets, recoveryKey []byte) ([]file.Written, error) {
 	return wrapAndWrite(dir, FileOf(s), s, recoveryKey)
 }
