@@ -28,8 +28,9 @@ const (
 	witnessTimeout  = 10 * time.Second
 )
 
-// collectCosignatures asks all witnesses to sign a head. It returns their signatures as lines of a note, and an error text for each
-// witness that did not sign. The argument lastSize is the log size that the witnesses have probably seen last.
+// collectCosignatures asks all witnesses to sign a head (a checkpoint of the log). It returns their signatures as lines of
+// a note, and an error text for each witness that did not sign. The argument lastSize is the log size that the witnesses
+// have probably seen last.
 func (p *Publisher) collectCosignatures(ctx context.Context, h verifiedHead, lastSize int64, log tlog.HashReader) (signed, failures []string) {
 	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
 	defer cancel()
@@ -114,7 +115,7 @@ func (p *Publisher) postCheckpoint(
 	return signatureBy(key, h, string(raw))
 }
 
-// signatureBy returns the line of a witness's answer that contains a valid signature by key.
+// signatureBy returns the line of a witness's answer that contains a valid signature by the given key.
 func signatureBy(key note.Verifier, h verifiedHead, lines string) (string, error) {
 	for line := range strings.Lines(lines) {
 		if n, err := note.Open([]byte(h.note.Note+line), note.VerifierList(key)); err == nil && len(n.Sigs) == 1 {

@@ -22,7 +22,7 @@ const flushEvery = torchwood.TileWidth * torchwood.TileWidth
 // head.
 type logAppender struct {
 	ctx           context.Context
-	place         *Place
+	place         *Place // the directory of all published logs
 	dir           string
 	written       tlog.Tree // the tree on the disk
 	writtenHashes tlog.HashReader
@@ -165,8 +165,9 @@ func partialTileDirs(dir string, size int64) (names []string) {
 	}
 }
 
-// removeOldPartials removes partial tiles that are no longer needed. It keeps those of the previous and the current log size. It
-// examines only the tiles at the end of a log of cleanedSize leaves. If cleanedSize is zero, it examines the whole directory.
+// removeOldPartials removes partial tiles that are no longer needed. It keeps those of the previous and the current log
+// size. The log had cleanedSize leaves at the last cleanup, and only the tiles at that end are examined. If cleanedSize is
+// zero, it examines the whole directory.
 func (p *Place) removeOldPartials(dir string, cleanedSize, previousSize, currentSize int64) error {
 	needed := append(partialTileDirs(dir, previousSize), partialTileDirs(dir, currentSize)...)
 	if cleanedSize == 0 {

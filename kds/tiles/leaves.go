@@ -64,11 +64,12 @@ func (p *Publisher) appendLeaves(ctx context.Context, place *Place, dir string, 
 	return nil
 }
 
-// leavesAt returns leaves that start at the index from. It reads them from the first node that has them, or else from an earlier
-// published log. Nodes earlier in the list are preferred. If such a node has only leaves that start at a higher index, the result
-// ends before that index, because the other sources may have leaves that a recovery has discarded.
+// leavesAt returns leaves that start at the given index. It reads them from the first node that has them, or else from an
+// earlier published log. Nodes at the front of the list are preferred. If a preferred node's leaves begin only at a higher
+// index, the result ends before that index, and the next call gets the rest from that node. The reason is that the other
+// sources may have leaves that a recovery has discarded.
 func leavesAt(ctx context.Context, from int64, nodes []Node, earlierLogs []earlierLog) ([][32]byte, error) {
-	limit := uint64(math.MaxInt64)
+	limit := uint64(math.MaxInt64) // the most leaves to return
 	var failed error
 	for _, n := range nodes {
 		first, leaves, err := n.LogLeaves(ctx, uint64(from))

@@ -45,8 +45,8 @@ type Place struct {
 	web     *http.Client // nil for a local directory
 }
 
-// At returns the place with this name. A name that begins with https:// or http:// is a URL. The place then fetches files with the
-// client web, or with http.DefaultClient if web is nil.
+// At returns the place with this name. A name that begins with https:// or http:// is a URL. The place then fetches files
+// with the given HTTP client, or with http.DefaultClient if that is nil.
 func At(name string, web *http.Client) (*Place, error) {
 	if name == "" {
 		return nil, fmt.Errorf("%w: its name is empty", ErrPlace)
@@ -187,7 +187,8 @@ func (t *tileReader) ReadTiles(tiles []tlog.Tile) ([][]byte, error) {
 	return out, nil
 }
 
-// readTile returns the first size bytes of a tile. If a partial tile is gone, it reads the full tile that has replaced it.
+// readTile returns the beginning of a tile, with the given size in bytes. If a partial tile is gone, it reads the full tile
+// that has replaced it.
 func (p *Place) readTile(ctx context.Context, dir string, t tlog.Tile, size int) ([]byte, error) {
 	raw, err := p.readFile(ctx, dir+"/"+torchwood.TilePath(t), maxTileSize)
 	if errors.Is(err, fs.ErrNotExist) && t.W < torchwood.TileWidth {

@@ -136,21 +136,21 @@ func (p *Publisher) Publish(ctx context.Context, nodes []Node) (*Published, erro
 	return out, place.removeOldPartials(dir, cleanedSize, published.N, newest.N)
 }
 
-// cosignHead replaces the witnesses' signatures on head with new ones, and reports in out who has signed. It fails unless the new
-// signatures satisfy the witness policy.
-func (p *Publisher) cosignHead(ctx context.Context, head *verifiedHead, lastSize int64, log tlog.HashReader, out *Published) error {
+// cosignHead replaces the witnesses' signatures on a head with new ones, and fills in the fields Witnessed and Silent of the
+// result. It fails unless the new signatures satisfy the witness policy.
+func (p *Publisher) cosignHead(ctx context.Context, head *verifiedHead, lastSize int64, log tlog.HashReader, result *Published) error {
 	head.note = withoutCosignatures(head.note)
 	signed, failures := p.collectCosignatures(ctx, *head, lastSize, log)
-	out.Silent = failures
+	result.Silent = failures
 	for _, line := range signed {
 		if len(head.note.Note)+len(line) <= api.MaxCosignedNote { // otherwise nobody could read the head, not even this publisher
 			head.note.Note += line
-			out.Witnessed++
+			result.Witnessed++
 		}
 	}
 	if !p.Witnesses.Satisfied([]byte(head.note.Note)) {
 		return fmt.Errorf("%w: %d have signed the new checkpoint, which does not satisfy the witness policy; the published log is unchanged: %q",
-			ErrWitnesses, out.Witnessed, out.Silent)
+			ErrWitnesses, result.Witnessed, result.Silent)
 	}
 	return nil
 }
@@ -211,8 +211,8 @@ func (p *Publisher) publishedHead(ctx context.Context, place *Place, epoch uint6
 	return verifiedHead{signed, note}, nil
 }
 
-// checkSameLog checks that h is the head of a prefix of the log. If not, it returns a *ForkError. The argument newest is the log's
-// head. If h is longer than newest, h is accepted without a check.
+// checkSameLog checks that h is the head of a prefix of the log. If not, it returns a *ForkError. The second argument is
+// the log's own head. If h is longer than the log, h is accepted without a check.
 func checkSameLog(log tlog.HashReader, newest, h verifiedHead) error {
 	if h.N > newest.N {
 		return nil

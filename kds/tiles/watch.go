@@ -31,7 +31,7 @@ type Watcher struct {
 	Witnesses   *witness.Group // nil: signatures of witnesses are not checked
 }
 
-// Sight is the result of Look.
+// Sight is the result of Watcher.Look: the state of the log at one poll.
 type Sight struct {
 	Note      api.LogHead // pass it to the next Look
 	Epoch     uint64
@@ -51,9 +51,9 @@ type Recovered struct {
 	LostBetween int64
 }
 
-// Look reads the newest head, and checks that the log has only grown. The argument seen is the Note of the last Look, or zero for
-// the first call. ErrBack, ErrWitnesses and a *ForkError are faults of the log. Other errors are faults of the server or directory
-// that holds its files.
+// Look reads the newest head, and checks that the log has only grown. Pass it the Sight.Note of the previous call, or zero
+// for the first call. ErrBack, ErrWitnesses and a *ForkError are faults of the log. Other errors are faults of the server
+// or directory that holds its files.
 func (w *Watcher) Look(ctx context.Context, seen api.LogHead) (*Sight, error) {
 	var last verifiedHead
 	if seen.Note != "" {
