@@ -11,8 +11,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// explainDefaultKinds makes each command that launches a simulated enclave name its default kind of TEE, if that may be why a
-// policy has refused it. The defaults differ between commands, and cannot be unified because keys depend on them.
+// explainDefaultKinds extends the errors of all commands that launch a simulated enclave. If a policy may have refused the
+// enclave because of its default kind of TEE, the error names that kind. The defaults differ between commands, and cannot
+// be unified because keys depend on them.
 func explainDefaultKinds(cmd *cobra.Command) {
 	for _, sub := range cmd.Commands() {
 		explainDefaultKinds(sub)
