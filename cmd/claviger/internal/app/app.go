@@ -124,6 +124,7 @@ func (f *appCallFlags) callApp(ctx context.Context, s *cli.Streams, name, topic 
 	}
 
 	cfg := client.Config{Host: &client.HTTP{URL: gateway.Join(f.url, "/enclave")}}
+	// The record of delivered messages is a second file, whose name has the suffix client.SenderMemory.
 	if err := files.StaysBelow(filepath.Dir(f.senderFile), f.senderFile+client.SenderMemory); err != nil {
 		return nil, err
 	}
@@ -244,11 +245,11 @@ func (f *appCallFlags) sendMessage(ctx context.Context, to *client.Client, topic
 	noWait, cancel := context.WithCancel(ctx)
 	cancel()
 	for {
-		post, err := to.Next(noWait)
+		message, err := to.Next(noWait)
 		if err != nil {
 			return answer, nil
 		}
-		if err := post.Done(); err != nil {
+		if err := message.Done(); err != nil {
 			return answer, err
 		}
 	}
