@@ -133,7 +133,7 @@ func (f *attestFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 }
 
 // openTarget opens the cluster that will verify the evidence. With --quote, it refuses the flags that describe a simulated
-// enclave, and it refuses a simulated cluster that the user has not named explicitly.
+// enclave. It also calls MayJudge, which refuses a simulated cluster that the user has not named explicitly.
 func (f *attestFlags) openTarget(cmd *cobra.Command) (*connect.Target, error) {
 	if f.quote == "" {
 		return f.cluster.Open()

@@ -62,8 +62,8 @@ func (f *jwksFlags) run(s *cli.Streams) error {
 	return s.PrintJSON(set)
 }
 
-// printExpectedClaims prints the claims that a relying party must compare for the constraint in text. It writes to standard
-// error, so that standard output contains only the key set.
+// printExpectedClaims parses the text of a constraint, and prints the claims that a relying party must compare for it. It
+// writes to standard error, so that standard output contains only the key set.
 func printExpectedClaims(s *cli.Streams, cluster api.ID, text string) error {
 	constraint, err := userinput.ParseConstraint("--constraint", text)
 	if err != nil {
