@@ -164,8 +164,8 @@ func isHTTPURL(text string) bool {
 	return err == nil && u.Host != "" && (u.Scheme == "http" || u.Scheme == "https")
 }
 
-// createBackup requests a backup from host or, if host is nil, from the local process whose data directory is dir. It
-// creates file only after it has verified the backup.
+// createBackup requests a backup from the managed host or, if that is nil, from the local process whose data directory is dir.
+// It creates the backup's file only after it has verified the contents.
 func createBackup(ctx context.Context, s *cli.Streams, dir, file, url string, host *managedHost) error {
 	if err := checkCreateArguments(dir, file, url); err != nil {
 		return err
@@ -239,7 +239,7 @@ func storesIn(dir string) (names []string, err error) {
 		return nil, cli.Usagef("%s does not exist: specify the data directory of an app or a function host", dir)
 	}
 	for _, e := range entries {
-		if name, ok := strings.CutSuffix(e.Name(), ".a"); ok {
+		if name, ok := strings.CutSuffix(e.Name(), ".a"); ok { // a store consists of the files NAME.a and NAME.b
 			names = append(names, name)
 		}
 	}
@@ -353,7 +353,7 @@ Stores that have changed since the backup stay closed until the loss is approved
 	return cmd
 }
 
-// restoreLocally verifies the backup b, which was read from file, restores it into dir, and prints the result.
+// restoreLocally verifies a backup, restores it into dir, and prints the result, which names the backup's file.
 func restoreLocally(ctx context.Context, s *cli.Streams, b *backup.Backup, file, dir string, replace bool) error {
 	if err := b.Check(ctx); err != nil {
 		return err
@@ -479,7 +479,7 @@ func sweepRestores(parent string) (left []string) {
 }
 
 // restoreDirectory restores a backup into dir. Existing data stays in place until the backup is completely unpacked.
-// Its directory is then renamed, and old is the new name.
+// Its directory is then renamed, and restoreDirectory returns the name under which it is kept.
 func restoreDirectory(ctx context.Context, b *backup.Backup, dir string, replace bool) (old string, err error) {
 	if target, err := filepath.EvalSymlinks(dir); err == nil { // replace the target of a symbolic link, not the link
 		dir = target

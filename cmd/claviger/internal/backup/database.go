@@ -22,8 +22,8 @@ func isDatabase(arg string) bool {
 	return isURL || isKeyValue
 }
 
-// restoreDatabase verifies the backup b, which was read from file, restores it into the database at dbURL, and prints
-// the result.
+// restoreDatabase verifies a backup, restores it into the database at dbURL, and prints the result, which names the
+// backup's file.
 func restoreDatabase(ctx context.Context, s *cli.Streams, b *backup.Backup, file, dbURL string, replace bool) error {
 	switch {
 	case b.Database == nil:

@@ -157,6 +157,9 @@ func (h *managedHost) restoreBackup(ctx context.Context, b *backup.Backup, v *re
 	}
 
 	state, err := h.uploadFiles(ctx, dir)
+	if err != nil {
+		return err
+	}
 	v.Node = h.address
 	v.Next = []string{"Add the host to the functions section of cluster.yaml, and run 'claviger cluster apply'. It then starts with this data."}
 	if state == manageapi.Serving {
@@ -165,7 +168,7 @@ func (h *managedHost) restoreBackup(ctx context.Context, b *backup.Backup, v *re
 	if len(v.Changed) > 0 {
 		v.Next = append(v.Next, "It waits until "+whoApproves(b.Manifest)+" accept the loss of later changes:", "  "+b.AcceptCommand(v.File))
 	}
-	return err
+	return nil
 }
 
 // uploadFiles uploads the files in dir, and returns the state that the host reports. It first claims the host for the
