@@ -41,9 +41,9 @@ func (f *Files) RegisterCollateral(flags *pflag.FlagSet) {
 // FlagName returns the flag that corresponds to a JSON key of Files.
 func FlagName(key string) string { return "--" + strings.ReplaceAll(key, "_", "-") }
 
-// Missing returns a usage error if a required file is not given, or if Intel's and AMD's collateral are mixed. The function
-// name converts a JSON key of Files to the flag or key that the user would write.
-func (f *Files) Missing(name func(string) string) error {
+// Missing returns a usage error if a required file is not given, or if Intel's and AMD's collateral are mixed. For the
+// error message, userName converts a JSON key of Files to the flag or key that the user would write.
+func (f *Files) Missing(userName func(key string) string) error {
 	parts := []struct{ value, key string }{
 		{f.Quote, "quote"},
 		{f.TCBInfo, "tcb_info"},
@@ -53,16 +53,17 @@ func (f *Files) Missing(name func(string) string) error {
 		{f.TCBChain, "tcb_chain"},
 	}
 	if f.AMDCRL != "" {
-		for _, part := range parts[1:] {
+		quote, intelParts := parts[:1], parts[1:]
+		for _, part := range intelParts {
 			if part.value != "" {
-				return cli.Usagef("%s is Intel's and %s is AMD's: give the collateral of one vendor", name(part.key), name("amd_crl"))
+				return cli.Usagef("%s is Intel's and %s is AMD's: give the collateral of one vendor", userName(part.key), userName("amd_crl"))
 			}
 		}
-		parts = parts[:1]
+		parts = quote // nothing else is required besides AMD's list
 	}
 	for _, part := range parts {
 		if part.value == "" {
-			return cli.Usagef("%s is missing; specify its file", name(part.key))
+			return cli.Usagef("%s is missing; specify its file", userName(part.key))
 		}
 	}
 	return nil
@@ -71,15 +72,16 @@ func (f *Files) Missing(name func(string) string) error {
 // Collateral loads the parts whose files are given, and leaves the others empty. Relative names are resolved against base.
 // The size of each file is limited, and an error names the file.
 func (f *Files) Collateral(s *cli.Streams, base string) (*attest.Collateral, error) {
-	return f.Parts(base, func(name string, as *files.Form[[]byte]) ([]byte, error) { return files.Read(s, name, *as) })
+	return f.Parts(base, func(path string, form *files.Form[[]byte]) ([]byte, error) { return files.Read(s, path, *form) })
 }
 
-// Parts is like Collateral, but reads each file with the given function.
-func (f *Files) Parts(base string, read func(name string, as *files.Form[[]byte]) ([]byte, error)) (*attest.Collateral, error) {
+// Parts is like Collateral, but the caller supplies the function that reads a file. That function receives the file's path,
+// and the form in which to decode its contents.
+func (f *Files) Parts(base string, readFile func(path string, form *files.Form[[]byte]) ([]byte, error)) (*attest.Collateral, error) {
 	c := &attest.Collateral{}
 	for _, part := range []struct {
 		name string
-		as   *files.Form[[]byte]
+		form *files.Form[[]byte]
 		into *[]byte
 	}{
 		{f.TCBInfo, &files.Document, &c.TCBInfo},
@@ -92,7 +94,7 @@ func (f *Files) Parts(base string, read func(name string, as *files.Form[[]byte]
 		if part.name == "" {
 			continue
 		}
-		raw, err := read(cli.Below(base, part.name), part.as)
+		raw, err := readFile(cli.Below(base, part.name), part.form)
 		if err != nil {
 			return nil, err
 		}

@@ -134,7 +134,8 @@ type Trust struct {
 // TrustFlags selects the root of trust and the verification time.
 type TrustFlags struct{ root, sim, at string }
 
-// TrustOfWorld returns TrustFlags with --sim set to a world file. It is for commands that register their own --sim flag.
+// TrustOfWorld returns TrustFlags with --sim set to a world file, which holds the simulator's root of trust and its clock.
+// It is for commands that register their own --sim flag.
 func TrustOfWorld(file string) TrustFlags { return TrustFlags{sim: file} }
 
 // Register adds --root and --at.
@@ -201,7 +202,6 @@ func (f *TrustFlags) Open(s *cli.Streams) (*Trust, error) {
 }
 
 func (f *TrustFlags) openWithRoot(root attest.Root) (*Trust, error) {
-	var err error
 	t := &Trust{Now: func() time.Time { return time.Now().UTC() }}
 	if f.at != "" {
 		at, err := userinput.ParseInstant(f.at)
@@ -210,6 +210,7 @@ func (f *TrustFlags) openWithRoot(root attest.Root) (*Trust, error) {
 		}
 		t.Now = func() time.Time { return at }
 	}
+	var err error
 	t.Verifier, err = attest.NewVerifier(attest.Config{Root: root})
 	return t, err
 }
@@ -229,8 +230,8 @@ func (t *Trust) Directory(path string, choice ChoiceFlags) (*pcs.Directory, erro
 	})
 }
 
-// DaysLeft returns the number of whole days from now to until. It is negative once until has passed.
-func DaysLeft(until, now time.Time) int { return int(math.Floor(until.Sub(now).Hours() / 24)) }
+// DaysLeft returns the number of whole days that remain before a deadline. It is negative once the deadline has passed.
+func DaysLeft(deadline, now time.Time) int { return int(math.Floor(deadline.Sub(now).Hours() / 24)) }
 
 // setReport describes a verified set in the output of fetch, export, import and show.
 type setReport struct {
