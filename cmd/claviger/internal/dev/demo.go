@@ -131,9 +131,9 @@ func devClusterFlags(s *cli.Streams, d *simsite.Dev) string {
 }
 
 func printDev(w io.Writer, d *simsite.Dev, clusterFlags string) {
-	host := ""
+	hostFlag := ""
 	if d.Functions != fn.DefaultHost {
-		host = " --host " + remedy.Word(d.Functions)
+		hostFlag = " --host " + remedy.Word(d.Functions)
 	}
 	table := cli.Rows{W: w}
 	table.Add("cluster", "%s", d.ClusterID)
@@ -148,18 +148,12 @@ func printDev(w io.Writer, d *simsite.Dev, clusterFlags string) {
 	if d.Note != "" {
 		fmt.Fprintf(w, "\n%s\n", d.Note)
 	}
-	fmt.Fprintf(w, `
-Simulated: this protects nothing. In another terminal, in this folder:
-
-  claviger key derive%[1]s --machine laptop --image orders --name db --purpose aes-256
-  claviger fn init passwords%[2]s
-  claviger fn call%[1]s --dir passwords --deploy add 'my long token' example.org ada hunter2
-  claviger init app%[1]s notes
-
-To see key releases, refusals and function calls in your browser:
-
-  claviger console%[1]s
-
-Interrupt to stop.
-`, clusterFlags, host)
+	fmt.Fprint(w, "\nSimulated: this protects nothing. In another terminal, in this folder:\n\n")
+	fmt.Fprintf(w, "  claviger key derive%s --machine laptop --image orders --name db --purpose aes-256\n", clusterFlags)
+	fmt.Fprintf(w, "  claviger fn init passwords%s\n", hostFlag)
+	fmt.Fprintf(w, "  claviger fn call%s --dir passwords --deploy add 'my long token' example.org ada hunter2\n", clusterFlags)
+	fmt.Fprintf(w, "  claviger init app%s notes\n", clusterFlags)
+	fmt.Fprint(w, "\nTo see key releases, refusals and function calls in your browser:\n\n")
+	fmt.Fprintf(w, "  claviger console%s\n", clusterFlags)
+	fmt.Fprint(w, "\nInterrupt to stop.\n")
 }

@@ -154,30 +154,31 @@ func checkNewFolder(dir string) error {
 // printNextSteps prints the commands that set up the policy, and that test, run and call the new app.
 func (a *newApp) printNextSteps(w io.Writer) {
 	exportLine, moveNote := a.simulatorHints()
-	tidyLine := ""
-	if !a.tidied {
-		tidyLine = "  go mod tidy\n"
-	}
 	if a.source != "" {
 		fmt.Fprintln(w, "go.mod names your checkout of Claviger. README.md says how to build with a release instead.")
 	}
 	a.printPolicySteps(w, exportLine)
-	fmt.Fprintf(w, `
-Next:
 
-  cd %s
-%s  go test
-%s  go run .
+	fmt.Fprint(w, "\nNext:\n\n")
+	fmt.Fprintf(w, "  cd %s\n", remedy.Path(a.dir))
+	if !a.tidied {
+		fmt.Fprint(w, "  go mod tidy\n")
+	}
+	fmt.Fprint(w, "  go test\n")
+	fmt.Fprint(w, exportLine)
+	fmt.Fprint(w, "  go run .\n")
 
-and in another terminal, in the same folder:
-
-%[3]s  claviger app call %s write 'buy milk'
-  claviger app call %[4]s read
-%[5]s`, remedy.Path(a.dir), tidyLine, exportLine, a.name, moveNote)
+	fmt.Fprint(w, "\nand in another terminal, in the same folder:\n\n")
+	fmt.Fprint(w, exportLine)
+	fmt.Fprintf(w, "  claviger app call %s write 'buy milk'\n", a.name)
+	fmt.Fprintf(w, "  claviger app call %s read\n", a.name)
+	fmt.Fprint(w, moveNote)
 }
 
-// simulatorHints explains how to select the simulated world. If commands in the app's folder cannot find it, exportLine
-// is the shell command that names it. If they can, moveNote gives that command for the case that the folder is moved.
+// simulatorHints tells the user how to point commands at the simulator's world file. At most one of the results is set:
+//   - exportLine is a shell command that names the file. It is set if commands in the app's folder cannot find the file.
+//   - moveNote is set if they can. It advises the user to run that shell command after moving the folder elsewhere.
+//
 // Both are empty if the cluster is not simulated.
 func (a *newApp) simulatorHints() (exportLine, moveNote string) {
 	world := filepath.Join(filepath.Dir(a.clusterFile), simworld.WorldFile)
@@ -200,12 +201,10 @@ func (a *newApp) printPolicySteps(w io.Writer, exportLine string) {
 	operator := remedy.Path(filepath.Join(filepath.Dir(a.clusterFile), devOperator))
 	switch {
 	case a.pendingPolicy != nil:
-		fmt.Fprintf(w, `
-The cluster is not running, so it does not have the app's policy yet. Start 'claviger dev', and create it:
-
-%s  claviger cluster team %s --member %s.pub --key %s
-  claviger policy propose %s --key %s
-`, exportLine, policy.DevTeam, approver, operator, file, approver)
+		fmt.Fprint(w, "\nThe cluster is not running, so it does not have the app's policy yet. Start 'claviger dev', and create it:\n\n")
+		fmt.Fprint(w, exportLine)
+		fmt.Fprintf(w, "  claviger cluster team %s --member %s.pub --key %s\n", policy.DevTeam, approver, operator)
+		fmt.Fprintf(w, "  claviger policy propose %s --key %s\n", file, approver)
 	case a.approver != "":
 		fmt.Fprintf(w, "The policy %s allows this build. Approve later builds with the key %s: a new build prints the command when it starts.\n",
 			DevPolicy(a.name), a.approver)
@@ -214,15 +213,10 @@ The cluster is not running, so it does not have the app's policy yet. Start 'cla
 		if a.hardware {
 			why = "The app does not start without a policy, because a new build or a VM's new firmware would lose its data."
 		}
-		fmt.Fprintf(w, `
-%[4]s
-Before you store any data, create a policy so that you can allow later builds:
-
-  claviger policy new TEAM/%[1]s --approver KEY.pub >%[2]s
-  claviger policy propose %[2]s --cluster %[3]s --key KEY
-
-and write the constraint that this prints into main.go, as Policy.
-`, a.name, file, remedy.Path(a.clusterFile), why)
+		fmt.Fprintf(w, "\n%s\nBefore you store any data, create a policy so that you can allow later builds:\n\n", why)
+		fmt.Fprintf(w, "  claviger policy new TEAM/%s --approver KEY.pub >%s\n", a.name, file)
+		fmt.Fprintf(w, "  claviger policy propose %s --cluster %s --key KEY\n", file, remedy.Path(a.clusterFile))
+		fmt.Fprint(w, "\nand write the constraint that this prints into main.go, as Policy.\n")
 	}
 }
 
@@ -247,8 +241,11 @@ func (a *newApp) loadClusterFile(s *cli.Streams) (*clusterfile.File, error) {
 	}
 
 	m, err := file.ManifestOf()
-	a.hardware = err == nil && !m.Root.Simulated
-	if err == nil && !a.flags.Named() {
+	if err != nil {
+		return file, nil // without a readable manifest, nothing shows that the cluster runs on real hardware
+	}
+	a.hardware = !m.Root.Simulated
+	if !a.flags.Named() {
 		// The cluster file was found through the working directory, so apply the checks that other commands apply to it.
 		if _, err := a.flags.Pinned(); err != nil {
 			return nil, err
@@ -278,9 +275,16 @@ func (a *newApp) templateFiles() (list []files.New, err error) {
 			return err
 		}
 		raw, err := appFiles.ReadFile(name)
+		if err != nil {
+			return err
+		}
 		list = append(list, files.New{Name: strings.TrimSuffix(filepath.Base(name), ".txt"), Content: placeholders.Replace(string(raw))})
-		return err
+		return nil
 	})
+	if err != nil {
+		return nil, err
+	}
+
 	if a.pendingPolicy != nil {
 		list = append(list, files.New{Name: policyFile, Content: string(a.pendingPolicy)})
 	}
@@ -288,5 +292,5 @@ func (a *newApp) templateFiles() (list []files.New, err error) {
 		files.New{Name: "cluster.json", Content: string(a.clusterJSON)},
 		files.New{Name: files.Ignore, Content: "/" + a.name + "\n/" + a.name + ".exe\n/data/\n/go.work*\n/private.pem\n*.sender*\n"},
 		files.New{Name: ".gitattributes", Content: "# Line ends stay as they are, so that every clone gives the same build.\n* -text\n"},
-	), err
+	), nil
 }

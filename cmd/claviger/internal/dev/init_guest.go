@@ -117,12 +117,15 @@ func (g *newGuest) createPolicy(ctx context.Context, s *cli.Streams, v *connect.
 		return err
 	}
 	id, err := makeDevPolicy(ctx, v, s, g.operator, approver, text, g.Name)
-	if err == nil && id != govern.Hash(text) {
+	if err != nil {
+		return err
+	}
+	if id != govern.Hash(text) {
 		return cli.Usagef("the policy %s already exists for a different workload: choose another name", g.Name)
 	}
 	g.Policy = "POLICY:" + id.String()
 	g.clusterID = v.Now.ClusterID
-	return err
+	return nil
 }
 
 // policyDocument returns a policy that allows the guest's image, and certificates for devDomain.
@@ -167,10 +170,9 @@ func (g *newGuest) printText(w io.Writer) {
 	} else if g.initDataFile != "" {
 		runFlags = fmt.Sprintf(" --pod tdx --init-data %s --cluster-id %s", remedy.Path(g.initDataFile), g.clusterID)
 	}
-	fmt.Fprintf(w, `The policy %s allows the simulated image %s. Store a secret, and start a program with it and a certificate for %s:
-
-  claviger secret put %[1]s/password --file password.txt --key %[4]s
-  claviger run --machine vm%[6]s --image %[2]s --policy %[5]s \
-    --secret password=password.txt --certificate -- sh -c 'ls -R $CLAVIGER_KEYS'
-`, g.Name, g.Image, devDomain, remedy.Path(g.Approver), g.Policy, runFlags)
+	fmt.Fprintf(w, "The policy %s allows the simulated image %s. Store a secret, and start a program with it and a certificate for %s:\n\n",
+		g.Name, g.Image, devDomain)
+	fmt.Fprintf(w, "  claviger secret put %s/password --file password.txt --key %s\n", g.Name, remedy.Path(g.Approver))
+	fmt.Fprintf(w, "  claviger run --machine vm%s --image %s --policy %s \\\n", runFlags, g.Image, g.Policy)
+	fmt.Fprint(w, "    --secret password=password.txt --certificate -- sh -c 'ls -R $CLAVIGER_KEYS'\n")
 }

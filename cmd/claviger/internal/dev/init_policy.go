@@ -132,8 +132,8 @@ func createApprover(name string) (ssh.Signer, error) {
 	return signer, files.WriteNew(name, pem.EncodeToMemory(block))
 }
 
-// makeDevPolicy signs and submits text, the statement that creates the named policy on the cluster of 'claviger dev',
-// and returns the policy's ID. If the policy exists already and has the same approver, it returns that policy's ID.
+// makeDevPolicy creates the named policy on the cluster of 'claviger dev', and returns its ID. It signs and submits the given
+// text of the creating statement. If the policy exists already and has the same approver, it returns that policy's ID.
 func makeDevPolicy(ctx context.Context, v *connect.View, s *cli.Streams, operator string, approver ssh.Signer, text []byte, name string) (api.ID, error) {
 	p, events, err := policy.Inspect(ctx, v, name)
 	if err == nil {
@@ -168,9 +168,9 @@ func devTeam(approver ssh.Signer) *api.Team {
 	return &api.Team{Name: policy.DevTeam, Keys: [][]byte{approver.PublicKey().Marshal()}, Policies: 1000}
 }
 
-// submitAsOperator signs an admin statement with the key in the file operator, and submits it to the cluster.
-func submitAsOperator(ctx context.Context, v *connect.View, s *cli.Streams, operator string, body api.AdminBody) error {
-	key, err := cluster.ReadOperator(s, operator)
+// submitAsOperator signs an admin statement with the operator's key, and submits it to the cluster.
+func submitAsOperator(ctx context.Context, v *connect.View, s *cli.Streams, keyFile string, body api.AdminBody) error {
+	key, err := cluster.ReadOperator(s, keyFile)
 	if err != nil {
 		return err
 	}

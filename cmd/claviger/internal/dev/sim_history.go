@@ -13,7 +13,8 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// worldEvent describes a change that a command has made to a simulated world. It is the command's result.
+// worldEvent describes a change that a command has made to a simulated world, that is, to the simulator's vendors, machines
+// and clock. It is the command's result.
 type worldEvent struct {
 	World    string   `json:"world"`
 	Day      string   `json:"day,omitempty"` // the day on which an evaluation takes effect, or the world's new date
