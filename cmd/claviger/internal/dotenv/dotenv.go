@@ -172,9 +172,8 @@ func cutQuoted(text string, backslashEscapes bool) (inner, tail, rest string, cl
 	return "", "", "", false
 }
 
-// compatibilityNotes returns the notes for a value. written is the value as it appears in the file, and quote is its
-// quote character, or 0 if it has none. The notes matter because no command displays a stored secret, so these mistakes
-// would otherwise go unnoticed.
+// compatibilityNotes returns the notes for a value, given its text as written in the file, and its quote character or 0 if
+// it has none. The notes matter because no command displays a stored secret, so these mistakes would otherwise go unnoticed.
 func compatibilityNotes(written string, quote byte) (notes []string) {
 	if strings.Contains(written, "${") || (quote != '\'' && variableReference.MatchString(written)) {
 		notes = append(notes, "has a $ that other tools expand; nothing is expanded here")
