@@ -40,7 +40,8 @@ func (j *job) awsVerifier() (*nitro.Verifier, error) {
 			return nil, fmt.Errorf("%w: the root: %w", nitro.ErrChain, err)
 		}
 	}
-	return nitro.NewVerifier(root, nitro.Caches{Certificates: -1, Documents: -1})
+	noCaches := nitro.Caches{Certificates: -1, Documents: -1}
+	return nitro.NewVerifier(root, noCaches)
 }
 
 func (j *job) verifyAWSDocument(want attest.TEE) (map[string]any, error) {
@@ -71,7 +72,7 @@ func (j *job) verifyAWSDocument(want attest.TEE) (map[string]any, error) {
 	return describeAWS(d, proof), j.demand.checkAWS(d)
 }
 
-// checkAWS checks that a verified document meets the demand.
+// checkAWS checks that a verified document meets the demand, that is, the caller's requirements.
 func (d *demand) checkAWS(doc *nitro.Document) error {
 	if doc.Debug() && !d.allowDebug {
 		return fmt.Errorf("%w: the enclave is in debug mode", errDebug)

@@ -27,7 +27,7 @@ type request struct {
 	Kind   string
 	Files  map[string]string
 	At     *string
-	Demand map[string]json.RawMessage
+	Demand map[string]json.RawMessage // the values that the caller requires of the evidence, by name
 }
 
 // maxDepth limits the JSON nesting of a line. Only an id can need more than 3 levels.
@@ -191,7 +191,7 @@ func verifyBatch(ctx context.Context, s *cli.Streams, name string) error {
 		if inputErr == nil {
 			inputErr = r.parse(line.Raw)
 		}
-		return func() (any, bool) {
+		return func() (_ any, unjudged bool) {
 			if inputErr != nil {
 				return answer{ID: r.ID, Valid: new(false), Reason: "input", Detail: inputErr.Error()}, false
 			}

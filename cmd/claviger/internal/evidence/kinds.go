@@ -16,15 +16,16 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 )
 
-// kind describes a kind of evidence: which parts it has, which demands it supports, and how to verify it.
+// kind describes a kind of evidence: which parts (files) it has, which demands it supports, and how to verify it. A demand
+// is a value that the caller requires of the evidence, such as its report data.
 type kind struct {
 	name      string
 	alias     string   // another spelling of name, or empty
 	parts     []string // the required parts
 	optional  []string // the optional parts
-	demands   []string // the demands that verify checks
+	demands   []string // the names of the demands that this kind supports
 	verify    func(j *job) (claims map[string]any, err error)
-	parseOnly bool // the parts do not suffice to verify the evidence, so verify only parses it
+	parseOnly bool // the parts do not suffice for a verification, so the evidence is only parsed
 	anySize   bool // user data and PCRs have no fixed size
 }
 
@@ -102,6 +103,9 @@ func (j *job) amdVerifier() (*snp.Verifier, error) {
 	return snp.NewVerifier(roots, snp.Caches{})
 }
 
+// noCRLGrace is the time for which a revocation list is still accepted after its next update was due.
+const noCRLGrace time.Duration = 0
+
 func (j *job) verifySNP() (map[string]any, error) {
 	report, err := snp.ParseReport(j.files["report"])
 	if err != nil {
@@ -117,7 +121,7 @@ func (j *job) verifySNPReport(r *snp.Report) (map[string]any, error) {
 		return nil, err
 	}
 	endorsement := snp.Endorsement{Leaf: j.files["leaf"], Issuer: j.files["intermediate"], CRL: j.files["crl"]}
-	proof, err := v.Verify(r, endorsement, j.now, 0)
+	proof, err := v.Verify(r, endorsement, j.now, noCRLGrace)
 	if err != nil {
 		return nil, err
 	}
@@ -146,7 +150,7 @@ func (j *job) verifyAMDIssuer() (map[string]any, error) {
 		claims["serial"] = serial
 		claims["subject"] = c.Subject.CommonName
 	}
-	_, err = v.VerifyIssuer(j.files["intermediate"], j.files["crl"], j.now, 0)
+	_, err = v.VerifyIssuer(j.files["intermediate"], j.files["crl"], j.now, noCRLGrace)
 	return claims, err
 }
 
@@ -217,8 +221,8 @@ func (j *job) verifyAzureTDX() (map[string]any, error) {
 }
 
 // verifyParavisorAndTPM verifies the rest of Azure's chain of trust, once the hardware's evidence is verified. The hardware's
-// report data vouches for the paravisor's report, and the attestation key in that report signs the TPM quote. The hardware's
-// claims are included in the result under the key tee.
+// report data vouches for the paravisor's report, and the attestation key in that report signs the TPM quote. The result
+// includes the hardware's claims under the name of the TEE, "snp" or "tdx".
 func (j *job) verifyParavisorAndTPM(r *azure.Report, reportData [64]byte, tee string, hardware map[string]any) (map[string]any, error) {
 	if err := r.Vouched(reportData); err != nil {
 		return nil, err

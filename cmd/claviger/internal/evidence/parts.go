@@ -55,8 +55,8 @@ func readParts(k *kind, names map[string]string) (map[string][]byte, error) {
 	return parts, nil
 }
 
-// decodePart converts the contents of a file to the form that the part's parser expects. earlier holds the parts that are
-// already decoded.
+// decodePart converts the contents of a file to the form that the part's parser expects. The map earlier has the parts that
+// are already decoded.
 func decodePart(part string, raw []byte, earlier map[string][]byte) ([]byte, error) {
 	switch part {
 	case "report":
@@ -151,7 +151,8 @@ func isCertificateTable(raw []byte) bool {
 	return vcek != nil || vlek != nil || issuer != nil
 }
 
-// findEmbeddedPart looks for a part that was not given in the files of the other parts. It returns nil if none contains it.
+// findEmbeddedPart is for a part that has no file of its own. It searches the files of the other parts for it, and returns
+// nil if none contains it.
 func findEmbeddedPart(part string, given, earlier map[string][]byte) []byte {
 	switch part {
 	case "leaf", "intermediate":

@@ -96,8 +96,8 @@ type banks = map[azure.Algorithm]azure.Bank
 
 var errPCRForm = errors.New(`they are in no known form; take the file of 'tpm2_quote -o', the output of tpm2_pcrread, or {"sha256": {"0": HEX}}`)
 
-// readPCRs parses a file of PCR values. For a file of bare values, the quote in message says which PCRs they belong to. The
-// values are not verified here; the caller checks them against the digest in the quote.
+// readPCRs parses a file of PCR values. A file of bare values does not say which PCRs they belong to, so readPCRs takes that
+// from the TPM quote's message. The values are not verified here; the caller checks them against the digest in the quote.
 func readPCRs(raw, message []byte) (banks, error) {
 	q, err := azure.ParseQuote(message)
 	if err != nil {
