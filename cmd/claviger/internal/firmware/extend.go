@@ -45,7 +45,7 @@ type Entry struct {
 }
 
 // Extend verifies the endorsement in a file. It returns the entries to add so that the policy's builds can run on the
-// endorsed firmware, and notes to show to the signers. world is nil unless the policy's cluster is simulated.
+// endorsed firmware, and notes to show to the signers. The simulator's world is nil unless the policy's cluster is simulated.
 func (f *Flags) Extend(s *cli.Streams, file string, world *sim.World, entries []Entry) (added []Entry, notes []string, err error) {
 	e, err := f.root.verifyEndorsement(s, file, world)
 	if err != nil {
@@ -171,9 +171,10 @@ func (l launch) fitsSize(size uint) bool {
 	return l.Memory == 0 || uint(l.Memory) == size
 }
 
-// Lacking returns the entries that were probably forgotten when a policy changed from old to next. An entry counts as
-// forgotten if the change adds its build for one firmware of the policy, but adds nothing for the entry's firmware. That
-// firmware may be one that Google has announced, and the new build would be refused once it is rolled out.
+// Lacking compares a policy's entries before and after a change, and returns those that were probably forgotten. If the
+// change adds a build for one of the policy's firmwares, and adds nothing at all for another, then the entry for that build
+// on the other firmware counts as forgotten. Google may have announced the other firmware, and the new build would be
+// refused once it is rolled out.
 func Lacking(old, next []Entry) (lacking []Entry) {
 	added := slices.DeleteFunc(slices.Clone(next), func(e Entry) bool { return slices.Contains(old, e) })
 	for _, build := range added {
