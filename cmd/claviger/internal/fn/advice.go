@@ -52,8 +52,9 @@ func (f *fnFlags) withAdvice(s *cli.Streams, err error) error {
 // recognised by its text, because it reaches the CLI only inside an exception or a log line.
 var refusedOrigin = regexp.MustCompile("(https?://[^\\s,]+)(, to which \\S+ redirects,)? has no [^\\n]*`fetch\\.(plain|private)`")
 
-// fetchAdvice returns the 'claviger dev' flag that allows the origin which text reports as blocked. It returns "" if
-// text reports none, or if the cluster is not simulated, because on a real host the operator must allow the origin.
+// fetchAdvice looks in an error message or log line for an origin that the runtime has blocked, and returns the 'claviger dev'
+// flag that allows it. It returns "" if there is none, or if the cluster is not simulated, because on a real host the
+// operator must allow the origin.
 func (f *fnFlags) fetchAdvice(text string) string {
 	m := refusedOrigin.FindStringSubmatch(text)
 	if m == nil || !f.cluster.Simulated() {
@@ -107,7 +108,8 @@ func (f *fnFlags) withDevLimitAdvice(err error, l client.Limits) error {
 // ceilMebibytes converts n bytes to MiB, rounding up.
 func ceilMebibytes(n int64) int { return int((n + 1<<20 - 1) >> 20) }
 
-// checkHostURL checks that text is a valid URL for a function host. where names the flag or setting in the error.
+// checkHostURL checks that text is a valid URL for a function host. The error begins with where, the name of the flag or
+// setting.
 func checkHostURL(where, text string) error {
 	if isHTTPURL(text) {
 		return nil

@@ -195,7 +195,8 @@ func (p *fnProject) codeSizeAdvice() string {
 	if p.maxCodeSize() >= client.MostCode {
 		return "No setting of limits.bundle allows more. Keep large data in kv, or split the project"
 	}
-	return fmt.Sprintf("Allow up to %[1]d MiB with 'limits: {bundle: %[1]dMiB}' in %[2]s, or keep large data in kv", client.MostCode>>20, projectFile)
+	const maxMiB = client.MostCode >> 20
+	return fmt.Sprintf("Allow up to %d MiB with 'limits: {bundle: %dMiB}' in %s, or keep large data in kv", maxMiB, maxMiB, projectFile)
 }
 
 // buildFailure reports errors in the project's sources.

@@ -65,7 +65,7 @@ back, the call is refused before it runs.`,
 			if deploy {
 				// Standard output is reserved for the function's return value.
 				toStderr := &cli.Streams{Env: s.Env, In: s.In, Out: s.Err, Err: s.Err, JSON: s.JSON}
-				if err := fnDeploy(ctx, toStderr, &f, 0, false); err != nil {
+				if err := fnDeploy(ctx, toStderr, &f, nextSequence, keepData); err != nil {
 					return err
 				}
 			}
@@ -117,8 +117,8 @@ func (f *fnFlags) localCode(s *cli.Streams) *fnCode {
 	return source
 }
 
-// callArguments returns the arguments of a call as one JSON array. They come from file if it is set, and otherwise from
-// args.
+// callArguments returns the arguments of a call as one JSON array. They come from the file of --args if there is one, and
+// otherwise from the command line.
 func callArguments(s *cli.Streams, args []string, file string) ([]byte, error) {
 	if file != "" {
 		if len(args) > 0 {

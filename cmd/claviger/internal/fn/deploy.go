@@ -53,6 +53,12 @@ sends it to the function host. The code hash and the other values that callers p
 	return cmd
 }
 
+// The arguments of fnDeploy for a deployment without --sequence and --anew.
+const (
+	nextSequence = 0
+	keepData     = false
+)
+
 // fnDeploy builds and deploys the project, and writes deployment.json. A sequence number of zero means the next one.
 // With anew, the project starts without data if its data is on another host.
 func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, anew bool) error {
@@ -71,8 +77,8 @@ func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, 
 		return &cli.UsageError{Err: err}
 	}
 
-	// The previous deployment.json is optional, and before is nil if it is missing or unreadable. Only a file from a later
-	// release is an error, because it must not be overwritten.
+	// The previous deployment.json is optional, so the result is nil if the file is missing or unreadable. Only a file from a
+	// later release is an error, because it must not be overwritten.
 	name := filepath.Join(f.dir, deploymentFile)
 	before, err := loadDeployment(s, name)
 	if errors.Is(err, statefile.ErrLater) {
@@ -146,11 +152,13 @@ func (f *fnFlags) withMigrationAdvice(p *fnProject, err error) error {
 	if p.hostInFile != "" && p.hostInFile != p.Host {
 		from = shellWord(redact.URL(p.hostInFile))
 	}
+	moveCommand := fmt.Sprintf("claviger fn move%s --from %s", flags, from)
+	deployCommand := fmt.Sprintf("claviger fn deploy%s --anew", flags)
 	return fmt.Errorf(`%w
 To bring the project to %s with its data, name the function host that has it:
-  claviger fn move%s --from %s
+  %s
 To begin there without data:
-  claviger fn deploy%s --anew`, err, cli.Plain(redact.URL(p.Host)), flags, from, flags)
+  %s`, err, cli.Plain(redact.URL(p.Host)), moveCommand, deployCommand)
 }
 
 // deployResult is the result of fn deploy.
@@ -178,7 +186,7 @@ func newDeployResult(p *fnProject, target client.Target, sequence uint64, codeSi
 	if target.KeyVersion > 1 {
 		d.KeyVersion = target.KeyVersion
 	}
-	if p.reread != nil && sequence == 1 {
+	if p.reread != nil && sequence == 1 { // an early release would have parsed the name differently; see checkName
 		d.Note = fmt.Sprintf("this is a new project. %s, %s", projectFile, p.reread)
 	}
 	return d

@@ -225,8 +225,8 @@ func (f *fnFlags) newClient(ctx context.Context, host string, to functions.Targe
 	to.RuntimeKey = key.PublicKey
 	to.KeyVersion = key.Version.Counter
 
-	// The client calls askKey before its first request, when the key above is still fresh. A second call means that the
-	// key has failed, so the cluster is asked again. The client never calls askKey concurrently.
+	// The client calls askKey before its first request. That call reuses the key above if it is less than a second old. A
+	// second call means that the key has failed, so the cluster is asked again. The client never calls askKey concurrently.
 	fetchedAt := time.Now()
 	askKey := func(ctx context.Context) (api.PublicKeyReply, error) {
 		if time.Since(fetchedAt) < time.Second {

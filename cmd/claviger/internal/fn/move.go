@@ -113,7 +113,7 @@ func (m *migration) migrateAndDeploy(ctx context.Context, s *cli.Streams) error 
 		return err
 	}
 	return m.withTimeout(ctx, func(ctx context.Context) error {
-		return fnDeploy(ctx, s, m.fnFlags, 0, false)
+		return fnDeploy(ctx, s, m.fnFlags, nextSequence, keepData)
 	})
 }
 

@@ -22,8 +22,9 @@ func ownerClient(c *client.Client) *client.Client {
 	}
 }
 
-// inspectCopies asks both hosts for the state of their copies of the project. Even with an error, the result is not
-// nil, and contains what the hosts have reported so far.
+// inspectCopies asks both hosts for the state of their copies of the project. During a migration, the old host's copy is
+// frozen and the new host's is arriving, and neither serves calls. Even with an error, the result is not nil, and contains
+// what the hosts have reported so far.
 func (m *migration) inspectCopies(ctx context.Context) (*client.Move, error) {
 	transfer := &client.Move{Owner: m.owner, Project: m.project.Project, Step: m.cluster.Timeout}
 	from, err := m.connect(ctx, m.fromHost, m.deployment.Runtime)
@@ -61,7 +62,7 @@ func (m *migration) migrateByRuntime(ctx context.Context, s *cli.Streams) error 
 		if err := m.beginAndFreeze(ctx, s, transfer); err != nil {
 			return err
 		}
-	} else if !transfer.Joined() {
+	} else if !transfer.Joined() { // the two copies do not belong to the same migration
 		return moveRefusal(fmt.Sprintf(string(errFrozenForOther), cli.Plain(transfer.Old.Host)))
 	}
 

@@ -212,7 +212,7 @@ func (m *scriptMigration) storePage(ctx context.Context, page []pageEntry) error
 }
 
 // abortAndRestore aborts a migration that uses the script. It restores the entries that the script has hidden at the old
-// host.
+// host. For that, it deploys the script there in the role of the keeper; see roleKeeper.
 func (m *scriptMigration) abortAndRestore(ctx context.Context, s *cli.Streams) error {
 	keeper, err := m.newMover(ctx, m.fromHost, m.deployment.Runtime, roleKeeper)
 	if err != nil {
@@ -227,7 +227,7 @@ func (m *scriptMigration) abortAndRestore(ctx context.Context, s *cli.Streams) e
 	if err != nil && !runsOtherCode(err) {
 		return err
 	}
-	if _, err := keeper.install(ctx, 0); err != nil {
+	if _, err := keeper.install(ctx, neverAnew); err != nil {
 		return err
 	}
 

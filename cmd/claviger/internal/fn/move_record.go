@@ -11,8 +11,11 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// moveRecord is the progress of a migration that uses the script. The script stores it at the old host, so that a later
-// run of the command can resume.
+// moveRecord is the progress of a migration that uses the script (mover.js). The script stores it at the old host, so that a
+// later run of the command can resume.
+//
+// The script runs in three roles. At the old host, the keeper stores this record, and then the sender exports the data. At
+// the new host, the receiver imports it.
 type moveRecord struct {
 	ID       string `json:"id"`
 	Host     string `json:"host"`            // the URL of the new host
@@ -128,13 +131,13 @@ func (m *scriptMigration) beginScript(ctx context.Context, s *cli.Streams) error
 	}
 
 	// Stop the project at the old host. The keeper stores the record, and then the sender replaces it.
-	if _, err := keeper.install(ctx, 0); err != nil {
+	if _, err := keeper.install(ctx, neverAnew); err != nil {
 		return err
 	}
 	if err := keeper.checkObstacle(ctx, "begin", m.record); err != nil {
 		return err
 	}
-	_, err = m.sender.install(ctx, 0)
+	_, err = m.sender.install(ctx, neverAnew)
 	return err
 }
 

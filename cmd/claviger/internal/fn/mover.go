@@ -69,14 +69,16 @@ func (v *mover) runRequest(ctx context.Context, host string, request func(contex
 	return nil
 }
 
+// neverAnew is the argument that makes install fail if the project's data is on another host.
+const neverAnew = 0
+
 // install deploys the script in place of the project's code, and returns its sequence number. If the project's data is
-// on another host, install starts the project anew on this one, under anewSequence. If anewSequence is zero, it fails
-// in that case.
+// on another host, install starts the project anew on this one, under anewSequence, unless that is neverAnew.
 func (v *mover) install(ctx context.Context, anewSequence uint64) (sequence uint64, err error) {
 	owner := v.migration.owner
 	project := v.migration.project.Project
 	err = v.runRequest(ctx, v.Endpoint, func(ctx context.Context) error {
-		answer, err := deployNext(ctx, v.Client, owner, project, v.code, 0, client.Settings{})
+		answer, err := deployNext(ctx, v.Client, owner, project, v.code, nextSequence, client.Settings{})
 		if errors.Is(err, client.ErrElsewhere) && anewSequence > 0 {
 			answer, err = v.DeployAnew(ctx, owner, project, v.code, anewSequence, client.Settings{})
 		}

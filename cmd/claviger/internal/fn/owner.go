@@ -156,7 +156,8 @@ const runtimeFlag = "runtime"
 // deleteProject deletes the named copy of a project, or the copy that the host has if copyName is empty.
 //
 // After a migration, the old host's address may lead to the new host. So if --host differs from the host in
-// project.yaml, deleteProject refuses to delete a migrated copy that is in service, unless the user names it.
+// project.yaml, deleteProject refuses to delete a copy that is in service after a migration, unless the user names it. Such a
+// copy has either arrived there, or was thawed when its migration was aborted.
 func (o *ownerSession) deleteProject(ctx context.Context, project, copyName string) (client.Deleted, error) {
 	c := ownerClient(o.client)
 	if copyName == "" && o.project.Host != o.project.hostInFile {

@@ -51,7 +51,8 @@ The header Claviger-Outcome reports whether the call ran. A response with Clavig
 				return errors.Join(err, l.Close())
 			}
 
-			defer s.QueueLog()()
+			restoreLog := s.QueueLog() // a slow reader of standard error must not block requests
+			defer restoreLog()
 			err = proxy.Serve(cmd.Context(), l, proxy.Config{
 				Project: p,
 				Worker:  worker,

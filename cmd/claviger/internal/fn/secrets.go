@@ -86,7 +86,7 @@ func readSecret(s *cli.Streams, name, file string) (map[string][]byte, error) {
 		return values, err
 	}
 	if len(value) == 0 { // most likely, the command that feeds the pipe has failed
-		return values, cli.Usagef("the value of %s is empty; if you mean that, put a line %[1]s= with --env-file", name)
+		return values, cli.Usagef("the value of %s is empty; if you mean that, put a line %s= with --env-file", name, name)
 	}
 	return values, nil
 }

@@ -66,8 +66,8 @@ func (s *fnSettings) toSettings(file string) (out client.Settings, err error) {
 	return out, nil
 }
 
-// parseCodeHashes parses a list of code hashes, in which sharedData stands for the zero hash. where names the setting
-// in errors.
+// parseCodeHashes parses a list of code hashes, in which sharedData stands for the zero hash. Errors begin with where, the
+// name of the setting.
 func parseCodeHashes(where string, texts []string) (list []client.CodeHash, err error) {
 	for _, text := range texts {
 		text = strings.ToLower(strings.TrimSpace(text))

@@ -26,10 +26,10 @@ var (
 // maxSearched is the maximum number of directory entries that newerSource examines.
 const maxSearched = 10000
 
-// newerSource returns the path of a project file that matches source and was modified more than grace after the file
-// output. It ignores tests, and returns "" if there is no such file.
-func (f *fnFlags) newerSource(source *regexp.Regexp, output string, grace time.Duration) (newer string) {
-	outputInfo, err := os.Stat(output)
+// newerSource returns the path of a project file whose name matches the pattern, and that is newer than outputFile by more
+// than the grace period. It ignores tests, and returns "" if there is no such file.
+func (f *fnFlags) newerSource(pattern *regexp.Regexp, outputFile string, grace time.Duration) (newer string) {
+	outputInfo, err := os.Stat(outputFile)
 	if err != nil {
 		return ""
 	}
@@ -44,7 +44,7 @@ func (f *fnFlags) newerSource(source *regexp.Regexp, output string, grace time.D
 			return fs.SkipAll
 		case entry.IsDir() && (name[0] == '.' || name == "node_modules" || name == "target"):
 			return fs.SkipDir
-		case source.MatchString(name) && !testSource.MatchString(name):
+		case pattern.MatchString(name) && !testSource.MatchString(name):
 			if info, err := entry.Info(); err == nil && info.ModTime().Sub(outputInfo.ModTime()) > grace {
 				newer = filepath.Join(f.dir, path)
 			}

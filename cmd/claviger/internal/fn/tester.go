@@ -182,8 +182,8 @@ func (t *tester) runFile(ctx context.Context, s *cli.Streams, file string) ([]te
 	return t.runEach(ctx, s, file, built.Code, built.Exports, trace)
 }
 
-// runEach runs the named tests in code, the bundle of one test file. Each test gets a new deployment of the project's
-// functions.
+// runEach runs the named tests of one test file, given the code of its bundle. Each test gets a new deployment of the
+// project's functions.
 func (t *tester) runEach(ctx context.Context, s *cli.Streams, file string, code []byte, names []string, trace *bundle.Trace) ([]testResult, error) {
 	var list []testResult
 	for _, name := range names {
