@@ -83,10 +83,10 @@ func Verify(raw []byte, root *x509.Certificate, now time.Time) (*Firmware, error
 	return &e.Firmware, nil
 }
 
-// findRoot returns the first certificate in a PEM bundle that pinned accepts, or nil.
-func findRoot(bundle []byte, pinned func(der []byte) bool) *x509.Certificate {
+// findRoot returns the first certificate in a PEM bundle for which isPinned returns true, or nil.
+func findRoot(bundle []byte, isPinned func(der []byte) bool) *x509.Certificate {
 	for block, rest := pem.Decode(bundle); block != nil; block, rest = pem.Decode(rest) {
-		if pinned(block.Bytes) {
+		if isPinned(block.Bytes) {
 			root, _ := x509.ParseCertificate(block.Bytes) // root is nil if parsing fails
 			return root
 		}
