@@ -274,7 +274,8 @@ func (f *flags) examineSimulated(ctx context.Context, s *cli.Streams, v *finding
 	v.Simulated = true
 	r := platform.Report{Kind: f.image.Kind, Title: "SIMULATED machine of kind " + f.image.Kind, Quote: quote, Took: time.Since(begun)}
 	v.Kinds = []platform.Report{r}
-	v.evaluateEvidence(ctx, &r, trustSources{world.Root(), world.Collateral, world.Now}, true, f.rtmr0)
+	const kernelHashes = true // as if --kernel-hashes were given
+	v.evaluateEvidence(ctx, &r, trustSources{world.Root(), world.Collateral, world.Now}, kernelHashes, f.rtmr0)
 	return nil
 }
 
@@ -462,7 +463,7 @@ func (c *broadConstraint) printText(w io.Writer, title string, forNodes bool) {
 }
 
 // closestKind returns the kind of TEE for which the machine passes the most checks before one fails. It returns nil if
-// the machine passes the first check of none.
+// the machine fails the first check of every kind.
 func (v *findings) closestKind() *platform.Report {
 	var closest *platform.Report
 	mostPassed := 0
