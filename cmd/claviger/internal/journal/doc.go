@@ -19,8 +19,8 @@
 // # Trust
 //
 // The hash detects corruption, but does not protect against forgery. Authority comes from signatures: this package verifies
-// them, and its callers decide whose signatures count. An operator also signs the whole entry, because it contains a command
-// line. In other entries, only the statement is authenticated.
+// them, and its callers decide whose signatures count. An operator also signs the entry itself, because it contains a
+// command line. That signature covers neither Time nor LogSize. In other entries, only the statement is authenticated.
 //
 // Nothing detects the removal of whole lines. Therefore a quorum of signatures counts even if the last one was added after
 // the proposal had expired or been replaced. The root that a journal records for a policy's creation can only be compared

@@ -30,7 +30,7 @@ func RecordOperator(s *cli.Streams, keys map[string]ed25519.PrivateKey, e Entry)
 	}
 }
 
-// Prover verifies the operator's signature of the entry, and returns that operator's public key.
+// Prover verifies the entry's Proof, which is an operator's signature of the entry, and returns that operator's public key.
 func (e *Entry) Prover() ([]byte, error) {
 	wellFormed := len(e.Proof) == 1 && len(e.Proof[0].Key) == ed25519.PublicKeySize
 	if !wellFormed || !ed25519.Verify(e.Proof[0].Key, e.proofText(), e.Proof[0].Signature) {

@@ -40,7 +40,8 @@ func (e Entry) History(c *api.Cluster, p *api.Policy) (entries []Entry) {
 	return entries
 }
 
-// SaveHistory appends to each journal those statements of a policy's history that it does not yet record as applied.
+// SaveHistory appends to each journal those statements of a policy's history that it does not yet record as applied. The
+// new entries take the cluster's position from the entry at.
 func SaveHistory(s *cli.Streams, paths []string, at Entry, c *api.Cluster, p *api.Policy) {
 	for _, path := range paths {
 		journal := []string{path}

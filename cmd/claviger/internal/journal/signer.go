@@ -86,7 +86,7 @@ func (signed Signer) LastNodePolicy(cluster api.ID, manifest *api.Manifest) *Nod
 	return last
 }
 
-// Restrict returns the constraints of the named node policy that the operator has not revoked.
+// Restrict returns those constraints of the given node policy that the operator has not revoked.
 func (last *NodePolicy) Restrict(named api.NodePolicy) []string {
 	allowed := []string{} // not nil, which would mean the policy of the genesis
 	for _, line := range named.Constraints {
@@ -97,7 +97,7 @@ func (last *NodePolicy) Restrict(named api.NodePolicy) []string {
 	return allowed
 }
 
-// permits reports whether the operator's journal leaves one constraint of the named node policy in force.
+// permits reports whether the operator's journal leaves one constraint, line, of the given node policy in force.
 func (last *NodePolicy) permits(named api.NodePolicy, line string) bool {
 	if named.Newer(last.NodePolicy) {
 		return true // other operators have signed a later policy
