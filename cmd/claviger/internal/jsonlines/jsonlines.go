@@ -29,8 +29,9 @@ type Line struct {
 	Arrived time.Time // when the line was read; anything that the sender did before sending it had happened by then
 }
 
-// Judge receives a line and returns a function that computes its answer. Calls of the Judge are sequential, but the returned
-// functions run concurrently. The answer is encoded as JSON. unjudged reports that the line could not be processed.
+// A Judge receives a line and returns a function that computes its answer. Calls of the Judge are sequential, but the
+// returned functions run concurrently. The answer is encoded as JSON. The second result is true if the line could not be
+// processed.
 type Judge func(Line) func() (answer any, unjudged bool)
 
 // Answer writes an answer for every non-blank line of the named file, or of standard input if name is "-". It stops early only
