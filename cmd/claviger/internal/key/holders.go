@@ -17,11 +17,13 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
+// keyMovedCommand returns 'claviger key moved'. A holder is a store, disk or program that needs a key version. It has moved
+// once its data is re-encrypted with another version.
 func keyMovedCommand(s *cli.Streams) *cobra.Command {
 	var f policy.StepFlags
 	var to api.Version
 	var allAsked bool
-	var asked []string
+	var asked []string // with --all-asked: the holders that were refused an earlier version
 	cmd := stepCommand(s, &f, govern.MoveHolders, &cobra.Command{
 		Use: "moved POLICY [HOLDER...]", Short: "Record that holders have re-encrypted their data with another key version",
 		Long: `Re-encrypt the data first. These holders then no longer block the retirement of earlier versions, and a holder of the
@@ -59,10 +61,10 @@ HOLDER is a program, named, asked or build entry from 'claviger key inventory'.`
 	return cmd
 }
 
-// checkMove checks the statement of 'claviger key moved'. named lists the holders given on the command line.
-func (st *keyStep) checkMove(named []string) error {
+// checkMove checks the statement of 'claviger key moved', given the holders that the command line lists.
+func (st *keyStep) checkMove(holders []string) error {
 	p := st.policy
-	movesProgram := slices.ContainsFunc(named, func(h string) bool { return strings.HasPrefix(h, api.HolderProgram+":") })
+	movesProgram := slices.ContainsFunc(holders, func(h string) bool { return strings.HasPrefix(h, api.HolderProgram+":") })
 	switch {
 	case st.Counter == 0:
 		return cli.Usagef("--key-version is missing: write the version that the data has now, from %d to %d", p.Retired+1, p.Counter)
@@ -72,7 +74,7 @@ func (st *keyStep) checkMove(named []string) error {
 		return cli.Usagef("there is no holder to move: specify one as 'claviger key inventory %s --key YOUR_KEY' shows it", p.Name)
 	case movesProgram && st.Generation == 0 && p.RootOf(st.Counter) < st.newestRoot:
 		return cli.Usagef("--generation is missing: since a recovery, version %d has several keys. "+
-			"For version 2.%[1]d of 'claviger run', write --generation 2. For apps and transit, write --generation 1", st.Counter)
+			"For version 2.%d of 'claviger run', write --generation 2. For apps and transit, write --generation 1", st.Counter, st.Counter)
 	}
 	return nil
 }

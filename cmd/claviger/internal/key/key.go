@@ -47,10 +47,10 @@ type Flags struct {
 	version                   api.Version
 }
 
-// Register adds the flags to cmd. constraint is the help text of --policy.
-func (f *Flags) Register(cmd *cobra.Command, constraint string) {
+// Register adds the flags to cmd, with the given help text for --policy.
+func (f *Flags) Register(cmd *cobra.Command, policyHelp string) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.Constraint, "policy", "", constraint)
+	flags.StringVar(&f.Constraint, "policy", "", policyHelp)
 	cli.OldSpelling(flags, "constraint", "policy")
 	flags.StringVar(&f.name, "name", "", "`name` of the key: 1 to 256 visible ASCII characters")
 	flags.StringVar(&f.Purpose, "purpose", "", "purpose: raw/1 to raw/64, aes-256, x25519, ed25519, p256 or age")

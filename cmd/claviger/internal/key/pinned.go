@@ -11,7 +11,8 @@ import (
 )
 
 // versionInUse returns the version that programs receive for a key name, and a note for the user if that version is uncertain.
-// If the request already has a counter, only the root generation is chosen. forApp is true for a key of App.Key.
+// A version consists of a root generation and a counter. A name is pinned once the cluster has recorded which version its
+// programs use. If the request already has a counter, only the root generation is chosen. forApp is true for a key of App.Key.
 func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyRequest, forApp bool) (v api.Version, note string, err error) {
 	governed := strings.HasPrefix(req.Constraint, "POLICY:")
 	if req.Version.Counter > 0 && (forApp || !governed) {

@@ -28,7 +28,7 @@ type keyStep struct {
 }
 
 // stepCommand completes cmd as a command that signs a statement about the keys of the policy named in its first argument.
-// fill sets the fields that are specific to the kind of statement, and receives the remaining arguments.
+// It calls fill with the remaining arguments, to set the fields that are specific to the kind of statement.
 func stepCommand(s *cli.Streams, f *policy.StepFlags, kind govern.Kind, cmd *cobra.Command, fill func(st *keyStep, args []string) error) *cobra.Command {
 	cmd.Long += policy.HowToApprove
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -108,7 +108,8 @@ its workloads first. 'claviger key inventory' shows which root a refused workloa
 	return cmd
 }
 
-// chooseRoot sets the root generation of a new version, unless a flag has set it.
+// chooseRoot sets the root generation of a new version, unless a flag has set it. The generations from loss.From to loss.To
+// are those that lost statements may have used. Both are zero if no loss awaits repair.
 func (st *keyStep) chooseRoot(f *policy.StepFlags, loss api.Loss) error {
 	// A cluster with only one root needs no generation, and older commands can then still read the statement.
 	if st.Generation > 0 || st.newestRoot == api.FirstGeneration {
@@ -157,9 +158,10 @@ func (st *keyStep) checkRootIsKnown(f *policy.StepFlags, loss api.Loss) error {
 			"If you know the root, specify it with --generation", st.Counter, loss.To)
 }
 
-// checkRootChange handles a rotation that gives an existing version a different root. It adds a remark for each holder that
-// may use the version. After a change to an older root, workloads can still request the newer one. A change to a newer root
-// makes their keys unavailable, so it is refused unless the user has accepted that.
+// checkRootChange handles a rotation that gives an existing version a different root. It adds a remark for each holder (a
+// store, disk or program that needs keys) that may use the version. After a change to an older root, workloads can still
+// request the newer one. A change to a newer root makes their keys unavailable, so it is refused unless the user has
+// accepted that.
 func (st *keyStep) checkRootChange(holders []api.PolicyHolder, accepted bool) error {
 	root := st.policy.RootOf(st.Counter)
 	if st.Generation == 0 || st.Generation == root {
@@ -243,7 +245,7 @@ func keyEnableCommand(s *cli.Streams) *cobra.Command {
 		Args:    cobra.ExactArgs(1),
 	}, func(st *keyStep, _ []string) error {
 		if st.policy.Disabled == 0 {
-			return fmt.Errorf("no version of %s is disabled; 'claviger key versions %[1]s' lists them", st.Name)
+			return fmt.Errorf("no version of %s is disabled; 'claviger key versions %s' lists them", st.Name, st.Name)
 		}
 		return nil
 	})
