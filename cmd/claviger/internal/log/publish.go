@@ -92,7 +92,8 @@ func (f *publishFlags) connectNodes(ctx context.Context) (nodes []tiles.Node, do
 		}
 	}
 	err = f.cluster.Believe(ctx, func(_ context.Context, v *connect.View) error {
-		// Each node gets an equal share of --timeout, but at least LeaderPatience. So a user can give busy nodes more time.
+		// Each node gets an equal share of --timeout, so that a user can give busy nodes more time. It gets at least
+		// connect.LeaderPatience, unless --timeout itself is shorter.
 		share := f.cluster.Timeout / time.Duration(len(v.Now.Members))
 		timeout := min(f.cluster.Timeout, max(share, connect.LeaderPatience))
 		for _, m := range v.Now.Members {

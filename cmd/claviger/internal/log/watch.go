@@ -51,8 +51,8 @@ type watchFlags struct {
 	every           time.Duration
 }
 
-// newWatcher returns a watcher for the log that is published at log, a directory or URL. If witnesses names a policy
-// file, the watcher accepts only log heads that those witnesses have cosigned.
+// newWatcher returns a watcher for the log that is published in a directory or at a URL. If a file with a witness policy is
+// named, the watcher accepts only log heads that those witnesses have cosigned.
 func newWatcher(s *cli.Streams, file *clusterfile.File, log, witnesses string) (*tiles.Watcher, error) {
 	place, err := tiles.At(log, &http.Client{Timeout: webTimeout})
 	if err != nil {
