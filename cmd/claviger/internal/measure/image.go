@@ -158,7 +158,8 @@ func (f *flags) computeSNP(s *cli.Streams, image string) (*view, error) {
 		v.Warning = hashesWarning
 	}
 	// The CPU model that QEMU emulates says nothing about the real processor, so Milan is excluded until the user adds it.
-	v.setConstraint(append(tokens, v.processorTokens(false)...))
+	const acceptMilan = false
+	v.setConstraint(append(tokens, v.processorTokens(acceptMilan)...))
 	return v, nil
 }
 
@@ -242,7 +243,8 @@ func (f *flags) predictLogToPhase(s *cli.Streams, image string) (*measure.Log, e
 	if err != nil {
 		return nil, err
 	}
-	// systemd measures its phases only in unified kernel images, so not after a boot by GRUB.
+	// systemd measures its phases only in unified kernel images, so not after a boot by GRUB. If the image measures none
+	// (l.NoPhases), only an explicit --phase adds them.
 	measuresPhases := f.partitions == nil && (f.phaseGiven || !l.NoPhases)
 	if f.phase != "none" && measuresPhases {
 		l.Start(f.phase)

@@ -77,7 +77,7 @@ func openImage(s *cli.Streams, name, what string) (*imageFile, error) {
 	return spoolImage(name, start, in)
 }
 
-// spoolImage copies an image from a pipe to a temporary file. start holds the bytes that were read before rest.
+// spoolImage copies an image from a pipe to a temporary file: first the bytes that were already read, and then the rest.
 func spoolImage(name string, start []byte, rest io.Reader) (*imageFile, error) {
 	f, err := os.CreateTemp("", "claviger-image-")
 	if err != nil {
@@ -100,7 +100,7 @@ func spoolImage(name string, start []byte, rest io.Reader) (*imageFile, error) {
 	return &imageFile{content: io.NewSectionReader(f, 0, size), start: start, close: done}, nil
 }
 
-// describeParseError adds the file name to a parser's error. If the file is recognisably of another kind than want, the error
+// describeParseError adds the file name to a parser's error. If the file is recognisably not of the wanted kind, the error
 // says what it is.
 func describeParseError(name string, raw []byte, want files.Kind, err error) error {
 	kind := files.KindOf(raw)
