@@ -41,7 +41,8 @@ Compare the measurements with a build that you trust. Other builds stay allowed 
 	return cmd
 }
 
-// parseBuild parses the measurements of one build, and prints warnings about them. where names the argument in messages.
+// parseBuild parses the measurements of one build, and prints warnings about them. Messages refer to the argument by the
+// name in where. The result is an alternative, that is, one entry of a policy's list of allowed builds.
 func parseBuild(s *cli.Streams, where, text string) (a govern.Alternative, err error) {
 	isBareHash := len(text) >= 64 && strings.Trim(text, "0123456789abcdefABCDEF") == ""
 	if isBareHash {
@@ -71,14 +72,14 @@ func parseBuild(s *cli.Streams, where, text string) (a govern.Alternative, err e
 // buildChooser returns a list of builds for a policy, given its current document.
 type buildChooser func(current *govern.Document) ([]govern.Alternative, error)
 
-// draftAllow drafts a change that adds one build to the current policy. which is the policy's name or id.
+// draftAllow drafts a change that adds one build to the policy with the given name or id.
 func (f *StepFlags) draftAllow(ctx context.Context, v *connect.View, which string, build govern.Alternative) (*govern.Statement, []string, error) {
 	return f.draftAllowMore(ctx, v, which, func(*govern.Document) ([]govern.Alternative, error) {
 		return []govern.Alternative{build}, nil
 	})
 }
 
-// draftAllowMore drafts a change that adds the builds that choose returns to the current policy.
+// draftAllowMore drafts a change that adds builds to a policy. It calls choose to obtain them.
 func (f *StepFlags) draftAllowMore(ctx context.Context, v *connect.View, which string, choose buildChooser) (*govern.Statement, []string, error) {
 	return f.draftBuildChange(ctx, v, which, func(old *govern.Document) ([]govern.Alternative, error) {
 		builds, err := choose(old)
@@ -86,7 +87,7 @@ func (f *StepFlags) draftAllowMore(ctx context.Context, v *connect.View, which s
 	})
 }
 
-// draftBuildChange drafts a change of the current policy that replaces its list of builds with the one that choose returns.
+// draftBuildChange drafts a change that replaces a policy's list of builds. It calls choose to obtain the new list.
 func (f *StepFlags) draftBuildChange(ctx context.Context, v *connect.View, which string, choose buildChooser) (*govern.Statement, []string, error) {
 	p, events, err := Inspect(ctx, v, which)
 	if err != nil {

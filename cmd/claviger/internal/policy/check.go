@@ -142,9 +142,9 @@ func policyDiffCommand(s *cli.Streams) *cobra.Command {
 	}
 }
 
-// checkMayFollow checks that d would be a valid change of a policy whose first document is old.
+// checkMayFollow checks that d would be a valid change of a policy, assuming that old is the policy's first document.
 func checkMayFollow(old, d *govern.Document) error {
-	floors, err := old.Follow(nil, nil)
+	floors, err := old.Follow(nil, nil) // the minimum security versions, which a change must not lower
 	if err != nil {
 		return err
 	}

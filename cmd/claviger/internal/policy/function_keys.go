@@ -12,7 +12,7 @@ import (
 )
 
 // functionKeysIn returns the names of the function projects' keys that a statement moves to another version. A statement that
-// repeats a lost move does not count.
+// only repeats a move which a recovery has lost does not count.
 func functionKeysIn(st *govern.Statement) (names []string) {
 	if st.Kind != govern.MoveHolders || st.Repeats > 0 {
 		return nil
@@ -47,7 +47,8 @@ func CheckFunctionKeys(st *govern.Statement, holders []api.PolicyHolder) error {
 	return nil
 }
 
-// RefusedKeyName returns the name of the key that was refused to a holder of the kind api.HolderAsked.
+// RefusedKeyName returns the name of the key that a workload was refused. The cluster lists such a workload as a holder of
+// the kind api.HolderAsked, with the name KEY@ASKER.
 func RefusedKeyName(h *api.PolicyHolder) string {
 	return h.Name[:max(0, strings.LastIndexByte(h.Name, '@'))]
 }

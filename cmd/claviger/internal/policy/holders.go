@@ -13,7 +13,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// explainRetirement describes the effect of a statement that retires key versions.
+// explainRetirement describes the effect of a statement that retires key versions on their holders. A holder is a store,
+// disk or program that needs a key version.
 func explainRetirement(st *govern.Statement) []string {
 	says := []string{fmt.Sprintf("PERMANENTLY retires key versions up to %d: data encrypted with them is lost", st.Counter)}
 	if st.LoseDataUnsafe {
@@ -28,6 +29,7 @@ func explainRetirement(st *govern.Statement) []string {
 	return says
 }
 
+// explainMove describes a statement that records that holders have re-encrypted their data with another key version.
 func explainMove(st *govern.Statement) (says []string) {
 	for holder := range strings.FieldsSeq(st.Holders) {
 		line := fmt.Sprintf("%s has NO data under a version before %d", holder, st.Counter)

@@ -14,14 +14,15 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// journalAheadError reports that a journal has statements about a policy that the cluster has lost. Its value is the policy's
-// name.
+// journalAheadError reports that a journal, the local record of what a key has signed, has statements about a policy that
+// the cluster has lost in a recovery. Its value is the policy's name.
 type journalAheadError string
 
 func (journalAheadError) Reason() string { return "journal_ahead" }
 func (e journalAheadError) Error() string {
-	return fmt.Sprintf("your journal has statements of %s that a recovery has lost.\nRepeat or skip them first: claviger repair %[1]s --key … --dry-run",
-		string(e))
+	name := string(e)
+	return fmt.Sprintf("your journal has statements of %s that a recovery has lost.\nRepeat or skip them first: claviger repair %s --key … --dry-run",
+		name, name)
 }
 
 // Find fetches a policy by name or id. It returns nil if the cluster has no such policy.
@@ -149,7 +150,8 @@ func SaveHistory(ctx context.Context, s *cli.Streams, v *connect.View, paths []s
 	return p
 }
 
-// sendRecorded writes the statement to the journals before it sends it, and the outcome afterwards.
+// sendRecorded sends a statement to the cluster. It records the statement in the journals beforehand, and the outcome
+// afterwards.
 func (f *StepFlags) sendRecorded(ctx context.Context, s *cli.Streams, v *connect.View, st *submission, signatures [][]byte) (api.StatementReply, error) {
 	paths := append(journal.PathsToWrite(s, f.keys...), f.journals...)
 	at := journal.At(&v.Now, v.Target.Now())

@@ -7,14 +7,17 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// unusedKeyName is a key name that no workload has pinned. The cluster describes a loss only when it is asked about such a name.
+// unusedKeyName is a key name for which no workload has recorded a version. The cluster reports lost log entries only when
+// it is asked about such a name.
 const unusedKeyName = "claviger/unused-key-name"
 
-// OpenLoss describes the recoveries that may have lost the records of a policy's key names. The result is zero once the
-// approvers have run 'claviger repair --all-started'.
+// OpenLoss asks the cluster whether recoveries have lost log entries that a policy's approvers have not finished repairing.
+// Those entries may have recorded which key versions the workloads use. The result is the range of root generations that
+// such keys can have come from. It is zero if nothing was lost, and once the approvers have run
+// 'claviger repair --all-started'.
 func OpenLoss(ctx context.Context, v *connect.View, policy api.ID) (api.Loss, error) {
 	if v.Now.Epoch == 1 {
-		return api.Loss{}, nil
+		return api.Loss{}, nil // the cluster was never recovered
 	}
 	reply, err := v.Client.Versions(ctx, api.VersionsRequest{Constraint: "POLICY:" + policy.String(), Name: unusedKeyName})
 	return reply.Loss, connect.Unreached(err)

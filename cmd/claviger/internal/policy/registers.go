@@ -76,8 +76,8 @@ Confirming needs as many approvers as a policy change.` + HowToApprove,
 	return cmd
 }
 
-// draftRegisterStatement drafts a statement that confirms all rollback registers of a policy, or only the named one. If accept
-// is not zero, the statement makes that register accept the state with this hash.
+// draftRegisterStatement drafts a statement that confirms all rollback registers of a policy, or only the named one. If the
+// hash accept is not zero, the statement instead makes that register accept the state with this hash.
 func (f *StepFlags) draftRegisterStatement(ctx context.Context, v *connect.View, which, name string, accept api.ID) (*govern.Statement, error) {
 	p, err := v.Client.Policy(ctx, which)
 	if err != nil {

@@ -73,8 +73,9 @@ func (f *StepFlags) draftRevocation(ctx context.Context, v *connect.View, which 
 	return st, append(says, cautions...), err
 }
 
-// matchBuild compares a policy entry with a build. The entry matches if it has all of the build's measurements, whatever it
-// requires of the platform. It may allow the build if it is for the same TEE and none of its measurements differs.
+// matchBuild compares a policy entry with a build, and has two results. The entry matches the build if it has all of the
+// build's measurements, regardless of its requirements on the platform. The entry may allow the build if it is for the same
+// TEE and none of its measurements differs.
 func matchBuild(entry, build govern.Alternative) (matches, mayAllow bool) {
 	matches = true
 	mayAllow = true
@@ -125,10 +126,11 @@ func fieldsBySection(a govern.Alternative) (sections map[string]map[string]any) 
 	return sections
 }
 
-// describeLosses lists the workloads that a revocation affects. A failure is only reported, because it must not delay a revocation.
+// describeLosses lists the workloads that lose access through a revocation. A failure is only reported, because it must not
+// delay a revocation.
 func (f *StepFlags) describeLosses(ctx context.Context, which string, build govern.Alternative) (says []string) {
 	// The key is read twice, here and to sign the statement, which a pipe does not allow.
-	firstKey := cmp.Or(f.keys...)
+	firstKey := cmp.Or(f.keys...) // empty without --key
 	if info, err := os.Stat(firstKey); err != nil || !info.Mode().IsRegular() {
 		return []string{"to list the workloads that lose access, use --dry-run with --key and an approver's key file"}
 	}

@@ -40,7 +40,7 @@ signed. To sign on another machine, write it to a file with --out.`
 // signingKeyHelp is the help text of --key.
 const signingKeyHelp = "`file` of your SSH key, to sign with; may be repeated"
 
-// StepFlags holds the flags that all commands share that sign a statement about a policy.
+// StepFlags holds the common flags of the commands that sign a statement about a policy.
 type StepFlags struct {
 	cluster  connect.Flags
 	keys     []string
@@ -119,8 +119,10 @@ func (f *StepFlags) Following(kind govern.Kind, p *api.Policy) (*govern.Statemen
 }
 
 // Run connects to the cluster, and calls draft to obtain a statement and its description. It checks the statement against the
-// journals and the holders of keys. Then it shows, saves, signs and submits the statement, as far as the flags ask for that.
+// journals, which record what the keys have signed, and against the workloads that need the policy's keys. Then it shows,
+// saves, signs and submits the statement, as far as the flags ask for that.
 func (f *StepFlags) Run(cmd *cobra.Command, s *cli.Streams, draft func(context.Context, *connect.View) (*govern.Statement, []string, error)) error {
+	// --out must not overwrite a key or a journal.
 	if err := files.Keeps(f.out, slices.Concat(f.keys, journal.Paths(f.keys...))); err != nil {
 		return err
 	}
@@ -310,11 +312,11 @@ func (v *submission) nextAction(key, sameCluster string) string {
 		if v.backup {
 			backupFlag = " --accept-all BACKUP"
 		}
-		return fmt.Sprintf(
-			"Nothing was signed, so nothing has changed. Sign the file with\n  ssh-keygen -Y sign -n %s -f KEY %s\nand send it with\n  claviger policy submit %s %s.sig%s%s",
-			govern.Namespace, file, file, file, backupFlag, sameCluster)
+		signCommand := fmt.Sprintf("ssh-keygen -Y sign -n %s -f KEY %s", govern.Namespace, file)
+		submitCommand := fmt.Sprintf("claviger policy submit %s %s.sig", file, file) + backupFlag + sameCluster
+		return "Nothing was signed, so nothing has changed. Sign the file with\n  " + signCommand + "\nand send it with\n  " + submitCommand
 	}
-	// If key is only the placeholder, leave it out at the end of the sentence.
+	// If key is only the placeholder "…", the sentence ends after "--key".
 	return strings.TrimSuffix("Nothing was signed, so nothing has changed. To sign, repeat the command with --key "+key, " …") + "."
 }
 

@@ -365,22 +365,22 @@ can submit them, because the signatures authorise the change.`,
 	return cmd
 }
 
-// readSignature reads the signature in the file name, and verifies it against the canonical text of a statement. saved holds
-// the raw bytes of statementFile. They serve to diagnose a signature that was made over an altered copy of the statement.
-func readSignature(s *cli.Streams, name string, text []byte, statementFile string, saved []byte) ([]byte, error) {
-	raw, err := s.ReadFile(name, 8*govern.MaxSignature) // leaves room for the armor and for UTF-16
+// readSignature reads a signature from signatureFile, and verifies it against the canonical text of a statement. If that
+// fails, it tries the raw bytes of statementFile, given in saved, to diagnose a signature of an altered copy.
+func readSignature(s *cli.Streams, signatureFile string, text []byte, statementFile string, saved []byte) ([]byte, error) {
+	raw, err := s.ReadFile(signatureFile, 8*govern.MaxSignature) // leaves room for the armor and for UTF-16
 	if err != nil {
 		return nil, err
 	}
 	signature, err := govern.ParseSignature(raw)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", name, err)
+		return nil, fmt.Errorf("%s: %w", signatureFile, err)
 	}
 	if _, err := govern.Verify(text, signature); err != nil {
 		if _, savedErr := govern.Verify(saved, signature); savedErr == nil {
 			err = fmt.Errorf("%w: %s was altered before it was signed, perhaps its line ends; sign it as 'claviger policy' wrote it", err, statementFile)
 		}
-		return nil, fmt.Errorf("%s: %w", name, err)
+		return nil, fmt.Errorf("%s: %w", signatureFile, err)
 	}
 	return signature, nil
 }

@@ -20,7 +20,8 @@ import (
 )
 
 func askMemberForUsage(ctx context.Context, v *connect.View, endpoint string, req api.UsageRequest) (api.Usage, error) {
-	c, err := v.Ask(0, endpoint)
+	const anyNodePolicyVersion = 0
+	c, err := v.Ask(anyNodePolicyVersion, endpoint)
 	if err != nil {
 		return api.Usage{}, err
 	}
@@ -30,7 +31,8 @@ func askMemberForUsage(ctx context.Context, v *connect.View, endpoint string, re
 	return c.Usage(ctx, req)
 }
 
-// mergeUsage adds the evidence that another node has seen to all, and returns the result. all is nil for the first node.
+// mergeUsage merges u, the evidence that one more node has seen, into the total so far, and returns the new total. For the
+// first node, the total is nil.
 func mergeUsage(all, u *api.Usage) *api.Usage {
 	if all == nil {
 		return u
@@ -105,6 +107,7 @@ func TrialOf(policy string, u *clusterUsage) *Trial {
 		Missing: u.missing,
 	}
 	for _, w := range u.Evidence {
+		// Allowed is the verdict of the current policy, and Would is that of the changed one.
 		switch {
 		case w.Would && w.Allowed:
 			t.Keep = append(t.Keep, w)
@@ -152,7 +155,7 @@ type keyVersion struct {
 	Since   *time.Time      `json:"since,omitempty"`
 	Used    []api.PolicyUse `json:"used,omitempty"`
 
-	Holders []api.PolicyHolder `json:"holders,omitempty"`
+	Holders []api.PolicyHolder `json:"holders,omitempty"` // the stores, disks and programs that need this version
 }
 
 // KeyVersionsCommand returns 'claviger key versions'.
