@@ -59,7 +59,8 @@ func fieldsOfClaims(c *attest.NitroClaims) *nitroFields {
 func (x *nitroFields) writeRows(table cli.Rows, tee attest.TEE, debug bool) {
 	numbers := attest.NitroTPMPCRs()
 	if tee == attest.Nitro {
-		numbers = append(attest.NitroPCRs(), 3)
+		const parentRolePCR = 3 // the IAM role of the enclave's parent instance
+		numbers = append(attest.NitroPCRs(), parentRolePCR)
 	}
 	for _, n := range numbers {
 		if value, signed := x.PCRs[n]; signed {
@@ -80,9 +81,9 @@ func (x *nitroFields) writeRows(table cli.Rows, tee attest.TEE, debug bool) {
 }
 
 // readQuote reads the quote that f names. f must also name all of the collateral, unless the quote is an AWS attestation
-// document, which needs none. The function name converts the key of a missing file to what the user would write.
-func (j *Judge) readQuote(f collateral.Files, name func(string) string) ([]byte, error) {
-	missing := f.Missing(name)
+// document, which needs none. For the error message, userName converts the key of a missing file to what the user would write.
+func (j *Judge) readQuote(f collateral.Files, userName func(string) string) ([]byte, error) {
+	missing := f.Missing(userName)
 	onlyQuote := f.Quote != "" && f == collateral.Files{Quote: f.Quote}
 	if missing != nil && !onlyQuote {
 		return nil, missing

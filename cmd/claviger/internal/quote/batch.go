@@ -28,7 +28,7 @@ type batchLine struct {
 func (j *Judge) verifyBatch(ctx context.Context, name string) error {
 	return jsonlines.Answer(ctx, j.s, name, func(in jsonlines.Line) func() (any, bool) {
 		decide := j.prepareLine(in)
-		return func() (any, bool) {
+		return func() (verdict any, unjudged bool) {
 			v := decide()
 			return v, v.Stage == "input"
 		}

@@ -120,16 +120,23 @@ func summarizeRounds(s *benchCase, times, floor []float64) measurement {
 	checks := float64(s.checks)
 	return measurement{
 		Name:        s.name,
-		Median:      int64(quartile(slices.Sorted(slices.Values(times)), 2)),
+		Median:      int64(quartile(slices.Sorted(slices.Values(times)), median)),
 		Checks:      s.checks,
-		Floors:      quartile(ratios, 2),
-		Ratio:       quartile(ratios, 2) / checks,
-		RatioLow:    quartile(ratios, 1) / checks,
-		RatioHigh:   quartile(ratios, 3) / checks,
+		Floors:      quartile(ratios, median),
+		Ratio:       quartile(ratios, median) / checks,
+		RatioLow:    quartile(ratios, lowerQuartile) / checks,
+		RatioHigh:   quartile(ratios, upperQuartile) / checks,
 		Reach:       s.targetRatio,
 		AllocsReach: s.targetAllocs,
 	}
 }
+
+// Arguments for quartile.
+const (
+	lowerQuartile = 1
+	median        = 2
+	upperQuartile = 3
+)
 
 // quartile returns the q-th quartile of sorted values.
 func quartile(sorted []float64, q int) float64 { return sorted[(len(sorted)-1)*q/4] }
@@ -183,7 +190,7 @@ func measureScaling(ctx context.Context, s *benchCase, budget time.Duration) (sc
 	}
 	slices.Sort(ratios)
 	out.Best = out.All / out.One
-	out.Ratio = quartile(ratios, 2)
+	out.Ratio = quartile(ratios, median)
 	return out, nil
 }
 

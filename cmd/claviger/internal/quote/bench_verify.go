@@ -81,11 +81,11 @@ func benchVerify(ctx context.Context, budget time.Duration) (*verifyBench, error
 		return nil, err
 	}
 
-	// The last quarter of the budget is for the scaling of three cases: the floor, and warm-platform for each TEE. The other
-	// cases have state that concurrent runs would share.
+	// The last quarter of the budget is for the scaling of three cases: the floor (a single signature check), and warm-platform
+	// for each TEE. The other cases have state that concurrent runs would share.
 	for i := range cases {
 		isFloor := i == 0
-		isWarmPlatform := cases[i].targetAllocs != 0
+		isWarmPlatform := cases[i].targetAllocs != 0 // only those cases have a target for allocations
 		if !isFloor && !isWarmPlatform {
 			continue
 		}
@@ -94,7 +94,7 @@ func benchVerify(ctx context.Context, budget time.Duration) (*verifyBench, error
 			return nil, err
 		}
 		if !isFloor && b.Cores == 2 {
-			row.Reach = 1.8
+			row.Reach = 1.8 // the design's target for the speedup
 		}
 		b.Scaling = append(b.Scaling, row)
 	}

@@ -38,11 +38,11 @@ type cachedFile struct {
 	checkedAt time.Time // when the file was last found unchanged; guarded by fileCache.mu
 }
 
-// read is a caching files.Read. It returns the contents that the file had at the time since, or later. The caller must not
-// modify the result.
-func (k *fileCache) read(name string, as *files.Form[[]byte], since time.Time) ([]byte, error) {
+// read is like files.Read, but uses the cache. The result reflects every change that was made to the file before notBefore.
+// The caller must not modify it.
+func (k *fileCache) read(name string, as *files.Form[[]byte], notBefore time.Time) ([]byte, error) {
 	key := cacheKey{name, as}
-	if f := k.checkedSince(key, since); f != nil {
+	if f := k.checkedSince(key, notBefore); f != nil {
 		return f.read()
 	}
 
@@ -63,8 +63,8 @@ func (k *fileCache) read(name string, as *files.Form[[]byte], since time.Time) (
 	return raw, err
 }
 
-// checkedSince returns the cached file if it was found unchanged at or after since, and nil otherwise. So when several lines
-// arrive together, only the first one needs to stat the file.
+// checkedSince returns the cached file if it was found unchanged at or after the given time, and nil otherwise. So when
+// several lines arrive together, only the first one needs to stat the file.
 func (k *fileCache) checkedSince(name cacheKey, since time.Time) *cachedFile {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -74,8 +74,9 @@ func (k *fileCache) checkedSince(name cacheKey, since time.Time) *cachedFile {
 	return nil
 }
 
-// lookupOrAdd returns the cache entry for the file that info describes at the time now. It adds a new entry if there is none,
-// or if the file has changed. The first caller of an entry's read function reads the file, and the others wait for it.
+// lookupOrAdd returns the cache entry for a file, given its info and the time at which that was taken. It adds a new entry if
+// there is none, or if the file has changed. The first caller of an entry's read function reads the file, and the others
+// wait for it.
 func (k *fileCache) lookupOrAdd(name cacheKey, info fs.FileInfo, now time.Time, fresh func() ([]byte, error)) *cachedFile {
 	k.mu.Lock()
 	defer k.mu.Unlock()
