@@ -17,9 +17,9 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// coverage tracks which approvers' journals were read. A statement needs t of n approvers, so the journals of any n-t+1
-// approvers together contain every statement. This guards against a forgotten journal. It is no defence against an approver
-// who removes lines from a journal, or who lies in the file written by --out.
+// coverage tracks which approvers' journals were read. A journal records what one key has signed. A statement needs t of n
+// approvers, so the journals of any n-t+1 approvers together contain every statement. This guards against a forgotten
+// journal. It is no defence against an approver who removes lines from a journal, or who lies in the file written by --out.
 type coverage struct {
 	approvers []approver
 	needed    int // n-t+1
@@ -139,8 +139,8 @@ func (c *command) publicKeyIn(name string) (wire []byte) {
 	return nil
 }
 
-// signersOfAll returns the approvers who have signed every statement that the journal recorded as outgoing before the given
-// epoch. It returns nil if there is no such statement.
+// signersOfAll looks at the statements that a journal recorded before sending them, in epochs before the given one. It returns
+// the approvers who have signed all of them, or nil if there is no such statement.
 func (cover *coverage) signersOfAll(entries []journal.Entry, epoch uint64) []approver {
 	candidates := slices.Clone(cover.approvers)
 	sawOne := false

@@ -120,8 +120,8 @@ func (c *command) selectEntries() error {
 	return nil
 }
 
-// addEntries appends a file's entries to c.entries. With --key, it takes skips only from the signer's own journal, so that
-// nobody else can hide a lost revocation.
+// addEntries appends a file's entries to c.entries. Some entries record a decision to skip a lost statement. With --key, those
+// count only in the signer's own journal, so that nobody else can hide a lost revocation.
 func (c *command) addEntries(file *journalFile) {
 	// A refusal is not signed, so it must not cancel a statement that another journal records as not refused.
 	notRefused := map[string]bool{}

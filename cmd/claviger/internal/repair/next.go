@@ -72,12 +72,13 @@ func (c *command) signerFlags() []string {
 	return flags
 }
 
-// roundCommand returns the command with which the current user would begin the round that flag selects.
+// roundCommand returns the command with which the current user would begin the round of --confirm or of --all-started.
 func (c *command) roundCommand(flag string) string {
 	return c.repairCommand(append([]string{flag}, c.signerFlags()...)...)
 }
 
-// hasDecided reports whether this run includes a decision that the next approver must make too, and must not merely paste.
+// hasDecided reports whether the user has made a decision in this run. The next approver must then make that decision too,
+// and must not merely paste a command that contains it.
 func (c *command) hasDecided() bool {
 	if c.answered || c.handoverUnsafe {
 		return true
@@ -105,7 +106,7 @@ func (c *command) handOffAdvice(missing int) string {
 }
 
 // setNextAction sets the report's closing text, which says what has happened and what to do next. sawHolders is false if the
-// holders of the policy's keys could not be checked.
+// command could not check the workloads that use the policy's keys.
 func (c *command) setNextAction(sawHolders bool) {
 	r := &c.report
 	done := 0 // the number of leading steps that the cluster has applied

@@ -83,7 +83,7 @@ func (c *command) planSteps(h *plan.History) ([]plan.Step, error) {
 }
 
 // readClusterState reads how far the policy's repair has progressed. With --key, it also reads the holders of the policy's
-// keys, and checks for lost secrets.
+// keys (the stores, disks and programs that need them), and checks for lost secrets.
 func (c *command) readClusterState(ctx context.Context, h *plan.History) error {
 	if !h.Exists {
 		c.addLostSecretTasks(h, nil)
@@ -101,7 +101,7 @@ func (c *command) readClusterState(ctx context.Context, h *plan.History) error {
 	switch {
 	case err == nil:
 		c.options.Usage = usage.Usage
-		// Nodes of release 0.9.0 do not describe a loss, so look for the holder that stands for one.
+		// Nodes of release 0.9.0 do not report a loss directly. They only list a placeholder for the lost holders.
 		if slices.ContainsFunc(usage.Holders, isLostHolders) {
 			c.report.AwaitsAllStarted = true
 		}
@@ -155,6 +155,7 @@ func (c *command) readProgress(ctx context.Context, v *connect.View) error {
 	if err != nil {
 		return err
 	}
+	// A loss that only the placeholder for lost holders has revealed stays open until this run has applied --all-started.
 	ended := slices.ContainsFunc(c.report.Steps, func(s stepReport) bool { return s.Done && s.endsRepair })
 	c.report.AwaitsAllStarted = c.loss.To > 0 || (c.report.AwaitsAllStarted && !ended)
 	return nil

@@ -45,7 +45,8 @@ func (c *command) reportedRefusals(p *api.Policy, repaired *plan.Plan) (tasks []
 }
 
 // adviseOnConflict completes the task for a key name whose version is in doubt, and reports whether the task is still open. It
-// suggests a command only if the workload's key record names the version, and nothing contradicts it.
+// suggests a command only if nothing contradicts the version in the workload's key record, which the workload stores beside
+// its data.
 func (c *command) adviseOnConflict(task *plan.Task, p *api.Policy, w *api.Wanted) (open bool) {
 	name := task.Name
 	task.Kind = "conflict"
@@ -173,6 +174,7 @@ func isRevoked(d *govern.Document, usage *api.Usage, build *api.Build) bool {
 	if !mayBeAllowed {
 		return true
 	}
+	// Would is false if the repaired document would refuse the evidence.
 	return slices.ContainsFunc(usage.Evidence, func(w api.PolicyWitness) bool { return !w.Would && reflect.DeepEqual(w.Build, *build) })
 }
 

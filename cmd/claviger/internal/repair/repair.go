@@ -37,7 +37,7 @@ type command struct {
 	coverage  *coverage
 	threshold int             // of the repaired policy
 	loss      api.Loss        // zero once --all-started was signed
-	ambiguous []string        // holders whose version the cluster can only guess
+	ambiguous []string        // programs whose key version the cluster can only guess, as program:NAME
 	answered  bool            // the user has answered a question at the terminal
 	now       api.Cluster     // the cluster's current state
 	entries   []journal.Entry // the journals' entries about this cluster
@@ -120,6 +120,7 @@ func (c *command) checkFlags(hasPolicy bool) error {
 	if c.out != "" && c.dryRun {
 		c.s.Notice("warning: --dry-run signs nothing, so the file of --out is not written")
 	}
+	// --out must not overwrite a key or a journal.
 	return files.Keeps(c.out, slices.Concat(c.keys, c.journals, journal.Paths(c.keys...)))
 }
 
@@ -166,7 +167,7 @@ func (c *command) run(ctx context.Context, args []string) error {
 // idDigits is the number of hex digits of a statement's hash that the command shows, and that --skip and --repeat require.
 const idDigits = 16
 
-// readAnswers sets c.options from the journals' skips, --skip and --repeat. --repeat overrides a skip.
+// readAnswers sets c.options from --skip, --repeat, and the earlier skips that the journals record. --repeat overrides a skip.
 func (c *command) readAnswers() error {
 	c.options = plan.Options{Repeat: map[api.ID]bool{}, Skip: plan.Skipped(c.entries)}
 	for i, prefix := range slices.Concat(c.skip, c.repeat) {

@@ -131,7 +131,8 @@ func (r *report) writePlan(w io.Writer) {
 		writeItem(w, fmt.Sprint("step ", i+1), step.title(), step.ID, step.Says)
 	}
 	for _, q := range r.Questions {
-		writeItem(w, "question", string(q.Kind), q.ID, append(q.Says, fmt.Sprintf("answer with --repeat %.*s or --skip %.[1]*s", idDigits, q.ID)))
+		id := fmt.Sprintf("%.*s", idDigits, q.ID)
+		writeItem(w, "question", string(q.Kind), q.ID, append(q.Says, "answer with --repeat "+id+" or --skip "+id))
 	}
 	for _, task := range r.Tasks {
 		writeItem(w, "to do", task.Kind, task.ID, task.Says)
