@@ -48,13 +48,13 @@ func (s *Step) Missing() int {
 	return max(0, int(s.Before.Approvers.Threshold)-len(s.Signatures))
 }
 
-// inChainAfter returns st as a statement about this policy in the current epoch, following the statement with the hash after.
-func (h *History) inChainAfter(st govern.Statement, after api.ID) govern.Statement {
+// inChainAfter returns st as a statement about this policy in the current epoch, given the hash of the previous statement.
+func (h *History) inChainAfter(st govern.Statement, previous api.ID) govern.Statement {
 	st.Claviger = govern.Label
 	st.Cluster = h.cluster.ClusterID
 	st.Epoch = h.cluster.Epoch
 	st.Policy = h.Policy.ID
-	st.After = after
+	st.After = previous
 	if st.Document == nil {
 		st.Name = h.Policy.Name
 	}

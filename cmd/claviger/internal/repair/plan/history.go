@@ -26,7 +26,7 @@ type record struct {
 	otherRoot  uint64            // a different root generation that a journal read earlier has recorded, or 0
 
 	inCluster bool             // the cluster's history contains it
-	certain   bool             // it was applied, with the signatures of a quorum
+	certain   bool             // it is known to have been applied, with the signatures of a quorum; otherwise it is uncertain
 	before    *govern.Document // the document in force when it was signed
 }
 
@@ -114,7 +114,7 @@ func (r *record) replaceEntry(e journal.Entry) {
 
 // markApplied links each record to its parent, and marks those that the cluster has applied. The cluster forgets old
 // statements, so the marks are complete only from a certain position in the history on. markApplied returns that position.
-func (h *History) markApplied() (from uint64) {
+func (h *History) markApplied() (completeFrom uint64) {
 	for _, r := range h.byID {
 		r.parent = h.byID[r.After]
 	}
@@ -125,11 +125,11 @@ func (h *History) markApplied() (from uint64) {
 		for r := last; r != nil; r = r.parent {
 			r.inCluster = true
 			r.entry.Number = number
-			from = number
+			completeFrom = number
 			number--
 		}
 	}
-	return from
+	return completeFrom
 }
 
 // position returns the statement's position in the policy's history, starting at 1. It prefers the signed order of statements
@@ -144,12 +144,12 @@ func (r *record) position() uint64 {
 	return r.parent.position() + 1
 }
 
-// selectRecords fills h.records with the statements that are in force, or may have been before a loss. It drops statements that
-// are not marked as applied and whose position is below from, because the cluster may merely have forgotten them.
+// selectRecords fills h.records with the statements that are in force, or may have been before a loss. It drops a statement
+// that is not marked as applied if its position is below completeFrom, because the cluster may merely have forgotten it.
 //
-// Only a certain document confers authority, so one approver cannot forge a quorum by naming more approvers. A statement
-// after a gap is never certain, because nothing shows who was allowed to sign it.
-func (h *History) selectRecords(from uint64) {
+// A document confers authority only if its record is certain, so one approver cannot forge a quorum by naming more approvers.
+// A statement whose predecessor is unknown is never certain, because nothing shows who was allowed to sign it.
+func (h *History) selectRecords(completeFrom uint64) {
 	all := slices.SortedFunc(maps.Values(h.byID), func(a, b *record) int {
 		return cmp.Or(cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.position(), b.position()), slices.Compare(a.id[:], b.id[:]))
 	})
@@ -159,8 +159,8 @@ func (h *History) selectRecords(from uint64) {
 		switch {
 		case r.inCluster || r.Kind == govern.Create:
 			r.certain = true // the cluster itself checks the signer of a creation
-		case r.Epoch >= h.cluster.Epoch || r.position() < from:
-			continue // no recovery can have lost it
+		case r.Epoch >= h.cluster.Epoch || r.position() < completeFrom:
+			continue // it was signed after the last recovery, or precedes what the cluster remembers
 		case r.entry.Refused && !r.entry.Done:
 			continue
 		default:
@@ -215,27 +215,28 @@ func (h *History) overtakes(other, r *record) bool {
 	return other.Epoch == r.Epoch && h.wasApplied(other, r.before)
 }
 
-// wasApplied reports whether a journal claims that r became part of the policy's history, and a quorum of the approvers in
-// under supports that claim. Rejections and confirmations never become part of the history.
-func (h *History) wasApplied(r *record, under *govern.Document) bool {
-	return r.entry.Done && r.Kind != govern.Reject && r.Kind != govern.ConfirmRegisters && h.hasQuorum(r, under)
+// wasApplied reports whether a journal claims that r became part of the policy's history, and a quorum of the document's
+// approvers supports that claim. Rejections and confirmations never become part of the history.
+func (h *History) wasApplied(r *record, document *govern.Document) bool {
+	return r.entry.Done && r.Kind != govern.Reject && r.Kind != govern.ConfirmRegisters && h.hasQuorum(r, document)
 }
 
-// hasQuorum reports whether enough of the approvers in under have signed r. It does not count approvers who have rejected the
-// statement, because their earlier signatures are public.
-func (h *History) hasQuorum(r *record, under *govern.Document) bool {
-	approvals := r.approvalsBy(&under.Approvers)
+// hasQuorum reports whether enough of the document's approvers have signed r. It does not count approvers who have rejected
+// the statement, because their earlier signatures are public.
+func (h *History) hasQuorum(r *record, document *govern.Document) bool {
+	approvals := r.approvalsBy(&document.Approvers)
 	for _, o := range h.byID {
 		if o.Proposal == r.id {
 			maps.DeleteFunc(approvals, func(key string, _ []byte) bool { return o.signatures[key] != nil })
 		}
 	}
-	return uint64(len(approvals)) >= under.Approvers.Threshold
+	return uint64(len(approvals)) >= document.Approvers.Threshold
 }
 
-// doubtFormerQuorums marks lost statements as uncertain, which turns them into questions, if the cluster has replaced their
-// quorum in a later epoch. The reason is that former approvers can backdate statements. It marks all lost statements from
-// before the last change or none of them, so that an outdated part of the history is never repeated on its own.
+// doubtFormerQuorums handles lost statements whose signers the cluster has replaced in a later epoch, so that they no longer
+// form a quorum. Former approvers can backdate statements. So such statements are marked as uncertain, and the user is asked
+// about them. Either all lost statements from before the last change are marked or none, so that an outdated part of the
+// history is never repeated on its own.
 func (h *History) doubtFormerQuorums() {
 	var lastChangeEpoch uint64
 	for _, r := range h.records {

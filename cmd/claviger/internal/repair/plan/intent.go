@@ -16,11 +16,11 @@ type intent struct {
 	document                *govern.Document
 	lostChange              *record            // the last change of the document that was lost
 	lastChange              *record            // the last change of the document, lost or not
-	overtaken               *record            // the last lost change that another change, signed after its loss, has followed
+	overtaken               *record            // the last lost change after whose loss another change was signed
 	lostDocuments           []*govern.Document // the documents of all lost changes
-	roots                   map[uint64]*record // by counter
-	moves                   map[string]*record // by holder
-	handovers               map[string]*record // by key name
+	roots                   map[uint64]*record // the creation or rotation that chose each key version's root, by counter
+	moves                   map[string]*record // the last move to another key version, by holder (a workload that needs keys)
+	handovers               map[string]*record // the last acceptance of a key that a build has offered, by key name
 	rejectedOffers          map[api.ID]bool    // remembered because a loss can make these offers pending again
 	enable, disable, retire *record
 }
@@ -74,8 +74,9 @@ func (in *intent) applyRecord(r *record) {
 	}
 }
 
-// replacesMove reports whether the move r takes the place of old, an earlier move of the same holder or nil. An approver with
-// an incomplete journal may have repeated an outdated move, and that must not replace a newer one.
+// replacesMove reports whether the move r takes the place of the same holder's earlier move, which may be nil. An approver
+// with an incomplete journal may have repeated an outdated move, and that must not replace a newer one. In a repeated move,
+// Repeats is the epoch of the original. Otherwise it is 0.
 func (r *record) replacesMove(old *record) bool {
 	if r.Repeats == 0 || old == nil {
 		return true
@@ -179,14 +180,14 @@ func (in *intent) documentForHandovers(epoch uint64) *govern.Document {
 	return &d
 }
 
-// sameDocument reports whether two documents have the same meaning. Differences can have lines even for equal documents, so
-// its result is compared with that for b and itself.
+// sameDocument reports whether two documents have the same meaning. govern.Differences can return lines even for equal
+// documents, so the lines for (a, b) are compared with those for (b, b).
 func sameDocument(a, b *govern.Document) bool {
 	return a.Frozen == b.Frozen && slices.Equal(govern.Differences(a, b), govern.Differences(b, b))
 }
 
-// mergeChange is a three-way merge: it applies the change from before to after to the document base. That way, a revocation
-// that was signed between the loss and the repair neither hides a lost revocation, nor is undone by the repair.
+// mergeChange is a three-way merge, in which before is the common ancestor of the other two documents. With such a merge,
+// a revocation that was signed between the loss and the repair neither hides a lost revocation, nor is undone by the repair.
 func mergeChange(base, before, after *govern.Document) *govern.Document {
 	if sameDocument(base, before) {
 		return after
@@ -213,7 +214,7 @@ func mergeChange(base, before, after *govern.Document) *govern.Document {
 	return &d
 }
 
-// mergeValue returns after if the change from before modified the value, and base otherwise.
+// mergeValue is a three-way merge of one value. It returns the changed value if there was a change, and otherwise base.
 func mergeValue[T any](base, before, after T) T {
 	if reflect.DeepEqual(before, after) {
 		return base
@@ -221,7 +222,8 @@ func mergeValue[T any](base, before, after T) T {
 	return after
 }
 
-// mergeList returns the items of base and after without duplicates, except for those of before that either list has removed.
+// mergeList is a three-way merge of lists. It returns the union of base and after, without duplicates. It leaves out each
+// item that is in the list before, but that one of the other two lists has removed.
 func mergeList[T any](base, before, after []T) (merged []T) {
 	for _, item := range slices.Concat(base, after) {
 		removed := containsDeep(before, item) && (!containsDeep(base, item) || !containsDeep(after, item))

@@ -49,7 +49,8 @@ type Plan struct {
 	Document   *govern.Document // the document in force after Steps
 }
 
-// Plan compares the history with the cluster. It asks about an uncertain statement only if the answer makes a difference.
+// Plan compares the history with the cluster. A statement is uncertain if it is not known to have been applied with a quorum's
+// signatures. Plan adds a question about such a statement only if the answer makes a difference.
 func (h *History) Plan(o Options) *Plan {
 	p := h.planWith(o, nil)
 	var questions []Step
@@ -78,8 +79,8 @@ type planner struct {
 	counter uint64 // the newest key version after Steps
 }
 
-// planWith computes a plan from the statements that are certain or that the approver repeats. If assumed is not nil, that
-// uncertain statement is included too.
+// planWith computes a plan from the statements that are certain, or that the approver has chosen to repeat. It also includes
+// the uncertain statement assumed, unless that is nil.
 func (h *History) planWith(o Options, assumed *record) *Plan {
 	var records []*record
 	for _, r := range h.records {
@@ -121,7 +122,8 @@ func (p *planner) addTask(lost *record, kind, name, format string, args ...any) 
 	p.Tasks = append(p.Tasks, Task{ID: lost.id, Kind: kind, Name: name, Says: strings.Split(fmt.Sprintf(format, args...), "\n")})
 }
 
-// findHolder returns the cluster's holder with the given KIND:NAME, or nil if there is none or the holders are not known.
+// findHolder returns the cluster's holder with the given KIND:NAME, or nil if there is none or the holders are not known. A
+// holder is a store, disk or program that needs a key version.
 func (p *planner) findHolder(holder string) *api.PolicyHolder {
 	if p.Usage == nil {
 		return nil
@@ -175,8 +177,8 @@ func (p *planner) checkRoot(r *record, counter uint64) bool {
 	return false
 }
 
-// checkAgreement reports whether the journals agree on a root that the signed statement does not name, or the approver has
-// chosen to repeat it anyway. If not, it adds a question.
+// checkAgreement matters if the signed statement does not name its root, so that only the journals do. It reports whether they
+// agree, or the approver has chosen to repeat the statement anyway. If neither is the case, it adds a question.
 func (p *planner) checkAgreement(r *record, counter uint64) bool {
 	if r.otherRoot == 0 || p.Repeat[r.id] {
 		return true
@@ -198,8 +200,8 @@ const (
 // ExceedsJournal reports whether a step for a lost handover does more than the approvers had signed.
 func (s Step) ExceedsJournal() bool { return s.Note == noteRevokedBuilds || s.Note == noteReplacedKey }
 
-// restoreDocument repeats lost handovers and lost changes of the document. The handovers come first, because the last document
-// may revoke the builds that offer the keys.
+// restoreDocument repeats lost handovers and lost changes of the document. In a handover, the approvers accept keys that a
+// build offers to the policy. The handovers come first, because the last document may revoke the builds that offer the keys.
 func (p *planner) restoreDocument() bool {
 	for _, name := range sortedKeys(p.intent.handovers) {
 		if r := p.intent.handovers[name]; r.isLost() {
@@ -266,9 +268,9 @@ func (p *planner) restoreChange(r *record) {
 	}
 }
 
-// limitToRevocations handles a lost change that a change after the loss has overtaken. The later change may have left a build
-// out on purpose. So unless the approver has chosen to repeat the lost change, only its revocations are applied to the last
-// document, and the rest becomes a question. In all other cases, d is returned unchanged.
+// limitToRevocations handles the case that the document was changed again after a change was lost. The later change may have
+// left a build out on purpose. So unless the approver has chosen to repeat the lost change, only its revocations are applied
+// to the last document, and the rest becomes a question. In all other cases, d is returned unchanged.
 func (p *planner) limitToRevocations(d *govern.Document) *govern.Document {
 	overtaken := p.intent.overtaken
 	last := p.intent.lastChange.Document
@@ -344,7 +346,8 @@ func (p *planner) restoreRoot(r *record, counter uint64) bool {
 	if st.Generation == 0 || st.Generation == currentRoot {
 		return true
 	}
-	note := fmt.Sprintf("the version has root %d now, so its keys CHANGE: data that was written since the loss needs version %[1]d.%d", currentRoot, counter)
+	note := fmt.Sprintf("the version has root %d now, so its keys CHANGE: data that was written since the loss needs version %d.%d",
+		currentRoot, currentRoot, counter)
 	if p.Repeat[r.id] {
 		p.addStep(r, st, note)
 	} else {
@@ -356,9 +359,9 @@ func (p *planner) restoreRoot(r *record, counter uint64) bool {
 // LostHolders is the placeholder in the inventory for the key names whose records a recovery may have lost.
 const LostHolders = api.HolderBuild + ":" + api.LostHolders
 
-// restoreMoves repeats lost moves of holders to another key version. It repeats a program's move even if the program's pinned
-// version looks right, so that the pin gets a new revision. It does not repeat moves of the kinds asked and build: they only
-// clear the way for a retirement, and must be decided again.
+// restoreMoves repeats the lost statements that moved holders to another key version. It repeats a program's move even if the
+// program's pinned version looks right, so that the pin gets a new revision. It does not repeat moves of the kinds
+// api.HolderAsked and api.HolderBuild: they only clear the way for a retirement, and must be decided again.
 func (p *planner) restoreMoves() {
 	for _, holder := range sortedKeys(p.intent.moves) {
 		r := p.intent.moves[holder]

@@ -18,8 +18,8 @@ type secretWrite struct {
 	entry     journal.Entry
 }
 
-// LostSecrets returns a task for each secret whose last write the cluster has lost. stored lists the cluster's secrets.
-// LostSecrets adds invalid entries to h.Damage.
+// LostSecrets returns a task for each secret whose last write the cluster has lost, given the secrets that the cluster stores.
+// It adds invalid entries to h.Damage.
 func (h *History) LostSecrets(stored []api.SecretInfo) (tasks []Task) {
 	current := map[string]api.SecretInfo{}
 	for _, info := range stored {
@@ -135,7 +135,8 @@ func LostOperatorStatements(c *api.Cluster, operators *api.Operators, entries []
 	return tasks, damage
 }
 
-// newOperatorHistory verifies the operators' entries, and returns an error for each one that it leaves out.
+// newOperatorHistory verifies the operators' entries. It leaves out each one that no current operator has signed, and returns
+// an error for it.
 func newOperatorHistory(c *api.Cluster, operators *api.Operators, entries []journal.Entry) (h *operatorHistory, damage []error) {
 	h = &operatorHistory{cluster: c, seenEpochs: map[uint64]bool{c.Epoch: true}}
 	for _, e := range entries {
@@ -195,7 +196,8 @@ func (h *operatorHistory) isSettled(i int) bool {
 		if h.repeats(o, r) {
 			return true
 		}
-		// Of "refuse, allow, refuse", only the last two are listed. Otherwise one repetition would settle both refusals.
+		// Of identical statements, only the last applied one and those after it are listed. For example, if the operators refused
+		// something, allowed it and refused it again, the first refusal is dropped. Otherwise one repetition would settle both.
 		if isLater && o.entry.Done && o.Kind == r.Kind && bytes.Equal(o.Body, r.Body) {
 			return true
 		}
