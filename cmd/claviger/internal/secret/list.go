@@ -149,7 +149,7 @@ func showCommand(s *cli.Streams) *cobra.Command {
 				return api.NewProblem(api.CodeUnconfirmed,
 					fmt.Sprintf("%s has no secret %s now, but a recovery has lost entries; if it had one, put it again", p.policy, p.name))
 			case i < 0:
-				return api.NewProblem(api.CodeNoSecret, fmt.Sprintf("%s has no secret %s; see 'claviger secret list %[1]s'", p.policy, p.name))
+				return api.NewProblem(api.CodeNoSecret, fmt.Sprintf("%s has no secret %s; see 'claviger secret list %s'", p.policy, p.name, p.policy))
 			}
 			info := list.Secrets[i]
 			return s.Print(info, func(w io.Writer) {

@@ -203,9 +203,9 @@ func (f *writeFlags) signAndSend(ctx context.Context, r *request, submit bool) e
 	return f.s.Print(out, func(w io.Writer) { out.printText(w, f.s.Err) })
 }
 
-// recordInJournals appends the signed statement, without the ciphertext, to the journals of the signing keys. It
-// refuses to record a new value if the journals show that the cluster has lost a revocation of the policy, because the
-// revoked build could read that value.
+// recordInJournals appends the signed statement, without the ciphertext, to the journals of the signing keys, so that it can
+// be repeated after a recovery. It refuses to record a new value if the journals show that the cluster has lost the
+// revocation of a build from the policy, because that build could read the value.
 func (f *writeFlags) recordInJournals(ctx context.Context, r *request) error {
 	return f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		paths := journal.PathsToWrite(f.s, f.keys...)

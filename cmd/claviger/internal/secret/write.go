@@ -50,7 +50,7 @@ func (f *writeFlags) registerNew(s *cli.Streams, cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.expires, "expires", "", policy.ExpiresHelp)
 }
 
-// checkFlags validates the flags before a value is read. inputs are further files that --out must not overwrite.
+// checkFlags validates the flags before a value is read. --out must not overwrite a key, a journal or one of the input files.
 func (f *writeFlags) checkFlags(p path, inputs ...string) error {
 	switch {
 	case len(f.keys) == 0 && f.out == "":
@@ -95,7 +95,8 @@ func (f *writeFlags) startRequest(ctx context.Context, p path, notes []string, d
 	if err != nil {
 		return err
 	}
-	return f.signAndSend(ctx, r, true)
+	const submit = true
+	return f.signAndSend(ctx, r, submit)
 }
 
 // notePathConflict adds a note to v if the new secret's name conflicts as a file path with another secret, as db does
