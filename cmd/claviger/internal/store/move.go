@@ -155,6 +155,7 @@ func (m *moveProgress) printText(w io.Writer) {
 // migrateStores tells the process whose data directory is dir to migrate its stores, and follows its progress to the end.
 func migrateStores(ctx context.Context, s *cli.Streams, dir, url string, order *stores.MoveOrder) error {
 	var m moveProgress
+	// sendOrder sends the request to migrate, and records the progress updates in the response.
 	sendOrder := func() error {
 		return backup.Give(ctx, dir, url, stores.MovePath, order, func(news stores.MoveNews) { m.recordUpdate(s.Err, news) })
 	}

@@ -63,7 +63,7 @@ func (f *storeFlags) registerFlags(s *cli.Streams, cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.schema, "schema", "", "database schema; default claviger")
 }
 
-// withStore opens the store at path read-only, calls do with it, and closes it.
+// withStore opens the store at path read-only, passes it to the given function, and closes it.
 func (f *storeFlags) withStore(ctx context.Context, path string, do func(context.Context, *persist.Map) error) error {
 	t, err := f.cluster.Open()
 	if err != nil {
@@ -163,7 +163,7 @@ func (f *storeFlags) openStore(ctx context.Context, c *client.Client, path strin
 	return m, err
 }
 
-// newCommand returns a command that opens the store which its argument names, and calls do with it.
+// newCommand returns a command that opens the store which its argument names, and passes it to the given function.
 func (f *storeFlags) newCommand(s *cli.Streams, use, short, long, example string, do func(context.Context, *persist.Map) error) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     use + " PATH",
