@@ -50,7 +50,7 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 
 func check(s *cli.Streams, file string) error {
 	return daemon.Check(s, file, func(c *config) daemon.Log { return c.Log }, func(c *config, f *daemon.Faults) {
-		place, err := c.Sim.Open(c.dir)
+		place, err := c.Sim.Open(c.dir) // the simulated machine
 		if err != nil {
 			f.Add("sim", err)
 			return
