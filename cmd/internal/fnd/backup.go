@@ -18,13 +18,13 @@ import (
 
 // enableBackups creates the backup endpoint of the admin listener, for clients that can read the data directory. If that
 // fails, the host still serves: the disk may be full, and its data can still be read.
-func (f *frontend) enableBackups(data string, admin net.Addr, cluster api.ID) {
-	endpoint, err := backup.NewDoor(data, admin, func(ctx context.Context, _ *backup.Request, to io.Writer) error {
+func (f *frontend) enableBackups(dataDir string, admin net.Addr, cluster api.ID) {
+	endpoint, err := backup.NewDoor(dataDir, admin, func(ctx context.Context, _ *backup.Request, to io.Writer) error {
 		s := f.service.Load()
 		if s == nil {
 			return fmt.Errorf("this function host is not ready: %w", f.checkReady(ctx))
 		}
-		return s.writeBackup(ctx, data, cluster, to)
+		return s.writeBackup(ctx, dataDir, cluster, to)
 	})
 	if err != nil {
 		f.log.Warn("'claviger backup create' does not work until this function host starts again", "error", err)
@@ -34,9 +34,9 @@ func (f *frontend) enableBackups(data string, admin net.Addr, cluster api.ID) {
 }
 
 // HandlerWithBackups is like Handler, for a Service without an admin listener. It adds the backup endpoint, for clients that
-// can read the data directory. The address at is where the handler is served.
-func (s *Service) HandlerWithBackups(p *Params, at net.Addr) (http.Handler, error) {
-	endpoint, err := backup.NewDoor(p.Data, at, func(ctx context.Context, _ *backup.Request, to io.Writer) error {
+// can read the data directory. The given address is where the handler is served.
+func (s *Service) HandlerWithBackups(p *Params, addr net.Addr) (http.Handler, error) {
+	endpoint, err := backup.NewDoor(p.Data, addr, func(ctx context.Context, _ *backup.Request, to io.Writer) error {
 		return s.writeBackup(ctx, p.Data, p.Platform.Cluster.ClusterID, to)
 	})
 	if err != nil {
@@ -56,6 +56,7 @@ func (f *frontend) withBackups(admin http.Handler) http.Handler {
 // awaitRestoreAcceptance waits until the backup that was restored here has been accepted. It returns at once if there is no
 // restored backup that needs acceptance.
 func (s *Service) awaitRestoreAcceptance(ctx context.Context, p *Params) error {
+	// Describe this process to package backup. A function host has no app name.
 	home := stores.Home(s.client, p.Platform.Cluster.ClusterID, "", s.Constraint)
 	if s.constraints.needsHandover() {
 		home.Constraints = append(home.Constraints, s.constraints.build)
@@ -67,13 +68,13 @@ func (s *Service) awaitRestoreAcceptance(ctx context.Context, p *Params) error {
 }
 
 // writeBackup writes a backup of all projects.
-func (s *Service) writeBackup(ctx context.Context, data string, cluster api.ID, to io.Writer) error {
+func (s *Service) writeBackup(ctx context.Context, dataDir string, cluster api.ID, to io.Writer) error {
 	manifest := backup.Manifest{Cluster: cluster, Constraint: s.Constraint}
 	return stores.WriteBackup(ctx, to, manifest, s.keys, s.log, func(w *backup.Writer) error {
 		if err := s.host.Backup(ctx, w); err != nil {
 			return err
 		}
-		raw, err := durable.Read(filepath.Join(data, runtimeFile), maxRuntimeFile)
+		raw, err := durable.Read(filepath.Join(dataDir, runtimeFile), maxRuntimeFile)
 		if errors.Is(err, fs.ErrNotExist) || s.table != nil { // hosts with a database name their runtime in the configuration
 			return nil
 		}

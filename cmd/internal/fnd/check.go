@@ -34,7 +34,8 @@ func parsePinnedClusterID(text string) (api.ID, error) {
 	return id, nil
 }
 
-// Check adds the problems that a start would find to f. Of p.Place, only the root of trust has to be set.
+// Check adds the problems that a start would find to f. In the description of the machine (p.Place), only the root of trust
+// has to be set.
 func (c *Config) Check(f *daemon.Faults, p Platform) {
 	f.Listen("listen.api", c.Listen.API)
 	f.Listen("listen.admin", c.Listen.Admin)

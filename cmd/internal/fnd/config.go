@@ -75,10 +75,10 @@ type Config struct {
 	Log daemon.Log `yaml:"log"`
 
 	dir           string // the directory of the configuration file
-	storeFromNote bool   // Store comes from the note that 'claviger store move' has left in Data
+	storeFromNote bool   // Store comes from the file that 'claviger store move' has written into Data
 }
 
-// RestrictingKeys implements daemon.Restricting.
+// RestrictingKeys implements daemon.Restricting. It names the settings for which an empty value causes a warning.
 func (*Config) RestrictingKeys() []string { return []string{"fetch.off", "limits.store_mib"} }
 
 // Limits bound the resources that projects use on the machine. Zero means the default. Running calls need memory in addition

@@ -14,7 +14,7 @@ func allowOrigins(list []string, api http.Handler) http.Handler {
 	return cors.Allow(list, []string{revision.Header}, []string{revision.Header}, api)
 }
 
-// checkOrigins refuses entries that are not origins as a browser sends them.
+// checkOrigins refuses any entry that is not an origin in the form in which a browser sends it.
 func checkOrigins(list []string) error {
 	if err := cors.Check(list); err != nil {
 		return fmt.Errorf("%w: cors: %w", daemon.ErrConfig, err)

@@ -126,7 +126,8 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 	if s.registry == nil {
 		s.registry = prometheus.NewRegistry()
 	}
-	s.client, err = holder.Client(p.Platform.Place, 0)
+	const minEpoch = 0 // accept every epoch of the cluster
+	s.client, err = holder.Client(p.Platform.Place, minEpoch)
 	if err != nil {
 		return nil, err
 	}
@@ -139,7 +140,8 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 	}
 
 	s.constraints = &runtimeConstraints{build: build, runtime: cmp.Or(configured, build)}
-	if err := s.startHost(ctx, &p, configured != "", budget); err != nil {
+	runtimeConfigured := configured != ""
+	if err := s.startHost(ctx, &p, runtimeConfigured, budget); err != nil {
 		return nil, errors.Join(s.constraints.explainRefusal(err), s.Close())
 	}
 	return s, nil
@@ -187,8 +189,8 @@ func (s *Service) startHost(ctx context.Context, p *Params, runtimeConfigured bo
 
 // awaitCluster waits until the cluster returns the runtime's public key. That shows that the cluster is reachable, and knows
 // the runtime's constraint.
-func (s *Service) awaitCluster(ctx context.Context, waiting func(error)) error {
-	_, err := retryOnTimeout(ctx, waiting, func(ctx context.Context) (api.PublicKeyReply, error) {
+func (s *Service) awaitCluster(ctx context.Context, onWait func(error)) error {
+	_, err := retryOnTimeout(ctx, onWait, func(ctx context.Context) (api.PublicKeyReply, error) {
 		key, err := s.client.PublicKey(ctx, functions.KeyRequest(s.constraints.runtime))
 		if err != nil {
 			return key, fmt.Errorf("asking the cluster for the runtime's public key: %w", err)
@@ -239,18 +241,18 @@ func waitsForApprovers(err error) bool {
 }
 
 // newHost creates the host. It retries while the cluster does not answer, or while the database needs a key version that
-// approvers have to make available. If waiting is nil, it makes only one attempt.
-func newHost(ctx context.Context, waiting func(error), cfg functions.Config) (*functions.Host, error) {
+// approvers have to make available. It reports each failure to onWait. If onWait is nil, it makes only one attempt.
+func newHost(ctx context.Context, onWait func(error), cfg functions.Config) (*functions.Host, error) {
 	for {
 		attemptCtx, cancel := context.WithTimeout(ctx, keyTimeout)
 		host, err := functions.New(attemptCtx, cfg)
 		timedOut := err != nil && attemptCtx.Err() != nil && ctx.Err() == nil
 		cancel()
 		retryable := timedOut || waitsForApprovers(err)
-		if waiting == nil || !retryable {
+		if onWait == nil || !retryable {
 			return host, err
 		}
-		waiting(err)
+		onWait(err)
 		if err := pause.For(ctx, approvalRetryInterval); err != nil {
 			return nil, err
 		}
@@ -292,7 +294,7 @@ func parseRuntimeConstraint(text string) (string, error) {
 	canonical := c.String()
 	_, isPolicy := c.Governed()
 	singleSigner := strings.HasPrefix(canonical, "S:") && strings.Count(canonical, "S:") == 1
-	sgxOnly := !strings.Contains(canonical, "TD:") && !c.OtherMakers()
+	sgxOnly := !strings.Contains(canonical, "TD:") && !c.OtherMakers() // no TDX, AMD or Azure
 	allowed := isPolicy || (singleSigner && sgxOnly)
 	if !allowed || c.Insecure() {
 		return "", fmt.Errorf("%w: runtime %.100q: write POLICY:<id>, or S:<signer> PROD:<n>, or leave it out for exactly this build", daemon.ErrConfig, text)

@@ -33,11 +33,11 @@ const (
 )
 
 // retryOnTimeout repeats a request for as long as it times out, because machines that boot together do not become ready
-// together. It returns any error that arrives in time, and passes each timeout to waiting. If waiting is nil, it makes only
+// together. It returns any error that arrives in time, and reports each timeout to onWait. If onWait is nil, it makes only
 // one attempt.
-func retryOnTimeout[T any](ctx context.Context, waiting func(error), request func(context.Context) (T, error)) (T, error) {
+func retryOnTimeout[T any](ctx context.Context, onWait func(error), request func(context.Context) (T, error)) (T, error) {
 	timeout := firstAttemptTimeout
-	if waiting == nil {
+	if onWait == nil {
 		timeout = keyTimeout
 	}
 	for {
@@ -45,10 +45,10 @@ func retryOnTimeout[T any](ctx context.Context, waiting func(error), request fun
 		v, err := request(attemptCtx)
 		timedOut := attemptCtx.Err() != nil
 		cancel()
-		if err == nil || waiting == nil || !timedOut || ctx.Err() != nil {
+		if err == nil || onWait == nil || !timedOut || ctx.Err() != nil {
 			return v, err
 		}
-		waiting(err)
+		onWait(err)
 		timeout = min(2*timeout, keyTimeout)
 	}
 }
@@ -117,7 +117,8 @@ func (f *frontend) reportWaiting(err error) {
 	}
 }
 
-// checkReady returns nil if the host accepts calls and can write stored data. Otherwise it returns the reason.
+// checkReady returns nil if the host accepts calls and can write stored data. Otherwise it returns the reason, usually as a
+// readiness.Lack, which names the component that the host is waiting for.
 func (f *frontend) checkReady(context.Context) error {
 	if s := f.service.Load(); s != nil {
 		if out := f.outage.Load(); out != nil {
@@ -198,7 +199,7 @@ func (f *frontend) serve(
 	ctx, stop := f.withGracefulLeave(ctx)
 	defer stop()
 	requests := f.registerMetrics(registry)
-	frames := httpserver.Upgrades{
+	frames := httpserver.Upgrades{ // settings for connections that clients upgrade from HTTP to framed calls
 		Ready:    func() bool { return f.checkReady(context.Background()) == nil },
 		Answered: func(status int) { requests.WithLabelValues("frame", strconv.Itoa(status)).Inc() },
 	}

@@ -21,9 +21,10 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// runtimeFile is a file in the data directory that names the policy to which the projects were handed over. It is used if
-// Config.Runtime is empty, so that the next build, and other machines that get the directory, continue under that policy. It
-// needs no protection, because the untrusted host also writes the configuration.
+// runtimeFile is a file in the data directory that names the policy to which the projects were handed over. A handover
+// re-encrypts projects that were bound to one build, so that every build that the policy allows can open them. The file is
+// used if Config.Runtime is empty, so that the next build, and other machines that get the directory, continue under that
+// policy. It needs no protection, because the untrusted host also writes the configuration.
 const runtimeFile = "runtime"
 
 // runtimeConstraints are the constraints that the projects' keys can be bound to.
@@ -37,7 +38,7 @@ type runtimeConstraints struct {
 func (c *runtimeConstraints) needsHandover() bool { return c.heir != "" && c.heir == c.runtime }
 
 // fetchHeir asks the cluster whether operators have named a policy to inherit the build's projects.
-func (s *Service) fetchHeir(ctx context.Context, waiting func(error)) error {
+func (s *Service) fetchHeir(ctx context.Context, onWait func(error)) error {
 	if s.constraints.build == "" {
 		return nil
 	}
@@ -45,15 +46,15 @@ func (s *Service) fetchHeir(ctx context.Context, waiting func(error)) error {
 	if err != nil {
 		return err
 	}
-	s.constraints.heir, err = awaitHeir(ctx, r, waiting, s.log)
+	s.constraints.heir, err = awaitHeir(ctx, r, onWait, s.log)
 	return err
 }
 
-// awaitHeir reads the heir from its register. It waits for the cluster's answer, because that decides which keys the projects
-// get. If the cluster refuses, the host starts without an heir: a policy may accept a machine that the build's constraint
-// refuses, and nodes of earlier software releases have no registers.
-func awaitHeir(ctx context.Context, r persist.Register, waiting func(error), log *slog.Logger) (string, error) {
-	heir, err := retryOnTimeout(ctx, waiting, func(ctx context.Context) (string, error) { return stores.Heir(ctx, r) })
+// awaitHeir reads the heir from the cluster's register r, in which operators name it. It waits for the cluster's answer,
+// because that decides which keys the projects get. If the cluster refuses, the host starts without an heir: a policy may
+// accept a machine that the build's constraint refuses, and nodes of earlier software releases have no registers.
+func awaitHeir(ctx context.Context, r persist.Register, onWait func(error), log *slog.Logger) (string, error) {
+	heir, err := retryOnTimeout(ctx, onWait, func(ctx context.Context) (string, error) { return stores.Heir(ctx, r) })
 	switch {
 	case err == nil, isClusterOutdated(err):
 		return heir, nil
@@ -77,7 +78,8 @@ func isRefusedRegister(err error) bool {
 	return slices.ContainsFunc(refusals, func(refusal error) bool { return errors.Is(err, refusal) })
 }
 
-// explainRefusal extends a refusal by the policy with the command that would allow this build.
+// explainRefusal adds advice to an error that says that the policy does not allow this build: the command that would allow
+// it.
 func (c *runtimeConstraints) explainRefusal(err error) error {
 	if c.build == "" {
 		return err
@@ -141,8 +143,8 @@ func (s *Service) registersOf(constraint, prefix string) func(functions.ProjectI
 }
 
 // readRuntimeFile returns the policy to which the projects in a data directory were handed over, or "" if there is none.
-func readRuntimeFile(data string) (string, error) {
-	name := filepath.Join(data, runtimeFile)
+func readRuntimeFile(dataDir string) (string, error) {
+	name := filepath.Join(dataDir, runtimeFile)
 	f, err := os.Open(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
@@ -169,11 +171,11 @@ func invalidRuntimeFileError(name string, cause error) error {
 	return cli.Usagef("%s does not say what the projects are bound to: %w; write the runtime into the configuration, and delete the file", name, cause)
 }
 
-func writeRuntimeFile(data, constraint string) error {
-	if was, err := readRuntimeFile(data); err == nil && was == constraint {
+func writeRuntimeFile(dataDir, constraint string) error {
+	if was, err := readRuntimeFile(dataDir); err == nil && was == constraint {
 		return nil
 	}
-	return durable.Replace(filepath.Join(data, runtimeFile), []byte(constraint+"\n"), 0o600)
+	return durable.Replace(filepath.Join(dataDir, runtimeFile), []byte(constraint+"\n"), 0o600)
 }
 
 // warnAboutUpgrades logs a warning if projects are bound to this build alone, so that the next build could not open them.

@@ -63,7 +63,8 @@ func (h *managedHost) hasData() bool {
 	return h.running.Load() != nil || slices.ContainsFunc([]string{uploadDir, restoredDir, manageapi.DataDir}, h.folder.Has)
 }
 
-// postClaim makes the caller's key the setup key of a host that has no data and no configuration.
+// postClaim makes the caller's key the setup key, which is the first admin key, of a host that has no data and no
+// configuration.
 func (h *managedHost) postClaim(w http.ResponseWriter, r *http.Request) (any, error) {
 	var o manageapi.Order
 	if err := manage.ReadJSON(w, r, 1<<10, &o); err != nil {
@@ -74,7 +75,7 @@ func (h *managedHost) postClaim(w http.ResponseWriter, r *http.Request) (any, er
 	key := manage.CallerKey(r.TLS)
 	hasPayload := len(o.Config) > 0 || len(o.Cluster) > 0 || len(o.JoinKey) > 0
 	switch {
-	case key == "" || o.Start != manageapi.Waiting || hasPayload:
+	case key == "" || o.Start != manageapi.Waiting || hasPayload: // a mere claim asks the host to keep waiting
 		return nil, errors.New("this is a function host, where a setup request can only register the caller's key as the setup key")
 	case h.settings.RoleOf(key) == manageapi.Admin:
 		return true, nil

@@ -38,14 +38,14 @@ func (f *frontend) withMoves(ctx context.Context, admin http.Handler) http.Handl
 	return stores.ServeMoves(f.backups, f.config.Data, f.log, admin, migrate)
 }
 
-// switchToDatabase makes the host use the database that o names, and returns the service that uses it. After an error, the
-// host is unchanged. The caller holds f.migrationMu.
-func (f *frontend) switchToDatabase(ctx context.Context, o *stores.MoveOrder) (*Service, error) {
+// switchToDatabase makes the host use the database that the operator's command names, and returns the service that uses it.
+// After an error, the host is unchanged. The caller holds f.migrationMu.
+func (f *frontend) switchToDatabase(ctx context.Context, order *stores.MoveOrder) (*Service, error) {
 	s := f.service.Load()
 	c := *f.config // a copy, which replaces f.config on success
-	o.Store = resolveStore(o.Store, c.dir)
-	otherStore := o.Store != "" && o.Store != c.Store
-	otherAddress := o.Address != "" && o.Address != c.Address
+	order.Store = resolveStore(order.Store, c.dir)
+	otherStore := order.Store != "" && order.Store != c.Store
+	otherAddress := order.Address != "" && order.Address != c.Address
 	switch {
 	case ctx.Err() != nil:
 		return nil, errors.New("the function host is shutting down")
@@ -56,15 +56,15 @@ func (f *frontend) switchToDatabase(ctx context.Context, o *stores.MoveOrder) (*
 			"the function host already has a database, with another URL or address. Leave both out to keep using it. To change them, set store and address in its configuration, and restart it")
 	case s.table != nil:
 		return s, nil
-	case o.Store == "":
+	case order.Store == "":
 		return nil, errors.New("the function host has no database yet: name its URL")
 	case c.NoFreshnessUnsafe:
 		return nil, errors.New(
 			"migrating projects requires rollback registers: delete no_freshness_unsafe from the configuration, and restart the function host")
 	}
 
-	c.Store = o.Store
-	c.Address = o.Address
+	c.Store = order.Store
+	c.Address = order.Address
 	to, err := c.sharedStore()
 	if errors.Is(err, errNoAddress) {
 		return nil, errors.New("listen.api does not say where other function hosts reach this one: add --address, such as http://10.0.0.7:7401")
@@ -74,7 +74,7 @@ func (f *frontend) switchToDatabase(ctx context.Context, o *stores.MoveOrder) (*
 	}
 	// The note in the data directory makes the next start use the database too.
 	writeNote := func() error {
-		note := stores.Note{Store: o.Store, Address: o.Address}
+		note := stores.Note{Store: order.Store, Address: order.Address}
 		if err := note.Write(c.Data); err != nil {
 			return fmt.Errorf(
 				"%w. Correct that, and run the command again with the same database. Do not delete that database: function hosts of this runtime now refuse any other",
@@ -92,8 +92,9 @@ func (f *frontend) switchToDatabase(ctx context.Context, o *stores.MoveOrder) (*
 	return next, nil
 }
 
-// withDatabase attaches a database to the host, and returns the service that replaces s. See [functions.Host.MoveTo] for decide.
-func (s *Service) withDatabase(ctx context.Context, to Shared, decide func() error) (*Service, error) {
+// withDatabase attaches a database to the host, and returns the service that replaces s. Once the host has joined the
+// database, it calls recordChoice, which must make sure that the next start uses the database too.
+func (s *Service) withDatabase(ctx context.Context, to Shared, recordChoice func() error) (*Service, error) {
 	connectCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	table, err := postgres.Open(connectCtx, postgres.Config{URL: to.Store, Schema: schema, Logger: s.log})
@@ -102,7 +103,7 @@ func (s *Service) withDatabase(ctx context.Context, to Shared, decide func() err
 	}
 	joinCtx, cancel := context.WithTimeout(ctx, keyTimeout)
 	defer cancel()
-	if _, err := s.host.MoveTo(joinCtx, table, to.Address, decide); err != nil {
+	if _, err := s.host.MoveTo(joinCtx, table, to.Address, recordChoice); err != nil {
 		table.Close()
 		outdated := errors.Is(err, persist.ErrRolledBack) && !stores.IsNewer(err)
 		if outdated || errors.Is(err, persist.ErrExists) { // an empty database gives ErrExists
@@ -116,17 +117,17 @@ func (s *Service) withDatabase(ctx context.Context, to Shared, decide func() err
 }
 
 // moveProjects migrates the projects into the database one at a time, and reports the progress.
-func (s *Service) moveProjects(ctx context.Context, data string, progress *stores.MoveNews, report func(stores.MoveNews)) error {
+func (s *Service) moveProjects(ctx context.Context, dataDir string, progress *stores.MoveNews, report func(stores.MoveNews)) error {
 	progress.Begun = true
 	// Scan the directory too, because the host does not know about files that were copied here until their project is called.
-	ids, err := projectFiles(data, "project-")
+	ids, err := projectFiles(dataDir, "project-")
 	if err != nil {
 		return err
 	}
 	ids = append(ids, s.host.InFiles()...)
 	slices.SortFunc(ids, func(a, b functions.ProjectID) int { return slices.Compare(a[:], b[:]) })
 	ids = slices.Compact(ids)
-	progress.Of = len(ids)
+	progress.Of = len(ids) // the total number of projects
 	report(*progress)
 
 	reportLeft := func(id functions.ProjectID, reason string) { report(progress.Leaving(id.String(), reason)) }
@@ -139,14 +140,14 @@ func (s *Service) moveProjects(ctx context.Context, data string, progress *store
 			return err
 		case err != nil:
 			reportLeft(id, err.Error())
-		case !isSetAside(data, id):
+		case !isSetAside(dataDir, id):
 			progress.Moved++
 			report(*progress)
 		}
 	}
 
 	// Report all projects that were set aside, including those from an earlier command or from a start of the host.
-	setAside, err := projectFiles(data, setAsidePrefix)
+	setAside, err := projectFiles(dataDir, setAsidePrefix)
 	for _, id := range setAside {
 		reportLeft(id, fmt.Sprintf(
 			"another function host has already migrated different data or an older deployment of it, which takes precedence. Ask the project's owner, and then remove %s%s.a from the data directory",
@@ -158,14 +159,14 @@ func (s *Service) moveProjects(ctx context.Context, data string, progress *store
 // setAsidePrefix begins the name of a project's file that was set aside, because the database has other data of that project.
 const setAsidePrefix = "apart-project-"
 
-func isSetAside(data string, id functions.ProjectID) bool {
-	_, err := os.Stat(filepath.Join(data, setAsidePrefix+id.String()+".a"))
+func isSetAside(dataDir string, id functions.ProjectID) bool {
+	_, err := os.Stat(filepath.Join(dataDir, setAsidePrefix+id.String()+".a"))
 	return err == nil
 }
 
 // projectFiles lists the projects that have a store in the data directory whose name is prefix followed by the project's id.
-func projectFiles(data, prefix string) (ids []functions.ProjectID, err error) {
-	names, err := stores.InDirectory(data)
+func projectFiles(dataDir, prefix string) (ids []functions.ProjectID, err error) {
+	names, err := stores.InDirectory(dataDir)
 	for _, name := range names {
 		text, hasPrefix := strings.CutPrefix(name, prefix)
 		if !hasPrefix {

@@ -8,8 +8,9 @@ import (
 	"github.com/claviger/claviger/internal/readiness"
 )
 
-// watchCluster runs check periodically until ctx ends, and makes the host unready during an outage of the cluster. Calls that
-// write stored data fail without the cluster, so callers may be better served by another host.
+// watchCluster runs the given check periodically until ctx ends, and makes the host unready during an outage of the cluster.
+// Calls that write stored data fail without the cluster, so callers may be better served by another host. A readiness.Lack is
+// a readiness failure that names the component at fault.
 func (f *frontend) watchCluster(ctx context.Context, check func(context.Context) *readiness.Lack) {
 	outage.Watch(ctx, check, func(failure *readiness.Lack) {
 		if failure == nil {

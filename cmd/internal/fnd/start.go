@@ -12,14 +12,14 @@ import (
 )
 
 // Start implements claviger-fn after its flags are parsed. It runs the function host that the configuration file describes,
-// in the TEE of this process, until ctx ends. The argument pinned is the cluster's id as 64 hex digits, and is required. The
-// zero root means the root of trust of real hardware.
-func Start(ctx context.Context, s *cli.Streams, file string, root attest.Root, pinned string) error {
+// in the TEE of this process, until ctx ends. The clusterID is required, and has 64 hex digits. The zero root means the root
+// of trust of real hardware.
+func Start(ctx context.Context, s *cli.Streams, file string, root attest.Root, clusterID string) error {
 	c, log, err := daemon.Load(s, file, func(c *Config) daemon.Log { return c.Log })
 	if err != nil {
 		return err
 	}
-	open := Hardware(file, root, pinned)
+	open := Hardware(file, root, clusterID)
 	p, err := open(&c.Collateral, log)
 	if err != nil {
 		return err
@@ -29,9 +29,9 @@ func Start(ctx context.Context, s *cli.Streams, file string, root attest.Root, p
 }
 
 // Hardware returns the Opener of claviger-fn. Its errors name the configuration file.
-func Hardware(file string, root attest.Root, pinned string) Opener {
+func Hardware(file string, root attest.Root, clusterID string) Opener {
 	return func(collateral *platform.Collateral, log *slog.Logger) (Platform, error) {
-		id, err := parsePinnedClusterID(pinned)
+		id, err := parsePinnedClusterID(clusterID)
 		if err != nil {
 			return Platform{}, err
 		}

@@ -26,7 +26,7 @@ func (s *Service) Admin() http.Handler {
 
 // withStatus adds GET /status to the admin handler.
 func (f *frontend) withStatus(admin http.Handler) http.Handler {
-	status := httpserver.InTurns(http.HandlerFunc(f.serveStatus))
+	status := httpserver.InTurns(http.HandlerFunc(f.serveStatus)) // limits how many status requests run at once
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/status" {
 			status.ServeHTTP(w, r)
@@ -82,7 +82,7 @@ func (f *frontend) collectStatus(ctx context.Context, projects []string) (*funct
 	}
 	s.Reason = strings.Join(strings.Fields(err.Error()), " ") // on one line
 	s.Missing = "other"
-	if l, ok := errors.AsType[*readiness.Lack](err); ok {
+	if l, ok := errors.AsType[*readiness.Lack](err); ok { // a readiness failure that names the component at fault
 		s.Missing = l.Part
 	}
 	return s, nil

@@ -97,13 +97,14 @@ func (c *Config) logStoreLocation(log *slog.Logger) {
 	if c.Store != "" {
 		return
 	}
+	// The prefix stores.Departed marks the files that a migration has left behind.
 	if migrated, _ := projectFiles(c.Data, stores.Departed+"project-"); len(migrated) > 0 {
 		log.Error("projects of this directory were migrated to a database, and this host does not serve them: write store into the configuration",
 			"projects", len(migrated))
 	}
 }
 
-// errNoAddress means that address is not set, and cannot be derived from listen.api.
+// errNoAddress means that the setting "address" is missing, and cannot be derived from listen.api.
 var errNoAddress = errors.New("address is missing")
 
 // sharedStore checks the settings for a shared database, and returns them with the default address filled in.
@@ -168,8 +169,8 @@ func (s *Service) checkDatabase() error {
 	return toReadinessFailure(s.host.Ready())
 }
 
-// toReadinessFailure converts an error of functions.Host.Ready, such as a failed heartbeat, into a readiness failure that names
-// the component at fault.
+// toReadinessFailure converts an error of functions.Host.Ready, such as a failed heartbeat, into a readiness failure
+// (readiness.Lack) that names the component at fault.
 func toReadinessFailure(err error) error {
 	switch {
 	case err == nil:
