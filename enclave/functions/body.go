@@ -14,8 +14,8 @@ import (
 
 // bodyBudgetBytes is the memory that all request bodies share. Each connection has a small buffer of its own. Bytes beyond
 // that are reserved from this budget as they arrive, so a large Content-Length alone reserves nothing. Slow senders therefore
-// hold neither a call's permit nor much memory, and large bodies cannot block small calls.
-const bodyBudgetBytes = 64 << 20 // the budget
+// hold neither a call's permit (one of Config.MaxCalls) nor much memory, and large bodies cannot block small calls.
+const bodyBudgetBytes = 64 << 20
 
 // bodyPace gives the deadline of a body, which grows with its declared size.
 var bodyPace = httpserver.Pace{Grace: 5 * time.Second, Rate: 256 << 10}
@@ -26,8 +26,8 @@ var (
 	errBodyBudget      = errors.New("functions: the memory for request bodies is exhausted")
 )
 
-// readBody reads the whole body, up to wire.MaxDocument bytes. The caller must call free to return the memory to the budget,
-// even after an error.
+// readBody reads the whole body, up to wire.MaxDocument bytes. It also returns a function that releases the body's memory to
+// the budget. The caller must call that function, even after an error.
 func readBody(w http.ResponseWriter, r *http.Request, budget *engine.Budget) (body []byte, free func(), err error) {
 	limited := http.MaxBytesReader(w, r.Body, wire.MaxDocument)
 	return readPaced(http.NewResponseController(w), limited, r.ContentLength, wire.MaxDocument, budget)

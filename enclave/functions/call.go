@@ -38,8 +38,9 @@ func (h *Host) call(ctx context.Context, id wire.ProjectID, function string, cod
 		return refuse(wire.RefuseRequest(err, wire.CodeBadArguments, "the encrypted call is malformed"))
 	}
 
-	// 2. Acquire the project. It may use as many permits as are left for other projects, and at most half of all. A project id
-	// that does not exist must not displace an open project, so it is not acquired.
+	// 2. Acquire the project. Each call in flight holds a permit. A project may use as many permits as are left for other
+	// projects, and at most half of all. A project id that does not exist must not displace an open project, so it is not
+	// acquired.
 	known, err := h.pool.Known(ctx, id)
 	if err != nil {
 		return nil, fmt.Errorf("functions: looking for the project: %w", err)
@@ -58,7 +59,8 @@ func (h *Host) call(ctx context.Context, id wire.ProjectID, function string, cod
 	// 3. Consume the invocation id, before any other refusal. So a refused call never runs, even if the untrusted host delivers
 	// it again later. A query for a result changes nothing, and needs no session.
 	if len(r.Result) == 0 {
-		refused, sameRuntime := h.pool.Site().Take(ctx, r.Session, deliveryID(r.Invocation, code), r.Later)
+		final := r.Later // clients send an asynchronous call again if its session is refused
+		refused, sameRuntime := h.pool.Site().Take(ctx, r.Session, deliveryID(r.Invocation, code), final)
 		staleSession := refused != nil && refused.Code == wire.CodeStaleSession
 		// A project without data may still run a call whose session comes from another process of this runtime.
 		r.Foreign = known && sameRuntime && staleSession
@@ -77,8 +79,8 @@ func (h *Host) call(ctx context.Context, id wire.ProjectID, function string, cod
 	return wire.SealReply(sealer, reply, r.CallMessage)
 }
 
-// deliveryID returns the id under which a call is consumed. It includes the code hash, because a client that learns that
-// other code is deployed retries with the same invocation id for that code.
+// deliveryID returns the id under which a call is consumed. It includes the code hash, because a client may learn that other
+// code is deployed, and then retries with the same invocation id for that code.
 func deliveryID(invocation wire.Invocation, code wire.CodeHash) wire.Invocation {
 	sum := sha256.Sum256(append(code[:], invocation[:]...))
 	return wire.Invocation(sum[:])

@@ -12,8 +12,9 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// maxFrame is the size of the largest encrypted call with its code hash and function name. A larger frame, once relayed as a
-// JSON document, could exceed what the owning host reads.
+// maxFrame is the size of the largest encrypted call with its code hash and function name. Frames carry calls on a connection
+// that was upgraded from HTTP. A larger frame could be too large for the host that serves the project, if it is relayed there
+// as a JSON document.
 const maxFrame = mail.MaxSealed + 1<<10
 
 var errNoFrames = &wire.Problem{
@@ -58,7 +59,7 @@ func (s server) serveFrame(ctx context.Context, id wire.ProjectID, c *frames.Cal
 	if err != nil {
 		return err
 	}
-	c.Watch()
+	c.Watch() // cancels ctx if the caller disconnects
 	return s.dispatch(ctx, id, r)
 }
 
@@ -77,7 +78,7 @@ func (f *frameRequest) tryRelay(ctx context.Context, id wire.ProjectID) (bool, e
 	if projectSite, _ := f.host.pool.SiteOf(id); !projectSite.Elsewhere(ctx, id) {
 		return false, nil
 	}
-	// Reserve memory for the JSON document, as far as it exceeds the connection's own allowance.
+	// Reserve memory for the JSON document, as far as it exceeds the connection's own allowance (httpserver.Own).
 	extra := max(0, 2*int64(len(f.sealed))-httpserver.Own)
 	if !f.host.bodies.Reserve(extra) {
 		return false, errBodyBudget

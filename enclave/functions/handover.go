@@ -52,8 +52,8 @@ const handoverCacheBytes = 8 << 20
 // handoverRun is the state of one call of Handover.Run.
 type handoverRun struct {
 	*Handover
-	from, to    catalog.Config
-	moved, left int
+	from, to          catalog.Config
+	moved, leftBehind int
 }
 
 // Run migrates the projects that belong to From. It can be interrupted at any point, and resumes when it is called again.
@@ -74,11 +74,11 @@ func (h *Handover) Run(ctx context.Context) (moved, left int, err error) {
 	}
 	if h.Table != nil {
 		if err := r.drainTable(ctx); err != nil {
-			return r.moved, r.left, err
+			return r.moved, r.leftBehind, err
 		}
 	}
 	err = r.moveFiles(ctx, catalog.NewEntryFiles(h.Files, keys))
-	return r.moved, r.left, err
+	return r.moved, r.leftBehind, err
 }
 
 // recordOutcome counts and logs the result of one project's handover. It reports whether the project was left behind.
@@ -89,7 +89,7 @@ func (r *handoverRun) recordOutcome(ctx context.Context, id wire.ProjectID, err 
 	case ctx.Err() != nil:
 		return err != nil // an interruption is neither counted nor logged
 	case err != nil:
-		r.left++
+		r.leftBehind++
 		r.Logger.Error("a project could not be handed over to the policy; restart this build to retry", "project", id.String(), "error", err)
 		return true
 	}
@@ -110,12 +110,12 @@ func (r *handoverRun) moveFiles(ctx context.Context, entries *catalog.EntryFiles
 		if entries.Read(id) != nil {
 			continue // the new runtime has already opened this project
 		}
-		named, namedErr := catalog.NamedInFiles(r.Files, id)
-		if err := cmp.Or(existsErr, namedErr); err != nil {
+		keyID, keyIDErr := catalog.NamedInFiles(r.Files, id)
+		if err := cmp.Or(existsErr, keyIDErr); err != nil {
 			r.recordOutcome(ctx, id, err)
 			continue
 		}
-		err := r.newStoreHandover(id, named).Move(ctx)
+		err := r.newStoreHandover(id, keyID).Move(ctx)
 		if errors.Is(err, persist.ErrWrongKey) {
 			continue // the project does not belong to From, or was handed over before
 		}
@@ -124,23 +124,23 @@ func (r *handoverRun) moveFiles(ctx context.Context, entries *catalog.EntryFiles
 	return cmp.Or(listErr, ctx.Err())
 }
 
-// newStoreHandover prepares the handover of one project in files. The id named appears in the names of the project's key
-// and register. It differs from id if the project is a branch.
-func (r *handoverRun) newStoreHandover(id, named wire.ProjectID) *stores.Handover {
+// newStoreHandover prepares the handover of one project in files. The keyID appears in the names of the project's key and
+// register. It differs from id if the project is a branch, that is, if it was started afresh although another site has it.
+func (r *handoverRun) newStoreHandover(id, keyID wire.ProjectID) *stores.Handover {
 	s := &stores.Handover{
-		From:     r.from.StoreOptions(catalog.StoreName(id), named),
-		To:       r.to.StoreOptions(catalog.StoreName(id), named),
+		From:     r.from.StoreOptions(catalog.StoreName(id), keyID),
+		To:       r.to.StoreOptions(catalog.StoreName(id), keyID),
 		Arriving: arrivingFiles{r.Files},
 		Arrive:   func(file string) error { return r.Files.Rename(arrivingPrefix+file, file) },
 		Begin: func(ctx context.Context, to *persist.Map) error {
-			return to.Update(ctx, func(tx *persist.Tx) error { return tx.Put([]byte(records.KeyHalf), nil) })
+			return to.Update(ctx, func(tx *persist.Tx) error { return tx.Put([]byte(records.KeyHalf), nil) }) // marks the copy as incomplete
 		},
-		End: func(ctx context.Context, to *persist.Map) error { return r.completeCopy(ctx, to, id, named) },
+		End: func(ctx context.Context, to *persist.Map) error { return r.completeCopy(ctx, to, id, keyID) },
 	}
 	s.From.Files = r.Files
 	s.To.Files = r.Files
 	if r.Copied != nil {
-		s.Copied = r.Copied(ProjectID(named))
+		s.Copied = r.Copied(ProjectID(keyID))
 	}
 	return s
 }
@@ -153,7 +153,7 @@ type inheritance struct {
 }
 
 // readInheritance reads a project's inheritance from the copy of its store.
-func readInheritance(tx *persist.Tx, id, named wire.ProjectID) (inheritance, error) {
+func readInheritance(tx *persist.Tx, id, storeKeyID wire.ProjectID) (inheritance, error) {
 	codes, err := records.Codes(tx)
 	if err != nil {
 		return inheritance{}, err
@@ -168,7 +168,7 @@ func readInheritance(tx *persist.Tx, id, named wire.ProjectID) (inheritance, err
 		return in, nil
 	}
 	in.receipt, _, _ = tx.Get([]byte(records.KeyReceipt))
-	keyID, _ := records.ProjectKeyID(tx, id, named)
+	keyID, _ := records.ProjectKeyID(tx, id, storeKeyID)
 	in.keyNames[records.KeyAdopted] = records.ProjectKeyName(keyID)
 	in.keyNames[string(records.InheritedKey(1))] = records.ProjectKeyName(keyID)
 	for entry := range in.keyNames {
@@ -181,10 +181,10 @@ func readInheritance(tx *persist.Tx, id, named wire.ProjectID) (inheritance, err
 }
 
 // completeCopy adds the keys that only the old runtime can obtain to the copy of a store, and marks the copy as complete.
-func (r *handoverRun) completeCopy(ctx context.Context, to *persist.Map, id, named wire.ProjectID) error {
+func (r *handoverRun) completeCopy(ctx context.Context, to *persist.Map, id, keyID wire.ProjectID) error {
 	var in inheritance
 	err := to.View(ctx, func(tx *persist.Tx) (err error) {
-		in, err = readInheritance(tx, id, named)
+		in, err = readInheritance(tx, id, keyID)
 		return err
 	})
 	if err != nil {
@@ -231,7 +231,8 @@ func (r *handoverRun) drainTable(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	table, err := catalog.OpenTable(ctx, &r.from, r.Table, false)
+	const create = false
+	table, err := catalog.OpenTable(ctx, &r.from, r.Table, create)
 	if errors.Is(err, persist.ErrWrongKey) || errors.Is(err, persist.ErrNotFound) {
 		return nil // the hosts' store already belongs to To, or To will create it
 	}
@@ -256,8 +257,8 @@ func (r *handoverRun) drainTable(ctx context.Context) (err error) {
 
 // moveAllFromTable migrates the projects in the Table into files. It fails if any project is left behind.
 func (r *handoverRun) moveAllFromTable(ctx context.Context, table *catalog.Table) error {
-	const unlimitedBytes = 1 << 62
-	disk, err := catalog.OpenDisk(r.Files, catalog.MaxListed, 0, unlimitedBytes)
+	const projectQuota, totalQuota = 0, 1 << 62 // the Disk is used only to list the projects
+	disk, err := catalog.OpenDisk(r.Files, catalog.MaxListed, projectQuota, totalQuota)
 	if err != nil {
 		return err
 	}
@@ -296,10 +297,10 @@ func (r *handoverRun) moveFromTable(ctx context.Context, table *catalog.Table, d
 	if err != nil {
 		return err
 	}
-	named := catalog.BranchOf(id, branch)
+	keyID := catalog.BranchOf(id, branch)
 	name := catalog.StoreName(id)
-	s := r.newStoreHandover(id, named)
-	s.From = table.Options(id, named, nil)
+	s := r.newStoreHandover(id, keyID)
+	s.From = table.Options(id, keyID, nil)
 	rename := s.Arrive
 	s.Arrive = func(file string) error {
 		if _, err := disk.Admit(id); err != nil {

@@ -30,7 +30,7 @@ type Host struct {
 	calls    *status.Calls
 	permits  chan struct{}    // one token for each request in flight
 	bodies   *engine.Budget   // memory for request and response bodies
-	stacks   engineapi.Stacks // coroutines that calls in frames share
+	stacks   engineapi.Stacks // coroutines shared by the calls on upgraded connections; see serveFrames
 	handler  http.Handler
 	shared   atomic.Pointer[sharedSite] // nil without a Table
 	rotation atomic.Pointer[rotation]
@@ -94,7 +94,8 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 		return nil, errors.Join(err, h.Close())
 	}
 	if cfg.Table == nil {
-		h.startRotation(func() (string, error) { return files.Disk.Holder(true) })
+		const createName = true
+		h.startRotation(func() (string, error) { return files.Disk.Holder(createName) })
 		h.resumeJobs(files)
 	}
 	return h, nil
@@ -128,7 +129,7 @@ func (h *Host) resumeJobs(files *catalog.Files) {
 			if ctx.Err() != nil {
 				return
 			}
-			if entry := files.Read(id); entry == nil || entry.Works {
+			if entry := files.Read(id); entry == nil || entry.Works { // Works means that the project has schedules or jobs
 				h.pool.Worker.Wake(id)
 			}
 		}
@@ -185,5 +186,6 @@ func (h *Host) Backup(ctx context.Context, w *backup.Writer) error {
 			}
 		}
 	}
+	// Pool.Named opens a project, and returns the id that names its store's key and rollback register.
 	return h.pool.Site().Backup(ctx, w, func(id wire.ProjectID) (wire.ProjectID, error) { return h.pool.Named(ctx, id) })
 }

@@ -144,8 +144,8 @@ func (s server) serveCall(w http.ResponseWriter, r *http.Request) error {
 	})
 }
 
-// callLocally runs a call on this host. The result anyHost reports that the project needs no owning host, so that other
-// hosts can serve it without relaying.
+// callLocally runs a call on this host. It also reports whether the project needs no owning host, so that any host can serve
+// it without relaying.
 func (s server) callLocally(
 	ctx context.Context, id wire.ProjectID, function string, code wire.CodeHash, sealed []byte,
 ) (reply []byte, anyHost bool, err error) {
@@ -184,7 +184,8 @@ func (d *documentRequest) tryRelay(_ context.Context, id wire.ProjectID) (bool, 
 
 func (d *documentRequest) run(ctx context.Context) ([]byte, error) {
 	d.members["request"] = new(string)
-	if err := wire.ParseDocument(d.body, d.members, false); err != nil {
+	const allowUnknown = false
+	if err := wire.ParseDocument(d.body, d.members, allowUnknown); err != nil {
 		return nil, err
 	}
 	sealed, err := wire.ParseBase64("request", *d.members["request"])
@@ -222,8 +223,8 @@ func (s server) serveProject(w http.ResponseWriter, r *http.Request, members map
 }
 
 // dispatch answers a request for a project, either here or at the host that owns the project. The body has arrived completely
-// before the request takes a permit, so slow senders cannot block others. A relayed request takes a permit only at the
-// owning host.
+// before the request takes one of the Config.MaxCalls permits, so slow senders cannot block others. A relayed request takes a
+// permit only at the owning host.
 func (s server) dispatch(ctx context.Context, id wire.ProjectID, r request) error {
 	done, err := s.host.pool.Await(ctx, id)
 	if err != nil {
@@ -236,8 +237,9 @@ func (s server) dispatch(ctx context.Context, id wire.ProjectID, r request) erro
 	return s.runAndReply(ctx, r)
 }
 
-// serveOrder decrypts an order to find its project, and relays it to the host that owns that project. If it ran on another
-// host, it would make concurrent calls fail that have used fetch, because those cannot be retried.
+// serveOrder decrypts an order (a signed command of a project's owner) to find its project, and relays it to the host that
+// owns that project. On another host, the order would conflict with concurrent calls. Calls that have used fetch cannot be
+// retried, and would then fail.
 func (s server) serveOrder(w http.ResponseWriter, r *http.Request) error {
 	body, free, err := readBody(w, r, s.host.bodies)
 	defer free()
@@ -319,7 +321,7 @@ func (s server) runAndReply(ctx context.Context, r request) error {
 	// Release the permit before writing, so that a slow reader does not hold it. That requires reserving memory for the JSON
 	// and its encoding buffer. If the budget is exhausted, the request keeps its permit instead.
 	size := int64(base64.StdEncoding.EncodedLen(len(reply)))
-	extra := max(0, 2*size-httpserver.Own)
+	extra := max(0, 2*size-httpserver.Own) // httpserver.Own is the connection's own allowance
 	if h.bodies.Reserve(extra) {
 		defer h.bodies.Release(extra)
 		releasePermit()
@@ -338,10 +340,12 @@ func (s server) writeError(w http.ResponseWriter, err error) {
 	case is(wire.ErrCannotOpen):
 		p = &wire.Problem{Status: http.StatusBadRequest, Code: wire.CodeCannotOpen, Detail: err.Error()}
 	case is(project.ErrBusy), is(project.ErrCrowded), is(project.ErrHeld), is(errTooManyCalls), is(errBodyBudget):
-		s.host.calls.Busy(true)
+		const atCapacity = true
+		s.host.calls.Busy(atCapacity)
 		p = &wire.Problem{Status: http.StatusServiceUnavailable, Code: wire.CodeBusy, Detail: err.Error() + "; try again"}
 	case is(wire.ErrUnreached): // omit the cause, which may contain internal addresses
-		s.host.calls.Busy(false)
+		const atCapacity = false
+		s.host.calls.Busy(atCapacity)
 		p = &wire.Problem{Status: http.StatusServiceUnavailable, Code: wire.CodeBusy, Detail: wire.ErrUnreached.Error()}
 	case is(errNoContentLength):
 		p = &wire.Problem{Status: http.StatusLengthRequired, Code: wire.CodeBadRequest, Detail: err.Error()}

@@ -41,11 +41,11 @@ func (h *Host) deploy(ctx context.Context, id wire.ProjectID, sealed []byte) ([]
 		return nil, err
 	}
 	defer p.Release()
-	anew, refused := h.consumeAnewOrder(ctx, &m)
+	afreshOrder, refused := h.consumeAnewOrder(ctx, &m)
 	if refused != nil {
 		return answer(wire.ReplyOf(refused))
 	}
-	return answer(p.Deploy(ctx, &m, anew))
+	return answer(p.Deploy(ctx, &m, afreshOrder))
 }
 
 // admitDeployment checks the signature, the owner and the quotas, before any of the code is evaluated.
@@ -71,8 +71,9 @@ func (h *Host) admitDeployment(ctx context.Context, id wire.ProjectID, m *wire.D
 	return nil
 }
 
-// consumeAnewOrder verifies and consumes the order that may accompany a deployment. With such an order, the owner starts the
-// project here although another site has its data. It returns nil if the deployment has no order.
+// consumeAnewOrder verifies and consumes the order (a signed command of the owner) that may accompany a deployment. With such
+// an order, the owner starts the project anew here although another site has its data. It returns nil if the deployment has
+// no order.
 func (h *Host) consumeAnewOrder(ctx context.Context, m *wire.DeployMessage) (*wire.OrderMessage, *wire.CallError) {
 	if len(m.Anew) == 0 {
 		return nil, nil
@@ -91,6 +92,7 @@ func matchesDeployment(order *wire.OrderMessage, d *wire.Deployment) bool {
 	if !startsEmpty && !startsMigration {
 		return false
 	}
+	// In such an order, the field After holds the sequence number of the deployment.
 	return order.Project == d.Project && order.After == d.Sequence && d.Owner.Equal(order.Owner)
 }
 
@@ -99,7 +101,8 @@ func (h *Host) consumeOrder(ctx context.Context, m *wire.OrderMessage) *wire.Cal
 	if len(m.Owner) != ed25519.PublicKeySize || !ed25519.Verify(m.Owner, m.Signed(h.cfg.Runtime), m.Signature) {
 		return wire.Refuse(wire.CodeBadSignature, "the signature does not verify with the owner's key")
 	}
-	refused, _ := h.pool.Site().Take(ctx, m.Session, m.Invocation, true)
+	const final = true // a refusal for a stale session must mean that the order can never run
+	refused, _ := h.pool.Site().Take(ctx, m.Session, m.Invocation, final)
 	return refused
 }
 

@@ -17,20 +17,21 @@ import (
 // name is enough: a runtime can have only one Table, because the hosts' shared store has only one rollback register.
 const tableHolder = "functions/database"
 
-// rotation re-encrypts the stores of one site under the newest key version.
+// rotation re-encrypts the stores of one site under the newest key version. A site is the Host's own files, or a Table.
 type rotation struct {
 	*stores.Rotation
 	stop context.CancelFunc
 }
 
 // startRotation starts the background tasks that follow key rotations and cluster recoveries for the Host's current site,
-// and stops those of the previous site. The cluster keeps the previous site's key version until releaseFilesHold.
-func (h *Host) startRotation(holder func() (string, error)) {
+// and stops those of the previous site. The cluster keeps the key version that the previous site needs, until
+// releaseFilesHold removes that site from the list of key consumers.
+func (h *Host) startRotation(holderName func() (string, error)) {
 	rotationCtx, stop := context.WithCancel(context.Background())
 	r := &rotation{
 		Rotation: &stores.Rotation{
 			Keys:   h.local.Keys,
-			Holder: holder,
+			Holder: holderName,
 			List:   h.pool.Site().Stores,
 			Rekey:  h.rekeyStore,
 			Log:    h.cfg.Logger,
@@ -56,7 +57,7 @@ func (h *Host) startRotation(holder func() (string, error)) {
 		reopening := &stores.Reopening{
 			Keys:   h.local.Keys,
 			Unused: unused,
-			Holder: holder,
+			Holder: holderName,
 			List:   h.listAllStores,
 			Open:   h.presentReceipts,
 			Log:    h.cfg.Logger,
@@ -107,9 +108,10 @@ func (h *Host) releaseFilesHold(ctx context.Context) {
 	}
 }
 
-// tryReleaseFilesHold makes one attempt, and reports whether the files no longer hold a key version.
+// tryReleaseFilesHold makes one attempt, and reports whether the files are now absent from the list of key consumers.
 func (h *Host) tryReleaseFilesHold(ctx context.Context) bool {
-	name, err := h.local.Disk.Holder(false)
+	const createName = false
+	name, err := h.local.Disk.Holder(createName)
 	if err != nil {
 		return false
 	}
@@ -119,7 +121,8 @@ func (h *Host) tryReleaseFilesHold(ctx context.Context) bool {
 	if len(h.InFiles()) > 0 {
 		return false
 	}
-	return h.local.Keys.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Store, Name: name}, 0) == nil
+	const noVersion = 0 // needing no version removes the consumer
+	return h.local.Keys.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Store, Name: name}, noVersion) == nil
 }
 
 // watchKeys keeps the invocation key up to date with rotations and retirements, until the Host closes.
