@@ -69,16 +69,16 @@ func (c *Client) sharedState() *clientState {
 // clientState is what a Client has learned from the cluster and the host.
 type clientState struct {
 	keyCache    cachedKey
-	seen        markSet
+	seen        markSet       // the tokens of the newest data states seen, for detecting a rollback
 	sessionLock chan struct{} // holds a token while a goroutine fetches a session
 
 	mu                sync.Mutex // guards the fields below
 	runtime           *runtimeInfo
-	runtimeFetchedAt  time.Time  // when runtime was requested
-	code              CodeHash   // the accepted code that was last deployed, if known
+	runtimeFetchedAt  time.Time  // when the host was last asked to describe its runtime
+	code              CodeHash   // of the code versions that the Target accepts, the one last seen deployed, if known
 	line              *mail.Line // lets many calls share one key agreement
-	lineKey           []byte     // the public key that line encrypts to
-	lineExpiry        time.Time  // when line is replaced
+	lineKey           []byte     // the public key that the mail.Line encrypts to
+	lineExpiry        time.Time  // when the mail.Line is replaced
 	provenMinRevision uint64     // the runtime has proved that it has at least this revision
 	markKeyVersion    uint64     // the key version at the time of the newest state token
 }
@@ -132,7 +132,8 @@ func (c *Client) Start(ctx context.Context, function string, args []byte) (Invoc
 // Result returns the result of a call from Start, or ErrPending while that call has not ended. For an error, OutcomeOf
 // returns the outcome of the started call.
 func (c *Client) Result(ctx context.Context, id Invocation) (Result, error) {
-	runtime, err := c.currentRuntime(ctx, false)
+	const newSession = false
+	runtime, err := c.currentRuntime(ctx, newSession)
 	if err != nil {
 		return Result{}, wire.MayHaveRun(err)
 	}
@@ -160,7 +161,7 @@ func (c *Client) callWithRetry(ctx context.Context, function string, m wire.Call
 			return result, err
 		}
 
-		otherCode := refused.Code != CodePromise && c.Target.acceptsCode(refused.InForce)
+		otherCode := refused.Code != CodePromise && c.Target.acceptsCode(refused.InForce) // InForce is the hash of the deployed code
 		if otherCode {
 			state.mu.Lock()
 			state.code = refused.InForce
@@ -195,14 +196,15 @@ func (c *Client) attemptCall(ctx context.Context, function string, m wire.CallMe
 	return result, runtime, err
 }
 
-// callOnce sends a call in the given session, for the accepted code that was last deployed.
+// callOnce sends a call in the given session. Of the code versions that the Target accepts, it names the one that was last
+// seen deployed.
 func (c *Client) callOnce(ctx context.Context, runtime runtimeInfo, function string, m wire.CallMessage) (*wire.ReplyMessage, error) {
-	to := c.Target
+	target := c.Target
 	state := c.sharedState()
 	state.mu.Lock()
-	if to.acceptsCode(state.code) && state.code != to.Code {
-		to.Codes = append(slices.Clone(to.Codes), to.Code)
-		to.Code = state.code
+	if target.acceptsCode(state.code) && state.code != target.Code {
+		target.Codes = append(slices.Clone(target.Codes), target.Code)
+		target.Code = state.code
 	}
 	state.mu.Unlock()
 	m.Session = runtime.session
@@ -221,13 +223,13 @@ func (c *Client) callOnce(ctx context.Context, runtime runtimeInfo, function str
 		runtimeRevision = max(runtimeRevision, wire.SinceStates)
 	}
 
-	answer, err := c.exchangeWith(ctx, c.callSender(&to, function), func(key []byte) (any, *mail.ReplyOpener, error) {
+	answer, err := c.exchangeWith(ctx, c.callSender(&target, function), func(key []byte) (any, *mail.ReplyOpener, error) {
 		line, err := c.currentLine(runtime.revision, key)
 		if err != nil {
 			return nil, nil, err
 		}
-		to.RuntimeKey = key
-		return callDocument(to, function, m, runtimeRevision, line)
+		target.RuntimeKey = key
+		return callDocument(target, function, m, runtimeRevision, line)
 	})
 	if err != nil {
 		return nil, err
@@ -239,10 +241,10 @@ func (c *Client) callOnce(ctx context.Context, runtime runtimeInfo, function str
 }
 
 // callDocument encrypts a call, and returns the body of its HTTP request.
-func callDocument(to Target, function string, m wire.CallMessage, revision uint64, line *mail.Line) (any, *mail.ReplyOpener, error) {
-	sealed, opener, err := sealCall(to, function, m, revision, line)
+func callDocument(target Target, function string, m wire.CallMessage, revision uint64, line *mail.Line) (any, *mail.ReplyOpener, error) {
+	sealed, opener, err := sealCall(target, function, m, revision, line)
 	if err != nil {
 		return nil, nil, err
 	}
-	return wire.CallDocument{CodeHash: to.Code.String(), Request: sealed}, opener.reply, nil
+	return wire.CallDocument{CodeHash: target.Code.String(), Request: sealed}, opener.reply, nil
 }

@@ -35,9 +35,9 @@ func (c *Client) DeployAnew(
 	return c.deploy(ctx, owner, project, code, sequence, settings, &wire.OrderMessage{Do: wire.OrderAnew})
 }
 
-// deploy signs and sends a deployment. If anew is not nil, that order is signed too and accompanies the deployment.
+// deploy signs and sends a deployment. It may be accompanied by an order, which is a command of the owner and is signed too.
 func (c *Client) deploy(
-	ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings, anew *wire.OrderMessage,
+	ctx context.Context, owner crypto.Signer, project string, code []byte, sequence uint64, settings Settings, order *wire.OrderMessage,
 ) (Deployed, error) {
 	d, err := SignDeploymentWith(owner, project, c.Target.Runtime, code, sequence, settings)
 	if err != nil {
@@ -48,15 +48,16 @@ func (c *Client) deploy(
 	}
 
 	// An accompanying order is never retried, so it needs a fresh session; see sendOrder.
-	runtime, err := c.currentRuntime(ctx, anew != nil)
+	newSession := order != nil
+	runtime, err := c.currentRuntime(ctx, newSession)
 	if err != nil {
 		return Deployed{}, wire.NotSent(err)
 	}
 	m := wire.DeployMessage{Deployment: d, Code: code}
-	if anew != nil {
-		anew.Project = project
-		anew.After = sequence
-		m.Anew, err = signOrder(owner, c.Target.Runtime, runtime.session, *anew)
+	if order != nil {
+		order.Project = project
+		order.After = sequence
+		m.Anew, err = signOrder(owner, c.Target.Runtime, runtime.session, *order)
 		if err != nil {
 			return Deployed{}, wire.NotSent(err)
 		}
@@ -74,7 +75,8 @@ func (c *Client) deploy(
 		return Deployed{}, err
 	}
 	deployed, err := deployedOf(answer)
-	// A host without support for modules hashes the gzipped bytes before it reads the settings, so it reports a hash mismatch.
+	// A host that does not support modules reports a hash mismatch, because it hashes the gzipped bytes before it reads the
+	// settings.
 	if refused, ok := errors.AsType[*CallError](err); ok && refused.Code == wire.CodeHashMismatch && engineapi.IsModule(code) {
 		err = wire.Refuse(wire.CodeOutdated, "the function host does not support WebAssembly modules; ask its operator to update it")
 	}

@@ -65,7 +65,8 @@ func (c *Client) Fetch(req *http.Request) (*Response, error) {
 // Fetch is Client.Fetch.
 func (p *Project) Fetch(req *http.Request) (*Response, error) { return p.Client.Fetch(req) }
 
-// workerArguments encodes a request as the arguments of a call. The project accepts limit bytes of arguments.
+// workerArguments encodes a request as the arguments of a call. The limit is the size of the largest arguments that the
+// project accepts, in bytes.
 func workerArguments(req *http.Request, limit int64) (_ []byte, err error) {
 	m := workerMessage{Worker: 1, Method: cmp.Or(req.Method, http.MethodGet)}
 	maxBody := limit / 4 * 3 // what fits after Base64 encoding
@@ -102,8 +103,8 @@ func workerArguments(req *http.Request, limit int64) (_ []byte, err error) {
 	return json.Marshal([]workerMessage{m})
 }
 
-// hasValidHead reports whether the status text and the headers are safe to write into HTTP header lines, as callers do. The
-// JavaScript class Response makes the same check, but a worker can bypass it.
+// hasValidHead reports whether the status text and the headers are safe to write into HTTP header lines, which the callers of
+// Fetch may do. The JavaScript class Response makes the same check, but a worker can bypass it.
 func (m *workerMessage) hasValidHead() bool {
 	invalid := func(text string) bool {
 		return strings.ContainsFunc(text, func(r rune) bool { return r == 0 || r == '\r' || r == '\n' || r > 0xff })

@@ -40,11 +40,11 @@ func (c *Client) knownKey() runtimeKey {
 	return runtimeKey{c.Target.RuntimeKey, c.Target.KeyVersion}
 }
 
-// currentKey returns the key to encrypt to. It first asks the cluster, unless it has already asked after the time since. If
-// that fails, it returns the last known key together with the error.
-func (c *Client) currentKey(ctx context.Context, since time.Time) (_ runtimeKey, err error) {
+// currentKey returns the key to encrypt to. It first asks the cluster, unless it has already asked since the cutoff. If that
+// fails, it returns the last known key together with the error.
+func (c *Client) currentKey(ctx context.Context, cutoff time.Time) (_ runtimeKey, err error) {
 	if c.AskKey != nil && supportsRotation(c.Target.Runtime) {
-		err = c.refreshKey(ctx, since)
+		err = c.refreshKey(ctx, cutoff)
 	}
 	state := c.sharedState()
 	state.mu.Lock()
@@ -52,12 +52,12 @@ func (c *Client) currentKey(ctx context.Context, since time.Time) (_ runtimeKey,
 	return c.knownKey(), err
 }
 
-// refreshKey calls AskKey and caches the result, unless AskKey was already called after the time since.
-func (c *Client) refreshKey(ctx context.Context, since time.Time) error {
+// refreshKey calls AskKey and caches the result, unless AskKey has already been called since the cutoff.
+func (c *Client) refreshKey(ctx context.Context, cutoff time.Time) error {
 	state := c.sharedState()
 	state.keyCache.fetchMu.Lock()
 	defer state.keyCache.fetchMu.Unlock()
-	if state.keyCache.fetchedAt.After(since) {
+	if state.keyCache.fetchedAt.After(cutoff) {
 		return nil
 	}
 	limited, cancel := context.WithTimeout(ctx, askKeyTimeout)

@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// maxReplacedMarks is how many superseded marks a markSet remembers.
+// maxReplacedMarks is how many superseded marks (state tokens) a markSet remembers.
 const maxReplacedMarks = 4 * wire.MaxMarks
 
 // markSet holds the marks of the newest states of the project's data that a Client has seen. A mark is an opaque token from

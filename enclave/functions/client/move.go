@@ -31,25 +31,25 @@ func (c *Client) Copy(ctx context.Context, owner crypto.Signer, project string) 
 	return sendOrder[Copy](ctx, c, owner, m)
 }
 
-// DeleteCopy deletes the copy of a project whose Copy.Name is name. Every other copy refuses the command.
-func (c *Client) DeleteCopy(ctx context.Context, owner crypto.Signer, project, name string) (Deleted, error) {
-	m := wire.OrderMessage{Do: wire.OrderDelete, Project: project, Move: &wire.MoveOrder{Copy: name}}
+// DeleteCopy deletes the copy of a project that has the given Copy.Name. Every other copy refuses the command.
+func (c *Client) DeleteCopy(ctx context.Context, owner crypto.Signer, project, copyName string) (Deleted, error) {
+	m := wire.OrderMessage{Do: wire.OrderDelete, Project: project, Move: &wire.MoveOrder{Copy: copyName}}
 	return sendOrder[Deleted](ctx, c, owner, m)
 }
 
-// Move migrates a project with DataProject to another host. Call Inspect, then Begin unless Old is frozen, and then Finish.
-// After an error, repeat these steps: the hosts remember the progress of the migration.
+// Move migrates a project with DataProject to another host. Call Inspect, then Begin unless the old host's copy is already
+// frozen, and then Finish. After an error, repeat these steps: the hosts remember the progress of the migration.
 //
 // Entries, secrets and all versions of the project's key are migrated. If both hosts have the same runtime, so are
 // asynchronous calls, their results, the owner's log and the code keys. The old host keeps a frozen copy, which you can
-// reactivate with Back, or delete with DeleteCopy.
+// reactivate with Move.Back, or delete with DeleteCopy.
 type Move struct {
-	From, To *Client // the Target of To names the project
+	From, To *Client // the old host and the new one; To.Target names the project
 	Owner    crypto.Signer
 	Project  string
 	Step     time.Duration // the timeout of each request; zero means none
 
-	// Old and New describe the copies at From and To after the last step. New is zero if To has no copy.
+	// Old and New describe the copies at the old and the new host after the last step. New is zero if the new host has none.
 	Old, New Copy
 }
 
@@ -66,10 +66,11 @@ func (m *Move) runStep(ctx context.Context, c *Client, request func(context.Cont
 	return nil
 }
 
-// sendMoveOrder sends one order of the migration to the host c, and stores its result. After an error, result is unchanged.
-func sendMoveOrder[T any](ctx context.Context, m *Move, c *Client, do string, o wire.MoveOrder, result *T) error {
+// sendMoveOrder sends one order (a signed command of the owner) to the host c, and stores the answer in *result. After an
+// error, *result is unchanged.
+func sendMoveOrder[T any](ctx context.Context, m *Move, c *Client, command string, o wire.MoveOrder, result *T) error {
 	return m.runStep(ctx, c, func(ctx context.Context) error {
-		answer, err := sendOrder[T](ctx, c, m.Owner, wire.OrderMessage{Do: do, Project: m.Project, Move: &o})
+		answer, err := sendOrder[T](ctx, c, m.Owner, wire.OrderMessage{Do: command, Project: m.Project, Move: &o})
 		if err != nil {
 			return err
 		}
@@ -175,8 +176,8 @@ func (m *Move) Finish(ctx context.Context) error {
 	return nil
 }
 
-// Back abandons the migration, and lets the old host serve again. Only Old has to be set. Back first deletes the partial
-// copy at the new host, so that no delayed page can complete it. If that has succeeded, New.Role is RoleDeleted. Otherwise
+// Back abandons the migration, and lets the old host serve again. Only m.Old has to be set. It first deletes the partial
+// copy at the new host, so that no delayed page can complete it. If that has succeeded, m.New.Role is RoleDeleted. Otherwise
 // the new host may serve the project too, and may have newer data.
 func (m *Move) Back(ctx context.Context) error {
 	if m.Old.Role != RoleFrozen {

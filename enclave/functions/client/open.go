@@ -47,22 +47,22 @@ type Project struct {
 // Open reads the files, and asks the cluster for the public key of the trusted runtimes. It does not contact the function
 // host. The Project follows rotations of that key; see Client.AskKey.
 func Open(ctx context.Context, o Options) (*Project, error) {
-	to, err := o.loadTarget()
+	target, err := o.loadTarget()
 	if err != nil {
 		return nil, err
 	}
 	if o.Host == "" {
 		return nil, fmt.Errorf("%w: Host is missing: set it to the URL of the function host", ErrConfig)
 	}
-	key, err := o.fetchRuntimeKey(ctx, to.Runtime)
+	key, err := o.fetchRuntimeKey(ctx, target.Runtime)
 	if err != nil {
 		return nil, err
 	}
-	to.RuntimeKey = key.PublicKey
-	to.KeyVersion = key.Version.Counter
+	target.RuntimeKey = key.PublicKey
+	target.KeyVersion = key.Version.Counter
 
-	c := &Client{Endpoint: o.Host, Target: to, Once: true}
-	c.AskKey = func(ctx context.Context) (api.PublicKeyReply, error) { return o.fetchRuntimeKey(ctx, to.Runtime) }
+	c := &Client{Endpoint: o.Host, Target: target, Once: true}
+	c.AskKey = func(ctx context.Context) (api.PublicKeyReply, error) { return o.fetchRuntimeKey(ctx, target.Runtime) }
 	c.sharedState().keyCache.fetchedAt = time.Now()
 	return &Project{c}, nil
 }
@@ -85,43 +85,43 @@ func (o *Options) fetchRuntimeKey(ctx context.Context, runtime string) (api.Publ
 const maxTargetFile = 16 << 10
 
 // loadTarget reads the deployment file, and overrides its values with those that the caller has pinned.
-func (o *Options) loadTarget() (to Target, err error) {
+func (o *Options) loadTarget() (target Target, err error) {
 	raw, err := durable.ReadStart(o.Deployment, maxTargetFile+1)
 	if err != nil {
-		return to, fmt.Errorf("%w: Deployment: %w", ErrConfig, err)
+		return target, fmt.Errorf("%w: Deployment: %w", ErrConfig, err)
 	}
-	to, err = ParseTarget(raw)
+	target, err = ParseTarget(raw)
 	if err != nil {
 		return Target{}, fmt.Errorf("%s: %w", o.Deployment, err)
 	}
 	if o.Code == "" && o.Runtime == "" {
 		return Target{}, fmt.Errorf(
 			"%w: no trusted code is specified: set Code to the hash of the code that you have reviewed ('claviger fn hash' prints it), or Runtime to a constraint. %s specifies code %s and runtime %s",
-			ErrConfig, o.Deployment, to.Code, to.Runtime)
+			ErrConfig, o.Deployment, target.Code, target.Runtime)
 	}
 
 	if o.Code != "" {
-		to.Code, err = ParseCodeHash(o.Code)
+		target.Code, err = ParseCodeHash(o.Code)
 		if err != nil {
 			return Target{}, fmt.Errorf("%w: Code: %w", ErrConfig, err)
 		}
-		to.Codes = nil // do not trust the other versions that the file lists
+		target.Codes = nil // do not trust the other versions that the file lists
 	}
 	if o.Runtime != "" {
 		c, err := policy.ParseConstraint(o.Runtime)
 		if err != nil {
 			return Target{}, fmt.Errorf("%w: Runtime: %w", ErrConfig, err)
 		}
-		to.Runtime = c.String()
+		target.Runtime = c.String()
 	}
 	if o.Code != "" && o.Runtime != "" { // the caller does not trust the owner
-		to.TellOwner = false
+		target.TellOwner = false
 	}
-	return to, nil
+	return target, nil
 }
 
 // ParseTarget parses the content of deployment.json. The result does not include the runtime's key; see KeyRequest.
-func ParseTarget(deployment []byte) (to Target, err error) {
+func ParseTarget(deployment []byte) (target Target, err error) {
 	var file struct {
 		Project   string   `json:"project_id"`
 		Code      string   `json:"code_hash"`
@@ -132,19 +132,20 @@ func ParseTarget(deployment []byte) (to Target, err error) {
 		Logs      string   `json:"logs"`
 	}
 	if len(deployment) > maxTargetFile {
-		return to, fmt.Errorf("%w: a deployment file can have at most %d bytes", ErrTooLarge, maxTargetFile)
+		return target, fmt.Errorf("%w: a deployment file can have at most %d bytes", ErrTooLarge, maxTargetFile)
 	}
-	if err := statefile.Read(deployment, 1, &file); err != nil {
-		return to, err
+	const fileVersion = 1
+	if err := statefile.Read(deployment, fileVersion, &file); err != nil {
+		return target, err
 	}
 
 	project, projectErr := ParseProjectID(file.Project)
 	code, codeErr := ParseCodeHash(file.Code)
 	runtime, runtimeErr := policy.ParseConstraint(file.Runtime)
 	if err := errors.Join(projectErr, codeErr, runtimeErr); err != nil {
-		return to, err
+		return target, err
 	}
-	to = Target{
+	target = Target{
 		Project:   project,
 		Code:      code,
 		Runtime:   runtime.String(),
@@ -160,9 +161,9 @@ func ParseTarget(deployment []byte) (to Target, err error) {
 				return Target{}, fmt.Errorf("continues: %w", err)
 			}
 		}
-		to.Codes = append(to.Codes, h)
+		target.Codes = append(target.Codes, h)
 	}
-	return to, nil
+	return target, nil
 }
 
 // KeyRequest returns the request that asks a cluster for the public key that calls are encrypted to. Only runtimes that

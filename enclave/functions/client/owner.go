@@ -30,10 +30,10 @@ func (c *Client) Delete(ctx context.Context, owner crypto.Signer, project string
 	return c.DeleteCopy(ctx, owner, project, found.Name)
 }
 
-// OwnerLog returns the entries of a project's log whose number is greater than after, in order. The log contains scheduled
+// OwnerLog returns the entries of a project's log whose number is greater than lastSeen, in order. The log contains scheduled
 // calls, and the calls of callers who have set Target.TellOwner. The runtime keeps the last thousand entries, up to 1 MiB.
-func (c *Client) OwnerLog(ctx context.Context, owner crypto.Signer, project string, after uint64) ([]LogEntry, error) {
-	return sendOrder[[]LogEntry](ctx, c, owner, wire.OrderMessage{Do: wire.OrderLogs, Project: project, After: after})
+func (c *Client) OwnerLog(ctx context.Context, owner crypto.Signer, project string, lastSeen uint64) ([]LogEntry, error) {
+	return sendOrder[[]LogEntry](ctx, c, owner, wire.OrderMessage{Do: wire.OrderLogs, Project: project, After: lastSeen})
 }
 
 // Adopt gives a project the key that its functions had on another runtime, so that they can decrypt their migrated data. The
@@ -52,7 +52,8 @@ func sendOrder[T any](ctx context.Context, c *Client, owner crypto.Signer, m wir
 	newSession := !m.ReadOnly()
 	raw, err := c.sendOrderOnce(ctx, owner, m, newSession)
 	if errors.Is(err, ErrStaleSession) && m.ReadOnly() {
-		raw, err = c.sendOrderOnce(ctx, owner, m, true)
+		newSession = true
+		raw, err = c.sendOrderOnce(ctx, owner, m, newSession)
 	}
 	if err != nil {
 		return result, err

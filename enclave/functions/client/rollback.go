@@ -11,7 +11,8 @@ import (
 	"github.com/claviger/claviger/internal/statefile"
 )
 
-// savedStates is the saved form of a Client's state tokens (see markSet). It follows the rules of package statefile.
+// savedStates is the saved form of a Client's marks, which are opaque tokens for the states of the project's data that it has
+// seen (see markSet). It follows the rules of package statefile.
 type savedStates struct {
 	Project string   `json:"project_id"`
 	Runtime string   `json:"runtime_key"` // the runtime's public key, in Base64
@@ -122,9 +123,9 @@ func (c *Client) AcceptOlderStateUnsafe() {
 	c.sharedState().seen.clear()
 }
 
-// provenRevision returns the protocol revision to encode a call for.
+// provenRevision returns the protocol revision for which a call is to be encoded.
 //
-// A malicious host could claim that its runtime is the first software release, whose replies have no state tokens. So the
+// A malicious host could claim that its runtime is the first software release, whose replies have no marks. So the
 // client checks that claim with the runtime itself, by sending a revision 2 call for a session that does not exist. The first
 // release cannot parse that call. Every later release refuses it for another reason.
 func (c *Client) provenRevision(ctx context.Context, runtime runtimeInfo, function string) (uint64, error) {
@@ -136,19 +137,20 @@ func (c *Client) provenRevision(ctx context.Context, runtime runtimeInfo, functi
 		return max(runtime.revision, proven), nil
 	}
 
-	to := c.Target
-	to.Promise = ""
-	to.Key = nil
+	target := c.Target
+	target.Promise = ""
+	target.Key = nil
 	var m *wire.ReplyMessage
 	// The probe can have no effect, so it does not need the outcome tracking of exchangeOverHTTP.
 	err := c.withKey(ctx, func(key []byte) error {
-		to.RuntimeKey = key
+		target.RuntimeKey = key
 		probe := wire.CallMessage{Invocation: wire.NewInvocation(), Args: []byte("[]")}
-		doc, opener, err := callDocument(to, function, probe, 2, nil)
+		const probeRevision = 2
+		doc, opener, err := callDocument(target, function, probe, probeRevision, nil)
 		if err != nil {
 			return err
 		}
-		reply, err := c.postDocument(ctx, to.callPath(function), doc)
+		reply, err := c.postDocument(ctx, target.callPath(function), doc)
 		if err != nil {
 			return err
 		}

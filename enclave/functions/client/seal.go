@@ -27,7 +27,8 @@ func SealCall(t Target, session Session, function string, args []byte) (sealed [
 	return sealCall(t, function, m, needs, nil)
 }
 
-// sealCall encrypts a call for a runtime with the given protocol revision. It uses line, unless that is nil.
+// sealCall encrypts a call for a runtime with the given protocol revision. If a mail.Line is given, the call reuses its key
+// agreement.
 func sealCall(t Target, function string, m wire.CallMessage, runtimeRevision uint64, line *mail.Line) (sealed []byte, reply *CallOpener, err error) {
 	if err := wire.CheckFunction(function); err != nil {
 		return nil, nil, err

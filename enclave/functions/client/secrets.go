@@ -48,7 +48,7 @@ func (c *Client) DeleteSecrets(ctx context.Context, owner crypto.Signer, project
 }
 
 // changeSecrets signs a change for the current version of the secrets, and sends it. If a concurrent change came first, it
-// retries with the new version. That is safe, because the refused order can never run.
+// retries with the new version. That is safe, because the refused command can never run.
 func (c *Client) changeSecrets(ctx context.Context, owner crypto.Signer, m wire.OrderMessage) error {
 	const attempts = 8
 	if err := wire.CheckSecrets(m.Secrets); err != nil {
@@ -59,7 +59,7 @@ func (c *Client) changeSecrets(ctx context.Context, owner crypto.Signer, m wire.
 		if err != nil {
 			return wire.BeforeRequest(err)
 		}
-		m.After = list.Version
+		m.After = list.Version // the version to which the change applies
 		_, err = sendOrder[struct{}](ctx, c, owner, m)
 		if !errors.Is(err, ErrStaleSequence) || attempt == attempts {
 			return err

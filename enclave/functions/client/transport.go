@@ -72,7 +72,7 @@ func (s *clientState) lockSession(ctx context.Context) error {
 	select {
 	case s.sessionLock <- struct{}{}:
 		return nil
-	default: // ctx is checked only if the lock is taken
+	default: // check ctx only if another goroutine holds the lock
 	}
 	select {
 	case s.sessionLock <- struct{}{}:
@@ -123,7 +123,7 @@ func (c *Client) forgetSession(runtime runtimeInfo) {
 // sealer encrypts a request to a key of the runtime. It returns the HTTP body, and the opener for the reply.
 type sealer func(key []byte) (doc any, opener *mail.ReplyOpener, err error)
 
-// exchangeOverHTTP is exchangeWith for a request that is posted to path.
+// exchangeOverHTTP is like exchangeWith, and posts the request to the given path.
 func (c *Client) exchangeOverHTTP(ctx context.Context, path string, seal sealer) (*wire.ReplyMessage, error) {
 	post := func(ctx context.Context, doc any) ([]byte, error) { return c.postDocument(ctx, path, doc) }
 	return c.exchangeWith(ctx, post, seal)
@@ -132,17 +132,18 @@ func (c *Client) exchangeOverHTTP(ctx context.Context, path string, seal sealer)
 // sender delivers the body of a request, and returns the encrypted reply.
 type sender func(ctx context.Context, doc any) ([]byte, error)
 
-// callSender returns a sender that sends a call in a frame if a connection is ready, and otherwise over HTTP.
-func (c *Client) callSender(to *Target, function string) sender {
+// callSender returns a sender for a call. If a connection that was upgraded to frames is ready, the sender uses it. Otherwise it
+// sends an HTTP request.
+func (c *Client) callSender(target *Target, function string) sender {
 	return func(ctx context.Context, doc any) ([]byte, error) {
-		route := frames.RouteTo(c.HTTP, c.Endpoint, to.Project)
-		reply, err := route.Call(ctx, c.HTTP, to.Code, function, doc.(wire.CallDocument).Request)
+		route := frames.RouteTo(c.HTTP, c.Endpoint, target.Project)
+		reply, err := route.Call(ctx, c.HTTP, target.Code, function, doc.(wire.CallDocument).Request)
 		if err != frames.ErrNotTaken {
 			return reply, err
 		}
-		reply, err = c.postDocument(ctx, to.callPath(function), doc)
+		reply, err = c.postDocument(ctx, target.callPath(function), doc)
 		if err == nil {
-			route.Grow()
+			route.Grow() // frequent calls get another upgraded connection
 		}
 		return reply, err
 	}
@@ -186,8 +187,8 @@ func (c *Client) postDocument(ctx context.Context, path string, doc any) ([]byte
 	return wire.ParseBase64("reply", reply)
 }
 
-// roundTrip sends one HTTP request, and parses the response into members. It returns the protocol revision that the host
-// states. An unencrypted refusal is returned as a *Problem.
+// roundTrip sends one HTTP request, and stores the members of the JSON response through the given pointers. It returns the
+// protocol revision that the host states. An unencrypted refusal is returned as a *Problem.
 func (c *Client) roundTrip(ctx context.Context, method, path string, body []byte, members map[string]*string) (hostRevision uint64, err error) {
 	if c.Endpoint == "" {
 		return 0, fmt.Errorf("%w: set Endpoint", ErrConfig)
@@ -225,7 +226,8 @@ func (c *Client) roundTrip(ctx context.Context, method, path string, body []byte
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrFormat, err)
 	}
-	err = wire.ParseDocument(raw.Bytes(), members, true)
+	const allowUnknown = true
+	err = wire.ParseDocument(raw.Bytes(), members, allowUnknown)
 	if err != nil && gateway.Explain(resp) != "" {
 		err = fmt.Errorf("%w: %s", ErrFormat, gateway.Explain(resp))
 	}
