@@ -13,19 +13,19 @@ import (
 
 var errBodyTooLarge = fetchError("the response's body exceeds 64 MiB")
 
-// boundedReader reads up to left bytes, and fails with errBodyTooLarge if there are more.
+// boundedReader reads up to a limit, and fails with errBodyTooLarge if there are more bytes.
 type boundedReader struct {
 	io.Reader
-	left int64
+	remaining int64
 }
 
 func (b *boundedReader) Read(p []byte) (int, error) {
-	if int64(len(p)) > b.left+1 {
-		p = p[:b.left+1]
+	if int64(len(p)) > b.remaining+1 {
+		p = p[:b.remaining+1]
 	}
 	n, err := b.Reader.Read(p)
-	b.left -= int64(n)
-	if b.left < 0 {
+	b.remaining -= int64(n)
+	if b.remaining < 0 {
 		return 0, errBodyTooLarge
 	}
 	return n, err
@@ -69,8 +69,8 @@ func (b *responseBody) Read(p []byte) (int, error) {
 func (b *responseBody) Close() error { return b.raw.Close() }
 
 // contentCodings returns the content codings of a body, with the outermost last. If one of them is unknown, it returns none,
-// and the script gets the bytes unchanged. Some object stores put values into that header that are no compression, such as
-// aws-chunked.
+// and the script gets the bytes unchanged. Some object stores put values such as aws-chunked into Content-Encoding, which do
+// not denote a compression.
 func contentCodings(h http.Header) (list []string) {
 	for _, name := range strings.Split(strings.Join(h["Content-Encoding"], ","), ",") {
 		name = strings.ToLower(strings.TrimSpace(name))

@@ -23,8 +23,8 @@ var errNoAddress = errors.New("egress: the name has no address")
 
 // dialTLS is like dial, for https. TLS terminates here in the enclave, and only the configured roots are trusted.
 func (p *Project) dialTLS(ctx context.Context, network, address string) (net.Conn, error) {
-	h := ctx.Value(dialTargetKey{}).(dialTarget)
-	ctx, cancel := h.dialContext(ctx)
+	target := ctx.Value(dialTargetKey{}).(dialTarget)
+	ctx, cancel := target.dialContext(ctx)
 	defer cancel()
 	conn, err := p.dial(ctx, network, address)
 	if err != nil {
@@ -36,7 +36,7 @@ func (p *Project) dialTLS(ctx context.Context, network, address string) (net.Con
 	}
 	secure := tls.Client(conn, &tls.Config{
 		MinVersion: tls.VersionTLS12,
-		ServerName: h.to.Host,
+		ServerName: target.to.Host,
 		RootCAs:    cfg.Roots,
 		Time:       cfg.Clock,
 	})
@@ -61,21 +61,22 @@ func (h dialTarget) dialContext(ctx context.Context) (context.Context, context.C
 // dial resolves the server's name, checks each address, and connects to an allowed one. It dials the address that it has
 // checked without another lookup, so DNS rebinding has no effect.
 func (p *Project) dial(ctx context.Context, network, _ string) (net.Conn, error) {
-	h := ctx.Value(dialTargetKey{}).(dialTarget)
-	ctx, cancel := h.dialContext(ctx)
+	target := ctx.Value(dialTargetKey{}).(dialTarget)
+	ctx, cancel := target.dialContext(ctx)
 	defer cancel()
-	found, err := p.client.resolveAllowed(ctx, h)
+	found, err := p.client.resolveAllowed(ctx, target)
 	if err != nil {
 		return nil, err
 	}
 	for i, a := range found {
 		var conn net.Conn
-		conn, err = p.client.dialAddress(ctx, network, netip.AddrPortFrom(a, h.to.Port), i == len(found)-1)
+		isLast := i == len(found)-1
+		conn, err = p.client.dialAddress(ctx, network, netip.AddrPortFrom(a, target.to.Port), isLast)
 		if err == nil {
 			return conn, nil
 		}
 	}
-	return nil, err
+	return nil, err // the error of the last address
 }
 
 // dialAddress connects to one address. Unless it is the last one, the attempt gets only a part of the time.
@@ -89,12 +90,12 @@ func (c *Client) dialAddress(ctx context.Context, network string, to netip.AddrP
 }
 
 // resolveAllowed returns the addresses of the target that may be dialled. Without an error, there is at least one.
-func (c *Client) resolveAllowed(ctx context.Context, h dialTarget) ([]netip.Addr, error) {
+func (c *Client) resolveAllowed(ctx context.Context, target dialTarget) ([]netip.Addr, error) {
 	var found []netip.Addr
-	if a, err := netip.ParseAddr(h.to.Host); err == nil {
+	if a, err := netip.ParseAddr(target.to.Host); err == nil {
 		found = []netip.Addr{a}
 	} else {
-		found, err = c.cfg.Resolver.LookupNetIP(ctx, "ip", h.to.Host)
+		found, err = c.cfg.Resolver.LookupNetIP(ctx, "ip", target.to.Host)
 		if err != nil {
 			return nil, err
 		}
@@ -104,7 +105,7 @@ func (c *Client) resolveAllowed(ctx context.Context, h dialTarget) ([]netip.Addr
 	}
 	var allowed []netip.Addr
 	for _, a := range found {
-		if a, err := c.cfg.checkAddress(a, h.to, h.listedExactly); err == nil && len(allowed) < maxAddresses {
+		if a, err := c.cfg.checkAddress(a, target.to, target.listedExactly); err == nil && len(allowed) < maxAddresses {
 			allowed = append(allowed, a)
 		}
 	}

@@ -18,14 +18,14 @@ type readAheadBody struct {
 	closed   bool
 }
 
-// startReadAhead starts reading raw in the background. It calls done when the body has ended, has failed, or was closed.
-func startReadAhead(raw io.ReadCloser, cancel, done func()) *readAheadBody {
+// startReadAhead starts reading the body in the background. It calls onEnd when the body has ended, has failed, or was closed.
+func startReadAhead(body io.ReadCloser, cancel, onEnd func()) *readAheadBody {
 	a := &readAheadBody{cancel: cancel}
 	a.changed.L = &a.mu
 	go func() {
-		defer done()
-		defer raw.Close()
-		from := boundedReader{raw, MaxResponseBody}
+		defer onEnd()
+		defer body.Close()
+		from := boundedReader{body, MaxResponseBody}
 		chunk := make([]byte, 4<<10)
 		for {
 			n, err := from.Read(chunk)
