@@ -2,9 +2,10 @@ package engine
 
 import "context"
 
-// admission records the resources that one call or load holds in order to run: a concurrency permit, and memory from the
-// budget or a slot for large calls. A call that waits for the network releases its permit and its slot, provided that its
-// instance fits into the budget in the meantime.
+// admission records the resources that one call or load holds in order to run. It needs a concurrency permit, and it needs
+// memory. The memory is either reserved from the engine's Budget, or covered by a large slot, which is one of the
+// Config.Large permissions to use memory outside the budget. A call that waits for the network releases its permit and its
+// slot, provided that its instance fits into the budget in the meantime.
 type admission struct {
 	engine       *Engine
 	owner        *cpuDemand // identifies the program, so that the large slots are shared fairly
@@ -28,8 +29,8 @@ func (p *admission) acquireSlots(ctx context.Context) error {
 	return nil
 }
 
-// reserveMemory obtains memory for a new instance. It reserves bytes from the budget or, if they do not fit, waits for a
-// large slot.
+// reserveMemory obtains the given number of bytes for a new instance. It reserves them from the budget or, if they do not
+// fit, waits for a large slot.
 func (p *admission) reserveMemory(ctx context.Context, bytes int64) error {
 	if p.tryReserve(ctx, bytes) {
 		return nil
@@ -72,8 +73,8 @@ func (p *admission) releaseSlots() {
 	}
 }
 
-// acquireLargeSlot marks the call as large, and waits for a large slot. A call that has used kv may take the reserved
-// slot, because the holders of the other slots may be waiting for its transaction.
+// acquireLargeSlot marks the call as large, and waits for a large slot. One slot is set aside for calls that have used kv,
+// because the holders of the other slots may be waiting for such a call's transaction.
 func (p *admission) acquireLargeSlot(ctx context.Context) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -98,9 +99,9 @@ const smallCallBytes = 2 << 20
 func (st *callState) becomeLarge() {
 	if p := st.admission; p != nil && !p.isLarge {
 		st.task.pause()
-		start := st.deadline.stopOwnTime()
+		restartTime := st.deadline.stopOwnTime()
 		err := p.acquireLargeSlot(st.ctx)
-		start()
+		restartTime()
 		st.task.resume()
 		if err != nil {
 			st.halt(st.waitError(err))
@@ -131,8 +132,8 @@ func (st *callState) suspend() (wake func() error) {
 	}
 	var reserved bool
 	if st.grew && st.in.guest != nil {
-		// A module that has grown must leave half of the budget free, because its slot goes to another call, which then
-		// grows outside the budget.
+		// A WebAssembly module that has grown may reserve its memory only if half of the budget stays free. Its slot goes
+		// to another call, which then grows outside the budget.
 		reserved = pool.reserveForCall(st.ctx, bytes)
 	} else {
 		reserved = budget.Reserve(bytes)

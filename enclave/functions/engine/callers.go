@@ -12,7 +12,8 @@ type Callers interface {
 	Caller() Caller
 }
 
-// callerInfo implements opCaller. It returns the schedule if argument 1 is 1, and otherwise the caller's name.
+// callerInfo implements opCaller, by which a function asks the host about its caller. Argument 1 selects the field of
+// Caller to return: 1 for the schedule, and any other number for the name.
 func (c *hostCall) callerInfo() value {
 	which := c.intArg(1)
 	if c.badArgs {

@@ -23,9 +23,9 @@ func KeptCode() string {
 // codeCacheMaxAge is how long unused machine code stays in the cache.
 const codeCacheMaxAge = 30 * 24 * time.Hour
 
-// withCodeCache calls compile with a wazero compilation cache for wasm in a subfolder of dir, or without a cache if dir
-// is empty. wazero writes whole files, and checks a CRC of the machine code. After any failure, withCodeCache removes the
-// module's folder and calls compile without the cache.
+// withCodeCache calls compile with a runtime configuration that caches the module's machine code in a subfolder of dir. If
+// dir is empty, nothing is cached. wazero writes whole files, and checks a CRC of the machine code. After any failure,
+// withCodeCache removes the module's folder and calls compile without the cache.
 func withCodeCache(dir string, wasm []byte, rc wazero.RuntimeConfig, compile func(wazero.RuntimeConfig) error) error {
 	if dir == "" {
 		return compile(rc)

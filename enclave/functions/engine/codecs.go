@@ -63,8 +63,8 @@ func newCodec(work func(io.Reader, io.Writer) error) *codec {
 	return c
 }
 
-// step resumes the codec with input, and returns the output that it produced. The argument last marks the end of the
-// input. The result more reports whether further output is available without new input.
+// step resumes the codec with input, and returns the output that it produced. If last is set, no further input follows.
+// The boolean result reports whether further output is available without new input.
 func (c *codec) step(input []byte, last bool) (out []byte, more bool, err error) {
 	c.input = input
 	c.lastInput = last
@@ -198,7 +198,8 @@ func (c *hostCall) runCodec() value {
 
 // openCodec creates a codec and returns its ID. The arguments are the format, and whether to compress.
 func (c *hostCall) openCodec() value {
-	format := string(c.textArg(1, 16))
+	const maxFormatName = 16 // bytes
+	format := string(c.textArg(1, maxFormatName))
 	compresses := c.intArg(2) != 0
 	if _, known := codecFormats[format]; c.badArgs || !known {
 		return c.refuse(refuseInvalid)

@@ -13,8 +13,8 @@ type CodeKeeper interface {
 	// CodeKey returns a key of 16 to 64 bytes that only the running code can obtain. The engine wipes the returned
 	// slice.
 	CodeKey(ctx context.Context) ([]byte, error)
-	// KVRelease lets another version of the code take over the kv keys that start with prefix. The argument code is
-	// the hash of that version, as 64 lower-case hexadecimal digits.
+	// KVRelease lets another version of the code take over the kv keys that start with prefix. That version is
+	// identified by its code hash, as 64 lower-case hexadecimal digits.
 	KVRelease(ctx context.Context, code, prefix string) error
 }
 

@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// Parameters of the scheduler.
+// Parameters of the scheduler, which gives short calls priority over long ones. A program's demand is the processor time
+// that it has asked for recently; see cpuDemand.
 const (
 	// shortCallLimit is the processor time after which a short call becomes a long call.
 	shortCallLimit = 2 * time.Millisecond
@@ -17,8 +18,8 @@ const (
 	coldStartCost = time.Millisecond
 	// demandHalfLife is the time in which a program's recorded demand decays to half.
 	demandHalfLife = 500 * time.Millisecond
-	// busyDemand is the demand from which all calls of a program count as long. It corresponds to the steady use of
-	// about half a processor.
+	// busyDemand is the threshold of demand at which all calls of a program count as long. It corresponds to the steady
+	// use of about half a processor.
 	busyDemand = 350 * time.Millisecond
 	// timeSlice is how long a long call may run before it yields to a long call with a similar or higher demand.
 	timeSlice = 5 * time.Millisecond
@@ -38,10 +39,11 @@ const (
 
 // scheduler shares the processors among the calls of all programs.
 //
-// Compiled code returns to Go's scheduler only when it refuels, and Go polls the network only when a processor is idle,
-// or every 10 ms. The scheduler therefore runs no more calls at once than there are processors, and reserves one spare
-// processor for short calls. A long call may borrow the spare processor while no other program makes short calls. The
-// borrower polls the network, and returns the processor at its next refuel once it is needed.
+// Compiled code returns to Go's scheduler only when it refuels, that is, when it calls the host after a fixed amount of
+// work. Go polls the network only when a processor is idle, or every 10 ms. The scheduler therefore runs no more calls at
+// once than there are processors, and reserves one spare processor for short calls. A long call may borrow the spare
+// processor while no other program makes short calls. The borrower polls the network, and returns the processor at its
+// next refuel once it is needed.
 type scheduler struct {
 	mu              sync.Mutex
 	free            int // unused processors that any call may take
@@ -68,9 +70,9 @@ func newScheduler() *scheduler {
 }
 
 // cpuDemand measures how much processor time a program has asked for recently. It is an exponentially decaying sum of
-// the time that the program's calls ran, and the time that its long calls waited for a processor. Waiting counts so
-// that busy programs do not look undemanding when there are so many that each gets little time. The scheduler's mutex
-// guards it.
+// the time that the program's calls ran, and the time that its long calls waited for a processor. Waiting counts because
+// each of many busy programs gets little time, and would otherwise look undemanding. The scheduler's mutex guards a
+// cpuDemand.
 type cpuDemand struct {
 	seconds   float64
 	decayedAt time.Time
@@ -127,12 +129,12 @@ func (c *scheduler) longCallsStarve(now time.Time) bool {
 	return now.Sub(c.lastLongRun) > starvationLimit
 }
 
-// noteShort records that the program with demand s is making a short call. The caller holds c.mu.
-func (c *scheduler) noteShort(s *cpuDemand, now time.Time) {
-	if c.latestShort[0].demand != s {
+// noteShort records that a program, identified by its cpuDemand, is making a short call. The caller holds c.mu.
+func (c *scheduler) noteShort(demand *cpuDemand, now time.Time) {
+	if c.latestShort[0].demand != demand {
 		c.latestShort[1] = c.latestShort[0]
 	}
-	c.latestShort[0] = shortCall{s, now}
+	c.latestShort[0] = shortCall{demand, now}
 }
 
 // mayUseSpare reports whether the call may run on the spare processor. A short call always may, and a long call may if
@@ -147,8 +149,8 @@ func (t *cpuTask) mayUseSpare(now time.Time) bool {
 
 // startTask registers a call and waits until it has a processor. A cold call, which needs a new instance, is charged
 // for that in advance, so it queues behind short calls that already have an instance.
-func (c *scheduler) startTask(ctx context.Context, s *cpuDemand, cold bool) (*cpuTask, error) {
-	t := &cpuTask{sched: c, demand: s, chargedUntil: time.Now()}
+func (c *scheduler) startTask(ctx context.Context, demand *cpuDemand, cold bool) (*cpuTask, error) {
+	t := &cpuTask{sched: c, demand: demand, chargedUntil: time.Now()}
 	if cold {
 		t.used = coldStartCost
 	}
@@ -202,7 +204,8 @@ func (t *cpuTask) tryContinue() bool {
 	}
 	if mayRun {
 		// Enough time may have passed since the last short call for a waiting long call to borrow the spare processor.
-		if c.spare > 0 && c.grantToWaiter(true, now) {
+		const spareProcessor = true
+		if c.spare > 0 && c.grantToWaiter(spareProcessor, now) {
 			c.spare--
 		}
 		yield, poll := t.yieldDuties(now)
@@ -240,7 +243,8 @@ func (t *cpuTask) keepsProcessor(now time.Time) bool {
 	if t.guaranteed && now.Sub(t.runningSince) < timeSlice {
 		return true
 	}
-	other := t.sched.firstWaiter(now, false)
+	const spareProcessor = false
+	other := t.sched.firstWaiter(now, spareProcessor)
 	if other == nil {
 		return true
 	}

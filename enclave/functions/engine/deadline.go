@@ -15,16 +15,16 @@ const maxWaitFactor = 3
 // deadline cancels a call's context when the call exceeds its time limit.
 //
 // Time that the call spends waiting for a processor or for a slot does not count against the limit, because a busy host
-// would otherwise fail correct calls. A second countdown includes these waits, and so bounds them. A wait that the Host
-// marks with engineapi.StopDeadline stops both countdowns, so the Host must bound that wait itself.
+// would otherwise fail correct calls. A second countdown includes these waits, and so bounds them. The Host can exempt a
+// wait of its own from both countdowns with engineapi.StopDeadline, and must then bound that wait itself.
 type deadline struct {
 	own       countdown // the call's time limit, without waits
 	withWaits countdown // maxWaitFactor times the limit, including waits
 
 	mu          sync.Mutex // guards the fields below
-	markedWaits int        // number of waits in progress that the Host has marked
+	exemptWaits int        // number of waits in progress that the Host has exempted
 	idle        bool       // the script is blocked in a host call; otherwise it may be computing while a request waits
-	resume      func()     // restarts the countdowns; non-nil while a marked wait has stopped them
+	resume      func()     // restarts the countdowns; non-nil while an exempt wait has stopped them
 }
 
 // withDeadline returns a context that is cancelled when the deadline expires. The caller must call cancel.
@@ -35,7 +35,7 @@ func withDeadline(ctx context.Context, limit time.Duration) (ended context.Conte
 		own:       countdown{expiresAt: now.Add(limit), timer: time.AfterFunc(limit, end)},
 		withWaits: countdown{expiresAt: now.Add(maxWaitFactor * limit), timer: time.AfterFunc(maxWaitFactor*limit, end)},
 	}
-	return engineapi.WithDeadlineStop(ctx, d.markWait), d, func() {
+	return engineapi.WithDeadlineStop(ctx, d.beginExemptWait), d, func() {
 		d.stopAllTime()
 		end()
 	}
@@ -43,13 +43,13 @@ func withDeadline(ctx context.Context, limit time.Duration) (ended context.Conte
 
 func (d *deadline) expired() bool { return d.own.expired() || d.withWaits.expired() }
 
-// stopOwnTime stops the countdown of the call's time limit until start is called.
+// stopOwnTime stops the countdown of the call's time limit, and returns a function that restarts it.
 func (d *deadline) stopOwnTime() (start func()) {
 	d.own.stop()
 	return d.own.start
 }
 
-// stopAllTime stops both countdowns until start is called.
+// stopAllTime stops both countdowns, and returns a function that restarts them.
 func (d *deadline) stopAllTime() (start func()) {
 	d.own.stop()
 	d.withWaits.stop()
@@ -59,11 +59,11 @@ func (d *deadline) stopAllTime() (start func()) {
 	}
 }
 
-// markWait marks a wait of the Host, which lasts until end is called. During the wait, both countdowns are stopped
-// whenever the script is idle.
-func (d *deadline) markWait() (end func()) {
-	d.updateCountdowns(func() { d.markedWaits++ })
-	return func() { d.updateCountdowns(func() { d.markedWaits-- }) }
+// beginExemptWait records the start of a wait that the Host has exempted, and returns a function that records its end.
+// During the wait, both countdowns are stopped whenever the script is idle.
+func (d *deadline) beginExemptWait() (end func()) {
+	d.updateCountdowns(func() { d.exemptWaits++ })
+	return func() { d.updateCountdowns(func() { d.exemptWaits-- }) }
 }
 
 func (d *deadline) setIdle(idle bool) { d.updateCountdowns(func() { d.idle = idle }) }
@@ -73,7 +73,7 @@ func (d *deadline) updateCountdowns(apply func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	apply()
-	shouldStop := d.markedWaits > 0 && d.idle
+	shouldStop := d.exemptWaits > 0 && d.idle
 	if shouldStop && d.resume == nil {
 		d.resume = d.stopAllTime()
 	} else if !shouldStop && d.resume != nil {

@@ -17,7 +17,7 @@ import (
 )
 
 // encodingOf looks up a label of the WHATWG Encoding Standard, and returns the encoding and its standard name. It
-// returns nil for an unsupported label. The prelude recognises UTF-8 by itself.
+// returns nil for an unsupported label. UTF-8 is recognised earlier, by the JavaScript side of TextDecoder.
 func encodingOf(label string) (encoding.Encoding, string) {
 	e, err := htmlindex.Get(label)
 	if err != nil {
@@ -101,7 +101,7 @@ func (d utf16Decoder) Transform(dst, src []byte, _ bool) (written, read int, err
 	return written, read, nil
 }
 
-// decodeComplete decodes all complete characters in src to UTF-8. The result rest is the number of trailing bytes that
+// decodeComplete decodes all complete characters in src to UTF-8. It also returns the number of trailing bytes that
 // belong to an incomplete character. It yields to other calls between pieces of output.
 func (c *hostCall) decodeComplete(decoder transform.Transformer, src []byte) (out []byte, rest int) {
 	piece := make([]byte, min(64<<10, 3*len(src)+16)) // a chunk of a stream may be small, and then needs no large buffer
@@ -162,15 +162,15 @@ func (c *hostCall) decodeSingleByte(table *charmap.Charmap, src []byte) (out []b
 
 var replacementChar = []byte("\uFFFD")
 
-// countReplacements counts the U+FFFD characters that the encoded input b itself contains. A decoder also writes U+FFFD
-// for each error, so these must be subtracted to count the errors.
-func countReplacements(name string, b []byte) (n int) {
+// countReplacements counts the U+FFFD characters that are genuinely encoded in the input b. A decoder also writes U+FFFD
+// for each error, so the genuine ones must be subtracted to count the errors.
+func countReplacements(encodingName string, b []byte) (n int) {
 	switch {
-	case name == "gbk" || name == "gb18030":
-		return bytes.Count(b, []byte{0x84, 0x31, 0xa4, 0x37})
-	case strings.HasPrefix(name, "utf-16"):
+	case encodingName == "gbk" || encodingName == "gb18030":
+		return bytes.Count(b, []byte{0x84, 0x31, 0xa4, 0x37}) // U+FFFD in GB18030
+	case strings.HasPrefix(encodingName, "utf-16"):
 		low := 0 // index of the low byte in a code unit
-		if name == "utf-16be" {
+		if encodingName == "utf-16be" {
 			low = 1
 		}
 		for i := 0; i+1 < len(b); i += 2 {

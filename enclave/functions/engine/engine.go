@@ -100,6 +100,9 @@ func (c Config) withDefaults() (Config, error) {
 }
 
 // Engine compiles the JavaScript engine once and serves any number of programs from it. It is safe for concurrent use.
+//
+// Two terms recur below. The prelude is the JavaScript code that implements the APIs for functions. The translation is the
+// JavaScript engine as Go code, which a build with the tag aot runs instead of the WebAssembly module.
 type Engine struct {
 	runtime      wazero.Runtime
 	mode         Mode
@@ -107,11 +110,11 @@ type Engine struct {
 	translation  *aot.Engine           // nil if wazero runs the JavaScript engine
 	limits       Limits
 	maxDepth     int
-	callSlot     uint32                        // C function pointer to the host primitive
+	callSlot     uint32                        // C function pointer to the host primitive, by which the prelude calls Go
 	rejectSlot   uint32                        // C function pointer to trackRejection
 	sizeSlot     uint32                        // C function pointer to the function that returns the size of a heap block
-	base         *snapshot                     // a context in which the prelude has been evaluated; every bundle starts from it
-	identity     [32]byte                      // hash of the module, the mode and base, to which images are bound
+	base         *snapshot                     // a context in which the prelude has run; every bundle starts from it
+	identity     [32]byte                      // hash of the module, the mode and the base snapshot; stored images are bound to it
 	permits      chan struct{}                 // semaphore that enforces Config.Concurrency
 	largeSlots   *fairqueue.Shares[*cpuDemand] // slots for large calls, shared fairly among programs
 	sched        *scheduler
@@ -205,7 +208,8 @@ func (e *Engine) Limits() Limits { return e.limits }
 // budget call it when they need memory.
 func (e *Engine) Trim(ctx context.Context) bool { return e.pool.evictOldest(ctx) }
 
-// Ended returns how many idle instances and modules have been evicted to make room.
+// Ended returns the number of evictions: how many idle instances and modules have been closed to free memory or a place in
+// the pool.
 func (e *Engine) Ended() int64 {
 	e.pool.mu.Lock()
 	defer e.pool.mu.Unlock()
@@ -288,7 +292,8 @@ func (e *Engine) boot(ctx context.Context, rewritten *meter.Result, translated b
 		return err
 	}
 	defer in.close(ctx)
-	// LoadDeadline is meant for tenants' code. The engine's own start runs none, and must succeed on a busy machine too.
+	// The limit is an hour instead of LoadDeadline, which is meant for tenants' code. Booting runs no such code, and must
+	// succeed on a busy machine too.
 	st, ctx, cancel := newState(ctx, in, nil, &e.limits, time.Hour)
 	defer cancel()
 	e.base, err = e.createBaseSnapshot(ctx, in)
@@ -399,7 +404,8 @@ func (e *Engine) installPrelude(ctx context.Context, in *instance, env *environm
 	if err != nil {
 		return err
 	}
-	host, err := in.call(ctx, fnNewCFunction2, js, uint64(e.callSlot), uint64(name), 6, 0, 0)
+	const paramCount = 6 // the function's length property
+	host, err := in.call(ctx, fnNewCFunction2, js, uint64(e.callSlot), uint64(name), paramCount, 0, 0)
 	if err != nil {
 		return err
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// Operations of the host primitive, the one function through which the prelude calls the host. The numbers must match
-// those in prelude/start.js.
+// Operations of the host primitive, which is the one function through which the engine's JavaScript side (the prelude)
+// calls the host. The numbers must match those in prelude/start.js.
 const (
 	opLog = iota
 	opRandom
@@ -35,7 +35,7 @@ const (
 	opDecode
 	opCodeKey
 	opKVRelease
-	opPart
+	opPart // compiles a part of the prelude on demand
 	opURL
 	opURLSet
 	opFetch
@@ -48,9 +48,9 @@ const (
 	opCodec
 	opEncoding
 	opKVEntries
-	opPast
+	opPast // returns the bundle's legacyFlags
 	opKeyVersion
-	opCause
+	opCause // returns why the last operation was refused
 )
 
 // refusal is the negative number that an operation returns when it fails. prelude/start.js turns each into an exception.
@@ -84,7 +84,7 @@ type hostCall struct {
 	badArgs   bool  // an argument was missing, had the wrong type, or was out of bounds
 	exception value // jsException if reading an argument made QuickJS throw, otherwise 0
 
-	operands *operands // the arguments and the result if the caller is a module; nil for a script
+	operands *operands // the arguments and the result if the caller is a WebAssembly module; nil for a script
 
 	op    int32
 	cause string // why the operation is refused, for the script's exception
@@ -93,7 +93,7 @@ type hostCall struct {
 // dispatchHost implements the host primitive as a QuickJS C function: (ctx, this, argc, argv) → JSValue.
 func dispatchHost(ctx context.Context, _ api.Module, stack []uint64) {
 	st := stateOf(ctx)
-	if uint32(stack[2]) == patternCall {
+	if uint32(stack[2]) == patternCall { // the JavaScript engine itself is calling, to compile a regular expression
 		st.compilePattern(ctx, stack)
 		return
 	}
@@ -272,17 +272,17 @@ func (c *hostCall) intArg(i uint32) int32 {
 	return int32(uint32(v))
 }
 
-// textArg returns a UTF-8 copy of argument i, which must be a string of at most max bytes.
-func (c *hostCall) textArg(i uint32, max int) (text []byte) {
-	c.withTextArg(i, max, func(_ uint32, b []byte) { text = append([]byte(nil), b...) })
+// textArg returns a UTF-8 copy of argument i, which must be a string of at most limit bytes.
+func (c *hostCall) textArg(i uint32, limit int) (text []byte) {
+	c.withTextArg(i, limit, func(_ uint32, b []byte) { text = append([]byte(nil), b...) })
 	return text
 }
 
-// withTextArg calls use with the address and the UTF-8 bytes of argument i, which must be a string of at most max bytes.
-// The bytes are valid only until use returns.
-func (c *hostCall) withTextArg(i uint32, max int, use func(p uint32, b []byte)) {
+// withTextArg passes the address and the UTF-8 bytes of argument i to a callback. The argument must be a string of at most
+// limit bytes. The bytes are valid only until the callback returns.
+func (c *hostCall) withTextArg(i uint32, limit int, use func(p uint32, b []byte)) {
 	if c.operands != nil {
-		use(0, c.operandBytes(i, max))
+		use(0, c.operandBytes(i, limit))
 		return
 	}
 	v := c.arg(i)
@@ -306,8 +306,8 @@ func (c *hostCall) withTextArg(i uint32, max int, use func(p uint32, b []byte)) 
 		c.badArgs = true
 		return
 	}
-	if len(b) > max {
-		c.markOversized(i, len(b), max)
+	if len(b) > limit {
+		c.markOversized(i, len(b), limit)
 		return
 	}
 	use(p, b)
@@ -324,17 +324,17 @@ func (c *hostCall) reserveScratch(sp uint64) uint32 {
 	return p
 }
 
-// bytesArg returns a view of argument i, which must be a Uint8Array of at most max bytes. The view is valid only until
+// bytesArg returns a view of argument i, which must be a Uint8Array of at most limit bytes. The view is valid only until
 // the JavaScript engine runs again.
-func (c *hostCall) bytesArg(i uint32, max int) []byte {
-	_, b := c.arrayArg(i, max)
+func (c *hostCall) bytesArg(i uint32, limit int) []byte {
+	_, b := c.arrayArg(i, limit)
 	return b
 }
 
 // arrayArg is like bytesArg, but also returns the address of the bytes.
-func (c *hostCall) arrayArg(i uint32, max int) (uint32, []byte) {
+func (c *hostCall) arrayArg(i uint32, limit int) (uint32, []byte) {
 	if c.operands != nil {
-		return 0, c.operandBytes(i, max)
+		return 0, c.operandBytes(i, limit)
 	}
 	v := c.arg(i)
 	if c.badArgs || tagOf(v) != tagObject || uint32(c.in.reenter(c.ctx, fnTypedArrayType, v)) != uint8Array {
@@ -358,8 +358,8 @@ func (c *hostCall) arrayArg(i uint32, max int) (uint32, []byte) {
 		c.badArgs = true
 		return 0, nil
 	}
-	if len(b) > max {
-		c.markOversized(i, len(b), max)
+	if len(b) > limit {
+		c.markOversized(i, len(b), limit)
 		return 0, nil
 	}
 	return p, b
@@ -511,7 +511,7 @@ func (c *hostCall) kvPutUntil(key string, v []byte) value {
 }
 
 // kvList lists the keys that start with prefix. Argument 2 is the limit, and argument 3 is the cursor. The result is a
-// JSON array of keys or, if values is set, the result of kvEntries.
+// JSON array of keys or, if the values are wanted too, the result of kvEntries.
 func (c *hostCall) kvList(prefix string, values bool) value {
 	limit := int(c.intArg(2))
 	after := c.textArg(3, maxKey)

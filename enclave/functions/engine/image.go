@@ -14,7 +14,8 @@ import (
 	"github.com/claviger/claviger/internal/canonical"
 )
 
-// An image is the serialised snapshot of a program. It saves evaluating the bundle again after a restart. The format is:
+// An image is the serialised snapshot of a program. It saves evaluating the bundle again after a restart. A snapshot holds
+// only the non-zero ranges of memory, called runs, whose starts and lengths are multiples of runSize. The format is:
 //
 //	magic                   8 bytes, of which the last is the version
 //	length of the header    uint32, big endian
@@ -23,8 +24,8 @@ import (
 //	memory                  the runs that the header lists, concatenated
 //
 // An image contains no keys, but it contains the code and whatever the bundle computed, so it must be encrypted and
-// authenticated when it is stored. Everything else, such as the addresses of the prelude's entry points, comes from the
-// engine, and the image is bound to that engine.
+// authenticated when it is stored. Everything else, such as the addresses of the entry points of the prelude (the engine's
+// own JavaScript code), comes from the engine, and the image is bound to that engine.
 
 // ErrImage reports data that is not an image of this bundle for this engine and these limits. The caller should evaluate
 // the bundle again.
@@ -36,12 +37,12 @@ const (
 )
 
 type imageHeader struct {
-	Binding [32]byte    `cbor:"1,keyasint"`
+	Binding [32]byte    `cbor:"1,keyasint"` // the result of Engine.imageBinding
 	Pages   uint32      `cbor:"2,keyasint"` // size of linear memory, in pages of 64 KiB
 	Exports []string    `cbor:"3,keyasint"`
 	Logs    [][2]string `cbor:"4,keyasint"`           // level and text
 	Runs    [][2]uint32 `cbor:"5,keyasint"`           // start and length of each run, in units of runSize
-	Anew    uint64      `cbor:"6,keyasint,omitempty"` // see Program.compiledBundle
+	Anew    uint64      `cbor:"6,keyasint,omitempty"` // the compiled bundle, if each call must evaluate it anew
 }
 
 var imageCodec = canonical.NewWithNull(maxMemory / runSize)
@@ -214,8 +215,8 @@ func parseImage(image []byte) (*imageHeader, []byte, error) {
 	return h, data, nil
 }
 
-// parseRuns splits data into the runs that the header lists. It accepts only what takeSnapshot could have produced: runs
-// that are ascending, separate, inside the memory and free of all-zero units, and that use up data exactly.
+// parseRuns splits data into the runs that the header lists. It accepts only what takeSnapshot could have produced. The
+// runs must be ascending, separate, inside the memory and free of all-zero units, and together be exactly as long as data.
 func (h *imageHeader) parseRuns(data []byte) ([]memoryRun, error) {
 	runs := make([]memoryRun, 0, len(h.Runs))
 	next := uint64(0) // the earliest start of the next run

@@ -159,8 +159,8 @@ func (in *instance) close(ctx context.Context) {
 
 // In addition to its linear memory, an instance has some tables, and the native stacks of its functions. These stacks
 // double as the code recurses, up to many megabytes, and never shrink. A call that nested deeper than shallowDepth may
-// have grown them beyond instanceOverhead. Growing them again would be most of the work of the next such call, so an
-// idle instance keeps them if the budget allows.
+// have grown them beyond instanceOverhead. An idle instance keeps the grown stacks if the budget allows, because the next
+// deep call would otherwise spend most of its time growing them again.
 const (
 	instanceOverhead = 3 << 20  // bytes of the tables and of shallow native stacks
 	deepStackBytes   = 32 << 20 // two native stacks at their largest

@@ -31,7 +31,8 @@ func (c *hostCall) keyVersion() value {
 		return c.refuseWithHostError(errNoKeyVersions)
 	}
 	if version == 0 {
-		return c.intOrRefusal(int32(host.NewestKeyVersion())) // at least 1, so never a refusal
+		newest := int32(host.NewestKeyVersion())
+		return c.intOrRefusal(newest) // only 0 is refused, and versions start at 1
 	}
 	k, err := host.ProjectKeyAt(c.st.ctx, uint64(version))
 	if err != nil {

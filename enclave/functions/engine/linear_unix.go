@@ -20,7 +20,8 @@ type mappingCache struct {
 	maxIdle int
 }
 
-// maxCachedMapping limits which mappings are cached. A mapping of which more bytes were used is unmapped instead.
+// maxCachedMapping is the most bytes that an instance may have used if its mapping is to be cached. Other mappings are
+// unmapped.
 const maxCachedMapping = 8 << 20
 
 // mapping is the linear memory of one instance.

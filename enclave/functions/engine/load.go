@@ -127,7 +127,8 @@ func (st *callState) executeBundle(ctx context.Context, env *environment, f valu
 	}
 }
 
-// registerExports passes the bundle's exports object to the prelude, and returns the names of the callable functions.
+// registerExports passes the bundle's exports object to the prelude (the engine's own JavaScript code), and returns the names
+// of the callable functions.
 func (st *callState) registerExports(ctx context.Context, env *environment, exports value) (names []string, err error) {
 	list, err := st.in.callValue(ctx, env, env.collect, exports)
 	if err != nil {

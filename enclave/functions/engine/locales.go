@@ -6,7 +6,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine/locale"
 )
 
-// opLocale is an operation of the host primitive. The number must match the one in prelude/parts/locale.js.
+// opLocale is the number of the operation by which the engine's JavaScript side asks the host for locale-aware comparison
+// and formatting. It must match the one in prelude/parts/locale.js.
 const opLocale = 64
 
 // maxLocale bounds the name of a locale and its options, in bytes each.
@@ -21,7 +22,7 @@ const (
 	localeTime
 )
 
-// localeDateFields maps each date method to the argument "what" of locale.Date.
+// localeDateFields maps each date method to the parts that locale.Date is to format.
 var localeDateFields = map[int32]string{localeDateTime: "both", localeDate: "date", localeTime: "time"}
 
 // runLocale implements opLocale, which backs JavaScript's locale-aware methods. The arguments are the method, the
@@ -63,8 +64,8 @@ func (c *hostCall) runLocale() value {
 	return c.newValue(fnNewStringLen, []byte(text))
 }
 
-// compareInLocale compares the strings in arguments 4 and 5. It returns 0, 1 or 2 instead of -1, 0 or 1, because a
-// negative result would be a refusal.
+// compareInLocale compares the strings in arguments 4 and 5. It returns 0, 1 or 2 instead of -1, 0 or 1, because the
+// script would take a negative result for an error code.
 func (c *hostCall) compareInLocale(name string, options []byte) value {
 	a := c.textArg(4, maxCodec)
 	b := c.textArg(5, maxCodec)

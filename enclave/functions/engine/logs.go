@@ -52,14 +52,14 @@ func (l *logBuffer) allLines() []LogLine {
 	return append(lines, l.notes...)
 }
 
-// truncateText makes a tenant's text valid UTF-8, and shortens it to at most max bytes. A shortened text ends with
+// truncateText makes a tenant's text valid UTF-8, and shortens it to at most limit bytes. A shortened text ends with
 // cutMark.
-func truncateText(s string, max int) string {
+func truncateText(s string, limit int) string {
 	s = strings.ToValidUTF8(s, "\uFFFD")
-	if len(s) <= max {
+	if len(s) <= limit {
 		return s
 	}
-	end := max - len(cutMark)
+	end := limit - len(cutMark)
 	for end > 0 && !utf8.RuneStart(s[end]) {
 		end--
 	}

@@ -15,9 +15,9 @@ import (
 	"github.com/tetratelabs/wazero/api"
 )
 
-// module is a tenant's WebAssembly module, metered and compiled. Each module has its own wazero runtime, because a runtime
-// never frees the function types that it has seen. The garbage collector frees the runtime and the machine code when no
-// program uses the module any more.
+// module is a tenant's WebAssembly module, compiled after package meter has instrumented ("metered") it. Each module has its
+// own wazero runtime, because a runtime never frees the function types that it has seen. The garbage collector frees the
+// runtime and the machine code when no program uses the module any more.
 type module struct {
 	meter.Module    // its field Wasm is cleared, to save memory
 	runtime         wazero.Runtime
@@ -27,7 +27,8 @@ type module struct {
 	holders         int  // number of loads and programs that use the module; guarded by moduleCache.mu
 }
 
-// reserveBytes calls b.Reserve if it is set.
+// reserveBytes calls b.Reserve, if it is set, with the bytes that the module keeps and the further bytes that compiling
+// it needs.
 func (b *Bundle) reserveBytes(kept, compiling int) error {
 	if b.Reserve == nil {
 		return nil
@@ -43,7 +44,7 @@ func badModule(name, format string, args ...any) error {
 const (
 	maxCompiled    = 256 << 20 // bytes that a tenant's compiled module may retain
 	maxCompiling   = 448 << 20 // bytes that it may use during compilation
-	largeGarbage   = 64 << 20  // bytes of a compilation above which the engine forces garbage collections
+	largeGarbage   = 64 << 20  // a compilation that needs more bytes than this forces garbage collections
 	meteringFactor = 6         // bytes that package meter needs for each byte of a module
 	moduleOverhead = 64 << 10  // bytes of a module's runtime
 )
@@ -97,8 +98,8 @@ func (e *Engine) newModule(ctx context.Context, b Bundle, hostProvided bool) (m 
 	}
 	err = compile(rc)
 	if large {
-		// The compiler's bytes return to the budget next. Instances allocate outside Go's heap, so they can use those
-		// bytes only after Go has returned them to the operating system.
+		// The bytes that were reserved for compiling are about to return to the budget. Instances allocate outside Go's
+		// heap, so they can use those bytes only after Go has returned them to the operating system.
 		debug.FreeOSMemory()
 	}
 	if err != nil {

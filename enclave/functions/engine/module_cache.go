@@ -13,10 +13,10 @@ import (
 	"github.com/claviger/claviger/internal/python"
 )
 
-// moduleCache shares compiled modules among programs with the same code. While a module has holders, which are loads and
-// open programs, they are charged for its memory. After the last holder releases it, the module moves to the pool, which
-// is charged instead. When the pool evicts the module, the cache removes its entry at once. If the cache waited for the
-// garbage collector, lookups could keep the module alive without anyone being charged.
+// moduleCache shares compiled modules among programs with the same code. A module's holders are the loads and open programs
+// that use it, and they are charged for its memory. After the last holder releases it, the module moves to the engine's pool
+// of idle items, which is charged instead. When the pool evicts the module, the cache removes its entry at once. If the
+// cache waited for the garbage collector, lookups could keep the module alive without anyone being charged.
 type moduleCache struct {
 	compiler *fairqueue.Shares[string] // a single slot for compiling, shared fairly among the owners of bundles
 	pool     *pool
@@ -72,8 +72,8 @@ type cachedModule struct {
 func (c cachedModule) size() int64           { return int64(c.module.size) }
 func (c cachedModule) close(context.Context) { c.cache.removeEntry(c.hash, weak.Make(c.module)) }
 
-// release ends one hold. After the last one, the module goes into the pool, because a retry or a changed secret often
-// loads the same code again soon.
+// release removes one holder of the module. After the last one, the module goes into the pool, because a retry or a changed
+// secret often loads the same code again soon.
 func (c cachedModule) release() {
 	c.cache.mu.Lock()
 	c.module.holders--
@@ -100,7 +100,8 @@ func (e *Engine) Compile(ctx context.Context, b Bundle) (release func(), err err
 }
 
 // holdModule returns the compiled module of a WebAssembly bundle, and reserves its memory. The caller must call release.
-// Only one such module is compiled at a time, and package meter bounds how long that takes. Owners take turns.
+// Only one such module is compiled at a time, and package meter bounds how long that takes. The owners of waiting bundles
+// take turns.
 func (e *Engine) holdModule(ctx context.Context, b Bundle) (m *module, release func(), err error) {
 	hash := sha256.Sum256(b.Code)
 	m, release = e.modules.holdCached(hash)
@@ -113,7 +114,8 @@ func (e *Engine) holdModule(ctx context.Context, b Bundle) (m *module, release f
 		m, release = e.modules.holdCached(hash) // another load may have compiled the module during the wait
 	}
 	if m == nil {
-		m, err = e.newModule(context.WithoutCancel(ctx), b, false)
+		const hostProvided = false
+		m, err = e.newModule(context.WithoutCancel(ctx), b, hostProvided)
 		if err != nil {
 			return nil, nil, err
 		}

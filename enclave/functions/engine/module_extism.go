@@ -169,7 +169,8 @@ func logImport(level string) hostFunction {
 func blockLength(g *guest, s []uint64) { s[0] = uint64(len(g.blocks.bytesFrom(s[0]))) }
 
 // extismImports are the functions of the import module extism:host/env. Each entry gives the parameter types, the result
-// types and the implementation; see hostFunction. Moving data costs fuel, but does not count as a host call.
+// types and the implementation. In the types, i is an i32 and I is an i64. The implementation reads its parameters from the
+// stack s, and writes its result to s[0]. Moving data costs fuel, but does not count as a host call.
 var extismImports = map[string]hostFunction{
 	"alloc": {"I", "I", func(g *guest, s []uint64) {
 		if s[0] != 0 {
@@ -224,7 +225,7 @@ var extismImports = map[string]hostFunction{
 		g.thrown = nil
 	}},
 
-	"config_get": freeingParams(operationImport(opSecret, "b")),
+	"config_get": freeingParams(operationImport(opSecret, "b")), // one parameter, the block with the secret's name
 	"var_get":    freeingParams(hostFunction{"I", "I", (*guest).varGet}),
 	"var_set":    freeingParams(hostFunction{"II", "", (*guest).varSet}),
 
@@ -363,7 +364,8 @@ func (g *guest) fetchWhole(head []byte, requestBody any) (body []byte, ok bool) 
 
 // awaitResult waits for the only request or read that is in flight, and returns its result.
 func (g *guest) awaitResult() (result []byte, ok bool) {
-	g.performOperation(opWait, int32(-1))
+	const noTimeLimit = int32(-1)
+	g.performOperation(opWait, noTimeLimit)
 	_, result, ok = g.performOperation(opResult)
 	return result, ok
 }

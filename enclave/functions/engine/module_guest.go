@@ -76,8 +76,8 @@ func (g *guest) runExport(export string) error {
 	var status [1]uint64
 	err := f.CallWithStack(g.ctx, status[:])
 	g.copyOutput()
-	g.flushLine(0)
-	g.flushLine(1)
+	g.flushLine(0) // standard output
+	g.flushLine(1) // standard error
 	switch {
 	case err != nil:
 		st.haltErr = g.explainTrap(err)
@@ -126,8 +126,8 @@ func (g *guest) thrownError() error {
 	return g.thrown
 }
 
-// crashError returns the error for a module that trapped or aborted. Language runtimes abort when they cannot get more
-// memory, so it returns ErrMemory if growing the memory was refused.
+// crashError returns the error for a module that trapped or aborted. That is ErrMemory if growing the memory was refused,
+// because language runtimes abort when they cannot get more memory.
 func (g *guest) crashError(message string) error {
 	if g.st.in.denied.Get() != 0 {
 		return ErrMemory

@@ -33,7 +33,8 @@ func nativeStackOf(f api.Function) nativeStack {
 
 func (s nativeStack) bytes() int { return s.slice.Cap() * s.itemBytes }
 
-// shallowStackBytes is the largest native stack that a module may use unless its call counts as deep.
+// shallowStackBytes is the largest native stack that a module may use unless its call counts as deep, which means that it
+// has nested more than shallowDepth frames.
 const shallowStackBytes = 3 << 20
 
 // checkStack halts a module's call if its native stack is too large. It runs at every point where a call can block, so
@@ -54,8 +55,8 @@ func (st *callState) checkStack() {
 	}
 }
 
-// callBytes returns how much more memory a small call of this module needs than one of a script. It covers the Extism
-// blocks, the native stack and the tables.
+// callBytes returns the memory that a small call of this module needs beyond what a script's call needs. It covers the
+// Extism blocks, the native stack and the tables.
 func (m *module) callBytes() int64 { return int64(2*smallCallBytes + m.InstanceBytes) }
 
 // heldBytes returns an upper estimate of the memory that the running call holds now. For a module, it includes all bytes

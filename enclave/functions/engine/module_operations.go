@@ -12,6 +12,10 @@ import (
 
 // userImports are the functions of the import module extism:host/user. Most of them run the same operations as scripts
 // do, with the same rules and limits. docs/reference/webassembly.md describes their parameters.
+//
+// Data is passed in blocks of Extism's host memory. The letters in an operationImport describe the parameters: b is a
+// block, o an optional block, n a number and t a time. The other entries spell out a hostFunction: I stands for an i64,
+// and the stack s holds the parameters and then the result.
 var userImports = map[string]hostFunction{
 	"kv_get":       operationImport(opKVGet, "b"),
 	"kv_put":       operationImport(opKVPut, "bb"),
@@ -69,7 +73,7 @@ var userImports = map[string]hostFunction{
 }
 
 // operationImport returns an import that performs the operation op. Each letter describes one parameter: b is a block, o
-// is an optional block, n is a number, and t is a Unix time in milliseconds. The operands in fixed are appended to the
+// is an optional block, n is a number, and t is a Unix time in milliseconds. Any fixed operands are passed after these
 // parameters.
 func operationImport(op int32, letters string, fixed ...any) hostFunction {
 	return hostFunction{strings.Repeat("I", len(letters)), "I", func(g *guest, s []uint64) {

@@ -32,8 +32,8 @@ type moduleProgram struct {
 	repeatedSteps [][]string  // the start steps that each call must repeat from there, as lists of export names
 }
 
-// moduleState is the complete state of an instance between two start steps. For a SingleUse module it is incomplete,
-// because tables and segments are missing.
+// moduleState is the complete state of an instance between two steps of its initialisation (see startSteps). It is
+// incomplete for a module that can change its tables or segments (SingleUse), because it does not include those.
 type moduleState struct {
 	runs    []memoryRun
 	pages   uint32
@@ -91,7 +91,8 @@ func (e *Engine) loadModule(ctx context.Context, m *module, limits Limits, syste
 	if err := adm.reserveMemory(ctx, instanceBytes(int64(m.MemoryMin)*pageSize+smallCallBytes)+m.callBytes()); err != nil {
 		return nil, err
 	}
-	task, err := e.sched.startTask(ctx, adm.owner, true)
+	const needsNewInstance = true
+	task, err := e.sched.startTask(ctx, adm.owner, needsNewInstance)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDeadline, err)
 	}
@@ -116,7 +117,8 @@ func (e *Engine) loadModule(ctx context.Context, m *module, limits Limits, syste
 		logs := st.logs.allLines()
 		script.logs = &logs
 	}
-	return p, withLimit(limits, err, limits.LoadDeadline, true)
+	const loading = true
+	return p, withLimit(limits, err, limits.LoadDeadline, loading)
 }
 
 // loadProgram runs the start steps, and returns the program. It takes the snapshot after the last step that can be
@@ -239,7 +241,7 @@ var errSingleUse = errors.New("engine: the instance cannot be reset")
 // real size. The Python interpreter, which the host provides, makes no such loads.
 func (c *moduleProgram) reset(p *Program, in *instance) error {
 	have := in.mem.Size() / pageSize
-	isTenantModule := c.size > 0
+	isTenantModule := c.size > 0 // the size is recorded as 0 for a module that the host provides
 	hasGrown := have > p.snap.pages
 	if (c.SingleUse && in.guest.used) || (isTenantModule && hasGrown) {
 		return errSingleUse

@@ -7,8 +7,9 @@ import (
 	"strings"
 )
 
-// partGlobals maps each part of the prelude to the globals that it defines. A part is a file prelude/parts/NAME.js that is
-// built only when needed. The snapshot is copied for every call, so it contains only the parts that its bundle mentions.
+// partGlobals maps each part of the prelude, which is the engine's own JavaScript code, to the globals that it defines. A
+// part is a file prelude/parts/NAME.js that is built only when needed. A program's snapshot is copied for every call, so it
+// contains only the parts that its bundle mentions.
 var partGlobals = map[string][]string{
 	"url":   {"URL", "URLSearchParams"},
 	"event": {"Event", "CustomEvent", "EventTarget", "AbortSignal", "AbortController"},

@@ -6,8 +6,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine/pattern"
 )
 
-// patternCall is the argument count with which QuickJS's regular expression compiler calls the host primitive; package
-// jsmodule patches in that call. No call from a script can have that many arguments.
+// patternCall is a special argument count. It tells the host that the call comes from QuickJS's regular expression compiler,
+// into which package jsmodule has patched it. No call from a script can have that many arguments.
 const patternCall = 1<<32 - 1
 
 // Flags of libregexp.h.
@@ -26,10 +26,10 @@ const (
 func (st *callState) compilePattern(ctx context.Context, stack []uint64) {
 	js := stack[0]
 	flags := stack[1]
-	at := uint32(stack[3])
-	text, _ := st.in.mem.ReadUint32Le(at)
+	argv := uint32(stack[3])
+	text, _ := st.in.mem.ReadUint32Le(argv)
 	stack[0] = uint64(text) // by default, QuickJS compiles the original
-	n, _ := st.in.mem.ReadUint32Le(at + 4)
+	n, _ := st.in.mem.ReadUint32Le(argv + 4)
 	old, ok := st.in.mem.Read(text, n)
 	if !ok {
 		st.halt(ErrTrap)
@@ -48,7 +48,7 @@ func (st *callState) compilePattern(ctx context.Context, stack []uint64) {
 	if unchanged {
 		return
 	}
-	if st.inHost { // only the prelude's parts are compiled inside a host call, and they need no translation
+	if st.inHost { // a host call compiles only the engine's own JavaScript, which needs no translation
 		st.halt(ErrTrap)
 	}
 	st.checkpoint() // the translation counts as the call's own time
@@ -65,7 +65,7 @@ func (st *callState) compilePattern(ctx context.Context, stack []uint64) {
 	if tagOf(s) == tagException {
 		st.halt(ErrMemory)
 	}
-	fresh := st.in.reenter(ctx, fnToCStringLen2, js, uint64(at+4), s, 0)
+	fresh := st.in.reenter(ctx, fnToCStringLen2, js, uint64(argv+4), s, 0)
 	st.in.reenter(ctx, fnFreeValue, js, s)
 	if uint32(fresh) == 0 {
 		st.halt(ErrMemory)

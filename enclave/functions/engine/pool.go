@@ -6,18 +6,18 @@ import (
 	"sync"
 )
 
-// pool keeps clean instances for later calls, and compiled modules for later loads. It is shared by all programs. The
-// number of items is limited by max, and their size by the budget. The least recently used item is evicted first.
+// pool keeps clean instances for later calls, and compiled modules for later loads. It is shared by all programs. Both the
+// number of items and their total size are limited. The least recently used item is evicted first.
 type pool struct {
 	mu      sync.Mutex
 	items   []idleEntry // oldest first
-	max     int
-	budget  *Budget
-	evicted int64 // number of items that were evicted to make room
+	max     int         // the limit on the number of items
+	budget  *Budget     // the limit on their size
+	evicted int64       // number of items that were evicted to make room
 }
 
-// idleEntry is an item in the pool: an instance that has been reset to its program's snapshot, or a module without
-// holders.
+// idleEntry is an item in the pool: an instance that has been reset to its program's snapshot, or a module that no load or
+// program uses.
 type idleEntry struct {
 	owner any // the *Program of an instance, or the *module itself
 	item  poolItem
@@ -52,25 +52,25 @@ func (p *pool) remove(owner any) poolItem {
 // put adds an item, and evicts the oldest items until both the number and the size fit. If other users have exhausted the
 // budget, put closes the new item instead.
 func (p *pool) put(ctx context.Context, owner any, item poolItem) {
-	it := idleEntry{owner, item, item.size()}
-	var out []poolItem
+	entry := idleEntry{owner, item, item.size()}
+	var toClose []poolItem
 	p.mu.Lock()
 	for len(p.items) >= p.max && len(p.items) > 0 {
-		out = append(out, p.removeOldest())
+		toClose = append(toClose, p.removeOldest())
 	}
-	kept := p.max > 0 && p.budget.Reserve(it.bytes)
+	kept := p.max > 0 && p.budget.Reserve(entry.bytes)
 	for !kept && p.max > 0 && len(p.items) > 0 {
-		out = append(out, p.removeOldest())
-		kept = p.budget.Reserve(it.bytes)
+		toClose = append(toClose, p.removeOldest())
+		kept = p.budget.Reserve(entry.bytes)
 	}
 	if kept {
-		p.items = append(p.items, it)
+		p.items = append(p.items, entry)
 	} else {
-		out = append(out, item)
+		toClose = append(toClose, item)
 	}
-	p.evicted += int64(len(out))
+	p.evicted += int64(len(toClose))
 	p.mu.Unlock()
-	for _, item := range out {
+	for _, item := range toClose {
 		item.close(ctx)
 	}
 }
@@ -98,8 +98,9 @@ func (p *pool) evictOldest(ctx context.Context) bool {
 }
 
 // reserveForCall reserves n bytes of the budget for a call, and reports whether it succeeded. It keeps half of the budget
-// free for the budget's owner. Idle modules may occupy half of that headroom, so that calls rarely evict a compiled
-// module. The function evicts the oldest idle items, but only if evicting can free enough.
+// free as headroom for the Engine's user, which reserves snapshots from the same budget. Idle modules may occupy half of
+// that headroom, so that calls rarely evict a compiled module. The function evicts the oldest idle items, but only if
+// evicting can free enough.
 func (p *pool) reserveForCall(ctx context.Context, n int64) bool {
 	headroom := p.budget.Limit() / 2
 	for {

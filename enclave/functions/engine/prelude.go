@@ -8,9 +8,9 @@ import (
 )
 
 // preludeFiles holds the prelude, which is the JavaScript side of the engine. It implements the API for functions on top
-// of one primitive, the function host, which is visible only in the prelude's scope. A script that obtained the primitive
-// would gain nothing. Every operation checks its arguments and is charged on the Go side, and does only what the API
-// offers anyway.
+// of the host primitive, a single function named "host" that is visible only in the prelude's scope. A script that obtained
+// the primitive would gain nothing. Every operation checks its arguments and is charged on the Go side, and does only what
+// the API offers anyway.
 //
 //go:embed prelude/*.js prelude/parts/*.js
 var preludeFiles embed.FS

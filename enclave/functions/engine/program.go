@@ -21,8 +21,8 @@ type Bundle struct {
 	// Limits are the limits of this program. A zero field selects the engine's limit, and no field may exceed that.
 	// Limits.Code has no effect here.
 	Limits Limits
-	// Lenient marks a bundle that was deployed when the engine still ignored what it did not support, so that its owner
-	// had no reason to avoid that. It keeps the old behaviour. Results, stored values and logs contain what
+	// Lenient marks a bundle that was deployed when the engine still ignored unsupported features, so that its owner had no
+	// reason to avoid them. Such a bundle keeps the old behaviour. Results, stored values and logs contain what
 	// JSON.stringify produces, so they reveal no more than before. Locales and unknown kv options have no effect.
 	Lenient bool
 	// ByCodePoint marks a bundle that was deployed when localeCompare without a locale compared code points. Such bundles,
@@ -36,9 +36,9 @@ type Bundle struct {
 	Interpreter func() ([]byte, error)
 	// Owner identifies who deployed the bundle. Owners take turns at compiling modules.
 	Owner string
-	// Reserve, if set, is told how many bytes a module needs from now on: kept for its code, and compiling in addition
-	// while it is being compiled. It is called before each step of the compilation, and once at the end. It may block.
-	// If it returns an error, the load fails.
+	// Reserve, if set, is told how many bytes a module needs from now on. The first number is for its code, and the second
+	// is needed in addition while it is being compiled. Reserve is called before each step of the compilation, and once at
+	// the end. It may block. If it returns an error, the load fails.
 	Reserve func(kept, compiling int64) error
 }
 
@@ -92,17 +92,17 @@ const (
 	legacyNoEnv
 )
 
-func (b *Bundle) legacyFlags() (p legacyFlags) {
+func (b *Bundle) legacyFlags() (flags legacyFlags) {
 	if b.Lenient {
-		p |= legacyLenient
+		flags |= legacyLenient
 	}
 	if b.Lenient || b.ByCodePoint {
-		p |= legacyOrder
+		flags |= legacyOrder
 	}
 	if b.WithoutEnv {
-		p |= legacyNoEnv
+		flags |= legacyNoEnv
 	}
-	return p
+	return flags
 }
 
 var exportName = regexp.MustCompile(`^[A-Za-z_$][A-Za-z0-9_$]{0,127}$`)
@@ -147,7 +147,8 @@ func (e *Engine) loadScript(ctx context.Context, b Bundle, limits Limits) (*Prog
 	if err := adm.reserveMemory(ctx, instanceBytes(int64(e.base.pages*pageSize+smallCallBytes))); err != nil {
 		return nil, err
 	}
-	task, err := e.sched.startTask(ctx, adm.owner, true)
+	const needsNewInstance = true
+	task, err := e.sched.startTask(ctx, adm.owner, needsNewInstance)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDeadline, err)
 	}
@@ -182,7 +183,8 @@ func (e *Engine) loadScript(ctx context.Context, b Bundle, limits Limits) (*Prog
 		}
 	})
 	if err != nil {
-		return nil, withLimit(limits, err, limits.LoadDeadline, true)
+		const loading = true
+		return nil, withLimit(limits, err, limits.LoadDeadline, loading)
 	}
 	return p, nil
 }
@@ -243,7 +245,8 @@ func (p *Program) Call(ctx context.Context, function string, args []byte, host H
 	if err != nil {
 		return Result{}, err
 	}
-	task, err := p.engine.sched.startTask(ctx, p.demand, in == nil)
+	needsNewInstance := in == nil
+	task, err := p.engine.sched.startTask(ctx, p.demand, needsNewInstance)
 	if err != nil {
 		if in != nil {
 			p.engine.pool.put(ctx, p, in)
@@ -265,7 +268,8 @@ func (p *Program) Call(ctx context.Context, function string, args []byte, host H
 	st.task = task
 	st.legacy = p.legacy
 	out, err := p.code.run(runCtx, p, st, function, args)
-	err = withLimit(p.limits, err, p.limits.Deadline, false)
+	const loading = false
+	err = withLimit(p.limits, err, p.limits.Deadline, loading)
 	st.requests.closeAll()
 	st.codecs.stopAll()
 	res := Result{Value: out, Logs: st.logs.allLines(), LogsTruncated: st.logs.truncated, Usage: st.usage(start)}
@@ -327,8 +331,9 @@ func (st *callState) callFunction(ctx context.Context, env environment, compiled
 	return out, nil
 }
 
-// invokeExport calls a function through the prelude, and returns the string value that holds its result as JSON.
-// Awaiting a promise costs as much as a small call, so invokeExport avoids that if the result is available immediately.
+// invokeExport calls a function through the prelude (the engine's own JavaScript code), and returns the string value that
+// holds its result as JSON. Awaiting a promise costs as much as a small call, so invokeExport avoids that if the result is
+// available immediately.
 func (st *callState) invokeExport(ctx context.Context, env *environment, function string, args []byte) (value, error) {
 	name, err := st.in.newString(ctx, env, []byte(function))
 	if err != nil {
@@ -347,7 +352,7 @@ func (st *callState) invokeExport(ctx context.Context, env *environment, functio
 		return 0, err
 	}
 	if !available {
-		return st.callAndAwait(ctx, env, env.later)
+		return st.callAndAwait(ctx, env, env.later) // env.later awaits the result and encodes it
 	}
 
 	// Encoding the result may itself yield a promise, or run script code that queues jobs.
@@ -359,7 +364,7 @@ func (st *callState) invokeExport(ctx context.Context, env *environment, functio
 	if err != nil || (idle && isText(encoded)) {
 		return encoded, err
 	}
-	return st.callAndAwait(ctx, env, env.hold, encoded)
+	return st.callAndAwait(ctx, env, env.hold, encoded) // env.hold wraps the encoded result in a promise
 }
 
 // callAndAwait calls the async function f, and returns the result of its promise.

@@ -27,7 +27,7 @@ type interpreters struct {
 }
 
 // openPython parses a Python bundle, and compiles its interpreter unless the engine has already done so.
-func (e *Engine) openPython(ctx context.Context, b Bundle) (code *python.Bundle, in *interpreter, err error) {
+func (e *Engine) openPython(ctx context.Context, b Bundle) (code *python.Bundle, interp *interpreter, err error) {
 	if limit := max(e.limits.Code, python.MaxBundle); len(b.Code) > limit {
 		return nil, nil, tooLarge("the bundle has", len(b.Code), limit, "bundle")
 	}
@@ -35,8 +35,8 @@ func (e *Engine) openPython(ctx context.Context, b Bundle) (code *python.Bundle,
 	if err != nil {
 		return code, nil, &ScriptError{Name: "SyntaxError", Message: err.Error()}
 	}
-	in, err = e.loadInterpreter(ctx, code.Interpreter, b.Interpreter)
-	return code, in, err
+	interp, err = e.loadInterpreter(ctx, code.Interpreter, b.Interpreter)
+	return code, interp, err
 }
 
 // importDeadline is the default of Limits.LoadDeadline for Python. Python compiles packages while it imports them,
@@ -52,7 +52,7 @@ func (e *Engine) loadPython(ctx context.Context, b Bundle) (*Program, error) {
 	if b.Limits.LoadDeadline == 0 && limits.LoadDeadline == defaultDeadline {
 		limits.LoadDeadline = importDeadline
 	}
-	code, in, err := e.openPython(ctx, b)
+	code, interp, err := e.openPython(ctx, b)
 	if err != nil {
 		return nil, err
 	}
@@ -64,21 +64,22 @@ func (e *Engine) loadPython(ctx context.Context, b Bundle) (*Program, error) {
 	for name, content := range code.Files {
 		project["project/"+name] = content
 	}
-	files, err := wasi.NewFiles(in.library, project)
+	files, err := wasi.NewFiles(interp.library, project)
 	if err != nil {
 		return nil, &ScriptError{Name: "SyntaxError", Message: err.Error()}
 	}
-	p, err := e.loadModule(ctx, in.module, limits, wasi.Config{Files: files, Env: []string{"CLAVIGER_ENTRY=" + code.Entry}})
+	p, err := e.loadModule(ctx, interp.module, limits, wasi.Config{Files: files, Env: []string{"CLAVIGER_ENTRY=" + code.Entry}})
 	if err != nil {
-		return nil, withLimit(limits, pythonError(err), limits.LoadDeadline, true)
+		const loading = true
+		return nil, withLimit(limits, pythonError(err), limits.LoadDeadline, loading)
 	}
 	p.code = pythonProgram{p.code}
-	p.codeSize = len(b.Code) + pathBytes*(len(in.library)+paths)
+	p.codeSize = len(b.Code) + pathBytes*(len(interp.library)+paths)
 	return p, nil
 }
 
-// loadInterpreter returns the compiled interpreter with the given hash. If it is not cached, loadInterpreter calls read to
-// get its archive, and then verifies and compiles it.
+// loadInterpreter returns the compiled interpreter with the given hash. If it is not cached, loadInterpreter gets its
+// archive from the callback, and then verifies and compiles it.
 func (e *Engine) loadInterpreter(ctx context.Context, hash python.Hash, read func() ([]byte, error)) (*interpreter, error) {
 	if in, ok := e.pythons.byHash.Load(hash); ok {
 		return in.(*interpreter), nil
@@ -103,7 +104,8 @@ func (e *Engine) loadInterpreter(ctx context.Context, hash python.Hash, read fun
 	if err != nil {
 		return nil, err
 	}
-	m, err := e.newModule(context.WithoutCancel(ctx), Bundle{Code: unpacked.Module}, true)
+	const hostProvided = true
+	m, err := e.newModule(context.WithoutCancel(ctx), Bundle{Code: unpacked.Module}, hostProvided)
 	if err != nil {
 		return nil, fmt.Errorf("engine: compile Python: %w", err)
 	}

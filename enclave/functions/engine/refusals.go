@@ -18,7 +18,7 @@ func (e *limitError) Unwrap() error { return e.kind }
 // OverLimit marks the error as one whose text may be shown to the function's caller.
 func (e *limitError) OverLimit() {}
 
-// overLimit returns a limitError whose text is that of kind, directly followed by the formatted details.
+// overLimit returns a limitError whose text is kind.Error(), directly followed by the formatted details.
 func overLimit(kind error, format string, args ...any) error {
 	return &limitError{kind, kind.Error() + fmt.Sprintf(format, args...)}
 }
@@ -60,7 +60,7 @@ func formatBytes(n int) string {
 	return fmt.Sprintf("%d bytes", n)
 }
 
-// argument identifies one argument of an operation of the host primitive.
+// argument identifies one argument of an operation that a function asks the host to perform.
 type argument struct {
 	op    int32
 	index uint32
@@ -107,7 +107,7 @@ var oversizedArguments = map[argument]struct{ name, remedy string }{
 	{opFetch, 2}:  {"the request body", "send it in several calls"},
 }
 
-// markOversized sets c.badArgs, and records as the cause that argument i has n bytes, which exceeds limit.
+// markOversized sets c.badArgs because argument i has n bytes, which exceeds limit, and puts that explanation into c.cause.
 func (c *hostCall) markOversized(i uint32, n, limit int) {
 	a, known := oversizedArguments[argument{c.op, i}]
 	if !known {

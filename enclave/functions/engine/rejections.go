@@ -57,10 +57,10 @@ func trackRejection(ctx context.Context, _ api.Module, stack []uint64) {
 // removePromise removes a promise that has been handled. If the promise was tracked, it returns its entry, and the caller
 // then owns the entry's references.
 func (r *rejections) removePromise(promise value) (rejection, bool) {
-	for i, k := range slices.Backward(r.tracked) { // most promises get their handler right after the rejection
-		if k.promise == promise {
+	for i, entry := range slices.Backward(r.tracked) { // most promises get their handler right after the rejection
+		if entry.promise == promise {
 			r.tracked = slices.Delete(r.tracked, i, i+1)
-			return k, true
+			return entry, true
 		}
 	}
 	if r.untracked > 0 { // it may be 0, because a promise from the snapshot was never counted
@@ -98,11 +98,11 @@ func (st *callState) runLeftoverJobs(ctx context.Context, env *environment) erro
 // logRejections logs the rejections that are still unhandled, and frees them. It describes the first maxReported of
 // them, and only counts the rest.
 func (st *callState) logRejections(ctx context.Context, env *environment) error {
-	left := st.rejected
+	unhandled := st.rejected
 	st.rejected = rejections{}
-	for i, r := range left.tracked {
+	for i, r := range unhandled.tracked {
 		if i == maxReported {
-			left.untracked += len(left.tracked) - i
+			unhandled.untracked += len(unhandled.tracked) - i
 		}
 		if i < maxReported {
 			err := st.describeThrown(ctx, env, r.reason)
@@ -117,8 +117,8 @@ func (st *callState) logRejections(ctx context.Context, env *environment) error 
 			}
 		}
 	}
-	if left.untracked > 0 {
-		st.logs.addNote("error", fmt.Sprintf("%d more unhandled rejections", left.untracked))
+	if unhandled.untracked > 0 {
+		st.logs.addNote("error", fmt.Sprintf("%d more unhandled rejections", unhandled.untracked))
 	}
 	st.rejected = rejections{} // describing a reason can run script code, which may have added rejections
 	return nil

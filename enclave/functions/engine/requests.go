@@ -20,7 +20,7 @@ const (
 
 // requestSet tracks the asynchronous network operations of one call, which are HTTP requests and reads of response
 // bodies. Each operation has an ID, and runs on its own goroutine while the script continues. That goroutine only sends
-// a completion to the channel done. The instance is accessed only by the script's own goroutine.
+// its outcome, a completion, to a channel. The instance is accessed only by the script's own goroutine.
 type requestSet struct {
 	ctx     context.Context
 	cancel  context.CancelFunc
@@ -73,8 +73,8 @@ func (o *requestSet) closeAll() {
 	o.cancel()
 	o.workers.Wait()
 	close(o.done)
-	for a := range o.done {
-		a.closeResponse()
+	for result := range o.done {
+		result.closeResponse()
 	}
 	for _, body := range o.bodies {
 		_ = body.Close()
@@ -99,12 +99,12 @@ func (o *requestSet) startOperation(work func(ctx context.Context) completion) i
 	ctx, cancel := context.WithCancel(o.ctx)
 	o.inFlight[id] = cancel
 	o.workers.Go(func() {
-		a := catchPanic(func() completion { return work(ctx) })
-		a.id = id
+		result := catchPanic(func() completion { return work(ctx) })
+		result.id = id
 		select {
-		case o.done <- a:
+		case o.done <- result:
 		case <-ctx.Done(): // the result is no longer wanted, and the channel may be full
-			a.closeResponse()
+			result.closeResponse()
 		}
 	})
 	return id
@@ -115,32 +115,32 @@ var errPanic = errors.New("engine: a request panicked")
 
 // catchPanic calls work, and converts a panic into an error. On a worker goroutine, a panic would otherwise end the
 // process, and with it all other calls. wazero does the same for host functions, which run on the script's own goroutine.
-func catchPanic(work func() completion) (a completion) {
+func catchPanic(work func() completion) (result completion) {
 	defer func() {
 		if r := recover(); r != nil {
-			a = completion{err: fmt.Errorf("%w: %T", errPanic, r)}
+			result = completion{err: fmt.Errorf("%w: %T", errPanic, r)}
 		}
 	}()
 	return work()
 }
 
 // awaitCompletion waits for the next completed operation, and skips those that were cancelled. It reports false if the
-// time limit passes, the call ends, or closing is closed. A negative limit means no time limit.
+// time limit passes, the call ends, or the given channel is closed. A negative limit means no time limit.
 func (o *requestSet) awaitCompletion(limit time.Duration, closing <-chan struct{}) (completion, bool) {
-	var over <-chan time.Time
+	var timeout <-chan time.Time
 	if limit >= 0 {
 		t := time.NewTimer(limit)
 		defer t.Stop()
-		over = t.C
+		timeout = t.C
 	}
 	for {
-		var a completion
+		var result completion
 		select {
-		case a = <-o.done: // a completion that is already available wins over an expired limit
+		case result = <-o.done: // a completion that is already available wins over an expired limit
 		default:
 			select {
-			case a = <-o.done:
-			case <-over:
+			case result = <-o.done:
+			case <-timeout:
 				return completion{}, false
 			case <-o.ctx.Done():
 				return completion{}, false
@@ -148,19 +148,19 @@ func (o *requestSet) awaitCompletion(limit time.Duration, closing <-chan struct{
 				return completion{}, false
 			}
 		}
-		cancel, wanted := o.inFlight[a.id]
+		cancel, wanted := o.inFlight[result.id]
 		if !wanted {
-			a.closeResponse()
+			result.closeResponse()
 			continue
 		}
-		delete(o.inFlight, a.id)
-		if body := o.bodies[a.bodyID]; body != nil {
+		delete(o.inFlight, result.id)
+		if body := o.bodies[result.bodyID]; body != nil {
 			body.busy = false
 		}
-		if a.response == nil || a.response.Body == nil { // an open body still needs the request's context
+		if result.response == nil || result.response.Body == nil { // an open body still needs the request's context
 			cancel()
 		}
-		return a, true
+		return result, true
 	}
 }
 
@@ -201,8 +201,7 @@ func (c *hostCall) startFetch() value {
 	return c.intOrRefusal(id)
 }
 
-// countUnanswered returns the number of requests that the script has started, and has neither cancelled nor received the
-// outcome of. The receiver may be nil.
+// countUnanswered returns the number of requests whose outcome the script is still waiting for. The receiver may be nil.
 func (o *requestSet) countUnanswered() (n int) {
 	if o == nil {
 		return 0
@@ -227,16 +226,16 @@ func (c *hostCall) intOrRefusal(id int32) value {
 // startRead implements opRead. It starts reading the next piece of a response body, and returns the ID of that read.
 // Argument 1 is the ID of the request.
 func (c *hostCall) startRead() value {
-	o := c.st.ensureRequests()
+	requests := c.st.ensureRequests()
 	id := c.intArg(1)
-	body := o.bodies[id]
+	body := requests.bodies[id]
 	if c.badArgs || body == nil || body.busy {
 		return c.refuse(refuseInvalid)
 	}
 	if !c.st.chargeHostCall(0) {
 		return c.refuse(refuseQuota)
 	}
-	begun := o.startOperation(func(context.Context) completion {
+	readID := requests.startOperation(func(context.Context) completion {
 		piece := make([]byte, readSize)
 		n, err := body.Read(piece)
 		for n == 0 && err == nil {
@@ -247,22 +246,22 @@ func (c *hostCall) startRead() value {
 		}
 		return completion{piece: piece[:n], bodyID: id, err: err}
 	})
-	body.busy = begun != 0
-	return c.intOrRefusal(begun)
+	body.busy = readID != 0
+	return c.intOrRefusal(readID)
 }
 
 // cancelFetch implements opCancel. It cancels the operation with the given ID, and closes its response body, if any.
 func (c *hostCall) cancelFetch() value {
-	o := c.st.ensureRequests()
+	requests := c.st.ensureRequests()
 	id := c.intArg(1)
 	if c.badArgs {
 		return c.refuse(refuseInvalid)
 	}
-	if stop, ok := o.inFlight[id]; ok {
+	if stop, ok := requests.inFlight[id]; ok {
 		stop()
-		delete(o.inFlight, id)
+		delete(requests.inFlight, id)
 	}
-	o.closeBody(id)
+	requests.closeBody(id)
 	return jsUndefined
 }
 
@@ -277,7 +276,7 @@ func (o *requestSet) closeBody(id int32) {
 // awaitFetch implements opWait. It blocks until a network operation completes, and returns its ID. If argument 1 is not
 // negative, it returns 0 after that many milliseconds. The time spent waiting counts towards the script's timers.
 func (c *hostCall) awaitFetch() value {
-	o := c.st.ensureRequests()
+	requests := c.st.ensureRequests()
 	ms := c.intArg(1)
 	if c.badArgs {
 		return c.refuse(refuseInvalid)
@@ -285,7 +284,7 @@ func (c *hostCall) awaitFetch() value {
 	limit := time.Duration(ms) * time.Millisecond
 	start := time.Now()
 	wake := c.st.suspend()
-	a, ok := o.awaitCompletion(limit, c.in.engine.lifetime.Done())
+	result, ok := requests.awaitCompletion(limit, c.in.engine.lifetime.Done())
 	if err := wake(); err != nil {
 		c.st.halt(err)
 	}
@@ -296,8 +295,8 @@ func (c *hostCall) awaitFetch() value {
 		return mkInt(0)
 	}
 	c.st.waited += slept
-	c.st.completed = a
-	return mkInt(a.id)
+	c.st.completed = result
+	return mkInt(result.id)
 }
 
 // responseHead is the part of a response that precedes the body, in the JSON form that the prelude expects.
@@ -314,16 +313,16 @@ type responseHead struct {
 // responseHead as JSON, a piece of a body as bytes, undefined at the end of a body, or, after a failure, a JSON object
 // whose only member is the reason.
 func (c *hostCall) fetchResult() value {
-	a := c.st.completed
+	result := c.st.completed
 	c.st.completed = completion{}
-	o := c.st.ensureRequests()
+	requests := c.st.ensureRequests()
 	switch {
-	case a.id == 0:
+	case result.id == 0:
 		return c.refuse(refuseInvalid)
-	case a.response != nil && a.err == nil:
-		r := a.response
+	case result.response != nil && result.err == nil:
+		r := result.response
 		if r.Body != nil {
-			o.bodies[a.id] = &openBody{ReadCloser: r.Body}
+			requests.bodies[result.id] = &openBody{ReadCloser: r.Body}
 		}
 		return c.returnJSON(responseHead{
 			Status:     r.Status,
@@ -333,20 +332,20 @@ func (c *hostCall) fetchResult() value {
 			Header:     r.Header,
 			Body:       r.Body != nil,
 		})
-	case errors.Is(a.err, io.EOF):
-		o.closeBody(a.bodyID)
+	case errors.Is(result.err, io.EOF):
+		requests.closeBody(result.bodyID)
 		return jsUndefined
-	case a.err == nil:
-		return c.returnBytes(a.piece)
+	case result.err == nil:
+		return c.returnBytes(result.piece)
 	}
 
 	// The operation failed.
-	a.closeResponse()
+	result.closeResponse()
 	reason := "the host could not do it"
-	if refusal, ok := errors.AsType[*FetchError](a.err); ok {
+	if refusal, ok := errors.AsType[*FetchError](result.err); ok {
 		reason = refusal.Reason
 	} else if c.st.hostErr == nil && c.st.ctx.Err() == nil {
-		c.st.hostErr = fmt.Errorf("fetch: %w", a.err)
+		c.st.hostErr = fmt.Errorf("fetch: %w", result.err)
 	}
 	return c.returnJSON(struct {
 		Reason string `json:"reason"`

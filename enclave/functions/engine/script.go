@@ -103,10 +103,10 @@ func (in *instance) newString(ctx context.Context, env *environment, s []byte) (
 
 func isText(v value) bool { return tagOf(v) == tagString || tagOf(v) == tagStringRope }
 
-// copyString copies a JavaScript string of at most max bytes out of the instance, as UTF-8.
-func (in *instance) copyString(ctx context.Context, env *environment, v value, max int) ([]byte, error) {
+// copyString copies a JavaScript string of at most limit bytes out of the instance, as UTF-8.
+func (in *instance) copyString(ctx context.Context, env *environment, v value, limit int) ([]byte, error) {
 	if !isText(v) {
-		return nil, ErrTrap // callers pass results of the prelude's own functions, which are always strings
+		return nil, ErrTrap // callers pass results of the engine's own JavaScript code (the prelude), which are always strings
 	}
 	lenPtr, err := in.call(ctx, fnMalloc, 8)
 	if err != nil {
@@ -126,8 +126,8 @@ func (in *instance) copyString(ctx context.Context, env *environment, v value, m
 	if !ok {
 		return nil, ErrTrap
 	}
-	if uint64(n) > uint64(max) {
-		return nil, tooLarge("the result has", int(n), max, "result")
+	if uint64(n) > uint64(limit) {
+		return nil, tooLarge("the result has", int(n), limit, "result")
 	}
 	b, ok := in.mem.Read(uint32(p), n)
 	if !ok {
@@ -272,8 +272,8 @@ func (st *callState) parseScriptError(description []byte) error {
 	return e
 }
 
-// ownFrames removes the prelude's frames from a stack trace, and the frames of the built-in apply when the prelude
-// called it.
+// ownFrames keeps the script's own frames of a stack trace. It removes the prelude's frames, and also any frame of the
+// built-in function "apply" that the prelude called.
 func ownFrames(stack string) string {
 	lines := strings.Split(strings.TrimRight(stack, "\n"), "\n")
 	inPrelude := func(line string) bool { return strings.Contains(line, "(prelude:") }

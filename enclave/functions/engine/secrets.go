@@ -28,8 +28,8 @@ func secretOf(h Host, name string) ([]byte, bool) {
 	return nil, false
 }
 
-// opSecret is an operation of the host primitive. The number must match the one in prelude/env.js. The operation is
-// disabled while a bundle loads, so no snapshot or image contains a secret.
+// opSecret is the number of the operation by which a function reads secrets from the host. It must match the one in
+// prelude/env.js. The operation is disabled while a bundle loads, so no snapshot or image contains a secret.
 const opSecret = 65
 
 // readSecret implements opSecret. It returns the value of the secret whose name is argument 1, or undefined if there is
@@ -52,7 +52,7 @@ func (c *hostCall) readSecret() value {
 	return jsUndefined
 }
 
-// hideEnv deletes the global env if the bundle has Bundle.WithoutEnv set.
+// hideEnv deletes the JavaScript global "env", through which scripts read secrets, if Bundle.WithoutEnv is set.
 func (st *callState) hideEnv(ctx context.Context, env *environment) (err error) {
 	if st.legacy&legacyNoEnv != 0 {
 		_, err = st.in.eval(ctx, env, []byte("delete globalThis.env"), "prelude", evalGlobal)

@@ -10,7 +10,8 @@ import (
 )
 
 // snapshot is the complete state of an idle instance: its memory and its mutable globals. Package meter ensures that
-// there is no other state. A snapshot also records the JavaScript values through which Go calls the prelude.
+// there is no other state. A snapshot also records the JavaScript values through which Go calls the prelude, which is the
+// engine's own JavaScript code.
 type snapshot struct {
 	runs     []memoryRun // the non-zero parts of memory, in ascending order
 	pages    uint32
@@ -33,7 +34,7 @@ const runSize = 4 << 10
 // returns. All of them point into the snapshot's memory.
 type environment struct {
 	runtime, context uint32
-	dispatch         value // (name, arguments JSON) → the result, a promise of it, or a symbol if the caller must use later
+	dispatch         value // (name, arguments JSON) → the result, a promise of it, or a symbol that means "call env.later"
 	later            value // () → promise of the JSON of the last dispatch's result
 	result           value // (result) → result JSON, or a promise of it
 	hold             value // (result JSON or a promise of it) → promise of result JSON
@@ -83,25 +84,25 @@ func copyNonZero(view []byte, limit int) (runs []memoryRun, err error) {
 	return runs, nil
 }
 
-// wipeFree zeroes the free blocks of the module's allocator, dlmalloc, starting with the block whose header is at the
-// address at. Free blocks keep their old contents, such as the bundle's source text, which every call would otherwise
-// have to copy.
-func wipeFree(view []byte, at uint32) {
+// wipeFree zeroes the free blocks of the module's allocator, dlmalloc. It walks the heap from the given address, which must
+// be that of a block's header. Free blocks keep their old contents, such as the bundle's source text, which every call would
+// otherwise have to copy.
+func wipeFree(view []byte, header uint32) {
 	const (
 		inUse = 2  // flag in the size field of the header
 		flags = 7  // mask of all flags in that field
 		links = 32 // bytes at the start of a free block that the allocator still uses
 	)
-	for int(at)+blockOverhead <= len(view) {
-		head := binary.LittleEndian.Uint32(view[at+4:])
+	for int(header)+blockOverhead <= len(view) {
+		head := binary.LittleEndian.Uint32(view[header+4:])
 		size := head &^ flags
-		if size < blockOverhead || int(size) > len(view)-int(at) {
+		if size < blockOverhead || int(size) > len(view)-int(header) {
 			return // this is the end of the heap, or the bundle has corrupted its own heap
 		}
 		if head&inUse == 0 && size > links {
-			clear(view[at+links : at+size])
+			clear(view[header+links : header+size])
 		}
-		at += size
+		header += size
 	}
 }
 
@@ -146,10 +147,10 @@ func (s *snapshot) CopyTo(part []byte, at uint32) {
 	clear(part[done:])
 }
 
-// restore resets the instance to the snapshot, whatever its previous state. It sets every mutable global. A translated
-// instance tracks which memory was written, and restores only that. In other instances, restore overwrites all memory
-// except the part of the stack that the last call did not reach. That part should be empty, and growStack wipes it
-// before any call uses it.
+// restore resets the instance to the snapshot, whatever its previous state. It sets every mutable global. An instance that
+// runs as Go code (package aot) tracks which memory was written, and restores only that. In other instances, restore
+// overwrites all memory except the part of the stack that the last call did not reach. That part should be empty, and
+// growStack wipes it before any call uses it.
 func (in *instance) restore(s *snapshot) error {
 	if have := in.mem.Size() / pageSize; have < s.pages {
 		if _, ok := in.mem.Grow(s.pages - have); !ok {
@@ -166,7 +167,7 @@ func (in *instance) restore(s *snapshot) error {
 		}
 		var unreached memoryGap
 		if reached := uint32(in.stackLow.Get()); reached > s.stackLow {
-			unreached = memoryGap{from: s.stackLow - redZone, to: min(low, reached) - redZone}
+			unreached = memoryGap{start: s.stackLow - redZone, end: min(low, reached) - redZone}
 		}
 		writeRuns(view, s.runs, unreached)
 	}
@@ -196,14 +197,14 @@ func (in *instance) resetMeter(s *snapshot) {
 	in.fuel.Set(0)
 }
 
-// memoryGap is a range of memory that a reset does not clear. It is empty unless from is less than to.
-type memoryGap struct{ from, to uint32 }
+// memoryGap is a range of memory that a reset does not clear. It is empty unless start < end.
+type memoryGap struct{ start, end uint32 }
 
 // clearAround zeroes view[at:end], except for the part that lies in the gap.
 func (g memoryGap) clearAround(view []byte, at, end uint32) {
-	if g.from < g.to && at < g.to && g.from < end {
-		clear(view[at:max(at, g.from)])
-		at = min(g.to, end)
+	if g.start < g.end && at < g.end && g.start < end {
+		clear(view[at:max(at, g.start)])
+		at = min(g.end, end)
 	}
 	clear(view[at:end])
 }

@@ -5,7 +5,8 @@ package engine
 // afterwards. A call that needs more gets it from growStack.
 const initialStackBytes = 64 << 10
 
-// setStack places the stack guard. The stack may now grow down to low, and growStack may later extend it down to bottom.
+// setStack places the stack guard at the address low, so that the stack may grow down to there. growStack may later move the
+// guard further down, as far as the address bottom.
 func (in *instance) setStack(bottom, low uint32) {
 	in.stackBottom = bottom
 	in.stackLow.Set(uint64(low))

@@ -10,9 +10,9 @@ import (
 	"github.com/tetratelabs/wazero/api"
 )
 
-// fuelSlice is the amount of fuel that a call gets at a time. It lasts about a fifth of a millisecond. That is the
-// precision of deadlines, and the interval at which short calls, Go's scheduler and its garbage collector get a chance
-// to run.
+// fuelSlice is the amount of fuel that a call gets at a time. The instrumented code uses up fuel as it runs, and calls the
+// host when none is left. A slice lasts about a fifth of a millisecond. That is the precision of deadlines, and the interval
+// at which short calls, Go's scheduler and its garbage collector get a chance to run.
 const fuelSlice = 20_000
 
 // callState is the Go side of one load or one call. Host functions get it from their context, never from the instance, so
@@ -26,7 +26,7 @@ type callState struct {
 	logs         logBuffer
 	now          time.Time     // the last result of Host.Now; the epoch while a bundle loads
 	clockSkip    time.Duration // how far timers have advanced the script's clock
-	waited       time.Duration // time spent waiting for the network; it counts for timers, and is already part of now
+	waited       time.Duration // time spent waiting for the network; it counts for timers, and st.now already includes it
 	hostCalls    int
 	hostBytes    int  // bytes that host calls have transferred
 	inHost       bool // a host function is running
@@ -123,9 +123,9 @@ func (st *callState) yieldProcessor() {
 	if st.task == nil || st.task.tryContinue() {
 		return
 	}
-	start := st.deadline.stopOwnTime()
+	restartTime := st.deadline.stopOwnTime()
 	err := st.task.awaitProcessor(st.ctx)
-	start()
+	restartTime()
 	if err != nil {
 		st.haltIfOverdue()
 	}

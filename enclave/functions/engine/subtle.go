@@ -43,11 +43,10 @@ func (c *hostCall) runCrypto(op int32) value {
 	return c.newBytes(out)
 }
 
-// hashOf returns the hash function that the prelude identifies by id, or nil. The ID is the number in the algorithm's
-// name.
+// hashOf returns the hash function with the given ID, or nil. The ID is the number in the algorithm's name.
 func hashOf(id int32) func() hash.Hash {
 	switch id {
-	case 5: // only workers can use MD5
+	case 5: // only Cloudflare-style workers can use MD5
 		return md5.New
 	case 1:
 		return sha1.New
@@ -99,10 +98,10 @@ func (c *hostCall) computeHMAC() ([]byte, refusal) {
 	return c.hashInPieces(hmac.New(newHash, key), data), 0
 }
 
-// copyBytesArg is like bytesArg, but returns a copy. Reading a later argument runs the JavaScript engine, which would
-// invalidate a view.
-func (c *hostCall) copyBytesArg(i uint32, max int) []byte {
-	return append([]byte(nil), c.bytesArg(i, max)...)
+// copyBytesArg is like bytesArg, but returns a copy instead of a view of the instance's memory. Reading a later argument
+// runs the JavaScript engine, which would invalidate a view.
+func (c *hostCall) copyBytesArg(i uint32, limit int) []byte {
+	return append([]byte(nil), c.bytesArg(i, limit)...)
 }
 
 // runGCM implements opSeal and opOpen with AES-GCM. The arguments are the key, the IV, the additional data and the data.
@@ -145,7 +144,7 @@ type pauser struct{ st *callState }
 
 func (p pauser) Pause() { p.st.checkpoint() }
 
-// exception describes a DOMException that the prelude throws.
+// exception describes a DOMException for the JavaScript side of crypto.subtle to throw.
 type exception struct {
 	Name    string `json:"name"`
 	Message string `json:"message"`
@@ -179,7 +178,7 @@ func (c *hostCall) webCrypto() value {
 	}
 	key := c.copyBytesArg(2, maxCrypto)
 	data := c.copyBytesArg(3, maxCrypto+padding)
-	third := c.copyBytesArg(4, maxCrypto)
+	third := c.copyBytesArg(4, maxCrypto) // an IV, a label, a salt, a signature or a peer's key
 	defer clear(key)
 	if c.badArgs {
 		return c.refuse(refuseInvalid)

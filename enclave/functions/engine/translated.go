@@ -52,7 +52,7 @@ func (e *Engine) instantiateScriptEngine(ctx context.Context) (api.Module, error
 	return translated, err
 }
 
-// runScript calls run, which executes a tenant's JavaScript. Translated code recurses on the Go stack, which can grow
+// runScript calls a function that executes a tenant's JavaScript. Translated code recurses on the Go stack, which can grow
 // to several MiB and shrinks only slowly. It therefore runs in a coroutine with its own stack. Otherwise the goroutine
 // of every idle connection could retain a large stack.
 func (st *callState) runScript(ctx context.Context, run func()) {
@@ -62,14 +62,15 @@ func (st *callState) runScript(ctx context.Context, run func()) {
 	}
 	engineapi.OnOwnStack(ctx, func() bool {
 		run()
-		// Report whether the stack stayed small enough to keep. After a load that is unknown, because a load may reset its
+		// Report whether the stack stayed small enough to keep. A load always reports false, because it may have reset its
 		// instance, which erases the record of its depth.
-		return st.host != nil && !st.in.isDeep()
+		isLoad := st.host == nil
+		return !isLoad && !st.in.isDeep()
 	})
 }
 
-// scriptMode returns the Mode to which the Engine's images are bound. The translation behaves exactly like the
-// Compiler, so the two share images.
+// scriptMode returns the Mode to which the Engine's images (stored snapshots) are bound. The translation behaves exactly
+// like the Compiler, so the two share images.
 func (e *Engine) scriptMode() Mode {
 	if e.Translated() {
 		return Compiler

@@ -35,15 +35,16 @@ func scriptWASIFunction(f wasi.Function) api.GoModuleFunc {
 	}
 }
 
-// scriptClockFunction is like scriptWASIFunction, but is specialised for clock_time_get, which every Date.now calls.
+// scriptClockFunction is like scriptWASIFunction, but is specialised for clock_time_get, which runs for every Date.now().
 //
-// A translated instance treats all memory that the host reads as modified, and restores it after the call. Passing the
-// whole memory to f would make that restore slow. So f gets only the 8 bytes in which it stores the time.
+// An instance that runs as Go code (package aot) treats all memory that the host reads as modified, and restores it after
+// the call. Passing the whole memory to f would make that restore slow. So f gets only the 8 bytes in which it stores the
+// time.
 func scriptClockFunction(f wasi.Function) api.GoModuleFunc {
 	const resultParam, resultSize = 2, 8 // the third parameter is the address of the 64-bit result
 	return func(ctx context.Context, m api.Module, stack []uint64) {
 		result, _ := m.Memory().Read(uint32(stack[resultParam]), resultSize)
-		stack[resultParam] = 0 // f sees result as the whole memory, so the address becomes 0
+		stack[resultParam] = 0 // the time goes to address 0, because f sees these 8 bytes as the whole memory
 		stack[0] = f.Call(&wasi.Process{}, scriptSystem{ctx}, result, stack)
 	}
 }

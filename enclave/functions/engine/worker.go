@@ -2,7 +2,8 @@ package engine
 
 import "encoding/base64"
 
-// opWorker is an operation of the host primitive. The number must match the one in prelude/parts/worker.js.
+// opWorker is the number of the operation by which a script asks the host to convert a body. It must match the one in
+// prelude/parts/worker.js.
 const opWorker = 66
 
 // convertWorkerBody implements opWorker. It converts the request and response bodies of a Cloudflare-style worker to
