@@ -24,11 +24,12 @@ func Digest(wasm []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// bindings connect this package with the generated code. The generator writes them.
+// bindings connect this package with the generated code, which is the JavaScript engine translated from WebAssembly to Go.
+// The generator writes them.
 type bindings struct {
 	digest  string
 	imports []importName
-	start   func(*instance) // creates the translated module, and sets the instance's view, write marks, functions and globals
+	start   func(*instance) // creates the translated module, and connects the instance to its memory, functions and globals
 }
 
 type importName struct{ module, name string }

@@ -9,8 +9,8 @@ import (
 	"github.com/tetratelabs/wazero/api"
 )
 
-// instance is a translated module with its state. Only one goroutine may use it at a time. The generated bindings add a
-// method for each import.
+// instance is a WebAssembly module that has been translated to Go, with its state. Only one goroutine may use it at a time.
+// The generated bindings add a method for each import.
 type instance struct {
 	api.Module // the instance of MemoryModule, which owns the memory and has no exports
 	host       []api.GoModuleFunction
@@ -22,7 +22,7 @@ type instance struct {
 	globals   map[string]api.Global    // by export name, with each dot replaced by an underscore
 }
 
-// export is an exported function. call reads its parameters from the stack, and writes its results there.
+// export is an exported function. Its implementation reads the parameters from the stack, and writes the results there.
 type export struct {
 	params, results int
 	call            func(stack []uint64)

@@ -17,7 +17,7 @@ const (
 // Snapshot is the immutable content of a memory. It must be implemented by a pointer type, because Reset compares
 // snapshots by identity.
 type Snapshot interface {
-	// CopyTo fills all of part with the content that starts at the address at.
+	// CopyTo fills all of part with the content that starts at the given address.
 	CopyTo(part []byte, at uint32)
 }
 
