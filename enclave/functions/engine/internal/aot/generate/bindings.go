@@ -47,7 +47,8 @@ func generateBindings(module wazero.CompiledModule, code []byte, digest string) 
 	b.WriteString("in.view, in.memory.written = m.Xmemory().Slice(), &m.Written\nin.functions = func(name string) export { return lookUp(m, name) }\n")
 	b.WriteString("in.globals = map[string]api.Global{\n")
 	for _, g := range globalMethod.FindAllSubmatch(code, -1) {
-		fmt.Fprintf(b, "%q: &Global%s{At: m.%s()},\n", g[2], g[3], g[1])
+		method, name, bits := g[1], g[2], g[3]
+		fmt.Fprintf(b, "%q: &Global%s{At: m.%s()},\n", name, bits, method)
 	}
 	b.WriteString("}\n}\n\nfunc lookUp(m *code.Module, name string) export {\nswitch name {\n")
 	exports := module.ExportedFunctions()

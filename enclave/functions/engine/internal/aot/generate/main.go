@@ -60,7 +60,7 @@ func run(ctx context.Context) error {
 	return os.WriteFile(bindingsFile, bindings, 0o644)
 }
 
-// translate writes package code, and returns its source.
+// translate converts the module to Go, writes the result to codeFile, and returns it.
 func translate(ctx context.Context, wasm []byte) ([]byte, error) {
 	// With -unsafe, loads and stores check their bounds once instead of twice.
 	wasm2go := exec.CommandContext(ctx, "go", "tool", "wasm2go", "-unsafe", "-embed", "-tags", "aot", "-pkg", "code", "-o", codeFile)
@@ -77,8 +77,9 @@ func translate(ctx context.Context, wasm []byte) ([]byte, error) {
 		return nil, fmt.Errorf("wasm2go is not %s: review its bounds checks, then change aot.Translator", aot.Translator)
 	}
 
-	// After metering, the module has a single memory.grow. Redirect it to the host, because the memory may lie outside
-	// Go's heap. Importing the memory would have the same effect, but would cost every function another indirection.
+	// After package meter has rewritten it, the module has a single memory.grow. Redirect it to the host, because the memory
+	// may lie outside Go's heap. Importing the memory would have the same effect, but would cost every function another
+	// indirection.
 	grow := []byte("int32(memory_grow(&m.memory, ")
 	if n := bytes.Count(code, grow); n != 1 {
 		return nil, fmt.Errorf("the translation grows its memory in %d places, want 1", n)

@@ -16,8 +16,8 @@ var reviewedHelpers = []string{
 	"Slice", "Grow", "Xmemory",
 }
 
-// guardedNames are all identifiers through which code could reach the memory or its marks. Each use must have a known
-// form.
+// guardedNames are all identifiers through which code could reach the memory or its marks, which record the blocks that
+// have been written. Each use must have a known form.
 var guardedNames = append([]string{"mem", "memory", "wasmMemory", "unsafe", "reflect", "Written", "markAt", "markSize"}, reviewedHelpers...)
 
 // addressArguments maps each helper that writes memory to the index of its destination argument. For the bulk operations,
@@ -121,7 +121,7 @@ func (m *marker) markCall(call *ast.CallExpr) {
 }
 
 // markAssignment marks the store of a single byte. It also accepts two assignments that write nothing into the memory:
-// that of a function's local alias mem, and the initial allocation of m.memory.
+// a function's definition of its local alias "mem", and the initial allocation of m.memory.
 func (m *marker) markAssignment(s *ast.AssignStmt) {
 	if element, ok := s.Lhs[0].(*ast.IndexExpr); ok && m.acceptMemory(element.X) {
 		m.markStore(s, element.Index)
@@ -160,10 +160,10 @@ func (m *marker) sourceText(from, to token.Pos) string {
 	return string(m.source[m.file.Offset(from):m.file.Offset(to)])
 }
 
-// replace copies the source up to from, and then writes text instead of the source between from and to. It panics if the
+// replace copies the source that precedes start, and then writes text in place of source[start:end]. It panics if the
 // range overlaps or precedes an earlier replacement.
-func (m *marker) replace(from, to token.Pos, text string) {
-	m.out.Write(m.source[m.copied:m.file.Offset(from)])
+func (m *marker) replace(start, end token.Pos, text string) {
+	m.out.Write(m.source[m.copied:m.file.Offset(start)])
 	m.out.WriteString(text)
-	m.copied = m.file.Offset(to)
+	m.copied = m.file.Offset(end)
 }
