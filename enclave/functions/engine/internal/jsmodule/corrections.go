@@ -2,10 +2,9 @@ package jsmodule
 
 import "github.com/claviger/claviger/enclave/functions/engine/meter"
 
-// corrections are binary patches for bugs in the pinned build of QuickJS. They cover what the prelude cannot replace in
-// JavaScript, such as operators. Other bugs are fixed in prelude/repairs.js. Package meter refuses a build in which the
-// old instructions do not occur exactly once, so upgrading the engine forces a review of whether each patch is still
-// needed.
+// corrections are binary patches for bugs in the pinned build of QuickJS. They cover what JavaScript code cannot replace,
+// such as operators. Other bugs are fixed in prelude/repairs.js. Package meter refuses a build in which the old instructions
+// do not occur exactly once, so upgrading the engine forces a review of whether each patch is still needed.
 var corrections = []meter.Correction{{
 	// js_bigint_float64_cmp compares exponents and ignores the sign, so -1n < 0.5 was false. Local 3 holds the exponent
 	// of the BigInt, local 0 holds that of the Number, and local 6 holds their common sign.
