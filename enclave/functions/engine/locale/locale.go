@@ -263,8 +263,8 @@ func (f *format) groupDigits(whole string) string {
 	return b.String()
 }
 
-// Date formats a time in UTC. The argument what is "date", "time" or "both", and the options are JSON.
-func Date(locale string, options []byte, what string, at time.Time) (string, error) {
+// Date formats a time in UTC. The value of parts is "date", "time" or "both", and the options are JSON.
+func Date(locale string, options []byte, parts string, at time.Time) (string, error) {
 	f, err := formatOf(locale)
 	if err != nil {
 		return "", err
@@ -292,7 +292,7 @@ func Date(locale string, options []byte, what string, at time.Time) (string, err
 	if f == &spanish { // Go has no layout for a 24-hour clock without a leading zero
 		clock = strings.TrimPrefix(clock, "0")
 	}
-	switch what {
+	switch parts {
 	case "date":
 		return date, nil
 	case "time":
