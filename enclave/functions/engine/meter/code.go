@@ -2,7 +2,7 @@ package meter
 
 import "bytes"
 
-// Opcodes that the pass inspects or emits, §5.4.
+// Opcodes that the instrumentation pass inspects or emits; see §5.4 of the WebAssembly Core Specification 2.0.
 const (
 	opUnreachable   = 0x00
 	opNop           = 0x01
@@ -102,11 +102,12 @@ type meterGlobals struct {
 // appendCharge emits: fuel -= n; if fuel < 0 { refuel() }.
 func (w *rewriter) appendCharge(out []byte, n int64) []byte {
 	out = appendU32(append(out, opGlobalGet), w.gFuel)
-	return w.appendPayment(appendS64(append(out, opI64Const), n))
+	return w.appendDeduction(appendS64(append(out, opI64Const), n))
 }
 
-// appendPayment emits the second half of a charge. It expects the fuel and the amount on the operand stack.
-func (w *rewriter) appendPayment(out []byte) []byte {
+// appendDeduction emits the second half of a charge: it subtracts an amount from the fuel, and calls refuel if the result is
+// negative. It expects the fuel and the amount on the operand stack.
+func (w *rewriter) appendDeduction(out []byte) []byte {
 	out = append(out, opI64Sub)
 	out = appendU32(append(out, opGlobalSet), w.gFuel)
 	out = appendU32(append(out, opGlobalGet), w.gFuel)
@@ -144,13 +145,13 @@ func (w *rewriter) appendStackGuard(out []byte) []byte {
 	})
 }
 
-// appendGuard emits: if exceeded { trap(code); if exceeded { unreachable } }. The function exceeded appends the condition.
-// The host's trap function either panics, or raises the limit and returns.
-func (w *rewriter) appendGuard(out []byte, code Trap, exceeded func([]byte) []byte) []byte {
-	out = append(exceeded(out), opIf, blockEmpty)
+// appendGuard emits: if condition { trap(code); if condition { unreachable } }. The host's trap function either panics, or
+// raises the limit and returns.
+func (w *rewriter) appendGuard(out []byte, code Trap, appendCondition func([]byte) []byte) []byte {
+	out = append(appendCondition(out), opIf, blockEmpty)
 	out = appendS64(append(out, opI32Const), int64(code))
 	out = appendU32(append(out, opCall), w.fnTrap)
-	out = append(exceeded(out), opIf, blockEmpty)
+	out = append(appendCondition(out), opIf, blockEmpty)
 	return append(out, opUnreachable, opEnd, opEnd)
 }
 
@@ -204,17 +205,17 @@ func (w *rewriter) bulkBody(instruction byte) []byte {
 	if instruction == bulkCopy {
 		move = append(move, 0)
 	}
-	pay := func(length []byte) {
+	charge := func(length []byte) {
 		b = appendU32(append(b, opGlobalGet), w.gFuel)
 		emit(length, []byte{opI32Const, bulkFuelShift, opI32ShrU, opI64ExtendI32U})
-		b = w.appendPayment(b)
+		b = w.appendDeduction(b)
 	}
 
-	// loop { if n <= piece { pay(n); move(to, from, n); return }; pay(piece)
+	// loop { if n <= piece { charge(n); move(to, from, n); return }; charge(piece)
 	emit([]byte{0, opLoop, blockEmpty, opLocalGet, n}, piece, []byte{opI32GtU, opI32Eqz, opIf, blockEmpty})
-	pay([]byte{opLocalGet, n})
+	charge([]byte{opLocalGet, n})
 	emit([]byte{opLocalGet, to, opLocalGet, from, opLocalGet, n}, move, []byte{opReturn, opEnd})
-	pay(piece)
+	charge(piece)
 	if instruction == bulkCopy {
 		// If the target starts inside the source, the last piece must be copied first:
 		// if to - from < n (unsigned) { n -= piece; move(to + n, from + n, piece); continue }

@@ -10,7 +10,8 @@ const (
 	maxCompileMemory = 256 << 20 // bytes for one function; the compiler reuses them for the next
 )
 
-// edgeCount returns the number of edges in a function's control flow graph, including those that the fuel charges add.
+// edgeCount returns the number of edges in a function's control flow graph. That includes the edges of the fuel checks
+// (charges) that this package's instrumentation pass inserts.
 func (b body) edgeCount() float64 { return float64(b.blocks + b.branches + 2*(b.loops+b.charges)) }
 
 // maxMerges returns an upper bound on the copies that the compiler inserts where control flow merges. Each variable may

@@ -2,7 +2,7 @@ package meter
 
 import "fmt"
 
-// feature is a WebAssembly extension that the pass does not support, with advice on how to build a module without it.
+// feature is a WebAssembly extension that this package does not support, with advice on how to build a module without it.
 type feature struct{ name, remedy string }
 
 var (
@@ -26,9 +26,9 @@ func (r *reader) failUnsupported(f feature) {
 	}
 }
 
-// vectorLength reads the length of a vector, which must not exceed limit. The argument things names the items for the
-// error message. Every item takes at least one byte, so the length is also checked against the remaining input. That
-// makes it safe for a later parser to allocate by it.
+// vectorLength reads the length of a vector, which must not exceed limit. The string names the items in the error message.
+// Every item takes at least one byte, so the length is also checked against the remaining input. A later parser can
+// therefore safely allocate that many items.
 func (r *reader) vectorLength(things string, limit int) uint32 {
 	n := r.u32()
 	if uint64(n) > uint64(len(r.b)-r.pos) {
@@ -41,14 +41,14 @@ func (r *reader) vectorLength(things string, limit int) uint32 {
 	return n
 }
 
-// checkLimit fails the reader if n exceeds limit. The argument things names what n counts.
+// checkLimit fails the reader if n exceeds limit. The string says, for the error message, what is being counted.
 func (r *reader) checkLimit(n uint64, things string, limit int) {
 	if r.err == nil && n > uint64(limit) {
 		r.err = refuse("it has %d %s, and the limit is %d", n, things, limit)
 	}
 }
 
-// readIndex reads an index, which must be less than n. The argument thing names what the index refers to.
+// readIndex reads an index, which must be less than n. The string says, for the error message, what the index refers to.
 func (r *reader) readIndex(thing string, n int) uint32 {
 	i := r.u32()
 	if uint64(i) >= uint64(n) {
@@ -103,8 +103,8 @@ func (in *instruction) setCallType(t funcType) {
 	in.values = len(t.params) + len(t.results)
 }
 
-// readInstruction decodes the next instruction into in. It refuses an index beyond the module's functions, types or
-// globals, because the pass puts its own at those indices.
+// readInstruction decodes the next instruction, and overwrites *in with it. It refuses an index beyond the module's
+// functions, types or globals, because the instrumentation puts its own at those indices.
 func (m *parsedModule) readInstruction(r *reader, in *instruction) {
 	op := r.byte()
 	*in = instruction{op: op, labels: in.labels[:0]}

@@ -11,7 +11,8 @@ import (
 	"github.com/tetratelabs/wazero/experimental"
 )
 
-// ExportStart is the name under which the output exports the start function of a foreign module.
+// ExportStart is the name under which the output exports the start function of a foreign module, which is an untrusted
+// module from a tenant.
 const ExportStart = "claviger.start"
 
 // Module is a rewritten foreign module. It imports ImportRefuel and ImportTrap, and exports all globals of this package
@@ -99,8 +100,8 @@ func validate(wasm []byte) (err error) {
 	return nil
 }
 
-// rewrite returns the instrumented module. If callRemainders is set, it replaces remainder instructions with calls; see
-// wrongRemainders.
+// rewrite runs the instrumentation pass, and returns the resulting module. If callRemainders is set, it replaces remainder
+// instructions with calls; see wrongRemainders.
 //
 // The pass appends its types, functions and globals to those of the input, and its imports to the input's imports. A valid
 // input cannot refer to any of them, and no table of a foreign module contains one.
@@ -143,7 +144,8 @@ func (a *additions) addFunction(typeIndex uint32, body []byte) {
 	a.bodies = append(a.bodies, append(appendU32(nil, uint32(len(body))), body...))
 }
 
-// addImports adds the pass's imports. It adds the types of all four, even if the module gets only the first two.
+// addImports adds the pass's imports: four for the JavaScript engine, and only the first two for a foreign module. It always
+// adds the types of all four.
 func (m *parsedModule) addImports(added *additions) {
 	types := map[string]uint32{}
 	types[ImportRefuel] = added.addType(nil, nil)
@@ -193,7 +195,7 @@ func (w *rewriter) addBlockTypes(added *additions) {
 	}
 }
 
-// codeSection returns the code section, with the instrumented bodies of the input followed by the added bodies.
+// codeSection returns the code section, with the instrumented bodies of the input followed by the bodies that the pass adds.
 func (w *rewriter) codeSection(added [][]byte) []byte {
 	m := w.m
 	out := appendU32(make([]byte, 0, 2*len(m.raw[secCode])), uint32(len(m.bodies)+len(added)))
@@ -223,7 +225,7 @@ func (m *parsedModule) addGlobals() {
 	if m.isEngine {
 		export(GlobalStackPointer, 0)
 		g.gStackLow = export(GlobalStackLow, addMutable(typeI32, opI32Const, 0))
-		g.gStackSize = export(GlobalStackSize, g.gStackLow+7) // it is added below, after the next six
+		g.gStackSize = export(GlobalStackSize, g.gStackLow+7) // gStackSize is created last, seven globals after gStackLow
 	}
 	g.gFuel = export(GlobalFuel, addMutable(typeI64, opI64Const, 0))
 	g.gDepth = export(GlobalDepth, addMutable(typeI32, opI32Const, 0))

@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// A foreign function may consist of a megabyte of straight-line code, so charging only at loops and calls is not
-// enough. The pass tracks the longest path since the previous charge, and the next charge pays for that path.
+// A function of a foreign (untrusted) module may consist of a megabyte of straight-line code, so charging fuel only at loops
+// and calls is not enough. The instrumentation pass tracks the longest path since the previous charge, and the next charge
+// pays for that path.
 const (
 	instructionsPerFuel = 32   // instructions that cost one unit of fuel
 	maxUnchargedPath    = 256  // instructions after which the pass inserts a charge
@@ -21,7 +22,7 @@ func fuelFor(instructions int) int64 { return int64(1 + instructions/instruction
 // chargeBody returns the body of a function that charges for n items and returns n: (param n i32) (result i32).
 func (w *rewriter) chargeBody() []byte {
 	b := appendU32([]byte{0, opGlobalGet}, w.gFuel)
-	b = w.appendPayment(append(b, opLocalGet, 0, opI32Const, itemsShift, opI32ShrU, opI64ExtendI32U))
+	b = w.appendDeduction(append(b, opLocalGet, 0, opI32Const, itemsShift, opI32ShrU, opI64ExtendI32U))
 	return append(b, opLocalGet, 0, opEnd)
 }
 
@@ -92,21 +93,21 @@ func (w *rewriter) appendFunction(out []byte, b body, blockType []byte) []byte {
 
 	out = w.appendDepthChange(out, opI32Add, frames)
 	out = w.appendDepthGuard(out)
-	leave := w.appendDepthChange(nil, opI32Sub, frames)
+	decrementDepth := w.appendDepthChange(nil, opI32Sub, frames)
 	// Wrap the body in a block, so that a branch to the function's own label also reaches the decrement.
 	out = append(out, opBlock)
 	out = append(out, blockType...)
-	out = w.appendInstructions(out, b.code, leave) // the body's own end instruction closes the block
-	out = append(out, leave...)
+	out = w.appendInstructions(out, b.code, decrementDepth) // the body's own end instruction closes the block
+	out = append(out, decrementDepth...)
 	return append(out, opEnd)
 }
 
 // label is an open block. Its path lengths count the instructions since the previous charge.
 type label struct {
-	loop    bool
-	priceAt int // for a loop, the offset in the output of the constant that each iteration is charged
-	atIf    int // for an if, the path length at its condition
-	atEnd   int // the longest path that branches to the end of the block
+	loop         bool
+	chargeOffset int // for a loop, the offset in the output of the constant that each iteration is charged
+	atIf         int // for an if, the path length at its condition
+	atEnd        int // the longest path that branches to the end of the block
 }
 
 // pathLengths tracks the longest path since the previous charge, and so decides where a function is charged. Both the
@@ -159,9 +160,9 @@ func (p *pathLengths) advancePast(in *instruction) {
 	}
 }
 
-// appendInstructions appends an instrumented copy of code, which must have been parsed before. It inserts leave before
-// each return instruction.
-func (w *rewriter) appendInstructions(out, code, leave []byte) []byte {
+// appendInstructions appends an instrumented copy of code, which must have been parsed before. It inserts the instructions
+// in decrementDepth before each return instruction.
+func (w *rewriter) appendInstructions(out, code, decrementDepth []byte) []byte {
 	r := &reader{b: code}
 	paths := pathLengths{open: []label{{}}} // the function itself is the outermost block
 	var in instruction
@@ -175,24 +176,24 @@ func (w *rewriter) appendInstructions(out, code, leave []byte) []byte {
 			// A branch back to a loop raises the loop's charge to cover the path that leads to the branch.
 			for _, depth := range in.labels {
 				if l := paths.labelAt(depth); l.loop {
-					out[l.priceAt] = max(out[l.priceAt], byte(fuelFor(paths.length)))
+					out[l.chargeOffset] = max(out[l.chargeOffset], byte(fuelFor(paths.length)))
 				}
 			}
 		}
-		out = w.appendReplacement(out, &in, code[start:r.pos], leave)
+		out = w.appendReplacement(out, &in, code[start:r.pos], decrementDepth)
 		paths.advancePast(&in)
 		if in.op == opLoop { // charge each iteration one unit, which later branches may raise
 			out = append(appendU32(append(out, opGlobalGet), w.gFuel), opI64Const, 1)
-			paths.labelAt(0).priceAt = len(out) - 1
-			out = w.appendPayment(out)
+			paths.labelAt(0).chargeOffset = len(out) - 1
+			out = w.appendDeduction(out)
 		}
 	}
 	return out
 }
 
-// appendReplacement appends the code that replaces one instruction. For most instructions, that is raw, the original
+// appendReplacement appends the code that replaces one instruction. Most instructions are copied unchanged from their raw
 // encoding.
-func (w *rewriter) appendReplacement(out []byte, in *instruction, raw, leave []byte) []byte {
+func (w *rewriter) appendReplacement(out []byte, in *instruction, raw, decrementDepth []byte) []byte {
 	call := func(f uint32) []byte { return appendU32(append(out, opCall), f) }
 	if w.fnRemainders != 0 && slices.Contains(remainderOps, in.op) {
 		return call(w.fnRemainders + uint32(slices.Index(remainderOps, in.op)))
@@ -211,7 +212,7 @@ func (w *rewriter) appendReplacement(out []byte, in *instruction, raw, leave []b
 			return w.appendStackGuard(appendU32(append(out, opGlobalSet), in.index))
 		}
 	case opReturn:
-		out = append(out, leave...)
+		out = append(out, decrementDepth...)
 	case opPrefixFC:
 		switch in.index {
 		case bulkCopy:

@@ -7,8 +7,8 @@ import (
 	"unicode/utf8"
 )
 
-// Limits on the structure of a foreign module. They are checked before wazero sees the module, because wazero allocates
-// whatever sizes a module declares.
+// Limits on the structure of a foreign module, which is an untrusted module from a tenant. They are checked before wazero
+// sees the module, because wazero allocates whatever sizes a module declares.
 const (
 	maxTypes     = 2000
 	maxParams    = 64
@@ -25,7 +25,7 @@ const (
 	maxTargets   = 65_520  // targets of one br_table, and also the nesting depth of blocks
 )
 
-// Section IDs of the binary format, §5.5.2.
+// Section IDs of the binary format, §5.5.2 of the WebAssembly Core Specification 2.0.
 const (
 	secCustom    = 0
 	secType      = 1
@@ -62,8 +62,8 @@ type funcType struct{ params, results []byte }
 // stackEffect returns how a call of this type changes the height of the operand stack.
 func (t funcType) stackEffect() int { return len(t.results) - len(t.params) }
 
-// parsedModule is what the pass knows about the input. While parsing, the pass already converts the sections that contain
-// function indices to their form in the output.
+// parsedModule is what the instrumentation pass knows about the input. While parsing, the pass already converts the sections
+// that contain function indices to their form in the output.
 type parsedModule struct {
 	Module
 	isEngine   bool           // the input is the JavaScript engine

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// ModuleName is the import module of the functions that the pass adds.
+// ModuleName is the import module of the functions that this package's instrumentation ("the pass") adds.
 const ModuleName = "claviger"
 
 // Names of the imports that the pass adds. ImportCall has the signature of a QuickJS C function, and ImportReject has
@@ -54,7 +54,7 @@ type Result struct {
 // operand stack as the old ones.
 type Correction struct {
 	Fault    string // describes the bug that the patch fixes
-	Old, New []byte // Old must occur exactly once in the functions of the module
+	Old, New []byte // the bytes of Old must occur exactly once in the functions of the module
 }
 
 // Rewrite validates and instruments a build of the JavaScript engine. It returns ErrModule for anything that it does

@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// ErrModule reports a module that the pass does not accept. A function that returns it returns no result.
+// ErrModule reports a module that this package does not accept. No result accompanies this error.
 var ErrModule = errors.New("meter: unsupported module")
 
 // refuse returns ErrModule with a formatted reason.
@@ -57,9 +57,9 @@ func (r *reader) u32() uint32 {
 	return 0
 }
 
-// skipLEB skips a LEB128 of at most max bytes, signed or not.
-func (r *reader) skipLEB(max int) {
-	for range max {
+// skipLEB skips a LEB128, signed or not, whose length is at most maxBytes.
+func (r *reader) skipLEB(maxBytes int) {
+	for range maxBytes {
 		if r.byte()&0x80 == 0 {
 			return
 		}

@@ -61,8 +61,8 @@ func (m *parsedModule) estimateSizes() {
 	m.Size = Size{Compiled: base, Interpreted: base}
 	// wazero reuses its working memory from one function to the next, so only the largest function counts.
 	var largest Size
-	// copies is an upper bound on the code for copying values where control flow merges. Ordinary code needs far less,
-	// so it counts only in m.Compiling, and not in m.Size.
+	// The machine code that copies values where control flow merges is estimated by an upper bound. Ordinary code needs far
+	// less, so the bound counts only in m.Compiling, and not in m.Size.
 	var copies int
 	for _, b := range m.bodies {
 		m.Size.add(b.size)
