@@ -123,11 +123,11 @@ func verify(r *Request, der, data, signature []byte) ([]byte, error) {
 	return []byte{0}, nil
 }
 
-// encryptOrDecrypt implements the operations "encrypt" and "decrypt". The third input is the IV for AES-CBC, the
-// counter block for AES-CTR, or the label for RSA-OAEP.
-func encryptOrDecrypt(r *Request, key, data, third []byte) ([]byte, error) {
+// encryptOrDecrypt implements the operations "encrypt" and "decrypt". The last input is the IV for AES-CBC, the counter
+// block for AES-CTR, or the label for RSA-OAEP.
+func encryptOrDecrypt(r *Request, key, data, ivOrLabel []byte) ([]byte, error) {
 	if r.Algorithm == "RSA-OAEP" {
-		return cryptOAEP(r, key, data, third)
+		return cryptOAEP(r, key, data, ivOrLabel)
 	}
 	block, err := aes.NewCipher(key)
 	if err != nil {
@@ -136,20 +136,20 @@ func encryptOrDecrypt(r *Request, key, data, third []byte) ([]byte, error) {
 	if r.Algorithm == "AES-KW" {
 		return cryptKW(r, block, data)
 	}
-	if len(third) != aes.BlockSize {
-		return nil, fmt.Errorf("%w: the initialisation vector has %d bytes, not 16", ErrOperation, len(third))
+	if len(ivOrLabel) != aes.BlockSize {
+		return nil, fmt.Errorf("%w: the initialisation vector has %d bytes, not 16", ErrOperation, len(ivOrLabel))
 	}
 	switch r.Algorithm {
 	case "AES-CBC":
-		return cryptCBC(r, block, data, third)
+		return cryptCBC(r, block, data, ivOrLabel)
 	case "AES-CTR":
-		return r.cryptCTR(block, third, data)
+		return r.cryptCTR(block, ivOrLabel, data)
 	}
 	return nil, r.unsupportedError()
 }
 
-// cryptCTR encrypts or decrypts with AES-CTR. Only the last r.Length bits of the counter block count, and they wrap
-// around to zero. It refuses data so long that a counter value would repeat, because a reused key stream reveals the
+// cryptCTR encrypts or decrypts with AES-CTR. Only the last r.Length bits of the counter block are incremented, and they
+// wrap around to zero. It refuses data so long that a counter value would repeat, because a reused key stream reveals the
 // plaintexts.
 func (r *Request) cryptCTR(block cipher.Block, counter, data []byte) ([]byte, error) {
 	bits := r.Length
@@ -236,12 +236,12 @@ func cryptOAEP(r *Request, der, data, label []byte) ([]byte, error) {
 	return out, nil
 }
 
-// deriveBits implements the operation "derive". HKDF and PBKDF2 return r.Length bytes, and use third as the salt. HKDF
-// uses data as its info. ECDH and X25519 return the whole shared secret, and use third as the peer's public key.
-func deriveBits(r *Request, key, data, third []byte) ([]byte, error) {
+// deriveBits implements the operation "derive". HKDF and PBKDF2 take a salt and return r.Length bytes, and only HKDF uses
+// info. ECDH and X25519 take the peer's public key instead of a salt, and return the whole shared secret.
+func deriveBits(r *Request, key, info, saltOrPeerKey []byte) ([]byte, error) {
 	switch r.Algorithm {
 	case "ECDH", "X25519":
-		return agreeOnSecret(r, key, third)
+		return agreeOnSecret(r, key, saltOrPeerKey)
 	}
 	newHash, _, err := r.newHash()
 	if err != nil {
@@ -253,13 +253,13 @@ func deriveBits(r *Request, key, data, third []byte) ([]byte, error) {
 	var out []byte
 	switch r.Algorithm {
 	case "HKDF":
-		out, err = hkdf.Key(newHash, key, third, string(data), r.Length)
+		out, err = hkdf.Key(newHash, key, saltOrPeerKey, string(info), r.Length)
 	case "PBKDF2":
 		outputBlocks := max(1, (r.Length+31)/32)
 		if r.Iterations < 1 || r.Iterations > MaxIterations/outputBlocks {
 			return nil, fmt.Errorf("%w: PBKDF2 allows 1 to %d iterations for each 32 bytes", ErrOperation, MaxIterations)
 		}
-		out, err = pbkdf2.Key(newHash, string(key), third, r.Iterations, r.Length)
+		out, err = pbkdf2.Key(newHash, string(key), saltOrPeerKey, r.Iterations, r.Length)
 	default:
 		return nil, r.unsupportedError()
 	}

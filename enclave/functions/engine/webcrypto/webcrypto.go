@@ -21,7 +21,8 @@ var (
 	ErrOperation = errors.New("webcrypto: the operation failed")
 )
 
-// Request describes an operation. Do and Algorithm determine which of the other fields are used.
+// Request describes an operation. The operation's name, in the field Do, and its Algorithm determine which of the other
+// fields are used.
 type Request struct {
 	Do         string `json:"do"`        // generate, import, export, sign, verify, encrypt, decrypt, derive
 	Algorithm  string `json:"algorithm"` // the algorithm's name in the Web Cryptography API
@@ -45,9 +46,9 @@ const (
 	maxDerived    = 8 << 10   // bytes that one operation may derive
 )
 
-// Run performs the operation that r describes. Depending on the operation, the third input is an initialisation vector,
+// Run performs the operation that r describes. Depending on the operation, the extra input is an initialisation vector,
 // a signature, a salt or a peer's public key.
-func Run(r *Request, key, data, third []byte) ([]byte, error) {
+func Run(r *Request, key, data, extra []byte) ([]byte, error) {
 	switch r.Do {
 	case "generate":
 		return generateKey(r)
@@ -58,11 +59,11 @@ func Run(r *Request, key, data, third []byte) ([]byte, error) {
 	case "sign":
 		return sign(r, key, data)
 	case "verify":
-		return verify(r, key, data, third)
+		return verify(r, key, data, extra)
 	case "encrypt", "decrypt":
-		return encryptOrDecrypt(r, key, data, third)
+		return encryptOrDecrypt(r, key, data, extra)
 	case "derive":
-		return deriveBits(r, key, data, third)
+		return deriveBits(r, key, data, extra)
 	}
 	return nil, fmt.Errorf("%w: %.40q", ErrUnsupported, r.Do)
 }
