@@ -85,7 +85,7 @@ func (l List) Strings() []string {
 	return out
 }
 
-// Find reports whether the list allows an origin (listed), and whether an entry without a wildcard does so (named).
+// Find reports whether the list allows an origin. The second result is true only if an entry without a wildcard allows it.
 func Find(l List, o Origin) (listed, named bool) {
 	for _, entry := range l.origins {
 		if entry == o {
