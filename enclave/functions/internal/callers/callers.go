@@ -16,7 +16,7 @@ import (
 // a restart, and when another host takes over the project.
 type List map[[32]byte]*Use
 
-// Use tracks how much of its limits one caller is using. A nil *Use is an anonymous caller, which has no limits.
+// A Use tracks how much of its limits one caller is using. A nil *Use is an anonymous caller, which has no limits.
 type Use struct {
 	caller  wire.Caller
 	limiter *rate.Limiter // nil if the caller has no rate limit
@@ -47,7 +47,7 @@ func (c List) Limited() bool {
 	return false
 }
 
-// Find returns the caller that has the given key, or a refusal if the key does not allow a call of function at this
+// Find returns the caller that has the given key, or a refusal if the key does not allow calling the named function at this
 // time. If the list is empty, anyone may call, and both results are nil.
 func (c List) Find(key []byte, function string, now time.Time) (*Use, *wire.CallError) {
 	if len(c) == 0 {
