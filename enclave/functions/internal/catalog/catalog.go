@@ -39,7 +39,7 @@ type Catalog interface {
 	Find(ctx context.Context, prefixes []string, limit int) []wire.ProjectID
 	// Stores returns the names of all stores, for a key rotation.
 	Stores(ctx context.Context) ([]string, error)
-	// Backup adds all stores to a backup. The function open must open a project and return its key id.
+	// Backup adds all stores to a backup. The callback must open a project and return its key id.
 	Backup(ctx context.Context, w *backup.Writer, open func(wire.ProjectID) (wire.ProjectID, error)) error
 
 	// Known reports whether a project has a store. It does not request any key from the cluster.
@@ -48,10 +48,9 @@ type Catalog interface {
 	CheckRoom(ctx context.Context, id wire.ProjectID) error
 	// Locate returns the key id of a project's store, which is the project's own id or that of a branch.
 	Locate(ctx context.Context, id wire.ProjectID, mode Mode) (keyID wire.ProjectID, err error)
-	// Options returns the options for opening a project's store. The argument files is the project's part of the local
-	// disk.
+	// Options returns the options for opening a project's store. The given Files are the project's part of the local disk.
 	Options(id, keyID wire.ProjectID, files persist.Files) persist.Options
-	// Fits returns an error if a transaction would exceed the project's quotas.
+	// Fits returns an error if a transaction would exceed the project's quotas. The Grant caches the store's quota usage.
 	Fits(ctx context.Context, id wire.ProjectID, grant *Grant, tx *persist.Tx) error
 	// Closed accounts for what a store has written between the last call of Fits and being closed.
 	Closed(id wire.ProjectID, grant *Grant, store *persist.Map)
@@ -97,9 +96,10 @@ func (c *Config) Register(keyID wire.ProjectID) persist.Register {
 	return c.Registers(keyID)
 }
 
-// OrLostRotation returns a sentence to append to an error message about a store that no key can decrypt. A store records
-// its key version only once a rotation has changed it. So a store that was created under a version which a recovery has
-// lost looks as if it belonged to another runtime.
+// OrLostRotation returns a sentence to append to an error message about a store that no key can decrypt. The sentence names
+// another possible cause: a recovery of the cluster may have lost the key rotation under which the store was created. Such
+// a store looks as if it belonged to another runtime, because a store records its key version only once a rotation has
+// changed it.
 func (c *Config) OrLostRotation() string {
 	if !workloadkeys.Rotates(c.Keys) {
 		return ""
@@ -147,7 +147,7 @@ type Entry struct {
 	Deployed int64             `cbor:"5,keyasint,omitempty"` // Unix milliseconds; 0 if unknown
 	Works    bool              `cbor:"6,keyasint,omitempty"` // the project has schedules or jobs
 	Deleted  bool              `cbor:"7,keyasint,omitempty"` // the project was deleted, and only its deployment remains
-	Past     []byte            `cbor:"8,keyasint,omitempty"` // the result of history.End
+	Past     []byte            `cbor:"8,keyasint,omitempty"` // what remains of a deleted project's history; see history.End
 	Bytes    int64             `cbor:"9,keyasint,omitempty"` // the size of a store in a Table, rounded up
 	Plan
 }

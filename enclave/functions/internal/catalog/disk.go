@@ -20,8 +20,8 @@ const (
 	MaxListed = 1 << 20 // the maximum number of records in ListFile
 )
 
-// Disk tracks how much of the local disk the projects use. It enforces three quotas: the number of projects, the bytes of
-// one project, and the bytes of all projects.
+// Disk tracks how much of the local disk the projects use. It enforces quotas on the number of projects (maxProjects), on
+// the bytes of one project (projectQuota), and on the bytes of all projects (totalQuota).
 type Disk struct {
 	files                    persist.Files
 	projectQuota, totalQuota int64      // bytes
@@ -37,7 +37,7 @@ type Disk struct {
 // usage is the total size of one project's files, in bytes. Disk.mu guards it.
 type usage struct{ total int64 }
 
-// OpenDisk reads the list of projects and measures their files. It removes projects from the list whose store is gone.
+// OpenDisk reads the list of projects and measures their files. A project whose store is gone is removed from the list.
 func OpenDisk(files persist.Files, maxProjects int, projectQuota, totalQuota int64) (*Disk, error) {
 	if _, _, err := readInfo(files); err != nil {
 		return nil, fmt.Errorf("functions: %s: %w", InfoFile, err)
@@ -201,8 +201,14 @@ func (d *Disk) Totals() (projects int, size int64) {
 	return len(d.known), d.used
 }
 
-// addUsage adds n bytes to a project's usage; n may be negative. It returns ErrDisk if growth would exceed a quota,
-// unless written says that the bytes are already on the disk.
+// Values of the last argument of Disk.addUsage and quotaFile.accountSize.
+const (
+	alreadyOnDisk = true  // count the bytes, whatever the quotas say
+	notYetOnDisk  = false // check the quotas first
+)
+
+// addUsage adds n bytes to a project's usage; n may be negative. It returns ErrDisk if growth would exceed a quota, unless
+// the bytes are already on the disk.
 func (d *Disk) addUsage(u *usage, n int64, written bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -232,7 +238,7 @@ func (q *QuotaFiles) Reset() {
 }
 
 // Release stops counting the bytes of a file that is about to be replaced or removed.
-func (q *QuotaFiles) Release(size int64) { _ = q.disk.addUsage(q.usage, -size, true) }
+func (q *QuotaFiles) Release(size int64) { _ = q.disk.addUsage(q.usage, -size, alreadyOnDisk) }
 
 // Abandon measures the project's files again when its store is not open, for example because opening failed. If the
 // project has no files, the Disk forgets it, although its record stays in ListFile until the next start.
@@ -242,7 +248,7 @@ func (q *QuotaFiles) Abandon() {
 	if err != nil {
 		return
 	}
-	_ = q.disk.addUsage(q.usage, n, true)
+	_ = q.disk.addUsage(q.usage, n, alreadyOnDisk)
 	q.disk.mu.Lock()
 	defer q.disk.mu.Unlock()
 	if u := q.disk.known[q.id]; !found && u != nil && u.total == 0 {
@@ -267,7 +273,7 @@ func (q *QuotaFiles) trackFile(f persist.File, err error) (persist.File, error) 
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	_ = q.disk.addUsage(q.usage, size, true)
+	_ = q.disk.addUsage(q.usage, size, alreadyOnDisk)
 	return &quotaFile{File: f, files: q, size: size}, nil
 }
 
@@ -278,7 +284,7 @@ type quotaFile struct {
 	size  int64
 }
 
-// accountSize records that the file has, or is about to have, the given size. See Disk.addUsage for written.
+// accountSize records that the file has, or is about to have, the given size.
 func (f *quotaFile) accountSize(size int64, written bool) error {
 	if err := f.files.disk.addUsage(f.files.usage, size-f.size, written); err != nil {
 		return err
@@ -295,13 +301,13 @@ func (f *quotaFile) ReadsAtAnyTime() bool {
 
 // WriteAt implements persist.File.
 func (f *quotaFile) WriteAt(b []byte, at int64) (int, error) {
-	if err := f.accountSize(max(f.size, at+int64(len(b))), false); err != nil {
+	if err := f.accountSize(max(f.size, at+int64(len(b))), notYetOnDisk); err != nil {
 		return 0, err
 	}
 	n, err := f.File.WriteAt(b, at)
 	if err != nil { // count only what has really been written
 		if size, sizeErr := f.File.Size(); sizeErr == nil {
-			_ = f.accountSize(size, true)
+			_ = f.accountSize(size, alreadyOnDisk)
 		}
 	}
 	return n, err
@@ -312,5 +318,5 @@ func (f *quotaFile) Truncate(size int64) error {
 	if err := f.File.Truncate(size); err != nil {
 		return err
 	}
-	return f.accountSize(size, true)
+	return f.accountSize(size, alreadyOnDisk)
 }

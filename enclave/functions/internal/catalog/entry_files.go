@@ -11,9 +11,11 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// A key rotation cannot re-encrypt the entries of deleted projects, because no list names them. Instead, the host keeps
-// the old entry keys and mark keys in OldKeysFile, which is encrypted with the newest key. From an entry that only a
-// retired key decrypts, nothing but the field Past is used.
+// A key rotation cannot re-encrypt the catalog entries of deleted projects, because no list names them. Instead, the host
+// keeps the keys of earlier versions in OldKeysFile, which is encrypted with the newest key. There are two kinds: entry keys,
+// which encrypt catalog entries, and mark keys, which encrypt the project states that callers keep (see package history).
+//
+// If only a retired key decrypts an entry, nothing is taken from it but Entry.Past, the deleted project's history.
 const (
 	OldKeysFile  = "cards.keys"
 	oldKeysLabel = "claviger/functions/old-card-keys/v1"

@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
-// Files is the catalog of a host that keeps its stores in files. A host with a Table also has one, for cached images
-// and for projects that have not been migrated into the database.
+// Files is the catalog of a host that keeps its stores in files. A host with a Table (the catalog in a shared database) also
+// has one, for its cache of evaluated programs and for projects that have not been migrated into the database.
 type Files struct {
 	Config
 	*EntryFiles
@@ -42,17 +42,17 @@ func (f *Files) ReadAll(_ context.Context, ids []wire.ProjectID) []*Entry {
 }
 
 // Owned implements Catalog.
-func (f *Files) Owned(_ context.Context, owner ed25519.PublicKey, found func(wire.ProjectID, *Entry)) (unread int, _ error) {
-	return f.OwnedAmong(f.Disk.Projects(), owner, found), nil
+func (f *Files) Owned(_ context.Context, owner ed25519.PublicKey, visit func(wire.ProjectID, *Entry)) (unread int, _ error) {
+	return f.OwnedAmong(f.Disk.Projects(), owner, visit), nil
 }
 
 // OwnedAmong is like Owned, but considers only the given projects.
-func (f *Files) OwnedAmong(ids []wire.ProjectID, owner ed25519.PublicKey, found func(wire.ProjectID, *Entry)) (unread int) {
+func (f *Files) OwnedAmong(ids []wire.ProjectID, owner ed25519.PublicKey, visit func(wire.ProjectID, *Entry)) (unread int) {
 	for _, id := range ids {
 		if e := f.Read(id); e == nil {
 			unread++
 		} else if owner.Equal(e.Owner) {
-			found(id, e)
+			visit(id, e)
 		}
 	}
 	return unread
@@ -134,8 +134,9 @@ func (f *Files) CheckRoom(_ context.Context, id wire.ProjectID) error {
 	return f.Disk.checkProjectLimit(id)
 }
 
-// Locate implements Catalog. A store is created in a branch only in the mode Branch. Otherwise the untrusted host could
-// deliver an old deployment to the empty store of a branch.
+// Locate implements Catalog. A branch is a copy of a project that was started afresh at this site; see BranchOf. A store is
+// created in a branch only in the mode Branch. Otherwise the untrusted host could deliver an old deployment to the empty
+// store of a branch.
 func (f *Files) Locate(ctx context.Context, id wire.ProjectID, mode Mode) (wire.ProjectID, error) {
 	exists, err := f.Known(ctx, id)
 	switch {
@@ -197,16 +198,17 @@ func (f *Files) Attended(context.Context, wire.ProjectID) bool { return true }
 func (f *Files) Images() *Images { return nil }
 
 // Foreign reports whether a project's files belong to another runtime, judging by the fact that this runtime has never
-// used the project's register. On a host without registers it always returns true.
+// used the project's rollback register. On a host without registers it always returns true.
 func (f *Files) Foreign(ctx context.Context, id wire.ProjectID) bool {
 	keyID, err := NamedInFiles(f.Config.Files, id)
 	r := f.Register(keyID)
 	return r == nil || (err == nil && stores.Unused(ctx, r))
 }
 
-// Remove removes the files of a closed project. Only its entry remains, and holds past, the remainder of its history.
-func (f *Files) Remove(id wire.ProjectID, past []byte) error {
-	removeErr := f.removeFiles(id, past)
+// Remove removes the files of a closed project. Only its catalog entry remains, with historyEnd as the remainder of the
+// project's history.
+func (f *Files) Remove(id wire.ProjectID, historyEnd []byte) error {
+	removeErr := f.removeFiles(id, historyEnd)
 
 	// Measure what is left, even if the removal has failed.
 	quota, admitErr := f.Disk.Admit(id)
@@ -216,12 +218,12 @@ func (f *Files) Remove(id wire.ProjectID, past []byte) error {
 	return errors.Join(removeErr, admitErr)
 }
 
-// removeFiles saves past in the entry before it removes anything. It then removes the store first, because the other
+// removeFiles saves historyEnd in the entry before it removes anything. It then removes the store first, because the other
 // files mean nothing without it.
-func (f *Files) removeFiles(id wire.ProjectID, past []byte) error {
+func (f *Files) removeFiles(id wire.ProjectID, historyEnd []byte) error {
 	files := f.Config.Files
 	entry := cmp.Or(f.Read(id), &Entry{})
-	entry.Past = past
+	entry.Past = historyEnd
 	if err := f.Write(id, entry); err != nil {
 		return err
 	}
@@ -231,7 +233,7 @@ func (f *Files) removeFiles(id wire.ProjectID, past []byte) error {
 	return errors.Join(
 		RemoveFile(files, ImageFile(id)),
 		SetBranch(files, id, nil),
-		f.Write(id, &Entry{Past: past}),
+		f.Write(id, &Entry{Past: historyEnd}),
 	)
 }
 

@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Limits and format of images.
+// Limits and format of images. An image is the memory of a program after its code has been evaluated.
 const (
 	MaxImage  = 80 << 20         // bytes of one image
 	ImageTime = 10 * time.Second // the timeout of one operation on an image
@@ -29,9 +29,10 @@ const (
 	imageHeadSize       = 16 + 4    // the id of the first page, and the number of pages
 )
 
-// Images is a cache of evaluated programs that hosts share through a Table. Each encrypted memory image is kept as a
-// store with a single version. The hosts' store lists the images, so that the least recently used ones can be evicted.
-// If the database loses an image or returns a wrong one, the host evaluates the code itself.
+// Images is a cache of evaluated programs that hosts share through a Table (a database). Each encrypted memory image is kept
+// as a store with a single version. The hosts' store, which holds the data common to all hosts, lists the images, so that
+// the least recently used ones can be evicted. If the database loses an image or returns a wrong one, the host evaluates the
+// code itself.
 type Images struct {
 	cfg   *Config
 	table persist.Table
@@ -120,7 +121,7 @@ func (s *Images) Put(ctx context.Context, key ImageKey, sealed []byte) error {
 		return err
 	}
 
-	first := persist.PageID(wire.NewInvocation())
+	first := persist.PageID(wire.NewInvocation()) // a random id
 	binary.BigEndian.PutUint32(first[12:], 0)
 	pieces := slices.Collect(slices.Chunk(sealed, imagePageSize))
 	head := binary.BigEndian.AppendUint32(first[:], uint32(len(pieces)))

@@ -20,13 +20,13 @@ const (
 )
 
 type info struct {
-	// Holder distinguishes this directory from those of other hosts, in the cluster's record of who needs which key
-	// version. It is included in backups.
+	// Holder distinguishes this directory from those of other hosts in the cluster's list of key holders, which records who
+	// needs which key version. It is included in backups.
 	Holder string `json:"holder,omitempty"`
 }
 
-// readInfo reads InfoFile, and fails if the directory requires a later software release. The result raw is nil if the
-// file does not exist.
+// readInfo reads InfoFile, and fails if the directory requires a later software release. It also returns the file's bytes,
+// which are nil if the file does not exist.
 func readInfo(files persist.Files) (i info, raw []byte, err error) {
 	raw, err = readFile(files, InfoFile, maxInfoFile)
 	if err != nil || raw == nil {
@@ -57,7 +57,7 @@ func (d *Disk) Holder(create bool) (string, error) {
 	return "functions/files-" + i.Holder, err
 }
 
-// writeHolder sets the holder in InfoFile, whose current content is previous. It preserves all other fields, because a
+// writeHolder sets the holder in InfoFile, given the file's previous content. It preserves all other fields, because a
 // later software release may have written some.
 func writeHolder(files persist.Files, previous []byte, holder string) error {
 	fields := map[string]json.RawMessage{}

@@ -20,7 +20,8 @@ import (
 )
 
 // Hosts that share a Table keep one additional store in it, called the hosts' store. It contains the catalog, and the
-// list of hosts (see package site).
+// list of hosts (see package site). A key id names a store's encryption key and its rollback register. It is the project's
+// id, unless the store is a branch (see BranchOf).
 const (
 	HostsStore = "hosts"
 
@@ -63,7 +64,7 @@ func OpenTable(ctx context.Context, cfg *Config, table persist.Table, create boo
 	}
 
 	t := &Table{Store: store, cfg: cfg, table: table, images: Images{cfg, table, store}}
-	if _, joint := table.(persist.Joint); joint && o.Register != nil {
+	if _, joint := table.(persist.Joint); joint && o.Register != nil { // only a Joint table can commit to several stores at once
 		t.Heads, err = persist.NewHeads(store, prefixHead, func() bool { return true })
 		if err != nil {
 			return nil, errors.Join(err, store.Close())
@@ -109,8 +110,8 @@ func projectIDInKey(key []byte, prefix string) (id wire.ProjectID, ok bool) {
 	return id, len(key) == len(prefix)+len(id)
 }
 
-// readEntry returns a project's entry, or nil if it is missing or damaged. The result exists is also true for a damaged
-// entry.
+// readEntry returns a project's entry, or nil if it is missing or damaged. The boolean says whether anything is stored for
+// the project, so it is true for a damaged entry.
 func readEntry(tx *persist.Tx, id wire.ProjectID) (e *Entry, exists bool) {
 	entry, exists, err := records.Get[Entry](tx, projectKey(prefixEntry, id))
 	if err != nil || !exists {
@@ -174,7 +175,7 @@ func putEntry(tx *persist.Tx, id wire.ProjectID, e *Entry) error {
 }
 
 // Owned implements Catalog.
-func (t *Table) Owned(ctx context.Context, owner ed25519.PublicKey, found func(wire.ProjectID, *Entry)) (unread int, err error) {
+func (t *Table) Owned(ctx context.Context, owner ed25519.PublicKey, visit func(wire.ProjectID, *Entry)) (unread int, err error) {
 	prefix := prefixOwner + string(owner)
 	err = t.Store.View(ctx, func(tx *persist.Tx) error {
 		for key := range tx.Keys([]byte(prefix)) {
@@ -186,7 +187,7 @@ func (t *Table) Owned(ctx context.Context, owner ed25519.PublicKey, found func(w
 			if e == nil {
 				unread++
 			} else if owner.Equal(e.Owner) {
-				found(id, e)
+				visit(id, e)
 			}
 		}
 		return nil
@@ -238,8 +239,9 @@ func (t *Table) storeExists(ctx context.Context, id wire.ProjectID) (bool, error
 		return head.Version > 0, err
 	}
 
-	// The store seems to be missing, but this could be a former primary that a failover has replaced, and that lacks the
-	// newest projects. Lasting detects that. It costs a write, so it is used only for projects that the catalog lists.
+	// The store seems to be missing, but the database could be a former primary that a failover has replaced, and that lacks
+	// the newest projects. Reading through table.Lasting detects that. It costs a write, so it is done only for projects that
+	// the catalog lists.
 	if t.Away != nil && t.Away() != nil {
 		return false, wire.ErrUnreached
 	}
@@ -261,7 +263,7 @@ func (t *Table) Branch(ctx context.Context, id wire.ProjectID) ([]byte, error) {
 	})
 }
 
-// Locate implements Catalog. The caller must call Receive first.
+// Locate implements Catalog. The caller must first call Receive, which migrates the project out of the local files.
 func (t *Table) Locate(ctx context.Context, id wire.ProjectID, mode Mode) (wire.ProjectID, error) {
 	exists, err := t.storeExists(ctx, id)
 	if err != nil {
@@ -288,8 +290,8 @@ func (t *Table) Locate(ctx context.Context, id wire.ProjectID, mode Mode) (wire.
 	return BranchOf(id, branch), t.countNewProject(ctx, id)
 }
 
-// replaceBranch replaces the branch previous with a new one, and returns that. If another host has already replaced it,
-// it returns that host's branch.
+// replaceBranch replaces the project's previous branch with a new one, and returns that. If another host has already replaced
+// it, it returns that host's branch.
 func (t *Table) replaceBranch(ctx context.Context, id wire.ProjectID, previous []byte) (branch []byte, err error) {
 	err = t.Store.Update(ctx, func(tx *persist.Tx) (err error) {
 		branch, _, err = tx.Get(projectKey(prefixBranch, id))
@@ -324,8 +326,8 @@ func (t *Table) Options(id, keyID wire.ProjectID, _ persist.Files) persist.Optio
 	return o
 }
 
-// acceptedID returns the id of the register in which signers can accept an older state of a project in place of the
-// version newest.
+// acceptedID returns the id of the register in which signers can accept an older state of a project in place of its newest
+// version. Each newest version has its own such register.
 func acceptedID(keyID wire.ProjectID, newest [32]byte) wire.ProjectID {
 	return sha256.Sum256(framing.Fields("claviger/functions/accepted/v1", keyID[:], newest[:]))
 }

@@ -17,10 +17,10 @@ import (
 // announceBatchSize is the maximum number of entries that one transaction of Announce changes.
 const announceBatchSize = 8192
 
-// Announce records which projects the host at address still has to migrate from its local files, and replaces that host's
-// earlier list. Without this record, a backup made at another host would silently omit those projects.
-func (t *Table) Announce(ctx context.Context, address string, coming []wire.ProjectID) error {
-	if err := t.replacePending(ctx, address, coming); err != nil {
+// Announce records which projects the host with the given address still has to migrate from its local files, and replaces
+// that host's earlier list. Without this record, a backup made at another host would silently omit those projects.
+func (t *Table) Announce(ctx context.Context, address string, pending []wire.ProjectID) error {
+	if err := t.replacePending(ctx, address, pending); err != nil {
 		return fmt.Errorf("functions: announcing file-based projects to the other hosts: %w", err)
 	}
 	return nil
@@ -65,7 +65,7 @@ func (t *Table) replacePending(ctx context.Context, address string, ids []wire.P
 	return nil
 }
 
-// Stores implements Catalog. The hosts' store comes last.
+// Stores implements Catalog. The hosts' store, which holds the catalog itself, comes last.
 func (t *Table) Stores(ctx context.Context) ([]string, error) {
 	names, err := records.Read(ctx, t.Store, new(inventory).readStores)
 	return append(names, HostsStore), err

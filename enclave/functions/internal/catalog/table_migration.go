@@ -13,9 +13,9 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
-// A host that has kept its projects in files can be given a Table. Each project then migrates into the Table before it is
-// next opened. The project's rollback register determines which of the two copies is valid. The files are renamed, and
-// remain as a snapshot from the time of the migration.
+// A host that has kept its projects in files can be given a Table, which is a shared database. Each project then migrates
+// into the Table before it is next opened. The project's rollback register determines which of the two copies is valid. The
+// files are renamed, and remain as a snapshot from the time of the migration.
 
 // Apart is the prefix that is added to the name of a project's file if another host has already migrated the same project
 // with different data. The file keeps the newest state that this host had.
@@ -30,16 +30,16 @@ func (t *Table) mayBeInFiles(id wire.ProjectID) bool {
 
 // Receive migrates a project from the local files into the Table. It does nothing if the project is not in the files. The
 // caller must prevent other goroutines from opening the project meanwhile.
-func (t *Table) Receive(ctx context.Context, from *Files, id wire.ProjectID) error {
-	if inFiles, err := from.Known(ctx, id); err != nil || !inFiles {
+func (t *Table) Receive(ctx context.Context, files *Files, id wire.ProjectID) error {
+	if inFiles, err := files.Known(ctx, id); err != nil || !inFiles {
 		return err
 	}
-	source, keyID, err := from.standaloneOptions(id)
+	source, keyID, err := files.standaloneOptions(id)
 	if err != nil {
 		return err
 	}
 
-	err = t.migrateStore(ctx, from, id, keyID, source)
+	err = t.migrateStore(ctx, files, id, keyID, source)
 	if errors.Is(err, ErrElsewhere) {
 		file, err := stores.SetAside(t.cfg.Files, StoreName(id), Apart)
 		t.cfg.Logger.Warn(
@@ -51,7 +51,7 @@ func (t *Table) Receive(ctx context.Context, from *Files, id wire.ProjectID) err
 		return err
 	}
 
-	if err := t.addEntryIfMissing(ctx, id, cmp.Or(from.Read(id), &Entry{})); err != nil {
+	if err := t.addEntryIfMissing(ctx, id, cmp.Or(files.Read(id), &Entry{})); err != nil {
 		return err
 	}
 	file, err := stores.SetAside(t.cfg.Files, StoreName(id), stores.Departed)
@@ -59,13 +59,13 @@ func (t *Table) Receive(ctx context.Context, from *Files, id wire.ProjectID) err
 	return err
 }
 
-// migrateStore moves a project's store and its branch into the Table. It returns ErrElsewhere if the Table already has a
-// store of the project that cannot stand in for this one.
-func (t *Table) migrateStore(ctx context.Context, from *Files, id, keyID wire.ProjectID, source persist.Options) error {
+// migrateStore moves a project's store and its branch (see BranchOf) into the Table. It returns ErrElsewhere if the Table
+// already has a store of the project that cannot stand in for this one.
+func (t *Table) migrateStore(ctx context.Context, files *Files, id, keyID wire.ProjectID, source persist.Options) error {
 	move := &stores.Move{From: source, To: t.Options(id, keyID, nil)}
 	err := move.Run(ctx)
 	if errors.Is(err, stores.ErrNameTaken) { // two hosts have had the project, each in its own branch
-		return t.checkNothingLost(ctx, from, id)
+		return t.checkNothingLost(ctx, files, id)
 	}
 	if err != nil || keyID == id {
 		return err
@@ -109,9 +109,11 @@ func readDeployment(ctx context.Context, o persist.Options) (wire.Deployment, er
 // checkNothingLost checks that the store in the Table can stand in for the one in the files, and returns ErrElsewhere
 // if not. It can if the files have a deployment with "data: none", and the Table has the same or a later deployment.
 // Many hosts may have such a project.
-func (t *Table) checkNothingLost(ctx context.Context, from *Files, id wire.ProjectID) error {
-	local, err := from.Deployment(ctx, id)
-	if err != nil && !stores.WentOn(err) { // the files could be opened a moment ago, so a retry may succeed
+func (t *Table) checkNothingLost(ctx context.Context, files *Files, id wire.ProjectID) error {
+	local, err := files.Deployment(ctx, id)
+	// stores.WentOn means that the rollback register has moved past this copy of the store. After any other error a retry
+	// may succeed, because the files could be opened a moment ago.
+	if err != nil && !stores.WentOn(err) {
 		return err
 	}
 	settings, _ := wire.ParseSettings(local.Settings)

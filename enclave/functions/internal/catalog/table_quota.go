@@ -14,7 +14,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Totals holds the number and the total size of all projects in a Table, so that no host has to read all their entries.
+// Totals holds the number and the total size of all projects in a Table (a shared database), so that no host has to read all
+// their catalog entries.
 type Totals struct {
 	Projects int64 `cbor:"1,keyasint"`
 	Bytes    int64 `cbor:"2,keyasint"`
@@ -65,8 +66,8 @@ type Grant struct {
 	counted atomic.Int64 // the written bytes that countWritten has already charged
 }
 
-// Fits implements Catalog. A project reserves its size rounded up to a power of two. So a host has to update the hosts'
-// store only when the project has doubled, or has shrunk to a quarter. A transaction that does not make the store
+// Fits implements Catalog. A project reserves its size rounded up to a power of two. So a host has to update the shared
+// catalog only when the project has doubled, or has shrunk to a quarter. A transaction that does not make the store
 // larger, such as a deletion, is allowed even if the Table is full. The limit on the write rate applies to every
 // transaction.
 func (t *Table) Fits(ctx context.Context, id wire.ProjectID, grant *Grant, tx *persist.Tx) error {
@@ -92,8 +93,7 @@ func (t *Table) Fits(ctx context.Context, id wire.ProjectID, grant *Grant, tx *p
 	return nil
 }
 
-// matchesGrant reports whether a reservation of granted bytes is large enough for size, and less than four times as
-// large.
+// matchesGrant reports whether the granted reservation is at least size, and less than four times size.
 func matchesGrant(size, granted int64) bool { return size <= granted && size > granted/4 }
 
 // reserveBytes changes the reservation in a project's entry to size, unless it already matches, and returns the
@@ -157,8 +157,8 @@ type writeDebt struct {
 	at    time.Time
 }
 
-// chargeWrite adds written bytes to a project's leaky bucket, and reports whether the project may write more. The
-// bucket holds half of the budget, and drains by the other half in each period of oldPagesKept. So a project writes at
+// chargeWrite adds the bytes that were written to a project's leaky bucket, and reports whether the project may write more.
+// The bucket holds half of the budget, and drains by the other half in each period of oldPagesKept. So a project writes at
 // most about one budget in any such period.
 func (r *writeRates) chargeWrite(id wire.ProjectID, written, budget int64) bool {
 	r.mu.Lock()

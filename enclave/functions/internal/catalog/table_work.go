@@ -11,8 +11,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// The hosts' store has an index of the projects with background work. A site may have very many of them, so a host must
-// be able to read only what has changed. The index is therefore split into 256 partitions by the first byte of the
+// The store that all hosts share has an index of the projects with background work. There may be very many of them, so a
+// host must be able to read only what has changed. The index is therefore split into 256 partitions by the first byte of the
 // project id, and each partition has a change counter.
 const (
 	prefixWork   = "w/" // + id of a project that has schedules or jobs → the sequence number of its deployment
@@ -32,8 +32,8 @@ type News struct {
 	Parts    map[int]WorkPart // the partitions that have changed
 }
 
-// ReadNews reads the totals, and the partitions of the work index whose counters differ from those in known.
-func ReadNews(tx *persist.Tx, known []byte) (n News, err error) {
+// ReadNews reads the totals, and the partitions of the work index whose counters differ from knownCounters.
+func ReadNews(tx *persist.Tx, knownCounters []byte) (n News, err error) {
 	n.Parts = map[int]WorkPart{}
 	n.Totals, err = readTotals(tx)
 	if err != nil {
@@ -44,10 +44,10 @@ func ReadNews(tx *persist.Tx, known []byte) (n News, err error) {
 		return n, err
 	}
 
-	haveCounters := len(known) == countersSize && len(n.Counters) == countersSize
+	haveCounters := len(knownCounters) == countersSize && len(n.Counters) == countersSize
 	for part := range WorkParts {
 		at := counterSize * part
-		if haveCounters && bytes.Equal(known[at:at+counterSize], n.Counters[at:at+counterSize]) {
+		if haveCounters && bytes.Equal(knownCounters[at:at+counterSize], n.Counters[at:at+counterSize]) {
 			continue
 		}
 		n.Parts[part] = WorkPart{}
@@ -96,8 +96,9 @@ func updateWorkIndex(tx *persist.Tx, id wire.ProjectID, e *Entry) error {
 	return errors.Join(err, countersErr, tx.Put([]byte(keyCounters), counters))
 }
 
-// Attended implements Catalog. It reads the hosts' store, because another host may have removed the project from the work
-// index, or may have planned its next work for later.
+// Attended implements Catalog: it reports whether other hosts would run the project's jobs if this host stopped now. It reads
+// the shared store, because another host may have removed the project from the work index, or may have planned its next work
+// for later.
 func (t *Table) Attended(ctx context.Context, id wire.ProjectID) bool {
 	attended, _ := records.Read(ctx, t.Store, func(tx *persist.Tx) (bool, error) {
 		works, err := tx.Has(projectKey(prefixWork, id))
