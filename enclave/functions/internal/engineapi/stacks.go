@@ -25,9 +25,9 @@ type Stacks struct {
 
 type stacksKey struct{}
 
-// Use registers a user until leave is called, and returns a context whose calls share the kept coroutines. A goroutine
-// that makes calls with this context, or that calls leave, must not be locked to its thread. When the last user leaves,
-// no coroutine remains.
+// Use registers a user of s. It returns a context whose calls share the kept coroutines, and a function that unregisters
+// the user. A goroutine that makes calls with this context, or that calls that function, must not be locked to its thread.
+// When the last user has unregistered, no coroutine remains.
 func (s *Stacks) Use(ctx context.Context) (_ context.Context, leave func()) {
 	s.addUsers(1)
 	return context.WithValue(ctx, stacksKey{}, s), func() { s.addUsers(-1) }
@@ -112,8 +112,8 @@ func newCoroutine() *coroutine {
 // Callers pass false. The function's large frame is then reserved but never used, so no time is spent clearing it.
 //
 //go:noinline
-func growStack(use bool) {
-	if use {
+func growStack(touchFrame bool) {
+	if touchFrame {
 		var frame [48 << 10]byte
 		keepFrame(frame[:])
 	}
