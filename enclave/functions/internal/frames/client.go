@@ -161,7 +161,8 @@ func parseDocument(status int, raw []byte) ([]byte, error) {
 		return nil, wire.ParseProblem(status, raw)
 	}
 	var reply string
-	if err := wire.ParseDocument(raw, map[string]*string{"reply": &reply}, true); err != nil {
+	const allowUnknown = true
+	if err := wire.ParseDocument(raw, map[string]*string{"reply": &reply}, allowUnknown); err != nil {
 		return nil, err
 	}
 	return wire.ParseBase64("reply", reply)

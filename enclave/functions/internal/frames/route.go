@@ -157,8 +157,8 @@ func (r *Route) expireConn(c *clientConn) {
 	}
 }
 
-// takeIdleConn removes a connection from the pool that was used recently and that the host has not closed. It returns nil
-// if there is none.
+// takeIdleConn takes a connection out of the pool. It must have been used recently, and not have been closed by the host. The
+// result is nil if there is no such connection.
 func (r *Route) takeIdleConn() *clientConn {
 	if r == nil {
 		return nil
@@ -176,23 +176,24 @@ func (r *Route) takeIdleConn() *clientConn {
 		if time.Since(c.idleSince) < maxIdleTime && c.in.Buffered() == 0 && c.isQuiet() {
 			return c
 		}
-		r.releaseConn(c, false, false)
+		const reusable, lostCall = false, false
+		r.releaseConn(c, reusable, lostCall)
 	}
 }
 
-// releaseConn returns a connection to the pool if keep is set and it has not expired. Otherwise it closes the connection,
-// and also backs off if broken is set, which means that a call was lost on it.
-func (r *Route) releaseConn(c *clientConn, keep, broken bool) {
+// releaseConn returns a connection to the pool if it is reusable and has not expired. Otherwise it closes the connection,
+// and also backs off if a call was lost on it.
+func (r *Route) releaseConn(c *clientConn, reusable, lostCall bool) {
 	routes.mu.Lock()
 	defer routes.mu.Unlock()
-	if keep && !c.expired {
+	if reusable && !c.expired {
 		c.idleSince = time.Now()
 		r.idle = append(r.idle, c)
 		return
 	}
 	c.hangUp()
 	r.addOpen(-1)
-	if broken {
+	if lostCall {
 		r.backOff()
 	}
 }

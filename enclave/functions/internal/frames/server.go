@@ -28,8 +28,9 @@ const (
 // longAgo is a deadline in the past, which interrupts a blocked read.
 var longAgo = time.Unix(1, 0)
 
-// Call is an incoming call whose frame header has been read. Read returns its Length bytes. The handler answers either with
-// Reply, or by using the Call as an http.ResponseWriter, whose headers are discarded.
+// Call is an incoming call whose frame header has been read. Its Read method yields the rest of the frame, which has
+// Call.Length bytes. The handler answers either with Reply, or by using the Call as an http.ResponseWriter, whose headers are
+// discarded.
 type Call struct {
 	Length int64
 
@@ -63,7 +64,7 @@ func Serve(ctx context.Context, u *httpserver.Upgraded, serve func(context.Conte
 	c := &serverConn{Upgraded: u, in: exchange.NewInput(u, headerTimeout)}
 	ctx, c.cancel = context.WithCancel(ctx)
 	defer c.cancel()
-	stop := context.AfterFunc(u.Ending, c.interruptIdleRead)
+	stop := context.AfterFunc(u.Ending, c.interruptIdleRead) // u.Ending is done when the server shuts down
 	defer stop()
 
 	for ctx.Err() == nil && c.awaitFrame() {
