@@ -74,11 +74,11 @@ func (l lifeEnds) lastVersion(life randomID) (version uint64) {
 	return version
 }
 
-// withEnd returns a copy of l that accepts the states of end's life at least up to end's version.
-func (l lifeEnds) withEnd(end State) lifeEnds {
-	last := max(end.version(), l.lastVersion(end.life()))
-	l = slices.DeleteFunc(slices.Clone(l), func(s State) bool { return s.life() == end.life() })
-	l = append(l, newState(end.life(), randomID{}, last))
+// withEnd returns a copy of l that accepts the given state, and all earlier versions of the same life.
+func (l lifeEnds) withEnd(state State) lifeEnds {
+	last := max(state.version(), l.lastVersion(state.life()))
+	l = slices.DeleteFunc(slices.Clone(l), func(s State) bool { return s.life() == state.life() })
+	l = append(l, newState(state.life(), randomID{}, last))
 	return l[max(0, len(l)-maxLives):]
 }
 
@@ -111,14 +111,14 @@ func Current(tx *persist.Tx) (State, error) {
 	return State(raw), nil
 }
 
-// record is the history of a store, as one transaction sees it.
-type record struct {
+// storedHistory is the history of a store, as one transaction sees it.
+type storedHistory struct {
 	tx     *persist.Tx
 	newest State
 	past   lifeEnds
 }
 
-func readRecord(tx *persist.Tx) (r record, err error) {
+func readHistory(tx *persist.Tx) (r storedHistory, err error) {
 	r.tx = tx
 	if r.newest, err = Current(tx); err != nil || r.newest == (State{}) {
 		return r, err
@@ -134,7 +134,7 @@ func readRecord(tx *persist.Tx) (r record, err error) {
 // findInTerms looks for a state in the terms that the store remembers. It reports whether the state was found, and
 // whether its term is remembered at all. The states of a term form a chain, so it is enough to compare with the term's
 // last version.
-func (r *record) findInTerms(s State) (found, remembered bool, err error) {
+func (r *storedHistory) findInTerms(s State) (found, remembered bool, err error) {
 	if r.newest.sameTerm(s) {
 		return s.version() <= r.newest.version(), true, nil
 	}
@@ -149,7 +149,7 @@ func (r *record) findInTerms(s State) (found, remembered bool, err error) {
 }
 
 // includes reports whether a state is the newest one, or came before it.
-func (r *record) includes(s State) (bool, error) {
+func (r *storedHistory) includes(s State) (bool, error) {
 	found, remembered, err := r.findInTerms(s)
 	if err != nil || remembered {
 		return found, err
@@ -159,7 +159,7 @@ func (r *record) includes(s State) (bool, error) {
 
 // writeNextState stores the next state. The first state of a store starts a new life. If the term changes, the previous
 // term is recorded as ended.
-func (r *record) writeNextState(term randomID, version uint64) (State, error) {
+func (r *storedHistory) writeNextState(term randomID, version uint64) (State, error) {
 	next := newState(r.newest.life(), term, version)
 	if r.newest == (State{}) {
 		next = newState(wire.NewInvocation(), term, version)
@@ -171,13 +171,13 @@ func (r *record) writeNextState(term randomID, version uint64) (State, error) {
 	return next, r.tx.Put([]byte(keyState), next[:])
 }
 
-// putTerm records that a term has ended with the state last.
-func (r *record) putTerm(last State) error {
+// putTerm records that a term has ended, given the term's last state.
+func (r *storedHistory) putTerm(last State) error {
 	return r.tx.Put(last.termKey(), binary.BigEndian.AppendUint64(nil, last.version()))
 }
 
 // endedTerms returns the last state of each term that has ended.
-func (r *record) endedTerms() (last []State, err error) {
+func (r *storedHistory) endedTerms() (last []State, err error) {
 	for key, raw := range r.tx.Prefix([]byte(prefixTerm)) {
 		if len(key) != len(prefixTerm)+2*wire.IDSize || len(raw) != versionSize {
 			return nil, fmt.Errorf("%w: the stored history", wire.ErrFormat)
@@ -188,7 +188,7 @@ func (r *record) endedTerms() (last []State, err error) {
 }
 
 // dropOldTerms forgets the oldest terms beyond MaxTerms, and extends r.past so that their states are still accepted.
-func (r *record) dropOldTerms() error {
+func (r *storedHistory) dropOldTerms() error {
 	terms, err := r.endedTerms()
 	if err != nil || len(terms) <= MaxTerms {
 		return err

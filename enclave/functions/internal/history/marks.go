@@ -14,12 +14,12 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// MarkSize is the size of a mark in bytes.
+// MarkSize is the size in bytes of a mark, which is an encrypted State that a caller keeps.
 const MarkSize = chacha20poly1305.NonceSizeX + len(State{}) + chacha20poly1305.Overhead
 
-// keyOldMarkKeys holds the mark keys of earlier key versions, in the format of keyring.Merge. They are needed because a
-// caller can return with a mark long after its key version was retired. The keys are copied into backups and databases
-// with the rest of the store, and they decrypt nothing but old marks.
+// keyOldMarkKeys is the store key for the mark keys (see Marks) of earlier key versions, in the format of keyring.Merge. They
+// are needed because a caller can return with a mark long after its key version was retired. The keys are copied into
+// backups and databases with the rest of the store, and they decrypt nothing but old marks.
 const keyOldMarkKeys = "s/mark-keys"
 
 // Marks converts between states and marks. A mark is a state that is encrypted for a caller to keep, with a key that all
@@ -94,7 +94,7 @@ func (m Marks) Check(tx *persist.Tx, id wire.ProjectID, shown [][]byte) (refused
 	if len(shown) == 0 {
 		return nil, nil
 	}
-	r, err := readRecord(tx)
+	r, err := readHistory(tx)
 	if err != nil {
 		return nil, err
 	}
@@ -119,7 +119,7 @@ func (m Marks) Check(tx *persist.Tx, id wire.ProjectID, shown [][]byte) (refused
 }
 
 // rollbackRefusal returns a refusal that explains how the store differs from a state that a caller has seen.
-func (r *record) rollbackRefusal(seen State) *wire.CallError {
+func (r *storedHistory) rollbackRefusal(seen State) *wire.CallError {
 	switch {
 	case r.newest == State{} || r.newest.life() != seen.life():
 		return wire.Refuse(wire.CodeOlderState,
@@ -130,19 +130,19 @@ func (r *record) rollbackRefusal(seen State) *wire.CallError {
 	return wire.Refuse(wire.CodeOlderState, "the caller has seen different data of this project: the host has rolled it back, and it has changed since")
 }
 
-// MarkKeys returns the old mark keys in a project's store, merged with the keys in more.
-func MarkKeys(tx *persist.Tx, more []byte) ([]byte, error) {
+// MarkKeys returns the old mark keys in a project's store, merged with the extra keys.
+func MarkKeys(tx *persist.Tx, extra []byte) ([]byte, error) {
 	old, _, err := tx.Get([]byte(keyOldMarkKeys))
-	return keyring.Merge(old, more), err
+	return keyring.Merge(old, extra), err
 }
 
 // KeepMarkKeys adds old mark keys to those in a project's store.
-func KeepMarkKeys(tx *persist.Tx, more []byte) error {
+func KeepMarkKeys(tx *persist.Tx, extra []byte) error {
 	before, _, err := tx.Get([]byte(keyOldMarkKeys))
 	if err != nil {
 		return err
 	}
-	after := keyring.Merge(before, more)
+	after := keyring.Merge(before, extra)
 	if bytes.Equal(after, before) {
 		return nil
 	}

@@ -12,9 +12,10 @@ import (
 // ErrPutBack reports a rollback: this process has seen a state that is missing from the store's history.
 var ErrPutBack = errors.New("functions: the machine's host rolled back the project's data while the runtime was running")
 
-// Terms is what a process remembers about the stores that it has served. A project that is reopened continues in the
-// same term, so the untrusted host cannot create many terms by forcing the project to close. The zero value is ready to
-// use.
+// Terms is what a process remembers about the stores that it has served. A term is the series of changes that one process
+// makes in one life of a project, which lasts from the project's creation to its deletion. A project that is reopened
+// continues in the same term, so the untrusted host cannot create many terms by forcing the project to close. The zero value
+// is ready to use.
 type Terms struct {
 	mu     sync.Mutex
 	byLife map[projectLife]term
@@ -84,7 +85,7 @@ func (t *Terms) Seen(project wire.ProjectID, s State) State { return t.lookUp(pr
 // Advance writes and returns the state that results from a transaction. It must be the transaction's last change. It
 // returns ErrPutBack if the store has lost a state that this process has seen.
 func (t *Terms) Advance(ctx context.Context, project wire.ProjectID, tx *persist.Tx) (State, error) {
-	r, err := readRecord(tx)
+	r, err := readHistory(tx)
 	if err != nil {
 		return State{}, err
 	}
@@ -111,9 +112,9 @@ func (t *Terms) Advance(ctx context.Context, project wire.ProjectID, tx *persist
 	return next, nil
 }
 
-// confirmRollback decides whether it is due to a rollback that tx does not see a known state, and returns ErrPutBack if
-// so. The other explanation is that the store has committed a later version since tx began. In that case it returns nil,
-// because the commit of tx will fail anyway.
+// confirmRollback is called when tx does not see a state that this process knows. It returns ErrPutBack if the reason is a
+// rollback. The other explanation is that the store has committed a later version since tx began. In that case it returns
+// nil, because the commit of tx will fail anyway.
 func confirmRollback(ctx context.Context, tx *persist.Tx) error {
 	// Until tx is confirmed, its version includes commits that may still fail.
 	if err := tx.Confirm(ctx); err != nil {
@@ -125,17 +126,17 @@ func confirmRollback(ctx context.Context, tx *persist.Tx) error {
 	return ErrPutBack
 }
 
-// CheckHas returns ErrPutBack unless the store's history includes seen. This process must have seen that state before tx
-// began.
+// CheckHas returns ErrPutBack unless the store's history includes the given state, which this process must have seen before
+// tx began.
 func CheckHas(tx *persist.Tx, seen State) error {
-	r, err := readRecord(tx)
+	r, err := readHistory(tx)
 	if err != nil {
 		return err
 	}
 	return r.checkIncludes(seen)
 }
 
-func (r *record) checkIncludes(seen State) error {
+func (r *storedHistory) checkIncludes(seen State) error {
 	if seen == (State{}) {
 		return nil
 	}

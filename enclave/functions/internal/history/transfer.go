@@ -8,11 +8,12 @@ import (
 )
 
 // A project continues in another store when its owner migrates it, or deletes it and deploys it again. The history has to
-// be carried over, because callers would otherwise mistake the new store for a rollback.
+// be carried over, because callers would otherwise mistake the new store for a rollback. A life, below, is the span of a
+// project in one store from its creation to its deletion.
 
 // Export returns the store's whole history, encoded for Inherit.
 func Export(tx *persist.Tx) ([]byte, error) {
-	r, err := readRecord(tx)
+	r, err := readHistory(tx)
 	if err != nil || r.newest == (State{}) {
 		return nil, err
 	}
@@ -30,7 +31,7 @@ func Inherit(tx *persist.Tx, exported []byte) error {
 	if err != nil || len(list) > maxLives+MaxTerms+1 {
 		return ErrNoHistory
 	}
-	r, err := readRecord(tx)
+	r, err := readHistory(tx)
 	if err != nil {
 		return err
 	}
@@ -65,7 +66,8 @@ func End(tx *persist.Tx) ([]byte, error) {
 	return encodeStates(past), err
 }
 
-// Resume starts the history of a new store from the result of End. It does nothing if the store already has a state.
+// Resume starts the history of a new store from the value that End returned. It does nothing if the store already has a
+// state.
 func Resume(tx *persist.Tx, past []byte) error {
 	begun, err := tx.Has([]byte(keyState))
 	if err != nil || begun || len(past) == 0 {
