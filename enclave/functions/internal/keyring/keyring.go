@@ -39,8 +39,8 @@ type Ring struct {
 	*workloadkeys.Ring[*Key]
 	source workloadkeys.Source
 
-	// oldByVersion keeps the entry key and the mark key of every version that this process has held, because a version
-	// can be retired before those keys have been saved.
+	// oldByVersion keeps two keys of every version that this process has held: the entry key (see Key.Entries) and the mark
+	// key (see Key.Marks). That is necessary because a version can be retired before those keys have been saved.
 	mu           sync.Mutex
 	oldByVersion map[uint64]Old
 }
@@ -96,14 +96,14 @@ func (r *Ring) deriveKeys(version uint64, key secret.Key) (*Key, error) {
 	return k, nil
 }
 
-// Derive derives the subkey for a label, and returns the cipher that use builds from it.
-func Derive[C any](from secret.Key, label string, use func([]byte) (C, error)) (c C, err error) {
-	key, err := from.Derive(label, KeySize)
+// Derive derives the subkey for a label, and returns the cipher that newCipher builds from it.
+func Derive[C any](parent secret.Key, label string, newCipher func([]byte) (C, error)) (c C, err error) {
+	key, err := parent.Derive(label, KeySize)
 	if err != nil {
 		return c, err
 	}
 	defer key.Destroy()
-	return use(key.Reveal())
+	return newCipher(key.Reveal())
 }
 
 // NewGCM returns AES-GCM with random nonces.
@@ -164,14 +164,14 @@ type Old struct {
 	Marks   []byte `cbor:"2,keyasint,omitempty"`
 }
 
-// With returns o extended by the keys of more that it does not contain yet.
-func (o Old) With(more Old) Old {
-	return Old{Merge(o.Entries, more.Entries), Merge(o.Marks, more.Marks)}
+// With returns o extended by those extra keys that it does not contain yet.
+func (o Old) With(extra Old) Old {
+	return Old{Merge(o.Entries, extra.Entries), Merge(o.Marks, extra.Marks)}
 }
 
-// Merge returns list extended by the keys of more that it does not contain yet. It keeps only the last MaxOld keys.
-func Merge(list, more []byte) []byte {
-	for key := range slices.Chunk(more, KeySize) {
+// Merge returns list extended by those extra keys that it does not contain yet. It keeps only the last MaxOld keys.
+func Merge(list, extra []byte) []byte {
+	for key := range slices.Chunk(extra, KeySize) {
 		if !bytes.Contains(list, key) {
 			list = slices.Concat(list, key)
 		}
@@ -179,7 +179,7 @@ func Merge(list, more []byte) []byte {
 	return list[max(0, len(list)-MaxOld*KeySize):]
 }
 
-// OldBefore returns list extended by the keys of all versions below version that this process has held.
+// OldBefore extends list by the keys that this process has held for all versions below the given one, and returns the result.
 func (r *Ring) OldBefore(version uint64, list Old) Old {
 	r.mu.Lock()
 	defer r.mu.Unlock()
