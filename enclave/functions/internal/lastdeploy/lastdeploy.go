@@ -48,8 +48,8 @@ func (d digest) sameCode(other digest) bool {
 	return [24]byte(d[8:]) == [24]byte(other[8:])
 }
 
-// supersedes reports whether d makes it unnecessary to write other: d is the same deployment, its deletion, or a
-// later deployment.
+// supersedes reports whether the other digest need not be written to a register that holds d. That is so if d is the same
+// deployment, its deletion, or a later deployment.
 func (d digest) supersedes(other digest) bool {
 	return d == other || d == deletedAt(other.sequence()) || d.sequence() > other.sequence()
 }
@@ -100,8 +100,8 @@ type State struct {
 }
 
 // Check returns ErrBehind if the register has a deployment with other code or settings, and with the same or a higher
-// sequence number. If d is newer than the register's deployment and enter is set, Check records d as the newest.
-func (r Register) Check(ctx context.Context, d *wire.Deployment, receipt []byte, enter bool) (s State, err error) {
+// sequence number. If d is newer than the register's deployment and announce is set, Check records d as the newest.
+func (r Register) Check(ctx context.Context, d *wire.Deployment, receipt []byte, announce bool) (s State, err error) {
 	if r.register == nil {
 		return s, nil
 	}
@@ -121,7 +121,7 @@ func (r Register) Check(ctx context.Context, d *wire.Deployment, receipt []byte,
 		if upToDate && !current.sameCode(mine) {
 			return s, ErrBehind
 		}
-		if upToDate || !enter {
+		if upToDate || !announce {
 			if prover, ok := r.register.(persist.Prover); ok {
 				s.Receipt = prover.Receipt()
 			}
