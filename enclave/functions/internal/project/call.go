@@ -46,20 +46,23 @@ func (p *Project) Call(ctx context.Context, r *Request) *wire.ReplyMessage {
 	return reply
 }
 
-// optimisticWindow is how long after a confirmed transaction calls may run optimistically. Shortly after that, a
-// transaction would check for a newer state by itself, and that check would not be bounded by catalog.LookTime.
+// optimisticWindow is how long after a confirmed transaction calls may run optimistically, that is, without first checking
+// that this host has the newest state. Shortly after the window, a transaction would check for a newer state by itself, and
+// that check would not be bounded by the timeout catalog.LookTime.
 const optimisticWindow = 900 * time.Millisecond
 
-// mayRunOptimistically reports whether the call can assume that this host has the newest state. With a Table, checking
-// that costs a request to the cluster. A call that is expected to write can skip the check, because its commit fails if
-// the assumption was wrong. The assumption never causes a refusal: a call that would be refused is restarted with the
+// mayRunOptimistically reports whether the call can assume that this host has the newest state. With a shared database,
+// checking that costs a request to the cluster. A call that is expected to write can skip the check, because its commit fails
+// if the assumption was wrong. The assumption never causes a refusal: a call that would be refused is restarted with the
 // check.
 func (c *call) mayRunOptimistically() bool {
 	_, current := c.project.loadedState()
 	if !c.project.site.Shared() || current == nil {
 		return false
 	}
-	if c.Foreign || c.Later || len(c.Result) > 0 {
+	asynchronous := c.Later
+	asksForJobResult := len(c.Result) > 0
+	if c.Foreign || asynchronous || asksForJobResult {
 		return false
 	}
 	confirmed := current.store.confirmed.Load()
@@ -146,7 +149,7 @@ func (c *call) acquireDeployment(ctx context.Context) (*deployed, error) {
 	if len(c.Seen) > wire.MaxMarks {
 		return nil, wire.Refuse(wire.CodeBadArguments, "a call can include at most %d saved states", wire.MaxMarks)
 	}
-	if err := p.site.Away(); err != nil {
+	if err := p.site.Away(); err != nil { // the database or the cluster is known to be unreachable
 		return nil, err
 	}
 
@@ -176,8 +179,8 @@ func (c *call) acquireDeployment(ctx context.Context) (*deployed, error) {
 	return current, nil
 }
 
-// admitCaller checks the request against the deployment, and counts it against the caller's limits. It returns the
-// caller, which is nil if anyone may call. Unless the request is refused, the caller's End method must be called.
+// admitCaller checks the request against the deployment, and counts it against the limits of the caller's key. It returns the
+// usage of that key, which is nil if anyone may call. Unless the request is refused, End must be called on the result.
 func (c *call) admitCaller(d *deployed) (*callers.Use, *wire.CallError) {
 	if refused := d.checkExpectations(c.Code, c.Promise, c.Trusted); refused != nil {
 		return nil, refused
@@ -222,8 +225,8 @@ func (c *call) refusalReply(refused *wire.CallError) *wire.ReplyMessage {
 
 // adjustForeignReply returns the reply that may be given to a foreign call. The other process may have the same code
 // with other settings, for example with data, and may run the call. So a reply that depends on this host's settings is
-// replaced by one that says that the outcome is unknown. That is not necessary if the caller requires wire.DataNone,
-// because every host with data refuses such a call.
+// replaced by one that says that the outcome is unknown. That is not necessary if the caller requires "data: none"
+// (c.Promise), because every host with data refuses such a call.
 func (c *call) adjustForeignReply(reply *wire.ReplyMessage) *wire.ReplyMessage {
 	if c.triedFetch.Load() {
 		return c.refusalReply(wire.Refuse(wire.CodeScript, "the project's settings on this host do not allow fetch"))

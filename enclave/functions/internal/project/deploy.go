@@ -45,12 +45,12 @@ type pendingDeployment struct {
 	interpreter []byte // the archive of the interpreter, if the code is Python
 }
 
-// Deploy activates a verified deployment. The first deployment creates the project's store. The argument anew is the
-// verified owner command to start the project afresh at this site, or nil if none came with the deployment.
-func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew *wire.OrderMessage) *wire.ReplyMessage {
-	d := &pendingDeployment{DeployMessage: m, project: p, startAfresh: anew != nil}
+// Deploy activates a verified deployment. The first deployment creates the project's store. The last argument is the
+// owner's verified command to start the project afresh at this site, or nil if none came with the deployment.
+func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, afreshOrder *wire.OrderMessage) *wire.ReplyMessage {
+	d := &pendingDeployment{DeployMessage: m, project: p, startAfresh: afreshOrder != nil}
 	if d.startAfresh {
-		d.incomingMove = anew.Move
+		d.incomingMove = afreshOrder.Move
 	}
 	d.settings, _ = wire.ParseSettings(m.Deployment.Settings) // already verified
 
@@ -157,7 +157,7 @@ func (d *pendingDeployment) installInStore(ctx context.Context) (err error) {
 	defer store.settleMemory(reserved)
 
 	past := cmp.Or(p.site.Read(p.id), &catalog.Entry{}).Past
-	var beside bool
+	var beside bool // the project has "data: none", and another site had it first; see records.KeyBeside
 	_, err = store.commitChange(ctx, func(tx *persist.Tx) (err error) {
 		if len(past) > 0 { // the project has been deleted before, and its history continues
 			if err := errors.Join(history.Resume(tx, past), history.KeepMarkKeys(tx, p.pool.Local.OldMarkKeys())); err != nil {
@@ -185,14 +185,15 @@ func (d *pendingDeployment) installInStore(ctx context.Context) (err error) {
 // Project.mu.
 func (d *pendingDeployment) openOrCreateStore(ctx context.Context) error {
 	p := d.project
-	newest, err := p.deploymentRegister().Check(ctx, &d.Deployment, nil, false)
+	const announce = false // only compare the deployment with the newest one
+	newest, err := p.deploymentRegister().Check(ctx, &d.Deployment, nil, announce)
 	if err != nil {
 		d.lastSequence = newest.Sequence
 		return err
 	}
 
-	// A project that no site has yet is created without a branch, even if the owner has asked to start afresh. Otherwise
-	// other sites would not notice that it exists.
+	// A branch is a store of its own for a project that another site already has. A project that no site has yet is created
+	// without a branch, even if the owner has asked to start afresh. Otherwise other sites would not notice that it exists.
 	err = p.openAndLoad(ctx, catalog.Create)
 	if !errors.Is(err, catalog.ErrElsewhere) {
 		return err
@@ -207,8 +208,8 @@ func (d *pendingDeployment) openOrCreateStore(ctx context.Context) error {
 	return p.openAndLoad(ctx, catalog.Branch)
 }
 
-// writeRecords stores the deployment if it is a valid successor of the previous one. It reports whether the store has
-// records.KeyBeside afterwards.
+// writeRecords stores the deployment if it is a valid successor of the previous one. It reports whether the flag
+// records.KeyBeside is set in the store afterwards.
 func (d *pendingDeployment) writeRecords(tx *persist.Tx, inBranch bool) (beside bool, err error) {
 	if deleting, err := records.Deleting(tx); err != nil || deleting {
 		return false, cmp.Or(err, errDeleting)
@@ -283,8 +284,8 @@ func (d *pendingDeployment) writeEngineOptions(tx *persist.Tx) (err error) {
 	return err
 }
 
-// carryOverKeys reads the key shift for the new code. It also records which keys the replaced deployment may have used,
-// so that the next rotation copies them.
+// carryOverKeys reads the offset of the key version numbers (records.KeyShift) for the new code. It also records which keys
+// the replaced deployment may have used, so that the next rotation copies them.
 func (d *pendingDeployment) carryOverKeys(tx *persist.Tx, before *wire.Deployment) (err error) {
 	d.installed.KeyShift, err = records.KeyShift(tx)
 	if err != nil || len(before.Owner) == 0 {
@@ -303,7 +304,8 @@ func (d *pendingDeployment) carryOverKeys(tx *persist.Tx, before *wire.Deploymen
 // announceAsNewest records the deployment in the register of package lastdeploy, if the project uses that register, and
 // stores the register's receipt.
 func (d *pendingDeployment) announceAsNewest(ctx context.Context) error {
-	found, err := d.project.deploymentRegister().Check(ctx, &d.Deployment, nil, true)
+	const announce = true
+	found, err := d.project.deploymentRegister().Check(ctx, &d.Deployment, nil, announce)
 	if err != nil || len(found.Receipt) == 0 {
 		return err
 	}

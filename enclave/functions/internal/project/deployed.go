@@ -139,7 +139,7 @@ func (d *deployed) takeOverData(ctx context.Context) (err error) {
 	if err := records.TakeOver(update, &d.settings, d.CodeHash); err != nil {
 		return err
 	}
-	if wire.OwnData(&d.settings) {
+	if wire.OwnData(&d.settings) { // the code's data is private to its version
 		d.origins, err = records.Read(ctx, d.store.Map, func(tx *persist.Tx) ([]wire.CodeHash, error) {
 			return records.Origins(tx, d.CodeHash), nil
 		})
@@ -157,8 +157,8 @@ func (d *deployed) takeOverData(ctx context.Context) (err error) {
 	return nil
 }
 
-// checkExpectations refuses a caller that expects something else of the deployment: other code, a stronger data mode
-// (promise), or data that comes only from the trusted code versions.
+// checkExpectations refuses a caller whose expectations the deployment does not meet. A caller expects certain code. It can
+// also require a minimum data mode (the promise), and that data was taken over only from code versions that it trusts.
 func (d *deployed) checkExpectations(code wire.CodeHash, promise string, trusted []wire.CodeHash) *wire.CallError {
 	refuse := func(why wire.Code, format string, args ...any) *wire.CallError {
 		return &wire.CallError{Code: why, InForce: d.CodeHash, Message: fmt.Sprintf(format, args...)}
@@ -170,7 +170,7 @@ func (d *deployed) checkExpectations(code wire.CodeHash, promise string, trusted
 		return refuse(wire.CodeHashMismatch, "the deployed code is %s, with sequence %d", d.CodeHash, d.Sequence)
 	case promise == "", metByHavingNoData:
 		return nil
-	case wire.Promised(promise) < 0 && promise != wire.DataNone:
+	case wire.Promised(promise) < 0 && promise != wire.DataNone: // wire.Promised ranks the data modes by strength
 		return refuse(wire.CodePromise, "this runtime does not support the data mode %.40q", promise)
 	case promise == wire.DataNone || wire.Promised(promise) > wire.Promised(data):
 		return refuse(wire.CodePromise, "the caller requires data: %s, but the owner deployed this code with data: %s",
@@ -218,7 +218,8 @@ func (d *deployed) checkStillNewest(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), catalog.LookTime)
 	defer cancel()
 	receipt, _ := records.Read(ctx, d.store.Map, records.Receipt) // a failed store must not block calls that need no store
-	_, err := d.store.project.deploymentRegister().Check(ctx, &d.Deployment, receipt, false)
+	const announce = false                                        // only compare the deployment with the newest one
+	_, err := d.store.project.deploymentRegister().Check(ctx, &d.Deployment, receipt, announce)
 	d.lastCheck = time.Now()
 	if err != nil && !errors.Is(err, lastdeploy.ErrBehind) {
 		d.store.project.warnOnError("calls to a stateless project are refused as busy until the cluster responds", err)

@@ -36,7 +36,7 @@ type execution struct {
 	running  *status.Running
 	// arrived is when the call arrived. The run must see all commits before that instant, or all commits if it is zero.
 	arrived persist.Instant
-	// optimistic says that it has not been checked whether current is still the newest deployment.
+	// optimistic says that the call has skipped the check whether its deployment (e.current) is still the newest.
 	optimistic bool
 	// onSuccess, if not nil, adds further changes to the transaction of a function that has succeeded.
 	onSuccess func(*persist.Tx, *wire.ReplyMessage) error
@@ -48,8 +48,8 @@ type execution struct {
 	waited              atomic.Int64 // the total waiting time in nanoseconds; see beginWait
 }
 
-// beginWait starts a wait for other calls or for the store. The time until end is called does not count against the
-// function's time limit.
+// beginWait starts a wait for other calls or for the store, and returns a function that ends it. The wait does not count
+// against the function's time limit.
 func (e *execution) beginWait(ctx context.Context) (end func()) {
 	began := time.Now()
 	resumeDeadline := engineapi.StopDeadline(ctx)
@@ -118,15 +118,15 @@ func (e *execution) runOnce(ctx context.Context, lastRun bool) (reply *wire.Repl
 }
 
 // failureRefusal returns the refusal for a failed run. An error of the store or the keys (inv.err) takes precedence over
-// thrown, because the engine has seen only a generic error in its place.
-func (e *execution) failureRefusal(inv *invocation, thrown error) *wire.CallError {
+// engineErr, because the engine has seen only a generic error in its place.
+func (e *execution) failureRefusal(inv *invocation, engineErr error) *wire.CallError {
 	p := e.project
 	err := inv.err
 	cancelled := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 	mayHaveCommitted := errors.Is(err, persist.ErrOutcome) || errors.Is(err, persist.ErrFailed)
 	switch {
 	case err == nil:
-		return p.engineRefusal(thrown)
+		return p.engineRefusal(engineErr)
 	case cancelled && !mayHaveCommitted:
 		return wire.Refuse(wire.CodeDeadline, "the call was cancelled while it waited for the project's data")
 	case errors.Is(err, errKeyRetired), errors.Is(err, errKey) && errors.Is(err, workloadkeys.ErrRetired):

@@ -17,8 +17,8 @@ import (
 )
 
 // imageCache caches the memory image of one project's evaluated program, because an interpreter needs seconds to
-// evaluate a large bundle. The image is kept in a local file, and also in the Table for other hosts, if there is a
-// Table. It is encrypted and bound to the project and its code. If there is no usable image, the code is evaluated
+// evaluate a large bundle. The image is kept in a local file. If hosts share a database (the Table), it is also kept there
+// for other hosts. It is encrypted and bound to the project and its code. If there is no usable image, the code is evaluated
 // again.
 //
 // The engine trusts an image completely, so its key is derived from the newest version of the store's key. The store
@@ -96,7 +96,8 @@ func (c *imageCache) loadProgram(ctx context.Context, b engine.Bundle) (Program,
 		}
 	}
 	start := time.Now()
-	program, free, err := pl.evaluateBundle(ctx, b, 0)
+	const replacedBytes = 0 // no program of the project is loaded
+	program, free, err := pl.evaluateBundle(ctx, b, replacedBytes)
 	if err == nil {
 		c.saveImage(program, b, time.Since(start))
 	}
@@ -131,11 +132,11 @@ func (c *imageCache) loadImage(ctx context.Context, runner ImageRunner, b engine
 
 // saveImage caches the image of a program, if its evaluation took long enough to make that worthwhile.
 func (c *imageCache) saveImage(program Program, b engine.Bundle, took time.Duration) {
-	from, ok := program.(imageProgram)
+	withImage, ok := program.(imageProgram)
 	if !ok || took < c.project.pool.WorthKeeping {
 		return
 	}
-	image, err := from.Image()
+	image, err := withImage.Image()
 	if errors.Is(err, engine.ErrImage) { // a WebAssembly module has no image
 		return
 	}

@@ -135,7 +135,7 @@ func (i *invocation) Fetch(ctx context.Context, r *engine.FetchRequest) (*engine
 	if i.egressCall == nil {
 		return nil, errFetchDisabled
 	}
-	if err := i.Reach(ctx); err != nil {
+	if err := i.Reach(ctx); err != nil { // prepares the transaction for a request that cannot be undone, and counts it in i.sent
 		return nil, err
 	}
 	var connected atomic.Bool
@@ -157,7 +157,7 @@ func (i *invocation) Sleep() func(context.Context) error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	willTakeLock := i.current.mayFetch() && !i.fetched.Load() && i.fetchNeedsWriteLock()
-	if i.tx != nil && (!i.tx.Drafted() || willTakeLock) {
+	if i.tx != nil && (!i.tx.Drafted() || willTakeLock) { // Drafted means that the transaction does not hold the write lock
 		return nil
 	}
 	i.releaseSlot()

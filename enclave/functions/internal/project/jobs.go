@@ -113,7 +113,8 @@ type jobRunner struct {
 }
 
 // doDueWork does one round of a project's background work, in which it runs at most one job. It returns when work is due
-// next, or the zero time if there is none. The result stuck says that the round has failed for a reason that may persist.
+// next, or the zero time if there is none. It also reports whether the round is stuck, which means that it has failed for a
+// reason that may persist.
 func doDueWork(ctx context.Context, p *Project) (due time.Time, stuck bool) {
 	r := &jobRunner{project: p, clock: p.pool.clock}
 	if dueNow, later := r.hasWork(ctx); !dueNow {
@@ -170,7 +171,7 @@ func (r *jobRunner) hasWork(ctx context.Context) (now bool, due time.Time) {
 		return true, due
 	}
 	if e := p.site.Read(p.id); e != nil {
-		due = e.Later(r.clock())
+		due = e.Later(r.clock()) // zero unless the work is planned for the future
 		return e.Works && due.IsZero(), due
 	}
 	err := p.withStore(ctx, func() error {
@@ -192,7 +193,7 @@ func (r *jobRunner) hasWork(ctx context.Context) (now bool, due time.Time) {
 
 // runNext turns due schedules into jobs, and runs this host's first job if that is due. It returns when work is due next.
 func (r *jobRunner) runNext(ctx context.Context) (due time.Time, err error) {
-	owns := r.project.site.Owns(r.project.id)
+	owns := r.project.site.Owns(r.project.id) // this process is responsible for the project's schedules
 	if owns {
 		due, err = r.enqueueSchedules(ctx)
 		if err != nil {
@@ -228,8 +229,8 @@ func earlierDue(soFar, other time.Time) time.Time {
 	return soFar
 }
 
-// findNextJob returns the first job of this process, or nil. If this process owns the project, it also considers the jobs
-// of processes that are gone. It updates the queue's statistics on the way.
+// findNextJob returns the first job that is assigned to this process, or nil. If this process is responsible for the project
+// (owns), it also considers the jobs of processes that are gone. It updates the queue's statistics on the way.
 func (r *jobRunner) findNextJob(ctx context.Context, owns bool) (*records.Job, error) {
 	p := r.project
 	self := p.site.Self()
@@ -300,8 +301,8 @@ func (r *jobRunner) recordPlan(ctx context.Context, due time.Time) {
 	}
 }
 
-// claimJob assigns a job to this process. If the attempt can use fetch, it records that in the store beforehand,
-// because the process may stop before it can record it afterwards.
+// claimJob assigns a job to this process. If the attempt can use fetch, claimJob marks the job as Fetched in advance, because
+// the process may stop before it can record an actual fetch.
 //
 // From its second takeover on, the job is also postponed in the store, although it runs now. If this process stops as
 // well, the job then waits behind the others.

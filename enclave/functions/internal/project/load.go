@@ -18,8 +18,8 @@ type loadReservation struct {
 	replacedBytes int64 // the size of the loaded program that this one is going to replace
 }
 
-// evaluateBundle loads a bundle without using an image, and also returns the function that closes the program. The
-// argument replacedBytes is the size of the project's current program, which stays loaded meanwhile.
+// evaluateBundle loads a bundle without using a cached memory image, and also returns the function that closes the program.
+// The argument replacedBytes is the size of the project's current program, which stays loaded meanwhile.
 func (pl *Pool) evaluateBundle(ctx context.Context, b engine.Bundle, replacedBytes int64) (Program, func(), error) {
 	reservation := &loadReservation{pool: pl, replacedBytes: replacedBytes}
 	releaseModule := func() {}
@@ -54,8 +54,8 @@ func (pl *Pool) evaluateBundle(ctx context.Context, b engine.Bundle, replacedByt
 	})
 }
 
-// Load calls load within the memory budget. It returns the program, and a function that closes it and releases its
-// memory.
+// Load runs a function that loads a program, within the memory budget. It returns the program, and a function that closes it
+// and releases its memory.
 func (pl *Pool) Load(ctx context.Context, load func() (Program, error)) (program Program, free func(), err error) {
 	reservation := &loadReservation{pool: pl}
 	defer reservation.release()
@@ -85,7 +85,7 @@ func (r *loadReservation) loadProgram(ctx context.Context, load func() (Program,
 		program.Close(context.Background())
 		return nil, nil, err
 	}
-	r.bytes = 0 // from here on, free releases the memory
+	r.bytes = 0 // from here on, the returned function releases the memory
 	return program, func() {
 		// The order matters: the engine needs free memory to cache the program's module.
 		pl.Budget.Release(size)
@@ -98,8 +98,8 @@ const (
 	compileMemoryStep    = 8 << 20          // how many bytes it reserves at a time
 )
 
-// reserveModule implements engine.Bundle.Reserve. The module needs kept bytes for its code, and compiling more bytes
-// while it is being compiled.
+// reserveModule implements engine.Bundle.Reserve. The two numbers are the bytes that the module keeps for its code, and the
+// further bytes that it needs while it is being compiled.
 //
 // All modules that are not loaded yet share half of the budget. A single module may take more, but is then the only
 // one. A compilation leaves a quarter of the budget to others, and up to another quarter to the program that it

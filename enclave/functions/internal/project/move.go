@@ -14,9 +14,9 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// A host that keeps its projects in files can be given a Table while it is serving. New projects are then created in
-// the Table. Existing projects stay in their files until Move migrates them, one at a time. That way no caller waits
-// for a long call of another project, and a project whose migration fails continues in its files.
+// A host that keeps its projects in files can be given a Table (a shared database) while it is serving. New projects are then
+// created in the Table. Existing projects stay in their files until Pool.Move migrates them, one at a time. That way no
+// caller waits for a long call of another project, and a project whose migration fails continues in its files.
 
 const (
 	// resumedCallsDivisor limits the requests that have waited for a migration: Config.MaxCalls divided by this number
@@ -45,8 +45,8 @@ func (h *moveGate) wait(ctx context.Context) error {
 	}
 }
 
-// SwitchTo makes shared the site of new projects. If stay is set, existing projects continue in their files until Move is
-// called. Otherwise each of them migrates when it is opened.
+// SwitchTo makes the pool create new projects in the given shared site. If stay is set, existing projects continue in their
+// files until Move is called. Otherwise each of them migrates when it is opened.
 func (pl *Pool) SwitchTo(shared *site.Shared, stay bool) {
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
@@ -69,8 +69,8 @@ func (pl *Pool) Staying() []wire.ProjectID {
 }
 
 // Await blocks a request while its project migrates. Call it before the request counts against the limit on concurrent
-// calls, and call done when the request has ended. Requests that have waited continue only a few at a time, because
-// they would exceed that limit if they all continued at once.
+// calls, and call the returned function when the request has ended. Requests that have waited continue only a few at a time,
+// because they would exceed that limit if they all continued at once.
 func (pl *Pool) Await(ctx context.Context, id wire.ProjectID) (done func(), err error) {
 	pl.mu.Lock()
 	gate := pl.staying[id]
@@ -98,14 +98,15 @@ func (pl *Pool) Move(ctx context.Context, id wire.ProjectID) error {
 	m := mover{pl, id}
 	start := time.Now()
 	for m.closeGate() {
-		insist := time.Since(start) > wire.WithDefaults(pl.Largest).Time
-		wasOpen, err := m.drainAndClose(ctx, insist)
+		waitForever := time.Since(start) > wire.WithDefaults(pl.Largest).Time
+		wasOpen, err := m.drainAndClose(ctx, waitForever)
 		if err == nil {
 			err = m.copyToTable(ctx, wasOpen)
 			m.finishMove(ctx, err)
 			return err
 		}
-		m.openGate(true)
+		const staysInFiles = true
+		m.openGate(staysInFiles)
 		if !errors.Is(err, ErrCrowded) {
 			return err
 		}
@@ -113,7 +114,8 @@ func (pl *Pool) Move(ctx context.Context, id wire.ProjectID) error {
 			return err
 		}
 	}
-	return m.copyToTable(ctx, false)
+	const loadCode = false
+	return m.copyToTable(ctx, loadCode)
 }
 
 // mover migrates one project.
@@ -122,8 +124,8 @@ type mover struct {
 	id   wire.ProjectID
 }
 
-// closeGate blocks new requests of a project that is still served from its files, and reports whether the project is such
-// a one. If another mover has closed the gate, it waits for that one first.
+// closeGate reports whether the project is still served from its files, and if so blocks its new requests. If another mover
+// has closed the gate, it waits for that one first.
 func (m mover) closeGate() bool {
 	pl := m.pool
 	for {
@@ -143,7 +145,7 @@ func (m mover) closeGate() bool {
 	}
 }
 
-// openGate lets the blocked requests continue. The argument stays says that the project is still served from its files.
+// openGate lets the blocked requests continue. Its argument says whether the project is still served from its files.
 func (m mover) openGate(stays bool) {
 	pl := m.pool
 	pl.mu.Lock()
@@ -156,9 +158,9 @@ func (m mover) openGate(stays bool) {
 	}
 }
 
-// drainAndClose waits until the project is idle, and closes it. Unless insist is set, it gives up after HoldTime and
+// drainAndClose waits until the project is idle, and closes it. Unless waitForever is set, it gives up after HoldTime and
 // returns ErrCrowded. The gate must be closed.
-func (m mover) drainAndClose(ctx context.Context, insist bool) (wasOpen bool, err error) {
+func (m mover) drainAndClose(ctx context.Context, waitForever bool) (wasOpen bool, err error) {
 	pl := m.pool
 	start := time.Now()
 	for {
@@ -172,7 +174,7 @@ func (m mover) drainAndClose(ctx context.Context, insist bool) (wasOpen bool, er
 		if p == nil || idle {
 			return idle, err
 		}
-		if !insist && time.Since(start) >= HoldTime {
+		if !waitForever && time.Since(start) >= HoldTime {
 			return false, ErrCrowded
 		}
 		if err := pause.For(ctx, drainPollInterval); err != nil {
@@ -181,12 +183,13 @@ func (m mover) drainAndClose(ctx context.Context, insist bool) (wasOpen bool, er
 	}
 }
 
-// copyToTable copies the project into the Table, and updates its catalog entry. If load is set, it also loads the code,
+// copyToTable copies the project into the Table, and updates its catalog entry. If loadCode is set, it also loads the code,
 // because callers are waiting for it.
-func (m mover) copyToTable(ctx context.Context, load bool) error {
-	p, err := m.pool.acquireProject(ctx, m.id, math.MaxInt, true)
+func (m mover) copyToTable(ctx context.Context, loadCode bool) error {
+	const maxUses, forMove = math.MaxInt, true
+	p, err := m.pool.acquireProject(ctx, m.id, maxUses, forMove)
 	for errors.Is(err, ErrBusy) && pause.For(ctx, drainPollInterval) == nil {
-		p, err = m.pool.acquireProject(ctx, m.id, math.MaxInt, true)
+		p, err = m.pool.acquireProject(ctx, m.id, maxUses, forMove)
 	}
 	if err != nil {
 		return err
@@ -197,7 +200,7 @@ func (m mover) copyToTable(ctx context.Context, load bool) error {
 	if err := p.site.(*site.Shared).Receive(ctx, m.pool.Local.Files, m.id); err != nil {
 		return err
 	}
-	if load {
+	if loadCode {
 		if err := p.openAndLoad(ctx, catalog.Existing); err == nil {
 			return nil
 		}
@@ -214,13 +217,15 @@ func (m mover) copyToTable(ctx context.Context, load bool) error {
 // they still have its newest state.
 func (m mover) finishMove(ctx context.Context, copyErr error) {
 	if copyErr == nil {
-		m.openGate(false)
+		const staysInFiles = false
+		m.openGate(staysInFiles)
 		return
 	}
 	_, err := m.pool.Local.Deployment(ctx, m.id)
 	stays := err == nil
 	if stays {
-		_, _ = m.drainAndClose(context.WithoutCancel(ctx), true) // copyToTable has left the Project bound to the new site
+		const waitForever = true
+		_, _ = m.drainAndClose(context.WithoutCancel(ctx), waitForever) // copyToTable has left the Project bound to the new site
 	}
 	m.openGate(stays)
 	// The project may have no entry in the Table, and then no host would know about its schedules.

@@ -106,8 +106,8 @@ func (o order) adoptKey(ctx context.Context) (any, error) {
 	return struct{}{}, err
 }
 
-// deleteProject deletes the project with its data. If the host uses rollback registers or a Table, or if the project
-// has "data: sealed", an empty store remains and remembers which deployments may follow. Otherwise the untrusted host
+// deleteProject deletes the project with its data. If the host uses rollback registers or a shared database, or if the
+// project has "data: sealed", an empty store remains and remembers which deployments may follow. Otherwise the untrusted host
 // could replay the last deployment, and the deleted code would run with the project's keys.
 func (o order) deleteProject(ctx context.Context) (any, error) {
 	p := o.project
@@ -128,7 +128,7 @@ func (o order) deleteProject(ctx context.Context) (any, error) {
 	}
 
 	p.setCurrent(nil)
-	p.log.takeEntries()
+	p.log.takeEntries() // discards the entries of the owner's log that are still buffered
 	o.store.moving = false
 	var deleted wire.Deleted
 	if p.pool.Local.Registers != nil || p.site.Shared() || settings.Data == wire.DataSealed {
@@ -142,9 +142,9 @@ func (o order) deleteProject(ctx context.Context) (any, error) {
 	return deleted, err
 }
 
-// deploymentToDelete returns the stored deployment, unless the command is meant for another copy of the project. Older
-// clients do not name a copy. A newer client omits the name only if a host has told it that the runtime is older. Such a
-// command is refused, because that host may have redirected it here.
+// deploymentToDelete returns the stored deployment, unless the command is meant for another copy of the project. The copy
+// is named in o.Move. Older clients do not name a copy. A newer client omits the name only if a host has told it that the
+// runtime is older. Such a command is refused, because that host may have redirected it here.
 func (o order) deploymentToDelete(tx *persist.Tx) (wire.Deployment, error) {
 	if o.Move == nil && o.Revision() >= wire.SinceMoves {
 		return wire.Deployment{}, wire.Refuse(wire.CodeBadOrder,

@@ -22,13 +22,13 @@ const (
 )
 
 // logEntry returns the entry that describes a call to the project's owner. It truncates the text to maxEntryText.
-func logEntry(function string, code wire.CodeHash, reply *wire.ReplyMessage, now time.Time, took time.Duration, by engine.Caller) wire.LogEntry {
+func logEntry(function string, code wire.CodeHash, reply *wire.ReplyMessage, now time.Time, took time.Duration, caller engine.Caller) wire.LogEntry {
 	e := wire.LogEntry{
 		Time:         now.UTC().Truncate(time.Millisecond),
 		Function:     function,
 		CodeHash:     code.String(),
-		Caller:       by.Name,
-		Schedule:     by.Schedule,
+		Caller:       caller.Name,
+		Schedule:     caller.Schedule,
 		Milliseconds: took.Milliseconds(),
 		Code:         reply.Code,
 		Name:         reply.Name,
@@ -60,7 +60,7 @@ type ownerLog struct {
 
 	mu        sync.Mutex
 	unwritten []wire.LogEntry
-	nextWake  time.Time // when the most recent timer calls wake
+	nextWake  time.Time // when the most recently started timer fires and calls l.wake
 }
 
 // add buffers an entry. It drops the oldest entries if the buffer exceeds maxUnwritten.

@@ -68,7 +68,8 @@ type Pool struct {
 
 	mu   sync.Mutex // guards the fields below
 	site site.Site
-	// staying has the projects that Local still serves after SwitchTo. The gate is nil unless the project is migrating.
+	// staying lists the projects that are still served from local files after the switch to a shared database (SwitchTo).
+	// The value is nil unless the project is migrating, in which case it is the gate that blocks the project's requests.
 	staying    map[wire.ProjectID]*moveGate
 	projects   map[wire.ProjectID]*Project
 	useCounter uint64 // counts calls of Acquire, to find the least recently used project
@@ -95,7 +96,8 @@ func NewPool(cfg Config) *Pool {
 	return pl
 }
 
-// Site returns the site that holds new projects and issues the sessions.
+// Site returns the site that holds new projects and issues the sessions. A site is either this host with its local files, or
+// all hosts that share a database.
 func (pl *Pool) Site() site.Site {
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
@@ -120,13 +122,13 @@ func (pl *Pool) siteOf(id wire.ProjectID) site.Site {
 // neither evicts a real one nor causes a key request to the cluster.
 func (pl *Pool) Known(ctx context.Context, id wire.ProjectID) (bool, error) {
 	for {
-		at, open := pl.SiteOf(id)
+		projectSite, open := pl.SiteOf(id)
 		if open {
 			return true, nil
 		}
-		known, err := at.Known(ctx, id)
+		known, err := projectSite.Known(ctx, id)
 		siteNow, _ := pl.SiteOf(id)
-		migratedMeanwhile := siteNow != at
+		migratedMeanwhile := siteNow != projectSite
 		if known || err != nil || !migratedMeanwhile {
 			return known, err
 		}
@@ -137,7 +139,8 @@ func (pl *Pool) Known(ctx context.Context, id wire.ProjectID) (bool, error) {
 // uses, so that a flood of calls locks out neither other projects nor the project's owner. It waits while the project
 // migrates.
 func (pl *Pool) Acquire(ctx context.Context, id wire.ProjectID, maxUses int) (*Project, error) {
-	return pl.acquireProject(ctx, id, maxUses, false)
+	const forMove = false
+	return pl.acquireProject(ctx, id, maxUses, forMove)
 }
 
 // acquireProject implements Acquire. If forMove is set, it ignores the project's gate, and opens the project at the new
@@ -256,12 +259,12 @@ const (
 	capacityPollInterval = 100 * time.Millisecond // the pause between two attempts to get capacity or memory
 )
 
-// withStore opens a project's store, and calls use while holding the project's lock. If the host has too many open
+// withStore opens a project's store, and calls f while holding the project's lock. If the host has too many open
 // projects or too little memory, it retries for up to capacityTimeout.
-func (pl *Pool) withStore(ctx context.Context, id wire.ProjectID, use func(*Project) error) error {
+func (pl *Pool) withStore(ctx context.Context, id wire.ProjectID, f func(*Project) error) error {
 	began := time.Now()
 	for {
-		err := pl.tryWithStore(ctx, id, use)
+		err := pl.tryWithStore(ctx, id, f)
 		atCapacity := errors.Is(err, ErrBusy) || errors.Is(err, errMemory)
 		if !atCapacity || time.Since(began) > capacityTimeout {
 			return err
@@ -272,16 +275,16 @@ func (pl *Pool) withStore(ctx context.Context, id wire.ProjectID, use func(*Proj
 	}
 }
 
-func (pl *Pool) tryWithStore(ctx context.Context, id wire.ProjectID, use func(*Project) error) error {
+func (pl *Pool) tryWithStore(ctx context.Context, id wire.ProjectID, f func(*Project) error) error {
 	p, err := pl.Acquire(ctx, id, math.MaxInt)
 	if err != nil {
 		return err
 	}
 	defer p.Release()
-	return p.withStore(ctx, func() error { return use(p) })
+	return p.withStore(ctx, func() error { return f(p) })
 }
 
-// Named opens a project's store, and returns its key id (see package catalog).
+// Named opens a project's store, and returns its key id, which names the store's encryption key and rollback register.
 func (pl *Pool) Named(ctx context.Context, id wire.ProjectID) (keyID wire.ProjectID, err error) {
 	err = pl.withStore(ctx, id, func(p *Project) error {
 		keyID = p.store.keyID

@@ -98,15 +98,15 @@ func (p *Project) openStore(ctx context.Context, mode catalog.Mode) (installed r
 	return installed, err
 }
 
-// withStore calls use while the store is open and p.mu is held. Afterwards it closes the store if no code is loaded,
-// unless use has succeeded and the project is migrating, in which case the next page needs the store.
-func (p *Project) withStore(ctx context.Context, use func() error) error {
+// withStore calls f while the store is open and p.mu is held. Afterwards it closes the store if no code is loaded. The
+// exception is a project that is migrating: if f has succeeded, its store stays open for the next page of data.
+func (p *Project) withStore(ctx context.Context, f func() error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if _, err := p.openStore(ctx, catalog.Existing); err != nil {
 		return err
 	}
-	err := use()
+	err := f()
 	if err != nil || (p.store != nil && !p.store.moving) {
 		p.closeUnloaded()
 	}
@@ -135,18 +135,20 @@ func (p *Project) loadCode(ctx context.Context, installed records.Installed) err
 	}
 	settings, _ := wire.ParseSettings(d.Settings) // already verified
 	if settings.Data == wire.DataNone {
-		if _, err := p.deploymentRegister().Check(ctx, &d, installed.Receipt, true); err != nil {
+		const announce = true // record the deployment as the newest, unless the register has a later one
+		if _, err := p.deploymentRegister().Check(ctx, &d, installed.Receipt, announce); err != nil {
 			return err
 		}
 	}
 
-	mark := records.SequenceMark(&d)
+	// Each of the engine's newer behaviors applies only if the store has recorded it for this deployment's sequence number.
+	thisSequence := records.SequenceMark(&d)
 	program, free, err := p.store.images.loadProgram(ctx, engine.Bundle{
 		Code:        installed.Code,
 		Limits:      engineLimits(settings.Limits, p.pool.Largest),
-		Lenient:     !bytes.Equal(installed.Strict, mark),
-		ByCodePoint: !bytes.Equal(installed.Order, mark),
-		WithoutEnv:  !bytes.Equal(installed.Env, mark),
+		Lenient:     !bytes.Equal(installed.Strict, thisSequence),
+		ByCodePoint: !bytes.Equal(installed.Order, thisSequence),
+		WithoutEnv:  !bytes.Equal(installed.Env, thisSequence),
 		Owner:       string(d.Owner),
 		Interpreter: func() ([]byte, error) { return records.Read(ctx, p.store.Map, records.Interpreter) },
 	})
@@ -179,7 +181,7 @@ func (p *Project) loadedState() (*storage, *deployed) {
 }
 
 // syncWithStore compares the loaded code with the store, and reloads it if they differ, for example because another
-// host has deployed. With a Table, the comparison costs a request to the cluster.
+// host has deployed. With a shared database, the comparison costs a request to the cluster.
 func (p *Project) syncWithStore(ctx context.Context) error {
 	store, current := p.loadedState()
 	if store == nil { // opening the store will read the newest state
@@ -247,12 +249,12 @@ func (p *Project) detachStore() *storage {
 	return store
 }
 
-// closeStore closes the project's store. If only is not nil, it does so only if that is still the project's store. It
-// holds p.mu until the store is closed, because the files cannot be open twice.
-func (p *Project) closeStore(only *storage) error {
+// closeStore closes the project's store. If an expected store is given, it does nothing unless that is still the project's
+// store. It holds p.mu until the store is closed, because the files cannot be open twice.
+func (p *Project) closeStore(expected *storage) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if only != nil && p.store != only {
+	if expected != nil && p.store != expected {
 		return nil
 	}
 	return p.detachStore().close()
@@ -266,10 +268,10 @@ func (p *Project) closeUnloaded() {
 }
 
 // updateCatalog brings the project's catalog entry up to date, and wakes the worker if there is work. If the entry
-// cannot be written now, it arranges for a retry and returns false. The argument deployed is the time of a new
+// cannot be written now, it arranges for a retry and returns false. The argument deployedAt is the time of a new
 // deployment, or zero. The caller holds p.mu, and the store must be open.
-func (p *Project) updateCatalog(ctx context.Context, deployed time.Time) (written bool) {
-	err := p.writeEntry(ctx, deployed)
+func (p *Project) updateCatalog(ctx context.Context, deployedAt time.Time) (written bool) {
+	err := p.writeEntry(ctx, deployedAt)
 	if err != nil {
 		p.warnOnError("writing a project's catalog entry failed", err)
 		p.pool.Worker.updateCatalogLater(p.id)
@@ -285,17 +287,17 @@ const maxEntryWrites = 10
 
 // writeEntry makes the catalog entry match the store. It compares them again after each write, because another host may
 // have changed the project meanwhile.
-func (p *Project) writeEntry(ctx context.Context, deployed time.Time) error {
+func (p *Project) writeEntry(ctx context.Context, deployedAt time.Time) error {
 	cached := p.entry
 	for range maxEntryWrites {
-		before := p.site.Read(p.id)
-		entry, err := p.store.catalogEntry(ctx, cmp.Or(before, &catalog.Entry{}), &cached, deployed)
+		existing := p.site.Read(p.id)
+		entry, err := p.store.catalogEntry(ctx, cmp.Or(existing, &catalog.Entry{}), &cached, deployedAt)
 		if err != nil {
 			return err
 		}
 		p.entry = entry
-		needsNoEntry := before == nil && len(entry.Owner) == 0
-		unchanged := before != nil && reflect.DeepEqual(*before, entry)
+		needsNoEntry := existing == nil && len(entry.Owner) == 0
+		unchanged := existing != nil && reflect.DeepEqual(*existing, entry)
 		if needsNoEntry || unchanged {
 			break
 		}

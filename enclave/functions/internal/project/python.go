@@ -11,7 +11,7 @@ import (
 // A Python project stores a copy of its interpreter next to its code. Once deployed, the project therefore does not
 // depend on the host's files: the interpreter stays with it in backups, on other hosts, and across updates.
 
-// interpreterFor returns the interpreter archive for deploying code, or nil if the code is not Python. The archive
+// interpreterFor returns the interpreter archive that the given code needs, or nil if the code is not Python. The archive
 // comes from the host's directories, or from the project's previous deployment. Owners cannot supply their own
 // interpreter, because its compilation is not subject to any limits.
 func (p *Project) interpreterFor(ctx context.Context, code []byte) ([]byte, *wire.CallError) {

@@ -41,8 +41,8 @@ func NotFound(id wire.ProjectID) *wire.CallError {
 
 // Refusal converts an error of the catalog into a refusal for the caller, for a project that is not open.
 func (pl *Pool) Refusal(id wire.ProjectID, err error) *wire.CallError {
-	at, _ := pl.SiteOf(id)
-	return newProject(pl, at, id).refusalFor(err)
+	projectSite, _ := pl.SiteOf(id)
+	return newProject(pl, projectSite, id).refusalFor(err)
 }
 
 // refusalFor converts an error into a refusal for the caller, and logs the errors that concern the operator. Error

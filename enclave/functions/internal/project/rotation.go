@@ -15,8 +15,8 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
-// maxBlockingRekeyBytes is the store size up to which the re-encryption of a project whose code is not loaded blocks its
-// calls. For such a small store, loading the code would take longer than the re-encryption.
+// maxBlockingRekeyBytes applies to a project whose code is not loaded. If its store is no larger than this, re-encrypting it
+// blocks its calls, because loading the code would take longer than the re-encryption.
 const maxBlockingRekeyBytes = 4 << 20
 
 var errStaying = errors.New("functions: the project is still in this host's files, and has not been migrated into the database")
@@ -24,9 +24,10 @@ var errStaying = errors.New("functions: the project is still in this host's file
 // Rekey re-encrypts a project with the newest key version. It is not an error if the project no longer exists, or
 // belongs to another runtime.
 func (pl *Pool) Rekey(ctx context.Context, id wire.ProjectID) error {
-	at, _ := pl.SiteOf(id)
-	// The Table may contain another host's store of the same project, while this process would open the one in its files.
-	if at != pl.Site() {
+	projectSite, _ := pl.SiteOf(id)
+	// The shared database may contain another host's store of the same project, while this process would open the one in its
+	// files.
+	if projectSite != pl.Site() {
 		return errStaying
 	}
 	err := pl.withStore(ctx, id, func(p *Project) error { return p.rekeyStore(ctx) })
@@ -34,7 +35,7 @@ func (pl *Pool) Rekey(ctx context.Context, id wire.ProjectID) error {
 		return nil
 	}
 	if errors.Is(err, persist.ErrWrongKey) && !waitsForApprovers(err) {
-		ofOtherRuntime := pl.Local.Registers == nil || (!at.Shared() && pl.Local.Foreign(ctx, id))
+		ofOtherRuntime := pl.Local.Registers == nil || (!projectSite.Shared() && pl.Local.Foreign(ctx, id))
 		if ofOtherRuntime {
 			return nil
 		}
@@ -91,22 +92,23 @@ func (r *rotation) copyUserKeys(ctx context.Context) error {
 		if err := r.store.Update(ctx, r.writeCopies); !errors.Is(err, errMoreKeys) {
 			return err
 		}
-		for at, known := range r.fetched {
+		for wanted, known := range r.fetched {
 			if known != nil {
 				continue
 			}
-			key, err := deriveUserKey(ctx, r.cluster, at)
+			key, err := deriveUserKey(ctx, r.cluster, wanted)
 			if err != nil {
 				return err
 			}
-			r.fetched[at] = key.Reveal()
+			r.fetched[wanted] = key.Reveal()
 			key.Destroy()
 		}
 	}
 }
 
-// readPins fills r.pins and r.unused for the keys that have no copy yet. Only a project with "data: none" has pins. Its
-// functions get the pinned version of a key, which can differ from the version that this host's store would use.
+// readPins fills r.pins and r.unused for the keys that have no copy yet. A pin is the version of a key on which all sites
+// have agreed through the cluster. Only a project with "data: none" has pins. Its functions get the pinned version of a key,
+// which can differ from the version that this host's store would use.
 //
 // A key without a pin gets no copy, because a new site would pin another version than that of the copy. There are two
 // exceptions. Software release 0.7.0 hands out keys without pinning them, so a key that the deployed code mentions is
@@ -123,7 +125,8 @@ func (r *rotation) readPins(ctx context.Context) error {
 		var err error
 		if used && usage.derivedVersion >= r.live.Oldest {
 			source := keySource{name: name, version: usage.derivedVersion}
-			_, err = source.pinVersion(ctx, r.store, false)
+			const withKey = false
+			_, err = source.pinVersion(ctx, r.store, withKey)
 			ambiguous := errors.Is(err, workloadkeys.ErrAmbiguous) && !usage.hadData
 			if ambiguous || errors.Is(err, workloadkeys.ErrOnlyInCopy) { // the functions at this site cannot get the key
 				r.unused[name] = true
@@ -131,7 +134,7 @@ func (r *rotation) readPins(ctx context.Context) error {
 			}
 			r.pins[name] = source.version
 		} else {
-			r.pins[name], err = r.cluster.Held(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: name})
+			r.pins[name], err = r.cluster.Held(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: name}) // reads the pin, or 0
 		}
 		if err != nil && !errors.Is(err, workloadkeys.ErrNoHolds) {
 			return fmt.Errorf("functions: looking up a key version: %w", err)
@@ -241,8 +244,8 @@ func (r *rotation) missingCopies(tx *persist.Tx, derivedVersion uint64) (map[str
 	return missing, errors.Join(keyIDErr, codesErr)
 }
 
-// copyMarkKeys makes the project independent of the old versions of the invocation key. It copies the old mark keys (see
-// package history) into the store, and re-encrypts the project's catalog entry.
+// copyMarkKeys makes the project independent of the old versions of the invocation key. It copies the old mark keys, which
+// decrypt the project states that callers keep, into the store. It also re-encrypts the project's catalog entry.
 func (r *rotation) copyMarkKeys(ctx context.Context) error {
 	p := r.store.project
 	local := p.pool.Local

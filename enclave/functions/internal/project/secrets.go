@@ -66,11 +66,11 @@ func (o order) putSecrets(ctx context.Context) (any, error) {
 		if settings, _ := wire.ParseSettings(before.deployment.Settings); settings.Data == wire.DataNone {
 			return refuseSecretsWithoutData()
 		}
-		mark, _, err := tx.Get([]byte(records.KeyEnv))
+		envSequence, _, err := tx.Get([]byte(records.KeyEnv))
 		if err != nil {
 			return err
 		}
-		if !bytes.Equal(mark, records.SequenceMark(&before.deployment)) {
+		if !bytes.Equal(envSequence, records.SequenceMark(&before.deployment)) {
 			return wire.Refuse(wire.CodeBadOrder, "the code was deployed by an older software release, so it has no env; deploy it again first")
 		}
 
@@ -104,8 +104,8 @@ func (o order) deleteSecrets(ctx context.Context) (any, error) {
 	})
 }
 
-// changeSecrets applies change in one transaction, provided that the secrets still have the version that the owner has
-// signed.
+// changeSecrets applies a change in one transaction, provided that the secrets still have the version that the owner has
+// signed (o.After).
 func (o order) changeSecrets(ctx context.Context, change func(*persist.Tx, *secretState) error) (any, error) {
 	if err := wire.CheckSecrets(o.Secrets); err != nil {
 		return nil, wire.Refuse(wire.CodeBadOrder, "%v", err)

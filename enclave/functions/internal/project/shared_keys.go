@@ -13,7 +13,8 @@ import (
 )
 
 // A project with "data: none" can run at several sites that share no store. The sites agree on the version of each of its
-// keys by pinning it, that is, by recording a hold in the cluster. The holds remain until the project is deleted.
+// keys by pinning it. A pin is stored in the cluster as a hold, which is a record that a key version is still needed. The
+// holds remain until the project is deleted.
 
 const userKeyPurpose = "raw/32"
 
@@ -21,7 +22,7 @@ const userKeyPurpose = "raw/32"
 // key and withKey is set, it may also return the key. Otherwise the result is the zero Key.
 func (s *keySource) pinVersion(ctx context.Context, store *storage, withKey bool) (secret.Key, error) {
 	shared := &workloadkeys.Shared{Source: store.project.pool.Local.Keys, Name: s.name, Purpose: userKeyPurpose, First: s.version}
-	if !workloadkeys.Rotates(shared.Source) || records.IsRetired(s.copy) {
+	if !workloadkeys.Rotates(shared.Source) || records.IsRetired(s.storedCopy) {
 		return secret.Key{}, nil
 	}
 	before, err := readKeyRecord(ctx, store, s.name)
@@ -29,7 +30,7 @@ func (s *keySource) pinVersion(ctx context.Context, store *storage, withKey bool
 		return secret.Key{}, err
 	}
 	shared.Record = before
-	if len(s.copy) > 0 {
+	if len(s.storedCopy) > 0 {
 		return secret.Key{}, s.publishCopy(ctx, store.project, shared)
 	}
 
@@ -71,7 +72,7 @@ func writeKeyRecord(ctx context.Context, store *storage, name string, r workload
 // fails if another site has published a different copy. Other errors of the cluster are only logged, because this
 // site's copy is the right one for its callers even while the cluster is unreachable.
 func (s *keySource) publishCopy(ctx context.Context, p *Project, shared *workloadkeys.Shared) error {
-	own, err := secret.New(s.copy)
+	own, err := secret.New(s.storedCopy)
 	if err != nil {
 		return err
 	}
@@ -96,15 +97,16 @@ func (k *userKeys) pinUsedKeys(ctx context.Context) error {
 // pinIfUsed pins one key if the store shows that it may have been used.
 func (k *userKeys) pinIfUsed(ctx context.Context, locate func(*persist.Tx, *keySource) error) error {
 	used := false
-	from, err := k.locateSource(ctx, func(tx *persist.Tx, from *keySource) error {
-		err := locate(tx, from)
-		used = len(from.copy) > 0 || records.Any(tx, records.KeyHadData) || records.Any(tx, records.PrefixKeyRecord+from.name)
+	source, err := k.locateSource(ctx, func(tx *persist.Tx, source *keySource) error {
+		err := locate(tx, source)
+		used = len(source.storedCopy) > 0 || records.Any(tx, records.KeyHadData) || records.Any(tx, records.PrefixKeyRecord+source.name)
 		return err
 	})
 	if err != nil || !used {
 		return err
 	}
-	_, err = from.pinVersion(ctx, k.store, false)
+	const withKey = false
+	_, err = source.pinVersion(ctx, k.store, withKey)
 	return err
 }
 
@@ -129,13 +131,14 @@ func releaseHolds(ctx context.Context, store *storage) error {
 		names = append(names, records.CodeKeyName(p.id, code))
 	}
 
+	const noVersion = 0 // holding no version removes the hold
 	cluster := p.pool.Local.Keys
 	for _, name := range names {
-		if err := cluster.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: name}, 0); err != nil {
+		if err := cluster.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: name}, noVersion); err != nil {
 			return err
 		}
 	}
-	if err := cluster.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Named, Name: records.ProjectKeyName(store.keyID)}, 0); err != nil {
+	if err := cluster.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Named, Name: records.ProjectKeyName(store.keyID)}, noVersion); err != nil {
 		return err
 	}
 	return store.Update(ctx, func(tx *persist.Tx) error { return records.DeleteAll(tx, records.PrefixKeyRecord) })

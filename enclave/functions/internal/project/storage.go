@@ -40,8 +40,8 @@ type storage struct {
 	*persist.Map
 	project         *Project
 	keyID           wire.ProjectID  // names the store's key and register; see package catalog
-	beside          bool            // see records.KeyBeside; guarded by Project.mu
-	moving          bool            // see records.Moving; guarded by Project.mu
+	beside          bool            // the project has "data: none", and another site had it first; guarded by Project.mu
+	moving          bool            // this copy is stopped for a migration; guarded by Project.mu
 	opened          persist.Instant // an instant before the store's first transaction
 	images          *imageCache
 	grant           catalog.Grant
@@ -104,7 +104,7 @@ func openMap(ctx context.Context, p *Project, o persist.Options, mode catalog.Mo
 	}
 	m, err := open(ctx, o)
 	if mode != catalog.Existing && (stores.WentOn(err) || errors.Is(err, persist.ErrExists)) {
-		// The register knows of a store. If this site does not have it, another site must.
+		// The rollback register shows that a store has been written. If this site does not have it, another site must.
 		if known, err := p.site.Known(ctx, p.id); err == nil && !known {
 			return nil, catalog.ErrElsewhere
 		}
@@ -119,7 +119,7 @@ func openMap(ctx context.Context, p *Project, o persist.Options, mode catalog.Mo
 // reservation and any unfinished deletion, and reports the key version that the project needs.
 func (s *storage) initialize(ctx context.Context) (installed records.Installed, err error) {
 	pl := s.project.pool
-	// The reservation can be too small if the store is in a Table, or was written when the size limit was higher.
+	// The reservation can be too small if the store is in a shared database, or was written when the size limit was higher.
 	if more := StoreBytes + min(MostPages, s.Bytes()) - s.reserved; more > 0 {
 		if err := pl.Reserve(ctx, more); err != nil {
 			return installed, err
@@ -269,8 +269,8 @@ func (s *storage) sweepExpired(ctx context.Context, now time.Time) error {
 // checkNotRolledBack returns history.ErrPutBack if the store has lost a state that this process saw before it opened the
 // store. For a store without a rollback register, this is the host's only protection against a rollback.
 //
-// One successful check is enough, because an open store cannot go back. The exception is a store in a Table without a
-// register, which follows the commits of other hosts.
+// One successful check is enough, because an open store cannot go back. The exception is a store in a shared database
+// without a register, which follows the commits of other hosts.
 func (s *storage) checkNotRolledBack(ctx context.Context) error {
 	if s.rollbackChecked.Load() {
 		return nil
@@ -295,22 +295,22 @@ func (s *storage) checkHasSeenState(ctx context.Context) error {
 	return s.View(ctx, func(tx *persist.Tx) error { return history.CheckHas(tx, seen) })
 }
 
-// checkMarks refuses a caller that has seen a state which is missing from the store's history. The argument shown has the
-// caller's encrypted states.
-func (s *storage) checkMarks(ctx context.Context, shown [][]byte) error {
-	if len(shown) == 0 {
+// checkMarks refuses a caller that has seen a state which is missing from the store's history. The caller presents the states
+// that it has seen in encrypted form, as marks.
+func (s *storage) checkMarks(ctx context.Context, callerMarks [][]byte) error {
+	if len(callerMarks) == 0 {
 		return nil
 	}
 	marks := s.project.pool.Marks
 	id := s.project.id
-	check := func(tx *persist.Tx) (*wire.CallError, error) { return marks.Check(tx, id, shown) }
+	check := func(tx *persist.Tx) (*wire.CallError, error) { return marks.Check(tx, id, callerMarks) }
 	refused, err := records.Read(ctx, s.Map, check)
 	if err != nil || refused == nil {
 		return err
 	}
 
 	// A mark may be encrypted with a key version that this host does not have yet. Get the new versions, and check again.
-	if err := marks.CatchUp(ctx, id, shown); err != nil {
+	if err := marks.CatchUp(ctx, id, callerMarks); err != nil {
 		return wire.ErrUnreached
 	}
 	refused, err = records.Read(ctx, s.Map, check)
@@ -332,10 +332,10 @@ func (s *storage) beginHistory(ctx context.Context) history.State {
 	return state
 }
 
-// catalogEntry builds the catalog entry that describes the store. What the store does not know is taken from before, the
-// entry that the catalog has now. A plan can also come from cached, this host's own copy of the entry, which takes
-// precedence. The argument deployed is the time of a new deployment, or zero.
-func (s *storage) catalogEntry(ctx context.Context, before, cached *catalog.Entry, deployed time.Time) (e catalog.Entry, err error) {
+// catalogEntry builds the catalog entry that describes the store. What the store does not know is taken from the catalog's
+// existing entry. The plan of when work is next due can also come from this host's cached copy of the entry, which takes
+// precedence. The argument deployedAt is the time of a new deployment, or zero.
+func (s *storage) catalogEntry(ctx context.Context, existing, cached *catalog.Entry, deployedAt time.Time) (e catalog.Entry, err error) {
 	var hasCode, hasJobs, moving bool
 	d, err := records.Read(ctx, s.Map, func(tx *persist.Tx) (wire.Deployment, error) {
 		hasCode, _ = records.HasCode(tx) // a read error fails the whole transaction
@@ -344,7 +344,7 @@ func (s *storage) catalogEntry(ctx context.Context, before, cached *catalog.Entr
 		return records.Deployment(tx)
 	})
 	if err != nil || len(d.Owner) == 0 { // nothing was deployed, or the deployment was deleted
-		return catalog.Entry{Past: before.Past}, err
+		return catalog.Entry{Past: existing.Past}, err
 	}
 
 	settings, _ := wire.ParseSettings(d.Settings)
@@ -361,17 +361,17 @@ func (s *storage) catalogEntry(ctx context.Context, before, cached *catalog.Entr
 		e.Bytes = wire.RoundUp(s.Bytes())
 		s.grant.Bytes.Store(e.Bytes)
 	}
-	if before.Sequence == e.Sequence {
-		e.Deployed = before.Deployed
+	if existing.Sequence == e.Sequence {
+		e.Deployed = existing.Deployed
 		onlySchedules := e.Works && !hasJobs
-		for _, known := range []*catalog.Entry{before, cached} {
+		for _, known := range []*catalog.Entry{existing, cached} {
 			if onlySchedules && known.Sequence == e.Sequence && !known.Later(s.project.pool.clock()).IsZero() {
 				e.Plan = known.Plan
 			}
 		}
 	}
-	if !deployed.IsZero() {
-		e.Deployed = deployed.UnixMilli()
+	if !deployedAt.IsZero() {
+		e.Deployed = deployedAt.UnixMilli()
 	}
 	return e, nil
 }

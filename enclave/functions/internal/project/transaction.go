@@ -19,7 +19,7 @@ import (
 // A call's transaction begins with its first kv operation, and usually takes the project's write lock. It sees the
 // changes of earlier calls, whose commits may still be in progress. A call that takes long releases the lock, and
 // continues on a draft, which is a transaction without the lock. To commit a draft, the call takes the lock again and
-// replays its steps.
+// replays its steps, which are the kv operations that it has performed.
 const (
 	// writeLockHoldTime is how long a call holds the write lock before it continues on a draft.
 	writeLockHoldTime = 50 * time.Millisecond
@@ -47,7 +47,7 @@ type transaction struct {
 	*execution
 	lastRun bool         // the run holds the write lock until its end
 	fetched atomic.Bool  // the run may have contacted other servers
-	sent    atomic.Int64 // the requests that Reach has allowed, minus those that failed before they had a connection
+	sent    atomic.Int64 // the requests to other servers, minus those that failed before they had a connection
 
 	mu       sync.Mutex // guards the fields below, which the timer and concurrent fetches also use
 	tx       *persist.Tx
@@ -167,8 +167,8 @@ func beginWithin(ctx context.Context, store *storage, lockTimeout time.Duration)
 	return store.Draft(ctx, 0)
 }
 
-// checkDeployment returns errRedeployed if the running code is no longer deployed. For an optimistic call it also
-// checks the project's key and secrets, which Project.syncWithStore does for other calls. After a fetch, Reach has
+// checkDeployment returns errRedeployed if the running code is no longer deployed. An optimistic call has skipped
+// Project.syncWithStore, so for such a call it also checks the project's key and secrets. After a fetch, t.Reach has
 // already checked those.
 func (t *transaction) checkDeployment(tx *persist.Tx) error {
 	if !t.optimistic || t.fetched.Load() {
@@ -360,12 +360,12 @@ func (t *transaction) lockAndConfirm(ctx context.Context) error {
 // also fails if it has ignored a failed kv operation, because its transaction would contain only part of what it
 // intended. That failure, like any failure of finish itself, is in t.err.
 //
-// The result confirmed says that the caller may learn what the function has read. The result state is the state of the
-// store to return to the caller as a mark, or zero.
-func (t *transaction) finish(ctx context.Context, reply *wire.ReplyMessage, thrown error) (state history.State, confirmed bool) {
+// It returns the state of the store that the caller is to be given in encrypted form, or zero. It also reports whether the
+// function's reads are confirmed, which means that the caller may learn what the function has read.
+func (t *transaction) finish(ctx context.Context, reply *wire.ReplyMessage, engineErr error) (state history.State, confirmed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	succeeded := thrown == nil && t.err == nil
+	succeeded := engineErr == nil && t.err == nil
 	if succeeded && t.onSuccess != nil {
 		err := t.prepareToStoreReply(ctx, reply)
 		succeeded = err == nil

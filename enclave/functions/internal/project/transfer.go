@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// errMoving refuses any use of a copy that is stopped for a migration, as its source or as its target.
+// errMoving refuses any use of a host's copy of a project while that copy is the source or the target of a migration.
 var errMoving = errors.New("the project is stopped on this function host, because its owner is migrating it or has migrated it")
 
 // copyOrder is an owner command that concerns one copy of the project. It is a step of a migration to another host.
@@ -31,7 +31,8 @@ func (o copyOrder) seals() transfer.Seals {
 
 func (o copyOrder) staysWithRuntime() bool { return o.Move.Runtime == o.project.pool.Runtime }
 
-// onCopy returns a transaction function that runs step, provided that the store is the copy which the command names.
+// onCopy returns a transaction function that performs the given step, provided that the store is the copy which the command
+// names.
 func (o copyOrder) onCopy(step func(*transfer.Copy) error) func(*persist.Tx) error {
 	return func(tx *persist.Tx) error {
 		c, err := transfer.ReadNamed(tx, o.store.keyID, o.Move)
@@ -59,7 +60,7 @@ func (o copyOrder) afterChange(ctx context.Context) (any, error) {
 	o.project.setCurrent(nil)
 	o.project.updateCatalog(ctx, time.Time{})
 	c, err := o.readCopy(ctx)
-	if err != nil { // any other code would claim that the command has had no effect
+	if err != nil { // any other refusal code would claim that the command has had no effect
 		return nil, wire.Refuse(wire.CodeStorage, "the command was executed, but the store failed afterwards")
 	}
 	o.store.moving = c.Role == wire.RoleFrozen || c.Role == wire.RoleArriving
@@ -126,8 +127,8 @@ func (o copyOrder) importPage(ctx context.Context) (any, error) {
 	return o.afterChange(ctx)
 }
 
-// awaitPages makes the store the target of a migration. It is the last step of a deployment that comes with
-// wire.OrderReceive.
+// awaitPages makes the store the target of a migration, which then waits for the source's data in batches called pages. It is
+// the last step of a deployment that comes with wire.OrderReceive.
 func (d *pendingDeployment) awaitPages(tx *persist.Tx) error {
 	pl := d.project.pool
 	// The source may exceed its quota, because a rotation or a migration can have used part of the reserve.
@@ -156,7 +157,7 @@ func (k *userKeys) addKeysToPage(ctx context.Context, page *transfer.Page) (err 
 			return err
 		}
 	}
-	if len(page.After) > 0 {
+	if len(page.After) > 0 { // only the first page follows no earlier key
 		return nil
 	}
 

@@ -21,8 +21,8 @@ type userKeys struct {
 	store  *storage
 	keyID  wire.ProjectID // the id that names the project's key; see records.ProjectKeyID
 	code   wire.CodeHash
-	shift  uint64 // see records.KeyShift
-	pinned bool   // the project has "data: none"; see keySource.pinVersion
+	shift  uint64 // how far the versions that functions see are ahead of the runtime's; see records.KeyShift
+	pinned bool   // the project has "data: none", so all its sites must agree on (pin) each key version
 
 	mu              chanMutex // guards the fields below, which cache each key once a function has asked for it
 	project, ofCode secret.Key
@@ -31,7 +31,7 @@ type userKeys struct {
 
 // newUserKeys returns the keys of the project that a store belongs to. The caller holds Project.mu.
 func newUserKeys(store *storage) userKeys {
-	if store.beside {
+	if store.beside { // another site had the project first, and all sites use the same key
 		return userKeys{mu: newChanMutex(), store: store, keyID: store.project.id}
 	}
 	return userKeys{mu: newChanMutex(), store: store, keyID: store.keyID}
@@ -57,43 +57,44 @@ func revealOrRetired(key secret.Key, err error) ([]byte, error) {
 type keySource struct {
 	name        string
 	version     uint64 // the version at which this store would have the cluster derive the key
-	copy        []byte // the store's copy of the key; empty if the cluster derives it
+	storedCopy  []byte // the store's copy of the key; empty if the cluster derives it
 	copyVersion uint64 // 0 if it is unknown, or if the copy comes from another runtime
 }
 
-// locateSource finds out where a key comes from. It sets the default version, and calls locate in the same transaction
+// locateSource finds out where a key comes from. It sets the default version, and runs the callback in the same transaction
 // to fill in the rest.
-func (k *userKeys) locateSource(ctx context.Context, locate func(*persist.Tx, *keySource) error) (from keySource, err error) {
+func (k *userKeys) locateSource(ctx context.Context, locate func(*persist.Tx, *keySource) error) (source keySource, err error) {
 	err = k.store.View(ctx, func(tx *persist.Tx) (err error) {
-		from.version, err = records.DerivedVersion(tx)
+		source.version, err = records.DerivedVersion(tx)
 		if err != nil {
 			return err
 		}
-		return locate(tx, &from)
+		return locate(tx, &source)
 	})
-	return from, err
+	return source, err
 }
 
-// obtainKey returns the key that locate describes, from its copy or from the cluster. If pin is set, it first agrees on
-// the key with the other sites.
+// obtainKey returns a key, from its copy or from the cluster. The callback says where to find it. If pin is set, obtainKey
+// first agrees on the key with the other sites.
 func (k *userKeys) obtainKey(ctx context.Context, pin bool, locate func(*persist.Tx, *keySource) error) (secret.Key, error) {
-	from, err := k.locateSource(ctx, locate)
+	source, err := k.locateSource(ctx, locate)
 	if err != nil {
 		return secret.Key{}, err
 	}
 	if pin {
-		key, err := from.pinVersion(ctx, k.store, true)
+		const withKey = true
+		key, err := source.pinVersion(ctx, k.store, withKey)
 		if err != nil || !key.IsZero() {
 			return key, err
 		}
 	}
 	switch {
-	case records.IsRetired(from.copy):
+	case records.IsRetired(source.storedCopy):
 		return secret.Key{}, errKeyRetired
-	case len(from.copy) > 0:
-		return secret.New(from.copy)
+	case len(source.storedCopy) > 0:
+		return secret.New(source.storedCopy)
 	}
-	return deriveUserKey(ctx, k.store.project.pool.Local.Keys, keyVersion{from.name, from.version})
+	return deriveUserKey(ctx, k.store.project.pool.Local.Keys, keyVersion{source.name, source.version})
 }
 
 // keyVersion names one version of a key.
@@ -102,8 +103,8 @@ type keyVersion struct {
 	version uint64
 }
 
-func deriveUserKey(ctx context.Context, cluster workloadkeys.Source, at keyVersion) (secret.Key, error) {
-	key, err := cluster.At(ctx, at.name, userKeyPurpose, at.version)
+func deriveUserKey(ctx context.Context, cluster workloadkeys.Source, wanted keyVersion) (secret.Key, error) {
+	key, err := cluster.At(ctx, wanted.name, userKeyPurpose, wanted.version)
 	if err != nil {
 		err = fmt.Errorf("functions: getting a key for the functions: %w", err)
 	}
@@ -121,18 +122,18 @@ func (k *userKeys) projectKey(ctx context.Context) (_ secret.Key, err error) {
 	return k.project, err
 }
 
-// locateProjectKey looks for a copy of the project's key: the adopted key, or else the oldest version that has been
-// copied.
-func (k *userKeys) locateProjectKey(tx *persist.Tx, from *keySource) (err error) {
-	from.name = records.ProjectKeyName(k.keyID)
-	from.copy, _, err = tx.Get([]byte(records.KeyAdopted))
-	if err != nil || len(from.copy) > 0 {
+// locateProjectKey looks for a copy of the project's key: the key that it adopted from another runtime, or else the oldest
+// version that has been copied.
+func (k *userKeys) locateProjectKey(tx *persist.Tx, source *keySource) (err error) {
+	source.name = records.ProjectKeyName(k.keyID)
+	source.storedCopy, _, err = tx.Get([]byte(records.KeyAdopted))
+	if err != nil || len(source.storedCopy) > 0 {
 		return err
 	}
 	for storeKey, key := range tx.Prefix(records.ProjectKeyCopies(k.keyID)) {
-		from.version = binary.BigEndian.Uint64(storeKey[len(storeKey)-8:])
-		from.copy = key
-		from.copyVersion = from.version
+		source.version = binary.BigEndian.Uint64(storeKey[len(storeKey)-8:])
+		source.storedCopy = key
+		source.copyVersion = source.version
 		break
 	}
 	return nil
@@ -161,17 +162,20 @@ func (k *userKeys) projectKeyAt(ctx context.Context, version uint64) (secret.Key
 		if err != nil {
 			return secret.Key{}, err
 		}
-		if _, err := pinned.pinVersion(ctx, k.store, false); err != nil {
+		const withKey = false
+		if _, err := pinned.pinVersion(ctx, k.store, withKey); err != nil {
 			return secret.Key{}, err
 		}
 	}
 
 	runtimeVersion := version - min(version, k.shift)
-	key, err := k.obtainKey(ctx, false, k.versionLocator(version, runtimeVersion))
+	const pin = false
+	key, err := k.obtainKey(ctx, pin, k.versionLocator(version, runtimeVersion))
 	if err != nil {
 		return secret.Key{}, err
 	}
-	// The pin protects only its own and later versions from retirement, so an older version needs its own hold.
+	// The pin protects only its own and later versions from retirement, so the cluster must be told separately that an older
+	// version is needed.
 	if runtimeVersion > 0 && runtimeVersion < pinned.version {
 		if err := workloadkeys.Need(ctx, k.store.project.pool.Local.Keys, records.ProjectKeyName(k.keyID), runtimeVersion); err != nil {
 			return secret.Key{}, err
@@ -188,17 +192,17 @@ func (k *userKeys) projectKeyAt(ctx context.Context, version uint64) (secret.Key
 // versionLocator returns the function that locates one version of the project's key. The argument runtimeVersion is the
 // same version in the numbering of this runtime's keys; see records.KeyShift.
 func (k *userKeys) versionLocator(version, runtimeVersion uint64) func(*persist.Tx, *keySource) error {
-	return func(tx *persist.Tx, from *keySource) (err error) {
-		derivedVersion := from.version
-		from.name = records.ProjectKeyName(k.keyID)
-		from.version = runtimeVersion
+	return func(tx *persist.Tx, source *keySource) (err error) {
+		derivedVersion := source.version
+		source.name = records.ProjectKeyName(k.keyID)
+		source.version = runtimeVersion
 
-		from.copy, _, err = tx.Get(records.InheritedKey(version))
-		if err != nil || len(from.copy) > 0 {
+		source.storedCopy, _, err = tx.Get(records.InheritedKey(version))
+		if err != nil || len(source.storedCopy) > 0 {
 			return err
 		}
-		from.copy, _, err = tx.Get(records.ProjectKeyCopy(k.keyID, runtimeVersion))
-		if err != nil || len(from.copy) > 0 {
+		source.storedCopy, _, err = tx.Get(records.ProjectKeyCopy(k.keyID, runtimeVersion))
+		if err != nil || len(source.storedCopy) > 0 {
 			return err
 		}
 		if runtimeVersion < derivedVersion && !k.pinned { // no rotation would copy this version, so it would get lost
@@ -223,9 +227,9 @@ func (k *userKeys) keyOfCode(ctx context.Context, code wire.CodeHash) (secret.Ke
 }
 
 func (k *userKeys) codeKeyLocator(code wire.CodeHash) func(*persist.Tx, *keySource) error {
-	return func(tx *persist.Tx, from *keySource) (err error) {
-		from.name = records.CodeKeyName(k.store.project.id, code)
-		from.copy, _, err = tx.Get(records.CodeKeyCopy(code))
+	return func(tx *persist.Tx, source *keySource) (err error) {
+		source.name = records.CodeKeyName(k.store.project.id, code)
+		source.storedCopy, _, err = tx.Get(records.CodeKeyCopy(code))
 		return err
 	}
 }

@@ -32,11 +32,11 @@ type Worker struct {
 type alarm struct {
 	active     bool // a goroutine is working on the project
 	wokenAgain bool // Wake was called meanwhile, so that goroutine must do another round
-	// While the alarm is not active, due is when the next round is due, and since is when the previous round began. Both
-	// are by the host's clock.
-	due, since time.Time
-	timer      *time.Timer
-	backoff    time.Duration // the delay after the previous round, if that was stuck; only the active goroutine uses it
+	// While the alarm is not active, these are the time at which the next round is due, and the time at which the previous
+	// round began. Both are by the host's clock.
+	due, roundStart time.Time
+	timer           *time.Timer
+	backoff         time.Duration // the delay after the previous round, if that was stuck; only the active goroutine uses it
 }
 
 func newWorker(pl *Pool) *Worker {
@@ -96,7 +96,7 @@ func (w *Worker) Wake(id wire.ProjectID) {
 // workUntilIdle does a round of work on a project, and repeats that as long as the project is woken again meanwhile.
 func (w *Worker) workUntilIdle(id wire.ProjectID, a *alarm) {
 	for {
-		since := w.pool.clock()
+		roundStart := w.pool.clock()
 		due, stuck := w.workOnce(id)
 		if stuck {
 			a.backoff = min(max(2*a.backoff, RetryAfter), maxRetryDelay)
@@ -105,15 +105,15 @@ func (w *Worker) workUntilIdle(id wire.ProjectID, a *alarm) {
 			a.backoff = 0
 		}
 		w.pool.Calls.Planned(id, due)
-		if woken := w.scheduleNext(id, a, since, due); !woken {
+		if woken := w.scheduleNext(id, a, roundStart, due); !woken {
 			return
 		}
 	}
 }
 
-// scheduleNext sets the alarm for due, or removes it if due is zero. If the project was woken during the last round, it
-// returns true instead.
-func (w *Worker) scheduleNext(id wire.ProjectID, a *alarm, since, due time.Time) (woken bool) {
+// scheduleNext sets the alarm to the due time, or removes it if that time is zero. If the project was woken during the last
+// round, it returns true instead.
+func (w *Worker) scheduleNext(id wire.ProjectID, a *alarm, roundStart, due time.Time) (woken bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.ctx.Err() != nil {
@@ -128,21 +128,21 @@ func (w *Worker) scheduleNext(id wire.ProjectID, a *alarm, since, due time.Time)
 		return false
 	}
 	a.active = false
-	a.since = since
+	a.roundStart = roundStart
 	a.due = due
 	w.setTimer(id, a)
 	return false
 }
 
 // setTimer arranges for the project to be woken at a.due. The host's clock can be changed, so the timer checks it at
-// least once a minute, and also wakes the project if the clock was turned back to before a.since. The caller holds
+// least once a minute, and also wakes the project if the clock was turned back to before a.roundStart. The caller holds
 // w.mu.
 func (w *Worker) setTimer(id wire.ProjectID, a *alarm) {
 	delay := min(max(0, a.due.Sub(w.pool.clock())), time.Minute)
 	a.timer = time.AfterFunc(delay, func() {
 		w.mu.Lock()
 		now := w.pool.clock()
-		early := !a.active && now.Before(a.due) && !now.Before(a.since)
+		early := !a.active && now.Before(a.due) && !now.Before(a.roundStart)
 		if early && w.ctx.Err() == nil {
 			w.setTimer(id, a)
 		}
