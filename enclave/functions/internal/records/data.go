@@ -24,7 +24,7 @@ const stepBytes = 2 << 20
 
 // Place returns the prefix under which the functions of a deployment store their data.
 func Place(s *wire.Settings, code wire.CodeHash) string {
-	if wire.OwnData(s) {
+	if wire.OwnData(s) { // the data is private to the code version
 		return dataPrefixOf(code)
 	}
 	return PrefixUser
@@ -81,22 +81,22 @@ func TakeOver(update Updater, s *wire.Settings, code wire.CodeHash) error {
 	return nil
 }
 
-// takeOverReleased moves the data that the code version from has released to the version to.
-func takeOverReleased(update Updater, from, to wire.CodeHash) error {
+// takeOverReleased moves the data that the source version of the code has released to the target version.
+func takeOverReleased(update Updater, source, target wire.CodeHash) error {
 	released := map[string]string{} // key of a release entry → the released key prefix
 	err := update(func(tx *persist.Tx) error {
-		if from == (wire.CodeHash{}) && Any(tx, PrefixUser) { // shared data can be taken over without a release entry
+		if source == (wire.CodeHash{}) && Any(tx, PrefixUser) { // shared data can be taken over without a release entry
 			released[""] = ""
 		}
-		for key, prefix := range tx.Prefix([]byte(releasesPrefix(from, to))) {
+		for key, prefix := range tx.Prefix([]byte(releasesPrefix(source, target))) {
 			released[string(key)] = string(prefix)
 		}
 		if len(released) == 0 {
 			return nil
 		}
 		// Record the origins before any data moves, so that an interruption never leaves data without its origins.
-		for _, origin := range append(Origins(tx, from), from) {
-			if err := tx.Put([]byte(originsPrefix(to)+string(origin[:])), nil); err != nil {
+		for _, origin := range append(Origins(tx, source), source) {
+			if err := tx.Put([]byte(originsPrefix(target)+string(origin[:])), nil); err != nil {
 				return err
 			}
 		}
@@ -107,7 +107,7 @@ func takeOverReleased(update Updater, from, to wire.CodeHash) error {
 	}
 
 	for key, prefix := range released {
-		if err := moveKeys(update, dataPrefixOf(from)+prefix, dataPrefixOf(from), dataPrefixOf(to)); err != nil {
+		if err := moveKeys(update, dataPrefixOf(source)+prefix, dataPrefixOf(source), dataPrefixOf(target)); err != nil {
 			return err
 		}
 		if key == "" { // shared data, which has no release entry to delete
@@ -120,10 +120,10 @@ func takeOverReleased(update Updater, from, to wire.CodeHash) error {
 	return nil
 }
 
-// moveKeys renames all keys that start with prefix, by replacing their leading part from with to. If to is empty, it
-// deletes them instead. If the new key already exists, both entries are left as they are. Each transaction handles about
-// stepBytes.
-func moveKeys(update Updater, prefix, from, to string) error {
+// moveKeys renames all keys that start with prefix, by replacing their leading part oldPrefix with newPrefix. If newPrefix is
+// empty, it deletes them instead. If the new key already exists, both entries are left as they are. Each transaction handles
+// about stepBytes.
+func moveKeys(update Updater, prefix, oldPrefix, newPrefix string) error {
 	var after []byte
 	for {
 		var last []byte // where the transaction has stopped, or nil if it has reached the end
@@ -133,7 +133,7 @@ func moveKeys(update Updater, prefix, from, to string) error {
 				if moved >= stepBytes {
 					return nil
 				}
-				n, err := moveKey(tx, key, from, to)
+				n, err := moveKey(tx, key, oldPrefix, newPrefix)
 				if err != nil {
 					return err
 				}
@@ -151,11 +151,11 @@ func moveKeys(update Updater, prefix, from, to string) error {
 }
 
 // moveKey renames or deletes one key for moveKeys, and returns roughly how many bytes that involved.
-func moveKey(tx *persist.Tx, key []byte, from, to string) (size int, err error) {
-	if to == "" {
+func moveKey(tx *persist.Tx, key []byte, oldPrefix, newPrefix string) (size int, err error) {
+	if newPrefix == "" {
 		return len(key), Unset(tx, key)
 	}
-	target := append([]byte(to), key[len(from):]...)
+	target := append([]byte(newPrefix), key[len(oldPrefix):]...)
 	if exists, err := tx.Has(target); exists || err != nil {
 		return len(key), err
 	}

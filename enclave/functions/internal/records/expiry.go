@@ -46,7 +46,7 @@ func expiryApplies(record, value []byte) bool {
 	return len(record) > timeSize && bytes.Equal(record[timeSize:], valueHash(value))
 }
 
-// Set stores a value with an expiry time. If expires is zero, the value does not expire.
+// Set stores a value with an expiry time. If that time is zero, the value does not expire.
 func Set(tx *persist.Tx, key, value []byte, expires time.Time) error {
 	if err := errors.Join(clearExpiry(tx, key), tx.Put(key, value)); err != nil {
 		return err

@@ -39,11 +39,11 @@ var ErrTooManyJobs = errors.New("functions: the project's queue of asynchronous 
 type Job struct {
 	Function  string          `cbor:"1,keyasint"`
 	Code      wire.CodeHash   `cbor:"2,keyasint"`
-	Accepted  int64           `cbor:"3,keyasint"` // Unix milliseconds
-	Promise   string          `cbor:"4,keyasint,omitempty"`
-	Trusted   []wire.CodeHash `cbor:"5,keyasint,omitempty"`
+	Accepted  int64           `cbor:"3,keyasint"`           // Unix milliseconds
+	Promise   string          `cbor:"4,keyasint,omitempty"` // the data mode that the caller requires
+	Trusted   []wire.CodeHash `cbor:"5,keyasint,omitempty"` // the code versions whose data the caller trusts
 	Caller    string          `cbor:"6,keyasint,omitempty"`
-	TellOwner bool            `cbor:"7,keyasint,omitempty"`
+	TellOwner bool            `cbor:"7,keyasint,omitempty"`  // the call is written to the owner's log
 	Schedule  string          `cbor:"8,keyasint,omitempty"`  // set instead of Caller for a scheduled run
 	Due       int64           `cbor:"9,keyasint,omitempty"`  // when the next attempt is due, in Unix milliseconds
 	Host      []byte          `cbor:"10,keyasint,omitempty"` // the process that runs it
@@ -100,8 +100,8 @@ func Waiting(tx *persist.Tx, id wire.Invocation) (waits bool, count int) {
 	return waits, count
 }
 
-// NextJob returns the first job in the queue for which match returns true, or nil. The job's ID and Args are not yet set
-// when match is called.
+// NextJob returns the first job in the queue that the predicate accepts, or nil. The job's ID and Args are not yet set
+// when the predicate is called.
 func NextJob(tx *persist.Tx, match func(*Job) bool) (*Job, error) {
 	for key, raw := range tx.Prefix([]byte(PrefixJob)) {
 		j, err := wire.DecodeOpen[Job](raw)
@@ -119,7 +119,7 @@ func NextJob(tx *persist.Tx, match func(*Job) bool) (*Job, error) {
 
 // PutResult stores the reply of a job for the duration of ResultsKept.
 func PutResult(tx *persist.Tx, id wire.Invocation, reply *wire.ReplyMessage, now time.Time) error {
-	tx.Exceed(Reserve / 4)
+	tx.Exceed(Reserve / 4) // a result may exceed the store's size limit by this much
 	raw, err := wire.Codec.Marshal(reply)
 	if err != nil {
 		return err
@@ -150,12 +150,12 @@ func lastRunKey(s *wire.Schedule) []byte {
 	return append([]byte(PrefixRan), hash[:16]...)
 }
 
-// ForgetOtherSchedules deletes the last-run times of all schedules that are not in inForce. Otherwise repeated
+// ForgetOtherSchedules deletes the last-run times of all schedules except the current ones. Otherwise repeated
 // deployments could make a full store grow.
-func ForgetOtherSchedules(tx *persist.Tx, inForce []wire.Schedule) (err error) {
+func ForgetOtherSchedules(tx *persist.Tx, current []wire.Schedule) (err error) {
 	keys := slices.Collect(tx.Keys([]byte(PrefixRan)))
-	for i := range inForce {
-		kept := lastRunKey(&inForce[i])
+	for i := range current {
+		kept := lastRunKey(&current[i])
 		keys = slices.DeleteFunc(keys, func(key []byte) bool { return bytes.Equal(key, kept) })
 	}
 	for _, key := range keys {

@@ -46,8 +46,8 @@ func KeyShift(tx *persist.Tx) (uint64, error) {
 	return shift, err
 }
 
-// InheritKeys stores the keys of a project that has migrated here. The first element of versions is version 1 of the
-// project's key. The argument newest is the newest key version of this runtime.
+// InheritKeys stores the keys of a project that has migrated here. The list of versions starts with version 1 of the
+// project's key. The last argument is the newest key version of this runtime.
 func InheritKeys(tx *persist.Tx, keyID wire.ProjectID, projectKey []byte, versions [][]byte, newest uint64) error {
 	shift := max(uint64(len(versions)), newest) - newest
 	if err := errors.Join(tx.Put([]byte(KeyAdopted), projectKey), Put(tx, []byte(keyShift), shift)); err != nil {
@@ -142,8 +142,8 @@ func Codes(tx *persist.Tx) (map[wire.CodeHash]bool, error) {
 	return found, err
 }
 
-// collectCodes adds to found each code hash that directly follows prefix in a key. It reads only one key per hash.
-func collectCodes(tx *persist.Tx, prefix string, found map[wire.CodeHash]bool) {
+// collectCodes adds each code hash that directly follows prefix in a key to the set. It reads only one key per hash.
+func collectCodes(tx *persist.Tx, prefix string, codes map[wire.CodeHash]bool) {
 	hashEnd := len(prefix) + len(wire.CodeHash{})
 	var after []byte
 	for {
@@ -153,7 +153,7 @@ func collectCodes(tx *persist.Tx, prefix string, found map[wire.CodeHash]bool) {
 		}
 		after = key
 		if len(key) >= hashEnd {
-			found[wire.CodeHash(key[len(prefix):])] = true
+			codes[wire.CodeHash(key[len(prefix):])] = true
 			after = append(key[:hashEnd], maxKeySuffix...) // skip the other keys of this code
 		}
 	}

@@ -77,10 +77,10 @@ func AppendLog(tx *persist.Tx, entries ...wire.LogEntry) error {
 	return nil
 }
 
-// ReadLog returns the entries whose number is greater than after.
-func ReadLog(tx *persist.Tx, after uint64) (entries []wire.LogEntry, err error) {
+// ReadLog returns the entries whose number is greater than lastSeen.
+func ReadLog(tx *persist.Tx, lastSeen uint64) (entries []wire.LogEntry, err error) {
 	for key, raw := range tx.Prefix([]byte(PrefixLog)) {
-		if binary.BigEndian.Uint64(key[len(PrefixLog):]) <= after {
+		if binary.BigEndian.Uint64(key[len(PrefixLog):]) <= lastSeen {
 			continue
 		}
 		var e wire.LogEntry

@@ -28,7 +28,7 @@ const (
 	KeyDeleted    = "s/deleted" // present while a deletion is unfinished
 	KeyBeside     = "s/beside"  // present if the project has "data: none", and another site had it first
 	KeyReceipt    = "s/receipt" // the receipt of the register in package lastdeploy, in case the cluster loses that register
-	KeyHalf       = "s/half"    // present while a handover has not finished copying the store
+	KeyHalf       = "s/half"    // present while a handover to another runtime has not finished copying the store
 	KeyFormer     = "s/runtime" // the runtime before a handover, for which the deployment was signed
 
 	KeyHadData = "s/had-data" // present if a deployment with "data: none" has replaced one with data
@@ -44,15 +44,15 @@ const Reserve = 256 << 10
 // and bounded, and without which a full project could not keep working.
 const AnyExcess = math.MaxUint32
 
-// markMoving is prepended to the stored deployment while the project migrates, both in the frozen source copy and in the
-// target copy that waits for pages. A host with an earlier software release cannot parse the result. It therefore neither
+// movingPrefix is prepended to the stored deployment while the project migrates, both in the frozen source copy and in the
+// target copy that waits for its data. A host with an earlier software release cannot parse the result. It therefore neither
 // serves nor replaces the copy, and calls that it has already started see that the deployment has changed.
-const markMoving = "moving:"
+const movingPrefix = "moving:"
 
 // Moving reports whether this copy of the project is stopped for a migration, as its source or as its target.
 func Moving(tx *persist.Tx) (bool, error) {
 	raw, _, err := tx.Get([]byte(KeyDeployment))
-	return bytes.HasPrefix(raw, []byte(markMoving)), err
+	return bytes.HasPrefix(raw, []byte(movingPrefix)), err
 }
 
 // SetMoving stops a deployed copy of the project for a migration, or lets it serve again.
@@ -61,9 +61,9 @@ func SetMoving(tx *persist.Tx, moving bool) error {
 	if err != nil {
 		return err
 	}
-	raw = bytes.TrimPrefix(raw, []byte(markMoving))
+	raw = bytes.TrimPrefix(raw, []byte(movingPrefix))
 	if moving {
-		raw = append([]byte(markMoving), raw...)
+		raw = append([]byte(movingPrefix), raw...)
 	}
 	return tx.Put([]byte(KeyDeployment), raw)
 }
@@ -74,7 +74,7 @@ func HasEntries(tx *persist.Tx) bool { return Any(tx, PrefixUser) || Any(tx, Pre
 // ErrHalf refuses the unfinished copy of a handover, which the untrusted host could substitute for the store.
 var ErrHalf = fmt.Errorf("%w: it is an incomplete copy", persist.ErrCorrupt)
 
-// Read calls read in a read-only transaction, and returns its result.
+// Read calls a function in a read-only transaction, and returns its result.
 func Read[T any](ctx context.Context, store *persist.Map, read func(*persist.Tx) (T, error)) (v T, err error) {
 	err = store.View(ctx, func(tx *persist.Tx) (err error) {
 		v, err = read(tx)
@@ -117,7 +117,7 @@ func Deployment(tx *persist.Tx) (d wire.Deployment, err error) {
 	if err != nil || !ok {
 		return d, err
 	}
-	return wire.Decode[wire.Deployment](bytes.TrimPrefix(raw, []byte(markMoving)))
+	return wire.Decode[wire.Deployment](bytes.TrimPrefix(raw, []byte(movingPrefix)))
 }
 
 // SequenceMark returns the value that KeyStrict, KeyOrder or KeyEnv has if it applies to the deployment d.
