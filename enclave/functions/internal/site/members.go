@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// A host measures the silence of others by counting its own heartbeats (see Pulse), and not by the clock. So a host
+// A host measures the silence of others by counting its own heartbeats (one per Pulse), and not by the clock. So a host
 // that was cut off does not consider the others dead when it comes back.
 const (
 	// MissedGone is the number of missed heartbeats after which the others take over a host's work.
@@ -30,7 +30,7 @@ const (
 	// probeInterval is the time between probes of a host that has stopped answering, or that is slow with a request.
 	probeInterval = time.Second
 
-	// committerSubject is the subject for which highestRanked selects the committer, the host that commits for all.
+	// committerSubject is the input from which highestRanked selects the committer, which is the host that commits for all.
 	committerSubject = "commits"
 	// committerPenaltyPulses is for how many heartbeats a committer is skipped after a failure.
 	committerPenaltyPulses = 3
@@ -48,12 +48,12 @@ const (
 	unreachable              // it did not respond
 )
 
-// member is another process of the site.
+// member is another process of the site, that is, another function host that shares the database.
 type member struct {
 	id          processID
 	address     string
-	questions   batch.Group[question, verdict]
-	recentCalls *[recentCallsWindow]uint64 // see member.noteCallNumber
+	questions   batch.Group[question, verdict] // batches the requests to the member
+	recentCalls *[recentCallsWindow]uint64     // see member.noteCallNumber
 
 	// members.mu guards the fields below.
 	heartbeat        uint64 // its last memberRecord.Beat
@@ -106,15 +106,15 @@ func (ms *members) get(id processID) *member {
 	return ms.list[id]
 }
 
-// updateList applies the list of hosts from the hosts' store. The argument pulsed says that the list was read during a
+// updateList applies the list of hosts from the shared store. The argument atHeartbeat says that the list was read during a
 // heartbeat of this process. It reports whether the set of live hosts has changed, and whether a host has left it.
-func (ms *members) updateList(hosts map[processID]memberRecord, pulsed bool) (changed, left bool) {
+func (ms *members) updateList(hosts map[processID]memberRecord, atHeartbeat bool) (changed, hostLeft bool) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	for id := range ms.list {
 		if _, ok := hosts[id]; !ok {
 			delete(ms.list, id)
-			left = true
+			hostLeft = true
 		}
 	}
 	for id, r := range hosts {
@@ -122,7 +122,7 @@ func (ms *members) updateList(hosts map[processID]memberRecord, pulsed bool) (ch
 			continue
 		}
 		m := ms.list[id]
-		if m != nil && pulsed {
+		if m != nil && atHeartbeat {
 			m.committerPenalty = max(0, m.committerPenalty-1)
 		}
 		switch {
@@ -135,18 +135,18 @@ func (ms *members) updateList(hosts map[processID]memberRecord, pulsed bool) (ch
 			m.heartbeat = r.Beat
 			m.missed = 0
 			// When a host with an older software release ends this member's sessions, it rewrites the record without
-			// the field Owns. The member's next heartbeat restores it.
+			// memberRecord.Owns, which says that the member accepts relays. The member's next heartbeat restores it.
 			m.acceptsRelays = m.acceptsRelays || r.Owns
-		case pulsed:
+		case atHeartbeat:
 			m.missed++
-			left = left || m.missed == MissedGone
+			hostLeft = hostLeft || m.missed == MissedGone
 		}
 		if m.replaced != r.Replaced {
 			m.replaced = r.Replaced
 			changed = true
 		}
 	}
-	return changed || left, left
+	return changed || hostLeft, hostLeft
 }
 
 func (ms *members) newMember(id processID, r memberRecord) *member {
@@ -178,7 +178,7 @@ func (ms *members) isAlive(id []byte) bool {
 	return processID(id) == ms.self || (m != nil && m.missed < MissedGone)
 }
 
-// These are filters for highestRanked.
+// These are filters for highestRanked. A project's owner is the host that serves it.
 
 func anyMember(*member) bool         { return true }
 func notReplaced(m *member) bool     { return !m.replaced }
@@ -279,7 +279,8 @@ var errNoCommits = errors.New("functions: this host does not commit for other ho
 // itself. It does no harm if hosts disagree about who the committer is.
 func (ms *members) committerCourier() persist.Courier {
 	failed := 0
-	m := ms.highestRanked([]byte(committerSubject), true, func(m *member) bool {
+	const withSelf = true
+	m := ms.highestRanked([]byte(committerSubject), withSelf, func(m *member) bool {
 		if m.committerPenalty > 0 {
 			failed++
 		}

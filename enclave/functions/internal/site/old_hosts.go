@@ -12,8 +12,8 @@ import (
 )
 
 // oldHostCounts enforces callers' limits on behalf of hosts up to software release 0.7.0, during an update. Those hosts
-// do not know about project owners, and instead ask one host about each call of a caller with limits. Later releases
-// count calls at the host that owns the project.
+// do not assign each project to one serving host. Instead, they send one host a question about each call of a caller with
+// limits. Later releases count calls at the host that serves the project.
 type oldHostCounts struct {
 	mu      sync.Mutex // also guards member.recentCalls
 	callers map[[32]byte]*oldHostCount
@@ -55,7 +55,7 @@ func (m *member) noteCallNumber(number uint64) (repeated bool) {
 	return before >= number
 }
 
-// countForOldHost answers askBegin and askEnd.
+// countForOldHost answers the questions by which an old host reports the start (askBegin) or the end (askEnd) of a call.
 func (s *Shared) countForOldHost(ctx context.Context, q *question) *wire.CallError {
 	var by *member
 	if q.By != (processID{}) {

@@ -50,7 +50,7 @@ type question struct {
 	Caller     [32]byte        `cbor:"4,keyasint"` // a hash of project and caller
 	PerMinute  int             `cbor:"5,keyasint,omitempty"`
 	AtOnce     int             `cbor:"6,keyasint,omitempty"`
-	Final      bool            `cbor:"7,keyasint,omitempty"`  // see Site.Take
+	Final      bool            `cbor:"7,keyasint,omitempty"`  // for askUse: a refusal of the session must be permanent; see Site.Take
 	By         processID       `cbor:"8,keyasint"`            // the process that asks, or zero
 	Number     uint64          `cbor:"20,keyasint,omitempty"` // numbers the calls that By has asked about; release 0.5.0 sends none
 }
@@ -82,7 +82,7 @@ type peerRequest struct {
 	To      processID       `cbor:"1,keyasint"` // detects a load balancer between hosts, which could reach another process
 	Nonce   wire.Invocation `cbor:"2,keyasint"`
 	Asks    []question      `cbor:"3,keyasint"`
-	Commits []byte          `cbor:"9,keyasint,omitempty"` // for the committer
+	Commits []byte          `cbor:"9,keyasint,omitempty"` // for the host that commits on behalf of all
 }
 
 type peerReply struct {
@@ -202,7 +202,8 @@ func (p *peers) exchangeWithKey(ctx context.Context, key *keyring.Key, to *membe
 		return reply, wire.ParseProblem(resp.StatusCode, raw)
 	}
 	var text string
-	if err := wire.ParseDocument(raw, map[string]*string{"reply": &text}, true); err != nil {
+	const allowUnknown = true
+	if err := wire.ParseDocument(raw, map[string]*string{"reply": &text}, allowUnknown); err != nil {
 		return reply, err
 	}
 	return openMessage[peerReply](key, text, append([]byte(replyLabel), m.Nonce[:]...))
@@ -213,7 +214,8 @@ func (p *peers) exchangeWithKey(ctx context.Context, key *keyring.Key, to *membe
 // for a newer one.
 func (p *peers) openRequest(ctx context.Context, body []byte) (m peerRequest, key *keyring.Key, err error) {
 	var text string
-	if err := wire.ParseDocument(body, map[string]*string{"request": &text}, false); err != nil {
+	const allowUnknown = false
+	if err := wire.ParseDocument(body, map[string]*string{"request": &text}, allowUnknown); err != nil {
 		return m, nil, err
 	}
 	key = p.keys.Newest()
@@ -257,7 +259,7 @@ func (s *Shared) ServePeer(ctx context.Context, body []byte) ([]byte, error) {
 func (s *Shared) answerQuestion(ctx context.Context, q *question) verdict {
 	switch q.Do {
 	case askUse:
-		return verdictOf(s.takeLocally(ctx, q.Session, q.Invocation, q.Final))
+		return verdictOf(s.takeLocally(ctx, q.Session, q.Invocation, q.Final)) // accepts the invocation at most once
 	case askSession:
 		if q.By != (processID{}) && s.members.get(q.By) == nil { // the sender must just have joined
 			s.members.runInBackground(func(ctx context.Context) { _, _ = s.findMember(ctx, q.By) })

@@ -52,7 +52,8 @@ var errNotAccepted = errors.New("functions: the host that serves the project did
 
 // ownerOf returns the member that serves a project, or nil if this process does.
 func (s *Shared) ownerOf(ctx context.Context, id wire.ProjectID) *member {
-	m := s.members.highestRanked(id[:], s.acceptsRequests(), possibleOwner)
+	withSelf := s.acceptsRequests()
+	m := s.members.highestRanked(id[:], withSelf, possibleOwner)
 	if m == nil || s.anyHost.contains(id) {
 		return nil
 	}
@@ -69,7 +70,7 @@ func (s *Shared) Elsewhere(ctx context.Context, id wire.ProjectID) bool {
 
 // Relay implements Site. It tries the next owner only if the previous one has certainly not accepted the request.
 // Otherwise the next owner would answer wire.CodeStaleSession, and some clients would then make the call a second time.
-func (s *Shared) Relay(r *http.Request, id wire.ProjectID, body []byte, answer func(*http.Response)) (bool, error) {
+func (s *Shared) Relay(r *http.Request, id wire.ProjectID, body []byte, onResponse func(*http.Response)) (bool, error) {
 	alreadyRelayed, err := s.peers.isRelayed(r, id)
 	if err != nil {
 		return false, err
@@ -97,7 +98,7 @@ func (s *Shared) Relay(r *http.Request, id wire.ProjectID, body []byte, answer f
 			if resp.Header.Get(AnyHostHeader) != "" {
 				s.anyHost.add(id)
 			}
-			answer(resp)
+			onResponse(resp)
 		})
 		if !errors.Is(err, errNotAccepted) {
 			return true, err
@@ -105,8 +106,8 @@ func (s *Shared) Relay(r *http.Request, id wire.ProjectID, body []byte, answer f
 	}
 }
 
-// relayToOwner sends a request to one owner, and passes a successful response to answer.
-func relayToOwner(r *http.Request, ms *members, owner *member, id wire.ProjectID, body []byte, answer func(*http.Response)) error {
+// relayToOwner sends a request to one owner, and passes a successful response to onResponse.
+func relayToOwner(r *http.Request, ms *members, owner *member, id wire.ProjectID, body []byte, onResponse func(*http.Response)) error {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	// A call may take minutes, and a frozen host still accepts connections. So instead of a timeout, probes decide
@@ -138,7 +139,7 @@ func relayToOwner(r *http.Request, ms *members, owner *member, id wire.ProjectID
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode == http.StatusOK {
-		answer(resp)
+		onResponse(resp)
 		return nil
 	}
 	raw, _ := io.ReadAll(io.LimitReader(resp.Body, maxProblem))
@@ -168,7 +169,7 @@ func (ms *members) probeUntilUnreachable(ctx context.Context, m *member) {
 func relayAssociatedData(id wire.ProjectID) []byte { return append([]byte(relayLabel), id[:]...) }
 
 func (p *peers) sendRelayed(ctx context.Context, to *member, id wire.ProjectID, path string, body *revocableBody) (*http.Response, error) {
-	mark, err := sealMessage(p.keys.Newest(), true, relayAssociatedData(id))
+	mark, err := sealMessage(p.keys.Newest(), true, relayAssociatedData(id)) // only the authentication matters, not the content
 	if err != nil {
 		return nil, err
 	}

@@ -80,9 +80,9 @@ func decryptSessionID(key *keyring.Key, id wire.Session) (name sessionName, ok b
 	return name, binary.BigEndian.Uint32(id[wire.IDSize-4:]) == 0
 }
 
-// identifyIssuer finds out which process has issued a session. The result ours says that it was a process of this
-// runtime, using a live key version. If no version fits, identifyIssuer asks the cluster once for new ones. After an
-// error, the session may be encrypted with a version that this host does not have yet.
+// identifyIssuer finds out which process has issued a session. It also reports whether that was a process of this runtime,
+// using a live key version. If no version fits, identifyIssuer asks the cluster once for new ones. After an error, the
+// session may be encrypted with a version that this host does not have yet.
 func (s *Sessions) identifyIssuer(ctx context.Context, id wire.Session) (name sessionName, ours bool, err error) {
 	for refreshed := false; ; refreshed = true {
 		for _, key := range s.keys.All() {
@@ -119,11 +119,11 @@ func (s *Sessions) currentNumber() uint32 {
 	return s.started
 }
 
-// renewIfEnded starts a new session if the number of the current one is not above ended.
-func (s *Sessions) renewIfEnded(ended uint32) {
+// renewIfEnded starts a new session if the number of the current one is at most lastEnded.
+func (s *Sessions) renewIfEnded(lastEnded uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.current.number <= ended {
+	if s.current.number <= lastEnded {
 		s.startNext()
 	}
 }

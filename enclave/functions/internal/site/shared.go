@@ -21,8 +21,8 @@ import (
 // Pulse is the interval between two heartbeats of a host.
 const Pulse = 5 * time.Second
 
-// prefixMember is the prefix of the list of hosts in the hosts' store. It is followed by a processID, and the value is
-// that process's memberRecord.
+// prefixMember is the prefix of the list of hosts in the hosts' store, which holds the data common to all hosts. It is
+// followed by a processID, and the value is that process's memberRecord.
 const prefixMember = "h/"
 
 type memberRecord struct {
@@ -50,7 +50,7 @@ type Config struct {
 	Transport http.RoundTripper // for requests to other hosts; nil for the default
 }
 
-// Shared is the site of a host whose stores are in a Table.
+// Shared is the site of a host whose stores are in a Table, which is a database that several hosts share.
 type Shared struct {
 	*catalog.Table
 	local    *catalog.Files
@@ -74,7 +74,8 @@ type Shared struct {
 // Join opens the hosts' store, and adds this process to the list of hosts. The caller must call Start afterwards.
 func Join(ctx context.Context, cfg Config) (*Shared, error) {
 	local := cfg.Local
-	table, err := catalog.OpenTable(ctx, &local.Config, cfg.Table, true)
+	const create = true
+	table, err := catalog.OpenTable(ctx, &local.Config, cfg.Table, create)
 	if err != nil {
 		return nil, err
 	}
@@ -92,8 +93,8 @@ func Join(ctx context.Context, cfg Config) (*Shared, error) {
 	return s, nil
 }
 
-// Start sends heartbeats until Close or Stop. It calls wake for each project with background work that is assigned to
-// this host.
+// Start sends heartbeats until Close or Stop. It calls the given function for each project that has background work and is
+// assigned to this host.
 func (s *Shared) Start(wake func(wire.ProjectID)) {
 	s.work.start(wake)
 	s.members.announceSelf()
@@ -189,11 +190,12 @@ func (s *Shared) sendHeartbeat(ctx context.Context) error {
 		return err
 	}
 	s.sessions.renewIfEnded(r.hosts[s.sessions.self].Ended)
-	s.applyRoster(r, true)
+	const atHeartbeat = true
+	s.applyRoster(r, atHeartbeat)
 	return nil
 }
 
-// updateOtherRecords removes expired processes, both from the store and from hosts. When this process joins, it also
+// updateOtherRecords removes expired processes, both from the store and from the given map. When this process joins, it also
 // marks the earlier processes with its address as replaced. Otherwise a host that restarts often would be listed many
 // times, and would be assigned most of the schedules.
 func (s *Shared) updateOtherRecords(tx *persist.Tx, hosts map[processID]memberRecord, joined bool) (err error) {
@@ -211,7 +213,7 @@ func (s *Shared) updateOtherRecords(tx *persist.Tx, hosts map[processID]memberRe
 	return err
 }
 
-// updateOwnRecord increments this process's heartbeat, both in the store and in hosts. It also creates the change
+// updateOwnRecord increments this process's heartbeat, both in the store and in the given map. It also creates the change
 // counters of the work index if they are missing.
 func (s *Shared) updateOwnRecord(tx *persist.Tx, hosts map[processID]memberRecord, joined bool) error {
 	self := s.sessions.self
@@ -230,20 +232,21 @@ func (s *Shared) Refresh(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.applyRoster(r, false)
+	const atHeartbeat = false
+	s.applyRoster(r, atHeartbeat)
 	return nil
 }
 
-// applyRoster updates this process's view of the site. The argument pulsed says that the roster was read during a
+// applyRoster updates this process's view of the site. The argument atHeartbeat says that the roster was read during a
 // heartbeat.
-func (s *Shared) applyRoster(r roster, pulsed bool) {
+func (s *Shared) applyRoster(r roster, atHeartbeat bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.counters = r.news.Counters
 	s.totals = r.news.Totals
-	s.joined = s.joined || pulsed
-	changed, left := s.members.updateList(r.hosts, pulsed)
-	s.work.update(r.news.Parts, changed, left, s.Owns)
+	s.joined = s.joined || atHeartbeat
+	changed, hostLeft := s.members.updateList(r.hosts, atHeartbeat)
+	s.work.update(r.news.Parts, changed, hostLeft, s.Owns)
 }
 
 // findMember returns the member with the given id, or nil. For an unknown id it first refreshes the list, because that
@@ -276,7 +279,8 @@ func (s *Shared) Self() []byte { return s.sessions.self[:] }
 // Owns implements Site. It depends only on the records in the hosts' store, so hosts agree on it even if they cannot
 // reach each other.
 func (s *Shared) Owns(id wire.ProjectID) bool {
-	return s.members.highestRanked(id[:], true, notReplaced) == nil
+	const withSelf = true
+	return s.members.highestRanked(id[:], withSelf, notReplaced) == nil // nil means that this process ranks highest
 }
 
 // Alive implements Site.
@@ -292,8 +296,9 @@ func (s *Shared) Totals() catalog.Totals {
 	return s.totals
 }
 
-// Away implements Site. Two failures of a heartbeat do not count. A full Table can still be read. And if the hosts'
-// store was rolled back, each project finds out by itself whether its own store was rolled back too.
+// Away implements Site: it returns an error if the last heartbeat has failed. Two kinds of failure do not count. A full Table
+// can still be read. And if the hosts' store was rolled back, each project finds out by itself whether its own store was
+// rolled back too.
 func (s *Shared) Away() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -322,7 +327,8 @@ func (s *Shared) Leave(ctx context.Context) {
 	refreshCtx, cancel := context.WithTimeout(ctx, PeerTime)
 	defer cancel()
 	_ = s.Refresh(refreshCtx) // the successor of this process may have started since the last heartbeat
-	if s.members.highestRanked(nil, false, anyMember) == nil {
+	const withSelf = false
+	if s.members.highestRanked(nil, withSelf, anyMember) == nil {
 		return
 	}
 	s.mu.Lock()

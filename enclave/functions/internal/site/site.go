@@ -28,17 +28,17 @@ type Site interface {
 
 	// Elsewhere reports whether Relay would currently forward a request for the project to another host.
 	Elsewhere(ctx context.Context, id wire.ProjectID) bool
-	// Relay forwards a request to the project's owner, and passes the owner's response to answer. If it returns false
+	// Relay forwards a request to the project's owner, and passes the owner's response to the callback. If it returns false
 	// and no error, this process must serve the request itself. After an error, this process must not serve it.
 	Relay(r *http.Request, id wire.ProjectID, body []byte, answer func(*http.Response)) (relayed bool, err error)
-	// Session returns a session for new requests. If project is not nil, the session is one of that project's owner.
-	// The result speaks is the highest protocol revision that both this process and the session's issuer support.
+	// Session returns a session for new requests. If a project is given, the session is one of that project's owner. It also
+	// returns the highest protocol revision that both this process and the session's issuer support.
 	Session(ctx context.Context, project *wire.ProjectID) (_ wire.Session, speaks uint64)
-	// Take accepts an invocation at most once, whichever process has issued its session. The result ours says that the
-	// issuer is a process of this runtime.
+	// Take accepts an invocation at most once, whichever process has issued its session. It also reports whether the issuer
+	// is a process of this runtime.
 	//
-	// Set final for a request that clients send again after wire.CodeStaleSession. Take then returns that refusal only
-	// if the session has ended permanently, so that the first copy of the request can never run.
+	// Set the flag final for a request that clients send again after wire.CodeStaleSession. Take then returns that refusal
+	// only if the session has ended permanently, so that the first copy of the request can never run.
 	Take(ctx context.Context, session wire.Session, invocation wire.Invocation, final bool) (refused *wire.CallError, ours bool)
 
 	// Away returns wire.ErrUnreached while the database or the cluster is known to be unreachable, so that calls can

@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// firstOwnerRevision is the protocol revision of software release 0.8.0. Its hosts were the first to own projects, and
-// they do not report their revision to other hosts.
+// firstOwnerRevision is the protocol revision of software release 0.8.0. It was the first in which each project has an owner,
+// which is the host that serves it. Its hosts do not report their revision to other hosts.
 const firstOwnerRevision = 10
 
 // Session implements Site. It prefers a session of the project's owner, so that the owner does not have to ask another
@@ -23,7 +23,8 @@ func (s *Shared) Session(ctx context.Context, project *wire.ProjectID) (wire.Ses
 			issuer = s.ownerOf(ctx, *project)
 		}
 		if issuer == nil && errors.Is(s.Ready(), ErrLeaving) {
-			issuer = s.members.highestRanked(nil, false, answeringMember)
+			const withSelf = false
+			issuer = s.members.highestRanked(nil, withSelf, answeringMember)
 		}
 		if issuer == nil {
 			break
@@ -35,12 +36,13 @@ func (s *Shared) Session(ctx context.Context, project *wire.ProjectID) (wire.Ses
 	return s.sessions.Current(), wire.Speaks
 }
 
-// Take implements Site. Only the process that has issued a session knows its invocations, so other hosts ask that
-// process.
+// Take implements Site: it accepts an invocation at most once. Only the process that has issued a session knows its
+// invocations, so other hosts ask that process.
 //
-// Released clients send some requests again when their session is refused. The first copy must then never run, even if
-// the issuer is alive and merely unreachable. So a host that refuses a final request first marks the session as ended
-// in the hosts' store, and the issuer checks that record before it accepts a final request.
+// Released clients send some requests again when their session is refused, and those requests are called final. The first
+// copy must then never run, even if the issuer is alive and merely unreachable. So a host that refuses a final request first
+// marks the session as ended in the store that all hosts share, and the issuer checks that record before it accepts a final
+// request.
 func (s *Shared) Take(ctx context.Context, session wire.Session, invocation wire.Invocation, final bool) (*wire.CallError, bool) {
 	name, ours, err := s.sessions.identifyIssuer(ctx, session)
 	if err != nil && final {
@@ -81,8 +83,8 @@ func (s *Shared) takeLocally(ctx context.Context, session wire.Session, invocati
 		return refused
 	}
 
-	// A final request needs a session under the newest key version. A host that has already seen an older version retired
-	// cannot identify the session's issuer, and would refuse the session without marking it as ended.
+	// A final request needs a session under the newest key version. Another host may already have retired an older version. It
+	// then cannot identify the session's issuer, and would refuse the session without marking it as ended.
 	name, underNewestKey := decryptSessionID(s.sessions.keys.Newest(), session)
 	if !underNewestKey {
 		return wire.StaleSession()
