@@ -76,7 +76,8 @@ type tally struct {
 	durations [24]int // durations[i] counts the calls whose duration rounds up to 2^i milliseconds
 }
 
-// percentile returns the duration in milliseconds within which the given percentage of all total calls ended.
+// percentile returns the duration in milliseconds within which the given percentage of calls ended. The first argument is the
+// number of calls in t.durations.
 func (t *tally) percentile(total, percent int) int64 {
 	seen := 0
 	for i, n := range t.durations {

@@ -39,7 +39,7 @@ func (m *metrics) Collectors() []prometheus.Collector {
 	return []prometheus.Collector{m.calls, m.deployments, m.durations, m.evictions, m.busy, m.relayed}
 }
 
-// Gauge returns a gauge that calls value each time it is collected.
+// Gauge returns a gauge that gets its value from the given function each time it is collected.
 func Gauge(name, help string, value func() int64) prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return float64(value()) })
 }
