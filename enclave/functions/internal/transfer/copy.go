@@ -62,7 +62,7 @@ func Read(tx *persist.Tx, keyID wire.ProjectID) (*Copy, error) {
 		return nil, err
 	}
 	// Hosts without rollback registers use the same keyID for a project. The name still differs between their stores,
-	// because it includes the random life of the history.
+	// because it includes a random id that each store's history gets when it is created (State.Life).
 	sum := sha256.Sum256(framing.Fields("claviger/functions/copy/v1", keyID[:], c.state.Life(), records.SequenceMark(&c.deployment),
 		c.deployment.Signature, []byte(c.move.ID), []byte(c.move.Role)))
 	c.name = hex.EncodeToString(sum[:16])
@@ -86,14 +86,14 @@ func refuseOrder(format string, args ...any) error {
 	return wire.Refuse(wire.CodeBadOrder, format, args...)
 }
 
-// Describe returns a description of the copy for the project's owner. The argument private says that the migration's
+// Describe returns a description of the copy for the project's owner. The argument sameRuntime says that the migration's
 // target has the same runtime.
-func (c *Copy) Describe(seals Seals, private bool) wire.Copy {
+func (c *Copy) Describe(seals Seals, sameRuntime bool) wire.Copy {
 	d := wire.Copy{
 		Name:     c.name,
 		Sequence: c.deployment.Sequence,
 		HasData:  c.hasData(),
-		Obstacle: c.migrationObstacle(private),
+		Obstacle: c.migrationObstacle(sameRuntime),
 		Role:     c.move.Role,
 		Move:     c.move.ID,
 		Host:     c.move.Host,
@@ -133,7 +133,7 @@ func (c *Copy) hasData() bool {
 
 // migrationObstacle returns the reason why the project cannot migrate, or "" if it can. Data that is private to one
 // version of the code never migrates, because the project's owner could then fork it or roll it back.
-func (c *Copy) migrationObstacle(private bool) string {
+func (c *Copy) migrationObstacle(sameRuntime bool) string {
 	settings, _ := wire.ParseSettings(c.deployment.Settings)
 	hasCode, _ := records.HasCode(c.tx) // a read error fails the whole transaction
 	switch {
@@ -150,7 +150,7 @@ func (c *Copy) migrationObstacle(private bool) string {
 		return fmt.Sprintf("the code %.32x has private data that cannot be migrated: if you do not need it, list that hash under discards, and deploy",
 			key[len(records.PrefixCode):])
 	}
-	if !private {
+	if !sameRuntime {
 		isAsyncCall := func(j *records.Job) bool { return j.Schedule == "" }
 		if pending, _ := records.NextJob(c.tx, isAsyncCall); pending != nil {
 			return "pending asynchronous calls are encrypted to this runtime: wait until they finish, then migrate"
@@ -160,17 +160,17 @@ func (c *Copy) migrationObstacle(private bool) string {
 }
 
 // Freeze stops the source copy from serving, without changing any of its data.
-func (c *Copy) Freeze(o *wire.MoveOrder, private bool) error {
-	if obstacle := c.migrationObstacle(private); obstacle != "" {
+func (c *Copy) Freeze(o *wire.MoveOrder, sameRuntime bool) error {
+	if obstacle := c.migrationObstacle(sameRuntime); obstacle != "" {
 		return refuseOrder("%s", obstacle)
 	}
-	beginErr := c.beginMove(moveRecord{Role: wire.RoleFrozen, ID: o.ID, Host: o.Host, Private: private, State: c.state[:]})
+	beginErr := c.beginMove(moveRecord{Role: wire.RoleFrozen, ID: o.ID, Host: o.Host, Private: sameRuntime, State: c.state[:]})
 	noteErr := records.NoteCode(c.tx, c.deployment.CodeHash)
 	return cmp.Or(beginErr, noteErr)
 }
 
 // Receive turns a copy that has just been deployed into the target of a migration, which waits for pages.
-func (c *Copy) Receive(o *wire.MoveOrder, private bool) error {
+func (c *Copy) Receive(o *wire.MoveOrder, sameRuntime bool) error {
 	settings, _ := wire.ParseSettings(c.deployment.Settings)
 	if cmp.Or(settings.Data, wire.DataProject) != wire.DataProject {
 		return refuseOrder("the target project must use data: project, because its owner controls the imported data")
@@ -178,7 +178,7 @@ func (c *Copy) Receive(o *wire.MoveOrder, private bool) error {
 	if c.hasData() {
 		return refuseOrder("the project already has data on this host")
 	}
-	return c.beginMove(moveRecord{Role: wire.RoleArriving, ID: o.ID, Private: private})
+	return c.beginMove(moveRecord{Role: wire.RoleArriving, ID: o.ID, Private: sameRuntime})
 }
 
 func (c *Copy) beginMove(r moveRecord) error {

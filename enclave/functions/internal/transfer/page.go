@@ -16,8 +16,8 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// A page takes entries until their total weight would exceed pageBytes, but always at least one. An entry weighs its size
-// in bytes, plus the following amounts.
+// Entries are added to a page until their total weight would exceed pageBytes, but every page may hold at least one. An entry
+// weighs its size in bytes, plus the following amounts.
 const (
 	pageBytes   = 1 << 20
 	entryWeight = 512      // for every entry, so that the number of entries stays within the limit of wire.Codec
@@ -54,8 +54,9 @@ func (e *Entry) UnderivedCode() (code wire.CodeHash, ok bool) {
 	return code, ok && len(e.Value) == 0
 }
 
-// migratedPrefixes returns the prefixes of the entries that migrate, in key order. A migration to another runtime is not
-// encrypted, so it includes only entries that the owner could read and write anyway by deploying other code.
+// migratedPrefixes returns the prefixes of the entries that migrate, in key order. Only a migration within one runtime
+// (r.Private) is encrypted. Any other includes only entries that the owner could read and write anyway by deploying other
+// code.
 func (r *moveRecord) migratedPrefixes() []string {
 	if r.Private {
 		return []string{
@@ -72,8 +73,8 @@ func (r *moveRecord) migratedPrefixes() []string {
 	return []string{records.PrefixSecret, records.PrefixUser}
 }
 
-// Export returns the page that follows a cursor. The caller must add the project's keys and the code keys to it. The
-// argument oldMarkKeys has the old mark keys that the host keeps outside the store.
+// Export returns the page that follows a cursor. The caller must add the project's keys and the code keys to it. Mark keys
+// decrypt the project states that callers keep, and oldMarkKeys has the old ones that the host keeps outside the store.
 func (c *Copy) Export(seals Seals, cursor, oldMarkKeys []byte) (p *Page, err error) {
 	if c.move.Role != wire.RoleFrozen {
 		return nil, refuseOrder("the project is not frozen")
@@ -137,9 +138,9 @@ func (p *Page) Seal(seals Seals) ([]byte, error) {
 	return seals.seal(&p.move, kindPage, raw), err
 }
 
-// Import stores the next page in the target copy. After the last page, the copy starts to serve. The argument newest is
-// the newest version of this runtime's keys.
-func (c *Copy) Import(seals Seals, sealed []byte, newest uint64) error {
+// Import stores the next page in the target copy. After the last page, the copy starts to serve. The last argument is the
+// newest version of this runtime's keys.
+func (c *Copy) Import(seals Seals, sealed []byte, newestKeyVersion uint64) error {
 	r := c.move
 	if r.Role != wire.RoleArriving {
 		return refuseOrder("the project is not expecting migration data")
@@ -155,7 +156,7 @@ func (c *Copy) Import(seals Seals, sealed []byte, newest uint64) error {
 
 	c.tx.Exceed(records.Reserve)
 	if len(p.After) == 0 {
-		if err := c.importKeysAndHistory(&p, newest); err != nil {
+		if err := c.importKeysAndHistory(&p, newestKeyVersion); err != nil {
 			return err
 		}
 	}
@@ -192,7 +193,7 @@ func (c *Copy) importEntry(r *moveRecord, e Entry) error {
 	return records.Set(c.tx, e.Key, e.Value, expires)
 }
 
-func (c *Copy) importKeysAndHistory(p *Page, newest uint64) error {
+func (c *Copy) importKeysAndHistory(p *Page, newestKeyVersion uint64) error {
 	isMalformed := func(key []byte) bool { return len(key) != records.KeySize && !records.IsRetired(key) }
 	if slices.ContainsFunc(append(p.Versions, p.ProjectKey), isMalformed) {
 		return refuseOrder("a project key must have %d bytes", records.KeySize)
@@ -201,7 +202,7 @@ func (c *Copy) importKeysAndHistory(p *Page, newest uint64) error {
 	if errors.Is(historyErr, history.ErrNoHistory) {
 		return refuseOrder("%v", historyErr)
 	}
-	keysErr := records.InheritKeys(c.tx, c.keyID, p.ProjectKey, p.Versions, newest)
+	keysErr := records.InheritKeys(c.tx, c.keyID, p.ProjectKey, p.Versions, newestKeyVersion)
 	return cmp.Or(historyErr, keysErr)
 }
 
