@@ -121,9 +121,9 @@ func (c *call) fdFdstatGet() errno {
 	return success
 }
 
-// putFilestat writes the filestat structure of n to the address at.
-func (c *call) putFilestat(n *node, at uint32) errno {
-	out := c.bytesAt(at, 64)
+// putFilestat writes the filestat structure of n to the given address.
+func (c *call) putFilestat(n *node, address uint32) errno {
+	out := c.bytesAt(address, 64)
 	clear(out)
 	le.PutUint64(out[8:], n.inode)
 	out[16] = n.kind

@@ -231,13 +231,13 @@ func (c *call) putStrings(list []string) errno {
 	return success
 }
 
-// putTime writes a time to the address at, provided that argument 0 is the ID of a valid clock.
-func (c *call) putTime(at uint32, nanoseconds uint64) errno {
+// putTime writes a time to the given address, provided that argument 0 is the ID of a valid clock.
+func (c *call) putTime(address uint32, nanoseconds uint64) errno {
 	const clocks = 4 // real time, monotonic time, and the time of the process and of the thread
 	if c.arg(0) >= clocks {
 		return errInval
 	}
-	return c.put64(at, nanoseconds)
+	return c.put64(address, nanoseconds)
 }
 
 // now returns the time in nanoseconds, which is the same for all clocks. It never returns 0, because Go's runtime would
