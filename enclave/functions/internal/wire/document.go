@@ -44,19 +44,19 @@ func sanitizeText(text string) string {
 
 // ParseDocument parses a JSON object that contains each of the given members exactly once, with a string value. All bodies
 // of this protocol have that form. It is stricter than the standard decoder, which accepts duplicates and names in a
-// different case. Other members are refused, unless open is set.
-func ParseDocument(raw []byte, members map[string]*string, open bool) error {
+// different case. Other members are refused, unless allowUnknown is set.
+func ParseDocument(raw []byte, members map[string]*string, allowUnknown bool) error {
 	if len(raw) > MaxDocument {
 		return fmt.Errorf("%w: the document has %d bytes, and the limit is %d", ErrTooLarge, len(raw), MaxDocument)
 	}
 	if parsePlain(raw, members) {
 		return nil
 	}
-	return parseAny(raw, members, open)
+	return parseAny(raw, members, allowUnknown)
 }
 
 // parseAny is the slow path of ParseDocument, which handles every form that JSON allows.
-func parseAny(raw []byte, members map[string]*string, open bool) error {
+func parseAny(raw []byte, members map[string]*string, allowUnknown bool) error {
 	d := json.NewDecoder(bytes.NewReader(raw))
 	if t, err := d.Token(); err != nil || t != json.Delim('{') {
 		return fmt.Errorf("%w: a JSON object is expected", ErrFormat)
@@ -69,7 +69,7 @@ func parseAny(raw []byte, members map[string]*string, open bool) error {
 			return fmt.Errorf("%w: %w", ErrFormat, err)
 		}
 		key, _ := name.(string)
-		if (members[key] == nil && !open) || seen[key] {
+		if (members[key] == nil && !allowUnknown) || seen[key] {
 			return fmt.Errorf("%w: unknown or repeated member %.40q", ErrFormat, key)
 		}
 		seen[key] = true

@@ -64,10 +64,10 @@ func HashCode(code []byte) CodeHash {
 	return CodeHash(h.Sum(nil))
 }
 
-// copyModule decompresses packed into w, as engineapi.Unpack does, and reports whether it is a gzipped WebAssembly module.
+// copyModule decompresses the code into w, as engineapi.Unpack does, and reports whether it is a gzipped WebAssembly module.
 // It streams the data to save memory, because many deployments can be checked at once.
-func copyModule(w io.Writer, packed []byte) (size int64, isModule bool) {
-	r, err := gzip.NewReader(bytes.NewReader(packed))
+func copyModule(w io.Writer, code []byte) (size int64, isModule bool) {
+	r, err := gzip.NewReader(bytes.NewReader(code))
 	if err != nil {
 		return 0, false
 	}

@@ -40,8 +40,8 @@ type CallMessage struct {
 	// Key is the caller's key, if the project lists its callers. TellOwner lets the owner read the call's log and error.
 	Key       []byte `cbor:"7,keyasint,omitempty" since:"4"`
 	TellOwner bool   `cbor:"8,keyasint,omitempty" since:"4,hint"`
-	// Later makes the call asynchronous. To fetch its result, the caller sends a second call that has the first one's
-	// Invocation in Result.
+	// Later makes the call asynchronous. To fetch its result, the caller sends a second call, whose field Result holds the
+	// first call's Invocation.
 	Later  bool   `cbor:"9,keyasint,omitempty" since:"4"`
 	Result []byte `cbor:"10,keyasint,omitempty" since:"4"`
 	// Seen holds the state tokens (see State in ReplyMessage) of the newest states that the caller has seen.

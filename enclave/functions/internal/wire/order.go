@@ -32,14 +32,14 @@ const (
 type OrderMessage struct {
 	Session    [IDSize]byte      `cbor:"1,keyasint"`
 	Invocation [IDSize]byte      `cbor:"2,keyasint"`
-	Reader     uint64            `cbor:"3,keyasint"`
-	Do         string            `cbor:"4,keyasint"`
+	Reader     uint64            `cbor:"3,keyasint"` // the highest protocol revision that the sender can read
+	Do         string            `cbor:"4,keyasint"` // the kind of the order
 	Owner      ed25519.PublicKey `cbor:"5,keyasint"`
-	Project    string            `cbor:"6,keyasint,omitempty"` // the project's name
-	After      uint64            `cbor:"7,keyasint,omitempty"` // the last log entry to skip, SecretList.Version, or the deployment's sequence number
-	Signature  []byte            `cbor:"8,keyasint"`           // Ed25519, over all other fields and the runtime
-	Key        []byte            `cbor:"9,keyasint,omitempty" since:"5"`
-	Past       []byte            `cbor:"10,keyasint,omitempty" since:"6"`
+	Project    string            `cbor:"6,keyasint,omitempty"`            // the project's name
+	After      uint64            `cbor:"7,keyasint,omitempty"`            // the last log entry to skip, SecretList.Version, or Deployment.Sequence
+	Signature  []byte            `cbor:"8,keyasint"`                      // Ed25519, over all other fields and the runtime
+	Key        []byte            `cbor:"9,keyasint,omitempty" since:"5"`  // for OrderAdopt: the project's key
+	Past       []byte            `cbor:"10,keyasint,omitempty" since:"6"` // for OrderInherit: the history
 	Secrets    []Secret          `cbor:"11,keyasint,omitempty" since:"10"`
 	Move       *MoveOrder        `cbor:"12,keyasint,omitempty" since:"11"`
 }

@@ -2,7 +2,7 @@ package wire
 
 import "errors"
 
-// Outcome says whether a call, an order or a deployment has taken effect.
+// Outcome says whether a call, a deployment or an order (a signed command of a project's owner) has taken effect.
 type Outcome string
 
 // The three outcomes.

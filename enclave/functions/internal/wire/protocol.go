@@ -2,8 +2,8 @@ package wire
 
 import "time"
 
-// AskAgain is how long a Client with Once uses a session before it asks the host again. If the session ends within this
-// time, a call fails.
+// AskAgain is how long a client that has set Client.Once uses a session before it asks the host for a new one. If the session
+// ends within this time, a call fails.
 const AskAgain = 5 * time.Second
 
 // VersionParameter is the query parameter in which a client sends the newest version of the invocation key that it knows.
