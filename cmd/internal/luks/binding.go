@@ -34,7 +34,7 @@ type Binding struct {
 	Name       string      `json:"name"`
 	Purpose    string      `json:"purpose"`
 	Version    api.Version `json:"version"`
-	// Unfinished is true until a new volume has been opened for the first time. Such a volume contains no data yet.
+	// Unfinished is true from Format until Volume.Finish. Such a volume contains no data yet.
 	Unfinished bool `json:"unfinished,omitempty"`
 }
 

@@ -45,8 +45,8 @@ func Torn(ctx context.Context, device string) bool {
 	return checkEmptyFrom(ctx, device, 2*metadataSize) == nil
 }
 
-// checkEmptyFrom is like Empty, but ignores the bytes before the offset from.
-func checkEmptyFrom(ctx context.Context, device string, from int64) error {
+// checkEmptyFrom is like Empty, but ignores the bytes before the start offset.
+func checkEmptyFrom(ctx context.Context, device string, start int64) error {
 	flags := os.O_RDONLY
 	if info, err := os.Stat(device); err == nil && info.Mode()&os.ModeDevice != 0 {
 		flags |= unix.O_EXCL // fails with EBUSY if the device is mounted
@@ -68,7 +68,7 @@ func checkEmptyFrom(ctx context.Context, device string, from int64) error {
 	}
 
 	for _, r := range regionsToCheck(size) {
-		skip := max(0, min(from-r.offset, r.length))
+		skip := max(0, min(start-r.offset, r.length))
 		at, err := findNonZero(f, r.offset+skip, r.length-skip)
 		if err != nil {
 			return err
@@ -113,9 +113,9 @@ func findNonZero(f io.ReaderAt, from, length int64) (int64, error) {
 	return -1, nil
 }
 
-// describeContent describes what blkid finds on a device. If blkid recognizes nothing, the description names the offset
-// at, where data was found.
-func describeContent(ctx context.Context, device string, at int64) string {
+// describeContent describes what blkid finds on a device. If blkid recognizes nothing, the description names the given offset,
+// where data was found.
+func describeContent(ctx context.Context, device string, offset int64) string {
 	out, err := exec.CommandContext(ctx, "blkid", "--probe", "--output", "export", "--", device).Output()
 	if err == nil {
 		for line := range bytes.Lines(out) {
@@ -128,7 +128,7 @@ func describeContent(ctx context.Context, device string, at int64) string {
 			}
 		}
 	}
-	return fmt.Sprintf("it contains unrecognized data at byte %d", at)
+	return fmt.Sprintf("it contains unrecognized data at byte %d", offset)
 }
 
 // Mapped returns the names in /dev/mapper under which a device is open.
@@ -144,8 +144,8 @@ func Mapped(device string) ([]string, error) {
 	return mappedNames(fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev)), 2), nil
 }
 
-// mappedNames returns the names of the topmost device-mapper devices that are stacked on the device with the sysfs folder
-// dir. It follows at most depth layers. Mapped passes 2, because with integrity protection there is one layer between the
+// mappedNames takes the sysfs folder of a device, and returns the names of the topmost device-mapper devices that are stacked
+// on it. It follows at most depth layers. Mapped passes 2, because with integrity protection there is one layer between the
 // disk and the decrypted device. Further layers, such as LVM, are not followed.
 func mappedNames(dir string, depth int) (names []string) {
 	above, _ := filepath.Glob(filepath.Join(dir, "holders", "*"))

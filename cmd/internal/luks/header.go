@@ -158,8 +158,8 @@ func (h *Header) testKey(ctx context.Context, key secret.Key, slot string) error
 		"open", "--test-passphrase", "--key-slot", slot, "--key-file", inheritedPath(1), inheritedPath(0))
 }
 
-// importToken adds a token for a slot to the in-memory header. If replace is not empty, the new token replaces the token
-// with that number.
+// importToken adds a token for a slot to the in-memory header. The last argument is the number of the token to replace, or empty
+// to add a new one.
 func (h *Header) importToken(ctx context.Context, b Binding, slot, replace string) error {
 	raw, err := json.Marshal(token{Type: tokenType, Keyslots: []string{slot}, Format: tokenFormat, Binding: b})
 	if err != nil {

@@ -118,9 +118,9 @@ func (v *Volume) Finish(ctx context.Context) error {
 	return v.header.writeToDisk(keysFirst)
 }
 
-// Add adds a slot for the key next, with the binding b. It needs a key that already opens the volume. That key keeps
-// working, even after a power loss during the change. The data is not re-encrypted. Read the header again afterwards.
-func (v *Volume) Add(ctx context.Context, key secret.Key, b Binding, next secret.Key) error {
+// Add adds a slot for newKey, with the binding b. It also needs a key that already opens the volume. That key keeps working,
+// even after a power loss during the change. The data is not re-encrypted. Read the header again afterwards.
+func (v *Volume) Add(ctx context.Context, key secret.Key, b Binding, newKey secret.Key) error {
 	free, err := v.meta.findFreeSlot()
 	if err != nil {
 		return err
@@ -128,20 +128,20 @@ func (v *Volume) Add(ctx context.Context, key secret.Key, b Binding, next secret
 	h := v.header
 	args := append([]string{"luksAddKey", "--key-slot", free, "--key-file", inheritedPath(1)}, fastKDFArgs...)
 	args = append(args, inheritedPath(0), inheritedPath(2))
-	if err := (cryptsetup{}).withFile(h.memory).withKey(key).withKey(next).run(ctx, args...); err != nil {
+	if err := (cryptsetup{}).withFile(h.memory).withKey(key).withKey(newKey).run(ctx, args...); err != nil {
 		return err
 	}
 	if err := h.importToken(ctx, b, free, ""); err != nil {
 		return err
 	}
-	if err := h.testKey(ctx, next, free); err != nil {
+	if err := h.testKey(ctx, newKey, free); err != nil {
 		return fmt.Errorf("the new key does not open its slot, so nothing was written: %w", err)
 	}
 	return h.writeToDisk(keysFirst)
 }
 
-// Keep removes the slots of all cluster keys except kept, after it has checked that key opens that slot. Slots with
-// people's passphrases are not removed.
+// Keep keeps one slot, and removes the slots of all other cluster keys. It first checks that the key opens the kept slot. Slots
+// with people's passphrases are not removed.
 func (v *Volume) Keep(ctx context.Context, kept Slot, key secret.Key) error {
 	if err := v.Test(ctx, kept, key); err != nil {
 		return fmt.Errorf("the disk does not open with its newest key, so the older key slots were kept: %w", err)
