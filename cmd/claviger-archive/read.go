@@ -45,13 +45,13 @@ func printRecords(w io.Writer, dir string) error {
 }
 
 // recordsFromProcess runs a child process, and yields the records that it prints. It kills the child if no record arrives
-// for the duration idle. A separate process is needed because bbolt maps its file into memory and follows the pointers in
-// it. A damaged file can therefore crash the reader, which must not take down the server while other nodes write to it.
-func recordsFromProcess(ctx context.Context, idle time.Duration, name string, args ...string) iter.Seq2[[]byte, error] {
+// within maxIdle. A separate process is needed because bbolt maps its file into memory and follows the pointers in it. A
+// damaged file can therefore crash the reader, which must not take down the server while other nodes write to it.
+func recordsFromProcess(ctx context.Context, maxIdle time.Duration, program string, args ...string) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		cmd := exec.CommandContext(ctx, name, args...)
+		cmd := exec.CommandContext(ctx, program, args...)
 		var stderr prefixBuffer
 		cmd.Stderr = &stderr
 		stdout, err := startWithStdout(cmd)
@@ -61,7 +61,7 @@ func recordsFromProcess(ctx context.Context, idle time.Duration, name string, ar
 		}
 
 		var timedOut atomic.Bool
-		watchdog := time.AfterFunc(idle, func() {
+		watchdog := time.AfterFunc(maxIdle, func() {
 			timedOut.Store(true)
 			cancel()
 		})
@@ -76,7 +76,7 @@ func recordsFromProcess(ctx context.Context, idle time.Duration, name string, ar
 			if !wantsMore {
 				break
 			}
-			watchdog.Reset(idle)
+			watchdog.Reset(maxIdle)
 		}
 		watchdog.Stop()
 
@@ -88,7 +88,7 @@ func recordsFromProcess(ctx context.Context, idle time.Duration, name string, ar
 			return
 		}
 		if timedOut.Load() {
-			err = fmt.Errorf("the database reader produced no record for %s", idle)
+			err = fmt.Errorf("the database reader produced no record for %s", maxIdle)
 		} else if (err == nil && exitErr != nil) || errors.Is(err, io.ErrUnexpectedEOF) {
 			err = fmt.Errorf("the database reader exited: %w: %s", exitErr, stderr.firstLine())
 		}
