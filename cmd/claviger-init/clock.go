@@ -30,8 +30,8 @@ const (
 	// NTP is not authenticated, so the init never steps the clock: forged replies need a week to move it by five minutes.
 	maxSlew    = clockPoll / 2000
 	ntpTimeout = 3 * time.Second
-	// pollsAfterKiss is how many polls leave out a server that has sent a kiss-o'-death. RFC 5905, section 7.4, stops for good
-	// after DENY and RSTR, but then one forged packet would end all corrections until the next boot.
+	// pollsAfterKiss is the number of polls that skip a server after it has sent a kiss-o'-death packet. RFC 5905, section 7.4,
+	// tells clients to stop for good after DENY and RSTR, but then one forged packet would end all corrections until the next boot.
 	pollsAfterKiss = 6
 )
 
@@ -46,7 +46,7 @@ const (
 	ntpLeapUnsynchronized = 3
 	ntpMaxStratum         = 15
 
-	// ntpMaxRootDistance bounds the error that a server may admit to (RFC 5905, appendix A.5.1.1).
+	// ntpMaxRootDistance bounds the root distance, which is a server's own estimate of its error (RFC 5905, appendix A.5.1.1).
 	ntpMaxRootDistance = 16 * time.Second
 
 	// Offsets of the fields that are 4 bytes each.
@@ -81,8 +81,8 @@ func (k *clockKeeper) run(ctx context.Context) {
 	}
 }
 
-// correctDrift slews the clock towards the median of the servers that answer. It returns the failures of the others even then,
-// because a median of fewer servers protects less than the operator expects.
+// correctDrift slews the clock towards the median of the servers that answer. Even if it succeeds, it returns the errors of the
+// other servers, because the median of fewer servers protects less than the operator expects.
 func (k *clockKeeper) correctDrift(ctx context.Context) error {
 	servers, err := k.chooseServers()
 	if err != nil {

@@ -75,7 +75,7 @@ func (f *dataFolder) close() {
 	}
 }
 
-// adoptFiles makes user the owner of all files in a folder. It refuses a folder that contains links or special files.
+// adoptFiles makes a user the owner of all files in a folder. It refuses a folder that contains links or special files.
 func adoptFiles(folder string, user int) error {
 	var chownErr error
 	err := walkPlainFiles(folder, func(path string, info fs.FileInfo) error {
@@ -111,8 +111,8 @@ func walkPlainFiles(folder string, visit func(path string, info fs.FileInfo) err
 	})
 }
 
-// startWatching checks for new inbox disks and for a full data disk. It does so once before it returns, and then in the
-// background until ctx ends.
+// startWatching checks for a full data disk, and for new inbox disks, with which the VM's owner delivers files. It does so once
+// before it returns, and then in the background until ctx ends.
 func (f *dataFolder) startWatching(ctx context.Context) {
 	var space errorThrottle
 	var seen []disk
@@ -147,8 +147,8 @@ func checkFree(stat *unix.Statfs_t) error {
 	return nil
 }
 
-// readNewInboxes calls read for each inbox disk that is not in seen, so an inbox is read once each time it is attached.
-// It returns seen with the new inboxes added.
+// readNewInboxes calls the callback for each inbox disk that it has not seen before, so an inbox is read once each time it is
+// attached. It returns the list of seen disks, with the new inboxes added.
 func readNewInboxes(disks, seen []disk, read func(disk) error) []disk {
 	for _, d := range disks {
 		if d.label != inboxLabel || slices.Contains(seen, d) {
@@ -176,7 +176,7 @@ func (f *dataFolder) copyInbox(d disk) error {
 	return errors.Join(copyErr, unmountErr)
 }
 
-// copyFiles copies the contents of one folder into another, and makes user their owner. Each file is replaced atomically,
+// copyFiles copies the contents of one folder into another, and makes a user their owner. Each file is replaced atomically,
 // so the daemon never sees a partial file.
 func copyFiles(from, to string, user int) error {
 	return walkPlainFiles(from, func(path string, info fs.FileInfo) (err error) {

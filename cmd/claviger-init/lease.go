@@ -83,8 +83,8 @@ type leaseKeeper struct {
 }
 
 // keepLease obtains a lease and renews it after half of its time, until ctx ends. If the lease expires, it removes the
-// address and keeps asking for a new one. It calls online after each successful request.
-func keepLease(ctx context.Context, name string, card networkCard, online func()) {
+// address and keeps asking for a new one. It calls onLease after each successful request.
+func keepLease(ctx context.Context, name string, card networkCard, onLease func()) {
 	k := &leaseKeeper{name: name, card: card}
 	var problem errorThrottle
 	for wait := time.Duration(0); pause.For(ctx, wait) == nil; {
@@ -97,7 +97,7 @@ func keepLease(ctx context.Context, name string, card networkCard, online func()
 		wait = leaseRetry
 		switch {
 		case err == nil:
-			online()
+			onLease()
 			wait = time.Until(k.expires) / 2
 		case k.lease == nil:
 			err = fmt.Errorf("%s has no address from DHCP, retrying: %w", name, err)

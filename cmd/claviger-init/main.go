@@ -102,7 +102,7 @@ func runMachine() error {
 		return nil
 	}
 	data.startWatching(ctx)
-	if pause.For(online, addressWait) == nil {
+	if pause.For(online, addressWait) == nil { // nil means that the whole time has passed
 		log.Print("the machine has no address yet; the daemon starts without one")
 	}
 

@@ -25,8 +25,8 @@ import (
 const resolverFile = "/run/resolv.conf"
 
 // runNetwork keeps a DHCP lease on each Ethernet card. It never returns, so the network stays up while the daemon shuts
-// down. It calls online whenever a card has obtained or renewed a lease.
-func runNetwork(online func()) {
+// down. It calls onLease whenever a card has obtained or renewed a lease.
+func runNetwork(onLease func()) {
 	// Block until the kernel's random generator is ready. The DHCP library only polls it, and on a processor without RDRAND
 	// the kernel gathers no entropy until a caller blocks.
 	rand.Text()
@@ -39,7 +39,7 @@ func runNetwork(online func()) {
 		for _, link := range links {
 			if attrs := link.Attrs(); attrs.EncapType == "ether" && !known[attrs.Index] {
 				known[attrs.Index] = true
-				go keepLease(context.Background(), attrs.Name, ethernetCard{link, names}, online)
+				go keepLease(context.Background(), attrs.Name, ethernetCard{link, names}, onLease)
 			}
 		}
 		if err == nil && len(known) == 0 {
