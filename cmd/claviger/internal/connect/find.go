@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// SimVariable is the environment variable that provides a default for --sim.
+	// SimVariable is the environment variable that provides a default for --sim. That flag names a world file, which
+	// defines a simulated world with its own root of trust.
 	SimVariable = "CLAVIGER_SIM"
 	// ClusterVariable is the environment variable that provides a default for --cluster. Only claviger reads it. Code in a
 	// real guest or enclave must not, because the host controls its environment and could name a cluster of its own.
@@ -81,8 +82,8 @@ func (f *Flags) IsDev() bool {
 // Selected returns the folder or file that --cluster or ClusterVariable selects, or "" if neither does.
 func (f *Flags) Selected() string { return cmp.Or(f.Cluster, f.fromVariable()) }
 
-// fromVariable returns the value of ClusterVariable, unless the command line selects a cluster. --sim does so if a cluster
-// file is beside its world.
+// fromVariable returns the value of ClusterVariable, or "" if the command line selects a cluster. The flag --cluster always
+// selects one. The flag --sim selects one if there is a cluster file beside the world file.
 func (f *Flags) fromVariable() string {
 	if f.Cluster != "" {
 		return ""
@@ -95,9 +96,10 @@ func (f *Flags) fromVariable() string {
 	return f.Streams.Getenv(ClusterVariable)
 }
 
-// findCluster returns the name of the cluster file. All commands search in this order: what is Selected, beside the named
-// world file, the working directory, and the directory of 'claviger dev'. Only in the last case, dev is that directory.
-func (f *Flags) findCluster() (name, dev string) {
+// findCluster returns the name of the cluster file. All commands search in this order: the result of Selected, the directory
+// of the named world file, the working directory, and the directory of 'claviger dev'. In the last case, devDir is that
+// directory. Otherwise it is empty.
+func (f *Flags) findCluster() (name, devDir string) {
 	if selected := f.Selected(); selected != "" {
 		return clusterFileAt(selected), ""
 	}
@@ -105,19 +107,19 @@ func (f *Flags) findCluster() (name, dev string) {
 		return filepath.Join(filepath.Dir(world), clusterName), ""
 	}
 	if _, err := os.Lstat(clusterName); errors.Is(err, fs.ErrNotExist) { // a broken file or link does not fall back
-		dev = simworld.FindDev()
+		devDir = simworld.FindDev()
 	}
-	return filepath.Join(dev, clusterName), dev
+	return filepath.Join(devDir, clusterName), devDir
 }
 
 // Pinned reads the cluster file. It does not use the network.
 func (f *Flags) Pinned() (*clusterfile.File, error) {
-	name, dev := f.findCluster()
+	name, devDir := f.findCluster()
 	file, err := clusterfile.Read(name)
 	missing := errors.Is(err, fs.ErrNotExist)
 	switch {
-	case missing && dev != "":
-		return nil, devStoppedError(dev)
+	case missing && devDir != "":
+		return nil, devStoppedError(devDir)
 	case missing && f.fromVariable() != "":
 		return nil, cli.Usagef("%s does not exist; set %s to the folder or file of a bootstrapped cluster, or unset it", name, ClusterVariable)
 	case missing && f.Cluster != "":
@@ -129,7 +131,7 @@ func (f *Flags) Pinned() (*clusterfile.File, error) {
 		return nil, cli.Usagef(
 			"%s does not exist; specify the cluster file with --cluster, or set %s. For a simulated cluster, start 'claviger dev' in this folder, or specify its world with --sim or %s",
 			name, ClusterVariable, SimVariable)
-	case err != nil || dev == "":
+	case err != nil || devDir == "":
 		return file, err
 	}
 
@@ -140,7 +142,7 @@ func (f *Flags) Pinned() (*clusterfile.File, error) {
 		return nil, err
 	}
 	if world, _ := DevWorld(f.Streams, m); world == nil {
-		return nil, cli.Usagef("%s does not belong to the simulator in %s; specify the cluster with --cluster", name, dev)
+		return nil, cli.Usagef("%s does not belong to the simulator in %s; specify the cluster with --cluster", name, devDir)
 	}
 	return file, nil
 }
@@ -149,8 +151,8 @@ func (f *Flags) Pinned() (*clusterfile.File, error) {
 // working directory, it prints a notice, because that file may have arrived together with the data that is being verified.
 func (f *Flags) PinnedOffline() (*clusterfile.File, error) {
 	file, err := f.Pinned()
-	_, dev := f.findCluster()
-	if err != nil || f.Named() || dev != "" {
+	_, devDir := f.findCluster()
+	if err != nil || f.Named() || devDir != "" {
 		return file, err
 	}
 	m, err := file.ManifestOf()
@@ -170,8 +172,8 @@ func (f *Flags) Named() bool { return f.Selected() != "" || WorldFile(f.Streams,
 
 // Simulated reports whether a simulator is named, or the cluster file is that of 'claviger dev'.
 func (f *Flags) Simulated() bool {
-	_, dev := f.findCluster()
-	return dev != "" || WorldFile(f.Streams, f.Sim) != ""
+	_, devDir := f.findCluster()
+	return devDir != "" || WorldFile(f.Streams, f.Sim) != ""
 }
 
 // DevWorld opens the world of 'claviger dev', if the manifest names exactly that world as its simulated root of trust. It

@@ -40,7 +40,7 @@ func (f *Flags) Register(s *cli.Streams, flags *pflag.FlagSet) {
 	flags.DurationVar(&f.Timeout, "timeout", 30*time.Second, "give up after this long")
 }
 
-// RegisterOffline adds the flags of a command that only reads the cluster file, with Pinned.
+// RegisterOffline adds the flags of a command that only reads the cluster file (see Flags.Pinned), and does not connect.
 func (f *Flags) RegisterOffline(s *cli.Streams, flags *pflag.FlagSet) {
 	f.Streams = s
 	flags.StringVar(&f.Cluster, "cluster", "", ClusterHelp)
@@ -134,7 +134,7 @@ func (t *Target) Client(tee enclave.TEE) (*client.Client, error) {
 	return client.New(config)
 }
 
-// Call opens a client of the target and passes it to use, with a context that ends after --timeout.
+// Call opens a client of the target, and passes it to the callback, with a context that ends after --timeout.
 func (f *Flags) Call(ctx context.Context, t *Target, tee enclave.TEE, use func(context.Context, *client.Client) error) error {
 	ctx, cancel, err := f.Bounded(ctx)
 	if err != nil {
@@ -157,8 +157,8 @@ type View struct {
 	Target    *Target
 	anyMember bool           // also accept members that do not satisfy the node policy
 	Client    *client.Client // presents no evidence, so it cannot obtain keys
-	Now       api.Cluster    // the member's response, verified as far as client.Client.Cluster does
-	Manifest  *api.Manifest  // the verified manifest from Now
+	Now       api.Cluster    // the cluster's current status as the member reports it, verified as far as client.Client.Cluster does
+	Manifest  *api.Manifest  // the verified manifest from that status
 
 	SameCluster string // the result of Flags.SameCluster, for printed commands
 
@@ -172,9 +172,9 @@ func (f *Flags) WaitsFor(v *View, what string) {
 	v.stopNotice = Patiently(f.Streams, what, f.Timeout)
 }
 
-// Look fetches the cluster's status from one member and passes it to use, with a context that ends after --timeout. It also
-// accepts members that do not satisfy the node policy, because operators must be able to repair a policy that no member
-// satisfies.
+// Look fetches the cluster's status from one member, and passes it to the callback, with a context that ends after --timeout.
+// It also accepts members that do not satisfy the node policy, because operators must be able to repair a policy that no
+// member satisfies.
 func (f *Flags) Look(ctx context.Context, use func(context.Context, *View) error) error {
 	return f.withView(ctx, true, use)
 }
@@ -214,9 +214,9 @@ func (f *Flags) withView(ctx context.Context, anyMember bool, use func(context.C
 	return use(ctx, v)
 }
 
-// Ask returns a client for the given endpoints. It accepts only members that know at least version nodePolicy of the node
-// policy, and whose epoch is not older than the one that the view has seen.
-func (v *View) Ask(nodePolicy uint64, endpoints ...string) (*client.Client, error) {
+// Ask returns a client for the given endpoints. The client accepts only members that know version minNodePolicy of the node
+// policy or a later one, and whose epoch is not older than the one that the view has seen.
+func (v *View) Ask(minNodePolicy uint64, endpoints ...string) (*client.Client, error) {
 	t := v.Target
 	epoch := t.minEpoch
 	if v.Client != nil {
@@ -228,7 +228,7 @@ func (v *View) Ask(nodePolicy uint64, endpoints ...string) (*client.Client, erro
 		Root:          t.Root,
 		MinEpoch:      epoch,
 		Clock:         t.Now,
-		MinNodePolicy: nodePolicy,
+		MinNodePolicy: minNodePolicy,
 		AnyMember:     v.anyMember,
 		NoMembers:     true,
 	})
@@ -321,18 +321,18 @@ func (f *ImageFlags) Launch(t *Target) (*sim.Enclave, error) {
 func (v *View) FromLeader(ctx context.Context) api.Cluster {
 	ctx, cancel := context.WithTimeout(ctx, LeaderPatience)
 	defer cancel()
-	now := v.Now
-	if leaderIndex(now) < 0 {
-		now = v.fromFollower(ctx)
+	status := v.Now
+	if leaderIndex(status) < 0 {
+		status = v.fromFollower(ctx)
 	}
-	i := leaderIndex(now)
-	if i < 0 || now.Members[i].Lag != nil { // a status that includes the lag already comes from the leader
-		return now
+	i := leaderIndex(status)
+	if i < 0 || status.Members[i].Lag != nil { // a status that includes the lag already comes from the leader
+		return status
 	}
-	if reply, err := v.askMember(ctx, now.Members[i].APIAddr); err == nil {
+	if reply, err := v.askMember(ctx, status.Members[i].APIAddr); err == nil {
 		return reply
 	}
-	return now
+	return status
 }
 
 // leaderIndex returns the index of the leader in c.Members, or -1.

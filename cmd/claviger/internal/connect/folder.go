@@ -76,15 +76,20 @@ func WithFolderDefault(s *cli.Streams, cmd *cobra.Command) *cobra.Command {
 	return cmd
 }
 
-// beginsWithFolder reports whether the first of args is DIR. names are the arguments of the usage line, beginning with DIR.
+// beginsWithFolder reports whether the first of args is DIR. It compares them with the placeholders of the usage line, which
+// begin with DIR.
 func beginsWithFolder(names, args []string) bool {
-	if len(args) == 0 || len(args) == len(names) {
-		return len(args) > 0
-	}
-	if isRequired := names[len(names)-1][0] != '['; isRequired {
+	if len(args) == 0 {
 		return false
 	}
-	// The only argument of "restore [DIR] [SNAPSHOT]" may be either. It is the snapshot if it is a file that names no folder.
+	if len(args) == len(names) {
+		return true
+	}
+	// An argument is missing. If the last one is required, the missing one must be DIR.
+	if lastIsRequired := names[len(names)-1][0] != '['; lastIsRequired {
+		return false
+	}
+	// The only argument of "restore [DIR] [SNAPSHOT]" may be either of the two. It is the snapshot if Folder refuses it.
 	_, err := Folder(args[0])
 	return err == nil
 }

@@ -33,8 +33,9 @@ func (f *Flags) OpenAndAnnounceSigning() error {
 	return f.AnnounceSigning(t)
 }
 
-// SameCluster returns the flags with which a printed command reaches this cluster, each with a space in front. It names the
-// cluster's file, because the command may be for somebody who has not set ClusterVariable, or whose release takes no folder.
+// SameCluster returns the flags to append to a suggested command, so that it reaches this cluster. Each has a space in front.
+// The command may be passed on to somebody who has not set ClusterVariable, or whose software release does not accept a
+// folder, so the flags name the cluster file itself.
 func (f *Flags) SameCluster() (flags string) {
 	if f.Selected() != "" {
 		flags += " --cluster " + remedy.Path(f.ClusterFile())
