@@ -37,7 +37,7 @@ type sample struct {
 	Refusals tally `json:"refusals"`
 }
 
-// sampleOf adds up all readings. The function count returns what one reading contributes, and whether that is known.
+// sampleOf adds up all readings. For each reading, the callback returns its contribution, and whether that is known.
 func sampleOf(all readings, count func(reading) (c counters, known bool)) (s sample) {
 	add := func(list []reading, served, refused *tally) {
 		for _, r := range list {
@@ -56,7 +56,7 @@ func sampleOf(all readings, count func(reading) (c counters, known bool)) (s sam
 type history struct {
 	mu           sync.Mutex
 	samples      map[int64]sample // by the number of the interval, counted from 1970
-	lastInterval int64            // the interval at whose end readings was taken
+	lastInterval int64            // the most recent interval; the readings below were taken at its end
 	readings     readings
 }
 
@@ -64,7 +64,7 @@ func intervalOf(t time.Time) int64 { return t.UnixNano() / int64(sampleInterval)
 
 // record stores the sample of an interval, given the readings at its end. A source counts only if it also responded at the
 // beginning of the interval, and has not restarted since. So one bar never contains the requests of a longer period.
-func (h *history) record(interval int64, now readings) {
+func (h *history) record(interval int64, current readings) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	before := map[string]counters{}
@@ -76,7 +76,7 @@ func (h *history) record(interval int64, now readings) {
 	if h.samples == nil {
 		h.samples = map[int64]sample{}
 	}
-	h.samples[interval] = sampleOf(now, func(r reading) (counters, bool) {
+	h.samples[interval] = sampleOf(current, func(r reading) (counters, bool) {
 		b, ok := before[r.source]
 		if !ok || r.err != nil {
 			return counters{}, false
@@ -89,7 +89,7 @@ func (h *history) record(interval int64, now readings) {
 	})
 	maps.DeleteFunc(h.samples, func(i int64, _ sample) bool { return i <= interval-keptSamples || i > interval })
 	h.lastInterval = interval
-	h.readings = now
+	h.readings = current
 }
 
 // activity is the data of the charts.
@@ -133,8 +133,8 @@ func (h *history) buildChart(now time.Time, perBar int64) activity {
 func (r *consoleReader) keepSampling(ctx context.Context) {
 	for first := true; ; first = false {
 		now := time.Now()
-		asking, cancel := context.WithTimeout(ctx, sampleInterval-time.Second)
-		all := r.readCounters(asking)
+		limited, cancel := context.WithTimeout(ctx, sampleInterval-time.Second)
+		all := r.readCounters(limited)
 		cancel()
 		interval := intervalOf(now) - 1
 		if first {

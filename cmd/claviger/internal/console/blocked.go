@@ -45,11 +45,13 @@ func (r *consoleReader) followBlocked(ctx context.Context) {
 	}
 }
 
-// readBlocked reads the inventories of a team's policies, which only their approvers may see. If a policy denies access,
-// it records the policy's revision in denied, and does not ask again until the revision changes. That keeps the console
-// from filling the nodes' logs with refusals.
+// readBlocked reads the inventories of a team's policies. An inventory lists the workloads that use or request a policy's key
+// versions, and only the policy's approvers may see it.
+//
+// If a policy denies access, readBlocked stores the policy's revision (its number of accepted statements) in the map, and does
+// not ask again until that changes. That keeps the console from filling the nodes' logs with refusals.
 func (r *consoleReader) readBlocked(ctx context.Context, team string, denied map[api.ID]uint64) (all []finding, _ error) {
-	lines, err := r.List(ctx, team)
+	policies, err := r.List(ctx, team)
 	if err != nil {
 		return nil, err
 	}
@@ -59,20 +61,20 @@ func (r *consoleReader) readBlocked(ctx context.Context, team string, denied map
 	}
 	err = r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		all = nil
-		for _, line := range lines {
-			if revision, ok := denied[line.ID]; ok && revision == line.Accepted {
+		for _, listed := range policies {
+			if revision, ok := denied[listed.ID]; ok && revision == listed.Accepted {
 				continue
 			}
-			usage, err := v.Client.Usage(ctx, api.UsageRequest{Policy: line.ID, Statement: statement, Signature: signature})
+			usage, err := v.Client.Usage(ctx, api.UsageRequest{Policy: listed.ID, Statement: statement, Signature: signature})
 			if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Code == api.CodeStatement && problem.Stage == "signatures" {
-				denied[line.ID] = line.Accepted
+				denied[listed.ID] = listed.Accepted
 			} else if err != nil {
 				return err
 			}
 			if !slices.ContainsFunc(usage.Holders, func(h api.PolicyHolder) bool { return h.Kind == api.HolderAsked }) {
 				continue
 			}
-			p, err := v.Client.Policy(ctx, line.ID.String())
+			p, err := v.Client.Policy(ctx, listed.ID.String())
 			if err != nil {
 				return err
 			}
@@ -83,7 +85,8 @@ func (r *consoleReader) readBlocked(ctx context.Context, team string, denied map
 	return all, err
 }
 
-// blockedFindings groups the refused workloads of a policy by their remedy.
+// blockedFindings groups the refused workloads of a policy by their remedy. In the policy's inventory, they are the entries
+// (holders) of the kind HolderAsked.
 func blockedFindings(p *api.Policy, holders []api.PolicyHolder) (all []finding) {
 	const dismiss = "If a workload no longer needs the version, dismiss its report with 'claviger key moved'. Otherwise run:"
 	disabled := finding{
@@ -109,12 +112,12 @@ func blockedFindings(p *api.Policy, holders []api.PolicyHolder) (all []finding) 
 			disabled.For = append(disabled.For, fmt.Sprintf("%sit needs version %d", who, h.Counter))
 		}
 	}
-	for _, w := range []finding{disabled, lost} {
-		if len(w.For) > maxBlockedShown {
-			w.For = append(w.For[:maxBlockedShown], "more, which the Policies view lists")
+	for _, f := range []finding{disabled, lost} {
+		if len(f.For) > maxBlockedShown {
+			f.For = append(f.For[:maxBlockedShown], "more, which the Policies view lists")
 		}
-		if len(w.For) > 0 {
-			all = append(all, w)
+		if len(f.For) > 0 {
+			all = append(all, f)
 		}
 	}
 	return all

@@ -18,7 +18,7 @@ type pendingChange struct {
 	backup            bool     // the statement accepts the restore of a backup
 }
 
-// changesOf returns the open statements of a policy, each with the approvers who can still sign it.
+// changesOf returns the open statements in a policy's history, each with the approvers who can still sign it.
 func changesOf(life *policy.Life) (all []pendingChange) {
 	if life.Document == nil {
 		return nil
@@ -60,9 +60,11 @@ func (c *pendingChange) toFinding() finding {
 	if c.backup {
 		command = fmt.Sprintf("claviger policy registers %s --accept-all BACKUP --key YOUR_KEY", c.policy)
 	}
+	needed := max(1, c.needs) // the statement is still open, so never report that it needs no signature
+	signatures := countOf(needed, "more signature", "more signatures")
 	return finding{
 		Grade:   gradeAsks,
-		What:    fmt.Sprintf("A change to the policy %s needs %s.", c.policy, countOf(max(1, c.needs), "more signature", "more signatures")),
+		What:    fmt.Sprintf("A change to the policy %s needs %s.", c.policy, signatures),
 		Why:     "It can be signed by " + strings.Join(c.missing, " or ") + ".",
 		For:     c.says,
 		Do:      "Read the change in the Policies view. To approve it:",

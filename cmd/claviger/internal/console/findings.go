@@ -52,11 +52,11 @@ const (
 	maxAsyncCallAge       = 10 * time.Minute // of the oldest asynchronous call that has not finished
 	maxQueueTime          = 5 * time.Second  // that a call waits for a function instance
 
-	// A project is reported if it has more conflicting commits than maxConflicts, and than a quarter of its calls.
+	// A project is reported if its conflicting commits exceed both maxConflicts and a quarter of its calls.
 	maxConflicts = 10
 )
 
-// findings returns the current problems, with the most severe first. The map names contains project names by id.
+// findings returns the current problems, with the most severe first. The last argument maps project ids to names.
 func (s *observations) findings(now time.Time, names map[string]string) []finding {
 	if s.dev && s.clusterErr != nil {
 		return []finding{{
@@ -71,7 +71,7 @@ func (s *observations) findings(now time.Time, names map[string]string) []findin
 		all = append(all, s.databaseFindings()...)
 	}
 	// The first finding so far that affects others is an outage of the cluster or of the database.
-	outage := slices.IndexFunc(all, func(w finding) bool { return len(w.For) > 0 })
+	outage := slices.IndexFunc(all, func(f finding) bool { return len(f.For) > 0 })
 	if !down && s.clusterErr == nil {
 		all = append(all, s.blocked...)
 	}
@@ -105,8 +105,8 @@ func (s *observations) findings(now time.Time, names map[string]string) []findin
 	return append([]finding{}, all...) // never nil, so that the JSON is a list
 }
 
-// attributeToOutage lists the projects' symptoms under the outage that explains them. It clears them in projects, so
-// that projectFindings does not report them again.
+// attributeToOutage lists the projects' symptoms under the outage that explains them. It resets their counters of refused calls,
+// queued asynchronous calls (Accepted) and conflicting commits (Overtaken), so that projectFindings does not report them again.
 func attributeToOutage(outage *finding, projects []projectView) {
 	var refused, waiting int
 	for i := range projects {
@@ -165,7 +165,7 @@ func (s *observations) hostsMissing(parts ...string) (names []string) {
 	return names
 }
 
-// clusterFindings reports problems with the cluster as a whole. The result down says that the cluster is not working,
+// clusterFindings reports problems with the cluster as a whole. The second result is true if the cluster is not working,
 // which explains why function hosts are not ready.
 func (s *observations) clusterFindings() (all []finding, down bool) {
 	// The database is included, because a host that has lost the cluster may at first report the database as the cause.
@@ -173,7 +173,7 @@ func (s *observations) clusterFindings() (all []finding, down bool) {
 	c := s.cluster
 	switch {
 	case s.clusterErr != nil:
-		w := finding{
+		f := finding{
 			Grade:   gradeStops,
 			What:    "The cluster is unreachable from this machine.",
 			Why:     s.clusterErr.Error(),
@@ -182,11 +182,11 @@ func (s *observations) clusterFindings() (all []finding, down bool) {
 			Command: statusCommand,
 		}
 		if slices.ContainsFunc(s.hosts, func(h hostView) bool { return h.Status != nil && h.Status.Ready && !h.Older }) {
-			w.Grade = gradeHarms
-			w.Do = "Function hosts can reach it. Check the network between this machine and the nodes."
-			return []finding{w}, false
+			f.Grade = gradeHarms
+			f.Do = "Function hosts can reach it. Check the network between this machine and the nodes."
+			return []finding{f}, false
 		}
-		return []finding{w}, true
+		return []finding{f}, true
 	case c == nil:
 		return nil, false
 	case c.Ended:
@@ -212,7 +212,7 @@ func (s *observations) clusterFindings() (all []finding, down bool) {
 
 const statusCommand = "claviger cluster status"
 
-// leaderlessFinding explains why a cluster has no leader. The list waiting names the affected function hosts.
+// leaderlessFinding explains why a cluster has no leader. The second argument lists the affected function hosts.
 func leaderlessFinding(c *clusterstatus.View, waiting []string) finding {
 	affected := append(waiting, "apps that ask for keys")
 	switch {
@@ -225,7 +225,7 @@ func leaderlessFinding(c *clusterstatus.View, waiting []string) finding {
 			Do:      "Do not stop any node: its memory may have the last copy of the keys. Repair the disks or archive servers. If most nodes have failed permanently, see docs/how-to/recovery.md.",
 			Command: statusCommand,
 		}
-	case !*c.Majority:
+	case !*c.Majority: // fewer than a quorum of the voters are available
 		return finding{
 			Grade:   gradeStops,
 			What:    "The cluster has lost its quorum. It cannot release keys or accept writes.",
@@ -270,7 +270,7 @@ func (s *observations) databaseFindings() []finding {
 	if len(waiting) == 0 {
 		return nil
 	}
-	w := finding{
+	f := finding{
 		Grade:   gradeStops,
 		What:    "Function hosts cannot use the database.",
 		Why:     s.reasonOf(httpapi.PartDatabase),
@@ -279,9 +279,9 @@ func (s *observations) databaseFindings() []finding {
 		Command: "pg_isready -d 'URL IN store'",
 	}
 	if slices.ContainsFunc(s.hosts, func(h hostView) bool { return h.Status != nil && h.Status.Ready && h.Status.Address != "" }) {
-		w.What = "Some function hosts cannot use the database, and others can."
+		f.What = "Some function hosts cannot use the database, and others can."
 	}
-	return []finding{w}
+	return []finding{f}
 }
 
 // hostFindings reports problems of individual function hosts. While the cluster is down, it does not report their load,
@@ -448,11 +448,11 @@ var outageRefusals = map[functions.Code]bool{
 
 // projectFindings reports problems of individual projects. Projects that are refused for the same reason share a finding.
 func projectFindings(projects []projectView, now time.Time) (all []finding) {
-	by := map[functions.Code][]string{}
+	refusedByCode := map[functions.Code][]string{}
 	for i := range projects {
 		p := &projects[i]
 		if p.hasFault() {
-			by[p.Refusal] = append(by[p.Refusal], fmt.Sprintf("project %s: %d of %d calls", p.title(), p.Refused, p.Calls))
+			refusedByCode[p.Refusal] = append(refusedByCode[p.Refusal], fmt.Sprintf("project %s: %d of %d calls", p.title(), p.Refused, p.Calls))
 		}
 		if p.Accepted > 0 && now.Sub(p.Oldest) > maxAsyncCallAge {
 			all = append(all, finding{
@@ -472,12 +472,12 @@ func projectFindings(projects []projectView, now time.Time) (all []finding) {
 			})
 		}
 	}
-	for _, code := range slices.SortedFunc(maps.Keys(by), func(a, b functions.Code) int { return cmp.Compare(a, b) }) {
+	for _, code := range slices.SortedFunc(maps.Keys(refusedByCode), func(a, b functions.Code) int { return cmp.Compare(a, b) }) {
 		f := faults[code]
 		all = append(all, finding{
 			Grade: f.Grade,
 			What:  f.Means + ": " + string(code) + ".",
-			For:   by[code],
+			For:   refusedByCode[code],
 			Do:    f.Do,
 		})
 	}

@@ -12,7 +12,7 @@ func firmwareFindings(r *clusterstatus.FirmwareRisk) []finding {
 	if r.Keys == 0 && !r.Incomplete {
 		return nil
 	}
-	w := finding{
+	f := finding{
 		Grade:   gradeHarms,
 		What:    fmt.Sprintf("A firmware update would permanently destroy at least %s.", countOf(r.Keys, "key", "keys")),
 		Why:     "The constraints of these keys pin a VM's firmware, which the provider can replace at any boot.",
@@ -20,10 +20,10 @@ func firmwareFindings(r *clusterstatus.FirmwareRisk) []finding {
 		Command: "claviger cluster status --key OPERATOR_KEY",
 	}
 	if r.Uses == nil {
-		w.Do = "Migrate the data to a policy while the old firmware is still running. To list the keys, start the console with --operator-key, or run:"
+		f.Do = "Migrate the data to a policy while the old firmware is still running. To list the keys, start the console with --operator-key, or run:"
 	}
 	if r.Incomplete {
-		w.Why += " The count is incomplete, because a node reached its tracking limit."
+		f.Why += " The count is incomplete, because a node reached its tracking limit."
 	}
-	return []finding{w}
+	return []finding{f}
 }

@@ -62,7 +62,8 @@ func nodeFindings(slot string, h *clusterstatus.MemberHealth, outlook string) []
 	return []finding{f}
 }
 
-// movesFindings reports a join key that will soon be used up.
+// movesFindings reports a join key that will soon be used up. Each move, which restarts a node on another machine without
+// the operators' signatures, counts against the key's allowance.
 func movesFindings(m api.Moves) []finding {
 	if m.Key.IsZero() || m.Left >= clusterstatus.FewMoves {
 		return nil
@@ -114,10 +115,10 @@ func collateralFindings(c *clusterstatus.View, now time.Time) []finding {
 		}
 	}
 
-	w := finding{Grade: gradeHarms, Do: "The nodes' logs show why fetching collateral fails. To try it manually:", Command: "claviger collateral fetch"}
+	f := finding{Grade: gradeHarms, Do: "The nodes' logs show why fetching collateral fails. To try it manually:", Command: "claviger collateral fetch"}
 	if !newest.IsZero() && now.Sub(newest) > evidence.RootsAge {
-		w.What = fmt.Sprintf("The newest collateral is %d days old.", int(now.Sub(newest)/(24*time.Hour)))
-		w.Why = "Do not restart any node: a restarted node is not admitted until the collateral is renewed."
+		f.What = fmt.Sprintf("The newest collateral is %d days old.", int(now.Sub(newest)/(24*time.Hour)))
+		f.Why = "Do not restart any node: a restarted node is not admitted until the collateral is renewed."
 	}
 	if len(slots) > 0 {
 		who := "Node " + slots[0] + " waits"
@@ -126,17 +127,17 @@ func collateralFindings(c *clusterstatus.View, now time.Time) []finding {
 		}
 		expiry := "It expires in " + countOf(collateral.DaysLeft(firstExpiry, now), "day", "days") + "."
 		if !firstExpiry.After(now) {
-			w.Grade = gradeStops
+			f.Grade = gradeStops
 			expiry = "It has expired."
 		}
 		// The expiry becomes the headline, and any text about the collateral's age moves into the explanation.
-		w.Why = strings.TrimSpace("A node without valid collateral cannot release keys. " + w.What + " " + w.Why)
-		w.What = who + " for collateral. " + expiry
+		f.Why = strings.TrimSpace("A node without valid collateral cannot release keys. " + f.What + " " + f.Why)
+		f.What = who + " for collateral. " + expiry
 	}
-	if w.What == "" {
+	if f.What == "" {
 		return nil
 	}
-	return []finding{w}
+	return []finding{f}
 }
 
 // disksBreakQuorum reports whether disk faults are why the cluster does not work: a quorum of voters responds, but those
@@ -202,7 +203,7 @@ func certificateFindings(c *clusterstatus.View, now time.Time) (all []finding) {
 				if end.Use != u.use || ends == "" {
 					continue
 				}
-				w := finding{
+				f := finding{
 					Grade:   gradeHarms,
 					What:    u.name + " " + ends + ".",
 					Why:     u.consequence,
@@ -210,12 +211,12 @@ func certificateFindings(c *clusterstatus.View, now time.Time) (all []finding) {
 					Command: u.command,
 				}
 				if !end.Until.After(now) {
-					w.Grade = gradeStops
+					f.Grade = gradeStops
 				}
-				i := slices.IndexFunc(all, func(other finding) bool { return other.What == w.What })
+				i := slices.IndexFunc(all, func(other finding) bool { return other.What == f.What })
 				if i < 0 {
 					i = len(all)
-					all = append(all, w)
+					all = append(all, f)
 				}
 				all[i].For = append(all[i].For, "node "+h.Slot)
 			}
@@ -224,8 +225,8 @@ func certificateFindings(c *clusterstatus.View, now time.Time) (all []finding) {
 	return all
 }
 
-// clientQuotaFindings reports individual machines, constraints and policies that have used up their quota. An app asks
-// several nodes, so it uses the highest count of any node, and not the sum.
+// clientQuotaFindings reports individual machines, constraints and policies that have used up their quota. It reports the
+// highest count of any node, and not the sum, because one app asks several nodes.
 func clientQuotaFindings(c *clusterstatus.View) (all []finding) {
 	for _, q := range []struct {
 		flag, one, many string
@@ -280,7 +281,7 @@ func sharedQuotaFindings(c *clusterstatus.View) (all []finding) {
 		if u.Used <= quota/2 {
 			continue
 		}
-		w := finding{
+		f := finding{
 			Grade:   gradeHarms,
 			What:    fmt.Sprintf("Node %s has released %d of %d keys of its daily quota for constraints.", u.Slot, u.Used, quota),
 			Why:     "When it is used up, apps with a constraint wait for keys. Apps with a policy do not.",
@@ -288,11 +289,11 @@ func sharedQuotaFindings(c *clusterstatus.View) (all []finding) {
 			Command: "claviger cluster quotas --constraints NUMBER --key YOUR_KEY",
 		}
 		if u.Used >= quota-quota/8 { // the last eighth is reserved for machines that have received few keys
-			w.Grade = gradeStops
-			w.Why = "It refuses machines that have received many keys. Apps with a policy are not affected."
-			w.For = []string{"apps with a constraint"}
+			f.Grade = gradeStops
+			f.Why = "It refuses machines that have received many keys. Apps with a policy are not affected."
+			f.For = []string{"apps with a constraint"}
 		}
-		all = append(all, w)
+		all = append(all, f)
 	}
 	return all
 }
@@ -303,18 +304,18 @@ func evaluationFinding(e *api.NextEvaluation) finding {
 	if e.TEE == "snp" {
 		cause = "AMD's bulletins"
 	}
-	w := finding{
+	f := finding{
 		Grade: gradeHarms,
 		What:  fmt.Sprintf("From about %s, %d of %d machines will be refused keys.", e.From.Format("2 January 2006"), e.Refused, e.Machines),
 		Why:   fmt.Sprintf("According to %s their TCB is %s", cause, strings.Join(e.Status, ", ")),
 		Do:    "Update their firmware before then.",
 	}
 	if len(e.Advisories) > 0 {
-		w.Why += " (" + strings.Join(e.Advisories, ", ") + ")"
+		f.Why += " (" + strings.Join(e.Advisories, ", ") + ")"
 	}
-	w.Why += "."
+	f.Why += "."
 	for _, slot := range e.Slots {
-		w.For = append(w.For, "node "+slot)
+		f.For = append(f.For, "node "+slot)
 	}
-	return w
+	return f
 }

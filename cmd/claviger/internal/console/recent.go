@@ -32,7 +32,7 @@ type event struct {
 	Means      string    `json:"means,omitempty"`  // the console's explanation of Code
 	Reason     string    `json:"reason,omitempty"` // the node's own text
 
-	Build    string `json:"build,omitempty"`    // the measurements that a policy has refused
+	Build    string `json:"build,omitempty"`    // the measurements of a build that a policy has refused
 	Unlisted bool   `json:"unlisted,omitempty"` // the only fault is that the policy does not list Build
 	Policy   string `json:"policy,omitempty"`   // the name of the policy in Constraint, from the cluster's verified response
 	Command  string `json:"command,omitempty"`  // the console's own command that proposes Build

@@ -18,7 +18,7 @@ import (
 
 const (
 	maxBuildText     = 1024 // bytes of a build's measurements
-	maxPolicyLookups = 10   // for one list of events, whose policy ids any client can choose
+	maxPolicyLookups = 10   // policies per page of events; any client can put a policy id of its choice into an event
 )
 
 // dropSimulatorFields removes what only a simulated node reports. On hardware, such a field is a forgery by the host, which
@@ -65,8 +65,8 @@ func (r *consoleReader) explainPolicies(ctx context.Context, lists ...[]event) {
 	})
 }
 
-// allowCommand returns the command that proposes a refused build, or "" if that would be a guess. A build that the policy has
-// listed at any time gets none, because it has since been allowed, or was revoked on purpose.
+// allowCommand returns the command that proposes to allow a refused build, or "" if that would be a guess. It also returns ""
+// for a build that the policy has ever listed: such a build has been allowed since the refusal, or was revoked on purpose.
 func allowCommand(e *event, history []govern.Event, sameCluster string) string {
 	if !e.Unlisted || e.Code != string(api.CodePolicyDenied) {
 		return ""
