@@ -24,12 +24,12 @@ const Ignore = ".gitignore"
 const maxIgnore = 1 << 20 // bytes
 
 // CreateAll creates all of the files in dir, or none of them. It creates missing directories. It overwrites nothing: if a
-// file exists, the error matches fs.ErrExist. The function undo reverts all changes, for a caller whose next step fails.
+// file exists, the error matches fs.ErrExist. The returned function reverts all changes, for a caller whose next step fails.
 func CreateAll(dir string, list []New) (undo func() error, err error) {
 	var existing []string
 	for _, f := range list {
 		name := filepath.Join(dir, filepath.FromSlash(f.Name))
-		if at, err := os.Lstat(name); err == nil && (f.Name != Ignore || !at.Mode().IsRegular()) {
+		if info, err := os.Lstat(name); err == nil && (f.Name != Ignore || !info.Mode().IsRegular()) {
 			existing = append(existing, name)
 		}
 	}
@@ -38,9 +38,9 @@ func CreateAll(dir string, list []New) (undo func() error, err error) {
 	}
 	var c creation
 	// Write .gitignore in a first pass, so that git ignores a key before the key exists.
-	for _, ignores := range []bool{true, false} {
+	for _, firstPass := range []bool{true, false} {
 		for _, f := range list {
-			if (f.Name == Ignore) != ignores {
+			if isGitIgnore := f.Name == Ignore; isGitIgnore != firstPass {
 				continue
 			}
 			if err := c.writeFile(dir, f); err != nil {
@@ -90,8 +90,8 @@ func (c *creation) writeFile(dir string, f New) error {
 			return err
 		}
 	}
-	if at, err := os.Lstat(name); err == nil && f.Name == Ignore {
-		return c.appendLines(name, f.Content, at.Mode().Perm())
+	if info, err := os.Lstat(name); err == nil && f.Name == Ignore {
+		return c.appendLines(name, f.Content, info.Mode().Perm())
 	}
 	mode := fs.FileMode(0o644)
 	if f.Secret {

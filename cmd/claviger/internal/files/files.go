@@ -50,16 +50,16 @@ func Open(name string) (*Output, error) {
 		name = to
 	}
 	mode := os.FileMode(0o644)
-	at, err := os.Stat(name)
+	info, err := os.Stat(name)
 	switch {
 	case err != nil: // the file is new, or durable.Begin will report the problem
-	case at.IsDir():
+	case info.IsDir():
 		return nil, cli.Usagef("%s is a directory; specify a file", name)
-	case !at.Mode().IsRegular():
+	case !info.Mode().IsRegular():
 		f, err := os.OpenFile(name, os.O_WRONLY, 0)
 		return &Output{device: f}, err
 	default:
-		mode = at.Mode().Perm()
+		mode = info.Mode().Perm()
 	}
 	draft, err := durable.Begin(name, mode)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -143,27 +143,27 @@ func realPath(name string) (string, error) {
 	return resolved, err
 }
 
-// Outside resolves the links in name, and reports whether the result is outside dir. A path that cannot be resolved counts
+// Outside resolves the links in a path, and reports whether the result is outside dir. A path that cannot be resolved counts
 // as outside.
-func Outside(dir, name string) (resolved string, outside bool) {
+func Outside(dir, path string) (resolved string, outside bool) {
 	resolvedDir, err := realPath(dir)
 	if err != nil {
 		return dir, true
 	}
-	resolved, err = realPath(name)
+	resolved, err = realPath(path)
 	if err != nil {
-		return name, true
+		return path, true
 	}
 	rel, err := filepath.Rel(resolvedDir, resolved)
 	return resolved, err != nil || !filepath.IsLocal(rel)
 }
 
-// StaysBelow returns an error if name resolves to a path outside dir. Use it when a command chooses a file name in a
+// StaysBelow returns an error if a path resolves to a place outside dir. Use it when a command chooses a file name in a
 // folder that somebody else may have prepared, such as a project or a disk with a statement. A link in that folder could
 // otherwise make the command replace any of the user's files.
-func StaysBelow(dir, name string) error {
-	if resolved, outside := Outside(dir, name); outside {
-		return fmt.Errorf("%s leads to %s, which is outside of %s: nothing was written there; if a link is in the way, delete it", name, resolved, dir)
+func StaysBelow(dir, path string) error {
+	if resolved, outside := Outside(dir, path); outside {
+		return fmt.Errorf("%s leads to %s, which is outside of %s: nothing was written there; if a link is in the way, delete it", path, resolved, dir)
 	}
 	return nil
 }
@@ -188,8 +188,8 @@ func ReplaceBelow(dir, name string, raw []byte) error {
 // WriteNew writes a file that must not exist yet, readable by its owner only.
 func WriteNew(name string, raw []byte) error { return durable.Create(name, raw, 0o600) }
 
-// Keeps returns an error if out is the same file as one in precious. Those are inputs that cannot be recreated, such as an
-// operator's key, its journal, or a share of the recovery key. Replace would destroy them.
+// Keeps returns an error if writing the output file would destroy one of the precious files. Those are inputs that cannot be
+// recreated, such as an operator's key, its journal, or a share of the recovery key.
 func Keeps(out string, precious []string) error {
 	to, err := os.Stat(out)
 	if err != nil {
@@ -206,16 +206,16 @@ func Keeps(out string, precious []string) error {
 // maxKeyText bounds a file with a secret key, in bytes.
 const maxKeyText = 4 << 10
 
-// ReadKey reads a secret key of 32 bytes in hex. If the file is malformed, the error is the format string refusal, applied
-// to the file's name. Errors never contain the key.
-func ReadKey(s *cli.Streams, name, refusal string) ([]byte, error) {
+// ReadKey reads a secret key of 32 bytes in hex. If the file is malformed, the error's text is malformedFormat, formatted
+// with the file's name. Errors never contain the key.
+func ReadKey(s *cli.Streams, name, malformedFormat string) ([]byte, error) {
 	text, err := s.ReadText(name, maxKeyText)
 	if err != nil {
 		return nil, err
 	}
 	key, err := hex.DecodeString(strings.TrimSpace(string(text)))
 	if err != nil || len(key) != 32 {
-		return nil, cli.Usagef(refusal, name)
+		return nil, cli.Usagef(malformedFormat, name)
 	}
 	return key, nil
 }

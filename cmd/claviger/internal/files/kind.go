@@ -177,8 +177,8 @@ func binaryKind(raw []byte) Kind {
 	return ""
 }
 
-func hasMagic(raw []byte, at int, magic string) bool {
-	return len(raw) >= at && bytes.HasPrefix(raw[at:], []byte(magic))
+func hasMagic(raw []byte, offset int, magic string) bool {
+	return len(raw) >= offset && bytes.HasPrefix(raw[offset:], []byte(magic))
 }
 
 // isDCAPQuote checks the version and the type of the attestation key in the header of an SGX or TDX quote.
@@ -187,14 +187,14 @@ func isDCAPQuote(raw []byte) bool {
 	return len(raw) > headerSize && raw[0] >= 3 && raw[0] < 9 && hasMagic(raw, 1, "\x00\x02\x00")
 }
 
-// isSNPReport checks the version and the signature algorithm of an SEV-SNP report that begins at the offset at.
-func isSNPReport(raw []byte, at int) bool {
+// isSNPReport checks the version and the signature algorithm of an SEV-SNP report that begins at the given offset.
+func isSNPReport(raw []byte, offset int) bool {
 	const reportSize, algorithmOffset = 0x4A0, 0x34
-	if len(raw) < at+reportSize {
+	if len(raw) < offset+reportSize {
 		return false
 	}
-	plausibleVersion := raw[at] >= 2 && raw[at] < 9 && hasMagic(raw, at+1, "\x00\x00\x00")
-	return plausibleVersion && hasMagic(raw, at+algorithmOffset, "\x01\x00\x00\x00")
+	plausibleVersion := raw[offset] >= 2 && raw[offset] < 9 && hasMagic(raw, offset+1, "\x00\x00\x00")
+	return plausibleVersion && hasMagic(raw, offset+algorithmOffset, "\x01\x00\x00\x00")
 }
 
 // isSNPResponse recognizes the firmware's response message: a header with the status and the size, and then a report.
@@ -214,9 +214,9 @@ func isTPMPublic(raw []byte) bool {
 	return endsWithTPM2B(raw, 0) && (hasMagic(raw, 2, "\x00\x01\x00") || hasMagic(raw, 2, "\x00\x23\x00"))
 }
 
-// endsWithTPM2B reports whether the 16-bit length at the offset at covers exactly the rest of raw.
-func endsWithTPM2B(raw []byte, at int) bool {
-	return len(raw) > at+2 && int(binary.BigEndian.Uint16(raw[at:])) == len(raw)-at-2
+// endsWithTPM2B reports whether the 16-bit length at the given offset covers exactly the rest of raw.
+func endsWithTPM2B(raw []byte, offset int) bool {
+	return len(raw) > offset+2 && int(binary.BigEndian.Uint16(raw[offset:])) == len(raw)-offset-2
 }
 
 // isPEImage recognizes a DOS header that points to a PE signature.
@@ -241,8 +241,8 @@ func derKind(raw []byte) Kind {
 	return ""
 }
 
-// Binary decodes binary data that is encoded as text, in any form that package paste knows. It returns a file that is not
-// text unchanged. The argument what names the data in errors.
+// Binary decodes binary data that is encoded as text, in any form that package paste knows. A file that is not text is
+// returned unchanged. The second argument describes the data, for error messages.
 func Binary(raw []byte, what string) ([]byte, error) {
 	decoded, err := paste.Binary(raw, what, "\x00") // no text begins with a NUL
 	if err != nil && !IsText(raw) {

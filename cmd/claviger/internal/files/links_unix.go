@@ -9,15 +9,15 @@ import (
 	"syscall"
 )
 
-// isForeignLink reports whether name is a symbolic link that another user has created in a sticky, world-writable
+// isForeignLink reports whether a path is a symbolic link that another user has created in a sticky, world-writable
 // directory such as /tmp. Linux refuses to follow such links (fs.protected_symlinks). Open resolves links itself, so it
 // must make the same check.
-func isForeignLink(name string) bool {
-	link, err := os.Lstat(name)
+func isForeignLink(path string) bool {
+	link, err := os.Lstat(path)
 	if err != nil || link.Mode()&fs.ModeSymlink == 0 {
 		return false
 	}
-	dir, err := os.Stat(filepath.Dir(name))
+	dir, err := os.Stat(filepath.Dir(path))
 	if err != nil {
 		return true
 	}

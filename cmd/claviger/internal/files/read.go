@@ -31,7 +31,7 @@ func (f Form[T]) Decode(raw []byte) (none T, _ error) {
 	wantsQuote := f.kind == WholeQuote
 
 	// A wrong file may have the right encoding, so identify the decoded bytes if there are any. The exception is a bare
-	// SEV-SNP report, which As may have cut to the size of a quote.
+	// SEV-SNP report, which f.As may have cut to the size of a quote.
 	content := raw
 	if err == nil && (!wantsQuote || KindOf(raw) != SNPReport) {
 		content, _ = any(v).([]byte)
