@@ -1,5 +1,5 @@
 // Package manpage implements 'claviger man', which writes a man page for each command. The pages depend only on the help
-// texts and the release's number, so they are reproducible.
+// texts and the version number, so they are reproducible.
 package manpage
 
 import (
@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/internal/buildinfo"
 )
 
-// SimulatorFlag reports whether the flag of that name applies only to the simulator. Such flags get a section of their own.
+// SimulatorFlag reports whether a flag of a command applies only to the simulator. Such flags get a section of their own.
 type SimulatorFlag func(cmd *cobra.Command, name string) bool
 
 // Command returns 'claviger man'.
@@ -46,7 +46,7 @@ func Command(s *cli.Streams, isSimulatorFlag SimulatorFlag) *cobra.Command {
 	}
 }
 
-// subcommands returns the commands directly below cmd. It includes the rare ones that the help does not list.
+// subcommands returns the commands directly below cmd. It includes rarely used commands, which are hidden from the help.
 func subcommands(cmd *cobra.Command) (all []*cobra.Command) {
 	for _, sub := range cmd.Commands() {
 		isRare := sub.Hidden && sub.Deprecated == ""
@@ -114,8 +114,8 @@ func renderPage(cmd *cobra.Command, isSimulatorFlag SimulatorFlag) []byte {
 	return p.Bytes()
 }
 
-// visitDocumented skips hidden flags, which are earlier spellings. It also skips --help, which cobra defines only for the
-// command that is running.
+// visitDocumented calls visit for each flag that belongs on a man page. It skips hidden flags, which are the old spellings of
+// renamed flags. It also skips --help, which cobra defines only for the command that is running.
 func visitDocumented(flags *pflag.FlagSet, visit func(*pflag.Flag)) {
 	flags.VisitAll(func(f *pflag.Flag) {
 		if !f.Hidden && f.Name != "help" {

@@ -20,7 +20,8 @@ func (p *page) header(title, source string) {
 
 func (p *page) section(title string) { fmt.Fprintf(p, ".SH \"%s\"\n", escape(title)) }
 
-// text writes one line. A line that begins with a dot would be a request, so it gets a character of zero width in front.
+// text writes one line. In roff, a line that begins with a dot is a formatting command, so such a line gets a zero-width
+// character in front.
 func (p *page) text(line string) {
 	if strings.HasPrefix(line, ".") {
 		p.WriteString(`\&`)
@@ -71,7 +72,7 @@ func escape(text string) string {
 		if r == ' ' {
 			wordLength = 0
 		} else if wordLength%maxWord == 0 {
-			b.WriteString(`\:`)
+			b.WriteString(`\:`) // allows a line break here
 		}
 		switch {
 		case glyphs[r] != "":
