@@ -151,7 +151,7 @@ func (a *applier) run(ctx context.Context) error {
 	}
 	if a.dryRun {
 		err := a.converge(ctx)
-		if len(a.result.Plan) == 0 { // a full plan would have shown them
+		if len(a.result.Plan) == 0 { // otherwise converge has shown a plan, which includes the revocations
 			a.showPlan(revocations)
 		}
 		return err
@@ -164,7 +164,8 @@ func (a *applier) run(ctx context.Context) error {
 	if incomplete == nil {
 		return a.converge(ctx)
 	}
-	// The remaining steps may start the machines that are missing. A run that succeeds has compared the keys of all machines.
+	// Continue, because the remaining steps may start the machines that did not confirm the revocation. If converge succeeds,
+	// it has compared the keys of all machines, so the revocation is complete.
 	a.printProgress("%v", incomplete)
 	err := a.converge(ctx)
 	if err == nil || ctx.Err() != nil {

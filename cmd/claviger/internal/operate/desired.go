@@ -113,8 +113,9 @@ func (d *desiredState) checkManualEdits() error {
 	return err
 }
 
-// checkGuessedAccess fails if the folder has no cluster.yaml, although a machine has management keys that came from one.
-// The folder is then an outdated copy, and applying it would revoke those keys.
+// checkGuessedAccess fails if the folder has no cluster.yaml, so that its list of management keys is only a guess, but a
+// machine has further keys that came from such a file. The folder is then an outdated copy, and applying it would revoke
+// those keys.
 func (d *desiredState) checkGuessedAccess(m *machine) error {
 	if d.hasFile(clusterspec.File) {
 		return nil
@@ -168,12 +169,12 @@ func (d *desiredState) renderClusterFile(view *clusterstatus.View) ([]byte, erro
 		return nil, err
 	}
 	endpoints := []string{}
-	known := false
+	hasMember := false
 	for _, m := range d.spec.KeyNodes() {
 		endpoints = append(endpoints, m.API())
-		known = known || slices.Contains(file.Endpoints, m.API()) || memberOf(view, m.Name).APIAddr == m.API()
+		hasMember = hasMember || slices.Contains(file.Endpoints, m.API()) || memberOf(view, m.Name).APIAddr == m.API()
 	}
-	if known {
+	if hasMember {
 		file.Endpoints = endpoints
 	}
 	raw, err := json.MarshalIndent(file, "", "  ")
@@ -200,8 +201,8 @@ func publicKeyOfSeedFile(file []byte) api.ID {
 	return api.ID(ed25519.NewKeyFromSeed(seed).Public().(ed25519.PublicKey))
 }
 
-// findJoinKey searches the folder for the join key with the given public key, and returns the contents of its file. If
-// public is zero, as before the bootstrap, it returns any join key from a node's subfolder. It returns nil if it finds none.
+// findJoinKey searches the folder for the join key with the given public key, and returns the contents of its file. If the
+// public key is zero, as before the bootstrap, it returns any join key from a node's subfolder. It returns nil if it finds none.
 func (d *desiredState) findJoinKey(public api.ID) (found []byte) {
 	names, _ := fs.Glob(os.DirFS(d.Dir), "*/"+manageapi.JoinKeyFile)
 	for _, name := range names {
@@ -220,8 +221,8 @@ func (d *desiredState) findJoinKey(public api.ID) (found []byte) {
 	return found
 }
 
-// filesOf returns all files that a machine should have. It includes a join key only if the folder has the one with the
-// public key joinKey. Otherwise the machine keeps the join key that it has.
+// filesOf returns all files that a machine should have. The last argument is the public key of the join key in force. If
+// the folder lacks the matching secret key, the result has no join key, and the machine keeps the one that it has.
 func (d *desiredState) filesOf(m clusterspec.Machine, joinKey api.ID) (manageapi.Stage, error) {
 	config, err := d.configOf(m)
 	if err != nil {
@@ -247,29 +248,29 @@ func (d *desiredState) filesOf(m clusterspec.Machine, joinKey api.ID) (manageapi
 
 // changesOf returns the files that differ on a machine. They are split into those that can be sent now, and those that
 // take effect only with a restart, and so are sent just before one.
-func (d *desiredState) changesOf(m *machine, joinKey api.ID) (now manageapi.Stage, atRestart map[string][]byte, err error) {
+func (d *desiredState) changesOf(m *machine, joinKey api.ID) (immediate manageapi.Stage, atRestart map[string][]byte, err error) {
 	if err := d.checkGuessedAccess(m); err != nil {
-		return now, nil, err
+		return immediate, nil, err
 	}
-	now, err = d.filesOf(m.Machine, joinKey)
+	immediate, err = d.filesOf(m.Machine, joinKey)
 	if err != nil {
-		return now, nil, err
+		return immediate, nil, err
 	}
 	atRestart = map[string][]byte{}
-	for name, content := range now.Files {
+	for name, content := range immediate.Files {
 		if m.isServing() && d.needsRestart(m, name, content) {
 			atRestart[name] = content
 		}
 	}
-	whole := maps.Clone(now.Files)
-	maps.DeleteFunc(now.Files, func(name string, content []byte) bool {
+	whole := maps.Clone(immediate.Files)
+	maps.DeleteFunc(immediate.Files, func(name string, content []byte) bool {
 		return atRestart[name] != nil || m.Status.Files[name] == sha256.Sum256(content)
 	})
-	if now.Files[manageapi.PublicCertFile] != nil || now.Files[manageapi.PublicKeyFile] != nil { // a node checks them as a pair
-		now.Files[manageapi.PublicCertFile] = whole[manageapi.PublicCertFile]
-		now.Files[manageapi.PublicKeyFile] = whole[manageapi.PublicKeyFile]
+	if immediate.Files[manageapi.PublicCertFile] != nil || immediate.Files[manageapi.PublicKeyFile] != nil { // a node checks them as a pair
+		immediate.Files[manageapi.PublicCertFile] = whole[manageapi.PublicCertFile]
+		immediate.Files[manageapi.PublicKeyFile] = whole[manageapi.PublicKeyFile]
 	}
-	return now, atRestart, nil
+	return immediate, atRestart, nil
 }
 
 // needsRestart reports whether a serving machine must restart to use this content of a file.

@@ -14,9 +14,9 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// findEpoch returns the cluster's current epoch. After a recovery, a survivor still responds for the old epoch, in which
-// the cluster has no quorum. The folder may not record the recovery yet. So if the first response names no leader,
-// findEpoch also asks the other nodes, and uses the highest epoch that any of them proves.
+// findEpoch returns the cluster's current epoch. After a recovery, a node that has kept running (a survivor) still responds
+// for the old epoch, in which the cluster has no quorum. The folder may not record the recovery yet. So if the first response
+// names no leader, findEpoch also asks the other nodes, and uses the highest epoch that any of them proves.
 func (s *site) findEpoch(ctx context.Context) (uint64, error) {
 	flags := s.connectFlags()
 	recorded, source, err := s.folderEpoch()

@@ -17,10 +17,15 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// joinKeyProposalFile holds a joinKeyProposal. Git ignores pendingJoinKey, so this file tells the other operators what to sign.
+// A join key lets a node take over its slot on another machine, without the operators' signatures. Each such use is a move,
+// and the operators sign how many moves a key allows.
+
+// joinKeyProposalFile contains a joinKeyProposal. The secret key in pendingJoinKey never reaches the other operators, because
+// git ignores it, so this file tells them which public key to sign.
 const joinKeyProposalFile = pendingDir + "/join-key.json"
 
-// joinKeyProposal describes a new join key, from its creation until a folder with the secret key sees it in force.
+// joinKeyProposal describes a new join key. It exists from the key's creation until apply finds the key in force, in a copy
+// of the folder that has the secret key.
 type joinKeyProposal struct {
 	PublicKey api.ID `json:"public_key"`
 	// Basis is the proposalBasis at the key's creation. The proposal expires when that changes, so that an outdated clone
@@ -143,9 +148,9 @@ func (d *desiredState) hasJoinKey(public api.ID) bool {
 	return !public.IsZero() && publicKeyOfSeedFile(d.findJoinKey(public)) == public
 }
 
-// obsoleteJoinKeyFiles lists the join keys and the proposal that are no longer needed. Git does not update a join key, so
-// a clone keeps a revoked one, and would send it to the next node that it starts. The key in force must have been copied
-// to the nodes' subfolders.
+// obsoleteJoinKeyFiles lists the join keys and the proposal that are no longer needed. Git ignores join keys, so a clone
+// would otherwise keep a revoked one, and send it to the next node that it starts. The caller must already have copied the
+// key in force to the nodes' subfolders.
 func (d *desiredState) obsoleteJoinKeyFiles(view *clusterstatus.View) (obsolete []string, err error) {
 	if view.Epoch == 0 { // before the bootstrap
 		return nil, nil
@@ -165,9 +170,10 @@ func (d *desiredState) obsoleteJoinKeyFiles(view *clusterstatus.View) (obsolete 
 			continue
 		}
 		public := fmt.Sprintf("%x", key.Public())
-		isSettled := name == pendingJoinKey && public != unsigned.String()
-		isReplaced := d.spec.Nodes[path.Dir(name)] != "" && !inForce.IsZero() && public != inForce.String()
-		if isSettled || isReplaced {
+		isNoLongerPending := name == pendingJoinKey && public != unsigned.String()
+		inNodeFolder := d.spec.Nodes[path.Dir(name)] != ""
+		isReplaced := inNodeFolder && !inForce.IsZero() && public != inForce.String()
+		if isNoLongerPending || isReplaced {
 			obsolete = append(obsolete, name)
 		}
 	}

@@ -21,7 +21,8 @@ func (p *plan) planLeavingMembers(ctx context.Context) {
 	for _, member := range p.view.Members {
 		host, port := clusterspec.SplitAddress(member.APIAddr, 0)
 		if host != "" && !p.isListed(member) && slices.Contains(p.view.Answering, member.Slot) {
-			leaving = append(leaving, clusterspec.Machine{Name: member.Slot, Host: host, Port: port - clusterspec.APIAbove})
+			peerPort := port - clusterspec.APIAbove // the API port is at this offset above the peer port
+			leaving = append(leaving, clusterspec.Machine{Name: member.Slot, Host: host, Port: peerPort})
 		}
 	}
 	p.steps = append(p.planRevocations(p.probeAll(ctx, leaving)), p.steps...)
@@ -31,7 +32,8 @@ func (p *plan) planLeavingMembers(ctx context.Context) {
 // recovery, because that machine's disk may have writes that the recovery has lost.
 func (p *plan) adviseOnOldMachines() {
 	for _, member := range p.view.Members {
-		if member.Admitted == 0 || p.isListed(member) {
+		fromBeforeRecovery := member.Admitted == 0 // no entry in this epoch's log has admitted it
+		if fromBeforeRecovery || p.isListed(member) {
 			continue
 		}
 		advice := fmt.Sprintf("node %s leaves the machine at %s. Unless that machine has only got a new address, destroy it and its disk "+

@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// allLines is the value of --tail that shortens nothing.
+// allLines is the default of --tail. It prints the whole log.
 const allLines = math.MaxUint
 
 func logsCommand(streams *cli.Streams) *cobra.Command {
@@ -85,10 +85,10 @@ func printLog(ctx context.Context, s *site, m *machine, tail uint, follow bool) 
 	}
 }
 
-// explainNoLog returns the reason why a machine does not serve its log. The argument cause is the error of connectWithRole.
-func explainNoLog(ctx context.Context, s *site, m *machine, cause error) error {
-	if !errors.Is(cause, cluster.ErrForeign) {
-		return cause
+// explainNoLog replaces the error of connectWithRole by an explanation, if the machine has no management key yet.
+func explainNoLog(ctx context.Context, s *site, m *machine, connectErr error) error {
+	if !errors.Is(connectErr, cluster.ErrForeign) {
+		return connectErr
 	}
 	address := m.API()
 	if m.Functions {
@@ -96,7 +96,7 @@ func explainNoLog(ctx context.Context, s *site, m *machine, cause error) error {
 	}
 	status, err := cluster.NewRemote(address, s.keys[0]).Probe(ctx)
 	if err != nil || status.Claimed {
-		return cause
+		return connectErr
 	}
 	return fmt.Errorf("%s has no management key yet, so it serves its log to nobody. 'claviger cluster apply' gives it one. Until then, read its serial console", m)
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // checkOutcome decides whether a run with an empty plan has succeeded. An empty plan only shows that apply has nothing left to
-// do. It waits briefly for differences that end by themselves.
+// do, and not that the cluster is healthy. The check is retried briefly, because some differences disappear by themselves.
 func (p *plan) checkOutcome(ctx context.Context) error {
 	if err := p.checkOperators(); err != nil {
 		return err
@@ -55,13 +55,14 @@ func (p *plan) checkPolicyInForce(view *clusterstatus.View) error {
 	for _, line := range p.policy {
 		if !slices.Contains(view.NextNodePolicy, line) {
 			return fmt.Errorf("%s allows a build whose revocation the operators have already signed, and which is pending:\n%s\n"+
-				"Remove that build from %[1]s, and apply. To keep it, add it again after the revocation", clusterspec.File, line)
+				"Remove that build from %s, and apply. To keep it, add it again after the revocation", clusterspec.File, line, clusterspec.File)
 		}
 	}
 	return errors.New("the cluster has not revoked the old image yet. See 'claviger cluster status', and then repeat this command")
 }
 
-// checkReady fails if a machine runs, but is not ready. Otherwise repeating a run that has waited for it in vain would succeed.
+// checkReady fails if a machine runs, but is not ready. Without this check, a run could time out waiting for a machine, and
+// the next run would report success although the machine is still not ready.
 func (p *plan) checkReady(ctx context.Context) (all error) {
 	ctx, cancel := context.WithTimeout(ctx, min(p.Timeout, responseTimeout))
 	defer cancel()
@@ -92,7 +93,7 @@ func (p *plan) checkOperators() error {
 		return err
 	}
 	listed := p.spec.Genesis.Operators
-	isListed := func(operators api.Operators) bool {
+	matchesListed := func(operators api.Operators) bool {
 		for _, key := range operators.Keys {
 			if !slices.ContainsFunc(listed.Keys, func(text string) bool { return strings.EqualFold(text, hex.EncodeToString(key)) }) {
 				return false
@@ -100,7 +101,7 @@ func (p *plan) checkOperators() error {
 		}
 		return len(operators.Keys) == len(listed.Keys) && operators.Threshold == listed.Threshold
 	}
-	if isListed(manifest.Operators) || isListed(mandate.Operators) {
+	if matchesListed(manifest.Operators) || matchesListed(mandate.Operators) {
 		return nil
 	}
 	return fmt.Errorf("genesis.operators in %s does not list the cluster's operators, and editing it changes nothing after the bootstrap.\n"+

@@ -37,8 +37,8 @@ func (p *plan) addStep(run func(context.Context) error, format string, values ..
 
 func (p *plan) functionHosts() []*machine { return p.machines[len(p.nodes):] }
 
-// makePlan inspects the machines and the cluster, and plans the steps. The flag first marks the first plan of a run.
-func (a *applier) makePlan(ctx context.Context, first bool) (p *plan, err error) {
+// makePlan inspects the machines and the cluster, and plans the steps.
+func (a *applier) makePlan(ctx context.Context, isFirstRound bool) (p *plan, err error) {
 	p = &plan{applier: a}
 	p.machines, err = a.inspectAll(ctx, a.spec.Machines(), manageapi.Admin)
 	if err != nil {
@@ -52,7 +52,8 @@ func (a *applier) makePlan(ctx context.Context, first bool) (p *plan, err error)
 	if err != nil {
 		return nil, errors.Join(err, problemsOf(p.nodes))
 	}
-	if p.view.Ended || (p.view.Majority != nil && !*p.view.Majority) {
+	quorumIsLost := p.view.Majority != nil && !*p.view.Majority // Majority is set only if there is no leader
+	if p.view.Ended || quorumIsLost {
 		return nil, errors.Join(fmt.Errorf("the cluster has no quorum. Stop no node that still runs, and see %s", connect.RecoveryPage), problemsOf(p.nodes))
 	}
 	if err := p.choosePolicy(); err != nil {
@@ -61,18 +62,19 @@ func (a *applier) makePlan(ctx context.Context, first bool) (p *plan, err error)
 	p.checkMachines()
 
 	// 1. Send keys and files first, so that revoking a stolen management key does not wait for any signature.
-	err = p.planFiles(first)
+	filesErr := p.planFiles(isFirstRound) // reported at the end, together with any error of planRestarts
 	// 2. New code and a new join key must be allowed before a node needs them.
 	p.planPolicy()
 	p.planJoinKey()
-	// 3. New nodes join before others leave, and a dead node is removed before restarts depend on its vote. Survivors
-	// of a recovery restart after the empty nodes have joined, because a restart erases their copy of the root secrets.
+	// 3. New nodes join before others leave, and a dead node is removed before restarts depend on its vote. Nodes that have
+	// kept running through a recovery (survivors) restart after the empty nodes have joined, because a restart erases their
+	// copy of the root secrets.
 	p.planStarts(p.nodes)
 	p.planSurvivors()
 	p.planRemovals()
 	// 4. Restarts come last, because only they put the quorum at risk.
 	p.planStarts(p.functionHosts())
-	return p, errors.Join(err, p.planRestarts())
+	return p, errors.Join(filesErr, p.planRestarts())
 }
 
 // releaseFirstNode completes a bootstrap. The first node waits in the state Holding until it is told to serve.
@@ -150,7 +152,7 @@ func (p *plan) checkMachines() {
 		if m.problem != nil {
 			continue
 		}
-		if m.Functions && m.isServing() { // if it runs the wrong code, planRestarts gives it the new image
+		if m.Functions && m.isServing() { // if it runs the wrong code, it gets no files, but planRestarts gives it the new image
 			continue
 		}
 		lines := p.allowedConstraints()

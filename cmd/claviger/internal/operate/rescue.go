@@ -12,10 +12,10 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// sendWithoutCluster sends offline collateral and time servers although the cluster cannot be read. Expired collateral or a wrong
-// clock may be the reason, so these files must not wait for a quorum. The argument cause says why there is no plan.
-func (a *applier) sendWithoutCluster(ctx context.Context, cause error) error {
-	_, isMistake := errors.AsType[*cli.UsageError](cause)
+// sendWithoutCluster sends offline collateral and time servers after makePlan has failed with planErr. Expired collateral or
+// a wrong clock may be the reason why the cluster cannot be read, so these files must not wait for a quorum.
+func (a *applier) sendWithoutCluster(ctx context.Context, planErr error) error {
+	_, isMistake := errors.AsType[*cli.UsageError](planErr)
 	if isMistake || a.dryRun || ctx.Err() != nil {
 		return nil
 	}
@@ -29,7 +29,7 @@ func (a *applier) sendWithoutCluster(ctx context.Context, cause error) error {
 			return err
 		}
 		stage := manageapi.Stage{Holder: a.lease.holder, Collateral: all.Collateral}
-		names := map[string][]byte{}
+		names := map[string][]byte{} // only the keys are used, for the step's text
 		if servers := all.Files[timeservers.File]; m.status.Files[timeservers.File] != sha256.Sum256(servers) {
 			stage.Files = map[string][]byte{timeservers.File: servers}
 			names[timeservers.File] = nil

@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 )
 
-// applyAfterRestore is the cluster.ApplyFunc of 'cluster restore'.
+// applyAfterRestore runs apply on behalf of 'cluster restore'. It implements cluster.ApplyFunc.
 func applyAfterRestore(ctx context.Context, order cluster.Apply) (snapshot string, waits bool, err error) {
 	a := applier{operatorKeys: order.OperatorKeys, yes: order.Yes, hookTimeout: defaultHookTimeout, afterRestore: true}
 	a.Site = order.Site

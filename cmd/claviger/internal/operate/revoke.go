@@ -18,14 +18,15 @@ import (
 // probeTimeout is short, so that one machine that hangs does not delay a revocation on the others for long.
 const probeTimeout = 10 * time.Second
 
-// probedMachine is a machine whose management API was asked for its status, without attestation. It may receive only
-// public files. That way, neither the quorum nor valid collateral is needed to send them.
+// probedMachine is a machine whose management API was asked for its status, without attestation. That needs neither the
+// quorum nor valid collateral. In return, the machine may receive only files that are not secret.
 type probedMachine struct {
 	*machine
 	status manageapi.Status
 }
 
-// probeMachine records any failure in the result's problem. A machine that nobody has claimed has no keys, and no problem.
+// probeMachine reads a machine's status without attesting it, and records any failure in the result's problem field. A machine
+// that has no admin key yet does not count as a failure, because it has no keys to revoke.
 func (s *site) probeMachine(ctx context.Context, described clusterspec.Machine) probedMachine {
 	ctx, cancel := context.WithTimeout(ctx, min(s.Timeout, probeTimeout))
 	defer cancel()
@@ -93,7 +94,8 @@ func (a *applier) planRevocations(machines []probedMachine) (steps []step) {
 	return steps
 }
 
-// replaceKeys sends the management keys of cluster.yaml. It names no holder of the lease, because the key to revoke may hold it.
+// replaceKeys sends the management keys of cluster.yaml. The request bypasses the lease by naming no holder, because a run with
+// the revoked key may be holding the lease.
 func (a *applier) replaceKeys(ctx context.Context, to clusterspec.Machine) error {
 	m := a.probeMachine(ctx, to)
 	if m.problem != nil {
@@ -137,7 +139,8 @@ func (a *applier) publicFiles(names ...string) (map[string][]byte, error) {
 	return stage.Files, err
 }
 
-// sendPublic adds cluster.json to the files, so that a machine with the data of another cluster refuses them all.
+// sendPublic sends files that are not secret to a machine that was not attested. It adds cluster.json to them, so that a machine
+// with the data of another cluster refuses them all.
 func (a *applier) sendPublic(ctx context.Context, m probedMachine, stage manageapi.Stage) error {
 	ctx, cancel := context.WithTimeout(ctx, min(a.Timeout, responseTimeout))
 	defer cancel()

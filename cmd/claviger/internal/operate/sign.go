@@ -74,13 +74,13 @@ func (p *plan) signStatement(ctx context.Context, args ...string) error {
 	if err := p.confirm(ctx, "sign"); err != nil {
 		return err
 	}
-	pending := pendingStatementName(st.Epoch, st.Sequence, args)
-	st, err = p.addSignatures(ctx, pending, args)
+	pendingFile := pendingStatementName(st.Epoch, st.Sequence, args)
+	st, err = p.addSignatures(ctx, pendingFile, args)
 	if err != nil {
 		return err
 	}
 	if st.Accepted == nil {
-		p.printProgress("      %d of %d signatures are in %s", len(st.Signed), st.Threshold, p.path(pending))
+		p.printProgress("      %d of %d signatures are in %s", len(st.Signed), st.Threshold, p.path(pendingFile))
 		return errNeedsSignatures
 	}
 	return p.pollUntilTimeout(ctx, func() error {
@@ -94,9 +94,9 @@ func (p *plan) signStatement(ctx context.Context, args ...string) error {
 	})
 }
 
-// addSignatures adds this operator's signatures to the file pending, and submits the statement if they are enough. If
-// operators have signed in their clones at the same time, the merged file has a version from each, and all of them count.
-func (p *plan) addSignatures(ctx context.Context, pending string, args []string) (result statementResult, err error) {
+// addSignatures adds this operator's signatures to pendingFile, and submits the statement if they are enough. If operators
+// have signed in their git clones at the same time, the merged file has a version from each, and all of them count.
+func (p *plan) addSignatures(ctx context.Context, pendingFile string, args []string) (result statementResult, err error) {
 	if err := durable.MkdirAll(p.path(pendingDir), 0o700); err != nil {
 		return result, err
 	}
@@ -105,12 +105,12 @@ func (p *plan) addSignatures(ctx context.Context, pending string, args []string)
 		return result, err
 	}
 	defer os.RemoveAll(scratch)
-	earlier, err := p.splitSignatures(pending, scratch)
+	earlier, err := p.splitSignatures(pendingFile, scratch)
 	if err != nil {
 		return result, err
 	}
 
-	args = append(args, "--out", p.path(pending))
+	args = append(args, "--out", p.path(pendingFile))
 	for _, file := range earlier {
 		args = append(args, "--with", file)
 	}
@@ -119,26 +119,27 @@ func (p *plan) addSignatures(ctx context.Context, pending string, args []string)
 	}
 	result, err = p.runStatement(ctx, args)
 	if err != nil && len(earlier) > 1 {
-		return result, fmt.Errorf("with the merged signatures in %s: %w", p.path(pending), err)
+		return result, fmt.Errorf("with the merged signatures in %s: %w", p.path(pendingFile), err)
 	}
 	if err != nil {
 		return result, err
 	}
-	return result, clusterspec.MakeMergeable(p.Dir, pending)
+	return result, clusterspec.MakeMergeable(p.Dir, pendingFile)
 }
 
-// splitSignatures returns a file for each version in the file pending. If there are several, it writes them to scratch.
-func (p *plan) splitSignatures(pending, scratch string) (files []string, err error) {
-	if !p.hasFile(pending) {
+// splitSignatures returns one file for each version in pendingFile. If a merge has left several versions, it writes them to
+// the scratch directory.
+func (p *plan) splitSignatures(pendingFile, scratch string) (files []string, err error) {
+	if !p.hasFile(pendingFile) {
 		return nil, nil
 	}
-	text, err := p.Streams.ReadText(p.path(pending), api.MaxLongListBody)
+	text, err := p.Streams.ReadText(p.path(pendingFile), api.MaxLongListBody)
 	if err != nil {
 		return nil, err
 	}
 	versions := clusterspec.MergedVersions(text)
 	if bytes.Equal(bytes.TrimSpace(text), bytes.TrimSpace(versions[0])) {
-		return []string{p.path(pending)}, nil
+		return []string{p.path(pendingFile)}, nil
 	}
 	for i, version := range versions {
 		file := filepath.Join(scratch, fmt.Sprintf("version-%d.json", i+1))

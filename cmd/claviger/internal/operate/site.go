@@ -38,12 +38,13 @@ const (
 	pollInterval    = 500 * time.Millisecond
 )
 
-// site is an opened operators' folder, with its parsed cluster.yaml and the management keys to connect with.
+// site is the opened folder in which the operators describe a cluster, with its parsed cluster.yaml and the management keys to
+// connect with.
 type site struct {
 	cluster.Site
 	keyFiles []string
 
-	keys  []tls.Certificate // the first one claims new machines
+	keys  []tls.Certificate // the first one is used to set up new machines
 	spec  *clusterspec.Spec
 	epoch uint64 // the lowest epoch to accept; 0 until the cluster has been read
 }
@@ -175,7 +176,7 @@ func (m *machine) checkMember(view *clusterstatus.View) error {
 }
 
 // connectWithRole connects to the machine's management API with the first key that has the role there. Its error wraps
-// cluster.ErrSilent or cluster.ErrForeign.
+// cluster.ErrSilent if the machine does not respond, and cluster.ErrForeign if none of the keys has the role.
 func (s *site) connectWithRole(ctx context.Context, m *machine, role manageapi.Role) error {
 	for _, key := range s.keys {
 		m.key = key
@@ -189,9 +190,9 @@ func (s *site) connectWithRole(ctx context.Context, m *machine, role manageapi.R
 	return fmt.Errorf("your key lacks the role %s at %s: %w", role, m.Management(), cluster.ErrForeign)
 }
 
-// connectUnclaimed connects to a machine that may still be waiting for its first order: to the setup endpoint of a node,
-// or to the management API of a function host. The argument cause is the error of connectWithRole.
-func (s *site) connectUnclaimed(ctx context.Context, m *machine, cause error) error {
+// connectUnclaimed is the fallback after connectWithRole has failed with connectErr. The machine may be new, and still have no
+// admin key. So it connects to the setup endpoint of a node, or to the management API of a function host.
+func (s *site) connectUnclaimed(ctx context.Context, m *machine, connectErr error) error {
 	address := m.API()
 	if m.Functions {
 		address = m.Management()
@@ -200,14 +201,15 @@ func (s *site) connectUnclaimed(ctx context.Context, m *machine, cause error) er
 	m.remote = cluster.NewRemote(address, m.key)
 	status, err := m.remote.Probe(ctx)
 	switch {
-	case errors.Is(cause, cluster.ErrSilent) && errors.Is(err, cluster.ErrRejected):
+	case errors.Is(connectErr, cluster.ErrSilent) && errors.Is(err, cluster.ErrRejected):
 		return fmt.Errorf("%s: %w", m.Management(), errUnmanaged)
-	case errors.Is(cause, cluster.ErrSilent):
-		return fmt.Errorf("%w.\nCheck its address, the firewall and its serial console. If it is permanently gone, replace it in %s", cause, clusterspec.File)
+	case errors.Is(connectErr, cluster.ErrSilent):
+		return fmt.Errorf("%w.\nCheck its address, the firewall and its serial console. If it is permanently gone, replace it in %s",
+			connectErr, clusterspec.File)
 	case err != nil:
-		return cause
-	case status.Claimed && !status.Yours && !s.TakeOver:
-		return fmt.Errorf("%w. If it has no data yet, --take-over takes it back", cause)
+		return connectErr
+	case status.Claimed && !status.Yours && !s.TakeOver: // it has an admin key, and that key is not ours
+		return fmt.Errorf("%w. If it has no data yet, --take-over takes it back", connectErr)
 	}
 	return nil
 }

@@ -71,7 +71,8 @@ The command records the snapshot's SHA-256 in DIR, where 'claviger cluster resto
 			if err := s.openFolder(args[0]); err != nil {
 				return err
 			}
-			r, err := s.writeSnapshot(cmd.Context(), args[1], false)
+			const needsQuorum = false
+			r, err := s.writeSnapshot(cmd.Context(), args[1], needsQuorum)
 			if r == nil {
 				return err
 			}
@@ -92,10 +93,11 @@ func automaticSnapshotName(view *clusterstatus.View) string {
 	return fmt.Sprintf(clusterspec.SnapshotsDir+"/epoch-%d-policy-%d-%.4x.zip", view.Epoch, view.NodePolicy, hash)
 }
 
-// takeSnapshot writes the snapshot with which apply ends. It needs a quorum, because apply takes that snapshot only once.
+// takeSnapshot writes the automatic snapshot at the end of apply. It needs a quorum, because apply takes that snapshot only once.
 // Missing shares are no reason to fail, because the operators may have chosen to keep them elsewhere.
 func (s *site) takeSnapshot(ctx context.Context, name string) (*snapshotResult, error) {
-	r, err := s.writeSnapshot(ctx, name, true)
+	const needsQuorum = true
+	r, err := s.writeSnapshot(ctx, name, needsQuorum)
 	if errors.Is(err, errNoShares) && !errors.Is(err, errDamagedDisk) {
 		s.Streams.Notice("WARNING: " + err.Error())
 		return r, nil
@@ -103,15 +105,15 @@ func (s *site) takeSnapshot(ctx context.Context, name string) (*snapshotResult, 
 	return r, err
 }
 
-// writeSnapshot writes a snapshot to the file name. The result is nil unless the file was written. A non-nil result comes
-// with an error if the snapshot lacks a quorum or shares, or if a node's disk is damaged.
-func (s *site) writeSnapshot(ctx context.Context, name string, needsQuorum bool) (*snapshotResult, error) {
+// writeSnapshot writes a snapshot to a new file. The result is nil unless the file was written. A non-nil result comes with an
+// error if the snapshot lacks a quorum or shares, or if a node's disk is damaged.
+func (s *site) writeSnapshot(ctx context.Context, file string, needsQuorum bool) (*snapshotResult, error) {
 	nodes, err := s.inspectAll(ctx, s.spec.KeyNodes(), manageapi.Backup)
 	if err != nil {
 		return nil, err
 	}
 	view, readErr := s.readCluster(ctx)
-	mkdirErr := durable.MkdirAll(filepath.Dir(name), 0o700)
+	mkdirErr := durable.MkdirAll(filepath.Dir(file), 0o700)
 	if err := errors.Join(readErr, mkdirErr); err != nil {
 		return nil, err
 	}
@@ -119,13 +121,13 @@ func (s *site) writeSnapshot(ctx context.Context, name string, needsQuorum bool)
 	if err != nil {
 		return nil, err
 	}
-	draft, err := os.MkdirTemp(filepath.Dir(name), ".snapshot-")
+	draft, err := os.MkdirTemp(filepath.Dir(file), ".snapshot-")
 	if err != nil {
 		return nil, err
 	}
 	defer os.RemoveAll(draft)
 
-	r := &snapshotResult{File: name, ClusterID: view.ClusterID, Epoch: view.Epoch}
+	r := &snapshotResult{File: file, ClusterID: view.ClusterID, Epoch: view.Epoch}
 	var confirmed int
 	r.Nodes, confirmed = copyNodes(ctx, nodes, view, draft)
 	r.Quorum = 2*confirmed > len(view.Members)
@@ -135,10 +137,10 @@ func (s *site) writeSnapshot(ctx context.Context, name string, needsQuorum bool)
 		return nil, errors.Join(errors.New("no snapshot was written, because "+tooFew), problems, ctx.Err())
 	}
 
-	var gaps error
-	r.Shares, gaps = s.addShares(ctx, draft, nodes, manifest)
-	if gaps != nil && !errors.Is(gaps, errNoShares) {
-		return nil, gaps
+	var sharesErr error
+	r.Shares, sharesErr = s.addShares(ctx, draft, nodes, manifest)
+	if sharesErr != nil && !errors.Is(sharesErr, errNoShares) {
+		return nil, sharesErr
 	}
 	if err := s.packSnapshot(draft, view, r); err != nil {
 		return nil, err
@@ -147,13 +149,13 @@ func (s *site) writeSnapshot(ctx context.Context, name string, needsQuorum bool)
 	case !r.Quorum:
 		noQuorum := fmt.Errorf("the snapshot was written without a quorum: %s.\n"+
 			"It can be restored, but may lack the latest changes, such as a revocation. Keep your earlier snapshots, and stop no node that still runs", tooFew)
-		return r, errors.Join(noQuorum, gaps, problems)
+		return r, errors.Join(noQuorum, sharesErr, problems)
 	case errors.Is(problems, errDamagedDisk):
-		return r, errors.Join(gaps, problems)
+		return r, errors.Join(sharesErr, problems)
 	case problems != nil:
 		s.Streams.Notice("the snapshot lacks " + problems.Error())
 	}
-	return r, gaps
+	return r, sharesErr
 }
 
 // packSnapshot completes the draft, writes it to r.File, and records the file's hash in r and in the operators' folder.
@@ -171,8 +173,8 @@ func (s *site) packSnapshot(draft string, view *clusterstatus.View, r *snapshotR
 	return nil
 }
 
-// copyNodes copies each node into a subfolder of draft, and records failures in the nodes' problems. It returns the slots
-// that were copied, and how many of these copies a quorum has confirmed to be up to date.
+// copyNodes copies each node into a subfolder of the draft directory, and records any failure in the node's problem field. It
+// returns the slots that were copied, and how many of these copies a quorum has confirmed to be up to date.
 func copyNodes(ctx context.Context, nodes []*machine, view *clusterstatus.View, draft string) (slots []string, confirmed int) {
 	for _, m := range nodes {
 		err := copyNode(ctx, m, view, filepath.Join(draft, m.Name))
@@ -261,7 +263,7 @@ func (s *site) addFolder(draft string, view *clusterstatus.View) error {
 	if spec.Functions.Settings["store"] != nil {
 		spec.Functions.Settings["store"] = "REMOVED, because it may contain a password"
 	}
-	// The map sources gives the file in the operators' folder for each name in the snapshot. Renamed adds the images' files.
+	// This maps each name in the snapshot to its file in the operators' folder. The calls of Renamed add the images' files.
 	sources := map[string]string{manageapi.ClusterFile: manageapi.ClusterFile, manageapi.PCCSCAFile: manageapi.PCCSCAFile}
 	spec.Image = spec.Image.Renamed("", sources)
 	spec.Functions.Image = spec.Functions.Image.Renamed("functions-", sources)
@@ -297,7 +299,7 @@ func collectFiles(from, to string, names []string) error {
 	return nil
 }
 
-// copyFile copies the file source, of at most limit bytes, to name in dir.
+// copyFile copies a file of at most limit bytes into dir, under the given name.
 func copyFile(source, dir, name string, limit int64) error {
 	raw, err := durable.Read(source, limit)
 	if err != nil {

@@ -23,8 +23,8 @@ var errNoShares = errors.New("a restore from it needs the operators' own copies 
 // renewalTimeout is how long a snapshot waits for a node to write the shares of a new recovery key.
 const renewalTimeout = 15 * time.Second
 
-// awaitNewShares waits until a node lists the shares that the last change of operators has asked for. For some seconds
-// after that change, it still lists the files of the earlier recovery key.
+// awaitNewShares waits until a node lists the shares of the newest recovery key. A change of operators can renew that key, and
+// for some seconds afterwards the node still lists the files of the earlier one.
 func awaitNewShares(ctx context.Context, m *machine, view *clusterstatus.View) error {
 	renewal, err := lastRenewal(view.PolicySigned)
 	if err != nil || renewal == 0 {
@@ -44,7 +44,7 @@ func awaitNewShares(ctx context.Context, m *machine, view *clusterstatus.View) e
 }
 
 // lastRenewal returns the sequence number of the last statement that has asked for a new recovery key, or 0. The argument
-// is a verified api.Cluster.PolicySigned, which keeps every change of operators.
+// is a verified api.Cluster.PolicySigned: the proof of the node policy, which includes every change of operators.
 func lastRenewal(signed []byte) (sequence uint64, err error) {
 	var chain struct {
 		_          struct{} `cbor:",toarray"`
@@ -69,8 +69,9 @@ func lastRenewal(signed []byte) (sequence uint64, err error) {
 	return sequence, nil
 }
 
-// addShares makes sure that a draft has the encrypted shares of the recovery key in force, and no others, because a former
-// operator can decrypt an earlier share. It returns their number. If they are too few, the error wraps errNoShares.
+// addShares makes sure that the draft directory of a snapshot has the encrypted shares of the recovery key in force, and no
+// others, because a former operator can decrypt an earlier share. It returns their number. If they are too few, the error
+// wraps errNoShares.
 func (s *site) addShares(ctx context.Context, draft string, nodes []*machine, manifest *api.Manifest) (int, error) {
 	// Nodes list the shares of a renewed key with their other files, so the draft has them already.
 	if renewed := snapshot.ShareFiles(draft); len(renewed) > 0 {
@@ -114,8 +115,8 @@ func keepNewestShares(draft string, names []string) (int, error) {
 	return len(distinct), nil
 }
 
-// findGenesisShare returns an encrypted share of the bootstrap, or nil. No node has these in its memory, so only their
-// format can be checked. A copy in the folder is preferred to one on a host's disk.
+// findGenesisShare returns one of the encrypted shares that the bootstrap wrote, or nil. No node keeps these in its memory, so
+// there is no attested hash, and only their format can be checked. A copy in the folder is preferred to one on a host's disk.
 func (s *site) findGenesisShare(ctx context.Context, name string, nodes []*machine) []byte {
 	for _, local := range snapshot.ShareFiles(s.Dir) {
 		if isCopy, _ := path.Match("*/"+name, local); !isCopy {

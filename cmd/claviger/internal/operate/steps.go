@@ -51,7 +51,7 @@ func (p *plan) refreshView(ctx context.Context) error {
 	return p.writeFolder(p.view)
 }
 
-// startMachine claims a machine that is not serving, sends its files, and waits until it is ready.
+// startMachine sets up a machine that is not serving: it starts the machine, sends its files, and waits until it is ready.
 func (p *plan) startMachine(ctx context.Context, m *machine) error {
 	if !m.authorized {
 		delete(p.rolesAtStart, m.Machine) // a new disk has lost its keys, and nobody has revoked them
@@ -68,9 +68,9 @@ func (p *plan) startMachine(ctx context.Context, m *machine) error {
 	return p.refreshView(ctx) // record the new member's address in the folder while an old member still responds
 }
 
-// orderStart sends a machine the order to start. An order stops a running node, so a node that the cluster has admitted gets
-// none. It may already vote, and the next plan restarts it safely if its settings have changed. Nodes after release 0.10.0 also
-// refuse such an order themselves.
+// orderStart tells a machine to start, by sending it a manageapi.Order. Such a request stops a running node, so none is sent to a
+// node that the cluster has already admitted: it may already vote. If its settings have changed, the next plan restarts it
+// safely. Nodes after release 0.10.0 also refuse such a request themselves.
 func (p *plan) orderStart(ctx context.Context, m *machine) error {
 	if m.Functions {
 		return m.remote.Call(ctx, manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting, TakeOver: p.TakeOver}, new(bool))
@@ -183,7 +183,8 @@ func (s *site) checkMayStop(ctx context.Context, m *machine) error {
 		if m.isSurvivor(view) {
 			return checkSurvivorMayStop(view)
 		}
-		answer, err := clusterstatus.MayStop(view, m.Name, 1)
+		const maxUnavailable = 1 // including this node
+		answer, err := clusterstatus.MayStop(view, m.Name, maxUnavailable)
 		if err != nil {
 			return err
 		}
