@@ -14,8 +14,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// RecordsFile lists the snapshots that were taken with an operators' folder. Each line has a SHA-256 and a time in RFC 3339,
-// and may end with noQuorumMark.
+// RecordsFile is the file in the operators' folder that lists the snapshots taken so far. Each line has a SHA-256 and a time
+// in RFC 3339, and may end with noQuorumMark.
 const RecordsFile = "snapshot-hashes.txt"
 
 const noQuorumMark = "no-quorum"

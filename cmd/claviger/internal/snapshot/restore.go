@@ -29,7 +29,7 @@ func Restore(s *cli.Streams, name, dir string, newKey func() (public, secret str
 	return file.MakeFolder(s, dir, newKey)
 }
 
-// MakeFolder atomically creates the operators' folder dir from the snapshot. Read must have copied the snapshot into the
+// MakeFolder atomically creates an operators' folder at dir from the snapshot. Read must have copied the snapshot into the
 // parent of dir. If dir was already created from this snapshot, MakeFolder only regenerates the nodes' configurations,
 // to apply edits of cluster.yaml such as new addresses. It calls newKey to generate the management key and the join key.
 func (f *File) MakeFolder(s *cli.Streams, dir string, newKey func() (public, secret string)) error {
@@ -107,7 +107,8 @@ func writeNodeConfigs(dir string) error {
 	}
 	spec.DropPublicListener()
 	for _, slot := range spec.Slots() {
-		config := spec.NodeConfig(slot, false)
+		const withGenesis = false
+		config := spec.NodeConfig(slot, withGenesis)
 		folder := filepath.Join(dir, slot)
 		configErr := clusterspec.Write(folder, clusterspec.NodeFile, config)
 		sumErr := clusterspec.Write(folder, clusterspec.SumFile, []byte(clusterspec.Sum(config)))

@@ -29,8 +29,8 @@ func ShareFiles(dir string) []string {
 	return names
 }
 
-// RenewalOf returns N for a share in a directory shares-N, and 0 for a share of the bootstrap. A later recovery key has a
-// higher number.
+// RenewalOf identifies the recovery key that a share file belongs to. It returns N for a share in a directory shares-N, and 0
+// for a share that the bootstrap wrote. A later recovery key has a higher number.
 func RenewalOf(name string) uint64 {
 	number, _ := strconv.ParseUint(strings.TrimPrefix(path.Base(path.Dir(name)), "shares-"), 10, 64)
 	return number
