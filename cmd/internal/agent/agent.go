@@ -33,7 +33,8 @@ const (
 // Cluster is the part of a cluster's API that the agent uses, for one policy.
 type Cluster interface {
 	workloadkeys.Source
-	// ForReading, ForWriting and Moved work like the methods of workloadkeys.Keys.
+	// ForReading, ForWriting and Moved work like the methods of workloadkeys.Keys. They update the cluster's record of the
+	// oldest version that a key's data needs.
 	ForReading(ctx context.Context, name string, counter uint64) (allowed bool, err error)
 	ForWriting(ctx context.Context, name string) (oldest uint64, err error)
 	Moved(ctx context.Context, name string, version uint64) error
@@ -145,13 +146,13 @@ func (a *Agent) pollCluster(ctx context.Context) (api.HoldReply, error) {
 // are empty if the poll failed, or if the nodes are too old to send them.
 func (a *Agent) Changes() api.Changes { return a.lastPoll.Load().Changes }
 
-// MustRead reports whether content must be read again. The arguments are its change tag from before the last read, and its
-// current tag. If either tag is missing, the content must be read once the time due is reached.
-func MustRead(read, now string, due time.Time) bool {
-	if read == "" || now == "" {
-		return time.Until(due) <= 0
+// MustRead reports whether content must be read again. It compares the content's change tag from before the last read with its
+// current tag. If either tag is missing, it reports whether rereadAt has been reached.
+func MustRead(readTag, currentTag string, rereadAt time.Time) bool {
+	if readTag == "" || currentTag == "" {
+		return time.Until(rereadAt) <= 0
 	}
-	return read != now
+	return readTag != currentTag
 }
 
 func callWithTimeout(ctx context.Context, limit time.Duration, call func(context.Context) error) error {
@@ -160,26 +161,26 @@ func callWithTimeout(ctx context.Context, limit time.Duration, call func(context
 	return classifyError(call(ctx))
 }
 
-// stopServing drops the cache. The agent fails all requests with why, until the cluster allows this build again.
-func (a *Agent) stopServing(why error) {
+// stopServing drops the cache. The agent fails all requests with the given reason, until the cluster allows this build again.
+func (a *Agent) stopServing(reason error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	before := a.admission.Swap(&admission{err: why})
-	if before.err == nil || errors.Is(before.err, ErrRefused) != errors.Is(why, ErrRefused) {
-		a.Log.Error("the agent has stopped serving and cleared its cache", "error", why)
+	before := a.admission.Swap(&admission{err: reason})
+	if before.err == nil || errors.Is(before.err, ErrRefused) != errors.Is(reason, ErrRefused) {
+		a.Log.Error("the agent has stopped serving and cleared its cache", "error", reason)
 	}
 }
 
-// extendAdmission records a successful poll, which started at the time asked, when the admission was before. The new
-// admission counts from that start, because the host can delay the reply.
-func (a *Agent) extendAdmission(before *admission, asked time.Time) {
+// extendAdmission records a successful poll. The first argument is the admission that was in force when the poll started. The
+// new admission counts from the start of the poll, because the host can delay the reply.
+func (a *Agent) extendAdmission(previous *admission, pollStart time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.admission.Load() != before { // a refusal arrived during the poll
+	if a.admission.Load() != previous { // a refusal arrived during the poll
 		return
 	}
-	next := &admission{until: asked.Add(a.Offline), cache: before.cache}
-	if before.err != nil || asked.After(before.until) {
+	next := &admission{until: pollStart.Add(a.Offline), cache: previous.cache}
+	if previous.err != nil || pollStart.After(previous.until) {
 		next.cache = newCache()
 		a.Log.Info("the cluster allows this guest again")
 	}
@@ -202,7 +203,7 @@ func (a *Agent) watchCluster(ctx context.Context) {
 		s := a.admission.Load()
 		switch {
 		case ctx.Err() != nil, s.err != nil:
-		// The agent is shutting down, or stopServing has already logged the reason.
+			// The agent is shutting down, or stopServing has already logged the reason.
 		case err != nil && time.Until(s.until) <= 0:
 			a.stopServing(a.Status())
 		case err != nil && !wasFailing:
@@ -221,11 +222,11 @@ func (a *Agent) watchCluster(ctx context.Context) {
 // checkAdmission polls the cluster once, and updates the cache, the outage and the admission with the result.
 func (a *Agent) checkAdmission(ctx context.Context) error {
 	before := a.admission.Load()
-	asked := time.Now()
+	pollStart := time.Now()
 	reply, err := a.pollCluster(ctx)
 	a.lastPoll.Store(&reply)
 	if tag := reply.Changes.Secrets; tag != "" && before.cache != nil {
-		before.cache.applyTag(tag, asked)
+		before.cache.applyTag(tag, pollStart)
 	}
 
 	earlier := a.outage.Load()
@@ -233,13 +234,13 @@ func (a *Agent) checkAdmission(ctx context.Context) error {
 	case !errors.Is(err, ErrAway):
 		a.outage.Store(nil)
 	case earlier == nil:
-		a.outage.Store(&outage{since: asked, err: err})
+		a.outage.Store(&outage{since: pollStart, err: err})
 	default:
 		a.outage.Store(&outage{since: earlier.since, err: err})
 	}
 
 	if err == nil {
-		a.extendAdmission(before, asked)
+		a.extendAdmission(before, pollStart)
 	} else if errors.Is(err, ErrRefused) {
 		a.stopServing(err)
 	}

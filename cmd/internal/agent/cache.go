@@ -33,8 +33,8 @@ type entry struct {
 	staleAt time.Time // after this time, readers ask the cluster again
 }
 
-// cache holds the cluster's replies for one admission. A refusal drops the whole cache, so calls that are still in flight
-// store their results only in the dropped cache.
+// cache holds the cluster's replies for as long as the cluster allows this build. A refusal drops the whole cache, so calls that
+// are still in flight store their results only in the dropped cache.
 type cache struct {
 	calls singleflight.Group
 
@@ -78,9 +78,9 @@ func (c *cache) markStale(key cacheKey) {
 	}
 }
 
-// applyTag applies the change tag from a poll that started at the time asked. Secrets that were read under the same tag
-// stay fresh until their daily reread is due. All other secrets become stale.
-func (c *cache) applyTag(tag string, asked time.Time) {
+// applyTag applies the change tag from a poll. The cluster changes that tag whenever any secret changes. Secrets that were read
+// under the same tag stay fresh until their daily reread is due. All other secrets become stale.
+func (c *cache) applyTag(tag string, pollStart time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for key, e := range c.entries {
@@ -89,10 +89,10 @@ func (c *cache) applyTag(tag string, asked time.Time) {
 			continue
 		}
 		switch {
-		case s.tag == tag && asked.Sub(s.readAt) < RereadEvery-secretTTL:
-			c.entries[key] = &entry{value: e.value, size: e.size, staleAt: asked.Add(secretTTL)}
-		case s.tag != tag && e.staleAt.After(asked):
-			c.entries[key] = &entry{value: e.value, size: e.size, staleAt: asked}
+		case s.tag == tag && pollStart.Sub(s.readAt) < RereadEvery-secretTTL:
+			c.entries[key] = &entry{value: e.value, size: e.size, staleAt: pollStart.Add(secretTTL)}
+		case s.tag != tag && e.staleAt.After(pollStart):
+			c.entries[key] = &entry{value: e.value, size: e.size, staleAt: pollStart}
 		}
 	}
 }
@@ -112,12 +112,12 @@ func (c *cache) clear() {
 	c.size = 0
 }
 
-// removeExpired removes the entries that have been stale for at least the duration offline.
-func (c *cache) removeExpired(offline time.Duration) {
+// removeExpired removes the entries that have been stale for at least maxStale.
+func (c *cache) removeExpired(maxStale time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for key, e := range c.entries {
-		if time.Since(e.staleAt) >= offline {
+		if time.Since(e.staleAt) >= maxStale {
 			c.remove(key)
 		}
 	}
@@ -137,7 +137,7 @@ func getOrFetch[V any](ctx context.Context, a *Agent, key cacheKey, ttl time.Dur
 		return old.value.(V), nil
 	}
 
-	// During a known outage, use the stale value at once. Without one, wait only for the rest of maxOutageWait.
+	// During a known outage, use the stale value at once. If there is no such value, wait only for the rest of maxOutageWait.
 	canUseStale := old != nil && !key.strict && time.Since(old.staleAt) < a.Offline
 	timeout := maxOutageWait
 	if o := a.outage.Load(); o != nil {

@@ -22,7 +22,7 @@ type Door interface {
 	// Open creates everything that programs need when they start, such as sockets and files. The agent is ready when all
 	// endpoints are open.
 	//
-	// The returned function serve runs until its context ends, and then releases what Open acquired. It is always called,
+	// The returned function serves until its context ends, and then releases what Open acquired. It is always called,
 	// possibly with a context that has already ended.
 	Open(ctx context.Context, a *Agent) (serve func(context.Context) error, err error)
 }

@@ -9,16 +9,18 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
+// A hold is the cluster's record of the oldest version that a key's data still needs. The live versions of a policy are those
+// that exist and have not been retired.
+
 const (
 	keyTTL   = time.Hour   // a key never changes, and each key release adds a record to the transparency log
 	holdTTL  = time.Minute // another guest may have advanced the hold
 	keyBytes = 1024        // counted in the cache for a key and its prepared form
 )
 
-// Versions returns the range of versions that a key's data may use: from the version of the key's hold to the newest. A hold
-// is the cluster's record of the oldest version that a key name still needs.
+// Versions returns the range of versions that a key's data may use: from the version of the key's hold to the newest.
 //
-// With pin, Versions first makes sure that a hold covers the newest version. Set pin before the key encrypts or signs.
+// If pin is true, Versions first makes sure that a hold covers the newest version. Set it before the key encrypts or signs.
 func (a *Agent) Versions(ctx context.Context, name string, pin bool) (workloadkeys.Span, error) {
 	held, err := a.heldVersion(ctx, name)
 	if err != nil {
@@ -30,7 +32,7 @@ func (a *Agent) Versions(ctx context.Context, name string, pin bool) (workloadke
 	return a.versionsFrom(held), err
 }
 
-// versionsFrom returns the live versions that are not older than held.
+// versionsFrom returns the live versions, beginning with the version of a hold.
 func (a *Agent) versionsFrom(held uint64) workloadkeys.Span {
 	live := a.Cluster.Live()
 	return workloadkeys.Span{Oldest: max(held, live.Oldest), Newest: max(held, live.Newest), Disabled: live.Disabled}
@@ -38,7 +40,8 @@ func (a *Agent) versionsFrom(held uint64) workloadkeys.Span {
 
 // placeHold asks the cluster to record a hold for a key, and caches and returns the held version.
 func (a *Agent) placeHold(ctx context.Context, name string) (uint64, error) {
-	return getOrFetch(ctx, a, cacheKey{kind: "pin", name: name, strict: true}, 0, func(ctx context.Context) (uint64, int, error) {
+	const ttl = 0 // the entry is stale at once; getOrFetch only merges concurrent calls
+	return getOrFetch(ctx, a, cacheKey{kind: "pin", name: name, strict: true}, ttl, func(ctx context.Context) (uint64, int, error) {
 		held, err := a.Cluster.ForWriting(ctx, name)
 		if c, _ := a.currentCache(); c != nil && err == nil {
 			c.put(cacheKey{kind: "hold", name: name}, &entry{value: held, size: entryBytes, staleAt: time.Now().Add(holdTTL)})
@@ -107,7 +110,7 @@ func (a *Agent) noticeLostVersions(before, live workloadkeys.Span) {
 	}
 }
 
-// Keep records that a key's data no longer uses any version below oldest. The approvers can then retire those versions.
+// Keep records that a key's data no longer uses any version below the given one. The approvers can then retire those versions.
 func (a *Agent) Keep(ctx context.Context, name string, oldest uint64) error {
 	c, err := a.currentCache()
 	if err != nil {
@@ -117,8 +120,8 @@ func (a *Agent) Keep(ctx context.Context, name string, oldest uint64) error {
 	return a.askWithin(ctx, maxOutageWait, func(ctx context.Context) error { return a.Cluster.Moved(ctx, name, oldest) })
 }
 
-// Key returns a version of a key, as converted by prepare. The converted value is cached, so all callers with the same name
-// and purpose must use the same prepare. A recovery does not change the key.
+// Key returns a version of a key, as converted by the callback. The converted value is cached, so all callers with the same name
+// and purpose must use the same conversion. A recovery does not change the key.
 func Key[V any](ctx context.Context, a *Agent, name, purpose string, version uint64, prepare func(secret.Key) (V, error)) (none V, _ error) {
 	live := a.Cluster.Live()
 	if version < live.Oldest {

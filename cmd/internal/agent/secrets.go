@@ -30,7 +30,8 @@ var errNoPolicy = fmt.Errorf("%w: secrets belong to a policy, and the agent has 
 // lost versions.
 type secretVersion struct{ epoch, version uint64 }
 
-// taggedSecret is a cached secret. It is up to date as long as the polls return its change tag.
+// taggedSecret is a cached secret with a change tag. The cluster changes that tag whenever any secret of the policy changes, so
+// the secret is up to date as long as the agent's polls return the same tag.
 type taggedSecret struct {
 	*client.Secret
 	tag    string // from a poll that ended before the secret was read or listed
@@ -44,8 +45,8 @@ func (a *Agent) Secret(ctx context.Context, name string) (*client.Secret, error)
 }
 
 // cachedSecret returns a secret through the cache. When it refreshes a stale entry, it always rereads a secret whose version
-// is below wanted.
-func (a *Agent) cachedSecret(ctx context.Context, name string, wanted uint64) (*client.Secret, error) {
+// is below minVersion.
+func (a *Agent) cachedSecret(ctx context.Context, name string, minVersion uint64) (*client.Secret, error) {
 	if !strings.HasPrefix(a.Policy, "POLICY:") {
 		return nil, errNoPolicy
 	}
@@ -54,7 +55,7 @@ func (a *Agent) cachedSecret(ctx context.Context, name string, wanted uint64) (*
 		poll := a.lastPoll.Load()
 		s, unchanged := a.findUnchanged(ctx, key, poll)
 		s.tag = poll.Changes.Secrets
-		if !unchanged || s.Version < wanted {
+		if !unchanged || s.Version < minVersion {
 			s.readAt = time.Now()
 			s.Secret, err = a.Cluster.Secret(ctx, name)
 			if err != nil {
@@ -173,17 +174,19 @@ type clientCluster struct {
 	client *client.Client
 }
 
-// Held returns the version of a key's hold. It fails while a recovery may have lost the hold or a rotation, because the agent
-// has no persistent state with which it could detect either loss.
+// Held returns the version of a key's hold, which is the cluster's record of the oldest version that the key's data needs. It
+// fails while a recovery may have lost the hold or a rotation, because the agent has no persistent state with which it could
+// detect either loss.
 func (c clientCluster) Held(ctx context.Context, h workloadkeys.Holder) (uint64, error) {
-	if !c.Governed() {
+	if !c.Governed() { // the keys do not belong to a policy
 		return c.Keys.Held(ctx, h)
 	}
 	name, err := c.Name(ctx, h.Name)
 	if err != nil {
 		return 0, err
 	}
-	return name.Version().Counter, name.Confirmed()
+	unconfirmedErr := name.Confirmed() // nil unless a recovery may have lost something
+	return name.Version().Counter, unconfirmedErr
 }
 
 func (c clientCluster) PolicyName(ctx context.Context, which string) (string, error) {
