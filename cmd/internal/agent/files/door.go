@@ -151,9 +151,9 @@ func (d *Door) writeInitialFiles(ctx context.Context, a *agent.Agent, dir *direc
 	return append(tasks, signals.run), nil
 }
 
-// followTLS rewrites the TLS files and calls changed whenever the certificate changes, until ctx ends. The argument written is
-// the state that the files have at the start.
-func (d *Door) followTLS(ctx context.Context, dir *directory, written renewal.State, changed func()) error {
+// followTLS rewrites the TLS files and calls notify whenever the certificate changes, until ctx ends. The third argument is the
+// certificate that is in the files at the start.
+func (d *Door) followTLS(ctx context.Context, dir *directory, written renewal.State, notify func()) error {
 	for {
 		select {
 		case <-ctx.Done():
@@ -167,7 +167,7 @@ func (d *Door) followTLS(ctx context.Context, dir *directory, written renewal.St
 			if err := dir.setTLS(tlsFiles(now.SVID)); err != nil {
 				return err
 			}
-			changed()
+			notify()
 		}
 		written = now
 	}

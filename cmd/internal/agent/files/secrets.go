@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
+// The agent's poll returns a change tag, which changes whenever any secret changes. Older nodes send no tag.
 const (
 	listInterval  = 10 * time.Second // between two listings, if the agent's poll has no change tag or the last sync had a problem
 	checkInterval = time.Second      // between two checks of the agent's status, and of pid files
@@ -70,7 +71,7 @@ func (s *secretSyncer) syncInitially(ctx context.Context) error {
 	}
 	for _, name := range s.selected {
 		if err == nil && !isFolder(name) && s.files[name] == nil {
-			problems = append(problems, fmt.Errorf("the policy has no secret %s; for a folder, write --files-only secrets/%[1]s/", name))
+			problems = append(problems, fmt.Errorf("the policy has no secret %s; for a folder, write --files-only secrets/%s/", name, name))
 		}
 	}
 	s.changed = false
@@ -139,8 +140,8 @@ func (s *secretSyncer) logNewProblems(problems []error) {
 	s.reported = now
 }
 
-// syncOnce lists the secrets, and reads only those that have changed. Each of the problems affects a single secret. An error
-// means that the sync was aborted.
+// syncOnce lists the secrets, and reads only those that have changed. It returns two kinds of failure: each problem affects a
+// single secret, and err means that the sync was aborted.
 func (s *secretSyncer) syncOnce(ctx context.Context) (problems []error, err error) {
 	tag := s.agent.Changes().Secrets
 	s.tag = ""
@@ -191,10 +192,10 @@ func isDeleted(list api.SecretList, name string, f *secretFile) bool {
 	return info.Deleted && (!info.Unconfirmed || info.Version > f.written.version)
 }
 
-// removeIf forgets each secret for which gone returns true, and removes its file.
-func (s *secretSyncer) removeIf(gone func(string, *secretFile) bool) error {
+// removeIf forgets each secret for which shouldRemove returns true, and removes its file.
+func (s *secretSyncer) removeIf(shouldRemove func(string, *secretFile) bool) error {
 	for name, f := range s.files {
-		if !gone(name, f) {
+		if !shouldRemove(name, f) {
 			continue
 		}
 		delete(s.files, name)
