@@ -69,7 +69,7 @@ type Source struct {
 	keepUntil time.Time           // until then, the current certificate is preferred to a new one that is not valid
 	pending   *issued             // the next certificate, while it is not valid yet
 	bundle    []*x509.Certificate // the CAs that the cluster last returned
-	tag       string              // the change tag of bundle
+	tag       string              // the agent's change tag for the CAs when they were read; the cluster changes it whenever they change
 
 	mu      sync.Mutex
 	state   State
@@ -146,7 +146,7 @@ func (s *Source) checkBundle(ctx context.Context) {
 	}
 	// Nodes drop an old CA at different times, so the bundle can keep differing from the certificate's. Renew only once for the same
 	// bundle, because renewals count against a quota.
-	if held := s.Current().SVID; held != nil && differs(held.Bundle) && differs(s.bundle) {
+	if current := s.Current().SVID; current != nil && differs(current.Bundle) && differs(s.bundle) {
 		s.due = time.Now()
 		s.pending = nil
 	}
@@ -259,16 +259,16 @@ func (s *Source) recordRefusal(why error) {
 	}
 }
 
-// setState replaces the State. It starts a timer that withdraws the certificate at the time end, because run may be blocked in a
-// call to the cluster at that time.
-func (s *Source) setState(next *svid.SVID, why error, end time.Time) {
+// setState replaces the State. It starts a timer that withdraws the certificate at expiresAt, because the renewal loop may be
+// blocked in a call to the cluster at that time.
+func (s *Source) setState(next *svid.SVID, why error, expiresAt time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.replaceStateLocked(next, why)
 	if next == nil {
 		return
 	}
-	s.expiry = time.AfterFunc(time.Until(end), func() {
+	s.expiry = time.AfterFunc(time.Until(expiresAt), func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.state.SVID == next {
