@@ -55,13 +55,13 @@ func newAuthListener(socket *net.UnixListener, group agent.Group, log *slog.Logg
 	return &authListener{UnixListener: socket, group: group, log: log, open: map[int]int{}}
 }
 
-func (g *authListener) Accept() (net.Conn, error) {
+func (l *authListener) Accept() (net.Conn, error) {
 	for {
-		conn, err := g.AcceptUnix()
+		conn, err := l.AcceptUnix()
 		if err != nil {
 			return nil, err
 		}
-		if c := g.admitConnection(conn); c != nil {
+		if c := l.admitConnection(conn); c != nil {
 			return c, nil
 		}
 		conn.Close()
@@ -70,50 +70,50 @@ func (g *authListener) Accept() (net.Conn, error) {
 
 // admitConnection authorizes a connection, and counts it against its user's limit. It returns nil if the connection must be
 // closed at once.
-func (g *authListener) admitConnection(conn *net.UnixConn) *caller {
+func (l *authListener) admitConnection(conn *net.UnixConn) *caller {
 	peer, groups, err := peerCredentials(conn)
 	if err != nil {
-		g.warnThrottled("the credentials of a caller cannot be read", "error", err)
+		l.warnThrottled("the credentials of a caller cannot be read", "error", err)
 		return nil
 	}
 	user := int(peer.Uid)
 	limit := maxUserConns
-	inGroup := g.group.Given() && slices.Contains(groups, uint32(g.group.ID()))
+	inGroup := l.group.Given() && slices.Contains(groups, uint32(l.group.ID()))
 	allowed := user == 0 || user == os.Geteuid() || inGroup
 	if !allowed {
-		g.warnThrottled("rejected an unauthorized user; use --spiffe-group to allow a group", "uid", peer.Uid, "pid", peer.Pid)
+		l.warnThrottled("rejected an unauthorized user; use --spiffe-group to allow a group", "uid", peer.Uid, "pid", peer.Pid)
 		user = unauthorizedUser
 		limit = maxUnauthorizedConns
 	}
 
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.open[user] >= limit {
-		g.warnThrottled("a user has too many connections", "uid", peer.Uid, "limit", limit)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.open[user] >= limit {
+		l.warnThrottled("a user has too many connections", "uid", peer.Uid, "limit", limit)
 		return nil
 	}
-	g.open[user]++
-	c := &caller{Conn: conn, allowed: allowed, release: sync.OnceFunc(func() { g.releaseConnection(user) })}
+	l.open[user]++
+	c := &caller{Conn: conn, allowed: allowed, release: sync.OnceFunc(func() { l.releaseConnection(user) })}
 	if !allowed {
 		time.AfterFunc(unauthorizedTimeout, func() { c.Close() })
 	}
 	return c
 }
 
-func (g *authListener) releaseConnection(user int) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.open[user]--
-	if g.open[user] == 0 {
-		delete(g.open, user)
+func (l *authListener) releaseConnection(user int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.open[user]--
+	if l.open[user] == 0 {
+		delete(l.open, user)
 	}
 }
 
 // warnThrottled logs at most one warning per second, so that an unauthorized user cannot flood the log.
-func (g *authListener) warnThrottled(message string, args ...any) {
-	if time.Since(g.warned) >= time.Second {
-		g.warned = time.Now()
-		g.log.Warn("--spiffe: "+message, args...)
+func (l *authListener) warnThrottled(message string, args ...any) {
+	if time.Since(l.warned) >= time.Second {
+		l.warned = time.Now()
+		l.log.Warn("--spiffe: "+message, args...)
 	}
 }
 
