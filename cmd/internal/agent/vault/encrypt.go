@@ -74,7 +74,7 @@ func (k *transitKey) encryptMessage(ctx context.Context, version uint64, plainte
 	return object{"ciphertext": withVersion(version, base64.StdEncoding.EncodeToString(sealed)), "key_version": version}, nil
 }
 
-// decryptMessage decrypts the option ciphertext. It calls o.finish, so the caller must have read all other options.
+// decryptMessage decrypts the request's "ciphertext" option. It calls o.finish, so the caller must have read all other options.
 func (k *transitKey) decryptMessage(ctx context.Context, o *options, b binding) ([]byte, error) {
 	version, text := o.takeVersioned("ciphertext")
 	sealed, err := base64.StdEncoding.DecodeString(text)

@@ -70,19 +70,25 @@ type transitKey struct {
 // clusterName returns the name under which the cluster derives the key.
 func (k *transitKey) clusterName() string { return "transit/" + k.name }
 
-// versionForWriting returns the key version for a new ciphertext or signature: the requested one, or the newest if asked is 0. It
-// makes sure that the cluster has recorded a hold on that version.
-func (k *transitKey) versionForWriting(ctx context.Context, asked uint64) (uint64, error) {
-	span, err := k.agent.Versions(ctx, k.clusterName(), true)
-	if err != nil || asked == 0 {
+// Values for the last argument of Agent.Versions. A hold is the cluster's record of the oldest version that a key's data needs.
+const (
+	placeHold   = true
+	withoutHold = false
+)
+
+// versionForWriting returns the key version for a new ciphertext or signature: the requested one, or the newest if the request
+// names none (0). It makes sure that the cluster has recorded a hold on that version, which protects it from being retired.
+func (k *transitKey) versionForWriting(ctx context.Context, requested uint64) (uint64, error) {
+	span, err := k.agent.Versions(ctx, k.clusterName(), placeHold)
+	if err != nil || requested == 0 {
 		return span.Newest, err
 	}
-	return asked, k.checkVersion(ctx, asked)
+	return requested, k.checkVersion(ctx, requested)
 }
 
 // checkVersion refuses a key version that does not exist yet, or may no longer be used.
 func (k *transitKey) checkVersion(ctx context.Context, version uint64) error {
-	span, err := k.agent.Versions(ctx, k.clusterName(), false)
+	span, err := k.agent.Versions(ctx, k.clusterName(), withoutHold)
 	if err != nil {
 		return err
 	}
@@ -90,7 +96,7 @@ func (k *transitKey) checkVersion(ctx context.Context, version uint64) error {
 		if err := k.agent.Refresh(ctx); err != nil {
 			return err
 		}
-		span, err = k.agent.Versions(ctx, k.clusterName(), false)
+		span, err = k.agent.Versions(ctx, k.clusterName(), withoutHold)
 		if err != nil {
 			return err
 		}
@@ -125,7 +131,7 @@ func (o *options) takeVersioned(name string) (version uint64, text string) {
 
 // describeKey answers a request to read the key. For a signing key, the reply includes the public key of each version.
 func (k *transitKey) describeKey(ctx context.Context) (reply, error) {
-	span, err := k.agent.Versions(ctx, k.clusterName(), false)
+	span, err := k.agent.Versions(ctx, k.clusterName(), withoutHold)
 	if err != nil {
 		return reply{}, err
 	}

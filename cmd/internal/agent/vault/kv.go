@@ -138,7 +138,7 @@ func (s *server) readSecret(ctx context.Context, name string, version uint64) (r
 }
 
 // fieldsOf converts a secret's value into a JSON object, as Vault's clients expect. A value that is already a JSON object is
-// returned as it is. Any other value becomes the member value, or value_base64 if it is not UTF-8.
+// returned as it is. Any other value becomes the member "value", or "value_base64" if it is not UTF-8.
 func fieldsOf(value []byte) any {
 	if text, err := textfile.Text(value); err == nil && isJSONObject(text) {
 		return json.RawMessage(text)

@@ -24,8 +24,9 @@ const (
 	memberOverhead = 32
 )
 
-// options holds the members of a request's JSON body. Each take method removes the member that it reads, so that finish can refuse
-// the members that nothing has read. A method that finds an invalid value records an error, which finish returns.
+// options holds the members of a request's JSON body. Methods such as takeText remove the member that they read, so that the
+// method finish can refuse the members that nothing has read. A method that finds an invalid value records an error, which finish
+// returns.
 type options struct {
 	members map[string]json.RawMessage
 	err     error // the first error, unless failRequest has replaced it

@@ -30,7 +30,7 @@ type reply struct {
 	body   any
 }
 
-// envelope is the body of most replies. Statically typed clients require the members other than data.
+// envelope is the body of most replies. Statically typed clients require all of its members, although they use only "data".
 type envelope struct {
 	Data          any       `json:"data"`
 	RequestID     string    `json:"request_id"`

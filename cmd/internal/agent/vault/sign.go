@@ -79,7 +79,7 @@ type message struct {
 }
 
 // readMessage reads the input and the signature format from the options. It also checks that the key supports signing. The hash
-// can be named in the request's path, in the option hash_algorithm, or, by old clients, in the option algorithm.
+// can be named in the request's path, in the option "hash_algorithm", or, by old clients, in the option "algorithm".
 func (k *transitKey) readMessage(o *options, pathHash string) message {
 	m := message{input: o.takeRequiredBytes("input")}
 	hashOption := o.takeText("hash_algorithm")
@@ -92,7 +92,8 @@ func (k *transitKey) readMessage(o *options, pathHash string) message {
 	m.jws = form == "jws"
 
 	if k.typ == typeAES {
-		o.failRequest("key type %s does not support signing: start the agent with --vault-key %s=%s or %[2]s=%[4]s", k.typ, k.name, typeP256, typeEd25519)
+		o.failRequest("key type %s does not support signing: start the agent with --vault-key %s=%s or %s=%s",
+			k.typ, k.name, typeP256, k.name, typeEd25519)
 		return m
 	}
 	if form != "" && form != "asn1" && !m.jws {
