@@ -140,7 +140,8 @@ func Run(ctx context.Context, root *cobra.Command, s *Streams, args []string) in
 	return s.reportError(cmd, redact.Error(err, possibleURLs(args)...))
 }
 
-// executeCommand runs the command that args select, and handles two cases in which cobra succeeds without running one.
+// executeCommand runs the command that args select. It also handles two cases in which cobra reports success without having
+// run a command.
 func executeCommand(ctx context.Context, root *cobra.Command, s *Streams, args []string) (*cobra.Command, error) {
 	cmd, err := root.ExecuteContextC(ctx)
 	if err != nil {

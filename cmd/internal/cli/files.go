@@ -79,7 +79,7 @@ func (f *limitedFile) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// readAll reads in to its end. If the size is known, it allocates only once, because a growing buffer would use several
+// readAll reads a stream to its end. If the size is known, it allocates only once, because a growing buffer would use several
 // times the size of the file.
 func readAll(name string, in io.Reader, size int64) (raw []byte, err error) {
 	if size == 0 {
@@ -111,10 +111,10 @@ func (s *Streams) ReadText(name string, limit int64) ([]byte, error) {
 	return text, nil
 }
 
-// Below resolves name against base unless it is absolute, empty or "-".
-func Below(base, name string) string {
-	if name == "" || name == "-" || base == "" || filepath.IsAbs(name) {
-		return name
+// Below resolves a relative path against dir. It returns the path unchanged if it is absolute, empty or "-".
+func Below(dir, path string) string {
+	if path == "" || path == "-" || dir == "" || filepath.IsAbs(path) {
+		return path
 	}
-	return filepath.Join(base, name)
+	return filepath.Join(dir, path)
 }

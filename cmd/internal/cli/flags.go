@@ -38,8 +38,9 @@ type nonEmptyList struct {
 }
 
 // singleValueFlags are the flags that must not be given twice with different values. They name a check, an input to verify,
-// or an input that other tools accumulate. If the last value silently won, the result would seem to cover both values.
-// Other flags may be overridden, as wrapper scripts do, which causes a warning. An entry COMMAND:FLAG applies only to that command.
+// or an input that may be repeated in other tools. If the last value silently won, the result would seem to cover both values.
+// Other flags may be overridden, because wrapper scripts do that, but it causes a warning. An entry COMMAND:FLAG applies only
+// to that command.
 var singleValueFlags = strings.Fields(`constraint policy runtime nonce report-data cluster-id generation-id min-epoch statement proposal witnesses
 	check register batch quote evidence root bundle collateral tcb-info qe-identity tcb-chain pck-crl root-crl amd-crl
 	log good-log machine-log firmware initrd cmdline disk env-file file fetch:data
@@ -210,7 +211,8 @@ func flagError(cmd *cobra.Command, err error) error {
 	return Suggest(err, "--", unknown.GetSpecifiedName(), names)
 }
 
-// Suggest adds "did you mean" to an error, with those of names that are similar to word. Each is printed after prefix.
+// Suggest adds "did you mean" to an error, followed by the names that are similar to the mistyped word. The prefix, such as
+// "--", is printed before each of them.
 func Suggest(err error, prefix, word string, names []string) error {
 	// Cobra offers its similarity search only for subcommands, so turn the names into commands.
 	all := &cobra.Command{SuggestionsMinimumDistance: 2}

@@ -23,7 +23,8 @@ func (r *resultWriter) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// lockedWriter wraps standard error, to which a command may write from several goroutines, such as a "waiting for" notice.
+// lockedWriter serializes writes to standard error. A command may write there from several goroutines, for example when a timer
+// prints a "waiting for" notice.
 type lockedWriter struct {
 	mu sync.Mutex
 	w  io.Writer
@@ -35,13 +36,13 @@ func (s *lockedWriter) Write(b []byte) (int, error) {
 	return s.w.Write(b)
 }
 
-// Print writes a command's result. With --json, it writes v as one line of JSON. Otherwise it calls human with a writer
+// Print writes a command's result. With --json, it writes v as one line of JSON. Otherwise it calls printText with a writer
 // that escapes terminal control characters, as Plain does.
-func (s *Streams) Print(v any, human func(w io.Writer)) error {
+func (s *Streams) Print(v any, printText func(w io.Writer)) error {
 	if s.JSON {
 		return s.PrintJSON(v)
 	}
-	human(escapingWriter{s.Out})
+	printText(escapingWriter{s.Out})
 	return nil
 }
 

@@ -6,30 +6,30 @@ import (
 	"time"
 )
 
-// Repeat runs step once if every is zero. Otherwise it runs step at that interval until ctx ends, and returns the result
-// of the last completed step. It prints a failure and continues, but does not print the same failure twice in a row.
-func Repeat(ctx context.Context, s *Streams, every time.Duration, step func() error) error {
-	if every == 0 {
+// Repeat calls step at the given interval until ctx ends, and returns the result of the last completed call. It prints a
+// failure and continues, but does not print the same failure twice in a row. If the interval is zero, it calls step once.
+func Repeat(ctx context.Context, s *Streams, interval time.Duration, step func() error) error {
+	if interval == 0 {
 		return step()
 	}
-	if every < time.Second {
-		return Usagef("--every %s: write an interval of a second or more, such as 10s", every)
+	if interval < time.Second {
+		return Usagef("--every %s: write an interval of a second or more, such as 10s", interval)
 	}
-	tick := time.NewTicker(every)
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
-	var last error
+	var lastErr error
 	for {
 		err := step()
 		if ctx.Err() != nil {
-			return last // stopping must not look like success if the last completed step failed
+			return lastErr // stopping must not look like success if the last completed step failed
 		}
-		if err != nil && (last == nil || err.Error() != last.Error()) {
+		if err != nil && (lastErr == nil || err.Error() != lastErr.Error()) {
 			printError(s, err)
 		}
-		last = err
+		lastErr = err
 		select {
 		case <-ctx.Done():
-			return last
+			return lastErr
 		case <-tick.C:
 		}
 	}

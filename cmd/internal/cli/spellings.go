@@ -13,7 +13,7 @@ const (
 	renamedFrom = "claviger_renamed_from"
 )
 
-// OldSpelling keeps the released name of a renamed flag working, and hides it from the help. The flag must take a value.
+// OldSpelling keeps the old name of a renamed flag working, and hides that name from the help. The flag must take a value.
 // The command sees only the current name: Run passes the values on, and refuses a command line that has both names.
 func OldSpelling(flags *pflag.FlagSet, old, current string) {
 	if err := flags.SetAnnotation(current, renamedFrom, []string{old}); err != nil {
@@ -28,7 +28,7 @@ func OldSpelling(flags *pflag.FlagSet, old, current string) {
 // IsOldSpelling reports whether OldSpelling has added the flag.
 func IsOldSpelling(f *pflag.Flag) bool { return f.Annotations[renamedTo] != nil }
 
-// PortableName returns the name of a flag that earlier releases understand too.
+// PortableName returns the name for a flag that earlier software releases also understand: its old spelling, if it has one.
 func PortableName(f *pflag.Flag) string {
 	if old := f.Annotations[renamedFrom]; old != nil {
 		return old[0]
@@ -48,7 +48,7 @@ func forwardOldSpellings(cmd *cobra.Command) error {
 	for _, old := range given {
 		current := old.Annotations[renamedTo][0]
 		if flags.Changed(current) {
-			return Usagef("--%s is the old spelling of --%s, and both are given; use only --%[2]s", old.Name, current)
+			return Usagef("--%s is the old spelling of --%s, and both are given; use only --%s", old.Name, current, current)
 		}
 		for _, value := range old.Value.(pflag.SliceValue).GetSlice() {
 			if err := flags.Set(current, value); err != nil {

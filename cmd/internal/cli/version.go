@@ -127,8 +127,8 @@ func asksForVersion(cmd *cobra.Command) bool {
 	return version && !help && !asksForWork(cmd)
 }
 
-// asksForWork reports whether a command line has arguments, or flags of a subcommand besides --version, --json and those that
-// wrapper scripts add to select the cluster.
+// asksForWork reports whether the user evidently meant to run the command. That is the case if the command line has arguments,
+// or if a subcommand has flags other than --version, --json, --cluster and --sim. Wrapper scripts add the last two to every call.
 func asksForWork(cmd *cobra.Command) bool {
 	asks := cmd.Flags().NArg() > 0
 	cmd.Flags().Visit(func(f *pflag.Flag) {
