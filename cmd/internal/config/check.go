@@ -33,7 +33,7 @@ func isNull(n *yaml.Node) bool { return n.Kind == yaml.ScalarNode && n.ShortTag(
 
 // checkNode verifies that n can be decoded into the type t, and normalizes the integers in it. The key is n's dotted path,
 // for error messages.
-func (f *checker) checkNode(n *yaml.Node, t reflect.Type, key string) error {
+func (c *checker) checkNode(n *yaml.Node, t reflect.Type, key string) error {
 	for t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
@@ -48,7 +48,7 @@ func (f *checker) checkNode(n *yaml.Node, t reflect.Type, key string) error {
 	}
 	switch t.Kind() {
 	case reflect.Struct, reflect.Map:
-		return f.checkMapping(n, t, key)
+		return c.checkMapping(n, t, key)
 	case reflect.Slice:
 		if n.Kind != yaml.SequenceNode {
 			return invalidAt(n, key, "want a list, as in [a, b]")
@@ -57,7 +57,7 @@ func (f *checker) checkNode(n *yaml.Node, t reflect.Type, key string) error {
 			if isNull(element) {
 				return invalidAt(element, key, "an entry is empty; write it or leave its line out") // the decoder would silently drop it
 			}
-			if err := f.checkNode(element, t.Elem(), key); err != nil {
+			if err := c.checkNode(element, t.Elem(), key); err != nil {
 				return err
 			}
 		}
@@ -68,7 +68,7 @@ func (f *checker) checkNode(n *yaml.Node, t reflect.Type, key string) error {
 	}
 	switch t.Kind() {
 	case reflect.String:
-		return f.checkString(n, key)
+		return c.checkString(n, key)
 	case reflect.Bool:
 		var b bool
 		if n.Decode(&b) != nil {
@@ -120,7 +120,7 @@ func invalidAt(n *yaml.Node, key, format string, args ...any) error {
 	return fmt.Errorf("%w: line %d: %s%s", ErrInvalid, n.Line, key, redact.Text(fmt.Sprintf(format, args...), n.Value))
 }
 
-func (f *checker) checkMapping(n *yaml.Node, t reflect.Type, key string) error {
+func (c *checker) checkMapping(n *yaml.Node, t reflect.Type, key string) error {
 	if n.Kind != yaml.MappingNode {
 		return invalidAt(n, key, "want keys and their values, as in %s", strings.Join(keysOf(t), ": …, ")+": …")
 	}
@@ -145,10 +145,10 @@ func (f *checker) checkMapping(n *yaml.Node, t reflect.Type, key string) error {
 		if valueType == nil || name.Kind != yaml.ScalarNode {
 			return invalidAt(name, "", "there is no key %.100q; the keys here are %s", name.Value, strings.Join(keysOf(t), ", "))
 		}
-		if err := f.checkNode(value, valueType, childKey); err != nil {
+		if err := c.checkNode(value, valueType, childKey); err != nil {
 			return err
 		}
-		if err := f.checkRestriction(name, value, childKey); err != nil {
+		if err := c.checkRestriction(name, value, childKey); err != nil {
 			return err
 		}
 	}
@@ -170,7 +170,7 @@ func normalizeIntegerKey(name *yaml.Node, t reflect.Type, key string) error {
 	return nil
 }
 
-// valueTypeOf returns the type of the value under the key name in a struct or map type, or nil if there is no such key.
+// valueTypeOf returns the type of the value that a struct or map type has for a YAML key, or nil if there is no such key.
 func valueTypeOf(t reflect.Type, name string) reflect.Type {
 	if t.Kind() == reflect.Map {
 		return t.Elem()
@@ -206,16 +206,16 @@ func keysOf(t reflect.Type) (keys []string) {
 	return keys
 }
 
-// checkString refuses invalid UTF-8 in a string. It also records the string in f.shellValues or f.reread, if it belongs there.
-func (f *checker) checkString(n *yaml.Node, key string) error {
+// checkString refuses invalid UTF-8 in a string. It also records the string in c.shellValues or c.reread, if it belongs there.
+func (c *checker) checkString(n *yaml.Node, key string) error {
 	if strings.Contains(n.Value, string(replacement)) {
 		return invalidAt(n, key, "%s has characters that are not UTF-8: save the file as UTF-8", n.Value)
 	}
 	if textfile.ForShell(n.Value) {
-		f.shellValues = append(f.shellValues, shellValue{node: n, key: key})
+		c.shellValues = append(c.shellValues, shellValue{node: n, key: key})
 	}
 	if legacy := legacyText(n); legacy != n.Value {
-		f.reread = append(f.reread, Reread{Key: key, Line: n.Line, Text: n.Value, Before: legacy})
+		c.reread = append(c.reread, Reread{Key: key, Line: n.Line, Text: n.Value, Before: legacy})
 	}
 	return nil
 }

@@ -26,8 +26,8 @@ var (
 	ErrInvalid  = errors.New("invalid configuration file")
 )
 
-// Load reads a file and parses it into a T. The result reread lists the values that early software releases read
-// differently; see Reread.
+// Load reads a file and parses it into a T. It also returns the values that early software releases read differently; see
+// Reread.
 func Load[T any](name string) (v T, reread []Reread, err error) {
 	var zero T
 	raw, err := durable.ReadStart(name, MaxFile+1)
@@ -53,12 +53,12 @@ func Parse[T any](raw []byte) (T, error) {
 
 func parse[T any](raw []byte) (T, checker, error) {
 	var v, zero T
-	var f checker
+	var c checker
 	if r, ok := any(&v).(Restricted); ok {
-		f.restrictions = r.Restrictions()
+		c.restrictions = r.Restrictions()
 	}
 	if len(raw) > MaxFile {
-		return zero, f, fmt.Errorf("%w: at most %d bytes", ErrTooLarge, MaxFile)
+		return zero, c, fmt.Errorf("%w: at most %d bytes", ErrTooLarge, MaxFile)
 	}
 	text, err := textfile.Text(raw)
 	if errors.Is(err, textfile.ErrEncoding) {
@@ -67,19 +67,19 @@ func parse[T any](raw []byte) (T, checker, error) {
 		err = nil
 	}
 	if err != nil {
-		return zero, f, fmt.Errorf("%w: %w", ErrInvalid, err)
+		return zero, c, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	document, err := parseSingleDocument(text)
 	if err != nil {
-		return zero, f, adviseWhitespace(adviseQuotes(err, text), text)
+		return zero, c, adviseWhitespace(adviseQuotes(err, text), text)
 	}
-	if err := f.checkNode(document, reflect.TypeFor[T](), ""); err != nil {
-		return zero, f, adviseWhitespace(err, text)
+	if err := c.checkNode(document, reflect.TypeFor[T](), ""); err != nil {
+		return zero, c, adviseWhitespace(err, text)
 	}
 	if err := document.Decode(&v); err != nil {
-		return zero, f, fmt.Errorf("%w: %w", ErrInvalid, err)
+		return zero, c, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	return v, f, nil
+	return v, c, nil
 }
 
 // adviseWhitespace adds a hint to err if the text contains a mistake that is invisible in an editor: a non-breaking space,
@@ -102,7 +102,7 @@ func adviseWhitespace(err error, text []byte) error {
 // unquoted matches a line with a value that YAML parses as syntax, such as *.example.org, @daily, or the * of a schedule.
 var unquoted = regexp.MustCompile("^[^#\"']*?(^|: |- |\\[|,) *([*@`%])")
 
-// adviseQuotes adds a hint to a syntax error, which names the first line whose value needs quotes.
+// adviseQuotes adds a hint to a syntax error. The hint names the first line whose value needs quotes.
 func adviseQuotes(err error, text []byte) error {
 	n := 0
 	for line := range bytes.Lines(text) {

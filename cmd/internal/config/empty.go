@@ -15,11 +15,11 @@ type Restricted interface {
 }
 
 // checkRestriction returns an error if key is a restriction and its value is empty.
-func (f *checker) checkRestriction(name, value *yaml.Node, key string) error {
+func (c *checker) checkRestriction(name, value *yaml.Node, key string) error {
 	if !isEmpty(value) {
 		return nil
 	}
-	for _, r := range f.restrictions {
+	for _, r := range c.restrictions {
 		if key == r || strings.HasPrefix(key, strings.TrimSuffix(r, ".")+".") {
 			return invalidAt(name, key, "the value is empty, so it restricts nothing; write a value, or leave the key out")
 		}

@@ -18,7 +18,7 @@ func Lines(name string) map[string]int {
 	return lines
 }
 
-// Empty returns those of keys that are present in the file, but have no value.
+// Empty returns those of the given keys that appear in a file without a value.
 func Empty(name string, keys ...string) (empty []string) {
 	eachKey(name, func(key string, _ int, value *yaml.Node) {
 		if isEmpty(value) && slices.Contains(keys, key) {

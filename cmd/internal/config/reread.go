@@ -21,9 +21,9 @@ type Reread struct {
 // String returns a warning that shows how to write either of the two values.
 func (r Reread) String() string {
 	key := r.Key[strings.LastIndexByte(r.Key, '.')+1:]
-	return fmt.Sprintf(
-		"line %d: %s: %s has no quotes, and software releases up to 9879491 read it as %s: write %[2]s: '%[4]s' to keep their behaviour, or %[2]s: '%[3]s' for the literal value",
-		r.Line, key, r.Text, r.Before)
+	problem := fmt.Sprintf("line %d: %s: %s has no quotes, and software releases up to 9879491 read it as %s", r.Line, key, r.Text, r.Before)
+	advice := fmt.Sprintf("write %s: '%s' to keep their behaviour, or %s: '%s' for the literal value", key, r.Before, key, r.Text)
+	return problem + ": " + advice
 }
 
 // legacyText returns the string that software releases up to commit 9879491 read from a scalar.
@@ -42,7 +42,7 @@ func legacyText(n *yaml.Node) string {
 	case bool:
 		return strconv.FormatBool(v)
 	case float64:
-		if strings.Contains(n.Value, ".") { // they kept a value without a dot, such as 1e3, as it was
+		if strings.Contains(n.Value, ".") { // those releases kept a value without a dot, such as 1e3, as it was
 			return fmt.Sprint(v)
 		}
 	}

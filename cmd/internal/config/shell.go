@@ -13,9 +13,9 @@ type shellValue struct {
 	key  string
 }
 
-// checkShellValues refuses such values, because nothing expands them. The daemon would create a directory with that literal
-// name, which backups would miss. A value is accepted if a file with the literal name exists, so that data which an earlier
-// software release has written there is still found.
+// checkShellValues refuses values with a ~ or a variable, because nothing expands them. The daemon would create a directory with
+// that literal name, which backups would miss. A value is accepted if a file with the literal name exists, so that data which an
+// earlier software release has written there is still found.
 func checkShellValues(values []shellValue, dir string) error {
 	for _, v := range values {
 		name := v.node.Value
