@@ -53,7 +53,8 @@ type Faults struct {
 	list      []Fault
 	warnings  []Fault
 	addresses []listener
-	forStart  bool // only errors that make a start fail are wanted; see AddTolerated
+
+	afterFailedStart bool // leave out the faults that must not change the exit code; see AddTolerated
 }
 
 // listener is a listen address, together with the configuration key that sets it.
@@ -73,10 +74,11 @@ func (f *Faults) Add(key string, err error) {
 	}
 }
 
-// AddTolerated is like Add, for a fault that a start only logs, or that may disappear while the machine boots. --check
-// reports it, but it never changes the exit code of a failed start, so systemd keeps restarting the daemon.
+// AddTolerated is like Add, for a fault that the daemon only logs when it starts, or that may disappear while the machine
+// boots. Only --check reports such a fault. It never changes the exit code of a failed start, so systemd keeps restarting
+// the daemon.
 func (f *Faults) AddTolerated(key string, err error) {
-	if !f.forStart {
+	if !f.afterFailedStart {
 		f.Add(key, err)
 	}
 }
@@ -229,21 +231,20 @@ type Checked struct {
 }
 
 // Check implements --check. It loads the configuration file, calls inspect if that succeeds, and prints all faults. If
-// there are any, it returns an error that causes the exit code for wrong usage.
+// there are any, it returns an error that causes the exit code for wrong usage. For logSectionOf, see [Load].
 func Check[T any, P interface {
 	*T
 	Config
-}](s *cli.Streams, name string, section func(*T) Log, inspect func(*T, *Faults)) error {
+}](s *cli.Streams, file string, logSectionOf func(*T) Log, inspect func(*T, *Faults)) error {
 	wantsJSON := s.JSON
-	f := &Faults{file: name, lines: config.Lines(name)}
-	_, f.forStart = s.Out.(*startFaults)
-	c, _, err := Load[T, P](s, name, section)
+	f := &Faults{file: file, lines: config.Lines(file), afterFailedStart: runsAfterFailedStart(s)}
+	c, _, err := Load[T, P](s, file, logSectionOf)
 	s.JSON = wantsJSON // Load applies log.format, which must not affect this report
 	if err != nil {
 		f.Add("", err)
 		return f.printReport(s)
 	}
-	for _, key := range emptyKeys(name, c) {
+	for _, key := range emptyKeys(file, c) {
 		f.Warn(key, ErrEmptyValue)
 	}
 	inspect(c, f)

@@ -29,7 +29,7 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// ErrConfig is [platform.ErrConfig].
+// ErrConfig marks a fault in a configuration. It is the same error as [platform.ErrConfig].
 var ErrConfig = platform.ErrConfig
 
 // Log is the log section of a configuration.
@@ -97,44 +97,45 @@ type Restricting interface {
 // ErrEmptyValue is the warning about an empty value for a key of a Restricting configuration.
 var ErrEmptyValue = errors.New("the value is empty, so it restricts nothing; write a value, or leave the key out")
 
-// emptyKeys returns the restricting keys of c that are present in the file name, but have no value.
-func emptyKeys(name string, c any) []string {
+// emptyKeys returns the keys that appear in the configuration file without a value, out of those that c lists as restricting.
+// It returns nil unless c implements Restricting.
+func emptyKeys(file string, c any) []string {
 	if r, ok := c.(Restricting); ok {
-		return config.Empty(name, r.RestrictingKeys()...)
+		return config.Empty(file, r.RestrictingKeys()...)
 	}
 	return nil
 }
 
-// Load reads a configuration file strictly, and resolves it. It also returns the logger for the log section, which the
-// function section selects. Every fault in the file is a usage error.
+// Load reads a configuration file strictly into a T, and calls its Resolve method. It also returns a logger, which it builds from
+// the Log settings that logSectionOf finds in the configuration. Every fault in the file is a usage error.
 func Load[T any, P interface {
 	*T
 	Config
-}](s *cli.Streams, name string, section func(*T) Log) (*T, *slog.Logger, error) {
-	c, reread, err := config.Load[T](name)
+}](s *cli.Streams, file string, logSectionOf func(*T) Log) (*T, *slog.Logger, error) {
+	c, reread, err := config.Load[T](file)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil, cli.Usagef("%s does not exist; 'claviger sim init DIR' writes examples", name)
+		return nil, nil, cli.Usagef("%s does not exist; 'claviger sim init DIR' writes examples", file)
 	}
 	if err != nil {
 		return nil, nil, &cli.UsageError{Err: err}
 	}
-	s.JSON = s.JSON || section(&c).Format == "json" // the error with which the daemon exits must be JSON too
-	dir, err := filepath.Abs(filepath.Dir(name))
+	s.JSON = s.JSON || logSectionOf(&c).Format == "json" // the error with which the daemon exits must be JSON too
+	dir, err := filepath.Abs(filepath.Dir(file))
 	if err != nil {
 		return nil, nil, err
 	}
 	if err := P(&c).Resolve(dir); err != nil {
-		return nil, nil, cli.Usagef("%s: %w", name, err)
+		return nil, nil, cli.Usagef("%s: %w", file, err)
 	}
-	log, err := section(&c).Logger(s)
+	log, err := logSectionOf(&c).Logger(s)
 	if err != nil {
-		return nil, nil, cli.Usagef("%s: %w", name, err)
+		return nil, nil, cli.Usagef("%s: %w", file, err)
 	}
 	for _, r := range reread {
-		log.Warn("a string that looks like a number is read literally", "file", name, "value", r.String())
+		log.Warn("a string that looks like a number is read literally", "file", file, "value", r.String())
 	}
-	for _, key := range emptyKeys(name, &c) {
-		log.Warn(ErrEmptyValue.Error(), "file", name, "key", key)
+	for _, key := range emptyKeys(file, &c) {
+		log.Warn(ErrEmptyValue.Error(), "file", file, "key", key)
 	}
 	return &c, log, nil
 }
@@ -162,9 +163,10 @@ func Address(key, value string) error {
 	return nil
 }
 
-// Command returns the root command of a daemon, whose only argument is the configuration file. The function start blocks
-// until ctx ends or the daemon fails. With --check, the command calls check instead; see [Check]. If start fails and
-// check finds a fault in the configuration, the exit code is that for wrong usage.
+// Command returns the root command of a daemon, whose only argument is the configuration file. It takes two callbacks:
+//   - start runs the daemon, and blocks until ctx ends or the daemon fails.
+//   - check validates the configuration; see [Check]. With --check, it runs instead of start. It also runs after start has
+//     failed, and if it then finds a fault, the command exits with a usage error.
 func Command(
 	s *cli.Streams, use, short, long, example string,
 	start func(ctx context.Context, file string) error,
@@ -199,9 +201,18 @@ func Command(
 	return cmd
 }
 
-// startFaults collects the output of the check that blameConfig runs. Check recognizes this type, and then leaves out the
-// faults that a start tolerates.
-type startFaults struct{ strings.Builder }
+// A daemon's check runs in two situations: for --check, and after a failed start (see blameConfig). The second must report
+// only the faults that can make a start fail. The check is a callback that receives only its streams and the file, so
+// blameConfig marks the situation by the type of the standard output.
+
+// failedStartOutput collects the report of a check that runs after a failed start.
+type failedStartOutput struct{ strings.Builder }
+
+// runsAfterFailedStart reports whether a check with these streams was called by blameConfig, and not for --check.
+func runsAfterFailedStart(s *cli.Streams) bool {
+	_, marked := s.Out.(*failedStartOutput)
+	return marked
+}
 
 // ErrNoCluster says that a binary was built without the id of its cluster.
 var ErrNoCluster = errors.New("this binary pins no cluster")
@@ -213,11 +224,13 @@ func blameConfig(err error, check func(*cli.Streams) error) error {
 	if errors.Is(err, enclave.ErrUnsupported) || errors.Is(err, ErrNoCluster) { // the machine or the binary is at fault
 		return err
 	}
-	var faults startFaults
-	if !errors.Is(check(&cli.Streams{Out: &faults, Err: io.Discard}), cli.Ended(cli.ExitUsage)) {
+	var output failedStartOutput
+	checkErr := check(&cli.Streams{Out: &output, Err: io.Discard})
+	foundFaults := errors.Is(checkErr, cli.Ended(cli.ExitUsage)) // Check returns this error after it has printed faults
+	if !foundFaults {
 		return err
 	}
-	return cli.Usagef("%w\n--check reports: %s", err, strings.TrimSpace(faults.String()))
+	return cli.Usagef("%w\n--check reports: %s", err, strings.TrimSpace(output.String()))
 }
 
 // exitError is the error with which a daemon exits. In JSON, it has the fields of a log line.

@@ -8,15 +8,15 @@ import (
 	"github.com/claviger/claviger/internal/platform"
 )
 
-// OpenPlace opens the TEE platform of a daemon for real hardware. The caller closes the result. The arguments file and
-// simulated appear only in errors: they name the configuration file, and the binary to use on a machine without a TEE.
-func OpenPlace(file string, machine platform.Options, simulated string) (*platform.Place, error) {
+// OpenPlace opens the TEE platform of a daemon for real hardware. The caller closes the result. The arguments configFile and
+// simBinary appear only in error messages. The latter is the binary to use on a machine without a TEE.
+func OpenPlace(configFile string, machine platform.Options, simBinary string) (*platform.Place, error) {
 	place, err := platform.Open(machine)
 	if _, missing := errors.AsType[*platform.MissingError](err); missing {
-		return nil, fmt.Errorf("%w; on a machine without a TEE use %s", err, simulated)
+		return nil, fmt.Errorf("%w; on a machine without a TEE use %s", err, simBinary)
 	}
 	if errors.Is(err, ErrConfig) {
-		return nil, cli.Usagef("%s: %w", file, err)
+		return nil, cli.Usagef("%s: %w", configFile, err)
 	}
 	return place, err
 }

@@ -26,6 +26,8 @@ func Serve(ctx context.Context, l net.Listener, h http.Handler, log *slog.Logger
 // ServeCalls is like Serve, for a function host that runs the given number of calls at a time. It allows thousands of
 // further connections, because a load balancer may keep that many open.
 func ServeCalls(ctx context.Context, l net.Listener, h http.Handler, calls int, frames httpserver.Upgrades, log *slog.Logger) error {
+	const baseMemory = 128 << 20
+	const memoryPerCall = 2 * httpserver.Own // Own is the size of a body that a request may read without reserving memory
 	return httpserver.Server{
 		Handler:  h,
 		Log:      log,
@@ -33,7 +35,7 @@ func ServeCalls(ctx context.Context, l net.Listener, h http.Handler, calls int, 
 		Write:    writeTimeout,
 		Upgrades: &frames,
 		Bounds:   httpserver.Bounds{Conns: 4096 + calls},
-		Memory:   128<<20 + int64(calls)*2*httpserver.Own,
+		Memory:   baseMemory + int64(calls)*memoryPerCall,
 	}.Serve(ctx, l)
 }
 
