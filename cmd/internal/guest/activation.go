@@ -17,18 +17,18 @@ import (
 // firstSocketFD is the first file descriptor of systemd's socket activation (SD_LISTEN_FDS_START).
 const firstSocketFD = 3
 
-// credentialsSocket returns the listener from systemd's socket activation, or else creates a socket at the path name. With socket
+// credentialsSocket returns the listener from systemd's socket activation, or else creates a socket at the given path. With socket
 // activation, it also returns the connections that systemd has stored for a previous process that was killed.
-func credentialsSocket(s *cli.Streams, name string) (*net.UnixListener, []*net.UnixConn, error) {
+func credentialsSocket(s *cli.Streams, path string) (*net.UnixListener, []*net.UnixConn, error) {
 	count, err := strconv.Atoi(s.Getenv("LISTEN_FDS"))
 	if err == nil && count > 0 && s.Getenv("LISTEN_PID") == strconv.Itoa(os.Getpid()) {
 		return inheritedSockets(count)
 	}
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: name, Net: "unix"})
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := os.Chmod(name, 0o600); err != nil {
+	if err := os.Chmod(path, 0o600); err != nil {
 		return nil, nil, errors.Join(err, l.Close())
 	}
 	return l, nil, nil

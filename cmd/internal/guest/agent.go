@@ -17,7 +17,7 @@ import (
 )
 
 // AgentCommand returns the command 'agent'. It serves secrets, keys and certificates to programs, through interfaces that they
-// already support.
+// already support. Each of these interfaces is an endpoint of the agent, and implements agent.Door.
 func AgentCommand(s *cli.Streams, source func() Source) *cobra.Command {
 	var f flags
 	var offline time.Duration
@@ -51,8 +51,8 @@ delay a revocation by that long. Certificates stay valid until they expire, and 
 			if err != nil {
 				return err
 			}
-			return f.withSession(cmd.Context(), func(ctx context.Context, k *session) error {
-				return runAgent(ctx, k, enabled, offline, log, s.Getenv("NOTIFY_SOCKET"))
+			return f.withSession(cmd.Context(), func(ctx context.Context, sess *session) error {
+				return runAgent(ctx, sess, enabled, offline, log, s.Getenv("NOTIFY_SOCKET"))
 			})
 		},
 	}
@@ -66,18 +66,18 @@ delay a revocation by that long. Certificates stay valid until they expire, and 
 }
 
 // runAgent waits until the cluster allows this guest, and then serves the endpoints until ctx ends.
-func runAgent(ctx context.Context, k *session, endpoints []agent.Door, offline time.Duration, log *slog.Logger, notifySocket string) error {
-	k.warn = func(text string) { log.Warn(text) }
-	if !k.keys.Governed() {
+func runAgent(ctx context.Context, sess *session, endpoints []agent.Door, offline time.Duration, log *slog.Logger, notifySocket string) error {
+	sess.warn = func(text string) { log.Warn(text) }
+	if !sess.keys.Governed() {
 		log.Warn("this guest has no policy: it has no secrets, and a new image or new firmware gets other keys")
 	}
 
 	var a *agent.Agent
-	err := k.withTimeout(ctx, func(ctx context.Context) (err error) {
+	err := sess.withTimeout(ctx, func(ctx context.Context) (err error) {
 		a, err = agent.New(ctx, agent.Config{
-			Cluster: agent.Connected(k.client, k.keys),
-			Client:  k.client,
-			Policy:  k.policy,
+			Cluster: agent.Connected(sess.client, sess.keys),
+			Client:  sess.client,
+			Policy:  sess.policy,
 			Offline: offline,
 			Log:     log,
 		})
@@ -87,7 +87,7 @@ func runAgent(ctx context.Context, k *session, endpoints []agent.Door, offline t
 		return err
 	}
 	return a.Run(ctx, endpoints, func() error {
-		log.Info("ready", "policy", k.policy)
+		log.Info("ready", "policy", sess.policy)
 		return notifyReady(notifySocket)
 	})
 }

@@ -54,15 +54,15 @@ Under systemd the socket comes from claviger-credentials.socket; see docs/how-to
 			defer l.Close()
 
 			c := &credentialServer{keys: keys, secrets: secrets, log: log, kept: kept, notify: s.Getenv("NOTIFY_SOCKET")}
-			err = f.withSession(cmd.Context(), func(ctx context.Context, k *session) error {
-				if err := k.checkHasPolicy(); err != nil && len(secrets) > 0 {
+			err = f.withSession(cmd.Context(), func(ctx context.Context, sess *session) error {
+				if err := sess.checkHasPolicy(); err != nil && len(secrets) > 0 {
 					return err
 				}
-				k.warn = func(text string) { log.Warn(text) }
-				k.warnIfKeysHaveNoPolicy(keys)
+				sess.warn = func(text string) { log.Warn(text) }
+				sess.warnIfKeysHaveNoPolicy(keys)
 				log.Info("ready", "socket", l.Addr(), "keys", len(keys), "secrets", len(secrets))
-				c.getKey = k.fetchKey
-				c.getSecret = k.fetchSecretValue
+				c.getKey = sess.fetchKey
+				c.getSecret = sess.fetchSecretValue
 				return c.serve(ctx, l)
 			})
 			if err != nil {
@@ -198,14 +198,14 @@ func (c *credentialServer) sendCredential(ctx context.Context, conn *net.UnixCon
 }
 
 func (c *credentialServer) fetchCredential(ctx context.Context, id string) ([]byte, error) {
-	for _, w := range c.keys {
-		if w.destination == id {
-			return c.getKey(ctx, w)
+	for _, spec := range c.keys {
+		if spec.destination == id {
+			return c.getKey(ctx, spec)
 		}
 	}
-	for _, w := range c.secrets {
-		if w.destination == id {
-			return c.getSecret(ctx, w)
+	for _, spec := range c.secrets {
+		if spec.destination == id {
+			return c.getSecret(ctx, spec)
 		}
 	}
 	return nil, errors.New("unknown credential ID: add a --key or --secret for it")

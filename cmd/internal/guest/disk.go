@@ -45,7 +45,7 @@ func (f *diskFlags) register(s *cli.Streams, source Source, cmd *cobra.Command, 
 	cmd.Flags().StringVar(&f.key, "key", "", "`name` of the disk's key; default disk/NAME")
 }
 
-// keyName returns the name of the key for a disk that is called name.
+// keyName returns the name of a disk's key: the value of --key, or else a name derived from that of the disk.
 func (f *diskFlags) keyName(name string) (string, error) {
 	if strings.ContainsAny(name, "/ ") || strings.HasPrefix(name, "-") || len(name) > 100 {
 		return "", cli.Usagef("%q cannot be the name of a disk: use up to 100 characters, without slashes, spaces or a leading dash", name)
@@ -183,13 +183,14 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 	if err != nil {
 		return explainDeviceError(device, err)
 	}
-	return f.withSession(ctx, func(ctx context.Context, k *session) error {
+	return f.withSession(ctx, func(ctx context.Context, sess *session) error {
 		if slices.Contains(openAs, mapped) {
-			return withVolume(ctx, device, func(v *luks.Volume) error { return f.reportOpenDisk(k, v, device, name) })
+			return withVolume(ctx, device, func(v *luks.Volume) error { return f.reportOpenDisk(sess, v, device, name) })
 		}
 		formatted := false
 		if f.format {
-			formatted, err = f.form.formatIfEmpty(ctx, f.s, k, device, mapped, name, true)
+			const allowExisting = true
+			formatted, err = f.form.formatIfEmpty(ctx, f.s, sess, device, mapped, name, allowExisting)
 			if err != nil {
 				return err
 			}
@@ -198,11 +199,11 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 			if err := requireIntegrity(f.form.integrity, v, device); err != nil {
 				return err
 			}
-			err := k.withSlotKey(ctx, v, device, name, func(s luks.Slot, key secret.Key) error {
+			err := sess.withSlotKey(ctx, v, device, name, func(s luks.Slot, key secret.Key) error {
 				if err := v.Open(ctx, s, key, mapped, f.discard); err != nil {
 					return err
 				}
-				k.warnIfDiskHasNoPolicy(&s.Binding, device, mapped)
+				sess.warnIfDiskHasNoPolicy(&s.Binding, device, mapped)
 				return nil
 			})
 			if err != nil {
@@ -215,9 +216,9 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 
 // reportOpenDisk prints the description of a disk that is already open. It fails unless this command would have accepted the disk,
 // because an earlier command may have opened it with weaker options.
-func (f *openFlags) reportOpenDisk(k *session, v *luks.Volume, device, name string) (err error) {
+func (f *openFlags) reportOpenDisk(sess *session, v *luks.Volume, device, name string) (err error) {
 	for _, s := range v.Slots {
-		err = k.checkBinding(&s.Binding, device, name)
+		err = sess.checkBinding(&s.Binding, device, name)
 		if err == nil {
 			break
 		}
@@ -242,13 +243,13 @@ a disk image file. The cluster records which key version the disk needs.`,
 			if err != nil {
 				return err
 			}
-			return f.withSession(cmd.Context(), func(ctx context.Context, k *session) error {
+			return f.withSession(cmd.Context(), func(ctx context.Context, sess *session) error {
 				return withVolume(ctx, device, func(v *luks.Volume) error {
 					if err := requireIntegrity(integrity, v, device); err != nil {
 						return err
 					}
 					testKey := func(slot luks.Slot, key secret.Key) error { return v.Test(ctx, slot, key) }
-					if err := k.withSlotKey(ctx, v, device, name, testKey); err != nil {
+					if err := sess.withSlotKey(ctx, v, device, name, testKey); err != nil {
 						return err
 					}
 					return printDisk(s, v, device, "its key opens it", false)
@@ -286,7 +287,7 @@ func diskCloseCommand(s *cli.Streams) *cobra.Command {
 	}
 }
 
-// withVolume reads and checks the header of a device, and calls use with the volume.
+// withVolume reads and checks the header of a device, and passes the volume to the callback.
 func withVolume(ctx context.Context, device string, use func(*luks.Volume) error) error {
 	h, err := luks.Read(device)
 	if err != nil {
@@ -300,15 +301,15 @@ func withVolume(ctx context.Context, device string, use func(*luks.Volume) error
 	return use(v)
 }
 
-// withSlotKey finds the newest slot that this guest accepts, fetches its key, and calls use with both.
-func (k *session) withSlotKey(ctx context.Context, v *luks.Volume, device, name string, use func(luks.Slot, secret.Key) error) error {
+// withSlotKey finds the newest LUKS key slot that this guest accepts, fetches its key, and passes both to the callback.
+func (sess *session) withSlotKey(ctx context.Context, v *luks.Volume, device, name string, use func(luks.Slot, secret.Key) error) error {
 	var refused error
 	for _, s := range v.Slots {
-		if err := k.checkBinding(&s.Binding, device, name); err != nil {
+		if err := sess.checkBinding(&s.Binding, device, name); err != nil {
 			refused = errors.Join(refused, err)
 			continue
 		}
-		key, err := k.slotKey(ctx, v, &s.Binding, device)
+		key, err := sess.slotKey(ctx, v, &s.Binding, device)
 		if err != nil {
 			return fmt.Errorf("%s: %w: %w", device, errNoDiskKey, err)
 		}

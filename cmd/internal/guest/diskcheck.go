@@ -55,22 +55,22 @@ var registerMeanings = map[string]string{
 	"NITRO_PCR2":     "program",
 }
 
-// describeDifferences lists the measurements in which the constraint got, of this image, differs from the constraint want.
-func describeDifferences(want, got string) string {
+// describeDifferences lists the measurements in which this image's constraint differs from the required one.
+func describeDifferences(required, image string) string {
 	actual := map[string]string{}
-	for _, clause := range strings.Fields(got) {
+	for _, clause := range strings.Fields(image) {
 		name, value, _ := strings.Cut(clause, ":")
 		actual[name] = value
 	}
 	var out []string
-	for _, clause := range strings.Fields(want) {
+	for _, clause := range strings.Fields(required) {
 		name, value, _ := strings.Cut(clause, ":")
 		if registerMeanings[name] != "" && actual[name] != value {
 			out = append(out, fmt.Sprintf("%s (%s) was %.16s… and is %.16s…", name, registerMeanings[name], value, actual[name]))
 		}
 	}
 	if len(out) == 0 {
-		return "it requires " + want
+		return "it requires " + required
 	}
 	return strings.Join(out, ", ")
 }
@@ -81,14 +81,14 @@ var (
 	errUnfinished   = errors.New("formatting this disk was interrupted, so it has no data yet: run 'claviger disk open --format-if-empty' to format it again")
 )
 
-// checkBinding refuses a disk whose key the host may also know, and a disk other than the requested one. The host can write the
-// binding, so none of its fields is trusted.
-func (k *session) checkBinding(b *luks.Binding, device, name string) error {
+// checkBinding refuses a disk whose key the host may also know, and a disk other than the requested one. The binding is the part
+// of the disk's header that identifies its key. The host can write it, so none of its fields is trusted.
+func (sess *session) checkBinding(b *luks.Binding, device, name string) error {
 	switch {
-	case b.ClusterID != k.clusterID:
-		return fmt.Errorf("%s: %w: the disk's cluster is %s, but this guest's cluster is %s", device, errOtherCluster, b.ClusterID, k.clusterID)
-	case !k.trustsConstraint(b.Constraint):
-		return &OtherPolicyError{Device: device, Disk: b.Constraint, Guest: k.policy, Image: k.image}
+	case b.ClusterID != sess.clusterID:
+		return fmt.Errorf("%s: %w: the disk's cluster is %s, but this guest's cluster is %s", device, errOtherCluster, b.ClusterID, sess.clusterID)
+	case !sess.trustsConstraint(b.Constraint):
+		return &OtherPolicyError{Device: device, Disk: b.Constraint, Guest: sess.policy, Image: sess.image}
 	case b.Name != name:
 		return fmt.Errorf("%s: %w: its key is %s, but %s was expected. The host may have swapped two disks; if not, open it with --key %s",
 			device, errOtherDisk, b.Name, name, remedy.Word(b.Name))

@@ -16,11 +16,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// holdDisk sets a disk's hold. A hold is the cluster's record of the key version that the disk needs. The zero version releases the
-// hold under the binding's constraint.
-func (k *session) holdDisk(ctx context.Context, v *luks.Volume, b *luks.Binding, version api.Version) error {
-	return k.withTimeout(ctx, func(ctx context.Context) error {
-		return k.updateHold(v, b, func(keys *workloadkeys.Keys, h workloadkeys.Holder) error {
+// holdDisk sets a disk's hold. A hold is the cluster's record of the key version that the disk needs. The binding, which
+// identifies the disk's key, says under which constraint the hold is recorded. The zero version releases the hold.
+func (sess *session) holdDisk(ctx context.Context, v *luks.Volume, b *luks.Binding, version api.Version) error {
+	return sess.withTimeout(ctx, func(ctx context.Context) error {
+		return sess.updateHold(v, b, func(keys *workloadkeys.Keys, h workloadkeys.Holder) error {
 			return keys.HoldVersion(ctx, h, version)
 		})
 	})
@@ -28,8 +28,8 @@ func (k *session) holdDisk(ctx context.Context, v *luks.Volume, b *luks.Binding,
 
 // lowerHold makes sure that a disk's hold covers a binding's version. It never raises the hold, because clones of a disk share it,
 // and one of them may still need the older version.
-func (k *session) lowerHold(ctx context.Context, v *luks.Volume, b *luks.Binding) error {
-	return k.updateHold(v, b, func(keys *workloadkeys.Keys, h workloadkeys.Holder) error {
+func (sess *session) lowerHold(ctx context.Context, v *luks.Volume, b *luks.Binding) error {
+	return sess.updateHold(v, b, func(keys *workloadkeys.Keys, h workloadkeys.Holder) error {
 		held, err := keys.Held(ctx, h)
 		if err != nil {
 			return err
@@ -43,12 +43,12 @@ func (k *session) lowerHold(ctx context.Context, v *luks.Volume, b *luks.Binding
 
 // updateHold calls update with the holder that identifies a disk. The holder's name includes the UUID, because several disks can
 // use the same key name.
-func (k *session) updateHold(v *luks.Volume, b *luks.Binding, update func(*workloadkeys.Keys, workloadkeys.Holder) error) error {
+func (sess *session) updateHold(v *luks.Volume, b *luks.Binding, update func(*workloadkeys.Keys, workloadkeys.Holder) error) error {
 	id, err := v.UUID()
 	if err != nil {
 		return err
 	}
-	err = update(workloadkeys.New(k.client, b.Constraint), workloadkeys.Holder{Kind: workloadkeys.Disk, Name: b.Name + "@" + id})
+	err = update(workloadkeys.New(sess.client, b.Constraint), workloadkeys.Holder{Kind: workloadkeys.Disk, Name: b.Name + "@" + id})
 	// A cluster that does not support holds is no error here, because 'key retire' warns about it.
 	if err == nil || errors.Is(err, workloadkeys.ErrNoHolds) {
 		return nil
@@ -58,31 +58,31 @@ func (k *session) updateHold(v *luks.Volume, b *luks.Binding, update func(*workl
 
 // slotKey records the disk's hold, and fetches the key of a slot. If the hold cannot be recorded, it warns and still fetches the
 // key. The cluster then records the request under the key's name.
-func (k *session) slotKey(ctx context.Context, v *luks.Volume, b *luks.Binding, device string) (key secret.Key, err error) {
+func (sess *session) slotKey(ctx context.Context, v *luks.Volume, b *luks.Binding, device string) (key secret.Key, err error) {
 	var holdErr error
 	for {
-		err = k.withTimeout(ctx, func(ctx context.Context) (err error) {
-			holdErr = k.lowerHold(ctx, v, b)
+		err = sess.withTimeout(ctx, func(ctx context.Context) (err error) {
+			holdErr = sess.lowerHold(ctx, v, b)
 			if holdErr != nil && ctx.Err() != nil {
 				return holdErr
 			}
-			key, _, err = k.client.Key(ctx, slotRequest(b, holdErr == nil))
+			key, _, err = sess.client.Key(ctx, slotRequest(b, holdErr == nil))
 			return err
 		})
 		// At boot, wait without a limit for the approvers to enable the version, because nothing would restart a failed unit.
-		keepWaiting := errors.Is(err, workloadkeys.ErrDisabled) && k.timeout >= startTimeout && ctx.Err() == nil
+		keepWaiting := errors.Is(err, workloadkeys.ErrDisabled) && sess.timeout >= startTimeout && ctx.Err() == nil
 		if !keepWaiting {
 			break
 		}
 	}
 	if err == nil && holdErr != nil {
-		k.warn(fmt.Sprintf("%s: %v", device, holdErr))
+		sess.warn(fmt.Sprintf("%s: %v", device, holdErr))
 	}
 	return key, err
 }
 
 // slotRequest returns the request for a slot's key. It requires the root key that the slot names, which is always the root from
-// which the slot's key was derived. The argument held says whether the disk's hold is recorded.
+// which the slot's key was derived. The second argument says whether the cluster has recorded the disk's hold.
 func slotRequest(b *luks.Binding, held bool) api.KeyRequest {
 	return api.KeyRequest{
 		Constraint: b.Constraint,
@@ -95,16 +95,16 @@ func slotRequest(b *luks.Binding, held bool) api.KeyRequest {
 }
 
 // newDiskKey fetches the newest version of a disk's key. The caller must record the hold before any data depends on that key.
-func (k *session) newDiskKey(ctx context.Context, name string) (key secret.Key, reply api.KeyReply, err error) {
-	err = k.withTimeout(ctx, func(ctx context.Context) (err error) {
-		key, reply, err = keyroot.ForNewData(ctx, k.client, api.KeyRequest{Constraint: k.policy, Name: name, Purpose: diskPurpose, Held: true})
+func (sess *session) newDiskKey(ctx context.Context, name string) (key secret.Key, reply api.KeyReply, err error) {
+	err = sess.withTimeout(ctx, func(ctx context.Context) (err error) {
+		key, reply, err = keyroot.ForNewData(ctx, sess.client, api.KeyRequest{Constraint: sess.policy, Name: name, Purpose: diskPurpose, Held: true})
 		return err
 	})
 	return key, reply, err
 }
 
 // warnIfDiskHasNoPolicy warns if a disk's key is not bound to a policy. A new image or new firmware could then not obtain the key.
-func (k *session) warnIfDiskHasNoPolicy(b *luks.Binding, device, mapped string) {
+func (sess *session) warnIfDiskHasNoPolicy(b *luks.Binding, device, mapped string) {
 	if strings.HasPrefix(b.Constraint, "POLICY:") {
 		return
 	}
@@ -112,6 +112,6 @@ func (k *session) warnIfDiskHasNoPolicy(b *luks.Binding, device, mapped string) 
 	if b.Name != "disk/"+mapped {
 		command += " --key " + remedy.Word(b.Name)
 	}
-	k.warn(k.noPolicyWarning("disk "+device, b.Constraint, command))
-	k.warn("'disk rekey' keeps the volume key, which the host may know. It is safer to copy the data to a new disk, as SECURITY.md describes")
+	sess.warn(sess.noPolicyWarning("disk "+device, b.Constraint, command))
+	sess.warn("'disk rekey' keeps the volume key, which the host may know. It is safer to copy the data to a new disk, as SECURITY.md describes")
 }

@@ -65,12 +65,13 @@ still roll back single sectors or the whole disk.`,
 			if err := errors.Join(err, form.check()); err != nil {
 				return err
 			}
-			return f.withSession(cmd.Context(), func(ctx context.Context, k *session) error {
-				if _, err := form.formatIfEmpty(ctx, s, k, device, mapped, name, false); err != nil {
+			return f.withSession(cmd.Context(), func(ctx context.Context, sess *session) error {
+				const allowExisting = false
+				if _, err := form.formatIfEmpty(ctx, s, sess, device, mapped, name, allowExisting); err != nil {
 					return err
 				}
 				return withVolume(ctx, device, func(v *luks.Volume) error {
-					k.warnIfDiskHasNoPolicy(&v.Slots[0].Binding, device, mapped)
+					sess.warnIfDiskHasNoPolicy(&v.Slots[0].Binding, device, mapped)
 					return printDisk(s, v, device, "formatted", true)
 				})
 			})
@@ -83,7 +84,7 @@ still roll back single sectors or the whole disk.`,
 
 // formatIfEmpty formats a device that is empty, or whose formatting was interrupted. It never changes an existing volume. Such a
 // volume is an error, unless allowExisting is set.
-func (f *formatFlags) formatIfEmpty(ctx context.Context, s *cli.Streams, k *session, device, mapped, name string,
+func (f *formatFlags) formatIfEmpty(ctx context.Context, s *cli.Streams, sess *session, device, mapped, name string,
 	allowExisting bool) (formatted bool, err error) {
 	h, err := luks.Read(device)
 	if err != nil && !errors.Is(err, luks.ErrNoVolume) {
@@ -96,9 +97,9 @@ func (f *formatFlags) formatIfEmpty(ctx context.Context, s *cli.Streams, k *sess
 			return false, err
 		}
 		unfinished := checkErr == nil && v.Slots[0].Unfinished
-		torn := checkErr != nil && luks.Torn(ctx, device)
+		torn := checkErr != nil && luks.Torn(ctx, device) // a power loss has left an incomplete header, and no data
 		if unfinished || torn {
-			return true, f.format(ctx, s, k, device, mapped, name)
+			return true, f.format(ctx, s, sess, device, mapped, name)
 		}
 		if allowExisting {
 			return false, nil // opening the volume will report checkErr
@@ -108,11 +109,12 @@ func (f *formatFlags) formatIfEmpty(ctx context.Context, s *cli.Streams, k *sess
 	if err := luks.Empty(ctx, device); err != nil {
 		return false, err
 	}
-	return true, f.format(ctx, s, k, device, mapped, name)
+	return true, f.format(ctx, s, sess, device, mapped, name)
 }
 
-// format creates a volume on a device with the newest version of the key called name, and records the disk's hold.
-func (f *formatFlags) format(ctx context.Context, s *cli.Streams, k *session, device, mapped, name string) error {
+// format creates a volume on a device with the newest version of a key. It also records the disk's hold, which tells the cluster
+// that the disk needs this version.
+func (f *formatFlags) format(ctx context.Context, s *cli.Streams, sess *session, device, mapped, keyName string) error {
 	// Map the disk under a temporary name until it is finished. Under its real name, systemd would mount it at once, and would give up
 	// when it is closed again.
 	unfinished := mapped + ".unfinished"
@@ -122,7 +124,7 @@ func (f *formatFlags) format(ctx context.Context, s *cli.Streams, k *session, de
 		}
 	}
 
-	key, reply, err := k.newDiskKey(ctx, name)
+	key, reply, err := sess.newDiskKey(ctx, keyName)
 	if err != nil {
 		return fmt.Errorf("%s: %w: %w", device, errNoDiskKey, err)
 	}
@@ -150,24 +152,24 @@ func (f *formatFlags) format(ctx context.Context, s *cli.Streams, k *session, de
 			return err
 		}
 	}
-	if err := k.holdDisk(ctx, v, &v.Slots[0].Binding, reply.Version); err != nil {
+	if err := sess.holdDisk(ctx, v, &v.Slots[0].Binding, reply.Version); err != nil {
 		return fmt.Errorf("%s: %w", device, err)
 	}
 	return v.Finish(ctx)
 }
 
-// initializeData writes the checksums and the file system of a new volume, which is open at the path data. The disk stays marked as
-// unfinished until that is done.
-func (f *formatFlags) initializeData(ctx context.Context, s *cli.Streams, data string) error {
+// initializeData writes the checksums and the file system of a new volume, which is open at the given path. The disk stays marked
+// as unfinished until that is done.
+func (f *formatFlags) initializeData(ctx context.Context, s *cli.Streams, path string) error {
 	if f.integrity {
-		if err := writeZeros(ctx, s, data); err != nil {
+		if err := writeZeros(ctx, s, path); err != nil {
 			return err
 		}
 	}
 	if f.mkfs == "" {
 		return nil
 	}
-	if output, err := exec.CommandContext(ctx, "mkfs."+f.mkfs, "-q", data).CombinedOutput(); err != nil {
+	if output, err := exec.CommandContext(ctx, "mkfs."+f.mkfs, "-q", path).CombinedOutput(); err != nil {
 		return fmt.Errorf("mkfs.%s: %w: %.500s", f.mkfs, err, output)
 	}
 	return nil

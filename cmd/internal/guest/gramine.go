@@ -4,7 +4,6 @@ package guest
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -21,18 +20,25 @@ const mountPurpose = "raw/16"
 // parseMountKeys reads the values of --mount-key.
 func parseMountKeys(values []string) ([]keySpec, error) {
 	mounts, err := parseKeySpecs("--mount-key", "raw", values)
-	for i, w := range mounts {
+	if err != nil {
+		return nil, err
+	}
+	purpose, err := derive.ParsePurpose(mountPurpose)
+	if err != nil {
+		return nil, err
+	}
+	for i, spec := range mounts {
 		switch {
 		case strings.Contains(values[i], ",purpose=") || strings.Contains(values[i], ",format="):
 			return nil, cli.Usagef("--mount-key %q: a mount key is always 16 raw bytes; remove purpose= and format=", values[i])
-		case w.destination[0] == '_' || !variableName.MatchString(w.destination): // Gramine reserves the underscore for sealing keys
+		case spec.destination[0] == '_' || !variableName.MatchString(spec.destination): // Gramine reserves the underscore for sealing keys
 			return nil, cli.Usagef(
 				"--mount-key %q: expected the mount's key_name after '='. It must start with a letter, and contain only letters, digits, '_', '.' and '-'",
 				values[i])
 		}
-		mounts[i].purpose, err = derive.ParsePurpose(mountPurpose)
+		mounts[i].purpose = purpose
 	}
-	return mounts, errors.Join(err, checkSingleVersions("--mount-key", mounts))
+	return mounts, checkSingleVersions("--mount-key", mounts)
 }
 
 // checkGramine compares the flags with the enclave's manifest, before any key is requested.
@@ -55,13 +61,13 @@ func (f *runFlags) checkGramine(o *runRequest) error {
 }
 
 // unlockMounts sets the keys of encrypted mounts.
-func (k *session) unlockMounts(ctx context.Context, e gramine.Enclave, mounts []keySpec) error {
-	for _, w := range mounts {
-		key, err := k.fetchKey(ctx, w)
+func (sess *session) unlockMounts(ctx context.Context, e gramine.Enclave, mounts []keySpec) error {
+	for _, spec := range mounts {
+		key, err := sess.fetchKey(ctx, spec)
 		if err != nil {
 			return err
 		}
-		err = e.SetKey(w.destination, key)
+		err = e.SetKey(spec.destination, key)
 		clear(key)
 		if err != nil {
 			return err

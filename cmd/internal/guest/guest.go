@@ -68,7 +68,7 @@ type session struct {
 	client    *client.Client
 	timeout   time.Duration // for one key
 	endpoints []string
-	keys      *workloadkeys.Keys // the keys that are bound to policy
+	keys      *workloadkeys.Keys // the keys that are bound to the constraint in the field policy
 	warn      func(string)
 	moves     ownMoves
 
@@ -77,11 +77,11 @@ type session struct {
 	policy    string // the constraint that new keys are bound to
 	from      string // the value of 'disk rekey --from': another constraint that a disk may be bound to
 
-	pod      bool // in a pod, the evidence may be that of another guest, so image is empty
-	rekeying bool // the user has asked to bind a disk to policy, so the disk may still be bound to image
+	pod      bool // in a pod, the evidence may be that of another guest, so the field image is empty
+	rekeying bool // the user has asked to bind a disk to the guest's policy, so the disk may still be bound to this image
 }
 
-// withSession opens the platform, connects to the cluster, and calls use with the session.
+// withSession opens the platform, connects to the cluster, and passes the session to the callback.
 func (f *flags) withSession(ctx context.Context, use func(context.Context, *session) error) error {
 	if f.timeout <= 0 {
 		return cli.Usagef("--timeout %s: write a duration above zero, such as 1m", f.timeout)
@@ -102,56 +102,57 @@ func (f *flags) withSession(ctx context.Context, use func(context.Context, *sess
 		return err
 	}
 
-	s := &session{
+	sess := &session{
 		clusterID: place.Cluster.ClusterID,
 		endpoints: place.Cluster.Endpoints,
 		timeout:   f.timeout,
 		pod:       f.sandbox.Pod != "",
 	}
-	if err := s.setConstraints(ctx, place, cmp.Or(f.policy, bound)); err != nil {
+	if err := sess.setConstraints(ctx, place, cmp.Or(f.policy, bound)); err != nil {
 		return err
 	}
-	if f.requirePolicy && !strings.HasPrefix(s.policy, "POLICY:") {
+	if f.requirePolicy && !strings.HasPrefix(sess.policy, "POLICY:") {
 		return cli.Usagef("this guest has no policy, so a new image or new firmware would lose its data: write 'policy: POLICY:<id>' into %s. "+
 			"To continue without a policy, pass --require-policy=false", configFile)
 	}
 
-	s.client, err = holder.Client(place, 0)
+	const minEpoch = 0 // accept every epoch
+	sess.client, err = holder.Client(place, minEpoch)
 	if err != nil {
 		return err
 	}
-	defer s.client.Close()
-	s.keys = workloadkeys.New(s.client, s.policy)
-	s.warn = func(text string) { fmt.Fprintf(f.s.Err, "claviger: %s\n", cli.Plain(text)) }
-	if s.pod {
-		if err := s.checkPod(ctx, place.TEE); err != nil {
+	defer sess.client.Close()
+	sess.keys = workloadkeys.New(sess.client, sess.policy)
+	sess.warn = func(text string) { fmt.Fprintf(f.s.Err, "claviger: %s\n", cli.Plain(text)) }
+	if sess.pod {
+		if err := sess.checkPod(ctx, place.TEE); err != nil {
 			return err
 		}
 	}
-	return use(ctx, s)
+	return use(ctx, sess)
 }
 
-// setConstraints sets s.image and s.policy. The argument bound is the constraint from the flags or the configuration. If it is
-// empty, keys are bound to exactly this image.
-func (s *session) setConstraints(ctx context.Context, place *platform.Place, bound string) error {
-	if !s.pod {
+// setConstraints sets the session's image and policy. The last argument is the constraint from the flags or the configuration. If
+// it is empty, keys are bound to exactly this image.
+func (sess *session) setConstraints(ctx context.Context, place *platform.Place, configured string) error {
+	if !sess.pod {
 		image, err := holder.Constraint(ctx, place)
 		// An SEV-SNP guest cannot identify its own image. With a policy, it does not need to.
-		imageOptional := bound != "" && errors.Is(err, policy.ErrUnknownKernel)
+		imageOptional := configured != "" && errors.Is(err, policy.ErrUnknownKernel)
 		if err != nil && !imageOptional {
 			return err
 		}
-		s.image = image
+		sess.image = image
 	}
-	if bound == "" {
-		s.policy = s.image
+	if configured == "" {
+		sess.policy = sess.image
 		return nil
 	}
-	c, err := userinput.ParseConstraint("policy", bound)
+	c, err := userinput.ParseConstraint("policy", configured)
 	if err != nil {
 		return err
 	}
-	s.policy = c.String()
+	sess.policy = c.String()
 	return nil
 }
 
@@ -169,22 +170,22 @@ func explainTimeout(err error, endpoints []string) error {
 
 // withTimeout runs a call to the cluster under the session's timeout, and adds a remedy to its error. If the timeout is at least
 // startTimeout, it repeats a refused call until the policy's approvers have lifted the refusal.
-func (s *session) withTimeout(ctx context.Context, call func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+func (sess *session) withTimeout(ctx context.Context, call func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, sess.timeout)
 	defer cancel()
-	err := s.callAndWarnIfSlow(ctx, call)
-	if s.timeout >= startTimeout && waitsForApprovers(err) {
-		s.warn(fmt.Sprintf("%v; waiting for up to %s", err, s.timeout))
-		err = s.retryUntilApproved(ctx, call, err)
+	err := sess.callAndWarnIfSlow(ctx, call)
+	if sess.timeout >= startTimeout && waitsForApprovers(err) {
+		sess.warn(fmt.Sprintf("%v; waiting for up to %s", err, sess.timeout))
+		err = sess.retryUntilApproved(ctx, call, err)
 	}
-	return s.addAllowHint(explainTimeout(err, s.endpoints))
+	return sess.addAllowHint(explainTimeout(err, sess.endpoints))
 }
 
 // callAndWarnIfSlow makes one call. With a long timeout, it warns if the call takes more than warnAfter.
-func (s *session) callAndWarnIfSlow(ctx context.Context, call func(context.Context) error) error {
-	if s.timeout >= startTimeout {
+func (sess *session) callAndWarnIfSlow(ctx context.Context, call func(context.Context) error) error {
+	if sess.timeout >= startTimeout {
 		warning := time.AfterFunc(warnAfter, func() {
-			s.warn(fmt.Sprintf("waiting for the cluster at %s, for up to %s", strings.Join(s.endpoints, ", "), s.timeout))
+			sess.warn(fmt.Sprintf("waiting for the cluster at %s, for up to %s", strings.Join(sess.endpoints, ", "), sess.timeout))
 		})
 		defer warning.Stop()
 	}
@@ -192,12 +193,12 @@ func (s *session) callAndWarnIfSlow(ctx context.Context, call func(context.Conte
 }
 
 // retryUntilApproved repeats a call that has failed with err, for as long as it waits for the approvers and ctx has not ended.
-func (s *session) retryUntilApproved(ctx context.Context, call func(context.Context) error, err error) error {
+func (sess *session) retryUntilApproved(ctx context.Context, call func(context.Context) error, err error) error {
 	for waitsForApprovers(err) && ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
 		case <-time.After(approvalPollInterval):
-			retryErr := s.callAndWarnIfSlow(ctx, call)
+			retryErr := sess.callAndWarnIfSlow(ctx, call)
 			// If the deadline cut the call short, keep the earlier error, which says what the command was waiting for.
 			if retryErr == nil || ctx.Err() == nil {
 				err = retryErr
@@ -208,16 +209,16 @@ func (s *session) retryUntilApproved(ctx context.Context, call func(context.Cont
 }
 
 // addAllowHint extends an error with the command that would allow this image, if the policy has refused the image's measurements.
-func (s *session) addAllowHint(err error) error {
-	id, governed := strings.CutPrefix(s.policy, "POLICY:")
+func (sess *session) addAllowHint(err error) error {
+	id, governed := strings.CutPrefix(sess.policy, "POLICY:")
 	p, refused := errors.AsType[*api.Problem](err)
-	if s.pod && refused && slices.ContainsFunc(p.Failures, identifiesPod) {
+	if sess.pod && refused && slices.ContainsFunc(p.Failures, identifiesPod) {
 		return fmt.Errorf("%w; %s", err, podRemedy)
 	}
 	if !governed || !refused || !failsOnMeasurements(p.Failures) {
 		return err
 	}
-	build, _, _ := strings.Cut(cmp.Or(s.image, "MEASUREMENTS-OF-THE-IMAGE"), " SEC:")
+	build, _, _ := strings.Cut(cmp.Or(sess.image, "MEASUREMENTS-OF-THE-IMAGE"), " SEC:")
 	return fmt.Errorf("%w; if this image should have access, the policy's approvers can allow it: claviger policy allow %s %s --key KEY", err, id, build)
 }
 
@@ -249,9 +250,9 @@ func waitsForApprovers(err error) bool {
 // trustsConstraint reports whether this guest accepts a disk that is bound to a constraint. A guest with a policy does not trust the
 // constraint of its own image, except when the user rekeys the disk. That constraint omits RTMR0, and PCR2 on Azure, so the host can
 // obtain its keys on a machine that the policy refuses.
-func (s *session) trustsConstraint(constraint string) bool {
+func (sess *session) trustsConstraint(constraint string) bool {
 	if constraint == "" {
 		return false
 	}
-	return constraint == s.policy || constraint == s.from || (s.rekeying && constraint == s.image)
+	return constraint == sess.policy || constraint == sess.from || (sess.rekeying && constraint == sess.image)
 }

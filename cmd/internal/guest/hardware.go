@@ -102,7 +102,7 @@ func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
 	if err != nil {
 		return nil, "", fmt.Errorf("%w; to try things on another machine, use 'claviger' with --sim", err)
 	}
-	if err := place.Join(file); err != nil {
+	if err := place.Join(file); err != nil { // checks that the cluster has this machine's root of trust
 		return nil, "", &cli.UsageError{Err: err}
 	}
 	if err := c.Vsock.Route(place, h.Parent); err != nil {
@@ -197,19 +197,30 @@ func (h *Hardware) Check(s *cli.Streams, name string) error {
 }
 
 // pinnedClusterID returns the cluster ID that the binary or the configuration pins, or zero. If both pin one, they must agree.
-func (h *Hardware) pinnedClusterID(configured string) (id api.ID, err error) {
-	for where, text := range map[string]string{"this binary": h.Pinned, h.config + ": cluster_id": configured} {
-		if text == "" {
-			continue
-		}
-		parsed, err := api.ParseID(text)
-		if err != nil {
-			return id, cli.Usagef("%s: %w", where, err)
-		}
-		if !id.IsZero() && id != parsed {
-			return id, cli.Usagef("%s: %w", h.config, clusterfile.ErrPinned)
-		}
-		id = parsed
+func (h *Hardware) pinnedClusterID(configured string) (api.ID, error) {
+	inBinary, err := parseOptionalID("this binary", h.Pinned)
+	if err != nil {
+		return api.ID{}, err
+	}
+	inConfig, err := parseOptionalID(h.config+": cluster_id", configured)
+	if err != nil {
+		return api.ID{}, err
+	}
+	bothGiven := h.Pinned != "" && configured != ""
+	if bothGiven && inBinary != inConfig {
+		return api.ID{}, cli.Usagef("%s: %w", h.config, clusterfile.ErrPinned)
+	}
+	return cmp.Or(inBinary, inConfig), nil
+}
+
+// parseOptionalID parses a cluster ID, and returns zero for an empty text. Errors begin with the ID's origin.
+func parseOptionalID(origin, text string) (api.ID, error) {
+	if text == "" {
+		return api.ID{}, nil
+	}
+	id, err := api.ParseID(text)
+	if err != nil {
+		return api.ID{}, cli.Usagef("%s: %w", origin, err)
 	}
 	return id, nil
 }

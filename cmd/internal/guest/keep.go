@@ -10,8 +10,11 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
-// ownMoves tracks the key records that may still be updated because this command has moved their key name to another version. A
-// command can request several keys with the same name, each with its own record. The first of them moves the name for all.
+// The cluster pins each key name to one version. To move a name means to pin it to another version, which the setting keep= does
+// after the data has been re-encrypted. A key record is a file beside the data that says which version the data uses.
+
+// ownMoves tracks the key records that may still be updated because this command has moved their key name. A command can request
+// several keys with the same name, each with its own record. The first of them moves the name for all.
 type ownMoves struct {
 	mu      sync.Mutex
 	records map[string]bool // by path
@@ -41,50 +44,52 @@ func (m *ownMoves) remove(path string) {
 	delete(m.records, path)
 }
 
-// keepAtStart applies the setting keep= of the key kept, which moves the key name n to kept.version. The record r, at recordPath,
-// belongs to the key that is being requested. That is either kept itself or another key with the same name.
+// keepAtStart applies the setting keep= of keepSpec, which moves the key name to keepSpec.version. The record belongs to the key
+// that is being requested, which is either keepSpec itself or another key with the same name.
 //
 // A setting can linger in units and in old images. So it must not undo a later move, and it changes the version in a record only
 // during the start that moves the name. After that start, a record with another version belongs to restored data, or to a replica
 // that has its own data.
-func (k *session) keepAtStart(ctx context.Context, n *workloadkeys.Name, kept *keySpec, r *workloadkeys.Record, recordPath string) error {
-	if r.Version.Counter > 0 && r.Version != kept.version {
-		couldReencrypt := r.HasReceived(kept.version) && r.Version.Counter <= kept.version.Counter
-		movedEarlier := n.Version() == kept.version || r.MissedMove(n.View())
-		if !couldReencrypt || (movedEarlier && !k.moves.has(recordPath)) {
-			r.Report(ctx, n)
+func (sess *session) keepAtStart(ctx context.Context, name *workloadkeys.Name, keepSpec *keySpec, record *workloadkeys.Record, recordPath string) error {
+	if record.Version.Counter > 0 && record.Version != keepSpec.version {
+		couldReencrypt := record.HasReceived(keepSpec.version) && record.Version.Counter <= keepSpec.version.Counter
+		movedEarlier := name.Version() == keepSpec.version || record.MissedMove(name.View())
+		if !couldReencrypt || (movedEarlier && !sess.moves.has(recordPath)) {
+			record.Report(ctx, name) // shows the approvers that this data needs another version
 			return fmt.Errorf(
 				"%w: its key record needs version %s, and the setting is keep=%s. Either the data was restored from a backup, or it was re-encrypted "+
 					"and another replica has moved the name first. Only if all the data opens with the new version on a copy, remove the record's file and start again. "+
 					"For both cases, see \"A record that keep= refuses\" in docs/reference/key-versions.md",
-				workloadkeys.ErrConflict, workloadkeys.VersionText(r.Version), workloadkeys.VersionText(kept.version))
+				workloadkeys.ErrConflict, workloadkeys.VersionText(record.Version), workloadkeys.VersionText(keepSpec.version))
 		}
 	}
-	if n.MovedPast(kept.version) {
-		return fmt.Errorf("its data has moved to version %s, so keep=%s is out of date: remove that setting. version=%[2]s gives the old key, "+
-			"and 'claviger run-key keep' moves the name back", workloadkeys.VersionText(n.Version()), workloadkeys.VersionText(kept.version))
+	if name.MovedPast(keepSpec.version) {
+		current := workloadkeys.VersionText(name.Version())
+		setting := workloadkeys.VersionText(keepSpec.version)
+		return fmt.Errorf("its data has moved to version %s, so keep=%s is out of date: remove that setting. version=%s gives the old key, "+
+			"and 'claviger run-key keep' moves the name back", current, setting, setting)
 	}
 
-	before := n.Version()
-	err := keepVersion(ctx, n, kept)
-	if n.Version() != before {
-		k.moves.add(kept.recordsOfName)
+	before := name.Version()
+	err := keepVersion(ctx, name, keepSpec)
+	if name.Version() != before {
+		sess.moves.add(keepSpec.recordsOfName)
 	}
 	if err != nil {
 		return err
 	}
-	r.Follow(n.View())
+	record.Follow(name.View()) // makes the record agree with the name's version
 	return nil
 }
 
-// keepVersion pins a key name to w.version, which is the version that its data now uses. It does nothing if the cluster cannot record
-// pins.
-func keepVersion(ctx context.Context, n *workloadkeys.Name, w *keySpec) error {
+// keepVersion pins a key name to spec.version, which is the version that its data now uses. It does nothing if the cluster cannot
+// record pins.
+func keepVersion(ctx context.Context, n *workloadkeys.Name, spec *keySpec) error {
 	if !n.Recorded() {
 		return nil
 	}
-	if w.stillNumbered {
-		return n.Keep(ctx, w.version)
+	if spec.stillNumbered {
+		return n.Keep(ctx, spec.version) // a key with version= may still need an earlier version, so that stays protected
 	}
-	return n.Moved(ctx, w.version)
+	return n.Moved(ctx, spec.version) // like Keep, but also lets the approvers retire earlier versions
 }

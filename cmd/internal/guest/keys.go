@@ -33,9 +33,9 @@ type keySpec struct {
 	purpose     derive.Purpose
 	format      string
 	variable    bool   // the destination is an environment variable
-	record      string // the path of the key record; empty if there is none
+	record      string // the path of the key record, a file that says which key version the data uses; empty if there is none
 
-	selection selection
+	selection selection // how the version is chosen: pinnedVersion, numberedVersion, keptVersion, and so on
 	// version is set for numberedVersion and keptVersion.
 	version api.Version
 	// shortForm is set for a numberedVersion without a generation. Such a version must agree with the key record.
@@ -70,64 +70,64 @@ const keySpecHelp = "NAME is the key's name. Settings: ',version=', ',record=', 
 // formats lists the encodings of a key. PEM is PKCS #8, and is available only for asymmetric keys.
 var formats = []string{"raw", "hex", "base64", "pem"}
 
-// parseKeySpecs parses the values of a flag. The argument format is the default for format=.
-func parseKeySpecs(flag, format string, values []string) ([]keySpec, error) {
+// parseKeySpecs parses the values of a flag. A value without the setting format= gets defaultFormat.
+func parseKeySpecs(flag, defaultFormat string, values []string) ([]keySpec, error) {
 	if len(values) > maxKeys {
 		return nil, cli.Usagef("%s: %d keys requested, but the limit is %d", flag, len(values), maxKeys)
 	}
 	var all []keySpec
 	for _, value := range values {
-		w, err := parseKeySpec(value, format)
+		spec, err := parseKeySpec(value, defaultFormat)
 		if err != nil {
 			return nil, cli.Usagef("%s %q: %w", flag, value, err)
 		}
-		if slices.ContainsFunc(all, func(other keySpec) bool { return other.destination == w.destination }) {
-			return nil, cli.Usagef("%s %q: %s is used twice", flag, value, w.destination)
+		if slices.ContainsFunc(all, func(other keySpec) bool { return other.destination == spec.destination }) {
+			return nil, cli.Usagef("%s %q: %s is used twice", flag, value, spec.destination)
 		}
-		all = append(all, w)
+		all = append(all, spec)
 	}
 	return all, nil
 }
 
-func parseKeySpec(value, format string) (w keySpec, err error) {
+func parseKeySpec(value, defaultFormat string) (spec keySpec, err error) {
 	parts := strings.Split(value, ",")
 	name, destination, found := strings.Cut(parts[0], "=")
 	if !found || name == "" || destination == "" {
-		return w, fmt.Errorf("expected NAME=FILE, as in db=db.key")
+		return spec, fmt.Errorf("expected NAME=FILE, as in db=db.key")
 	}
 	purpose := defaultPurpose
-	w = keySpec{name: name, destination: destination, format: format}
+	spec = keySpec{name: name, destination: destination, format: defaultFormat}
 	for _, part := range parts[1:] {
-		setting, value, _ := strings.Cut(part, "=")
+		setting, argument, _ := strings.Cut(part, "=")
 		switch setting {
 		case "purpose":
-			purpose = value
+			purpose = argument
 		case "format":
-			w.format = value
+			spec.format = argument
 		case "record":
-			if err := w.setRecord(value); err != nil {
-				return w, err
+			if err := spec.setRecord(argument); err != nil {
+				return spec, err
 			}
 		case "version", "keep":
-			if err := w.selectVersion(setting, value); err != nil {
-				return w, err
+			if err := spec.selectVersion(setting, argument); err != nil {
+				return spec, err
 			}
 		default:
-			return w, fmt.Errorf("unknown setting %q; use purpose=, format=, version=, keep= or record=", part)
+			return spec, fmt.Errorf("unknown setting %q; use purpose=, format=, version=, keep= or record=", part)
 		}
 	}
-	if !slices.Contains(formats, w.format) {
-		return w, fmt.Errorf("unknown format %q; use one of %s", w.format, strings.Join(formats, ", "))
+	if !slices.Contains(formats, spec.format) {
+		return spec, fmt.Errorf("unknown format %q; use one of %s", spec.format, strings.Join(formats, ", "))
 	}
-	w.purpose, err = derive.ParsePurpose(purpose)
+	spec.purpose, err = derive.ParsePurpose(purpose)
 	if err != nil {
-		return w, err
+		return spec, err
 	}
-	supportsPEM := w.purpose == derive.X25519 || w.purpose == derive.Ed25519 || w.purpose == derive.P256
-	if w.format == "pem" && !supportsPEM {
-		return w, fmt.Errorf("format=pem needs purpose=p256, ed25519 or x25519")
+	supportsPEM := spec.purpose == derive.X25519 || spec.purpose == derive.Ed25519 || spec.purpose == derive.P256
+	if spec.format == "pem" && !supportsPEM {
+		return spec, fmt.Errorf("format=pem needs purpose=p256, ed25519 or x25519")
 	}
-	return w, nil
+	return spec, nil
 }
 
 // checkFileNames refuses names that are not plain file names.
@@ -144,37 +144,37 @@ func checkFileNames(flag string, names []string) error {
 
 // checkSingleVersions refuses version=all. It is for flags whose destination can hold only one key.
 func checkSingleVersions(flag string, all []keySpec) error {
-	for _, w := range all {
-		if w.selection == allVersions {
+	for _, spec := range all {
+		if spec.selection == allVersions {
 			return cli.Usagef("%s: version=all writes several files, so only 'claviger run --key' supports it; list each version that %s needs",
-				flag, w.destination)
+				flag, spec.destination)
 		}
 	}
 	return nil
 }
 
-// fetchKeyFiles requests a key under the session's timeout, and returns the contents of its files by name. The caller should clear
-// them after use.
-func (k *session) fetchKeyFiles(ctx context.Context, w keySpec) (files map[string][]byte, err error) {
-	err = k.withTimeout(ctx, func(ctx context.Context) (err error) {
-		files, err = k.buildKeyFiles(ctx, &w)
+// fetchKeyFiles requests a key under the session's timeout. It returns a map from file name to content, because version=all
+// yields several files. The caller should clear the contents after use.
+func (sess *session) fetchKeyFiles(ctx context.Context, spec keySpec) (files map[string][]byte, err error) {
+	err = sess.withTimeout(ctx, func(ctx context.Context) (err error) {
+		files, err = sess.buildKeyFiles(ctx, &spec)
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("key %s: %w", w.name, err)
+		return nil, fmt.Errorf("key %s: %w", spec.name, err)
 	}
 	return files, nil
 }
 
 // fetchKey is like fetchKeyFiles, for a key that has a single destination.
-func (k *session) fetchKey(ctx context.Context, w keySpec) ([]byte, error) {
-	files, err := k.fetchKeyFiles(ctx, w)
-	return files[w.destination], err
+func (sess *session) fetchKey(ctx context.Context, spec keySpec) ([]byte, error) {
+	files, err := sess.fetchKeyFiles(ctx, spec)
+	return files[spec.destination], err
 }
 
 // encodeKey returns a key in the requested format. An age key is always encoded as an age identity.
-func (w *keySpec) encodeKey(key secret.Key) ([]byte, error) {
-	if w.purpose == derive.Age {
+func (spec *keySpec) encodeKey(key secret.Key) ([]byte, error) {
+	if spec.purpose == derive.Age {
 		id, err := derive.AgeIdentity(key)
 		if err != nil {
 			return nil, err
@@ -182,7 +182,7 @@ func (w *keySpec) encodeKey(key secret.Key) ([]byte, error) {
 		return []byte(id.String() + "\n"), nil
 	}
 	raw := key.Reveal()
-	switch w.format {
+	switch spec.format {
 	case "hex":
 		defer clear(raw)
 		return hex.AppendEncode(nil, raw), nil
@@ -191,15 +191,15 @@ func (w *keySpec) encodeKey(key secret.Key) ([]byte, error) {
 		return base64.StdEncoding.AppendEncode(nil, raw), nil
 	case "pem":
 		defer clear(raw)
-		return w.encodePEM(raw)
+		return spec.encodePEM(raw)
 	}
 	return raw, nil
 }
 
-func (w *keySpec) encodePEM(raw []byte) ([]byte, error) {
+func (spec *keySpec) encodePEM(raw []byte) ([]byte, error) {
 	var private any
 	var err error
-	switch w.purpose {
+	switch spec.purpose {
 	case derive.X25519:
 		private, err = ecdh.X25519().NewPrivateKey(raw)
 	case derive.P256:

@@ -29,8 +29,8 @@ func identifiesPod(f api.Failure) bool {
 }
 
 // checkPod detects mistakes that would let other pods obtain this pod's keys. It runs before the pod encrypts anything with them.
-func (k *session) checkPod(ctx context.Context, tee enclave.TEE) error {
-	probe, cancel := context.WithTimeout(ctx, k.timeout)
+func (sess *session) checkPod(ctx context.Context, tee enclave.TEE) error {
+	probe, cancel := context.WithTimeout(ctx, sess.timeout)
 	defer cancel()
 	evidence, err := tee.Quote(probe, [enclave.ReportDataSize]byte{})
 	if err != nil {
@@ -46,13 +46,13 @@ func (k *session) checkPod(ctx context.Context, tee enclave.TEE) error {
 		return errors.New("this pod has no init data, so its evidence does not identify its containers; set the annotation " +
 			"io.katacontainers.config.hypervisor.cc_init_data (on the simulator, pass --init-data)")
 	}
-	return k.withTimeout(ctx, k.checkInitDataPinned)
+	return sess.withTimeout(ctx, sess.checkInitDataPinned)
 }
 
 // checkInitDataPinned refuses a policy with an 'allow' entry that does not pin init data. It checks every entry, because a pod cannot
 // know which one describes its guest. A hash of zeros does not count, because it matches every pod that has no init data.
-func (k *session) checkInitDataPinned(ctx context.Context) error {
-	p, err := k.client.Policy(ctx, k.policy)
+func (sess *session) checkInitDataPinned(ctx context.Context) error {
+	p, err := sess.client.Policy(ctx, sess.policy)
 	if err != nil {
 		return err
 	}

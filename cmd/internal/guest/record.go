@@ -35,27 +35,27 @@ type recordFile struct {
 const recordExample = "record= needs a file beside the program's data, as in record=/srv/db/key.record"
 
 // setRecord parses the setting record=.
-func (w *keySpec) setRecord(path string) error {
+func (spec *keySpec) setRecord(path string) error {
 	switch {
-	case w.record != "":
+	case spec.record != "":
 		return errors.New("use only one record= setting")
 	case path == "" || path == "-" || strings.HasSuffix(path, "/"):
 		return errors.New(recordExample)
 	}
-	w.record = path
+	spec.record = path
 	return nil
 }
 
 // readRecord reads the key record. It returns the zero record if the key has no record= setting, or if the file does not exist yet.
-func (w *keySpec) readRecord() (workloadkeys.Record, error) {
-	if w.record == "" {
+func (spec *keySpec) readRecord() (workloadkeys.Record, error) {
+	if spec.record == "" {
 		return workloadkeys.Record{}, nil
 	}
-	exists, err := checkRecordPath(w.record)
+	exists, err := checkRecordPath(spec.record)
 	if err != nil || !exists {
 		return workloadkeys.Record{}, err
 	}
-	raw, err := durable.Read(w.record, maxRecordFile)
+	raw, err := durable.Read(spec.record, maxRecordFile)
 	if err != nil {
 		return workloadkeys.Record{}, fmt.Errorf("cannot read the key record: %w", err)
 	}
@@ -64,10 +64,10 @@ func (w *keySpec) readRecord() (workloadkeys.Record, error) {
 	if err != nil {
 		return workloadkeys.Record{}, fmt.Errorf(
 			"the key record %s: %w. Check that record= names the right file. If it does, the file is damaged. Restore it together with the data",
-			w.record, err)
+			spec.record, err)
 	}
-	if file.Name != w.name {
-		return workloadkeys.Record{}, fmt.Errorf("the key record %s: it belongs to the key %.80q, and each name needs its own file", w.record, file.Name)
+	if file.Name != spec.name {
+		return workloadkeys.Record{}, fmt.Errorf("the key record %s: it belongs to the key %.80q, and each name needs its own file", spec.record, file.Name)
 	}
 	return file.Record, nil
 }
@@ -113,17 +113,17 @@ func parseRecord(raw []byte) (*recordFile, error) {
 }
 
 // writeRecord stores a record if it has changed.
-func (w *keySpec) writeRecord(before, now *workloadkeys.Record) error {
-	if w.record == "" || now.Equal(before) {
+func (spec *keySpec) writeRecord(before, now *workloadkeys.Record) error {
+	if spec.record == "" || now.Equal(before) {
 		return nil
 	}
-	raw, err := json.MarshalIndent(recordFile{Claviger: recordLabel, Name: w.name, Record: *now}, "", "  ")
+	raw, err := json.MarshalIndent(recordFile{Claviger: recordLabel, Name: spec.name, Record: *now}, "", "  ")
 	if err != nil {
 		return fmt.Errorf("encoding the key record: %w", err)
 	}
-	err = durable.Replace(w.record, append(raw, '\n'), 0o644)
+	err = durable.Replace(spec.record, append(raw, '\n'), 0o644)
 	if errors.Is(err, syscall.EROFS) {
-		return fmt.Errorf("writing the key record: %w. Under systemd, add ReadWritePaths=%s to the unit of this command", err, filepath.Dir(w.record))
+		return fmt.Errorf("writing the key record: %w. Under systemd, add ReadWritePaths=%s to the unit of this command", err, filepath.Dir(spec.record))
 	}
 	if err != nil {
 		return fmt.Errorf("writing the key record: %w", err)

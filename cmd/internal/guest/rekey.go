@@ -41,19 +41,19 @@ retire the old key version. Run the command for each clone of the disk.`,
 			if err != nil {
 				return err
 			}
-			return f.withSession(cmd.Context(), func(ctx context.Context, k *session) error {
-				k.rekeying = !samePolicy
+			return f.withSession(cmd.Context(), func(ctx context.Context, sess *session) error {
+				sess.rekeying = !samePolicy
 				if from != "" {
 					c, err := policy.ReadConstraint(from)
 					if err != nil {
 						return cli.Usagef("--from: %w", err)
 					}
-					k.from = c.String()
+					sess.from = c.String()
 				}
-				if err := k.rekeyDisk(ctx, device, name); err != nil {
+				if err := sess.rekeyDisk(ctx, device, name); err != nil {
 					return err
 				}
-				k.warn(device + ": the data is not re-encrypted, so a build that could once open this disk can still read it, including later writes; " +
+				sess.warn(device + ": the data is not re-encrypted, so a build that could once open this disk can still read it, including later writes; " +
 					"to revoke that access, copy the data to a new disk with a new key name")
 				return withVolume(ctx, device, func(v *luks.Volume) error { return printDisk(s, v, device, "only its newest key opens it", false) })
 			})
@@ -67,7 +67,7 @@ retire the old key version. Run the command for each clone of the disk.`,
 	return cmd
 }
 
-// diskRekey is one run of 'disk rekey'.
+// diskRekey is one run of 'disk rekey'. Each key slot of a disk has a binding, which identifies the cluster key that opens it.
 type diskRekey struct {
 	*session
 	device, name string
@@ -76,13 +76,13 @@ type diskRekey struct {
 }
 
 // rekeyDisk adds a slot for the newest key version unless the disk has one, and then removes the others.
-func (k *session) rekeyDisk(ctx context.Context, device, name string) error {
-	key, reply, err := k.newDiskKey(ctx, name)
+func (sess *session) rekeyDisk(ctx context.Context, device, name string) error {
+	key, reply, err := sess.newDiskKey(ctx, name)
 	if err != nil {
 		return fmt.Errorf("%s: no new key for this disk: %w", device, err)
 	}
 	defer key.Destroy()
-	r := &diskRekey{session: k, device: device, name: name, newest: bindingOf(&reply), newestKey: key}
+	r := &diskRekey{session: sess, device: device, name: name, newest: bindingOf(&reply), newestKey: key}
 
 	// The first round adds the slot if necessary. The second reads the header again, so the other slots are removed only if the
 	// disk has really stored the new one.
@@ -95,7 +95,7 @@ func (k *session) rekeyDisk(ctx context.Context, device, name string) error {
 			}
 			done = true
 			kept := v.Slots[at]
-			return r.withKey(ctx, kept.Binding, func(key secret.Key) error { return k.keepOnly(ctx, v, kept, key) })
+			return r.withKey(ctx, kept.Binding, func(key secret.Key) error { return sess.keepOnly(ctx, v, kept, key) })
 		})
 		if err != nil || done {
 			return err
@@ -136,7 +136,8 @@ func (r *diskRekey) addSlot(ctx context.Context, v *luks.Volume) error {
 		if s.Version.Generation > next.Version.Generation {
 			next = withRootOf(next, s.Version)
 		}
-		// Record a hold before the disk depends on the new key. The existing hold may belong to another policy.
+		// Record a hold, which protects the version from being retired, before the disk depends on the new key. The existing
+		// hold may belong to another policy.
 		err := r.withTimeout(ctx, func(ctx context.Context) error { return r.lowerHold(ctx, v, &next) })
 		if err != nil {
 			return err
@@ -145,14 +146,15 @@ func (r *diskRekey) addSlot(ctx context.Context, v *luks.Volume) error {
 	})
 }
 
-// withKey calls use with the key of a binding. The binding must equal r.newest, except possibly for its root key.
+// withKey passes the key of a binding to the callback. The binding must equal r.newest, except possibly for its root key.
 func (r *diskRekey) withKey(ctx context.Context, b luks.Binding, use func(secret.Key) error) error {
 	if b == r.newest {
 		return use(r.newestKey)
 	}
 	var key secret.Key
 	err := r.withTimeout(ctx, func(ctx context.Context) (err error) {
-		key, _, err = r.client.Key(ctx, slotRequest(&b, true))
+		const held = true
+		key, _, err = r.client.Key(ctx, slotRequest(&b, held))
 		return err
 	})
 	if err != nil {
@@ -164,18 +166,18 @@ func (r *diskRekey) withKey(ctx context.Context, b luks.Binding, use func(secret
 
 // keepOnly removes the slots of all other cluster keys from a disk, and moves the disk's hold to the version of the kept slot. After
 // a migration with --from, it also releases the hold under the old policy.
-func (k *session) keepOnly(ctx context.Context, v *luks.Volume, kept luks.Slot, key secret.Key) error {
+func (sess *session) keepOnly(ctx context.Context, v *luks.Volume, kept luks.Slot, key secret.Key) error {
 	if err := v.Keep(ctx, kept, key); err != nil {
 		return err
 	}
-	if err := k.holdDisk(ctx, v, &kept.Binding, kept.Version); err != nil {
+	if err := sess.holdDisk(ctx, v, &kept.Binding, kept.Version); err != nil {
 		return err
 	}
-	if k.from == "" || k.from == kept.Constraint {
+	if sess.from == "" || sess.from == kept.Constraint {
 		return nil
 	}
-	if err := k.holdDisk(ctx, v, &luks.Binding{Constraint: k.from, Name: kept.Name}, api.Version{}); err != nil {
-		k.warn(fmt.Sprintf("%s may still list the disk; 'claviger key retire --gone' removes it: %v", k.from, err))
+	if err := sess.holdDisk(ctx, v, &luks.Binding{Constraint: sess.from, Name: kept.Name}, api.Version{}); err != nil {
+		sess.warn(fmt.Sprintf("%s may still list the disk; 'claviger key retire --gone' removes it: %v", sess.from, err))
 	}
 	return nil
 }

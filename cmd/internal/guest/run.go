@@ -150,12 +150,12 @@ func (f *runFlags) run(ctx context.Context, args []string) error {
 		d.setVariable("LOGNAME", u.name)
 	}
 
-	err = f.withSession(ctx, func(ctx context.Context, k *session) error { return k.fillDelivery(ctx, d, o) })
+	err = f.withSession(ctx, func(ctx context.Context, sess *session) error { return sess.fillDelivery(ctx, d, o) })
 	if err != nil {
 		return err
 	}
 
-	if inProcess, ok := f.source.(inProcessProgram); ok {
+	if inProcess, ok := f.source.(inProcessProgram); ok { // only in tests
 		return inProcess.Start(d.files)
 	}
 	if f.sandbox.Gramine {
@@ -172,30 +172,30 @@ type inProcessProgram interface {
 }
 
 // fillDelivery fetches all keys and secrets, and the certificate, that the program is to receive.
-func (k *session) fillDelivery(ctx context.Context, d *delivery, o *runRequest) error {
-	if err := k.checkHasPolicy(); err != nil && o.needsPolicy() {
+func (sess *session) fillDelivery(ctx context.Context, d *delivery, o *runRequest) error {
+	if err := sess.checkHasPolicy(); err != nil && o.needsPolicy() {
 		return err
 	}
 	// Unlock the mounts first, because the records of other keys may be stored on them.
-	if err := k.unlockMounts(ctx, o.enclave, o.mounts); err != nil {
+	if err := sess.unlockMounts(ctx, o.enclave, o.mounts); err != nil {
 		return err
 	}
-	if err := k.fillKeys(ctx, d, o.files, o.variables); err != nil {
+	if err := sess.fillKeys(ctx, d, o.files, o.variables); err != nil {
 		return err
 	}
-	if err := k.fillSecrets(ctx, d, o.secretFiles, o.secretVariables); err != nil {
+	if err := sess.fillSecrets(ctx, d, o.secretFiles, o.secretVariables); err != nil {
 		return err
 	}
 	if !o.certificate {
 		return nil
 	}
-	return k.fillCertificate(ctx, d)
+	return sess.fillCertificate(ctx, d)
 }
 
 // fillKeys fetches the keys for the program's files and environment variables.
-func (k *session) fillKeys(ctx context.Context, d *delivery, files, variables []keySpec) error {
-	for _, w := range files {
-		contents, err := k.fetchKeyFiles(ctx, w)
+func (sess *session) fillKeys(ctx context.Context, d *delivery, files, variables []keySpec) error {
+	for _, spec := range files {
+		contents, err := sess.fetchKeyFiles(ctx, spec)
 		if err != nil {
 			return err
 		}
@@ -205,18 +205,18 @@ func (k *session) fillKeys(ctx context.Context, d *delivery, files, variables []
 			}
 		}
 	}
-	for _, w := range variables {
-		w.variable = true
-		key, err := k.fetchKey(ctx, w)
+	for _, spec := range variables {
+		spec.variable = true
+		key, err := sess.fetchKey(ctx, spec)
 		if err != nil {
 			return err
 		}
-		if w.format == "raw" {
-			return cli.Usagef("--env-unsafe %s: a variable cannot hold raw bytes; use format=hex or base64", w.destination)
+		if spec.format == "raw" {
+			return cli.Usagef("--env-unsafe %s: a variable cannot hold raw bytes; use format=hex or base64", spec.destination)
 		}
-		d.setVariable(w.destination, strings.TrimSpace(string(key)))
+		d.setVariable(spec.destination, strings.TrimSpace(string(key)))
 	}
-	k.warnIfKeysHaveNoPolicy(files, variables)
+	sess.warnIfKeysHaveNoPolicy(files, variables)
 	return nil
 }
 
@@ -243,7 +243,7 @@ func withoutVariable(env []string, name string) (left []string) {
 	return left
 }
 
-// writeFiles writes the program's files into the in-memory directory dir, and sets the environment variables that name it.
+// writeFiles writes the program's files into an in-memory directory, and sets the environment variables that name it.
 func (d *delivery) writeFiles(dir string) error {
 	for name, key := range d.files {
 		if err := os.MkdirAll(filepath.Dir(dir+"/"+name), 0o700); err != nil {

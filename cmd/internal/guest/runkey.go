@@ -83,8 +83,8 @@ func (r *runKeyResult) printTable(w io.Writer) {
 	}
 }
 
-// nameAction is the work of a run-key command on the key name n, which is args[0].
-type nameAction func(ctx context.Context, k *session, n *workloadkeys.Name, args []string) error
+// nameAction is the work of a run-key command. It receives the cluster's state for the key whose name is args[0].
+type nameAction func(ctx context.Context, sess *session, n *workloadkeys.Name, args []string) error
 
 // keyNameCommand completes cmd, so that it applies action to a key name, and then prints the name's new state.
 func keyNameCommand(s *cli.Streams, source Source, cmd *cobra.Command, action nameAction) *cobra.Command {
@@ -94,19 +94,19 @@ func keyNameCommand(s *cli.Streams, source Source, cmd *cobra.Command, action na
 		if !api.ValidName(args[0]) {
 			return cli.Usagef("%q is not a valid key name: use the NAME of '--key NAME=FILE'", args[0])
 		}
-		return f.withSession(cmd.Context(), func(ctx context.Context, k *session) error {
-			return k.withTimeout(ctx, func(ctx context.Context) error {
-				n, err := k.applyNameAction(ctx, action, args)
+		return f.withSession(cmd.Context(), func(ctx context.Context, sess *session) error {
+			return sess.withTimeout(ctx, func(ctx context.Context) error {
+				n, err := sess.applyNameAction(ctx, action, args)
 				if err != nil {
 					return fmt.Errorf("key %s: %w", args[0], err)
 				}
 				out := &runKeyResult{
 					Key:         args[0],
-					BoundTo:     k.policy,
+					BoundTo:     sess.policy,
 					Version:     n.Version(),
 					Live:        n.Live(),
 					HandedOver:  n.HandedOver(),
-					Unconfirmed: n.Confirmed() != nil,
+					Unconfirmed: n.Confirmed() != nil, // Confirmed fails if a recovery may have lost the name's version
 					Refused:     refusalOf(n.View()),
 				}
 				if err := n.Waiting(); err != nil {
@@ -120,18 +120,18 @@ func keyNameCommand(s *cli.Streams, source Source, cmd *cobra.Command, action na
 }
 
 // applyNameAction looks up the key name args[0] and applies action to it. It returns the name's state afterwards.
-func (k *session) applyNameAction(ctx context.Context, action nameAction, args []string) (*workloadkeys.Name, error) {
-	n, err := k.keys.Name(ctx, args[0])
+func (sess *session) applyNameAction(ctx context.Context, action nameAction, args []string) (*workloadkeys.Name, error) {
+	n, err := sess.keys.Name(ctx, args[0])
 	if err != nil {
 		return nil, err
 	}
-	if !n.Recorded() {
+	if !n.Recorded() { // the cluster is too old to record the versions of key names
 		return nil, workloadkeys.ErrNoHolds
 	}
-	if err := action(ctx, k, n, args); err != nil {
+	if err := action(ctx, sess, n, args); err != nil {
 		return nil, err
 	}
-	return k.keys.Name(ctx, args[0])
+	return sess.keys.Name(ctx, args[0])
 }
 
 func runKeyStatusCommand(s *cli.Streams, source Source) *cobra.Command {
@@ -190,22 +190,22 @@ image, even after a firmware update.
 The cluster stores the key encrypted with one of the policy's keys. It becomes version 1 of the name, and this image can always derive it.
 Later versions belong to the policy alone, so rotate the key and re-encrypt the data.`,
 		Example: "  claviger run-key handover db --policy POLICY:<id>", Args: cobra.ExactArgs(1),
-	}, func(ctx context.Context, k *session, target *workloadkeys.Name, args []string) error {
-		if !k.keys.Governed() {
+	}, func(ctx context.Context, sess *session, target *workloadkeys.Name, args []string) error {
+		if !sess.keys.Governed() { // the guest's keys do not belong to a policy
 			return cli.Usagef("--policy POLICY:<id> is missing: name the policy that gets the key")
 		}
 		if _, err := derive.ParsePurpose(purpose); err != nil {
 			return &cli.UsageError{Err: err}
 		}
-		constraint, err := userinput.ParseConstraint("--from", cmp.Or(from, k.image))
+		constraint, err := userinput.ParseConstraint("--from", cmp.Or(from, sess.image))
 		if err != nil {
 			return err
 		}
-		old, err := workloadkeys.New(k.client, constraint.String()).Name(ctx, args[0])
+		old, err := workloadkeys.New(sess.client, constraint.String()).Name(ctx, args[0])
 		if err != nil {
 			return err
 		}
-		if _, err := k.pinVersion(ctx, old, args[0], &workloadkeys.Workload{NewestGeneration: true}); err != nil {
+		if _, err := sess.pinVersion(ctx, old, args[0], &workloadkeys.Workload{NewestGeneration: true}); err != nil {
 			return err
 		}
 		err = old.HandOver(ctx, purpose, target, replace)
@@ -226,19 +226,19 @@ Later versions belong to the policy alone, so rotate the key and re-encrypt the 
 
 // warnIfKeysHaveNoPolicy warns about each key that a new image or new firmware could not obtain, and names the command that prevents
 // the loss.
-func (k *session) warnIfKeysHaveNoPolicy(lists ...[]keySpec) {
-	if k.keys.Governed() {
+func (sess *session) warnIfKeysHaveNoPolicy(lists ...[]keySpec) {
+	if sess.keys.Governed() { // the keys belong to a policy
 		return
 	}
 	warned := map[string]bool{}
 	for _, list := range lists {
-		for _, w := range list {
-			command := "claviger run-key handover " + remedy.Word(w.name)
-			if w.purpose.String() != defaultPurpose {
-				command += " --purpose " + w.purpose.String()
+		for _, spec := range list {
+			command := "claviger run-key handover " + remedy.Word(spec.name)
+			if spec.purpose.String() != defaultPurpose {
+				command += " --purpose " + spec.purpose.String()
 			}
 			if !warned[command] {
-				k.warn(k.noPolicyWarning("key "+w.name, k.policy, command))
+				sess.warn(sess.noPolicyWarning("key "+spec.name, sess.policy, command))
 			}
 			warned[command] = true
 		}
@@ -246,8 +246,8 @@ func (k *session) warnIfKeysHaveNoPolicy(lists ...[]keySpec) {
 }
 
 // noPolicyWarning returns the warning for a key that is bound to an inline constraint, and not to a policy.
-func (k *session) noPolicyWarning(what, constraint, command string) string {
-	if constraint != k.image {
+func (sess *session) noPolicyWarning(what, constraint, command string) string {
+	if constraint != sess.image {
 		command += " --from '" + constraint + "'"
 	}
 	return fmt.Sprintf(

@@ -33,7 +33,7 @@ type Sandbox struct {
 
 func (b *Sandbox) sandbox() *Sandbox { return b }
 
-// sandboxOf returns the Sandbox that a source embeds, or an unused one.
+// sandboxOf returns the Sandbox that a source embeds. For a source that embeds none, it returns an empty Sandbox.
 func sandboxOf(source Source) *Sandbox {
 	if embeds, ok := source.(interface{ sandbox() *Sandbox }); ok {
 		return embeds.sandbox()

@@ -30,7 +30,8 @@ const secretHelp = "NAME omits the team and policy; ',field=NAME' selects one fi
 // variableName matches the name of an environment variable. It allows dots and hyphens, which .env files and Java settings use.
 var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]{0,255}$`)
 
-// parseSecrets parses the values of a flag. For variables, NAME,fields=A,B is short for NAME=A,field=A and NAME=B,field=B.
+// parseSecrets parses the values of a flag. The last argument says whether the destinations are environment variables. For these,
+// NAME,fields=A,B is short for NAME=A,field=A and NAME=B,field=B.
 //
 // The command line must name every variable. If the writer of a secret could choose a name such as LD_PRELOAD, they could run code in
 // the guest.
@@ -54,7 +55,7 @@ func parseSecrets(flag string, values []string, variables bool) (all []secretSpe
 				all = append(all, secretSpec{name: name, destination: field, field: field})
 			}
 		case variables && (destination == "" || isList):
-			return nil, cli.Usagef("%s %q: name the variables, as in %s=PASSWORD or %[3]s,fields=DB_USER,DB_PASSWORD", flag, value, name)
+			return nil, cli.Usagef("%s %q: name the variables, as in %s=PASSWORD or %s,fields=DB_USER,DB_PASSWORD", flag, value, name, name)
 		case destination == "":
 			return nil, cli.Usagef("%s %q: the destination is missing; add it, as in %s=password", flag, value, name)
 		case hasSetting && !isSingleField:
@@ -68,11 +69,11 @@ func parseSecrets(flag string, values []string, variables bool) (all []secretSpe
 
 // destinationsOf lists the destinations of keys and secrets.
 func destinationsOf(keys []keySpec, secrets []secretSpec) (destinations []string) {
-	for _, w := range keys {
-		destinations = append(destinations, w.destination)
+	for _, spec := range keys {
+		destinations = append(destinations, spec.destination)
 	}
-	for _, w := range secrets {
-		destinations = append(destinations, w.destination)
+	for _, spec := range secrets {
+		destinations = append(destinations, spec.destination)
 	}
 	return destinations
 }
@@ -88,33 +89,33 @@ func checkDistinct(flag string, destinations []string) error {
 }
 
 // extractValue returns a copy of the requested field of a secret, or of its whole value.
-func (w secretSpec) extractValue(s *client.Secret) ([]byte, error) {
-	if w.field == "" {
+func (spec secretSpec) extractValue(s *client.Secret) ([]byte, error) {
+	if spec.field == "" {
 		return bytes.Clone(s.Value), nil
 	}
 	fields, err := s.Fields()
 	if err != nil {
 		return nil, err
 	}
-	value, found := fields[w.field]
+	value, found := fields[spec.field]
 	if !found {
-		return nil, fmt.Errorf("version %d of the secret %s has no field %s", s.Version, w.name, w.field)
+		return nil, fmt.Errorf("version %d of the secret %s has no field %s", s.Version, spec.name, spec.field)
 	}
 	return []byte(value), nil
 }
 
 // checkHasPolicy fails if the guest has no policy. Secrets and certificates require one.
-func (k *session) checkHasPolicy() error {
-	if k.keys.Governed() {
+func (sess *session) checkHasPolicy() error {
+	if sess.keys.Governed() {
 		return nil
 	}
 	return cli.Usagef("secrets and certificates belong to a policy, and this guest has none: write 'policy: POLICY:<id>' into %s, or give --policy", configFile)
 }
 
 // fetchSecret reads the newest version of a secret under the session's timeout. The caller should clear its value after use.
-func (k *session) fetchSecret(ctx context.Context, name string) (s *client.Secret, err error) {
-	err = k.withTimeout(ctx, func(ctx context.Context) (err error) {
-		s, err = k.client.Secret(ctx, k.policy, name)
+func (sess *session) fetchSecret(ctx context.Context, name string) (s *client.Secret, err error) {
+	err = sess.withTimeout(ctx, func(ctx context.Context) (err error) {
+		s, err = sess.client.Secret(ctx, sess.policy, name)
 		return err
 	})
 	if errors.Is(err, &api.Problem{Code: api.CodeNoSecret}) && strings.Count(name, "/") >= 2 {
@@ -126,56 +127,56 @@ func (k *session) fetchSecret(ctx context.Context, name string) (s *client.Secre
 	return s, nil
 }
 
-// fetchSecretValue reads a secret, and returns the part that w selects.
-func (k *session) fetchSecretValue(ctx context.Context, w secretSpec) ([]byte, error) {
-	s, err := k.fetchSecret(ctx, w.name)
+// fetchSecretValue reads a secret, and returns the part that spec selects.
+func (sess *session) fetchSecretValue(ctx context.Context, spec secretSpec) ([]byte, error) {
+	s, err := sess.fetchSecret(ctx, spec.name)
 	if err != nil {
 		return nil, err
 	}
 	defer clear(s.Value)
-	return w.extractValue(s)
+	return spec.extractValue(s)
 }
 
 // fillSecrets adds secrets to the program's files and environment. It reads each secret only once, so that all of its fields come
 // from the same version.
-func (k *session) fillSecrets(ctx context.Context, d *delivery, files, variables []secretSpec) (err error) {
-	read := map[string]*client.Secret{}
-	for _, w := range slices.Concat(files, variables) {
-		if read[w.name] != nil {
+func (sess *session) fillSecrets(ctx context.Context, d *delivery, files, variables []secretSpec) (err error) {
+	fetched := map[string]*client.Secret{}
+	for _, spec := range slices.Concat(files, variables) {
+		if fetched[spec.name] != nil {
 			continue
 		}
-		read[w.name], err = k.fetchSecret(ctx, w.name)
+		fetched[spec.name], err = sess.fetchSecret(ctx, spec.name)
 		if err != nil {
 			return err
 		}
-		defer clear(read[w.name].Value)
+		defer clear(fetched[spec.name].Value)
 	}
-	for _, w := range files {
-		value, err := w.extractValue(read[w.name])
+	for _, spec := range files {
+		value, err := spec.extractValue(fetched[spec.name])
 		if err != nil {
 			return err
 		}
-		if err := d.addFile(w.destination, value); err != nil {
+		if err := d.addFile(spec.destination, value); err != nil {
 			return err
 		}
 	}
-	return d.setSecrets(variables, read, k.warn)
+	return d.setSecrets(variables, fetched, sess.warn)
 }
 
-// setSecrets sets environment variables from the secrets in read.
-func (d *delivery) setSecrets(variables []secretSpec, read map[string]*client.Secret, warn func(string)) error {
-	for _, w := range variables {
-		value, err := w.extractValue(read[w.name])
+// setSecrets sets environment variables from secrets that have already been fetched.
+func (d *delivery) setSecrets(variables []secretSpec, fetched map[string]*client.Secret, warn func(string)) error {
+	for _, spec := range variables {
+		value, err := spec.extractValue(fetched[spec.name])
 		if err != nil {
 			return err
 		}
 		if bytes.IndexByte(value, 0) >= 0 {
-			return fmt.Errorf("the secret %s has a NUL byte, which the variable %s cannot hold; give it as a file with --secret", w.name, w.destination)
+			return fmt.Errorf("the secret %s has a NUL byte, which the variable %s cannot hold; give it as a file with --secret", spec.name, spec.destination)
 		}
 		if bytes.HasSuffix(value, []byte("\n")) {
-			warn(fmt.Sprintf("the variable %s ends with a newline, because the secret %s does", w.destination, w.name))
+			warn(fmt.Sprintf("the variable %s ends with a newline, because the secret %s does", spec.destination, spec.name))
 		}
-		d.setVariable(w.destination, string(value))
+		d.setVariable(spec.destination, string(value))
 	}
 	return nil
 }
@@ -184,10 +185,10 @@ func (d *delivery) setSecrets(variables []secretSpec, read map[string]*client.Se
 const certificateDir = "tls"
 
 // fillCertificate generates a key, obtains a certificate for it, and adds both and the CA bundle to the program's files.
-func (k *session) fillCertificate(ctx context.Context, d *delivery) error {
+func (sess *session) fillCertificate(ctx context.Context, d *delivery) error {
 	var got *svid.SVID
-	err := k.withTimeout(ctx, func(ctx context.Context) (err error) {
-		got, err = svid.Get(ctx, k.client, k.policy)
+	err := sess.withTimeout(ctx, func(ctx context.Context) (err error) {
+		got, err = svid.Get(ctx, sess.client, sess.policy)
 		return err
 	})
 	if err != nil {
@@ -196,7 +197,8 @@ func (k *session) fillCertificate(ctx context.Context, d *delivery) error {
 
 	leaf := got.Chain[0]
 	names := append([]string{got.ID()}, leaf.DNSNames...)
-	k.warn(fmt.Sprintf("the certificate for %s expires at %s, and 'run' does not renew it. Restart the program before that, or use 'claviger agent --files'.",
+	sess.warn(fmt.Sprintf(
+		"the certificate for %s expires at %s, and 'run' does not renew it. Restart the program before that, or use 'claviger agent --files'.",
 		strings.Join(names, ", "), leaf.NotAfter.UTC().Format(time.RFC3339)))
 	return errors.Join(
 		d.addFile(certificateDir+"/key.pem", got.KeyPEM()),

@@ -54,8 +54,8 @@ func lookUpAccount(text string) (*account, error) {
 	return a, nil
 }
 
-// lookUpUser resolves a user's name or number. A number without an account gets the group with the same number, and not root's group
-// as in Docker.
+// lookUpUser resolves a user's name or number. A number without an account gets the group with the same number. (Docker would
+// give it root's group.)
 func lookUpUser(name string) (*account, error) {
 	u, err := user.Lookup(name)
 	if err != nil {

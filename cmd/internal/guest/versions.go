@@ -16,7 +16,8 @@ import (
 	"github.com/claviger/claviger/kds/derive"
 )
 
-// selection says which version of a key a program gets.
+// selection says which version of a key a program gets. The cluster pins each key name to one version, which programs get unless
+// a setting selects another. A version consists of the generation of the root key, and a counter of the policy's rotations.
 type selection int
 
 const (
@@ -46,23 +47,23 @@ func parseVersion(text string) (api.Version, error) {
 }
 
 // selectVersion parses the setting version= or keep=.
-func (w *keySpec) selectVersion(setting, value string) (err error) {
+func (spec *keySpec) selectVersion(setting, value string) (err error) {
 	switch {
-	case w.selection != pinnedVersion:
+	case spec.selection != pinnedVersion:
 		return fmt.Errorf("use only one version= or keep= setting")
 	case setting == "keep":
-		w.selection = keptVersion
+		spec.selection = keptVersion
 	case value == "newest":
-		w.selection = newestVersion
+		spec.selection = newestVersion
 		return nil
 	case value == "all":
-		w.selection = allVersions
+		spec.selection = allVersions
 		return nil
 	default:
-		w.selection = numberedVersion
-		w.shortForm = !strings.Contains(value, ".")
+		spec.selection = numberedVersion
+		spec.shortForm = !strings.Contains(value, ".")
 	}
-	w.version, err = parseVersion(value)
+	spec.version, err = parseVersion(value)
 	return err
 }
 
@@ -74,12 +75,12 @@ func linkKeySpecs(lists ...[]keySpec) error {
 			all = append(all, &list[i])
 		}
 	}
-	for _, w := range all {
+	for _, spec := range all {
 		for _, other := range all {
-			if w.name != other.name {
+			if spec.name != other.name {
 				continue
 			}
-			if err := w.linkTo(other); err != nil {
+			if err := spec.linkTo(other); err != nil {
 				return err
 			}
 		}
@@ -87,25 +88,25 @@ func linkKeySpecs(lists ...[]keySpec) error {
 	return nil
 }
 
-// linkTo refuses settings of w that contradict those of other, a key with the same name, which may be w itself. If w has the setting
-// keep=, it also records how the two keys affect each other.
-func (w *keySpec) linkTo(other *keySpec) error {
-	sharesRecord := w.record != "" && w.record == other.record
-	if w.shortForm && sharesRecord && other.selection == numberedVersion && other.version.Counter != w.version.Counter {
-		return cli.Usagef("key %s: a key record has one version; keep record= only on the key that the data has now", w.name)
+// linkTo refuses settings that contradict those of another key with the same name, which may also be this key itself. If this key
+// has the setting keep=, linkTo also records how the two keys affect each other.
+func (spec *keySpec) linkTo(other *keySpec) error {
+	sharesRecord := spec.record != "" && spec.record == other.record
+	if spec.shortForm && sharesRecord && other.selection == numberedVersion && other.version.Counter != spec.version.Counter {
+		return cli.Usagef("key %s: a key record has one version; keep record= only on the key that the data has now", spec.name)
 	}
-	if w.selection != keptVersion {
+	if spec.selection != keptVersion {
 		return nil
 	}
-	w.recordsOfName = append(w.recordsOfName, other.record)
+	spec.recordsOfName = append(spec.recordsOfName, other.record)
 	switch other.selection {
 	case numberedVersion:
-		w.stillNumbered = true
+		spec.stillNumbered = true
 	case pinnedVersion, allVersions:
-		other.kept = w
+		other.kept = spec
 	case keptVersion:
-		if other.version != w.version {
-			return cli.Usagef("key %s: keep= can pin only one version; request the other one with version=", w.name)
+		if other.version != spec.version {
+			return cli.Usagef("key %s: keep= can pin only one version; request the other one with version=", spec.name)
 		}
 	}
 	return nil
@@ -113,78 +114,80 @@ func (w *keySpec) linkTo(other *keySpec) error {
 
 // resolveVersion looks up a key name, and decides which version the program gets. When it returns, the cluster has recorded that the
 // program needs this version.
-func (k *session) resolveVersion(ctx context.Context, w *keySpec, program *workloadkeys.Workload) (n *workloadkeys.Name, v api.Version, err error) {
-	n, err = k.keys.Name(ctx, w.name)
+func (sess *session) resolveVersion(ctx context.Context, spec *keySpec, program *workloadkeys.Workload) (n *workloadkeys.Name, v api.Version, err error) {
+	n, err = sess.keys.Name(ctx, spec.name)
 	if err != nil {
 		return nil, v, err
 	}
-	if w.shortForm {
-		v, err = k.selectNumbered(ctx, n, w, program)
+	if spec.shortForm {
+		v, err = sess.selectNumbered(ctx, n, spec, program)
 		return n, v, err
 	}
-	// After a recovery, even an explicit version needs confirmation, because a lost handover changes which key a number refers to.
-	if k.keys.Governed() {
+	// After a recovery, even an explicit version needs the approvers' confirmation. The recovery may have lost a handover, which
+	// gives an image's key to a policy, and that changes which key a number refers to. Only the keys of a policy are affected.
+	if sess.keys.Governed() {
 		if err := n.Confirmed(); err != nil {
 			program.Record.Report(ctx, n)
 			return nil, v, err
 		}
 	}
-	k.rewrapOrWarn(ctx, n, w.name)
+	sess.rewrapOrWarn(ctx, n, spec.name)
 
-	switch w.selection {
+	switch spec.selection {
 	case numberedVersion:
-		return n, w.version, n.Need(ctx, w.version)
+		return n, spec.version, n.Need(ctx, spec.version) // Need protects the version from being retired
 	case newestVersion:
 		return n, n.Newest(), n.Need(ctx, n.Newest())
 	case keptVersion:
-		return n, w.version, k.keepAtStart(ctx, n, w, &program.Record, w.record)
+		return n, spec.version, sess.keepAtStart(ctx, n, spec, &program.Record, spec.record)
 	}
-	if w.kept != nil {
-		return n, w.kept.version, k.keepAtStart(ctx, n, w.kept, &program.Record, w.record)
+	if spec.kept != nil {
+		return n, spec.kept.version, sess.keepAtStart(ctx, n, spec.kept, &program.Record, spec.record)
 	}
 
 	live := n.Live()
 	unpinned := n.Version().Counter == 0
-	if w.needsAllVersions() && unpinned && live.Retired+1 < live.Counter {
+	if spec.needsAllVersions() && unpinned && live.Retired+1 < live.Counter {
 		// The name will be pinned to the newest version. But the program may also read data of older versions, such as messages
 		// that were encrypted to an older public key.
 		if err := n.Need(ctx, api.Version{Generation: api.FirstGeneration, Counter: live.Retired + 1}); err != nil {
 			return nil, v, err
 		}
 	}
-	v, err = k.pinVersion(ctx, n, w.name, program)
+	v, err = sess.pinVersion(ctx, n, spec.name, program)
 	return n, v, err
 }
 
 // rewrapOrWarn re-encrypts handed-over keys with the policy's newest key version. A failure does not stop the program.
-func (k *session) rewrapOrWarn(ctx context.Context, n *workloadkeys.Name, name string) {
+func (sess *session) rewrapOrWarn(ctx context.Context, n *workloadkeys.Name, name string) {
 	if err := n.Rewrap(ctx); err != nil {
-		k.warn(fmt.Sprintf("key %s still needs an old version of the policy's keys: %v", name, err))
+		sess.warn(fmt.Sprintf("key %s still needs an old version of the policy's keys: %v", name, err))
 	}
 }
 
 // selectNumbered selects the version for the setting version=COUNTER, which has no generation.
-func (k *session) selectNumbered(ctx context.Context, n *workloadkeys.Name, w *keySpec, program *workloadkeys.Workload) (api.Version, error) {
-	newRecord := w.record != "" && program.Record.Equal(&workloadkeys.Record{})
-	v, err := program.SelectNumbered(ctx, n, w.version.Counter)
+func (sess *session) selectNumbered(ctx context.Context, n *workloadkeys.Name, spec *keySpec, program *workloadkeys.Workload) (api.Version, error) {
+	newRecord := spec.record != "" && program.Record.Equal(&workloadkeys.Record{})
+	v, err := program.SelectNumbered(ctx, n, spec.version.Counter)
 	if err != nil {
-		return v, explainNumbered(err, w, n.Live())
+		return v, explainNumbered(err, spec, n.Live())
 	}
-	k.rewrapOrWarn(ctx, n, w.name)
+	sess.rewrapOrWarn(ctx, n, spec.name)
 	if pinned := n.Version(); newRecord && pinned.Counter > 0 && pinned.Counter != v.Counter {
-		k.warn(fmt.Sprintf("key %s: the new key record %s says version %d, but programs without version= get version %s. "+
-			"That is correct only if this data is new, or was encrypted with version %[3]d", w.name, w.record, v.Counter, workloadkeys.VersionText(pinned)))
+		sess.warn(fmt.Sprintf("key %s: the new key record %s says version %d, but programs without version= get version %s. "+
+			"That is correct only if this data is new, or was encrypted with version %d",
+			spec.name, spec.record, v.Counter, workloadkeys.VersionText(pinned), v.Counter))
 	}
 	return v, nil
 }
 
 // explainNumbered adds a remedy to an error of selectNumbered.
-func explainNumbered(err error, w *keySpec, live api.LiveVersions) error {
-	counter := w.version.Counter
+func explainNumbered(err error, spec *keySpec, live api.LiveVersions) error {
+	counter := spec.version.Counter
 	if other, found := errors.AsType[*workloadkeys.OtherRootError](err); found {
-		return fmt.Errorf(
-			"%w. For data that a program without version= has encrypted, use version=%s. For data that a program with version=%d has encrypted, use version=1.%[3]d",
-			err, workloadkeys.VersionText(other.Held), counter)
+		return fmt.Errorf("%w. For data that a program without version= has encrypted, use version=%s. "+
+			"For data that a program with version=%d has encrypted, use version=1.%d",
+			err, workloadkeys.VersionText(other.Held), counter, counter)
 	}
 	if errors.Is(err, workloadkeys.ErrNoVersion) && counter > live.Counter {
 		return fmt.Errorf(
@@ -196,7 +199,7 @@ func explainNumbered(err error, w *keySpec, live api.LiveVersions) error {
 	case !found:
 		return err
 	case other.Recorded.Counter == 0:
-		return fmt.Errorf("%w. Keep the setting that wrote %s, or see \"Switch to version=\" in docs/reference/key-versions.md", err, w.record)
+		return fmt.Errorf("%w. Keep the setting that wrote %s, or see \"Switch to version=\" in docs/reference/key-versions.md", err, spec.record)
 	case other.Recorded.Counter <= live.Retired:
 		return fmt.Errorf(
 			"%w, which is retired, and the setting is version=%d. Restore a backup that was made after the data was re-encrypted, together with its record",
@@ -211,14 +214,16 @@ func explainNumbered(err error, w *keySpec, live api.LiveVersions) error {
 }
 
 // isAgeIdentityFile reports whether the key is a file with the age identities of all versions.
-func (w *keySpec) isAgeIdentityFile() bool { return w.purpose == derive.Age && !w.variable }
+func (spec *keySpec) isAgeIdentityFile() bool { return spec.purpose == derive.Age && !spec.variable }
 
 // needsAllVersions reports whether the program gets all versions that are not retired.
-func (w *keySpec) needsAllVersions() bool { return w.isAgeIdentityFile() || w.selection == allVersions }
+func (spec *keySpec) needsAllVersions() bool {
+	return spec.isAgeIdentityFile() || spec.selection == allVersions
+}
 
 // pinVersion returns the version that a key name is pinned to, and pins the name if it has no version yet. It warns when it creates
 // the pin, and when the cluster cannot record one.
-func (k *session) pinVersion(ctx context.Context, n *workloadkeys.Name, name string, program *workloadkeys.Workload) (api.Version, error) {
+func (sess *session) pinVersion(ctx context.Context, n *workloadkeys.Name, name string, program *workloadkeys.Workload) (api.Version, error) {
 	before := n.View()
 	v, err := program.Select(ctx, n)
 	switch {
@@ -236,13 +241,13 @@ func (k *session) pinVersion(ctx context.Context, n *workloadkeys.Name, name str
 	first := before.Version.Counter == 0
 	switch {
 	case !n.Recorded():
-		k.warn(fmt.Sprintf(
+		sess.warn(fmt.Sprintf(
 			"key %s has version %s now, and can get another one after a rotation or a recovery, because the cluster cannot pin versions until all its nodes are upgraded. "+
 				"To prevent that, add the settings version= and record= to the key.", name, version))
 	case first && before.Loss.To > 0:
-		k.warn(fmt.Sprintf("key %s gets version %s, as it would have before a recovery lost entries, and keeps it from now on.", name, version))
+		sess.warn(fmt.Sprintf("key %s gets version %s, as it would have before a recovery lost entries, and keeps it from now on.", name, version))
 	case first:
-		k.warn(fmt.Sprintf("key %s gets version %s, the newest, and keeps it from now on. "+
+		sess.warn(fmt.Sprintf("key %s gets version %s, the newest, and keeps it from now on. "+
 			"To name the version of its data yourself, add the settings version= and record= to the key.", name, version))
 	}
 	return v, nil
@@ -250,17 +255,17 @@ func (k *session) pinVersion(ctx context.Context, n *workloadkeys.Name, name str
 
 // buildKeyFiles fetches the versions of a key that the program needs, and updates the key record. It returns the contents of the
 // key's files by name. The caller should clear them after use.
-func (k *session) buildKeyFiles(ctx context.Context, w *keySpec) (files map[string][]byte, err error) {
-	recorded, err := w.readRecord()
+func (sess *session) buildKeyFiles(ctx context.Context, spec *keySpec) (files map[string][]byte, err error) {
+	recorded, err := spec.readRecord()
 	if err != nil {
 		return nil, err
 	}
 	program := &workloadkeys.Workload{Record: recorded, NewestGeneration: true}
-	n, selected, err := k.resolveVersion(ctx, w, program)
+	n, selected, err := sess.resolveVersion(ctx, spec, program)
 	if err != nil {
 		return nil, err
 	}
-	versions, err := k.versionsToDeliver(n, w, selected)
+	versions, err := sess.versionsToDeliver(n, spec, selected)
 	if err != nil {
 		return nil, err
 	}
@@ -272,50 +277,50 @@ func (k *session) buildKeyFiles(ctx context.Context, w *keySpec) (files map[stri
 		}
 	}()
 	for i, v := range versions {
-		key, err := program.Key(ctx, n, w.purpose.String(), v)
+		key, err := program.Key(ctx, n, spec.purpose.String(), v)
 		if err != nil {
 			return nil, err
 		}
-		texts[i], err = w.encodeKey(key)
+		texts[i], err = spec.encodeKey(key)
 		key.Destroy()
 		if err != nil {
 			return nil, err
 		}
 	}
-	if err := w.writeRecord(&recorded, &program.Record); err != nil {
+	if err := spec.writeRecord(&recorded, &program.Record); err != nil {
 		return nil, err
 	}
-	k.moves.remove(w.record)
+	sess.moves.remove(spec.record)
 
-	files = map[string][]byte{w.destination: slices.Clone(texts[0])}
-	if w.isAgeIdentityFile() {
-		clear(files[w.destination])
-		files[w.destination] = slices.Concat(texts...)
+	files = map[string][]byte{spec.destination: slices.Clone(texts[0])}
+	if spec.isAgeIdentityFile() {
+		clear(files[spec.destination])
+		files[spec.destination] = slices.Concat(texts...)
 	}
-	if w.selection == allVersions {
+	if spec.selection == allVersions {
 		for i, v := range versions {
-			files[w.destination+"."+workloadkeys.LongVersionText(v)] = slices.Clone(texts[i])
+			files[spec.destination+"."+workloadkeys.LongVersionText(v)] = slices.Clone(texts[i])
 		}
 	}
 	return files, nil
 }
 
 // versionsToDeliver returns the selected version. If the program needs all versions, the other enabled ones follow.
-func (k *session) versionsToDeliver(n *workloadkeys.Name, w *keySpec, selected api.Version) ([]api.Version, error) {
+func (sess *session) versionsToDeliver(n *workloadkeys.Name, spec *keySpec, selected api.Version) ([]api.Version, error) {
 	versions := []api.Version{selected}
-	if !w.needsAllVersions() {
+	if !spec.needsAllVersions() {
 		return versions, nil
 	}
 	enabled, complete := n.Enabled(maxVersions)
 	if disabled := n.Live().Disabled; disabled > 0 && selected.Counter > disabled {
-		k.warn(fmt.Sprintf("key %s: versions up to %d are omitted, because they are disabled until the approvers run 'claviger key enable %s'",
-			w.name, disabled, strings.TrimPrefix(k.policy, "POLICY:")))
+		sess.warn(fmt.Sprintf("key %s: versions up to %d are omitted, because they are disabled until the approvers run 'claviger key enable %s'",
+			spec.name, disabled, strings.TrimPrefix(sess.policy, "POLICY:")))
 	}
-	if !complete && w.selection == allVersions {
+	if !complete && spec.selection == allVersions {
 		return nil, fmt.Errorf("it has more than %d versions: name those that the program needs", maxVersions)
 	}
 	if !complete {
-		k.warn(fmt.Sprintf("key %s has more than %d versions: its file lacks the identities of the oldest", w.name, maxVersions))
+		sess.warn(fmt.Sprintf("key %s has more than %d versions: its file lacks the identities of the oldest", spec.name, maxVersions))
 	}
 	others := slices.DeleteFunc(enabled, func(v api.Version) bool { return v == selected })
 	return append(versions, others...), nil
