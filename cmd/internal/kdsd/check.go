@@ -42,7 +42,7 @@ func (c *Config) Check(f *daemon.Faults, p Platform, mode Mode) {
 		f.AddTolerated("join_key", err)
 	}
 	switch mode {
-	case Found, FoundDoomed:
+	case Found, FoundDoomed: // a bootstrap, with or without a recovery key
 		if _, err := os.Stat(filepath.Dir(c.Cluster)); err != nil { // a start does not create the directory of the cluster file
 			f.Add("cluster", fmt.Errorf("the cluster file could not be written: %w", err))
 		} else {
@@ -63,7 +63,7 @@ func (c *Config) Check(f *daemon.Faults, p Platform, mode Mode) {
 		}
 	}
 	if file, err := clusterfile.Read(c.Cluster); err == nil {
-		f.Add("cluster", p.Join(file))
+		f.Add("cluster", p.Join(file)) // Join only checks that the cluster has this platform's root of trust
 	}
 }
 

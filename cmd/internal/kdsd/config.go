@@ -133,7 +133,8 @@ type Genesis struct {
 	// AWS allows AWS instances and enclaves from the start, as 'claviger cluster aws --allow' would do later. A NITROTPM
 	// constraint in the node policy has the same effect.
 	AWS bool `yaml:"aws,omitempty"`
-	// Endpoints lists further API addresses for the cluster file, besides this node's own. Clients contact them first.
+	// Endpoints lists further API addresses for the cluster file, besides this node's own. Clients use the addresses in that
+	// file for their first connection.
 	Endpoints []string `yaml:"endpoints"`
 }
 
@@ -143,7 +144,7 @@ type GenesisMoves struct {
 	Allow uint64 `yaml:"allow"`
 }
 
-// HashConfig returns the hash of those settings in a node.yaml that a serving node must restart for.
+// HashConfig returns a hash of the settings in a node.yaml. It covers only those whose change requires a serving node to restart.
 func HashConfig(raw []byte) (api.ID, error) {
 	parsed, err := config.Parse[SetupConfig](raw)
 	if err != nil {
@@ -262,8 +263,8 @@ func (c *Config) resolveAdvertise() error {
 		}
 		if isWildcardAddress(*addr.advertised) {
 			return fmt.Errorf(
-				"%w: listen.%s %s is a wildcard address, which others cannot connect to: set advertise.%[2]s to the host:port at which they reach this node",
-				daemon.ErrConfig, addr.name, *addr.advertised)
+				"%w: listen.%s %s is a wildcard address, which others cannot connect to: set advertise.%s to the host:port at which they reach this node",
+				daemon.ErrConfig, addr.name, *addr.advertised, addr.name)
 		}
 	}
 	if c.Genesis != nil && slices.ContainsFunc(c.Genesis.Endpoints, isWildcardAddress) {

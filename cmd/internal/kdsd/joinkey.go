@@ -41,9 +41,11 @@ func (c *Config) joinKeyReader(log *slog.Logger) func() (ed25519.PrivateKey, err
 	return c.readJoinKey
 }
 
-// checkListed returns an error unless the API address belongs to a node of cluster.yaml. 'cluster apply' sends these addresses as
-// the endpoints of the cluster file before it starts a new machine. Any address passes if apply does not maintain that file: if
-// this node has never received management keys, or if the file lacks the node's own address.
+// checkListed returns an error unless an API address belongs to a node that the operators' cluster.yaml lists. The node knows
+// that list from the endpoints in its cluster file, which 'cluster apply' updates before it starts a new machine.
+//
+// Every address passes if 'cluster apply' does not maintain that file. That is the case if this node has never received
+// management keys, or if the file lacks the node's own address.
 func checkListed(folder manageapi.Folder, ownAddress, address string) error {
 	if !folder.Has(manageapi.AccessFile) {
 		return nil

@@ -41,7 +41,9 @@ type Platform struct {
 	beforeAPI     func() error                     // see node.Config.BeforeAPI
 	onAwaitFile   func(file string, refused error) // called with the file that a recovery is waiting for
 	onRehearsed   func(cluster api.ID)             // called after a successful rehearsal
-	onNodeCreated func(*node.Node)                 // called before the node runs; set only with --setup
+	onNodeCreated func(*node.Node)                 // called before the node runs; may be nil
+
+	managed bool // the node runs with --setup, so its configuration may come from the network
 
 	checkMoveAddress func(apiAddr string) error // see node.Config.CheckMoveAddress
 }
@@ -64,7 +66,7 @@ func (c *Config) nodeConfig(p Platform, log *slog.Logger) node.Config {
 		PeerAdvertise:          c.Advertise.Peer,
 		APIAdvertise:           c.Advertise.API,
 		BeforeAPI:              p.beforeAPI,
-		RefuseLinkLocalNames:   p.onNodeCreated != nil, // with --setup, the configuration may come from the network
+		RefuseLinkLocalNames:   p.managed,
 		DataDir:                c.Data,
 		Archive:                c.archiveConstructor(),
 		NoFsyncUnsafe:          c.Fsync == fsyncRelaxed,
@@ -89,7 +91,7 @@ func Run(ctx context.Context, c *Config, p Platform, mode Mode, log *slog.Logger
 
 	var err error
 	switch mode {
-	case Found, FoundDoomed:
+	case Found, FoundDoomed: // a bootstrap, with or without a recovery key
 		nc.Join = nil
 		nc.Genesis, err = c.prepareGenesis(p, mode, log)
 	case Recover, Rehearse:
@@ -133,8 +135,9 @@ func Run(ctx context.Context, c *Config, p Platform, mode Mode, log *slog.Logger
 // take the slot back from a newer boot, or be refused because of the node's build. All other errors, such as an outage
 // of the network, the disk or the cluster, may be temporary.
 func markFinal(err error) error {
-	for _, out := range []error{node.ErrSuperseded, node.ErrRemoved, node.ErrExpelled} {
-		if errors.Is(err, out) {
+	// The node has lost its membership: to a newer boot in its slot, by a removal, or because of its build.
+	for _, final := range []error{node.ErrSuperseded, node.ErrRemoved, node.ErrExpelled} {
+		if errors.Is(err, final) {
 			return &cli.FinalError{Err: err}
 		}
 	}
@@ -162,9 +165,10 @@ func (c *Config) ApproveByFile(log *slog.Logger) func(context.Context, *node.Sta
 	return c.approveByFile(log, func(string, error) {})
 }
 
-func (c *Config) approveByFile(log *slog.Logger, awaits func(string, error)) func(context.Context, *node.Statement) ([]node.Approval, error) {
+// approveByFile is like ApproveByFile. It also calls onAwaitFile when it begins to wait for the approvals file.
+func (c *Config) approveByFile(log *slog.Logger, onAwaitFile func(string, error)) func(context.Context, *node.Statement) ([]node.Approval, error) {
 	files := node.NewGenesisFiles(filepath.Join(c.Data, "genesis"), func(path string) {
-		awaits(node.ApprovalsFile, nil)
+		onAwaitFile(node.ApprovalsFile, nil)
 		log.Info("bootstrap is waiting for the operators: claviger cluster approve",
 			"statement", path, "await", filepath.Join(filepath.Dir(path), node.ApprovalsFile))
 	})
@@ -217,7 +221,7 @@ func (c *Config) planGenesis(p Platform, mode Mode, log *slog.Logger) (*node.Gen
 		Moves:      moves,
 		AWS:        c.Genesis.AWS,
 		Approve:    p.Approve,
-		Founded: func(pins node.Pins) error {
+		Founded: func(pins node.Pins) error { // called once the cluster is bootstrapped
 			endpoints := append([]string{pins.APIAddr}, c.Genesis.Endpoints...)
 			slices.Sort(endpoints)
 			file := &clusterfile.File{

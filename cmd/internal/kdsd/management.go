@@ -36,18 +36,18 @@ func (n *runningNode) isAdmitted() bool {
 	return isMember
 }
 
-// managedNode implements manage.Daemon for a key node. It offers no orders or uploads. Those exist only at the setup
-// endpoint, which is closed while the node serves.
+// managedNode implements manage.Daemon for a key node. The management API cannot restart the node, and accepts no uploads for
+// a recovery. Only the setup endpoint does that, and it is closed while the node serves.
 type managedNode struct{ endpoint *setupEndpoint }
 
-func newManagementServer(d *setupEndpoint, place *platform.Place) (*manage.Server, error) {
-	m := managedNode{d}
-	server, err := manage.NewServer(m, d.settings, place, d.log)
+func newManagementServer(endpoint *setupEndpoint, place *platform.Place) (*manage.Server, error) {
+	m := managedNode{endpoint}
+	server, err := manage.NewServer(m, endpoint.settings, place, endpoint.log)
 	if err != nil {
 		return server, err
 	}
 	server.Handle("GET "+manageapi.SnapshotPath, manageapi.Backup, m.getSnapshot)
-	server.Handle("GET "+manageapi.FilesPath+"{name...}", manageapi.Backup, d.getFile)
+	server.Handle("GET "+manageapi.FilesPath+"{name...}", manageapi.Backup, endpoint.getFile)
 	return server, nil
 }
 
@@ -75,7 +75,7 @@ func (m managedNode) Admin() http.Handler {
 	return nil
 }
 
-// Claimable implements manage.Daemon. A key node can be claimed only through its setup endpoint.
+// Claimable implements manage.Daemon. An unknown key can become a key node's setup key only through the setup endpoint.
 func (managedNode) Claimable() bool { return false }
 
 // getSnapshot lists the files that a recovery needs, with their sizes and hashes. It also responds when the cluster has
@@ -132,7 +132,8 @@ func (n *runningNode) keepPruning(ctx context.Context, folder manageapi.Folder, 
 	if n.config.Archive != archiveFile {
 		return
 	}
-	_ = pruner.NoteEpoch(ctx) // at once, because this boot may be short. Prune repeats it, and reports a failure
+	// Note the epoch at once, because this boot may be short. Prune repeats that step, and reports any failure.
+	_ = pruner.NoteEpoch(ctx)
 	for wait := firstPruneDelay; pause.For(ctx, wait) == nil; wait = pruneInterval {
 		if deleted, err := pruner.Prune(ctx); err != nil && ctx.Err() == nil {
 			log.Warn("old archives were not pruned; the node tries again in an hour", "reason", err)

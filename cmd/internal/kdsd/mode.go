@@ -14,10 +14,11 @@ import (
 // Mode is how a node becomes a member.
 type Mode int
 
+// The modes. To found a cluster means to bootstrap it.
 const (
 	Join        Mode = iota // join the running cluster that the cluster file names
 	Found                   // bootstrap a new cluster, and write the cluster file
-	FoundDoomed             // like Found, but without a recovery key
+	FoundDoomed             // like Found, but without a recovery key, so that losing a quorum at once destroys all keys
 	Recover                 // recover the cluster from survivors and archives, in a new epoch
 	Rehearse                // ask for the shares of the recovery key, test them, and exit
 )
@@ -26,8 +27,11 @@ const (
 type ModeFlags struct {
 	genesis, withoutRecoveryKey, recovery, rehearse bool
 
-	Setup bool   // operators manage the node over the network; see the function Setup
-	Door  string // address of the setup endpoint
+	// Setup is the flag --setup, with which operators manage the node over the network. See the function Setup.
+	Setup bool
+	// Door is the flag --door: the address of the setup endpoint. Operators configure and start the node through that
+	// endpoint, which occupies the port of the node's API until the node serves.
+	Door string
 
 	management string // address of the management API; empty for the default
 }
@@ -46,9 +50,14 @@ func (m *ModeFlags) Register(flags *pflag.FlagSet) {
 
 // managementAddress returns the value of --management, or derives the default from the setup endpoint's address.
 func (m *ModeFlags) managementAddress(setupAddress net.Addr) string {
-	const apiPortOffset = 100 // the API port, which the setup endpoint uses, is this far above the peer port
+	// A node's ports are at fixed offsets above its peer port. The setup endpoint listens on the API's port.
+	const (
+		apiOffset        = 100
+		managementOffset = manageapi.ManagementAbove
+	)
 	at := *setupAddress.(*net.TCPAddr)
-	at.Port += manageapi.ManagementAbove - apiPortOffset
+	peerPort := at.Port - apiOffset
+	at.Port = peerPort + managementOffset
 	return cmp.Or(m.management, at.String())
 }
 

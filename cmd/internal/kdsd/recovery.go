@@ -209,11 +209,11 @@ func sortedUnique(list []string) []string {
 }
 
 // recoveryWaitLogger returns a callback that logs which file the recovery is waiting for, and why it refused the last
-// one. The callback also passes both to awaits, unless that is nil.
-func recoveryWaitLogger(log *slog.Logger, awaits func(string, error)) func(path, next string, refused error) {
+// one. The callback also passes both to onAwaitFile, unless that is nil.
+func recoveryWaitLogger(log *slog.Logger, onAwaitFile func(string, error)) func(path, next string, refused error) {
 	return func(path, next string, refused error) {
-		if awaits != nil {
-			awaits(next, refused)
+		if onAwaitFile != nil {
+			onAwaitFile(next, refused)
 		}
 		if refused != nil {
 			log.Error("the operators' input does not suffice", "reason", refused)

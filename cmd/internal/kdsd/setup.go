@@ -26,8 +26,8 @@ const (
 )
 
 const (
-	// startDelay precedes a start without an order. It lets an admin reach the setup endpoint of a healthy node by
-	// restarting the machine.
+	// startDelay precedes an automatic start, which no admin has ordered. It lets an admin reach the setup endpoint of a
+	// healthy node by restarting the machine.
 	startDelay = 2 * time.Second
 	// adminIdleTime is how long after an admin's last request the node continues by itself.
 	adminIdleTime = 10 * time.Second
@@ -44,7 +44,8 @@ type SetupConfig struct {
 	Sim    map[string]string `yaml:"sim"`
 }
 
-// supervisor starts and stops the node, by itself or on orders from the setup endpoint. Only one goroutine uses it.
+// supervisor starts and stops the node, either automatically or on an order, which is an admin's request to the setup endpoint
+// (see manageapi.Order). Only one goroutine uses it.
 type supervisor struct {
 	streams  *cli.Streams
 	file     string
@@ -52,7 +53,7 @@ type supervisor struct {
 
 	open       Opener
 	machine    Platform
-	collateral *platform.Collateral // the source that machine was opened with; nil if none could be opened
+	collateral *platform.Collateral // the source of collateral that the platform above was opened with; nil if none could be opened
 
 	cancel func()     // stops the running node
 	ended  chan error // receives the result of the running node; nil while none runs
@@ -66,52 +67,52 @@ func Setup(ctx context.Context, s *cli.Streams, file string, flags *ModeFlags, o
 	if err != nil {
 		return err
 	}
-	d := &setupEndpoint{
+	endpoint := &setupEndpoint{
 		folder:     manageapi.Folder(filepath.Dir(file)),
 		configName: filepath.Base(file),
 		orders:     make(chan order),
 		status:     manageapi.Status{State: manageapi.Waiting},
 	}
-	logFiles := manage.OpenLogFiles(d.folder)
+	logFiles := manage.OpenLogFiles(endpoint.folder)
 	defer func() { logFiles.Close(err) }()
-	u := &supervisor{
-		streams:  &cli.Streams{Env: s.Env, Out: s.Out, Err: io.MultiWriter(&d.tail, logFiles, s.Err), JSON: s.JSON},
+	sup := &supervisor{
+		streams:  &cli.Streams{Env: s.Env, Out: s.Out, Err: io.MultiWriter(&endpoint.tail, logFiles, s.Err), JSON: s.JSON},
 		file:     file,
-		endpoint: d,
+		endpoint: endpoint,
 		open:     open,
 		cancel:   func() {},
 	}
-	d.log, err = daemon.Log{}.Logger(u.streams)
+	endpoint.log, err = daemon.Log{}.Logger(sup.streams)
 	if err != nil {
 		return err
 	}
-	d.settings = &manage.Settings{
-		Folder:      d.folder,
-		Config:      d.configName,
+	endpoint.settings = &manage.Settings{
+		Folder:      endpoint.folder,
+		Config:      endpoint.configName,
 		Extra:       []string{manageapi.JoinKeyFile, manageapi.PublicKeyFile, manageapi.PublicCertFile},
-		Log:         d.log,
-		CheckConfig: d.checkConfig,
+		Log:         endpoint.log,
+		CheckConfig: endpoint.checkConfig,
 		HashConfig:  HashConfig,
-		HasData:     func() bool { return d.isClosed() || d.hasData() },
+		HasData:     func() bool { return endpoint.isClosed() || endpoint.hasData() },
 	}
 
-	if err := u.openMachine(); err != nil {
+	if err := sup.openMachine(); err != nil {
 		return err
 	}
-	defer u.machine.Close()
-	management, err := newManagementServer(d, u.machine.Place)
+	defer sup.machine.Close()
+	management, err := newManagementServer(endpoint, sup.machine.Place)
 	if err != nil {
 		return err
 	}
-	d.listener, err = net.Listen("tcp", flags.Door)
+	endpoint.listener, err = net.Listen("tcp", flags.Door)
 	if err != nil {
 		return err
 	}
-	stopManagement := management.Start(flags.managementAddress(d.listener.Addr()))
+	stopManagement := management.Start(flags.managementAddress(endpoint.listener.Addr()))
 	defer stopManagement()
-	stopEndpoint := d.serve(management)
+	stopEndpoint := endpoint.serve(management)
 	defer stopEndpoint()
-	return u.run(ctx)
+	return sup.run(ctx)
 }
 
 func (u *supervisor) loadConfig() (*SetupConfig, *slog.Logger, error) {
@@ -217,7 +218,8 @@ func (u *supervisor) stopNode() (err error) {
 	return err
 }
 
-// startNode runs the node in the background. If ordered is empty, the marker files on the disk select the mode.
+// startNode runs the node in the background, in the state that an admin has ordered. For an automatic start, that argument is
+// empty, and the marker files on the disk select the mode.
 func (u *supervisor) startNode(ctx context.Context, ordered manageapi.State) {
 	ctx, u.cancel = context.WithCancel(ctx)
 	ended := make(chan error, 1)
@@ -269,6 +271,7 @@ func (u *supervisor) runNode(ctx context.Context, c *Config, log *slog.Logger, s
 		defer p.Close()
 	}
 
+	p.managed = true
 	p.Approve = c.approveByFile(log, u.endpoint.noteAwaitedFile)
 	p.onAwaitFile = u.endpoint.noteAwaitedFile
 	p.onRehearsed = u.endpoint.noteRehearsal

@@ -19,7 +19,8 @@ import (
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 )
 
-// order is a manageapi.Order that an HTTP handler passes to the supervisor, which starts and stops the node.
+// order is a request to write files and restart the node (see manageapi.Order). An HTTP handler passes it to the supervisor,
+// which starts and stops the node.
 type order struct {
 	manageapi.Order
 	key  string     // the caller's public key, in hex
@@ -171,8 +172,9 @@ func (d *setupEndpoint) applyOrder(o order) error {
 			return err
 		}
 	}
-	if o.Start == manageapi.Founding || (o.Start != manageapi.Waiting && d.folder.Has(unfinishedFile)) {
-		if err := d.resetBootstrap(o.Start == manageapi.Founding); err != nil {
+	bootstraps := o.Start == manageapi.Founding
+	if bootstraps || (o.Start != manageapi.Waiting && d.folder.Has(unfinishedFile)) {
+		if err := d.resetBootstrap(bootstraps); err != nil {
 			return err
 		}
 	}
@@ -189,7 +191,7 @@ func (d *setupEndpoint) applyOrder(o order) error {
 
 // resetBootstrap sets aside the data of an interrupted bootstrap, and removes its cluster file. If another bootstrap
 // begins, it writes the marker unfinishedFile. Otherwise it removes the marker.
-func (d *setupEndpoint) resetBootstrap(begins bool) error {
+func (d *setupEndpoint) resetBootstrap(beginsAnother bool) error {
 	if d.hasData() {
 		if err := SetAside(filepath.Join(string(d.folder), manageapi.DataDir), d.log); err != nil {
 			return err
@@ -198,7 +200,7 @@ func (d *setupEndpoint) resetBootstrap(begins bool) error {
 	if err := d.folder.Remove(manageapi.ClusterFile); err != nil {
 		return err
 	}
-	if begins {
+	if beginsAnother {
 		return d.folder.Write(unfinishedFile, strings.NewReader(""))
 	}
 	return d.folder.Remove(unfinishedFile)

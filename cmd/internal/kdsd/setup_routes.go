@@ -198,7 +198,8 @@ func (d *setupRoutes) noteFileReceived(file string) {
 	})
 }
 
-// postOrder validates an order, passes it to the supervisor, and waits for the result.
+// postOrder validates an order, which is a request to write files and restart the node. It passes the order to the supervisor,
+// and waits for the result.
 func (d *setupRoutes) postOrder(w http.ResponseWriter, r *http.Request) (any, error) {
 	o := order{key: manage.CallerKey(r.TLS), done: make(chan error, 1)}
 	if o.key == "" {
@@ -221,7 +222,7 @@ func (d *setupRoutes) postOrder(w http.ResponseWriter, r *http.Request) (any, er
 	}
 }
 
-// postRelease lets a node in the state Holding start to serve.
+// postRelease lets a node start to serve. After a bootstrap or a recovery, the node waits for this request in the state Holding.
 func (d *setupRoutes) postRelease(http.ResponseWriter, *http.Request) (_ any, err error) {
 	d.withLock(func() {
 		if d.status.State != manageapi.Holding {

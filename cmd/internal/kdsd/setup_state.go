@@ -98,8 +98,9 @@ func (d *setupEndpoint) noteNodeEnded(problem error) {
 	}
 }
 
-// cancelNodeForOrder stops the node if the order is authorized. It never stops a node that has the root secrets of a
-// running cluster. The quorum may need its vote, and its memory may contain the only copy of the keys.
+// cancelNodeForOrder stops the node for an order (a request to restart it), if the order is authorized. It never stops a node
+// that has the root secrets of a running cluster. The quorum may need its vote, and its memory may contain the only copy of
+// the keys.
 func (d *setupEndpoint) cancelNodeForOrder(o order, cancel func()) error {
 	if err := d.authorizeOrder(o); err != nil {
 		return err
@@ -116,7 +117,7 @@ func (d *setupEndpoint) cancelNodeForOrder(o order, cancel func()) error {
 	return nil
 }
 
-// closeAfterHold closes the setup endpoint, which frees its port for the API. If the node was ordered to bootstrap or
+// closeAfterHold closes the setup endpoint, which frees its port for the API. If the node was ordered to bootstrap (Founding) or
 // to recover, it first waits in the state Holding, so that the operators can collect the new shares and wrapped roots.
 func (d *setupEndpoint) closeAfterHold(ctx context.Context, ordered manageapi.State) (err error) {
 	released := make(chan struct{})
@@ -144,8 +145,8 @@ func (d *setupEndpoint) closeAfterHold(ctx context.Context, ordered manageapi.St
 	return nil
 }
 
-// waitForRelease blocks a bootstrapped or recovered node until released is closed. A recovered cluster has clients that
-// are waiting, so a recovered node blocks only as long as an admin keeps sending requests.
+// waitForRelease blocks a bootstrapped or recovered node until an admin lets it serve, which closes the channel. A recovered
+// cluster has clients that are waiting, so a recovered node blocks only as long as an admin keeps sending requests.
 func (d *setupEndpoint) waitForRelease(ctx context.Context, ordered manageapi.State, released <-chan struct{}) error {
 	for ordered == manageapi.Founding || (ordered == manageapi.Recovering && !d.isAdminIdle()) {
 		select {

@@ -16,10 +16,11 @@ import (
 // setShareDelivery configures in g how the shares of a new cluster's recovery key reach the operators.
 func (c *Config) setShareDelivery(g *node.Genesis, p Platform, mode Mode, log *slog.Logger) error {
 	recipients := c.Genesis.Operators.Recipients
+	withoutRecoveryKey := mode == FoundDoomed
 	switch {
-	case mode == FoundDoomed && len(recipients) > 0:
+	case withoutRecoveryKey && len(recipients) > 0:
 		return cli.Usagef("genesis.operators.recipients asks for shares of a recovery key, which contradicts --without-recovery-key: remove one of them")
-	case mode == FoundDoomed: // there is no recovery key, and so there are no shares
+	case withoutRecoveryKey: // there are no shares to deliver
 	case len(recipients) > 0:
 		g.Recipients = recipients
 		g.ShareFiles = WriteShareFiles(filepath.Join(c.Data, "shares"), log)
