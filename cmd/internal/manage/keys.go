@@ -124,7 +124,7 @@ func (s *Settings) watchKeys(ctx context.Context) {
 	}
 }
 
-// Claim makes key the machine's only management key, and removes all files that an earlier owner may have staged. The
+// Claim makes the given key the machine's only management key, and removes all files that an earlier owner may have sent. The
 // caller holds the lock, and has checked that the machine has no data.
 func (s *Settings) Claim(key string) error {
 	defer s.ReloadKeys()

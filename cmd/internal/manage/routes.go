@@ -83,16 +83,17 @@ func (s *Server) getLog(w http.ResponseWriter, r *http.Request) (any, error) {
 	return nil, ServeFile(w, r, s.settings.Folder, logDir+"/"+name)
 }
 
+// postStage validates and writes the files that an admin sends. See manageapi.Stage.
 func (s *Server) postStage(w http.ResponseWriter, r *http.Request) (any, error) {
 	var stage manageapi.Stage
 	if err := ReadJSON(w, r, manageapi.MaxMessage, &stage); err != nil {
 		return nil, err
 	}
 	s.lease.Lock()
-	err := s.checkLeaseFree(stage.Holder)
+	leaseErr := s.checkLeaseFree(stage.Holder)
 	s.lease.Unlock()
-	if err != nil && stage.Holder != "" {
-		return nil, err
+	if leaseErr != nil && stage.Holder != "" { // a request that names no holder bypasses the lease
+		return nil, leaseErr
 	}
 	caller := CallerKey(r.TLS)
 	if err := s.settings.stageFiles(caller, &stage, s.place); err != nil {

@@ -78,11 +78,11 @@ func (s *Server) HTTPServer(h http.Handler) httpserver.Server {
 	}
 }
 
-// Start serves the management API in the background until stop is called. If the port is in use, the daemon runs
-// without the API, and the server keeps trying to listen.
+// Start serves the management API in the background until the returned function is called. If the port is in use, the daemon
+// runs without the API, and the server keeps trying to listen.
 func (s *Server) Start(address string) (stop func()) {
 	server := s.HTTPServer(s.mux)
-	server.AtOnce = true
+	server.AtOnce = true // a shutdown cancels requests without a grace period
 	server.TLS.VerifyConnection = func(c tls.ConnectionState) error {
 		if s.settings.RoleOf(CallerKey(&c)) == "" && !s.daemon.Claimable() {
 			return errors.New("unknown management key")
@@ -98,7 +98,7 @@ func (s *Server) Start(address string) (stop func()) {
 	var serving sync.WaitGroup
 	serving.Go(func() {
 		for {
-			if err == nil {
+			if err == nil { // the last attempt to listen has succeeded
 				s.log.Info("the management API is listening", "address", listener.Addr().String())
 				err = server.Serve(ctx, listener)
 			}

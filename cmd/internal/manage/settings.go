@@ -22,7 +22,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Settings are the small files beside a daemon's configuration that an admin may replace.
+// Settings are the small files beside a daemon's configuration that an admin may replace. Replacing them through the management
+// API is called staging, because it restarts nothing.
 type Settings struct {
 	Folder manageapi.Folder
 	Config string   // name of the configuration in Folder
@@ -134,7 +135,7 @@ func (s *Settings) stageFiles(caller string, stage *manageapi.Stage, place *plat
 		return errors.New("this change would remove your own admin key. Add the new key first, and then use it to remove this one")
 	}
 	if keys.setup == caller {
-		slices.Reverse(order[:2])
+		slices.Reverse(order[:2]) // write the setup key before the access file
 	}
 
 	// 5. Write the collateral, and then the files.
@@ -154,7 +155,7 @@ func (s *Settings) stageFiles(caller string, stage *manageapi.Stage, place *plat
 	return nil
 }
 
-// checkFile validates one staged file. The map files contains the folder's contents as they will be after staging.
+// checkFile validates one staged file. The second argument is the folder's contents as they will be after staging.
 func (s *Settings) checkFile(name string, files map[string][]byte) (err error) {
 	switch raw := files[name]; name {
 	case manageapi.AccessFile:

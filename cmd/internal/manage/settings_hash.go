@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// SettingsEntry is the name under which Status.Files and Status.Started give the HashSettings of the configuration.
-// Daemons of release 0.10.0 and earlier do not report it.
+// SettingsEntry is an extra key in Status.Files and Status.Started. Its value is not the hash of a file, but the result of
+// HashSettings for the configuration. Daemons of release 0.10.0 and earlier do not report it.
 const SettingsEntry = "config.settings"
 
 // HashSettings returns a hash of a parsed configuration, which must be a struct with YAML tags. The hash covers only the
@@ -22,7 +22,7 @@ func HashSettings(config any) api.ID {
 	return sha256.Sum256(append([]byte("claviger/settings/v1\x00"), canonical...))
 }
 
-// collectSetValues adds each value of a section that is not zero to values, under its dotted key.
+// collectSetValues adds the non-zero values of a section to the map, each under its dotted key.
 func collectSetValues(section reflect.Value, prefix string, values map[string]any) {
 	for field, value := range section.Fields() {
 		key, _, _ := strings.Cut(field.Tag.Get("yaml"), ",")
