@@ -102,11 +102,11 @@ type Status struct {
 	SetupKey string            `json:"setup_key,omitempty"` // hex
 	Access   Access            `json:"access,omitempty"`
 	Files    map[string]api.ID `json:"files,omitempty"`   // SHA-256 of each file on the disk that a Stage can write
-	Started  map[string]api.ID `json:"started,omitempty"` // Files, when the daemon last loaded its configuration
+	Started  map[string]api.ID `json:"started,omitempty"` // the value that Files had when the daemon last loaded its configuration
 }
 
-// Order tells a node to stop, write the given files, and start again in the state Start. A file whose field is empty is
-// left unchanged. If the caller's key is not an admin key yet, it becomes the setup key.
+// Order is a request that tells a node to stop, write the given files, and start again in the requested state. A file whose
+// field is empty is left unchanged. If the caller's key is not an admin key yet, it becomes the setup key.
 type Order struct {
 	Start    State  `json:"start"`
 	Config   []byte `json:"config,omitempty"`

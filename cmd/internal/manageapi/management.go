@@ -6,10 +6,10 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// The management port of a key node is its peer port plus ManagementAbove. ManagementPort is the default, also on function hosts.
+// Ports of the management API.
 const (
-	ManagementAbove = 400
-	ManagementPort  = 7501
+	ManagementAbove = 400  // the offset of a key node's management port above its peer port
+	ManagementPort  = 7501 // the default, also on function hosts
 )
 
 // Routes of the management port. It also serves StatusPath, EvidencePath, and FilesPath for reading.
