@@ -85,7 +85,7 @@ func start(ctx context.Context, s *cli.Streams, file string, modeFlags *kdsd.Mod
 		return &cli.UsageError{Err: err}
 	}
 	p := kdsd.Platform{Place: place, Records: map[string]node.Records{"bolt": simcluster.BoltRecords}}
-	if mode.Founds() && c.Genesis != nil { // kdsd.Run reports a missing genesis section
+	if mode.Founds() && c.Genesis != nil { // a bootstrap; kdsd.Run reports a missing genesis section
 		p.Approve, err = genesisApprover(c, place.Root, log)
 		if err != nil {
 			return &cli.UsageError{Err: err}
