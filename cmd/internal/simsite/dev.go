@@ -100,8 +100,8 @@ func (d *Dev) servePublic(ctx context.Context, l net.Listener, log *slog.Logger)
 	d.Public = "http://" + l.Addr().String()
 }
 
-// serveInBackground runs serve until stop is called, even if ctx ends earlier. The function stop waits for serve, and
-// returns its error unless that is the cancellation.
+// serveInBackground runs a server until the returned function is called, even if ctx ends earlier. That function waits for the
+// server, and returns its error unless that is the cancellation.
 func serveInBackground(ctx context.Context, serve func(context.Context) error) (stop func() error) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	done := make(chan error, 1)

@@ -45,9 +45,9 @@ func (d *Dev) startCluster(ctx context.Context, o *DevOptions, world *sim.World)
 		return fmt.Errorf("%w; --fresh starts a new cluster", err)
 	}
 	if kept != nil {
-		start := simcluster.Resume
-		if o.Recover || !kept.Resumes {
-			start = simcluster.Restart
+		start := simcluster.Resume      // continues the same epoch
+		if o.Recover || !kept.Resumes { // a file of release 0.8.0 or earlier lacks Resumes
+			start = simcluster.Restart // recovers the cluster into a new epoch
 			d.Note = "This start was a recovery, so there is a new root generation and a new CA. Later starts keep them."
 		}
 		d.cluster, err = start(ctx, world, data, slots, kept, o.Log)

@@ -49,7 +49,8 @@ func startFunctionHost(
 	ctx context.Context, c *Cluster, machine, dir string, listener net.Listener,
 	permitted egress.Permissions, log *slog.Logger, options ...func(*fnd.Params),
 ) (*FunctionHost, error) {
-	place, err := simworld.At(c.World, machine, false)
+	const outOfDate = false
+	place, err := simworld.At(c.World, machine, outOfDate)
 	if err != nil {
 		return nil, err
 	}

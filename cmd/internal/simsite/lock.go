@@ -14,7 +14,8 @@ func lockFile(name string) (unlock func() error, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := durable.Lock(f, false); err != nil {
+	const shared = false
+	if err := durable.Lock(f, shared); err != nil {
 		if errors.Is(err, durable.ErrLocked) {
 			err = errors.New("another 'claviger dev' runs in this directory; stop it, or use another --dir")
 		}
