@@ -38,14 +38,14 @@ func ParseInstant(text string) (time.Time, error) {
 	return time.Time{}, cli.Usagef("%q is not a time; write RFC 3339, as in 2026-01-31T12:00:00Z, a date, as in 2026-01-31, or whole seconds since 1970", text)
 }
 
-// ParseConstraint parses a constraint from a flag or a configuration key, which where names for error messages.
+// ParseConstraint parses a constraint. The first argument is the flag or configuration key that it comes from, for error messages.
 func ParseConstraint(where, text string) (policy.Constraint, error) {
 	c, err := policy.ReadConstraint(text)
 	if err == nil {
 		return c, nil
 	}
 	if team, name, _ := strings.Cut(text, "/"); api.ValidSlot(team) && api.ValidSlot(name) {
-		return c, cli.Usagef("%s: %s is the name of a policy, and its id is needed: 'claviger policy show %[2]s --constraint' prints that", where, text)
+		return c, cli.Usagef("%s: %s is the name of a policy, and its id is needed: 'claviger policy show %s --constraint' prints that", where, text, text)
 	}
 	return c, cli.Usagef("%s: %w", where, err)
 }
