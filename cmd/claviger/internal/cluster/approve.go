@@ -93,8 +93,8 @@ type genesisView struct {
 	Threshold    uint64              `json:"threshold"`
 	Operators    []string            `json:"operators"`            // public keys, hex
 	Recipients   []string            `json:"recipients,omitempty"` // age recipients of the recovery shares, in the order of the operators
-	OpenSlots    uint64              `json:"open_slots"`           // how many machines may join without a ticket
-	Moves        *api.MovesAllowance `json:"moves,omitempty"`      // the join key
+	OpenSlots    uint64              `json:"open_slots"`           // how many machines may join without a ticket that the operators sign for each
+	Moves        *api.MovesAllowance `json:"moves,omitempty"`      // the join key, and how often it may reschedule nodes
 	AWS          bool                `json:"aws,omitempty"`        // AWS evidence is allowed from the start
 	IdentityKey  string              `json:"identity_key"`
 	ManifestHash string              `json:"manifest_sha256"`
@@ -130,7 +130,8 @@ func (f *approveFlags) run(ctx context.Context, s *cli.Streams) error {
 	if len(f.keys) > 0 && f.clusterID == "" {
 		return cli.Usagef("--key requires --cluster-id: run the command without --key, review the statement, and pass the id that it prints")
 	}
-	if err := files.Keeps(f.out, slices.Concat(f.keys, journal.Paths(f.keys...))); err != nil {
+	protected := slices.Concat(f.keys, journal.Paths(f.keys...)) // --out must not overwrite these files
+	if err := files.Keeps(f.out, protected); err != nil {
 		return err
 	}
 
@@ -269,12 +270,12 @@ func isCanonicalNodeConstraint(text string) bool {
 	return !c.Insecure() && c.String() == text && c.AWSKind() != attest.Nitro
 }
 
-// refusalStageOr returns the stage at which the evidence was refused, or other if it was accepted.
-func refusalStageOr(v *quote.Verdict, other string) string {
+// refusalStageOr returns the stage at which the evidence was refused. If the evidence was accepted, it returns the fallback.
+func refusalStageOr(v *quote.Verdict, fallback string) string {
 	if v.Stage != "" {
 		return v.Stage
 	}
-	return other
+	return fallback
 }
 
 // collectApprovals returns the approvals from the files of --with, together with new ones by the keys of --key. It

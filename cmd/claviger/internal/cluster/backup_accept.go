@@ -166,8 +166,8 @@ type Acceptance struct {
 	Says   []string // description for the signers
 }
 
-// AcceptAll returns the states to which the registers must be reset after a backup was restored. The arguments begun are
-// the hashes of the lists that other people have already started to sign.
+// AcceptAll returns the states to which the registers must be reset after a backup was restored. If other people have
+// already started to sign lists of states, the caller passes the hashes of those lists as the last arguments.
 func AcceptAll(ctx context.Context, v *connect.View, m *backup.Manifest, begun ...api.ID) (*Acceptance, error) {
 	if v.Now.Level < state.LevelQuotas {
 		return nil, cli.Usagef(
@@ -195,9 +195,9 @@ func AcceptAll(ctx context.Context, v *connect.View, m *backup.Manifest, begun .
 	return a, nil
 }
 
-// acceptanceForLevel returns the longest list that the feature level supports. There is one exception. If other signers
-// have started with the short list, before an update of the cluster or with an older claviger, it returns that list, so
-// that they can finish it.
+// acceptanceForLevel returns as many of the changed stores as one statement can accept at this feature level: a short list
+// below state.LevelLongLists, and a long list from then on. There is one exception. If other signers have started with the
+// short list, before an update of the cluster or with an older claviger, it returns that list, so that they can finish it.
 func acceptanceForLevel(level uint64, m *backup.Manifest, behind []Behind, begun []api.ID) (*Acceptance, error) {
 	short, err := newAcceptance(m, behind, api.MaxAcceptedStates)
 	if err != nil || len(behind) <= api.MaxAcceptedStates {
@@ -220,7 +220,7 @@ func acceptanceForLevel(level uint64, m *backup.Manifest, behind []Behind, begun
 // line has scrolled off the screen by then.
 const minStoresForTotal = 20
 
-// newAcceptance returns the list for the first limit stores in behind.
+// newAcceptance returns the list for the given stores. If there are more stores than the limit, it leaves out the last ones.
 func newAcceptance(m *backup.Manifest, behind []Behind, limit int) (a *Acceptance, err error) {
 	taken := behind[:min(len(behind), limit)]
 	remaining := len(behind) - len(taken)

@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/kds/derive"
 )
 
-// maxBindingLine is the allowance for one line in the file of --drop-unsafe, in bytes.
+// maxBindingLine is the size of one line that the limit for the file of --drop-unsafe assumes, in bytes.
 const maxBindingLine = 256
 
 // bindingsFlags are the flags of 'cluster bindings'. A binding is a constraint that has rollback registers.
@@ -102,7 +102,8 @@ func writeBindings(w io.Writer, list []api.Binding) {
 	}
 }
 
-// dropListed creates the statement that drops the bindings in the file of --drop-unsafe. Each of them must be in list.
+// dropListed creates the statement that drops the bindings in the file of --drop-unsafe. It refuses an id that is not in the
+// given list of bindings.
 func (f *bindingsFlags) dropListed(cmd *cobra.Command, s *cli.Streams, list []api.Binding) error {
 	text, err := s.ReadText(f.dropFile, maxBindingLine*api.MaxBindings)
 	if err != nil {

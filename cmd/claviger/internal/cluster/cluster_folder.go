@@ -60,7 +60,8 @@ type folderNode struct {
 	source    clusterspec.Node // where the configuration comes from
 }
 
-// registerOrderFlags adds the flags of the commands that configure nodes with a manageapi.Order.
+// registerOrderFlags adds the flags of the commands that send orders. An order is a manageapi.Order: a request to a node's
+// setup endpoint that configures the node, and tells it to wait, bootstrap, join or recover.
 func (t *clusterFolder) registerOrderFlags(cmd *cobra.Command) {
 	t.register(cmd)
 	cmd.Flags().StringArrayVar(&t.constraints, "constraint", nil,
@@ -124,7 +125,8 @@ func (t *clusterFolder) readSpec() (err error) {
 	return nil
 }
 
-// readNodes creates a client for each node. It returns the folders that it has ignored as copies.
+// readNodes creates a client for each node. It returns the subfolders that it has ignored, because they are copies of a
+// node's folder.
 func (t *clusterFolder) readNodes() (copies []string, err error) {
 	described, copies, err := clusterspec.ReadNodes(t.dir, t.spec)
 	if err != nil {
@@ -226,7 +228,7 @@ func (t *clusterFolder) verifyNode(ctx context.Context, n *folderNode) error {
 		return cli.Usagef("--constraint is missing; no %s in %s has the node policy", nodeFile, t.dir)
 	}
 
-	view, err := t.attestMachine(ctx, t.streams, n.machineClient, false, lines)
+	view, err := t.attestMachine(ctx, t.streams, n.machineClient, withoutKernelHashes, lines)
 	if errors.Is(err, node.ErrNodePolicy) {
 		return fmt.Errorf("%w\nIf the node policy has changed since the genesis, specify the current constraints with --constraint", err)
 	}
@@ -240,8 +242,8 @@ func (t *clusterFolder) verifyNode(ctx context.Context, n *folderNode) error {
 	return nil
 }
 
-// sendOrder verifies a node, and orders it to enter the state start. An order to wait carries no files. Any other order
-// carries the node's files, with extraConfig appended to its configuration.
+// sendOrder verifies a node, and tells it which state to enter: to wait, bootstrap, join or recover. An order to wait
+// carries no files. Any other order carries the node's files, with extraConfig appended to its configuration.
 func (t *clusterFolder) sendOrder(ctx context.Context, n *folderNode, start manageapi.State, extraConfig []byte) (err error) {
 	if err := t.verifyNode(ctx, n); err != nil {
 		return err
@@ -252,7 +254,7 @@ func (t *clusterFolder) sendOrder(ctx context.Context, n *folderNode, start mana
 	}
 
 	order.Config = slices.Concat(n.rawConfig, extraConfig)
-	if start != manageapi.Founding { // before the bootstrap there is no cluster file
+	if start != manageapi.Founding { // Founding means the bootstrap, before which there is no cluster file
 		order.Cluster, err = t.streams.ReadFile(t.clusterFile(), manageapi.MaxMessage)
 		if err != nil {
 			return err
@@ -301,7 +303,8 @@ func (t *clusterFolder) sendAttachments(ctx context.Context, n *folderNode) erro
 	return management.Stage(ctx, stage)
 }
 
-// archiveOf returns the directory of the archive that a file belongs to, or "" if the file is not part of an archive.
+// archiveOf returns the directory of the archive that a file belongs to, or "" if the file is not part of an archive. An
+// archive is a server's encrypted Raft history. It consists of segments, whose names end in ".records", and a file named "first".
 func archiveOf(name string) string {
 	if strings.HasSuffix(name, ".records") || path.Base(name) == "first" {
 		return path.Dir(name)
@@ -309,22 +312,22 @@ func archiveOf(name string) string {
 	return ""
 }
 
-// filesToKeep selects the files in all that are still needed after a bootstrap or recovery has ended: shares, wrapped
-// roots, final checkpoints, and the files of the newest maxArchives archives. It also returns the number of archives
-// that it has omitted. The archives in preferred count as the newest, because copying a folder changes the modification
-// times of its files. The function sorts all in place.
-func filesToKeep(all, preferred []manageapi.Entry, maxArchives int) (list []manageapi.Entry, omitted int) {
-	slices.SortStableFunc(all, func(a, b manageapi.Entry) int { return b.Modified.Compare(a.Modified) })
+// filesToKeep selects the files that are still needed after a bootstrap or recovery has ended: shares, wrapped roots, final
+// checkpoints, and the files of the newest maxArchives archives. It also returns the number of archives that it has omitted.
+// The preferred archives count as the newest, because copying a folder changes the modification times of its files. As a
+// side effect, it sorts its first argument.
+func filesToKeep(files, preferred []manageapi.Entry, maxArchives int) (list []manageapi.Entry, omitted int) {
+	slices.SortStableFunc(files, func(a, b manageapi.Entry) int { return b.Modified.Compare(a.Modified) })
 
 	// Rank the archives from 1, newest first. Files outside any archive have rank 0, so they are always selected.
 	rank := map[string]int{"": 0}
-	for _, e := range slices.Concat(preferred, all) {
+	for _, e := range slices.Concat(preferred, files) {
 		if _, seen := rank[archiveOf(e.Name)]; !seen {
 			rank[archiveOf(e.Name)] = len(rank)
 		}
 	}
 
-	for _, e := range all {
+	for _, e := range files {
 		isForCeremony := e.Name == manageapi.ClusterFile ||
 			strings.HasPrefix(e.Name, manageapi.RecoveryDir) ||
 			strings.HasPrefix(e.Name, manageapi.GenesisDir)
@@ -566,10 +569,10 @@ func (t *clusterFolder) verifyNodeWithPolicyRefresh(ctx context.Context, n *fold
 // awaitRestart waits until a node's setup endpoint answers. If the node is still serving, it asks the operator to
 // restart the machine, and keeps waiting.
 func (t *clusterFolder) awaitRestart(ctx context.Context, n *folderNode) (*manageapi.Status, error) {
-	status, err := n.awaitStatus(ctx, t.timeout, false, anyStatus)
+	status, err := n.awaitStatus(ctx, t.timeout, failIfServing, anyStatus)
 	if errors.Is(err, errServing) {
 		t.streams.Notice(fmt.Sprintf("node %s is serving. Check 'claviger cluster may-stop', then restart its machine; this command waits", n.config.Slot))
-		return n.awaitStatus(ctx, t.timeout, true, anyStatus)
+		return n.awaitStatus(ctx, t.timeout, waitForRestart, anyStatus)
 	}
 	return status, err
 }

@@ -50,7 +50,7 @@ Google rolls out the firmware, so that restarted nodes are not refused.
 }
 
 // addFirmware builds the statement that adds the entries to the node policy. Each entry differs from a constraint in force
-// only in its firmware, so it is allowed to be as weak as that constraint.
+// only in its firmware, so it may have the same weaknesses as that constraint.
 func (f *policyFlags) addFirmware(c api.Cluster, m *api.Manifest, added []firmware.Entry) (api.AdminBody, []string, error) {
 	for _, e := range added {
 		f.add = append(f.add, firmwareConstraint(e))
@@ -95,6 +95,7 @@ var firmwareTokens = map[attest.TEE]string{attest.TDX: "TD:", attest.SNP: "SNP:"
 func firmwareEntries(constraints []string) (entries []firmware.Entry) {
 	for _, text := range constraints {
 		for _, tee := range []attest.TEE{attest.TDX, attest.SNP} {
+			// Skip constraints on a TPM's PCRs, and SEV-SNP constraints whose measurement also covers the kernel.
 			if strings.Contains(text, " PCR") || (tee == attest.SNP && strings.Contains(text, "KERNEL_HASHES")) {
 				continue
 			}

@@ -92,8 +92,8 @@ type bootstrapPlan struct {
 	Threshold  uint64              `json:"threshold"`
 	Operators  []string            `json:"operators"` // public keys, hex
 	Recipients []string            `json:"recipients"`
-	OpenSlots  uint64              `json:"open_slots"`
-	Moves      *api.MovesAllowance `json:"moves,omitempty"`
+	OpenSlots  uint64              `json:"open_slots"`      // how many machines may join without a ticket that the operators sign for each
+	Moves      *api.MovesAllowance `json:"moves,omitempty"` // the join key, and how often it may reschedule nodes
 	AWS        bool                `json:"aws,omitempty"`   // AWS evidence is allowed
 	World      string              `json:"world,omitempty"` // world file of a simulated cluster
 	Files      []string            `json:"files"`
@@ -107,18 +107,18 @@ type bootstrapPlan struct {
 }
 
 func (f *initFlags) run(ctx context.Context, s *cli.Streams, dir string) error {
-	c, err := f.makePlan(ctx, s, dir)
+	plan, err := f.makePlan(ctx, s, dir)
 	if err != nil {
 		return err
 	}
-	copies, err := f.pinImage(s, c)
+	copies, err := f.pinImage(s, plan)
 	if err != nil {
 		return err
 	}
-	if len(c.reporters) > 0 {
-		c.Warnings = reportedValueWarnings(s, c.NodePolicy, f.image, ".")
+	if len(plan.reporters) > 0 {
+		plan.Warnings = reportedValueWarnings(s, plan.NodePolicy, f.image, ".")
 	}
-	list := append(c.folderFiles(), copies...)
+	list := append(plan.folderFiles(), copies...)
 	_, err = files.CreateAll(dir, list)
 	if errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%w; specify another folder", err)
@@ -126,13 +126,13 @@ func (f *initFlags) run(ctx context.Context, s *cli.Streams, dir string) error {
 	if err != nil {
 		return err
 	}
-	c.Files = files.Names(list)
-	return s.Print(c, c.write)
+	plan.Files = files.Names(list)
+	return s.Print(plan, plan.write)
 }
 
 // makePlan reads all inputs. It rejects anything that the first node or 'cluster approve' would reject later.
 func (f *initFlags) makePlan(ctx context.Context, s *cli.Streams, dir string) (*bootstrapPlan, error) {
-	c := &bootstrapPlan{
+	plan := &bootstrapPlan{
 		Dir:         dir,
 		Name:        f.name,
 		Threshold:   f.threshold,
@@ -143,68 +143,68 @@ func (f *initFlags) makePlan(ctx context.Context, s *cli.Streams, dir string) (*
 	if err != nil {
 		return nil, err
 	}
-	if c.Name == "" {
-		c.Name = filepath.Base(full)
+	if plan.Name == "" {
+		plan.Name = filepath.Base(full)
 	}
-	c.Nodes, err = parseNodes(f.nodes)
+	plan.Nodes, err = parseNodes(f.nodes)
 	if err != nil {
 		return nil, err
 	}
 	if !f.tickets {
-		c.OpenSlots = uint64(len(c.Nodes) - 1)
+		plan.OpenSlots = uint64(len(plan.Nodes) - 1)
 	}
 
-	if err := f.buildNodePolicy(ctx, s, c); err != nil {
+	if err := f.buildNodePolicy(ctx, s, plan); err != nil {
 		return nil, err
 	}
-	c.AWS = f.aws || state.NamesAWS(c.NodePolicy)
-	operators, err := f.readOperators(s, c)
+	plan.AWS = f.aws || state.NamesAWS(plan.NodePolicy)
+	operators, err := f.readOperators(s, plan)
 	if err != nil {
 		return nil, err
 	}
 	if f.moves > 0 {
 		var public string
-		public, c.joinKey = NewKey()
+		public, plan.joinKey = NewKey()
 		moves, err := parseAllowance("the join key", public, "--moves", f.moves)
 		if err != nil {
 			return nil, err
 		}
-		c.Moves = &moves
+		plan.Moves = &moves
 	}
 
 	g := node.Genesis{
-		Name:       c.Name,
-		NodePolicy: c.NodePolicy,
+		Name:       plan.Name,
+		NodePolicy: plan.NodePolicy,
 		Operators:  operators,
-		OpenSlots:  c.OpenSlots,
-		Moves:      c.Moves,
-		Recipients: c.Recipients,
+		OpenSlots:  plan.OpenSlots,
+		Moves:      plan.Moves,
+		Recipients: plan.Recipients,
 		ShareFiles: func([]node.ShareFile) error { return nil },
 	}
 	if err := g.Check(attest.IntelRoot()); err != nil { // any root of trust gives the same result
 		return nil, &cli.UsageError{Err: err}
 	}
-	return c, nil
+	return plan, nil
 }
 
-// buildNodePolicy sets the node policy of c from --constraint and from the machines. If the machines are simulated, it
-// also sets the world.
-func (f *initFlags) buildNodePolicy(ctx context.Context, s *cli.Streams, c *bootstrapPlan) (err error) {
+// buildNodePolicy sets the plan's node policy from --constraint and from the machines. If the machines are simulated, it
+// also records the file of their simulated world.
+func (f *initFlags) buildNodePolicy(ctx context.Context, s *cli.Streams, plan *bootstrapPlan) (err error) {
 	if len(f.here)+len(f.constraints) == 0 && !f.fromNodes {
 		return cli.Usagef("--here is missing; run 'claviger here >here.txt' on a machine with the nodes' image, or give --from-nodes or --constraint")
 	}
-	c.NodePolicy, err = nodeConstraints("--constraint", f.constraints)
+	plan.NodePolicy, err = nodeConstraints("--constraint", f.constraints)
 	if err != nil {
 		return err
 	}
-	simulated, err := f.addMachineConstraints(ctx, s, c)
+	simulated, err := f.addMachineConstraints(ctx, s, plan)
 	if err != nil {
 		return err
 	}
 
-	slices.Sort(c.NodePolicy)
-	c.NodePolicy = slices.Compact(c.NodePolicy)
-	for _, line := range c.NodePolicy {
+	slices.Sort(plan.NodePolicy)
+	plan.NodePolicy = slices.Compact(plan.NodePolicy)
+	for _, line := range plan.NodePolicy {
 		if err := checkNewConstraint(line); err != nil {
 			return err
 		}
@@ -213,20 +213,20 @@ func (f *initFlags) buildNodePolicy(ctx context.Context, s *cli.Streams, c *boot
 		return nil
 	}
 
-	c.World, err = connect.FindWorld(s, f.sim)
+	plan.World, err = connect.FindWorld(s, f.sim)
 	if err != nil {
 		return err
 	}
-	if _, err := (&connect.Flags{Streams: s, Sim: c.World}).World(); err != nil {
+	if _, err := (&connect.Flags{Streams: s, Sim: plan.World}).World(); err != nil {
 		return err
 	}
-	c.World, err = filepath.Abs(c.World)
+	plan.World, err = filepath.Abs(plan.World)
 	return err
 }
 
 // addMachineConstraints adds the constraint of each machine to the node policy, from the files of --here or from the
 // nodes themselves. It reports whether the cluster is simulated, and refuses a mix of simulated and real machines.
-func (f *initFlags) addMachineConstraints(ctx context.Context, s *cli.Streams, c *bootstrapPlan) (simulated bool, err error) {
+func (f *initFlags) addMachineConstraints(ctx context.Context, s *cli.Streams, plan *bootstrapPlan) (simulated bool, err error) {
 	simulated = f.sim != ""
 	names := f.here
 	if f.fromNodes {
@@ -236,7 +236,7 @@ func (f *initFlags) addMachineConstraints(ctx context.Context, s *cli.Streams, c
 	for i, name := range names {
 		var m machine
 		if f.fromNodes {
-			m, err = queryMachine(ctx, s, name, f.sim, c.Dir)
+			m, err = queryMachine(ctx, s, name, f.sim, plan.Dir)
 		} else {
 			m, err = readMachine(s, name)
 		}
@@ -250,7 +250,7 @@ func (f *initFlags) addMachineConstraints(ctx context.Context, s *cli.Streams, c
 
 		if i == 0 && m.Simulated {
 			simulated = true
-			c.kind = m.Kind
+			plan.kind = m.Kind
 		}
 		if m.Simulated != simulated {
 			return false, cli.Usagef(
@@ -262,32 +262,32 @@ func (f *initFlags) addMachineConstraints(ctx context.Context, s *cli.Streams, c
 			return false, err
 		}
 		line := lines[0]
-		c.NodePolicy = append(c.NodePolicy, line)
-		c.reporters[line] = append(c.reporters[line], name)
+		plan.NodePolicy = append(plan.NodePolicy, line)
+		plan.reporters[line] = append(plan.reporters[line], name)
 	}
 	return simulated, nil
 }
 
-// readOperators reads the files of --operator, and adds the operators' keys and share recipients to c.
-func (f *initFlags) readOperators(s *cli.Streams, c *bootstrapPlan) (api.Operators, error) {
-	o := api.Operators{Threshold: c.Threshold}
+// readOperators reads the files of --operator, and adds the operators' keys and share recipients to the plan.
+func (f *initFlags) readOperators(s *cli.Streams, plan *bootstrapPlan) (api.Operators, error) {
+	o := api.Operators{Threshold: plan.Threshold}
 	if len(f.operators) == 0 {
 		return o, cli.Usagef("--operator is missing; ask each operator for the output of 'claviger cluster operator-key --out KEY --share-key SHARE-KEY'")
 	}
-	if c.Threshold < 1 || c.Threshold > uint64(len(f.operators)) {
-		return o, cli.Usagef("--threshold %d: use 1 to %d, which is the number of operators", c.Threshold, len(f.operators))
+	if plan.Threshold < 1 || plan.Threshold > uint64(len(f.operators)) {
+		return o, cli.Usagef("--threshold %d: use 1 to %d, which is the number of operators", plan.Threshold, len(f.operators))
 	}
 	for _, name := range f.operators {
 		key, recipient, err := readPublicKeys(s, name)
 		if err != nil {
 			return o, err
 		}
-		if slices.Contains(c.Operators, key.String()) || slices.Contains(c.Recipients, recipient) {
+		if slices.Contains(plan.Operators, key.String()) || slices.Contains(plan.Recipients, recipient) {
 			return o, cli.Usagef("%s repeats a key from an earlier --operator, so that person would count twice; list each operator once", name)
 		}
 		o.Keys = append(o.Keys, key[:])
-		c.Operators = append(c.Operators, key.String())
-		c.Recipients = append(c.Recipients, recipient)
+		plan.Operators = append(plan.Operators, key.String())
+		plan.Recipients = append(plan.Recipients, recipient)
 	}
 	return o, nil
 }

@@ -87,7 +87,7 @@ func queryMachine(ctx context.Context, s *cli.Streams, address, sim, dir string)
 		return machine{}, err
 	}
 	flags := setupFlags{sim: sim, timeout: defaultNodeTimeout, dir: dir}
-	view, err := flags.attestMachine(ctx, s, c, false, nil)
+	view, err := flags.attestMachine(ctx, s, c, withoutKernelHashes, nil)
 	if err != nil {
 		return machine{}, err
 	}

@@ -17,8 +17,10 @@ const (
 	nodeFile  = clusterspec.NodeFile
 
 	defaultPeerPort = clusterspec.PeerPort
-	apiAbove        = clusterspec.APIAbove
-	adminAbove      = clusterspec.AdminAbove
+	apiAbove        = clusterspec.APIAbove   // offset of a node's API port from its peer port
+	adminAbove      = clusterspec.AdminAbove // offset of its admin port
+
+	withoutGenesis = false // for Spec.NodeConfig: the node does not bootstrap the cluster
 )
 
 // newNode is a node of a cluster that has not been bootstrapped yet.
@@ -65,13 +67,14 @@ func hostPort(host string, port int) string { return net.JoinHostPort(host, strc
 // folderFiles returns the files of the new cluster folder. It generates the setup key.
 func (c *bootstrapPlan) folderFiles() []files.New {
 	public, setupKey := NewKey()
-	spec := c.describe(public)
+	spec := c.buildSpec(public)
 	list := []files.New{
 		{Name: files.Ignore, Content: clusterspec.GitIgnore},
 		{Name: setupKeyFile, Content: setupKey, Secret: true},
 	}
 	for i, slot := range spec.Slots() {
-		config := clusterspec.WithOneLineSections(spec.NodeConfig(slot, i == 0))
+		withGenesis := i == 0
+		config := clusterspec.WithOneLineSections(spec.NodeConfig(slot, withGenesis))
 		list = append(list,
 			files.New{Name: slot + "/" + nodeFile, Content: string(config)},
 			files.New{Name: slot + "/" + clusterspec.SumFile, Content: clusterspec.Sum(config)},
@@ -84,8 +87,8 @@ func (c *bootstrapPlan) folderFiles() []files.New {
 	return append(list, files.New{Name: clusterspec.File, Content: string(spec.Marshal())})
 }
 
-// describe returns the cluster.yaml of the new cluster, with setupKey as its only management key.
-func (c *bootstrapPlan) describe(setupKey string) *clusterspec.Spec {
+// buildSpec returns the cluster.yaml of the new cluster, with setupKey as its only management key.
+func (c *bootstrapPlan) buildSpec(setupKey string) *clusterspec.Spec {
 	genesis := &kdsd.Genesis{Name: c.Name, NodePolicy: c.NodePolicy, OpenSlots: c.OpenSlots, AWS: c.AWS}
 	genesis.Operators.Threshold = c.Threshold
 	genesis.Operators.Keys = c.Operators

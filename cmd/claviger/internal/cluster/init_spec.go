@@ -12,20 +12,20 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// pinImage checks the node policy against --expected and --firmware, and records the pinned image in c. It returns copies
-// of those files for the new cluster folder.
-func (f *initFlags) pinImage(s *cli.Streams, c *bootstrapPlan) (copies []files.New, err error) {
+// pinImage checks the node policy against --expected and --firmware, and records the pinned image in the plan. It returns
+// copies of those files for the new cluster folder.
+func (f *initFlags) pinImage(s *cli.Streams, plan *bootstrapPlan) (copies []files.New, err error) {
 	if f.image.IsZero() {
 		// If the operators have written every constraint themselves, those constraints are the pin.
 		if !f.fromNodes && len(f.here) == 0 {
-			c.image.Constraints = c.NodePolicy
+			plan.image.Constraints = plan.NodePolicy
 		}
 		return nil, nil
 	}
 
 	var world *sim.World
-	if c.World != "" {
-		world, err = (&connect.Flags{Streams: s, Sim: c.World}).World()
+	if plan.World != "" {
+		world, err = (&connect.Flags{Streams: s, Sim: plan.World}).World()
 		if err != nil {
 			return nil, err
 		}
@@ -34,15 +34,15 @@ func (f *initFlags) pinImage(s *cli.Streams, c *bootstrapPlan) (copies []files.N
 	if err != nil {
 		return nil, err
 	}
-	for _, line := range c.NodePolicy {
+	for _, line := range plan.NodePolicy {
 		if err := pins.Check(line); err != nil {
 			return nil, fmt.Errorf(
 				"a node does not run the expected code: %w\nCheck the machines with 'claviger cluster node', and the files of --expected and --firmware", err)
 		}
 	}
 
-	sources := map[string]string{}
-	c.image = f.image.Renamed("", sources)
+	sources := map[string]string{} // maps each file's name in the new folder to its original path; Renamed fills it
+	plan.image = f.image.Renamed("", sources)
 	for _, name := range slices.Sorted(maps.Keys(sources)) {
 		raw, err := s.ReadFile(sources[name], clusterspec.MaxImageFile)
 		if err != nil {

@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	setupDialTimeout = time.Second // short, because a restarting node waits only briefly for the setup key before it joins
+	setupDialTimeout = time.Second // short, because a restarting node waits only briefly for an operator to connect before it joins
 	messageTimeout   = time.Minute // for one request, in addition to the transfer time at minTransferRate
 	minTransferRate  = 100 << 10   // bytes per second
 
@@ -103,8 +103,8 @@ func newSetupClient(address string) (*machineClient, error) {
 	return newMachineClient(hostPort(host, port+apiAbove)), err
 }
 
-// roundTrip sends a request, and passes a successful response to read. The argument size is the length of the request
-// body if there is one, and otherwise the expected length of the response. It extends the timeout.
+// roundTrip sends a request, and calls the read function with a successful response. The timeout grows with size, which is
+// the length of the request body if there is one, and otherwise the expected length of the response.
 func (c *machineClient) roundTrip(ctx context.Context, method, path string, body io.Reader, size int64, read func(*http.Response) error) error {
 	return c.roundTripWithHeader(ctx, method, path, http.Header{}, body, size, read)
 }
@@ -182,10 +182,15 @@ func (c *machineClient) putFile(ctx context.Context, name string, content io.Rea
 	return c.roundTrip(ctx, http.MethodPut, manageapi.FilesPath+name, content, size, drain)
 }
 
-// awaitStatus polls the node's status until wanted accepts it. If the node is serving, it returns errServing at once,
-// unless expectRestart is set.
+// Values for the expectRestart argument of awaitStatus, which decides what happens while the node is serving.
+const (
+	failIfServing  = false // return errServing at once
+	waitForRestart = true  // keep polling
+)
+
+// awaitStatus polls the node's setup endpoint until it reports a status for which isWanted returns true.
 func (c *machineClient) awaitStatus(
-	ctx context.Context, timeout time.Duration, expectRestart bool, wanted func(*manageapi.Status) bool,
+	ctx context.Context, timeout time.Duration, expectRestart bool, isWanted func(*manageapi.Status) bool,
 ) (*manageapi.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -194,7 +199,7 @@ func (c *machineClient) awaitStatus(
 		var s manageapi.Status
 		err := c.callJSON(ctx, manageapi.StatusPath, nil, &s)
 		switch {
-		case err == nil && wanted(&s):
+		case err == nil && isWanted(&s):
 			return &s, nil
 		case err == nil:
 			reason = c.statusError(&s)
@@ -220,7 +225,8 @@ func (c *machineClient) awaitStatus(
 // anyStatus makes awaitStatus return as soon as the node answers.
 func anyStatus(*manageapi.Status) bool { return true }
 
-// needsOperators reports whether a node cannot continue until the operators act.
+// needsOperators reports whether a node cannot continue until the operators act. It may need a file from them, wait for
+// an order, or hold the keys of a new cluster or epoch until they have collected its files.
 func needsOperators(s *manageapi.Status) bool {
 	return s.Awaits != "" || s.State == manageapi.Waiting || s.State == manageapi.Holding
 }

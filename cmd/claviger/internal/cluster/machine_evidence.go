@@ -78,10 +78,14 @@ ADDRESS as for 'claviger cluster init --node'.`,
 	return cmd
 }
 
+// withoutKernelHashes is the usual kernelHashes argument of attestMachine. That argument changes only the constraint in the
+// result, and not the verification; see --kernel-hashes.
+const withoutKernelHashes = false
+
 // attestMachine verifies a machine's evidence, and checks it against nodePolicy unless that is nil. On success it pins c
 // to the attested process. If the evidence is refused, it returns both a view and an error.
 func (f *setupFlags) attestMachine(ctx context.Context, s *cli.Streams, c *machineClient, kernelHashes bool, nodePolicy []string) (*nodeView, error) {
-	status, err := c.awaitStatus(ctx, f.timeout, false, anyStatus)
+	status, err := c.awaitStatus(ctx, f.timeout, failIfServing, anyStatus)
 	if err != nil {
 		return nil, err
 	}
@@ -197,8 +201,9 @@ func nodeConstraintOf(raw []byte, kernelHashes bool) (string, error) {
 	return configIDToken.ReplaceAllString(c.String(), ""), nil
 }
 
-// configIDToken is removed from the constraints that machines report for a node policy. The host chooses MRCONFIGID and a node never
-// reads it, so pinning it protects nothing, and would exclude a replacement machine that has another value.
+// configIDToken matches the MRCONFIGID token, which is removed from the constraints that machines report for a node policy.
+// The host chooses MRCONFIGID and a node never reads it, so pinning it protects nothing, and would exclude a replacement
+// machine that has another value.
 var configIDToken = regexp.MustCompile(` MRCONFIGID:\w+`)
 
 func (v *nodeView) write(w io.Writer) {

@@ -85,7 +85,7 @@ var errOperatorAsJoinKey = cli.Usagef("the join key is an operator's key. Hosts 
 
 // describeMovesChange checks a new allowance against the cluster's state, and describes its effect.
 func describeMovesChange(c api.Cluster, m *api.Manifest, a api.MovesAllowance) (says []string, err error) {
-	now, err := c.Mandate(m)
+	now, err := c.Mandate(m) // the operators and the node policy in force
 	switch {
 	case err != nil:
 		return nil, err

@@ -193,10 +193,11 @@ func readKeyOfOperator(s *cli.Streams, name string, operators *api.Operators, li
 	return key, nil
 }
 
-// wrappedRecipient matches the row of a recipient, with the following words that have only characters of the Bech32 alphabet.
+// wrappedRecipient matches the row "recipient age1…" in the output of 'cluster operator-key'. The match includes any words
+// after it that could be its continuation, because they have only characters of the Bech32 alphabet.
 var wrappedRecipient = regexp.MustCompile(`(?m)recipient\s+age1[0-9a-z]+(\s+[02-9ac-hj-np-z]+)*[ \t\r]*$`)
 
-// maxWrappedRow bounds the work of unwrapRecipient, in bytes.
+// maxWrappedRow is how many bytes of a match unwrapRecipient examines.
 const maxWrappedRow = 8 << 10
 
 // unwrapRecipient joins the lines of a recipient that a mail program has wrapped, which is likely for the 1,959 characters

@@ -26,7 +26,8 @@ type operatorsFlags struct {
 	oldShares               bool
 }
 
-// managementKeyNotice follows a statement that removes an operator. The cluster does not know the machines' management keys.
+// managementKeyNotice is printed after a statement that removes an operator. The statement cannot revoke that operator's
+// management keys, because each machine keeps its own list of them, which the cluster does not know.
 const managementKeyNotice = "this statement revokes no management key. Remove each key that a leaving operator has, such as setup.key, " +
 	"from access in cluster.yaml, and run 'claviger cluster apply'. See docs/how-to/operators.md"
 
@@ -97,7 +98,7 @@ func (f *operatorsFlags) showOperators(cmd *cobra.Command, s *cli.Streams) error
 	}
 	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		v.Now = v.FromLeader(ctx)
-		now, err := v.Now.Mandate(v.Manifest)
+		now, err := v.Now.Mandate(v.Manifest) // the operators and the node policy in force
 		if err != nil {
 			return err
 		}
@@ -124,7 +125,7 @@ func (f *operatorsFlags) showOperators(cmd *cobra.Command, s *cli.Streams) error
 
 // buildChange applies the flags to the current operators, and returns the statement body with its description.
 func (f *operatorsFlags) buildChange(c api.Cluster, m *api.Manifest) (api.AdminBody, []string, error) {
-	now, err := c.Mandate(m)
+	now, err := c.Mandate(m) // the operators and the node policy in force
 	if err != nil {
 		return nil, nil, err
 	}

@@ -22,7 +22,7 @@ import (
 type policyFlags struct {
 	statementFlags
 	add, remove, thenRemove []string
-	acceptWeak              bool // a weak constraint in add causes a warning instead of an error
+	acceptWeak              bool // a weak constraint of --add causes a warning instead of an error
 }
 
 func clusterPolicyCommand(s *cli.Streams) *cobra.Command {
@@ -125,9 +125,9 @@ func (f *policyFlags) addConstraints(list []string) ([]string, error) {
 	return list, nil
 }
 
-// buildFollowingPolicy sets f.then to the policy that results from --then-remove, if that flag is given. The cluster
-// applies it after first, once all members satisfy it. The result describes that policy, and says whether an earlier
-// pending removal is cancelled.
+// buildFollowingPolicy sets f.then to the second policy, which results from --then-remove, if that flag is given. The cluster
+// applies the second policy after the first one, once all members satisfy it. The result describes the second policy, and
+// says whether an earlier pending removal is cancelled.
 func (f *policyFlags) buildFollowingPolicy(c api.Cluster, first *api.NodePolicyChange) (says []string, err error) {
 	if len(c.NextNodePolicy) > 0 {
 		says = append(says, "the pending removal is cancelled")
@@ -153,8 +153,8 @@ func (f *policyFlags) buildFollowingPolicy(c api.Cluster, first *api.NodePolicyC
 	return says, nil
 }
 
-// removeConstraints removes the constraints in texts from list, in place. It returns an error if none would remain. The
-// flag name is for error messages.
+// removeConstraints parses the texts as constraints, and removes them from the list, in place. It returns an error if the
+// list would become empty. The flag name is for error messages.
 func removeConstraints(flag string, list, texts []string) ([]string, error) {
 	for _, text := range texts {
 		constraint, err := userinput.ParseConstraint(flag, text)

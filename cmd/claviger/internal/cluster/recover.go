@@ -148,11 +148,11 @@ which servers 'approve' must account for. The quote must verify under the root o
 		Example: "  claviger cluster recover inspect --report recovery-report.json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			l, err := f.openReport(s, report)
+			verified, err := f.openReport(s, report)
 			if err != nil {
 				return err
 			}
-			return s.Print(l.view, l.view.write)
+			return s.Print(verified.view, verified.view.write)
 		},
 	}
 	cmd.Flags().StringVar(&report, "report", "", "`file` that the recovering enclave wrote")
@@ -204,9 +204,9 @@ func (f *recoverFlags) openReport(s *cli.Streams, name string) (*verifiedReport,
 		return nil, err
 	}
 
-	l := &verifiedReport{report: &r, manifest: m, id: id, judge: j}
-	operators := l.operatorsOf(r.Archive(r.Newest))
-	l.view = &recoveryView{
+	verified := &verifiedReport{report: &r, manifest: m, id: id, judge: j}
+	operators := verified.operatorsOf(r.Archive(r.Newest))
+	verified.view = &recoveryView{
 		ClusterID:      id.String(),
 		Name:           m.Name,
 		Threshold:      signaturesNeeded(operators),
@@ -214,11 +214,11 @@ func (f *recoverFlags) openReport(s *cli.Streams, name string) (*verifiedReport,
 		Simulated:      m.Root.Simulated,
 		RecoveryReport: &r,
 	}
-	return l, nil
+	return verified, nil
 }
 
 // newJudge returns the inputs for verifying a recovering enclave of the cluster with this manifest, and sets
-// f.namedPolicy. The returned function explain adds advice to a verification error.
+// f.namedPolicy. It also returns a function that adds advice to a verification error.
 func (f *recoverFlags) newJudge(s *cli.Streams, manifest []byte) (j node.Judge, explain func(error) error, err error) {
 	m, err := api.ParseManifest(manifest)
 	if err != nil {
@@ -238,6 +238,9 @@ func (f *recoverFlags) newJudge(s *cli.Streams, manifest []byte) (j node.Judge, 
 		return j, nil, cli.Usagef("give either --node-policy or --constraint")
 	case f.policyFile != "":
 		f.namedPolicy, _, err = clusterspec.ReadPolicy(f.policyFile, manifest)
+		if err != nil {
+			return j, nil, err
+		}
 		j.Constraints = f.namedPolicy.Constraints
 	case len(f.constraints) > 0:
 		f.namedPolicy = api.NodePolicy{Constraints: j.Constraints}
@@ -245,7 +248,7 @@ func (f *recoverFlags) newJudge(s *cli.Streams, manifest []byte) (j node.Judge, 
 		f.namedPolicy = m.FirstNodePolicy()
 	}
 	explain = func(err error) error { return t.SimulatedRemedy(m, withRemedy(err)) }
-	return j, explain, err
+	return j, explain, nil
 }
 
 // newJudgeWithTrust combines a root of trust with --constraint, --admit and --bundle.
@@ -290,9 +293,9 @@ func withRemedy(err error) error {
 func signaturesNeeded(o *api.Operators) int { return max(int(o.Threshold), len(o.Keys)/2+1) }
 
 // operatorsOf returns the operators who must sign a recovery from an archive.
-func (l *verifiedReport) operatorsOf(a *node.ArchiveReport) *api.Operators {
+func (v *verifiedReport) operatorsOf(a *node.ArchiveReport) *api.Operators {
 	if a == nil || a.Operators == nil {
-		return &l.manifest.Operators
+		return &v.manifest.Operators
 	}
 	o := &api.Operators{Threshold: a.Operators.Threshold}
 	for _, k := range a.Operators.Keys {
@@ -420,7 +423,8 @@ func archiveNotes(a node.ArchiveReport) (text string) {
 	return text
 }
 
-// writeProofs lists the receipts and final checkpoints, which would expose a rollback of the archives.
+// writeProofs lists the key release receipts and the final checkpoints, which servers sign when they stop permanently. Both
+// would expose a rollback of the archives.
 func (v *recoveryView) writeProofs(w io.Writer) {
 	if len(v.Receipts)+len(v.Finals) == 0 {
 		fmt.Fprint(w, "No receipts or final checkpoints were provided. Without them, a rollback of all archives cannot be detected.\n\n")
@@ -487,7 +491,7 @@ func (v *recoveryView) fateHint(o node.ReportedServer) string {
 	return "no archive was provided"
 }
 
-// findOldServer returns the only server that name identifies, as namesServer defines it.
+// findOldServer returns the only server that has the given slot or id prefix.
 func findOldServer(servers []node.ReportedServer, name string) (node.ReportedServer, error) {
 	var found []node.ReportedServer
 	for _, o := range servers {
@@ -505,15 +509,15 @@ func findOldServer(servers []node.ReportedServer, name string) (node.ReportedSer
 	return node.ReportedServer{}, cli.Usagef("%d servers of the report are called %q: specify one by its server id", len(found), name)
 }
 
-// sourceArchive returns the only readable archive of the server that name identifies. An empty name selects the newest
-// archive.
-func (l *verifiedReport) sourceArchive(name string) (*node.ArchiveReport, error) {
+// sourceArchive returns the only readable archive of the server that has the given slot or id prefix. An empty name selects
+// the newest archive. The source of a recovery is the archive that the new epoch continues.
+func (v *verifiedReport) sourceArchive(name string) (*node.ArchiveReport, error) {
 	if name == "" {
-		name = l.report.Newest.String()
+		name = v.report.Newest.String()
 	}
 	var found []*node.ArchiveReport
-	for i := range l.report.Archives {
-		if a := &l.report.Archives[i]; a.Problem == "" && namesServer(name, a.Slot, a.ServerID) {
+	for i := range v.report.Archives {
+		if a := &v.report.Archives[i]; a.Problem == "" && namesServer(name, a.Slot, a.ServerID) {
 			found = append(found, a)
 		}
 	}

@@ -14,33 +14,36 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// checkAbandonedRoot refuses a statement that would give up the root secret of an epoch after the source's, unless
-// --abandon-root names that epoch. Every recovery generates a new root secret. If that root is lost, so are all keys that
-// were created or rotated under it.
-func (f *recoverApproveFlags) checkAbandonedRoot(s *cli.Streams, l *verifiedReport, st *api.RecoveryStatement) error {
-	entries := journal.ReadIntact(s, append(journal.Paths(f.keys...), f.journals...), l.id)
-	last, err := f.lastKnownEpoch(s, l, entries)
+// checkAbandonedRoot refuses a statement that would give up a root secret, unless --abandon-root names that root's epoch.
+// This can happen if the source, the archive that the recovery continues, is not from the last epoch. Every recovery
+// generates a new root secret. If that root is lost, so are all keys that were created or rotated under it.
+func (f *recoverApproveFlags) checkAbandonedRoot(s *cli.Streams, verified *verifiedReport, st *api.RecoveryStatement) error {
+	entries := journal.ReadIntact(s, append(journal.Paths(f.keys...), f.journals...), verified.id)
+	last, err := f.lastKnownEpoch(s, verified, entries)
 	if err != nil {
 		return err
 	}
-	if last <= st.Source.Epoch || holdsRootOf(l.report, st, last) {
+	if last <= st.Source.Epoch || holdsRootOf(verified.report, st, last) {
 		return nil
 	}
-	earlier := describeEarlierAbandoned(l.report, st, f.folderEpoch, entries, last)
+	earlier := describeEarlierAbandoned(verified.report, st, f.folderEpoch, entries, last)
 	if f.abandonRoot == last {
 		s.Notice(fmt.Sprintf("warning: this recovery abandons the root secret of epoch %d%s", last, earlier))
 		return nil
 	}
-	return cli.Usagef("this recovery would abandon the root secret of epoch %d, and all data that was encrypted under it; nothing was signed.\n"+
-		"%s\n"+
-		"To keep that root, start again with a snapshot of epoch %[1]d, or with its file roots-%[3]d-*.wrapped in collected/data of the cluster folder. The old nodes' disks have it too.\n"+
-		"Only if that epoch was never opened, or every copy of the file is lost, add --abandon-root %[1]d%[4]s",
-		last, describeDependents(entries, st.Source.Epoch), generationOf(entries, last, st.Generation), earlier)
+	dependents := describeDependents(entries, st.Source.Epoch)
+	generation := generationOf(entries, last, st.Generation)
+	howToKeep := fmt.Sprintf("To keep that root, start again with a snapshot of epoch %d, or with its file roots-%d-*.wrapped "+
+		"in collected/data of the cluster folder. The old nodes' disks have it too.", last, generation)
+	howToAbandon := fmt.Sprintf("Only if that epoch was never opened, or every copy of the file is lost, add --abandon-root %d%s", last, earlier)
+	return cli.Usagef("this recovery would abandon the root secret of epoch %d, and all data that was encrypted under it; nothing was signed.\n%s\n%s\n%s",
+		last, dependents, howToKeep, howToAbandon)
 }
 
-// describeEarlierAbandoned returns a warning about the known epochs between the source's and last whose roots the enclave
-// does not have, or "" if there are none. The last epoch may never have been opened, while an earlier one has data.
-func describeEarlierAbandoned(report *node.RecoveryReport, st *api.RecoveryStatement, folderEpoch uint64, entries []journal.Entry, last uint64) string {
+// describeEarlierAbandoned returns a warning about further roots that the enclave does not have, or "" if there are none. It
+// considers the known epochs after the source's epoch and before lastEpoch. They matter because lastEpoch may never have
+// been opened, while an earlier epoch has data.
+func describeEarlierAbandoned(report *node.RecoveryReport, st *api.RecoveryStatement, folderEpoch uint64, entries []journal.Entry, lastEpoch uint64) string {
 	known := []uint64{folderEpoch}
 	for _, e := range entries {
 		known = append(known, e.Epoch)
@@ -51,7 +54,7 @@ func describeEarlierAbandoned(report *node.RecoveryReport, st *api.RecoveryState
 	slices.Sort(known)
 	var lacking []string
 	for _, epoch := range slices.Compact(known) {
-		if epoch > st.Source.Epoch && epoch < last && !holdsRootOf(report, st, epoch) {
+		if epoch > st.Source.Epoch && epoch < lastEpoch && !holdsRootOf(report, st, epoch) {
 			lacking = append(lacking, fmt.Sprint(epoch))
 		}
 	}
@@ -64,20 +67,20 @@ func describeEarlierAbandoned(report *node.RecoveryReport, st *api.RecoveryState
 
 // lastKnownEpoch returns the highest epoch that another enclave has opened, or may have opened because an operator signed
 // for it. It consults the cluster folder, the journals and the signers' KEY.epochs files.
-func (f *recoverApproveFlags) lastKnownEpoch(s *cli.Streams, l *verifiedReport, entries []journal.Entry) (uint64, error) {
+func (f *recoverApproveFlags) lastKnownEpoch(s *cli.Streams, verified *verifiedReport, entries []journal.Entry) (uint64, error) {
 	last := f.folderEpoch
 	for _, e := range entries {
 		last = max(last, e.Epoch)
-		if signed, err := api.ParseRecovery(e.Recovery); err == nil && signed.Enclave != l.report.Enclave {
+		if signed, err := api.ParseRecovery(e.Recovery); err == nil && signed.Enclave != verified.report.Enclave {
 			last = max(last, signed.Epoch)
 		}
 	}
-	remembered, err := rememberedEpochs(s, f.keys, l.id)
+	remembered, err := rememberedEpochs(s, f.keys, verified.id)
 	if err != nil {
 		return 0, err
 	}
 	for _, r := range remembered {
-		if r.Enclave != l.report.Enclave {
+		if r.Enclave != verified.report.Enclave {
 			last = max(last, r.Epoch)
 		}
 	}
@@ -99,14 +102,14 @@ func holdsRootOf(report *node.RecoveryReport, st *api.RecoveryStatement, epoch u
 }
 
 // generationOf returns the generation of an epoch's root, if a journal has the statement that opened that epoch. If not,
-// it returns otherwise.
-func generationOf(entries []journal.Entry, epoch, otherwise uint64) uint64 {
+// it returns the fallback.
+func generationOf(entries []journal.Entry, epoch, fallback uint64) uint64 {
 	for _, e := range entries {
 		if signed, err := api.ParseRecovery(e.Recovery); err == nil && signed.Epoch == epoch {
 			return signed.Generation
 		}
 	}
-	return otherwise
+	return fallback
 }
 
 // describeDependents lists the policies that, according to the journals, were created or rotated under the root of an

@@ -23,7 +23,8 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// recoverApproveFlags are the flags of 'recover approve'.
+// recoverApproveFlags are the flags of 'recover approve'. Its statement names the source, which is the archive that the new
+// epoch continues, and the fate of each old server: stopped, destroyed or lost.
 type recoverApproveFlags struct {
 	recoverFlags
 	rejoinTerms              termsFlags
@@ -134,11 +135,11 @@ func (f *recoverApproveFlags) run(s *cli.Streams) error {
 		}
 	}
 
-	l, err := f.openReport(s, f.report)
+	verified, err := f.openReport(s, f.report)
 	if err != nil {
 		return err
 	}
-	view, raw, err := f.prepareStatement(s, l)
+	view, raw, err := f.prepareStatement(s, verified)
 	if err != nil {
 		return err
 	}
@@ -149,13 +150,13 @@ func (f *recoverApproveFlags) run(s *cli.Streams) error {
 		return s.Print(view, view.write)
 	}
 
-	if err := f.checkMemories(s, l, raw, view.Statement); err != nil {
+	if err := f.checkMemories(s, verified, raw, view.Statement); err != nil {
 		return err
 	}
-	if err := f.checkAbandonedRoot(s, l, view.Statement); err != nil {
+	if err := f.checkAbandonedRoot(s, verified, view.Statement); err != nil {
 		return err
 	}
-	if err := f.signAndWrite(s, l, raw, view); err != nil {
+	if err := f.signAndWrite(s, verified, raw, view); err != nil {
 		return err
 	}
 	return s.Print(view, view.write)
@@ -163,20 +164,20 @@ func (f *recoverApproveFlags) run(s *cli.Streams) error {
 
 // prepareStatement builds the recovery statement from the flags and the report. It returns the statement both for display
 // and in its encoded form.
-func (f *recoverApproveFlags) prepareStatement(s *cli.Streams, l *verifiedReport) (*statementView, []byte, error) {
-	statement, err := f.buildStatement(l)
+func (f *recoverApproveFlags) prepareStatement(s *cli.Streams, verified *verifiedReport) (*statementView, []byte, error) {
+	statement, err := f.buildStatement(verified)
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := f.checkJournals(s, l, statement); err != nil {
+	if err := f.checkJournals(s, verified, statement); err != nil {
 		return nil, nil, err
 	}
-	operators := l.operatorsOf(l.report.Archive(statement.Source.ServerID))
+	operators := verified.operatorsOf(verified.report.Archive(statement.Source.ServerID))
 	view := &statementView{Statement: statement, Needed: signaturesNeeded(operators)}
-	if err := f.admitBuild(l, view); err != nil {
+	if err := f.admitBuild(verified, view); err != nil {
 		return nil, nil, err
 	}
-	if err := f.addTerms(l, view); err != nil {
+	if err := f.addTerms(verified, view); err != nil {
 		return nil, nil, err
 	}
 	raw, err := statement.Marshal()
@@ -188,17 +189,18 @@ func (f *recoverApproveFlags) prepareStatement(s *cli.Streams, l *verifiedReport
 	return view, raw, nil
 }
 
-// checkJournals requires --accept-lost-entries if a journal is ahead of the source. If the report lists a closed archive,
-// it only warns, because that archive may still contain the missing entries, and the flag would discard them.
-func (f *recoverApproveFlags) checkJournals(s *cli.Streams, l *verifiedReport, st *api.RecoveryStatement) error {
+// checkJournals requires --accept-lost-entries if a signer's journal is ahead of the source. It only warns if the report
+// lists a closed archive, which the enclave cannot decrypt yet. That archive may still contain the missing entries, and the
+// flag would discard them.
+func (f *recoverApproveFlags) checkJournals(s *cli.Streams, verified *verifiedReport, st *api.RecoveryStatement) error {
 	for _, name := range f.journals {
-		if len(journal.ReadIntact(s, []string{name}, l.id)) == 0 {
+		if len(journal.ReadIntact(s, []string{name}, verified.id)) == 0 {
 			s.Notice("warning: --journal " + name + " is missing, or has no entry of this cluster")
 		}
 	}
 	err := journal.CheckRecovery(s, append(journal.Paths(f.keys...), f.journals...), st)
-	isClosed := func(a node.ArchiveReport) bool { return isClosedArchive(l.report, a) }
-	if err != nil && slices.ContainsFunc(l.report.Archives, isClosed) {
+	isClosed := func(a node.ArchiveReport) bool { return isClosedArchive(verified.report, a) }
+	if err != nil && slices.ContainsFunc(verified.report.Archives, isClosed) {
 		s.Notice("warning: a journal is ahead of the source; unless a CLOSED archive is newer, run 'claviger repair' after the recovery")
 		return nil
 	}
@@ -212,8 +214,8 @@ var errNotReviewed = errors.New("the statement differs from the one that you rev
 	"Review it again without --key. Nothing was signed; the statement would have been")
 
 // buildStatement derives the recovery statement from the flags and the report.
-func (f *recoverApproveFlags) buildStatement(l *verifiedReport) (*api.RecoveryStatement, error) {
-	source, err := l.sourceArchive(f.source)
+func (f *recoverApproveFlags) buildStatement(verified *verifiedReport) (*api.RecoveryStatement, error) {
+	source, err := verified.sourceArchive(f.source)
 	if err != nil {
 		return nil, err
 	}
@@ -222,15 +224,15 @@ func (f *recoverApproveFlags) buildStatement(l *verifiedReport) (*api.RecoverySt
 	}
 	st := &api.RecoveryStatement{
 		Label:      api.RecoveryLabel,
-		ClusterID:  l.id,
+		ClusterID:  verified.id,
 		Epoch:      f.epoch,
 		Generation: source.Generation + 1,
 		Source:     source.Source(),
-		Enclave:    l.report.Enclave,
+		Enclave:    verified.report.Enclave,
 	}
 
 	var newestEpoch uint64
-	for _, a := range l.report.Archives {
+	for _, a := range verified.report.Archives {
 		newestEpoch = max(newestEpoch, a.Epoch)
 	}
 	if st.Epoch == 0 {
@@ -240,7 +242,7 @@ func (f *recoverApproveFlags) buildStatement(l *verifiedReport) (*api.RecoverySt
 		return nil, cli.Usagef("--epoch %d: epoch %d was already used; choose a higher one", st.Epoch, newestEpoch)
 	}
 
-	st.Old, err = f.assignFates(node.AccountFor(l.report.Servers, source.Epoch))
+	st.Old, err = f.assignFates(node.AccountFor(verified.report.Servers, source.Epoch))
 	if err != nil {
 		return nil, err
 	}
@@ -249,12 +251,12 @@ func (f *recoverApproveFlags) buildStatement(l *verifiedReport) (*api.RecoverySt
 }
 
 // admitBuild adds a node policy change to view if the source's node policy does not allow the recovering build.
-func (f *recoverApproveFlags) admitBuild(l *verifiedReport, view *statementView) error {
-	at := slices.IndexFunc(l.report.Archives, func(a node.ArchiveReport) bool {
+func (f *recoverApproveFlags) admitBuild(verified *verifiedReport, view *statementView) error {
+	at := slices.IndexFunc(verified.report.Archives, func(a node.ArchiveReport) bool {
 		return a.Problem == "" && a.ServerID == view.Statement.Source.ServerID
 	})
-	a := &l.report.Archives[at] // buildStatement has already found this archive
-	isAllowed := a.Admit == 0   // otherwise Admit is the sequence number for the policy change
+	a := &verified.report.Archives[at] // buildStatement has already found this archive
+	isAllowed := a.Admit == 0          // otherwise Admit is the sequence number for the policy change
 	switch {
 	case isAllowed && len(f.admit) == 0:
 		return nil
@@ -275,14 +277,14 @@ func (f *recoverApproveFlags) admitBuild(l *verifiedReport, view *statementView)
 	}
 	slices.Sort(view.Admits.Constraints)
 	view.Admits.Constraints = slices.Compact(view.Admits.Constraints)
-	view.policyStatement, err = api.NewAdmin(l.id, view.Statement.Epoch, a.Admit, view.Admits)
+	view.policyStatement, err = api.NewAdmin(verified.id, view.Statement.Epoch, a.Admit, view.Admits)
 	return err
 }
 
 // addTerms adds the terms on which the other nodes rejoin, if the flags specify any, and binds the statement to them.
-func (f *recoverApproveFlags) addTerms(l *verifiedReport, view *statementView) (err error) {
-	source := l.report.Archive(view.Statement.Source.ServerID)
-	view.Terms, err = f.rejoinTerms.buildTerms(view.Statement, source, l.operatorsOf(source))
+func (f *recoverApproveFlags) addTerms(verified *verifiedReport, view *statementView) (err error) {
+	source := verified.report.Archive(view.Statement.Source.ServerID)
+	view.Terms, err = f.rejoinTerms.buildTerms(view.Statement, source, verified.operatorsOf(source))
 	if err != nil || view.Terms == nil {
 		return err
 	}
@@ -307,7 +309,7 @@ func (f *recoverApproveFlags) checkAccepted(old []api.OldServer, source *node.Ar
 		return cli.Usagef("--accept-lost-servers: no server is listed as lost; to accept writes that the source lacks, use --accept-lost-entries")
 	case !f.acceptLostEntries && isFromSnapshot(folderOfDocument(f.report)):
 		return errSnapshotLosesWrites
-	case source.Leaves != "" && !f.acceptLostEntries:
+	case source.Leaves != "" && !f.acceptLostEntries: // Leaves describes the entries that are lost with this source
 		return cli.Usagef("%s; choose another --source, or pass --accept-lost-entries to accept the loss of the writes that the source lacks", source.Leaves)
 	}
 	return nil
@@ -409,7 +411,7 @@ type recoverySignatures struct {
 	terms      *companionSignatures
 }
 
-// addFromFile adds the approvals from another operator's file, which must be for exactly the statement ours.
+// addFromFile adds the approvals from another operator's file, which must be for exactly the same statement as ours.
 func (r *recoverySignatures) addFromFile(theirs node.RecoveryApprovals, ours *api.RecoveryStatement) error {
 	if !bytes.Equal(theirs.Statement, r.statement.Message) {
 		return fmt.Errorf("%w: %s", errOtherStatement, describeRecoveryDifference(theirs.Statement, ours))
@@ -449,10 +451,10 @@ func (r *recoverySignatures) toApprovals() node.RecoveryApprovals {
 	return approvals
 }
 
-// signAndWrite collects the approvals of the encoded statement raw from --with, adds those of --key, and writes them
-// all to a file. It records the signers and the file in view.
-func (f *recoverApproveFlags) signAndWrite(s *cli.Streams, l *verifiedReport, raw []byte, view *statementView) (err error) {
-	operators := l.operatorsOf(l.report.Archive(view.Statement.Source.ServerID))
+// signAndWrite collects the statement's approvals from --with, adds those of --key, and writes them all to a file. The
+// statement is passed both encoded and in view. The signers and the file are recorded in view.
+func (f *recoverApproveFlags) signAndWrite(s *cli.Streams, verified *verifiedReport, raw []byte, view *statementView) (err error) {
+	operators := verified.operatorsOf(verified.report.Archive(view.Statement.Source.ServerID))
 	signed := recoverySignatures{
 		statement:  signatures{Operators: operators, Message: raw},
 		nodePolicy: newCompanionSignatures(operators, view.policyStatement),
@@ -468,7 +470,7 @@ func (f *recoverApproveFlags) signAndWrite(s *cli.Streams, l *verifiedReport, ra
 		}
 	}
 	for _, name := range f.keys {
-		key, err := f.readKeyAndRecordEpoch(s, l, name, operators, raw, view.Statement)
+		key, err := f.readKeyAndRecordEpoch(s, verified, name, operators, raw, view.Statement)
 		if err != nil {
 			return err
 		}
@@ -492,10 +494,11 @@ func (f *recoverApproveFlags) signAndWrite(s *cli.Streams, l *verifiedReport, ra
 	return err
 }
 
-// readKeyAndRecordEpoch reads an operator's key, and checks that it has signed no other statement for the epoch. It
-// records the statement in KEY.epochs and in the journal before it returns the key, so before any signature exists.
+// readKeyAndRecordEpoch reads an operator's key, and checks that it has signed no other statement for the epoch. It then
+// records the statement in the key's journal and in KEY.epochs, the file that lists the epochs which the key has signed. The
+// record therefore exists before any signature does.
 func (f *recoverApproveFlags) readKeyAndRecordEpoch(
-	s *cli.Streams, l *verifiedReport, name string, operators *api.Operators, raw []byte, st *api.RecoveryStatement,
+	s *cli.Streams, verified *verifiedReport, name string, operators *api.Operators, raw []byte, st *api.RecoveryStatement,
 ) (ed25519.PrivateKey, error) {
 	if name == "-" {
 		return nil, cli.Usagef("--key -: the key must be in a file, because the signed epochs are recorded next to it")
@@ -504,24 +507,24 @@ func (f *recoverApproveFlags) readKeyAndRecordEpoch(
 	if err != nil {
 		return nil, err
 	}
-	memory, r, err := f.checkMemory(s, l, name, raw, st)
+	memory, r, err := f.checkMemory(s, verified, name, raw, st)
 	if err != nil {
 		return nil, err
 	}
 	if err := memory.recordSignature(name, r); err != nil {
 		return nil, err
 	}
-	journal.RecordOperator(s, map[string]ed25519.PrivateKey{name: key}, journal.Entry{Cluster: l.id, Recovery: raw})
+	journal.RecordOperator(s, map[string]ed25519.PrivateKey{name: key}, journal.Entry{Cluster: verified.id, Recovery: raw})
 	return key, nil
 }
 
 // checkMemory returns an error if the KEY.epochs file of a key forbids it to sign the statement. Otherwise it returns
 // the content of that file, and the entry to add to it.
 func (f *recoverApproveFlags) checkMemory(
-	s *cli.Streams, l *verifiedReport, key string, raw []byte, st *api.RecoveryStatement,
+	s *cli.Streams, verified *verifiedReport, key string, raw []byte, st *api.RecoveryStatement,
 ) (*epochMemory, rememberedEpoch, error) {
 	r := rememberedEpoch{
-		ClusterID:  l.id,
+		ClusterID:  verified.id,
 		Epoch:      st.Epoch,
 		Statement:  sha256.Sum256(raw),
 		NodePolicy: st.Source.NodePolicy,
@@ -538,9 +541,9 @@ func (f *recoverApproveFlags) checkMemory(
 }
 
 // checkMemories calls checkMemory for all keys, so that none of them signs unless all of them may.
-func (f *recoverApproveFlags) checkMemories(s *cli.Streams, l *verifiedReport, raw []byte, st *api.RecoveryStatement) error {
+func (f *recoverApproveFlags) checkMemories(s *cli.Streams, verified *verifiedReport, raw []byte, st *api.RecoveryStatement) error {
 	for _, key := range f.keys {
-		if _, _, err := f.checkMemory(s, l, key, raw, st); err != nil {
+		if _, _, err := f.checkMemory(s, verified, key, raw, st); err != nil {
 			return err
 		}
 	}

@@ -71,8 +71,8 @@ const (
 // memoryFile returns the path of KEY.epochs for a key file. It resolves symbolic links, so that all paths to a key share
 // the same file.
 func memoryFile(key string) string {
-	if real, err := filepath.EvalSymlinks(key); err == nil {
-		key = real
+	if target, err := filepath.EvalSymlinks(key); err == nil {
+		key = target
 	}
 	return key + ".epochs"
 }
@@ -133,7 +133,7 @@ func readMemoryFile(s *cli.Streams, name string) (*epochMemory, error) {
 }
 
 // checkMaySign returns an error if the key must not sign the recovery r, whose source archive is from sourceEpoch. The
-// list ended names the enclaves that the operator has declared to be stopped.
+// last argument lists the enclaves that the operator has declared to be stopped, with --ended.
 func (m *epochMemory) checkMaySign(r rememberedEpoch, sourceEpoch uint64, ended []string) error {
 	for _, old := range m.Clusters {
 		if old.ClusterID != r.ClusterID {

@@ -136,7 +136,7 @@ func (f *returnFlags) checkFlags() error {
 			"--share requires the current node policy, so that a revoked build cannot obtain your share. Pass each constraint with --constraint, " +
 				"as 'claviger cluster policy' last showed them, or use --node-policy with the file of your own cluster folder, or --genesis-policy if it never changed")
 	}
-	return files.Keeps(f.out, slices.Concat(f.shares, f.shareKeys, f.operatorKeys, journal.Paths(f.operatorKeys...)))
+	return files.Keeps(f.out, slices.Concat(f.shares, f.shareKeys, f.operatorKeys, journal.Paths(f.operatorKeys...))) // --out must not overwrite these files
 }
 
 // verifyRequest checks the enclave's request against the flags, and then against the journals of the shares' owners.

@@ -139,7 +139,7 @@ func (r *recoveryRun) run(ctx context.Context) error {
 		return err
 	}
 
-	s, err := r.target.awaitStatus(ctx, r.timeout, false, needsOperators)
+	s, err := r.target.awaitStatus(ctx, r.timeout, failIfServing, needsOperators)
 	if err != nil {
 		return err
 	}
@@ -148,7 +148,7 @@ func (r *recoveryRun) run(ctx context.Context) error {
 		return r.endRehearsal(ctx, file)
 	case r.rehearse && !s.Rehearsed.IsZero():
 		return r.endSharesRehearsal(ctx, file)
-	case !r.rehearse && s.State == manageapi.Holding && !s.Unfinished:
+	case !r.rehearse && s.State == manageapi.Holding && !s.Unfinished: // the node has the keys of a new epoch; Unfinished would mean a bootstrap
 		return r.finishRecovery(ctx, file)
 	case s.State == wanted:
 		return r.fetchDocument(ctx, s)
@@ -156,7 +156,7 @@ func (r *recoveryRun) run(ctx context.Context) error {
 	return r.target.statusError(s)
 }
 
-// advanceTarget starts the target's enclave in the state wanted. If that enclave is already running, it uploads the
+// advanceTarget starts the target's enclave in the wanted state. If that enclave is already running, it uploads the
 // operators' response instead.
 func (r *recoveryRun) advanceTarget(ctx context.Context, wanted manageapi.State) error {
 	s, err := r.awaitTarget(ctx)
@@ -166,7 +166,7 @@ func (r *recoveryRun) advanceTarget(ctx context.Context, wanted manageapi.State)
 	switch {
 	case s.State == manageapi.Holding:
 		return nil // the node has the keys already, and only waits for its files to be collected
-	case s.State != wanted || !s.Yours || r.again:
+	case s.State != wanted || !s.Yours || r.again: // Yours means that the node accepts our management key
 		return r.startRecovery(ctx, wanted)
 	case r.rehearse && s.Awaits != node.RecoverySharesFile:
 		return nil // a rehearsal must never deliver approvals
@@ -180,7 +180,7 @@ func (r *recoveryRun) awaitTarget(ctx context.Context) (*manageapi.Status, error
 	if r.rehearse {
 		return r.awaitRestart(ctx, r.target)
 	}
-	s, err := r.target.awaitStatus(ctx, r.timeout, false, anyStatus)
+	s, err := r.target.awaitStatus(ctx, r.timeout, failIfServing, anyStatus)
 	if errors.Is(err, errServing) {
 		return nil, fmt.Errorf("%w. If the cluster is not recovered yet, LEAVE THAT NODE RUNNING: specify it with --survivor, and another one with --on", err)
 	}
@@ -193,7 +193,7 @@ func (r *recoveryRun) endSharesRehearsal(ctx context.Context, file *clusterfile.
 	if err := r.verifyNode(ctx, r.target); err != nil {
 		return err
 	}
-	s, err := r.target.awaitStatus(ctx, r.timeout, false, anyStatus)
+	s, err := r.target.awaitStatus(ctx, r.timeout, failIfServing, anyStatus)
 	if err != nil || s.Rehearsed != file.ClusterID {
 		return errors.Join(fmt.Errorf("the verified node has not rehearsed cluster %s; repeat this command", file.ClusterID), err)
 	}
@@ -235,10 +235,11 @@ func (r *recoveryRun) newSpareNode(address string) (*folderNode, error) {
 	spec.Nodes = map[string]string{"spare": address}
 	spec.Moves = 0
 	maps.DeleteFunc(spec.Settings, func(key string, _ any) bool { return key != "collateral" })
-	return r.parseNode("", spec.NodeConfig("spare", false))
+	return r.parseNode("", spec.NodeConfig("spare", withoutGenesis))
 }
 
-// startRecovery uploads all files that the enclave needs to the target, and starts the enclave in the state start.
+// startRecovery uploads all files that the enclave needs to the target, and starts the enclave in the given state, which is
+// Recovering or Rehearsing.
 func (r *recoveryRun) startRecovery(ctx context.Context, start manageapi.State) error {
 	if err := r.sendOrder(ctx, r.target, manageapi.Waiting, nil); err != nil {
 		return err
@@ -274,8 +275,8 @@ func (r *recoveryRun) copyDisks(ctx context.Context) (map[*folderNode]diskCopy, 
 		}
 		disk, err := r.copyAnyDisk(ctx, n)
 		if err != nil {
-			return nil, fmt.Errorf("node %s: %w\nIf it still runs, leave it running, and add --survivor %[1]s. If its disk is gone, add --without %[1]s",
-				slot, err)
+			return nil, fmt.Errorf("node %s: %w\nIf it still runs, leave it running, and add --survivor %s. If its disk is gone, add --without %s",
+				slot, err, slot, slot)
 		}
 		disks[n] = disk
 	}
@@ -288,7 +289,7 @@ func (r *recoveryRun) copyAnyDisk(ctx context.Context, n *folderNode) (diskCopy,
 	if n == r.target {
 		return r.copyDisk(ctx, n, r.archivesPerNode())
 	}
-	view, err := r.attestMachine(ctx, r.streams, n.machineClient, false, nil)
+	view, err := r.attestMachine(ctx, r.streams, n.machineClient, withoutKernelHashes, nil)
 	if err != nil {
 		return diskCopy{}, err
 	}
@@ -356,10 +357,10 @@ func (r *recoveryRun) removeDocuments() error {
 	return nil
 }
 
-// uploadResponse uploads the file name that the enclave waits for, if the operators have written it.
-func (r *recoveryRun) uploadResponse(ctx context.Context, name string) error {
+// uploadResponse uploads the file that the enclave waits for, if the operators have written it.
+func (r *recoveryRun) uploadResponse(ctx context.Context, awaited string) error {
 	var response any
-	switch name {
+	switch awaited {
 	case node.RecoverySharesFile:
 		response = new([]node.SealedShare)
 	case node.RecoveryApprovalsFile:
@@ -367,11 +368,11 @@ func (r *recoveryRun) uploadResponse(ctx context.Context, name string) error {
 	default:
 		return nil
 	}
-	if !r.documents.Has(name) {
+	if !r.documents.Has(awaited) {
 		return nil
 	}
 
-	local := r.documentPath(name)
+	local := r.documentPath(awaited)
 	raw, err := r.streams.ReadText(local, node.MaxRecoveryFile)
 	if err != nil {
 		return fmt.Errorf("%s: %w", local, err)
@@ -385,7 +386,7 @@ func (r *recoveryRun) uploadResponse(ctx context.Context, name string) error {
 			return fmt.Errorf("%s: %w, and with the next --epoch", local, errSnapshotLosesWrites)
 		}
 	}
-	return r.target.putFile(ctx, manageapi.RecoveryDir+name, bytes.NewReader(raw), int64(len(raw)))
+	return r.target.putFile(ctx, manageapi.RecoveryDir+awaited, bytes.NewReader(raw), int64(len(raw)))
 }
 
 // fetchDocument downloads the request or report that the operators must answer next, and prints the command to run.
@@ -456,7 +457,7 @@ func (r *recoveryRun) documentPath(name string) string {
 // releaseTarget downloads the wrapped roots and the archive of the new epoch, and then allows the node to serve. It returns
 // the list of the node's files.
 func (r *recoveryRun) releaseTarget(ctx context.Context, file *clusterfile.File) ([]manageapi.Entry, error) {
-	if _, err := r.attestMachine(ctx, r.streams, r.target.machineClient, false, nil); err != nil {
+	if _, err := r.attestMachine(ctx, r.streams, r.target.machineClient, withoutKernelHashes, nil); err != nil {
 		return nil, err
 	}
 	list, err := r.collectFiles(ctx, r.target, r.archivesPerNode())

@@ -49,18 +49,19 @@ func (f *termsFlags) buildTerms(st *api.RecoveryStatement, source *node.ArchiveR
 	}, nil
 }
 
-// parseMoves returns the join key of the new epoch, or the zero value for none. If the source has a join key, the
-// operators must decide explicitly whether the new epoch gets one.
+// parseMoves returns the join key of the new epoch and the number of times that it may reschedule nodes, or the zero value
+// for no key. If the source archive has a join key, the operators must decide explicitly whether the new epoch gets one.
 func (f *termsFlags) parseMoves(source *node.ArchiveReport, operators *api.Operators) (api.MovesAllowance, error) {
 	setsKey := f.movesBy != "" || f.movesAllow != 0
 	if !setsKey {
 		if source.JoinKey == nil || f.noMoves {
 			return api.MovesAllowance{}, nil
 		}
+		old := source.JoinKey
 		return api.MovesAllowance{}, cli.Usagef(
 			"a recovery revokes the join key, because entries that withdrew it or used it up may be lost. The source has one with %d moves left. "+
-				"If you still trust it, add --moves-by %s --moves-allow %[1]d. Otherwise specify a new key, or add --no-moves",
-			source.JoinKey.Allow, source.JoinKey.Key)
+				"If you still trust it, add --moves-by %s --moves-allow %d. Otherwise specify a new key, or add --no-moves",
+			old.Allow, old.Key, old.Allow)
 	}
 
 	if f.noMoves {

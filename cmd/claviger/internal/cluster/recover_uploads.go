@@ -85,7 +85,8 @@ func (r *recoveryRun) archivesPerNode() int {
 	return node.MaxArchives / (len(r.nodes) + len(r.snapshotSources))
 }
 
-// uploadSource uploads a source's files to the target, and lists them in the recovery section.
+// uploadSource uploads a source's files to the target, which is the recovering node. It also lists them in the recovery
+// section of the target's configuration, which tells the enclave what to read.
 func (r *recoveryRun) uploadSource(ctx context.Context, source copySource, start manageapi.State) error {
 	list, err := listCopies(source.folder)
 	if err != nil {
@@ -110,7 +111,7 @@ func (r *recoveryRun) uploadSource(ctx context.Context, source copySource, start
 		if source.isTarget && isOnDisk {
 			// The enclave reads this archive from its own disk. Upload the local copy too only if it was made in an
 			// earlier run, because the disk may have been damaged since then.
-			r.addToSection(e.Name, true)
+			r.addToSection(e.Name, isOnDisk)
 			if !slices.Contains(source.disk.kept, archive) {
 				continue
 			}
@@ -175,7 +176,8 @@ func (r *recoveryRun) uploadSetAside(ctx context.Context, n *folderNode) error {
 			if err := r.uploadFile(ctx, n.folder, file, name); err != nil {
 				return err
 			}
-			r.addToSection(name, false)
+			const isFromDisk = false // the copy was made in an earlier run
+			r.addToSection(name, isFromDisk)
 		}
 	}
 	return nil

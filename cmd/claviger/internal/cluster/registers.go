@@ -297,10 +297,13 @@ func (f *registersFlags) ownerText() string {
 	return f.constraint
 }
 
-// RegistersText describes a statement about the rollback registers of owner, which is a constraint or a policy. An
-// empty name means all of its registers. If accept is zero, the statement confirms the registers. Otherwise, accept is
-// the hash of a backup's list of states, the policy that inherits the data in a handover, or the state that replaces
-// the given version of the named register.
+// RegistersText describes a statement about the rollback registers of an owner, which is a constraint or a policy. An
+// empty name means all of the owner's registers. The meaning of the statement depends on the accept argument:
+//
+//   - If it is zero, the statement confirms the registers.
+//   - Without a name, it is the hash of a backup's list of states.
+//   - For a handover register, it is the policy to which a workload's data migrates.
+//   - For any other register, it is the state that replaces the given version.
 func RegistersText(name, owner string, accept api.ID, version uint64) []string {
 	if accept.IsZero() {
 		return confirmationText(name, owner)

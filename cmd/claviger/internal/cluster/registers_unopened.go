@@ -37,8 +37,9 @@ func FindUnopened(ctx context.Context, v *connect.View, constraint string) (Unop
 		return Unopened{Pending: !count.Confirmed, Stores: count.Unconfirmed}, nil
 	}
 
-	// Workloads publish their reports as the names of backup holds. The cluster lists the holds only when it is asked what
-	// would prevent the retirement of a key version. That query retires nothing.
+	// Workloads publish their reports as the names of backup holds. A hold normally keeps a key version from being retired while a
+	// backup needs it. The cluster lists the holds only when it is asked what would prevent such a retirement, so ask that. The
+	// query retires nothing.
 	versions, err := v.Client.Versions(ctx, api.VersionsRequest{Constraint: constraint})
 	if err != nil {
 		return Unopened{}, connect.Unreached(err)
@@ -54,8 +55,8 @@ func FindUnopened(ctx context.Context, v *connect.View, constraint string) (Unop
 	return subtractReports(&count, holders), nil
 }
 
-// subtractReports counts the unconfirmed registers of a policy that no workload has reported as unchanged. The argument
-// holders lists the names of the policy's backup holds, some of which encode a stores.Report.
+// subtractReports counts the unconfirmed registers of a policy that no workload has reported as unchanged. It takes the
+// reports from the names of the policy's backup holds, some of which encode a stores.Report.
 func subtractReports(count *api.RegisterCount, holders []string) Unopened {
 	reports := map[string]stores.Report{}
 	for _, name := range holders {

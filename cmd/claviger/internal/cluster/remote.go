@@ -103,7 +103,8 @@ func NewRemote(address string, key tls.Certificate) Remote {
 func newManagementClient(apiAddress string, key tls.Certificate) Remote {
 	host, text, _ := net.SplitHostPort(apiAddress)
 	port, _ := strconv.Atoi(text)
-	return NewRemote(hostPort(host, port-apiAbove+manageapi.ManagementAbove), key)
+	peerPort := port - apiAbove
+	return NewRemote(hostPort(host, peerPort+manageapi.ManagementAbove), key)
 }
 
 // Call posts message as JSON, or sends a GET request if message is nil. It decodes the JSON response into answer.
@@ -150,7 +151,7 @@ func (r Remote) Stage(ctx context.Context, stage manageapi.Stage) error {
 	return r.Call(ctx, manageapi.StagePath, stage, new(bool))
 }
 
-// Read passes at most size bytes of a resource to use, starting at offset.
+// Read downloads at most size bytes of a resource, starting at offset, and passes them to the given function.
 func (r Remote) Read(ctx context.Context, path string, offset, size int64, use func(io.Reader) error) error {
 	header := http.Header{}
 	if offset > 0 {
@@ -208,7 +209,7 @@ type Attested struct {
 // Attest verifies a machine's evidence. From then on, r talks only to that process.
 func (s *Site) Attest(ctx context.Context, r Remote) (*Attested, error) {
 	flags := s.attestFlags()
-	view, err := flags.attestMachine(ctx, s.Streams, r.c, false, nil)
+	view, err := flags.attestMachine(ctx, s.Streams, r.c, withoutKernelHashes, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -224,6 +224,7 @@ func (n *nodeReport) fetchLog(ctx context.Context, setupKey []tls.Certificate) {
 }
 
 // fetchEvidence gets and verifies a node's evidence through its setup endpoint, or through its API if the node is serving.
+// In the first case, it also records the status from the setup endpoint.
 func (f *reportFlags) fetchEvidence(ctx context.Context, n *nodeReport, setupKey []tls.Certificate, target *connect.Target) error {
 	c := newMachineClient(n.Address, setupKey...)
 	defer c.client.CloseIdleConnections()
@@ -240,7 +241,7 @@ func (f *reportFlags) fetchEvidence(ctx context.Context, n *nodeReport, setupKey
 
 	n.Door = &status
 	flags := setupFlags{sim: f.cluster.Sim, timeout: f.cluster.Timeout}
-	view, err := flags.attestMachine(ctx, f.cluster.Streams, c, false, nil)
+	view, err := flags.attestMachine(ctx, f.cluster.Streams, c, withoutKernelHashes, nil)
 	if view != nil {
 		n.Evidence = view.Evidence
 		n.Quote = view.quote
@@ -295,7 +296,7 @@ func (r *siteReport) noteFailure(subject string, err error) {
 func (r *siteReport) addCluster(ctx context.Context, v *connect.View) error {
 	r.Cluster = clusterstatus.Status(ctx, v)
 	for i, h := range r.Cluster.Health {
-		if !h.Counts() || !r.Cluster.Members[i].Voter {
+		if !h.Counts() || !r.Cluster.Members[i].Voter { // Counts means that the member is working
 			r.noteFailure("cluster", fmt.Errorf("the member %s does not answer, or does not vote", h.Slot))
 		}
 	}

@@ -14,13 +14,14 @@ import (
 // platforms have no event log, so its absence is not a failure.
 func (n *nodeReport) fetchEventLog(ctx context.Context, setupKey []tls.Certificate) {
 	address := n.Address
-	if n.Door == nil { // the node is serving, or unreachable
+	if n.Door == nil { // the setup endpoint has not answered, so the node is serving or unreachable
 		host, text, _ := net.SplitHostPort(address)
 		port, err := strconv.Atoi(text)
 		if err != nil || len(setupKey) == 0 || n.Quote == nil {
 			return
 		}
-		address = hostPort(host, port-apiAbove+manageapi.ManagementAbove)
+		peerPort := port - apiAbove
+		address = hostPort(host, peerPort+manageapi.ManagementAbove)
 	}
 	c := newMachineClient(address, setupKey...)
 	defer c.client.CloseIdleConnections()

@@ -62,7 +62,7 @@ recorded, or match --sha256. If DIR is lost too, name a new folder, and give --c
 
 With --rehearse, a spare machine proves that SNAPSHOT and the shares work. Nothing is signed, and the cluster is not affected.`
 
-// RestoreCommand returns 'claviger cluster restore', which ends by calling apply.
+// RestoreCommand returns 'claviger cluster restore'. The last step of a restore runs 'cluster apply' through the given function.
 func RestoreCommand(s *cli.Streams, apply ApplyFunc) *cobra.Command {
 	r := restorer{apply: apply}
 	cmd := &cobra.Command{
@@ -198,8 +198,8 @@ func (r *restorer) runRestore(ctx context.Context) error {
 	return r.finishRestore(ctx)
 }
 
-// openEpoch starts the recovering enclave, gives it the shares and the signatures that it asks for, and then allows the
-// target to serve the new epoch.
+// openEpoch starts the recovering enclave on the target node, gives it the shares and the signatures that it asks for, and
+// then allows that node to serve the new epoch.
 func (r *restorer) openEpoch(ctx context.Context) error {
 	status, err := r.startEnclave(ctx)
 	if err != nil {
@@ -222,7 +222,8 @@ func (r *restorer) openEpoch(ctx context.Context) error {
 			return err
 		}
 	}
-	if status.State != manageapi.Holding || status.Unfinished {
+	hasNewEpoch := status.State == manageapi.Holding && !status.Unfinished // Unfinished would mean a bootstrap
+	if !hasNewEpoch {
 		return r.target.statusError(status)
 	}
 	_, err = r.releaseTarget(ctx, r.file)
@@ -272,7 +273,7 @@ func (r *restorer) answerEnclave(ctx context.Context, status *manageapi.Status, 
 	if err := r.uploadResponse(ctx, awaited); err != nil {
 		return nil, err
 	}
-	status, err := r.target.awaitStatus(ctx, r.timeout, false, needsOperators)
+	status, err := r.target.awaitStatus(ctx, r.timeout, failIfServing, needsOperators)
 	if err != nil {
 		return nil, err
 	}
@@ -331,7 +332,8 @@ func (r *restorer) awaitOperators(state, text string) error {
 	for _, line := range r.constraints {
 		words = append(words, "--constraint", remedy.Word(line))
 	}
-	if r.record.OutdatedDisks { // repeat the flag, because the record is replaced if the recovering node fails and the restore starts over
+	// Repeat --accept-lost-entries, because r.record forgets it if the recovering node fails and the restore starts over.
+	if r.record.OutdatedDisks {
 		words = append(words, "--accept-lost-entries")
 	}
 	switch {

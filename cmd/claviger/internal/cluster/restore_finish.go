@@ -153,7 +153,7 @@ func (r *restorer) awaitRejoining(ctx context.Context) {
 		// Poll without the management key, because a node that sees this key waits for orders instead of joining. No
 		// status ends the wait, only the node starting to serve. If it does not, 'cluster apply' reports that later.
 		never := func(*manageapi.Status) bool { return false }
-		_, _ = newMachineClient(n.address).awaitStatus(ctx, r.shortTimeout(), false, never)
+		_, _ = newMachineClient(n.address).awaitStatus(ctx, r.shortTimeout(), failIfServing, never)
 	}
 }
 

@@ -9,8 +9,9 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// joinPendingVersions turns a pendingApprovalsFile that git has merged into one document again. Operators who have signed
-// in their clones at the same time have each left a version. The signatures are verified later, like those of any file.
+// joinPendingVersions rewrites pendingApprovalsFile as a single document. The file has several versions if operators have
+// signed at the same time in their own git clones, and git has merged the results. The signatures are verified later, like
+// those of any file.
 func (r *restorer) joinPendingVersions(enclave api.ID) error {
 	if !r.documents.Has(pendingApprovalsFile) {
 		return nil
@@ -30,8 +31,8 @@ func (r *restorer) joinPendingVersions(enclave api.ID) error {
 	return clusterspec.WriteMergeable(string(r.documents), pendingApprovalsFile, joined.RecoveryApprovals)
 }
 
-// joinApprovals returns the statement for the enclave, with the signatures of all versions that have it, or nil. Of
-// different statements it prefers the one with the highest epoch, and then one that declares a loss.
+// joinApprovals selects one statement for the enclave, and returns it with the signatures from all versions that contain this
+// statement. It returns nil if no version is for the enclave. If the statements differ, it selects as supersedes says.
 func joinApprovals(versions [][]byte, enclave api.ID) (joined *signedApprovals, err error) {
 	for _, raw := range versions {
 		var version signedApprovals
@@ -44,6 +45,7 @@ func joinApprovals(versions [][]byte, enclave api.ID) (joined *signedApprovals, 
 		}
 		switch {
 		case version.statement.Enclave != enclave:
+			continue
 		case joined == nil || supersedes(version.statement, joined.statement):
 			joined = &version
 		case bytes.Equal(version.Statement, joined.Statement):
@@ -53,6 +55,8 @@ func joinApprovals(versions [][]byte, enclave api.ID) (joined *signedApprovals, 
 	return joined, nil
 }
 
+// supersedes reports whether a statement is preferred to the other one. The higher epoch wins. Within one epoch, a statement
+// that accepts the loss of entries wins.
 func supersedes(statement, other *api.RecoveryStatement) bool {
 	if statement.Epoch != other.Epoch {
 		return statement.Epoch > other.Epoch

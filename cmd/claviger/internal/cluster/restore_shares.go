@@ -15,7 +15,8 @@ import (
 // two operators' copies of the cluster folder.
 const returnedSharePattern = "returned-share-*.json"
 
-// returnShares adds this operator's shares to those in the folder. When they are enough, it writes the file that the enclave awaits.
+// returnShares encrypts this operator's recovery shares for the recovering enclave, and adds them to those in the folder. Once
+// the folder has enough shares, it writes the file that the enclave waits for.
 func (r *restorer) returnShares(ctx context.Context) error {
 	f := returnFlags{recoverFlags: r.evidenceFlags(), ownerFlags: r.ownerFlags, shares: r.shares}
 	var err error
@@ -30,7 +31,7 @@ func (r *restorer) returnShares(ctx context.Context) error {
 	if err := f.findShares(r.streams, r.shareFolders()...); err != nil {
 		return err
 	}
-	if len(f.shares) > 0 && view.Confirmed == "" && isFromSnapshot(r.dir) {
+	if len(f.shares) > 0 && view.Confirmed == "" && isFromSnapshot(r.dir) { // no journal has confirmed the cluster
 		if err := r.confirmNodePolicy(ctx, view); err != nil {
 			return err
 		}

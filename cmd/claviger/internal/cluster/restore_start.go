@@ -35,8 +35,8 @@ type restoreRecord struct {
 	OutdatedDisks bool `json:"outdated_disks,omitempty"`
 }
 
-// chooseNodes probes each node once, adds those that serve to the survivors, and chooses the target. It reports whether
-// the new epoch is already open, in which case it chooses nothing.
+// chooseNodes probes each node once. It treats the nodes that still serve as survivors, and chooses the target, which is the
+// node that runs the recovery. It reports whether the new epoch is already open, in which case it chooses nothing.
 func (r *restorer) chooseNodes(ctx context.Context) (epochIsOpen bool, err error) {
 	for _, slot := range slices.Concat(r.survivors, r.without) {
 		if _, err := r.nodeInSlot(slot); err != nil {
@@ -142,7 +142,7 @@ func (r *restorer) checkQuorumIsLost(ctx context.Context) (epochIsOpen bool, err
 
 // hasQuorum reports whether the epoch is still open, and has a leader or enough voters to elect one.
 func hasQuorum(view *clusterstatus.View) bool {
-	return !view.Ended && (view.Majority == nil || *view.Majority)
+	return !view.Ended && (view.Majority == nil || *view.Majority) // Majority is nil while there is a leader
 }
 
 func (r *restorer) connectFlags(minEpoch uint64) *connect.Flags {
@@ -163,17 +163,17 @@ func (r *restorer) readCluster(ctx context.Context, minEpoch uint64) (view *clus
 // startEnclave starts the recovering enclave, unless it is already running. It waits until the enclave needs the
 // operators, and returns that status.
 func (r *restorer) startEnclave(ctx context.Context) (*manageapi.Status, error) {
-	status, err := r.target.awaitStatus(ctx, r.timeout, false, anyStatus)
+	status, err := r.target.awaitStatus(ctx, r.timeout, failIfServing, anyStatus)
 	if err != nil {
 		return nil, fmt.Errorf("node %s: %w", r.target.config.Slot, err)
 	}
-	if status.State == manageapi.Holding {
+	if status.State == manageapi.Holding { // the node already has the keys of the new epoch
 		return status, nil
 	}
 	if err := r.openSnapshot(); err != nil {
 		return nil, err
 	}
-	if status.State == manageapi.Recovering && status.Yours && !r.again {
+	if status.State == manageapi.Recovering && status.Yours && !r.again { // Yours means that the node accepts our management key
 		err = r.resumeRestore(status)
 	} else {
 		err = r.beginRestore(ctx)
@@ -181,7 +181,7 @@ func (r *restorer) startEnclave(ctx context.Context) (*manageapi.Status, error) 
 	if err != nil {
 		return nil, err
 	}
-	return r.target.awaitStatus(ctx, r.timeout, false, needsOperators)
+	return r.target.awaitStatus(ctx, r.timeout, failIfServing, needsOperators)
 }
 
 // resumeRestore reads the record of the running enclave, and checks that this run's arguments agree with it.

@@ -31,8 +31,8 @@ type restoreStatement struct {
 	folderPolicy api.NodePolicy      // the node policy that the cluster folder has saved; zero if it has none
 }
 
-// signStatement shows the statement, and adds this operator's signatures to those in the folder. When they are enough, it writes the
-// file that the enclave awaits.
+// signStatement shows the statement, and adds this operator's signatures to those in the folder. Once the folder has enough
+// signatures, it writes the file that the enclave waits for.
 func (r *restorer) signStatement(ctx context.Context) error {
 	st, err := r.deriveStatement(ctx)
 	if err != nil {
@@ -110,10 +110,10 @@ func (st *restoreStatement) folderIsLater() bool {
 	return hasPolicy && (st.folderEpoch > st.history.Epoch || st.folderPolicy.Version > st.history.NodePolicy)
 }
 
-// checkRevokedBuilds refuses a history from the middle of an upgrade, whose node policy allows both the recovering build and
-// a build that was revoked later. The statement cannot replace that policy, because the report offers a sequence number for
-// a policy change only if the recovering build is not allowed. So the revoked build could join the new epoch before the
-// operators revoke it again.
+// checkRevokedBuilds refuses a history from the middle of an upgrade. The node policy of such a history allows both the
+// recovering build and a build that was revoked later. The statement cannot replace that policy: a policy change needs a
+// sequence number, and the report has one only if the recovering build is not allowed. So the revoked build could join the
+// new epoch before the operators revoke it again.
 func (r *restorer) checkRevokedBuilds(st *restoreStatement) error {
 	revoked, err := r.revokedBuilds(st)
 	if err != nil || len(revoked) == 0 {
@@ -224,18 +224,18 @@ func (r *restorer) signedStatement() (*api.RecoveryStatement, error) {
 }
 
 // readPending returns the approvals that earlier operators have given for this enclave, or nil if there are none.
-func (r *restorer) readPending(l *verifiedReport) (*signedApprovals, error) {
-	if err := r.joinPendingVersions(l.report.Enclave); err != nil {
+func (r *restorer) readPending(verified *verifiedReport) (*signedApprovals, error) {
+	if err := r.joinPendingVersions(verified.report.Enclave); err != nil {
 		return nil, err
 	}
 	pending, err := r.readApprovals(pendingApprovalsFile)
 	if err != nil {
 		return nil, err
 	}
-	if pending == nil || pending.statement.Enclave != l.report.Enclave {
+	if pending == nil || pending.statement.Enclave != verified.report.Enclave {
 		return nil, nil
 	}
-	operators := l.operatorsOf(l.report.Archive(pending.statement.Source.ServerID))
+	operators := verified.operatorsOf(verified.report.Archive(pending.statement.Source.ServerID))
 	if len(operators.Collect(pending.Statement, pending.Approvals)) == 0 {
 		return nil, fmt.Errorf("no operator has signed %s. Remove that file, and repeat this command", r.documentPath(pendingApprovalsFile))
 	}
@@ -255,7 +255,7 @@ func (r *restorer) reasonForLoss(st *restoreStatement) string {
 	switch {
 	case current == 0:
 		return "no node's disk or memory is left of that epoch"
-	case source.Leaves != "":
+	case source.Leaves != "": // Leaves describes the entries that are lost with this source
 		return source.Leaves
 	case r.isAheadOfAllNodes(st.verified.report, source):
 		return "the nodes' disks are older than this history, so they are backup copies"

@@ -61,7 +61,7 @@ func isSnapshotCopy(a *node.ArchiveReport) bool {
 	return strings.Contains(a.Path, manageapi.CopiesDir+"/"+snapshotCopies)
 }
 
-// snapshotHistory returns the longest history of a server whose archive is in the snapshot, or nil.
+// snapshotHistory considers the servers whose archives are in the snapshot, and returns the longest of their histories, or nil.
 func snapshotHistory(report *node.RecoveryReport) *node.ArchiveReport {
 	var longest *node.ArchiveReport
 	for _, copied := range report.Archives {
@@ -117,8 +117,10 @@ func (r *restorer) warnOfSource(st *restoreStatement) {
 		r.streams.Notice("warning: " + err.Error())
 	}
 	if a := snapshotHistory(st.verified.report); a != nil && a.Epoch < st.history.Epoch {
-		r.streams.Notice(fmt.Sprintf("the snapshot is from epoch %d, but the cluster was recovered since, so the restore continues epoch %d.\n"+
-			"To continue the snapshot instead, and lose what epoch %[2]d has recorded, add --source %.16s", a.Epoch, st.history.Epoch, a.ServerID))
+		situation := fmt.Sprintf("the snapshot is from epoch %d, but the cluster was recovered since, so the restore continues epoch %d.",
+			a.Epoch, st.history.Epoch)
+		advice := fmt.Sprintf("To continue the snapshot instead, and lose what epoch %d has recorded, add --source %.16s", st.history.Epoch, a.ServerID)
+		r.streams.Notice(situation + "\n" + advice)
 	}
 }
 

@@ -172,7 +172,7 @@ func (t *clusterFolder) beginBootstrap(ctx context.Context) (waits bool, err err
 	if n == nil {
 		return false, cli.Usagef("%s is missing, and %s has no genesis section for a new cluster", t.clusterFile(), t.dir)
 	}
-	s, err := n.awaitStatus(ctx, t.timeout, false, anyStatus)
+	s, err := n.awaitStatus(ctx, t.timeout, failIfServing, anyStatus)
 	if errors.Is(err, errServing) {
 		return false, fmt.Errorf(
 			"%w, and %s is missing. If another operator has bootstrapped the cluster, get their folder. Otherwise use another machine, because this one has the data of a cluster",
@@ -181,14 +181,15 @@ func (t *clusterFolder) beginBootstrap(ctx context.Context) (waits bool, err err
 	if err != nil {
 		return false, err
 	}
+	// Yours means that the node accepts our setup key. In the state Holding, it has the keys of the new cluster.
 	hasCreatedCluster := s.Yours && s.State == manageapi.Holding
-	if !n.runsWithFolderConfig(s, manageapi.Founding) && !hasCreatedCluster {
+	if !n.runsWithFolderConfig(s, manageapi.Founding) && !hasCreatedCluster { // Founding is the state of a running bootstrap
 		if err := t.sendOrder(ctx, n, manageapi.Founding, nil); err != nil {
 			return false, err
 		}
 	}
 
-	s, err = n.awaitStatus(ctx, t.timeout, false, needsOperators)
+	s, err = n.awaitStatus(ctx, t.timeout, failIfServing, needsOperators)
 	if err != nil {
 		return false, err
 	}
@@ -255,17 +256,24 @@ func (n *folderNode) checkRecoverable(list []manageapi.Entry, operators *api.Ope
 // genesis section must have signed that statement. They may have signed for other clusters too, so the statement must also
 // match the rest of that section.
 func (t *clusterFolder) approvedCluster(ctx context.Context) (*clusterfile.File, *api.Operators, error) {
-	var st node.Statement
-	var approvals []api.Approval
 	n := t.firstNode
-	for name, v := range map[string]any{node.StatementFile: &st, node.ApprovalsFile: &approvals} {
+	readGenesisFile := func(name string, v any) error {
 		raw, err := n.readFile(ctx, manageapi.GenesisDir+name)
 		if err != nil {
-			return nil, nil, err
+			return err
 		}
 		if json.Unmarshal(raw, v) != nil {
-			return nil, nil, fmt.Errorf("%s: its %s is malformed", n.address, name)
+			return fmt.Errorf("%s: its %s is malformed", n.address, name)
 		}
+		return nil
+	}
+	var st node.Statement
+	if err := readGenesisFile(node.StatementFile, &st); err != nil {
+		return nil, nil, err
+	}
+	var approvals []api.Approval
+	if err := readGenesisFile(node.ApprovalsFile, &approvals); err != nil {
+		return nil, nil, err
 	}
 	m, err := api.ParseManifest(st.Manifest)
 	if err != nil {
@@ -297,7 +305,8 @@ func (t *clusterFolder) approvedCluster(ctx context.Context) (*clusterfile.File,
 	return file, &m.Operators, err
 }
 
-// allowServing tells a node in the state Holding to start serving, provided that it belongs to the cluster of file.
+// allowServing tells a node to start serving, provided that it belongs to the cluster of the given cluster file. The node must
+// be in the state Holding, in which it has the keys of a new cluster or epoch, and waits for its files to be collected.
 func (n *folderNode) allowServing(ctx context.Context, file *clusterfile.File) error {
 	raw, err := n.readFile(ctx, manageapi.ClusterFile)
 	if err != nil {
@@ -312,7 +321,7 @@ func (n *folderNode) allowServing(ctx context.Context, file *clusterfile.File) e
 // startJoining orders a node to join the cluster. It does not restart a node that is already joining, because a join
 // ticket is valid for only one start.
 func (t *clusterFolder) startJoining(ctx context.Context, n *folderNode, file *clusterfile.File) error {
-	s, err := n.awaitStatus(ctx, t.timeout, false, anyStatus)
+	s, err := n.awaitStatus(ctx, t.timeout, failIfServing, anyStatus)
 	if err != nil {
 		return err
 	}
@@ -324,7 +333,7 @@ func (t *clusterFolder) startJoining(ctx context.Context, n *folderNode, file *c
 		return nil // the node has completed a recovery, and serves without an order from this command
 	case s.State == manageapi.Holding:
 		return n.allowServing(ctx, file)
-	case s.Unfinished:
+	case s.Unfinished: // a bootstrap was ordered, and its cluster has never served
 		return fmt.Errorf("the bootstrap was interrupted before the cluster started serving. Move %s away, and repeat this command to bootstrap a new one",
 			t.clusterFile())
 	case s.State == manageapi.Recovering || s.State == manageapi.Rehearsing:
@@ -339,7 +348,7 @@ func (t *clusterFolder) startJoining(ctx context.Context, n *folderNode, file *c
 // awaitJoined waits for the outcome of a node's attempt to join. It always returns an error: errServing if the node has
 // joined, which forEachNode counts as success, and otherwise the reason for the failure.
 func (t *clusterFolder) awaitJoined(ctx context.Context, n *folderNode) error {
-	s, err := n.awaitStatus(ctx, t.timeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Waiting })
+	s, err := n.awaitStatus(ctx, t.timeout, failIfServing, func(s *manageapi.Status) bool { return s.State == manageapi.Waiting })
 	if err != nil {
 		return err
 	}

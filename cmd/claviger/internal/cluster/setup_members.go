@@ -60,8 +60,8 @@ func (t *clusterFolder) dropRetiredNodes() (notices []string) {
 	return notices
 }
 
-// addNode adds a node to cluster.yaml, and gives it a folder. It writes nothing unless the machine answers, so a mistyped address leaves no
-// files behind.
+// addNode adds a node to cluster.yaml, and gives it a folder. It writes nothing unless the machine answers, so a mistyped
+// address leaves no files behind.
 func (t *clusterFolder) addNode(ctx context.Context, address string) error {
 	c, err := newSetupClient(address)
 	if err != nil {
@@ -75,7 +75,7 @@ func (t *clusterFolder) addNode(ctx context.Context, address string) error {
 	if err != nil {
 		return err
 	}
-	if _, err := c.awaitStatus(ctx, t.timeout, false, anyStatus); err != nil {
+	if _, err := c.awaitStatus(ctx, t.timeout, failIfServing, anyStatus); err != nil {
 		return fmt.Errorf("%s was not added: %w", address, err)
 	}
 
@@ -96,11 +96,12 @@ func (t *clusterFolder) addNode(ctx context.Context, address string) error {
 	if _, err := t.readNodes(); err != nil {
 		return err
 	}
-	t.dropRetiredNodes()
+	t.dropRetiredNodes() // its notices were printed before the first node was added
 	return nil
 }
 
-// slotFor returns the slot that cluster.yaml lists for an API address, or else the one after that of the last node.
+// slotFor returns the slot that cluster.yaml lists for an API address. For a new address, it returns the letter that follows
+// the last node's slot.
 func (t *clusterFolder) slotFor(apiAddress string, last *folderNode) (string, error) {
 	if t.spec != nil {
 		for _, m := range t.spec.KeyNodes() {
@@ -117,7 +118,8 @@ func (t *clusterFolder) slotFor(apiAddress string, last *folderNode) (string, er
 	return string(slot[0] + 1), nil
 }
 
-// copySettings writes the node.yaml of a new node, with the settings of the last node, which cluster.yaml does not have.
+// copySettings writes the node.yaml of a new node, and copies the last node's settings into it. This is needed if cluster.yaml
+// is missing, or does not describe those settings.
 func (t *clusterFolder) copySettings(last *folderNode, slot, address string) error {
 	spec, err := t.deriveSpec()
 	if err != nil {
@@ -127,11 +129,12 @@ func (t *clusterFolder) copySettings(last *folderNode, slot, address string) err
 	if last.config.JoinKey == "" {
 		spec.Moves = 0
 	}
-	_, err = files.CreateAll(t.dir, []files.New{{Name: slot + "/" + nodeFile, Content: string(spec.NodeConfig(slot, false))}})
+	_, err = files.CreateAll(t.dir, []files.New{{Name: slot + "/" + nodeFile, Content: string(spec.NodeConfig(slot, withoutGenesis))}})
 	return err
 }
 
-// prepareNodeFolders writes the generated files. A node whose folder has no join key gets that of the node before it.
+// prepareNodeFolders writes the generated node.yaml files. If a node needs a join key and its folder has none, it gets a copy
+// from the nearest earlier node that has one.
 func (t *clusterFolder) prepareNodeFolders() error {
 	if err := t.writeNodes(); err != nil {
 		return err
@@ -261,8 +264,12 @@ func (t *clusterFolder) warnOfDrift(n *folderNode, status *manageapi.Status) {
 		t.streams.Notice(fmt.Sprintf("node %s also accepts other management keys; 'claviger cluster apply --dry-run' names those that cluster.yaml lacks",
 			n.config.Slot))
 	}
-	isCurrent := status.Started[manageapi.ConfigFile] == sha256.Sum256(n.rawConfig)
-	if !n.source.Manual { // 'cluster apply' delivers the differences that need no restart, but it refuses a manual edit
+	var isCurrent bool
+	if n.source.Manual {
+		// 'cluster apply' refuses a node.yaml that was edited by hand, so the node must have started with exactly this file.
+		isCurrent = status.Started[manageapi.ConfigFile] == sha256.Sum256(n.rawConfig)
+	} else {
+		// Only the settings must match, because 'cluster apply' delivers the other differences without a restart.
 		isCurrent = clusterspec.RunsWith(t.dir, clusterspec.Machine{Name: n.config.Slot}, status.Started, n.rawConfig)
 	}
 	if !isCurrent {

@@ -82,10 +82,11 @@ type adminChange struct {
 	entry         journal.Entry                 // what to record in the signers' journals
 }
 
-// run reads the cluster's state, and calls build to get the body of the statement and the lines that describe it. It
-// then prints the statement, and signs and submits it as far as the flags allow.
+// run reads the cluster's state, and calls the build function to get the body of the statement and the lines that describe
+// it. It then signs and submits the statement as far as the flags allow, and prints the result.
 func (f *statementFlags) run(cmd *cobra.Command, s *cli.Streams, build func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error)) error {
-	if err := files.Keeps(f.out, slices.Concat(f.keys, journal.Paths(f.keys...))); err != nil {
+	protected := slices.Concat(f.keys, journal.Paths(f.keys...)) // --out must not overwrite these files
+	if err := files.Keeps(f.out, protected); err != nil {
 		return err
 	}
 	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
@@ -121,7 +122,7 @@ func (f *statementFlags) prepareChange(now api.Cluster, m *api.Manifest, body ap
 	if required := state.RequiredLevel(body); now.Level < required {
 		return nil, fmt.Errorf("this needs feature level %d, but the cluster is at %d; update all nodes first", required, now.Level)
 	}
-	mandate, err := now.Mandate(m)
+	mandate, err := now.Mandate(m) // the operators and the node policy in force
 	if err != nil {
 		return nil, err
 	}
@@ -289,26 +290,26 @@ func readSignatures(s *cli.Streams, name string) (r api.AdminRequest, err error)
 }
 
 // describeAdminDifference explains how another operator's statement differs from ours.
-func describeAdminDifference(theirs, ours []byte) string {
-	a, err := api.ParseAdmin(theirs)
+func describeAdminDifference(theirsRaw, oursRaw []byte) string {
+	theirs, err := api.ParseAdmin(theirsRaw)
 	if err != nil {
 		return "the file holds no statement"
 	}
-	b, err := api.ParseAdmin(ours)
+	ours, err := api.ParseAdmin(oursRaw)
 	if err != nil {
 		return "the statements cannot be compared"
 	}
 	switch {
-	case a.ClusterID != b.ClusterID:
-		return fmt.Sprintf("the file is for cluster %s", a.ClusterID)
-	case a.Epoch != b.Epoch || a.Sequence != b.Sequence:
+	case theirs.ClusterID != ours.ClusterID:
+		return fmt.Sprintf("the file is for cluster %s", theirs.ClusterID)
+	case theirs.Epoch != ours.Epoch || theirs.Sequence != ours.Sequence:
 		return fmt.Sprintf(
 			"the file is for statement %d of epoch %d, but the next one is %d of epoch %d: another statement was accepted first, so start again without --with",
-			a.Sequence, a.Epoch, b.Sequence, b.Epoch)
-	case a.Kind != b.Kind:
-		return fmt.Sprintf("the file is a statement of kind %s, this command makes one of kind %s", a.Kind, b.Kind)
+			theirs.Sequence, theirs.Epoch, ours.Sequence, ours.Epoch)
+	case theirs.Kind != ours.Kind:
+		return fmt.Sprintf("the file is a statement of kind %s, this command makes one of kind %s", theirs.Kind, ours.Kind)
 	}
-	return fmt.Sprintf("the file is a statement of the same kind, %s, with different content", a.Kind)
+	return fmt.Sprintf("the file is a statement of the same kind, %s, with different content", theirs.Kind)
 }
 
 // nextStepText tells the operator what to do after the command.

@@ -37,7 +37,8 @@ DIR is the cluster's folder or file, as for --cluster.
 			var operator ed25519.PrivateKey
 			if keyFile != "" {
 				var err error
-				if operator, err = ReadOperator(s, keyFile); err != nil {
+				operator, err = ReadOperator(s, keyFile)
+				if err != nil {
 					return err
 				}
 			}

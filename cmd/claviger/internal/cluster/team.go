@@ -57,8 +57,8 @@ command again replaces the team's members and limit.` + howToSign,
 // maxSSHKeyFile bounds the size of a public SSH key file, in bytes.
 const maxSSHKeyFile = 4 << 10
 
-// ReadSSHKey returns the public key of a new team member or approver. The argument name is either the key itself, or the
-// path of a .pub file.
+// ReadSSHKey returns the public key of a new team member or approver. Its argument is either the key itself, or the path
+// of a .pub file.
 func ReadSSHKey(s *cli.Streams, name string) (govern.Key, error) {
 	if key, err := govern.ParseKey(name); err == nil {
 		return key, CheckNewSSHKey(key)

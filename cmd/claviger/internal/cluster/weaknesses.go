@@ -9,8 +9,9 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// checkNewConstraint checks a constraint that is about to be added to a node policy. It refuses one for Nitro Enclaves. It
-// also refuses one for SEV-SNP that does not say which processors it allows, or that leaves the firmware of one open.
+// checkNewConstraint checks a constraint that is about to be added to a node policy. It refuses a constraint for Nitro
+// Enclaves. It also refuses an SEV-SNP constraint that does not say which processors it allows, or that allows any firmware
+// on one of them.
 func checkNewConstraint(text string) error {
 	c, err := policy.ParseConstraint(text)
 	if err != nil {
