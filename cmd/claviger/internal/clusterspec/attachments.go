@@ -95,6 +95,7 @@ func readBundles(dir string) (bundles []manageapi.Bundle, err error) {
 	for _, name := range names {
 		var b manageapi.Bundle
 		var issuerErr error
+		// Intel has two PCK CAs. If the bundle's file name contains one of them, send that CA's certificate along.
 		for _, ca := range []string{"platform", "processor"} {
 			if strings.Contains(name, "-"+ca) {
 				b.Issuer, issuerErr = durable.Read(filepath.Join(dir, "pck-"+ca+".pem"), manageapi.MaxStagedFile)

@@ -49,6 +49,9 @@ func quotedScalar(address string) *yaml.Node {
 	return &yaml.Node{Kind: yaml.ScalarNode, Style: yaml.DoubleQuotedStyle, Value: address}
 }
 
+// withoutGenesis is the withGenesis argument for a node that does not bootstrap the cluster.
+const withoutGenesis = false
+
 // NodeConfig returns the node.yaml of a slot.
 func (s *Spec) NodeConfig(slot string, withGenesis bool) []byte {
 	m := s.keyNode(slot)
@@ -85,8 +88,8 @@ func (s *Spec) NodeConfig(slot string, withGenesis bool) []byte {
 	return s.encodeConfig(c, s.Settings)
 }
 
-// WithOneLineSections writes each section of a generated node.yaml on one line, except the genesis. That is the layout of
-// 'cluster init' in all releases, which operators' scripts may edit line by line.
+// WithOneLineSections writes each section of a generated node.yaml on one line, except the genesis. All releases of
+// 'cluster init' have written this layout, and operators may have scripts that edit it line by line.
 func WithOneLineSections(generated []byte) []byte {
 	var document yaml.Node
 	_ = yaml.Unmarshal(generated, &document) // cannot fail for the output of NodeConfig

@@ -17,7 +17,7 @@ func (s *Spec) CheckDeliverable() error {
 	if err := s.checkPorts(); err != nil {
 		return err
 	}
-	if err := checkNodeSettings(s.NodeConfig(s.Slots()[0], false)); err != nil {
+	if err := checkNodeSettings(s.NodeConfig(s.Slots()[0], withoutGenesis)); err != nil {
 		return fmt.Errorf("settings: %w", err)
 	}
 	for _, m := range s.Machines() {

@@ -19,7 +19,7 @@ func RaiseMinEpoch(dir string, epoch uint64) error {
 	if err != nil {
 		return err
 	}
-	node, err := ParseNode(s.NodeConfig(s.Slots()[0], false))
+	node, err := ParseNode(s.NodeConfig(s.Slots()[0], withoutGenesis))
 	if err != nil {
 		return err
 	}

@@ -13,9 +13,9 @@ import (
 
 const gitAttributesFile = ".gitattributes"
 
-// gitAttributes makes the folder work in several clones. Machines compare files by their hashes, so git must not convert
-// line ends. The other lines name the files that two operators may change at the same time. Each has one record on a
-// line, so a merge can keep the lines of both sides.
+// gitAttributes are the lines of .gitattributes that make a cluster folder work in several clones. The first line stops git
+// from converting line ends, because machines compare files by their hashes. The other lines name the files that two
+// operators may change at the same time. These files have one record per line, so a merge can keep the lines of both sides.
 var gitAttributes = []string{
 	"* -text",
 	"snapshot-hashes.txt merge=union",
@@ -25,7 +25,7 @@ var gitAttributes = []string{
 	"pending-approvals.json merge=union",
 }
 
-// WriteGitAttributes adds the lines that the .gitattributes of a cluster folder lacks. It puts them first, so that the
+// WriteGitAttributes adds any missing lines to the .gitattributes of a cluster folder. It puts them first, so that the
 // operators' own lines take precedence.
 func WriteGitAttributes(dir string) error {
 	old, err := manageapi.Folder(dir).Read(gitAttributesFile)
@@ -42,9 +42,9 @@ func WriteGitAttributes(dir string) error {
 	return Write(dir, gitAttributesFile, append(missing, old...))
 }
 
-// MergedVersions splits a JSON file that git may have merged into the documents of both sides. Such a file has one
-// document on each line, and perhaps the markers of a conflict. Any other text is returned as the only version, so that
-// the caller's parser reports what is wrong with it.
+// MergedVersions returns the JSON documents in a file that git may have merged. A merged file has the document of each side
+// on a line of its own, and perhaps conflict markers. Any other text is returned as the only version, so that the caller's
+// parser reports what is wrong with it.
 func MergedVersions(text []byte) [][]byte {
 	var versions [][]byte
 	for line := range bytes.Lines(text) {

@@ -66,8 +66,8 @@ func measurementsOf(constraint string) map[string]string {
 	return values
 }
 
-// Load reads the image's files, whose names are relative to dir, and verifies the endorsements. The argument world is nil
-// unless the cluster is simulated.
+// Load reads the image's files, whose names are relative to dir, and verifies the endorsements. The world is nil unless
+// the cluster is simulated.
 func (i Image) Load(s *cli.Streams, dir string, world *sim.World) (*Pins, error) {
 	p := &Pins{}
 	if len(i.Constraints) > 0 && (i.Registers != "" || len(i.Firmware) > 0) {
@@ -170,8 +170,8 @@ func (p *Pins) Check(constraint string) error {
 }
 
 // NodePolicy returns the node policy that allows the pinned image. It changes only the measurements in the current
-// constraints, so that their other conditions are preserved. The constraints in seen describe machines that have been
-// attested, and each of them adds a line if its code is pinned. If no line results, the error says why.
+// constraints, so that their other conditions are preserved. The second argument has the constraints of the machines that
+// have been attested. Each of these adds a line if its code is pinned. If no line results, the error says why.
 func (p *Pins) NodePolicy(current, seen []string) (lines []string, refused error) {
 	if p.Constraints != nil {
 		return slices.Compact(slices.Sorted(slices.Values(p.Constraints))), nil

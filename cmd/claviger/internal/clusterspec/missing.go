@@ -12,13 +12,15 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// similarName matches the names under which people, editors and merge tools leave a cluster.yaml, in lower case.
+// similarName matches the lower-case names of a cluster.yaml that a person, an editor or a merge tool has renamed.
 var similarName = regexp.MustCompile(`^[.#_ ]*cluster.*\.ya?ml`)
 
-// traces are files that only commands with a cluster.yaml write.
-var traces = []string{"*/" + SumFile, settingsFile, "prometheus/client.pem", "pending/statement-*.json", SnapshotsDir + "/epoch-*-policy-*.zip"}
+// signsOfSpec are the patterns of files that show that a folder once had a cluster.yaml, because only commands that use a
+// cluster.yaml write them.
+var signsOfSpec = []string{"*/" + SumFile, settingsFile, "prometheus/client.pem", "pending/statement-*.json", SnapshotsDir + "/epoch-*-policy-*.zip"}
 
-// CheckNotMisnamed is for a folder without cluster.yaml. It fails if another file there seems to be meant as cluster.yaml.
+// CheckNotMisnamed examines a folder that has no cluster.yaml. It returns an error if another file there seems to be that
+// file under a wrong name, or if cluster.yaml is a broken link.
 func CheckNotMisnamed(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -52,13 +54,14 @@ func listsNodes(path string) bool {
 	return decodeYAML(raw, &keys) == nil && keys.Nodes != nil && keys.Access != nil
 }
 
-// guess derives a Spec for a folder of release 0.9 or earlier, which has only node.yaml files. It refuses a folder that
-// has had a cluster.yaml, because the guess would revoke management keys, and drop the image, hooks and time servers.
-func guess(dir, adminKey string) (*Spec, error) {
+// deriveFromNodeFiles derives a Spec for a folder of release 0.9 or earlier, which has only node.yaml files. It refuses a
+// folder that has had a cluster.yaml, because the derived Spec would revoke management keys, and drop the image, hooks and
+// time servers.
+func deriveFromNodeFiles(dir, adminKey string) (*Spec, error) {
 	if err := CheckNotMisnamed(dir); err != nil {
 		return nil, err
 	}
-	for _, pattern := range traces {
+	for _, pattern := range signsOfSpec {
 		if found, _ := fs.Glob(os.DirFS(dir), pattern); len(found) > 0 {
 			return nil, cli.Usagef("%s is missing, although %s shows that the folder had one.\n"+
 				"Restore it from version control or from another operator. Each snapshot, which is a ZIP file, has a copy too",

@@ -28,22 +28,23 @@ func (n Node) File() string { return filepath.Join(string(n.Folder), NodeFile) }
 
 // ReadNodes returns the nodes of the cluster folder dir, sorted by slot. It writes nothing.
 //
-// The configuration of each node comes from spec. The result also has the nodes that only a node.yaml describes: those
-// that were edited or added by hand, those that spec no longer lists, and all of them if spec is nil. The second result
-// lists the folders that were ignored, because they are copies of a node's folder.
+// The configuration of a node normally comes from spec. It comes from the node's node.yaml if that file was edited or added
+// by hand, if spec no longer lists the node, or if spec is nil. The second result lists the folders that were ignored,
+// because they are copies of a node's folder.
 func ReadNodes(dir string, spec *Spec) (nodes []Node, copies []string, err error) {
 	bySlot, copies, err := readNodeFiles(dir)
 	if err != nil {
 		return nil, nil, err
 	}
 	if spec != nil {
-		isNew := !manageapi.Folder(dir).Has(manageapi.ClusterFile)
+		needsBootstrap := !manageapi.Folder(dir).Has(manageapi.ClusterFile)
 		for i, slot := range spec.Slots() {
 			n, hasFile := bySlot[slot]
 			if !hasFile {
 				n = Node{Slot: slot, Folder: manageapi.Folder(filepath.Join(dir, slot))}
 			}
-			n.describeBy(spec.NodeConfig(slot, isNew && i == 0), isNew)
+			withGenesis := needsBootstrap && i == 0
+			n.applyGenerated(spec.NodeConfig(slot, withGenesis), needsBootstrap)
 			bySlot[slot] = n
 		}
 	}
@@ -60,9 +61,10 @@ func AnnounceCopies(s *cli.Streams, copies []string) {
 	}
 }
 
-// describeBy gives a node the configuration that cluster.yaml generates for it. An existing file with the same settings
-// keeps its text, so that machines and version control see no change.
-func (n *Node) describeBy(generated []byte, withGenesis bool) {
+// applyGenerated gives a node the configuration that cluster.yaml generates for it. There are two exceptions. An existing
+// file with the same settings keeps its text, so that machines and version control see no change. And a file that was edited
+// by hand to have other settings takes precedence. The genesis sections are compared only if withGenesis is set.
+func (n *Node) applyGenerated(generated []byte, withGenesis bool) {
 	n.Listed = true
 	if sameSettings(n.Config, generated, withGenesis) {
 		n.Manual = false
@@ -100,8 +102,8 @@ func readNodeFiles(dir string) (bySlot map[string]Node, copies []string, err err
 	return bySlot, copies, nil
 }
 
-// isFolderOfSlot reports whether dir has a folder that is named after a slot and belongs to it. The argument config is
-// the node.yaml in that folder, if it has one.
+// isFolderOfSlot reports whether dir has a folder that is named after a slot and belongs to it. The last argument is the
+// content of that folder's node.yaml, or nil if it has none.
 func isFolderOfSlot(dir, slot string, config []byte) bool {
 	if config == nil {
 		return manageapi.Folder(dir).Has(slot + "/" + SumFile)

@@ -23,7 +23,8 @@ type SavedPolicy struct {
 	Signed    []byte `json:"node_policy_signed,omitempty"`
 }
 
-// ReadPolicy reads a PolicyFile, and verifies the operators' signatures in it, starting from the manifest.
+// ReadPolicy reads a PolicyFile, and verifies the operators' signatures in it, starting from the manifest. It also returns the
+// epoch in which the policy was seen. If git has merged several versions of the file, it returns the latest.
 func ReadPolicy(name string, manifest []byte) (policy api.NodePolicy, epoch uint64, err error) {
 	raw, err := durable.Read(name, manageapi.MaxMessage)
 	if err != nil {
@@ -34,13 +35,14 @@ func ReadPolicy(name string, manifest []byte) (policy api.NodePolicy, epoch uint
 		return policy, 0, fmt.Errorf("%s: %w", name, err)
 	}
 	for i, version := range MergedVersions(text) { // two clones may have seen different policies
-		seen, seenIn, err := parseSavedPolicy(name, version, manifest)
+		seen, seenEpoch, err := parseSavedPolicy(name, version, manifest)
 		if err != nil {
 			return api.NodePolicy{}, 0, err
 		}
-		isLater := seenIn > epoch || (seenIn == epoch && seen.Version > policy.Version)
+		isLater := seenEpoch > epoch || (seenEpoch == epoch && seen.Version > policy.Version)
 		if i == 0 || isLater {
-			policy, epoch = seen, seenIn
+			policy = seen
+			epoch = seenEpoch
 		}
 	}
 	return policy, epoch, nil

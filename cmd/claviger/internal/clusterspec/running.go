@@ -15,15 +15,23 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// settingsFile says which settings a configuration file had. Daemons of release 0.10.0 and earlier report only the SHA-256
-// of their file, which may have been regenerated since. Each line has that SHA-256 and the hash of the file's settings.
+// settingsFile maps the SHA-256 of each configuration file to the hash of the settings in it, with one pair on each line.
+// It is needed for daemons of release 0.10.0 and earlier. They report only the SHA-256 of the file that they started with,
+// and that file may have been regenerated since.
 const settingsFile = "settings-hashes.txt"
 
 // maxSettingsLines bounds settingsFile. A line that is dropped can cause an unnecessary restart, but never hides a change.
 const maxSettingsLines = 1000
 
-// RunsWith reports whether a daemon runs with the settings of config, so that it need not restart for that file. The
-// argument started is Status.Started. If nothing shows which settings the daemon has, RunsWith reports false.
+// Values for the isFunctionHost arguments.
+const (
+	forKeyNode      = false
+	forFunctionHost = true
+)
+
+// RunsWith reports whether a daemon runs with the settings in the given configuration, so that it need not restart for that
+// file. The map is manageapi.Status.Started, which has the hashes of what the daemon started with. If nothing shows which
+// settings the daemon has, RunsWith reports false.
 func RunsWith(dir string, m Machine, started map[string]api.ID, config []byte) bool {
 	startedFile := started[manageapi.ConfigFile]
 	if startedFile == sha256.Sum256(config) {
@@ -49,8 +57,9 @@ func hashSettings(config []byte, isFunctionHost bool) (api.ID, error) {
 
 func settingsLine(file, settings api.ID) string { return fmt.Sprintf("%s %s", file, settings) }
 
-// withConfig adds the line of a configuration to lines, unless it is there already or the configuration is malformed.
-func withConfig(lines []string, config []byte, isFunctionHost bool) []string {
+// appendConfigLine appends the settingsFile line for a configuration, unless that line is there already or the configuration
+// is malformed.
+func appendConfigLine(lines []string, config []byte, isFunctionHost bool) []string {
 	settings, err := hashSettings(config, isFunctionHost)
 	line := settingsLine(sha256.Sum256(config), settings)
 	if err != nil || slices.Contains(lines, line) {
@@ -59,7 +68,8 @@ func withConfig(lines []string, config []byte, isFunctionHost bool) []string {
 	return append(lines, line)
 }
 
-// knownSettings returns the lines of settingsFile, followed by those of the node.yaml files in dir.
+// knownSettings returns the lines of settingsFile, followed by a line for each node.yaml in dir, both with and without the
+// last recovery section.
 func knownSettings(dir string) (lines []string, err error) {
 	recorded, err := manageapi.Folder(dir).Read(settingsFile)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -76,24 +86,25 @@ func knownSettings(dir string) (lines []string, err error) {
 	// A node that ran a recovery has started with this section appended to its configuration.
 	recovery, _ := manageapi.Folder(dir).Read(RecoverySectionFile)
 	for _, n := range nodes {
-		lines = withConfig(lines, n.Config, false)
-		lines = withConfig(lines, slices.Concat(n.Config, recovery), false)
+		lines = appendConfigLine(lines, n.Config, forKeyNode)
+		lines = appendConfigLine(lines, slices.Concat(n.Config, recovery), forKeyNode)
 	}
 	return lines, nil
 }
 
-// recordSettings adds the node.yaml files in dir to settingsFile, and the configurations that machines are about to get.
+// recordSettings updates settingsFile. It adds lines for the node.yaml files that are in dir now, and for the configurations
+// that the machines are about to get.
 func (s *Spec) recordSettings(dir string, nodes []Node) error {
 	lines, err := knownSettings(dir)
 	if err != nil {
 		return err
 	}
 	for _, n := range nodes {
-		lines = withConfig(lines, n.Config, false)
+		lines = appendConfigLine(lines, n.Config, forKeyNode)
 	}
 	for _, m := range s.Machines() {
 		if m.Functions {
-			lines = withConfig(lines, s.FunctionsConfig(m), true)
+			lines = appendConfigLine(lines, s.FunctionsConfig(m), forFunctionHost)
 		}
 	}
 	lines = lines[max(0, len(lines)-maxSettingsLines):]

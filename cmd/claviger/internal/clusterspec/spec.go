@@ -95,7 +95,7 @@ type Hooks struct {
 func Load(dir, adminKey string) (*Spec, error) {
 	s, err := Read(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return guess(dir, adminKey)
+		return deriveFromNodeFiles(dir, adminKey)
 	}
 	return s, err
 }
@@ -128,7 +128,7 @@ func Parse(raw []byte) (*Spec, error) {
 	if err := errors.Join(s.checkMachines(), s.checkSettings(), timeServersErr, accessErr); err != nil {
 		return nil, err
 	}
-	_, err = ParseNode(s.NodeConfig(s.Slots()[0], false))
+	_, err = ParseNode(s.NodeConfig(s.Slots()[0], withoutGenesis))
 	return s, err
 }
 
@@ -173,8 +173,9 @@ func decodeSpec(raw []byte) (*Spec, error) {
 	return s, nil
 }
 
-// keepText corrects the strings in written that YAML has taken for numbers, such as 1.10 or a key whose hex digits are
-// all decimal. The argument typed is the same section, decoded into its configuration type.
+// keepText restores the strings in a settings section that YAML has taken for numbers, such as 1.10 or a key whose hex digits
+// are all decimal. It changes its first argument in place. The second argument is the same section, decoded into its
+// configuration type, which has preserved those strings.
 func keepText(written Settings, typed any) error {
 	var document yaml.Node
 	if err := document.Encode(typed); err != nil {
