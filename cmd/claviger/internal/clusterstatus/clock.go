@@ -31,9 +31,9 @@ func (h *MemberHealth) writeClock(table cli.Rows) {
 	}
 }
 
-// slotsWithBlockingClocks returns the other slots whose clocks are wrong, if they could keep the node in slot from
+// slotsWithBlockingClocks returns the other slots whose clocks are wrong, if they could keep the given slot's node from
 // rejoining once it has rebooted with the correct time. That is the case if one of them is the leader, or if most clocks
-// are wrong. If only the node in slot has a wrong clock, it may be stopped, because the reboot corrects its clock.
+// are wrong. If only the given slot's node has a wrong clock, it may be stopped, because the reboot corrects its clock.
 func (c *View) slotsWithBlockingClocks(slot string) (others []string) {
 	wrong := 0
 	includesLeader := false

@@ -229,8 +229,8 @@ func (c *View) classifyOthers(slot string) otherMembers {
 	return others
 }
 
-// countLeavingVoters counts the servers that still vote, although they no longer hold a slot. If m is joining, one of
-// them is assumed to be its own previous boot, which votes until m does, and is not counted.
+// countLeavingVoters counts the servers that still vote, although they no longer hold a slot. If m is joining, one of them
+// is assumed to be m's previous boot, which votes until m gets its vote. That server is left out of the count.
 func (c *View) countLeavingVoters(m api.Member) int {
 	leaving := 0
 	for _, id := range c.Voters {

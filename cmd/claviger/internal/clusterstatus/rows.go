@@ -24,7 +24,7 @@ func WeaknessWarnings(text string) (lines []string) {
 	return lines
 }
 
-// WriteNextPolicy prints the constraints that the pending node policy next will remove from the current one.
+// WriteNextPolicy prints the constraints of the current node policy that the pending one will remove.
 func WriteNextPolicy(table cli.Rows, now, next []string) {
 	for _, text := range now {
 		if len(next) > 0 && !slices.Contains(next, text) {
@@ -47,8 +47,9 @@ func WriteAWS(table cli.Rows, allowed bool) {
 	}
 }
 
-// FewMoves is the number of remaining moves below which the status shows a warning, as the monitoring alert does. With
-// fewer, the nodes of a five-node cluster could not all be rescheduled once more.
+// FewMoves is the number of remaining moves below which the status shows a warning, as the monitoring alert does. A move
+// reschedules a node to another machine with the join key. With fewer moves, the nodes of a five-node cluster could not all
+// be rescheduled once more.
 const FewMoves = 5
 
 // WriteJoinKey prints the join key and its remaining moves, with a warning if few are left.

@@ -278,7 +278,7 @@ func (h *MemberHealth) write(table cli.Rows, now time.Time) {
 const certificateWarningPeriod = 14 * 24 * time.Hour
 
 // CertificateEnds describes a certificate that is missing, has expired or expires soon, in a phrase such as "has expired".
-// It returns "" for any other certificate. The argument now must be the real time, even in a simulated world.
+// It returns "" for any other certificate. The caller must pass the real time, even in a simulated world.
 func CertificateEnds(c api.CertificateEnd, now time.Time) string {
 	switch {
 	case c.Until.IsZero():

@@ -43,14 +43,14 @@ func (c *View) laggingVoters() map[int]uint64 {
 	lags := map[int]uint64{}
 	for i, m := range c.Members {
 		isBehind := m.Lag != nil && *m.Lag > 0
-		if m.Voter && c.Health[i].Counts() && isBehind {
+		if m.Voter && c.Health[i].Counts() && isBehind { // Counts means that the member is working
 			lags[i] = *m.Lag
 		}
 	}
 	return lags
 }
 
-// markStuck marks the members whose lag does not fall once within stuckTime. This is how a hanging disk is detected: such a
+// markStuck marks the members whose lag never falls within stuckTime. This is how a hanging disk is detected: such a
 // node still answers requests and follows its leader, and in an idle cluster it stays only a few entries behind. If the
 // leader stops reporting a member's lag, markStuck sets that lag to unknown.
 func (c *View) markStuck(ctx context.Context, ask leaderQuery) {

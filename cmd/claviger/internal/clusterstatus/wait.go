@@ -60,8 +60,8 @@ func AwaitVoters(ctx context.Context, f *connect.Flags, voters int) error {
 	}
 }
 
-// checkVoters makes one attempt for AwaitVoters. If the cluster is not ready yet, missing says why, and what to do if that
-// does not change. The result err is set for a failure that waiting cannot fix.
+// checkVoters makes one attempt for AwaitVoters. If the cluster is not ready yet, the first result says why, and what to do if
+// that does not change. The second result is set for a failure that waiting cannot fix.
 func checkVoters(ctx context.Context, f *connect.Flags, voters int) (missing, err error) {
 	t, openErr := f.Open()
 	if errors.Is(openErr, connect.ErrDevStopped) {
@@ -119,7 +119,7 @@ func missingVoters(ctx context.Context, v *connect.View, wanted int) error {
 
 	var silent []string
 	for i, h := range queryHealth(ctx, v, now.Members) {
-		if now.Members[i].Voter && !h.Counts() {
+		if now.Members[i].Voter && !h.Counts() { // Counts means that the member is working
 			silent = append(silent, fmt.Sprintf("%s at %s", h.Slot, now.Members[i].APIAddr))
 		}
 	}
