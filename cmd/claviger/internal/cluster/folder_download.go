@@ -1,0 +1,145 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/kds/node"
+)
+
+// This file downloads a node's recovery files into its subfolder of the cluster folder.
+
+const maxCollectedBytes = 64 << 30 // the most that is downloaded from one node
+
+// archivesPerNode returns how many archives of each node fit into one recovery.
+func (t *clusterFolder) archivesPerNode() int { return node.MaxArchives / len(t.nodes) }
+
+// collectFiles downloads a node's shares, wrapped roots and newest archives into its folder, and returns the list of these
+// files. It never replaces a local file, because that may be the only good copy.
+func (t *clusterFolder) collectFiles(ctx context.Context, n *folderNode, archives int) ([]manageapi.Entry, error) {
+	disk, err := t.copyDisk(ctx, n, archives)
+	return disk.listed, err
+}
+
+// copyDisk does the work of collectFiles, and also reports which archives the folder already had.
+func (t *clusterFolder) copyDisk(ctx context.Context, n *folderNode, archives int) (diskCopy, error) {
+	var list []manageapi.Entry
+	if err := n.callJSON(ctx, manageapi.FilesPath, nil, &list); err != nil {
+		return diskCopy{}, err
+	}
+	list, omitted := filesToKeep(list, nil, archives)
+	if omitted > 0 && archives > 0 {
+		t.streams.Notice(fmt.Sprintf("node %s has %d older archives, which were not copied", n.config.Slot, omitted))
+	}
+	kept, err := n.setAsideDiffering(list)
+	if err != nil {
+		return diskCopy{}, err
+	}
+
+	remaining := int64(maxCollectedBytes)
+	for _, e := range list {
+		remaining -= e.Size
+		if e.Size < 0 || e.Size > manageapi.MaxFile || remaining < 0 {
+			return diskCopy{}, fmt.Errorf("%s: %s is too large", n.address, e.Name)
+		}
+		if err := t.downloadMissing(ctx, n, e); err != nil {
+			return diskCopy{}, err
+		}
+	}
+	return diskCopy{listed: list, kept: kept}, nil
+}
+
+// setAsideMark follows the server id in the directory name of an archive copy that setAsideDiffering has renamed.
+const setAsideMark = ".until-"
+
+// setAsideDiffering renames each local copy of an archive that differs in size from the same archive on the node. Mixing
+// the files of the two versions could leave a gap, and deleting the local copy would mean trusting the node's disk. A
+// recovery reads both versions. The result lists the archives whose local copy matches the node's, and was not renamed.
+func (n *folderNode) setAsideDiffering(onNode []manageapi.Entry) (kept []string, err error) {
+	copies, err := listCopies(n.folder)
+	if err != nil {
+		return nil, err
+	}
+	sizes := map[string]int64{}
+	for _, e := range onNode {
+		sizes[e.Name] = e.Size
+	}
+	theirs := lastSegments(onNode)
+	for archive, ours := range lastSegments(copies) {
+		if _, isOnNode := theirs[archive]; !isOnNode {
+			continue
+		}
+		hasOtherSize := slices.ContainsFunc(copies, func(e manageapi.Entry) bool {
+			size, isListed := sizes[e.Name]
+			return archiveOf(e.Name) == archive && isListed && size != e.Size
+		})
+		if theirs[archive].Name == ours.Name && !hasOtherSize {
+			kept = append(kept, archive)
+			continue
+		}
+		name := fmt.Sprintf("%s%s%s-%d", archive, setAsideMark, path.Base(ours.Name), ours.Size)
+		for n.folder.Has(name) {
+			name += "-again"
+		}
+		if err := os.Rename(filepath.Join(string(n.folder), archive), filepath.Join(string(n.folder), name)); err != nil {
+			return nil, err
+		}
+	}
+	return kept, nil
+}
+
+// downloadMissing downloads a file unless the node's folder already has it.
+func (t *clusterFolder) downloadMissing(ctx context.Context, n *folderNode, e manageapi.Entry) error {
+	local, err := n.folder.Path(e.Name)
+	if err != nil {
+		return err
+	}
+	info, err := os.Stat(local)
+	if err == nil && info.Size() != e.Size {
+		t.streams.Notice(fmt.Sprintf("warning: %s has %d bytes, and %d on the node. Your copy is kept, because the node's disk may be damaged",
+			local, info.Size(), e.Size))
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := n.downloadFile(ctx, e, n.folder); err != nil {
+		return err
+	}
+	_ = os.Chtimes(local, time.Time{}, e.Modified) // the time is used only to sort the archives
+	return nil
+}
+
+func (n *folderNode) downloadFile(ctx context.Context, e manageapi.Entry, to manageapi.Folder) error {
+	return n.roundTrip(ctx, http.MethodGet, manageapi.FilesPath+e.Name, nil, e.Size, func(r *http.Response) error {
+		// The HTTP client enforces ContentLength. Only an archive may be longer than listed, because a running node
+		// keeps appending to it.
+		mayHaveGrown := archiveOf(e.Name) != ""
+		if r.ContentLength < e.Size || (r.ContentLength > e.Size && !mayHaveGrown) {
+			return errors.New("the file's size differs from what the node reported; repeat the command")
+		}
+		return to.Write(e.Name, io.LimitReader(r.Body, e.Size))
+	})
+}
+
+// readFile downloads a file of at most manageapi.MaxMessage bytes from the node.
+func (c *machineClient) readFile(ctx context.Context, name string) (raw []byte, err error) {
+	err = c.roundTrip(ctx, http.MethodGet, manageapi.FilesPath+name, nil, 0, func(r *http.Response) (err error) {
+		if r.ContentLength < 0 || r.ContentLength > manageapi.MaxMessage {
+			return cli.ErrTooLarge
+		}
+		raw, err = io.ReadAll(r.Body)
+		return err
+	})
+	return raw, err
+}

@@ -1,0 +1,84 @@
+package cluster
+
+import (
+	"errors"
+	"io/fs"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+)
+
+// This file classifies the files that a recovery needs from a node: its shares, wrapped roots, final checkpoints and
+// archives.
+
+// archiveOf returns the directory of the archive that a file belongs to, or "" if the file is not part of an archive. An
+// archive is a server's encrypted Raft history. It consists of segments, whose names end in ".records", and a file named "first".
+func archiveOf(name string) string {
+	if strings.HasSuffix(name, ".records") || path.Base(name) == "first" {
+		return path.Dir(name)
+	}
+	return ""
+}
+
+// filesToKeep selects the files that are still needed after a bootstrap or recovery has ended: shares, wrapped roots, final
+// checkpoints, and the files of the newest maxArchives archives. It also returns the number of archives that it has omitted.
+// The preferred archives count as the newest, because copying a folder changes the modification times of its files. As a
+// side effect, it sorts its first argument.
+func filesToKeep(files, preferred []manageapi.Entry, maxArchives int) (list []manageapi.Entry, omitted int) {
+	slices.SortStableFunc(files, func(a, b manageapi.Entry) int { return b.Modified.Compare(a.Modified) })
+
+	// Rank the archives from 1, newest first. Files outside any archive have rank 0, so they are always selected.
+	rank := map[string]int{"": 0}
+	for _, e := range slices.Concat(preferred, files) {
+		if _, seen := rank[archiveOf(e.Name)]; !seen {
+			rank[archiveOf(e.Name)] = len(rank)
+		}
+	}
+
+	for _, e := range files {
+		isForCeremony := e.Name == manageapi.ClusterFile ||
+			strings.HasPrefix(e.Name, manageapi.RecoveryDir) ||
+			strings.HasPrefix(e.Name, manageapi.GenesisDir)
+		if manageapi.Readable.MatchString(e.Name) && !isForCeremony && rank[archiveOf(e.Name)] <= maxArchives {
+			list = append(list, e)
+		}
+	}
+	archives := len(rank) - 1
+	return list, max(0, archives-maxArchives)
+}
+
+func hasArchive(list []manageapi.Entry) bool { return len(lastSegments(list)) > 0 }
+
+// lastSegments maps each archive to its last segment.
+func lastSegments(list []manageapi.Entry) map[string]manageapi.Entry {
+	last := map[string]manageapi.Entry{}
+	for _, e := range list {
+		if archive := archiveOf(e.Name); strings.HasSuffix(e.Name, ".records") && e.Name > last[archive].Name {
+			last[archive] = e
+		}
+	}
+	return last
+}
+
+// listCopies lists the files that were collected into a node's folder. A node that is new in cluster.yaml has no folder yet.
+func listCopies(folder manageapi.Folder) ([]manageapi.Entry, error) {
+	list, err := folder.List()
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	return list, err
+}
+
+// keyFilePaths returns the local paths of the files in list that belong to no archive, such as shares and wrapped roots.
+func (n *folderNode) keyFilePaths(list []manageapi.Entry) (paths []string) {
+	for _, e := range list {
+		if archiveOf(e.Name) == "" {
+			paths = append(paths, filepath.Join(string(n.folder), e.Name))
+		}
+	}
+	slices.Sort(paths)
+	return paths
+}
