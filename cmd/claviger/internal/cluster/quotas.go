@@ -24,8 +24,9 @@ you omit are unchanged. 'claviger cluster status' warns when the shared quota is
   claviger cluster quotas --machine 50000 --cluster cluster.json --key operator.key`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			quotaOfFlag := map[string]uint64{"machine": set.Machine, "binding": set.Binding, "constraints": set.Constraints}
 			anyGiven := false
-			for name, keys := range map[string]uint64{"machine": set.Machine, "binding": set.Binding, "constraints": set.Constraints} {
+			for name, keys := range quotaOfFlag {
 				if !cmd.Flags().Changed(name) {
 					continue
 				}
@@ -38,9 +39,9 @@ you omit are unchanged. 'claviger cluster status' warns when the shared quota is
 				return cli.Usagef("specify a quota with --machine, --binding or --constraints")
 			}
 			return f.run(cmd, s, func(now api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
-				quotas := changedQuotas(now.ReleaseQuotas, set)
-				if err := quotas.Check(); err != nil {
-					return nil, nil, &cli.UsageError{Err: err}
+				quotas, err := buildQuotas(now, set)
+				if err != nil {
+					return nil, nil, err
 				}
 				return &quotas, []string{
 					fmt.Sprintf("in a day, each node releases up to %d keys to one machine", quotas.Machine),
@@ -58,7 +59,20 @@ you omit are unchanged. 'claviger cluster status' warns when the shared quota is
 	return cmd
 }
 
-// changedQuotas returns the current quotas, with each one replaced by its value in set unless that is zero.
+// buildQuotas returns the cluster's quotas after the change, and checks them.
+func buildQuotas(now api.Cluster, set api.ReleaseQuotas) (api.ReleaseQuotas, error) {
+	quotas := changedQuotas(now.ReleaseQuotas, set)
+	// Check the level first. A cluster below it reports no quotas, so the omitted ones would be refused for being zero.
+	if err := checkFeatureLevel(now, &quotas); err != nil {
+		return api.ReleaseQuotas{}, err
+	}
+	if err := quotas.Check(); err != nil {
+		return api.ReleaseQuotas{}, &cli.UsageError{Err: err}
+	}
+	return quotas, nil
+}
+
+// changedQuotas returns the current quotas, with each one replaced by its new value unless that is zero.
 func changedQuotas(now, set api.ReleaseQuotas) api.ReleaseQuotas {
 	return api.ReleaseQuotas{
 		Machine:     cmp.Or(set.Machine, now.Machine),

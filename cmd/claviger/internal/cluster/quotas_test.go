@@ -1,9 +1,11 @@
 package cluster
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
 )
 
 // Who raises one quota does not lower another that was set before.
@@ -12,5 +14,18 @@ func TestOmittedQuotasAreUnchanged(t *testing.T) {
 	now := api.ReleaseQuotas{Machine: 50, Binding: 60, Constraints: 70}
 	if got := changedQuotas(now, api.ReleaseQuotas{Constraints: 80}); got != (api.ReleaseQuotas{Machine: 50, Binding: 60, Constraints: 80}) {
 		t.Errorf("%+v", got)
+	}
+}
+
+// A cluster below the feature level reports no quotas. The operator must hear about the level, and not about quotas of zero.
+func TestQuotasOnAnOldClusterAskForAnUpdate(t *testing.T) {
+	t.Parallel()
+	set := api.ReleaseQuotas{Machine: 50_000}
+	_, err := buildQuotas(api.Cluster{Level: state.LevelQuotas - 1}, set)
+	if err == nil || !strings.Contains(err.Error(), "update all nodes first") {
+		t.Errorf("below the level: %v", err)
+	}
+	if _, err := buildQuotas(api.Cluster{Level: state.LevelQuotas, ReleaseQuotas: api.DefaultReleaseQuotas()}, set); err != nil {
+		t.Errorf("at the level: %v", err)
 	}
 }

@@ -119,8 +119,8 @@ func (f *statementFlags) prepareChange(now api.Cluster, m *api.Manifest, body ap
 	if now.Ended {
 		return nil, api.NewProblem(api.CodeEnded, "the operators have ended this epoch; continue with 'claviger cluster recover'")
 	}
-	if required := state.RequiredLevel(body); now.Level < required {
-		return nil, fmt.Errorf("this needs feature level %d, but the cluster is at %d; update all nodes first", required, now.Level)
+	if err := checkFeatureLevel(now, body); err != nil {
+		return nil, err
 	}
 	mandate, err := now.Mandate(m) // the operators and the node policy in force
 	if err != nil {
@@ -163,6 +163,14 @@ func (f *statementFlags) prepareChange(now api.Cluster, m *api.Manifest, body ap
 		}
 	}
 	return ch, nil
+}
+
+// checkFeatureLevel returns an error if the cluster's feature level is too low for this kind of statement.
+func checkFeatureLevel(now api.Cluster, body api.AdminBody) error {
+	if required := state.RequiredLevel(body); now.Level < required {
+		return fmt.Errorf("this needs feature level %d, but the cluster is at %d; update all nodes first", required, now.Level)
+	}
+	return nil
 }
 
 // signAndSubmit collects the signatures of --with and --key, and writes them to --out if that is set. If they reach the
