@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/durable"
@@ -41,7 +42,7 @@ func (a *applier) runHook(ctx context.Context, hook string, m *machine) error {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, m.Name, m.Host, kind)
 	cmd.Dir = a.Dir
-	cmd.Env = slices.Clone(a.Streams.Env)
+	cmd.Env = hookEnvironment(a.Streams.Env)
 	cmd.Stdout = a.Streams.Err
 	cmd.Stderr = a.Streams.Err
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
@@ -55,6 +56,13 @@ func (a *applier) runHook(ctx context.Context, hook string, m *machine) error {
 		return fmt.Errorf("the hook failed: %w", err)
 	}
 	return nil
+}
+
+// hookEnvironment returns env without connect.ClusterVariable. That may name another cluster than the folder that is applied,
+// and a claviger command in the hook would prefer it to the cluster.json in its working directory.
+func hookEnvironment(env []string) []string {
+	selectsCluster := func(variable string) bool { return strings.HasPrefix(variable, connect.ClusterVariable+"=") }
+	return slices.DeleteFunc(slices.Clone(env), selectsCluster)
 }
 
 // checkHooks fails if a hook cannot be started. Otherwise the mistake would show only after a node has got its new settings.

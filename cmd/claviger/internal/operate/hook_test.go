@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
 func TestHookThatCannotStartIsNamedWithoutRunningIt(t *testing.T) {
@@ -37,5 +39,22 @@ func TestHookThatCannotStartIsNamedWithoutRunningIt(t *testing.T) {
 		if (err == nil) != (c.want == "") || (err != nil && !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s with %q: got %v, want %q", c.hook, c.content, err, c.want)
 		}
+	}
+}
+
+func TestHookDoesNotInheritAnotherCluster(t *testing.T) {
+	t.Parallel()
+	var output strings.Builder
+	a := &applier{hookTimeout: defaultHookTimeout}
+	a.Dir = t.TempDir()
+	a.Streams = &cli.Streams{Env: []string{"CLAVIGER_CLUSTER=production", "ZONE=one"}, Err: &output}
+	// The hook is the shell, and the machine's name is its script. Executing a new file could fail while another test forks.
+	m := &machine{}
+	m.Name = "hook.sh"
+	must(t, os.WriteFile(a.path(m.Name), []byte(`echo "${CLAVIGER_CLUSTER-unset} $ZONE"`), 0o600))
+
+	must(t, a.runHook(t.Context(), "/bin/sh", m))
+	if got := output.String(); got != "unset one\n" {
+		t.Errorf("the hook has printed %q", got)
 	}
 }
