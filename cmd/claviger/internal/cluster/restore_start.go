@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -136,8 +137,8 @@ func (r *restorer) checkQuorumIsLost(ctx context.Context) (epochIsOpen bool, err
 		return false, ctx.Err()
 	}
 	return false, fmt.Errorf(
-		"the cluster has a quorum in epoch %d, so nothing was changed. To replace or start nodes, run 'claviger cluster apply'. To test a snapshot, add --rehearse",
-		view.Epoch)
+		"the cluster has a quorum in epoch %d, so nothing was changed. To replace or start nodes, run 'claviger cluster apply %s'. To test a snapshot, add --rehearse",
+		view.Epoch, remedy.Path(r.dir))
 }
 
 // hasQuorum reports whether the epoch is still open, and has a leader or enough voters to elect one.

@@ -78,7 +78,7 @@ func TestRestoreFromASnapshotOnTwoLaptopsAtNewAddresses(t *testing.T) {
 	l := newCluster(t, "a", "b", "c")
 	key := l.deriveKey()
 	l.says(0, "", "cluster snapshot @production @monday.zip")
-	l.says(1, "has a quorum", restoreOf("monday.zip")+asAlice)
+	l.says(1, "run 'claviger cluster apply "+l.path("production"), restoreOf("monday.zip")+asAlice)
 	for _, slot := range []string{"a", "b", "c"} {
 		l.vms[slot].erase()
 		l.edit(func(s *clusterspec.Spec) { s.Nodes[slot] = l.newVM(slot + "2").boot().at(0) })

@@ -31,7 +31,7 @@ func (l *lab) recoverFromSurvivor(survivor string, lost ...string) {
 	approve := "cluster recover approve --report @production/recovery/recovery-report.json --destroyed all --no-moves" + l.recoveryFlags("production")
 	statement := l.find(l.says(0, "", approve), `( --statement \w+)`)
 	l.says(0, "which is enough", approve+statement+" --key @alice.key --key @bob.key")
-	l.says(0, "RECOVERED", carry)
+	l.says(0, "Run 'claviger cluster apply "+l.path("production"), carry)
 }
 
 func (l *lab) setMinEpoch(epoch int) {
