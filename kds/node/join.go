@@ -64,7 +64,7 @@ func (j *joiner) joinCluster(ctx context.Context) error {
 			if err == nil {
 				return nil
 			}
-			if errors.Is(err, ErrSuperseded) || errors.Is(err, kds.ErrRoots) { // this boot holds secrets that it must not keep
+			if isAnyOf(err, ErrSuperseded, kds.ErrRoots, errEarlierEpoch) { // this boot holds secrets that it must not keep
 				return err
 			}
 			if j.isStalePeer(addr, err) {
@@ -162,6 +162,10 @@ var errLeaderUnfit = errors.New("node: the cluster's present leader is refused")
 // have set a wrong clock.
 var errLeaderDisagrees = errors.New("node: only the leader refuses this boot's evidence")
 
+// errEarlierEpoch means that the cluster was recovered after it admitted this boot. One member's proof of that ends the boot,
+// because after a recovery the other addresses may never answer.
+var errEarlierEpoch = errors.New("this boot belongs to an epoch that has ended")
+
 // isDateError reports whether this boot has refused a member because of a date. The clock of a VM that has just started may
 // be wrong.
 func isDateError(err error) bool {
@@ -222,8 +226,8 @@ func (j *joiner) dialAndAsk(ctx context.Context, addr string) (next string, err 
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 	if m := j.replica.member.Load(); m != nil && m.Epoch < c.Peer().Epoch {
 		// This boot's peer listener serves the earlier epoch, and cannot answer the new leader.
-		return "", fmt.Errorf("%w: this boot was admitted to epoch %d, and the cluster was recovered into epoch %d; start the node again",
-			ErrJoin, m.Epoch, c.Peer().Epoch)
+		return "", fmt.Errorf("%w: %w: it was admitted to epoch %d, and the cluster was recovered into epoch %d; start the node again",
+			ErrJoin, errEarlierEpoch, m.Epoch, c.Peer().Epoch)
 	}
 	next, err = j.requestAdmission(ctx, c)
 	if r, ok := errors.AsType[*frame.Refusal](err); ok {

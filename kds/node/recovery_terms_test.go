@@ -293,8 +293,7 @@ func TestJoinerOfAnEpochThatIsLost(t *testing.T) {
 		l.settled()
 		old := filepath.Join(t.TempDir(), l.nodes[0].ServerID().String())
 		copyDir(t, archiveDir(l.nodes[0]), old)
-		cfg := l.config("c", l.launch("machine-c", nodeImage))
-		cfg.Join = cfg.Join[:1]
+		cfg := l.config("c", l.launch("machine-c", nodeImage)) // it also asks b, which never returns
 		n, err := New(cfg)
 		if err != nil {
 			t.Fatal(err)
