@@ -15,7 +15,8 @@ func (a *applier) isListed(member api.Member) bool {
 }
 
 // planLeavingMembers revokes management keys on the members that cluster.yaml no longer lists. They keep their votes until the
-// operators have signed their removal, and no later run will contact them.
+// operators have signed their removal, and no later run will contact them. A failure is only a warning. Otherwise a machine
+// with a broken disk, or its host, could block its own removal.
 func (p *plan) planLeavingMembers(ctx context.Context) {
 	var leaving []clusterspec.Machine
 	for _, member := range p.view.Members {
@@ -25,7 +26,17 @@ func (p *plan) planLeavingMembers(ctx context.Context) {
 			leaving = append(leaving, clusterspec.Machine{Name: member.Slot, Host: host, Port: peerPort})
 		}
 	}
-	p.steps = append(p.planRevocations(p.probeAll(ctx, leaving)), p.steps...)
+	var steps []step
+	for _, revocation := range p.planRevocations(p.probeAll(ctx, leaving)) {
+		steps = append(steps, step{text: revocation.text, run: func(ctx context.Context) error {
+			if err := revocation.run(ctx); err != nil && ctx.Err() == nil {
+				p.Streams.Notice(fmt.Sprintf("WARNING: failed to %s: %v. That machine may accept the revoked keys until you destroy it",
+					revocation.title(), err))
+			}
+			return ctx.Err()
+		}})
+	}
+	p.steps = append(steps, p.steps...)
 }
 
 // adviseOnOldMachines says what to do with the machines of the members that leave. It says nothing about a member from before a

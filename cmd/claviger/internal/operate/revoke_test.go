@@ -4,6 +4,7 @@ package operate
 
 import (
 	"io"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -62,6 +63,26 @@ func TestKeysAreRevokedWithoutLeaseOrQuorum(t *testing.T) {
 	}
 	l.says(1, "lacks the role admin", "cluster logs @production a")
 	l.find(l.vms["a"].read("time-servers"), `(:1123)`)
+}
+
+func TestLeavingMemberDoesNotBlockItsRemoval(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a", "b", "c")
+	l.edit(func(s *clusterspec.Spec) {
+		s.Access["carol"] = clusterspec.Grant{Key: l.newKey("carol.key"), Role: "admin"}
+	})
+	l.says(0, "grant admin to carol", apply)
+
+	// A daemon does not write to a link, so this disk fails as a read-only one would.
+	file := l.vms["c"].disk + "/cluster.json"
+	must(t, os.Rename(file, file+".old"))
+	must(t, os.Symlink(file+".old", file))
+	l.edit(func(s *clusterspec.Spec) {
+		delete(s.Access, "carol")
+		delete(s.Nodes, "c")
+	})
+	l.find(l.says(0, "2 nodes vote", signed), `(may accept the revoked keys until you destroy it)`)
 }
 
 func TestReplacedMachineDoesNotTakeItsSlotBack(t *testing.T) {
