@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/cmd/internal/timeservers"
@@ -19,6 +20,7 @@ func (a *applier) sendWithoutCluster(ctx context.Context, planErr error) error {
 	if isMistake || a.dryRun || ctx.Err() != nil {
 		return nil
 	}
+	knowsTimeServers := a.hasFile(clusterspec.File) // a guessed cluster.yaml has none, and would erase those of the machines
 	var steps []step
 	for _, m := range a.probeAll(ctx, a.spec.Machines()) {
 		if m.problem != nil || !m.authorized {
@@ -30,7 +32,8 @@ func (a *applier) sendWithoutCluster(ctx context.Context, planErr error) error {
 		}
 		stage := manageapi.Stage{Holder: a.lease.holder, Collateral: all.Collateral}
 		names := map[string][]byte{} // only the keys are used, for the step's text
-		if servers := all.Files[timeservers.File]; m.status.Files[timeservers.File] != sha256.Sum256(servers) {
+		servers := all.Files[timeservers.File]
+		if knowsTimeServers && m.status.Files[timeservers.File] != sha256.Sum256(servers) {
 			stage.Files = map[string][]byte{timeservers.File: servers}
 			names[timeservers.File] = nil
 		}

@@ -65,6 +65,26 @@ func TestKeysAreRevokedWithoutLeaseOrQuorum(t *testing.T) {
 	l.find(l.vms["a"].read("time-servers"), `(:1123)`)
 }
 
+func TestGuessedClusterYAMLErasesNoTimeServers(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a", "b")
+	l.edit(func(s *clusterspec.Spec) { s.TimeServers = []string{"127.0.0.1:1123"} })
+	l.says(0, "time-servers", apply)
+
+	// This copy has only the files of a folder of release 0.9.
+	for _, name := range []string{"cluster.json", "setup.key", "a/node.yaml", "b/node.yaml"} {
+		must(t, clusterspec.Write(l.path("outdated"), name, []byte(l.read("production/"+name))))
+	}
+	l.vms["b"].stop()
+	l.eventually("the loss of the quorum", func() bool {
+		code, _ := l.try(t.Context(), "cluster apply @outdated --dry-run --timeout 4s")
+		return code == 1 // with a quorum, the folder is refused as wrong usage
+	})
+	l.says(1, "has no cluster.yaml", "cluster apply @outdated --yes --timeout 4s")
+	l.find(l.vms["a"].read("time-servers"), `(:1123)`)
+}
+
 func TestLeavingMemberDoesNotBlockItsRemoval(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
