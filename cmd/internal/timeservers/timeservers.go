@@ -52,7 +52,7 @@ func Parse(raw []byte) (servers []string, err error) {
 		if MeansOff(line) {
 			servers = append(servers, Off)
 		} else if slices.Contains(onWords, strings.ToLower(line)) {
-			return nil, fmt.Errorf("%q is not a time server. Name a server, or none to use the provider's", line)
+			return nil, fmt.Errorf("%q is not a time server. Name a server, or leave the list empty to use the provider's", line)
 		} else if address, ok := withPort(line); ok {
 			servers = append(servers, address)
 		} else if line != "" {
