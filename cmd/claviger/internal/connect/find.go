@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -131,8 +132,13 @@ func (f *Flags) Pinned() (*clusterfile.File, error) {
 		return nil, cli.Usagef(
 			"%s does not exist; specify the cluster file with --cluster, or set %s. For a simulated cluster, start 'claviger dev' in this folder, or specify its world with --sim or %s",
 			name, ClusterVariable, SimVariable)
-	case err != nil || devDir == "":
-		return file, err
+	case err != nil:
+		return nil, err
+	case devDir == "":
+		if err := f.checkVariable(file); err != nil {
+			return nil, err
+		}
+		return file, nil
 	}
 
 	// The file was found in the directory of 'claviger dev', which may have come with somebody else's repository.
@@ -145,6 +151,29 @@ func (f *Flags) Pinned() (*clusterfile.File, error) {
 		return nil, cli.Usagef("%s does not belong to the simulator in %s; specify the cluster with --cluster", name, devDir)
 	}
 	return file, nil
+}
+
+// checkVariable keeps a forgotten ClusterVariable from deciding unseen. It refuses the variable's cluster if the working
+// directory pins another one. If --cluster overrides the variable, it warns, because a suggested command may lack that flag.
+func (f *Flags) checkVariable(selected *clusterfile.File) error {
+	if f.fromVariable() != "" {
+		if pinsAnotherCluster(clusterName, selected) {
+			return cli.Usagef("%s and the %s in this folder name different clusters; choose one with --cluster", ClusterVariable, clusterName)
+		}
+		return nil
+	}
+	variable := f.Streams.Getenv(ClusterVariable)
+	if variable != "" && !f.Streams.JSON && pinsAnotherCluster(clusterFileAt(variable), selected) {
+		f.Streams.Notice(fmt.Sprintf("warning: %s names another cluster. Add --cluster %s to the commands that follow from this one",
+			ClusterVariable, remedy.Path(f.ClusterFile())))
+	}
+	return nil
+}
+
+// pinsAnotherCluster reports whether path is a readable cluster file of a cluster other than the selected one.
+func pinsAnotherCluster(path string, selected *clusterfile.File) bool {
+	other, err := clusterfile.Read(path)
+	return err == nil && other.ClusterID != selected.ClusterID
 }
 
 // PinnedOffline is like Pinned, for commands whose result depends only on the cluster file. If it takes the file from the
