@@ -1,7 +1,5 @@
 export { App, type AppOptions, type Post } from './app.js';
-export type { NitroClaims } from './attest/aws.js';
-export type { AzureClaims } from './attest/azure.js';
-export type { Claims, SGXClaims, TCBPart, TDXClaims } from './attest/claims.js';
+export type { AzureClaims, Claims, NitroClaims, SGXClaims, TCBPart, TDXClaims } from './attest/claims.js';
 export type { AzureImage, Build, Code, Guest, Image, NitroEnclave, NitroInstance, Signer } from './attest/code.js';
 export { verifyAttestation, verifyQuote, type Attested } from './attest/document.js';
 export type { Status } from './attest/documents.js';

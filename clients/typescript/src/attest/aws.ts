@@ -8,18 +8,6 @@ import { Der, never, shown, tag } from './der.js';
 import { Fault, step } from './errors.js';
 import type { NitroDocument } from './nitro.js';
 
-/** Of a Nitro Enclave or of an instance with NitroTPM. A register means different things in each, so look at the claim tee first. */
-export interface NitroClaims {
-	module_id: string;
-	timestamp: string;
-	/** The first end of a certificate in the chain. The document is refused after it. */
-	not_after: string;
-	pcrs: Record<number, string>;
-	user_data?: string;
-	nonce?: string;
-	public_key?: string;
-}
-
 /** The key of AWS_NitroEnclaves_Root-G1, as a SubjectPublicKeyInfo in Base64. */
 export const awsRoot = 'MHYwEAYHKoZIzj0CAQYFK4EEACIDYgAE/AJU66YIwfNocOKa2pC+RjgyknNuiUv/9nLZiURLUFHlNKSx9tvjwLxYGjK3sXYHDt4S1po/6iEbZudSz33R3QlfbxNw9BcIQ9ncEAEh5M9jASgJZkSHyXlihDBNxT/0';
 const rootName = 'aws.nitro-enclaves', rootEnd = '2049-10-28T14:28:05Z';

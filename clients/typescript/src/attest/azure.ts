@@ -10,20 +10,6 @@ import { parseGuestReport, reportSize, type GuestReport } from './snp.js';
 
 const registers = 24, most = { report: 16 << 10, message: 1 << 10, signature: 512 };
 
-/** What the virtual TPM quoted, with the names that the commands of Claviger print under --json. */
-export interface AzureClaims {
-	/** The registers by number, of SHA-256. */
-	pcrs: Record<number, string>;
-	/** 64 bytes that the guest chose at some time before. */
-	user_data?: string;
-	/** What the paravisor says about the VM, such as secure-boot. */
-	vm_configuration: Record<string, unknown> | null;
-	/** The virtual TPM has no state from the host. */
-	stateless_tpm?: true;
-	/** The hardware’s report was made for this report data. Otherwise it can be of any age. */
-	bound_report?: true;
-}
-
 /** A report of the paravisor. Nothing in it is verified. */
 interface Paravisor {
 	version: number;

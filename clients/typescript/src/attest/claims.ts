@@ -1,16 +1,14 @@
 // What verified evidence says, with the names that the commands of Claviger print under --json.
 
 import { concat, sha256, toHex, utf8, type Bytes } from '../bytes.js';
-import type { NitroClaims } from './aws.js';
-import type { AzureClaims } from './azure.js';
-import { intelRoot, type Chain } from './chain.js';
+import type { List } from './certificate.js';
+import { intelRoot, type Chain, type SigningChain } from './chain.js';
 import { shown } from './der.js';
-import type { Status } from './documents.js';
+import type { QEIdentity, Status, TCBInfo } from './documents.js';
 import type { Evaluation, Part } from './evaluate.js';
 import type { Product } from './firmware.js';
 import type { Quote, Report, TDReport } from './quote.js';
 import type { SNPClaims } from './snp.js';
-import type { Verified } from './verify.js';
 
 /** What a genuine quote proves. Bytes are in lower-case hexadecimal, times such as 2026-01-31T12:00:00Z. */
 export interface Claims {
@@ -92,7 +90,36 @@ export interface TDXClaims {
 	mrservicetd?: string;
 }
 
+/** What the virtual TPM quoted, with the names that the commands of Claviger print under --json. */
+export interface AzureClaims {
+	/** The registers by number, of SHA-256. */
+	pcrs: Record<number, string>;
+	/** 64 bytes that the guest chose at some time before. */
+	user_data?: string;
+	/** What the paravisor says about the VM, such as secure-boot. */
+	vm_configuration: Record<string, unknown> | null;
+	/** The virtual TPM has no state from the host. */
+	stateless_tpm?: true;
+	/** The hardware’s report was made for this report data. Otherwise it can be of any age. */
+	bound_report?: true;
+}
+
+/** Of a Nitro Enclave or of an instance with NitroTPM. A register means different things in each, so look at the claim tee first. */
+export interface NitroClaims {
+	module_id: string;
+	timestamp: string;
+	/** The first end of a certificate in the chain. The document is refused after it. */
+	not_after: string;
+	pcrs: Record<number, string>;
+	user_data?: string;
+	nonce?: string;
+	public_key?: string;
+}
+
 export interface TCBPart { status: string; date?: string; advisories: string[] }
+
+/** Collateral that has been verified. */
+export interface Verified { info: TCBInfo; identity: QEIdentity; rootList: List; pckList: List; signer: SigningChain; hash: string }
 
 export async function claims({ version, body }: Quote, chain: Chain, set: Verified, tcb: Evaluation, root: string): Promise<Claims> {
 	const { machine, authority: ca } = chain, { info, identity, rootList, pckList, signer } = set, simulated = root !== intelRoot;

@@ -6,9 +6,9 @@ import { amdRoots, type AMDRoots } from './amdroots.js';
 import { awsRoot, verifyNitro } from './aws.js';
 import { verifyVM } from './azure.js';
 import { importKey, parseList, verifies, type Clock, type List } from './certificate.js';
-import { checkList, checkRevoked, checkSigner, pckChain, signingChain, type Chain, type SigningChain } from './chain.js';
-import { claims, type Claims } from './claims.js';
-import { checkDates, matches, qeIdentity, tcbInfo, type QEIdentity, type TCBInfo } from './documents.js';
+import { checkList, checkRevoked, checkSigner, pckChain, signingChain, type Chain } from './chain.js';
+import { claims, type Claims, type Verified } from './claims.js';
+import { checkDates, matches, qeIdentity, tcbInfo, type QEIdentity } from './documents.js';
 import { AttestationError, Fault, requireWebCrypto, step } from './errors.js';
 import { parseEvidence } from './envelope.js';
 import { evaluate } from './evaluate.js';
@@ -37,9 +37,6 @@ export type AnyCollateral = Collateral | AMDCollateral;
 export const limits: Record<keyof Collateral | keyof AMDCollateral, number> = {
 	tcbInfo: 64 << 10, qeIdentity: 16 << 10, tcbSigningChain: 16 << 10, pckCRL: 64 << 10, rootCRL: 64 << 10, amdCRL: 64 << 10,
 };
-
-/** Collateral that has been verified. */
-export interface Verified { info: TCBInfo; identity: QEIdentity; rootList: List; pckList: List; signer: SigningChain; hash: string }
 
 /**
  * Verifies that evidence is genuine, and says what it proves. That is no leave to trust the code in the enclave, which may even
