@@ -24,6 +24,25 @@ func TestClientInTypeScriptHasNoImportCycle(t *testing.T) {
 	})
 }
 
+// Python accepts import cycles too. This test also counts imports inside functions, and calls of __import__.
+func TestSDKInPythonHasNoImportCycle(t *testing.T) {
+	t.Parallel()
+	importFromModule := regexp.MustCompile(`(?:from \.|from claviger\.|import claviger\.|__import__\("claviger\.)(\w+)`)
+	importFromPackage := regexp.MustCompile(`from (?:\.|claviger) import (.+)`)
+	checkNoImportCycle(t, "../deploy/python/lib/claviger", ".py", func(_, source string) []string {
+		var imported []string
+		for _, match := range importFromModule.FindAllStringSubmatch(source, -1) {
+			imported = append(imported, match[1]+".py")
+		}
+		for _, match := range importFromPackage.FindAllStringSubmatch(source, -1) {
+			for name := range strings.SplitSeq(match[1], ", ") {
+				imported = append(imported, name+".py") // a name that is not a module imports nothing further
+			}
+		}
+		return imported
+	})
+}
+
 // checkNoImportCycle fails the test if the files with this extension below dir import each other in a cycle. importsOf returns the
 // files that one file imports. All file names are relative to dir.
 func checkNoImportCycle(t *testing.T, dir, extension string, importsOf func(file, source string) []string) {

@@ -6,6 +6,7 @@ from collections.abc import Mapping, MutableMapping
 import _claviger
 
 from ._json import encode
+from ._work import ended, result_of, wait
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -81,35 +82,6 @@ class Response:
         return f"<Response [{self.status}]>"
 
 
-# The host gives each request, and each read of a body, a number. The results of finished work wait here.
-_results: dict[int, bytes | None | _claviger.HostError] = {}
-
-
-def wait(ms: int) -> int:
-    """Waits until some work ends, and returns its number. It returns 0 after ms, unless that is -1."""
-    if work := _claviger.fetch_wait(ms):
-        try:
-            _results[work] = _claviger.fetch_result()
-        except _claviger.HostError as e:
-            _results[work] = e
-    return work
-
-
-def ended(work: int) -> bool:
-    return work in _results
-
-
-def _result(work: int) -> Generator[int, None, bytes | None]:
-    try:
-        yield work
-    except GeneratorExit:
-        _claviger.fetch_cancel(work)
-        raise
-    if isinstance(result := _results.pop(work), _claviger.HostError):
-        raise result
-    return result
-
-
 def _exchange(url: str, method: str | None, headers: Fields | None, body: Body | None, json: object,
               redirect: Redirect) -> Generator[int, None, Response]:
     """Makes one request. It yields the work for which it must wait."""
@@ -129,10 +101,10 @@ def _exchange(url: str, method: str | None, headers: Fields | None, body: Body |
         raise TypeError(f"body takes str or bytes, not {type(body).__name__}; use json=, or urllib.parse.urlencode for a form")
     method = (method or ("GET" if body is None else "POST")).upper()
     request = _claviger.fetch_start(_json.dumps({"method": method, "url": url, "redirect": redirect, "header": list(fields.items())}), body)
-    head = _json.loads((yield from _result(request)) or b"")
+    head = _json.loads((yield from result_of(request)) or b"")
     pieces = []
     try:
-        while head["body"] and (piece := (yield from _result(_claviger.fetch_read(request)))) is not None:
+        while head["body"] and (piece := (yield from result_of(_claviger.fetch_read(request)))) is not None:
             pieces.append(piece)
     except GeneratorExit:
         _claviger.fetch_cancel(request)

@@ -5,8 +5,8 @@ import math
 import time
 from typing import Any
 
-from . import _fetch, _sockets
-from ._runtime import log_lost_exception
+from . import _sockets, _work
+from ._errors import log_lost_exception
 
 _waiting: dict[int, asyncio.Future[None]] = {}
 
@@ -24,7 +24,7 @@ async def end_of(work: int) -> None:
 
 
 def _wake() -> bool:
-    ready = [future for work, future in _waiting.items() if _fetch.ended(work) and not future.done()]
+    ready = [future for work, future in _waiting.items() if _work.ended(work) and not future.done()]
     for future in ready:
         future.set_result(None)
     return bool(ready)
@@ -36,7 +36,7 @@ class _Selector:
         if _wake():  # a blocking fetch has collected the results
             return
         if _waiting:
-            _fetch.wait(ms)
+            _work.wait(ms)
             _wake()
         elif ms < 0:
             raise Deadlock("all tasks wait, and nothing is left that could wake one")

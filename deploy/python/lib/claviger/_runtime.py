@@ -14,6 +14,7 @@ from types import CoroutineType
 import _claviger
 
 from . import _sockets
+from ._errors import PROJECT, frames, log_lost_exception, utf8
 from ._json import encode
 from ._strftime import strftime
 
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
     from types import ModuleType
     from typing import Any
 
-PROJECT = "/project/"
 _COROUTINE = 0x80  # in the flags of a function's code
 _STACK_BYTES = 4096  # that a caller gets
 
@@ -54,7 +54,7 @@ def _adapt_logging(run: Callable[[], None]) -> None:
     class Handler(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             write = (_claviger.log_debug, _claviger.log_info, _claviger.log_warn, _claviger.log_error)
-            write[min(max(record.levelno // 10 - 1, 0), 3)](_utf8(self.format(record)))
+            write[min(max(record.levelno // 10 - 1, 0), 3)](utf8(self.format(record)))
 
     default, configure = Handler(), logging.basicConfig
 
@@ -105,10 +105,6 @@ class _Adapter:
         return spec  # type: ignore[no-any-return]
 
 
-def _utf8(text: str) -> bytes:
-    return text.encode(errors="backslashreplace")
-
-
 def _exports(module: ModuleType) -> dict[str, Callable[..., object]]:
     """Returns the functions that __all__ names. Without it, they are those that the module defines without a leading underscore."""
     if (names := getattr(module, "__all__", None)) is None:
@@ -155,44 +151,21 @@ def _call() -> object:
     return result
 
 
-def _frames(e: BaseException) -> str:
-    """Formats a traceback from the project's first frame on. It has no lines of the source, because any caller gets it."""
-    places: list[tuple[str, int, str]] = []
-    tb = e.__traceback__
-    while tb is not None:
-        code = tb.tb_frame.f_code
-        if code.co_filename.startswith(PROJECT) or places and not code.co_filename.startswith(("<frozen importlib", "/lib/python3.13/claviger/")):
-            places.append((code.co_filename, tb.tb_lineno, f", in {code.co_name}"))
-        tb = tb.tb_next
-    if isinstance(e, SyntaxError) and e.filename and e.lineno:
-        places.append((e.filename, e.lineno, ""))
-    lines = [f'  File "{file.removeprefix(PROJECT)}", line {line}{where}\n'
-             for file, line, where in (places if len(places) <= 16 else places[:4] + places[-12:])]
-    if len(places) > 16:
-        lines.insert(4, f"  [{len(places) - 16} more frames]\n")
-    return "Traceback (most recent call last):\n" + "".join(lines) if lines else ""
-
-
 def _format_warning(message: Warning | str, category: type[Warning], filename: str, lineno: int, line: str | None = None) -> str:
     return f"{filename.removeprefix(PROJECT)}:{lineno}: {category.__name__}: {message}\n"
-
-
-def log_lost_exception(title: str, e: BaseException | None) -> None:
-    """Logs an exception that has not ended the call. The log gets neither its message nor the source."""
-    _claviger.log_error(_utf8(title if e is None else f"{title}\n{_frames(e)}{type(e).__name__}"))
 
 
 def _throw(e: BaseException) -> None:
     while isinstance(e, BaseExceptionGroup):  # the message of a group only counts its members
         e = e.exceptions[0]
-    stack, effect = _frames(e), e
+    stack, effect = frames(e), e
     for _ in range(3):
         cause = effect.__cause__ or (None if effect.__suppress_context__ else effect.__context__)
         if cause is None:
             break
         # The function has caught the cause, so its message is not meant for the caller. It often quotes data.
-        stack, effect = f"{_frames(cause)}{type(cause).__name__}\nThis led to:\n{stack}", cause
-    _claviger.throw(_utf8(type(e).__name__), _utf8(str(e)[:4096]), _utf8(stack)[-_STACK_BYTES:].decode(errors="ignore").encode())
+        stack, effect = f"{frames(cause)}{type(cause).__name__}\nThis led to:\n{stack}", cause
+    _claviger.throw(utf8(type(e).__name__), utf8(str(e)[:4096]), utf8(stack)[-_STACK_BYTES:].decode(errors="ignore").encode())
 
 
 def _answer(step: Callable[[], object]) -> bytes | None:
