@@ -1,4 +1,4 @@
-/** Gives up waiting, and leaves what others wait for too. */
+/** Waits for work, but rejects as soon as the signal aborts. The work itself continues, because other callers may be waiting for it too. */
 export function unlessAborted<T>(work: Promise<T>, signal: AbortSignal | undefined): Promise<T> {
 	if (signal === undefined) return work;
 	return new Promise((resolve, reject) => {

@@ -1,111 +1,173 @@
-// Deterministic CBOR (RFC 8949, 4.2), as far as the protocol has it. The reader also takes what AWS's documents need.
+// The subset of deterministic CBOR (RFC 8949, section 4.2) that Claviger's protocols use. The decoder also has a mode for AWS's
+// attestation documents, which use more of CBOR.
 
-import { concat, utf8, type Bytes } from './bytes.js';
+import { concat, uint64, utf8, type Bytes } from './bytes.js';
+import { malformedResponse } from './errors.js';
 
-/** What can be written. A Map has numbers as keys, and is written in their order. */
+/** A value in Claviger's protocols. The keys of a Map are numbers, and are encoded in ascending order. */
 export type Value = number | boolean | string | Uint8Array | Value[] | Map<number, Value>;
 
-function head(type: number, n: number): Bytes {
-	if (!Number.isSafeInteger(n) || n < 0) throw new TypeError('a number must be a non-negative integer'); // it would pass for another one
-	if (n < 24) return Uint8Array.of(type << 5 | n);
-	if (n < 2 ** 8) return Uint8Array.of(type << 5 | 24, n);
-	if (n < 2 ** 16) return Uint8Array.of(type << 5 | 25, n >> 8, n);
-	if (n < 2 ** 32) return Uint8Array.of(type << 5 | 26, n >>> 24, n >>> 16, n >>> 8, n);
-	const out = new Uint8Array(9);
-	out[0] = type << 5 | 27;
-	new DataView(out.buffer).setBigUint64(1, BigInt(n));
-	return out;
+/** A value in an AWS document. Floats and unknown simple values are decoded as NaN, because no known field has such a type. */
+export type Item = number | boolean | string | null | Bytes | Item[] | Map<number | string, Item>;
+
+/** The major type, which is in the upper three bits of a value's first byte. */
+const enum Major { Unsigned, Negative, Bytes, Text, Array, Map, Tag, Simple }
+
+// The lower five bits are the additional information. Up to 23, it is the argument itself. From 24 to 27, the argument follows in
+// 1, 2, 4 or 8 bytes. This value stands for an indefinite length.
+const indefinite = 31;
+
+/** First bytes of the major type Simple. */
+const enum Simple {
+	False = 0xf4,
+	True = 0xf5,
+	Null = 0xf6,
+	Undefined = 0xf7,
+	InNextByte = 0xf8,
+	Break = 0xff,
+}
+
+/** Encodes a major type with its argument, in the shortest form. */
+function encodeHead(type: Major, n: number): Bytes {
+	// Any other number would be encoded as a different one.
+	if (!Number.isSafeInteger(n) || n < 0) throw new TypeError('a number must be a non-negative integer');
+	const typeBits = type << 5;
+	if (n < 24) return Uint8Array.of(typeBits | n);
+	if (n < 2 ** 8) return Uint8Array.of(typeBits | 24, n);
+	if (n < 2 ** 16) return Uint8Array.of(typeBits | 25, n >> 8, n);
+	if (n < 2 ** 32) return Uint8Array.of(typeBits | 26, n >>> 24, n >>> 16, n >>> 8, n);
+	return Uint8Array.of(typeBits | 27, ...uint64(n));
 }
 
 export function encode(v: Value): Bytes {
-	if (typeof v === 'number') return head(0, v);
-	if (typeof v === 'boolean') return Uint8Array.of(v ? 0xf5 : 0xf4);
+	if (typeof v === 'number') return encodeHead(Major.Unsigned, v);
+	if (typeof v === 'boolean') return Uint8Array.of(v ? Simple.True : Simple.False);
 	if (typeof v === 'string') {
 		const raw = utf8(v);
-		return concat(head(3, raw.length), raw);
+		return concat(encodeHead(Major.Text, raw.length), raw);
 	}
-	if (v instanceof Uint8Array) return concat(head(2, v.length), v);
-	if (Array.isArray(v)) return concat(head(4, v.length), ...v.map(encode));
+	if (v instanceof Uint8Array) return concat(encodeHead(Major.Bytes, v.length), v);
+	if (Array.isArray(v)) return concat(encodeHead(Major.Array, v.length), ...v.map(encode));
 	const entries = [...v].sort(([a], [b]) => a - b);
-	return concat(head(5, entries.length), ...entries.flatMap(([key, value]) => [encode(key), encode(value)]));
+	return concat(encodeHead(Major.Map, entries.length), ...entries.flatMap(([key, value]) => [encode(key), encode(value)]));
 }
 
-/** What can be read from AWS's documents. NaN stands for a float or a simple value, which no known field has. */
-export type Item = number | boolean | string | null | Bytes | Item[] | Map<number | string, Item>;
+/** Decodes one value of Claviger's protocols, and refuses trailing bytes. */
+export const decode = (raw: Uint8Array): Value => new Decoder(raw, false, malformedResponse).readAll() as Value;
 
-/** Reads one value and nothing behind it. */
-export const decode = (raw: Uint8Array): Value => new Reader(raw, false, () => new TypeError('the response is malformed')).readAll() as Value;
+/** Works like decode, but accepts any CBOR without tags whose map keys are integers or strings. makeError returns the error for a reason. */
+export const decodeItem = (raw: Uint8Array, makeError: (why: string) => Error): Item => new Decoder(raw, true, makeError).readAll();
 
-/** Is like decode for any CBOR without tags, whose keys are integers or texts. bad makes the error for a reason. */
-export const decodeItem = (raw: Uint8Array, bad: (why: string) => Error): Item => new Reader(raw, true, bad).readAll();
+class Decoder {
+	readonly #raw: Uint8Array;
+	/** Whether the input is an AWS document, and not a message of Claviger's protocols. */
+	readonly #isAWS: boolean;
+	readonly #makeError: (why: string) => Error;
+	#offset = 0;
 
-const major = { unsigned: 0, negative: 1, bytes: 2, text: 3, array: 4, map: 5, tag: 6, simple: 7 }, indefinite = 31, stop = 0xff;
-
-class Reader {
-	#at = 0;
-
-	constructor(readonly raw: Uint8Array, readonly foreign: boolean, readonly bad: (why: string) => Error) {}
+	constructor(raw: Uint8Array, isAWS: boolean, makeError: (why: string) => Error) {
+		this.#raw = raw;
+		this.#isAWS = isAWS;
+		this.#makeError = makeError;
+	}
 
 	readAll(): Item {
-		const item = this.#read(0);
-		if (this.#at !== this.raw.length) throw this.bad('it has trailing bytes');
+		const item = this.#readItem(0);
+		if (this.#offset !== this.#raw.length) throw this.#makeError('it has trailing bytes');
 		return item;
 	}
 
-	#take(n: number): Bytes {
-		if (this.#at + n > this.raw.length) throw this.bad('it is truncated');
-		return this.raw.slice(this.#at, this.#at += n);
+	#readBytes(size: number): Bytes {
+		const start = this.#offset;
+		if (start + size > this.#raw.length) throw this.#makeError('it is truncated');
+		this.#offset += size;
+		return this.#raw.slice(start, this.#offset);
 	}
 
-	#unknown(): Error { return this.bad('it has a value of an unknown type'); }
+	#readByte(): number { return this.#readBytes(1)[0] ?? 0; }
 
-	#read(depth: number): Item {
-		const [first = 0] = this.#take(1), type = first >> 5, low = first & 31;
-		if (first === 0xf4 || first === 0xf5) return first === 0xf5;
-		if (type === major.tag || !this.foreign && (type === major.negative || type === major.simple || low === indefinite)) throw this.#unknown();
-		if (type === major.bytes || type === major.text) return this.#readString(type, low);
-		if (type === major.array || type === major.map) return this.#readContainer(type, low, depth);
-		const n = this.#readArgument(low);
-		if (type !== major.simple) return type === major.unsigned ? n : -1 - n;
-		if (first === 0xf7 || first === 0xf8 && n < 32) throw this.#unknown(); // undefined, and a second form of a short value
-		return first === 0xf6 ? null : NaN;
+	#unknownType(): Error { return this.#makeError('it has a value of an unknown type'); }
+
+	#readItem(depth: number): Item {
+		const first = this.#readByte();
+		const simple: Simple = first;
+		if (simple === Simple.False) return false;
+		if (simple === Simple.True) return true;
+
+		const type: Major = first >> 5;
+		const info = first & 31;
+		const isOnlyForAWS = type === Major.Negative || type === Major.Simple || info === indefinite;
+		if (type === Major.Tag || (isOnlyForAWS && !this.#isAWS)) throw this.#unknownType();
+		if (type === Major.Bytes || type === Major.Text) return this.#readString(type, info);
+		if (type === Major.Array || type === Major.Map) return this.#readContainer(type, info, depth);
+
+		const argument = this.#readArgument(info);
+		if (type === Major.Unsigned) return argument;
+		if (type === Major.Negative) return -1 - argument;
+
+		// A simple value below 32 must be encoded in the first byte.
+		const isOverlong = simple === Simple.InNextByte && argument < 32;
+		if (simple === Simple.Undefined || isOverlong) throw this.#unknownType();
+		return simple === Simple.Null ? null : NaN;
 	}
 
-	#readArgument(low: number): number {
-		if (low > 27) throw this.#unknown();
-		return low < 24 ? low : this.#take(2 ** (low - 24)).reduce((n, b) => n * 256 + b, 0);
+	#readArgument(info: number): number {
+		if (info < 24) return info;
+		if (info > 27) throw this.#unknownType();
+		return this.#readBytes(2 ** (info - 24)).reduce((n, b) => n * 256 + b, 0);
 	}
 
-	/** Consumes the end of a value of indefinite length, if it comes next. */
-	#takeStop(): boolean { return this.raw[this.#at] === stop && this.#take(1).length > 0; }
+	/** Consumes the byte that ends a value of indefinite length, and reports whether it was there. */
+	#acceptBreak(): boolean {
+		if (this.#raw[this.#offset] !== Simple.Break) return false;
+		this.#offset++;
+		return true;
+	}
 
-	#readString(type: number, low: number): Bytes | string {
-		const chunks = low === indefinite ? [] : [this.#take(this.#readArgument(low))];
-		while (low === indefinite && !this.#takeStop()) {
-			const [first = 0] = this.#take(1);
-			if (first >> 5 !== type) throw this.#unknown();
-			chunks.push(this.#take(this.#readArgument(first & 31)));
+	/** Reads a byte string or text string. One of indefinite length consists of chunks of the same type. */
+	#readString(type: Major, info: number): Bytes | string {
+		const chunks: Bytes[] = [];
+		if (info === indefinite) {
+			while (!this.#acceptBreak()) {
+				const first = this.#readByte();
+				const chunkType: Major = first >> 5;
+				if (chunkType !== type) throw this.#unknownType();
+				chunks.push(this.#readBytes(this.#readArgument(first & 31)));
+			}
+		} else {
+			chunks.push(this.#readBytes(this.#readArgument(info)));
 		}
-		if (type === major.bytes) return concat(...chunks);
+
+		if (type === Major.Bytes) return concat(...chunks);
 		try {
-			return chunks.map((chunk) => new TextDecoder('utf-8', { fatal: true, ignoreBOM: this.foreign }).decode(chunk)).join('');
+			return chunks.map((chunk) => new TextDecoder('utf-8', { fatal: true, ignoreBOM: this.#isAWS }).decode(chunk)).join('');
 		} catch {
-			throw this.bad('a text is not in UTF-8');
+			throw this.#makeError('a text is not in UTF-8');
 		}
 	}
 
-	/** Every member takes a byte, so the input bounds the loop. */
-	#readContainer(type: number, low: number, depth: number): Item {
-		if (depth === (this.foreign ? 4 : 8)) throw this.bad('it is nested too deeply');
-		const count = low === indefinite ? Infinity : this.#readArgument(low), list: Item[] = [], map = new Map<number | string, Item>();
-		for (let i = 0; i < count && !(low === indefinite && this.#takeStop()); i++) {
-			if (this.foreign && i === 64) throw this.bad('it is too large, with over 64 members in a list or map');
-			const item = this.#read(depth + 1);
-			if (type === major.array) list.push(item);
-			else if (!Number.isInteger(item) && !(this.foreign && typeof item === 'string')) throw this.#unknown();
-			else if (map.has(item as number | string)) throw this.bad('it has a repeated key');
-			else map.set(item as number | string, this.#read(depth + 1));
+	/** Reads an array or a map. Every member consumes at least one byte, so the size of the input bounds the loop. */
+	#readContainer(type: Major, info: number, depth: number): Item {
+		const maxDepth = this.#isAWS ? 4 : 8;
+		if (depth === maxDepth) throw this.#makeError('it is nested too deeply');
+
+		const count = info === indefinite ? Infinity : this.#readArgument(info);
+		const list: Item[] = [];
+		const map = new Map<number | string, Item>();
+		for (let i = 0; i < count; i++) {
+			if (info === indefinite && this.#acceptBreak()) break;
+			if (this.#isAWS && i === 64) throw this.#makeError('it is too large, with over 64 members in a list or map');
+			if (type === Major.Array) list.push(this.#readItem(depth + 1));
+			else this.#readEntryInto(map, depth + 1);
 		}
-		return type === major.array ? list : map;
+		return type === Major.Array ? list : map;
+	}
+
+	#readEntryInto(map: Map<Item, Item>, depth: number): void {
+		const key = this.#readItem(depth);
+		const isValidKey = Number.isInteger(key) || (this.#isAWS && typeof key === 'string');
+		if (!isValidKey) throw this.#unknownType();
+		if (map.has(key)) throw this.#makeError('it has a repeated key');
+		map.set(key, this.#readItem(depth));
 	}
 }

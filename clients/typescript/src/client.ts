@@ -1,14 +1,16 @@
+// The client for confidential functions. The Go package enclave/functions/internal/wire defines its messages.
+
 import { unlessAborted } from './abort.js';
 import { requireWebCrypto } from './attest/errors.js';
 import { readJSON } from './body.js';
-import { framed, fromBase64, fromHex, hash, toBase64, toHex, utf8, type Bytes } from './bytes.js';
+import { framed, fromBase64, fromHex, parseHash, toBase64, toHex, utf8, type Bytes } from './bytes.js';
 import { decode, encode, type Value } from './cbor.js';
 import { Endpoints } from './endpoints.js';
-import { CallError, HostError, type LogLine } from './errors.js';
-import { answered, explain, redirect, send } from './gateway.js';
-import { seal } from './mail.js';
-import { Seen, type Memory } from './seen.js';
-import { runtimeKey, type KeyStatement, type RuntimeKey } from './statement.js';
+import { CallError, HostError, malformedResponse, type LogLine } from './errors.js';
+import { describeGatewayError, describeRedirect, fetchRedacted, isSuccess } from './gateway.js';
+import { sealRequest } from './mail.js';
+import { SeenStates, type Memory } from './seen.js';
+import { verifyKeyStatement, type KeyStatement, type RuntimeKey } from './statement.js';
 import { workerRequest, workerResponse } from './worker.js';
 
 /** The file deployment.json, which the owner of the functions gives to callers. */
@@ -16,31 +18,32 @@ export interface Deployment {
 	project_id: string;
 	code_hash: string;
 	runtime: string;
-	/** What the owner promises about stored data; see the function developers' guide. */
+	/** The owner's promise about which code can read the stored data. Claviger's docs/how-to/functions.md describes the values. */
 	data?: string;
-	/** Whose data the code may have taken over: code hashes, or "project". */
+	/** The earlier code whose data this code may have inherited: code hashes, or "project". */
 	continues?: string[];
-	/** "owner": the owner reads what calls log. Leave it out not to agree. */
+	/** The value "owner" lets the owner read what your calls log. Omit the field to refuse that. */
 	logs?: string;
-	/** The oldest version of the runtime’s key to seal to. Without it, a host can show a key from before a rotation. */
+	/** The oldest accepted version of the runtime’s key. Without it, a host can present a key from before a rotation. */
 	key_version?: number;
 }
 
 export interface Options {
-	/** URL of the function host, which is not trusted. A list names several hosts of one database. */
+	/** The URL of the function host, which is not trusted. A list names several hosts that share a database. */
 	host: string | readonly string[];
-	/** The cluster's id. It has to come from a place that you trust, such as your own page: who chooses it chooses the keys. */
+	/** The cluster's id. It must come from a source that you trust, such as your own page, because it determines which keys are trusted. */
 	cluster: string;
 	deployment: Deployment;
-	/** The caller's key, 64 hexadecimal digits, for a project that lists its callers. */
+	/** The caller's API key, as 64 hexadecimal digits, for a project that lists its callers. */
 	key?: string;
-	/** Remembers which data was seen last, so that a page notices older data also after it was loaded again. Default: only this Client does. */
+	/** Stores the newest state that was seen, to detect a rollback across page loads. By default, only this Client remembers that state. */
 	memory?: Memory;
-	/** Refuses a host that keeps the project without a register in the cluster, and so could bring back an older state of it. */
+	/** Refuses a host that stores the project without a rollback register in the cluster. Such a host could restore an older state. */
 	registered?: boolean;
 	/**
-	 * Keeps call from repeating a call that may have run. A runtime that is started again does not remember the calls before, so its refusal
-	 * looks as if nothing had run. Then call throws it, a CallError whose outcome is unknown, also in the rare case that the host is honest.
+	 * Prevents the client from retrying a call that may have run. A restarted runtime does not remember earlier calls, so it refuses a call
+	 * that has already run in the same way as a new one. With this option, that refusal is thrown as a CallError with an unknown outcome.
+	 * That also happens, rarely, with an honest host.
 	 */
 	once?: boolean;
 	/** Default: the global fetch. */
@@ -49,289 +52,432 @@ export interface Options {
 
 export interface CallOptions {
 	signal?: AbortSignal;
-	/** Gets what the function has logged. */
+	/** Receives each line that the function has logged. */
 	onLog?: (line: LogLine) => void;
 }
 
-/** The most bytes that a host answers: the largest sealed message, in Base64. */
-const maxDocument = 6 << 20, maxProblem = 64 << 10;
+/** The maximum size of a response, which fits the largest encrypted message in Base64. */
+const maxResponseSize = 6 << 20;
+const maxErrorSize = 64 << 10;
 
-/** How long a Client with once relies on a session, in milliseconds: one that ends in this time costs an error. */
-const askAgain = 5000;
+/** How long a Client with the option once reuses a session. If the session ends within this time, a call fails. */
+const sessionMaxAgeMs = 5000;
 
-/** How long a Client relies on the key of a runtime under a policy, in milliseconds. */
-const keyTime = 60_000;
+/** How long a Client reuses the key of a runtime under a policy, before it checks for a rotation. */
+const keyMaxAgeMs = 60_000;
 
-const revisionHeader = 'Claviger-Revision', speaks = 9, sinceStates = 6;
+/** How often a call is sent while the enclave refuses its session. */
+const maxAttempts = 3;
 
-interface Runtime { session: Bytes; revision: number }
+const revisionHeader = 'Claviger-Revision';
 
-/** What a sealed request asks for: a call, one whose result is asked for later, or such a result. A repeated one may have run before. */
-interface Request { name: string; args: Bytes; invocation: Bytes; later?: boolean; result?: Bytes; sent?: boolean; repeated?: boolean }
+const firstRevision = 1;
+const clientRevision = 9;
 
-/** Calls the functions of one project. The page seals each call, and the enclave seals its answer. */
+// The revisions of the protocol that introduced each feature.
+const sinceReaderField = 2;
+const sinceDataPromises = 3;
+const sinceCallerKeys = 4;
+const sinceOwnerLogs = 4;
+const sinceAsynchronousCalls = 4;
+const sinceStates = 6;
+const sinceRegisters = 6;
+
+/** The CBOR keys of wire.CallMessage. */
+const enum CallField {
+	Session = 1,
+	Invocation = 2,
+	Args = 3,
+	Reader = 4,
+	Promise = 5,
+	Trusted = 6,
+	Key = 7,
+	TellOwner = 8,
+	Later = 9,
+	Result = 10,
+	Seen = 11,
+	Registered = 12,
+}
+
+/** The CBOR keys of wire.ReplyMessage. */
+const enum ReplyField {
+	Code = 1,
+	Value = 2,
+	Message = 3,
+	Name = 4,
+	Stack = 5,
+	Logs = 6,
+	State = 11,
+	Fetched = 12,
+}
+
+/** The CBOR keys of wire.LogMessage. */
+const enum LogField {
+	Level = 1,
+	Text = 2,
+}
+
+type Message = Map<number, Value>;
+
+/** The session and revision of the runtime, as the host reports them. */
+interface RuntimeInfo { session: Bytes; revision: number }
+
+/** A call, the start of an asynchronous call, or a request for the result of an asynchronous call. */
+interface Call {
+	name: string;
+	args: Bytes;
+	invocation: Bytes;
+	/** Set to start an asynchronous call. */
+	isAsync?: boolean;
+	/** Set to request a result: the invocation id of the asynchronous call. */
+	resultOf?: Bytes;
+	/** Set once the call may have reached a host. */
+	sent?: boolean;
+	/** Set once the call is retried with a new session. An earlier attempt may have run. */
+	repeated?: boolean;
+}
+
+/** Calls the functions of one project. Each call and its reply are end-to-end encrypted between this client and the enclave. */
 export class Client {
-	readonly #o: Options;
+	readonly #options: Options;
 	readonly #hosts: Endpoints;
-	#key: Promise<RuntimeKey> | undefined;
-	#keyAsked = 0; // when, for #key
-	#keyVersion: number; // the newest that is known
-	#runtime: Promise<Runtime> | undefined;
-	#asked = 0; // when, for #runtime
-	#seen: Promise<Seen> | undefined;
-	#least = 1; // revision that the runtime itself has proved
+
+	// The next three promises are caches that concurrent calls share. Each is cleared if it fails. The times are from performance.now.
+	#runtimeKey: Promise<RuntimeKey> | undefined;
+	#runtimeKeyFetchedAt = 0;
+	#runtimeInfo: Promise<RuntimeInfo> | undefined;
+	#runtimeInfoFetchedAt = 0;
+	#seenStates: Promise<SeenStates> | undefined;
+
+	/** The newest known version of the runtime's key. */
+	#keyVersion: number;
+	/** The revision that the runtime itself has proved to support, whatever its host reports. */
+	#provenRevision = firstRevision;
 
 	constructor(options: Options) {
-		this.#o = { ...options };
+		this.#options = { ...options };
 		this.#hosts = new Endpoints(options.host);
 		this.#keyVersion = options.deployment.key_version ?? 1;
 		if (!Number.isSafeInteger(this.#keyVersion) || this.#keyVersion < 1) throw new TypeError('the deployment has an invalid key_version');
 	}
 
 	/**
-	 * Runs a function with these arguments, which have to be JSON, and returns its result. A hostile host can get it run again, by
-	 * starting the enclave anew at the right moment. Where that matters, set the option once.
+	 * Runs a function with these arguments, which must be JSON values, and returns its result. A hostile host can make the function run
+	 * again by restarting the enclave at the right moment. If that matters, set the option once.
 	 */
 	async call<T = unknown>(name: string, ...args: unknown[]): Promise<T> {
 		return this.callWith<T>({}, name, ...args);
 	}
 
-	/** Is call with options. */
+	/** Works like call, with options. */
 	async callWith<T = unknown>(options: CallOptions, name: string, ...args: unknown[]): Promise<T> {
-		const r = request(name, args);
-		return result<T>(await this.#send(options, r), r, options);
+		const call = newCall(name, args);
+		const reply = await this.#sendWithRetries(options, call);
+		return readResult<T>(reply, call, options);
 	}
 
 	/**
-	 * Sends a request to a project that is a worker, as one call. The URL can be a path alone. Redirects are not followed, and no cookies
-	 * are kept. Every Response is the worker's own: a refusal of the runtime and an uncaught exception throw, as in call.
+	 * Sends a request to a project that is a worker, as one call. The URL may be just a path. The client follows no redirects and stores
+	 * no cookies. Every Response comes from the worker itself: if the runtime refuses the call or the worker throws, this throws like call.
 	 */
 	async fetch(input: RequestInfo | URL, init?: RequestInit & Pick<CallOptions, 'onLog'>): Promise<Response> {
-		const [sent, signal] = await workerRequest(input, init);
-		return workerResponse(await this.callWith({ ...init, signal }, 'fetch', sent));
+		const [request, signal] = await workerRequest(input, init);
+		return workerResponse(await this.callWith({ ...init, signal }, 'fetch', request));
 	}
 
 	/**
-	 * Has the runtime take a call and run it by itself, and returns what to ask result with. Without an answer of the enclave, or with one
-	 * that is unknown, the call may have been taken: the error's invocation says which it is.
+	 * Starts an asynchronous call, and returns the invocation id to pass to result. If the enclave does not answer, or answers with an
+	 * unknown outcome, the call may have started anyway. The error then has the id in its property invocation.
 	 */
 	async start(name: string, ...args: unknown[]): Promise<string> {
-		const r = { ...request(name, args), later: true }, invocation = toHex(r.invocation);
+		const call = { ...newCall(name, args), isAsync: true };
+		const invocation = toHex(call.invocation);
 		try {
-			refusal(await this.#send({}, r), r, {});
+			const reply = await this.#sendWithRetries({}, call);
+			checkReply(reply, call, {});
 		} catch (e) {
-			throw e instanceof CallError && !e.unknown ? e : Object.assign(e as Error, { invocation });
+			if (e instanceof CallError && !e.unknown) throw e;
+			throw Object.assign(e as Error, { invocation });
 		}
 		return invocation;
 	}
 
-	/** What came of a call from start, for a day; a CallError with the code "not_ended" until it has ended. */
+	/** Returns the result of an asynchronous call, which is kept for a day. Until the call ends, this throws a CallError with the code "not_ended". */
 	async result<T = unknown>(invocation: string, options: CallOptions = {}): Promise<T> {
-		const r = { ...request('result', []), result: fromHex(invocation, 16, 'an invocation') };
-		return result<T>(await this.#send(options, r), r, options);
+		const call = { ...newCall('result', []), resultOf: fromHex(invocation, 16, 'an invocation') };
+		const reply = await this.#sendWithRetries(options, call);
+		return readResult<T>(reply, call, options);
 	}
 
 	/**
-	 * Forgets which data was seen: the next call takes the project's data as it is, however old. What was stored since is lost, and
-	 * functions may do again what they had done. It is for data that was restored from a backup on purpose.
+	 * Forgets which states were seen, so that the next call accepts the project's data however old it is. Later changes are lost, and
+	 * functions may repeat what they had already done. Use it after the data was deliberately restored from a backup.
 	 */
 	async acceptOlderStateUnsafe(): Promise<void> {
 		requireWebCrypto();
-		await (await this.#memory()).forget();
+		const seen = await this.#getSeenStates();
+		await seen.forget();
 	}
 
-	async #send(options: CallOptions, r: Request): Promise<Map<number, Value>> {
+	/** Sends a call and returns the enclave's reply. If the enclave refuses the session, the call is retried with a new one. */
+	async #sendWithRetries(options: CallOptions, call: Call): Promise<Message> {
 		requireWebCrypto();
+		const asksForResult = call.resultOf !== undefined;
 		for (let attempt = 1; ; attempt++) {
-			const reply = await this.#attempt(options, r).catch((e: unknown) => {
-				// A question for a result that was not sent says nothing about the started call.
-				throw e instanceof HostError && r.sent !== true && r.result === undefined ? e.notSent() : e;
+			const reply = await this.#sendAttempt(options, call).catch((e: unknown) => {
+				// A call that was never sent has not happened. But if a request for a result was not sent, the asynchronous call may have run.
+				if (e instanceof HostError && call.sent !== true && !asksForResult) throw e.notSent();
+				throw e;
 			});
-			// The enclave itself says that it was started again, or that the session is an old one.
-			if (reply.get(1) !== 'stale_session' || reply.get(12) === true || attempt === 3) return reply;
-			this.#runtime = undefined;
-			// Asking for a result changes nothing.
-			if (this.#o.once === true && r.result === undefined) return reply;
-			r.repeated = true;
+
+			// With stale_session, the enclave itself says that it has restarted, or that the session has expired.
+			const isStale = reply.get(ReplyField.Code) === 'stale_session';
+			const hasFetched = reply.get(ReplyField.Fetched) === true;
+			if (!isStale || hasFetched || attempt === maxAttempts) return reply;
+			this.#runtimeInfo = undefined;
+			// A request for a result changes nothing, so it is retried even with the option once.
+			if (this.#options.once === true && !asksForResult) return reply;
+			call.repeated = true;
 		}
 	}
 
-	async #attempt(options: CallOptions, r: Request): Promise<Map<number, Value>> {
-		const [seen, { session, revision }] = await unlessAborted(Promise.all([this.#memory(), this.#ask()]), options.signal);
-		const shown = seen.states, speaks = await this.#truly(options, r.name, revision);
-		if (shown.length > 0 && speaks === 1) throw new HostError('runtime_outdated', 'the runtime does not support rollback detection; ask the operator to update it', 0);
-		// Whether it knows states is for the runtime to say, and not for its host.
-		const message = this.#message(session, r, shown.length > 0 ? Math.max(speaks, sinceStates) : speaks, shown);
-		r.sent = true;
-		const answer = await this.#post(options, r.name, message);
-		const state = answer.get(11);
-		if (state instanceof Uint8Array) await seen.learn(shown, new Uint8Array(state));
-		return answer;
+	async #sendAttempt(options: CallOptions, call: Call): Promise<Message> {
+		const [seen, runtime] = await unlessAborted(Promise.all([this.#getSeenStates(), this.#getRuntimeInfo()]), options.signal);
+		const { marks } = seen;
+		let revision = await this.#confirmRevision(options, call.name, runtime.revision);
+		if (marks.length > 0) {
+			if (revision === firstRevision) throw runtimeOutdated('rollback detection');
+			// The host could report a lower revision to disable rollback detection. So the client assumes that the runtime supports it, and
+			// leaves it to the runtime to refuse the call.
+			revision = Math.max(revision, sinceStates);
+		}
+
+		const message = this.#encodeCall(runtime.session, call, revision, marks);
+		call.sent = true;
+		const reply = await this.#exchange(options, call.name, message);
+		const newMark = reply.get(ReplyField.State);
+		if (newMark instanceof Uint8Array) await seen.replace(marks, new Uint8Array(newMark));
+		return reply;
 	}
 
 	/**
-	 * The revision to seal for. A host could make its runtime look like one of the first release, which names no states: so the
-	 * runtime is asked, by a call for a session that none has. The first release cannot read it, and later ones refuse it.
+	 * Returns the revision for which to encode a call. A host could falsely report the first revision, whose replies have no state marks.
+	 * So the client tests that claim with a call for a session that does not exist. A runtime of the first revision cannot parse this call,
+	 * and later ones refuse it with another code.
 	 */
-	async #truly(options: CallOptions, name: string, says: number): Promise<number> {
-		if (Math.max(says, this.#least) > 1) return Math.max(says, this.#least);
-		const question = new Map<number, Value>([[1, new Uint8Array(16)], [2, request(name, []).invocation], [3, utf8('[]')], [4, speaks]]);
-		const code = (await this.#post(options, name, encode(question))).get(1);
-		if (code !== 'bad_arguments' && code !== 'project_not_found') this.#least = 2;
-		return this.#least;
+	async #confirmRevision(options: CallOptions, name: string, reported: number): Promise<number> {
+		const revision = Math.max(reported, this.#provenRevision);
+		if (revision > firstRevision) return revision;
+
+		const probe = new Map<number, Value>([
+			[CallField.Session, new Uint8Array(16)],
+			[CallField.Invocation, newCall(name, []).invocation],
+			[CallField.Args, utf8('[]')],
+			[CallField.Reader, clientRevision],
+		]);
+		const reply = await this.#exchange(options, name, encode(probe));
+		const code = reply.get(ReplyField.Code);
+		if (code !== 'bad_arguments' && code !== 'project_not_found') this.#provenRevision = sinceReaderField;
+		return this.#provenRevision;
 	}
 
 	/**
-	 * Sends a message, and again if the host cannot open it and has a newer key. The host’s refusal proves nothing, but the enclave takes
-	 * the same message once.
+	 * Encrypts and sends a message, and returns the reply. If the host reports that it cannot decrypt the message and has a newer key, the
+	 * message is sent again with that key. The host's report is not authenticated, but the enclave accepts the same message only once.
 	 */
-	async #post(options: CallOptions, name: string, message: Bytes): Promise<Map<number, Value>> {
-		const asked = this.#runtimeKey(), { key, version } = await unlessAborted(asked, options.signal);
+	async #exchange(options: CallOptions, name: string, message: Bytes): Promise<Message> {
+		const cachedKey = this.#getRuntimeKey();
+		const { key, version } = await unlessAborted(cachedKey, options.signal);
 		try {
-			return await this.#postTo(key, options, name, message);
+			return await this.#exchangeWithKey(key, options, name, message);
 		} catch (e) {
-			if (!(e instanceof HostError) || e.code !== 'cannot_open' || !this.#rotates) throw e;
-			if (this.#key === asked) this.#key = undefined;
-			const newest = await unlessAborted(this.#runtimeKey(), options.signal).catch(() => undefined);
+			const mayHaveRotated = e instanceof HostError && e.code === 'cannot_open' && this.#keyRotates;
+			if (!mayHaveRotated) throw e;
+			if (this.#runtimeKey === cachedKey) this.#runtimeKey = undefined; // unless another call has refreshed it already
+			const newest = await unlessAborted(this.#getRuntimeKey(), options.signal).catch(() => undefined);
 			if (newest === undefined || newest.version === version) throw e;
-			return this.#postTo(newest.key, options, name, message);
+			return this.#exchangeWithKey(newest.key, options, name, message);
 		}
 	}
 
-	async #postTo(key: Bytes, options: CallOptions, name: string, message: Bytes): Promise<Map<number, Value>> {
-		const { project_id, code_hash, runtime } = this.#o.deployment;
-		const project = hash(project_id, 'a project id'), code = hash(code_hash, 'a code hash');
-		const info = framed('claviger/functions/call/v1', utf8(runtime), project, utf8(name), code);
-		const { sealed, open } = await seal(key, info, message);
-		return this.#sendCall(async (url, signal) => {
-			const response = await this.#fetch(`${url}/v1/functions/${project_id}/${name}`, signal, {
-				method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ code_hash, request: toBase64(sealed) }),
+	async #exchangeWithKey(key: Bytes, options: CallOptions, name: string, message: Bytes): Promise<Message> {
+		const { project_id, code_hash, runtime } = this.#options.deployment;
+		const projectID = parseHash(project_id, 'a project id');
+		const codeHash = parseHash(code_hash, 'a code hash');
+		const info = framed('claviger/functions/call/v1', utf8(runtime), projectID, utf8(name), codeHash);
+		const { sealed, open } = await sealRequest(key, info, message);
+		const post = async (url: string, signal?: AbortSignal) => {
+			const response = await this.#fetchFromHost(`${url}/v1/functions/${project_id}/${name}`, signal, {
+				method: 'POST',
+				headers: { 'Content-Type': 'application/json' },
+				body: JSON.stringify({ code_hash, request: toBase64(sealed) }),
 			});
-			const answer = decode(await open(fromBase64((await readJSON(response, maxDocument)).reply)));
-			if (!(answer instanceof Map)) throw new TypeError('the response is malformed');
-			return answer;
-		}, options.signal);
+			const body = await readJSON(response, maxResponseSize);
+			const reply = decode(await open(fromBase64(body.reply)));
+			if (!(reply instanceof Map)) throw malformedResponse();
+			return reply;
+		};
+		return this.#postWithFailover(post, options.signal);
 	}
 
-	/** Goes on to the next host only if one says that it has not taken the call. After a lost answer, the call could run twice. */
-	async #sendCall<T>(post: (url: string, signal?: AbortSignal) => Promise<T>, signal?: AbortSignal): Promise<T> {
-		const probe = async (url: string, until?: AbortSignal) => readJSON(await this.#fetch(`${url}/v1/runtime`, until), maxDocument);
-		for (let asked = 1; ; asked++) {
+	/** Fails over to the next host only if a host says that it has not accepted the call. After a lost response, the call could run twice. */
+	async #postWithFailover<T>(post: (url: string, signal?: AbortSignal) => Promise<T>, signal?: AbortSignal): Promise<T> {
+		const probe = async (url: string, probeSignal?: AbortSignal) => readJSON(await this.#fetchFromHost(`${url}/v1/runtime`, probeSignal), maxResponseSize);
+		for (let attempt = 1; ; attempt++) {
 			try {
 				return await this.#hosts.sendToOne(probe, post, signal);
 			} catch (e) {
-				if (asked === this.#hosts.count || !(e instanceof HostError) || !['busy', 'unavailable'].includes(e.code)) throw e;
+				const wasNotAccepted = e instanceof HostError && ['busy', 'unavailable'].includes(e.code);
+				if (!wasNotAccepted || attempt === this.#hosts.count) throw e;
 			}
 		}
 	}
 
-	#message(session: Bytes, r: Request, revision: number, seen: string[]): Bytes {
-		const m = new Map<number, Value>([[1, session], [2, r.invocation], [3, r.args]]);
-		const { data, continues = [], logs } = this.#o.deployment, { key } = this.#o;
-		const needs = (least: number, what: string) => {
-			if (revision < least) throw new HostError('runtime_outdated', `the runtime does not support ${what}; ask the operator to update it`, 0);
+	/** Encodes a call for a runtime of this revision. It throws if the call needs a feature that the revision does not have. */
+	#encodeCall(session: Bytes, call: Call, revision: number, marks: string[]): Bytes {
+		const { deployment, key, registered } = this.#options;
+		const { data, continues = [], logs } = deployment;
+		const requireRevision = (min: number, feature: string) => {
+			if (revision < min) throw runtimeOutdated(feature);
 		};
-		if (revision >= 2) m.set(4, speaks);
+
+		const message = new Map<number, Value>([[CallField.Session, session], [CallField.Invocation, call.invocation], [CallField.Args, call.args]]);
+		if (revision >= sinceReaderField) message.set(CallField.Reader, clientRevision);
 		if (data !== undefined && data !== 'project') {
-			needs(3, 'promises about data');
-			m.set(5, data);
-			if (continues.length > 0) m.set(6, continues.map((h) => h === 'project' ? new Uint8Array(32) : hash(h, 'a code hash')));
+			requireRevision(sinceDataPromises, 'promises about data');
+			message.set(CallField.Promise, data);
+			if (continues.length > 0) message.set(CallField.Trusted, continues.map(parseTrustedCode));
 		}
 		if (key !== undefined) {
-			needs(4, 'keys of callers');
-			m.set(7, fromHex(key.trim(), 32, 'a caller’s key'));
+			requireRevision(sinceCallerKeys, 'keys of callers');
+			message.set(CallField.Key, fromHex(key.trim(), 32, 'a caller’s key'));
 		}
-		if (logs === 'owner' && revision >= 4) m.set(8, true);
-		if (r.later === true || r.result !== undefined) needs(4, 'asynchronous calls');
-		if (r.later === true) m.set(9, true);
-		if (r.result !== undefined) m.set(10, r.result);
-		if (seen.length > 0) m.set(11, seen.map(fromBase64));
-		if (this.#o.registered === true) {
-			needs(6, 'registers');
-			m.set(12, true);
+		if (logs === 'owner' && revision >= sinceOwnerLogs) message.set(CallField.TellOwner, true);
+		if (call.isAsync === true || call.resultOf !== undefined) requireRevision(sinceAsynchronousCalls, 'asynchronous calls');
+		if (call.isAsync === true) message.set(CallField.Later, true);
+		if (call.resultOf !== undefined) message.set(CallField.Result, call.resultOf);
+		if (marks.length > 0) message.set(CallField.Seen, marks.map(fromBase64));
+		if (registered === true) {
+			requireRevision(sinceRegisters, 'registers');
+			message.set(CallField.Registered, true);
 		}
-		return encode(m);
+		return encode(message);
 	}
 
-	/** Which data was seen, by this Client and those before it. */
-	#memory(): Promise<Seen> {
-		return this.#seen ??= this.#once(async () => {
-			const { project_id: project, runtime } = this.#o.deployment, { key, version } = await this.#runtimeKey();
-			return Seen.of({ project, runtime, key: toBase64(key), version }, this.#o.memory);
-		}, () => { this.#seen = undefined; });
+	/** Returns the states that this Client has seen, together with those that earlier Clients have saved. */
+	#getSeenStates(): Promise<SeenStates> {
+		const load = async () => {
+			const { project_id: project, runtime } = this.#options.deployment;
+			const { key, version } = await this.#getRuntimeKey();
+			return SeenStates.load({ project, runtime, key: toBase64(key), version }, this.#options.memory);
+		};
+		this.#seenStates ??= onFailure(load(), () => { this.#seenStates = undefined; });
+		return this.#seenStates;
 	}
 
-	get #rotates(): boolean { return this.#o.deployment.runtime.startsWith('POLICY:'); }
+	/** Only the key of a runtime under a policy can be rotated. */
+	get #keyRotates(): boolean { return this.#options.deployment.runtime.startsWith('POLICY:'); }
 
-	/** Tells a host of a rotation that it may not have noticed yet. */
-	get #query(): string { return this.#keyVersion > 1 ? `?key_version=${this.#keyVersion}` : ''; }
+	/** The query that informs a host of a rotation that it may not have noticed yet. */
+	get #keyVersionQuery(): string { return this.#keyVersion > 1 ? `?key_version=${this.#keyVersion}` : ''; }
 
-	/** The runtime's key, on the cluster's word. It follows rotations, and never goes back to an older version. */
-	#runtimeKey(): Promise<RuntimeKey> {
-		if (this.#rotates && performance.now() - this.#keyAsked > keyTime) this.#key = undefined;
-		if (this.#key === undefined) this.#keyAsked = performance.now();
-		return this.#key ??= this.#once(() => this.#hosts.race(async (url, signal) => {
-			const least = this.#keyVersion, response = await this.#fetch(`${url}/v1/runtime/key${this.#query}`, signal);
-			const key = await runtimeKey(await readJSON(response, maxDocument) as unknown as KeyStatement, this.#o.cluster, this.#o.deployment.runtime, least);
+	/** Returns the runtime's key, as the cluster has signed it. The client follows rotations, and never goes back to an older version. */
+	#getRuntimeKey(): Promise<RuntimeKey> {
+		const fetchKey = async (url: string, signal?: AbortSignal) => {
+			const minVersion = this.#keyVersion;
+			const response = await this.#fetchFromHost(`${url}/v1/runtime/key${this.#keyVersionQuery}`, signal);
+			const statement = await readJSON(response, maxResponseSize) as unknown as KeyStatement;
+			const key = await verifyKeyStatement(statement, this.#options.cluster, this.#options.deployment.runtime, minVersion);
 			this.#keyVersion = Math.max(this.#keyVersion, key.version);
 			return key;
-		}), () => { this.#key = undefined; });
+		};
+		const isExpired = this.#keyRotates && performance.now() - this.#runtimeKeyFetchedAt > keyMaxAgeMs;
+		if (this.#runtimeKey === undefined || isExpired) {
+			this.#runtimeKeyFetchedAt = performance.now();
+			this.#runtimeKey = onFailure(this.#hosts.race(fetchKey), () => { this.#runtimeKey = undefined; });
+		}
+		return this.#runtimeKey;
 	}
 
-	/** What the host says of its runtime. A false session makes the enclave refuse, and nothing else. */
-	#ask(): Promise<Runtime> {
-		if (this.#o.once === true && performance.now() - this.#asked > askAgain) this.#runtime = undefined;
-		if (this.#runtime === undefined) this.#asked = performance.now();
-		return this.#runtime ??= this.#once(() => this.#hosts.race(async (url, signal) => {
-			// With the project, a site can hand out a session of the host that serves it.
-			const query = this.#query, project = encodeURIComponent(this.#o.deployment.project_id);
-			const response = await this.#fetch(`${url}/v1/runtime${query === '' ? '?' : `${query}&`}project=${project}`, signal);
-			const session = fromBase64((await readJSON(response, maxDocument)).session);
-			const revision = Number(response.headers.get(revisionHeader) ?? 1);
+	/** Returns what the host reports about its runtime. It is not authenticated, but a false session only makes the enclave refuse the call. */
+	#getRuntimeInfo(): Promise<RuntimeInfo> {
+		const fetchInfo = async (url: string, signal?: AbortSignal) => {
+			// The query names the project, so that a site of several hosts can return a session of the host that serves this project.
+			const query = this.#keyVersionQuery;
+			const separator = query === '' ? '?' : '&';
+			const project = encodeURIComponent(this.#options.deployment.project_id);
+			const response = await this.#fetchFromHost(`${url}/v1/runtime${query}${separator}project=${project}`, signal);
+			const body = await readJSON(response, maxResponseSize);
+			const session = fromBase64(body.session);
+			const revision = Number(response.headers.get(revisionHeader) ?? firstRevision);
 			if (session.length !== 16 || !Number.isInteger(revision)) throw new TypeError('the function host’s runtime information is malformed');
 			return { session, revision };
-		}), () => { this.#runtime = undefined; });
+		};
+		const isExpired = this.#options.once === true && performance.now() - this.#runtimeInfoFetchedAt > sessionMaxAgeMs;
+		if (this.#runtimeInfo === undefined || isExpired) {
+			this.#runtimeInfoFetchedAt = performance.now();
+			this.#runtimeInfo = onFailure(this.#hosts.race(fetchInfo), () => { this.#runtimeInfo = undefined; });
+		}
+		return this.#runtimeInfo;
 	}
 
-	async #once<T>(ask: () => Promise<T>, forget: () => void): Promise<T> {
-		try { return await ask(); } catch (e) { forget(); throw e; }
-	}
+	/** Sends an HTTP request, and throws a HostError unless it succeeds. */
+	async #fetchFromHost(url: string, signal: AbortSignal | undefined, init: RequestInit = {}): Promise<Response> {
+		const headers = { ...init.headers as Record<string, string>, [revisionHeader]: String(clientRevision) };
+		const response = await fetchRedacted(this.#options.fetch ?? fetch, url, { ...init, headers, signal: signal ?? null });
+		if (isSuccess(response)) return response;
 
-	async #fetch(url: string, signal: AbortSignal | undefined, init: RequestInit = {}): Promise<Response> {
-		const headers = { ...init.headers as Record<string, string>, [revisionHeader]: String(speaks) };
-		const response = await send(this.#o.fetch ?? fetch, url, { ...init, headers, signal: signal ?? null });
-		if (answered(response)) return response;
-		const { code, detail } = await readJSON(response, maxProblem).catch((): Record<string, unknown> => ({}));
-		const why = redirect(response) ?? text(detail, explain(response, response.statusText));
-		throw new HostError(text(code, 'unknown'), init.method === 'POST' ? `${why}; the call may have run anyway` : why, response.status);
+		const { code, detail } = await readJSON(response, maxErrorSize).catch((): Record<string, unknown> => ({}));
+		const why = describeRedirect(response) ?? asString(detail, describeGatewayError(response, response.statusText));
+		throw new HostError(asString(code, 'unknown'), init.method === 'POST' ? `${why}; the call may have run anyway` : why, response.status);
 	}
 }
 
-const text = (v: unknown, otherwise = ''): string => typeof v === 'string' ? v : otherwise;
+/** Returns the result of work. If work fails, it runs cleanUp before it passes on the error. */
+async function onFailure<T>(work: Promise<T>, cleanUp: () => void): Promise<T> {
+	try {
+		return await work;
+	} catch (e) {
+		cleanUp();
+		throw e;
+	}
+}
 
-function request(name: string, args: unknown[]): Request {
+const asString = (value: unknown, fallback = ''): string => typeof value === 'string' ? value : fallback;
+
+const runtimeOutdated = (feature: string) => new HostError('runtime_outdated', `the runtime does not support ${feature}; ask the operator to update it`, 0);
+
+/** Parses an entry of Deployment.continues. A hash of zeros stands for "project". */
+const parseTrustedCode = (entry: string): Bytes => entry === 'project' ? new Uint8Array(32) : parseHash(entry, 'a code hash');
+
+function newCall(name: string, args: unknown[]): Call {
 	if (!/^[A-Za-z0-9_$]{1,128}$/.test(name)) throw new TypeError(`invalid function name ${JSON.stringify(name)}`);
 	return { name, args: utf8(JSON.stringify(args)), invocation: crypto.getRandomValues(new Uint8Array(16)) };
 }
 
-/** Tells the log, and throws what the enclave refuses. */
-function refusal(reply: Map<number, Value>, r: Request, options: CallOptions): void {
-	const lines = reply.get(6), logs: LogLine[] = [];
+/** Passes the log lines of a reply to onLog, and throws a CallError if the reply is an error. */
+function checkReply(reply: Message, call: Call, options: CallOptions): void {
+	const lines = reply.get(ReplyField.Logs);
+	const logs: LogLine[] = [];
 	for (const line of Array.isArray(lines) ? lines : []) {
-		if (line instanceof Map) logs.push({ level: text(line.get(1)), text: text(line.get(2)) });
+		if (line instanceof Map) logs.push({ level: asString(line.get(LogField.Level)), text: asString(line.get(LogField.Text)) });
 	}
-	logs.forEach((line) => options.onLog?.(line));
-	const code = text(reply.get(1));
+	for (const line of logs) options.onLog?.(line);
+
+	const stringField = (field: ReplyField) => asString(reply.get(field));
+	const code = stringField(ReplyField.Code);
 	if (code === '') return;
-	// The refusal of a repeated call says nothing of the first time. Only a stored result comes with a state: any other refusal of a
-	// question for a result is about the question.
-	const open = r.result === undefined ? r.repeated === true : !reply.has(11);
-	throw new CallError(code, text(reply.get(3)), text(reply.get(4)), text(reply.get(5)), logs, reply.get(12) === true, open);
+
+	// The refusal of a repeated call does not say whether an earlier attempt ran. For a request for a result, only a reply with a state is
+	// the stored outcome of the asynchronous call. Any other error is about the request itself.
+	const inconclusive = call.resultOf === undefined ? call.repeated === true : !reply.has(ReplyField.State);
+	const fetched = reply.get(ReplyField.Fetched) === true;
+	throw new CallError(code, stringField(ReplyField.Message), stringField(ReplyField.Name), stringField(ReplyField.Stack), logs, fetched, inconclusive);
 }
 
-function result<T>(reply: Map<number, Value>, r: Request, options: CallOptions): T {
-	refusal(reply, r, options);
-	const value = reply.get(2);
-	if (!(value instanceof Uint8Array)) throw new TypeError('the response is malformed');
-	return JSON.parse(new TextDecoder().decode(value)) as T;
+function readResult<T>(reply: Message, call: Call, options: CallOptions): T {
+	checkReply(reply, call, options);
+	const json = reply.get(ReplyField.Value);
+	if (!(json instanceof Uint8Array)) throw malformedResponse();
+	return JSON.parse(new TextDecoder().decode(json)) as T;
 }

@@ -4,10 +4,10 @@ export interface LogLine {
 	text: string;
 }
 
-/** What became of a call. After 'not_happened' it had no effect and never will have one, so it is safe to call again. */
+/** The outcome of a call. 'not_happened' means that the call had no effect and never will have one, so it is safe to retry. */
 export type Outcome = 'happened' | 'not_happened' | 'unknown';
 
-/** The sealed refusals that prove 'not_happened'. Go has the same table, and a test compares the two. */
+/** The codes of a CallError that prove the outcome 'not_happened'. The Go client has the same table, and a test compares the two. */
 export const finalCodes: readonly string[] = [
 	'bad_arguments', 'bad_bundle', 'bad_order', 'bad_signature', 'busy', 'caller_not_allowed', 'code_hash_mismatch',
 	'deadline_exceeded', 'function_not_found', 'internal', 'memory_exceeded', 'not_owner', 'older_state', 'owner_not_allowed',
@@ -16,18 +16,18 @@ export const finalCodes: readonly string[] = [
 	'too_large', 'wrong_runtime',
 ];
 
-/** The outcome of the call that has thrown this. Errors of other kinds, such as a lost connection, prove nothing. */
+/** Returns the outcome of the call that threw this error. For errors of other types, such as a lost connection, the outcome is 'unknown'. */
 export const outcomeOf = (error: unknown): Outcome => error instanceof CallError || error instanceof HostError ? error.outcome : 'unknown';
 
-/** The enclave's answer in place of a result. It arrived sealed. */
+/** An error that the enclave returned instead of a result. It is authentic, because it arrived end-to-end encrypted. */
 export class CallError extends Error {
 	override name = 'CallError';
 
-	/** Whether it is safe to call again. */
+	/** It is safe to retry the call if this is 'not_happened'. */
 	readonly outcome: Outcome;
 
 	constructor(
-		/** Says what happened, such as script_error; see the function developers' guide. */
+		/** The kind of error, such as script_error. Claviger's docs/reference/functions.md lists the codes. */
 		readonly code: string,
 		message: string,
 		/** The name of the exception, if the function has thrown one. */
@@ -36,22 +36,24 @@ export class CallError extends Error {
 		readonly logs: LogLine[],
 		/** The call has sent requests with fetch. Its changes were not stored, but other servers may have acted. */
 		readonly fetched = false,
-		/** The refusal does not cover the whole call, for example because the call was sent before. */
-		open = false,
+		/** The error does not settle the outcome, for example because an earlier attempt of the same call may have run. */
+		inconclusive = false,
 	) {
-		const why = fetched ? '; the outcome is unknown, because the call has sent requests with fetch' : '';
-		super(`${code}: ${exception === '' ? '' : `${exception}: `}${message}${why}`);
-		this.outcome = finalCodes.includes(code) && !fetched && !open ? 'not_happened' : 'unknown';
+		const prefix = exception === '' ? '' : `${exception}: `;
+		const suffix = fetched ? '; the outcome is unknown, because the call has sent requests with fetch' : '';
+		super(`${code}: ${prefix}${message}${suffix}`);
+		const hadNoEffect = finalCodes.includes(code) && !fetched && !inconclusive;
+		this.outcome = hadNoEffect ? 'not_happened' : 'unknown';
 	}
 
 	/** Whether the outcome is 'unknown'. */
 	get unknown(): boolean { return this.outcome === 'unknown'; }
 }
 
-/** Keeps a hostile host from writing control sequences to a terminal, or more than anybody reads. */
+/** Truncates a text from the host and replaces its control characters, so that a hostile host cannot flood or control a terminal. */
 const printable = (text: string): string => text.slice(0, 1024).replace(/[^\p{L}\p{M}\p{N}\p{P}\p{S} ]/gu, '?');
 
-/** An answer of the function host, which proves nothing. The outcome is 'unknown', unless the call was not sent. */
+/** An error that the host reported. It is not authenticated, so the outcome is 'unknown' unless the client never sent the call. */
 export class HostError extends Error {
 	override name = 'HostError';
 
@@ -64,21 +66,23 @@ export class HostError extends Error {
 		this.#detail = message;
 	}
 
-	/** A copy for a call that was not sent. Several calls can share the original. */
+	/** Returns a copy with the outcome 'not_happened', for a call that was never sent. The original may be shared by several calls. */
 	notSent(): HostError { return new HostError(this.code, this.#detail, this.status, 'not_happened'); }
 }
 
-/** What an app's enclave answered in place of taking a message, or what it does not remember any more. */
+/** The app refused a message, or the client detected that state or messages were lost. */
 export class AppError extends Error {
 	override name = 'AppError';
 
 	constructor(
-		/** Such as refused, topic, too_large, unknown and rolled_back. */
+		/** The kind of error, such as refused, topic, too_large, unknown or rolled_back. */
 		readonly code: string,
 		message: string,
-		/** Whether the app may have acted on the message, or may do so later. Look for it before you send a message again. */
+		/** Whether the app may have acted on the message, or may do so later. Check this before you send the message again. */
 		readonly unknown: boolean = code === 'unknown',
 	) {
 		super(`${code}: ${message}`);
 	}
 }
+
+export const malformedResponse = (): TypeError => new TypeError('the response is malformed');

@@ -1,123 +1,169 @@
-// What the client of an app remembers, so that it notices when the enclave’s memory is put back to an older one.
+// The state that the client of an app keeps in order to detect a rollback of the enclave's state. In this file, a message goes from the
+// client to the app, and a post goes from the app to the client.
 
 import { fromHex, toHex, type Bytes } from './bytes.js';
 
 export const noID: Bytes = new Uint8Array(16);
 
-/** The last letter on a topic, written at a time in seconds. It is open while nobody knows whether the enclave has taken it. */
-export interface Place { sequence: number; id: Bytes; previous: Bytes; at: number; open: boolean }
+/** The last message that the client has sent on a topic. */
+export interface SentMessage {
+	sequence: number;
+	id: Bytes;
+	/** The id of the message before it. */
+	previous: Bytes;
+	/** When the message was written, in seconds since 1970. */
+	sentAt: number;
+	/** Whether the client does not know yet if the enclave has accepted the message. */
+	pending: boolean;
+}
 
-/** A post of the app’s, when it arrived by this device’s clock, and when it was sent by the enclave’s. They are numbered from 1. */
-export interface Mark { number: number; id: Bytes; at: number; posted: number }
+/** Identifies a post. Posts are numbered from 1, and both times are in seconds since 1970. */
+export interface PostMark {
+	number: number;
+	id: Bytes;
+	/** When the post arrived, by this device's clock. */
+	receivedAt: number;
+	/** When the post was sent, by the enclave's clock. */
+	postedAt: number;
+}
 
-/** The first release has written no time of sending. */
-type SavedMark = [number, string, number, number?];
+type SavedMessage = [sequence: number, id: string, previous: string, sentAt: number, pending: boolean];
 
+/** The first release of this client did not save postedAt. */
+type SavedMark = [number: number, id: string, receivedAt: number, postedAt?: number];
+
+/** The JSON form of a History. */
 interface Saved {
-	topics: Record<string, [number, string, string, number, boolean]>;
+	topics: Record<string, SavedMessage>;
 	post: SavedMark;
 	later: SavedMark[];
-	/** The first release has not written these. */
+	/** The first release of this client did not save these two fields. */
 	calls?: string[];
 	evaluation?: number;
 }
 
-/** How many calls without an answer are remembered. */
+/** The maximum number of unanswered calls that a History remembers. */
 const maxCalls = 1000;
 
-const save = ({ number, id, at, posted }: Mark): SavedMark => [number, toHex(id), at, posted];
+const noPost: PostMark = { number: 0, id: noID, receivedAt: 0, postedAt: 0 };
 
-const load = ([number, own, at, posted = at]: SavedMark): Mark => ({ number, id: id(own), at, posted });
+const parseID = (text: string): Bytes => fromHex(text, 16, 'an id');
 
-const nothing: Mark = { number: 0, id: noID, at: 0, posted: 0 };
+function saveMessage({ sequence, id, previous, sentAt, pending }: SentMessage): SavedMessage {
+	return [sequence, toHex(id), toHex(previous), sentAt, pending];
+}
 
-const id = (text: string): Bytes => fromHex(text, 16, 'an id');
+function loadMessage([sequence, id, previous, sentAt, pending]: SavedMessage): SentMessage {
+	return { sequence, id: parseID(id), previous: parseID(previous), sentAt, pending };
+}
 
-/** Keeps a text for the next App of the same sender, without secrets: in localStorage, or a file. */
+const saveMark = ({ number, id, receivedAt, postedAt }: PostMark): SavedMark => [number, toHex(id), receivedAt, postedAt];
+
+const loadMark = ([number, id, receivedAt, postedAt = receivedAt]: SavedMark): PostMark => ({ number, id: parseID(id), receivedAt, postedAt });
+
+/** Stores a text for the next App of the same sender, for example in localStorage or a file. The text contains no secrets. */
 export interface Keeper {
-	/** Returns what save was given last, or nothing. */
+	/** Returns the text that was saved last, or nothing. */
 	load(): string | null | undefined | Promise<string | null | undefined>;
-	/** Messages leave only after it has succeeded. */
+	/** Stores the text. The client sends a message only after this has succeeded. */
 	save(text: string): unknown;
 }
 
-/** The letters that were sent, and the posts that were acted on. */
+/** Records which messages were sent, and which posts the user of the client has marked as done. */
 export class History {
-	readonly topics = new Map<string, Place>();
-	/** The last post that was acted on, with all before it. */
-	post = nothing;
-	/** The highest TCB evaluation data number of Intel’s that evidence had. */
+	/** The last message on each topic. */
+	readonly topics = new Map<string, SentMessage>();
+	/** The last post that is done, together with all posts before it. */
+	lastDone = noPost;
+	/** The highest of Intel's TCB evaluation data numbers that the app's evidence has had. */
 	evaluation = 0;
-	/** Letters whose answers are for a call alone. */
+	/** The ids of the messages that App.call has sent. A response to one of these belongs to that call, and App.next never returns it. */
 	readonly #calls = new Set<string>();
-	/** Posts that were acted on before others. */
-	readonly #later = new Map<number, Mark>();
-	#saving: Promise<unknown> = Promise.resolve();
+	/** The posts that are done although an earlier one is not, by number. */
+	readonly #doneOutOfOrder = new Map<number, PostMark>();
+	readonly #keeper: Keeper | undefined;
+	#lastSave: Promise<unknown> = Promise.resolve();
 
-	private constructor(private readonly keeper: Keeper | undefined) {}
+	private constructor(keeper: Keeper | undefined) { this.#keeper = keeper; }
 
-	static async of(keeper: Keeper | undefined): Promise<History> {
-		const history = new History(keeper), saved = await keeper?.load();
-		if (saved !== undefined && saved !== null && saved !== '') history.#read(saved);
+	static async load(keeper: Keeper | undefined): Promise<History> {
+		const history = new History(keeper);
+		const text = await keeper?.load() ?? '';
+		if (text !== '') history.#parse(text);
 		return history;
 	}
 
-	/** Whether there is nothing in it. */
-	get empty(): boolean { return this.topics.size === 0 && this.post.number === 0; }
+	get empty(): boolean { return this.topics.size === 0 && this.lastDone.number === 0; }
 
-	#read(saved: string): void {
+	#parse(text: string): void {
 		try {
-			const { topics, post, later, calls = [], evaluation = 0 } = JSON.parse(saved) as Saved;
-			for (const [topic, [sequence, own, previous, at, open]] of Object.entries(topics)) this.topics.set(topic, { sequence, id: id(own), previous: id(previous), at, open });
-			this.post = load(post);
-			for (const mark of later.map(load)) this.#later.set(mark.number, mark);
-			for (const letter of calls) this.#calls.add(letter);
+			const { topics, post, later, calls = [], evaluation = 0 } = JSON.parse(text) as Saved;
+			for (const [topic, message] of Object.entries(topics)) this.topics.set(topic, loadMessage(message));
+			this.lastDone = loadMark(post);
+			for (const mark of later.map(loadMark)) this.#doneOutOfOrder.set(mark.number, mark);
+			for (const id of calls) this.#calls.add(id);
 			this.evaluation = evaluation;
 		} catch {
 			throw new TypeError('the saved state is malformed');
 		}
 	}
 
-	/** Has it kept, the latest one last. */
+	/** Stores the history with the keeper. Saves run one after the other, so an older state never overwrites a newer one. */
 	async save(): Promise<void> {
-		const saved = this.#saving.then(() => this.keeper?.save(this.#text()));
-		this.#saving = saved.catch(() => undefined);
+		const saved = this.#lastSave.then(() => this.#keeper?.save(this.#serialize()));
+		this.#lastSave = saved.catch(() => undefined);
 		await saved;
 	}
 
-	#text(): string {
-		const topics: Saved['topics'] = Object.fromEntries([...this.topics].map(([topic, p]) => [topic, [p.sequence, toHex(p.id), toHex(p.previous), p.at, p.open]]));
-		const saved: Saved = { topics, post: save(this.post), later: [...this.#later.values()].map(save), calls: [...this.#calls], evaluation: this.evaluation };
+	#serialize(): string {
+		const saved: Saved = {
+			topics: Object.fromEntries([...this.topics].map(([topic, message]) => [topic, saveMessage(message)])),
+			post: saveMark(this.lastDone),
+			later: [...this.#doneOutOfOrder.values()].map(saveMark),
+			calls: [...this.#calls],
+			evaluation: this.evaluation,
+		};
 		return JSON.stringify(saved);
 	}
 
-	/** Remembers a letter whose answer is for a call alone. */
-	called(letter: string): void {
-		this.#calls.add(letter);
-		for (const oldest of this.#calls) if (this.#calls.size > maxCalls) this.#calls.delete(oldest);
-	}
-
-	isCall(letter: string): boolean { return this.#calls.has(letter); }
-
-	/** Forgets such a letter: it has its answer, or gets none. */
-	hungUp(letter: string): void { this.#calls.delete(letter); }
-
-	hasActed(number: number): boolean { return number <= this.post.number || this.#later.has(number); }
-
-	/** Notes that a post was acted on. */
-	done(mark: Mark): void {
-		if (mark.number > this.post.number) this.#later.set(mark.number, mark);
-		for (let next = this.#later.get(this.post.number + 1); next !== undefined; next = this.#later.get(this.post.number + 1)) {
-			this.post = next;
-			this.#later.delete(next.number);
+	/** Records that the message with this id belongs to a call. Beyond maxCalls, the oldest calls are forgotten. */
+	addCall(id: string): void {
+		this.#calls.add(id);
+		for (const oldest of this.#calls) {
+			if (this.#calls.size > maxCalls) this.#calls.delete(oldest);
 		}
 	}
 
-	/** Goes on behind a post, whatever was before; from the first one on if there is none. */
-	skip(to: Mark = nothing): void {
-		this.post = to;
-		if (to === nothing) this.#later.clear();
-		for (const number of this.#later.keys()) if (number <= to.number) this.#later.delete(number);
-		this.done(to);
+	isCall(id: string): boolean { return this.#calls.has(id); }
+
+	/** Forgets a call that has received its response, or will never receive one. */
+	removeCall(id: string): void { this.#calls.delete(id); }
+
+	isDone(number: number): boolean { return number <= this.lastDone.number || this.#doneOutOfOrder.has(number); }
+
+	/** Marks a post as done, and advances lastDone over all consecutive posts that are done. */
+	markDone(mark: PostMark): void {
+		if (mark.number > this.lastDone.number) this.#doneOutOfOrder.set(mark.number, mark);
+		for (;;) {
+			const next = this.#doneOutOfOrder.get(this.lastDone.number + 1);
+			if (next === undefined) return;
+			this.lastDone = next;
+			this.#doneOutOfOrder.delete(next.number);
+		}
+	}
+
+	/** Treats this post and all posts before it as done. */
+	skipTo(mark: PostMark): void {
+		this.lastDone = mark;
+		for (const number of this.#doneOutOfOrder.keys()) {
+			if (number <= mark.number) this.#doneOutOfOrder.delete(number);
+		}
+		this.markDone(mark);
+	}
+
+	/** Forgets all posts, so that their numbers begin at 1 again. */
+	resetPosts(): void {
+		this.lastDone = noPost;
+		this.#doneOutOfOrder.clear();
 	}
 }

@@ -1,48 +1,56 @@
-// What carries letters to an app and answers back.
+// The HTTP requests to the untrusted host of an app, which relays evidence and encrypted messages.
 
-import { maxDocument, verifyAttestation, type Attested } from './attest/document.js';
-import { readPolicy, type Policy } from './attest/policy.js';
-import { read, readJSON } from './body.js';
+import { maxDocumentSize, verifyAttestation, type Attested } from './attest/document.js';
+import { compilePolicy, type Policy } from './attest/policy.js';
+import { readBody, readJSON } from './body.js';
 import { toHex, type Bytes } from './bytes.js';
 import type { Endpoints } from './endpoints.js';
 import { HostError } from './errors.js';
-import { answered, explain, redirect, send } from './gateway.js';
+import { describeGatewayError, describeRedirect, fetchRedacted, isSuccess } from './gateway.js';
 
-const maxAnswer = 33 << 20, maxProblem = 16 << 10;
+const maxResponseSize = 33 << 20;
+const maxErrorSize = 16 << 10;
 
-/** Who carries letters to an app, and what that has to prove. */
+/** How to reach the hosts of an app, and the policy that the app's evidence must satisfy. */
 export interface Host { endpoints: Endpoints; policy: Policy; fetch: typeof fetch }
 
-/** Asks for evidence that covers a new challenge, so that no older evidence does. */
-export async function attested({ policy, fetch }: Host, url: string, signal?: AbortSignal): Promise<Attested> {
-	readPolicy(policy); // a policy of no use is a fault before there is any evidence
+/** Fetches and verifies the app's evidence. The request has a new challenge, so the host cannot replay older evidence. */
+export async function fetchAttestation({ policy, fetch }: Host, url: string, signal?: AbortSignal): Promise<Attested> {
+	compilePolicy(policy); // reports an invalid policy before any request is sent
 	const challenge = crypto.getRandomValues(new Uint8Array(32));
-	const response = await send(fetch, `${url}/attestation?challenge=${toHex(challenge)}`, { signal: signal ?? null });
-	if (!answered(response)) throw await problem(response);
-	return verifyAttestation(await read(response, maxDocument), policy, challenge);
+	const response = await fetchRedacted(fetch, `${url}/attestation?challenge=${toHex(challenge)}`, { signal: signal ?? null });
+	if (!isSuccess(response)) throw await readHostError(response);
+	return verifyAttestation(await readBody(response, maxDocumentSize), policy, challenge);
 }
 
-/** Sends a letter, and returns what came back. */
-export function post({ endpoints, fetch }: Host, path: string, letter: Bytes, signal?: AbortSignal): Promise<Bytes> {
-	const probe = async (url: string, until?: AbortSignal) => {
-		const response = await send(fetch, `${url}/readyz`, { signal: until ?? null });
-		if (!answered(response)) throw await problem(response);
-		await read(response, maxProblem);
+/** Posts an encrypted message to one host, and returns the encrypted response. */
+export function postToApp({ endpoints, fetch }: Host, path: string, message: Bytes, signal?: AbortSignal): Promise<Bytes> {
+	const probe = async (url: string, probeSignal?: AbortSignal) => {
+		const response = await fetchRedacted(fetch, `${url}/readyz`, { signal: probeSignal ?? null });
+		if (!isSuccess(response)) throw await readHostError(response);
+		await readBody(response, maxErrorSize);
 	};
-	return endpoints.sendToOne(probe, async (url) => {
-		const response = await send(fetch, `${url}/${path}`, {
-			method: 'POST', headers: { 'Content-Type': 'application/octet-stream' }, body: letter, signal: signal ?? null,
+	const post = async (url: string) => {
+		const response = await fetchRedacted(fetch, `${url}/${path}`, {
+			method: 'POST',
+			headers: { 'Content-Type': 'application/octet-stream' },
+			body: message,
+			signal: signal ?? null,
 		});
-		if (!answered(response)) throw await problem(response, path === 'deliver' ? '; the app may have accepted the message anyway' : '');
-		return read(response, maxAnswer);
-	}, signal);
+		if (!isSuccess(response)) throw await readHostError(response, path === 'deliver' ? '; the app may have accepted the message anyway' : '');
+		return readBody(response, maxResponseSize);
+	};
+	return endpoints.sendToOne(probe, post, signal);
 }
 
-async function problem(response: Response, outcome = ''): Promise<HostError> {
+/** Converts a failed response to an error, whose message ends with suffix. */
+async function readHostError(response: Response, suffix = ''): Promise<HostError> {
 	try {
-		const { code, detail } = await readJSON(response, maxProblem);
-		if (typeof code === 'string' && typeof detail === 'string') return new HostError(code, (redirect(response) ?? detail) + outcome, response.status);
-	} catch { /* not the host of an app */ }
-	const why = redirect(response) ?? explain(response, 'the server is not an enclave app, or a gateway failed: check the URL');
-	return new HostError('unknown', why + outcome, response.status);
+		const { code, detail } = await readJSON(response, maxErrorSize);
+		if (typeof code === 'string' && typeof detail === 'string') return new HostError(code, (describeRedirect(response) ?? detail) + suffix, response.status);
+	} catch {
+		// The response is not from the host of an app.
+	}
+	const why = describeRedirect(response) ?? describeGatewayError(response, 'the server is not an enclave app, or a gateway failed: check the URL');
+	return new HostError('unknown', why + suffix, response.status);
 }

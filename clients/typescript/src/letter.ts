@@ -1,114 +1,163 @@
-// Letters to an enclave app, and the answers to them: format 2 of the Go package enclave/mail, whose design says why it is so.
+// Encrypts messages to an app, and decrypts its responses. This is format 2 of the Go package enclave/mail, which calls them letters and
+// answers. That package's design document gives the reasons for the format.
 
 import { CipherSuite, DhkemP256HkdfSha256, DhkemX25519HkdfSha256, ExportOnly, HkdfSha256 } from '@hpke/core';
 
-import { concat, equal, framed, utf8, type Bytes } from './bytes.js';
+import { concat, equal, framed, isZero, uint64, utf8, viewOf, type Bytes } from './bytes.js';
+import { malformedResponse } from './errors.js';
 import type { Padding } from './padding.js';
 
-/** The kinds of keys that letters are sealed to, by the name that an app’s attestation has. */
+/** The HPKE suites, by the key type in an app’s attestation. id names the suite in a header, and encSize is the size of its encapsulated key. */
 const suites = {
-	x25519: { number: 1, encoded: 32, hpke: new CipherSuite({ kem: new DhkemX25519HkdfSha256(), kdf: new HkdfSha256(), aead: new ExportOnly() }) },
-	p256: { number: 2, encoded: 65, hpke: new CipherSuite({ kem: new DhkemP256HkdfSha256(), kdf: new HkdfSha256(), aead: new ExportOnly() }) },
+	x25519: { id: 1, encSize: 32, hpke: new CipherSuite({ kem: new DhkemX25519HkdfSha256(), kdf: new HkdfSha256(), aead: new ExportOnly() }) },
+	p256: { id: 2, encSize: 65, hpke: new CipherSuite({ kem: new DhkemP256HkdfSha256(), kdf: new HkdfSha256(), aead: new ExportOnly() }) },
 } as const;
 
 export type Suite = keyof typeof suites;
 
 export const isSuite = (name: string): name is Suite => Object.hasOwn(suites, name);
 
-const letterVersion = 3, answerVersion = 4, chunkSize = 64 << 10, tagSize = 16, lengthSize = 4;
+// Both directions begin with a header: a version, the suite's id, and the size of the envelope in two bytes. The envelope is
+// authenticated but not encrypted. The encapsulated key and the encrypted chunks follow it.
+const letterVersion = 3;
+const answerVersion = 4;
+const headerSize = 4;
 
-const malformed = () => new TypeError('the response is malformed');
+// A chunk consists of a length field, that many bytes of content, and zeros as padding. Encryption adds the tag.
+const chunkSize = 64 << 10;
+const lengthSize = 4;
+const tagSize = 16;
 
-const exports = { payload: 'claviger/mail/payload/v2', binder: 'claviger/mail/binder/v2', answer: 'claviger/mail/answer-secret/v2' };
+/** The label under which HPKE exports the key for the chunks. */
+const payloadLabel = 'claviger/mail/payload/v2';
 
-/** Who writes letters: a key that the receiver recognises. */
+/** The identity that signs letters. The app recognises a sender by its public key. */
 export interface Sender { key: Bytes; sign: (message: Bytes) => Promise<Bytes> }
 
-/** Returns the sender with a pair of Ed25519 or ECDSA with P-256. */
+/** Returns the sender for a key pair, which must be Ed25519 or ECDSA with P-256. */
 export async function senderOf({ publicKey, privateKey }: CryptoKeyPair): Promise<Sender> {
-	const key = new Uint8Array(await crypto.subtle.exportKey('raw', publicKey)), algorithm = { name: publicKey.algorithm.name, hash: 'SHA-256' };
+	const key = new Uint8Array(await crypto.subtle.exportKey('raw', publicKey));
 	if (key.length !== 32 && key.length !== 65) throw new TypeError('a sender key must be Ed25519 or ECDSA P-256');
+	const algorithm = { name: publicKey.algorithm.name, hash: 'SHA-256' };
 	return { key, sign: async (message) => new Uint8Array(await crypto.subtle.sign(algorithm, privateKey, message)) };
 }
 
-/** Makes a sender whom nobody has seen before. */
+/** Returns a sender with a new key pair. It falls back to P-256, because some browsers do not support Ed25519. */
 export async function newSender(): Promise<Sender> {
-	const make = async (algorithm: EcKeyGenParams | AlgorithmIdentifier) => senderOf(await crypto.subtle.generateKey(algorithm, false, ['sign', 'verify']) as CryptoKeyPair);
-	return make({ name: 'Ed25519' }).catch(() => make({ name: 'ECDSA', namedCurve: 'P-256' })); // some browsers lack Ed25519
+	const generate = async (algorithm: EcKeyGenParams | AlgorithmIdentifier) => {
+		const pair = await crypto.subtle.generateKey(algorithm, false, ['sign', 'verify']) as CryptoKeyPair;
+		return senderOf(pair);
+	};
+	return generate({ name: 'Ed25519' }).catch(() => generate({ name: 'ECDSA', namedCurve: 'P-256' }));
 }
 
-/** Where a letter belongs: the letters of one sender on one topic are numbered from 1, and name the one before. */
+/** The position of a letter. The letters of one sender on one topic are numbered from 1, and each has the id of the one before it. */
 export interface Heading { topic: string; sequence: number; id: Bytes; previous: Bytes }
 
-/** Opens the answers to one letter, in their order. */
-export type AnswerOpener = (sealed: Bytes) => Promise<Bytes>;
+/** An encrypted letter, and a function that decrypts the answers to it in their order. */
+export interface SealedLetter { letter: Bytes; open: (sealed: Bytes) => Promise<Bytes> }
 
-/** Seals a letter. info says what it is for. */
-export async function sealLetter(suite: Suite, to: Bytes, from: Sender, info: string, heading: Heading, body: Bytes, padding: Padding): Promise<{ letter: Bytes; open: AnswerOpener }> {
-	const { number, hpke } = suites[suite], kind = Uint8Array.of(number), envelope = new Uint8Array(0);
-	const reply = await hpke.kem.generateKeyPair(), replyKey = new Uint8Array(await hpke.kem.serializePublicKey(reply.publicKey));
-	const recipientPublicKey = await hpke.kem.deserializePublicKey(to.slice().buffer);
-	const sender = await hpke.createSenderContext({ recipientPublicKey, info: framed('claviger/mail/letter/v2', kind, utf8(info), envelope).buffer });
-	const secret = async (name: string) => new Uint8Array(await sender.export(utf8(name).buffer, 32));
-	const signature = await from.sign(framed('claviger/mail/sender/v2', kind, to, await secret(exports.binder)));
-	const head = framed('claviger/mail/head/v2', heading.id, heading.previous, count(heading.sequence), utf8(heading.topic), from.key, signature, replyKey);
-	const chunks = await sealChunks(await secret(exports.payload), concat(head, body), padding), answerSecret = await secret(exports.answer);
-	let next = 1;
+/** Signs a letter, and encrypts it to the public key to. The app can decrypt it only with the same info, which states its purpose. */
+export async function sealLetter(suite: Suite, to: Bytes, from: Sender, info: string, heading: Heading, body: Bytes, padding: Padding): Promise<SealedLetter> {
+	const { id, hpke } = suites[suite];
+	const suiteID = Uint8Array.of(id);
+	const envelope = new Uint8Array(0);
+
+	// The app encrypts its answers to this key pair.
+	const replyPair = await hpke.kem.generateKeyPair();
+	const replyKey = new Uint8Array(await hpke.kem.serializePublicKey(replyPair.publicKey));
+
+	const context = await hpke.createSenderContext({
+		recipientPublicKey: await hpke.kem.deserializePublicKey(to.slice().buffer),
+		info: framed('claviger/mail/letter/v2', suiteID, utf8(info), envelope).buffer,
+	});
+	const exportSecret = async (label: string) => new Uint8Array(await context.export(utf8(label).buffer, 32));
+
+	// The signature binds the sender to this recipient and this HPKE context.
+	const binder = await exportSecret('claviger/mail/binder/v2');
+	const signature = await from.sign(framed('claviger/mail/sender/v2', suiteID, to, binder));
+	const head = framed('claviger/mail/head/v2', heading.id, heading.previous, uint64(heading.sequence), utf8(heading.topic), from.key, signature, replyKey);
+	const chunks = await sealChunks(await exportSecret(payloadLabel), concat(head, body), padding);
+
+	const answerSecret = await exportSecret('claviger/mail/answer-secret/v2');
+	let nextAnswer = 1;
 	return {
-		letter: concat(Uint8Array.of(letterVersion, number, 0, 0), new Uint8Array(sender.enc), ...chunks),
-		open: async (sealed) => openAnswer(suite, reply.privateKey, answerSecret, next++, sealed),
+		letter: concat(Uint8Array.of(letterVersion, id, 0, 0), new Uint8Array(context.enc), ...chunks),
+		open: async (sealed) => openAnswer(suite, replyPair.privateKey, answerSecret, nextAnswer++, sealed),
 	};
 }
 
-/** Opens an answer of this number. Only who could open the letter can have written it. */
+/** Decrypts the answer with this number. Only the recipient of the letter knows answerSecret, so nobody else can have written the answer. */
 export async function openAnswer(suite: Suite, recipientKey: CryptoKey, answerSecret: Bytes, number: number, sealed: Bytes): Promise<Bytes> {
-	const { number: kind, encoded, hpke } = suites[suite], size = (sealed[2] ?? 0) << 8 | (sealed[3] ?? 0), envelope = sealed.subarray(4, 4 + size);
-	if (sealed[0] !== answerVersion || sealed[1] !== kind || sealed.length < 4 + size + encoded) throw malformed();
-	const recipient = await hpke.createRecipientContext({
-		recipientKey, enc: sealed.slice(4 + size, 4 + size + encoded).buffer, info: framed('claviger/mail/answer/v2', Uint8Array.of(kind), answerSecret, envelope).buffer,
+	const { id, encSize, hpke } = suites[suite];
+	const [version, suiteID, sizeHigh = 0, sizeLow = 0] = sealed;
+	const encOffset = headerSize + sizeHigh * 256 + sizeLow;
+	const chunksOffset = encOffset + encSize;
+	if (version !== answerVersion || suiteID !== id || sealed.length < chunksOffset) throw malformedResponse();
+
+	const envelope = sealed.subarray(headerSize, encOffset);
+	const context = await hpke.createRecipientContext({
+		recipientKey,
+		enc: sealed.slice(encOffset, chunksOffset).buffer,
+		info: framed('claviger/mail/answer/v2', Uint8Array.of(id), answerSecret, envelope).buffer,
 	});
-	const contents = await openChunks(new Uint8Array(await recipient.export(utf8(exports.payload).buffer, 32)), sealed.subarray(4 + size + encoded));
-	const head = framed('claviger/mail/answer-head/v2', count(number));
-	if (!equal(contents.subarray(0, head.length), head)) throw malformed();
+	const key = new Uint8Array(await context.export(utf8(payloadLabel).buffer, 32));
+	const contents = await openChunks(key, sealed.subarray(chunksOffset));
+
+	const head = framed('claviger/mail/answer-head/v2', uint64(number));
+	if (!equal(contents.subarray(0, head.length), head)) throw malformedResponse();
 	return contents.subarray(head.length);
 }
 
-/** Eight bytes, big endian. */
-function count(n: number): Bytes {
-	const out = new Uint8Array(8);
-	new DataView(out.buffer).setBigUint64(0, BigInt(n));
-	return out;
+const importAESKey = (key: Bytes) => crypto.subtle.importKey('raw', key, 'AES-GCM', false, ['encrypt', 'decrypt']);
+
+/** The nonce of a chunk holds its index and whether it is the last one, so chunks cannot be reordered or cut off. */
+function chunkParameters(index: number, isLast: boolean): AesGcmParams {
+	return { name: 'AES-GCM', iv: concat(new Uint8Array(3), uint64(index), Uint8Array.of(isLast ? 1 : 0)) };
 }
 
-const box = (key: Bytes) => crypto.subtle.importKey('raw', key, 'AES-GCM', false, ['encrypt', 'decrypt']);
-
-/** A chunk is sealed with its place, and whether it is the last one. */
-const place = (i: number, last: boolean) => ({ name: 'AES-GCM', iv: concat(new Uint8Array(3), count(i), Uint8Array.of(last ? 1 : 0)) });
-
 async function sealChunks(key: Bytes, contents: Bytes, padding: Padding): Promise<Bytes[]> {
-	const room = chunkSize - lengthSize, used = Math.max(1, Math.ceil(contents.length / room)), needed = contents.length + used * lengthSize;
-	const size = Math.max(needed, padding(needed));
-	if (!Number.isSafeInteger(size)) throw new RangeError('padding must return an integer');
-	const aes = await box(key), all = Math.ceil(size / chunkSize), chunks: Bytes[] = [];
-	for (let i = 0; i < all; i++) {
-		const piece = contents.subarray(i * room, (i + 1) * room), chunk = new Uint8Array(i < all - 1 ? chunkSize : Math.max(lengthSize, size - i * chunkSize));
-		new DataView(chunk.buffer).setUint32(0, piece.length);
-		chunk.set(piece, lengthSize);
-		chunks.push(new Uint8Array(await crypto.subtle.encrypt(place(i, i === all - 1), aes, chunk)));
+	const capacity = chunkSize - lengthSize;
+	const chunksWithContent = Math.max(1, Math.ceil(contents.length / capacity));
+	const neededSize = contents.length + chunksWithContent * lengthSize;
+	const paddedSize = Math.max(neededSize, padding(neededSize));
+	if (!Number.isSafeInteger(paddedSize)) throw new RangeError('padding must return an integer');
+
+	const aesKey = await importAESKey(key);
+	const count = Math.ceil(paddedSize / chunkSize);
+	const chunks: Bytes[] = [];
+	for (let i = 0; i < count; i++) {
+		const isLast = i === count - 1;
+		const content = contents.subarray(i * capacity, (i + 1) * capacity);
+		const chunk = new Uint8Array(isLast ? Math.max(lengthSize, paddedSize - i * chunkSize) : chunkSize);
+		viewOf(chunk).setUint32(0, content.length);
+		chunk.set(content, lengthSize);
+		chunks.push(new Uint8Array(await crypto.subtle.encrypt(chunkParameters(i, isLast), aesKey, chunk)));
 	}
 	return chunks;
 }
 
 async function openChunks(key: Bytes, sealed: Bytes): Promise<Bytes> {
-	const aes = await box(key), pieces: Bytes[] = [], step = chunkSize + tagSize, all = Math.max(1, Math.ceil(sealed.length / step));
-	let ended = false;
-	for (let i = 0; i < all; i++) {
-		const chunk = new Uint8Array(await crypto.subtle.decrypt(place(i, i === all - 1), aes, sealed.subarray(i * step, (i + 1) * step)).catch(() => { throw malformed(); }));
-		const n = chunk.length < lengthSize ? Infinity : new DataView(chunk.buffer).getUint32(0), end = lengthSize + n;
-		// Once a chunk has room, only padding follows.
-		if (end > chunk.length || n > 0 && ended || chunk.subarray(end).some((b) => b !== 0)) throw malformed();
-		ended = end < chunkSize;
-		pieces.push(chunk.subarray(lengthSize, end));
+	const aesKey = await importAESKey(key);
+	const sealedChunkSize = chunkSize + tagSize;
+	const count = Math.max(1, Math.ceil(sealed.length / sealedChunkSize));
+	const contents: Bytes[] = [];
+	let contentHasEnded = false;
+	for (let i = 0; i < count; i++) {
+		const ciphertext = sealed.subarray(i * sealedChunkSize, (i + 1) * sealedChunkSize);
+		const plaintext = await crypto.subtle.decrypt(chunkParameters(i, i === count - 1), aesKey, ciphertext).catch(() => {
+			throw malformedResponse();
+		});
+		const chunk = new Uint8Array(plaintext);
+		if (chunk.length < lengthSize) throw malformedResponse();
+
+		const size = viewOf(chunk).getUint32(0);
+		const end = lengthSize + size;
+		if (end > chunk.length || !isZero(chunk.subarray(end))) throw malformedResponse();
+		// Only padding may follow a chunk that is not full.
+		if (contentHasEnded && size > 0) throw malformedResponse();
+		contentHasEnded = end < chunkSize;
+		contents.push(chunk.subarray(lengthSize, end));
 	}
-	return concat(...pieces);
+	return concat(...contents);
 }

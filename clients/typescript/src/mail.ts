@@ -1,58 +1,72 @@
-// One request sealed to an enclave's key, and one reply to its caller: HPKE (RFC 9180), base mode, with X25519, HKDF-SHA256 and
-// ChaCha20-Poly1305. Plaintexts are padded to powers of two, so the host learns a size bucket.
+// Encrypts one request to an enclave's key, and decrypts the one reply. It uses HPKE (RFC 9180) in base mode, with X25519, HKDF-SHA256
+// and ChaCha20-Poly1305. Plaintexts are padded to a power of two, so the host learns only their rough size.
 
 import { Chacha20Poly1305 } from '@hpke/chacha20poly1305';
 import { CipherSuite, DhkemX25519HkdfSha256, HkdfSha256 } from '@hpke/core';
 
-import { concat, equal, framed, utf8, type Bytes } from './bytes.js';
+import { concat, framed, isZero, utf8, viewOf, type Bytes } from './bytes.js';
+import { malformedResponse } from './errors.js';
 
 const suite = new CipherSuite({ kem: new DhkemX25519HkdfSha256(), kdf: new HkdfSha256(), aead: new Chacha20Poly1305() });
 
-const version = 1, keySize = 32, tagSize = 16, prefix = keySize + 4, least = 1 << 10, most = 4 << 20;
+// A message consists of the version, the encapsulated key and the ciphertext.
+const version = 1;
+const keySize = 32;
+const tagSize = 16;
+const ciphertextOffset = 1 + keySize;
 
-function bucket(n: number): number {
-	let b = least;
-	while (b < n) b *= 2;
-	return b;
+// A padded plaintext consists of the public key for the reply, the size of the content in four bytes, the content, and zeros.
+// In a reply, the key is all zeros.
+const contentOffset = keySize + 4;
+const minPaddedSize = 1 << 10;
+const maxPaddedSize = 4 << 20;
+
+function paddedSize(contentSize: number): number {
+	let size = minPaddedSize;
+	while (size < contentOffset + contentSize) size *= 2;
+	return size;
 }
 
-function pad(key: Uint8Array, plaintext: Uint8Array): Bytes {
-	if (prefix + plaintext.length > most) throw new RangeError('the message is too large');
-	const out = new Uint8Array(bucket(prefix + plaintext.length));
-	out.set(key);
-	new DataView(out.buffer).setUint32(keySize, plaintext.length);
-	out.set(plaintext, prefix);
-	return out;
+function padRequest(replyKey: Uint8Array, content: Uint8Array): Bytes {
+	if (contentOffset + content.length > maxPaddedSize) throw new RangeError('the message is too large');
+	const padded = new Uint8Array(paddedSize(content.length));
+	padded.set(replyKey);
+	viewOf(padded).setUint32(keySize, content.length);
+	padded.set(content, contentOffset);
+	return padded;
 }
 
-function unpad(padded: Uint8Array): { key: Uint8Array; plaintext: Uint8Array } {
-	const n = padded.length < least ? -1 : new DataView(padded.buffer, padded.byteOffset).getUint32(keySize);
-	if (n < 0 || n > most || bucket(prefix + n) !== padded.length || padded.subarray(prefix + n).some((b) => b !== 0)) {
-		throw new TypeError('the response is malformed');
-	}
-	return { key: padded.subarray(0, keySize), plaintext: padded.slice(prefix, prefix + n) };
+function unpadReply(padded: Uint8Array): Uint8Array {
+	if (padded.length < minPaddedSize) throw malformedResponse();
+	const size = viewOf(padded).getUint32(keySize);
+	if (size > maxPaddedSize || paddedSize(size) !== padded.length) throw malformedResponse();
+	const end = contentOffset + size;
+	if (!isZero(padded.subarray(0, keySize)) || !isZero(padded.subarray(end))) throw malformedResponse();
+	return padded.slice(contentOffset, end);
 }
 
-/** Opens the reply to one request. */
+/** Decrypts the reply to one request. */
 export type Opener = (sealed: Uint8Array) => Promise<Uint8Array>;
 
-/** Seals plaintext to a raw X25519 key. info says what the message is for. */
-export async function seal(to: Bytes, info: Uint8Array, plaintext: Uint8Array): Promise<{ sealed: Bytes; open: Opener }> {
-	const reply = await suite.kem.generateKeyPair();
-	const replyKey = new Uint8Array(await suite.kem.serializePublicKey(reply.publicKey));
+/** Encrypts a request to a raw X25519 public key. The enclave can decrypt it only with the same info, which states its purpose. */
+export async function sealRequest(to: Bytes, info: Uint8Array, plaintext: Uint8Array): Promise<{ sealed: Bytes; open: Opener }> {
+	const replyPair = await suite.kem.generateKeyPair();
+	const replyKey = new Uint8Array(await suite.kem.serializePublicKey(replyPair.publicKey));
 	const recipientPublicKey = await suite.kem.deserializePublicKey(to.buffer);
 	const sender = await suite.createSenderContext({ recipientPublicKey, info: framed('claviger/mail/request/v1', info).buffer });
-	const ciphertext = await sender.seal(pad(replyKey, plaintext).buffer);
+	const ciphertext = await sender.seal(padRequest(replyKey, plaintext).buffer);
+
+	// Only the recipient of the request can derive this secret, so it authenticates the reply.
 	const secret = new Uint8Array(await sender.export(utf8('claviger/mail/reply-secret/v1').buffer, 32));
 	const replyInfo = framed('claviger/mail/reply/v1', secret, info).buffer;
 	return {
 		sealed: concat(Uint8Array.of(version), new Uint8Array(sender.enc), new Uint8Array(ciphertext)),
-		async open(sealed) {
-			if (sealed[0] !== version || sealed.length < 1 + keySize + least + tagSize) throw new TypeError('the response is malformed');
-			const recipient = await suite.createRecipientContext({ recipientKey: reply.privateKey, enc: sealed.slice(1, 1 + keySize).buffer, info: replyInfo });
-			const { key, plaintext } = unpad(new Uint8Array(await recipient.open(sealed.slice(1 + keySize).buffer)));
-			if (!equal(key, new Uint8Array(keySize))) throw new TypeError('the response is malformed');
-			return plaintext;
+		async open(reply) {
+			if (reply[0] !== version || reply.length < ciphertextOffset + minPaddedSize + tagSize) throw malformedResponse();
+			const enc = reply.slice(1, ciphertextOffset).buffer;
+			const recipient = await suite.createRecipientContext({ recipientKey: replyPair.privateKey, enc, info: replyInfo });
+			const padded = await recipient.open(reply.slice(ciphertextOffset).buffer);
+			return unpadReply(new Uint8Array(padded));
 		},
 	};
 }

@@ -1,80 +1,106 @@
-// Which states of a project's data were seen last, as marks that only the runtime can read. Each call shows them, and the enclave
-// refuses it before anything runs if one is not in the history of what the host has given it.
+// Rollback detection for functions. A reply can carry a mark, which identifies the state of the project's data and which only the runtime
+// can read. The client sends its newest marks with each call. If a mark is not in the history of the data that the host has supplied,
+// the enclave refuses the call before any code runs.
 
 import { fromBase64, toBase64, type Bytes } from './bytes.js';
+import { malformedResponse } from './errors.js';
 
-/** Keeps a short text for the next Client, without secrets: in localStorage, or a file. */
+/** Stores a short text for the next Client, for example in localStorage or a file. The text contains no secrets. */
 export interface Memory {
-	/** Returns what save was given last, or nothing. If it fails, so does the call. */
+	/** Returns the text that was saved last, or nothing. If it fails, the function call fails too. */
 	load(): string | null | undefined | Promise<string | null | undefined>;
-	/** The call has happened when it is called, and succeeds also if this fails. */
+	/** Stores the text. The function has already run by then, so its call succeeds even if this fails. */
 	save(text: string): unknown;
 }
 
+/** The JSON form of the marks. Earlier releases of this client did not save the runtime. */
 interface Saved { project_id: string; runtime_key: string; states: string[]; runtime?: string }
 
-/** Whose marks they are. The key is in Base64. */
+/** The project and runtime that the marks belong to. key is the runtime's public key in Base64, and version is that key's version. */
 export interface Issuer { project: string; runtime: string; key: string; version: number }
 
-const maxMark = 256, most = 64;
+const maxMarkSize = 256;
+const maxMarks = 64;
+const maxSuperseded = 4 * maxMarks;
 
-export class Seen {
-	#states: string[] = []; // Base64
-	#over: string[] = []; // for which newer ones stand
-	#saving: Promise<unknown> = Promise.resolve();
+/** The marks of the newest states that the client has seen, in Base64. */
+export class SeenStates {
+	readonly #issuer: Issuer;
+	readonly #memory: Memory | undefined;
+	#marks: string[] = [];
+	/** The marks that were replaced or forgotten. They are kept so that merging with the saved text does not add them again. */
+	#superseded: string[] = [];
+	#lastSave: Promise<unknown> = Promise.resolve();
 
-	private constructor(readonly issuer: Issuer, readonly memory: Memory | undefined) {}
+	private constructor(issuer: Issuer, memory: Memory | undefined) {
+		this.#issuer = issuer;
+		this.#memory = memory;
+	}
 
-	static async of(issuer: Issuer, memory: Memory | undefined): Promise<Seen> {
-		const seen = new Seen(issuer, memory);
-		await seen.#load();
+	static async load(issuer: Issuer, memory: Memory | undefined): Promise<SeenStates> {
+		const seen = new SeenStates(issuer, memory);
+		await seen.#mergeSaved();
 		return seen;
 	}
 
-	async #load(): Promise<void> {
-		const text = await this.memory?.load();
-		if (text === undefined || text === null || text === '') return;
+	async #mergeSaved(): Promise<void> {
+		const text = await this.#memory?.load() ?? '';
+		if (text === '') return;
 		const saved = JSON.parse(text) as Partial<Saved>;
 		if (!Array.isArray(saved.states)) throw new TypeError('the saved state is malformed');
-		if (saved.states.some((s) => fromBase64(s).length > maxMark)) throw new TypeError('the saved state is too large');
-		// Another project or runtime has a history of its own, but a rotation of a policy’s keys makes no other runtime. Earlier releases did not
-		// save the runtime. In doubt the marks stay: the enclave refuses foreign ones aloud.
-		const { project, runtime, key, version } = this.issuer;
-		const rotated = runtime.startsWith('POLICY:') && (saved.runtime === undefined ? version > 1 : saved.runtime === runtime);
-		if (saved.project_id === project && (saved.runtime_key === key || rotated)) saved.states.forEach((s) => this.#add(s));
+		if (saved.states.some((mark) => fromBase64(mark).length > maxMarkSize)) throw new TypeError('the saved state is too large');
+		if (!isFromIssuer(saved, this.#issuer)) return;
+		for (const mark of saved.states) this.#add(mark);
 	}
 
-	/** The marks to show with a call. */
-	get states(): string[] { return [...this.#states]; }
+	/** The marks to send with a call. */
+	get marks(): string[] { return [...this.#marks]; }
 
-	#add(state: string): void {
-		if (!this.#states.includes(state) && !this.#over.includes(state)) this.#states = [...this.#states, state].slice(-most);
+	#add(mark: string): void {
+		if (this.#marks.includes(mark) || this.#superseded.includes(mark)) return;
+		this.#marks = [...this.#marks, mark].slice(-maxMarks);
 	}
 
-	/** Takes the mark of an answer in place of those that its call has shown: the runtime has found them in its history. */
-	async learn(shown: string[], answer: Bytes): Promise<void> {
-		if (answer.length > maxMark) throw new TypeError('the response is malformed');
-		this.#over = [...this.#over, ...shown].slice(-4 * most);
-		this.#states = this.#states.filter((s) => !shown.includes(s));
-		this.#add(toBase64(answer));
-		await this.#save();
+	/** Replaces the marks that a call has sent with the mark in its reply. The runtime has found the old marks in the history of the new one. */
+	async replace(sent: string[], newMark: Bytes): Promise<void> {
+		if (newMark.length > maxMarkSize) throw malformedResponse();
+		this.#superseded = [...this.#superseded, ...sent].slice(-maxSuperseded);
+		this.#marks = this.#marks.filter((mark) => !sent.includes(mark));
+		this.#add(toBase64(newMark));
+		await this.#save(true);
 	}
 
-	/** Forgets everything. */
+	/** Forgets all marks, including the saved ones. */
 	async forget(): Promise<void> {
-		this.#over = [...this.#over, ...this.#states].slice(-4 * most);
-		this.#states = [];
+		this.#superseded = [...this.#superseded, ...this.#marks].slice(-maxSuperseded);
+		this.#marks = [];
 		await this.#save(false);
 	}
 
-	/** Saves one after the other, with what another Client has saved meanwhile. */
-	#save(merge = true): Promise<unknown> {
-		const { memory, issuer: { project, runtime, key } } = this;
+	/** Saves the marks after all earlier saves, and ignores errors. With merge, it first adds those that another Client has saved meanwhile. */
+	#save(merge: boolean): Promise<unknown> {
+		const memory = this.#memory;
 		if (memory === undefined) return Promise.resolve();
+		const { project, runtime, key } = this.#issuer;
 		const save = async () => {
-			if (merge) await this.#load();
-			await memory.save(JSON.stringify({ project_id: project, runtime_key: key, states: this.#states, runtime } satisfies Saved));
+			if (merge) await this.#mergeSaved();
+			const saved: Saved = { project_id: project, runtime_key: key, states: this.#marks, runtime };
+			await memory.save(JSON.stringify(saved));
 		};
-		return this.#saving = this.#saving.then(save).catch(() => undefined);
+		this.#lastSave = this.#lastSave.then(save).catch(() => undefined);
+		return this.#lastSave;
 	}
+}
+
+/**
+ * Reports whether saved marks belong to this project and runtime. Any other project or runtime has a separate history. In doubt the marks
+ * are kept, because the enclave answers foreign marks with an error, which the user notices.
+ */
+function isFromIssuer(saved: Partial<Saved>, { project, runtime, key, version }: Issuer): boolean {
+	if (saved.project_id !== project) return false;
+	if (saved.runtime_key === key) return true;
+
+	// A runtime under a policy gets a new key with each rotation, and remains the same runtime.
+	if (!runtime.startsWith('POLICY:')) return false;
+	return saved.runtime === undefined ? version > 1 : saved.runtime === runtime;
 }

@@ -1,9 +1,10 @@
-// The cluster's signed word about the key of a function runtime. Whoever carries it, such as the function host, cannot change it.
+// Verifies the statement in which the cluster signs the public key of a function runtime. The function host relays the statement, but
+// cannot change it.
 
-import { concat, equal, fromBase64, hash, sha256, type Bytes } from './bytes.js';
+import { equal, fromBase64, parseHash, sha256, type Bytes } from './bytes.js';
 import { encode } from './cbor.js';
 
-/** What the function host relays. */
+/** The statement in the JSON form that the function host serves. */
 export interface KeyStatement {
 	manifest: string;
 	identity_key: string;
@@ -23,36 +24,50 @@ export interface KeyStatement {
 	};
 }
 
-/** The statement is not the cluster's, or not about the runtime that was asked for. */
+/** The cluster has not signed the statement, or the statement is not about the expected runtime. */
 export class StatementError extends Error {
 	override name = 'StatementError';
 }
 
-const zero = '0'.repeat(64);
+const noGenerationID = '0'.repeat(64);
 
-/** One version of the key that calls are sealed to. Each rotation of a policy’s keys adds one. */
+/** One version of the public key to which calls are encrypted. Each rotation of a policy’s keys adds a version. */
 export interface RuntimeKey { key: Bytes; version: number }
 
-/** Returns the key that only the runtime has, if the cluster with that id says so. A statement has no date: least is the oldest version to take. */
-export async function runtimeKey(s: KeyStatement, cluster: string, runtime: string, least = 1): Promise<RuntimeKey> {
-	const refuse = (why: string) => new StatementError(`the function host has no key signed by cluster ${cluster}: ${why}`);
-	const identity = fromBase64(s.identity_key), k = s.key, raw = fromBase64(k.public_key);
-	const id = await sha256(encode(['claviger/cluster/v1', fromBase64(s.manifest), identity]));
-	if (!equal(id, hash(cluster, 'a cluster id')) || k.cluster_id !== cluster) throw refuse('the statement is for another cluster');
-	const policy = hash(k.policy_hash, 'a policy hash');
-	if (!equal(await sha256(encode(['claviger/policy/v1', k.constraint])), policy)) throw refuse('the policy hash does not match the constraint');
-	const fields = ['claviger/public-key/v1', id, k.epoch, k.realm, k.constraint, policy, k.mutable, k.name, k.purpose,
-		k.version.generation, k.version.counter, raw, k.recipient ?? ''];
-	const generation = k.version.generation_id ?? zero;
-	if (generation !== zero) fields.push(hash(generation, 'a generation id'));
-	const key = await crypto.subtle.importKey('raw', identity, 'Ed25519', false, ['verify']);
-	if (!await crypto.subtle.verify('Ed25519', key, fromBase64(k.signature), encode(fields))) throw refuse('the signature does not verify');
-	if (k.constraint !== runtime || k.name !== 'functions/invoke' || k.purpose !== 'x25519' || k.version.generation !== 1) {
-		throw refuse(`it is for ${k.name} of ${k.constraint}`);
+/**
+ * Verifies that the cluster with this id has signed the statement for this runtime, and returns the runtime's key. A statement has no
+ * date, so the caller must pass the oldest key version that it accepts.
+ */
+export async function verifyKeyStatement(statement: KeyStatement, cluster: string, runtime: string, minVersion = 1): Promise<RuntimeKey> {
+	const refusal = (why: string) => new StatementError(`the function host has no key signed by cluster ${cluster}: ${why}`);
+	const identityKey = fromBase64(statement.identity_key);
+	const k = statement.key;
+	const publicKey = fromBase64(k.public_key);
+
+	// 1. The cluster's id is a hash over its identity key, so the id authenticates that key.
+	const clusterID = await sha256(encode(['claviger/cluster/v1', fromBase64(statement.manifest), identityKey]));
+	if (!equal(clusterID, parseHash(cluster, 'a cluster id')) || k.cluster_id !== cluster) throw refusal('the statement is for another cluster');
+
+	// 2. The statement is consistent, and the identity key has signed it.
+	const policyHash = parseHash(k.policy_hash, 'a policy hash');
+	if (!equal(await sha256(encode(['claviger/policy/v1', k.constraint])), policyHash)) throw refusal('the policy hash does not match the constraint');
+	const signedFields = [
+		'claviger/public-key/v1', clusterID, k.epoch, k.realm, k.constraint, policyHash, k.mutable, k.name, k.purpose,
+		k.version.generation, k.version.counter, publicKey, k.recipient ?? '',
+	];
+	const generationID = k.version.generation_id ?? noGenerationID;
+	if (generationID !== noGenerationID) signedFields.push(parseHash(generationID, 'a generation id'));
+	const verifier = await crypto.subtle.importKey('raw', identityKey, 'Ed25519', false, ['verify']);
+	if (!await crypto.subtle.verify('Ed25519', verifier, fromBase64(k.signature), encode(signedFields))) throw refusal('the signature does not verify');
+
+	// 3. The key is the one for calls to this runtime, the host cannot read it, and it is recent enough.
+	const isKeyForCalls = k.name === 'functions/invoke' && k.purpose === 'x25519' && k.version.generation === 1;
+	if (k.constraint !== runtime || !isKeyForCalls) throw refusal(`it is for ${k.name} of ${k.constraint}`);
+	if (k.realm.endsWith('-debug')) throw refusal('it is for a debug enclave, which the host can read');
+	const version = k.version.counter;
+	if (version < minVersion) {
+		throw refusal(
+			`it has version ${version}, but the keys were rotated to ${minVersion}; ask the operator to update the host and check that it reaches the cluster`);
 	}
-	if (k.realm.endsWith('-debug')) throw refuse('it is for a debug enclave, which the host can read');
-	if (k.version.counter < least) {
-		throw refuse(`it has version ${k.version.counter}, but the keys were rotated to ${least}; ask the operator to update the host and check that it reaches the cluster`);
-	}
-	return { key: concat(raw), version: k.version.counter };
+	return { key: publicKey, version };
 }

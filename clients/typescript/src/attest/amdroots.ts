@@ -1,8 +1,9 @@
-// AMD's root keys for SEV-SNP (ARK), as the Go package attest/snp has them. Keys are pinned and not certificates: AMD may issue another one for a key.
+// AMD's root keys for SEV-SNP (ARKs), copied from the Go package attest/snp. The client pins keys and not certificates, because AMD may
+// issue another certificate for the same key.
 
 import type { Product } from './firmware.js';
 
-/** The trusted keys: moduli of 4096 bits in Base64. Their exponent is 65537. */
+/** The trusted RSA key of each product, as its 4096-bit modulus in Base64. The exponent is 65537. */
 export type AMDRoots = Partial<Record<Product, string>>;
 
 export const amdRoots: AMDRoots = {

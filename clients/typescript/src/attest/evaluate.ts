@@ -1,90 +1,130 @@
-// How good a machine's trusted computing base is: the comparisons of Intel's verification library, in their order.
+// Evaluates the TCB status of an Intel machine. It makes the same comparisons as Intel's quote verification library, in the same order.
 
-import { equal, type Bytes } from '../bytes.js';
+import { equal, isZero, type Bytes } from '../bytes.js';
 import { Fault } from './errors.js';
-import type { QEIdentity, Status, SVNLevel, TCBInfo } from './documents.js';
+import type { TDReport } from './quote.js';
+import type { QEIdentity, Status, SVNLevel, TCBInfo } from './tcbinfo.js';
 
-/** What is compared with TCB info and QE identity. */
+/** The security version numbers (SVNs) that are compared with the TCB info and the QE identity. td is undefined on SGX. */
 export interface Platform {
 	components: Bytes;
 	pceSVN: number;
 	qeSVN: number;
-	td: TD | undefined;
+	td: TDReport | undefined;
 }
 
-/** What counts of a TD's report. svn is the TCB at its launch, svn2 the one in force, which only newer quotes have. */
-export interface TD { svn: Bytes; svn2: Bytes | undefined; signer: Bytes; attributes: Bytes }
+/** The result for one component: the platform, the QE or the TDX module. The date is undefined if no level matches. */
+export interface ComponentTCB { status: string; date: number | undefined; advisories: string[] }
 
-/** One part's evaluation. Without a level that matches there is no date. */
-export interface Part { status: string; date: number | undefined; advisories: string[] }
+/** The combined result, with the results of the components. */
+export interface Evaluation extends ComponentTCB {
+	status: Status;
+	platform: ComponentTCB;
+	qe: ComponentTCB;
+	module: ComponentTCB | undefined;
+}
 
-export interface Evaluation { status: Status; date: number | undefined; advisories: string[]; platform: Part; qe: Part; module: Part | undefined }
+const noMatchingLevel: ComponentTCB = { status: 'NotSupported', date: undefined, advisories: [] };
 
-const none: Part = { status: 'NotSupported', date: undefined, advisories: [] };
+/** Evaluates a platform. A bad status is a result and not an error: this throws only if the TDX module is not Intel's. */
+export function evaluateTCB(info: TCBInfo, identity: QEIdentity, svns: Platform): Evaluation {
+	const { td } = svns;
+	const qe = findSVNLevel(identity.levels, svns.qeSVN);
+	if (td !== undefined) checkModuleIdentity(info, td);
 
-/** Evaluates. It throws only where the TDX module is not Intel's: a bad state is an answer. */
-export function evaluate(info: TCBInfo, identity: QEIdentity, platform: Platform): Evaluation {
-	const { td } = platform, qe = firstLevel(identity.levels, platform.qeSVN);
-	if (td !== undefined) checkModule(info, td);
-	const judge = (svn: Bytes | undefined): { status: Status; part: Part; module: Part | undefined } => {
-		const part = matchLevel(info, platform, svn), module = svn && matchModule(info, svn);
-		const own = settled(part.status, 'SWHardeningNeeded', 'ConfigurationNeeded', 'ConfigurationAndSWHardeningNeeded', 'OutOfDateConfigurationNeeded');
-		return { status: merge(module ? merge(own, settled(module.status)) : own, settled(qe.status)), part, module };
-	};
-	const { status, part, module } = judge(td?.svn), parts = module === undefined ? [part, qe] : [part, qe, module], known = parts.flatMap((p) => p.date ?? []);
+	// The result is that of a TD's TCB at its launch. Newer quotes also have the current TCB, which affects only the status.
+	const { status, platform, module } = evaluateWith(info, svns, qe, td?.tcbSVN);
+	const currentStatus = td?.tcbSVN2 && evaluateWith(info, svns, qe, td.tcbSVN2).status;
+
+	const components = module === undefined ? [platform, qe] : [platform, qe, module];
+	const dates = components.flatMap((c) => c.date ?? []);
+	const advisories = new Set(components.flatMap((c) => c.advisories));
 	return {
-		status: td?.svn2 === undefined ? status : relaunch(status, judge(td.svn2).status),
-		date: known.length === 0 ? undefined : Math.min(...known), advisories: [...new Set(parts.flatMap((p) => p.advisories))].sort(),
-		platform: part, qe, module,
+		status: currentStatus === undefined ? status : mergeLaunchAndCurrent(status, currentStatus),
+		date: dates.length === 0 ? undefined : Math.min(...dates),
+		advisories: [...advisories].sort(),
+		platform,
+		qe,
+		module,
 	};
 }
 
-/** What a status of a level counts as. One that this version does not know may be worse than all that it knows. */
-function settled(status: string, ...more: Status[]): Status {
-	return (['UpToDate', 'OutOfDate', 'Revoked', ...more] as Status[]).find((s) => s === status) ?? 'NotSupported';
+/** Evaluates the platform with one of a TD's two sets of SVNs. tdSVNs is undefined on SGX. */
+function evaluateWith(info: TCBInfo, svns: Platform, qe: ComponentTCB, tdSVNs: Bytes | undefined): Pick<Evaluation, 'status' | 'platform' | 'module'> {
+	const platform = findPlatformLevel(info, svns, tdSVNs);
+	const module = tdSVNs && findModuleLevel(info, tdSVNs);
+	let status = knownStatus(platform.status, 'SWHardeningNeeded', 'ConfigurationNeeded', 'ConfigurationAndSWHardeningNeeded', 'OutOfDateConfigurationNeeded');
+	if (module) status = mergeStatus(status, knownStatus(module.status));
+	status = mergeStatus(status, knownStatus(qe.status));
+	return { status, platform, module };
 }
 
-/** Puts the status of the QE or the TDX module to that of the machine. */
-function merge(platform: Status, component: Status): Status {
+/**
+ * Returns the status of a level if it is one that any component can have, or one of alsoKnown. Any other status could be worse than all
+ * known ones, so it becomes NotSupported.
+ */
+function knownStatus(status: string, ...alsoKnown: Status[]): Status {
+	const known: Status[] = ['UpToDate', 'OutOfDate', 'Revoked', ...alsoKnown];
+	return known.find((s) => s === status) ?? 'NotSupported';
+}
+
+const isPatched = (status: Status) => status === 'UpToDate' || status === 'SWHardeningNeeded';
+
+const isPatchedButMisconfigured = (status: Status) => status === 'ConfigurationNeeded' || status === 'ConfigurationAndSWHardeningNeeded';
+
+/** Combines the status of the platform with that of the QE or the TDX module. */
+function mergeStatus(platform: Status, component: Status): Status {
 	if (component === 'NotSupported' || platform === 'NotSupported') return 'NotSupported';
 	if (component === 'Revoked') return 'Revoked';
 	if (component !== 'OutOfDate') return platform;
-	if (platform === 'UpToDate' || platform === 'SWHardeningNeeded') return 'OutOfDate';
-	return platform === 'ConfigurationNeeded' || platform === 'ConfigurationAndSWHardeningNeeded' ? 'OutOfDateConfigurationNeeded' : platform;
+	if (isPatched(platform)) return 'OutOfDate';
+	if (isPatchedButMisconfigured(platform)) return 'OutOfDateConfigurationNeeded';
+	return platform;
 }
 
-const reaches = (have: Bytes, need: Bytes, from = 0): boolean => have.every((svn, i) => i < from || svn >= (need[i] ?? 256));
-
-const firstLevel = (levels: SVNLevel[], svn: number): Part => levels.find((l) => l.svn <= svn) ?? none;
-
-/** Finds the highest level whose every SVN is reached, those of a TD included if there is one. */
-function matchLevel(info: TCBInfo, { components, pceSVN }: Platform, td: Bytes | undefined): Part {
-	// From major version 1 on, the first two SVNs are the module's and evaluated with its identity.
-	const from = (td?.[1] ?? 0) > 0 ? 2 : 0;
-	return info.levels.find((l) => l.pceSVN <= pceSVN && reaches(components, l.sgx) && (td === undefined || reaches(td, l.tdx, from))) ?? none;
-}
-
-const nameOf = (version: number): string => `TDX_${version.toString(16).toUpperCase().padStart(2, '0')}`;
-
-function checkModule(info: TCBInfo, td: TD): void {
-	const version = td.svn[1] ?? 0, want = version > 0 ? info.modules.get(nameOf(version)) : info.module;
-	if (version > 0 && want === undefined) throw new Fault('not_genuine', `unknown TDX module ${nameOf(version)}`);
-	if (want === undefined || !equal(td.attributes, want.attributes) || td.attributes.some((b) => b !== 0) || !equal(td.signer, want.signer)) {
-		throw new Fault('not_genuine', 'the TDX module does not match Intel’s collateral');
-	}
-}
-
-/** The machine's level covers a module of major version 0. */
-function matchModule(info: TCBInfo, svn: Bytes): Part {
-	const version = svn[1] ?? 0;
-	return version === 0 ? { ...none, status: 'UpToDate' } : firstLevel(info.modules.get(nameOf(version))?.levels ?? [], svn[0] ?? 0);
-}
-
-/** Puts together what the TCB was worth at the launch and what that in force is worth. Who is out of date by the launch alone needs a new start. */
-function relaunch(launch: Status, now: Status): Status {
-	if (now === 'NotSupported') return now;
+/** Combines a TD's status at its launch with its current one. A TD that was out of date only at its launch needs a relaunch. */
+function mergeLaunchAndCurrent(launch: Status, current: Status): Status {
+	if (current === 'NotSupported') return current;
 	if (launch !== 'OutOfDate' && launch !== 'OutOfDateConfigurationNeeded') return launch;
-	if (now === 'ConfigurationNeeded' || now === 'ConfigurationAndSWHardeningNeeded') return 'TDRelaunchAdvisedConfigurationNeeded';
-	if (now !== 'UpToDate' && now !== 'SWHardeningNeeded') return launch;
+	if (isPatchedButMisconfigured(current)) return 'TDRelaunchAdvisedConfigurationNeeded';
+	if (!isPatched(current)) return launch;
 	return launch === 'OutOfDate' ? 'TDRelaunchAdvised' : 'TDRelaunchAdvisedConfigurationNeeded';
+}
+
+/** Reports whether each SVN from the index start on is at least the required one. */
+const meetsSVNs = (got: Bytes, required: Bytes, start = 0): boolean => got.every((svn, i) => i < start || svn >= (required[i] ?? 256));
+
+/** Returns the first level that the SVN meets. */
+const findSVNLevel = (levels: SVNLevel[], svn: number): ComponentTCB => levels.find((level) => level.svn <= svn) ?? noMatchingLevel;
+
+/** The first of a TD's SVNs is that of the TDX module, and the second is the module's major version. */
+const moduleVersion = (tdSVNs: Bytes): number => tdSVNs[1] ?? 0;
+
+/** Returns the highest level whose SVNs the platform all meets, including those of the TD if there is one. */
+function findPlatformLevel(info: TCBInfo, { components, pceSVN }: Platform, tdSVNs: Bytes | undefined): ComponentTCB {
+	const found = info.levels.find((level) => {
+		if (level.pceSVN > pceSVN || !meetsSVNs(components, level.sgx)) return false;
+		if (tdSVNs === undefined) return true;
+		// From major version 1 on, findModuleLevel evaluates the first two SVNs.
+		return meetsSVNs(tdSVNs, level.tdx, moduleVersion(tdSVNs) > 0 ? 2 : 0);
+	});
+	return found ?? noMatchingLevel;
+}
+
+const moduleID = (version: number): string => `TDX_${version.toString(16).toUpperCase().padStart(2, '0')}`;
+
+function checkModuleIdentity(info: TCBInfo, { tcbSVN, seamSigner, seamAttributes }: TDReport): void {
+	const version = moduleVersion(tcbSVN);
+	const want = version > 0 ? info.modules.get(moduleID(version)) : info.module;
+	if (version > 0 && want === undefined) throw new Fault('not_genuine', `unknown TDX module ${moduleID(version)}`);
+	const matches = want !== undefined && equal(seamAttributes, want.attributes) && equal(seamSigner, want.signer);
+	if (!matches || !isZero(seamAttributes)) throw new Fault('not_genuine', 'the TDX module does not match Intel’s collateral');
+}
+
+/** Returns the level of the TDX module. A module of major version 0 has no levels of its own, because the platform's level covers it. */
+function findModuleLevel(info: TCBInfo, tdSVNs: Bytes): ComponentTCB {
+	const version = moduleVersion(tdSVNs);
+	if (version === 0) return { ...noMatchingLevel, status: 'UpToDate' };
+	const levels = info.modules.get(moduleID(version))?.levels ?? [];
+	return findSVNLevel(levels, tdSVNs[0] ?? 0);
 }

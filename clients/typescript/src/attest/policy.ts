@@ -1,71 +1,101 @@
-// What a caller accepts of genuine evidence. What is left out is refused, or as strict as can be.
+// The policy with which a caller decides whether to accept genuine evidence.
 
 import type { Clock } from './certificate.js';
 import { intelRoot } from './chain.js';
 import type { Claims } from './claims.js';
-import { checkCode, hex, number, onlyKeys, readCode, refuse, wrong, type Code } from './code.js';
-import type { Status } from './documents.js';
+import { checkCode, checkKeys, compileCode, expectHex, expectNumber, invalidPolicy, refusal, type Code } from './code.js';
+import type { Status } from './tcbinfo.js';
 
 export interface Policy {
-	/** The code that may answer. One of these has to match. */
+	/** The accepted code. If this is a list, one entry must match. */
 	code: Code | Code[];
-	/** TCB states that will do. Default: UpToDate. */
+	/** The accepted TCB statuses. Default: UpToDate. */
 	tcb?: Exclude<Status, 'Revoked' | 'NotSupported'>[];
-	/** Where the machine is not up to date: the advisories that may be open, such as INTEL-SA-00615. Default: any. */
+	/** The advisories that may affect a machine that is not up to date, such as INTEL-SA-00615. Default: any. */
 	advisories?: string[];
-	/** The least TCB evaluation data number of Intel’s. It does not concern machines of AMD’s or AWS. */
+	/** The minimum of Intel’s TCB evaluation data number. It does not apply to AMD or AWS. */
 	minEvaluation?: number;
-	/** The oldest TCB info that will do, in days, or revocation list of AMD’s. Default: as old as its maker lets it become, some 30 days with Intel. AWS has none. */
+	/**
+	 * The maximum age of Intel’s TCB info or AMD’s revocation list, in days. By default, collateral is accepted until it expires, which
+	 * takes about 30 days with Intel. AWS has no collateral.
+	 */
 	maxCollateralDays?: number;
-	/** How far the clock of this device may be wrong. Default: 300. A document of AWS may always be 300 s ahead, and is never taken after its end. */
+	/**
+	 * By how much the clock of this device may be wrong. Default: 300. A document of AWS may always be dated up to 300 seconds ahead, and
+	 * is never accepted after it expires.
+	 */
 	clockToleranceSeconds?: number;
-	/** Tells the time, if you know it better than this device. Never take it from the app’s host, which gains by old evidence. */
+	/** A clock to use instead of the device’s. Never take the time from the app’s host, which could then replay old evidence. */
 	now?: () => Date;
-	/** The id of a simulator’s root of trust, for tests: whoever has the simulator can make any evidence. */
+	/** The id of a simulator’s root of trust. Use it only in tests, because anyone with the simulator can forge any evidence. */
 	simulatedRoot?: string;
 }
 
-const keys = ['code', 'tcb', 'advisories', 'minEvaluation', 'maxCollateralDays', 'clockToleranceSeconds', 'now', 'simulatedRoot'];
+const policyKeys = ['code', 'tcb', 'advisories', 'minEvaluation', 'maxCollateralDays', 'clockToleranceSeconds', 'now', 'simulatedRoot'];
 
-const statuses = [
+const acceptableStatuses = [
 	'UpToDate', 'SWHardeningNeeded', 'ConfigurationNeeded', 'ConfigurationAndSWHardeningNeeded', 'OutOfDate', 'OutOfDateConfigurationNeeded',
 	'TDRelaunchAdvised', 'TDRelaunchAdvisedConfigurationNeeded',
 ];
 
-/** A policy that can be applied: a slip of the pen must not let anybody in. */
-export interface Rules { root: string; clock: () => Clock; check: (claims: Claims) => void }
+const dayMs = 86_400_000;
 
-/** Reads a policy, or says what is wrong with it. */
-export function readPolicy(p: Policy): Rules {
-	onlyKeys(p, keys, 'it');
-	const codes = [p.code].flat().map(readCode), tcb = [p.tcb ?? 'UpToDate'].flat(), advisories = p.advisories && [p.advisories].flat();
-	if (codes.length === 0) wrong('it names no code');
-	if (!tcb.every((s) => statuses.includes(s))) wrong(`tcb must be among ${statuses.join(', ')}`);
-	const least = number(p.minEvaluation ?? 0, 'minEvaluation'), days = p.maxCollateralDays === undefined ? Infinity : number(p.maxCollateralDays, 'maxCollateralDays');
-	const tolerance = number(p.clockToleranceSeconds ?? 300, 'clockToleranceSeconds') * 1000, tell = p.now ?? (() => new Date());
+/** A validated policy. check throws unless the policy accepts the claims. */
+export interface Rules { rootID: string; clock: () => Clock; check: (claims: Claims) => void }
+
+/** Validates a policy, and throws if it is invalid. It is strict, so that a typing error cannot make the policy accept more. */
+export function compilePolicy(policy: Policy): Rules {
+	checkKeys(policy, policyKeys, 'it');
+	const codes = [policy.code].flat().map(compileCode);
+	const statuses = [policy.tcb ?? 'UpToDate'].flat();
+	const advisories = policy.advisories && [policy.advisories].flat();
+	if (codes.length === 0) throw invalidPolicy('it names no code');
+	if (!statuses.every((status) => acceptableStatuses.includes(status))) throw invalidPolicy(`tcb must be among ${acceptableStatuses.join(', ')}`);
+	const minEvaluation = expectNumber(policy.minEvaluation ?? 0, 'minEvaluation');
+	const maxDays = policy.maxCollateralDays === undefined ? Infinity : expectNumber(policy.maxCollateralDays, 'maxCollateralDays');
+
+	const tolerance = expectNumber(policy.clockToleranceSeconds ?? 300, 'clockToleranceSeconds') * 1000;
+	const getDate = policy.now ?? (() => new Date());
 	const clock = () => {
-		const now = typeof tell === 'function' ? tell().getTime() : NaN;
-		return { now: Number.isNaN(now) ? wrong('now must be a function that returns a Date') : now, tolerance };
+		const now = typeof getDate === 'function' ? getDate().getTime() : NaN;
+		if (Number.isNaN(now)) throw invalidPolicy('now must be a function that returns a Date');
+		return { now, tolerance };
 	};
-	clock();
+	clock(); // reports an invalid clock at once
+
 	return {
-		root: p.simulatedRoot === undefined ? intelRoot : hex(p.simulatedRoot, 32, 'simulatedRoot'), clock,
+		rootID: policy.simulatedRoot === undefined ? intelRoot : expectHex(policy.simulatedRoot, 32, 'simulatedRoot'),
+		clock,
 		check(claims) {
-			if (claims.debug) refuse('debug', 'the host can read this enclave: it runs in debug mode');
+			if (claims.debug) throw refusal('debug', 'the host can read this enclave: it runs in debug mode');
 			checkCode(claims, codes);
-			checkTCB(claims, tcb, advisories);
+			checkTCB(claims, statuses, advisories);
 			if (claims.nitro) return; // AWS has no collateral
-			const { evaluation_number: evaluation } = claims.tcb, { tcb_info_issue_date: info, amd_crl_issue_date: issued = info } = claims.collateral;
-			if (evaluation < least && !claims.snp) refuse('old_collateral', `the TCB evaluation data number ${evaluation} is lower than the required ${least}`);
-			const { now } = clock();
-			if (now - tolerance - Date.parse(issued) > days * 86_400_000) refuse('old_collateral', `the ${claims.snp ? 'revocation list' : 'TCB info'} is from ${issued}; the limit is ${days} days`);
+			if (!claims.snp) checkEvaluationNumber(claims, minEvaluation);
+			checkCollateralAge(claims, maxDays, clock());
 		},
 	};
 }
 
-function checkTCB({ tcb }: Claims, accepted: string[], advisories: string[] | undefined): void {
-	const open = tcb.advisories.length === 0 ? '' : ` (${tcb.advisories.join(', ')})`;
-	if (!accepted.includes(tcb.status)) refuse('tcb_status', `the machine is ${tcb.status}${open}, and the policy accepts ${accepted.join(', ')}`);
-	const others = tcb.status === 'UpToDate' ? [] : tcb.advisories.filter((a) => !(advisories ?? tcb.advisories).includes(a));
-	if (others.length > 0) refuse('tcb_status', `the machine is ${tcb.status}, with advisories that the policy does not accept: ${others.join(', ')}`);
+function checkTCB({ tcb }: Claims, acceptedStatuses: string[], acceptedAdvisories: string[] | undefined): void {
+	const { status, advisories } = tcb;
+	if (!acceptedStatuses.includes(status)) {
+		const advisoryList = advisories.length === 0 ? '' : ` (${advisories.join(', ')})`;
+		throw refusal('tcb_status', `the machine is ${status}${advisoryList}, and the policy accepts ${acceptedStatuses.join(', ')}`);
+	}
+	if (status === 'UpToDate') return;
+	const accepted = acceptedAdvisories ?? advisories; // without a list, the policy accepts all
+	const others = advisories.filter((advisory) => !accepted.includes(advisory));
+	if (others.length > 0) throw refusal('tcb_status', `the machine is ${status}, with advisories that the policy does not accept: ${others.join(', ')}`);
+}
+
+function checkEvaluationNumber({ tcb }: Claims, min: number): void {
+	const evaluation = tcb.evaluation_number;
+	if (evaluation < min) throw refusal('old_collateral', `the TCB evaluation data number ${evaluation} is lower than the required ${min}`);
+}
+
+function checkCollateralAge({ collateral, snp }: Claims, maxDays: number, { now, tolerance }: Clock): void {
+	const issued = collateral.amd_crl_issue_date ?? collateral.tcb_info_issue_date;
+	const age = now - tolerance - Date.parse(issued);
+	if (age > maxDays * dayMs) throw refusal('old_collateral', `the ${snp ? 'revocation list' : 'TCB info'} is from ${issued}; the limit is ${maxDays} days`);
 }

@@ -1,15 +1,30 @@
-// Quotes: SGX version 3, TDX version 4, and version 5 of either. Little endian.
+// Parses Intel's DCAP quotes: version 3 for SGX, version 4 for TDX, and version 5 for both. Their numbers are little endian.
 
-import { toHex, type Bytes } from '../bytes.js';
+import { concat, littleEndian, toHex, type Bytes } from '../bytes.js';
 import { Fault } from './errors.js';
 
-/** The most bytes of evidence. */
-export const maxQuote = 64 << 10;
+/** The maximum size of evidence, in bytes. */
+export const maxEvidenceSize = 64 << 10;
 
-const reportSize = 384, qeVendor = '939a7233f79c4ca9940a0db3957f0607';
+// Values in the header of a quote.
+const keyTypeP256 = 2;
+const teeSGX = 0;
+const teeTDX = 0x81;
+const intelQEVendor = '939a7233f79c4ca9940a0db3957f0607';
 
-/** What an SGX enclave or a quoting enclave says of itself. */
-export interface Report {
+// The types of body, and their sizes.
+const bodySGX = 1;
+const bodyTDX10 = 2;
+const bodyTDX15 = 3;
+const sgxReportSize = 384;
+const bodySizes: Record<number, number> = { [bodySGX]: sgxReportSize, [bodyTDX10]: 584, [bodyTDX15]: 648 };
+
+// The types of certification data.
+const certificationPCKChain = 5;
+const certificationQEReport = 6;
+
+/** The report of an SGX enclave, which may be the quoting enclave (QE). */
+export interface SGXReport {
 	cpuSVN: Bytes;
 	misc: Bytes;
 	extProductID: Bytes;
@@ -24,8 +39,9 @@ export interface Report {
 	reportData: Bytes;
 }
 
-/** What a TD says of itself. */
+/** The report of a TD. */
 export interface TDReport {
+	/** The SVNs at the launch of the TD. */
 	tcbSVN: Bytes;
 	seam: Bytes;
 	seamSigner: Bytes;
@@ -38,105 +54,152 @@ export interface TDReport {
 	ownerConfig: Bytes;
 	registers: Bytes[];
 	reportData: Bytes;
-	/** Of TDX 1.5. */
+	/** The current SVNs. Only TDX 1.5 reports this field and the next. */
 	tcbSVN2: Bytes | undefined;
 	serviceTD: Bytes | undefined;
 }
 
-/** A quote of which nothing is verified. */
+/** A parsed but unverified quote. */
 export interface Quote {
 	version: number;
-	body: { sgx: Report; tdx?: never } | { tdx: TDReport; sgx?: never };
-	/** What the attestation key has signed, and its signature r ‖ s. */
+	body: { sgx: SGXReport; tdx?: never } | { tdx: TDReport; sgx?: never };
+	/** The bytes that the attestation key has signed, and their signature as r ‖ s. */
 	signed: Bytes;
 	signature: Bytes;
-	/** An uncompressed point. */
+	/** The attestation key, as an uncompressed point. */
 	key: Bytes;
 	qeReport: Bytes;
 	qeSignature: Bytes;
-	/** What the QE vouches for: SHA-256 of these bytes. */
-	vouched: Bytes;
+	/** The attestation key and the QE's authentication data. The QE's report data must begin with the SHA-256 of these bytes. */
+	keyBinding: Bytes;
+	/** The PCK certificate chain, in PEM. */
 	chain: Bytes;
 }
 
-/** Takes a sequence of fields. */
-class Fields {
-	constructor(private rest: Bytes) {}
+/** Reads consecutive fields. */
+class FieldReader {
+	#rest: Bytes;
 
-	get left(): number { return this.rest.length; }
+	constructor(raw: Bytes) { this.#rest = raw; }
 
-	bytes(n: number): Bytes {
-		if (n > this.rest.length) throw new Fault('malformed', 'the quote is truncated');
-		const part = this.rest.subarray(0, n);
-		this.rest = this.rest.subarray(n);
-		return part;
+	get remaining(): number { return this.#rest.length; }
+
+	bytes(size: number): Bytes {
+		if (size > this.#rest.length) throw new Fault('malformed', 'the quote is truncated');
+		const field = this.#rest.subarray(0, size);
+		this.#rest = this.#rest.subarray(size);
+		return field;
 	}
 
-	number(bytes: 2 | 4): number { return this.bytes(bytes).reduceRight((n, b) => n * 256 + b, 0); }
+	skip(size: number): void { this.bytes(size); }
 
-	/** Takes what has its length in front, and has to be all that is left. */
-	rested(): Fields {
+	number(size: 2 | 4): number { return littleEndian(this.bytes(size)); }
+
+	/** Reads a length field, which must equal the number of bytes that follow it. */
+	expectSizeOfRest(): void {
 		const size = this.number(4);
-		if (size !== this.left) throw new Fault('malformed', `the quote has ${this.left} bytes left, not ${size}`);
-		return this;
+		if (size !== this.remaining) throw new Fault('malformed', `the quote has ${this.remaining} bytes left, not ${size}`);
 	}
 }
 
-export function parseReport(raw: Bytes): Report {
-	const f = new Fields(raw), skip = (n: number) => f.bytes(n);
-	const cpuSVN = f.bytes(16), misc = f.bytes(4);
-	skip(12);
-	const extProductID = f.bytes(16), attributes = f.bytes(16), enclave = f.bytes(32);
-	skip(32);
-	const signer = f.bytes(32);
-	skip(32);
-	const configID = f.bytes(64), product = f.number(2), svn = f.number(2), configSVN = f.number(2);
-	skip(42);
-	return { cpuSVN, misc, extProductID, attributes, enclave, signer, configID, product, svn, configSVN, familyID: f.bytes(16), reportData: f.bytes(64) };
+export function parseSGXReport(raw: Bytes): SGXReport {
+	const r = new FieldReader(raw);
+	const cpuSVN = r.bytes(16);
+	const misc = r.bytes(4);
+	r.skip(12);
+	const extProductID = r.bytes(16);
+	const attributes = r.bytes(16);
+	const enclave = r.bytes(32);
+	r.skip(32);
+	const signer = r.bytes(32);
+	r.skip(32);
+	const configID = r.bytes(64);
+	const product = r.number(2);
+	const svn = r.number(2);
+	const configSVN = r.number(2);
+	r.skip(42);
+	const familyID = r.bytes(16);
+	const reportData = r.bytes(64);
+	return { cpuSVN, misc, extProductID, attributes, enclave, signer, configID, product, svn, configSVN, familyID, reportData };
 }
 
-function parseTD(f: Fields, newer: boolean): TDReport {
+function parseTDReport(r: FieldReader, isTDX15: boolean): TDReport {
 	return {
-		tcbSVN: f.bytes(16), seam: f.bytes(48), seamSigner: f.bytes(48), seamAttributes: f.bytes(8), attributes: f.bytes(8), xfam: f.bytes(8), td: f.bytes(48),
-		configID: f.bytes(48), owner: f.bytes(48), ownerConfig: f.bytes(48), registers: [0, 1, 2, 3].map(() => f.bytes(48)), reportData: f.bytes(64),
-		tcbSVN2: newer ? f.bytes(16) : undefined, serviceTD: newer ? f.bytes(48) : undefined,
+		tcbSVN: r.bytes(16),
+		seam: r.bytes(48),
+		seamSigner: r.bytes(48),
+		seamAttributes: r.bytes(8),
+		attributes: r.bytes(8),
+		xfam: r.bytes(8),
+		td: r.bytes(48),
+		configID: r.bytes(48),
+		owner: r.bytes(48),
+		ownerConfig: r.bytes(48),
+		registers: [0, 1, 2, 3].map(() => r.bytes(48)),
+		reportData: r.bytes(64),
+		tcbSVN2: isTDX15 ? r.bytes(16) : undefined,
+		serviceTD: isTDX15 ? r.bytes(48) : undefined,
 	};
 }
 
-/** Reads a whole quote: a length that does not fit, or a byte behind it, is refused. */
+/** Parses a whole quote. It refuses inconsistent lengths and trailing bytes. */
 export function parseQuote(raw: Bytes): Quote {
-	if (raw.length > maxQuote) throw new Fault('malformed', `a quote of ${raw.length} bytes is too large`);
-	const f = new Fields(raw), version = f.number(2), keyType = f.number(2), tee = f.number(4);
-	f.bytes(4);
-	const vendor = toHex(f.bytes(16));
-	f.bytes(20);
-	if (raw.subarray(0, 16).every((b) => b >= 32 && b < 127)) throw new Fault('malformed', 'the quote is text, not binary', 'decode the hexadecimal digits or Base64 first');
+	if (raw.length > maxEvidenceSize) throw new Fault('malformed', `a quote of ${raw.length} bytes is too large`);
+	const r = new FieldReader(raw);
+	const version = r.number(2);
+	const keyType = r.number(2);
+	const tee = r.number(4);
+	r.skip(4);
+	const vendor = toHex(r.bytes(16));
+	r.skip(20);
+
+	// Two common mistakes get their own advice.
+	const isPrintable = raw.subarray(0, 16).every((b) => b >= 32 && b < 127);
+	if (isPrintable) throw new Fault('malformed', 'the quote is text, not binary', 'decode the hexadecimal digits or Base64 first');
 	if (version === 1 && keyType === 0) throw new Fault('malformed', 'this is an Open Enclave report', 'pass the quote in it, which begins after 16 bytes');
-	if (![3, 4, 5].includes(version) || keyType !== 2 || vendor !== qeVendor || !(tee === 0 && version !== 4 || tee === 0x81 && version !== 3)) {
+
+	const isSGXQuote = tee === teeSGX && (version === 3 || version === 5);
+	const isTDXQuote = tee === teeTDX && (version === 4 || version === 5);
+	if (!(isSGXQuote || isTDXQuote) || keyType !== keyTypeP256 || vendor !== intelQEVendor) {
 		throw new Fault('unsupported', `unsupported quote version ${version}, TEE ${tee}, key type ${keyType} or QE vendor ${vendor}`);
 	}
-	const body = parseBody(f, version, tee), signed = raw.subarray(0, raw.length - f.left);
-	return { version, body, signed, ...parseSignature(f.rested(), version) };
+
+	const body = parseBody(r, version, isSGXQuote);
+	const signed = raw.subarray(0, raw.length - r.remaining);
+	r.expectSizeOfRest();
+	return { version, body, signed, ...parseSignatureData(r, version) };
 }
 
-function parseBody(f: Fields, version: number, tee: number): Quote['body'] {
-	const type = version === 5 ? f.number(2) : tee === 0 ? 1 : 2, sizes: Record<number, number> = tee === 0 ? { 1: reportSize } : { 2: 584, 3: 648 };
-	// What type 4 adds says that the TD was elsewhere before, and how that counts is not published.
-	if (sizes[type] === undefined || version === 5 && f.number(4) !== sizes[type]) throw new Fault('unsupported', `unsupported quote body type ${type}`);
-	return tee === 0 ? { sgx: parseReport(f.bytes(reportSize)) } : { tdx: parseTD(f, type === 3) };
-}
-
-function parseSignature(f: Fields, version: number): Omit<Quote, 'version' | 'body' | 'signed'> {
-	const signature = f.bytes(64), key = f.bytes(64);
-	if (version !== 3) {
-		const kind = f.number(2);
-		if (kind !== 6) throw new Fault('malformed', `the quote has no QE report (certification data of type ${kind})`);
-		f.rested();
+function parseBody(r: FieldReader, version: number, isSGX: boolean): Quote['body'] {
+	let type = isSGX ? bodySGX : bodyTDX10;
+	if (version === 5) {
+		// Version 5 states the type and size of its body. Type 4 is refused: its additional fields say that the TD ran on another machine
+		// before, and Intel has not published how to evaluate that.
+		type = r.number(2);
+		const supportedTypes = isSGX ? [bodySGX] : [bodyTDX10, bodyTDX15];
+		if (!supportedTypes.includes(type) || r.number(4) !== bodySizes[type]) throw new Fault('unsupported', `unsupported quote body type ${type}`);
 	}
-	const qeReport = f.bytes(reportSize), qeSignature = f.bytes(64), authentication = f.bytes(f.number(2)), kind = f.number(2), chain = f.rested().bytes(f.left);
-	if (kind !== 5) throw new Fault('no_pck_chain', `the quote has no PCK certificate (certification data of type ${kind})`);
-	const vouched = new Uint8Array(64 + authentication.length);
-	vouched.set(key);
-	vouched.set(authentication, 64);
-	return { signature, key: Uint8Array.of(4, ...key), qeReport, qeSignature, vouched, chain };
+	return isSGX ? { sgx: parseSGXReport(r.bytes(sgxReportSize)) } : { tdx: parseTDReport(r, type === bodyTDX15) };
+}
+
+function parseSignatureData(r: FieldReader, version: number): Omit<Quote, 'version' | 'body' | 'signed'> {
+	const signature = r.bytes(64);
+	const coordinates = r.bytes(64);
+	if (version !== 3) {
+		// Later versions wrap the rest in certification data.
+		const outerType = r.number(2);
+		if (outerType !== certificationQEReport) throw new Fault('malformed', `the quote has no QE report (certification data of type ${outerType})`);
+		r.expectSizeOfRest();
+	}
+
+	const qeReport = r.bytes(sgxReportSize);
+	const qeSignature = r.bytes(64);
+	const authenticationData = r.bytes(r.number(2));
+	const type = r.number(2);
+	r.expectSizeOfRest();
+	const chain = r.bytes(r.remaining);
+	if (type !== certificationPCKChain) throw new Fault('no_pck_chain', `the quote has no PCK certificate (certification data of type ${type})`);
+
+	const key = Uint8Array.of(4, ...coordinates);
+	return { signature, key, qeReport, qeSignature, keyBinding: concat(coordinates, authenticationData), chain };
 }
