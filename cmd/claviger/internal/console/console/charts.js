@@ -1,112 +1,197 @@
 // @ts-check
-// Charts of releases, calls and refusals. Time without data is a grey gap, and never a zero.
-import { ask, el, fill, keep, part, span } from './page.js';
+// The charts of key releases, calls and refusals. A period without data is drawn as a grey gap, and never as a zero.
+import { byId, el, expandable, fetchData, formatDuration, formatTimeOfDay, updateSection, withKey } from './page.js';
 
-/** @typedef {{count: number, heard: boolean, partial?: boolean}} Tally */
+/**
+ * @typedef {object} Tally The number of events in a period.
+ * @property {number} count
+ * @property {boolean} heard Whether there is any data for the period.
+ * @property {boolean} [partial] Whether the data is incomplete.
+ */
+/** @typedef {Tally & {at: string}} Bar A tally with its formatted start time. */
 /** @typedef {{releases: Tally, calls: Tally, refusals: Tally}} Sample */
 /** @typedef {{start: string, bar_seconds: number, bars: Sample[], totals: Sample, nodes: number, hosts: number}} Activity */
 
-const step = 10, height = 100, zeroHeight = 2; // in the units of the drawing
+// Sizes in SVG units.
+const barPitch = 10;
+const chartHeight = 100;
+const zeroBarHeight = 2;
+const minBarHeight = 3 * zeroBarHeight;
 
 /**
- * @param {string} name
+ * @param {string} tag
  * @param {Record<string, string | number>} attributes
  * @param {...(Node | string)} children
  */
-function shape(name, attributes, ...children) {
-	const e = document.createElementNS('http://www.w3.org/2000/svg', name);
-	for (const [key, value] of Object.entries(attributes)) e.setAttribute(key, String(value));
-	e.append(...children);
-	return e;
+function svgElement(tag, attributes, ...children) {
+	const element = document.createElementNS('http://www.w3.org/2000/svg', tag);
+	for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, String(value));
+	element.append(...children);
+	return element;
 }
 
-/** @param {Tally} t */
-const amount = (t) => t.heard ? `${t.partial && t.count ? 'at least ' : ''}${t.count.toLocaleString('en')}${t.partial && !t.count ? ' seen' : ''}` : 'no data';
-
-/**
- * The top of a chart is 1, 2 or 5 times a power of ten.
- * @param {number} most
- */
-function ceiling(most) {
-	const power = 10 ** Math.floor(Math.log10(Math.max(1, most)));
-	return power * ([1, 2, 5].find((n) => n * power >= most) ?? 10);
+/** @param {Tally} tally */
+function formatTally({ count, heard, partial }) {
+	if (!heard) return 'no data';
+	const number = count.toLocaleString('en');
+	if (!partial) return number;
+	return count ? `at least ${number}` : `${number} seen`;
 }
 
 /**
- * @param {Tally & {at: string}} t
- * @param {number} i
- * @param {number} top
+ * Returns the top of a chart's scale, which is 1, 2 or 5 times a power of ten.
+ * @param {number} maxCount
  */
-function bar(t, i, top) {
-	const tall = t.count ? Math.max(3 * zeroHeight, height * t.count / top) : zeroHeight;
-	const box = t.heard ? { class: t.partial ? 'partial' : 'bar', x: i * step + 1, width: step - 2, y: height - tall, height: tall }
-		: { class: 'gap', x: i * step, width: step, y: 0, height };
-	return shape('rect', box, shape('title', {}, `${t.at}: ${amount(t)}`));
+function scaleFor(maxCount) {
+	const power = 10 ** Math.floor(Math.log10(Math.max(1, maxCount)));
+	const factor = [1, 2, 5].find((n) => n * power >= maxCount) ?? 10;
+	return power * factor;
+}
+
+/**
+ * @param {Bar} bar
+ * @param {number} index
+ * @param {number} scale
+ */
+function drawBar(bar, index, scale) {
+	const tooltip = svgElement('title', {}, `${bar.at}: ${formatTally(bar)}`);
+	const x = index * barPitch;
+	if (!bar.heard) return svgElement('rect', { class: 'gap', x, width: barPitch, y: 0, height: chartHeight }, tooltip);
+
+	const height = bar.count ? Math.max(minBarHeight, chartHeight * bar.count / scale) : zeroBarHeight;
+	return svgElement('rect', { class: bar.partial ? 'partial' : 'bar', x: x + 1, width: barPitch - 2, y: chartHeight - height, height }, tooltip);
+}
+
+/**
+ * Draws the bars, with a description for screen readers that begins with subject.
+ * @param {Bar[]} bars
+ * @param {number} scale
+ * @param {string} subject
+ */
+function drawBars(bars, scale, subject) {
+	const withData = bars.filter((bar) => bar.heard);
+	const sum = withData.reduce((n, bar) => n + bar.count, 0);
+	const summary = withData.length ? `${sum} counted, with data for ${withData.length} of ${bars.length} bars` : 'no data';
+	const attributes = {
+		viewBox: `0 0 ${bars.length * barPitch} ${chartHeight}`,
+		preserveAspectRatio: 'none',
+		role: 'img',
+		'aria-label': `${subject}: ${summary}.`,
+	};
+	return svgElement('svg', attributes, ...bars.map((bar, i) => drawBar(bar, i, scale)));
+}
+
+/**
+ * Lists the bars as text, newest first. A run of bars without data gets one line.
+ * @param {Bar[]} bars
+ * @param {string} key
+ */
+function numberList(bars, key) {
+	const listed = bars.filter((bar, i) => {
+		const next = bars[i + 1];
+		return bar.heard || next === undefined || next.heard;
+	});
+	const items = listed.toReversed().map((bar) => el('li', '', bar.heard ? `${bar.at}: ${formatTally(bar)}` : `up to ${bar.at}: no data`));
+	const result = withKey(key, el('ul', 'quiet', ...items));
+	result.tabIndex = 0; // so that the keyboard can scroll it
+	return result;
 }
 
 /**
  * Reports whether any chart would have a bar above zero.
- * @param {Activity} a
+ * @param {Activity} activity
  */
-const hasRequests = (a) => a.bars.some((b) => b.releases.count || b.calls.count || b.refusals.count);
+const hasRequests = (activity) => activity.bars.some(({ releases, calls, refusals }) => releases.count || calls.count || refusals.count);
 
 /**
- * A card with a total, and with its chart unless all charts would be empty.
- * @param {Activity} a
+ * Creates a card with a total, and with its chart unless all charts would be empty.
+ * @param {Activity} activity
  * @param {keyof Sample} kind
  * @param {string} title
- * @param {string} since
+ * @param {string} totalCaption The text beside the total, which says what period the total covers.
  */
-function chart(a, kind, title, since) {
-	const ms = a.bar_seconds * 1000, total = a.totals[kind], whole = span(a.bars.length * ms);
-	const card = el('div', `card ${kind}`, el('h3', '', title),
-		el('p', '', el('span', total.heard && !total.partial ? 'figure' : 'figure care', amount(total)), ' ', el('span', 'quiet', total.heard ? since : '')));
-	if (!hasRequests(a)) return card;
-	const bars = a.bars.map((b, i) => ({ ...b[kind], at: `${new Date(Date.parse(a.start) + i * ms).toISOString().slice(11, 19)} UTC` }));
-	const heard = bars.filter((b) => b.heard), top = ceiling(Math.max(...bars.map((b) => b.count))), sum = heard.reduce((n, b) => n + b.count, 0);
-	const label = `${title} in the last ${whole}: ${heard.length ? `${sum} counted, with data for ${heard.length} of ${bars.length} bars` : 'no data'}.`;
-	const numbers = keep(`${kind} list`, el('ul', 'quiet', ...bars.filter((b, i) => b.heard || bars[i + 1]?.heard !== false).toReversed()
-		.map((b) => el('li', '', b.heard ? `${b.at}: ${amount(b)}` : `up to ${b.at}: no data`))));
-	numbers.tabIndex = 0; // it scrolls
+function chartCard(activity, kind, title, totalCaption) {
+	const total = activity.totals[kind];
+	const totalFigure = el('span', total.heard && !total.partial ? 'figure' : 'figure care', formatTally(total));
+	const card = el('div', `card ${kind}`,
+		el('h3', '', title),
+		el('p', '', totalFigure, ' ', el('span', 'quiet', total.heard ? totalCaption : '')));
+	if (!hasRequests(activity)) return card;
+
+	const barMs = activity.bar_seconds * 1000;
+	const startMs = Date.parse(activity.start);
+	const bars = activity.bars.map((sample, i) => ({ ...sample[kind], at: formatTimeOfDay(new Date(startMs + i * barMs)) }));
+	const period = formatDuration(bars.length * barMs);
+	const scale = scaleFor(Math.max(...bars.map((bar) => bar.count)));
+	const hasData = bars.some((bar) => bar.heard);
 	card.append(
-		el('p', 'scale', heard.length ? `${top.toLocaleString('en')} in ${span(ms)}` : 'no data in this time'),
-		shape('svg', { viewBox: `0 0 ${bars.length * step} ${height}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': label }, ...bars.map((b, i) => bar(b, i, top))),
-		el('p', 'axis', el('span', '', `${whole} ago`), el('span', '', 'now')),
-		keep(kind, el('details', '', el('summary', '', 'Numbers'), numbers)));
+		el('p', 'scale', hasData ? `${scale.toLocaleString('en')} in ${formatDuration(barMs)}` : 'no data in this time'),
+		drawBars(bars, scale, `${title} in the last ${period}`),
+		el('p', 'axis', el('span', '', `${period} ago`), el('span', '', 'now')),
+		expandable(kind, 'Numbers', numberList(bars, `${kind} list`)));
 	return card;
 }
 
 /**
+ * Replaces a chart for which the console has no source of data. flag is the command-line flag that adds one.
  * @param {string} title
  * @param {string} flag
  */
-const unknown = (title, flag) => el('div', 'card', el('h3', '', title), el('p', 'quiet', 'Not known. Start the console with ', el('code', '', flag), '.'));
-
-let chosen = 'minutes';
-
-export async function showCharts() {
-	const asked = chosen;
-	/** @type {Activity} */
-	const a = await ask(`/data/activity?span=${asked}`);
-	if (asked !== chosen) return; // a later answer counts
-	const refused = a.nodes && a.hosts ? 'Refusals' : a.nodes ? 'Refusals by nodes' : 'Refused calls';
-	const notes = hasRequests(a)
-		? [el('p', 'quiet legend', el('span', '', 'no data'), el('span', 'partial', 'incomplete data')), el('p', 'quiet', 'The charts begin when the console starts.')]
-		: [el('p', 'quiet', 'Charts appear when the console counts a request in this time range.')];
-	fill('charts', el('div', 'charts',
-		a.nodes ? chart(a, 'releases', 'Keys, secrets and certificates', 'released since the nodes started') : chart(a, 'releases', 'Transparency log entries', 'in this epoch'),
-		a.hosts ? chart(a, 'calls', 'Calls answered', 'since the hosts started') : unknown('Calls answered', '--functions URL'),
-		a.nodes || a.hosts ? chart(a, 'refusals', refused, `since the ${a.nodes && a.hosts ? 'daemons' : a.nodes ? 'nodes' : 'hosts'} started`) : unknown('Refusals', '--node URL')),
-	...notes);
+function placeholderCard(title, flag) {
+	return el('div', 'card', el('h3', '', title), el('p', 'quiet', 'Not known. Start the console with ', el('code', '', flag), '.'));
 }
 
-/** @param {() => unknown} refresh */
-export function offerSpans(refresh) {
-	const names = ['minutes', 'hour'];
-	for (const name of names) {
-		part(`span-${name}`).addEventListener('click', () => {
-			chosen = name;
-			for (const other of names) part(`span-${other}`).setAttribute('aria-pressed', String(other === name));
+/** @param {Activity} activity */
+function releasesCard(activity) {
+	if (activity.nodes) return chartCard(activity, 'releases', 'Keys, secrets and certificates', 'released since the nodes started');
+	return chartCard(activity, 'releases', 'Transparency log entries', 'in this epoch');
+}
+
+/** @param {Activity} activity */
+function callsCard(activity) {
+	if (activity.hosts) return chartCard(activity, 'calls', 'Calls answered', 'since the hosts started');
+	return placeholderCard('Calls answered', '--functions URL');
+}
+
+/** @param {Activity} activity */
+function refusalsCard(activity) {
+	if (activity.nodes && activity.hosts) return chartCard(activity, 'refusals', 'Refusals', 'since the daemons started');
+	if (activity.nodes) return chartCard(activity, 'refusals', 'Refusals by nodes', 'since the nodes started');
+	if (activity.hosts) return chartCard(activity, 'refusals', 'Refused calls', 'since the hosts started');
+	return placeholderCard('Refusals', '--node URL');
+}
+
+/** @param {Activity} activity */
+function chartNotes(activity) {
+	if (!hasRequests(activity)) return [el('p', 'quiet', 'Charts appear when the console counts a request in this time range.')];
+	return [
+		el('p', 'quiet legend', el('span', '', 'no data'), el('span', 'partial', 'incomplete data')),
+		el('p', 'quiet', 'The charts begin when the console starts.'),
+	];
+}
+
+let selectedRange = 'minutes';
+
+export async function showCharts() {
+	const range = selectedRange;
+	/** @type {Activity} */
+	const activity = await fetchData(`/data/activity?span=${range}`);
+	if (range !== selectedRange) return; // the user has selected another range meanwhile
+	updateSection('charts',
+		el('div', 'charts', releasesCard(activity), callsCard(activity), refusalsCard(activity)),
+		...chartNotes(activity));
+}
+
+/**
+ * Makes the buttons for the time range work. refresh must show the charts again.
+ * @param {() => unknown} refresh
+ */
+export function setUpRangeButtons(refresh) {
+	const ranges = ['minutes', 'hour'];
+	for (const range of ranges) {
+		byId(`span-${range}`).addEventListener('click', () => {
+			selectedRange = range;
+			for (const other of ranges) byId(`span-${other}`).setAttribute('aria-pressed', String(other === range));
 			refresh();
 		});
 	}

@@ -1,101 +1,186 @@
 // @ts-check
-// The cluster and its members.
-import { ask, count, el, facts, fill, link, list, prose, short, table } from './page.js';
+// The view of the cluster and its nodes, and the cluster's tile in the overview.
+import { definitionList, el, fetchData, formatCount, link, list, shortID, table, updateSection, withShortIDs } from './page.js';
 
 /** @typedef {{tee: string, measurement: string, rtmr?: string[], host_data?: string, pcrs?: Record<string, string>}} Build */
 /** @typedef {Build & {slot: string, api_addr: string, voter: boolean, leader: boolean, lag?: number, tcb_status: string, level: number}} Member */
-/** @typedef {{cluster_id: string, epoch: number, node_policy_version: number, node_policy: string[], log_size: number, log_root: string, ended?: boolean, majority?: boolean, survives_loss_of: number, members: Member[], firmware_risk?: FirmwareRisk, moves?: Moves}} Cluster */
-/** @typedef {{key?: string, left?: number, count?: number}} Moves */
-/** @typedef {{since?: string, keys?: number, policies?: number, node_policy?: boolean, incomplete?: boolean, uncounted?: string[], unlisted?: string, lost?: string[], waiting?: string[]}} FirmwareRisk */
+/**
+ * @typedef {object} Cluster
+ * @property {string} cluster_id
+ * @property {number} epoch
+ * @property {number} node_policy_version
+ * @property {string[]} node_policy
+ * @property {number} log_size
+ * @property {string} log_root
+ * @property {boolean} [ended]
+ * @property {boolean} [majority] Present only while the cluster has no leader. It is false if too few voters are left for a quorum.
+ * @property {number} survives_loss_of
+ * @property {Member[]} members
+ * @property {FirmwareRisk} [firmware_risk]
+ * @property {Moves} [moves]
+ */
+/** @typedef {{key?: string, left?: number, count?: number}} Moves The join key, and how often nodes were and can still be rescheduled with it. */
+/**
+ * @typedef {object} FirmwareRisk The keys and policies that a firmware update would affect.
+ * @property {string} [since]
+ * @property {number} [keys]
+ * @property {number} [policies]
+ * @property {boolean} [node_policy]
+ * @property {boolean} [incomplete]
+ * @property {string[]} [uncounted]
+ * @property {string} [unlisted]
+ * @property {string[]} [lost]
+ * @property {string[]} [waiting]
+ */
 /** @typedef {{slot: string, answers: boolean, alone?: boolean, stuck?: boolean, node?: {disk?: string}, collateral_until?: string}} Health */
 
-const day = 86_400_000;
+const dayMs = 86_400_000;
 
 /**
- * Tells builds apart: a measurement of firmware or of a paravisor is that of many. On AWS, it is one of the PCRs.
- * @param {Build} b
+ * Displays what identifies a build. Many builds share the measurement of their firmware or paravisor, so it adds RTMR1, RTMR2, HOST_DATA
+ * and the PCRs, unless they are zero. On AWS it omits the measurement, which is one of the PCRs.
+ * @param {Build} build
  */
-export const code = (b) => el('span', 'build', b.tee.startsWith('nitro') ? el('span', '', b.tee) : el('span', '', `${b.tee} `, short(b.measurement)),
-	...[...(b.rtmr ?? []).slice(1, 3).map((value, i) => ({ name: `RTMR${i + 1}`, value })), { name: 'HOST_DATA', value: b.host_data ?? '' },
-		...Object.entries(b.pcrs ?? {}).map(([n, value]) => ({ name: `PCR${n}`, value }))]
-		.filter(({ value }) => /[^0]/.test(value)).flatMap(({ name, value }) => [' ', el('span', '', `${name} `, short(value))]));
+export function describeBuild({ tee, measurement, rtmr, host_data: hostData, pcrs }) {
+	const platform = tee.startsWith('nitro') ? el('span', '', tee) : el('span', '', `${tee} `, shortID(measurement));
+	const registers = [
+		{ name: 'RTMR1', value: rtmr?.[1] ?? '' },
+		{ name: 'RTMR2', value: rtmr?.[2] ?? '' },
+		{ name: 'HOST_DATA', value: hostData ?? '' },
+		...Object.entries(pcrs ?? {}).map(([n, value]) => ({ name: `PCR${n}`, value })),
+	];
+	const result = el('span', 'build', platform);
+	for (const { name, value } of registers) {
+		const isZero = /^0*$/.test(value);
+		if (!isZero) result.append(' ', el('span', '', `${name} `, shortID(value)));
+	}
+	return result;
+}
 
 /**
  * @param {string | undefined} until
- * @param {string} today
+ * @param {string} now
  */
-function daysLeft(until, today) {
+function daysLeft(until, now) {
 	if (!until) return 'unknown';
-	const days = Math.floor((Date.parse(until) - Date.parse(today)) / day);
+	const days = Math.floor((Date.parse(until) - Date.parse(now)) / dayMs);
 	return el('span', days < 7 ? 'bad' : '', days < 0 ? 'expired' : `${days} days left`);
 }
 
 /**
- * @param {Member} m
- * @param {Health | undefined} h
+ * @param {Member} member
+ * @param {Health | undefined} health
  */
-function role(m, h) {
-	if (!h?.answers) return el('span', 'bad', 'does not answer');
-	if (h.node?.disk) return el('span', 'bad', h.node.disk === 'hangs' ? 'its disk hangs' : 'its disk has failed');
-	if (m.leader) return el('span', 'good', 'leader');
-	const fault = !m.voter ? 'does not vote' : h.alone ? 'follows no leader' : h.stuck ? 'not replicating' : '';
-	return fault ? el('span', 'bad', fault) : el('span', 'good', 'voter');
-}
-
-/** @param {Moves} m */
-const moves = ({ key, left = 0, count: made = 0 }) => el('div', 'card',
-	key && left ? '' : el('p', key ? 'bad' : '', `${key ? 'The join key is used up' : 'There is no join key'}. A node that restarts on another machine needs a ticket from the operators.`),
-	facts({ ...(key ? { 'Join key': short(key), 'Moves left': String(left) } : {}), 'Moves so far': String(made) }));
-
-/** @param {FirmwareRisk | undefined} r */
-function firmware(r) {
-	const title = el('h2', '', 'After a firmware update');
-	if (!r?.since) return [title, el('p', '', 'Unknown: no reachable node tracks which keys depend on firmware.')];
-	return [title,
-		r.keys ? el('p', 'bad', `Keys that would be permanently lost: at least ${r.keys}.`) : el('p', '', `An update affects none of the keys released since ${r.since.slice(0, 10)}.`),
-		r.lost && list(r.lost),
-		r.policies && el('p', '', `Policies whose VMs would wait for approval, without data loss: at least ${r.policies}.`),
-		r.waiting && list(r.waiting),
-		r.node_policy && el('p', '', 'Nodes would wait for the operators, because the node policy pins the firmware measurement.'),
-		r.incomplete && el('p', 'bad', 'Some keys or policies are not counted, because a node reached its tracking limit.'),
-		r.uncounted && el('p', '', `Releases by ${r.uncounted.join(', ')} are not counted: no answer, or an older build.`),
-		r.unlisted && el('p', 'bad', `Names are missing: ${r.unlisted}`),
-	].flatMap((shown) => (shown ? [shown] : []));
+function nodeState(member, health) {
+	if (!health?.answers) return el('span', 'bad', 'does not answer');
+	if (health.node?.disk) return el('span', 'bad', health.node.disk === 'hangs' ? 'its disk hangs' : 'its disk has failed');
+	if (member.leader) return el('span', 'good', 'leader');
+	if (!member.voter) return el('span', 'bad', 'does not vote');
+	if (health.alone) return el('span', 'bad', 'follows no leader');
+	if (health.stuck) return el('span', 'bad', 'not replicating');
+	return el('span', 'good', 'voter');
 }
 
 /**
- * @param {Cluster} c
+ * @param {Member[]} members
+ * @param {Health[]} allHealth
+ * @param {string} now
+ */
+function nodeTable(members, allHealth, now) {
+	const rows = members.map((member) => {
+		const health = allHealth.find(({ slot }) => slot === member.slot);
+		return [
+			`Node ${member.slot}`,
+			nodeState(member, health),
+			member.lag !== undefined && health?.answers ? formatCount(member.lag, 'entry', 'entries') : 'unknown',
+			daysLeft(health?.collateral_until, now),
+			el('span', member.tcb_status === 'UpToDate' ? '' : 'bad', member.tcb_status),
+			describeBuild(member),
+		];
+	});
+	return table('', ['node', 'state', 'replication lag', 'collateral', 'TCB at admission', 'code'], rows);
+}
+
+/** @param {Moves} moves */
+function reschedulingCard({ key, left = 0, count = 0 }) {
+	const consequence = 'A node that restarts on another machine needs a ticket from the operators.';
+	const card = el('div', 'card');
+	if (!key) card.append(el('p', '', `There is no join key. ${consequence}`));
+	else if (!left) card.append(el('p', 'bad', `The join key is used up. ${consequence}`));
+
+	/** @type {Record<string, Node | string>} */
+	const aboutKey = key ? { 'Join key': shortID(key), 'Moves left': String(left) } : {};
+	card.append(definitionList({ ...aboutKey, 'Moves so far': String(count) }));
+	return card;
+}
+
+/** @param {FirmwareRisk | undefined} risk */
+function describeFirmwareRisk(risk) {
+	if (!risk?.since) return [el('p', '', 'Unknown: no reachable node tracks which keys depend on firmware.')];
+	const parts = [];
+	if (risk.keys) parts.push(el('p', 'bad', `Keys that would be permanently lost: at least ${risk.keys}.`));
+	else parts.push(el('p', '', `An update affects none of the keys released since ${risk.since.slice(0, 10)}.`));
+	if (risk.lost) parts.push(list(risk.lost));
+	if (risk.policies) parts.push(el('p', '', `Policies whose VMs would wait for approval, without data loss: at least ${risk.policies}.`));
+	if (risk.waiting) parts.push(list(risk.waiting));
+	if (risk.node_policy) parts.push(el('p', '', 'Nodes would wait for the operators, because the node policy pins the firmware measurement.'));
+	if (risk.incomplete) parts.push(el('p', 'bad', 'Some keys or policies are not counted, because a node reached its tracking limit.'));
+	if (risk.uncounted) parts.push(el('p', '', `Releases by ${risk.uncounted.join(', ')} are not counted: no answer, or an older build.`));
+	if (risk.unlisted) parts.push(el('p', 'bad', `Names are missing: ${risk.unlisted}`));
+	return parts;
+}
+
+/** @param {Health} health */
+const isHealthy = ({ answers, alone, stuck, node }) => answers && !alone && !stuck && !node?.disk;
+
+/**
+ * @param {Cluster} cluster
  * @param {Health[]} health
  */
-function state(c, health) {
-	if (c.ended) return el('p', 'figure bad', 'Ended by the operators');
-	if (c.majority === false) return el('p', 'figure bad', 'Quorum lost');
-	if (c.majority || !c.members.some((m) => m.leader)) return el('p', 'figure bad', 'No leader');
-	const well = health.every((h) => h.answers && !h.alone && !h.stuck && !h.node?.disk);
-	return el('p', well ? 'figure good' : 'figure care', well ? 'Serving' : 'Serving, degraded');
+function clusterState(cluster, health) {
+	if (cluster.ended) return el('p', 'figure bad', 'Ended by the operators');
+	if (cluster.majority === false) return el('p', 'figure bad', 'Quorum lost');
+	if (cluster.majority || !cluster.members.some((member) => member.leader)) return el('p', 'figure bad', 'No leader');
+	return health.every(isHealthy) ? el('p', 'figure good', 'Serving') : el('p', 'figure care', 'Serving, degraded');
+}
+
+/** @param {Cluster} cluster */
+function describeFaultTolerance(cluster) {
+	if (cluster.majority !== undefined || cluster.ended) return 'No key is released.';
+	if (cluster.survives_loss_of) return `The cluster survives the loss of ${cluster.survives_loss_of}.`;
+	return 'The next loss stops the cluster.';
 }
 
 /** @param {...(Node | string)} children */
-const tile = (...children) => fill('cluster-tile', el('div', 'card', el('h2', '', link('cluster', 'Cluster')), ...children));
+const updateTile = (...children) => updateSection('cluster-tile', el('div', 'card', el('h2', '', link('cluster', 'Cluster')), ...children));
 
 export async function showCluster() {
 	/** @type {Promise<{cluster: Cluster, health: Health[], now: string, operators: string[], threshold: number}>} */
-	const answer = ask('/data/cluster');
-	answer.catch(() => tile(el('p', 'figure bad', 'No answer')));
-	const { cluster: c, health, now: today, operators, threshold } = await answer;
-	const answering = `${health.filter((h) => h.answers).length} of ${count(c.members.length, 'node answers', 'nodes answer')}.`;
-	const spare = c.majority !== undefined || c.ended ? 'No key is released.' : c.survives_loss_of ? `The cluster survives the loss of ${c.survives_loss_of}.` : 'The next loss stops the cluster.';
-	const figures = { Epoch: String(c.epoch), Voters: String(c.members.filter((m) => m.voter).length), Log: count(c.log_size, 'entry', 'entries'), Id: el('code', '', c.cluster_id) };
-	tile(state(c, health), el('p', 'quiet', `${answering} ${spare}`));
-	fill('cluster',
-		el('div', 'card', state(c, health), el('p', '', `${answering} ${spare}`), facts(figures)),
+	const answer = fetchData('/data/cluster');
+	answer.catch(() => updateTile(el('p', 'figure bad', 'No answer')));
+	const { cluster, health, now, operators, threshold } = await answer;
+
+	const answering = health.filter((h) => h.answers).length;
+	const summary = `${answering} of ${formatCount(cluster.members.length, 'node answers', 'nodes answer')}. ${describeFaultTolerance(cluster)}`;
+	const figures = definitionList({
+		Epoch: String(cluster.epoch),
+		Voters: String(cluster.members.filter((member) => member.voter).length),
+		Log: formatCount(cluster.log_size, 'entry', 'entries'),
+		Id: el('code', '', cluster.cluster_id),
+	});
+	updateTile(clusterState(cluster, health), el('p', 'quiet', summary));
+	updateSection('cluster',
+		el('div', 'card', clusterState(cluster, health), el('p', '', summary), figures),
 		el('h2', '', 'Nodes'),
-		table('', ['node', 'state', 'replication lag', 'collateral', 'TCB at admission', 'code'], c.members.map((m) => {
-			const h = health.find(({ slot }) => slot === m.slot);
-			return [`Node ${m.slot}`, role(m, h), m.lag === undefined || !h?.answers ? 'unknown' : count(m.lag, 'entry', 'entries'), daysLeft(h?.collateral_until, today),
-				el('span', m.tcb_status === 'UpToDate' ? '' : 'bad', m.tcb_status), code(m)];
-		})),
-		el('h2', '', 'Operators'), el('div', 'card', el('p', '', `${threshold} of ${operators.length} must sign a change of the cluster.`), list(operators.map((key) => el('code', '', key)))),
-		el('h2', '', 'Rescheduling to other machines'), moves(c.moves ?? {}),
-		el('h2', '', `Node policy, version ${c.node_policy_version}`), el('div', 'card', list(c.node_policy.map(prose))), ...firmware(c.firmware_risk));
+		nodeTable(cluster.members, health, now),
+		el('h2', '', 'Operators'),
+		el('div', 'card',
+			el('p', '', `${threshold} of ${operators.length} must sign a change of the cluster.`),
+			list(operators.map((key) => el('code', '', key)))),
+		el('h2', '', 'Rescheduling to other machines'),
+		reschedulingCard(cluster.moves ?? {}),
+		el('h2', '', `Node policy, version ${cluster.node_policy_version}`),
+		el('div', 'card', list(cluster.node_policy.map(withShortIDs))),
+		el('h2', '', 'After a firmware update'),
+		...describeFirmwareRisk(cluster.firmware_risk));
 }

@@ -1,111 +1,162 @@
 // @ts-check
-// The page of 'claviger console': its views, and when their data are read again.
-import { offerSpans, showCharts } from './charts.js';
+// The entry point of the page of 'claviger console'. It switches between the views, and refreshes their sections.
+import { setUpRangeButtons, showCharts } from './charts.js';
 import { showCluster } from './cluster.js';
-import { searches, showFunctions } from './functions.js';
-import { Gone, link, part, route } from './page.js';
-import { showChosenPolicy, showPolicies } from './policies.js';
+import { setUpProjectSearch, showFunctions } from './functions.js';
+import { byId, ConsoleUnavailable, formatTimeOfDay, link, route } from './page.js';
+import { showPolicies, showSelectedPolicy } from './policies.js';
 import { showRecent } from './recent.js';
 import { showWaits } from './waits.js';
 
-const views = new Map([['overview', 'Overview'], ['activity', 'Activity'], ['functions', 'Functions'], ['cluster', 'Cluster'], ['policies', 'Policies']]);
-const often = 5000, seldom = 15_000;
-const lateAfter = 60_000; // an answer waits for as long as somebody has not typed the passphrase of their key
-const clusterLateAfter = 10_000; // the command tries for longer, and a silent cluster must not look well meanwhile
+const viewTitles = new Map([
+	['overview', 'Overview'],
+	['activity', 'Activity'],
+	['functions', 'Functions'],
+	['cluster', 'Cluster'],
+	['policies', 'Policies'],
+]);
 
-/** The summary judges these parts. */
-const judged = ['cluster', 'hosts', 'policies'];
+const fastRefreshMs = 5000;
+const slowRefreshMs = 15_000;
 
-/** These parts show the same answer as another one, and get old with it. */
-const companions = new Map([['cluster', ['cluster-tile']], ['hosts', ['hosts-tile', 'projects', 'calls']], ['recent', ['last-refusals']]]);
+/** A section is marked as stale if its answer takes this long. An answer may be waiting for the user to type the passphrase of a key. */
+const staleAfterMs = 60_000;
 
-const now = () => `${new Date().toISOString().slice(11, 19)} UTC`;
+/** The command keeps trying to reach the cluster for longer than this, and a silent cluster must not look healthy meanwhile. */
+const clusterStaleAfterMs = 10_000;
+
+/** The summary says "Healthy" only while these sections are up to date. */
+const sectionsInSummary = ['cluster', 'hosts', 'policies'];
+
+/** For some sections, the other sections that show data from the same answer, and so become stale with them. */
+const dependentSections = new Map([
+	['cluster', ['cluster-tile']],
+	['hosts', ['hosts-tile', 'projects', 'calls']],
+	['recent', ['last-refusals']],
+]);
+
+const currentTime = () => formatTimeOfDay(new Date());
+
+// Two attributes hold the state of a section. data-at is the time of its last answer. data-old is present while the section is stale,
+// and holds the notice that the style sheet displays.
 
 /**
- * Shows a part. While there is no newer answer, the old one stays, and the page says so.
+ * @param {string} id
+ * @param {string} ending The end of the notice, with its punctuation.
+ */
+function markStale(id, ending) {
+	const { dataset } = byId(id);
+	const notice = dataset['at'] ? `No newer answer since ${dataset['at']}` : 'No answer yet';
+	dataset['old'] = notice + ending;
+	for (const dependent of dependentSections.get(id) ?? []) byId(dependent).dataset['old'] = `${notice}.`;
+}
+
+/** @param {string} id */
+function markFresh(id) {
+	for (const section of [id, ...dependentSections.get(id) ?? []]) delete byId(section).dataset['old'];
+	byId(id).dataset['at'] = currentTime();
+}
+
+/** @param {string} id */
+function isFresh(id) {
+	const { dataset } = byId(id);
+	return Boolean(dataset['at']) && !dataset['old'];
+}
+
+/**
+ * Refreshes a section by calling show. If that fails or is slow, the old content stays, and is marked as stale.
  * @param {string} id
  * @param {() => Promise<void>} show
  */
-async function guarded(id, show) {
-	const { dataset } = part(id), problem = part('problem'), others = (companions.get(id) ?? []).map((other) => part(other).dataset);
-	const old = (/** @type {string} */ why) => {
-		const since = dataset['at'] ? `No newer answer since ${dataset['at']}` : 'No answer yet';
-		dataset['old'] = since + why;
-		for (const other of others) other['old'] = `${since}.`;
-	};
-	const late = id === 'cluster' ? setTimeout(() => old('.'), clusterLateAfter)
-		: setTimeout(() => old(". The terminal of 'claviger console' may ask for your key."), lateAfter);
-	let lost = '';
+async function refresh(id, show) {
+	const staleTimer = id === 'cluster'
+		? setTimeout(() => markStale(id, '.'), clusterStaleAfterMs)
+		: setTimeout(() => markStale(id, ". The terminal of 'claviger console' may ask for your key."), staleAfterMs);
+
+	// If the command itself is unavailable, the banner at the top says so once, instead of each section.
+	let bannerText = '';
 	try {
 		await show();
-		for (const fresh of [dataset, ...others]) delete fresh['old'];
-		dataset['at'] = now();
+		markFresh(id);
 	} catch (e) {
 		const why = e instanceof Error ? e.message : String(e);
-		if (e instanceof Gone) lost = why;
-		old(lost ? '.' : `: ${why}`);
+		if (e instanceof ConsoleUnavailable) bannerText = why;
+		markStale(id, bannerText ? '.' : `: ${why}`);
 	}
-	clearTimeout(late);
-	if (problem.textContent !== lost) problem.textContent = lost;
-	problem.hidden = !lost;
+	clearTimeout(staleTimer);
+
+	const banner = byId('problem');
+	if (banner.textContent !== bannerText) banner.textContent = bannerText;
+	banner.hidden = !bannerText;
 }
 
-async function summarize() {
+async function refreshSummary() {
 	try {
-		await showWaits(judged.every((id) => part(id).dataset['at'] && !part(id).dataset['old']));
-		part('time').textContent = `As of ${now()}`;
-	} catch { // guarded has said why
-		const summary = part('summary'), text = 'No answer. The data below is outdated.';
+		await showWaits(sectionsInSummary.every(isFresh));
+		byId('time').textContent = `As of ${currentTime()}`;
+	} catch {
+		// refresh has already displayed the reason.
+		const summary = byId('summary');
+		const text = 'No answer. The data below is outdated.';
 		if (summary.textContent !== text) summary.textContent = text;
 		summary.className = 'bad';
 	}
 }
 
 /**
- * Shows a part again and again. One that does not answer holds up no other.
+ * Refreshes a section now and then periodically. Each section has its own timer, so one that gets no answer delays no other.
  * @param {string} id
  * @param {() => Promise<void>} show
- * @param {number} every
+ * @param {number} intervalMs
  */
-async function follow(id, show, every) {
-	await guarded(id, show);
-	await summarize();
-	setTimeout(() => void follow(id, show, every), every);
+async function keepRefreshing(id, show, intervalMs) {
+	await refresh(id, show);
+	await refreshSummary();
+	setTimeout(() => void keepRefreshing(id, show, intervalMs), intervalMs);
 }
 
-/** A policy is read only while it can be seen, because that asks every node. */
-async function showVisiblePolicy() {
-	if (!part('view-policies').hidden) await guarded('policy', showChosenPolicy);
+/** Refreshes the selected policy, but only while it is visible, because reading it sends a request to every node. */
+async function refreshVisiblePolicy() {
+	if (!byId('view-policies').hidden) await refresh('policy', showSelectedPolicy);
 }
 
-const tabs = new Map([...views].map(([id, name]) => [id, link(id, name)]));
+const tabs = new Map([...viewTitles].map(([id, title]) => [id, link(id, title)]));
 
 /** Shows the view that the address names, and returns its element. */
 function openView() {
-	const wanted = route().view, view = views.has(wanted) ? wanted : 'overview';
+	const requested = route().view;
+	const view = viewTitles.has(requested) ? requested : 'overview';
 	for (const [id, tab] of tabs) {
-		part(`view-${id}`).hidden = id !== view;
+		byId(`view-${id}`).hidden = id !== view;
 		if (id === view) tab.setAttribute('aria-current', 'page');
 		else tab.removeAttribute('aria-current');
 	}
-	document.title = `${views.get(view) ?? ''} · Claviger`;
-	return part(`view-${view}`);
+	document.title = `${viewTitles.get(view) ?? ''} · Claviger`;
+	return byId(`view-${view}`);
 }
 
-part('views').append(...tabs.values());
-openView();
-addEventListener('hashchange', () => {
-	const heading = openView().querySelector('h1'), { item } = route();
+/** Opens the new view, and moves the focus there, so that a screen reader announces it. */
+async function onNavigation() {
+	const view = openView();
+	const { item } = route();
 	if (!item) {
-		heading?.focus({ preventScroll: true }); // a screen reader says where it is
+		view.querySelector('h1')?.focus({ preventScroll: true });
 		scrollTo(0, 0);
 	}
-	void showVisiblePolicy().then(() => item && item === route().item && part('policy').focus());
-});
-searches((show) => void guarded('found', show));
-offerSpans(() => void guarded('charts', showCharts));
+	await refreshVisiblePolicy();
+	if (item && item === route().item) byId('policy').focus();
+}
+
+byId('views').append(...tabs.values());
+openView();
+addEventListener('hashchange', () => void onNavigation());
+setUpProjectSearch((show) => void refresh('found', show));
+setUpRangeButtons(() => void refresh('charts', showCharts));
 await Promise.all([
-	follow('cluster', showCluster, seldom), follow('hosts', showFunctions, often), follow('charts', showCharts, often), follow('recent', showRecent, often),
-	follow('policies', () => showPolicies().then(showVisiblePolicy), seldom),
+	keepRefreshing('cluster', showCluster, slowRefreshMs),
+	keepRefreshing('hosts', showFunctions, fastRefreshMs),
+	keepRefreshing('charts', showCharts, fastRefreshMs),
+	keepRefreshing('recent', showRecent, fastRefreshMs),
+	keepRefreshing('policies', () => showPolicies().then(refreshVisiblePolicy), slowRefreshMs),
 ]);
 document.body.dataset['ready'] = 'yes';

@@ -1,67 +1,215 @@
 // @ts-check
-// The parts of the page about function hosts, their projects and calls.
-import { ago, ask, bytes, count, el, fill, keep, link, part, remarked, short, span, table, when } from './page.js';
+// The view of function hosts with their projects and calls, and their tile in the overview.
+import {
+	byId, el, expandable, fetchData, formatBytes, formatCount, formatDuration, formatRelativeTime, formatTime, link, shortID, table, updateSection,
+	withRemark,
+} from './page.js';
 
-/** @typedef {{used: number, limit: number}} Share */
-/** @typedef {{project_id: string, function?: string, milliseconds: number, waits?: boolean}} Running */
-/** @typedef {{in_flight: number, limit: number, period_seconds: number, outcomes: Record<string, number> | null, p50_ms: number, p99_ms: number, longest: Running[] | null}} Calls */
-/** @typedef {{release?: string, revision?: string, started?: string, ready: boolean, missing?: string, address?: string, calls: Calls, memory: Share, disk: Share, project_count: number}} Status */
-/** @typedef {{at: string, problem?: string, older?: boolean, status?: Status}} Host */
-/** @typedef {{project_id: string, name?: string, hosts: string[], disk_bytes: number, sequence?: number, deployed?: string, deleted?: boolean, calls: number, refused?: number, last_call?: string, last_refusal?: string, last_refused?: string, due?: string, accepted_waiting?: number, waiting_since?: string}} Project */
+/** @typedef {{used: number, limit: number}} Usage */
+/** @typedef {{project_id: string, function?: string, milliseconds: number, waits?: boolean}} RunningCall */
+/**
+ * @typedef {object} Calls
+ * @property {number} in_flight
+ * @property {number} limit
+ * @property {number} period_seconds
+ * @property {Record<string, number> | null} outcomes
+ * @property {number} p50_ms
+ * @property {number} p99_ms
+ * @property {RunningCall[] | null} longest
+ */
+/**
+ * @typedef {object} Status
+ * @property {string} [release]
+ * @property {string} [revision]
+ * @property {string} [started]
+ * @property {boolean} ready
+ * @property {string} [missing] Why the host is not ready.
+ * @property {string} [address] Present if the host shares its database with other hosts.
+ * @property {Calls} calls
+ * @property {Usage} memory
+ * @property {Usage} disk
+ * @property {number} project_count
+ */
+/**
+ * @typedef {object} Host
+ * @property {string} at The host's admin URL.
+ * @property {string} [problem]
+ * @property {boolean} [older] The host runs an older release, which reports no details.
+ * @property {Status} [status]
+ */
+/**
+ * @typedef {object} Project
+ * @property {string} project_id
+ * @property {string} [name]
+ * @property {string[]} hosts
+ * @property {number} disk_bytes
+ * @property {number} [sequence]
+ * @property {string} [deployed]
+ * @property {boolean} [deleted]
+ * @property {number} calls
+ * @property {number} [refused]
+ * @property {string} [last_call]
+ * @property {string} [last_refusal] The code of the last refusal.
+ * @property {string} [last_refused] The time of the last refusal.
+ * @property {string} [due] When the next scheduled or queued call is due.
+ * @property {number} [accepted_waiting] The number of queued asynchronous calls.
+ * @property {string} [waiting_since]
+ */
 /** @typedef {{code: string, calls: number, means?: string}} Refusal */
+/** @typedef {{host: string, calls: Calls}} CallReport */
 
-/** @param {string} at */
-const nameOf = (at) => at.replace(/^https?:\/\//, '');
+/** How many projects are visible before the user expands the list. */
+const visibleProjects = 10;
+const visibleRunningCalls = 5;
+const searchDelayMs = 300;
 
-/** @param {Host} h */
-function state({ problem, status: s }) {
-	if (problem || !s) return el('span', 'bad', 'does not answer');
-	return s.ready ? el('span', 'good', 'ready') : el('span', 'bad', `not ready: ${s.missing ?? ''}`);
+/** @param {Host} host */
+const hostName = (host) => host.at.replace(/^https?:\/\//, '');
+
+/** @param {number[]} numbers */
+const sum = (numbers) => numbers.reduce((total, n) => total + n, 0);
+
+/** @param {Host} host */
+function hostState({ problem, status }) {
+	if (problem || !status) return el('span', 'bad', 'does not answer');
+	return status.ready ? el('span', 'good', 'ready') : el('span', 'bad', `not ready: ${status.missing ?? ''}`);
 }
 
-/** @param {...(Node | string)} children */
-const tile = (...children) => fill('hosts-tile', el('div', 'card', el('h2', '', link('functions', 'Functions')), ...children));
+/** @param {Usage} usage */
+const formatUsage = ({ used, limit }) => limit ? `${formatBytes(used)} of ${formatBytes(limit)}` : '';
 
-/** @param {Host[]} hosts */
-function showHosts(hosts) {
-	const ready = hosts.filter((h) => h.status?.ready).length;
-	const said = `${ready} of ${count(hosts.length, 'host is', 'hosts are')} ready`, calls = hosts.reduce((n, h) => n + (h.status?.calls.in_flight ?? 0), 0);
-	tile(el('p', `figure ${ready === hosts.length ? 'good' : ready ? 'care' : 'bad'}`, ready === hosts.length ? 'Ready' : ready ? 'Partly ready' : 'Not ready'),
-		el('p', 'quiet', `${said}.${ready ? ` ${count(calls, 'call', 'calls')} in progress.` : ''}`));
-	fill('hosts', el('p', '', `${said}. `, el('span', 'quiet', 'This view is reported by the hosts and is not attested.')),
-		table('', ['admin address', 'state', 'calls now', 'p50, p99', 'memory', 'disk', 'release', 'started'], hosts.map((h) => {
-			const s = h.status;
-			if (!s || h.older) return [nameOf(h.at), state(h), '', '', '', '', s ? 'an older version that reports no details' : '', ''];
-			const { calls: c } = s;
-			return [nameOf(h.at), state(h), el('span', c.limit && c.in_flight >= c.limit ? 'bad' : '', `${c.in_flight} of ${c.limit}`), c.p99_ms ? `${span(c.p50_ms)}, ${span(c.p99_ms)}` : '',
-				s.memory.limit ? `${bytes(s.memory.used)} of ${bytes(s.memory.limit)}` : '', s.disk.limit ? `${bytes(s.disk.used)} of ${bytes(s.disk.limit)}` : '',
-				`${s.release ?? ''} ${(s.revision ?? '').slice(0, 7)}`, ago(s.started)];
-		})));
-}
-
-/** @param {Project} p */
-function byItself({ due, accepted_waiting: waiting, waiting_since: since }) {
-	return [due ? `next ${ago(due)}` : '', waiting ? `${waiting > 1 ? `up to ${waiting} asynchronous calls queued, the first` : '1 asynchronous call queued,'} ${ago(since)}` : ''].filter(Boolean).join('; ');
+/** @param {Host} host */
+function hostRow(host) {
+	const { status } = host;
+	if (!status || host.older) {
+		const release = status ? 'an older version that reports no details' : '';
+		return [hostName(host), hostState(host), '', '', '', '', release, ''];
+	}
+	const { calls } = status;
+	const isAtLimit = calls.limit && calls.in_flight >= calls.limit;
+	return [
+		hostName(host),
+		hostState(host),
+		el('span', isAtLimit ? 'bad' : '', `${calls.in_flight} of ${calls.limit}`),
+		calls.p99_ms ? `${formatDuration(calls.p50_ms)}, ${formatDuration(calls.p99_ms)}` : '',
+		formatUsage(status.memory),
+		formatUsage(status.disk),
+		`${status.release ?? ''} ${(status.revision ?? '').slice(0, 7)}`,
+		formatRelativeTime(status.started),
+	];
 }
 
 /**
- * @param {Project[]} projects
- * @param {string} none
+ * @param {number} ready
+ * @param {number} total
  */
-function showProjects(projects, none) {
-	const shown = 10, more = projects.length - shown;
-	fill('found', projects.length ? projectTable(projects.slice(0, shown)) : el('p', '', none),
-		...(more > 0 ? [keep('more', el('details', '', el('summary', '', `${more} more`), projectTable(projects.slice(shown))))] : []));
+function readinessFigure(ready, total) {
+	if (ready === total) return el('p', 'figure good', 'Ready');
+	if (ready > 0) return el('p', 'figure care', 'Partly ready');
+	return el('p', 'figure bad', 'Not ready');
+}
+
+/** @param {...(Node | string)} children */
+const updateTile = (...children) => updateSection('hosts-tile', el('div', 'card', el('h2', '', link('functions', 'Functions')), ...children));
+
+/** @param {Host[]} hosts */
+function showHosts(hosts) {
+	const ready = hosts.filter((host) => host.status?.ready).length;
+	const readiness = `${ready} of ${formatCount(hosts.length, 'host is', 'hosts are')} ready.`;
+	const inFlight = sum(hosts.map((host) => host.status?.calls.in_flight ?? 0));
+	const load = ready ? ` ${formatCount(inFlight, 'call', 'calls')} in progress.` : '';
+	updateTile(readinessFigure(ready, hosts.length), el('p', 'quiet', readiness + load));
+	updateSection('hosts',
+		el('p', '', `${readiness} `, el('span', 'quiet', 'This view is reported by the hosts and is not attested.')),
+		table('', ['admin address', 'state', 'calls now', 'p50, p99', 'memory', 'disk', 'release', 'started'], hosts.map(hostRow)));
+}
+
+/**
+ * Describes a project's next scheduled call and its queue of asynchronous calls.
+ * @param {Project} project
+ */
+function describePendingCalls({ due, accepted_waiting: queued, waiting_since: since }) {
+	const parts = [];
+	if (due) parts.push(`next ${formatRelativeTime(due)}`);
+	if (queued) {
+		const queue = queued > 1 ? `up to ${queued} asynchronous calls queued, the first` : '1 asynchronous call queued,';
+		parts.push(`${queue} ${formatRelativeTime(since)}`);
+	}
+	return parts.join('; ');
+}
+
+/** @param {Project} project */
+function describeRefusals({ refused, last_refusal: lastCode, last_refused: lastTime }) {
+	if (!refused) return '';
+	return withRemark(el('span', 'bad', refused.toLocaleString('en')), `last: ${lastCode ?? ''}, ${formatRelativeTime(lastTime)}`);
+}
+
+/** @param {Project} project */
+function describeDeployment({ deleted, sequence, deployed }) {
+	if (deleted) return 'deleted';
+	return sequence ? withRemark(`number ${sequence}`, formatTime(deployed)) : '';
 }
 
 /** @param {Project[]} projects */
 function projectTable(projects) {
-	return table('', ['project', 'calls in 10 min', 'refused', 'scheduled', 'size', 'deployment'], projects.map((p) => [
-		p.name ? remarked(p.name, short(p.project_id)) : short(p.project_id),
-		remarked(p.calls.toLocaleString('en'), p.last_call ? `last: ${ago(p.last_call)}` : ''),
-		p.refused ? remarked(el('span', 'bad', p.refused.toLocaleString('en')), `last: ${p.last_refusal ?? ''}, ${ago(p.last_refused)}`) : '',
-		byItself(p), bytes(p.disk_bytes), p.deleted ? 'deleted' : p.sequence ? remarked(`number ${p.sequence}`, when(p.deployed)) : '',
-	]));
+	const rows = projects.map((project) => [
+		project.name ? withRemark(project.name, shortID(project.project_id)) : shortID(project.project_id),
+		withRemark(project.calls.toLocaleString('en'), project.last_call ? `last: ${formatRelativeTime(project.last_call)}` : ''),
+		describeRefusals(project),
+		describePendingCalls(project),
+		formatBytes(project.disk_bytes),
+		describeDeployment(project),
+	]);
+	return table('', ['project', 'calls in 10 min', 'refused', 'scheduled', 'size', 'deployment'], rows);
+}
+
+/**
+ * @param {Project[]} projects
+ * @param {string} textIfEmpty
+ */
+function showProjects(projects, textIfEmpty) {
+	const parts = [projects.length ? projectTable(projects.slice(0, visibleProjects)) : el('p', '', textIfEmpty)];
+	const rest = projects.slice(visibleProjects);
+	if (rest.length) parts.push(expandable('more', `${rest.length} more`, projectTable(rest)));
+	updateSection('found', ...parts);
+}
+
+/** @param {CallReport[]} reports */
+function describeThroughput(reports) {
+	const answeredIn = (/** @type {Calls} */ calls) => calls.outcomes?.['answered'] ?? 0;
+	const answered = sum(reports.map(({ calls }) => answeredIn(calls)));
+	const perSecond = sum(reports.map(({ calls }) => answeredIn(calls) / Math.max(1, calls.period_seconds)));
+	const worstMedianMs = Math.max(0, ...reports.map(({ calls }) => calls.p50_ms));
+
+	let text = `${formatCount(answered, 'call was', 'calls were')} answered in the last ten minutes, ${perSecond.toFixed(1)} per second.`;
+	if (worstMedianMs && answered > 1) text += ` Half of them took up to ${formatDuration(worstMedianMs)}.`;
+	return `${text} A host does not see whether a function returns a result or an error.`;
+}
+
+/** @param {Refusal[]} refusals */
+function refusalTable(refusals) {
+	if (!refusals.length) return el('p', '', 'No call was refused.');
+	const rows = refusals.map(({ code, calls, means }) => [el('code', '', code), calls.toLocaleString('en'), means ?? '']);
+	return table('Refused in the last ten minutes', ['reason', 'calls', 'meaning'], rows);
+}
+
+/**
+ * @param {CallReport[]} reports
+ * @param {Project[]} projects
+ */
+function runningCallTable(reports, projects) {
+	const running = reports.flatMap(({ host, calls }) => (calls.longest ?? []).map((call) => ({ ...call, host })));
+	if (!running.length) return el('p', '', 'No call is running.');
+	running.sort((a, b) => b.milliseconds - a.milliseconds);
+
+	const projectNames = new Map(projects.map((project) => [project.project_id, project.name]));
+	const rows = running.slice(0, visibleRunningCalls).map((call) => [
+		projectNames.get(call.project_id) ?? shortID(call.project_id),
+		call.function ?? 'called by the project itself',
+		formatDuration(call.milliseconds) + (call.waits ? ', queued' : ''),
+		call.host,
+	]);
+	return table('Longest-running calls', ['project', 'function', 'for', 'at'], rows);
 }
 
 /**
@@ -70,63 +218,82 @@ function projectTable(projects) {
  * @param {Project[]} projects
  */
 function showCalls(hosts, refusals, projects) {
-	const all = hosts.flatMap((h) => h.status && !h.older ? [{ at: nameOf(h.at), calls: h.status.calls }] : []);
-	const answered = all.reduce((n, { calls: c }) => n + (c.outcomes?.['answered'] ?? 0), 0);
-	const rate = all.reduce((n, { calls: c }) => n + (c.outcomes?.['answered'] ?? 0) / Math.max(1, c.period_seconds), 0);
-	const half = Math.max(0, ...all.map(({ calls: c }) => c.p50_ms));
-	const running = all.flatMap(({ at, calls: c }) => (c.longest ?? []).map((r) => ({ ...r, at }))).sort((a, b) => b.milliseconds - a.milliseconds);
-	const names = new Map(projects.map((p) => [p.project_id, p.name]));
-	if (!all.length) return fill('calls', el('h2', '', 'Calls'), el('p', '', 'Unknown: no host reports its calls.'));
-	fill('calls', el('h2', '', 'Calls'),
-		all.length < hosts.length ? el('p', 'care', 'The calls of some hosts are missing.') : '',
-		el('p', '', `${count(answered, 'call was', 'calls were')} answered in the last ten minutes, ${rate.toFixed(1)} per second.${half && answered > 1 ? ` Half of them took up to ${span(half)}.` : ''} A host does not see whether a function returns a result or an error.`),
-		refusals.length ? table('Refused in the last ten minutes', ['reason', 'calls', 'meaning'], refusals.map((r) => [el('code', '', r.code), r.calls.toLocaleString('en'), r.means ?? ''])) : el('p', '', 'No call was refused.'),
-		running.length ? table('Longest-running calls', ['project', 'function', 'for', 'at'], running.slice(0, 5).map((r) => [
-			names.get(r.project_id) ?? short(r.project_id), r.function ?? 'called by the project itself', `${span(r.milliseconds)}${r.waits ? ', queued' : ''}`, r.at,
-		])) : el('p', '', 'No call is running.'));
+	/** @type {CallReport[]} */
+	const reports = [];
+	for (const host of hosts) {
+		if (host.status && !host.older) reports.push({ host: hostName(host), calls: host.status.calls });
+	}
+	const heading = el('h2', '', 'Calls');
+	if (!reports.length) {
+		updateSection('calls', heading, el('p', '', 'Unknown: no host reports its calls.'));
+		return;
+	}
+	updateSection('calls',
+		heading,
+		reports.length < hosts.length ? el('p', 'care', 'The calls of some hosts are missing.') : '',
+		el('p', '', describeThroughput(reports)),
+		refusalTable(refusals),
+		runningCallTable(reports, projects));
 }
 
-const find = /** @type {HTMLInputElement} */ (part('find'));
+/**
+ * Returns a sentence with the total number of projects, or the empty string if the page lists them all.
+ * @param {Host[]} hosts
+ * @param {number} listed
+ */
+function describeProjectTotal(hosts, listed) {
+	let shared = 0; // hosts that share a database report the same projects
+	let separate = 0;
+	for (const { status } of hosts) {
+		if (!status) continue;
+		if (status.address) shared = Math.max(shared, status.project_count);
+		else separate += status.project_count;
+	}
+	const total = shared + separate;
+	return total > listed ? `There are ${total.toLocaleString('en')}. Projects with problems are listed first, then the busiest and the largest.` : '';
+}
 
-async function look() {
-	const text = find.value.trim();
+const searchField = /** @type {HTMLInputElement} */ (byId('find'));
+const searchText = () => searchField.value.trim();
+
+async function showSearchResults() {
+	const text = searchText();
 	/** @type {{projects: Project[]}} */
-	const { projects } = await ask(`/data/projects?find=${encodeURIComponent(text)}`);
-	if (text === find.value.trim()) showProjects(projects, 'No host has such a project.'); // or a later answer counts
+	const { projects } = await fetchData(`/data/projects?find=${encodeURIComponent(text)}`);
+	if (text !== searchText()) return; // the user has changed the search meanwhile
+	showProjects(projects, 'No host has such a project.');
 }
 
 export async function showFunctions() {
 	/** @type {{hosts: Host[], projects: Project[], refusals: Refusal[]}} */
-	const { hosts, projects, refusals } = await ask('/data/functions');
-	part('projects').hidden = !hosts.length;
+	const { hosts, projects, refusals } = await fetchData('/data/functions');
+	byId('projects').hidden = !hosts.length;
 	if (!hosts.length) {
-		tile(el('p', 'quiet', 'No function host is configured.'));
-		fill('hosts', el('p', 'card', 'To see function hosts, their projects and calls, start the command with ', el('code', '', '--functions http://ADMIN-ADDRESS'), ' for each.'));
+		updateTile(el('p', 'quiet', 'No function host is configured.'));
+		const flag = el('code', '', '--functions http://ADMIN-ADDRESS');
+		updateSection('hosts', el('p', 'card', 'To see function hosts, their projects and calls, start the command with ', flag, ' for each.'));
 		return;
 	}
+
 	showHosts(hosts);
 	showCalls(hosts, refusals, projects);
-	part('total').textContent = totalOf(hosts, projects.length);
-	if (find.value.trim()) await look();
-	else showProjects(projects, hosts.every((h) => h.status && !h.older) ? 'There is no project.' : 'No project is known, because not every host reports its projects.');
+	byId('total').textContent = describeProjectTotal(hosts, projects.length);
+	if (searchText()) {
+		await showSearchResults();
+		return;
+	}
+	const allHostsReport = hosts.every((host) => host.status && !host.older);
+	showProjects(projects, allHostsReport ? 'There is no project.' : 'No project is known, because not every host reports its projects.');
 }
 
 /**
- * Says how many projects there are, if more than the page shows.
- * @param {Host[]} hosts
- * @param {number} shown
+ * Makes the search field work. When the user pauses typing, refresh receives the function that shows the matching projects.
+ * @param {(show: () => Promise<void>) => unknown} refresh
  */
-function totalOf(hosts, shown) {
-	const counts = hosts.flatMap(({ status: s }) => s ? [{ n: s.project_count, shared: !!s.address }] : []);
-	const total = Math.max(0, ...counts.filter((c) => c.shared).map((c) => c.n)) + counts.reduce((sum, c) => sum + (c.shared ? 0 : c.n), 0); // hosts of one database have the same ones
-	return total > shown ? `There are ${total.toLocaleString('en')}. Projects with problems are listed first, then the busiest and the largest.` : '';
-}
-
-/** @param {(show: () => Promise<void>) => unknown} guarded */
-export function searches(guarded) {
+export function setUpProjectSearch(refresh) {
 	let timer = 0;
-	find.addEventListener('input', () => {
+	searchField.addEventListener('input', () => {
 		clearTimeout(timer);
-		timer = setTimeout(() => guarded(find.value.trim() ? look : showFunctions), 300);
+		timer = setTimeout(() => refresh(searchText() ? showSearchResults : showFunctions), searchDelayMs);
 	});
 }

@@ -1,25 +1,29 @@
 // @ts-check
-// What all parts of the page are made with. Whatever the cluster, hosts or people say becomes text: nothing here makes markup of a string.
+// Helpers that all sections of the page use. Data from the cluster, from hosts and from people always goes into text nodes. Nothing here
+// parses a string as HTML.
 
-/** The address is #SECRET/VIEW/ITEM. Browsers send no fragment to a server. */
+/** @typedef {Node | string} Child A string becomes a text node, and the empty string displays nothing. */
+
+/** Parses the page's address, which has the form #SECRET/VIEW/ITEM. Browsers do not send the fragment to any server. */
 export function route() {
 	const [secret = '', view = '', ...item] = location.hash.slice(1).split('/');
 	return { secret, view, item: item.join('/') };
 }
 
-/** The command that serves this page does not answer. */
-export class Gone extends Error {}
+/** The command that serves this page does not answer, or refuses the page's requests. */
+export class ConsoleUnavailable extends Error {}
 
 /**
+ * Fetches JSON from the command that serves this page. It throws an Error if the command reports a problem instead of the data.
  * @template T
  * @param {string} path
  * @returns {Promise<T>}
  */
-export async function ask(path) {
+export async function fetchData(path) {
 	const reply = await fetch(path, { headers: { Authorization: `Bearer ${route().secret}` } }).catch(() => {
-		throw new Gone("'claviger console' does not answer any more. Start it again, and open the new address.");
+		throw new ConsoleUnavailable("'claviger console' does not answer any more. Start it again, and open the new address.");
 	});
-	if (!reply.ok) throw new Gone(await reply.text());
+	if (!reply.ok) throw new ConsoleUnavailable(await reply.text());
 	/** @type {unknown} */
 	const raw = await reply.json();
 	const data = /** @type {T & {problem?: string}} */ (raw);
@@ -28,151 +32,221 @@ export async function ask(path) {
 }
 
 /** @param {string} id */
-export function part(id) {
+export function byId(id) {
 	const found = document.getElementById(id);
 	if (!found) throw new Error(`the page has no ${id}`);
 	return found;
 }
 
 /**
- * Makes an element. Strings among its children become text.
- * @param {string} name
- * @param {string} look
- * @param {...(Node | string)} children
+ * Creates an element.
+ * @param {string} tag
+ * @param {string} className
+ * @param {...Child} children
  */
-export function el(name, look, ...children) {
-	const e = document.createElement(name);
-	if (look) e.className = look;
-	e.append(...children);
-	return e;
+export function el(tag, className, ...children) {
+	const element = document.createElement(tag);
+	if (className) element.className = className;
+	element.append(...children);
+	return element;
 }
 
 /**
- * Marks what keeps its focus, or stays open, when the page shows newer data.
+ * Gives an element a key, by which updateSection restores its focus, its scroll position and whether it is open.
  * @template {HTMLElement} E
  * @param {string} key
- * @param {E} e
+ * @param {E} element
  */
-export function keep(key, e) {
-	e.dataset['key'] = key;
-	return e;
+export function withKey(key, element) {
+	element.dataset['key'] = key;
+	return element;
 }
 
 /**
- * A link to a view of this page.
- * @param {string} to
+ * Creates a link to a view of this page.
+ * @param {string} target
  * @param {string} text
- * @param {string} look
+ * @param {string} className
  */
-export function link(to, text, look = '') {
-	const a = keep(to, el('a', look, text));
-	a.setAttribute('href', `#${route().secret}/${to}`);
-	return a;
+export function link(target, text, className = '') {
+	const anchor = withKey(target, el('a', className, text));
+	anchor.setAttribute('href', `#${route().secret}/${target}`);
+	return anchor;
 }
 
+/** @param {HTMLElement} section */
+const keyedElements = (section) => /** @type {HTMLElement[]} */ ([...section.querySelectorAll('[data-key]')]);
+
+/** @param {HTMLElement} element */
+const keyOf = (element) => element.dataset['key'];
+
 /**
- * Shows newer data in a part of the page. It keeps the focus there, and waits while somebody copies text.
+ * Replaces the content of a section, and preserves the state of its elements that have a key. It changes nothing while the user has
+ * selected text in the section, so that the text can be copied.
  * @param {string} id
- * @param {...(Node | string)} children
+ * @param {...Child} children
  */
-export function fill(id, ...children) {
-	const place = part(id), fresh = el('div', '', ...children), old = el('div', ''), selected = getSelection();
-	if (selected && !selected.isCollapsed && place.contains(selected.anchorNode)) return;
-	const marked = () => /** @type {HTMLElement[]} */ ([...place.querySelectorAll('[data-key]')]);
-	const open = new Set(marked().filter((e) => e instanceof HTMLDetailsElement && e.open).map((e) => e.dataset['key']));
-	for (const e of fresh.querySelectorAll('details')) e.open = e.open || open.has(e.dataset['key']);
-	old.append(...[...place.childNodes].map((n) => n.cloneNode(true)));
-	if (fresh.isEqualNode(old)) return;
-	const focused = marked().findLast((e) => e.contains(document.activeElement))?.dataset['key'];
-	const scrolled = new Map(marked().map((e) => [e.dataset['key'], e.scrollTop]));
-	place.replaceChildren(...fresh.childNodes);
-	for (const e of marked()) e.scrollTop = scrolled.get(e.dataset['key']) ?? 0;
-	const again = focused ? marked().find((e) => e.dataset['key'] === focused) : undefined;
-	(again?.querySelector('summary') ?? again)?.focus({ preventScroll: true });
+export function updateSection(id, ...children) {
+	const section = byId(id);
+	const fresh = el('div', '', ...children);
+	const selection = getSelection();
+	if (selection && !selection.isCollapsed && section.contains(selection.anchorNode)) return;
+
+	const oldElements = keyedElements(section);
+	const openKeys = new Set(oldElements.filter((e) => e instanceof HTMLDetailsElement && e.open).map(keyOf));
+	for (const details of fresh.querySelectorAll('details')) {
+		if (openKeys.has(keyOf(details))) details.open = true;
+	}
+
+	const current = el('div', '');
+	for (const node of section.childNodes) current.append(node.cloneNode(true));
+	if (fresh.isEqualNode(current)) return;
+
+	const focused = oldElements.findLast((e) => e.contains(document.activeElement));
+	const focusedKey = focused && keyOf(focused);
+	const scrollPositions = new Map(oldElements.map((e) => [keyOf(e), e.scrollTop]));
+	section.replaceChildren(...fresh.childNodes);
+
+	const newElements = keyedElements(section);
+	for (const e of newElements) e.scrollTop = scrollPositions.get(keyOf(e)) ?? 0;
+	if (focusedKey) {
+		const successor = newElements.find((e) => keyOf(e) === focusedKey);
+		const focusTarget = successor?.querySelector('summary') ?? successor;
+		focusTarget?.focus({ preventScroll: true });
+	}
 }
 
 /**
- * A table, whose rows are cards on a narrow screen. The roles are said again because browsers forget them there.
- * @param {string} title
- * @param {string[]} heads
- * @param {(Node | string)[][]} rows
+ * @param {string} tag
+ * @param {string} role
+ * @param {...Child} children
  */
-export function table(title, heads, rows) {
-	/** @type {(name: string, role: string, ...children: (Node | string)[]) => HTMLElement} */
-	const as = (name, role, ...children) => {
-		const e = el(name, '', ...children);
-		e.setAttribute('role', role);
-		return e;
-	};
-	const body = rows.map((cells) => as('tr', 'row', ...cells.map((c, i) => {
-		const cell = as('td', 'cell', el('div', '', c));
-		if (heads[i]) cell.dataset['head'] = heads[i];
+function withRole(tag, role, ...children) {
+	const element = el(tag, '', ...children);
+	element.setAttribute('role', role);
+	return element;
+}
+
+/**
+ * Creates a table. On a narrow screen the style sheet displays each row as a card, and browsers then drop the implicit ARIA roles. So
+ * every element states its role.
+ * @param {string} caption
+ * @param {string[]} headings
+ * @param {Child[][]} rows
+ */
+export function table(caption, headings, rows) {
+	/** @type {(content: Child, column: number) => HTMLElement} */
+	const bodyCell = (content, column) => {
+		const cell = withRole('td', 'cell', el('div', '', content));
+		if (headings[column]) cell.dataset['head'] = headings[column];
 		return cell;
-	})));
-	return as('table', 'table', ...(title ? [el('caption', '', title)] : []),
-		as('thead', 'rowgroup', as('tr', 'row', ...heads.map((h) => as('th', 'columnheader', h)))), as('tbody', 'rowgroup', ...body));
+	};
+	const headRow = withRole('tr', 'row', ...headings.map((heading) => withRole('th', 'columnheader', heading)));
+	const bodyRows = rows.map((cells) => withRole('tr', 'row', ...cells.map(bodyCell)));
+
+	const result = withRole('table', 'table');
+	if (caption) result.append(el('caption', '', caption));
+	result.append(withRole('thead', 'rowgroup', headRow), withRole('tbody', 'rowgroup', ...bodyRows));
+	return result;
 }
 
-/** @param {Record<string, Node | string>} values */
-export const facts = (values) => el('dl', '', ...Object.entries(values).flatMap(([name, value]) => [el('dt', '', name), el('dd', '', value)]));
+/** @param {Record<string, Child>} values */
+export function definitionList(values) {
+	const result = el('dl', '');
+	for (const [name, value] of Object.entries(values)) result.append(el('dt', '', name), el('dd', '', value));
+	return result;
+}
 
-/** @param {(Node | string)[]} lines */
-export const list = (lines) => el('ul', '', ...lines.map((line) => el('li', '', line)));
+/** @param {Child[]} items */
+export const list = (items) => el('ul', '', ...items.map((item) => el('li', '', item)));
 
 /**
- * An id that is cut on the screen, and whole where somebody copies it.
+ * Creates an expandable element that stays open when its section is updated.
+ * @param {string} key
+ * @param {string} summary
+ * @param {Child} content
+ */
+export const expandable = (key, summary, content) => withKey(key, el('details', '', el('summary', '', summary), content));
+
+/** @param {string} text */
+export const codeBlock = (text) => el('pre', '', el('code', '', text));
+
+/**
+ * Displays an id or hash. The style sheet truncates a long one, but copying it gives the whole text.
  * @param {string} text
  */
-export const short = (text) => el('code', text.length > 20 ? 'short' : '', text);
+export const shortID = (text) => el('code', text.length > 20 ? 'short' : '', text);
 
 /**
- * A sentence whose hashes and fingerprints are cut. The name of an approver moves before the fingerprint.
+ * Displays a sentence with its hashes and SSH fingerprints truncated. It moves an approver's name in front of the fingerprint.
  * @param {string} text
  */
-export const prose = (text) => el('span', '', ...text.replace(/^approver +(SHA256:\S+) (.+)$/, 'approver $2, $1')
-	.split(/(\b[0-9a-f]{40,}\b|(?<=\bSHA256:)[\w+/]{43})/).map((piece, i) => i % 2 ? short(piece) : piece));
-
-/**
- * A value, with a remark below it.
- * @param {Node | string} value
- * @param {Node | string} remark
- */
-export const remarked = (value, remark) => el('div', '', value, el('div', 'quiet', remark));
-
-/** @param {string | undefined} time */
-export const when = (time) => time ? `${new Date(time).toISOString().slice(0, 16).replace('T', ' ')} UTC` : '';
-
-/** @param {number} ms */
-export function span(ms) {
-	const s = Math.round(ms / 1000);
-	if (ms < 1000) return `${Math.round(ms)} ms`;
-	if (s < 120) return `${s} s`;
-	if (s < 7200) return `${Math.round(s / 60)} min`;
-	return s < 172_800 ? `${Math.round(s / 3600)} h` : `${Math.round(s / 86_400)} days`;
+export function withShortIDs(text) {
+	const reordered = text.replace(/^approver +(SHA256:\S+) (.+)$/, 'approver $2, $1');
+	// split puts the hashes and fingerprints at the odd indices.
+	const pieces = reordered.split(/(\b[0-9a-f]{40,}\b|(?<=\bSHA256:)[\w+/]{43})/);
+	return el('span', '', ...pieces.map((piece, i) => i % 2 === 1 ? shortID(piece) : piece));
 }
 
 /**
- * Says how long ago, or in how long, something is.
+ * Displays a value with a remark below it.
+ * @param {Child} value
+ * @param {Child} remark
+ */
+export const withRemark = (value, remark) => el('div', '', value, el('div', 'quiet', remark));
+
+/**
+ * Formats a time as in "2026-01-31 12:00 UTC".
  * @param {string | undefined} time
  */
-export function ago(time) {
-	if (!time) return '';
-	const ms = Date.now() - Date.parse(time);
-	return Math.abs(ms) < 10_000 ? 'now' : ms > 0 ? `${span(ms)} ago` : `in ${span(-ms)}`;
-}
+export const formatTime = (time) => time ? `${new Date(time).toISOString().slice(0, 16).replace('T', ' ')} UTC` : '';
 
-/** @param {number} n */
-export function bytes(n) {
-	for (const unit of ['bytes', 'KiB', 'MiB']) {
-		if (n < 1024) return `${n < 10 && unit !== 'bytes' ? n.toFixed(1) : Math.round(n)} ${unit}`;
-		n /= 1024;
-	}
-	return `${n.toFixed(1)} GiB`;
+/**
+ * Formats the time of day as in "12:00:00 UTC".
+ * @param {Date} date
+ */
+export const formatTimeOfDay = (date) => `${date.toISOString().slice(11, 19)} UTC`;
+
+/** @param {number} ms */
+export function formatDuration(ms) {
+	const minute = 60;
+	const hour = 60 * minute;
+	const day = 24 * hour;
+	const seconds = Math.round(ms / 1000);
+	if (ms < 1000) return `${Math.round(ms)} ms`;
+	if (seconds < 2 * minute) return `${seconds} s`;
+	if (seconds < 2 * hour) return `${Math.round(seconds / minute)} min`;
+	if (seconds < 2 * day) return `${Math.round(seconds / hour)} h`;
+	return `${Math.round(seconds / day)} days`;
 }
 
 /**
- * @param {number} n
- * @param {string} one
- * @param {string} many
+ * Formats a time relative to the present, as in "5 min ago" or "in 3 h".
+ * @param {string | undefined} time
  */
-export const count = (n, one, many) => `${n.toLocaleString('en')} ${n === 1 ? one : many}`;
+export function formatRelativeTime(time) {
+	if (!time) return '';
+	const ageMs = Date.now() - Date.parse(time);
+	if (Math.abs(ageMs) < 10_000) return 'now';
+	return ageMs > 0 ? `${formatDuration(ageMs)} ago` : `in ${formatDuration(-ageMs)}`;
+}
+
+/** @param {number} size */
+export function formatBytes(size) {
+	for (const unit of ['bytes', 'KiB', 'MiB']) {
+		if (size < 1024) {
+			const showsFraction = size < 10 && unit !== 'bytes';
+			return `${showsFraction ? size.toFixed(1) : Math.round(size)} ${unit}`;
+		}
+		size /= 1024;
+	}
+	return `${size.toFixed(1)} GiB`;
+}
+
+/**
+ * Formats a number, followed by the singular or the plural.
+ * @param {number} n
+ * @param {string} singular
+ * @param {string} plural
+ */
+export const formatCount = (n, singular, plural) => `${n.toLocaleString('en')} ${n === 1 ? singular : plural}`;

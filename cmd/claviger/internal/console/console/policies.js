@@ -1,143 +1,306 @@
 // @ts-check
-// The policies of the teams, and what their open changes would do.
-import { code } from './cluster.js';
-import { ask, count, el, facts, fill, link, list, part, prose, route, short, table, when } from './page.js';
+// The view of the teams' policies, with the effects that their open proposals would have.
+import { describeBuild } from './cluster.js';
+import {
+	byId, codeBlock, definitionList, el, fetchData, formatCount, formatTime, link, list, route, shortID, table, updateSection, withShortIDs,
+} from './page.js';
 
 /** @typedef {import('./cluster.js').Build} Build */
 /** @typedef {{clause: string, alternative?: string, want: string, got: string}} Failure */
-/** @typedef {Build & {tcb_status: string, last: string, releases: number, svn?: number, failures?: Failure[]}} Evidence */
-/** @typedef {{lose: Evidence[], gain: Evidence[], keep: Evidence[], more: number, missing?: string[]}} Trial */
-/** @typedef {{kind: string, statement: string, says: string[], signed: string[], rejected?: string[], expires?: string, accepts_backup?: boolean, time?: string, number?: number}} LifeEvent */
-/** @typedef {{id: string, name: string, constraint: string, counter: number, retired: number, says: string[], document: {certificates?: {dns?: string[], lifetime?: string}}, history: LifeEvent[], open: LifeEvent[]}} Policy */
-/** @typedef {{versions: {counter: number, state: string, holders: string[]}[], more_holders?: number, uses: (Build & {counter: number, day: string})[]}} Inventory */
-/** @typedef {{list: {name: string, version: number, size?: number, time?: string, writers?: string[], deleted?: boolean}[], warning?: string}} Secrets */
-/** @typedef {{id: string, name: string, open: number, counter: number, accepted: number}} PolicyLine */
+/** @typedef {Build & {tcb_status: string, last: string, releases: number, svn?: number, failures?: Failure[]}} Workload */
+/**
+ * @typedef {object} Effect The workloads that would lose, gain or keep access if a proposal were accepted.
+ * @property {Workload[]} lose
+ * @property {Workload[]} gain
+ * @property {Workload[]} keep
+ * @property {number} more
+ * @property {string[]} [missing] The nodes that did not answer.
+ */
+/**
+ * @typedef {object} Statement An accepted statement of a policy, or an open proposal.
+ * @property {string} kind
+ * @property {string} statement Its id.
+ * @property {string[]} says The lines that describe it.
+ * @property {string[]} signed
+ * @property {string[]} [rejected]
+ * @property {string} [expires]
+ * @property {boolean} [accepts_backup]
+ * @property {string} [time]
+ * @property {number} [number]
+ */
+/**
+ * @typedef {object} Policy
+ * @property {string} id
+ * @property {string} name
+ * @property {string} constraint
+ * @property {number} counter
+ * @property {number} retired
+ * @property {string[]} says The lines that describe it.
+ * @property {{certificates?: {dns?: string[], lifetime?: string}}} document
+ * @property {Statement[]} history
+ * @property {Statement[]} open
+ */
+/**
+ * @typedef {object} Inventory The key versions of a policy, and the builds that have obtained them.
+ * @property {{counter: number, state: string, holders: string[]}[]} versions
+ * @property {number} [more_holders]
+ * @property {(Build & {counter: number, day: string})[]} uses
+ */
+/** @typedef {{name: string, version: number, size?: number, time?: string, writers?: string[], deleted?: boolean}} Secret */
+/** @typedef {{list: Secret[], warning?: string}} Secrets */
+/**
+ * @typedef {object} PolicyDetails Each field that ends in _problem says why the field before it is missing.
+ * @property {Policy} policy
+ * @property {Record<string, Effect>} effects The effect of each open proposal, by its id.
+ * @property {string} [effects_problem]
+ * @property {Inventory} [inventory]
+ * @property {string} [inventory_problem]
+ * @property {Secrets} [secrets]
+ * @property {string} [secrets_problem]
+ * @property {string} same_cluster The flags that make a command use the same cluster as the console.
+ */
+/** @typedef {{id: string, name: string, open: number, counter: number, accepted: number}} PolicySummary */
+/** @typedef {{team: string, policies: PolicySummary[] | null, problem?: string}} Team */
 
-let first = '', shown = '';
+/** The name of the first policy that waits for approvals, or else of the first policy. */
+let defaultPolicy = '';
+let displayedPolicy = '';
 
-/** The policy in the address, or else the first one that waits for approvals. */
-const chosen = () => route().item || first;
+const selectedPolicy = () => route().item || defaultPolicy;
 
-export async function showPolicies() {
-	/** @type {{teams: {team: string, policies: PolicyLine[] | null, problem?: string}[]}} */
-	const { teams } = await ask('/data/policies');
-	const all = teams.flatMap((t) => t.policies ?? []);
-	first = (all.find((p) => p.open) ?? all[0])?.name ?? '';
-	fill('policies', teams.length ? '' : el('div', 'card', el('p', '', 'Policies are shown to the members of their team and to their approvers. Start the console with your team and your SSH key:'),
-		el('pre', '', el('code', '', 'claviger console --team TEAM --key ~/.ssh/id_ed25519'))),
-	...teams.flatMap((t) => [
-		el('h2', '', `Team ${t.team}`),
-		t.problem ? el('p', 'bad', t.problem) : !t.policies?.length ? el('p', 'card quiet', 'The team has no policy that your key may read.')
-			: table('', ['policy', 'open changes', 'statements', 'key version'], t.policies.map((p) => [
-				link(`policies/${p.name}`, p.name), p.open ? el('span', 'care', String(p.open)) : 'none', String(p.accepted), String(p.counter)])),
-	]));
+/** @param {Team} team */
+function policyTable({ policies, problem }) {
+	if (problem) return el('p', 'bad', problem);
+	if (!policies?.length) return el('p', 'card quiet', 'The team has no policy that your key may read.');
+	const rows = policies.map((policy) => [
+		link(`policies/${policy.name}`, policy.name),
+		policy.open ? el('span', 'care', String(policy.open)) : 'none',
+		String(policy.accepted),
+		String(policy.counter),
+	]);
+	return table('', ['policy', 'open changes', 'statements', 'key version'], rows);
 }
 
-export async function showChosenPolicy() {
-	const name = chosen();
-	if (name !== shown) { // another policy must not stay under this address
-		part('policy').replaceChildren();
-		delete part('policy').dataset['at'];
+export async function showPolicies() {
+	/** @type {{teams: Team[]}} */
+	const { teams } = await fetchData('/data/policies');
+	const policies = teams.flatMap((team) => team.policies ?? []);
+	const first = policies.find((policy) => policy.open) ?? policies[0];
+	defaultPolicy = first?.name ?? '';
+
+	if (!teams.length) {
+		updateSection('policies', el('div', 'card',
+			el('p', '', 'Policies are shown to the members of their team and to their approvers. Start the console with your team and your SSH key:'),
+			codeBlock('claviger console --team TEAM --key ~/.ssh/id_ed25519')));
+		return;
 	}
-	shown = name;
+	updateSection('policies', ...teams.flatMap((team) => [el('h2', '', `Team ${team.team}`), policyTable(team)]));
+}
+
+export async function showSelectedPolicy() {
+	const name = selectedPolicy();
+	if (name !== displayedPolicy) {
+		// The previous policy must not stay visible under the address of this one.
+		byId('policy').replaceChildren();
+		delete byId('policy').dataset['at'];
+	}
+	displayedPolicy = name;
 	if (name) await showPolicy(name);
+}
+
+/** Matches the name of a measurement and its value. */
+const measurementPattern = /\b([A-Z][A-Z0-9_]+|enclave) ([0-9a-f]{64,})\b/g;
+
+/**
+ * Returns the measurements in a line, each as "NAME VALUE".
+ * @param {string} line
+ */
+const measurementsOf = (line) => [...line.match(measurementPattern) ?? []];
+
+/**
+ * For a line that allows a build, returns the measurements of the revoked build that it replaces, and vice versa. That build has the same
+ * registers, and the most values in common. The result is empty if there is no such build.
+ *
+ * The comparison must be with a single build. Otherwise a new combination of the values of several builds would look unchanged.
+ * @param {string} line
+ * @param {string[]} lines
+ */
+function counterpartOf(line, lines) {
+	let oppositeVerb;
+	if (line.startsWith('allows ')) oppositeVerb = 'revokes ';
+	else if (line.startsWith('revokes ')) oppositeVerb = 'allows ';
+	else return [];
+
+	const own = measurementsOf(line);
+	const registersOf = (/** @type {string[]} */ build) => build.map((measurement) => measurement.split(' ')[0]).join();
+	const valuesInCommon = (/** @type {string[]} */ build) => build.filter((measurement) => own.includes(measurement)).length;
+	const candidates = lines
+		.filter((other) => other.startsWith(oppositeVerb))
+		.map(measurementsOf)
+		.filter((build) => registersOf(build) === registersOf(own));
+	candidates.sort((a, b) => valuesInCommon(b) - valuesInCommon(a));
+	return candidates[0] ?? [];
+}
+
+/**
+ * Displays a line with each measurement in its own row, and marks those that differ from the counterpart's.
+ * @param {string} line
+ * @param {string[]} counterpart
+ * @param {boolean} fullHashes
+ */
+function compareMeasurements(line, counterpart, fullHashes) {
+	const result = el('span', '');
+	const pieces = line.split(measurementPattern); // text, name, value, text, and so on
+	for (let i = 0; i < pieces.length; i += 3) {
+		const [text = '', name, value = ''] = pieces.slice(i, i + 3);
+		result.append(text);
+		if (name === undefined) break;
+		if (counterpart.includes(`${name} ${value}`)) result.append(el('div', 'quiet', `${name} `, shortID(value), ' unchanged'));
+		else result.append(el('div', '', el('mark', '', `${name} differs`), ' ', fullHashes ? el('code', '', value) : shortID(value)));
+	}
+	return result;
+}
+
+/**
+ * Lists the lines that describe a change. If the change replaces a build, it marks the measurements that differ.
+ * @param {string[]} lines
+ * @param {boolean} fullHashes Set for an open proposal, because approvers must see whole hashes.
+ */
+export function changeList(lines, fullHashes) {
+	return list(lines.map((line) => {
+		const counterpart = counterpartOf(line, lines);
+		if (counterpart.length) return compareMeasurements(line, counterpart, fullHashes);
+		return fullHashes ? line : withShortIDs(line);
+	}));
+}
+
+/** @param {Workload} workload */
+function workloadItem(workload) {
+	const { svn, tcb_status: status, releases, last, failures } = workload;
+	const version = svn === undefined ? '' : `, security version ${svn}`;
+	const reasons = (failures ?? []).map(({ alternative, clause, want, got }) => withShortIDs(`${alternative ?? ''} ${clause}: want ${want}, got ${got}`));
+	return el('li', '', describeBuild(workload), `${version}, TCB ${status}, releases: ${releases}, the last at ${formatTime(last)}`, list(reasons));
 }
 
 /**
  * @param {string} title
- * @param {string} look
- * @param {Evidence[]} evidence
+ * @param {string} className
+ * @param {Workload[]} workloads
  */
-function affected(title, look, evidence) {
-	if (!evidence.length) return '';
-	return el('div', '', el('strong', look, title), el('ul', '', ...evidence.map((w) => el('li', '', code(w),
-		`${w.svn === undefined ? '' : `, security version ${w.svn}`}, TCB ${w.tcb_status}, releases: ${w.releases}, the last at ${when(w.last)}`,
-		list((w.failures ?? []).map((f) => prose(`${f.alternative ?? ''} ${f.clause}: want ${f.want}, got ${f.got}`)))))));
+function workloadGroup(title, className, workloads) {
+	if (!workloads.length) return '';
+	return el('div', '', el('strong', className, title), el('ul', '', ...workloads.map(workloadItem)));
 }
 
-const measurement = /\b([A-Z][A-Z0-9_]+|enclave) ([0-9a-f]{64,})\b/g;
-
-/** @param {string} line */
-const measurementsOf = (line) => [...line.match(measurement) ?? []];
-
-/**
- * The measurements of the one build that a line replaces, or is replaced by. That build has the same registers, and most values in common.
- * A comparison with several builds at once would call a new combination of their values unchanged.
- * @param {string} line
- * @param {string[]} says
- */
-function nearestBuild(line, says) {
-	const opposite = line.startsWith('allows ') ? 'revokes ' : line.startsWith('revokes ') ? 'allows ' : '', own = measurementsOf(line);
-	const registers = (/** @type {string[]} */ build) => build.map((m) => m.split(' ')[0]).join();
-	const common = (/** @type {string[]} */ build) => build.filter((m) => own.includes(m)).length;
-	return says.filter((other) => opposite && other.startsWith(opposite)).map(measurementsOf)
-		.filter((build) => registers(build) === registers(own)).sort((a, b) => common(b) - common(a))[0] ?? [];
+/** @param {Effect} effect */
+function describeEffect({ lose, gain, keep, missing }) {
+	const parts = [workloadGroup('LOSES access', 'bad', lose), workloadGroup('Gains access', 'good', gain), workloadGroup('Keeps access', '', keep)];
+	if (missing) return [...parts, el('p', 'bad', `No answer from ${missing.join(', ')}: workloads that obtained keys there may also lose access.`)];
+	if (!lose.length && !gain.length && !keep.length) return ['No workload has obtained keys of this policy since the nodes started.'];
+	return parts;
 }
 
 /**
- * The lines of a change. If it replaces a build, each measurement gets a line, and those that differ are marked.
- * @param {string[]} says
- * @param {boolean} whole Approvers must see whole hashes.
+ * @param {Statement} proposal
+ * @param {PolicyDetails} details
  */
-export function changeList(says, whole) {
-	return list(says.map((line) => {
-		const other = nearestBuild(line, says);
-		if (!other.length) return whole ? line : prose(line);
-		const pieces = line.split(measurement); // text, name, value, text, and so on
-		return el('span', '', ...pieces.map((piece, i) => {
-			if (i % 3 !== 1) return i % 3 ? '' : piece;
-			const value = pieces[i + 1] ?? '';
-			return other.includes(`${piece} ${value}`) ? el('div', 'quiet', `${piece} `, short(value), ' unchanged')
-				: el('div', '', el('mark', '', `${piece} differs`), ' ', whole ? el('code', '', value) : short(value));
-		}));
-	}));
+function proposalCard(proposal, { policy, effects, same_cluster: clusterFlags }) {
+	const effect = effects[proposal.statement];
+	let signatures = `Signed by ${proposal.signed.join(', ') || 'nobody'}.`;
+	if (proposal.rejected?.length) signatures += ` Rejected by ${proposal.rejected.join(', ')}.`;
+	const command = proposal.accepts_backup
+		? `claviger policy registers ${policy.name} --accept-all BACKUP --key YOUR_KEY`
+		: `claviger policy approve ${policy.name} --proposal ${proposal.statement} --key YOUR_KEY`;
+	return el('div', 'card waiting',
+		el('h3', '', `Waiting: ${proposal.kind}, until ${proposal.expires ?? ''}`),
+		changeList(proposal.says, true),
+		el('p', '', withShortIDs(signatures)),
+		...(effect ? describeEffect(effect) : []),
+		el('p', 'label', 'To approve it'),
+		codeBlock(command + clusterFlags));
 }
 
 /**
- * The builds that got keys of a counter. Counter 0 stands for secrets and certificates.
+ * Lists the builds that have obtained keys of one version. Version 0 stands for secrets and certificates.
  * @param {Inventory} inventory
- * @param {number} counter
+ * @param {number} version
  */
-function builds(inventory, counter) {
-	const uses = inventory.uses.filter((u) => u.counter === counter).toReversed();
-	return uses.length ? list(uses.map((u) => el('span', '', `last on ${u.day}: `, code(u)))) : 'none';
+function buildsThatUsed(inventory, version) {
+	const uses = inventory.uses.filter((use) => use.counter === version).toReversed();
+	if (!uses.length) return 'none';
+	return list(uses.map((use) => el('span', '', `last on ${use.day}: `, describeBuild(use))));
 }
 
-/** @param {Inventory} inventory */
-const versionTable = (inventory) => [
-	table('', ['version', 'state', 'holders', 'builds that got keys'], inventory.versions.toReversed().map((v) => [
-		`Version ${v.counter}`, el('span', v.state === 'disabled' ? 'word care' : 'word', v.state), v.holders.length ? list(v.holders.map(prose)) : 'none', builds(inventory, v.counter)])),
-	inventory.more_holders ? el('p', 'care', `${inventory.more_holders} more holders are not shown.`) : ''];
+/** @param {PolicyDetails} details */
+function describeKeyVersions({ inventory, inventory_problem: problem }) {
+	if (!inventory) return [el('p', 'card quiet', `The holders are not shown: ${problem ?? ''}`)];
+	const rows = inventory.versions.toReversed().map(({ counter, state, holders }) => [
+		`Version ${counter}`,
+		el('span', state === 'disabled' ? 'word care' : 'word', state),
+		holders.length ? list(holders.map(withShortIDs)) : 'none',
+		buildsThatUsed(inventory, counter),
+	]);
+	return [
+		table('', ['version', 'state', 'holders', 'builds that got keys'], rows),
+		inventory.more_holders ? el('p', 'care', `${inventory.more_holders} more holders are not shown.`) : '',
+	];
+}
 
-/** @param {Secrets} secrets */
-const secretTable = (secrets) => [secrets.warning ? el('p', 'bad', secrets.warning) : '',
-	secrets.list.length ? table('', ['name', 'version', 'size', 'written', 'signed by'], secrets.list.map((s) => [
-		s.name, String(s.version), s.deleted ? el('span', 'care', 'deleted') : count(s.size ?? 0, 'byte', 'bytes'), when(s.time), list((s.writers ?? []).map(prose))]))
-		: el('p', 'card quiet', 'The policy has no secrets.')];
+/** @param {PolicyDetails} details */
+function describeSecrets({ secrets, secrets_problem: problem }) {
+	if (!secrets) return [el('p', 'card quiet', `The secrets are not shown: ${problem ?? ''}`)];
+	const rows = secrets.list.map((secret) => [
+		secret.name,
+		String(secret.version),
+		secret.deleted ? el('span', 'care', 'deleted') : formatCount(secret.size ?? 0, 'byte', 'bytes'),
+		formatTime(secret.time),
+		list((secret.writers ?? []).map(withShortIDs)),
+	]);
+	return [
+		secrets.warning ? el('p', 'bad', secrets.warning) : '',
+		rows.length ? table('', ['name', 'version', 'size', 'written', 'signed by'], rows) : el('p', 'card quiet', 'The policy has no secrets.'),
+	];
+}
+
+/** @param {PolicyDetails} details */
+function certificatesCard({ policy, inventory }) {
+	const { certificates } = policy.document;
+	const card = el('div', 'card', definitionList({ 'DNS names': certificates?.dns?.join(', ') ?? 'none', Lifetime: certificates?.lifetime ?? '24h' }));
+	if (inventory) card.append(el('p', 'label', 'Builds that got certificates or secrets'), buildsThatUsed(inventory, 0));
+	card.append(el('p', 'quiet', 'The cluster keeps no list of certificates. The view ', link('activity', 'Activity'), ' has the newest ones.'));
+	return card;
+}
+
+/** @param {Statement[]} history */
+function historyTable(history) {
+	const rows = history.toReversed().map(({ number, kind, time, says, signed }) => [
+		`${number ?? ''} ${kind}`,
+		formatTime(time),
+		changeList(says, false),
+		withShortIDs(signed.join(', ')),
+	]);
+	return table('', ['statement', 'when', 'what', 'signed by'], rows);
+}
 
 /** @param {string} name */
 async function showPolicy(name) {
-	/** @type {{policy: Policy, effects: Record<string, Trial>, effects_problem?: string, inventory?: Inventory, inventory_problem?: string, secrets?: Secrets, secrets_problem?: string, same_cluster: string}} */
-	const { policy: p, effects, effects_problem: problem, inventory, inventory_problem: noInventory, secrets, secrets_problem: noSecrets, same_cluster: sameCluster }
-		= await ask(`/data/policies/${name.split('/').map(encodeURIComponent).join('/')}`);
-	if (name !== chosen()) return; // a later answer counts
-	const waiting = p.open.map((o) => {
-		const effect = effects[o.statement];
-		return el('div', 'card waiting', el('h3', '', `Waiting: ${o.kind}, until ${o.expires ?? ''}`), changeList(o.says, true),
-			el('p', '', prose(`Signed by ${o.signed.join(', ') || 'nobody'}.${o.rejected?.length ? ` Rejected by ${o.rejected.join(', ')}.` : ''}`)),
-			...(effect ? [affected('LOSES access', 'bad', effect.lose), affected('Gains access', 'good', effect.gain), affected('Keeps access', '', effect.keep),
-				effect.missing ? el('p', 'bad', `No answer from ${effect.missing.join(', ')}: workloads that obtained keys there may also lose access.`)
-					: effect.lose.length + effect.gain.length + effect.keep.length ? '' : 'No workload has obtained keys of this policy since the nodes started.'] : []),
-			el('p', 'label', 'To approve it'), el('pre', '', el('code', '', o.accepts_backup ? `claviger policy registers ${p.name} --accept-all BACKUP --key YOUR_KEY${sameCluster}`
-				: `claviger policy approve ${p.name} --proposal ${o.statement} --key YOUR_KEY${sameCluster}`)));
-	});
-	fill('policy',
-		el('h2', '', p.name), el('div', 'card', list(p.says.map(prose)), el('p', 'label', 'Constraint for requesting its keys'), el('pre', '', el('code', '', p.constraint))),
-		...(problem ? [el('p', 'bad', problem)] : []), ...waiting,
-		el('h2', '', 'Key versions'), ...(inventory ? versionTable(inventory) : [el('p', 'card quiet', `The holders are not shown: ${noInventory ?? ''}`)]),
-		el('h2', '', 'Secrets'), ...(secrets ? secretTable(secrets) : [el('p', 'card quiet', `The secrets are not shown: ${noSecrets ?? ''}`)]),
-		el('h2', '', 'Certificates'), el('div', 'card', facts({ 'DNS names': p.document.certificates?.dns?.join(', ') ?? 'none', Lifetime: p.document.certificates?.lifetime ?? '24h' }),
-			...(inventory ? [el('p', 'label', 'Builds that got certificates or secrets'), builds(inventory, 0)] : []),
-			el('p', 'quiet', 'The cluster keeps no list of certificates. The view ', link('activity', 'Activity'), ' has the newest ones.')),
-		el('h2', '', 'History'), table('', ['statement', 'when', 'what', 'signed by'], p.history.toReversed().map((e) => [`${e.number ?? ''} ${e.kind}`, when(e.time), changeList(e.says, false), prose(e.signed.join(', '))])));
+	const path = name.split('/').map(encodeURIComponent).join('/');
+	/** @type {PolicyDetails} */
+	const details = await fetchData(`/data/policies/${path}`);
+	if (name !== selectedPolicy()) return; // the user has selected another policy meanwhile
+
+	const { policy, effects_problem: effectsProblem } = details;
+	updateSection('policy',
+		el('h2', '', policy.name),
+		el('div', 'card', list(policy.says.map(withShortIDs)), el('p', 'label', 'Constraint for requesting its keys'), codeBlock(policy.constraint)),
+		effectsProblem ? el('p', 'bad', effectsProblem) : '',
+		...policy.open.map((proposal) => proposalCard(proposal, details)),
+		el('h2', '', 'Key versions'),
+		...describeKeyVersions(details),
+		el('h2', '', 'Secrets'),
+		...describeSecrets(details),
+		el('h2', '', 'Certificates'),
+		certificatesCard(details),
+		el('h2', '', 'History'),
+		historyTable(policy.history));
 }

@@ -1,63 +1,133 @@
 // @ts-check
-// The newest releases and refusals.
-import { ago, ask, el, fill, keep, link, prose, short } from './page.js';
+// The lists of the newest key releases and refusals.
+import { codeBlock, el, expandable, fetchData, formatRelativeTime, link, shortID, updateSection, withShortIDs } from './page.js';
 
-/** @typedef {{time: string, by: string, from?: string, kind?: string, calls?: number, key?: string, constraint?: string, project?: string, code?: string, stage?: string, means?: string, reason?: string, build?: string, policy?: string, command?: string, repeats?: number}} Event */
+/**
+ * @typedef {object} Event A key release or a refusal.
+ * @property {string} time
+ * @property {string} by The node or function host that reported the event.
+ * @property {string} [from] The client's address.
+ * @property {string} [kind]
+ * @property {number} [calls]
+ * @property {string} [key]
+ * @property {string} [constraint]
+ * @property {string} [project]
+ * @property {string} [code]
+ * @property {string} [stage]
+ * @property {string} [means] An explanation of the code.
+ * @property {string} [reason]
+ * @property {string} [build] The refused build.
+ * @property {string} [policy] The name of the policy that the constraint refers to.
+ * @property {string} [command] The command that proposes the refused build for that policy.
+ * @property {number} [repeats] The number of older, equal events, which mergeRepeats sets.
+ */
 
-/** @param {Event} e */
-function subject(e) {
-	if (e.project) return [el('strong', '', e.project), ' project', (e.calls ?? 0) > 1 ? `, the last of ${e.calls} refused calls in ten minutes` : ''];
-	const kind = e.kind ?? (e.stage ? 'connection' : 'request');
-	if (!e.constraint) return [el('strong', '', e.from?.replace(/:\d+$/, '') ?? 'A client'), ` ${kind}`];
-	return [el('strong', '', e.key ?? kind), e.key ? ` ${kind}, ` : ', ', e.policy ? `policy ${e.policy}` : short(e.constraint)];
+// How many events the activity view shows before the user expands a list, and how many refusals the overview shows.
+const visibleEvents = 5;
+const refusalsInOverview = 3;
+
+/** Matches the standard introduction of a policy denial, which the list omits. */
+const denialIntroduction = /^policy denied: the evidence is genuine(.*? says what to do;|, but not allowed;?) /;
+
+/** @param {string | undefined} address */
+const withoutPort = (address) => address?.replace(/:\d+$/, '');
+
+/**
+ * Describes what an event is about: a project, a client, or a request under a constraint.
+ * @param {Event} event
+ */
+function describeSubject({ project, calls, kind, stage, constraint, from, key, policy }) {
+	if (project) {
+		const count = (calls ?? 0) > 1 ? `, the last of ${calls} refused calls in ten minutes` : '';
+		return [el('strong', '', project), ' project', count];
+	}
+	const noun = kind ?? (stage ? 'connection' : 'request');
+	if (!constraint) return [el('strong', '', withoutPort(from) ?? 'A client'), ` ${noun}`];
+	return [el('strong', '', key ?? noun), key ? ` ${noun}, ` : ', ', policy ? `policy ${policy}` : shortID(constraint)];
 }
 
 /**
- * @param {Event} e
- * @param {boolean} whole
+ * @param {Event} event
+ * @param {boolean} withDetails
  */
-function item(e, whole) {
-	const time = el('time', 'quiet', ago(e.time));
-	time.title = e.time;
-	time.setAttribute('datetime', e.time);
-	return el('li', '', el('span', '', ...subject(e), e.repeats ? ` (${e.repeats + 1} times)` : ''), time,
-		e.code ? el('p', '', el('code', 'bad', e.code), e.stage ? ` at ${e.stage}` : '', e.means ? ` ${e.means}.` : '') : '',
-		e.build ? el('p', '', 'Refused build: ', prose(e.build.replace(' SEC:STALE', ''))) : '',
-		whole && e.reason ? el('p', '', el('q', '', prose(e.reason.replace(/^policy denied: the evidence is genuine(.*? says what to do;|, but not allowed;?) /, '')))) : '',
-		...(whole && e.command ? [el('p', '', 'If you recognise this build and it should have access, propose it:'), el('pre', '', el('code', '', e.command))] : []),
-		whole ? el('p', 'quiet', `${e.from ? `from ${e.from}, ` : ''}by ${e.by}`) : '');
+function eventItem(event, withDetails) {
+	const { code, stage, means, reason, build, command, from, by, repeats } = event;
+	const time = el('time', 'quiet', formatRelativeTime(event.time));
+	time.title = event.time;
+	time.setAttribute('datetime', event.time);
+
+	const item = el('li', '', el('span', '', ...describeSubject(event), repeats ? ` (${repeats + 1} times)` : ''), time);
+	if (code) item.append(el('p', '', el('code', 'bad', code), stage ? ` at ${stage}` : '', means ? ` ${means}.` : ''));
+	if (build) item.append(el('p', '', 'Refused build: ', withShortIDs(build.replace(' SEC:STALE', ''))));
+	if (!withDetails) return item;
+
+	if (reason) item.append(el('p', '', el('q', '', withShortIDs(reason.replace(denialIntroduction, '')))));
+	if (command) item.append(el('p', '', 'If you recognise this build and it should have access, propose it:'), codeBlock(command));
+	item.append(el('p', 'quiet', from ? `from ${from}, by ${by}` : `by ${by}`));
+	return item;
 }
 
 /**
  * @param {string} key
  * @param {Event[]} events
- * @param {string} none
+ * @param {string} textIfEmpty
  */
-function eventList(key, events, none) {
-	const items = events.map((e) => item(e, true)), more = items.splice(5);
-	return [items.length ? el('ol', 'events', ...items) : el('p', 'card quiet', none),
-		more.length ? keep(key, el('details', '', el('summary', '', `${more.length} older`), el('ol', 'events', ...more))) : ''];
+function eventList(key, events, textIfEmpty) {
+	if (!events.length) return [el('p', 'card quiet', textIfEmpty)];
+	const items = events.map((event) => eventItem(event, true));
+	const parts = [el('ol', 'events', ...items.slice(0, visibleEvents))];
+	const older = items.slice(visibleEvents);
+	if (older.length) parts.push(expandable(key, `${older.length} older`, el('ol', 'events', ...older)));
+	return parts;
 }
 
 /**
- * Merges equal refusals into the newest one, so that a workload that retries does not fill the list.
- * @param {Event[]} events
+ * Merges equal refusals into the newest one, so that a workload that retries does not fill the list. The time, the reporting daemon and
+ * the client's port may differ.
+ * @param {Event[]} events The events, newest first.
  */
 function mergeRepeats(events) {
-	const keys = events.map((e) => JSON.stringify({ ...e, time: '', by: '', from: e.from?.replace(/:\d+$/, '') }));
-	return events.flatMap((e, i) => keys.indexOf(keys[i] ?? '') === i ? [{ ...e, repeats: keys.filter((key) => key === keys[i]).length - 1 }] : []);
+	/** @type {Map<string, Event & {repeats: number}>} */
+	const merged = new Map();
+	for (const event of events) {
+		const identity = JSON.stringify({ ...event, time: '', by: '', from: withoutPort(event.from) });
+		const newest = merged.get(identity);
+		if (newest) newest.repeats++;
+		else merged.set(identity, { ...event, repeats: 0 });
+	}
+	return [...merged.values()];
+}
+
+/** @param {Event[]} refusals */
+function showRefusalsInOverview(refusals) {
+	if (!refusals.length) {
+		updateSection('last-refusals');
+		return;
+	}
+	const items = refusals.slice(0, refusalsInOverview).map((event) => eventItem(event, false));
+	updateSection('last-refusals', el('h2', '', 'Newest refusals'), el('ol', 'events', ...items), link('activity', 'Reasons and remedies', 'more'));
 }
 
 export async function showRecent() {
 	/** @type {{releases: Event[], refusals: Event[], missing: string[], nodes: number}} */
-	const { releases, refusals, missing, nodes } = await ask('/data/recent');
-	const none = missing.length || !nodes ? 'None is known.' : 'None since the daemons started.';
-	fill('recent', ...missing.map((text) => el('p', 'care', text)),
-		nodes ? '' : el('p', '', 'To see key releases and refusals of the nodes, start the console with ', el('code', '', '--node http://ADMIN-ADDRESS'), ' for each node.'),
-		el('h2', '', 'Newest refusals'), ...eventList('refusals', mergeRepeats(refusals), none),
-		el('h2', '', 'Newest key releases'), ...eventList('releases', releases, none),
-		el('p', 'quiet', 'Each list covers the newest 30 events; the overview counts all. A function host reports only the last refusal of each project. A node reports names, builds and failed clauses only on the simulator. ',
+	const { releases, refusals, missing, nodes } = await fetchData('/data/recent');
+	const mergedRefusals = mergeRepeats(refusals);
+	const textIfEmpty = missing.length || !nodes ? 'None is known.' : 'None since the daemons started.';
+
+	const notices = missing.map((text) => el('p', 'care', text));
+	if (!nodes) {
+		const flag = el('code', '', '--node http://ADMIN-ADDRESS');
+		notices.push(el('p', '', 'To see key releases and refusals of the nodes, start the console with ', flag, ' for each node.'));
+	}
+	updateSection('recent',
+		...notices,
+		el('h2', '', 'Newest refusals'),
+		...eventList('refusals', mergedRefusals, textIfEmpty),
+		el('h2', '', 'Newest key releases'),
+		...eventList('releases', releases, textIfEmpty),
+		el('p', 'quiet',
+			'Each list covers the newest 30 events; the overview counts all. A function host reports only the last refusal of each project. ' +
+			'A node reports names, builds and failed clauses only on the simulator. ' +
 			'On hardware they are hidden from its host, and the app gets them in its error. These lists are not attested.'));
-	fill('last-refusals', ...(refusals.length ? [el('h2', '', 'Newest refusals'), el('ol', 'events', ...mergeRepeats(refusals).slice(0, 3).map((e) => item(e, false))),
-		link('activity', 'Reasons and remedies', 'more')] : []));
+	showRefusalsInOverview(mergedRefusals);
 }

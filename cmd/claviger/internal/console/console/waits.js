@@ -1,34 +1,70 @@
 // @ts-check
-// What waits for what: each cause once, with all that waits for it.
-import { ask, count, el, fill, keep, link, part } from './page.js';
+// The summary at the top of the page, and the overview's list of what needs attention. Each cause appears once, with all that it affects.
+import { byId, codeBlock, el, expandable, fetchData, formatCount, link, list, updateSection } from './page.js';
 
-/** @typedef {{grade: 'stops' | 'harms' | 'asks', what: string, why?: string, for?: string[], do?: string, command?: string}} Wait */
+/**
+ * @typedef {object} Wait One cause that needs attention.
+ * @property {'stops' | 'harms' | 'asks'} grade A fault, a risk, or an open approval.
+ * @property {string} what
+ * @property {string} [why]
+ * @property {string[]} [for] What the cause affects.
+ * @property {string} [do] What the user should do.
+ * @property {string} [command]
+ */
 
-const shown = 6; // of those who wait for one cause
+/** How many affected items a card shows before the user expands the list. */
+const visibleAffected = 6;
 
-/** @param {Wait} w */
-function card(w) {
-	if (w.grade === 'asks') return el('article', 'asks', el('h2', '', w.what), el('p', '', w.why ?? ''), link('policies', 'Read the change', 'more'));
-	const waiting = (w.for ?? []).map((text) => el('li', '', text)), more = waiting.splice(shown);
-	return el('article', w.grade, el('h2', '', w.what), ...(w.why ? [el('p', '', w.why)] : []),
-		...(waiting.length ? [el('p', 'label', 'Affected'), el('ul', '', ...waiting)] : []),
-		...(more.length ? [keep(w.what, el('details', '', el('summary', '', `${more.length} more`), el('ul', '', ...more)))] : []),
-		...(w.do ? [el('p', '', w.do)] : []), ...(w.command ? [el('pre', '', el('code', '', w.command))] : []));
+/** @param {Wait} wait */
+function waitCard(wait) {
+	const card = el('article', wait.grade, el('h2', '', wait.what));
+	if (wait.grade === 'asks') {
+		card.append(el('p', '', wait.why ?? ''), link('policies', 'Read the change', 'more'));
+		return card;
+	}
+
+	const affected = wait.for ?? [];
+	const rest = affected.slice(visibleAffected);
+	if (wait.why) card.append(el('p', '', wait.why));
+	if (affected.length) card.append(el('p', 'label', 'Affected'), list(affected.slice(0, visibleAffected)));
+	if (rest.length) card.append(expandable(wait.what, `${rest.length} more`, list(rest)));
+	if (wait.do) card.append(el('p', '', wait.do));
+	if (wait.command) card.append(codeBlock(wait.command));
+	return card;
 }
 
-/** @param {boolean} whole */
-export async function showWaits(whole) {
+/**
+ * @param {Wait[]} waits
+ * @param {boolean} isUpToDate
+ */
+function summarize(waits, isUpToDate) {
+	const countOf = (/** @type {Wait['grade']} */ grade) => waits.filter((wait) => wait.grade === grade).length;
+	const faults = countOf('stops');
+	const risks = countOf('harms');
+	const approvals = countOf('asks');
+
+	const counts = [];
+	if (faults) counts.push(formatCount(faults, 'fault', 'faults'));
+	if (risks) counts.push(formatCount(risks, 'risk', 'risks'));
+	if (approvals) counts.push(formatCount(approvals, 'open approval', 'open approvals'));
+	const text = `${counts.join(', ')}.`;
+
+	if (faults) return { text, className: 'bad' };
+	if (risks) return { text, className: 'care' };
+	if (approvals) return { text, className: '' };
+	if (!isUpToDate) return { text: 'Loading…', className: '' };
+	return { text: 'Healthy. No pending actions.', className: 'good' };
+}
+
+/** @param {boolean} isUpToDate Whether the sections on which the summary depends all have current data. */
+export async function showWaits(isUpToDate) {
 	/** @type {{waits: Wait[], simulated?: boolean}} */
-	const { waits, simulated } = await ask('/data/waits');
-	part('simulated').hidden = !simulated;
-	const of = (/** @type {string} */ grade) => waits.filter((w) => w.grade === grade).length;
-	const says = [
-		of('stops') ? count(of('stops'), 'fault', 'faults') : '',
-		of('harms') ? count(of('harms'), 'risk', 'risks') : '',
-		of('asks') ? count(of('asks'), 'open approval', 'open approvals') : '',
-	].filter(Boolean).join(', ');
-	const summary = part('summary'), text = says ? `${says}.` : whole ? 'Healthy. No pending actions.' : 'Loading…';
-	if (summary.textContent !== text) summary.textContent = text; // a screen reader says it only then
-	summary.className = of('stops') ? 'bad' : of('harms') ? 'care' : says || !whole ? '' : 'good';
-	fill('waits', ...waits.map(card));
+	const { waits, simulated } = await fetchData('/data/waits');
+	byId('simulated').hidden = !simulated;
+
+	const { text, className } = summarize(waits, isUpToDate);
+	const summary = byId('summary');
+	if (summary.textContent !== text) summary.textContent = text; // a screen reader announces every assignment
+	summary.className = className;
+	updateSection('waits', ...waits.map(waitCard));
 }

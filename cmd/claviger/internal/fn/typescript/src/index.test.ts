@@ -1,4 +1,4 @@
-// Tests of index.ts: 'claviger fn test' runs what this file exports. A test passes unless it throws.
+// Tests of index.ts: 'claviger fn test' runs the functions that this file exports. A test passes unless it throws.
 import { call, equal, rejects } from 'claviger:test';
 
 const token = 'a token for tests';
