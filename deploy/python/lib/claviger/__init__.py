@@ -1,4 +1,4 @@
-"""What a confidential function can use. All of it works inside functions, and none of it while modules are imported."""
+"""The API for confidential functions. It works only during a call, and not while the project's modules are being imported."""
 
 from _claviger import HostError
 

@@ -1,3 +1,5 @@
+"""Gives functions access to the project's secrets."""
+
 from __future__ import annotations
 
 import json
@@ -5,15 +7,15 @@ from collections.abc import Iterator, Mapping
 
 import _claviger
 
-TYPE_CHECKING = False
+TYPE_CHECKING = False  # importing the module typing would make every snapshot larger
 if TYPE_CHECKING:
     from typing import overload
 
 
 class Env(Mapping[str, str]):
-    """The project's secrets, by name. They are not in os.environ, where any library would find them."""
+    """The project's secrets, by name. They are kept out of os.environ, where any library could read them."""
 
-    __hash__ = object.__hash__
+    __hash__ = object.__hash__  # a Mapping is not hashable by default
 
     def names(self) -> list[str]:
         return list(json.loads(_claviger.secret_names()))

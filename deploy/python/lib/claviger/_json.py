@@ -1,32 +1,40 @@
+"""Encodes values as JSON, including common types that the module json refuses."""
+
 import json
 import sys
 from collections.abc import Iterator, Mapping, Sequence, Set, ValuesView
 
 from ._env import Env
 
-TYPE_CHECKING = False  # module typing would make every snapshot larger
+TYPE_CHECKING = False  # importing the module typing would make every snapshot larger
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
 
-def _plain(value: object) -> object:
-    """Gives a value a form in JSON. An instance of a class exists only if its module was imported."""
+def _simplify(value: object) -> object:
+    """Converts a value that the module json cannot encode to a simpler one, or raises TypeError."""
     if isinstance(value, (Set, Sequence, ValuesView)) and not isinstance(value, (bytes, bytearray, memoryview)):
         return list(value)
     if isinstance(value, BaseException):
         return {"name": type(value).__name__, "message": str(value)}
-    if (m := sys.modules.get("dataclasses")) and m.is_dataclass(type(value)):
-        return {field.name: getattr(value, field.name) for field in m.fields(value)}
-    for module, name, convert in _CLASSES:
-        if (m := sys.modules.get(module)) and isinstance(value, getattr(m, name)):
+
+    # An instance of a class can exist only if its module has been imported, so this function need not import any.
+    dataclasses = sys.modules.get("dataclasses")
+    if dataclasses and dataclasses.is_dataclass(type(value)):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    for module_name, class_name, convert in _CONVERTERS:
+        module = sys.modules.get(module_name)
+        if module and isinstance(value, getattr(module, class_name)):
             return convert(value)
-    if isinstance(value, Mapping) and not isinstance(value, Env):  # a slip must not give all secrets away
+
+    if isinstance(value, Mapping) and not isinstance(value, Env):  # returning env by mistake must not reveal all secrets
         return dict(value)
     raise TypeError(f"a value of type {type(value).__name__} has no form in JSON")
 
 
-_CLASSES: "list[tuple[str, str, Callable[[Any], object]]]" = [
+# Each entry has the name of a module, the name of a class in it, and the function that converts instances of that class.
+_CONVERTERS: "list[tuple[str, str, Callable[[Any], object]]]" = [
     ("claviger", "Response", lambda r: {"status": r.status, "headers": list(r.headers.items()), "body": r.text()}),
     ("datetime", "date", lambda d: d.isoformat()),
     ("datetime", "time", lambda t: t.isoformat()),
@@ -37,31 +45,37 @@ _CLASSES: "list[tuple[str, str, Callable[[Any], object]]]" = [
     ("uuid", "UUID", str),
 ]
 
-_encoder = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_plain)
+_encoder = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_simplify)
 
 
 def _convert_key(key: object) -> object:
-    plain = key if isinstance(key, tuple) else _convert(key)
-    if isinstance(plain, (dict, list, tuple)):
+    converted = key if isinstance(key, tuple) else _convert_deeply(key)
+    if isinstance(converted, (dict, list, tuple)):
         raise TypeError(f"a key of type {type(key).__name__} has no form in JSON")
-    return plain
+    return converted
 
 
-def _convert(value: object) -> object:
-    """Converts what the encoder cannot: keys of other types, and iterators, which can be read only once."""
+def _convert_deeply(value: object) -> object:
+    """Converts a value and everything in it, for the two cases that the encoder's hook does not cover.
+
+    The hook never sees the keys of a dictionary. It also refuses iterators, which could not be read again if the first attempt failed.
+    """
     if value is None or isinstance(value, (str, int, float)):
         return value
     if isinstance(value, dict):
-        return {_convert_key(key): _convert(item) for key, item in value.items()}
+        return {_convert_key(key): _convert_deeply(item) for key, item in value.items()}
     if isinstance(value, (list, tuple, Iterator)):
-        return [_convert(item) for item in value]
-    return _convert(_plain(value))
+        return [_convert_deeply(item) for item in value]
+    return _convert_deeply(_simplify(value))
 
 
 def encode(value: object) -> bytes:
+    """Returns the value as compact JSON in UTF-8."""
     try:
         text = _encoder.encode(value)
     except TypeError:
         text = None
-    # Half of a surrogate pair becomes an escape, which JSON allows.
-    return (text or _encoder.encode(_convert(value))).encode(errors="backslashreplace")
+    if text is None:  # outside the handler, so that the traceback of a second error does not show the first
+        text = _encoder.encode(_convert_deeply(value))
+    # An unpaired surrogate becomes an escape sequence, which JSON allows.
+    return text.encode(errors="backslashreplace")

@@ -1,4 +1,4 @@
-"""An event loop for asyncio without sockets and threads. It waits for requests and for the call's clock."""
+"""An event loop for asyncio that needs neither sockets nor threads. It waits only for fetch requests and for timers."""
 
 import asyncio
 import math
@@ -6,16 +6,18 @@ import time
 from typing import Any
 
 from . import _sockets, _work
-from ._errors import log_lost_exception
+from ._errors import log_unhandled_exception
 
+# The futures on which tasks wait, by the id of the host's work.
 _waiting: dict[int, asyncio.Future[None]] = {}
 
 
 class Deadlock(BaseException):
-    """All tasks wait, and nothing is left that could wake one. The engine knows this name."""
+    """All tasks wait, and nothing is left that could wake one. The engine recognises this exception by its name."""
 
 
-async def end_of(work: int) -> None:
+async def wait_for_work(work: int) -> None:
+    """Suspends the current task until the host has finished this work."""
     _waiting[work] = asyncio.get_running_loop().create_future()
     try:
         await _waiting[work]
@@ -23,21 +25,24 @@ async def end_of(work: int) -> None:
         del _waiting[work]
 
 
-def _wake() -> bool:
-    ready = [future for work, future in _waiting.items() if _work.ended(work) and not future.done()]
+def _wake_tasks() -> bool:
+    """Wakes the tasks whose work has ended, and reports whether there were any."""
+    ready = [future for work, future in _waiting.items() if _work.has_ended(work) and not future.done()]
     for future in ready:
         future.set_result(None)
     return bool(ready)
 
 
 class _Selector:
+    """Replaces the selector in which an event loop waits for I/O."""
+
     def select(self, timeout: float | None) -> None:
         ms = -1 if timeout is None else math.ceil(timeout * 1000)
-        if _wake():  # a blocking fetch has collected the results
+        if _wake_tasks():  # a blocking fetch may have collected results while it waited for its own
             return
         if _waiting:
-            _work.wait(ms)
-            _wake()
+            _work.wait_for_any(ms)
+            _wake_tasks()
         elif ms < 0:
             raise Deadlock("all tasks wait, and nothing is left that could wake one")
         elif ms > 0:
@@ -46,10 +51,14 @@ class _Selector:
 
 class _Loop(asyncio.BaseEventLoop):
     _selector = _Selector()
-    getaddrinfo = getnameinfo = _sockets.refuse  # they would fail for lack of threads
+    getaddrinfo = getnameinfo = _sockets.refuse  # the originals would fail with an error about threads
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
-        log_lost_exception(context["message"].partition("(")[0], context.get("exception"))  # arguments of a callback follow the bracket
+        # The message may quote the arguments of a callback in parentheses, and the log must not reveal them.
+        title = context["message"].partition("(")[0]
+        log_unhandled_exception(title, context.get("exception"))
+
+    # BaseEventLoop requires these two methods, but there are no I/O events to process, and no other threads that wake the loop.
 
     def _process_events(self, events: None) -> None:
         pass

@@ -1,8 +1,8 @@
-"""Makes each way to a socket end in an error that names fetch. Each function adapts a module after its import."""
+"""Makes every attempt to use a socket fail with an error that recommends fetch. Each adapt function patches a module after its import."""
 
 import errno
 
-TYPE_CHECKING = False
+TYPE_CHECKING = False  # importing the module typing would make every snapshot larger
 if TYPE_CHECKING:
     from typing import Any, NoReturn
 
@@ -21,15 +21,15 @@ def adapt_socket(socket: "Any") -> None:
 
 
 def adapt_http_client(client: "Any") -> None:
-    """Without this class, urllib calls https an unknown type of URL."""
+    """Adds the class HTTPSConnection. Without it, urllib would report https as an unknown type of URL instead of recommending fetch."""
 
-    def connection(self: object, host: str, port: int | None = None, **options: object) -> None:
+    def init_connection(self: object, host: str, port: int | None = None, **options: object) -> None:
         client.HTTPConnection.__init__(self, host, port)
 
-    client.HTTPSConnection = type("HTTPSConnection", (client.HTTPConnection,), {"__init__": connection, "default_port": 443})
+    client.HTTPSConnection = type("HTTPSConnection", (client.HTTPConnection,), {"__init__": init_connection, "default_port": 443})
     client._create_https_context = lambda version: None
 
 
 def adapt_urllib3(pools: "Any") -> None:
-    """Without this, package requests blames the missing module ssl."""
+    """Refuses HTTPS connections. Otherwise the package requests would blame the missing module ssl instead of recommending fetch."""
     pools.HTTPSConnectionPool._new_conn = refuse

@@ -1,13 +1,13 @@
-"""The origin of the call."""
+"""Tells a function who or what has started the current call."""
 
 import _claviger
 
 
 def name() -> str | None:
-    """Returns the name of the caller's key in project.yaml, or None."""
+    """Returns the name that project.yaml gives to the caller's API key, or None."""
     return (_claviger.caller() or b"").decode() or None
 
 
 def schedule() -> str | None:
-    """Returns the schedule that runs the function, or None."""
+    """Returns the schedule that has started this call, or None."""
     return (_claviger.schedule() or b"").decode() or None

@@ -1,6 +1,6 @@
-"""The project's data. A call is one transaction: if the function raises, nothing is kept.
+"""The project's key-value store. Each call is one transaction: if the function raises an exception, none of its changes are stored.
 
-A key has 1 to 1024 bytes, and a value up to 1 MiB. An entry with ttl or expires is gone after so many seconds, or at that time.
+A key has 1 to 1024 bytes, and a value up to 1 MiB. An entry expires after ttl seconds, or at the time expires, if you give one of them.
 """
 
 from __future__ import annotations
@@ -13,13 +13,14 @@ import _claviger
 
 from ._json import encode
 
-TYPE_CHECKING = False
+TYPE_CHECKING = False  # importing the module typing would make every snapshot larger
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from datetime import datetime, timedelta
     from typing import Any, overload
 
-_PAGE = 1000
+_PAGE_SIZE = 1000  # how many keys one request to the host lists
+_MAX_TTL_SECONDS = 1e11
 
 
 if TYPE_CHECKING:
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
 
 
 def get_bytes(key: str, default: object = None) -> object:
-    """Returns a value, or the default."""
+    """Returns the value of an entry, or default if there is none."""
     value = _claviger.kv_get(key)
     return default if value is None else value
 
@@ -43,42 +44,51 @@ if TYPE_CHECKING:
 
 
 def get(key: str, default: object = None) -> object:
-    """Returns a value as text, or the default."""
+    """Returns the value of an entry as text, or default if there is none."""
     value = get_bytes(key)
     return default if value is None else value.decode()
 
 
 def get_json(key: str, default: Any = None) -> Any:
-    """Returns a value that is JSON."""
+    """Parses the value of an entry as JSON, or returns default if there is none."""
     value = get_bytes(key)
     return default if value is None else json.loads(value)
 
 
-def put(key: str, value: str | bytes | bytearray | memoryview, *, if_absent: bool = False, ttl: float | timedelta | None = None,
-        expires: datetime | None = None) -> bool:
-    """Stores a value, and reports whether it did."""
-    if isinstance(value, (bytearray, memoryview)):
-        value = bytes(value)
-    if not isinstance(value, (str, bytes)):
-        raise TypeError(f"kv.put takes str or bytes, not {type(value).__name__}; kv.put_json takes other values")
+def _expiry_time(ttl: float | timedelta | None, expires: datetime | None) -> float | None:
+    """Validates ttl and expires, and returns when the entry expires, in seconds since 1970. None means never."""
+    # These checks use hasattr, so that this module need not import datetime.
     if ttl is not None and hasattr(ttl, "total_seconds"):
         ttl = ttl.total_seconds()
     if expires is not None and not hasattr(expires, "timestamp"):
         raise TypeError(f"expires takes a datetime, not {type(expires).__name__}")
-    if ttl is not None and (expires is not None or not 0 < ttl <= 1e11):
+    if ttl is None:
+        return None if expires is None else expires.timestamp()
+    if expires is not None or not 0 < ttl <= _MAX_TTL_SECONDS:
         raise ValueError("kv.put takes either a ttl above 0 seconds, or expires")
-    until = time.time() + ttl if ttl is not None else expires.timestamp() if expires is not None else None
+    return time.time() + ttl
+
+
+def put(key: str, value: str | bytes | bytearray | memoryview, *, if_absent: bool = False, ttl: float | timedelta | None = None,
+        expires: datetime | None = None) -> bool:
+    """Stores a value, and reports whether it did. With if_absent, it keeps an existing entry and returns False."""
+    if isinstance(value, (bytearray, memoryview)):
+        value = bytes(value)
+    if not isinstance(value, (str, bytes)):
+        raise TypeError(f"kv.put takes str or bytes, not {type(value).__name__}; kv.put_json takes other values")
+    expiry = _expiry_time(ttl, expires)
+
     if if_absent and get_bytes(key) is not None:
         return False
-    if until is None:
+    if expiry is None:
         _claviger.kv_put(key, value)
     else:
-        _claviger.kv_put_until(key, value, math.ceil(until * 1000))
+        _claviger.kv_put_until(key, value, math.ceil(expiry * 1000))
     return True
 
 
 def put_json(key: str, value: object, *, if_absent: bool = False, ttl: float | timedelta | None = None, expires: datetime | None = None) -> bool:
-    """Stores a value as JSON, and reports whether it did."""
+    """Works like put, but stores the value as JSON."""
     return put(key, encode(value), if_absent=if_absent, ttl=ttl, expires=expires)
 
 
@@ -88,7 +98,7 @@ def delete(key: str) -> None:
 
 
 def update(key: str, change: Callable[[Any], Any], *, ttl: float | timedelta | None = None, expires: datetime | None = None) -> Any:
-    """Replaces a JSON value with change(value), and returns it. None stands for no entry, in both directions."""
+    """Replaces a JSON value with change(value), and returns the new value. change gets None for a missing entry, and returns None to delete it."""
     value = change(get_json(key))
     if value is None:
         delete(key)
@@ -98,20 +108,20 @@ def update(key: str, change: Callable[[Any], Any], *, ttl: float | timedelta | N
 
 
 def increment(key: str, by: float = 1, *, ttl: float | timedelta | None = None, expires: datetime | None = None) -> Any:
-    """Adds to a number, and returns the new number."""
+    """Adds to a stored number, and returns the sum. A missing entry counts as 0."""
     return update(key, lambda n: (0 if n is None else n) + by, ttl=ttl, expires=expires)
 
 
 def keys(prefix: str = "", *, after: str = "") -> Iterator[str]:
-    """Yields the keys that begin with prefix, in ascending order."""
+    """Yields the keys that begin with prefix and sort after the key after, in ascending order."""
     while True:
-        page = json.loads(_claviger.kv_list(prefix, after, _PAGE))
+        page = json.loads(_claviger.kv_list(prefix, after, _PAGE_SIZE))
         yield from page
-        if len(page) < _PAGE:
+        if len(page) < _PAGE_SIZE:
             return
         after = page[-1]
 
 
 def release(code_hash: str, prefix: str = "") -> None:
-    """Lets the code with that hash take over the keys that begin with prefix."""
+    """Allows the code with this hash to inherit the entries whose keys begin with prefix."""
     _claviger.kv_release(code_hash.lower(), prefix)

@@ -1,4 +1,4 @@
-"""For the tests that 'claviger fn test' runs."""
+"""Helpers for the tests that 'claviger fn test' runs."""
 
 import re
 from collections.abc import Iterator
@@ -9,20 +9,23 @@ from . import fetch
 
 
 class CallError(Exception):
-    """A call has failed. The code is that of the reference, such as script_error, and the name that of the exception."""
+    """A call has failed. code is the error code, such as script_error, and name is the type of the exception that the function raised."""
 
     def __init__(self, code: str, name: str, message: str) -> None:
         super().__init__(f"{name or code}: {message}")
-        self.code, self.name = code, name
+        self.code = code
+        self.name = name
 
 
 def call(function: str, *args: object) -> Any:
-    """Calls a function of the project as a caller does, sealed and in a transaction of its own."""
-    with open("/project/.functions", encoding="utf-8") as url:
-        answer = fetch(url.read() + function, json=args).json()
+    """Calls a function of the project as a real caller would: end-to-end encrypted, and in a transaction of its own."""
+    # 'claviger fn test' adds this file. It holds the URL at which the command accepts calls from tests.
+    with open("/project/.functions", encoding="utf-8") as url_file:
+        answer = fetch(url_file.read() + function, json=args).json()
     for line in answer.get("logs", ()):
         print(f"{function}: {line['text']}")
-    if error := answer.get("error"):
+    error = answer.get("error")
+    if error:
         print(f"{function} failed with {error['text']}")
         raise CallError(error["code"], error["name"], error["message"])
     return answer.get("value")
@@ -30,7 +33,7 @@ def call(function: str, *args: object) -> Any:
 
 @contextmanager
 def raises(expected: type[Exception] = Exception, *, match: str = "") -> Iterator[None]:
-    """Fails unless the block raises such an exception, with a text in which the regular expression is found."""
+    """Fails the test unless the block raises an exception of the expected type whose message contains the regular expression match."""
     try:
         yield
     except expected as e:
