@@ -13,14 +13,14 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Client returns a new client of the app at its current address. The client trusts the builds that the app's policy admits. Without a policy,
-// it trusts exactly this build, or with Config.SealToSigner all builds of its signer and product.
+// Client returns a new client for the app at its current address. The client trusts the builds that the app's policy allows.
+// Without a policy, it trusts exactly this build, or with Config.SealToSigner all builds of the same signer and product.
 func (r *Running) Client() *client.Client {
 	r.site.t.Helper()
 	return r.ClientAt(&client.HTTP{URL: r.App.URL + "/enclave"})
 }
 
-// ClientAt is like Client, but reaches the app by another way, such as a Door.
+// ClientAt is like Client, but reaches the app through the given host, such as a Door.
 func (r *Running) ClientAt(host client.Host) *client.Client {
 	r.site.t.Helper()
 	cfg := client.Config{Host: host}
@@ -35,33 +35,39 @@ func (r *Running) ClientAt(host client.Host) *client.Client {
 	return c
 }
 
+// configureTrust sets how the client authenticates the app.
 func (r *Running) configureTrust(cfg *client.Config) error {
 	ctx := r.site.t.Context()
-	bound, err := policy.ParseConstraint(r.App.Policy)
+	constraint, err := policy.ParseConstraint(r.App.Policy)
 	if err != nil {
 		return err
 	}
-	if _, governed := bound.Governed(); governed { // the cluster checks the builds, and signs the app's public key
-		cfg.AskKey = r.fetchLetterKey
-		cfg.Recipient, err = r.fetchLetterKey(ctx)
+
+	// Under a policy, the cluster checks the builds and signs the app's public key, so the client needs no evidence.
+	if _, governed := constraint.Governed(); governed {
+		cfg.AskKey = r.fetchMailKey
+		cfg.Recipient, err = r.fetchMailKey(ctx)
 		return err
 	}
-	if cfg.Verifier, err = attest.NewVerifier(attest.Config{Root: r.site.world.Root()}); err != nil {
+
+	cfg.Verifier, err = attest.NewVerifier(attest.Config{Root: r.site.world.Root()})
+	if err != nil {
 		return err
 	}
 	if r.sealsToSigner {
-		cfg.Constraint = bound
+		cfg.Constraint = constraint
 		return nil
 	}
-	own, err := seal.Unique(ctx, r.App.TEE)
+	thisBuild, err := seal.Unique(ctx, r.App.TEE)
 	if err != nil {
 		return err
 	}
-	cfg.Constraint, err = policy.ParseConstraint(own[0])
+	cfg.Constraint, err = policy.ParseConstraint(thisBuild[0])
 	return err
 }
 
-func (r *Running) fetchLetterKey(ctx context.Context) (*mail.Recipient, error) {
+// fetchMailKey asks the cluster for the public key to which clients encrypt their messages to the app.
+func (r *Running) fetchMailKey(ctx context.Context) (*mail.Recipient, error) {
 	cl, err := r.site.kds.Client(nil)
 	if err != nil {
 		return nil, err
@@ -74,22 +80,22 @@ func (r *Running) fetchLetterKey(ctx context.Context) (*mail.Recipient, error) {
 	return mail.ParseRecipient(key.PublicKey)
 }
 
-// Door gives clients one fixed address, while the app moves between machines. It stands for a proxy that the host controls.
+// Door gives clients one fixed address while the app moves between machines. It simulates a proxy that the host controls.
 type Door struct {
 	mu            sync.Mutex
-	targets       []*client.HTTP // used in turn
+	targets       []*client.HTTP // in round-robin order; the first gets the next request
 	hasTargets    chan struct{}  // closed while there are targets
 	answersToLose int
 }
 
-// NewDoor returns a door to an app. With nil, requests wait until the door leads to an app.
+// NewDoor returns a Door that forwards requests to an app. If to is nil, requests wait until Lead or Balance names an app.
 func NewDoor(to *Running) *Door {
 	d := &Door{hasTargets: make(chan struct{})}
 	d.Lead(to)
 	return d
 }
 
-// Lead sends all later requests to an app. With nil, the requests wait.
+// Lead forwards all later requests to an app. If to is nil, the requests wait.
 func (d *Door) Lead(to *Running) {
 	if to == nil {
 		d.Balance()
@@ -98,7 +104,7 @@ func (d *Door) Lead(to *Running) {
 	}
 }
 
-// Balance sends requests in turn to several instances of an app that share their data.
+// Balance distributes later requests in round-robin order over several instances of an app that share their data.
 func (d *Door) Balance(instances ...*Running) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -113,17 +119,18 @@ func (d *Door) Balance(instances ...*Running) {
 	}
 }
 
-// LoseAnswers delivers the next n letters, but drops their answers.
+// LoseAnswers makes the Door deliver the next n mail messages, but drop the responses to them.
 func (d *Door) LoseAnswers(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.answersToLose = n
 }
 
+// awaitNextTarget returns the instance that gets the next request. It waits while there is none.
 func (d *Door) awaitNextTarget(ctx context.Context) (*client.HTTP, error) {
 	for {
 		d.mu.Lock()
-		opened := d.hasTargets
+		hasTargets := d.hasTargets
 		if len(d.targets) > 0 {
 			to := d.targets[0]
 			d.targets = append(d.targets[1:], to)
@@ -132,7 +139,7 @@ func (d *Door) awaitNextTarget(ctx context.Context) (*client.HTTP, error) {
 		}
 		d.mu.Unlock()
 		select {
-		case <-opened:
+		case <-hasTargets:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}

@@ -1,5 +1,5 @@
-// Package apptest runs an enclave app in tests, with a simulated cluster in this process. A test can move the app between machines, and can
-// attack it as a host would.
+// Package apptest runs an enclave app in tests, with a simulated cluster in the same process. A test can move the app between
+// machines, and can attack it as a host would.
 //
 //	func TestMoves(t *testing.T) {
 //		site := apptest.New(t)
@@ -9,21 +9,22 @@
 //		…
 //		running.Stop()
 //		there := site.Machine("there")
-//		there.SetDisk(here.Disk())      // the files are all that moves
-//		running = there.Start(config)   // and the app finds its data
+//		there.SetDisk(here.Disk())      // only the files move
+//		running = there.Start(config)   // the app finds its data
 //	}
 //
-// A test can run the following attacks. [Machine.Refused] returns why the app did not start.
+// A test can simulate the following attacks. If one prevents the app from starting, [Machine.Refused] returns the reason.
 //
 //   - [Machine.SetDisk] with an older [Machine.Disk] rolls the disk back.
-//   - [Machine.Clone] runs the app twice.
-//   - [Machine.ExpireTCB] makes a processor out of date.
+//   - [Machine.Clone] copies the disk, so that the app can run twice.
+//   - [Machine.ExpireTCB] makes the machine's TCB out of date.
 //   - [Machine.KeepCollateral] hides Intel's newer collateral.
-//   - [Site.Stranger] is a cluster that the host has founded.
+//   - [Site.Stranger] starts another cluster, which the host has bootstrapped.
 //   - A different [app.Config.Version] simulates a different build.
 //
-// A test can also run normal events. [Site.LoseCluster] and [Site.RecoverCluster] simulate a recovery. A [Policy] admits the next build. A
-// [Door] gives clients one address while the app moves to another machine.
+// A test can also simulate normal operations. [Site.LoseCluster] and [Site.RecoverCluster] simulate a recovery. A [Policy] can
+// allow the next build. A [Door] gives clients one address while the app moves to another machine.
 //
-// [Machine.Setenv] with CLAVIGER_SIM_KIND runs an app without a policy in another TEE. For nitro-tpm and nitro, the site then allows AWS.
+// To run an app without a policy in another kind of TEE, set CLAVIGER_SIM_KIND with [Machine.Setenv]. For nitro-tpm and nitro,
+// the site also makes the cluster allow AWS.
 package apptest

@@ -85,7 +85,7 @@ func TestLettersFollowARotation(t *testing.T) {
 		add(c, "d")
 	}
 
-	newest, err := one.fetchLetterKey(t.Context())
+	newest, err := one.fetchMailKey(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -260,7 +260,7 @@ func TestKeysWaitForTheApprovers(t *testing.T) {
 	p := site.Policy(first, next)
 	next.Policy = p.Constraint()
 	p.Inherit(first)
-	site.heirs = nil // nobody signs yet
+	site.inheritingPolicies = nil // nobody signs yet
 	command := "claviger key handover " + p.id.String()
 	watched, lines := logged(first, command)
 	old := m.Start(watched).App
@@ -325,7 +325,7 @@ func TestHostAddsNoKeyToAnOffer(t *testing.T) {
 
 	p := site.Policy(first)
 	p.Inherit(first)
-	site.heirs = nil // nobody signs
+	site.inheritingPolicies = nil // nobody signs
 	for _, list := range [][]byte{foreign, own[:len(own)-1], []byte(`[{"Name":"key/planted","Purpose":"aes-256"}]`)} {
 		ok(t, os.WriteFile(listAt(m), list, 0o600))
 		m.Start(first).Stop()
@@ -360,7 +360,7 @@ func TestKeyFromDuringAHandoverIsOfferedAfterALoss(t *testing.T) {
 	ok(t, err)
 	site.kds, site.lostCluster = recovered, nil
 	p.Inherit(first)
-	site.heirs = nil // nobody signs
+	site.inheritingPolicies = nil // nobody signs
 	m.Start(first).Stop()
 	var offered []string
 	for _, h := range holdersOfKind(t, p, api.HolderHandover) {
@@ -381,7 +381,7 @@ func TestHandoverOfANameThatThePolicyHas(t *testing.T) {
 	heir := site.Machine("n").Start(next).App
 	early := keyOf(t, heir, "db", "aes-256")
 	p.Inherit(first)
-	site.heirs = nil
+	site.inheritingPolicies = nil
 	if !keyOf(t, site.Machine("m").Start(first).App, "db", "aes-256").Equal(own) || !keyOf(t, heir, "db", "aes-256").Equal(early) {
 		t.Error("a key has changed without a signature")
 	}

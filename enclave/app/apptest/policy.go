@@ -15,22 +15,23 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// Policy is a policy that approvers can change. Keys and data that are bound to it belong to the builds that it admits. The test is its only
-// approver.
+// Policy is a policy in the site's cluster, with the test as its only approver. The builds that it currently allows can obtain
+// the keys and read the data that are bound to it.
 type Policy struct {
 	site *Site
 	name string
 	id   api.ID
 }
 
-// team owns all policies of a site. The key in approver signs their statements.
+// team is the name of the team that owns all policies of a site.
 const team = "apps"
 
+// approver is the key that signs the statements of all policies.
 var approver = governtest.New(1)
 
 const statementLifetime = 24 * time.Hour
 
-// Policy creates a policy that admits these builds of an app. The list may be empty. A build is a Config with its Version.
+// Policy creates a policy that allows these builds of an app. The list may be empty. A build is a Config with its Version.
 func (s *Site) Policy(builds ...app.Config) *Policy {
 	s.t.Helper()
 	s.policyCount++
@@ -41,11 +42,16 @@ func (s *Site) Policy(builds ...app.Config) *Policy {
 				return err
 			}
 		}
-		d, err := p.documentFor(builds)
+		document, err := p.documentFor(builds)
 		if err != nil {
 			return err
 		}
-		p.id, err = submitAsApprover(ctx, c, &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: s.kds.Pins.ClusterID, Document: d})
+		p.id, err = submitAsApprover(ctx, c, &govern.Statement{
+			Claviger: govern.Label,
+			Kind:     govern.Create,
+			Cluster:  s.kds.Pins.ClusterID,
+			Document: document,
+		})
 		return err
 	})
 	if err != nil {
@@ -54,16 +60,20 @@ func (s *Site) Policy(builds ...app.Config) *Policy {
 	return p
 }
 
-// Constraint returns the value for app.Config.Policy. It stays the same when the admitted builds change.
+// Constraint returns the value for app.Config.Policy. It stays the same when the allowed builds change.
 func (p *Policy) Constraint() string { return "POLICY:" + p.id.String() }
 
-// Allow admits these builds from now on, and shuts all others out.
+// Allow changes the policy so that it allows exactly these builds. It revokes all others.
 func (p *Policy) Allow(builds ...app.Config) {
 	p.site.t.Helper()
-	d, err := p.documentFor(builds)
-	if err == nil {
-		err = p.submitNextStatement(func(st *govern.Statement, _ *api.Policy) { st.Kind, st.Document = govern.Change, d })
+	document, err := p.documentFor(builds)
+	if err != nil {
+		p.site.t.Fatalf("changing policy %s: %v", p.name, err)
 	}
+	err = p.submitNextStatement(func(st *govern.Statement, _ *api.Policy) {
+		st.Kind = govern.Change
+		st.Document = document
+	})
 	if err != nil {
 		p.site.t.Fatalf("changing policy %s: %v", p.name, err)
 	}
@@ -72,26 +82,34 @@ func (p *Policy) Allow(builds ...app.Config) {
 // Rotate gives the policy's keys a new version.
 func (p *Policy) Rotate() {
 	p.site.t.Helper()
-	if err := p.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
-		st.Kind, st.Name, st.Counter = govern.RotateKeys, now.Name, now.Counter+1
-	}); err != nil {
+	err := p.submitNextStatement(func(st *govern.Statement, current *api.Policy) {
+		st.Kind = govern.RotateKeys
+		st.Name = current.Name
+		st.Counter = current.Counter + 1
+	})
+	if err != nil {
 		p.site.t.Fatalf("rotating the keys of policy %s: %v", p.name, err)
 	}
 }
 
 // Retire retires all key versions except the newest. The cluster refuses if an app still needs an older version.
 func (p *Policy) Retire() error {
-	return p.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
-		st.Kind, st.Name, st.Counter = govern.RetireKeys, now.Name, now.Counter-1
+	return p.submitNextStatement(func(st *govern.Statement, current *api.Policy) {
+		st.Kind = govern.RetireKeys
+		st.Name = current.Name
+		st.Counter = current.Counter - 1
 	})
 }
 
 // Disable makes the cluster refuse all key versions except the newest, until Enable is called.
 func (p *Policy) Disable() {
 	p.site.t.Helper()
-	if err := p.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
-		st.Kind, st.Name, st.Counter = govern.DisableKeys, now.Name, now.Counter-1
-	}); err != nil {
+	err := p.submitNextStatement(func(st *govern.Statement, current *api.Policy) {
+		st.Kind = govern.DisableKeys
+		st.Name = current.Name
+		st.Counter = current.Counter - 1
+	})
+	if err != nil {
 		p.site.t.Fatalf("disabling keys of policy %s: %v", p.name, err)
 	}
 }
@@ -99,66 +117,96 @@ func (p *Policy) Disable() {
 // Enable undoes Disable.
 func (p *Policy) Enable() {
 	p.site.t.Helper()
-	if err := p.submitNextStatement(func(st *govern.Statement, now *api.Policy) { st.Kind, st.Name = govern.EnableKeys, now.Name }); err != nil {
+	err := p.submitNextStatement(func(st *govern.Statement, current *api.Policy) {
+		st.Kind = govern.EnableKeys
+		st.Name = current.Name
+	})
+	if err != nil {
 		p.site.t.Fatalf("enabling keys of policy %s: %v", p.name, err)
 	}
 }
 
-func (p *Policy) listHolders() (list []api.PolicyHolder, err error) {
+// listHolders returns the workloads that hold keys of the policy. The approver signs the request for this list.
+func (p *Policy) listHolders() (holders []api.PolicyHolder, err error) {
 	err = p.site.withClient(func(ctx context.Context, c *client.Client) error {
-		now, err := c.Cluster(ctx)
-		if err != nil {
-			return err
-		}
-		text, err := (&govern.Statement{
-			Claviger: govern.Label, Kind: govern.Read, Cluster: now.ClusterID, Epoch: now.Epoch, Name: team, Expires: p.site.world.Now().UTC().Format(time.DateOnly),
-		}).Marshal()
-		if err != nil {
-			return err
-		}
-		usage, err := c.Usage(ctx, api.UsageRequest{Statement: string(text), Signature: governtest.Signatures(text, approver)[0], Policy: p.id})
-		list = usage.Holders
-		return err
-	})
-	return list, err
-}
-
-// acceptOffers acts as the approver, and accepts each key that a build has offered.
-func (p *Policy) acceptOffers() error {
-	holders, err := p.listHolders()
-	for _, h := range holders {
-		if h.Offer != nil && err == nil {
-			err = p.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
-				st.Kind, st.Name = govern.SettleHandover, now.Name
-				st.Handover = &govern.Handover{TEE: h.Build.TEE, Code: h.Offer.Code, Keys: []govern.OfferedKey{{Name: h.Name, Offer: h.Offer.ID, Replaces: h.Offer.Replaces}}}
-			})
-		}
-	}
-	return err
-}
-
-// submitNextStatement signs the policy's next statement as the approver, and submits it.
-func (p *Policy) submitNextStatement(fill func(*govern.Statement, *api.Policy)) error {
-	return p.site.withClient(func(ctx context.Context, c *client.Client) error {
-		now, err := c.Policy(ctx, p.id.String())
+		cluster, err := c.Cluster(ctx)
 		if err != nil {
 			return err
 		}
 		st := &govern.Statement{
-			Claviger: govern.Label, Cluster: now.ClusterID, Epoch: now.Epoch, Policy: now.ID, After: now.Last,
-			Expires: p.site.world.Now().UTC().Add(statementLifetime).Format(time.DateOnly),
+			Claviger: govern.Label,
+			Kind:     govern.Read,
+			Cluster:  cluster.ClusterID,
+			Epoch:    cluster.Epoch,
+			Name:     team,
+			Expires:  p.site.world.Now().UTC().Format(time.DateOnly),
 		}
-		fill(st, &now)
+		text, err := st.Marshal()
+		if err != nil {
+			return err
+		}
+		signature := governtest.Signatures(text, approver)[0]
+		usage, err := c.Usage(ctx, api.UsageRequest{Statement: string(text), Signature: signature, Policy: p.id})
+		holders = usage.Holders
+		return err
+	})
+	return holders, err
+}
+
+// acceptOffers acts as the approver, and accepts each key that a build has offered to the policy in a handover.
+func (p *Policy) acceptOffers() error {
+	holders, err := p.listHolders()
+	if err != nil {
+		return err
+	}
+	for _, h := range holders {
+		if h.Offer == nil {
+			continue
+		}
+		err := p.submitNextStatement(func(st *govern.Statement, current *api.Policy) {
+			st.Kind = govern.SettleHandover
+			st.Name = current.Name
+			st.Handover = &govern.Handover{
+				TEE:  h.Build.TEE,
+				Code: h.Offer.Code,
+				Keys: []govern.OfferedKey{{Name: h.Name, Offer: h.Offer.ID, Replaces: h.Offer.Replaces}},
+			}
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// submitNextStatement signs the policy's next statement as the approver, and submits it. fill receives the policy's current
+// state, and sets the fields that depend on the kind of statement.
+func (p *Policy) submitNextStatement(fill func(st *govern.Statement, current *api.Policy)) error {
+	return p.site.withClient(func(ctx context.Context, c *client.Client) error {
+		current, err := c.Policy(ctx, p.id.String())
+		if err != nil {
+			return err
+		}
+		st := &govern.Statement{
+			Claviger: govern.Label,
+			Cluster:  current.ClusterID,
+			Epoch:    current.Epoch,
+			Policy:   current.ID,
+			After:    current.Last,
+			Expires:  p.site.world.Now().UTC().Add(statementLifetime).Format(time.DateOnly),
+		}
+		fill(st, &current)
 		_, err = submitAsApprover(ctx, c, st)
 		return err
 	})
 }
 
-// Inherit acts as the operators, and hands the data of a build without app.Config.Policy to the policy. The build does the handover at its
-// next start, if the policy admits it. Whenever an app starts, the approver accepts the offered keys.
+// Inherit acts as the operators, and authorises the policy to inherit the data of a build that has run without
+// app.Config.Policy. The build performs the handover at its next start, if the policy allows that build. From now on, the
+// approver accepts the offered keys whenever an app starts.
 func (p *Policy) Inherit(build app.Config) {
 	p.site.t.Helper()
-	p.site.heirs = append(p.site.heirs, p)
+	p.site.inheritingPolicies = append(p.site.inheritingPolicies, p)
 	err := p.site.withClient(func(ctx context.Context, c *client.Client) error {
 		return p.site.submitAsOperator(ctx, c, func(api.Cluster) api.AdminBody {
 			return &api.RegistersConfirmation{Constraint: imageOf(build).Constraint(), Name: app.HeirRegister + build.Name, Accept: p.id}
@@ -191,13 +239,13 @@ func (s *Site) createTeam(ctx context.Context, c *client.Client) error {
 	})
 }
 
-// ExpelNodes changes the node policy to other code, so that apps no longer trust the running nodes. Operators do that after finding a fault
-// in the nodes' code.
+// ExpelNodes changes the node policy to allow only another build, so that apps no longer trust the running nodes. Operators do
+// that after they find a flaw in the nodes' code.
 func (s *Site) ExpelNodes() {
 	s.t.Helper()
 	err := s.withClient(func(ctx context.Context, c *client.Client) error {
-		return s.submitAsOperator(ctx, c, func(now api.Cluster) api.AdminBody {
-			return &api.NodePolicyChange{Parent: now.NodePolicy, Constraints: []string{sim.App("mended").Constraint()}}
+		return s.submitAsOperator(ctx, c, func(current api.Cluster) api.AdminBody {
+			return &api.NodePolicyChange{Parent: current.NodePolicy, Constraints: []string{sim.App("mended").Constraint()}}
 		})
 	})
 	if err != nil {
@@ -205,7 +253,7 @@ func (s *Site) ExpelNodes() {
 	}
 }
 
-// allowAWS has the operator allow AWS, before the first app starts there.
+// allowAWS acts as the operator, and makes the cluster accept evidence from AWS. Later calls do nothing.
 func (s *Site) allowAWS() {
 	s.t.Helper()
 	if s.allowsAWS {
@@ -220,12 +268,13 @@ func (s *Site) allowAWS() {
 	s.allowsAWS = true
 }
 
-func (s *Site) submitAsOperator(ctx context.Context, c *client.Client, make func(now api.Cluster) api.AdminBody) error {
-	now, err := c.Cluster(ctx)
+// submitAsOperator signs an admin statement with the operator's key, and submits it.
+func (s *Site) submitAsOperator(ctx context.Context, c *client.Client, makeBody func(current api.Cluster) api.AdminBody) error {
+	current, err := c.Cluster(ctx)
 	if err != nil {
 		return err
 	}
-	raw, err := api.NewAdmin(now.ClusterID, now.Epoch, now.AdminSequence+1, make(now))
+	raw, err := api.NewAdmin(current.ClusterID, current.Epoch, current.AdminSequence+1, makeBody(current))
 	if err != nil {
 		return err
 	}
@@ -233,18 +282,23 @@ func (s *Site) submitAsOperator(ctx context.Context, c *client.Client, make func
 	return err
 }
 
+// submitAsApprover signs a statement with the approver's key, submits it, and returns the id of its policy.
 func submitAsApprover(ctx context.Context, c *client.Client, st *govern.Statement) (api.ID, error) {
 	text, err := st.Marshal()
 	if err != nil {
 		return api.ID{}, err
 	}
 	reply, err := c.Govern(ctx, api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, approver)})
-	if err == nil && !reply.Done {
-		err = fmt.Errorf("%d signatures are missing", reply.Missing)
+	if err != nil {
+		return reply.Policy, err
 	}
-	return reply.Policy, err
+	if !reply.Done {
+		return reply.Policy, fmt.Errorf("%d signatures are missing", reply.Missing)
+	}
+	return reply.Policy, nil
 }
 
+// withClient calls work with a new client of the cluster, and with a context that ends after waitLimit.
 func (s *Site) withClient(work func(context.Context, *client.Client) error) error {
 	ctx, cancel := context.WithTimeout(s.t.Context(), waitLimit)
 	defer cancel()

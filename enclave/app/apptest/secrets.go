@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// PutSecret stores the next version of a secret, for [app.App.Secret].
+// PutSecret stores the next version of a secret, which the app can read with [app.App.Secret].
 func (p *Policy) PutSecret(name string, value []byte) {
 	p.site.t.Helper()
 	p.writeSecret(name, func(ctx context.Context, c *client.Client, lastDay time.Time) (api.SecretWrite, error) {
@@ -18,7 +18,7 @@ func (p *Policy) PutSecret(name string, value []byte) {
 	})
 }
 
-// PutSecretFields is like PutSecret, for the variables of a .env file.
+// PutSecretFields is like PutSecret, but stores named fields, such as the variables of a .env file.
 func (p *Policy) PutSecretFields(name string, fields map[string]string) {
 	p.site.t.Helper()
 	p.writeSecret(name, func(ctx context.Context, c *client.Client, lastDay time.Time) (api.SecretWrite, error) {
@@ -38,6 +38,8 @@ func (p *Policy) DeleteSecret(name string) {
 	})
 }
 
+// writeSecret signs a write as the approver, and submits it. draft prepares the write, and receives the time at which its
+// statement expires.
 func (p *Policy) writeSecret(name string, draft func(context.Context, *client.Client, time.Time) (api.SecretWrite, error)) {
 	p.site.t.Helper()
 	err := p.site.withClient(func(ctx context.Context, c *client.Client) error {

@@ -18,22 +18,22 @@ import (
 	"github.com/claviger/claviger/internal/sim/simcluster"
 )
 
-// waitLimit bounds each wait. It only ends a test that hangs, and does not measure speed.
+// waitLimit is the timeout of every wait. It is generous, because its only purpose is to end a test that hangs.
 const waitLimit = 2 * time.Minute
 
-// Site is a simulated cluster and the machines around it. It ends with its test.
+// Site is a simulated cluster, together with the machines on which apps run. It shuts down when its test ends.
 type Site struct {
 	t           testing.TB
 	worldFile   string
 	nodeDisks   string
 	world       *sim.World
 	kds         *simcluster.Cluster
-	lostCluster *simcluster.Memory // nil while the cluster runs
+	lostCluster *simcluster.Memory // what a recovery needs to know about the lost cluster; nil while the cluster runs
 	clusterFile []byte
 
-	allowsAWS   bool
-	policyCount int
-	heirs       []*Policy // see Policy.Inherit
+	allowsAWS          bool
+	policyCount        int
+	inheritingPolicies []*Policy // the policies on which Inherit was called
 }
 
 var nodeSlots = simcluster.Slots[:1]
@@ -49,7 +49,8 @@ func New(t testing.TB) *Site {
 	return startSite(t, file, world)
 }
 
-// Stranger starts another cluster in the same world. A host could found such a cluster, and lead apps to it.
+// Stranger starts another cluster under the same simulated root of trust. A host could bootstrap such a cluster, and direct
+// apps to it.
 func (s *Site) Stranger() *Site {
 	s.t.Helper()
 	return startSite(s.t, s.worldFile, s.world)
@@ -59,7 +60,8 @@ func startSite(t testing.TB, file string, world *sim.World) *Site {
 	t.Helper()
 	s := &Site{t: t, worldFile: file, world: world, nodeDisks: t.TempDir()}
 	var err error
-	if s.kds, err = simcluster.Start(t.Context(), s.world, s.nodeDisks, nodeSlots, slog.New(slog.DiscardHandler)); err != nil {
+	s.kds, err = simcluster.Start(t.Context(), s.world, s.nodeDisks, nodeSlots, slog.New(slog.DiscardHandler))
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
@@ -70,7 +72,8 @@ func startSite(t testing.TB, file string, world *sim.World) *Site {
 			t.Errorf("stopping the cluster: %v", err)
 		}
 	})
-	if s.clusterFile, err = json.Marshal(s.kds.File()); err != nil {
+	s.clusterFile, err = json.Marshal(s.kds.File())
+	if err != nil {
 		t.Fatal(err)
 	}
 	return s
@@ -79,7 +82,7 @@ func startSite(t testing.TB, file string, world *sim.World) *Site {
 // ClusterFile returns the content of the cluster file that apps pin.
 func (s *Site) ClusterFile() []byte { return s.clusterFile }
 
-// LoseCluster ends all nodes of the cluster at once, as a loss of power would. Apps wait if they need the cluster.
+// LoseCluster kills all nodes of the cluster at once, as a power failure would. Apps that need the cluster then wait for it.
 func (s *Site) LoseCluster() {
 	s.t.Helper()
 	if s.lostCluster != nil {
@@ -93,7 +96,7 @@ func (s *Site) LoseCluster() {
 	}
 }
 
-// RecoverCluster brings the cluster back from its disks, as its operators do with their shares and signatures.
+// RecoverCluster recovers the cluster from its nodes' disks, as its operators would with their shares and signatures.
 func (s *Site) RecoverCluster() {
 	s.t.Helper()
 	if s.lostCluster == nil {
@@ -103,7 +106,8 @@ func (s *Site) RecoverCluster() {
 	if err != nil {
 		s.t.Fatalf("recovering the cluster: %v", err)
 	}
-	s.kds, s.lostCluster = kds, nil
+	s.kds = kds
+	s.lostCluster = nil
 }
 
 // Machine is a simulated machine with its own disk. The host controls both.
@@ -126,16 +130,16 @@ func (m *Machine) Clone(name string) *Machine {
 	return c
 }
 
-// ExpireTCB makes the machine look as if it had missed an update, from the next start on.
+// ExpireTCB makes the machine's TCB out of date, as if it had missed an update. It takes effect when an app next starts.
 func (m *Machine) ExpireTCB() { m.Setenv("CLAVIGER_SIM_TCB", "out-of-date") }
 
-// KeepCollateral makes the host show collateral of that age, from the next start on. A host could do that to hide Intel's later revocations
-// from the app's peers. Intel's lists are valid for 30 days.
+// KeepCollateral makes the host supply collateral of the given age when an app next starts. A host could do that to hide Intel's
+// later revocations from the app's peers. Intel's revocation lists are valid for 30 days.
 func (m *Machine) KeepCollateral(age time.Duration) {
 	m.Setenv("CLAVIGER_SIM_COLLATERAL_AGE", age.String())
 }
 
-// Setenv sets a variable that the app sees from the next start on. It overrides the machine's default.
+// Setenv sets an environment variable for the apps that start later on this machine. It overrides the machine's default.
 func (m *Machine) Setenv(name, value string) { m.env[name] = value }
 
 // Dir returns the directory that is the machine's disk.
@@ -153,9 +157,10 @@ func (m *Machine) Disk() Disk {
 			return err
 		}
 		name, err := filepath.Rel(m.dir, path)
-		if err == nil {
-			d[name], err = os.ReadFile(path)
+		if err != nil {
+			return err
 		}
+		d[name], err = os.ReadFile(path)
 		return err
 	})
 	if err != nil {
@@ -181,7 +186,7 @@ func (m *Machine) SetDisk(d Disk) {
 	}
 }
 
-// Running is an app on a machine.
+// Running is an app that has started on a machine.
 type Running struct {
 	// App is the value that was passed to Config.Start.
 	App *app.App
@@ -189,12 +194,13 @@ type Running struct {
 	site    *Site
 	appName string
 	stop    context.CancelFunc
-	done    chan error
+	done    chan error // receives the result of app.Run; each reader puts nil back for the next one
 
 	sealsToSigner bool
 }
 
-// Start runs an app until Stop or the end of the test. Config.Cluster may be empty. Start fails the test if the app does not start.
+// Start runs an app until Stop is called or the test ends, and fails the test if the app does not start. If Config.Cluster is
+// empty, the app uses the site's cluster.
 func (m *Machine) Start(cfg app.Config) *Running {
 	m.site.t.Helper()
 	r, err := m.tryStart(cfg)
@@ -204,7 +210,7 @@ func (m *Machine) Start(cfg app.Config) *Running {
 	return r
 }
 
-// Refused starts an app that must not start, and returns the reason.
+// Refused tries to start an app, and returns the error that prevents it. It fails the test if the app starts.
 func (m *Machine) Refused(cfg app.Config) error {
 	m.site.t.Helper()
 	r, err := m.tryStart(cfg)
@@ -215,22 +221,31 @@ func (m *Machine) Refused(cfg app.Config) error {
 	return err
 }
 
+// tryStart runs an app, and waits until its Config.Start has returned or the app has failed.
 func (m *Machine) tryStart(cfg app.Config) (*Running, error) {
 	if attest.TEE(m.Getenv("CLAVIGER_SIM_KIND")).OnAWS() {
 		m.site.allowAWS()
 	}
+
 	ctx, stop := context.WithCancel(context.Background())
-	r := &Running{site: m.site, appName: cfg.Name, sealsToSigner: cfg.SealToSigner, stop: stop, done: make(chan error, 1)}
+	r := &Running{
+		site:          m.site,
+		appName:       cfg.Name,
+		sealsToSigner: cfg.SealToSigner,
+		stop:          stop,
+		done:          make(chan error, 1),
+	}
 	ready := make(chan struct{})
-	start, heirs := cfg.Start, m.site.heirs
+	appStart := cfg.Start
+	inheritingPolicies := m.site.inheritingPolicies
 	cfg.Start = func(ctx context.Context, a *app.App) error {
-		for _, p := range heirs {
+		for _, p := range inheritingPolicies {
 			if err := p.acceptOffers(); err != nil {
 				return err
 			}
 		}
-		if start != nil {
-			if err := start(ctx, a); err != nil {
+		if appStart != nil {
+			if err := appStart(ctx, a); err != nil {
 				return err
 			}
 		}
@@ -238,14 +253,9 @@ func (m *Machine) tryStart(cfg app.Config) (*Running, error) {
 		close(ready)
 		return nil
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
-	if len(cfg.Cluster) == 0 {
-		cfg.Cluster = m.site.clusterFile
-	}
-	cfg.Getenv = m.Getenv
+	cfg = m.withDefaults(cfg)
 	go func() { r.done <- app.Run(ctx, cfg) }()
+
 	limit := time.NewTimer(waitLimit)
 	defer limit.Stop()
 	select {
@@ -259,6 +269,18 @@ func (m *Machine) tryStart(cfg app.Config) (*Running, error) {
 		stop()
 		return nil, errors.Join(fmt.Errorf("it is not ready after %v", waitLimit), <-r.done)
 	}
+}
+
+// withDefaults gives an app the machine's environment. Unless cfg sets them, it also adds the site's cluster and a silent logger.
+func (m *Machine) withDefaults(cfg app.Config) app.Config {
+	if cfg.Logger == nil {
+		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	if len(cfg.Cluster) == 0 {
+		cfg.Cluster = m.site.clusterFile
+	}
+	cfg.Getenv = m.Getenv
+	return cfg
 }
 
 // Getenv returns a variable of the environment that the host gives the app.
@@ -288,7 +310,7 @@ func (r *Running) Stop() {
 	if err := <-r.done; err != nil {
 		r.site.t.Errorf("the app ended with: %v", err)
 	}
-	r.done <- nil // for the end of the test
+	r.done <- nil // for stopAndWait, at the end of the test
 }
 
 // Wait waits until the app ends by itself, for example after it has lost its store. It returns the reason.
@@ -298,7 +320,7 @@ func (r *Running) Wait() error {
 	defer limit.Stop()
 	select {
 	case err := <-r.done:
-		r.done <- nil // for the end of the test
+		r.done <- nil // for stopAndWait, at the end of the test
 		return err
 	case <-limit.C:
 		r.site.t.Fatalf("the app is still running after %v", waitLimit)
