@@ -19,6 +19,7 @@ func reservePort(port int) (int, io.Closer, error) {
 	if err != nil {
 		return 0, nil, err
 	}
+	// Check that the TCP port is free too.
 	l, err := net.Listen("tcp4", fmt.Sprintf("127.0.0.1:%d", port))
 	if err != nil {
 		udp.Close()

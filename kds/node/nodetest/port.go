@@ -7,42 +7,50 @@ import (
 	"io"
 )
 
-// Port returns a TCP port of 127.0.0.1 for a server that may start and stop there often. The port stays reserved until mark
-// is closed, even while nothing listens.
-func Port() (port int, mark io.Closer, err error) { return Ports(0) }
+// maxAttempts is how often Ports tries another base port.
+const maxAttempts = 10000
+
+// Port reserves a TCP port of 127.0.0.1 for a server that may start and stop there many times. The port stays reserved until
+// reservation is closed, even while nothing listens on it.
+func Port() (port int, reservation io.Closer, err error) { return Ports(0) }
 
 // Ports is like Port, for servers whose ports are offsets from a base port. It reserves base plus each offset.
-func Ports(offsets ...int) (base int, mark io.Closer, err error) {
-	for range 10000 {
-		if base, mark, err = reserveAtOffsets(offsets); err == nil {
-			return base, mark, nil
+func Ports(offsets ...int) (base int, reservation io.Closer, err error) {
+	for range maxAttempts {
+		base, reservation, err = reserveAtOffsets(offsets)
+		if err == nil {
+			return base, reservation, nil
 		}
 	}
 	return 0, nil, fmt.Errorf("nodetest: no free ports: %w", err)
 }
 
-// reserveAtOffsets takes any port for the first offset, and tries to reserve the ports for the other offsets.
+// reserveAtOffsets reserves any free port for the first offset, which determines the base port. It then tries to reserve the
+// ports for the other offsets, and releases all ports if one of them is in use.
 func reserveAtOffsets(offsets []int) (int, io.Closer, error) {
-	port, held, err := reservePort(0)
+	port, first, err := reservePort(0)
 	if err != nil {
 		return 0, nil, err
 	}
-	base, all := port-offsets[0], reservations{held}
+	base := port - offsets[0]
+	all := reservations{first}
 	for _, offset := range offsets[1:] {
-		if _, held, err = reservePort(base + offset); err != nil {
+		_, next, err := reservePort(base + offset)
+		if err != nil {
 			return 0, nil, errors.Join(err, all.Close())
 		}
-		all = append(all, held)
+		all = append(all, next)
 	}
 	return base, all, nil
 }
 
+// reservations is a list of port reservations that are closed together.
 type reservations []io.Closer
 
-func (m reservations) Close() error {
+func (r reservations) Close() error {
 	var err error
-	for _, held := range m {
-		err = errors.Join(err, held.Close())
+	for _, reservation := range r {
+		err = errors.Join(err, reservation.Close())
 	}
 	return err
 }
