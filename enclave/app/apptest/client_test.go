@@ -13,7 +13,7 @@ import (
 )
 
 // Who comes while a door leads nowhere waits until it leads somewhere, or until they give up.
-func TestDoorLetsPeopleWait(t *testing.T) {
+func TestDoorHoldsRequestsUntilItHasATarget(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		one, two := &Running{App: &app.App{URL: "one"}}, &Running{App: &app.App{URL: "two"}}
@@ -44,8 +44,8 @@ func TestDoorLetsPeopleWait(t *testing.T) {
 	})
 }
 
-// TestOpen talks to an app as a program does that has the cluster file, and trusts a policy.
-func TestOpen(t *testing.T) {
+// TestClientOpenKeepsItsSenderAcrossRuns talks to an app as a program does that has the cluster file, and trusts a policy.
+func TestClientOpenKeepsItsSenderAcrossRuns(t *testing.T) {
 	t.Parallel()
 	site, dir := New(t), t.TempDir()
 	cfg := app.Config{Name: "greeter", Topics: map[string]app.Topic{"greet": {Handle: func(_ context.Context, tx *app.Tx, l *app.Letter) error {

@@ -386,7 +386,7 @@ func TestCiphertextFromBeforeALostHoldIsProtected(t *testing.T) {
 }
 
 // Two instances notice the repetition of an outdated move at the same time, and both acknowledge it.
-func TestSecondAcknowledgementIsNoMove(t *testing.T) {
+func TestSecondAcknowledgementKeepsTheKeyConflict(t *testing.T) {
 	t.Parallel()
 	v, ctx := newVault(t, nil), t.Context()
 	v.Stop()

@@ -405,7 +405,7 @@ func holdersOfKind(t *testing.T, p *Policy, kind string) (list []api.PolicyHolde
 	return list
 }
 
-func TestRetiredVersionIsNoMissingPolicy(t *testing.T) {
+func TestUnavailableKeyVersionIsNotReportedAsAMissingPolicy(t *testing.T) {
 	t.Parallel()
 	site, cfg := New(t), app.Config{Name: "vault"}
 	p := site.Policy(cfg)

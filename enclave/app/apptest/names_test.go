@@ -91,7 +91,7 @@ func TestLifecycleOfAFallbackStoreName(t *testing.T) {
 }
 
 // A note that names another app must not hide a map from its app, a backup or a rotation.
-func TestWrongNoteOfAnOwner(t *testing.T) {
+func TestForgedOwnerFileHidesNoMap(t *testing.T) {
 	t.Parallel()
 	site, shop := apptest.New(t), app.Config{Name: "shop"}
 	m, p := site.Machine("m"), site.Policy(shop)

@@ -361,7 +361,7 @@ func TestRestoreAfterApproversHaveMovedAName(t *testing.T) {
 }
 
 // The restored files go into a database before the app opens them.
-func TestAcceptedFilesSetNamesBackOnTheirWayIntoATable(t *testing.T) {
+func TestRestoredFilesResetKeyVersionsWhenMigratedToADatabase(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
 	keyOf(t, v.App, "db", "aes-256")
@@ -425,7 +425,7 @@ func (v *vault) fillRegisters() {
 }
 
 // Other stores take the room between two moves of a name.
-func TestHistoryOfANameGoesOnWithoutRoom(t *testing.T) {
+func TestKeyHistoryContinuesAtTheRegisterLimit(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	v := newVault(t, nil)
@@ -444,7 +444,7 @@ func TestHistoryOfANameGoesOnWithoutRoom(t *testing.T) {
 }
 
 // Each name takes a register for each map, so an app with many of both could use up those of its policy.
-func TestNamesMoveWithoutRoomForTheirHistory(t *testing.T) {
+func TestMoveKeyWorksAtTheRegisterLimit(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	v := newVault(t, nil)

@@ -217,7 +217,7 @@ func orderMove(ctx context.Context, m *apptest.Machine, url string) (last stores
 }
 
 // An app may end right after its first write. The cluster must know of the map by then.
-func TestShortFirstRunLeavesAHolder(t *testing.T) {
+func TestShortFirstRunPreventsRetiringItsKeyVersion(t *testing.T) {
 	t.Parallel()
 	site, cfg := apptest.New(t), journal
 	p := site.Policy(cfg)

@@ -73,8 +73,8 @@ func TestInstancesShareADatabase(t *testing.T) {
 	}
 }
 
-// TestHalfAMove: an instance ends while it moves its map. The next one begins anew, and what a stranger has under the name stays.
-func TestHalfAMove(t *testing.T) {
+// TestInterruptedMigrationToADatabaseStartsAgain: an instance ends while it moves its map. The next one begins anew, and what a stranger has under the name stays.
+func TestInterruptedMigrationToADatabaseStartsAgain(t *testing.T) {
 	t.Parallel()
 	site, table := apptest.New(t), new(persisttest.Table)
 	m := site.Machine("m")
@@ -134,8 +134,8 @@ func (*blind) Head(context.Context, string, uint64) (persist.Head, error) {
 	return persist.Head{}, errBlind
 }
 
-// TestStartFailsWithALetter: an instance that ends before it serves gives its letters back.
-func TestStartFailsWithALetter(t *testing.T) {
+// TestFailedStartReleasesClaimedMessages: an instance that ends before it serves gives its letters back.
+func TestFailedStartReleasesClaimedMessages(t *testing.T) {
 	t.Parallel()
 	cfg := app.Config{Name: "later", Table: new(persisttest.Table), Topics: map[string]app.Topic{"later": {}}}
 	site := apptest.New(t)
@@ -177,8 +177,8 @@ func (i *interrupted) Commit(ctx context.Context, store string, c *persist.Commi
 	return i.Table.Commit(ctx, store, c)
 }
 
-// TestFilesStayInFiles: what only one process can use does not move into a database, and is still there afterwards.
-func TestFilesStayInFiles(t *testing.T) {
+// TestFileStoreIsNotMigratedToADatabase: what only one process can use does not move into a database, and is still there afterwards.
+func TestFileStoreIsNotMigratedToADatabase(t *testing.T) {
 	t.Parallel()
 	cfg := app.Config{Name: "files", Start: func(ctx context.Context, a *app.App) error {
 		disk, err := a.Files(ctx, "")
