@@ -44,8 +44,8 @@ func (b *buildKeys) purposesOf(name string) []string {
 	return b.purposesByName[name]
 }
 
-// keepsOwnKey reports whether the build must still use its own key, because the policy has not inherited that key yet. The last
-// argument describes the policy's key of the same name.
+// keepsOwnKey reports whether the build must still use its own key, because the policy has not inherited that key yet. The argument
+// policyName describes the policy's key of the same name, and purpose is empty if the caller needs no key.
 func (b *buildKeys) keepsOwnKey(name, purpose string, policyName *workloadkeys.Name) bool {
 	notInherited := func(purpose string) bool { return !policyName.Inherits(b.app.buildConstraint, purpose) }
 	if slices.ContainsFunc(b.purposesOf(name), notInherited) {
@@ -57,6 +57,7 @@ func (b *buildKeys) keepsOwnKey(name, purpose string, policyName *workloadkeys.N
 	if policyName.Version().Counter == 0 {
 		return true // the policy has no key of this name yet
 	}
+	// If the policy's key comes from a handover, the build keeps its own key for a purpose that it has not handed over.
 	return policyName.HandedOver() && purpose != "" && notInherited(purpose)
 }
 
@@ -90,6 +91,7 @@ func (b *buildKeys) recordUse(ctx context.Context, name, purpose string) {
 			"key", name, "file", b.file.path(), "error", fileErr)
 	}
 
+	// From here on, err decides whether the key counts as done. With a policy, only the offer matters for that.
 	switch {
 	case a.policyKeys.Governed():
 		err = b.offerKey(ctx, name, purpose)

@@ -31,7 +31,7 @@ type keyMap struct {
 }
 
 // completeSinceName is the name of a special record that belongs to no key. It exists once the store has a record for every key name.
-// Its field Version.Generation says since which root generation that is so; see workloadkeys.Workload.RecordsSince.
+// Its field Version.Generation is the root generation since which the records are complete; see workloadkeys.Workload.RecordsSince.
 const completeSinceName = "since"
 
 // maxRecordsPerCommit bounds the size of a transaction.
@@ -69,7 +69,7 @@ func (km *keyMap) openIfNeeded(ctx context.Context, create bool) (*persist.Map, 
 
 	if km.store != nil {
 		_, statsErr := km.store.Stats() // fails if the store has stopped
-		// A store is Shared if it is in a database. It must be there exactly if the app has one.
+		// Keep the store if it works and is in the right place: in the database (Shared) if the app has one, and in files if not.
 		if statsErr == nil && km.store.Shared() == (a.maps.database() != nil) {
 			return km.store, nil
 		}
@@ -102,7 +102,8 @@ func (km *keyMap) openIfNeeded(ctx context.Context, create bool) (*persist.Map, 
 func (km *keyMap) warnIfStoreKeyUnavailable(ctx context.Context, openErr error) bool {
 	a := km.app
 	if errors.Is(openErr, &api.Problem{Code: api.CodePolicyDenied}) {
-		// If another request succeeds, the policy allows this build, but restricts it to a list of keys.
+		// Test with another request whether the policy allows this build at all. If it does, the policy restricts the build to a list of
+		// keys that lacks the store's key.
 		if _, err := a.policyKeys.Name(ctx, a.keyName(completeSinceName)); err == nil {
 			a.Log.Warn("the app keeps no key records, because its policy does not allow their key", "key", km.storeKeys().Name)
 			return true
@@ -175,6 +176,7 @@ func (km *keyMap) importRecords(ctx context.Context, m *persist.Map, inFiles per
 			return err
 		}
 	}
+	// With nil as the expected records, only names that have no record in m yet are added.
 	return replaceRecords(ctx, m, nil, km.inMemory)
 }
 
@@ -290,6 +292,7 @@ func (km *keyMap) compareAndSwap(ctx context.Context, name string, expected, nex
 
 	km.mu.Lock()
 	defer km.mu.Unlock()
+	// If another call has opened the store meanwhile, inMemory is no longer in use, so that also counts as a concurrent change.
 	if stored := km.inMemory[name]; km.store != nil || !stored.Equal(&expected) {
 		return errRecordChanged
 	}

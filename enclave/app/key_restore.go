@@ -42,7 +42,7 @@ func (h *keyHistory) awaitsAcceptance() bool {
 // never rotated, or if no name has a hold.
 func (h *keyHistory) applyAllAcceptances(ctx context.Context) error {
 	a := h.app
-	if a.policyKeys.Live().Newest == 1 {
+	if a.policyKeys.Live().Newest == 1 { // the keys were never rotated
 		return nil
 	}
 	held, err := a.keys.listHolds(ctx)
@@ -61,8 +61,8 @@ func (h *keyHistory) applyAllAcceptances(ctx context.Context) error {
 		if a.storeNames.isForeignStore(ctx, storeName) {
 			continue
 		}
-		name, _ := a.storeNames.mapOfStore(storeName)
-		if err := h.openForAcceptance(ctx, name, anyNameMoved); err != nil {
+		mapName, _ := a.storeNames.mapOfStore(storeName)
+		if err := h.openForAcceptance(ctx, mapName, anyNameMoved); err != nil {
 			return err
 		}
 	}
@@ -70,15 +70,18 @@ func (h *keyHistory) applyAllAcceptances(ctx context.Context) error {
 }
 
 // openForAcceptance opens a map at the app's start. It fails if it cannot find out whether people have accepted the map, because App.Key
-// might then return a different key than the map's data needs. The argument anyNameMoved says that some name has a version above 1.
-func (h *keyHistory) openForAcceptance(ctx context.Context, name string, anyNameMoved bool) error {
-	open := func() (*persist.Map, error) { return h.app.maps.openAndMigrate(ctx, name) }
+// might then return a different key than the map's data needs.
+//
+// The argument anyNameMoved says that some name has a version above 1. In that case openForAcceptance waits for a map whose key
+// version is disabled, because that map may need other versions of the names than the current ones.
+func (h *keyHistory) openForAcceptance(ctx context.Context, mapName string, anyNameMoved bool) error {
+	open := func() (*persist.Map, error) { return h.app.maps.openAndMigrate(ctx, mapName) }
 	_, err := open()
 	if errors.Is(err, workloadkeys.ErrDisabled) {
 		if !anyNameMoved {
 			return nil
 		}
-		_, err = awaitEnabled(ctx, h.app, open) // a closed map may need other versions of the names
+		_, err = awaitEnabled(ctx, h.app, open)
 	}
 	if !errors.Is(err, workloadkeys.ErrDisabled) && needsManualAction(err) {
 		return nil // the app gets the error when it asks for the map
@@ -113,7 +116,8 @@ func (h *keyHistory) applyAcceptance(ctx context.Context, mapName string, m *per
 	if err != nil {
 		return err
 	}
-	if stats.AcceptedFrom == 0 || !h.app.policyKeys.Governed() {
+	wasAccepted := stats.AcceptedFrom != 0
+	if !wasAccepted || !h.app.policyKeys.Governed() {
 		return nil
 	}
 
@@ -122,8 +126,8 @@ func (h *keyHistory) applyAcceptance(ctx context.Context, mapName string, m *per
 		return err
 	}
 	defer unlock()
-	registerVersion := stats.Registered
-	if h.applied[mapName] != registerVersion && h.app.policyKeys.Live().Newest > 1 {
+	alreadyApplied := h.applied[mapName] == stats.Registered
+	if !alreadyApplied && h.app.policyKeys.Live().Newest > 1 {
 		err = h.restoreNames(ctx, mapName, stats)
 	}
 	if errors.Is(err, workloadkeys.ErrNoHolds) {
@@ -170,6 +174,7 @@ func (h *keyHistory) restoreNames(ctx context.Context, acceptedMap string, stats
 		return err
 	}
 
+	// The names now suit all maps in the survey, so every acceptance among those maps counts as applied.
 	for mapName, stats := range survey.stats {
 		if stats.AcceptedFrom > 0 {
 			h.applied[mapName] = stats.Registered
@@ -200,7 +205,7 @@ func (h *keyHistory) surveyMaps(ctx context.Context, acceptedMap string, stats p
 		case errors.Is(err, persist.ErrNotFound):
 			// The map has no data here, so it needs no key version.
 		case isPermanentlyUnreadable(err):
-			// People will replace this copy, possibly with the newest one.
+			// People will replace this copy, possibly with the newest one. So assume the state that the register holds.
 			survey.stats[mapName] = persist.Stats{Registered: registerVersion}
 		default:
 			return fmt.Errorf("the map %q shares its keys, and its state cannot be read now: %w", mapName, err)
@@ -221,9 +226,9 @@ func isPermanentlyUnreadable(err error) bool {
 	return errors.Is(err, persist.ErrCorrupt) || errors.Is(err, persist.ErrWrongKey)
 }
 
-// restoreName sets a name to the version that all maps need. If they disagree, App.Key refuses from then on. It reports whether any data
-// needs a different version than the name had. While another map still waits for people, it changes no name of App.Key, and returns
-// the error survey.undecided.
+// restoreName sets a name to the version that all maps need. If the maps disagree, App.Key refuses from then on. The result differs says
+// whether any data needs a different version than the name had. While another map still waits for people, restoreName changes no name of
+// App.Key, and returns the error survey.undecided instead.
 func (h *keyHistory) restoreName(ctx context.Context, name, acceptedMap string, survey mapSurvey) (differs bool, _ error) {
 	a := h.app
 	w, err := a.keys.records.readWorkload(ctx, name)
@@ -261,7 +266,7 @@ func (h *keyHistory) restoreName(ctx context.Context, name, acceptedMap string, 
 		a.Log.Error("after a restore, the maps may need different versions of a key. App.Key fails until the approvers choose one with 'claviger repair'",
 			"key", name, "version", current, "other", version)
 	}
-	if err != nil || !isAppKey {
+	if err != nil || !isAppKey { // only the names of App.Key have a key record to save
 		return true, err
 	}
 	return true, a.keys.records.compareAndSwap(ctx, name, before, w.Record)
@@ -285,6 +290,7 @@ func (h *keyHistory) statesOfMaps(
 		if err != nil {
 			return nil, false, err
 		}
+		// VersionAt returns 0 unless the name has moved since the given state of the map.
 		if mapName == acceptedMap && stores.VersionAt(changes, stats.Registered) != 0 {
 			return nil, true, nil
 		}
@@ -297,7 +303,8 @@ func (h *keyHistory) statesOfMaps(
 	return states, false, nil
 }
 
-// stateOfMap returns the version that a name had when a map was last written. The last argument is the name's version now.
+// stateOfMap returns the version that a name had when a map was last written. The argument changes is the name's history for that map,
+// and current is the name's version now.
 func (h *keyHistory) stateOfMap(ctx context.Context, changes []stores.Change, stats *persist.Stats, current uint64) (workloadkeys.StoreState, error) {
 	if len(changes) == 0 && stats.AcceptedFrom > 0 && stats.KeyVersion < current {
 		// Either the name is younger than the map, or release 0.8.0 has moved it without recording a history. If no name is known to
@@ -306,11 +313,11 @@ func (h *keyHistory) stateOfMap(ctx context.Context, changes []stores.Change, st
 		if err != nil {
 			return workloadkeys.StoreState{}, err
 		}
-		marked, _, err := r.Read(ctx)
+		markVersion, _, err := r.Read(ctx)
 		if err != nil {
 			return workloadkeys.StoreState{}, err
 		}
-		if marked == 0 {
+		if markVersion == 0 { // the register was never written, so no name is known to have started at the current version
 			return workloadkeys.StoreState{Counter: stats.KeyVersion, Guessed: true}, nil
 		}
 	}
@@ -324,8 +331,8 @@ func (h *keyHistory) stateOfMap(ctx context.Context, changes []stores.Change, st
 
 // lockAcceptances takes acceptanceLock for the goroutine that is opening a map. That goroutine has locked the map's files, and the current
 // holder of acceptanceLock may need the map's state. So lockAcceptances offers that state to peekStats while it waits.
-func (ms *mapSet) lockAcceptances(ctx context.Context, name string, stats persist.Stats) (unlock func(), err error) {
-	s, err := ms.getStore(name)
+func (ms *mapSet) lockAcceptances(ctx context.Context, mapName string, stats persist.Stats) (unlock func(), err error) {
+	s, err := ms.getStore(mapName)
 	if err != nil {
 		return nil, err
 	}
@@ -342,8 +349,8 @@ func (ms *mapSet) lockAcceptances(ctx context.Context, name string, stats persis
 
 // peekStats returns the state of a map without opening it for the app. If another goroutine is opening the map, peekStats waits for the
 // result, so the two never compete for the map's files. The caller holds acceptanceLock.
-func (ms *mapSet) peekStats(ctx context.Context, name string) (persist.Stats, error) {
-	s, err := ms.getStore(name)
+func (ms *mapSet) peekStats(ctx context.Context, mapName string) (persist.Stats, error) {
+	s, err := ms.getStore(mapName)
 	if err != nil {
 		return persist.Stats{}, err
 	}
@@ -351,7 +358,8 @@ func (ms *mapSet) peekStats(ctx context.Context, name string) (persist.Stats, er
 	case stats := <-s.offeredStats:
 		return stats, nil
 	case <-s.opened:
-		// Do not wait for openLock, because the opener may keep it while it waits for the caller's map. See ledgerOf.
+		// The map is open. Do not wait for its openLock: the goroutine that has opened it may keep that lock while it waits for the map
+		// whose acceptance the caller is applying. See ledgerOf.
 	case s.openLock <- struct{}{}:
 		defer func() { <-s.openLock }()
 	case <-ctx.Done():
@@ -360,15 +368,15 @@ func (ms *mapSet) peekStats(ctx context.Context, name string) (persist.Stats, er
 	if m, _ := ms.openedParts(s); m != nil {
 		return m.Stats()
 	}
-	return ms.readClosedStats(ctx, name)
+	return ms.readClosedStats(ctx, mapName)
 }
 
 // readClosedStats opens a map read-only, and returns its state. The caller holds the store's openLock.
-func (ms *mapSet) readClosedStats(ctx context.Context, name string) (persist.Stats, error) {
-	if err := ms.app.storeNames.chooseStoreName(ctx, name); err != nil {
+func (ms *mapSet) readClosedStats(ctx context.Context, mapName string) (persist.Stats, error) {
+	if err := ms.app.storeNames.chooseStoreName(ctx, mapName); err != nil {
 		return persist.Stats{}, err
 	}
-	o, err := ms.fileOptions(name, ms.app.policyKeys)
+	o, err := ms.fileOptions(mapName, ms.app.policyKeys)
 	if err != nil {
 		return persist.Stats{}, err
 	}

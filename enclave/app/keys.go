@@ -31,7 +31,7 @@ func (a *App) Key(ctx context.Context, name, purpose string) (secret.Key, error)
 func (a *App) KeyVersions(ctx context.Context, name string) (current, newest uint64, err error) {
 	err = a.keys.withRecord(ctx, keyPrefix+name, "", func(n *workloadkeys.Name, w *workloadkeys.Workload) (err error) {
 		current, err = a.keys.selectVersion(ctx, keyPrefix+name, n, w)
-		newest = 1
+		newest = 1 // a key that belongs to this build alone (n is nil) has only this version
 		if n != nil {
 			newest = n.Live().Counter
 		}
@@ -124,6 +124,7 @@ func (k *appKeys) getKey(ctx context.Context, name, purpose string, version uint
 		err := k.withRecord(ctx, name, purpose, func(n *workloadkeys.Name, w *workloadkeys.Workload) (err error) {
 			key.Destroy() // withRecord may call this function again
 			if n == nil {
+				// The key belongs to this build alone, so its current version is always 1.
 				key, err = k.buildKeys.getKey(ctx, name, purpose, max(version, 1))
 			} else {
 				key, err = k.getPolicyKey(ctx, name, purpose, version, n, w)
@@ -154,7 +155,7 @@ func (k *appKeys) getPolicyKey(
 	}
 
 	// The cluster keeps a hold for the name, which protects the current version and later ones from retirement. An earlier version
-	// needs a hold of its own, which Name.Need creates.
+	// needs a hold of its own, which Name.Need creates, unless a move has declared that no data needs that version (MovedPast).
 	v := inFirstGeneration(cmp.Or(version, current))
 	needsOwnHold := undecided || (v.Counter < current && !n.MovedPast(v))
 	if needsOwnHold && v.Counter > n.Live().Retired {

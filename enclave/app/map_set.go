@@ -21,13 +21,13 @@ type mapSet struct {
 	app         *App
 	cache       *persist.Cache
 	backupGroup persist.Group // lets a backup copy all maps in files at one moment
-	// acceptanceLock is held while the app's key versions are reset because people have accepted a restored map. That concerns
-	// all maps. See lockAcceptances.
+	// acceptanceLock is held while the app's key versions are reset because people have accepted a restored map. There is one lock for
+	// the whole set, because all maps share those keys. See lockAcceptances.
 	acceptanceLock chan struct{}
 
 	mu         sync.Mutex        // guards the following fields
 	stores     map[string]*store // by name; nil once the app has ended
-	usesFiles  bool              // App.Files was called, which forbids a store migration
+	usesFiles  bool              // App.Files was called; a file system cannot be in a database, so switchToDatabase then refuses
 	table      persist.Table     // nil while the maps are in files
 	tableURL   string            // empty for Config.Table
 	closeTable func()            // nil unless this package has connected to the database
@@ -36,12 +36,15 @@ type mapSet struct {
 // A store is one map of the app, together with the file system in it. Both are opened on first use.
 type store struct {
 	// openLock is held while the map or the file system is opened. Opening asks the cluster, so each store has its own lock.
-	openLock     chan struct{}
-	opened       chan struct{}      // closed once openMap is set
-	offeredStats chan persist.Stats // the holder of openLock sends here while it waits for mapSet.acceptanceLock
-	openMap      *persist.Map       // nil until it is open; guarded by mapSet.mu
-	fileSystem   *files.FS          // guarded by mapSet.mu
-	givenToApp   bool               // App.Map has returned the map; guarded by mapSet.mu
+	openLock chan struct{}
+	opened   chan struct{} // closed once openMap is set
+	// offeredStats prevents a deadlock. While the goroutine that opens this map waits for mapSet.acceptanceLock, the holder of that
+	// lock may need the map's stats. So the waiting goroutine offers them here; see lockAcceptances and peekStats.
+	offeredStats chan persist.Stats
+
+	openMap    *persist.Map // nil until it is open; guarded by mapSet.mu
+	fileSystem *files.FS    // guarded by mapSet.mu
+	givenToApp bool         // App.Map has returned the map; guarded by mapSet.mu
 }
 
 // ownMapName is the name of the app's own map. That map also stores the letters, which are the clients' messages. Each letter
@@ -93,6 +96,8 @@ func (ms *mapSet) getFileSystem(ctx context.Context, name string) (*files.FS, er
 	}
 	defer unlock()
 
+	// A file system (App.Files) and a database exclude each other. So refuse if the maps are in a database. If they are not, set
+	// usesFiles under the same lock, so that switchToDatabase refuses from now on.
 	inDatabase := false
 	ms.updateUnlessClosed(func() {
 		inDatabase = ms.table != nil
@@ -198,8 +203,8 @@ func (ms *mapSet) updateUnlessClosed(update func()) bool {
 	return true
 }
 
-// closeStores closes all open stores, and then the database. A caller that is still opening a store must close that store. See
-// updateUnlessClosed.
+// closeStores closes all open stores, and then the database. A goroutine that is still opening a store learns from updateUnlessClosed
+// that the app has ended, and must close that store itself.
 func (ms *mapSet) closeStores() (errs []error) {
 	ms.mu.Lock()
 	all := ms.stores
@@ -234,7 +239,8 @@ func (ms *mapSet) openMap(ctx context.Context, name string) (*persist.Map, error
 	// If some of the policy's key versions are disabled, hand the map over to the policy before opening it. Otherwise a map that
 	// still belongs to this build would request the disabled keys.
 	if a.cfg.Policy == "" && a.policyKeys.Live().Disabled > 0 {
-		_ = a.handOverMap(ctx, name, nil) // opening the map reports any failure
+		// There is no error from opening the map to pass on yet. If the handover fails, opening the map below reports that.
+		_ = a.handOverMap(ctx, name, nil)
 	}
 
 	location := a.dataDir // for error messages
@@ -357,7 +363,7 @@ func (ms *mapSet) listOpenStores() (names []string) {
 // openOrCreate is persist.OpenOrCreate, with advice in the error for a map whose data is missing or outdated.
 func (ms *mapSet) openOrCreate(ctx context.Context, o persist.Options) (*persist.Map, error) {
 	m, err := persist.OpenOrCreate(ctx, o)
-	if stores.IsNewer(err) { // the data is ahead of its register, and not outdated
+	if stores.IsNewer(err) { // ErrRolledBack, but the data is newer than its register, so the advice for outdated data would be wrong
 		return nil, err
 	}
 	if errors.Is(err, persist.ErrRolledBack) || (o.Table != nil && errors.Is(err, persist.ErrExists)) {
@@ -413,7 +419,7 @@ func storeExists(ctx context.Context, o persist.Options) (bool, error) {
 	}
 	const newestVersion = 0
 	h, err := o.Table.Head(ctx, o.Name, newestVersion)
-	return h.Version > 0, err
+	return h.Version > 0, err // a store that does not exist has version 0
 }
 
 // countChangesOutsideLetter counts the changes in stores that a letter's transaction does not undo.
@@ -453,11 +459,12 @@ func (ms *mapSet) syncFiles(inLetterTx bool) error {
 	return errors.Join(errs...)
 }
 
-// announceLetterTx tells the file system in the app's own map that a letter's transaction is running. If a handler syncs these files without
-// files.FS.In, it then gets an error after a while. Otherwise the handler would deadlock.
+// announceLetterTx tells the file system in the app's own map that a letter's transaction is running. That prevents a deadlock: a
+// handler that syncs these files without files.FS.In waits for the map, which the handler's own transaction keeps busy. Because of the
+// announcement, that wait ends with an error after a while.
 func (ms *mapSet) announceLetterTx(tx *Tx) {
 	if _, fsys := ms.ownMapParts(); fsys != nil {
-		_, _ = fsys.In(tx) // a handler that uses the files sees the error
+		_, _ = fsys.In(tx) // only joining the transaction matters here; a handler that uses the files gets any error itself
 	}
 }
 

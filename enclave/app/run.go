@@ -41,7 +41,7 @@ func Main(cfg Config) {
 	}
 	if err := Run(ctx, cfg); err != nil {
 		cfg.Logger.Error("the app has ended", "error", err)
-		flushLog()
+		flushLog() // os.Exit skips the deferred calls
 		showRemedy(err)
 		stop()
 		os.Exit(1)
@@ -142,13 +142,13 @@ func (a *App) startAndServe(ctx context.Context) error {
 	if a.listener != nil {
 		defer a.listener.Close()
 	}
-	sdk := http.NewServeMux()
-	if err := a.openMailbox(ctx, sdk); err != nil {
+	sdkRoutes := http.NewServeMux()
+	if err := a.openMailbox(ctx, sdkRoutes); err != nil {
 		return err
 	}
-	routes := http.NewServeMux()
+	appRoutes := http.NewServeMux()
 	if a.cfg.Routes != nil {
-		a.cfg.Routes(a, routes)
+		a.cfg.Routes(a, appRoutes)
 	}
 
 	if a.cfg.Start != nil {
@@ -158,7 +158,7 @@ func (a *App) startAndServe(ctx context.Context) error {
 	}
 	a.keys.syncOrWarn(ctx)
 	a.started.Store(true)
-	return a.serveAndStop(ctx, combineRoutes(sdk, routes))
+	return a.serveAndStop(ctx, combineRoutes(sdkRoutes, appRoutes))
 }
 
 // serveAndStop serves the routes of a started app until ctx ends, and then calls Config.Stop.

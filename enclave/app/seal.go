@@ -20,7 +20,8 @@ func (a *App) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byt
 	if err := a.blobKeys.renewLease(ctx); err != nil {
 		return nil, err
 	}
-	s, err := a.blobKeys.sealerFor(ctx, "")
+	const noBlobToOpen = ""
+	s, err := a.blobKeys.sealerFor(ctx, noBlobToOpen)
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +45,7 @@ func (a *App) Unseal(ctx context.Context, sealed, additionalData []byte) ([]byte
 // that long.
 func (a *App) MoveSealed(ctx context.Context, version uint64) error {
 	if !a.policyKeys.Governed() {
-		return checkVersion(nil, version)
+		return checkVersion(nil, version) // a key that belongs to this build alone cannot move, so only check the version
 	}
 	for _, name := range []string{sealName, handedSealName} {
 		n, err := a.policyKeys.Name(ctx, a.keyName(name))
@@ -101,8 +102,8 @@ func (b *blobKeys) renewLease(ctx context.Context) error {
 	return nil
 }
 
-// sealerFor returns the Sealer for the newest version. The argument constraint is that of the blob to open, or empty. If that constraint has
-// handed its key over to the policy, the Sealer also opens its blobs.
+// sealerFor returns the Sealer for the newest version. To open a blob, the caller passes the constraint from the blob's header; to
+// seal, it passes "". If that constraint has handed its key over to the policy, the Sealer also opens the blobs of that constraint.
 func (b *blobKeys) sealerFor(ctx context.Context, constraint string) (*seal.Sealer, error) {
 	a := b.app
 	before := b.current.Load()
@@ -155,14 +156,16 @@ func (b *blobKeys) recordHold(ctx context.Context) error {
 	}
 
 	isNew := n.Version().Counter == 0
-	version, err := workloadkeys.SelectForWriting(ctx, n, 0)
+	const clusterChoosesFirstVersion = 0
+	version, err := workloadkeys.SelectForWriting(ctx, n, clusterChoosesFirstVersion)
 	if err != nil {
 		return a.addAdmissionHint(ctx, a.Policy, err)
 	}
 	if !isNew {
 		return nil
 	}
-	err = a.keys.history.recordMove(ctx, sealName, 0, version)
+	const noOldVersion = 0
+	err = a.keys.history.recordMove(ctx, sealName, noOldVersion, version)
 	return a.addAdmissionHint(ctx, a.Policy, err)
 }
 

@@ -80,7 +80,8 @@ func (sm *storeMigration) migrateClosedMap(ctx context.Context, name string) err
 		return err
 	}
 
-	// awaitAnswer limits and logs the wait for the lock. The migration itself has no timeout, and its result goes to moveErr.
+	// awaitAnswer limits and logs the wait for the lock, and waitCtx ends that wait. The migration itself runs under ctx, so that it has
+	// no timeout. Its result goes to moveErr, and migrateOnceUnlocked fails only if the map stays locked.
 	var moveErr error
 	migrateOnceUnlocked := func(waitCtx context.Context) error {
 		for {
@@ -122,7 +123,7 @@ func (sm *storeMigration) finishMigration(name string, moveErr error) error {
 	}
 	prefix := stores.Departed // marks the file of a store that has migrated
 	if owner, _ := a.storeNames.readOwnerFile(prefix + a.storeNames.storeOf(name)); owner != "" {
-		// The file's new name is taken by a store of another app.
+		// Another app owns a store with the name that the file would get, so use a longer prefix.
 		prefix += "old."
 	}
 	file, err := stores.SetAside(persist.Dir(a.dataDir), a.storeNames.storeOf(name), prefix)

@@ -64,7 +64,7 @@ func (n *storeNames) mapOfStore(storeName string) (mapName string, ok bool) {
 	}
 	mapName, ok = strings.CutPrefix(storeName, n.app.cfg.Name+"-")
 	mapName, isFallback := strings.CutSuffix(mapName, n.fallbackSuffix())
-	return mapName, ok && (validName(mapName) || (isFallback && mapName == ""))
+	return mapName, ok && (validName(mapName) || (isFallback && mapName == "")) // the fallback name of the app's own map has an empty map name
 }
 
 // registerOfMap returns the name of a map's register, which is also the name of its key.
@@ -81,7 +81,7 @@ func (n *storeNames) findStoreName(ctx context.Context, mapName string) (string,
 	}
 	fallback := n.app.cfg.Name + "-" + mapName + n.fallbackSuffix()
 	if len(fallback) > maxStoreName {
-		return plain, nil
+		return plain, nil // the fallback name would be too long to use
 	}
 	if exists, _, err := n.findStore(ctx, fallback); err != nil || exists {
 		return fallback, err
@@ -91,7 +91,7 @@ func (n *storeNames) findStoreName(ctx context.Context, mapName string) (string,
 	if err != nil {
 		return plain, err
 	}
-	// A note counts only if it names another app that could have a store with this name.
+	// A note counts only if it names another app that could have a store with this name: the name must be OWNER or begin with "OWNER-".
 	namesOtherApp := validName(owner) && owner != n.app.cfg.Name
 	if !namesOtherApp || !strings.HasPrefix(plain+"-", owner+"-") {
 		return plain, nil
@@ -137,8 +137,8 @@ func (n *storeNames) chooseStoreName(ctx context.Context, mapName string) error 
 // takenByOtherApp reports whether an owner note says that a store belongs to another app.
 func (n *storeNames) takenByOtherApp(ctx context.Context, storeName string) bool {
 	mapName, _ := n.mapOfStore(storeName)
-	own, err := n.findStoreName(ctx, mapName)
-	return err == nil && own != storeName
+	ownStoreName, err := n.findStoreName(ctx, mapName)
+	return err == nil && ownStoreName != storeName
 }
 
 // hasOtherAppsNote reports whether a store's owner note has the name of another app. Unlike takenByOtherApp, it does not check the note
@@ -231,6 +231,7 @@ func (n *storeNames) isForeignStore(ctx context.Context, storeName string) bool 
 		return false
 	}
 	mapName, _ := n.mapOfStore(storeName)
+	// Without registers, no map is ever known to the cluster, so an unknown map proves nothing.
 	known, err := n.clusterKnowsMap(ctx, mapName)
 	return !n.app.cfg.NoFreshnessUnsafe && err == nil && !known
 }

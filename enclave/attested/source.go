@@ -115,7 +115,7 @@ func (s *Source) Challenged(ctx context.Context, challenge []byte) ([]byte, erro
 	return b.wait(ctx)
 }
 
-// joinBatch returns the batch that is open to new callers, and starts one if there is none. The argument points to
+// joinBatch returns the batch that is open to new callers, and starts one if there is none. The argument pending points to
 // s.renewalBatch or s.challengeBatch. The caller holds mu.
 func (s *Source) joinBatch(pending **batch) *batch {
 	if *pending == nil {
@@ -153,7 +153,7 @@ func (s *Source) runBatch(pending **batch) {
 	ctx, cancel := context.WithTimeout(context.Background(), quoteTimeout)
 	defer cancel()
 	b.raw, b.lifetime, b.err = s.makeDocument(ctx, b.challenges)
-	if len(b.challenges) == 0 {
+	if len(b.challenges) == 0 { // only a renewal batch has no challenges
 		s.finishRenewal(b)
 	}
 	close(b.done)
@@ -186,7 +186,7 @@ func (s *Source) makeDocument(ctx context.Context, challenges [][]byte) (raw []b
 	}
 
 	if aws, err := nitro.Parse(d.Quote); err == nil {
-		lifetime = max(aws.NotAfter().Sub(aws.Timestamp), time.Second)
+		lifetime = max(aws.NotAfter().Sub(aws.Timestamp), time.Second) // never 0, which would mean that the document does not expire
 	} else {
 		collateral, err := s.cfg.Collateral(ctx, d.Quote)
 		if err != nil {

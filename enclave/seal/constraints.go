@@ -25,8 +25,8 @@ func Unique(ctx context.Context, tee enclave.TEE) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	const kernelHashes = false // an SEV-SNP guest cannot tell whether its measurement covers the kernel
-	c, err := policy.Of(q, kernelHashes)
+	const noKernelHashes = false // an SEV-SNP guest cannot tell whether its measurement covers the kernel
+	c, err := policy.Of(q, noKernelHashes)
 	if errors.Is(err, policy.ErrUnknownKernel) {
 		return nil, fmt.Errorf("seal: %w: %w; use a policy that lists the approved builds", enclave.ErrUnsupported, err)
 	}
@@ -55,6 +55,7 @@ func Product(ctx context.Context, tee enclave.TEE) ([]string, error) {
 	anyVersion := fmt.Sprintf("S:%x PROD:%d", sgx.Report.MRSigner, sgx.Report.ISVProdID)
 	var texts []string
 	for v := int(sgx.Report.ISVSVN); v > 0 && len(texts) < maxVersions; v-- {
+		// REVOKE:n refuses the security versions up to n, so REVOKE:v-1 allows v and later ones.
 		texts = append(texts, fmt.Sprintf("%s REVOKE:%d", anyVersion, v-1))
 	}
 	return canonicalConstraints(append(texts, anyVersion)...)

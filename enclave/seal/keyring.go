@@ -135,16 +135,16 @@ func (k *keyring) findCached(req api.KeyRequest) (secret.Key, keyOrigin, error) 
 	if k.closed {
 		return secret.Key{}, keyOrigin{}, ErrClosed
 	}
-	h, ok := k.cached[req]
+	entry, ok := k.cached[req]
 	if !ok {
 		return secret.Key{}, keyOrigin{}, nil
 	}
-	if !k.clock().Before(h.expiresAt) {
+	if !k.clock().Before(entry.expiresAt) {
 		k.evict(req)
 		return secret.Key{}, keyOrigin{}, nil
 	}
-	key, err := cloneKey(h.key)
-	return key, h.origin, err
+	key, err := cloneKey(entry.key)
+	return key, entry.origin, err
 }
 
 // addToCache caches a key, and returns a copy of it. The key is cached both under the request and under the exact version from the
@@ -187,8 +187,8 @@ func (k *keyring) evictIfFull() {
 
 // evict destroys a cached key, if there is one. The caller holds mu.
 func (k *keyring) evict(req api.KeyRequest) {
-	if h, ok := k.cached[req]; ok {
-		h.key.Destroy()
+	if entry, ok := k.cached[req]; ok {
+		entry.key.Destroy()
 		delete(k.cached, req)
 	}
 }

@@ -195,8 +195,7 @@ func (h *Host) serveAttestation(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// mailboxHandler returns a handler that calls the given method of the mailbox. The first argument is the semaphore that limits the
-// concurrent calls.
+// mailboxHandler returns a handler that calls run, which is a method of the mailbox. The semaphore slots limits the concurrent calls.
 func (h *Host) mailboxHandler(slots chan struct{}, run func(context.Context, io.Reader, io.Writer) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.ContentLength > h.cfg.Limits.Letter {

@@ -160,8 +160,8 @@ func (c *Client) Connect(ctx context.Context) (*attested.Proof, error) {
 	return c.proof, err
 }
 
-// currentRecipient returns the app's public key, and refreshes it if it is old. If the host has reported that the app cannot decrypt
-// with some key, the caller passes that rejected key, and otherwise nil. The current key is also refreshed if it is the rejected one.
+// currentRecipient returns the app's public key. It first refreshes that key if it is old, or if it is the key in rejected.
+// The argument rejected is a key that the app cannot decrypt with, according to the host, or nil if there was no such report.
 func (c *Client) currentRecipient(ctx context.Context, rejected *mail.Recipient) (*mail.Recipient, error) {
 	if c.cfg.Recipient != nil && c.cfg.AskKey == nil {
 		return c.cfg.Recipient, nil
@@ -177,8 +177,9 @@ func (c *Client) currentRecipient(ctx context.Context, rejected *mail.Recipient)
 	cached := c.recipient
 	age := c.cfg.Clock().Sub(c.recipientTime)
 	c.mu.Unlock()
-	if c.cfg.AskKey != nil && (cached == rejected || age >= keyMaxAge) {
-		return c.refreshKey(ctx, cached == rejected)
+	cachedIsRejected := cached == rejected
+	if c.cfg.AskKey != nil && (cachedIsRejected || age >= keyMaxAge) {
+		return c.refreshKey(ctx, cachedIsRejected)
 	}
 	if cached != nil && cached != rejected && age < evidenceMaxAge {
 		return cached, nil
@@ -220,11 +221,11 @@ func (c *Client) refreshEvidence(ctx context.Context) (*mail.Recipient, error) {
 
 // refreshKey requests the newest key from the key service. If the service does not answer, the last key stays in use, unless the app
 // has rejected it.
-func (c *Client) refreshKey(ctx context.Context, rejected bool) (*mail.Recipient, error) {
+func (c *Client) refreshKey(ctx context.Context, lastKeyRejected bool) (*mail.Recipient, error) {
 	askCtx, cancel := context.WithTimeout(ctx, askKeyTimeout)
 	defer cancel()
 	recipient, err := c.cfg.AskKey(askCtx)
-	if err != nil && (rejected || ctx.Err() != nil) {
+	if err != nil && (lastKeyRejected || ctx.Err() != nil) {
 		return nil, err
 	}
 
@@ -359,7 +360,8 @@ func (c *Client) withRecipient(ctx context.Context, work func(to *mail.Recipient
 			return err
 		}
 		if rejected != nil && bytes.Equal(rejected.Bytes(), to.Bytes()) {
-			// The key is still the same. Only the untrusted host has claimed that the app cannot decrypt with it.
+			// The refresh has returned the rejected key again, so another attempt is pointless. Only the untrusted host has claimed that the
+			// app cannot decrypt with that key.
 			return c.explainRejectedKey(lastErr)
 		}
 		lastErr = c.withRetries(ctx, func() error { return work(to) })

@@ -79,8 +79,8 @@ func (c *Client) awaitPost(ctx context.Context, wanted func(*Post) bool) (*Post,
 	}
 }
 
-// pollPosts asks the app for new posts. It does nothing if the given channel is closed, which means that some posts have arrived in the
-// meantime.
+// pollPosts asks the app for new posts. It does nothing if changed is closed, which means that some posts have arrived since the
+// caller looked at the inbox.
 func (c *Client) pollPosts(ctx context.Context, changed <-chan struct{}) error {
 	select {
 	case <-changed:
@@ -89,14 +89,14 @@ func (c *Client) pollPosts(ctx context.Context, changed <-chan struct{}) error {
 	}
 
 	c.mu.Lock()
-	q := wire.Poll{
+	poll := wire.Poll{
 		After:   c.state.Post.Number,
 		AfterID: wire.ID(c.state.Post.ID),
 		Seen:    c.lastReceived,
 		Wait:    uint64(pollWait / time.Second),
 	}
 	c.mu.Unlock()
-	reply, err := c.sendPoll(ctx, q)
+	reply, err := c.sendPoll(ctx, poll)
 	if err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func (c *Client) pollPosts(ctx context.Context, changed <-chan struct{}) error {
 		if reset, err := c.resetPostsIfForgotten(reply); reset || err != nil {
 			return err
 		}
-		return fmt.Errorf("%w: it has no record of its message %d", ErrRolledBack, q.After)
+		return fmt.Errorf("%w: it has no record of its message %d", ErrRolledBack, poll.After)
 	}
 	if err := c.skipDroppedPosts(reply); err != nil {
 		return err
@@ -149,7 +149,7 @@ func (c *Client) receivePosts(posts []wire.Post) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var unwanted []*Post
-	before := len(c.inbox)
+	inboxSizeBefore := len(c.inbox)
 	for _, p := range posts {
 		if p.Number != c.lastReceived+1 {
 			continue
@@ -176,7 +176,7 @@ func (c *Client) receivePosts(posts []wire.Post) {
 		}
 		c.inbox = append(c.inbox, post)
 	}
-	if len(c.inbox) > before {
+	if len(c.inbox) > inboxSizeBefore {
 		close(c.postsChanged)
 		c.postsChanged = make(chan struct{})
 	}

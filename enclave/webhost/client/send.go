@@ -19,8 +19,8 @@ import (
 // the posts (messages from the app) that answer it. After ErrUnknown, call Taken to find out whether the letter was accepted. After a
 // *Refused that does not match ErrUnknown, the letter has had no effect.
 func (c *Client) Send(ctx context.Context, topic string, body []byte) (mail.LetterID, error) {
-	const isCall = false
-	return c.send(ctx, topic, isCall, c.deliverBytes(body))
+	const notACall = false
+	return c.send(ctx, topic, notACall, c.deliverBytes(body))
 }
 
 // Call sends a letter, and waits for the app's answer to it. If the app never answers, Call waits until ctx ends. An answer that arrives
@@ -95,8 +95,8 @@ func (c *Client) Stream(ctx context.Context, topic string, contents io.Reader) (
 		return reply, err
 	}
 
-	const isCall = false
-	if _, err := c.send(ctx, topic, isCall, deliver); err != nil {
+	const notACall = false
+	if _, err := c.send(ctx, topic, notACall, deliver); err != nil {
 		if response != nil {
 			response.Close()
 		}
@@ -108,16 +108,16 @@ func (c *Client) Stream(ctx context.Context, topic string, contents io.Reader) (
 // errNotRepeatable stops the retries of a delivery, because its contents cannot be read again.
 var errNotRepeatable = errors.New("client: the contents cannot be sent again")
 
-// newRewinder returns a function that seeks contents back to their current position.
+// newRewinder notes the position that contents has now, and returns a function that seeks back to that position.
 func newRewinder(contents io.Reader) func() error {
-	seeker, ok := contents.(io.Seeker)
+	seeker, canSeek := contents.(io.Seeker)
 	var start int64
 	var err error
-	if ok {
+	if canSeek {
 		start, err = seeker.Seek(0, io.SeekCurrent)
 	}
 	return func() error {
-		if !ok || err != nil {
+		if !canSeek || err != nil {
 			return fmt.Errorf("%w: they do not implement io.Seeker", errNotRepeatable)
 		}
 		if _, err := seeker.Seek(start, io.SeekStart); err != nil {
@@ -142,37 +142,37 @@ func (lostAnswer) Read([]byte) (int, error) { return 0, ErrAnswerLost }
 
 // upload encrypts contents while it sends them, and returns the enclave's reply and the response that follows it.
 func (c *Client) upload(ctx context.Context, to *mail.Recipient, h mail.Heading, contents io.Reader) (*wire.Reply, *answerStream, error) {
-	in, out := io.Pipe()
-	answers := make(chan *mail.Answers, 1)
+	letterReader, letterWriter := io.Pipe()
+	keysReady := make(chan *mail.Answers, 1)
 	writerDone := make(chan struct{})
 	go func() {
 		defer close(writerDone)
-		out.CloseWithError(c.writeLetter(out, to, h, contents, answers))
+		letterWriter.CloseWithError(c.writeLetter(letterWriter, to, h, contents, keysReady))
 	}()
-	// The host may respond before the letter has ended. Stop the writer, because contents belongs to the caller again after the return.
+	// The host may respond before the letter has ended. Stop the writer, because the caller may use contents again once upload returns.
 	defer func() {
-		in.Close()
+		letterReader.Close()
 		<-writerDone
 	}()
 
-	body, err := c.cfg.Host.Deliver(ctx, in)
+	body, err := c.cfg.Host.Deliver(ctx, letterReader)
 	if err != nil {
 		return nil, nil, err
 	}
-	answer := bufio.NewReader(body)
+	response := bufio.NewReader(body)
 	// Wait for the first byte of the response, because Deliver may return before the letter has even begun.
-	if _, err := answer.Peek(1); err != nil {
+	if _, err := response.Peek(1); err != nil {
 		body.Close()
 		return nil, nil, fmt.Errorf("client: no response from the host: %w", err)
 	}
 
 	var answerKeys *mail.Answers
 	select {
-	case answerKeys = <-answers:
+	case answerKeys = <-keysReady:
 	default:
-		// The letter has not begun, so the response cannot be from the enclave. readAnswer rejects it.
+		// The letter has not begun, so the response cannot be from the enclave. answerKeys stays nil, so readAnswer rejects it.
 	}
-	reply, rest, err := c.readAnswer(answerKeys, answer)
+	reply, rest, err := c.readAnswer(answerKeys, response)
 	if err != nil {
 		body.Close()
 		return nil, nil, err
@@ -183,14 +183,14 @@ func (c *Client) upload(ctx context.Context, to *mail.Recipient, h mail.Heading,
 	return reply, &answerStream{rest, body}, nil
 }
 
-// writeLetter writes an encrypted letter with the given contents. Before it reads the contents, it passes the keys that decrypt the
-// response to the caller, through the channel.
-func (c *Client) writeLetter(out io.Writer, to *mail.Recipient, h mail.Heading, contents io.Reader, answers chan<- *mail.Answers) error {
+// writeLetter writes an encrypted letter with the given contents. Before it reads the contents, it sends the keys that decrypt the
+// response to keysReady.
+func (c *Client) writeLetter(out io.Writer, to *mail.Recipient, h mail.Heading, contents io.Reader, keysReady chan<- *mail.Answers) error {
 	w, err := c.startLetter(out, to, h)
 	if err != nil {
 		return err
 	}
-	answers <- w.Answers()
+	keysReady <- w.Answers()
 	if _, err := io.Copy(w, contents); err != nil {
 		return fmt.Errorf("%w: %w", errNotRepeatable, err)
 	}
@@ -221,8 +221,8 @@ func (c *Client) send(ctx context.Context, topic string, isCall bool, deliver de
 	}
 }
 
-// sendOnce creates the next letter after the given last one, delivers it, and records the outcome. If it returns true, the client has
-// reset its state, and the letter must be sent again.
+// sendOnce creates the letter that follows last, delivers it, and records the outcome. If retry is true, the client has reset its
+// state, and the letter must be sent again.
 func (c *Client) sendOnce(
 	ctx context.Context, topic string, last letterRecord, isCall bool, deliver delivery,
 ) (_ mail.LetterID, retry bool, _ error) {
@@ -266,6 +266,8 @@ func (c *Client) recordOutgoing(topic string, next letterRecord, isCall bool) er
 // recordOutcome saves whether the enclave has accepted a letter. It returns nil if so, and otherwise the reason.
 func (c *Client) recordOutcome(topic string, sent letterRecord, reply *wire.Reply) error {
 	recorded := reply.Last == sent.Sequence && id(reply.LastID) == sent.ID // the enclave's last letter on the topic is this one
+
+	// Prepare the record for a known outcome. It is saved only in the cases below that call saveLastLetter.
 	sent.Open = false
 	sent.Void = reply.LastVoid
 
@@ -281,13 +283,15 @@ func (c *Client) recordOutcome(topic string, sent letterRecord, reply *wire.Repl
 		// The app has not recorded its refusal, so the host can still deliver the letter later. The next letter cancels it.
 		return fmt.Errorf("%w: %w", ErrUnknown, &Refused{reply.Code, reply.Detail})
 	case !reply.LastVoid: // a void letter is one that was refused or cancelled
-		// The letter was accepted, regardless of the code. The host may be showing the refusal of a second delivery, by another build.
+		// The letter was accepted, even if reply.Code is a refusal. The host may have delivered the letter a second time, to another
+		// build, and may be showing that build's refusal.
 		c.receivePosts(reply.Posts)
 		return c.saveLastLetter(topic, sent)
 	}
 
 	// The enclave has refused the letter for good.
-	if err := c.saveLastLetter(topic, sent, sent.ID); err != nil {
+	refusedID := sent.ID
+	if err := c.saveLastLetter(topic, sent, refusedID); err != nil {
 		return err
 	}
 	return &Refused{reply.Code, reply.Detail}
@@ -295,10 +299,11 @@ func (c *Client) recordOutcome(topic string, sent letterRecord, reply *wire.Repl
 
 // resetIfForgotten handles a reply in which the enclave does not know the client's last letter, or its last post. If the enclave may have
 // expired that record because the sender was idle, the client forgets it too, and the result is true.
-func (c *Client) resetIfForgotten(topic string, last letterRecord, reply *wire.Reply) (bool, error) {
+func (c *Client) resetIfForgotten(topic string, last letterRecord, reply *wire.Reply) (reset bool, _ error) {
 	if reply.Last == last.Sequence && id(reply.LastID) == last.ID {
 		return c.resetPostsIfForgotten(reply) // the letters agree, so the mismatch is about the posts
 	}
+	// Expiry explains the mismatch only if the enclave has no letter on the topic, while the client has one that is old enough.
 	if reply.Last > 0 || last.Sequence == 0 || !c.mayHaveForgotten(reply, last.At, last.At) {
 		return false, nil
 	}
@@ -307,7 +312,7 @@ func (c *Client) resetIfForgotten(topic string, last letterRecord, reply *wire.R
 
 // mayHaveForgotten reports whether the enclave may have expired a record that was created at the Unix time createdAt. The enclave's
 // clock is set by its host. So this client's own clock must also show a long enough idle time since confirmedAt, which is when the
-// client last knew that the enclave had the record.
+// client last knew that the enclave had the record. For a letter, callers pass the time at which it was written as both.
 func (c *Client) mayHaveForgotten(reply *wire.Reply, createdAt, confirmedAt int64) bool {
 	return createdAt < reply.Forgotten && confirmedAt <= c.cfg.Clock().Unix()-reply.Idle
 }
@@ -388,7 +393,7 @@ func (c *Client) resolveLastLetter(ctx context.Context, topic string) (letterRec
 	c.mu.Lock()
 	last := c.state.Topics[topic]
 	c.mu.Unlock()
-	if !last.Open {
+	if !last.Open { // the outcome is already known
 		return last, nil
 	}
 
@@ -401,8 +406,9 @@ func (c *Client) resolveLastLetter(ctx context.Context, topic string) (letterRec
 		return last, err
 	}
 
-	// A topic's first letter needs no check of the idle time if it dates from the period that the enclave has forgotten. The enclave
-	// never accepts such a letter, and no earlier letter was confirmed that a rollback could hide.
+	// The enclave may have expired its record of the topic. Normally the client's own idle time must confirm that. The exception is a
+	// topic's first letter that dates from the period that the enclave has forgotten: the enclave never accepts such a letter, and there
+	// is no earlier, confirmed letter that a rollback could hide.
 	expiredFirstLetter := last.Sequence == 1 && last.At < reply.Forgotten
 	if reply.Last == 0 && (c.mayHaveForgotten(reply, last.At, last.At) || expiredFirstLetter) {
 		return letterRecord{}, c.saveLastLetter(topic, letterRecord{})
@@ -453,7 +459,7 @@ func (c *Client) Taken(ctx context.Context, topic string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if last.Sequence < before.Sequence {
+	if last.Sequence < before.Sequence { // resolveLastLetter has removed the record of the topic
 		return false, fmt.Errorf("%w: the enclave's record of this sender has since expired", ErrUnknown)
 	}
 	if last.Sequence == 1 && last.Void && c.isFutureDated(last) {
@@ -493,7 +499,7 @@ func (c *Client) Resume(ctx context.Context, topics ...string) error {
 			return err
 		}
 	}
-	// Only a poll for posts reports which ones have expired, as they may have in an old backup.
+	// Only a poll for posts reports which posts the enclave has dropped. A state from an old backup may still expect those posts.
 	reply, err := c.sendPoll(ctx, wire.Poll{})
 	if err != nil {
 		return err

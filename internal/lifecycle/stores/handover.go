@@ -74,7 +74,8 @@ func (s *Handover) Move(ctx context.Context) error {
 	if err := s.confirmCopy(ctx); err != nil {
 		return err
 	}
-	return errors.Join(s.Arrive(s.To.Name+".a"), s.To.Files.Sync())
+	storeFile := s.To.Name + ".a" // package persist keeps a store in one file with this suffix
+	return errors.Join(s.Arrive(storeFile), s.To.Files.Sync())
 }
 
 // readCopiedVersion returns the version of the register Copied, or 0 if the handover runs without registers.
@@ -102,8 +103,8 @@ const (
 // reservedDigest is in the policy's register during a handover. No state of a store has this digest.
 var reservedDigest = sha256.Sum256([]byte("claviger/handover/expected/v1"))
 
-// reserveRegister reserves the policy's register for the copy, and reports whether the register is still reserved. If not, the
-// policy already has newer or other data. Opening the store then reports that.
+// reserveRegister tries to reserve the policy's register for the copy. The result reserved says whether the register now holds the
+// reservation. If it does not, the policy already has newer or other data, which opening the store will report.
 func (s *Handover) reserveRegister(ctx context.Context) (reserved bool, err error) {
 	if err := ignoreError(persist.ErrConflict, s.To.Register.Swap(ctx, reservedVersion, reservedDigest)); err != nil {
 		return false, err
@@ -139,9 +140,9 @@ func ignoreError(expected, err error) error {
 	return err
 }
 
-// copyAndRemoveOld copies the old store and closes it. It then writes the digest of the copy to the register s.Copied, with the
-// given version, and removes the old store's register.
-func (s *Handover) copyAndRemoveOld(ctx context.Context, old *persist.Map, copiedVersion uint64) error {
+// copyAndRemoveOld copies the old store and closes it. It then writes the digest of the copy to the register s.Copied, as version
+// nextCopiedVersion, and removes the old store's register.
+func (s *Handover) copyAndRemoveOld(ctx context.Context, old *persist.Map, nextCopiedVersion uint64) error {
 	oldStats, copyDigest, err := s.reserveAndCopy(ctx, old)
 	if err := errors.Join(err, old.Close()); err != nil {
 		return err
@@ -150,7 +151,7 @@ func (s *Handover) copyAndRemoveOld(ctx context.Context, old *persist.Map, copie
 		return nil // without registers, the host can restore any old state anyway
 	}
 
-	if err := s.Copied.Swap(ctx, copiedVersion, copyDigest); err != nil {
+	if err := s.Copied.Swap(ctx, nextCopiedVersion, copyDigest); err != nil {
 		return err
 	}
 	oldDigest, err := digestOf(&oldStats)

@@ -43,10 +43,10 @@ type reopeningPass struct {
 }
 
 const (
-	reopenInterval = 2 * time.Second // between checks that need not ask the cluster; see isKnownConfirmed
-	probeInterval  = 5 * time.Second // between checks that ask the cluster, and after a failure
-	probeTimeout   = 15 * time.Second
-	openTimeout    = 5 * time.Minute // for one store, so that it cannot block the others forever
+	localCheckInterval = 2 * time.Second // between checks that need not ask the cluster; see isKnownConfirmed
+	probeInterval      = 5 * time.Second // between checks that ask the cluster, and after a failure
+	probeTimeout       = 15 * time.Second
+	openTimeout        = 5 * time.Minute // for one store, so that it cannot block the others forever
 )
 
 // Run calls Check until ctx ends.
@@ -55,7 +55,7 @@ func (r *Reopening) Run(ctx context.Context) {
 		r.Check(ctx)
 		interval := probeInterval
 		if r.isKnownConfirmed() {
-			interval = reopenInterval
+			interval = localCheckInterval
 		}
 		if pause.For(ctx, interval) != nil {
 			return
@@ -88,7 +88,7 @@ func (r *Reopening) Check(ctx context.Context) {
 	}
 }
 
-// policyKeys returns nil if the stores do not belong to a policy. Only a policy can store reports, and only its keys are refreshed.
+// policyKeys returns r.Keys if they belong to a policy, and nil if not. Only a policy can store reports, and only its keys are refreshed.
 func (r *Reopening) policyKeys() *workloadkeys.Keys {
 	if keys, ok := r.Keys.(*workloadkeys.Keys); ok && keys.Governed() {
 		return keys

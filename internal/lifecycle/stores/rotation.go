@@ -137,12 +137,13 @@ func (r *Rotation) runDueSteps(ctx context.Context) error {
 		return err
 	}
 
-	// 4. Only now remove the hold on the old versions.
+	// 4. Only now raise the hold to targetVersion, which releases the old versions. Skip that if the hold is there already, or if
+	// another outdated store was opened meanwhile.
 	if r.oldestNeeded >= r.targetVersion || r.oldestOutdatedVersion() != 0 {
 		return nil
 	}
 	r.oldestNeeded = r.targetVersion
-	r.recordedAt = time.Time{}
+	r.recordedAt = time.Time{} // makes updateHold write the hold now
 	_, err := r.updateHold(ctx, live)
 	r.Log.Info("all stores have moved to the newest key version. When 'claviger key inventory' shows no other holder of the old version, "+
 		"make a new backup. Then disable the old version with 'claviger key disable', wait a few weeks, and only then retire it",
@@ -155,6 +156,7 @@ func (r *Rotation) runDueSteps(ctx context.Context) error {
 func (r *Rotation) updateHold(ctx context.Context, live workloadkeys.Span) (foundOutdated bool, err error) {
 	oldest := r.oldestOutdatedVersion()
 	foundOutdated = oldest != 0
+	// A hold protects its version and all later ones. A version that is already retired cannot be protected any more.
 	coversStores := !foundOutdated || max(oldest, live.Oldest) >= r.oldestNeeded
 	if r.oldestNeeded != 0 && coversStores && time.Since(r.recordedAt) < recordInterval {
 		return foundOutdated, nil
@@ -194,9 +196,10 @@ func (r *Rotation) oldestOutdatedVersion() (oldest uint64) {
 
 // rekeyStoresLeft tries each store of the pass once, and returns the first failure.
 func (r *Rotation) rekeyStoresLeft(ctx context.Context) (first error) {
+	// Add the outdated stores to a pass that is under way, because List may not have returned them.
 	if len(r.storesLeft) > 0 {
 		r.mu.Lock()
-		for store := range r.outdatedStores { // List may not have returned these stores
+		for store := range r.outdatedStores {
 			r.storesLeft = append(r.storesLeft, store)
 		}
 		r.mu.Unlock()

@@ -68,8 +68,9 @@ const (
 	RestoreHold               // a recovery has lost the hold's last change, which must be repeated from the record
 )
 
-// Choose selects the version of a key name, for every kind of workload. The first matching case applies. If the error is
-// ErrConflict, the returned version is the one that the data most likely needs, for the report to the approvers.
+// Choose selects the version of a key name, for every kind of workload. The first matching case applies. With an error, the Action
+// has no meaning. If the error is ErrConflict, the returned version is the one that the data most likely needs, for the report to the
+// approvers.
 func Choose(w *Workload, h *HoldView) (api.Version, Action, error) {
 	r := &w.Record
 	first, ambiguityErr := FirstVersion(w, h)
@@ -156,7 +157,7 @@ func safeWhileUnconfirmed(w *Workload, h *HoldView) bool {
 // from before the loss. If the name could have had several versions, it returns the oldest, and an error of type Candidates.
 func FirstVersion(w *Workload, h *HoldView) (api.Version, error) {
 	recordsPredateLoss := w.RecordsSince != 0 && w.RecordsSince <= h.Loss.From
-	mayBeLost := h.Loss.To > 0 && !recordsPredateLoss
+	mayBeLost := h.Loss.To > 0 && !recordsPredateLoss // Loss.To is 0 if no recovery can have lost the hold
 	switch {
 	case !mayBeLost && w.NewestGeneration && h.Governed:
 		// Under a policy, a request for the first generation gets the root that belongs to the counter.
@@ -183,9 +184,11 @@ func FirstVersion(w *Workload, h *HoldView) (api.Version, error) {
 	return oldest, Candidates{Oldest: oldest, Newest: newest}
 }
 
-// FirstOfApp returns the initial version for an app's key name. The proposed counter comes from api.HoldReply.First.
-func FirstOfApp(live api.LiveVersions, first uint64) api.Version {
-	return api.Version{Generation: api.FirstGeneration, Counter: max(first, live.Retired+1)}
+// FirstOfApp returns the initial version for an app's key name. Its counter is the proposed one (see api.HoldReply.First), or the
+// oldest live counter if that is higher.
+func FirstOfApp(live api.LiveVersions, proposed uint64) api.Version {
+	oldestLive := live.Retired + 1
+	return api.Version{Generation: api.FirstGeneration, Counter: max(proposed, oldestLive)}
 }
 
 // StoreState is the counter that a key name had when one store of a workload was last written.
@@ -199,14 +202,14 @@ type StoreState struct {
 }
 
 // ChooseAfterRestore selects the counter of a name after people have accepted a restored copy of some stores. If the stores
-// and the record do not all need the same counter, it returns false, together with the counter to report to the approvers. There
-// must be at least one StoreState.
+// and the record do not all need the same counter, ok is false, and counter is the one to report to the approvers. There must be at
+// least one StoreState.
 func ChooseAfterRestore(r *Record, h *HoldView, states []StoreState) (counter uint64, ok bool) {
 	// An up-to-date record says nothing about the restored copy. Any other record may have been restored with it.
 	recordRestored := r.Version.Counter > 0 && (r.Version != h.Version || r.Revision != h.revision())
 
-	// The stores' history is unreliable after a recovery has lost a move. It must then not overrule the record or, if
-	// there is no record, the hold.
+	// The stores' history is unreliable after a recovery has lost a move. Such a history must not overrule the record or, if there is
+	// no record, the hold.
 	holdHasRevision := h.Stamp.Revision.Index > 0
 	anyGuessed := slices.ContainsFunc(states, func(s StoreState) bool { return s.Guessed })
 	historyUnreliable := (holdHasRevision && !h.Stamp.Moved) || anyGuessed
@@ -234,7 +237,7 @@ func ChooseAfterRestore(r *Record, h *HoldView, states []StoreState) (counter ui
 		return r.Version.Counter, ok
 	}
 	if !ok {
-		delete(needed, h.Version.Counter)
+		delete(needed, h.Version.Counter) // report a counter that contradicts the hold; at least one remains
 	}
 	return slices.Min(slices.Collect(maps.Keys(needed))), ok
 }

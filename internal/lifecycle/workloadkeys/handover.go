@@ -58,7 +58,8 @@ func hashHandedKeys(purpose string, plain []byte) string {
 	return hex.EncodeToString(sum[:]) + " "
 }
 
-// wasOffered reports whether the approvers have signed for exactly these keys of a purpose.
+// wasOffered reports whether the approvers have signed for exactly these keys of a purpose. Keys that an earlier release has handed
+// over have no hashes to compare with, and always pass.
 func (h *handedKeys) wasOffered(purpose string, plain []byte) bool {
 	hashes := strings.SplitAfter(h.hashes, " ")
 	index := h.Find(purpose)
@@ -118,9 +119,10 @@ func (n *Name) fetchHandedKey(ctx context.Context, purpose string, v api.Version
 		return secret.Key{}, err
 	}
 	defer clear(plain)
-	size := uint64(len(plain)) / n.handed.Generations
-	start := (v.Generation - 1) * size
-	return secret.New(plain[start : start+size])
+	// plain has one key for each generation, all of one size, beginning with generation 1; see concatGenerations.
+	keySize := uint64(len(plain)) / n.handed.Generations
+	start := (v.Generation - 1) * keySize
+	return secret.New(plain[start : start+keySize])
 }
 
 // Rewrap encrypts the handed-over keys with the policy's newest version, so that older versions can be retired. The keys stay the
@@ -153,7 +155,7 @@ func (n *Name) Unpinned() *Name {
 // HandOver offers this name's keys of one purpose, in all generations, to a policy. The target is a key name of that policy.
 // HandOver returns ErrWaiting until the approvers have signed the offer. Programs of the policy then get the same bytes.
 //
-// The receiver must already have a version, and must belong to a constraint without a policy. Purposes that this constraint has
+// The name n must already have a version, and must belong to a constraint without a policy. Purposes that this constraint has
 // offered before stay in the offer. With replaceUnsafe, the offer replaces any other key that the policy had for the name.
 func (n *Name) HandOver(ctx context.Context, purpose string, target *Name, replaceUnsafe bool) error {
 	if n.keys.Governed() || !target.keys.Governed() {
@@ -222,7 +224,8 @@ func (k *Keys) concatGenerations(ctx context.Context, name, purpose string, coun
 	return plain, nil
 }
 
-// checkHandoverChangesNoKey returns ErrTaken if a handover would change a key that the policy's programs have already received.
+// checkHandoverChangesNoKey returns ErrTaken if a handover to n would change a key that the policy's programs have already received.
+// The argument inherited says that n already has keys from the same constraint, and generation is the one that would become current.
 func (n *Name) checkHandoverChangesNoKey(ctx context.Context, inherited bool, generation uint64) error {
 	if inherited && n.HandedOver() {
 		if n.handed.Current != generation {

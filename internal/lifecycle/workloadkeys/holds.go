@@ -110,7 +110,7 @@ func (k *Keys) Held(ctx context.Context, h Holder) (uint64, error) {
 // Hold implements Source.
 func (k *Keys) Hold(ctx context.Context, h Holder, version uint64) error {
 	if version == 0 {
-		return k.HoldVersion(ctx, h, api.Version{})
+		return k.HoldVersion(ctx, h, api.Version{}) // removes the hold
 	}
 	return k.HoldVersion(ctx, h, api.Version{Generation: api.FirstGeneration, Counter: version})
 }

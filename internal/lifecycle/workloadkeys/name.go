@@ -108,7 +108,7 @@ func (n *Name) Newest() api.Version {
 	return api.Version{Generation: n.lastReply.Live.Generation, Counter: n.lastReply.Live.Counter}
 }
 
-// Enabled returns the versions that a caller can request, newest first, up to the given limit. It returns false if there are more.
+// Enabled returns the versions that a caller can request, newest first, up to the given limit. If there are more, complete is false.
 func (n *Name) Enabled(limit int) (list []api.Version, complete bool) {
 	live := n.lastReply.Live
 	newestUnavailable := max(live.Retired, live.Disabled)
@@ -125,6 +125,7 @@ func (n *Name) Enabled(limit int) (list []api.Version, complete bool) {
 			list = append(list, api.Version{Generation: generation, Counter: 1})
 		}
 	}
+	// The loops collect more than limit versions if there are that many, which shows that the list is incomplete.
 	return list[:min(len(list), limit)], len(list) <= limit
 }
 
@@ -135,7 +136,8 @@ func (n *Name) handedKeysCounter() uint64 {
 	if n.HandedOver() {
 		return n.lastReply.Hold.Counter
 	}
-	return min(n.handed.wrappedAt.Counter, n.lastReply.Live.Retired+1)
+	oldestLive := n.lastReply.Live.Retired + 1
+	return min(n.handed.wrappedAt.Counter, oldestLive)
 }
 
 // Confirmed returns ErrUnconfirmed if a recovery may have lost the name's version or its handover, and nil otherwise.
@@ -146,7 +148,7 @@ func (n *Name) Confirmed() error {
 	return nil
 }
 
-// Pin returns the name's version. If the name has none yet, Pin gives it the proposed first version, and the second result reports
+// Pin returns the name's version. If the name has none yet, Pin gives it the proposed first version. The result assigned says
 // whether this call was the one that did so. If the cluster does not record versions, Pin returns the proposed version.
 func (n *Name) Pin(ctx context.Context, first api.Version) (v api.Version, assigned bool, err error) {
 	if !n.Recorded() {
@@ -206,14 +208,14 @@ func (n *Name) Moved(ctx context.Context, v api.Version) error {
 	}
 
 	holder := Holder{Named, n.name}
-	current, err := n.keys.readOrSwapHold(ctx, holder, nil, nil)
+	current, err := n.keys.readOrSwapHold(ctx, holder, nil, nil) // only reads
 	if err != nil {
 		return err
 	}
 	if current.Hold.Counter == 0 || current.Hold.Counter >= v.Counter {
 		return nil
 	}
-	_, err = n.keys.readOrSwapHold(ctx, holder, &api.Hold{}, &current)
+	_, err = n.keys.readOrSwapHold(ctx, holder, &api.Hold{}, &current) // the empty hold removes it
 	return err
 }
 
@@ -300,6 +302,7 @@ func (n *Name) fetchKey(ctx context.Context, purpose string, v api.Version, requ
 	if v.Counter <= n.lastReply.Live.Retired {
 		return secret.Key{}, api.ID{}, ErrRetired
 	}
+	// A name that has no version yet gets no key while an offer for it waits for the approvers.
 	if n.lastReply.Hold.Counter == 0 && n.lastReply.Offered != nil {
 		return secret.Key{}, api.ID{}, n.Waiting()
 	}

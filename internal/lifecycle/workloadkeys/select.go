@@ -60,7 +60,7 @@ func (w *Workload) Select(ctx context.Context, n *Name) (api.Version, error) {
 		// Write the hold. The next round then checks the cluster's reply, because another workload may have written first.
 		if action == CreateHold {
 			_, _, err = n.Pin(ctx, v)
-		} else {
+		} else { // RestoreHold
 			err = n.requestHold(ctx, api.HoldRequest{Set: holdOf(v), Repeats: true})
 		}
 		if errors.Is(err, ErrNoVersion) {
@@ -149,6 +149,7 @@ func SelectForWriting(ctx context.Context, n *Name, first uint64) (uint64, error
 		return oldest.Counter, nil
 	}
 
+	// The name's version is retired, so move the hold to the oldest live version, which FirstOfApp returns if no counter is proposed.
 	// A conflict is not an error here. It means that another writer has already moved the hold.
 	oldest = FirstOfApp(live, 0)
 	err = n.requestHold(ctx, api.HoldRequest{Set: holdOf(oldest), If: new(n.lastReply.Hold)})
