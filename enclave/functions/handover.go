@@ -52,13 +52,13 @@ const handoverCacheBytes = 8 << 20
 // handoverRun is the state of one call of Handover.Run.
 type handoverRun struct {
 	*Handover
-	from, to          catalog.Config
+	from, to          catalog.Config // the store options of Handover.From and Handover.To
 	moved, leftBehind int
 }
 
 // Run migrates the projects that belong to From. It can be interrupted at any point, and resumes when it is called again.
 // It returns how many projects it has migrated, and how many it could not. The log gives the reasons.
-func (h *Handover) Run(ctx context.Context) (moved, left int, err error) {
+func (h *Handover) Run(ctx context.Context) (moved, leftBehind int, err error) {
 	if h.From.Registers != nil && h.To.Registers == nil {
 		return 0, 0, fmt.Errorf("%w: projects with rollback registers need To.Registers", ErrConfig)
 	}
@@ -82,10 +82,10 @@ func (h *Handover) Run(ctx context.Context) (moved, left int, err error) {
 }
 
 // recordOutcome counts and logs the result of one project's handover. It reports whether the project was left behind.
-func (r *handoverRun) recordOutcome(ctx context.Context, id wire.ProjectID, err error) (left bool) {
+func (r *handoverRun) recordOutcome(ctx context.Context, id wire.ProjectID, err error) (leftBehind bool) {
 	switch {
 	case errors.Is(err, persist.ErrNotFound):
-		return false
+		return false // there was no store to hand over
 	case ctx.Err() != nil:
 		return err != nil // an interruption is neither counted nor logged
 	case err != nil:
@@ -125,7 +125,7 @@ func (r *handoverRun) moveFiles(ctx context.Context, entries *catalog.EntryFiles
 }
 
 // newStoreHandover prepares the handover of one project in files. The keyID appears in the names of the project's key and
-// register. It differs from id if the project is a branch, that is, if it was started afresh although another site has it.
+// register. It equals id, except for a branch: a project that was started afresh here although another site has it.
 func (r *handoverRun) newStoreHandover(id, keyID wire.ProjectID) *stores.Handover {
 	s := &stores.Handover{
 		From:     r.from.StoreOptions(catalog.StoreName(id), keyID),
@@ -169,8 +169,10 @@ func readInheritance(tx *persist.Tx, id, storeKeyID wire.ProjectID) (inheritance
 	}
 	in.receipt, _, _ = tx.Get([]byte(records.KeyReceipt))
 	keyID, _ := records.ProjectKeyID(tx, id, storeKeyID)
+	// The project's key goes into two entries: as the key that was brought from another runtime, and as its own first version.
+	const firstVersion = 1
 	in.keyNames[records.KeyAdopted] = records.ProjectKeyName(keyID)
-	in.keyNames[string(records.InheritedKey(1))] = records.ProjectKeyName(keyID)
+	in.keyNames[string(records.InheritedKey(firstVersion))] = records.ProjectKeyName(keyID)
 	for entry := range in.keyNames {
 		if stored, _, _ := tx.Get([]byte(entry)); len(stored) > 0 {
 			delete(in.keyNames, entry) // keep a key that was imported from another host
@@ -197,6 +199,7 @@ func (r *handoverRun) completeCopy(ctx context.Context, to *persist.Map, id, key
 		}
 	}
 
+	// Collect the entries to add to the copy: the old runtime, for which the deployment was signed, and the keys.
 	values := map[string][]byte{records.KeyFormer: []byte(r.From.Runtime)}
 	for entry, name := range in.keyNames {
 		key, err := r.From.Keys.Key(ctx, name, "raw/32")
@@ -207,7 +210,8 @@ func (r *handoverRun) completeCopy(ctx context.Context, to *persist.Map, id, key
 		values[entry] = key.Reveal()
 		if settings.Data == DataNone { // hosts that get the project later must not derive the policy's key instead
 			shared := workloadkeys.Shared{Source: r.to.Keys, Name: name, First: r.to.Keys.Live().Newest}
-			if err := shared.Publish(ctx, key, 0); err != nil && !errors.Is(err, workloadkeys.ErrOtherKey) {
+			const notPolicyKey = 0 // in place of a key version, because the key is the build's
+			if err := shared.Publish(ctx, key, notPolicyKey); err != nil && !errors.Is(err, workloadkeys.ErrOtherKey) {
 				return fmt.Errorf("functions: publishing the check value of a key: %w", err)
 			}
 		}
@@ -217,22 +221,24 @@ func (r *handoverRun) completeCopy(ctx context.Context, to *persist.Map, id, key
 		for entry, value := range values {
 			err = errors.Join(err, tx.Put([]byte(entry), value))
 		}
-		return errors.Join(err, tx.Delete([]byte(records.KeyHalf)))
+		return errors.Join(err, tx.Delete([]byte(records.KeyHalf))) // the copy is now complete
 	})
 }
 
 // drainTable migrates all projects of From out of the Table, and then removes the store that the hosts share. A Table has
 // only one such store, which belongs to one runtime.
 func (r *handoverRun) drainTable(ctx context.Context) (err error) {
-	var removals uint64 // how often a Handover has reached the step that removes the hosts' store
+	// The version of the Copied register for catalog.HostsID counts how often a Handover has reached the step that removes
+	// the hosts' store. Read it before the migration, so that the swap below detects a concurrent Handover.
+	var removals uint64
 	if r.Copied != nil {
 		removals, _, err = r.Copied(ProjectID(catalog.HostsID)).Read(ctx)
 		if err != nil {
 			return err
 		}
 	}
-	const create = false
-	table, err := catalog.OpenTable(ctx, &r.from, r.Table, create)
+	const existingOnly = false // the value of create
+	table, err := catalog.OpenTable(ctx, &r.from, r.Table, existingOnly)
 	if errors.Is(err, persist.ErrWrongKey) || errors.Is(err, persist.ErrNotFound) {
 		return nil // the hosts' store already belongs to To, or To will create it
 	}
@@ -265,7 +271,7 @@ func (r *handoverRun) moveAllFromTable(ctx context.Context, table *catalog.Table
 
 	// Repeat until a pass finds nothing new, because a host that is still running may have created another project.
 	tried := map[wire.ProjectID]bool{}
-	left := 0
+	leftBehind := 0
 	for foundNew := true; foundNew; {
 		names, err := table.Stores(ctx)
 		if err != nil {
@@ -280,13 +286,13 @@ func (r *handoverRun) moveAllFromTable(ctx context.Context, table *catalog.Table
 			tried[id] = true
 			foundNew = true
 			err := r.moveFromTable(ctx, table, disk, id)
-			if r.recordOutcome(ctx, id, err) {
-				left++
+			if failed := r.recordOutcome(ctx, id, err); failed {
+				leftBehind++
 			}
 		}
 	}
-	if left > 0 {
-		return errors.Join(ctx.Err(), fmt.Errorf("functions: %d projects in the database still belong to this build: see the log for the cause", left))
+	if leftBehind > 0 {
+		return errors.Join(ctx.Err(), fmt.Errorf("functions: %d projects in the database still belong to this build: see the log for the cause", leftBehind))
 	}
 	return nil
 }
@@ -301,7 +307,9 @@ func (r *handoverRun) moveFromTable(ctx context.Context, table *catalog.Table, d
 	name := catalog.StoreName(id)
 	s := r.newStoreHandover(id, keyID)
 	s.From = table.Options(id, keyID, nil)
-	rename := s.Arrive
+	// Before the copy takes its place, add the project to the directory's list, set aside any file of the same name, and
+	// record the branch.
+	renameIntoPlace := s.Arrive
 	s.Arrive = func(file string) error {
 		if _, err := disk.Admit(id); err != nil {
 			return err
@@ -312,7 +320,7 @@ func (r *handoverRun) moveFromTable(ctx context.Context, table *catalog.Table, d
 		if err := catalog.SetBranch(r.Files, id, branch); err != nil {
 			return err
 		}
-		return rename(file)
+		return renameIntoPlace(file)
 	}
 
 	err = s.Move(ctx)

@@ -43,7 +43,7 @@ type sharedSite struct {
 }
 
 // pageCacheDivisor limits the cache for the pages of stores to an eighth of the budget. The cache needs no reservation of its
-// own, because each open store has reserved as much as it could use there.
+// own, because each open store has already reserved the memory that its pages can take in the cache.
 const pageCacheDivisor = 8
 
 // New fetches the invocation key and creates a Host. It opens no project: a project is opened when it gets a request, or has
@@ -129,7 +129,8 @@ func (h *Host) resumeJobs(files *catalog.Files) {
 			if ctx.Err() != nil {
 				return
 			}
-			if entry := files.Read(id); entry == nil || entry.Works { // Works means that the project has schedules or jobs
+			// Works means that the project has schedules or jobs. Without an entry, that is unknown.
+			if entry := files.Read(id); entry == nil || entry.Works {
 				h.pool.Worker.Wake(id)
 			}
 		}
@@ -175,6 +176,7 @@ func (h *Host) Backup(ctx context.Context, w *backup.Writer) error {
 		w.Needs(needs)
 	}
 	if h.shared.Load() != nil {
+		// With a Table, first migrate the projects that are still in files, so that the backup of the Table includes them.
 		for _, id := range h.InFiles() {
 			err := h.MoveProject(ctx, id)
 			if ctx.Err() != nil || errors.Is(err, ErrNoTable) {

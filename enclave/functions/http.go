@@ -60,6 +60,7 @@ func (h *Host) newHandler() http.Handler {
 				s.writeError(w, err)
 			}
 		})
+		// The pattern without a method catches all other methods. A route for GET also serves HEAD.
 		mux.HandleFunc(route.path, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Allow", strings.Replace(route.method, http.MethodGet, "GET, HEAD", 1))
 			httpserver.Refuse(w, http.StatusMethodNotAllowed, wire.CodeMethod, "this method is not allowed for the resource")
@@ -115,7 +116,7 @@ func (s server) serveRuntime(w http.ResponseWriter, r *http.Request) error {
 
 	clientRevision, err := revision.Parse(r.Header.Values(revision.Header))
 	if err != nil {
-		clientRevision = 1
+		clientRevision = 1 // treat a malformed header like a missing one
 	}
 	doc, err := revision.For(wire.RuntimeDocument{
 		Constraint: s.host.cfg.Runtime,
@@ -137,6 +138,7 @@ func (s server) serveCall(w http.ResponseWriter, r *http.Request) error {
 			return nil, err
 		}
 		reply, anyHost, err := s.callLocally(ctx, id, r.PathValue("name"), code, sealed)
+		// Tell a host that has relayed this call that it can serve the project itself.
 		if anyHost && r.Header.Get(site.RelayHeader) != "" {
 			w.Header().Set(site.AnyHostHeader, "1")
 		}
@@ -144,8 +146,9 @@ func (s server) serveCall(w http.ResponseWriter, r *http.Request) error {
 	})
 }
 
-// callLocally runs a call on this host. It also reports whether the project needs no owning host, so that any host can serve
-// it without relaying.
+// callLocally runs a call on this host. The result anyHost says that the project needs no owning host, so that any host can
+// serve it without relaying. If the project does need an owning host, callLocally makes this host forget any earlier hint
+// to the contrary.
 func (s server) callLocally(
 	ctx context.Context, id wire.ProjectID, function string, code wire.CodeHash, sealed []byte,
 ) (reply []byte, anyHost bool, err error) {
@@ -184,8 +187,8 @@ func (d *documentRequest) tryRelay(_ context.Context, id wire.ProjectID) (bool, 
 
 func (d *documentRequest) run(ctx context.Context) ([]byte, error) {
 	d.members["request"] = new(string)
-	const allowUnknown = false
-	if err := wire.ParseDocument(d.body, d.members, allowUnknown); err != nil {
+	const refuseUnknownMembers = false // the value of allowUnknown
+	if err := wire.ParseDocument(d.body, d.members, refuseUnknownMembers); err != nil {
 		return nil, err
 	}
 	sealed, err := wire.ParseBase64("request", *d.members["request"])
@@ -290,7 +293,8 @@ func (s server) relayToOwner(w http.ResponseWriter, r *http.Request, id wire.Pro
 		w.Header().Set("Cache-Control", "no-store")
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(bodyPace.Time(size)))
-		_, _ = io.Copy(struct{ io.Writer }{w}, io.LimitReader(resp.Body, size)) // the client cannot decrypt a truncated reply
+		// The struct hides all methods of w but Write. Errors are ignored, because the client cannot decrypt a truncated reply.
+		_, _ = io.Copy(struct{ io.Writer }{w}, io.LimitReader(resp.Body, size))
 	})
 }
 
@@ -321,7 +325,8 @@ func (s server) runAndReply(ctx context.Context, r request) error {
 	// Release the permit before writing, so that a slow reader does not hold it. That requires reserving memory for the JSON
 	// and its encoding buffer. If the budget is exhausted, the request keeps its permit instead.
 	size := int64(base64.StdEncoding.EncodedLen(len(reply)))
-	extra := max(0, 2*size-httpserver.Own) // httpserver.Own is the connection's own allowance
+	needed := 2 * size                     // the JSON and its encoding buffer
+	extra := max(0, needed-httpserver.Own) // each request may use httpserver.Own bytes without a reservation
 	if h.bodies.Reserve(extra) {
 		defer h.bodies.Release(extra)
 		releasePermit()
@@ -344,8 +349,8 @@ func (s server) writeError(w http.ResponseWriter, err error) {
 		s.host.calls.Busy(atCapacity)
 		p = &wire.Problem{Status: http.StatusServiceUnavailable, Code: wire.CodeBusy, Detail: err.Error() + "; try again"}
 	case is(wire.ErrUnreached): // omit the cause, which may contain internal addresses
-		const atCapacity = false
-		s.host.calls.Busy(atCapacity)
+		const notAtCapacity = false
+		s.host.calls.Busy(notAtCapacity)
 		p = &wire.Problem{Status: http.StatusServiceUnavailable, Code: wire.CodeBusy, Detail: wire.ErrUnreached.Error()}
 	case is(errNoContentLength):
 		p = &wire.Problem{Status: http.StatusLengthRequired, Code: wire.CodeBadRequest, Detail: err.Error()}

@@ -26,6 +26,7 @@ func (h *Host) deploy(ctx context.Context, id wire.ProjectID, sealed []byte) ([]
 		return nil, err
 	}
 	m, err := wire.ParseRequest[wire.DeployMessage](body)
+	// The reply is sealed even if the request could not be parsed, so err is checked after answer is defined.
 	answer := func(reply *wire.ReplyMessage) ([]byte, error) {
 		h.calls.Deployed(reply.Code)
 		return wire.SealReply(sealer, reply, m)
@@ -41,11 +42,11 @@ func (h *Host) deploy(ctx context.Context, id wire.ProjectID, sealed []byte) ([]
 		return nil, err
 	}
 	defer p.Release()
-	afreshOrder, refused := h.consumeAnewOrder(ctx, &m)
+	anewOrder, refused := h.consumeAnewOrder(ctx, &m)
 	if refused != nil {
 		return answer(wire.ReplyOf(refused))
 	}
-	return answer(p.Deploy(ctx, &m, afreshOrder))
+	return answer(p.Deploy(ctx, &m, anewOrder))
 }
 
 // admitDeployment checks the signature, the owner and the quotas, before any of the code is evaluated.
@@ -163,7 +164,7 @@ func (h *Host) executeOrder(ctx context.Context, m *wire.OrderMessage) (result a
 		return nil, wire.Refuse(wire.CodeBadOrder, "%v", err), nil
 	}
 	if known, err := h.pool.Known(ctx, id); err != nil || !known {
-		return nil, project.NotFound(id), err
+		return nil, project.NotFound(id), err // the caller ignores the refusal if there is an error
 	}
 	p, err := h.pool.Acquire(ctx, id, h.cfg.MaxCalls)
 	if err != nil {
@@ -191,7 +192,8 @@ func (h *Host) projectsOf(ctx context.Context, owner ed25519.PublicKey) (list wi
 		list.Projects = append(list.Projects, info)
 	}
 
-	// List the projects in files first, so that a project that migrates into the Table meanwhile is in at least one list.
+	// Note which projects are in files before listing the Table. A project that migrates meanwhile is then in at least one of the
+	// two lists. CompactFunc removes the duplicate of one that is in both.
 	inFiles := h.pool.Staying()
 	list.Unread, err = h.pool.Site().Owned(ctx, owner, add)
 	list.Unread += h.local.OwnedAmong(inFiles, owner, add)

@@ -110,8 +110,8 @@ func (h *Host) releaseFilesHold(ctx context.Context) {
 
 // tryReleaseFilesHold makes one attempt, and reports whether the files are now absent from the list of key consumers.
 func (h *Host) tryReleaseFilesHold(ctx context.Context) bool {
-	const createName = false
-	name, err := h.local.Disk.Holder(createName)
+	const existingNameOnly = false // do not create a name
+	name, err := h.local.Disk.Holder(existingNameOnly)
 	if err != nil {
 		return false
 	}

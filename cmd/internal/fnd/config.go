@@ -118,7 +118,8 @@ const (
 	maxResidentMiB = 64
 )
 
-// defaultSnapshotMiB returns a size between 8 and 24, such that two snapshots fit into memory beside one project if possible.
+// defaultSnapshotMiB returns a size between 8 and 24. If possible, the memory then holds one project's resident data and two
+// snapshots, with 1 MiB to spare, as applyDefaultsAndCheck requires.
 func (l *Limits) defaultSnapshotMiB() int {
 	memory := cmp.Or(l.MemoryMiB, defaultMemoryMiB)
 	resident := min(cmp.Or(l.ProjectMiB, defaultProjectMiB), maxResidentMiB)
@@ -152,6 +153,7 @@ func (l *Limits) applyDefaultsAndCheck() error {
 			return fmt.Errorf("%w: limits.%s %d: write %d to %d", daemon.ErrConfig, f.key, *f.value, f.min, f.max)
 		}
 	}
+	// The memory must hold one project's resident data and two snapshots, with 1 MiB to spare.
 	needed := min(l.ProjectMiB, maxResidentMiB) + 2*l.SnapshotMiB + 1
 	if l.MemoryMiB < needed {
 		return fmt.Errorf("%w: limits.memory_mib %d is too small for one project: write at least %d, or lower project_mib or snapshot_mib",

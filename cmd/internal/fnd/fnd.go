@@ -149,8 +149,8 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 
 // startHost runs the steps of Open that need the cluster or the database, and sets s.host.
 func (s *Service) startHost(ctx context.Context, p *Params, runtimeConfigured bool, budget *engine.Budget) (err error) {
-	// 1. Decide which constraint the keys are bound to. If operators have handed this build's projects over to a policy (its
-	// heir), use that policy. But a configured runtime takes precedence, and with a different one those projects stay closed.
+	// 1. Decide which constraint the keys are bound to. Operators may have named a policy that inherits this build's projects:
+	// the heir. The heir is used unless a runtime is configured. A runtime other than the heir cannot open the inherited projects.
 	if err := s.awaitCluster(ctx, p.Waiting); err != nil {
 		return err
 	}
@@ -159,6 +159,7 @@ func (s *Service) startHost(ctx context.Context, p *Params, runtimeConfigured bo
 	}
 	if !runtimeConfigured && s.constraints.heir != "" {
 		s.constraints.runtime = s.constraints.heir
+		// Wait again, this time for the heir's key.
 		if err := s.awaitCluster(ctx, p.Waiting); err != nil {
 			return err
 		}
@@ -231,8 +232,8 @@ func (s *Service) hostConfig(p *Params, budget *engine.Budget) functions.Config 
 	}
 }
 
-// approvalRetryInterval is the pause between two attempts of newHost.
-const approvalRetryInterval = 5 * time.Second
+// hostRetryInterval is the pause between two attempts of newHost.
+const hostRetryInterval = 5 * time.Second
 
 // waitsForApprovers reports whether err will go away once approvers have acted, by enabling a disabled key version or by
 // repeating a rotation that a recovery has lost.
@@ -253,7 +254,7 @@ func newHost(ctx context.Context, onWait func(error), cfg functions.Config) (*fu
 			return host, err
 		}
 		onWait(err)
-		if err := pause.For(ctx, approvalRetryInterval); err != nil {
+		if err := pause.For(ctx, hostRetryInterval); err != nil {
 			return nil, err
 		}
 	}
@@ -293,6 +294,7 @@ func parseRuntimeConstraint(text string) (string, error) {
 	}
 	canonical := c.String()
 	_, isPolicy := c.Governed()
+	// In a constraint, "S:" introduces an SGX signer, and "TD:" a TDX measurement.
 	singleSigner := strings.HasPrefix(canonical, "S:") && strings.Count(canonical, "S:") == 1
 	sgxOnly := !strings.Contains(canonical, "TD:") && !c.OtherMakers() // no TDX, AMD or Azure
 	allowed := isPolicy || (singleSigner && sgxOnly)
@@ -302,7 +304,7 @@ func parseRuntimeConstraint(text string) (string, error) {
 	return canonical, nil
 }
 
-// garbageDivisor lets the heap grow by a quarter of limits.memory_mib before Go collects garbage.
+// garbageDivisor divides limits.memory_mib. The heap may grow by the resulting quarter before Go collects garbage.
 const garbageDivisor = 4
 
 // Run opens the service and serves it on the configured addresses until ctx ends.

@@ -33,8 +33,7 @@ const (
 )
 
 // retryOnTimeout repeats a request for as long as it times out, because machines that boot together do not become ready
-// together. It returns any error that arrives in time, and reports each timeout to onWait. If onWait is nil, it makes only
-// one attempt.
+// together. It reports each timeout to onWait, and returns any other error at once. If onWait is nil, it makes only one attempt.
 func retryOnTimeout[T any](ctx context.Context, onWait func(error), request func(context.Context) (T, error)) (T, error) {
 	timeout := firstAttemptTimeout
 	if onWait == nil {
@@ -121,8 +120,8 @@ func (f *frontend) reportWaiting(err error) {
 // readiness.Lack, which names the component that the host is waiting for.
 func (f *frontend) checkReady(context.Context) error {
 	if s := f.service.Load(); s != nil {
-		if out := f.outage.Load(); out != nil {
-			return out
+		if outage := f.outage.Load(); outage != nil {
+			return outage
 		}
 		return s.checkDatabase()
 	}
@@ -152,7 +151,8 @@ func (f *frontend) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	f.unavailable.ServeHTTP(w, r)
 }
 
-// withGracefulLeave returns a context that ends some time after ctx, once callers have switched to the remaining hosts.
+// withGracefulLeave returns a context that outlives ctx. When ctx ends, the host first leaves, so that callers switch to the
+// remaining hosts. Only then does the returned context end.
 func (f *frontend) withGracefulLeave(ctx context.Context) (context.Context, context.CancelFunc) {
 	delayed, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	unlink := context.AfterFunc(ctx, func() {
@@ -226,6 +226,7 @@ func (f *frontend) serve(
 	})
 	err := group.Wait()
 
+	// Wait for a running migration, because it may replace the service that has to be closed.
 	f.migrationMu.Lock()
 	defer f.migrationMu.Unlock()
 	if s := f.service.Load(); s != nil {

@@ -51,8 +51,9 @@ func (s *Service) fetchHeir(ctx context.Context, onWait func(error)) error {
 }
 
 // awaitHeir reads the heir from the cluster's register r, in which operators name it. It waits for the cluster's answer,
-// because that decides which keys the projects get. If the cluster refuses, the host starts without an heir: a policy may
-// accept a machine that the build's constraint refuses, and nodes of earlier software releases have no registers.
+// because the heir decides which keys the projects get. It returns "" if there is no heir. It does the same if the cluster
+// refuses, so that the host can start: a policy may accept a machine that the build's constraint refuses, and nodes of earlier
+// software releases have no registers.
 func awaitHeir(ctx context.Context, r persist.Register, onWait func(error), log *slog.Logger) (string, error) {
 	heir, err := retryOnTimeout(ctx, onWait, func(ctx context.Context) (string, error) { return stores.Heir(ctx, r) })
 	switch {
@@ -61,6 +62,7 @@ func awaitHeir(ctx context.Context, r persist.Register, onWait func(error), log 
 	case !isRefusedRegister(err):
 		return "", fmt.Errorf("asking the cluster whether this build's projects were handed over to a policy: %w", err)
 	}
+	// The cluster has refused the register.
 	log.Warn("could not learn from the cluster whether this build's projects were handed over to a policy; they are unchanged until the next start",
 		"error", err)
 	return "", nil
@@ -84,7 +86,8 @@ func (c *runtimeConstraints) explainRefusal(err error) error {
 	if c.build == "" {
 		return err
 	}
-	return stores.Admission(err, c.runtime, func() (string, error) { return c.build, nil }, "KEY")
+	buildConstraint := func() (string, error) { return c.build, nil }
+	return stores.Admission(err, c.runtime, buildConstraint, "KEY")
 }
 
 // handOver migrates the projects that are bound to this build to the policy.
@@ -107,7 +110,7 @@ func (s *Service) handOver(ctx context.Context, p *Params) error {
 		h.Table = s.table
 	}
 
-	moved, left, err := h.Run(ctx)
+	moved, leftBehind, err := h.Run(ctx)
 	if err != nil {
 		return fmt.Errorf("handing the projects to the policy: %w", err)
 	}
@@ -118,8 +121,8 @@ func (s *Service) handOver(ctx context.Context, p *Params) error {
 		s.log.Info("the projects belong to the policy now. Owners and callers must pin it: set runtime in project.yaml, and deploy again",
 			"policy", c.runtime, "moved", moved)
 	}
-	if left > 0 {
-		s.log.Error("some projects are still bound to this build: see the errors above, and restart this build before you replace it", "left", left)
+	if leftBehind > 0 {
+		s.log.Error("some projects are still bound to this build: see the errors above, and restart this build before you replace it", "left", leftBehind)
 	}
 	return nil
 }

@@ -117,6 +117,9 @@ func (s *Service) withDatabase(ctx context.Context, to Shared, recordChoice func
 }
 
 // moveProjects migrates the projects into the database one at a time, and reports the progress.
+//
+// If another host has already migrated different data of a project, the database keeps that data. This host's file is then
+// set aside: it stays in dataDir under a name that begins with setAsidePrefix, and the project is reported as not migrated.
 func (s *Service) moveProjects(ctx context.Context, dataDir string, progress *stores.MoveNews, report func(stores.MoveNews)) error {
 	progress.Begun = true
 	// Scan the directory too, because the host does not know about files that were copied here until their project is called.
@@ -127,10 +130,13 @@ func (s *Service) moveProjects(ctx context.Context, dataDir string, progress *st
 	ids = append(ids, s.host.InFiles()...)
 	slices.SortFunc(ids, func(a, b functions.ProjectID) int { return slices.Compare(a[:], b[:]) })
 	ids = slices.Compact(ids)
-	progress.Of = len(ids) // the total number of projects
+	progress.Of = len(ids) // Of is the total, as in "3 of 10 projects migrated"
 	report(*progress)
 
-	reportLeft := func(id functions.ProjectID, reason string) { report(progress.Leaving(id.String(), reason)) }
+	reportNotMigrated := func(id functions.ProjectID, reason string) {
+		// Leaving returns a copy of the progress that also names a project whose data stays outside the database.
+		report(progress.Leaving(id.String(), reason))
+	}
 	for _, id := range ids {
 		err := s.host.MoveProject(ctx, id)
 		switch {
@@ -139,28 +145,32 @@ func (s *Service) moveProjects(ctx context.Context, dataDir string, progress *st
 		case errors.Is(err, functions.ErrNoTable):
 			return err
 		case err != nil:
-			reportLeft(id, err.Error())
+			reportNotMigrated(id, err.Error())
 		case !isSetAside(dataDir, id):
+			// The project has migrated. MoveProject also returns nil for one that it has set aside, which is reported below.
 			progress.Moved++
 			report(*progress)
 		}
 	}
 
 	// Report all projects that were set aside, including those from an earlier command or from a start of the host.
+	// The message names the file to remove: a store called NAME is in the file NAME.a.
 	setAside, err := projectFiles(dataDir, setAsidePrefix)
 	for _, id := range setAside {
-		reportLeft(id, fmt.Sprintf(
+		reportNotMigrated(id, fmt.Sprintf(
 			"another function host has already migrated different data or an older deployment of it, which takes precedence. Ask the project's owner, and then remove %s%s.a from the data directory",
 			setAsidePrefix, id))
 	}
 	return err
 }
 
-// setAsidePrefix begins the name of a project's file that was set aside, because the database has other data of that project.
+// setAsidePrefix, followed by a project's id, is the name of a store that was set aside; see moveProjects.
 const setAsidePrefix = "apart-project-"
 
+// isSetAside reports whether dataDir has a store of the project that was set aside.
 func isSetAside(dataDir string, id functions.ProjectID) bool {
-	_, err := os.Stat(filepath.Join(dataDir, setAsidePrefix+id.String()+".a"))
+	const storeExtension = ".a" // every store has a file with this extension
+	_, err := os.Stat(filepath.Join(dataDir, setAsidePrefix+id.String()+storeExtension))
 	return err == nil
 }
 

@@ -85,7 +85,8 @@ func resolveStore(store, dir string) string {
 		if exists(name) && !exists(resolved) {
 			return pair
 		}
-		return key + "=" + strings.ReplaceAll(url.QueryEscape(resolved), "+", "%20")
+		escaped := strings.ReplaceAll(url.QueryEscape(resolved), "+", "%20") // QueryEscape writes a space as "+", which PathUnescape keeps
+		return key + "=" + escaped
 	})
 }
 
@@ -161,7 +162,7 @@ func isPeerURL(address string) bool {
 	return isHTTP && u.Host != "" && u.RawQuery == "" && u.User == nil
 }
 
-// checkDatabase returns the reason if a host with a database refuses calls as busy, or is shutting down.
+// checkDatabase returns an error if the host has a database, and either refuses calls as busy or is shutting down.
 func (s *Service) checkDatabase() error {
 	if s.table == nil {
 		return nil

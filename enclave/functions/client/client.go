@@ -30,8 +30,9 @@ type Client struct {
 	// Target has the values that the caller pins. Deployments need no Code.
 	Target Target
 	// Once keeps Call and Start from repeating a call that may have run. A restarted runtime does not remember earlier calls. So
-	// a malicious host can let a call run, restart the runtime, deliver the call again, and return only the refusal. With Once,
-	// the outcome of such a refusal is reported as unknown, even if the host is honest. Open sets it.
+	// a malicious host can let a call run, restart the runtime, and deliver the call again. The new process refuses the stale
+	// session, and the host returns only that refusal. With Once, the outcome of such a refusal is reported as unknown, even if
+	// the host is honest. Open sets Once.
 	Once bool
 	// AskKey sends KeyRequest to the cluster. With it, a Client follows the key rotations of a runtime that is bound to a
 	// policy. The Client calls it before a request if the last call was over a minute ago, and when the host cannot decrypt a
@@ -39,7 +40,7 @@ type Client struct {
 	// that key is retired. Open sets it.
 	AskKey func(context.Context) (api.PublicKeyReply, error)
 
-	once  sync.Once
+	once  sync.Once    // guards the creation of state; unrelated to the field Once
 	state *clientState // use sharedState to access it
 }
 
@@ -132,8 +133,8 @@ func (c *Client) Start(ctx context.Context, function string, args []byte) (Invoc
 // Result returns the result of a call from Start, or ErrPending while that call has not ended. For an error, OutcomeOf
 // returns the outcome of the started call.
 func (c *Client) Result(ctx context.Context, id Invocation) (Result, error) {
-	const newSession = false
-	runtime, err := c.currentRuntime(ctx, newSession)
+	const keepCachedSession = false // the value of refresh
+	runtime, err := c.currentRuntime(ctx, keepCachedSession)
 	if err != nil {
 		return Result{}, wire.MayHaveRun(err)
 	}
@@ -161,8 +162,10 @@ func (c *Client) callWithRetry(ctx context.Context, function string, m wire.Call
 			return result, err
 		}
 
-		otherCode := refused.Code != CodePromise && c.Target.acceptsCode(refused.InForce) // InForce is the hash of the deployed code
-		if otherCode {
+		// InForce is the hash of the deployed code. If the Target accepts that code, the next attempt names it. That would not
+		// help after CodePromise, which says that the deployed code lacks the required guarantees.
+		acceptedCodeDeployed := refused.Code != CodePromise && c.Target.acceptsCode(refused.InForce)
+		if acceptedCodeDeployed {
 			state.mu.Lock()
 			state.code = refused.InForce
 			state.mu.Unlock()
@@ -173,7 +176,7 @@ func (c *Client) callWithRetry(ctx context.Context, function string, m wire.Call
 		}
 		mayHaveRun = mayHaveRun || OutcomeOf(refused) == OutcomeUnknown
 
-		retryable := newSession || otherCode
+		retryable := newSession || acceptedCodeDeployed
 		// Once also applies to Start. A stored result prevents a second run, but the host's clock can make that result expire.
 		forbidden := mayHaveRun && c.Once
 		if !retryable || forbidden || attempt == maxAttempts {
@@ -203,6 +206,7 @@ func (c *Client) callOnce(ctx context.Context, runtime runtimeInfo, function str
 	state := c.sharedState()
 	state.mu.Lock()
 	if target.acceptsCode(state.code) && state.code != target.Code {
+		// Name the deployed version in this copy of the Target, and keep the pinned one among the accepted versions.
 		target.Codes = append(slices.Clone(target.Codes), target.Code)
 		target.Code = state.code
 	}
@@ -215,7 +219,8 @@ func (c *Client) callOnce(ctx context.Context, runtime runtimeInfo, function str
 		return nil, wire.NotSent(err)
 	}
 	if len(m.Seen) > 0 {
-		if runtimeRevision == 1 {
+		const firstRelease = 1
+		if runtimeRevision == firstRelease {
 			return nil, wire.NotSent(fmt.Errorf(
 				"%w: it runs the first software release, which cannot detect a rollback of data that this caller has seen", ErrOutdated))
 		}

@@ -40,9 +40,9 @@ func (c *Client) DeleteCopy(ctx context.Context, owner crypto.Signer, project, c
 // Move migrates a project with DataProject to another host. Call Inspect, then Begin unless the old host's copy is already
 // frozen, and then Finish. After an error, repeat these steps: the hosts remember the progress of the migration.
 //
-// Entries, secrets and all versions of the project's key are migrated. If both hosts have the same runtime, so are
-// asynchronous calls, their results, the owner's log and the code keys. The old host keeps a frozen copy, which you can
-// reactivate with Move.Back, or delete with DeleteCopy.
+// Entries, secrets and all versions of the project's key are migrated. If both hosts have the same runtime, the migration also
+// includes asynchronous calls, their results, the owner's log and the code keys. The old host keeps a frozen copy, which you
+// can reactivate with Move.Back, or delete with DeleteCopy.
 type Move struct {
 	From, To *Client // the old host and the new one; To.Target names the project
 	Owner    crypto.Signer
@@ -92,6 +92,7 @@ func (m *Move) Inspect(ctx context.Context) error {
 		return err
 	}
 	// Success does not show that both hosts are new enough, because an old host may have relayed the order to a newer one.
+	// A frozen copy means that the migration has already begun, and then it may continue.
 	for _, c := range []*Client{m.From, m.To} {
 		if runtime, ok := c.cachedRuntime(); ok && runtime.revision < wire.SinceMoves && m.Old.Role != RoleFrozen {
 			return fmt.Errorf("%w: %s uses protocol revision %d, which cannot migrate projects", ErrOutdated, redact.URL(c.Endpoint), runtime.revision)
@@ -106,8 +107,8 @@ func (m *Move) Begin(ctx context.Context, code []byte, settings Settings) error 
 	if m.Old.Obstacle != "" {
 		return wire.NotSent(wire.Refuse(wire.CodeBadOrder, "%s", m.Old.Obstacle))
 	}
-	id := rand.Text()
-	sequence := max(m.Old.Sequence, m.New.Sequence) + 1
+	id := rand.Text()                                   // identifies this migration; a copy reports it as Copy.Move
+	sequence := max(m.Old.Sequence, m.New.Sequence) + 1 // a deployment needs a higher number than all before it
 	if err := m.deletePartialCopy(ctx); err != nil {
 		return err
 	}
@@ -176,15 +177,15 @@ func (m *Move) Finish(ctx context.Context) error {
 	return nil
 }
 
-// Back abandons the migration, and lets the old host serve again. Only m.Old has to be set. It first deletes the partial
-// copy at the new host, so that no delayed page can complete it. If that has succeeded, m.New.Role is RoleDeleted. Otherwise
-// the new host may serve the project too, and may have newer data.
+// Back abandons the migration, and lets the old host serve again. Only m.Old has to be set. Back first deletes the partial
+// copy at the new host, so that no delayed page can complete that copy. After a successful deletion, m.New.Role is RoleDeleted.
+// With any other role, the new host may serve the project too, and may have newer data.
 func (m *Move) Back(ctx context.Context) error {
 	if m.Old.Role != RoleFrozen {
 		return nil
 	}
 	if !m.Joined() {
-		m.New = Copy{}
+		m.New = Copy{} // a copy that is not part of this migration must not be deleted
 	}
 	_ = m.deletePartialCopy(ctx) // the new host may be down, which is a reason to go back
 	return sendMoveOrder(ctx, m, m.From, wire.OrderThaw, wire.MoveOrder{Copy: m.Old.Name}, &m.Old)

@@ -63,7 +63,7 @@ func Open(ctx context.Context, o Options) (*Project, error) {
 
 	c := &Client{Endpoint: o.Host, Target: target, Once: true}
 	c.AskKey = func(ctx context.Context) (api.PublicKeyReply, error) { return o.fetchRuntimeKey(ctx, target.Runtime) }
-	c.sharedState().keyCache.fetchedAt = time.Now()
+	c.sharedState().keyCache.fetchedAt = time.Now() // the key is fresh, so the first call need not ask again
 	return &Project{c}, nil
 }
 
@@ -86,7 +86,7 @@ const maxTargetFile = 16 << 10
 
 // loadTarget reads the deployment file, and overrides its values with those that the caller has pinned.
 func (o *Options) loadTarget() (target Target, err error) {
-	raw, err := durable.ReadStart(o.Deployment, maxTargetFile+1)
+	raw, err := durable.ReadStart(o.Deployment, maxTargetFile+1) // one byte more, so that ParseTarget notices a file that is too large
 	if err != nil {
 		return target, fmt.Errorf("%w: Deployment: %w", ErrConfig, err)
 	}

@@ -41,7 +41,7 @@ func (c *Client) ExportState() ([]byte, error) {
 		States:     []string{},
 		Constraint: c.Target.Runtime,
 	}
-	if state.markKeyVersion > 1 {
+	if state.markKeyVersion > 1 { // version 1 is the key before the first rotation
 		doc.KeyVersion = state.markKeyVersion
 	}
 	for _, s := range state.seen.snapshot() {
@@ -82,14 +82,15 @@ func (c *Client) ImportState(saved []byte) error {
 	state := c.sharedState()
 	state.mu.Lock()
 	defer state.mu.Unlock()
-	// An old document has no constraint, so it does not say whether its key is an earlier version of this runtime's key. If
-	// that is possible, keep the marks: the runtime explicitly refuses marks that are not its own.
+	// Keep the marks only if they may come from this runtime: the document has its newest key, or may have a key from before a
+	// rotation. An old document has no constraint, so it does not say whose earlier key it has. In that doubt, keep the marks too,
+	// because the runtime explicitly refuses marks that are not its own.
 	newest := c.knownKey()
 	sameConstraint := doc.Constraint == c.Target.Runtime
 	maybeEarlierKey := doc.Constraint == "" && newest.version > 1
 	maybeRotated := supportsRotation(c.Target.Runtime) && (sameConstraint || maybeEarlierKey)
 	if !maybeRotated && !bytes.Equal(key, newest.public) {
-		return nil
+		return nil // the states belong to another runtime
 	}
 	for _, s := range states {
 		state.seen.add(s)
@@ -106,7 +107,7 @@ func (c *Client) noteKeyVersion(answer *wire.ReplyMessage) *wire.ReplyMessage {
 	state := c.sharedState()
 	state.mu.Lock()
 	defer state.mu.Unlock()
-	version := c.knownKey().version
+	version := c.knownKey().version // 0 if it is unknown
 	switch {
 	case answer.Code == CodeOlderState && version > 0 && version < state.markKeyVersion:
 		return wire.ReplyOf(wire.LostRotation())
@@ -133,6 +134,7 @@ func (c *Client) provenRevision(ctx context.Context, runtime runtimeInfo, functi
 	state.mu.Lock()
 	proven := state.provenMinRevision
 	state.mu.Unlock()
+	// Only an unconfirmed claim of revision 1 needs the probe.
 	if runtime.revision > 1 || runtime.isFirstRelease || proven > 1 {
 		return max(runtime.revision, proven), nil
 	}
@@ -140,7 +142,7 @@ func (c *Client) provenRevision(ctx context.Context, runtime runtimeInfo, functi
 	target := c.Target
 	target.Promise = ""
 	target.Key = nil
-	var m *wire.ReplyMessage
+	var answer *wire.ReplyMessage
 	// The probe can have no effect, so it does not need the outcome tracking of exchangeOverHTTP.
 	err := c.withKey(ctx, func(key []byte) error {
 		target.RuntimeKey = key
@@ -154,7 +156,7 @@ func (c *Client) provenRevision(ctx context.Context, runtime runtimeInfo, functi
 		if err != nil {
 			return err
 		}
-		m, err = wire.OpenReply(opener, reply)
+		answer, err = wire.OpenReply(opener, reply)
 		return err
 	})
 	if err != nil {
@@ -163,7 +165,7 @@ func (c *Client) provenRevision(ctx context.Context, runtime runtimeInfo, functi
 
 	state.mu.Lock()
 	defer state.mu.Unlock()
-	switch m.Code {
+	switch answer.Code {
 	case CodeBadArguments: // the runtime could not parse the probe
 		if state.runtime != nil {
 			state.runtime.isFirstRelease = true

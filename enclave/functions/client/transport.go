@@ -22,7 +22,7 @@ import (
 )
 
 // runtimeInfo is the untrusted host's description of its runtime. A forged session makes the runtime refuse the request. A
-// forged revision either does the same, or makes the client do without later features.
+// forged revision either causes a refusal too, or makes the client do without later features.
 type runtimeInfo struct {
 	session        Session
 	revision       uint64
@@ -82,7 +82,8 @@ func (s *clientState) lockSession(ctx context.Context) error {
 	}
 }
 
-// cachedRuntime returns the host's last description of its runtime, if calls can still rely on it.
+// cachedRuntime returns the host's last description of its runtime, if calls can still rely on it. With Once, a call may not
+// be repeated after a stale session, so the description expires after wire.AskAgain.
 func (c *Client) cachedRuntime() (runtimeInfo, bool) {
 	state := c.sharedState()
 	state.mu.Lock()
@@ -207,10 +208,11 @@ func (c *Client) roundTrip(ctx context.Context, method, path string, body []byte
 	}
 	defer resp.Body.Close()
 
-	const maxPreallocation = 64 << 10 // the host could state any length
-	expected := int(max(0, min(resp.ContentLength, maxPreallocation)))
+	const maxPreallocation = 64 << 10                                  // the host could state any length
+	expected := int(max(0, min(resp.ContentLength, maxPreallocation))) // ContentLength is -1 if it is unknown
 	var raw bytes.Buffer
 	raw.Grow(expected + bytes.MinRead) // ReadFrom needs MinRead spare bytes to detect the end without growing
+	// Read one byte more than the limit, so that ParseDocument notices a response that is too large.
 	if _, err := raw.ReadFrom(io.LimitReader(resp.Body, wire.MaxDocument+1)); err != nil {
 		return 0, fmt.Errorf("functions: reading the response of %s: %w", redact.URL(c.Endpoint), err)
 	}

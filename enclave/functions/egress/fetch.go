@@ -32,7 +32,7 @@ func (p *Project) Call() *Call {
 // Fetch implements engine.Fetcher. The context bounds the whole request, including reading the response's body. An error that
 // the script may see is an *engine.FetchError.
 func (c *Call) Fetch(ctx context.Context, r *engine.FetchRequest) (*engine.FetchResponse, error) {
-	q, err := newRequest(r)
+	req, err := newRequest(r)
 	if err != nil {
 		return nil, err
 	}
@@ -41,22 +41,23 @@ func (c *Call) Fetch(ctx context.Context, r *engine.FetchRequest) (*engine.Fetch
 		return nil, err
 	}
 	requestCtx, cancel := context.WithCancel(ctx)
-	bodyOwnsRequest := false
-	defer func() { // frees the slots after an error or a panic
+	bodyOwnsRequest := false // once this is set, the response's body calls cancel and release
+	// Free the slots after an error or a panic.
+	defer func() {
 		if !bodyOwnsRequest {
 			cancel()
 			release()
 		}
 	}()
 
-	resp, redirected, err := c.followRedirects(requestCtx, q)
+	resp, redirected, err := c.followRedirects(requestCtx, req)
 	if err != nil {
-		return nil, explainFailure(ctx, q.to, err)
+		return nil, explainFailure(ctx, req.to, err)
 	}
 	bodyOwnsRequest = true
 	finalURL := r.URL
 	if redirected {
-		finalURL = q.url.String()
+		finalURL = req.url.String()
 	}
 	raw := startReadAhead(resp.Body, cancel, release)
 	context.AfterFunc(ctx, func() { _ = raw.Close() }) // in case the script never closes the body
@@ -66,7 +67,7 @@ func (c *Call) Fetch(ctx context.Context, r *engine.FetchRequest) (*engine.Fetch
 		URL:        finalURL,
 		Redirected: redirected,
 		Header:     responseHeader(resp.Header),
-		Body:       newBody(ctx, q.to, resp.Header, raw),
+		Body:       newBody(ctx, req.to, resp.Header, raw),
 	}, nil
 }
 
@@ -104,18 +105,18 @@ func (c *Call) acquireSlots(ctx context.Context) (release func(), err error) {
 var errQueueTimeout = fetchError("the request waited too long for others: read the bodies of their responses, or cancel them")
 
 // followRedirects sends the request, and follows redirects as far as its redirect mode allows.
-func (c *Call) followRedirects(ctx context.Context, q *request) (resp *http.Response, redirected bool, err error) {
-	for n := 0; ; n++ {
-		resp, err = c.sendOnce(ctx, q)
+func (c *Call) followRedirects(ctx context.Context, req *request) (resp *http.Response, redirected bool, err error) {
+	for redirects := 0; ; redirects++ {
+		resp, err = c.sendOnce(ctx, req)
 		if err != nil {
 			return nil, false, err
 		}
-		if !isRedirect(resp.StatusCode) || q.redirectMode == "manual" {
-			return resp, n > 0, nil
+		if !isRedirect(resp.StatusCode) || req.redirectMode == "manual" {
+			return resp, redirects > 0, nil
 		}
 		location := resp.Header.Get("Location")
-		if location == "" && q.redirectMode != "error" {
-			return resp, n > 0, nil
+		if location == "" && req.redirectMode != "error" {
+			return resp, redirects > 0, nil // a redirect without a location is an ordinary response
 		}
 
 		const maxDrainBytes = 2 << 10
@@ -124,37 +125,37 @@ func (c *Call) followRedirects(ctx context.Context, q *request) (resp *http.Resp
 		}
 		resp.Body.Close()
 		switch {
-		case q.redirectMode == "error":
-			return nil, false, fetchError(q.to.String() + " redirects, which the request forbids")
-		case n == MaxRedirects:
+		case req.redirectMode == "error":
+			return nil, false, fetchError(req.to.String() + " redirects, which the request forbids")
+		case redirects == MaxRedirects:
 			return nil, false, fetchError("more than 20 redirects")
 		}
-		if err := q.applyRedirect(resp.StatusCode, location); err != nil {
+		if err := req.applyRedirect(resp.StatusCode, location); err != nil {
 			return nil, false, err
 		}
 	}
 }
 
 // sendOnce makes one request to one server, if both the project and the operator allow it.
-func (c *Call) sendOnce(ctx context.Context, q *request) (*http.Response, error) {
+func (c *Call) sendOnce(ctx context.Context, req *request) (*http.Response, error) {
 	p := c.project
 	permissions := &p.client.cfg.Permissions
-	listed, listedExactly := allowlist.Find(p.list, q.to)
+	listed, listedExactly := allowlist.Find(p.list, req.to)
 	switch {
 	case permissions.Off:
 		return nil, fetchError("the operator of this function host has disabled fetch")
 	case !listed:
-		return nil, fetchError(q.describeTarget() +
-			" is not listed: add it to `fetch` in project.yaml, as in `fetch: [" + q.to.String() + "]`, and deploy again")
-	case q.to.Scheme == "http" && !permissions.allowsPlainHTTP(q.to):
-		return nil, fetchError(q.describeTarget() + " has no TLS: use https, or ask the operator of this function host to add it to `fetch.plain`")
+		return nil, fetchError(req.describeTarget() +
+			" is not listed: add it to `fetch` in project.yaml, as in `fetch: [" + req.to.String() + "]`, and deploy again")
+	case req.to.Scheme == "http" && !permissions.allowsPlainHTTP(req.to):
+		return nil, fetchError(req.describeTarget() + " has no TLS: use https, or ask the operator of this function host to add it to `fetch.plain`")
 	}
 	if c.requestsLeft.Add(-1) < 0 {
 		return nil, fetchError("a call can make at most 256 requests, including redirects")
 	}
 
-	target := dialTarget{ctx: ctx, project: p, to: q.to, listedExactly: listedExactly}
-	r, err := q.toHTTPRequest(context.WithValue(ctx, dialTargetKey{}, target))
+	target := dialTarget{ctx: ctx, project: p, to: req.to, listedExactly: listedExactly}
+	r, err := req.toHTTPRequest(context.WithValue(ctx, dialTargetKey{}, target))
 	if err != nil {
 		return nil, err
 	}
@@ -179,7 +180,7 @@ func isRedirect(status int) bool {
 func (q *request) applyRedirect(status int, location string) error {
 	next, to, err := parseURL(q.url, location)
 	if err != nil {
-		refusal, _ := errors.AsType[*engine.FetchError](err)
+		refusal, _ := errors.AsType[*engine.FetchError](err) // parseURL returns no other type of error
 		return fetchError("a redirect of " + q.to.String() + ": " + refusal.Reason)
 	}
 	if redirectsToGet(status, q.method) {
@@ -195,7 +196,7 @@ func (q *request) applyRedirect(status int, location string) error {
 		q.header.Del("Cookie")
 	}
 	q.url = next
-	q.from = q.to.String()
+	q.redirectedFrom = q.to.String()
 	q.to = to
 	return nil
 }
@@ -214,10 +215,10 @@ func redirectsToGet(status int, method string) bool {
 // describeTarget names the server for an error message. After a redirect, it also names the server that redirected, because
 // the script does not know how the request got there.
 func (q *request) describeTarget() string {
-	if q.from == "" {
+	if q.redirectedFrom == "" {
 		return q.to.String()
 	}
-	return q.to.String() + ", to which " + q.from + " redirects,"
+	return q.to.String() + ", to which " + q.redirectedFrom + " redirects,"
 }
 
 func statusText(resp *http.Response) string {

@@ -21,13 +21,13 @@ func fetchError(reason string) error { return &engine.FetchError{Reason: reason}
 
 // request is the next HTTP request of a fetch. Each redirect updates it.
 type request struct {
-	method       string
-	url          *url.URL // without a fragment
-	to           origin
-	from         string // the origin that redirected here, if any
-	header       http.Header
-	body         []byte
-	redirectMode string
+	method         string
+	url            *url.URL // without a fragment
+	to             origin   // the origin of url
+	redirectedFrom string   // the origin that redirected here, if any
+	header         http.Header
+	body           []byte
+	redirectMode   string
 }
 
 func newRequest(r *engine.FetchRequest) (*request, error) {
@@ -137,11 +137,11 @@ func parseURL(base *url.URL, text string) (*url.URL, origin, error) {
 	if len(text) > MaxURL {
 		return nil, origin{}, fetchError("the URL exceeds 8 KiB")
 	}
-	var from *weburl.URL
+	var parsedBase *weburl.URL
 	if base != nil {
-		from, _ = weburl.Parse(base.String(), nil) // base is a result of parseURL, so it is valid
+		parsedBase, _ = weburl.Parse(base.String(), nil) // base is a result of parseURL, so it is valid
 	}
-	u, err := weburl.Parse(text, from)
+	u, err := weburl.Parse(text, parsedBase)
 	if err != nil {
 		return nil, origin{}, fetchError("the URL is malformed")
 	}
@@ -159,7 +159,7 @@ func parseURL(base *url.URL, text string) (*url.URL, origin, error) {
 
 	// Build the URL from the parsed origin, so that the origin that is checked is also the one that is dialled, named to the
 	// server, and reported to the script.
-	u.Set(weburl.Hash, "")
+	u.Set(weburl.Hash, "") // remove the fragment
 	path, query, hasQuery := strings.Cut(strings.TrimPrefix(u.String(), u.Origin()), "?")
 	out := &url.URL{Scheme: to.Scheme, Host: to.Authority(), RawPath: escapeForNetURL(path), RawQuery: query, ForceQuery: hasQuery}
 	out.Path, err = url.PathUnescape(out.RawPath)
@@ -187,7 +187,10 @@ func escapeForNetURL(path string) string {
 
 func startsWithHexPair(s string) bool { return len(s) >= 2 && isHex(s[0]) && isHex(s[1]) }
 
-func isHex(c byte) bool { return (c >= '0' && c <= '9') || (c|0x20 >= 'a' && c|0x20 <= 'f') }
+func isHex(c byte) bool {
+	lower := c | 0x20 // this bit makes an ASCII letter lower case
+	return (c >= '0' && c <= '9') || (lower >= 'a' && lower <= 'f')
+}
 
 // toHTTPRequest builds the request for the transport.
 func (q *request) toHTTPRequest(ctx context.Context) (*http.Request, error) {

@@ -80,15 +80,16 @@ func (c *clientConn) initAndPing(ctx context.Context) bool {
 	c.in = exchange.NewInput(c.Conn, frameTimeout)
 	c.isQuiet = newQuietCheck(c.socket)
 	if c.isQuiet == nil {
-		return false
+		return false // this socket cannot be checked while it is idle
 	}
 
 	stop := context.AfterFunc(ctx, c.hangUp)
 	defer stop()
-	if _, err := c.Write(exchange.AppendFrame(nil, exchange.KindPing, 0)); err != nil {
+	const pingID, noPayload = 0, 0
+	if _, err := c.Write(exchange.AppendFrame(nil, exchange.KindPing, pingID)); err != nil {
 		return false
 	}
-	kind, _, _, err := c.readFrame(0)
+	kind, _, _, err := c.readFrame(noPayload)
 	if err != nil || kind != exchange.KindPong {
 		return false
 	}
@@ -135,6 +136,7 @@ func (c *clientConn) roundTrip(code wire.CodeHash, function string, sealed []byt
 // readAnswer reads the answer to the last call. That is either one reply frame, or an HTTP body in several frames.
 func (c *clientConn) readAnswer() ([]byte, error) {
 	var document []byte
+	const statusSize = 2 // an end frame begins with the HTTP status
 	for {
 		kind, id, rest, err := c.readFrame(wire.MaxDocument - len(document))
 		switch {
@@ -146,9 +148,9 @@ func (c *clientConn) readAnswer() ([]byte, error) {
 			return rest, nil
 		case id == c.lastID && kind == kindPart && len(rest) > 0:
 			document = append(document, rest...)
-		case id == c.lastID && kind == kindEnd && len(rest) >= 2:
+		case id == c.lastID && kind == kindEnd && len(rest) >= statusSize:
 			status := int(binary.BigEndian.Uint16(rest))
-			return parseDocument(status, append(document, rest[2:]...))
+			return parseDocument(status, append(document, rest[statusSize:]...))
 		default:
 			return nil, fmt.Errorf("%w: a frame of kind %d matches no call", wire.ErrFormat, kind)
 		}

@@ -39,8 +39,8 @@ type Route struct {
 
 	// Guarded by routes.mu:
 	idle      []*clientConn
-	open      int // counts connections, including one that is being upgraded
-	upgrading bool
+	open      int           // counts connections, including one that is being upgraded
+	upgrading bool          // a connection is being upgraded; Grow starts only one at a time
 	lastHTTP  time.Time     // when Grow was last called
 	backoff   time.Duration // the length of the last backoff
 	retryAt   time.Time     // no upgrade starts before this time
@@ -128,12 +128,13 @@ func (r *Route) addConn() {
 	time.AfterFunc(connLifetime, func() { r.expireConn(c) })
 }
 
-// backOff closes the idle connections and suspends upgrades, for longer after each consecutive failure. The caller holds
-// routes.mu.
+// backOff closes the idle connections and suspends upgrades, four times as long after each consecutive failure, up to
+// maxBackoff. The caller holds routes.mu.
 func (r *Route) backOff() {
-	if now := time.Now(); !now.Before(r.retryAt) { // connections that break together count as one failure
+	// A failure during a backoff does not extend it, so connections that break together count as one failure.
+	if now := time.Now(); !now.Before(r.retryAt) {
 		if now.Sub(r.retryAt) > connLifetime {
-			r.backoff = 0
+			r.backoff = 0 // the last backoff ended long ago, so start again at minBackoff
 		}
 		r.backoff = min(max(4*r.backoff, minBackoff), maxBackoff)
 		r.retryAt = now.Add(r.backoff)
@@ -145,7 +146,7 @@ func (r *Route) backOff() {
 	r.idle = nil
 }
 
-// expireConn closes a connection if it is idle. Otherwise releaseConn closes it after its current call.
+// expireConn marks a connection as expired, and closes it if it is idle. If it is in use, releaseConn closes it after the call.
 func (r *Route) expireConn(c *clientConn) {
 	routes.mu.Lock()
 	defer routes.mu.Unlock()
@@ -176,8 +177,8 @@ func (r *Route) takeIdleConn() *clientConn {
 		if time.Since(c.idleSince) < maxIdleTime && c.in.Buffered() == 0 && c.isQuiet() {
 			return c
 		}
-		const reusable, lostCall = false, false
-		r.releaseConn(c, reusable, lostCall)
+		const notReusable, noCallLost = false, false
+		r.releaseConn(c, notReusable, noCallLost)
 	}
 }
 
@@ -213,16 +214,17 @@ func (r *Route) Call(ctx context.Context, client *http.Client, code wire.CodeHas
 		ctx, cancel = context.WithTimeout(ctx, limit)
 		defer cancel()
 	}
-	stop := func() bool { return true }
+	// Hang up when ctx ends. As with context.AfterFunc, stopHangUp returns false if the hang-up has already begun.
+	stopHangUp := func() bool { return true }
 	if ctx.Done() != nil {
-		stop = context.AfterFunc(ctx, c.hangUp)
+		stopHangUp = context.AfterFunc(ctx, c.hangUp)
 	}
 
 	reply, err := c.roundTrip(code, function, sealed)
 	_, refused := err.(*wire.Problem)
 	answered := err == nil || refused
 	notTaken := err == ErrNotTaken
-	canceled := !stop()
+	canceled := !stopHangUp()
 	reusable := answered && !canceled
 	lost := !answered && !notTaken && !canceled
 	r.releaseConn(c, reusable, lost)

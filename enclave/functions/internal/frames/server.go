@@ -34,13 +34,13 @@ var longAgo = time.Unix(1, 0)
 type Call struct {
 	Length int64
 
-	conn     *serverConn
-	id       uint32
-	unread   int64
-	status   int
-	document []byte // the part of the body that has not been sent yet
-	replied  bool
-	err      error // the first write error
+	conn       *serverConn
+	id         uint32
+	unread     int64
+	status     int
+	unsentBody []byte // the part of the body that has not been sent yet
+	replied    bool
+	err        error // the first write error
 }
 
 // serverConn is the host's end of a connection.
@@ -50,10 +50,10 @@ type serverConn struct {
 	cancel context.CancelFunc
 	lastID uint32 // the id of the last call that was accepted
 
-	mu          sync.Mutex // guards the fields below
-	idle        bool       // the connection is waiting for a frame
-	running     bool       // a call has been read completely, and its answer has not started
-	timerArmed  bool
+	mu          sync.Mutex    // guards the fields below
+	idle        bool          // the connection is waiting for a frame
+	running     bool          // a call has been read completely, and its answer has not started
+	timerArmed  bool          // the timer is counting down, so Watch need not reset it
 	timer       *time.Timer   // runs watchForDisconnect
 	watcherDone chan struct{} // not nil while watchForDisconnect reads; closed when it returns
 }
@@ -73,7 +73,7 @@ func Serve(ctx context.Context, u *httpserver.Upgraded, serve func(context.Conte
 		if err != nil || (kind != kindCall && !isPing) {
 			return
 		}
-		id, _, err := c.in.Contents(exchange.IDSize)
+		id, _, err := c.in.Contents(exchange.IDSize) // the frame's id; the rest of a call stays unread
 		if err != nil {
 			return
 		}
@@ -145,7 +145,8 @@ func (c *serverConn) serveCall(ctx context.Context, call *Call, serve func(conte
 	c.lastID = call.id
 	serve(ctx, call)
 	if !call.replied {
-		call.sendFrame(kindEnd, binary.BigEndian.AppendUint16(nil, uint16(call.status)), call.document)
+		// The handler has used the Call as an http.ResponseWriter. End its response with the status and the rest of the body.
+		call.sendFrame(kindEnd, binary.BigEndian.AppendUint16(nil, uint16(call.status)), call.unsentBody)
 	}
 	c.Answered(call.status)
 	return call.err == nil && call.unread == 0
@@ -181,7 +182,7 @@ func (c *serverConn) watchForDisconnect() {
 	_ = c.SetReadDeadline(time.Time{})
 	c.mu.Unlock()
 
-	// A caller sends nothing while it waits, so any result but the interruption means that it has given up.
+	// A caller sends nothing while it waits. So unless stopWatching has ended the read with a deadline, the caller has given up.
 	if _, err := c.in.Peek(1); !errors.Is(err, os.ErrDeadlineExceeded) {
 		c.cancel()
 	}
@@ -241,11 +242,11 @@ func (call *Call) WriteHeader(status int) { call.status = status }
 
 // Write implements http.ResponseWriter.
 func (call *Call) Write(b []byte) (int, error) {
-	if len(call.document)+len(b) < partSize {
-		call.document = append(call.document, b...)
+	if len(call.unsentBody)+len(b) < partSize {
+		call.unsentBody = append(call.unsentBody, b...)
 	} else {
-		call.sendFrame(kindPart, call.document, b)
-		call.document = nil
+		call.sendFrame(kindPart, call.unsentBody, b)
+		call.unsentBody = nil
 	}
 	return len(b), call.err
 }

@@ -74,6 +74,7 @@ func parseAny(raw []byte, members map[string]*string, allowUnknown bool) error {
 		}
 		seen[key] = true
 		if members[key] == nil {
+			// Skip the value of an unknown member.
 			if err := d.Decode(new(json.RawMessage)); err != nil {
 				return fmt.Errorf("%w: %w", ErrFormat, err)
 			}
@@ -87,6 +88,7 @@ func parseAny(raw []byte, members map[string]*string, allowUnknown bool) error {
 		*members[key] = text
 	}
 
+	// Consume the closing brace.
 	if _, err := d.Token(); err != nil {
 		return fmt.Errorf("%w: %w", ErrFormat, err)
 	}
@@ -167,7 +169,8 @@ func cutPlainString(raw []byte) (text, rest []byte, ok bool) {
 	for i, c := range raw[1:] {
 		switch {
 		case c == '"':
-			return raw[1 : 1+i], raw[2+i:], true
+			closingQuote := 1 + i // the index in raw; i counts from after the opening quote
+			return raw[1:closingQuote], raw[closingQuote+1:], true
 		case c < ' ' || c > '~' || c == '\\':
 			return nil, nil, false
 		}

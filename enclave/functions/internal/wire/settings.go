@@ -18,7 +18,7 @@ const MaxSettings = 16 << 10
 type Settings struct {
 	// Data says which code can read the stored data; see the constants.
 	Data string
-	// Continues lists the code versions whose data this code inherits, provided that they have released it to this code with
+	// Continues lists the code versions whose data this code inherits. Each of them must have released its data to this code with
 	// kv.release. The zero CodeHash means the data that all code of the project shares, which needs no kv.release.
 	Continues []CodeHash
 	// Discards lists the code versions whose data is to be deleted. Until then, that data uses storage. The zero CodeHash has
@@ -36,8 +36,8 @@ type Settings struct {
 	// Callers lists the allowed callers. If it is empty, everybody may call.
 	Callers []Caller
 
-	// webAssembly is set, and so signed, whenever the code is a module. A host without support for modules then refuses the
-	// deployment as too new, even if it finds the deployment in its store.
+	// webAssembly is set whenever the code is a WebAssembly module, so that the owner's signature covers that fact. A host without
+	// support for modules then refuses the deployment as too new, even if it finds the deployment in its store.
 	webAssembly bool
 }
 
@@ -110,7 +110,7 @@ func (s Settings) Encode() ([]byte, error) {
 // others. A higher rank includes the guarantees of the lower ones.
 func Promised(data string) int { return slices.Index([]string{DataCode, DataSealed}, data) }
 
-// OwnData reports whether each version of the code has data of its own.
+// OwnData reports whether each version of the code has data of its own, that is, whether s.Data is DataCode or DataSealed.
 func OwnData(s *Settings) bool { return Promised(s.Data) >= 0 }
 
 // sharedDataName represents the zero CodeHash in encoded settings.
