@@ -29,8 +29,8 @@ type codecs struct {
 
 // stopAll stops and removes all open codecs.
 func (c *codecs) stopAll() {
-	for id, x := range c.open {
-		x.stop()
+	for id, stream := range c.open {
+		stream.stop()
 		delete(c.open, id)
 	}
 }
@@ -41,12 +41,12 @@ type codec struct {
 	input      []byte
 	lastInput  bool // no input follows the current one
 	out        bytes.Buffer
-	moreOutput bool // the next step yields more output, even without new input
-	ended      bool
-	err        error
-	next       func() (struct{}, bool)
-	stop       func()
-	yield      func(struct{}) bool
+	moreOutput bool                    // the next step yields more output, even without new input
+	ended      bool                    // the work has returned
+	err        error                   // the error that the work returned
+	next       func() (struct{}, bool) // resumes the coroutine
+	stop       func()                  // ends the coroutine
+	yield      func(struct{}) bool     // suspends the coroutine; returns false after stop
 }
 
 var errStopped = errors.New("engine: the call has ended")
@@ -64,7 +64,7 @@ func newCodec(work func(io.Reader, io.Writer) error) *codec {
 }
 
 // step resumes the codec with input, and returns the output that it produced. If last is set, no further input follows.
-// The boolean result reports whether further output is available without new input.
+// The result more reports whether further output is available without new input.
 func (c *codec) step(input []byte, last bool) (out []byte, more bool, err error) {
 	c.input = input
 	c.lastInput = last
@@ -174,15 +174,15 @@ func (c *hostCall) runCodec() value {
 	id := c.intArg(1)
 	input := c.copyBytesArg(2, maxCodecInput)
 	last := c.intArg(3) != 0
-	x := c.st.codecs.open[id]
-	if c.badArgs || x == nil {
+	stream := c.st.codecs.open[id]
+	if c.badArgs || stream == nil {
 		return c.refuse(refuseInvalid)
 	}
-	out, more, err := x.step(input, last)
-	if x.ended {
+	out, more, err := stream.step(input, last)
+	if stream.ended {
 		delete(c.st.codecs.open, id)
 	}
-	hasUnusedInput := x.ended && !last && len(x.input) > 0
+	hasUnusedInput := stream.ended && !last && len(stream.input) > 0
 	if err != nil || hasUnusedInput {
 		return c.refuse(refuseCodec)
 	}
@@ -211,14 +211,14 @@ func (c *hostCall) openCodec() value {
 	if !c.st.chargeHostCall(0) {
 		return c.refuse(refuseQuota)
 	}
-	open := newDecompressor
+	create := newDecompressor
 	if compresses {
-		open = newCompressor
+		create = newCompressor
 	}
 	if all.open == nil {
 		all.open = map[int32]*codec{}
 	}
 	all.lastID++
-	all.open[all.lastID] = open(format)
+	all.open[all.lastID] = create(format)
 	return mkInt(all.lastID)
 }

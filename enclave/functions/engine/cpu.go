@@ -78,13 +78,13 @@ type cpuDemand struct {
 	decayedAt time.Time
 }
 
-// decay applies the exponential decay up to time t, and returns the remaining demand in seconds.
-func (s *cpuDemand) decay(t time.Time) float64 {
-	if d := t.Sub(s.decayedAt); d > 0 {
-		s.seconds *= math.Exp2(-float64(d) / float64(demandHalfLife))
-		s.decayedAt = t
+// decay applies the exponential decay up to now, and returns the remaining demand in seconds.
+func (demand *cpuDemand) decay(now time.Time) float64 {
+	if elapsed := now.Sub(demand.decayedAt); elapsed > 0 {
+		demand.seconds *= math.Exp2(-float64(elapsed) / float64(demandHalfLife))
+		demand.decayedAt = now
 	}
-	return s.seconds
+	return demand.seconds
 }
 
 // cpuTask is the scheduler's record of one call. One goroutine drives it, and the scheduler updates it while it waits.
@@ -107,9 +107,9 @@ func (t *cpuTask) isShort() bool {
 }
 
 // goesBefore reports whether t should run before other. Short calls go before long ones, unless the long calls are
-// starving: otherwise many programs with short calls could block all long calls. Among short calls, the one that has
-// used less time goes first. Among long calls, the one whose program has the lower demand goes first. The caller holds
-// the scheduler's mutex.
+// starving. Without that exception, many programs with short calls could block all long calls. Among short calls, the
+// one that has used less time goes first. Among long calls, the one whose program has the lower demand goes first. The
+// caller holds the scheduler's mutex.
 func (t *cpuTask) goesBefore(other *cpuTask, now time.Time) bool {
 	short := t.isShort()
 	if short != other.isShort() {
@@ -124,22 +124,23 @@ func (t *cpuTask) goesBefore(other *cpuTask, now time.Time) bool {
 	return t.demand.seconds < other.demand.seconds
 }
 
-// longCallsStarve reports whether no long call has run for more than starvationLimit. The caller holds c.mu.
-func (c *scheduler) longCallsStarve(now time.Time) bool {
-	return now.Sub(c.lastLongRun) > starvationLimit
+// longCallsStarve reports whether no long call has run for more than starvationLimit. The caller holds s.mu.
+func (s *scheduler) longCallsStarve(now time.Time) bool {
+	return now.Sub(s.lastLongRun) > starvationLimit
 }
 
-// noteShort records that a program, identified by its cpuDemand, is making a short call. The caller holds c.mu.
-func (c *scheduler) noteShort(demand *cpuDemand, now time.Time) {
-	if c.latestShort[0].demand != demand {
-		c.latestShort[1] = c.latestShort[0]
+// noteShort records that a program, identified by its cpuDemand, is making a short call. The caller holds s.mu.
+func (s *scheduler) noteShort(demand *cpuDemand, now time.Time) {
+	if s.latestShort[0].demand != demand {
+		s.latestShort[1] = s.latestShort[0]
 	}
-	c.latestShort[0] = shortCall{demand, now}
+	s.latestShort[0] = shortCall{demand, now}
 }
 
 // mayUseSpare reports whether the call may run on the spare processor. A short call always may, and a long call may if
 // no other program has made a short call recently. The caller holds the scheduler's mutex.
 func (t *cpuTask) mayUseSpare(now time.Time) bool {
+	// Find the latest short call of a program other than t's own.
 	other := t.sched.latestShort[0]
 	if other.demand == t.demand {
 		other = t.sched.latestShort[1]
@@ -149,8 +150,8 @@ func (t *cpuTask) mayUseSpare(now time.Time) bool {
 
 // startTask registers a call and waits until it has a processor. A cold call, which needs a new instance, is charged
 // for that in advance, so it queues behind short calls that already have an instance.
-func (c *scheduler) startTask(ctx context.Context, demand *cpuDemand, cold bool) (*cpuTask, error) {
-	t := &cpuTask{sched: c, demand: demand, chargedUntil: time.Now()}
+func (s *scheduler) startTask(ctx context.Context, demand *cpuDemand, cold bool) (*cpuTask, error) {
+	t := &cpuTask{sched: s, demand: demand, chargedUntil: time.Now()}
 	if cold {
 		t.used = coldStartCost
 	}
@@ -166,7 +167,7 @@ func (c *scheduler) startTask(ctx context.Context, demand *cpuDemand, cold bool)
 func (t *cpuTask) chargeTime(now time.Time) {
 	d := now.Sub(t.chargedUntil)
 	t.demand.decay(now)
-	if t.running || !t.isShort() {
+	if t.running || !t.isShort() { // waiting counts as demand only for a long call
 		t.demand.seconds += d.Seconds()
 	}
 	if t.running {
@@ -189,29 +190,30 @@ func (t *cpuTask) reschedule(ctx context.Context) error {
 	return t.awaitProcessor(ctx)
 }
 
-// tryContinue is the non-blocking part of reschedule. It reports whether the call has a processor. If not, it has
-// queued the call, and the caller must call awaitProcessor.
+// tryContinue is the non-blocking part of reschedule. It charges the call's time, and lets the call keep or take a
+// processor if it may. It reports whether the call then has a processor. If not, it has queued the call, and the caller
+// must call awaitProcessor.
 func (t *cpuTask) tryContinue() bool {
-	c := t.sched
+	s := t.sched
 	now := time.Now()
-	c.mu.Lock()
+	s.mu.Lock()
 	t.chargeTime(now)
 	var mayRun bool
 	if t.running {
 		mayRun = t.keepsProcessor(now)
 	} else {
-		mayRun = c.takeFreeProcessor(t, now)
+		mayRun = s.takeFreeProcessor(t, now)
 	}
 	if mayRun {
 		// Enough time may have passed since the last short call for a waiting long call to borrow the spare processor.
 		const spareProcessor = true
-		if c.spare > 0 && c.grantToWaiter(spareProcessor, now) {
-			c.spare--
+		if s.spare > 0 && s.grantToWaiter(spareProcessor, now) {
+			s.spare--
 		}
 		yield, poll := t.yieldDuties(now)
-		c.mu.Unlock()
+		s.mu.Unlock()
 		if poll {
-			c.poll()
+			s.poll()
 		}
 		if yield {
 			runtime.Gosched()
@@ -221,14 +223,14 @@ func (t *cpuTask) tryContinue() bool {
 
 	if t.running {
 		t.releaseProcessor(now)
-		if c.takeFreeProcessor(t, now) { // the call has moved from the spare processor to a free one
-			c.mu.Unlock()
+		if s.takeFreeProcessor(t, now) { // the call has moved from the spare processor to a free one
+			s.mu.Unlock()
 			return true
 		}
 	}
 	t.ready = make(chan struct{})
-	c.waiting = append(c.waiting, t)
-	c.mu.Unlock()
+	s.waiting = append(s.waiting, t)
+	s.mu.Unlock()
 	return false
 }
 
@@ -243,8 +245,8 @@ func (t *cpuTask) keepsProcessor(now time.Time) bool {
 	if t.guaranteed && now.Sub(t.runningSince) < timeSlice {
 		return true
 	}
-	const spareProcessor = false
-	other := t.sched.firstWaiter(now, spareProcessor)
+	const forOrdinaryProcessor = false
+	other := t.sched.firstWaiter(now, forOrdinaryProcessor)
 	if other == nil {
 		return true
 	}
@@ -254,14 +256,14 @@ func (t *cpuTask) keepsProcessor(now time.Time) bool {
 }
 
 // takeFreeProcessor assigns an unused processor to t, and reports whether there was one that t may use. The caller
-// holds c.mu.
-func (c *scheduler) takeFreeProcessor(t *cpuTask, now time.Time) bool {
+// holds s.mu.
+func (s *scheduler) takeFreeProcessor(t *cpuTask, now time.Time) bool {
 	switch {
-	case c.free > 0:
-		c.free--
+	case s.free > 0:
+		s.free--
 		t.onSpare = false
-	case c.spare > 0 && t.mayUseSpare(now):
-		c.spare--
+	case s.spare > 0 && t.mayUseSpare(now):
+		s.spare--
 		t.onSpare = true
 	default:
 		return false
@@ -287,30 +289,36 @@ func (t *cpuTask) awaitProcessor(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// yieldDuties reports whether the call must yield to other goroutines now, and whether it must poll the network. Both
-// are needed only when calls occupy all processors. The caller holds the scheduler's mutex.
+// yieldDuties decides whether the call must now yield to other goroutines, and whether it must poll the network. Both
+// are needed only when calls occupy all processors. It records t as the borrower if t is a long call on the spare
+// processor, and updates lastYield and lastPoll for the intervals that have elapsed. The caller holds the scheduler's
+// mutex.
 func (t *cpuTask) yieldDuties(now time.Time) (yield, poll bool) {
-	c := t.sched
+	s := t.sched
 	if t.onSpare && !t.isShort() {
-		c.borrower = t
+		s.borrower = t
 	}
-	if c.borrower == nil || now.Sub(t.lastYield) < yieldInterval {
-		return c.singleProcessor, false
+
+	// While the spare processor is lent, every call yields once per yieldInterval.
+	if s.borrower == nil || now.Sub(t.lastYield) < yieldInterval {
+		// No periodic yield or poll is due. A machine with a single processor has no spare one, so there a call always
+		// yields.
+		return s.singleProcessor, false
 	}
 	t.lastYield = now
-	poll = c.borrower == t && c.poll != nil && now.Sub(c.lastPoll) >= pollInterval
+	poll = s.borrower == t && s.poll != nil && now.Sub(s.lastPoll) >= pollInterval
 	if poll {
-		c.lastPoll = now
+		s.lastPoll = now
 	}
 	return true, poll
 }
 
-// firstWaiter returns the waiting call that should run next, or nil. If spare is set, it considers only calls that may
-// use the spare processor. The caller holds c.mu.
-func (c *scheduler) firstWaiter(now time.Time, spare bool) (best *cpuTask) {
-	for _, t := range c.waiting {
+// firstWaiter returns the waiting call that should run next, or nil. If forSpare is set, it considers only calls that
+// may use the spare processor. It charges each waiting call for its time so far. The caller holds s.mu.
+func (s *scheduler) firstWaiter(now time.Time, forSpare bool) (best *cpuTask) {
+	for _, t := range s.waiting {
 		t.chargeTime(now)
-		eligible := !spare || t.mayUseSpare(now)
+		eligible := !forSpare || t.mayUseSpare(now)
 		if eligible && (best == nil || t.goesBefore(best, now)) {
 			best = t
 		}
@@ -319,17 +327,17 @@ func (c *scheduler) firstWaiter(now time.Time, spare bool) (best *cpuTask) {
 }
 
 // grantToWaiter hands a processor to the waiting call that should run next, and reports whether there was one. The
-// argument spare says whether it is the spare processor. The caller holds c.mu.
-func (c *scheduler) grantToWaiter(spare bool, now time.Time) bool {
-	next := c.firstWaiter(now, spare)
+// argument isSpare says whether that processor is the spare one. The caller holds s.mu.
+func (s *scheduler) grantToWaiter(isSpare bool, now time.Time) bool {
+	next := s.firstWaiter(now, isSpare)
 	if next == nil {
 		return false
 	}
-	i := slices.Index(c.waiting, next)
-	c.waiting = slices.Delete(c.waiting, i, i+1)
+	i := slices.Index(s.waiting, next)
+	s.waiting = slices.Delete(s.waiting, i, i+1)
 	next.running = true
-	next.onSpare = spare
-	next.guaranteed = !spare && !next.isShort() && c.longCallsStarve(now)
+	next.onSpare = isSpare
+	next.guaranteed = !isSpare && !next.isShort() && s.longCallsStarve(now)
 	next.runningSince = now
 	next.lastYield = now
 	close(next.ready)
@@ -339,18 +347,18 @@ func (c *scheduler) grantToWaiter(spare bool, now time.Time) bool {
 // releaseProcessor hands the call's processor to a waiting call, or marks it as unused. The caller holds the
 // scheduler's mutex.
 func (t *cpuTask) releaseProcessor(now time.Time) {
-	c := t.sched
+	s := t.sched
 	t.running = false
 	if t.onSpare {
-		c.borrower = nil
+		s.borrower = nil
 	}
-	if c.grantToWaiter(t.onSpare, now) {
+	if s.grantToWaiter(t.onSpare, now) {
 		return
 	}
 	if t.onSpare {
-		c.spare++
+		s.spare++
 	} else {
-		c.free++
+		s.free++
 	}
 }
 

@@ -43,13 +43,9 @@ type Config struct {
 	// used one is evicted first. The compiled module of a closed program counts as one instance. The default is
 	// Concurrency.
 	Idle int
-	// Budget supplies the memory of instances, which need a few MiB each. Running calls use up to half of it, and idle
-	// instances are evicted to make room for them. A call that does not fit waits for a slot for large calls. By
-	// default the Engine has its own budget of 16 MiB per processor, or of Idle × 8 MiB if Idle or Concurrency is set.
-	//
 	// Total memory use is bounded by the budget, plus the large calls, plus the programs, which the caller of Load must
 	// account for. A large call uses up to Limits.Memory. Its native stack and a module's Extism blocks add half of
-	// that or 32 MiB, whichever is more.
+	// Limits.Memory or 32 MiB, whichever is more.
 	Budget *Budget
 	// Code is a directory in which the Compiler caches its machine code, so that the next Engine starts in a tenth of
 	// the time. Anyone who can write to it controls what runs. Use it only for tools and the simulator (see KeptCode),
@@ -70,7 +66,9 @@ func (c Config) withDefaults() (Config, error) {
 	}
 
 	cores := runtime.GOMAXPROCS(0)
-	budgetedInstances := 0 // the size of the default budget; 0 stands for c.Idle
+	// budgetedInstances is the number of instances that the default budget covers. If it stays 0, the budget covers
+	// c.Idle instances.
+	budgetedInstances := 0
 	if c.Concurrency == 0 && c.Idle == 0 {
 		budgetedInstances = 2 * cores
 	}
@@ -94,7 +92,8 @@ func (c Config) withDefaults() (Config, error) {
 		return c, fmt.Errorf("%w: Idle is %d, want 1 to %d", ErrConfig, c.Idle, maxInstances)
 	}
 	if c.Budget == nil {
-		c.Budget = NewBudget(int64(orValue(budgetedInstances, c.Idle)) * 8 << 20)
+		const bytesPerInstance = 8 << 20
+		c.Budget = NewBudget(int64(orValue(budgetedInstances, c.Idle)) * bytesPerInstance)
 	}
 	return c, nil
 }
@@ -333,7 +332,7 @@ func (e *Engine) createBaseSnapshot(ctx context.Context, in *instance) (*snapsho
 		return nil, errorOr(err, ErrMemory)
 	}
 	low := uint32(block)
-	in.sp.Set(uint64((low + stackSize) &^ 15))
+	in.sp.Set(uint64((low + stackSize) &^ 15)) // the stack grows down from the block's end, aligned to 16 bytes
 	in.setStack(low+redZone, low+redZone)
 
 	rt, err := in.call(ctx, fnNewRuntime)
@@ -391,7 +390,7 @@ func setStackLimit(ctx context.Context, in *instance, rt, low uint32) error {
 	if !readable || !expectedValues {
 		return fmt.Errorf("%w: the JavaScript engine's runtime is laid out differently", ErrConfig)
 	}
-	if !in.mem.WriteUint32Le(rt+runtimeStackLimit, low+stackSize-jsStackSize) {
+	if !in.mem.WriteUint32Le(rt+runtimeStackLimit, low+stackSize-jsStackSize) { // jsStackSize bytes below the end of the stack's block
 		return ErrTrap
 	}
 	return nil
@@ -413,7 +412,7 @@ func (e *Engine) installPrelude(ctx context.Context, in *instance, env *environm
 	if err != nil {
 		return err
 	}
-	api, err := in.callValue(ctx, env, f, host)
+	entryPoints, err := in.callValue(ctx, env, f, host)
 	if err != nil {
 		return err
 	}
@@ -438,7 +437,7 @@ func (e *Engine) installPrelude(ctx context.Context, in *instance, env *environm
 		if err != nil {
 			return err
 		}
-		*f.v, err = in.call(ctx, fnGetPropertyStr, js, api, uint64(p))
+		*f.v, err = in.call(ctx, fnGetPropertyStr, js, entryPoints, uint64(p))
 		if err != nil {
 			return err
 		}

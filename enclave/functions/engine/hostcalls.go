@@ -76,13 +76,13 @@ const (
 // all its arguments and then check once.
 type hostCall struct {
 	st        *callState
-	ctx       context.Context
+	ctx       context.Context // the context of the running call
 	in        *instance
 	js        uint64 // JSContext
-	argc      uint32
-	argv      uint32
-	badArgs   bool  // an argument was missing, had the wrong type, or was out of bounds
-	exception value // jsException if reading an argument made QuickJS throw, otherwise 0
+	argc      uint32 // the number of arguments
+	argv      uint32 // the address of the arguments, which have 8 bytes each
+	badArgs   bool   // an argument was missing, had the wrong type, or was out of bounds
+	exception value  // jsException if reading an argument made QuickJS throw, otherwise 0
 
 	operands *operands // the arguments and the result if the caller is a WebAssembly module; nil for a script
 
@@ -137,9 +137,9 @@ var blockingOps = map[int32]bool{
 	opFetch: true, opRead: true, opWait: true,
 }
 
-// allowedWhileLoading are the operations that a bundle may use during its evaluation, in addition to those in the first
-// switch of hostCall.dispatchOperation. Their results either depend on nothing outside the sandbox, or are random
-// numbers, whose use is recorded: see evaluateBundle.
+// allowedWhileLoading are the operations that a bundle may use during its evaluation, in addition to those that
+// hostCall.dispatchOperation handles before it consults this map. Their results either depend on nothing outside the
+// sandbox, or are random numbers, whose use is recorded: see evaluateBundle.
 var allowedWhileLoading = map[int32]bool{
 	opTimer: true, opAdvance: true, opRandom: true,
 	opDigest: true, opHMAC: true, opSeal: true, opOpen: true, opWebCrypto: true,
@@ -177,14 +177,14 @@ func (c *hostCall) dispatchOperation(op int32) value {
 		return mkInt(int32(c.st.legacy))
 	}
 
-	if c.st.host == nil && !allowedWhileLoading[op] {
+	if c.st.host == nil && !allowedWhileLoading[op] { // there is no Host while a bundle is loading
 		return c.refuse(refuseLoading)
 	}
 	if op != opTimer && op != opAdvance {
 		defer c.st.refreshClock()
 	}
 	switch op {
-	case opTimer:
+	case opTimer: // the time that the script has skipped or waited, in milliseconds, capped to fit an int32
 		return mkInt(int32(min((c.st.clockSkip+c.st.waited)/time.Millisecond, 1<<31-1)))
 	case opAdvance:
 		return c.advanceClock()
@@ -250,7 +250,8 @@ func (c *hostCall) arg(i uint32) value {
 	if c.operands != nil {
 		return c.operands.arg(i)
 	}
-	if i >= c.argc || c.argc > 64 {
+	const maxArgs = 64
+	if i >= c.argc || c.argc > maxArgs {
 		c.badArgs = true
 		return jsUndefined
 	}
@@ -293,7 +294,8 @@ func (c *hostCall) withTextArg(i uint32, limit int, use func(p uint32, b []byte)
 	sp := c.in.sp.Get()
 	defer c.in.sp.Set(sp)
 	lenPtr := c.reserveScratch(sp)
-	p := uint32(c.in.reenter(c.ctx, fnToCStringLen2, c.js, uint64(lenPtr), v, 0))
+	const standardUTF8 = 0 // as opposed to CESU-8
+	p := uint32(c.in.reenter(c.ctx, fnToCStringLen2, c.js, uint64(lenPtr), v, standardUTF8))
 	if p == 0 {
 		c.badArgs = true
 		c.exception = jsException
@@ -374,7 +376,7 @@ func (c *hostCall) newValue(fn export, b []byte) value {
 	if c.operands != nil {
 		return c.operands.setAnswer(b)
 	}
-	p := uint32(c.in.reenter(c.ctx, fnMalloc, uint64(len(b)+1)))
+	p := uint32(c.in.reenter(c.ctx, fnMalloc, uint64(len(b)+1))) // the extra byte avoids malloc(0) if b is empty
 	if p == 0 {
 		// Make QuickJS raise its own out-of-memory exception, by requesting an array that it cannot allocate either.
 		return c.in.reenter(c.ctx, fnNewUint8ArrayCopy, c.js, 0, uint64(uint32(1<<31-1)))
@@ -390,7 +392,7 @@ func (c *hostCall) newValue(fn export, b []byte) value {
 // writeLog implements opLog. The arguments are the log level and the text.
 func (c *hostCall) writeLog() value {
 	level := c.intArg(1)
-	text := c.textArg(2, 4*maxLogLine)
+	text := c.textArg(2, 4*maxLogLine) // UTF-8 needs up to four bytes per character
 	names := [...]string{"debug", "info", "log", "warn", "error"}
 	if c.badArgs || level < 0 || int(level) >= len(names) {
 		return c.refuse(refuseInvalid)
@@ -496,7 +498,8 @@ var errNoExpiry = errors.New("engine: the host does not support expiring entries
 
 // kvPutUntil stores an entry that expires. Argument 3 is the Unix time in milliseconds, as a decimal string.
 func (c *hostCall) kvPutUntil(key string, v []byte) value {
-	expires, err := strconv.ParseInt(string(c.textArg(3, 20)), 10, 64)
+	const maxInt64Text = 20 // bytes of the longest int64 in decimal, including its sign
+	expires, err := strconv.ParseInt(string(c.textArg(3, maxInt64Text)), 10, 64)
 	if c.badArgs || err != nil {
 		return c.refuse(refuseInvalid)
 	}
@@ -511,8 +514,8 @@ func (c *hostCall) kvPutUntil(key string, v []byte) value {
 }
 
 // kvList lists the keys that start with prefix. Argument 2 is the limit, and argument 3 is the cursor. The result is a
-// JSON array of keys or, if the values are wanted too, the result of kvEntries.
-func (c *hostCall) kvList(prefix string, values bool) value {
+// JSON array of keys or, if withValues is set, the result of kvEntries.
+func (c *hostCall) kvList(prefix string, withValues bool) value {
 	limit := int(c.intArg(2))
 	after := c.textArg(3, maxKey)
 	if c.badArgs || limit < 1 || limit > maxList || !utf8.Valid(after) {
@@ -523,11 +526,11 @@ func (c *hostCall) kvList(prefix string, values bool) value {
 		return c.refuseWithHostError(err)
 	}
 	keys = keys[:min(limit, len(keys))]
-	if values {
+	if withValues {
 		return c.kvEntries(keys)
 	}
 	if keys == nil {
-		keys = []string{}
+		keys = []string{} // encode as [] instead of null
 	}
 	b, err := json.Marshal(keys)
 	if err != nil {
@@ -546,8 +549,9 @@ func (c *hostCall) kvEntries(keys []string) value {
 		if err != nil {
 			return c.refuseWithHostError(err)
 		}
-		if len(out) > 1 && len(out)+len(key)+len(v) > maxValue {
-			out[0] = 1
+		hasEntry := len(out) > 1 // the first entry is returned whatever its size
+		if hasEntry && len(out)+len(key)+len(v) > maxValue {
+			out[0] = 1 // not all entries fitted
 			break
 		}
 		out = framing.Append(framing.Append(out, []byte(key)), v)
@@ -614,7 +618,7 @@ func (c *hostCall) decodeText() value {
 func replaceInvalid(b []byte) []byte {
 	out := make([]byte, 0, len(b)+16)
 	for len(b) > 0 {
-		if r, n := utf8.DecodeRune(b); r != utf8.RuneError || n > 1 {
+		if r, n := utf8.DecodeRune(b); r != utf8.RuneError || n > 1 { // valid, which includes an encoded U+FFFD
 			out = append(out, b[:n]...)
 			b = b[n:]
 			continue

@@ -33,7 +33,7 @@ var ErrImage = errors.New("engine: not an image of this bundle for this engine a
 
 const (
 	imageMagic  = "clvimg\x00\x01"
-	imagePrefix = len(imageMagic) + 4
+	imagePrefix = len(imageMagic) + 4 // bytes of the magic and of the header's length
 )
 
 type imageHeader struct {
@@ -48,8 +48,8 @@ type imageHeader struct {
 var imageCodec = canonical.NewWithNull(maxMemory / runSize)
 
 // fingerprint identifies the engine from which programs start. It hashes the rewritten module, the mode, and the memory
-// and globals of the base snapshot s. It also hashes the source of the prelude's lazily built parts. They are not in the
-// base snapshot, but an image contains those that its bundle uses.
+// and globals of the base snapshot s. It also hashes the source of the prelude's lazily built parts, because the base
+// snapshot does not contain them, while an image contains the parts that its bundle uses.
 func (s *snapshot) fingerprint(wasm []byte, prelude fs.FS, mode Mode) [32]byte {
 	h := sha256.New()
 	module := sha256.Sum256(wasm)
@@ -59,10 +59,10 @@ func (s *snapshot) fingerprint(wasm []byte, prelude fs.FS, mode Mode) [32]byte {
 		part := sha256.Sum256(source)
 		h.Write(part[:])
 	}
-	e := &s.env
+	env := &s.env
 	_ = binary.Write(h, binary.BigEndian, []uint64{
 		uint64(mode), uint64(s.pages), uint64(s.maxPages), uint64(s.sp), uint64(s.stackLow),
-		uint64(e.runtime), uint64(e.context), e.dispatch, e.later, e.result, e.hold, e.describe, e.timers, e.collect,
+		uint64(env.runtime), uint64(env.context), env.dispatch, env.later, env.result, env.hold, env.describe, env.timers, env.collect,
 	})
 	for _, r := range s.runs {
 		_ = binary.Write(h, binary.BigEndian, []uint64{uint64(r.at), uint64(len(r.data))})
@@ -102,7 +102,7 @@ func (e *Engine) ImageID(b Bundle) (id [32]byte, err error) {
 
 // Image returns the program's evaluated snapshot for [Engine.LoadImage].
 func (p *Program) Image() ([]byte, error) {
-	if _, script := p.code.(javaScript); !script {
+	if _, isScript := p.code.(javaScript); !isScript {
 		return nil, fmt.Errorf("%w: WebAssembly modules have no images", ErrImage)
 	}
 	base := p.engine.base
@@ -120,7 +120,7 @@ func (p *Program) Image() ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("engine: encoding an image: %w", err)
 	}
-	start := roundUpToRun(imagePrefix + len(raw))
+	start := roundUpToRun(imagePrefix + len(raw)) // the offset of the memory in the image
 	out := make([]byte, start, start+p.snap.size())
 	copy(out, imageMagic)
 	binary.BigEndian.PutUint32(out[len(imageMagic):], uint32(len(raw)))
@@ -187,18 +187,18 @@ func parseImage(image []byte) (*imageHeader, []byte, error) {
 	if len(image) < imagePrefix || string(image[:len(imageMagic)]) != imageMagic {
 		return nil, nil, fmt.Errorf("%w: another format", ErrImage)
 	}
-	n := int64(binary.BigEndian.Uint32(image[len(imageMagic):]))
-	end := int64(imagePrefix) + n
-	if end > int64(len(image)) || roundUpToRun(int(end)) > len(image) {
+	headerLength := int64(binary.BigEndian.Uint32(image[len(imageMagic):]))
+	headerEnd := int64(imagePrefix) + headerLength
+	if headerEnd > int64(len(image)) || roundUpToRun(int(headerEnd)) > len(image) {
 		return nil, nil, fmt.Errorf("%w: cut short", ErrImage)
 	}
-	raw := image[imagePrefix:end]
-	data := image[roundUpToRun(int(end)):]
+	raw := image[imagePrefix:headerEnd]
+	data := image[roundUpToRun(int(headerEnd)):]
 	h := &imageHeader{}
 	if err := imageCodec.Unmarshal(raw, h); err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", ErrImage, err)
 	}
-	if !allZero(image[end:roundUpToRun(int(end))]) {
+	if !allZero(image[headerEnd:roundUpToRun(int(headerEnd))]) { // the padding
 		return nil, nil, fmt.Errorf("%w: %w", ErrImage, canonical.ErrEncoding)
 	}
 
@@ -208,7 +208,7 @@ func parseImage(image []byte) (*imageHeader, []byte, error) {
 		return nil, nil, fmt.Errorf("%w: its exports", ErrImage)
 	}
 	for _, l := range h.Logs {
-		if len(l[1]) > maxLogLine || !utf8.ValidString(l[1]) {
+		if len(l[1]) > maxLogLine || !utf8.ValidString(l[1]) { // l[1] is the text of the line
 			return nil, nil, fmt.Errorf("%w: its log", ErrImage)
 		}
 	}
@@ -219,10 +219,10 @@ func parseImage(image []byte) (*imageHeader, []byte, error) {
 // runs must be ascending, separate, inside the memory and free of all-zero units, and together be exactly as long as data.
 func (h *imageHeader) parseRuns(data []byte) ([]memoryRun, error) {
 	runs := make([]memoryRun, 0, len(h.Runs))
-	next := uint64(0) // the earliest start of the next run
-	end := uint64(h.Pages) * pageSize / runSize
+	next := uint64(0)                           // the earliest start of the next run
+	end := uint64(h.Pages) * pageSize / runSize // the end of the memory; like next, in units of runSize
 	for _, r := range h.Runs {
-		at, n := uint64(r[0]), uint64(r[1])
+		at, n := uint64(r[0]), uint64(r[1]) // the start and the length of the run
 		if at < next || n == 0 || at+n > end || n*runSize > uint64(len(data)) {
 			return nil, fmt.Errorf("%w: its memory is out of order", ErrImage)
 		}

@@ -54,7 +54,8 @@ var exportNames = [fnCount]string{
 	"JS_IsJobPending",
 }
 
-// value is a JSValue of the 32-bit engine. The upper half is the tag, and the lower half is a pointer or an integer.
+// value is a JSValue of the 32-bit engine. The upper 32 bits are the tag, and the lower 32 bits are a pointer or an
+// integer.
 type value = uint64
 
 // Tags of quickjs.h.
@@ -144,8 +145,8 @@ func (e *Engine) newInstance(ctx context.Context) (*instance, error) {
 }
 
 // close destroys the instance. If its memory is on Go's heap, close wipes it, because the garbage collector would leave
-// the contents there for a while. It also zeroes the struct, so that any later use panics. The next instance may get the
-// same memory, and a stale use would otherwise read and write another program's data.
+// the contents there for a while. close also zeroes the struct, so that any later use panics. Without that, a stale use
+// could read and write the data of another program, whose instance may get the same memory.
 func (in *instance) close(ctx context.Context) {
 	if !in.engine.usesMappings() {
 		if view, ok := in.mem.Read(0, uint32(in.pages.Get())*pageSize); ok {
@@ -171,7 +172,7 @@ const (
 func (in *instance) allowDeepCalls() { in.maxDepth.Set(uint64(in.engine.maxDepth)) }
 
 // isDeep reports whether a call has exceeded shallowDepth since the instance was last reset.
-func (in *instance) isDeep() bool { return in.maxDepth.Get() != shallowDepth }
+func (in *instance) isDeep() bool { return in.maxDepth.Get() != shallowDepth } // a call that exceeds the limit raises it; see allowDeepCalls
 
 // size returns the number of bytes that an idle instance is charged against the budget.
 func (in *instance) size() int64 {
@@ -212,13 +213,13 @@ func (in *instance) reenter(ctx context.Context, fn export, args ...uint64) uint
 	return v
 }
 
-func (in *instance) invokeFunction(ctx context.Context, set *[fnCount]api.Function, stack *[6]uint64, fn export, args []uint64) (uint64, error) {
-	if set[fn] == nil {
-		set[fn] = in.mod.ExportedFunction(exportNames[fn])
+func (in *instance) invokeFunction(ctx context.Context, cache *[fnCount]api.Function, stack *[6]uint64, fn export, args []uint64) (uint64, error) {
+	if cache[fn] == nil {
+		cache[fn] = in.mod.ExportedFunction(exportNames[fn])
 	}
 	n := copy(stack[:], args)
 	clear(stack[n:])
-	if err := set[fn].CallWithStack(ctx, stack[:]); err != nil {
+	if err := cache[fn].CallWithStack(ctx, stack[:]); err != nil {
 		return 0, err
 	}
 	return stack[0], nil

@@ -50,7 +50,7 @@ const (
 )
 
 // newModule meters and compiles a module, which may be compressed with gzip. If hostProvided is set, the module comes from
-// the operator and not from a tenant. It then does not count in Program.Size, and its machine code is cached in
+// the operator and not from a tenant. Such a module does not count in Program.Size, and its machine code is cached in
 // Config.Code.
 func (e *Engine) newModule(ctx context.Context, b Bundle, hostProvided bool) (m *module, err error) {
 	defer func() {
@@ -106,7 +106,8 @@ func (e *Engine) newModule(ctx context.Context, b Bundle, hostProvided bool) (m 
 		return m, err
 	}
 	if e.mode == Compiler { // raise the estimate if the machine code turned out larger
-		m.size = max(m.size, moduleOverhead+len(metered.Wasm)+2*m.InstanceBytes+machineCodeBytes(m.compiled))
+		measuredSize := moduleOverhead + len(metered.Wasm) + 2*m.InstanceBytes + machineCodeBytes(m.compiled)
+		m.size = max(m.size, measuredSize)
 	}
 	return m, nil
 }
@@ -234,7 +235,7 @@ func hasExtismType(f meter.Function) bool {
 
 // instantiate creates an instance of the module, without running any of its code.
 func (m *module) instantiate(ctx context.Context, e *Engine) (*instance, error) {
-	config := wazero.NewModuleConfig().WithName("").WithStartFunctions()
+	config := wazero.NewModuleConfig().WithName("").WithStartFunctions() // an anonymous instance, with no start functions
 	mod, err := m.runtime.InstantiateModule(e.withAllocator(ctx), m.compiled, config)
 	if err != nil {
 		return nil, badModule("LinkError", "the module does not start: %v", err)

@@ -11,9 +11,9 @@ import (
 	"strings"
 )
 
-// blocks implements Extism's host memory, which lies outside the module's linear memory. The upper half of an address is
-// the ID of a block, starting at 1, and the lower half is an offset into it. IDs are not reused, so a double free never
-// hits another block. Extism's plug-in development kit (PDK) for Go frees some blocks twice.
+// blocks implements Extism's host memory, which lies outside the module's linear memory. The upper 32 bits of an address
+// are the ID of a block, starting at 1, and the lower 32 bits are an offset into it. IDs are not reused, so a double free
+// never hits another block. Extism's plug-in development kit (PDK) for Go frees some blocks twice.
 type blocks struct {
 	all       map[uint32][]byte
 	lastID    uint32
@@ -31,7 +31,7 @@ const (
 // add takes ownership of data as a new block, and returns its address.
 func (b *blocks) add(data []byte) uint64 {
 	if data == nil {
-		data = []byte{}
+		data = []byte{} // bytesFrom uses nil to mean that there is no block
 	}
 	if b.all == nil {
 		b.all = map[uint32][]byte{}
@@ -74,7 +74,8 @@ func (b *blocks) freeAll() {
 
 // heldBytes returns the memory that the blocks occupy, including the map entries that remain from freed blocks.
 func (b *blocks) heldBytes() int {
-	return b.size + (b.peakCount-len(b.all))*blockCost + b.peakCount*mapSlack
+	freedEntries := b.peakCount - len(b.all)
+	return b.size + freedEntries*blockCost + b.peakCount*mapSlack
 }
 
 // allocBlock allocates a block of n bytes. All blocks together may use half of the call's memory limit.
@@ -94,10 +95,10 @@ func (g *guest) allocBlock(n uint64) (address uint64, data []byte) {
 // empty.
 func (g *guest) freeBlocks(addresses ...uint64) {
 	for _, address := range addresses {
-		if address>>32 == g.outputAt>>32 {
+		if address>>32 == g.outputAt>>32 { // both addresses have the same block ID
 			g.copyOutput()
 		}
-		inputStart := g.inputBlock >> 32 << 32 // input_set may have pointed into the middle of the block
+		inputStart := g.inputBlock >> 32 << 32 // clear the offset, because input_set may have pointed into the middle of the block
 		if address == inputStart {
 			g.input = nil
 		}
@@ -105,8 +106,8 @@ func (g *guest) freeBlocks(addresses ...uint64) {
 	}
 }
 
-// copyOutput copies the output out of its block. output_set cannot do that itself, because Extism lets a module fill
-// the block afterwards. The module may also free the block.
+// copyOutput copies the output out of its block, so that the module may free the block. output_set cannot make that copy,
+// because Extism lets a module fill the block afterwards.
 func (g *guest) copyOutput() {
 	if g.outputAt != 0 {
 		g.output = bytes.Clone(g.output)
@@ -143,7 +144,7 @@ func (g *guest) checkedSlice(data []byte, offset, n uint64) []byte {
 func (g *guest) blockText(address uint64, limit int) string {
 	g.st.checkpoint()
 	data := g.blockAt(address)
-	return truncateText(string(data[:min(len(data), limit+1)]), limit)
+	return truncateText(string(data[:min(len(data), limit+1)]), limit) // the extra byte lets truncateText see that the text is too long
 }
 
 // freeingParams wraps an import so that it frees the blocks that are passed to it. Extism's hosts do that, and the PDKs
@@ -162,7 +163,7 @@ func logImport(level string) hostFunction {
 	return freeingParams(hostFunction{"I", "", func(g *guest, s []uint64) {
 		g.st.checkpoint()
 		data := g.blockAt(s[0])
-		g.st.logs.add(level, data[:min(len(data), maxLogLine+1)])
+		g.st.logs.add(level, data[:min(len(data), maxLogLine+1)]) // the extra byte lets the log see that the line is too long
 	}})
 }
 
@@ -376,7 +377,7 @@ func (g *guest) httpHeaders(s []uint64) {
 	for _, f := range g.response.Header {
 		name := strings.ToLower(f[0])
 		if before, found := fields[name]; found {
-			f[1] = before + ", " + f[1]
+			f[1] = before + ", " + f[1] // join the values of a repeated field
 		}
 		fields[name] = f[1]
 	}

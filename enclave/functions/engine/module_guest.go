@@ -29,18 +29,18 @@ type guestCall struct {
 	process wasi.Process
 	stack   nativeStack // of the export that is running
 	blocks  blocks
-	vars    map[string][]byte
-	varSize int
+	vars    map[string][]byte // Extism's variables
+	varSize int               // bytes that are charged for vars
 
-	function      string
+	function      string // the name of the function that is being called
 	input, output []byte
 	inputBlock    uint64 // the address of input
 	outputAt      uint64 // the address of output while it is still in a block, otherwise 0
 	thrown        *ScriptError
-	refusal       string    // why the last refused operation failed, for last_error
-	lines         [2][]byte // the unfinished lines of standard output and error
-	response      responseHead
-	ignoreRandom  bool // random numbers drawn during the load do not prevent a snapshot; set by ignore_random
+	refusal       string       // why the last refused operation failed, for last_error
+	lines         [2][]byte    // the unfinished lines of standard output and standard error
+	response      responseHead // the head of the last response to http_request
+	ignoreRandom  bool         // set by ignore_random: random numbers drawn during the load then do not prevent a snapshot
 }
 
 func (g *guest) beginCall(ctx context.Context, st *callState, process wasi.Process) {
@@ -182,7 +182,7 @@ func (g *guest) Random(p []byte) {
 
 // Print implements wasi.System. It writes each complete line to the log.
 func (g *guest) Print(fd uint32, text []byte) {
-	line := &g.lines[fd-1]
+	line := &g.lines[fd-1] // the descriptors 1 and 2 are the streams 0 and 1
 	for part := range bytes.Lines(text) {
 		room := maxLogLine + 1 - len(*line) // one extra byte makes the log mark the line as truncated
 		*line = append(*line, part[:min(len(part), room)]...)

@@ -14,8 +14,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wasi"
 )
 
-// A module with these two exports defines its functions at run time, as an interpreter does. The first export outputs the
-// names of the functions, and the second receives every call.
+// A module with these two exports defines its functions at run time, as an interpreter does. exportLoad outputs the
+// names of the functions, and exportCall receives every call.
 const exportLoad, exportCall = "claviger_load", "claviger_call"
 
 // exportMain is the entry point of a WASI command, which is a module that was built as a program and not as a library.
@@ -23,6 +23,7 @@ const exportMain = "_start"
 
 const howToBuildLibrary = "-buildmode=c-shared (Go), crate-type cdylib (Rust) or -mexec-model=reactor (clang)"
 
+// isCommand reports whether the module is a WASI command: it exports _start, and not the _initialize of a library.
 func (m *module) isCommand() bool { return m.isCallable(exportMain) && !m.isCallable(initializers[0]) }
 
 // moduleProgram implements runnable for a module.
@@ -88,7 +89,8 @@ func (e *Engine) loadModule(ctx context.Context, m *module, limits Limits, syste
 		return nil, err
 	}
 	defer adm.releaseAll()
-	if err := adm.reserveMemory(ctx, instanceBytes(int64(m.MemoryMin)*pageSize+smallCallBytes)+m.callBytes()); err != nil {
+	neededBytes := instanceBytes(int64(m.MemoryMin)*pageSize+smallCallBytes) + m.callBytes()
+	if err := adm.reserveMemory(ctx, neededBytes); err != nil {
 		return nil, err
 	}
 	const needsNewInstance = true
@@ -103,6 +105,7 @@ func (e *Engine) loadModule(ctx context.Context, m *module, limits Limits, syste
 		return nil, err
 	}
 	defer in.close(ctx)
+	// The load starts within the memory and the call depth of a small call.
 	in.maxPages.Set(uint64(min(limits.Memory/pageSize, int(m.MemoryMin)+smallCallBytes/pageSize)))
 	in.maxDepth.Set(shallowDepth)
 	st, ctx, cancel := newState(ctx, in, nil, &limits, limits.LoadDeadline)
@@ -130,7 +133,7 @@ func (g *guest) loadProgram() (*Program, error) {
 	steps := append(g.module.startSteps(), nil) // the empty last step allows a snapshot after all real steps
 	for i, step := range steps {
 		capturable := !st.drewRandom && !g.module.SingleUse && g.vars == nil
-		if i == 0 || capturable {
+		if i == 0 || capturable { // the state before the first step can always be captured
 			initial, err := g.captureState()
 			if err != nil {
 				return nil, err
@@ -208,7 +211,7 @@ func (g *guest) namesOfExports() (names []string) {
 			continue
 		}
 		name := functionName(f.Name)
-		if !exportName.MatchString(name) || f.Name[0] == '-' {
+		if !exportName.MatchString(name) || f.Name[0] == '-' { // a leading hyphen would become a leading underscore
 			g.st.logs.add("engine", fmt.Appendf(nil, "the export %.100q cannot be called: use letters, digits, _ and - in its name", f.Name))
 			continue
 		}
@@ -228,50 +231,51 @@ func (g *guest) captureState() (moduleState, error) {
 	return s, err
 }
 
-func (c *moduleProgram) instantiate(ctx context.Context, e *Engine) (*instance, error) {
-	return c.module.instantiate(ctx, e)
+func (mp *moduleProgram) instantiate(ctx context.Context, e *Engine) (*instance, error) {
+	return mp.module.instantiate(ctx, e)
 }
 
 var errSingleUse = errors.New("engine: the instance cannot be reset")
 
 // reset implements runnable. It overwrites every byte of memory and every mutable global.
 //
-// Real memory cannot shrink, and load instructions can reach all of it, even beyond the size that memory.size reports. So
-// reset refuses an instance of a tenant's module whose memory has grown, and such a module always starts with the same
-// real size. The Python interpreter, which the host provides, makes no such loads.
-func (c *moduleProgram) reset(p *Program, in *instance) error {
-	have := in.mem.Size() / pageSize
-	isTenantModule := c.size > 0 // the size is recorded as 0 for a module that the host provides
-	hasGrown := have > p.snap.pages
-	if (c.SingleUse && in.guest.used) || (isTenantModule && hasGrown) {
+// The real memory, which wazero has allocated, can be larger than the size that the module sees in memory.size. It cannot
+// shrink, and load instructions can reach all of it. So reset refuses an instance of a tenant's module whose memory has
+// grown, and such a module always starts with the same real size. The Python interpreter, which the host provides, never
+// reads beyond the size that it sees.
+func (mp *moduleProgram) reset(p *Program, in *instance) error {
+	realPages := in.mem.Size() / pageSize
+	isTenantModule := mp.size > 0 // the size is recorded as 0 for a module that the host provides
+	hasGrown := realPages > p.snap.pages
+	if (mp.SingleUse && in.guest.used) || (isTenantModule && hasGrown) {
 		return errSingleUse
 	}
-	if have < p.snap.pages {
-		if _, ok := in.mem.Grow(p.snap.pages - have); !ok {
+	if realPages < p.snap.pages {
+		if _, ok := in.mem.Grow(p.snap.pages - realPages); !ok {
 			return ErrMemory
 		}
 	}
 	view, _ := in.mem.Read(0, in.mem.Size())
-	writeRuns(view, c.initial.runs, memoryGap{})
+	writeRuns(view, mp.initial.runs, memoryGap{})
 	for i, global := range in.guest.globals {
-		global.Set(c.initial.globals[i])
+		global.Set(mp.initial.globals[i])
 	}
 	in.resetMeter(p.snap)
-	in.pages.Set(uint64(c.initial.pages))
+	in.pages.Set(uint64(mp.initial.pages))
 	return nil
 }
 
 // run implements runnable.
-func (c *moduleProgram) run(ctx context.Context, _ *Program, st *callState, function string, args []byte) ([]byte, error) {
+func (mp *moduleProgram) run(ctx context.Context, _ *Program, st *callState, function string, args []byte) ([]byte, error) {
 	g := st.in.guest
-	g.beginCall(ctx, st, c.initial.process.Clone())
+	g.beginCall(ctx, st, mp.initial.process.Clone())
 	defer g.endCall()
 
 	// Repeat the start steps that are not in the snapshot, with host calls disabled and the log discarded.
 	host := st.host
 	logs := st.logs
 	st.host = nil
-	for _, step := range c.repeatedSteps {
+	for _, step := range mp.repeatedSteps {
 		if err := g.runExports(step); err != nil {
 			return nil, err
 		}
@@ -284,8 +288,8 @@ func (c *moduleProgram) run(ctx context.Context, _ *Program, st *callState, func
 	g.thrown = nil
 	export := exportCall
 	input := args
-	if !c.isCallable(exportLoad) {
-		export = c.exportOf(function)
+	if !mp.isCallable(exportLoad) {
+		export = mp.exportOf(function)
 		input = inputOf(args)
 	}
 	g.input = bytes.Clone(input)
@@ -299,8 +303,8 @@ func (c *moduleProgram) run(ctx context.Context, _ *Program, st *callState, func
 // inputOf converts the JSON array of arguments into Extism's input. A single string becomes its text, any other single
 // value becomes its JSON, and several values stay an array.
 func inputOf(args []byte) []byte {
-	var list [2]json.RawMessage // Unmarshal discards any further elements
-	if json.Unmarshal(args, &list) != nil || list[1] != nil {
+	var list [2]json.RawMessage                               // Unmarshal discards any further elements
+	if json.Unmarshal(args, &list) != nil || list[1] != nil { // a second element means that there are several arguments
 		return args
 	}
 	var text string

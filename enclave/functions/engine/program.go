@@ -36,8 +36,8 @@ type Bundle struct {
 	Interpreter func() ([]byte, error)
 	// Owner identifies who deployed the bundle. Owners take turns at compiling modules.
 	Owner string
-	// Reserve, if set, is told how many bytes a module needs from now on. The first number is for its code, and the second
-	// is needed in addition while it is being compiled. Reserve is called before each step of the compilation, and once at
+	// Reserve, if set, is told how many bytes a module needs from now on: kept bytes for its code, and compiling
+	// bytes in addition while it is being compiled. Reserve is called before each step of the compilation, and once at
 	// the end. It may block. If it returns an error, the load fails.
 	Reserve func(kept, compiling int64) error
 }
@@ -53,7 +53,7 @@ type Program struct {
 	limits         Limits
 	exports        []string
 	logs           []LogLine
-	demand         *cpuDemand // allocated separately, or the scheduler's records would keep a closed program in memory
+	demand         *cpuDemand // a pointer, so that the scheduler's records do not keep a closed program in memory
 	compiledBundle value      // set if each call must evaluate the bundle again, otherwise 0; see Engine.evaluateBundle
 	legacy         legacyFlags
 
@@ -144,7 +144,8 @@ func (e *Engine) loadScript(ctx context.Context, b Bundle, limits Limits) (*Prog
 		return nil, err
 	}
 	defer adm.releaseAll()
-	if err := adm.reserveMemory(ctx, instanceBytes(int64(e.base.pages*pageSize+smallCallBytes))); err != nil {
+	neededBytes := instanceBytes(int64(e.base.pages*pageSize + smallCallBytes)) // the base snapshot, and room to grow
+	if err := adm.reserveMemory(ctx, neededBytes); err != nil {
 		return nil, err
 	}
 	const needsNewInstance = true
@@ -268,8 +269,8 @@ func (p *Program) Call(ctx context.Context, function string, args []byte, host H
 	st.task = task
 	st.legacy = p.legacy
 	out, err := p.code.run(runCtx, p, st, function, args)
-	const loading = false
-	err = withLimit(p.limits, err, p.limits.Deadline, loading)
+	const notLoading = false
+	err = withLimit(p.limits, err, p.limits.Deadline, notLoading)
 	st.requests.closeAll()
 	st.codecs.stopAll()
 	res := Result{Value: out, Logs: st.logs.allLines(), LogsTruncated: st.logs.truncated, Usage: st.usage(start)}
@@ -280,8 +281,9 @@ func (p *Program) Call(ctx context.Context, function string, args []byte, host H
 		in.close(ctx)
 		return res, err
 	}
-	adm.releaseMemory()                          // the pool makes its own, smaller reservation for an idle instance
-	grewStacks := in.guest == nil && in.isDeep() // a module's instance retains no native stack
+	adm.releaseMemory() // the pool makes its own, smaller reservation for an idle instance
+	isScript := in.guest == nil
+	grewStacks := isScript && in.isDeep() // a module's instance retains no native stack
 	p.recycleInstance(ctx, in, grewStacks)
 	return res, err
 }
@@ -376,8 +378,9 @@ func (st *callState) callAndAwait(ctx context.Context, env *environment, f value
 	return st.awaitPromise(ctx, env, promise)
 }
 
-// immediateResult returns the result of a function and true, if awaiting its return value v would change nothing. That
-// is the case if v is not a promise or is already fulfilled, and if no job is pending, which would have to run first.
+// immediateResult takes a function's return value v. If awaiting v would change nothing, it returns the function's
+// result and true. That requires that v is a plain value or a fulfilled promise, and that no job is pending, because
+// such a job would have to run first.
 func (st *callState) immediateResult(ctx context.Context, env *environment, v value) (value, bool, error) {
 	if tagOf(v) == tagSymbol { // the prelude's dispatch returns a symbol if the result must be awaited
 		return 0, false, nil
@@ -459,7 +462,7 @@ func (p *Program) recycleInstance(ctx context.Context, in *instance, grewStacks 
 	if grewStacks {
 		in.hasDeepStacks = true
 	}
-	if in.hasDeepStacks && !p.engine.pool.budget.hasFree(in.size()) {
+	if in.hasDeepStacks && !p.engine.pool.budget.hasFree(in.size()) { // the budget has no room for the instance with its grown stacks
 		in.dropNativeStacks()
 	}
 	p.engine.pool.put(ctx, p, in)

@@ -36,7 +36,7 @@ type requestSet struct {
 // openBody is a response body. Only one read may be in flight on it at a time.
 type openBody struct {
 	io.ReadCloser
-	busy bool // a read is in flight, or was cancelled, in which case data is lost and no further read is allowed
+	busy bool // a read is in flight; stays set after a cancelled read, whose data is lost, to forbid further reads
 }
 
 // completion is the outcome of a network operation: a response, a piece of a body, or an error. At the end of a body,
@@ -66,43 +66,43 @@ func (st *callState) ensureRequests() *requestSet {
 }
 
 // closeAll cancels all operations, waits for their goroutines, and closes all response bodies. The receiver may be nil.
-func (o *requestSet) closeAll() {
-	if o == nil {
+func (s *requestSet) closeAll() {
+	if s == nil {
 		return
 	}
-	o.cancel()
-	o.workers.Wait()
-	close(o.done)
-	for result := range o.done {
+	s.cancel()
+	s.workers.Wait()
+	close(s.done)
+	for result := range s.done {
 		result.closeResponse()
 	}
-	for _, body := range o.bodies {
+	for _, body := range s.bodies {
 		_ = body.Close()
 	}
 }
 
 // closeResponse closes the body of a response that will not be delivered to the script.
-func (a *completion) closeResponse() {
-	if a.response != nil && a.response.Body != nil {
-		_ = a.response.Body.Close()
+func (c *completion) closeResponse() {
+	if c.response != nil && c.response.Body != nil {
+		_ = c.response.Body.Close()
 	}
 }
 
 // startOperation runs work on a new goroutine, and returns the ID of the operation. It returns 0 if too many operations
 // are in flight.
-func (o *requestSet) startOperation(work func(ctx context.Context) completion) int32 {
-	if len(o.inFlight) >= maxInFlight {
+func (s *requestSet) startOperation(work func(ctx context.Context) completion) int32 {
+	if len(s.inFlight) >= maxInFlight {
 		return 0
 	}
-	o.lastID++
-	id := o.lastID
-	ctx, cancel := context.WithCancel(o.ctx)
-	o.inFlight[id] = cancel
-	o.workers.Go(func() {
+	s.lastID++
+	id := s.lastID
+	ctx, cancel := context.WithCancel(s.ctx)
+	s.inFlight[id] = cancel
+	s.workers.Go(func() {
 		result := catchPanic(func() completion { return work(ctx) })
 		result.id = id
 		select {
-		case o.done <- result:
+		case s.done <- result:
 		case <-ctx.Done(): // the result is no longer wanted, and the channel may be full
 			result.closeResponse()
 		}
@@ -125,8 +125,8 @@ func catchPanic(work func() completion) (result completion) {
 }
 
 // awaitCompletion waits for the next completed operation, and skips those that were cancelled. It reports false if the
-// time limit passes, the call ends, or the given channel is closed. A negative limit means no time limit.
-func (o *requestSet) awaitCompletion(limit time.Duration, closing <-chan struct{}) (completion, bool) {
+// time limit passes, the call ends, or the channel closing is closed. A negative limit means no time limit.
+func (s *requestSet) awaitCompletion(limit time.Duration, closing <-chan struct{}) (completion, bool) {
 	var timeout <-chan time.Time
 	if limit >= 0 {
 		t := time.NewTimer(limit)
@@ -136,25 +136,25 @@ func (o *requestSet) awaitCompletion(limit time.Duration, closing <-chan struct{
 	for {
 		var result completion
 		select {
-		case result = <-o.done: // a completion that is already available wins over an expired limit
+		case result = <-s.done: // a completion that is already available wins over an expired limit
 		default:
 			select {
-			case result = <-o.done:
+			case result = <-s.done:
 			case <-timeout:
 				return completion{}, false
-			case <-o.ctx.Done():
+			case <-s.ctx.Done():
 				return completion{}, false
 			case <-closing:
 				return completion{}, false
 			}
 		}
-		cancel, wanted := o.inFlight[result.id]
+		cancel, wanted := s.inFlight[result.id]
 		if !wanted {
 			result.closeResponse()
 			continue
 		}
-		delete(o.inFlight, result.id)
-		if body := o.bodies[result.bodyID]; body != nil {
+		delete(s.inFlight, result.id)
+		if body := s.bodies[result.bodyID]; body != nil {
 			body.busy = false
 		}
 		if result.response == nil || result.response.Body == nil { // an open body still needs the request's context
@@ -202,12 +202,12 @@ func (c *hostCall) startFetch() value {
 }
 
 // countUnanswered returns the number of requests whose outcome the script is still waiting for. The receiver may be nil.
-func (o *requestSet) countUnanswered() (n int) {
-	if o == nil {
+func (s *requestSet) countUnanswered() (n int) {
+	if s == nil {
 		return 0
 	}
-	for id := range o.inFlight {
-		if o.isRequest[id] {
+	for id := range s.inFlight {
+		if s.isRequest[id] {
 			n++
 		}
 	}
@@ -246,7 +246,7 @@ func (c *hostCall) startRead() value {
 		}
 		return completion{piece: piece[:n], bodyID: id, err: err}
 	})
-	body.busy = readID != 0
+	body.busy = readID != 0 // readID is 0 if the read was not started
 	return c.intOrRefusal(readID)
 }
 
@@ -266,10 +266,10 @@ func (c *hostCall) cancelFetch() value {
 }
 
 // closeBody closes the response body of the request with the given ID, if it is open.
-func (o *requestSet) closeBody(id int32) {
-	if body := o.bodies[id]; body != nil {
+func (s *requestSet) closeBody(id int32) {
+	if body := s.bodies[id]; body != nil {
 		_ = body.Close()
-		delete(o.bodies, id)
+		delete(s.bodies, id)
 	}
 }
 
@@ -291,7 +291,7 @@ func (c *hostCall) awaitFetch() value {
 	c.st.haltIfOverdue()
 	slept := time.Since(start)
 	if !ok {
-		c.st.waited += max(slept, limit)
+		c.st.waited += max(slept, limit) // count the whole limit, so that the timer that set it is due
 		return mkInt(0)
 	}
 	c.st.waited += slept
@@ -317,7 +317,7 @@ func (c *hostCall) fetchResult() value {
 	c.st.completed = completion{}
 	requests := c.st.ensureRequests()
 	switch {
-	case result.id == 0:
+	case result.id == 0: // awaitFetch has reported nothing since the last result
 		return c.refuse(refuseInvalid)
 	case result.response != nil && result.err == nil:
 		r := result.response
@@ -342,8 +342,8 @@ func (c *hostCall) fetchResult() value {
 	// The operation failed.
 	result.closeResponse()
 	reason := "the host could not do it"
-	if refusal, ok := errors.AsType[*FetchError](result.err); ok {
-		reason = refusal.Reason
+	if fetchErr, ok := errors.AsType[*FetchError](result.err); ok {
+		reason = fetchErr.Reason
 	} else if c.st.hostErr == nil && c.st.ctx.Err() == nil {
 		c.st.hostErr = fmt.Errorf("fetch: %w", result.err)
 	}

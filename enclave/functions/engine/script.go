@@ -56,7 +56,7 @@ func (in *instance) eval(ctx context.Context, env *environment, code []byte, nam
 
 // callValue calls the JavaScript function f, with undefined as its this value.
 func (in *instance) callValue(ctx context.Context, env *environment, f value, args ...value) (value, error) {
-	p, err := in.call(ctx, fnMalloc, uint64(8*len(args)+8))
+	p, err := in.call(ctx, fnMalloc, uint64(8*len(args)+8)) // 8 bytes per argument, and 8 more to avoid malloc(0)
 	if err != nil {
 		return 0, err
 	}
@@ -115,7 +115,8 @@ func (in *instance) copyString(ctx context.Context, env *environment, v value, l
 	if uint32(lenPtr) == 0 {
 		return nil, ErrMemory
 	}
-	p, err := in.call(ctx, fnToCStringLen2, uint64(env.context), lenPtr, v, 0)
+	const standardUTF8 = 0 // as opposed to CESU-8
+	p, err := in.call(ctx, fnToCStringLen2, uint64(env.context), lenPtr, v, standardUTF8)
 	if err != nil {
 		return nil, err
 	}
@@ -185,24 +186,24 @@ func (st *callState) runJobOrTimer(ctx context.Context, env *environment) (bool,
 
 // runPendingJob runs one pending job and reports whether there was one.
 func (st *callState) runPendingJob(ctx context.Context, env *environment) (bool, error) {
-	out, err := st.in.call(ctx, fnMalloc, 8)
+	contextPtr, err := st.in.call(ctx, fnMalloc, 8) // JS_ExecutePendingJob stores the job's context here
 	if err != nil {
 		return false, err
 	}
-	if uint32(out) == 0 {
+	if uint32(contextPtr) == 0 {
 		return false, ErrMemory
 	}
-	n, err := st.in.call(ctx, fnExecutePendingJob, uint64(env.runtime), out)
+	status, err := st.in.call(ctx, fnExecutePendingJob, uint64(env.runtime), contextPtr)
 	if err != nil {
 		return false, err
 	}
-	if _, err := st.in.call(ctx, fnFree, out); err != nil {
+	if _, err := st.in.call(ctx, fnFree, contextPtr); err != nil {
 		return false, err
 	}
-	if int32(n) < 0 {
+	if int32(status) < 0 {
 		return false, errException
 	}
-	return int32(n) > 0, nil
+	return int32(status) > 0, nil
 }
 
 // explainFailure converts the error that ended a script into the error for the caller. For errException, it retrieves and
@@ -221,7 +222,7 @@ func (st *callState) explainFailure(ctx context.Context, env *environment, err e
 // describeThrown converts a thrown value into an error, usually a *ScriptError. This may run the script's code, such as a
 // getter or a proxy, under the same limits as the call.
 func (st *callState) describeThrown(ctx context.Context, env *environment, v value) error {
-	if tagOf(v) == tagNull && st.in.denied.Get() != 0 {
+	if tagOf(v) == tagNull && st.in.denied.Get() != 0 { // denied is set once growing the memory was refused
 		return ErrMemory // QuickJS throws null when it cannot even allocate the exception
 	}
 	description, err := st.descriptionOf(ctx, env, v)
@@ -245,7 +246,8 @@ func (st *callState) descriptionOf(ctx context.Context, env *environment, v valu
 	if err != nil {
 		return nil, err
 	}
-	return st.in.copyString(ctx, env, description, 64<<10)
+	const maxDescriptionBytes = 64 << 10
+	return st.in.copyString(ctx, env, description, maxDescriptionBytes)
 }
 
 // parseScriptError builds a *ScriptError from the result of descriptionOf.

@@ -59,7 +59,7 @@ func (in *instance) takeSnapshot(env environment, maxPages uint32, limit int) (*
 		stackLow: in.lowestStackAddress(),
 		env:      env,
 	}
-	clear(view[s.stackLow-redZone : s.sp-redZone])
+	clear(view[s.stackLow-redZone : s.sp-redZone])   // the unused part of the stack, which grows downwards
 	wipeFree(view, s.stackLow-redZone-blockOverhead) // start at the header of the heap block that holds the stack
 	runs, err := copyNonZero(view, limit)
 	if err != nil {
@@ -94,7 +94,7 @@ func wipeFree(view []byte, header uint32) {
 		links = 32 // bytes at the start of a free block that the allocator still uses
 	)
 	for int(header)+blockOverhead <= len(view) {
-		head := binary.LittleEndian.Uint32(view[header+4:])
+		head := binary.LittleEndian.Uint32(view[header+4:]) // the size field is the second word of the header
 		size := head &^ flags
 		if size < blockOverhead || int(size) > len(view)-int(header) {
 			return // this is the end of the heap, or the bundle has corrupted its own heap
@@ -117,7 +117,7 @@ func nonZero(view []byte) iter.Seq2[int, int] {
 			if end > at && !yield(at, end) {
 				return
 			}
-			at = end + runSize
+			at = end + runSize // skip the unit at end, which is all zero
 		}
 	}
 }
@@ -130,8 +130,9 @@ func (s *snapshot) size() (n int) {
 	return n
 }
 
-// CopyTo implements aot.Snapshot.
+// CopyTo implements aot.Snapshot. It fills part with the snapshot's memory from the address at.
 func (s *snapshot) CopyTo(part []byte, at uint32) {
+	// Skip the runs that end at or before the start of part.
 	first := sort.Search(len(s.runs), func(i int) bool { return s.runs[i].at+uint32(len(s.runs[i].data)) > at })
 	done := 0 // length of the prefix of part that has been written
 	for _, r := range s.runs[first:] {
@@ -149,30 +150,31 @@ func (s *snapshot) CopyTo(part []byte, at uint32) {
 
 // restore resets the instance to the snapshot, whatever its previous state. It sets every mutable global. An instance that
 // runs as Go code (package aot) tracks which memory was written, and restores only that. In other instances, restore
-// overwrites all memory except the part of the stack that the last call did not reach. That part should be empty, and
-// growStack wipes it before any call uses it.
+// overwrites all memory except the part of the stack that the last call did not reach. That part should still be zero.
+// Nothing relies on that, because growStack wipes it before any call uses it.
 func (in *instance) restore(s *snapshot) error {
-	if have := in.mem.Size() / pageSize; have < s.pages {
-		if _, ok := in.mem.Grow(s.pages - have); !ok {
+	if realPages := in.mem.Size() / pageSize; realPages < s.pages {
+		if _, ok := in.mem.Grow(s.pages - realPages); !ok {
 			return ErrMemory
 		}
 	}
-	low := max(s.stackLow, s.sp-initialStackBytes)
-	if marked, ok := in.mem.(*aot.Memory); ok {
-		marked.Reset(s)
+	initialLow := max(s.stackLow, s.sp-initialStackBytes) // the lower limit of the stack with which a call starts
+	if tracked, ok := in.mem.(*aot.Memory); ok {
+		tracked.Reset(s)
 	} else {
 		view, ok := in.mem.Read(0, in.mem.Size())
 		if !ok {
 			return ErrTrap
 		}
 		var unreached memoryGap
+		// The stack grows downwards, so the unreached part lies between its bottom and the limit of the last call.
 		if reached := uint32(in.stackLow.Get()); reached > s.stackLow {
-			unreached = memoryGap{start: s.stackLow - redZone, end: min(low, reached) - redZone}
+			unreached = memoryGap{start: s.stackLow - redZone, end: min(initialLow, reached) - redZone}
 		}
 		writeRuns(view, s.runs, unreached)
 	}
 	in.sp.Set(uint64(s.sp))
-	in.setStack(s.stackLow, low)
+	in.setStack(s.stackLow, initialLow)
 	in.resetMeter(s)
 	return nil
 }

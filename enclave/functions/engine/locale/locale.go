@@ -212,7 +212,7 @@ func splitDigits(text string, percent bool) (whole, fraction string, err error) 
 	if strings.Trim(whole+fraction, "0123456789") != "" || whole == "" {
 		return "", "", fmt.Errorf("%w: the number %.40q", ErrUnsupported, text)
 	}
-	if percent {
+	if percent { // move the decimal point two digits to the right
 		fraction += "00"
 		whole += fraction[:2]
 		fraction = fraction[2:]
@@ -229,21 +229,21 @@ func splitDigits(text string, percent bool) (whole, fraction string, err error) 
 func roundFraction(whole, fraction string, minDigits, maxDigits int) (string, string) {
 	if len(fraction) > maxDigits {
 		carry := fraction[maxDigits] >= '5'
-		all := []byte(whole + fraction[:maxDigits])
-		for i := len(all) - 1; carry && i >= 0; i-- {
-			if all[i] == '9' {
-				all[i] = '0'
+		digits := []byte(whole + fraction[:maxDigits])
+		for i := len(digits) - 1; carry && i >= 0; i-- {
+			if digits[i] == '9' {
+				digits[i] = '0'
 			} else {
-				all[i]++
+				digits[i]++
 				carry = false
 			}
 		}
 		if carry {
-			all = append([]byte{'1'}, all...)
+			digits = append([]byte{'1'}, digits...)
 		}
-		point := len(all) - maxDigits
-		whole = string(all[:point])
-		fraction = string(all[point:])
+		point := len(digits) - maxDigits
+		whole = string(digits[:point])
+		fraction = string(digits[point:])
 	}
 	fraction = strings.TrimRight(fraction, "0")
 	return whole, fraction + strings.Repeat("0", max(0, minDigits-len(fraction)))
@@ -254,7 +254,7 @@ func (f *format) groupDigits(whole string) string {
 	if len(whole) < 4 || (len(whole) == 4 && f.fourDigitsPlain) {
 		return whole
 	}
-	first := (len(whole)-1)%3 + 1
+	first := (len(whole)-1)%3 + 1 // the length of the leading group, 1 to 3 digits
 	var b strings.Builder
 	b.WriteString(whole[:first])
 	for i := first; i < len(whole); i += 3 {
@@ -321,22 +321,22 @@ func (s *Collators) Compare(locale string, options []byte, a, b string) (int, er
 		return 0, fmt.Errorf("%w: locale-aware comparison of strings of %d bytes", ErrUnsupported, len(a)+len(b))
 	}
 	key := locale + "\x00" + string(options)
-	c := s.cache[key]
-	if c == nil {
+	collator := s.cache[key]
+	if collator == nil {
 		var err error
-		c, err = newCollator(locale, options)
+		collator, err = newCollator(locale, options)
 		if err != nil {
 			return 0, err
 		}
-		if s.cache == nil || len(s.cache) >= maxCollators {
+		if s.cache == nil || len(s.cache) >= maxCollators { // create the cache, or empty it when it is full
 			s.cache = map[string]*collate.Collator{}
 		}
-		s.cache[key] = c
+		s.cache[key] = collator
 	}
 	if len(a)+len(b) > maxCachedText {
 		delete(s.cache, key)
 	}
-	return c.CompareString(a, b), nil
+	return collator.CompareString(a, b), nil
 }
 
 func newCollator(locale string, options []byte) (*collate.Collator, error) {
@@ -355,21 +355,21 @@ func newCollator(locale string, options []byte) (*collate.Collator, error) {
 	if err != nil || len(tag.Extensions()) > 0 {
 		return nil, fmt.Errorf("%w: the locale %.40q", ErrUnsupported, locale)
 	}
-	var all []collate.Option
+	var collateOptions []collate.Option
 	if o.Numeric {
-		all = append(all, collate.Numeric)
+		collateOptions = append(collateOptions, collate.Numeric)
 	}
 	switch o.Sensitivity {
 	case "", "variant":
 	case "accent":
-		all = append(all, collate.IgnoreCase)
+		collateOptions = append(collateOptions, collate.IgnoreCase)
 	case "base":
-		all = append(all, collate.IgnoreCase, collate.IgnoreDiacritics)
+		collateOptions = append(collateOptions, collate.IgnoreCase, collate.IgnoreDiacritics)
 	default:
 		return nil, fmt.Errorf("%w: the sensitivity %.20q", ErrUnsupported, o.Sensitivity)
 	}
 	if o.Usage != "" && o.Usage != "sort" {
 		return nil, fmt.Errorf("%w: the usage %.20q", ErrUnsupported, o.Usage)
 	}
-	return collate.New(tag, all...), nil
+	return collate.New(tag, collateOptions...), nil
 }

@@ -138,7 +138,7 @@ func (w *rewriter) appendDepthGuard(out []byte) []byte {
 // moving it. The host may enlarge the stack and return.
 func (w *rewriter) appendStackGuard(out []byte) []byte {
 	return w.appendGuard(out, TrapStack, func(out []byte) []byte {
-		out = append(out, opGlobalGet, 0)
+		out = append(out, opGlobalGet, 0) // global 0 is the stack pointer
 		out = appendU32(append(out, opGlobalGet), w.gStackLow)
 		out = appendU32(append(out, opI32Sub, opGlobalGet), w.gStackSize)
 		return append(out, opI32GtU)
@@ -156,6 +156,8 @@ func (w *rewriter) appendGuard(out []byte, code Trap, appendCondition func([]byt
 }
 
 // growBody returns the body of the function that replaces memory.grow: (param n i32) (result i32) (local wanted i32).
+//
+// Like every function body, it starts with the number of declarations of locals. The helpers without locals start with 0.
 func (w *rewriter) growBody() []byte {
 	const n, wanted = 0, 1 // indices of the locals
 	// deny emits: if the condition on the operand stack holds { denied = 1; return -1 }.
@@ -164,7 +166,7 @@ func (w *rewriter) growBody() []byte {
 		b = appendU32(append(b, opGlobalSet), w.gDenied)
 		return append(b, opI32Const, minusOne, opReturn, opEnd)
 	}
-	b := []byte{1, 1, typeI32} // one local
+	b := []byte{1, 1, typeI32} // one declaration, of one local of type i32
 	// if n > 65536 { deny }, so that pages + n cannot overflow
 	b = appendS64(append(b, opLocalGet, n, opI32Const), 65536)
 	b = deny(append(b, opI32GtU))
@@ -198,9 +200,9 @@ const (
 // after a trap.
 func (w *rewriter) bulkBody(instruction byte) []byte {
 	const to, from, n = 0, 1, 2 // indices of the parameters
-	piece := appendS64([]byte{opI32Const}, bulkPiece)
+	pushPieceSize := appendS64([]byte{opI32Const}, bulkPiece)
 	var b []byte
-	emit := func(pieces ...[]byte) { b = append(b, bytes.Join(pieces, nil)...) }
+	emit := func(fragments ...[]byte) { b = append(b, bytes.Join(fragments, nil)...) }
 	move := []byte{opPrefixFC, instruction, 0} // the original instruction, with one memory index for a fill and two for a copy
 	if instruction == bulkCopy {
 		move = append(move, 0)
@@ -212,22 +214,22 @@ func (w *rewriter) bulkBody(instruction byte) []byte {
 	}
 
 	// loop { if n <= piece { charge(n); move(to, from, n); return }; charge(piece)
-	emit([]byte{0, opLoop, blockEmpty, opLocalGet, n}, piece, []byte{opI32GtU, opI32Eqz, opIf, blockEmpty})
+	emit([]byte{0, opLoop, blockEmpty, opLocalGet, n}, pushPieceSize, []byte{opI32GtU, opI32Eqz, opIf, blockEmpty})
 	charge([]byte{opLocalGet, n})
 	emit([]byte{opLocalGet, to, opLocalGet, from, opLocalGet, n}, move, []byte{opReturn, opEnd})
-	charge(piece)
+	charge(pushPieceSize)
 	if instruction == bulkCopy {
 		// If the target starts inside the source, the last piece must be copied first:
 		// if to - from < n (unsigned) { n -= piece; move(to + n, from + n, piece); continue }
 		emit([]byte{opLocalGet, to, opLocalGet, from, opI32Sub, opLocalGet, n, opI32LtU, opIf, blockEmpty})
-		emit([]byte{opLocalGet, n}, piece, []byte{opI32Sub, opLocalSet, n})
-		emit([]byte{opLocalGet, to, opLocalGet, n, opI32Add, opLocalGet, from, opLocalGet, n, opI32Add}, piece, move, []byte{opBr, 1, opEnd})
+		emit([]byte{opLocalGet, n}, pushPieceSize, []byte{opI32Sub, opLocalSet, n})
+		emit([]byte{opLocalGet, to, opLocalGet, n, opI32Add, opLocalGet, from, opLocalGet, n, opI32Add}, pushPieceSize, move, []byte{opBr, 1, opEnd})
 	}
 	// move(to, from, piece); to += piece; n -= piece; for a copy, also from += piece; continue }
-	emit([]byte{opLocalGet, to, opLocalGet, from}, piece, move)
-	emit([]byte{opLocalGet, to}, piece, []byte{opI32Add, opLocalSet, to, opLocalGet, n}, piece, []byte{opI32Sub, opLocalSet, n})
+	emit([]byte{opLocalGet, to, opLocalGet, from}, pushPieceSize, move)
+	emit([]byte{opLocalGet, to}, pushPieceSize, []byte{opI32Add, opLocalSet, to, opLocalGet, n}, pushPieceSize, []byte{opI32Sub, opLocalSet, n})
 	if instruction == bulkCopy {
-		emit([]byte{opLocalGet, from}, piece, []byte{opI32Add, opLocalSet, from})
+		emit([]byte{opLocalGet, from}, pushPieceSize, []byte{opI32Add, opLocalSet, from})
 	}
 	return append(b, opBr, 0, opEnd, opEnd)
 }
@@ -239,6 +241,6 @@ func sizeBody() []byte {
 	// if block == 0 { return 0 }
 	b := []byte{0, opLocalGet, 0, opI32Eqz, opIf, blockEmpty, opI32Const, 0, opReturn, opEnd}
 	// return (load(block - 4) & -8) - 4
-	b = append(b, opLocalGet, 0, opI32Const, 4, opI32Sub, opI32Load, 2, 0)
+	b = append(b, opLocalGet, 0, opI32Const, 4, opI32Sub, opI32Load, 2, 0) // the load has an alignment of 2² bytes and an offset of 0
 	return append(b, opI32Const, minusEight, opI32And, opI32Const, 4, opI32Sub, opEnd)
 }

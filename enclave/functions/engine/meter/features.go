@@ -26,9 +26,9 @@ func (r *reader) failUnsupported(f feature) {
 	}
 }
 
-// vectorLength reads the length of a vector, which must not exceed limit. The string names the items in the error message.
-// Every item takes at least one byte, so the length is also checked against the remaining input. A later parser can
-// therefore safely allocate that many items.
+// vectorLength reads the length of a vector, which must not exceed limit. The argument things names the items in the
+// error message. Every item takes at least one byte, so the length is also checked against the remaining input. A later
+// parser can therefore safely allocate that many items.
 func (r *reader) vectorLength(things string, limit int) uint32 {
 	n := r.u32()
 	if uint64(n) > uint64(len(r.b)-r.pos) {
@@ -41,14 +41,14 @@ func (r *reader) vectorLength(things string, limit int) uint32 {
 	return n
 }
 
-// checkLimit fails the reader if n exceeds limit. The string says, for the error message, what is being counted.
+// checkLimit fails the reader if n exceeds limit. The error message uses things as the name of what is being counted.
 func (r *reader) checkLimit(n uint64, things string, limit int) {
 	if r.err == nil && n > uint64(limit) {
 		r.err = refuse("it has %d %s, and the limit is %d", n, things, limit)
 	}
 }
 
-// readIndex reads an index, which must be less than n. The string says, for the error message, what the index refers to.
+// readIndex reads an index, which must be less than n. The error message uses thing as the name of what is indexed.
 func (r *reader) readIndex(thing string, n int) uint32 {
 	i := r.u32()
 	if uint64(i) >= uint64(n) {
@@ -80,7 +80,7 @@ func (r *reader) valueType() byte {
 		r.failUnsupported(featureSIMD)
 	case t == typeExnRef:
 		r.failUnsupported(featureExceptions)
-	case t >= 0x63 && t <= 0x74:
+	case t >= 0x63 && t <= 0x74: // the remaining reference types
 		r.failUnsupported(featureGC)
 	default:
 		r.fail("unknown type")
@@ -104,7 +104,7 @@ func (in *instruction) setCallType(t funcType) {
 }
 
 // readInstruction decodes the next instruction, and overwrites *in with it. It refuses an index beyond the module's
-// functions, types or globals, because the instrumentation puts its own at those indices.
+// functions, types or globals, because the instrumentation adds its own functions, types and globals at those indices.
 func (m *parsedModule) readInstruction(r *reader, in *instruction) {
 	op := r.byte()
 	*in = instruction{op: op, labels: in.labels[:0]}
@@ -132,7 +132,7 @@ func (m *parsedModule) readInstruction(r *reader, in *instruction) {
 	case opTableGet, opTableSet, opLocalGet, opLocalSet, opLocalTee:
 		r.u32()
 	case opSelectTyped:
-		if r.byte() != 1 {
+		if r.byte() != 1 { // the number of result types, which must be 1
 			r.fail("invalid select")
 		}
 		r.valueType()
@@ -165,14 +165,14 @@ func (r *reader) skipImmediates(op byte) {
 		r.u32()
 		r.u32()
 	case op == opI32Const:
-		r.skipLEB(5)
+		r.skipLEB(5) // the longest LEB128 of 32 bits
 	case op == opI64Const:
-		r.skipLEB(10)
+		r.skipLEB(10) // the longest LEB128 of 64 bits
 	case op == opF32Const:
 		r.readBytes(4)
 	case op == opF64Const:
 		r.readBytes(8)
-	case op < 0x45 || op > 0xc4: // the numeric instructions in this range have no immediates
+	case op < 0x45 || op > 0xc4: // outside the range of the numeric instructions that have no immediates
 		r.fail("unknown opcode")
 	}
 }
@@ -182,7 +182,7 @@ func (r *reader) skipImmediates(op byte) {
 // negative (§5.4.1).
 func (m *parsedModule) readBlockType(r *reader) (stackEffect int) {
 	const signBit = 0x40 // in the last byte of a signed LEB128
-	ahead := *r
+	ahead := *r          // a copy, to peek at the next byte
 	switch first := ahead.byte(); {
 	case first == blockEmpty:
 		r.byte()
@@ -191,7 +191,7 @@ func (m *parsedModule) readBlockType(r *reader) (stackEffect int) {
 		return 1
 	default:
 		t := r.readIndex("type", len(m.types))
-		if r.err == nil && r.b[r.pos-1]&signBit == 0 {
+		if r.err == nil && r.b[r.pos-1]&signBit == 0 { // the last byte of the index shows that it is not negative
 			return m.types[t].stackEffect()
 		}
 		r.fail("invalid block type")

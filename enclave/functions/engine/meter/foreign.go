@@ -16,7 +16,7 @@ import (
 const ExportStart = "claviger.start"
 
 // Module is a rewritten foreign module. It imports ImportRefuel and ImportTrap, and exports all globals of this package
-// except the three for the stack.
+// except the three for the stack. In this file, the input is the original module, and the output is the rewritten one.
 type Module struct {
 	Wasm          []byte
 	Imports       []Function // the functions that the input imports
@@ -100,11 +100,8 @@ func validate(wasm []byte) (err error) {
 	return nil
 }
 
-// rewrite runs the instrumentation pass, and returns the resulting module. If callRemainders is set, it replaces remainder
-// instructions with calls; see wrongRemainders.
-//
 // The pass appends its types, functions and globals to those of the input, and its imports to the input's imports. A valid
-// input cannot refer to any of them, and no table of a foreign module contains one.
+// input cannot refer to any of these additions, and no table of a foreign module contains an added function.
 func (m *parsedModule) rewrite(callRemainders bool) []byte {
 	firstImport := uint32(len(m.Imports))
 	w := &rewriter{
@@ -175,6 +172,7 @@ func (w *rewriter) addHelpers(added *additions, callRemainders bool) {
 		w.fnRemainders = w.fnDefined + uint32(len(added.functions))
 		for n, t := range []byte{typeI32, typeI32, typeI64, typeI64} { // the operand types of remainderOps
 			binaryType := added.addType([]byte{t, t}, []byte{t})
+			// The body declares no locals, and applies the remainder instruction to its two parameters.
 			added.addFunction(binaryType, []byte{0, opLocalGet, 0, opLocalGet, 1, remainderOps[n], opEnd})
 		}
 	}
@@ -213,39 +211,39 @@ func (m *parsedModule) addGlobals() {
 	var entries [][]byte
 	// addMutable adds a mutable global with the given type and initial value, and returns its index.
 	addMutable := func(t, constOp byte, value int64) uint32 {
-		entries = append(entries, append(appendS64([]byte{t, 1, constOp}, value), opEnd))
+		entries = append(entries, append(appendS64([]byte{t, 1, constOp}, value), opEnd)) // the flag 1 means mutable
 		return uint32(m.globals + len(entries) - 1)
 	}
-	export := func(name string, index uint32) uint32 {
+	exportGlobal := func(name string, index uint32) uint32 {
 		m.addExport(name, kindGlobal, index)
 		return index
 	}
 
 	g := &m.added
 	if m.isEngine {
-		export(GlobalStackPointer, 0)
-		g.gStackLow = export(GlobalStackLow, addMutable(typeI32, opI32Const, 0))
-		g.gStackSize = export(GlobalStackSize, g.gStackLow+7) // gStackSize is created last, seven globals after gStackLow
+		exportGlobal(GlobalStackPointer, 0) // the stack pointer is the engine's global 0
+		g.gStackLow = exportGlobal(GlobalStackLow, addMutable(typeI32, opI32Const, 0))
+		g.gStackSize = exportGlobal(GlobalStackSize, g.gStackLow+7) // gStackSize is created last, seven globals after gStackLow
 	}
-	g.gFuel = export(GlobalFuel, addMutable(typeI64, opI64Const, 0))
-	g.gDepth = export(GlobalDepth, addMutable(typeI32, opI32Const, 0))
-	g.gMaxDepth = export(GlobalMaxDepth, addMutable(typeI32, opI32Const, 0))
-	g.gPages = export(GlobalPages, addMutable(typeI32, opI32Const, int64(m.MemoryMin)))
-	g.gMaxPages = export(GlobalMaxPages, addMutable(typeI32, opI32Const, 0))
-	g.gDenied = export(GlobalDenied, addMutable(typeI32, opI32Const, 0))
+	g.gFuel = exportGlobal(GlobalFuel, addMutable(typeI64, opI64Const, 0))
+	g.gDepth = exportGlobal(GlobalDepth, addMutable(typeI32, opI32Const, 0))
+	g.gMaxDepth = exportGlobal(GlobalMaxDepth, addMutable(typeI32, opI32Const, 0))
+	g.gPages = exportGlobal(GlobalPages, addMutable(typeI32, opI32Const, int64(m.MemoryMin)))
+	g.gMaxPages = exportGlobal(GlobalMaxPages, addMutable(typeI32, opI32Const, 0))
+	g.gDenied = exportGlobal(GlobalDenied, addMutable(typeI32, opI32Const, 0))
 	if m.isEngine {
 		addMutable(typeI32, opI32Const, -1) // gStackSize
 	} else {
 		for n, i := range m.mutable {
 			m.Globals = append(m.Globals, ModuleName+".global."+strconv.Itoa(int(i)))
-			export(m.Globals[n], i)
+			exportGlobal(m.Globals[n], i)
 		}
 	}
 
 	// Add an immutable global for each function that the code names in ref.func; see appendReplacement.
 	g.gRefs = uint32(m.globals + len(entries))
 	for _, f := range m.refs {
-		entries = append(entries, append(appendU32([]byte{typeFuncRef, 0, opRefFunc}, m.outputIndex(f)), opEnd))
+		entries = append(entries, append(appendU32([]byte{typeFuncRef, 0, opRefFunc}, m.outputIndex(f)), opEnd)) // the flag 0 means immutable
 	}
 	m.out[secGlobal] = extendVector(m.out[secGlobal], entries...)
 }

@@ -21,7 +21,7 @@ func fuelFor(instructions int) int64 { return int64(1 + instructions/instruction
 
 // chargeBody returns the body of a function that charges for n items and returns n: (param n i32) (result i32).
 func (w *rewriter) chargeBody() []byte {
-	b := appendU32([]byte{0, opGlobalGet}, w.gFuel)
+	b := appendU32([]byte{0, opGlobalGet}, w.gFuel) // the leading 0 declares no locals
 	b = w.appendDeduction(append(b, opLocalGet, 0, opI32Const, itemsShift, opI32ShrU, opI64ExtendI32U))
 	return append(b, opLocalGet, 0, opEnd)
 }
@@ -47,7 +47,7 @@ func (w *rewriter) shortCopyBody() []byte {
 		lastWord := func(start byte) []byte {
 			return []byte{opLocalGet, start, opLocalGet, n, opI32Add, opI32Const, word.size, opI32Sub}
 		}
-		load := []byte{word.load, 0, 0}
+		load := []byte{word.load, 0, 0} // the zeros are the alignment and the offset
 		store := []byte{word.store, 0, 0}
 		b = slices.Concat(b,
 			[]byte{opLocalGet, n, opI32Const, word.size - 1, opI32GtU, opIf, blockEmpty}, // if n >= size {
@@ -80,14 +80,17 @@ func (w *rewriter) appendFunction(out []byte, b body, blockType []byte) []byte {
 	entryFuel := int64(1)
 	frames := int64(1)
 	if !w.m.isEngine {
+		// Eight variables cost as much fuel as one instruction.
 		entryFuel = fuelFor(min(b.instructions, maxUnchargedPath) + b.variables/8)
-		frames += int64((len(b.code) + b.calls*w.maxResultCount + 2*b.variables) / frameBytes)
+		// Estimate the size of the function's frame from its code, the results of its calls, and its variables.
+		frameSize := len(b.code) + b.calls*w.maxResultCount + 2*b.variables
+		frames += int64(frameSize / frameBytes)
 	}
 	isLongForeign := !w.m.isEngine && max(b.instructions, b.variables) > callLength
 	if b.calls > 0 || isLongForeign {
 		out = w.appendCharge(out, entryFuel)
 	}
-	if b.calls == 0 {
+	if b.calls == 0 { // a leaf function does not count towards the depth
 		return w.appendInstructions(out, b.code, nil)
 	}
 
@@ -105,7 +108,7 @@ func (w *rewriter) appendFunction(out []byte, b body, blockType []byte) []byte {
 // label is an open block. Its path lengths count the instructions since the previous charge.
 type label struct {
 	loop         bool
-	chargeOffset int // for a loop, the offset in the output of the constant that each iteration is charged
+	chargeOffset int // for a loop, the offset in the output of the one-byte constant that holds the fuel of an iteration
 	atIf         int // for an if, the path length at its condition
 	atEnd        int // the longest path that branches to the end of the block
 }
@@ -223,7 +226,7 @@ func (w *rewriter) appendReplacement(out []byte, in *instruction, raw, decrement
 		case bulkFill:
 			return call(w.fnDefined + fnFill)
 		case memoryInit, tableInit, tableCopy, tableGrow, tableFill: // the last operand is the number of items
-			out = call(w.fnDefined + fnCharge)
+			out = call(w.fnDefined + fnCharge) // charge for the items; the instruction itself is appended below
 		}
 	}
 	return append(out, raw...)

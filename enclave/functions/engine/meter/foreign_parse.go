@@ -40,7 +40,7 @@ const (
 	secCode      = 10
 	secData      = 11
 	secDataCount = 12
-	secTag       = 13 // unsupported, and so also the number of supported IDs
+	secTag       = 13 // unsupported; the IDs below it are all supported, so it also serves as their count
 )
 
 // Kinds of imports and exports, §5.5.5.
@@ -62,8 +62,8 @@ type funcType struct{ params, results []byte }
 // stackEffect returns how a call of this type changes the height of the operand stack.
 func (t funcType) stackEffect() int { return len(t.results) - len(t.params) }
 
-// parsedModule is what the instrumentation pass knows about the input. While parsing, the pass already converts the sections
-// that contain function indices to their form in the output.
+// parsedModule is what the instrumentation pass knows about its input, the original module. While parsing, the pass already
+// converts the sections that contain function indices to their form in its output, the instrumented module.
 type parsedModule struct {
 	Module
 	isEngine   bool           // the input is the JavaScript engine
@@ -144,7 +144,8 @@ func (m *parsedModule) parse(wasm []byte, corrections []Correction) error {
 func (m *parsedModule) splitSections(wasm []byte) error {
 	r := &reader{b: wasm}
 	head := r.readBytes(len(magic))
-	isComponent := bytes.HasPrefix(head, magic[:4]) && bytes.HasSuffix(head, []byte{1, 0}) // its layer field is 1
+	// The header of a component starts with the same four bytes as that of a module, but ends with a layer field of 1.
+	isComponent := bytes.HasPrefix(head, magic[:4]) && bytes.HasSuffix(head, []byte{1, 0})
 	if isComponent {
 		r.failUnsupported(featureComponents)
 	} else if !bytes.Equal(head, magic) {
@@ -224,11 +225,11 @@ func (m *parsedModule) parseFunctions(r *reader) {
 // noMaximum in its place.
 func (r *reader) readLimits(noMaximum uint32) (initial, maximum uint32) {
 	switch flags := r.byte(); {
-	case flags == 0:
+	case flags == 0: // no maximum follows
 		return r.u32(), noMaximum
 	case flags == 1:
 		return r.u32(), r.u32()
-	case flags&4 != 0:
+	case flags&4 != 0: // the flag of a 64-bit address space
 		r.failUnsupported(featureMemory64)
 	default:
 		r.failUnsupported(featureThreads)
@@ -255,7 +256,7 @@ func (m *parsedModule) parseTables(r *reader) {
 // parseMemory parses the memory section. A module without a memory gets an empty one, because the pass's helper
 // functions need it.
 func (m *parsedModule) parseMemory(r *reader) {
-	switch r.u32() {
+	switch r.u32() { // the number of memories
 	case 0:
 		m.out[secMemory] = []byte{1, 1, 0, 0} // one memory, with an initial and a maximum size of 0
 	case 1:
@@ -272,7 +273,7 @@ func (m *parsedModule) copyConstant(out []byte, r *reader) []byte {
 	switch op := r.byte(); op {
 	case opRefFunc:
 		out = appendU32(append(out, op), m.outputIndex(r.readIndex("function", len(m.functions))))
-		start = r.pos
+		start = r.pos // the instruction is already in out, so only the final end remains to be copied
 	case opRefNull:
 		r.valueType()
 	case opI32Const, opI64Const, opF32Const, opF64Const:
@@ -354,7 +355,8 @@ func (m *parsedModule) parseElements(r *reader) {
 	out := appendU32(nil, n)
 	var total uint64
 	for range n {
-		form := r.readIndex("form of element segment", 8)
+		const formCount = 8
+		form := r.readIndex("form of element segment", formCount)
 		out = appendU32(out, form)
 		if form&(passive|explicit) == explicit {
 			out = appendU32(out, r.u32()) // the table
@@ -389,11 +391,12 @@ func (m *parsedModule) parseElements(r *reader) {
 // parseData parses the data section, and refuses a segment that lies outside the initial memory. wazero would detect
 // that only while creating an instance, and would then leak that instance's memory.
 func (m *parsedModule) parseData(r *reader) {
-	const passive, explicit = 1, 2 // forms of a segment, §5.5.14
-	memoryBytes := uint64(m.MemoryMin) << 16
+	const passive, explicit = 1, 2           // forms of a segment, §5.5.14
+	memoryBytes := uint64(m.MemoryMin) << 16 // a page has 64 KiB
 	var offset []byte
 	for range r.vectorLength("data segments", maxSegments) {
-		form := r.readIndex("form of data segment", 3)
+		const formCount = 3
+		form := r.readIndex("form of data segment", formCount)
 		if form == explicit {
 			r.expectMemoryZero()
 		}
@@ -413,7 +416,7 @@ func (m *parsedModule) parseData(r *reader) {
 // constantAddress decodes a constant expression that consists of an i32.const and an end. The result is meaningless for
 // any other expression, but validation refuses those as offsets.
 func constantAddress(constant []byte) uint32 {
-	digits := constant[1 : len(constant)-1]
+	digits := constant[1 : len(constant)-1] // the signed LEB128 number between the two opcodes
 	var v int32
 	for i, digit := range digits {
 		v |= int32(digit&0x7f) << (7 * i)
@@ -515,7 +518,8 @@ func (m *parsedModule) parseLocals(r *reader, params int) body {
 		locals:    r.b[start:r.pos],
 		code:      r.b[r.pos:],
 		variables: int(variables),
-		size:      Size{Compiled: 512 + 8*int(variables), Interpreted: operationBytes * (32 + int(variables))},
+		// The size starts with an estimate of the function's fixed overhead and of its variables, for each mode.
+		size: Size{Compiled: 512 + 8*int(variables), Interpreted: operationBytes * (32 + int(variables))},
 	}
 }
 
@@ -547,7 +551,7 @@ func mayCallHelper(in *instruction) bool {
 	case opMemoryGrow:
 		return true
 	case opPrefixFC:
-		return in.index >= memoryInit
+		return in.index >= memoryInit // the bulk memory and table instructions, which follow the saturating conversions
 	}
 	return wrongRemainders && slices.Contains(remainderOps, in.op)
 }
@@ -556,7 +560,7 @@ func mayCallHelper(in *instruction) bool {
 // capture.
 func changesTablesOrSegments(in *instruction) bool {
 	if in.op == opPrefixFC {
-		return in.index == dataDrop || (in.index >= tableInit && in.index != tableSize)
+		return in.index == dataDrop || (in.index >= tableInit && in.index != tableSize) // data.drop, and every table instruction except table.size
 	}
 	return in.op == opTableSet
 }

@@ -33,17 +33,17 @@ type jwk struct {
 type base64URL []byte
 
 // MarshalText implements encoding.TextMarshaler.
-func (p base64URL) MarshalText() ([]byte, error) {
-	return []byte(base64.RawURLEncoding.EncodeToString(p)), nil
+func (b base64URL) MarshalText() ([]byte, error) {
+	return []byte(base64.RawURLEncoding.EncodeToString(b)), nil
 }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
-func (p *base64URL) UnmarshalText(text []byte) (err error) {
-	*p, err = base64.RawURLEncoding.Strict().DecodeString(string(text))
+func (b *base64URL) UnmarshalText(text []byte) (err error) {
+	*b, err = base64.RawURLEncoding.Strict().DecodeString(string(text))
 	return err
 }
 
-func (p base64URL) bigInt() *big.Int { return new(big.Int).SetBytes(p) }
+func (b base64URL) bigInt() *big.Int { return new(big.Int).SetBytes(b) }
 
 var errKeyMismatch = fmt.Errorf("%w: d is not the private key of this public key", ErrData)
 
@@ -91,7 +91,7 @@ func (k *jwk) parseEC() (public, private any, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	size := (curve.Params().BitSize + 7) / 8
+	size := (curve.Params().BitSize + 7) / 8 // bytes of one coordinate, rounded up
 	if len(k.X) != size || len(k.Y) != size {
 		return nil, nil, fmt.Errorf("%w: x and y of %s must have %d bytes each", ErrData, k.Curve, size)
 	}
@@ -165,7 +165,7 @@ func (k *jwk) parseRSA() (public, private any, err error) {
 // exportJWK converts a private or a public key to a JSON Web Key.
 func exportJWK(r *Request, der []byte) ([]byte, error) {
 	key, err := readPrivate(r, der)
-	if err != nil {
+	if err != nil { // der may hold a public key instead
 		key, err = readPublic(r, der)
 		if err != nil {
 			return nil, err

@@ -33,12 +33,12 @@ func sign(r *Request, der, data []byte) ([]byte, error) {
 		if r.Algorithm != "ECDSA" {
 			break
 		}
-		a, b, err := ecdsa.Sign(rand.Reader, key, digest)
+		sigR, sigS, err := ecdsa.Sign(rand.Reader, key, digest)
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrOperation, err)
 		}
 		n := scalarSize(&key.PublicKey)
-		return append(a.FillBytes(make([]byte, n)), b.FillBytes(make([]byte, n))...), nil
+		return append(sigR.FillBytes(make([]byte, n)), sigS.FillBytes(make([]byte, n))...), nil
 	case *rsa.PrivateKey:
 		return signRSA(r, key, hash, digest)
 	}
@@ -82,10 +82,10 @@ func verify(r *Request, der, data, signature []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	good := false
+	valid := false
 	switch key := public.(type) {
 	case ed25519.PublicKey:
-		good = len(signature) == ed25519.SignatureSize && ed25519.Verify(key, data, signature)
+		valid = len(signature) == ed25519.SignatureSize && ed25519.Verify(key, data, signature)
 	case *ecdsa.PublicKey:
 		digest, _, err := r.hashData(data)
 		if err != nil {
@@ -95,7 +95,7 @@ func verify(r *Request, der, data, signature []byte) ([]byte, error) {
 			return nil, r.unsupportedError()
 		}
 		if n := scalarSize(key); len(signature) == 2*n {
-			good = ecdsa.Verify(key, digest, new(big.Int).SetBytes(signature[:n]), new(big.Int).SetBytes(signature[n:]))
+			valid = ecdsa.Verify(key, digest, new(big.Int).SetBytes(signature[:n]), new(big.Int).SetBytes(signature[n:]))
 		}
 	case *rsa.PublicKey:
 		digest, hash, err := r.hashData(data)
@@ -104,26 +104,26 @@ func verify(r *Request, der, data, signature []byte) ([]byte, error) {
 		}
 		switch r.Algorithm {
 		case "RSASSA-PKCS1-v1_5":
-			good = rsa.VerifyPKCS1v15(key, hash, digest, signature) == nil
+			valid = rsa.VerifyPKCS1v15(key, hash, digest, signature) == nil
 		case "RSA-PSS":
 			options, err := r.pssOptions()
 			if err != nil {
 				return nil, err
 			}
-			good = rsa.VerifyPSS(key, hash, digest, signature, options) == nil
+			valid = rsa.VerifyPSS(key, hash, digest, signature, options) == nil
 		default:
 			return nil, r.unsupportedError()
 		}
 	default:
 		return nil, r.unsupportedError()
 	}
-	if good {
+	if valid {
 		return []byte{1}, nil
 	}
 	return []byte{0}, nil
 }
 
-// encryptOrDecrypt implements the operations "encrypt" and "decrypt". The last input is the IV for AES-CBC, the counter
+// encryptOrDecrypt implements the operations "encrypt" and "decrypt". ivOrLabel is the IV for AES-CBC, the counter
 // block for AES-CTR, or the label for RSA-OAEP.
 func encryptOrDecrypt(r *Request, key, data, ivOrLabel []byte) ([]byte, error) {
 	if r.Algorithm == "RSA-OAEP" {
@@ -156,7 +156,7 @@ func (r *Request) cryptCTR(block cipher.Block, counter, data []byte) ([]byte, er
 	if bits < 1 || bits > 128 {
 		return nil, fmt.Errorf("%w: the counter length must be 1 to 128 bits", ErrOperation)
 	}
-	period := new(big.Int).Lsh(big.NewInt(1), uint(bits))
+	period := new(big.Int).Lsh(big.NewInt(1), uint(bits)) // the number of distinct counter values
 	blocks := (len(data) + aes.BlockSize - 1) / aes.BlockSize
 	if big.NewInt(int64(blocks)).Cmp(period) > 0 {
 		return nil, fmt.Errorf("%w: the data is longer than a counter of %d bits can count", ErrOperation, bits)
@@ -164,15 +164,17 @@ func (r *Request) cryptCTR(block cipher.Block, counter, data []byte) ([]byte, er
 
 	// Go's CTR mode increments the whole block, so split the data where the counter wraps around.
 	start := new(big.Int).SetBytes(counter)
-	count := new(big.Int).Mod(start, period)
+	count := new(big.Int).Mod(start, period) // the counter's own bits, without the nonce above them
 	blocksUntilWrap := new(big.Int).Sub(period, count)
 	split := len(data)
-	if blocksUntilWrap.IsInt64() && blocksUntilWrap.Int64() < int64(len(data)) { // then the product cannot overflow
+	// A wrap that is len(data) or more blocks away lies beyond the data. Skipping that case keeps the conversion from
+	// blocks to bytes from overflowing.
+	if blocksUntilWrap.IsInt64() && blocksUntilWrap.Int64() < int64(len(data)) {
 		split = min(split, int(blocksUntilWrap.Int64())*aes.BlockSize)
 	}
 	out := make([]byte, len(data))
 	r.cryptInPieces(out[:split], data[:split], cipher.NewCTR(block, counter).XORKeyStream)
-	wrapped := start.Sub(start, count).FillBytes(make([]byte, aes.BlockSize))
+	wrapped := start.Sub(start, count).FillBytes(make([]byte, aes.BlockSize)) // the same nonce, with a counter of zero
 	r.cryptInPieces(out[split:], data[split:], cipher.NewCTR(block, wrapped).XORKeyStream)
 	return out, nil
 }
@@ -184,7 +186,7 @@ var errPadding = fmt.Errorf("%w: the padding is wrong: the key or iv is wrong, o
 // cryptCBC encrypts or decrypts with AES-CBC and PKCS #7 padding.
 func cryptCBC(r *Request, block cipher.Block, data, iv []byte) ([]byte, error) {
 	if r.Do == "encrypt" {
-		n := aes.BlockSize - len(data)%aes.BlockSize
+		n := aes.BlockSize - len(data)%aes.BlockSize // the length of the padding, which is also the value of each of its bytes
 		out := make([]byte, len(data)+n)
 		copy(out, data)
 		for i := len(data); i < len(out); i++ {
@@ -199,7 +201,7 @@ func cryptCBC(r *Request, block cipher.Block, data, iv []byte) ([]byte, error) {
 	}
 	out := make([]byte, len(data))
 	r.cryptInPieces(out, data, cipher.NewCBCDecrypter(block, iv).CryptBlocks)
-	n := int(out[len(out)-1])
+	n := int(out[len(out)-1]) // the length of the padding
 	if n == 0 || n > aes.BlockSize {
 		return nil, errPadding
 	}
@@ -255,7 +257,7 @@ func deriveBits(r *Request, key, info, saltOrPeerKey []byte) ([]byte, error) {
 	case "HKDF":
 		out, err = hkdf.Key(newHash, key, saltOrPeerKey, string(info), r.Length)
 	case "PBKDF2":
-		outputBlocks := max(1, (r.Length+31)/32)
+		outputBlocks := max(1, (r.Length+31)/32) // blocks of 32 bytes, rounded up; each repeats all iterations
 		if r.Iterations < 1 || r.Iterations > MaxIterations/outputBlocks {
 			return nil, fmt.Errorf("%w: PBKDF2 allows 1 to %d iterations for each 32 bytes", ErrOperation, MaxIterations)
 		}

@@ -97,7 +97,7 @@ func (c *call) descriptorArg() descriptor {
 }
 
 func (c *call) fdClose() errno {
-	if c.descriptorArg().node == standardStream {
+	if c.descriptorArg().node == standardStream { // the descriptor is 0, 1 or 2
 		c.closed[c.arg(0)] = true
 	}
 	delete(c.open, c.arg(0))
@@ -113,7 +113,8 @@ func (c *call) fdFdstatGet() errno {
 	if d.node == standardStream {
 		rights &^= seekAndTell // the stream then looks like a terminal, so C libraries flush each line
 	}
-	out := c.bytesAt(c.arg(1), 24)
+	const fdstatSize = 24
+	out := c.bytesAt(c.arg(1), fdstatSize)
 	clear(out)
 	out[0] = d.kind
 	le.PutUint64(out[8:], rights)
@@ -123,7 +124,8 @@ func (c *call) fdFdstatGet() errno {
 
 // putFilestat writes the filestat structure of n to the given address.
 func (c *call) putFilestat(n *node, address uint32) errno {
-	out := c.bytesAt(address, 64)
+	const filestatSize = 64
+	out := c.bytesAt(address, filestatSize)
 	clear(out)
 	le.PutUint64(out[8:], n.inode)
 	out[16] = n.kind
@@ -168,7 +170,7 @@ func (c *call) pathOpen() errno {
 	const create, directory, truncate = 1, 2, 8 // open flags
 	const rightToWrite = 1 << 6
 	openFlags := c.arg(4)
-	rights := c.args[5]
+	rights := c.args[5] // c.arg would truncate this 64-bit argument
 	if openFlags&(create|truncate) != 0 {
 		return errRofs
 	}
@@ -219,16 +221,16 @@ func (c *call) forEachBuffer(transfer func(buffer []byte) int) (total int) {
 	return total
 }
 
-// readAt copies the data of n, starting at offset, into the call's I/O vector, and returns the number of bytes copied.
-func (c *call) readAt(n *node, offset uint64) int {
+// readAt copies the data of n, from the offset start, into the call's I/O vector, and returns the number of bytes copied.
+func (c *call) readAt(n *node, start uint64) int {
 	if n.kind == kindDirectory {
 		panic(errIsdir)
 	}
-	rest := n.data[min(offset, uint64(len(n.data))):]
+	rest := n.data[min(start, uint64(len(n.data))):]
 	return c.forEachBuffer(func(buffer []byte) int {
-		n := copy(buffer, rest)
-		rest = rest[n:]
-		return n
+		copied := copy(buffer, rest)
+		rest = rest[copied:]
+		return copied
 	})
 }
 
@@ -304,7 +306,7 @@ func (c *call) fdReaddir() errno {
 		entry := le.AppendUint64(nil, i+1) // the cookie of the next entry
 		entry = le.AppendUint64(entry, child.inode)
 		entry = le.AppendUint32(entry, uint32(len(name)))
-		entry = append(entry, child.kind, 0, 0, 0)
+		entry = append(entry, child.kind, 0, 0, 0) // the file type, and padding
 		entry = append(entry, name...)
 		used += copy(out[used:], entry)
 	}

@@ -244,7 +244,8 @@ func (c *call) putTime(address uint32, nanoseconds uint64) errno {
 // conclude that the clock is broken.
 func (c *call) now() uint64 { return uint64(max(1, c.system.Now().UnixNano())) }
 
-// Layout of the structures of poll_oneoff, in bytes. Both start with 8 bytes of user data.
+// Sizes of the structures of poll_oneoff, and offsets of their fields, in bytes. Both structures start with 8 bytes of
+// user data.
 const (
 	subscriptionSize    = 48
 	subscriptionType    = 8
@@ -293,11 +294,11 @@ func (c *call) pollOneoff() errno {
 func waitOf(subscription []byte, now uint64) uint64 {
 	const typeClock, flagAbsolute = 0, 1
 	if subscription[subscriptionType] != typeClock {
-		return 0
+		return 0 // a descriptor is always ready
 	}
 	timeout := le.Uint64(subscription[subscriptionTimeout:])
 	if subscription[subscriptionFlags]&flagAbsolute != 0 {
-		return timeout - min(timeout, now)
+		return timeout - min(timeout, now) // the time until the deadline, or 0 if it has passed
 	}
 	return timeout
 }
