@@ -49,8 +49,8 @@ func (m *Map) Stats() (Stats, error) {
 		Digest:       hex.EncodeToString(v.digest[:]),
 		AcceptedFrom: v.writtenAs,
 
-		KeyVersion:      v.seal.version,
-		FirstKeyVersion: v.seal.first,
+		KeyVersion:      v.seal.keyVersion,
+		FirstKeyVersion: v.seal.firstKeyVersion,
 		OlderPages:      len(v.seal.older) > 0,
 	}, nil
 }

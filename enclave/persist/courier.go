@@ -44,7 +44,7 @@ type forwardedStep struct {
 	Version uint64          `cbor:"2,keyasint"`
 	Digest  [32]byte        `cbor:"3,keyasint"`
 	Store   string          `cbor:"4,keyasint,omitempty"` // empty if the version is already in the Table
-	Number  uint64          `cbor:"5,keyasint,omitempty"` // the version's number in the Table; Version is its number in the heads store
+	Number  uint64          `cbor:"5,keyasint,omitempty"` // the version's number in the Table, whereas the field Version is its number in the heads store's entry
 	Head    []byte          `cbor:"6,keyasint,omitempty"`
 	Pages   []forwardedPage `cbor:"7,keyasint,omitempty"`
 	Unused  []PageID        `cbor:"8,keyasint,omitempty"`
@@ -108,7 +108,7 @@ func (h *Heads) submitStep(ctx context.Context, s headStep) error {
 	if h.canForward(s) {
 		answers, err := h.forwards.Call(ctx, s.toForwarded())
 		if err == nil {
-			switch answers[0] {
+			switch answers[0] { // one step was submitted, so there is one answer
 			case stepCommitted:
 				return nil
 			case stepConflict:

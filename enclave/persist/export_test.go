@@ -51,6 +51,6 @@ func Forge(ctx context.Context, m *Map, registered uint64, prev [32]byte, key, v
 // ClaimKeyVersion makes the next head of a store name a version of the key that it is not under.
 func ClaimKeyVersion(m *Map, version uint64) {
 	seal := *m.current.seal
-	seal.labelled, seal.version = true, version
+	seal.labelled, seal.keyVersion = true, version
 	m.current.seal = &seal
 }

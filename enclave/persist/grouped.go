@@ -64,9 +64,9 @@ type commitQueue struct {
 	changed chan struct{} // closed to wake lingerForWriters; nil unless it is waiting
 
 	// Only commitGroups uses these.
-	writers   int // how many transactions were in the groups when the last commit ended
-	last      lastCommit
-	yieldedAt time.Time // when other hosts last had a chance to commit
+	expectedWriters int // number of transactions in the groups when the last commit ended; see lingerForWriters
+	last            lastCommit
+	yieldedAt       time.Time // when other hosts last had a chance to commit
 }
 
 // pendingGroups returns the groups that are not confirmed.
@@ -88,7 +88,7 @@ func (q *commitQueue) nextGroup() *commitGroup {
 // that successor, it waits for the outcome.
 func (q *commitQueue) committedAfter(ctx context.Context, g *commitGroup, version uint64) bool {
 	q.mu.Lock()
-	added := g != q.next && g.baseVersion == version
+	added := g != q.next && g.baseVersion == version // g has left q.next for the queue, and follows that version
 	q.mu.Unlock()
 	return added && q.awaitGroup(ctx, g) == nil && g.err == nil
 }
@@ -115,7 +115,7 @@ func (q *commitQueue) awaitGroup(ctx context.Context, g *commitGroup) error {
 // from its end. The caller holds q.mu.
 func (q *commitQueue) lingerForWriters(g *commitGroup) {
 	until := q.last.ended.Add(min(q.last.took, lingerTime))
-	expectsMore := func() bool { return g.count < q.writers && g.size < maxGroupBytes }
+	expectsMore := func() bool { return g.count < q.expectedWriters && g.size < maxGroupBytes }
 	for expectsMore() && !g.awaited && time.Now().Before(until) {
 		changed := make(chan struct{})
 		q.changed = changed
@@ -186,7 +186,7 @@ func (m *Map) BeginGrouped(ctx context.Context) (*Tx, error) {
 	}
 	tx, err := m.beginGrouped(ctx)
 	if err != nil {
-		m.writeLock <- struct{}{}
+		m.writeLock <- struct{}{} // release the write lock
 	}
 	return tx, err
 }
@@ -211,7 +211,7 @@ func (m *Map) beginGrouped(ctx context.Context) (*Tx, error) {
 			return nil, err
 		}
 		tx.grouped = state
-		state.version = tx.base.version + uint64(len(groups))
+		state.version = tx.base.version + uint64(len(groups)) // each pending group becomes one version
 		if len(groups) == 0 {
 			return tx, nil
 		}
@@ -244,7 +244,7 @@ func (m *Map) groupNeedsRefresh() bool {
 // buildOn makes the changes of the pending groups visible to the transaction. The groups must follow its base version.
 func (tx *Tx) buildOn(groups []*commitGroup) error {
 	last := groups[len(groups)-1]
-	if last.treeBase != tx.base {
+	if last.treeBase != tx.base { // the cached last.tree is built on another version: build it again
 		for _, g := range groups {
 			if err := applyChanges(tx.ctx, tx.tree, g.changes); err != nil {
 				return err
@@ -295,9 +295,9 @@ func (m *Map) UpdateGrouped(ctx context.Context, fn func(*Tx) error) error {
 	}
 }
 
-// Confirm waits until the starting state of a grouped transaction is confirmed, and checks that it was the newest.
-// BeginGrouped describes the errors. Call it before the transaction has an external effect, or after Rollback before
-// you reveal the reason. Other transactions always read a confirmed state, so for them it does nothing.
+// Confirm waits until the starting state of a grouped transaction is confirmed, and checks that this state was the newest.
+// BeginGrouped describes the errors. Call Confirm before the transaction has an external effect, or after Rollback before
+// you reveal the reason. A transaction that is not grouped always reads a confirmed state, so Confirm does nothing for it.
 func (tx *Tx) Confirm(ctx context.Context) error {
 	state := tx.grouped
 	if state == nil {
@@ -321,12 +321,13 @@ func (tx *Tx) Confirm(ctx context.Context) error {
 	if err := tx.m.refreshIfNeeded(Since(ctx, state.since), forReader); err != nil {
 		return err
 	}
-	now, err := tx.m.currentVersion()
+	current, err := tx.m.currentVersion()
 	if err != nil {
 		return err
 	}
 	// The starting state was the newest if it still is, or if this Map has committed the next group directly on top of it.
-	if now.version != state.version && !tx.m.queue.committedAfter(ctx, state.next, state.version) {
+	stillNewest := current.version == state.version
+	if !stillNewest && !tx.m.queue.committedAfter(ctx, state.next, state.version) {
 		return errLostRace
 	}
 	state.fresh = true
@@ -343,14 +344,15 @@ func (tx *Tx) leaveGroup() error {
 		return err
 	}
 	if state.dependsOn != nil {
-		base, done, err := tx.m.pinCurrent()
+		// The pending groups that the transaction built on are now committed. Redo its changes on the resulting version.
+		base, unpinNewBase, err := tx.m.pinCurrent()
 		if err != nil {
 			return err
 		}
 		unpinOldBase := tx.unpin // an iterator may still be reading the old base
 		tx.unpin = func() {
 			unpinOldBase()
-			done()
+			unpinNewBase()
 		}
 		if base.version != state.version {
 			return errLostRace
@@ -395,6 +397,7 @@ func (m *Map) enqueueTx(tx *Tx) *commitGroup {
 	if len(q.groups) == 0 {
 		go m.commitGroups()
 	}
+	// Add a group if none is open. A group that is being written accepts no more transactions.
 	if len(q.groups) == 0 || (len(q.groups) == 1 && q.writing) {
 		q.nextGroup().baseVersion = state.version
 		q.groups = append(q.groups, q.next)
@@ -420,13 +423,13 @@ func (m *Map) commitGroups() {
 	defer q.mu.Unlock()
 	for len(q.groups) > 0 {
 		group := q.groups[0]
-		ready := time.Now()
+		readyAt := time.Now()
 		q.lingerForWriters(group)
 		q.writing = true
 		group.began = Now()
 		q.mu.Unlock()
 
-		m.yieldIfBusy(ready)
+		m.yieldIfBusy(readyAt)
 		began := time.Now()
 		err := m.commitGroup(group)
 		q.last = finishedCommit(began)
@@ -439,9 +442,9 @@ func (m *Map) commitGroups() {
 // finishFirstGroup removes the group whose commit has returned err, and wakes its transactions. After a failure it also
 // aborts the group that builds on it. The caller holds q.mu.
 func (q *commitQueue) finishFirstGroup(err error) {
-	q.writers = 0
+	q.expectedWriters = 0
 	for _, g := range q.groups {
-		q.writers += g.count
+		q.expectedWriters += g.count
 	}
 	q.writing = false
 
@@ -463,13 +466,13 @@ func (q *commitQueue) finishFirstGroup(err error) {
 	q.groups = nil
 }
 
-// yieldIfBusy periodically lets other hosts commit, because they would always lose against back-to-back groups. ready is
+// yieldIfBusy periodically lets other hosts commit, because they would always lose against back-to-back groups. readyAt is
 // the time at which the next group was ready, before it lingered. Lingering is too short and irregular to count as a gap in
 // which other hosts can commit.
-func (m *Map) yieldIfBusy(ready time.Time) {
+func (m *Map) yieldIfBusy(readyAt time.Time) {
 	q := &m.queue
 	t := m.table()
-	if t != nil && q.last.leavesNoGap(ready) {
+	if t != nil && q.last.leavesNoGap(readyAt) {
 		if time.Since(q.yieldedAt) < yieldTime {
 			return
 		}

@@ -85,17 +85,18 @@ type headEntry struct {
 	lead    uint64 // the lead of the heads store's register when the entry was written; see leadOf
 }
 
-// leadOf returns the lead: the version number in the heads store's register, minus that store's own version number. The
-// lead changes only when a backup of the heads store is accepted. It then grows by more than the number of lost versions.
+// leadOf returns the lead: how far the version number in the register of the heads store is ahead of that store's own version
+// number. The lead changes only when a backup of the heads store is accepted. It then grows by more than the number of lost
+// versions.
 func leadOf(tx *Tx) uint64 { return tx.base.registered - tx.base.version }
 
-// nextEntry returns the entry for the next version. After the heads store was restored from a backup, it skips every number
-// that a lost version may have had, as a register does. Otherwise a lost version, or a transaction that began on one,
-// would be accepted as the next.
+// nextEntry returns the entry for the next version. After the heads store was restored from a backup, the new entry skips
+// every number that a lost version may have had, as a register does. If such a number were reused, the lost version, or a
+// transaction that began on it, would be accepted as the next.
 func (e headEntry) nextEntry(tx *Tx, digest [32]byte) headEntry {
 	lead := leadOf(tx)
-	leadChange := int64(lead - e.lead) // negative if a recovered cluster has lost entries
-	skipped := uint64(max(leadChange, -leadChange))
+	leadChange := int64(lead - e.lead)              // negative if a recovered cluster has lost entries
+	skipped := uint64(max(leadChange, -leadChange)) // the absolute value
 	return headEntry{state: entryActive, version: e.version + 1 + skipped, digest: digest, lead: lead}
 }
 
@@ -192,9 +193,10 @@ func (h *Heads) commitLocally(ctx context.Context, steps ...headStep) ([]error, 
 // table lock.
 func (h *Heads) commitSteps(ctx context.Context, steps []headStep) ([]error, error) {
 	outcomes := make([]error, len(steps))
-	busy := h.isBusy(steps[0].requestedAt)
+	busy := h.isBusy(steps[0].requestedAt) // the first step stands for the batch
 	for try := 0; ; try++ {
-		tx, refreshed, err := h.beginAttempt(ctx, try > 0, busy)
+		isRetry := try > 0
+		tx, refreshed, err := h.beginAttempt(ctx, isRetry, busy)
 		if err == nil {
 			began := time.Now()
 			err = tx.runAndCommit(ctx, func(tx *Tx) error { return h.applySteps(tx, steps, outcomes, refreshed) })
@@ -203,8 +205,8 @@ func (h *Heads) commitSteps(ctx context.Context, steps []headStep) ([]error, err
 		refused, isRefused := errors.AsType[*Refused](err)
 		switch {
 		case err == nil:
-			now, _ := h.store.currentVersion() // a store that has stopped still has a version
-			h.version = now.version
+			current, _ := h.store.currentVersion() // the error is ignored, because even a stopped store returns its version
+			h.version = current.version
 			return outcomes, nil
 		case errors.Is(err, errNeedsRefresh), errors.Is(err, errLostRace) && !refreshed:
 			// The cached state was outdated. The next attempt refreshes it.
@@ -274,16 +276,16 @@ func (h *Heads) applySteps(tx *Tx, steps []headStep, outcomes []error, refreshed
 func (h *Heads) isBusy(requestedAt time.Time) bool {
 	last := h.last
 	if !h.store.table().hasTableLock() {
-		// Without the lock, a busy host refreshes before each commit. Use a stricter threshold, so that a single caller
-		// does not count as busy.
+		// Without the lock, a busy host refreshes before each commit, so a single caller should not count as busy. leavesNoGap
+		// compares the pause before this step with last.took; a quarter of that time makes the test stricter.
 		last.took /= 4
 	}
 	return last.leavesNoGap(requestedAt)
 }
 
 // beginAttempt starts the transaction for one attempt. A busy host takes the table lock, refreshes, and retains the
-// lock, so that its next commits need no refresh. It retains the lock for as long as it has gone without seeing another
-// writer, up to maxLockRetention. If all hosts are writing, they therefore alternate commit by commit.
+// lock, so that its next commits need no refresh. The retention lasts as long as the time since this host last saw another
+// writer, up to maxLockRetention. If all hosts are writing, that time is short, so they alternate commit by commit.
 func (h *Heads) beginAttempt(ctx context.Context, isRetry, busy bool) (tx *Tx, refreshed bool, err error) {
 	m := h.store
 	if err := m.acquireWriteLock(ctx); err != nil {
@@ -307,7 +309,7 @@ func (h *Heads) beginAttempt(ctx context.Context, isRetry, busy bool) (tx *Tx, r
 		return nil, refreshed, err
 	}
 
-	if tx.base.version != h.version {
+	if tx.base.version != h.version { // another writer has committed since this host's last commit
 		h.version = tx.base.version
 		h.otherWriterAt = time.Now()
 	} else if busy && !lockRetained && m.table().hasTableLock() { // a retained lock is not extended
@@ -370,7 +372,7 @@ func (r *headsRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 	if err == nil && e.state == entryMigrating && e.supersedes(n, digest) {
 		return r.answerFromEntry(e) // a recovery has brought back an outdated value of ownRegister
 	}
-	if !errors.Is(err, ErrRemoved) {
+	if !errors.Is(err, ErrRemoved) { // ownRegister is still authoritative
 		r.lastReading.Store(&registerReading{e, n, digest})
 		return n, digest, err
 	}
@@ -382,7 +384,8 @@ func (r *headsRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 	return r.answerFromEntry(e.orUnmatchable())
 }
 
-// supersedes reports whether a register value is older than the entry, or is a different state with the same number.
+// supersedes reports whether e outdates the given register value: that value has a lower number, or the same number with
+// another digest.
 func (e headEntry) supersedes(version uint64, digest [32]byte) bool {
 	return version < e.version || (version == e.version && digest != e.digest)
 }
@@ -529,8 +532,8 @@ func (r *headsRegister) acceptanceRegister(newest *headEntry) Register {
 var spentDigest = sha256.Sum256([]byte("claviger/persist/spent/v1"))
 
 // applyAcceptance handles the error openErr of a failed Open. If the store was refused as outdated and signers have
-// accepted its state, it makes that state the newest. It reports whether the store should be opened again. Each
-// approval is used only once.
+// accepted its state, applyAcceptance records that state as the newest. reopen is true if the caller should try Open
+// again. Each approval is used only once.
 func (r *headsRegister) applyAcceptance(ctx context.Context, openErr error) (reopen bool, err error) {
 	rollback, ok := errors.AsType[*rollbackError](openErr)
 	newest := r.newest.Load()
@@ -547,11 +550,11 @@ func (r *headsRegister) applyAcceptance(ctx context.Context, openErr error) (reo
 	if err != nil {
 		return false, err
 	}
-	now, err := r.heads.lookupEntry(ctx, r.key)
+	currentEntry, err := r.heads.lookupEntry(ctx, r.key)
 	if err != nil {
 		return false, err
 	}
-	if now.orUnmatchable() != *newest { // another host has applied the approval meanwhile
+	if currentEntry.orUnmatchable() != *newest { // another host has applied the approval meanwhile
 		return true, nil
 	}
 	if n == 0 || digest != rollback.digest { // the signers have not accepted this state
@@ -561,7 +564,7 @@ func (r *headsRegister) applyAcceptance(ctx context.Context, openErr error) (reo
 	err = r.heads.store.Update(ctx, func(tx *Tx) error {
 		e, err := readEntry(tx, r.key)
 		if err != nil || e.orUnmatchable() != *newest {
-			return err
+			return err // err is nil if another host has applied the approval meanwhile
 		}
 		e = newest.nextEntry(tx, digest)
 		return tx.Put(r.key, e.encode())

@@ -16,7 +16,10 @@ import (
 // rollback register is the final authority: a version is pending until a host confirms it by writing its digest there.
 //
 // If a host fails to confirm its version, any host that finds the version confirms it. That is safe because the Table
-// accepted it, so no other version can have the same predecessor.
+// accepted the version, so no other one can have the same predecessor.
+//
+// A version v has two numbers: v.version in the Table, and v.registered in the register. Each commit adds one to both, but
+// they need not be equal, for example after a backup was accepted. regVersion and regDigest are the register's value.
 type tableBackend struct {
 	table      Table
 	name       string
@@ -26,7 +29,7 @@ type tableBackend struct {
 	readOnly   bool
 	closed     atomic.Bool
 	lostRaceAt atomic.Int64 // when this host last lost a commit race, in Unix nanoseconds
-	written    atomic.Int64 // total bytes of the pages that were sent to the Table
+	bytesSent  atomic.Int64 // total bytes of the pages that were sent to the Table
 	fullAt     atomic.Int64 // when the Table was last out of space, in Unix nanoseconds
 }
 
@@ -111,6 +114,7 @@ func (p tablePages) resolveMissingPage(ctx context.Context, id PageID) ([]byte, 
 		return nil, fmt.Errorf("persist: reading: %w", err)
 	}
 	firstHead := h.Sealed
+	// If no later version explains the missing page, a former primary may have answered. Ask the current primary.
 	if h.Version <= p.v.version && p.canVerifyPrimary() {
 		h, err = p.readPrimaryHead(ctx)
 		if err != nil {
@@ -151,10 +155,12 @@ type rowWriter struct {
 
 // Write implements tree.Writer.
 func (w *rowWriter) Write(content []byte) (tree.Ref, error) {
+	// Pad the content with zeros to a multiple of rowUnit. sealPage encrypts in place, and needs spare capacity for the tag.
 	size := (len(content) + rowUnit - 1) / rowUnit * rowUnit
-	page := append(make([]byte, 0, size+tagSize), content...)[:size]
+	buf := make([]byte, 0, size+tagSize)
+	page := append(buf, content...)[:size]
 	ref, err := w.seal.sealPage(page)
-	ref.Pages = uint16((size + pageSize - 1) / pageSize)
+	ref.Pages = uint16((size + pageSize - 1) / pageSize) // the size in units of pageSize, rounded up
 	w.rows = append(w.rows, Page{ID: ref.ID, Data: page})
 	return ref, err
 }
@@ -177,9 +183,9 @@ func (p *tableBackend) openHead(ctx context.Context, h Head) (*version, error) {
 	return v, nil
 }
 
-// writeVersion encrypts newHead, and commits it to the Table with its pages. The register has not confirmed the result,
-// unless version.confirmed is set. With ErrConflict, the version is returned too, so that the caller can check whether the
-// Table has stored it after all.
+// writeVersion encrypts newHead, and commits it to the Table with its pages. The caller must still confirm the returned
+// version in the register, unless its field confirmed is set. With ErrConflict, the version is returned too, so that the
+// caller can check whether the Table has stored it after all.
 func (p *tableBackend) writeVersion(
 	ctx context.Context, newHead *head, rows []Page, unused []PageID, jointCommits ...StoreCommit,
 ) (*version, error) {
@@ -192,16 +198,18 @@ func (p *tableBackend) writeVersion(
 	}
 	raw = slices.Concat(p.keys.header, raw)
 	for _, row := range rows {
-		p.written.Add(int64(len(row.Data)))
+		p.bytesSent.Add(int64(len(row.Data)))
 	}
 	err = p.sendCommit(ctx, v, &Commit{Head: Head{newHead.version, raw}, Pages: rows, Unused: unused}, jointCommits)
 	if err == nil || errors.Is(err, ErrConflict) {
 		return v, err
 	}
 	if errors.Is(err, ErrNoRoom) {
+		// Start the fullBackoff. The Table is untrusted and may have stored this commit anyway, so the check below still runs.
 		p.fullAt.Store(time.Now().UnixNano())
 	}
-	// The request or its reply was lost. Ask the Table whether it stored the version.
+
+	// After any error but a conflict, ErrNoRoom included, the outcome is unknown. Ask the Table whether it stored the version.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTimeout)
 	defer cancel()
 	stored, readErr := p.readDurableHead(ctx, newHead.version)
@@ -210,7 +218,7 @@ func (p *tableBackend) writeVersion(
 		return nil, fmt.Errorf("%w: %w", ErrOutcome, errors.Join(err, readErr))
 	case string(stored.Sealed) == string(raw):
 		return v, nil
-	case stored.Version != 0:
+	case stored.Version != 0: // the Table has another host's version under this number
 		return v, errLostRace
 	}
 	// The Table may still be processing the commit. If the version appears later, some host will confirm it.
@@ -277,6 +285,7 @@ func (m *Map) openInTable(ctx context.Context, opts *Options) error {
 		return fmt.Errorf("persist: opening: %w", err)
 	}
 	if h.Version == 0 && p.canVerifyPrimary() && !p.neverCreated(ctx) {
+		// The store seems to be missing, but a former primary may have answered.
 		h, err = p.readPrimaryHead(ctx)
 		if err != nil {
 			return err
@@ -293,7 +302,8 @@ func (m *Map) openInTable(ctx context.Context, opts *Options) error {
 	if _, err := p.openHead(ctx, h); errors.Is(err, ErrWrongKey) || isKeyFailure(err) {
 		return err
 	}
-	v, err := p.newestConfirmed(ctx, new(version), versionQuery{minVersion: 1, adopt: opts.AdoptRegister})
+	nothingSeen := new(version)
+	v, err := p.newestConfirmed(ctx, nothingSeen, versionQuery{minVersion: 1, adopt: opts.AdoptRegister})
 	if err != nil {
 		return err
 	}
@@ -333,13 +343,15 @@ func (p *tableBackend) newestConfirmed(ctx context.Context, lastSeen *version, w
 			}
 		}
 
-		// 2. Read the Table's newest version. A register that is unconfirmed after a recovery of its cluster needs a receipt (see
-		// Prover). It gets one only now, because the receipt of an earlier version could confirm it at too low a version.
+		// 2. Read the Table's newest version.
 		v, err = p.newestSince(ctx, lastSeen, regVersion, regDigest)
 		if err != nil {
 			return nil, err
 		}
 		if needsReceipt {
+			// The register is unconfirmed after a recovery of its cluster, and a receipt can confirm it; see Prover. Step 1
+			// presents none, because an older receipt could confirm the register at too low a version. Read the register
+			// again, and offer first the receipt that is stored in v, then the latest one that this host has received.
 			regVersion, regDigest, err = readRegister(ctx, p.register, v.receipt, receiptOf(p.register))
 			if err != nil {
 				return nil, noteIfUnchanged(err, v, regVersion, regDigest)
@@ -355,11 +367,15 @@ func (p *tableBackend) newestConfirmed(ctx context.Context, lastSeen *version, w
 		}
 
 		// 4. If other hosts commit faster than this one reads, the Table's newest version may never match the register
-		// value. Fetch the version that the register named.
+		// value. Fetch the version that the register named, by counting back from v. Versions start at 1, so the count
+		// must stay below v.version.
 		registerAdvanced := round > 0 && regVersion > previousRegVersion
-		if registerAdvanced && v.registered > regVersion && v.registered-regVersion < v.version {
-			ahead := v.registered - regVersion
-			found := p.registeredVersion(ctx, v.version-ahead, regVersion, regDigest)
+		tableIsAhead := v.registered > regVersion
+		canCountBack := tableIsAhead && v.registered-regVersion < v.version
+		if registerAdvanced && canCountBack {
+			commitsAhead := v.registered - regVersion
+			numberInTable := v.version - commitsAhead
+			found := p.registeredVersion(ctx, numberInTable, regVersion, regDigest)
 			if found != nil && found.version >= max(want.minVersion, lastSeen.version) {
 				return found, nil
 			}
@@ -377,9 +393,10 @@ func (p *tableBackend) newestConfirmed(ctx context.Context, lastSeen *version, w
 	return nil, p.refuseRollback(v, regVersion) // the register never caught up with the Table
 }
 
-// findByRegister tries to find the result of newestConfirmed without reading the Table's newest head. It returns lastSeen if
-// the register still holds that version. In the first round of a read-only caller, it fetches the later version that the
-// register names. Otherwise it returns nil.
+// findByRegister tries to find the result of newestConfirmed without reading the Table's newest head. It returns:
+//   - lastSeen, if the register still holds that version;
+//   - the later version that the register names, but only in the first round of a read-only caller;
+//   - nil, if neither is found.
 func (p *tableBackend) findByRegister(
 	ctx context.Context, lastSeen *version, want versionQuery, round int, regVersion uint64, regDigest [32]byte,
 ) *version {
@@ -389,13 +406,15 @@ func (p *tableBackend) findByRegister(
 	}
 	registerAdvanced := lastSeen.registered > 0 && regVersion > lastSeen.registered
 	if want.readOnly && round == 0 && registerAdvanced {
-		return p.registeredVersion(ctx, lastSeen.version+regVersion-lastSeen.registered, regVersion, regDigest)
+		commitsSinceLastSeen := regVersion - lastSeen.registered
+		numberInTable := lastSeen.version + commitsSinceLastSeen
+		return p.registeredVersion(ctx, numberInTable, regVersion, regDigest)
 	}
 	return nil
 }
 
-// registeredVersion reads the version with the given number, and returns it if it matches the register value. Otherwise
-// it returns nil.
+// registeredVersion reads the version that has the given number in the Table. It returns nil if the read fails, or if that
+// version does not match the register's value.
 func (p *tableBackend) registeredVersion(ctx context.Context, number, regVersion uint64, regDigest [32]byte) *version {
 	h, err := p.table.Head(ctx, p.name, number)
 	if err != nil {
@@ -438,9 +457,9 @@ func (p *tableBackend) newestSince(ctx context.Context, lastSeen *version, regVe
 	return v, nil
 }
 
-// reconcileWithRegister compares the Table's newest version with the register, and confirms it if it is pending. It
-// reports whether they now agree. False without an error means that the state has changed, and the caller must read
-// again.
+// reconcileWithRegister compares v, the Table's newest version, with the register. It confirms a pending v, and may adopt the
+// register for a store that has had none. agree is true if the caller can use v. If agree is false and err is nil, the
+// state has changed, and the caller must read again.
 func (p *tableBackend) reconcileWithRegister(ctx context.Context, v *version, regVersion uint64, regDigest [32]byte, adopt bool) (agree bool, err error) {
 	if p.register == nil {
 		return true, nil
@@ -453,7 +472,7 @@ func (p *tableBackend) reconcileWithRegister(ctx context.Context, v *version, re
 	case versionAhead:
 		return false, nil
 	case versionUnregistered:
-		mayAdopt := adopt || v.version <= 1
+		mayAdopt := adopt || v.version <= 1 // a store that has had no commit since its creation needs no permission
 		if p.readOnly || !mayAdopt {
 			return false, p.refuseRollback(v, regVersion)
 		}
@@ -480,12 +499,12 @@ func (p *tableBackend) confirmPending(ctx context.Context, v *version, regVersio
 	}
 	stored, err := p.openHead(ctx, h)
 	if err != nil || stored.digest != v.digest {
-		return false, nil
+		return false, nil // the durable head is not v: read again
 	}
 
 	err = advanceRegister(ctx, p.register, v.registered, v.digest)
 	if errors.Is(err, ErrConflict) {
-		return false, nil
+		return false, nil // the register has changed meanwhile: read again
 	}
 	return err == nil, err
 }
@@ -537,11 +556,11 @@ func (p *tableBackend) checkNotSuperseded(ctx context.Context, tx *Tx) error {
 			return err
 		}
 	}
-	now, err := tx.m.currentVersion()
+	current, err := tx.m.currentVersion()
 	if err != nil {
 		return err
 	}
-	if now.version > tx.base.version {
+	if current.version > tx.base.version {
 		p.lostRaceAt.Store(time.Now().UnixNano())
 		return errLostRace
 	}
@@ -557,9 +576,9 @@ func freedPageIDs(t *tree.Tree) []PageID {
 	return ids
 }
 
-// commitTree commits the changes in t as the version after v.
+// commitTree commits the changes in t as the version after base.
 func (p *tableBackend) commitTree(
-	ctx context.Context, v *version, next head, t *tree.Tree, jointCommits []StoreCommit,
+	ctx context.Context, base *version, next head, t *tree.Tree, jointCommits []StoreCommit,
 ) (*version, error) {
 	w := &rowWriter{seal: next.seal}
 	var err error
@@ -573,7 +592,7 @@ func (p *tableBackend) commitTree(
 	}
 	if errors.Is(err, ErrConflict) {
 		p.lostRaceAt.Store(time.Now().UnixNano())
-		return p.resolveTableConflict(ctx, v, written)
+		return p.resolveTableConflict(ctx, base, written)
 	}
 	if err != nil {
 		return nil, err
@@ -591,27 +610,28 @@ func (p *tableBackend) commitTree(
 	return written, nil
 }
 
-// resolveTableConflict finds out whether the attempted successor of v was committed although the Table reported a conflict.
-// A hostile Table could store the version anyway, and reveal it when the transaction is retried. The history that the
-// register confirms therefore decides.
-func (p *tableBackend) resolveTableConflict(ctx context.Context, v, attempted *version) (*version, error) {
+// resolveTableConflict finds out whether attempted, a successor of base, was committed although the Table reported a
+// conflict. A hostile Table could store the version anyway, and reveal it when the transaction is retried. The history that
+// the register confirms therefore decides. The result is the newest version if that history includes attempted, and
+// errLostRace if it does not.
+func (p *tableBackend) resolveTableConflict(ctx context.Context, base, attempted *version) (*version, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTimeout)
 	defer cancel()
-	now, err := p.newestConfirmed(ctx, v, versionQuery{minVersion: attempted.version})
+	newest, err := p.newestConfirmed(ctx, base, versionQuery{minVersion: attempted.version})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
 	}
-	if now.version < attempted.version {
+	if newest.version < attempted.version {
 		return nil, fmt.Errorf("%w: the database rejected version %d, but has no conflicting version", ErrOutcome, attempted.version)
 	}
-	included, err := p.historyIncludes(ctx, now, attempted)
+	included, err := p.historyIncludes(ctx, newest, attempted)
 	if err != nil {
 		return nil, err
 	}
 	if !included {
 		return nil, errLostRace
 	}
-	return now, nil
+	return newest, nil
 }
 
 // checkConfirmed checks that v, which the Table accepted, is part of the history that the register has confirmed. It
@@ -619,39 +639,39 @@ func (p *tableBackend) resolveTableConflict(ctx context.Context, v, attempted *v
 func (p *tableBackend) checkConfirmed(ctx context.Context, v *version) (*version, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTimeout)
 	defer cancel()
-	now, err := p.newestConfirmed(ctx, v, versionQuery{minVersion: v.version})
+	newest, err := p.newestConfirmed(ctx, v, versionQuery{minVersion: v.version})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
 	}
-	included, err := p.historyIncludes(ctx, now, v)
+	included, err := p.historyIncludes(ctx, newest, v)
 	if err != nil {
 		return nil, err
 	}
 	if !included {
 		return nil, fmt.Errorf("%w: the database accepted version %d, but now returns a history without it", ErrRolledBack, v.version)
 	}
-	return now, nil
+	return newest, nil
 }
 
 // historyIncludes reports whether v is part of the history that ends at tip. It follows the chain of digests backwards.
 func (p *tableBackend) historyIncludes(ctx context.Context, tip, v *version) (bool, error) {
-	at := tip
+	cursor := tip
 	for range maxHistoryDepth {
-		if at.version <= v.version {
-			return at.version == v.version && at.digest == v.digest, nil
+		if cursor.version <= v.version {
+			return cursor.version == v.version && cursor.digest == v.digest, nil
 		}
-		if at.version == v.version+1 {
-			return at.prev == v.digest, nil
+		if cursor.version == v.version+1 {
+			return cursor.prev == v.digest, nil
 		}
-		h, err := p.table.Head(ctx, p.name, at.version-1)
+		h, err := p.table.Head(ctx, p.name, cursor.version-1)
 		if err != nil {
 			return false, fmt.Errorf("%w: %w", ErrOutcome, err)
 		}
-		before, err := p.openHead(ctx, h)
-		if err != nil || before.digest != at.prev {
-			return false, fmt.Errorf("%w: version %d is no longer available", ErrOutcome, at.version-1)
+		predecessor, err := p.openHead(ctx, h)
+		if err != nil || predecessor.digest != cursor.prev {
+			return false, fmt.Errorf("%w: version %d is no longer available", ErrOutcome, cursor.version-1)
 		}
-		at = before
+		cursor = predecessor
 	}
 	return false, ErrOutcome
 }

@@ -80,15 +80,15 @@ func (o *Options) freshSealer(ctx context.Context) (s *sealer, err error) {
 // tryKeys calls fn with each live key version, newest first, until fn returns something other than ErrWrongKey. The search
 // is necessary because a store records its key version only after its first rotation.
 //
-// If the key service refuses one of the versions during the search, the search continues. The cluster must see a
-// request for the version that the store needs.
+// If the key service refuses one version during the search, the search continues with the others, because the cluster must
+// see a request for the version that the store needs.
 func (o *Options) tryKeys(ctx context.Context, fn func(secret.Key, uint64) error) error {
 	if o.Keys == nil {
 		return fn(o.Key, 0)
 	}
 	// Usually the newest known version is the right one, and no call to Ask is needed.
-	_, tried := o.Keys.Known()
-	err := withKey(ctx, o.Keys, tried, fn)
+	_, triedVersion := o.Keys.Known()
+	err := withKey(ctx, o.Keys, triedVersion, fn)
 	if !errors.Is(err, ErrWrongKey) && !isKeyFailure(err) {
 		return err
 	}
@@ -97,13 +97,13 @@ func (o *Options) tryKeys(ctx context.Context, fn func(secret.Key, uint64) error
 	if askErr != nil {
 		return askErr
 	}
-	if isKeyFailure(err) && tried >= oldest && tried <= newest {
-		return err
+	if isKeyFailure(err) && triedVersion >= oldest && triedVersion <= newest {
+		return err // that version is still live, so an outdated result of Known does not explain the failure
 	}
 
 	var firstKeyFailure error
 	for version := newest; version >= max(oldest, 1); version-- {
-		if version == tried {
+		if version == triedVersion {
 			continue
 		}
 		err := withKey(ctx, o.Keys, version, fn)
@@ -153,6 +153,7 @@ func readHeader(raw []byte, o *Options) (*storeKeys, error) {
 
 // deriveSealer derives the store's sealer for one key version, and caches it.
 func (k *storeKeys) deriveSealer(key secret.Key, version uint64) (*sealer, error) {
+	// The store id follows the magic in the header.
 	s, err := newSealer(key, version, k.name, [32]byte(k.header[len(magic):]))
 	if err != nil {
 		return nil, err
@@ -189,9 +190,10 @@ func (k *storeKeys) openHead(ctx context.Context, raw []byte) (*version, error) 
 	if !labelled && !s.madeHeader {
 		return nil, fmt.Errorf("%w: the header does not belong to store %q", ErrCorrupt, k.name)
 	}
-	// Without this check, the holder of an old key could label it as the newest version.
-	if labelled && s.version != 0 && s.version != label.version {
-		return nil, fmt.Errorf("%w: a head encrypted with key version %d claims version %d", ErrCorrupt, s.version, label.version)
+	// A label must name the real version of its key, or the holder of an old key could claim the newest version. A sealer
+	// from Options.Key has version 0, so there is nothing to compare.
+	if labelled && s.keyVersion != 0 && s.keyVersion != label.version {
+		return nil, fmt.Errorf("%w: a head encrypted with key version %d claims version %d", ErrCorrupt, s.keyVersion, label.version)
 	}
 	return s.openHead(raw)
 }
@@ -235,7 +237,7 @@ func (k *storeKeys) fetchKey(ctx context.Context, label keyLabel) error {
 	case label.version > newest:
 		return fmt.Errorf("%w: it needs version %d, and the newest is %d, so %w: rotate the keys again with 'claviger key rotate'",
 			ErrWrongKey, label.version, newest, ErrLostRotation)
-	case keyErr != nil:
+	case keyErr != nil: // the version is live, and the direct request above has already failed
 		return keyErr
 	}
 	return withKey(ctx, k.versions, label.version, useIfMatching)
@@ -249,7 +251,7 @@ func (k *storeKeys) sealerForCommit(ctx context.Context, s *sealer) (next *seale
 	}
 	_, newest := k.versions.Known()
 	// A head has room for only maxOlderKeys keys. If it is full, the store keeps its key until Rekey has emptied the list.
-	if newest <= s.version || len(s.older) == maxOlderKeys {
+	if newest <= s.keyVersion || len(s.older) == maxOlderKeys {
 		return s, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
@@ -265,14 +267,14 @@ func (k *storeKeys) sealerForCommit(ctx context.Context, s *sealer) (next *seale
 	return next, err
 }
 
-// mayFollow reports whether the unconfirmed version v may be confirmed. That is the case if its writer could decrypt the
-// previous head, which the host supplies, or if it uses the newest key version. A revoked build still has its old key.
-// Without this check, it could forge the next version of a store that has rotated to a newer key.
+// mayFollow reports whether the unconfirmed version v may be confirmed. That is the case if v's writer could decrypt the
+// previous head, which the host supplies, or if v uses the newest key version. The check is needed because a revoked build
+// still has its old key, with which it could forge the next version of a store that has rotated to a newer key.
 //
 // The first version after a format conversion or a migration to a Table has no preceding head. It is accepted only
 // under the newest key.
 func (k *storeKeys) mayFollow(ctx context.Context, v *version, previousHead []byte) (bool, error) {
-	if k.versions == nil || v.registered == 1 {
+	if k.versions == nil || v.registered == 1 { // the key never rotates, or v is the first version in the register
 		return true, nil
 	}
 	if digestOf(previousHead) == v.prev && v.seal.canOpenHead(previousHead) {
@@ -282,5 +284,5 @@ func (k *storeKeys) mayFollow(ctx context.Context, v *version, previousHead []by
 	if err != nil {
 		return false, err
 	}
-	return v.seal.version >= newest, nil
+	return v.seal.keyVersion >= newest, nil
 }

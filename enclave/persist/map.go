@@ -19,7 +19,7 @@ type Map struct {
 	limits   Limits
 	cache    *tree.Cache
 	readOnly bool
-	stopped  func(error)                  // Options.Stopped; may be nil
+	stopped  func(error)                  // Options.Stopped, which markFailed calls; may be nil
 	unlock   func() error                 // releases the file lock; nil for a store that was opened in a Table
 	group    *Group                       // may be nil
 	files    *fileBackend                 // nil for a store that was opened in a Table
@@ -50,8 +50,8 @@ func Create(ctx context.Context, opts Options) (*Map, error) {
 	if err := m.createStore(ctx, &opts); err != nil {
 		return nil, errors.Join(err, m.releaseResources())
 	}
-	const created = true
-	m.group.addMap(m, created)
+	const newlyCreated = true
+	m.group.addMap(m, newlyCreated)
 	return m, nil
 }
 
@@ -97,12 +97,12 @@ func Open(ctx context.Context, opts Options) (*Map, error) {
 		}
 	}
 	if err != nil {
-		const clean = false
-		m.group.removeMap(m, clean)
+		const notClean = false
+		m.group.removeMap(m, notClean)
 		return nil, errors.Join(withAcceptAdvice(m.register, err), m.releaseResources())
 	}
-	const created = false
-	m.group.addMap(m, created)
+	const notNewlyCreated = false
+	m.group.addMap(m, notNewlyCreated)
 	return m, nil
 }
 
@@ -132,7 +132,7 @@ func lockStore(ctx context.Context, opts *Options) (*Map, error) {
 		writeLock: make(chan struct{}, 1),
 		readers:   map[uint64]int{},
 	}
-	m.writeLock <- struct{}{}
+	m.writeLock <- struct{}{} // the lock starts out free
 	m.refreshes.Do = m.refreshBatch
 	m.refreshes.Most = maxRefreshBatch // transactions per refresh
 	m.refreshes.Width = maxConcurrentRefreshes
@@ -187,6 +187,7 @@ func (m *Map) openStore(ctx context.Context, opts *Options) (err error) {
 	}
 	err = m.openFile(ctx, opts)
 	if errors.Is(err, ErrNotFound) && m.register != nil {
+		// The files are missing. If the register was ever used, the store did exist, so this is a rollback.
 		n, _, readErr := readRegister(ctx, m.register)
 		if readErr != nil {
 			return readErr
@@ -210,7 +211,7 @@ func (m *Map) Commits() uint64 { return m.commits.Load() }
 // Written counts the bytes of the pages that this Map has sent to its Table. Replaced pages stay there for some minutes.
 func (m *Map) Written() int64 {
 	if t := m.table(); t != nil {
-		return t.written.Load()
+		return t.bytesSent.Load()
 	}
 	return 0
 }
@@ -225,15 +226,16 @@ func (m *Map) Close() error {
 	m.mu.Lock()
 	previousErr := m.stopErr
 	m.stopErr = ErrClosed
-	now := m.current
+	newest := m.current
 	m.mu.Unlock()
 	if errors.Is(previousErr, ErrClosed) {
 		return nil
 	}
-	if previousErr == nil && now.inFile() && !m.readOnly {
-		m.files.writeCloseMarker(now)
+	if previousErr == nil && newest.inFile() && !m.readOnly {
+		m.files.writeCloseMarker(newest)
 	}
-	m.group.removeMap(m, previousErr == nil)
+	clean := previousErr == nil
+	m.group.removeMap(m, clean)
 	return m.releaseResources()
 }
 
@@ -251,7 +253,7 @@ func (m *Map) markFailed(err error) error {
 	return err
 }
 
-// currentVersion returns the newest confirmed state.
+// currentVersion returns the newest confirmed state. If the Map has stopped, it returns the reason together with that state.
 func (m *Map) currentVersion() (*version, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

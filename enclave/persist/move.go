@@ -61,9 +61,9 @@ func (m *Map) moveTo(ctx context.Context, key secret.Key, to Table, onMigrated f
 	if err != nil {
 		return err
 	}
-	seal.version = cmp.Or(seal.version, tx.base.seal.version)
-	seal.first = tx.base.seal.first
-	seal.labelled = seal.first != seal.version
+	seal.keyVersion = cmp.Or(seal.keyVersion, tx.base.seal.keyVersion)
+	seal.firstKeyVersion = tx.base.seal.firstKeyVersion
+	seal.labelled = seal.firstKeyVersion != seal.keyVersion
 	p := &tableBackend{table: to, name: m.name, keys: newStoreKeys(seal, m.keys.versions), cache: m.cache, register: m.register}
 
 	// Every version of the copy records that the store has a register. Otherwise the host could present a partial copy to

@@ -168,8 +168,8 @@ func chunkLoader(bitmap *tree.Tree) space.Load {
 
 // undoFailedCommit restores p's state after a commit that failed without leaving a head on disk.
 func (p *fileBackend) undoFailedCommit(v *version) error {
-	// Pages that earlier commits freed must stay unavailable for reuse ("held"), because readers may need them. That does
-	// not apply to the pages that the failed commit freed.
+	// Pages that earlier commits freed must stay unavailable for reuse ("held"), because readers may need them. The pages that
+	// the failed commit freed are still in use by v, so drop them from the end of the list.
 	held := p.space.Held()
 	for len(held) > 0 && held[len(held)-1].Version > v.version {
 		held = held[:len(held)-1]
@@ -197,15 +197,15 @@ func (w *pageWriter) allocatePages(content []byte) (at, pages uint64, err error)
 	pages = uint64(len(content)+pageSize-1) / pageSize
 	if w.reserved.Pages < pages {
 		w.releaseReserved()
-		more := pages
+		toReserve := pages
 		if tree.IsInner(content) {
-			more += tree.MaxNodePages
+			toReserve += tree.MaxNodePages
 		}
-		w.reserved.At, err = w.p.space.Take(more)
+		w.reserved.At, err = w.p.space.Take(toReserve)
 		if err != nil {
 			return 0, 0, err
 		}
-		w.reserved.Pages = more
+		w.reserved.Pages = toReserve
 	}
 	at = w.reserved.At
 	w.reserved = space.Run{At: at + pages, Pages: w.reserved.Pages - pages}
@@ -388,7 +388,8 @@ func (p *fileBackend) ensureReserve(used uint64) error {
 	if p.allocated >= need {
 		return nil
 	}
-	n := min(need-p.allocated, reserveSize(used))
+	n := min(need-p.allocated, reserveSize(used)) // the missing pages, but no more than the reserve
+	// Writing zeros to the last n of the needed pages makes the file system allocate them.
 	return p.writeAt(make([]byte, n*pageSize), need-n)
 }
 
@@ -470,14 +471,16 @@ func (p *fileBackend) makeDurable(v *version) error {
 	return nil
 }
 
-// reclaimPages allows the reuse of pages that only versions before the given one use, and may shrink the file. Those
-// versions must have no readers.
+// reclaimPages allows the reuse of the pages that only versions before the given one use, and may shrink the file. Those
+// earlier versions must have no readers.
 func (p *fileBackend) reclaimPages(version uint64) {
 	p.space.Release(version)
 	end := p.space.Trim()
 
 	// Truncate the file only if that saves many pages, both in absolute terms and relative to its size.
-	if p.size <= end+slackPages/4 || p.size <= end+end/8 {
+	savesFewPages := p.size <= end+slackPages/4
+	savesSmallShare := p.size <= end+end/8
+	if savesFewPages || savesSmallShare {
 		return
 	}
 	defer p.lockIfSerial()()
@@ -492,7 +495,7 @@ func (p *fileBackend) reclaimPages(version uint64) {
 // compactIfSparse moves a few pages from the end of a sparse file towards its start. Errors are ignored: an unreadable page
 // stays in place, and the transaction that needs it gets the error.
 func (p *fileBackend) compactIfSparse(ctx context.Context, v *version, t *tree.Tree) {
-	if v.alloc.end <= 2*v.alloc.used+slackPages {
+	if v.alloc.end <= 2*v.alloc.used+slackPages { // the file is not sparse; see slackPages
 		p.compactFrom = nil
 		return
 	}
@@ -502,12 +505,12 @@ func (p *fileBackend) compactIfSparse(ctx context.Context, v *version, t *tree.T
 // compactPages looks for pages that lie well beyond the size that the file needs, and marks them for rewriting. It starts
 // at the given key, visits about budget pages, and returns the key at which to continue, or nil at the end.
 func (p *fileBackend) compactPages(ctx context.Context, v *version, t *tree.Tree, from []byte, budget int) (next []byte, err error) {
-	limit := v.alloc.used + v.alloc.used/8 + slackPages/8
+	limit := v.alloc.used + v.alloc.used/8 + slackPages/8 // the pages in use, plus a relative and a fixed margin
 	return p.rewritePages(ctx, t, from, budget, func(r *tree.Ref) bool { return r.At+uint64(r.Pages) > limit })
 }
 
-// rewritePages marks the pages of t that shouldMove selects for rewriting, as tree.Tree.Move does. When that has reached
-// the last key, it also marks the selected pages of the whole bitmap.
+// rewritePages marks the pages of t that shouldMove selects for rewriting, as tree.Tree.Move does. Once the walk over t has
+// reached the last key, it also marks the selected pages of the whole bitmap.
 func (p *fileBackend) rewritePages(
 	ctx context.Context, t *tree.Tree, from []byte, budget int, shouldMove func(*tree.Ref) bool,
 ) (next []byte, err error) {
@@ -556,6 +559,7 @@ func (p *fileBackend) readCloseMarker(seal *sealer) closeMarker {
 		return closeMarker{}
 	}
 	rest := plain[receiptOffset:]
+	// The size of the receipt is in the four bytes before it. rest also includes the record's padding.
 	receiptSize := min(int(binary.BigEndian.Uint32(plain[receiptOffset-4:])), len(rest))
 	return closeMarker{version: version, digest: [32]byte(plain), receipt: rest[:receiptSize]}
 }

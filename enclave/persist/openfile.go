@@ -20,11 +20,13 @@ func (m *Map) createFile(ctx context.Context, opts *Options) error {
 	if err != nil {
 		return errors.Join(err, closeAll(files))
 	}
-	secondSize, err := sizeOf(files[1])
+	mainFile := files[0]
+	v1File := files[1] // only the v1 format uses a second file
+	v1Size, err := sizeOf(v1File)
 	if err := errors.Join(err, closeAll(files)); err != nil {
 		return err
 	}
-	if files[0] != nil || secondSize > 0 {
+	if mainFile != nil || v1Size > 0 {
 		return ErrExists
 	}
 
@@ -89,7 +91,7 @@ func (p *fileBackend) writeFirstVersion(first head, fill func(*tree.Tree) error)
 	if err := fill(t); err != nil {
 		return nil, err
 	}
-	before := new(version)
+	before := new(version) // a stand-in for the predecessor, which uses only the reserved pages
 	before.alloc.used = reservedPages
 	raw, v, err := p.writePages(context.Background(), before, first, t)
 	if err != nil {
@@ -167,27 +169,28 @@ func (m *Map) openPages(ctx context.Context, opts *Options, f File, header []byt
 		return err
 	}
 
-	// A clean Close wrote the marker under the key of the newest head. If the marker names a version later than v, that
-	// version was complete, so its damage is not the result of a crash.
-	closed := m.files.readCloseMarker(cmp.Or(lost, v).seal)
-	if closed.version > v.version {
+	// A clean Close wrote the marker under the key of the newest head: that of the lost version if there is one, or else that
+	// of v. A marker that names a version later than v proves that the later version was complete, so a crash cannot explain
+	// its damage.
+	marker := m.files.readCloseMarker(cmp.Or(lost, v).seal)
+	if marker.version > v.version {
 		return fmt.Errorf("%w: its newest version does not authenticate", ErrCorrupt)
 	}
 	if err := m.files.resetTo(v); err != nil {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	m.group.repinOnReopen(m, v)
-	return m.reconcileWithRegister(ctx, opts, v, lost, &closed)
+	return m.reconcileWithRegister(ctx, opts, v, lost, &marker)
 }
 
 // newestIntactVersion returns v, the newest complete version in the file. If a crash left a later version incomplete, that
-// one is the second result. Such a lost version was never acknowledged.
+// one is returned as lost. Such a version was never acknowledged.
 func (p *fileBackend) newestIntactVersion(ctx context.Context, keys *storeKeys) (v, lost *version, err error) {
 	heads, err := p.sealedHeads()
 	if err != nil {
 		return nil, nil, err
 	}
-	var refused error
+	var refusal error // the error to return if no head is usable
 	// The older head is opened only if the newer one is unusable, because its key may be retired.
 	for _, raw := range heads {
 		h, err := keys.openHead(ctx, raw)
@@ -203,14 +206,14 @@ func (p *fileBackend) newestIntactVersion(ctx context.Context, keys *storeKeys) 
 		_, labelled := labelOf(raw)
 		switch {
 		case errors.Is(err, ErrWrongKey) && !labelled: // the key may be wrong, but a torn head can also look unlabelled
-			refused = err
+			refusal = err
 		case !errors.Is(err, ErrCorrupt):
 			return nil, nil, err
-		case refused == nil:
-			refused = fmt.Errorf("it has no intact version: %w", err)
+		case refusal == nil:
+			refusal = fmt.Errorf("it has no intact version: %w", err)
 		}
 	}
-	return nil, nil, cmp.Or(refused, fmt.Errorf("%w: it has no intact version", ErrCorrupt))
+	return nil, nil, cmp.Or(refusal, fmt.Errorf("%w: it has no intact version", ErrCorrupt))
 }
 
 // sealedHeads reads the candidate heads without authenticating them, and puts the one that claims to be newer first.
@@ -219,7 +222,7 @@ func (p *fileBackend) sealedHeads() (heads [][]byte, err error) {
 		_, rest := splitLabel(raw)
 		return binary.BigEndian.Uint64(rest)
 	}
-	for page := uint64(1); page <= 2; page++ {
+	for page := uint64(1); page <= 2; page++ { // the two head pages; see headPage
 		raw := make([]byte, pageSize)
 		err := p.readAt(raw, page)
 		if errors.Is(err, ErrCorrupt) { // the file is truncated
@@ -273,11 +276,11 @@ func (p *fileBackend) checkIntact(ctx context.Context, v *version) error {
 	return nil
 }
 
-// reconcileWithRegister compares the file's newest version with the rollback register, and refuses a rollback. The file may
-// be exactly one version ahead. That pending version was written, but never recorded in the register or acknowledged, so it
-// is confirmed now.
-func (m *Map) reconcileWithRegister(ctx context.Context, opts *Options, v, lost *version, closed *closeMarker) error {
-	status, regVersion, err := m.checkFreshness(ctx, v, lost, closed)
+// reconcileWithRegister compares v, the file's newest intact version, with the rollback register, and refuses a rollback. The
+// file may be exactly one version ahead. That pending version was written, but never recorded in the register or
+// acknowledged, so it is confirmed now. For lost, see newestIntactVersion.
+func (m *Map) reconcileWithRegister(ctx context.Context, opts *Options, v, lost *version, marker *closeMarker) error {
+	status, regVersion, err := m.checkFreshness(ctx, v, lost, marker)
 	if err != nil {
 		return err
 	}
@@ -292,7 +295,7 @@ func (m *Map) reconcileWithRegister(ctx context.Context, opts *Options, v, lost 
 	}
 
 	// The close marker and the register are both written after an fsync, so either proves that v is durable.
-	closedCleanly := closed.digest == v.digest
+	closedCleanly := marker.digest == v.digest
 	inRegister := m.register != nil && status == versionCurrent
 	if !closedCleanly && !inRegister {
 		if err := m.files.makeDurable(v); err != nil {
@@ -318,13 +321,13 @@ func (m *Map) reconcileWithRegister(ctx context.Context, opts *Options, v, lost 
 }
 
 // checkFreshness compares v with the register, if there is one. It also returns the register's version.
-func (m *Map) checkFreshness(ctx context.Context, v, lost *version, closed *closeMarker) (f freshness, regVersion uint64, err error) {
+func (m *Map) checkFreshness(ctx context.Context, v, lost *version, marker *closeMarker) (f freshness, regVersion uint64, err error) {
 	if m.register == nil {
 		return versionCurrent, 0, nil
 	}
 	receipts := [][]byte{v.receipt}
-	if closed.digest == v.digest {
-		receipts = [][]byte{closed.receipt, v.receipt}
+	if marker.digest == v.digest {
+		receipts = [][]byte{marker.receipt, v.receipt}
 	}
 	if m.readOnly { // presenting a receipt could change the register
 		receipts = nil
@@ -342,8 +345,8 @@ func (m *Map) checkFreshness(ctx context.Context, v, lost *version, closed *clos
 		return f, regVersion, nil
 	}
 
-	// Check that the pending version was not forged with an old key. The previous head is on the page that the next one
-	// will use.
+	// Check that the pending version was not forged with an old key. Heads alternate between two pages, so the head of v's
+	// predecessor is on the page that v's successor will use.
 	previousHead := make([]byte, pageSize)
 	if err := m.files.readAt(previousHead, headPage(v.version+1)); err != nil && !errors.Is(err, ErrCorrupt) {
 		return versionStale, regVersion, err

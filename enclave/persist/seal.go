@@ -26,15 +26,15 @@ type sealer struct {
 	header     []byte // the store's header, authenticated with its first key
 	madeHeader bool   // this sealer's key is that first key, and the header's tag is valid
 
-	keyID   keyID
-	version uint64 // key version; 0 if the caller's key has no versions
+	keyID      keyID
+	keyVersion uint64 // 0 if the caller's key has no versions
 	pageKey
 
 	// Each key rotation starts a new era. After the first one, heads carry a keyLabel and the following fields.
-	labelled bool
-	first    uint64    // the key version that the store was created with
-	era      uint8     // stored in the reference to each page that is encrypted with this key
-	older    []pageKey // keys of earlier eras, newest first, while pages of those eras remain
+	labelled        bool
+	firstKeyVersion uint64    // the key version that the store was created with
+	era             uint8     // stored in the reference to each page that is encrypted with this key
+	older           []pageKey // keys of earlier eras, newest first, while pages of those eras remain
 }
 
 // keyID distinguishes a wrong key from corrupt data.
@@ -65,7 +65,7 @@ const (
 
 // newSealer derives a sealer from key, with the header that a store has if it is created with this key.
 func newSealer(key secret.Key, version uint64, name string, storeID [32]byte) (*sealer, error) {
-	s := &sealer{name: name, storeID: storeID, madeHeader: true, version: version, first: version}
+	s := &sealer{name: name, storeID: storeID, madeHeader: true, keyVersion: version, firstKeyVersion: version}
 	derive := func(label string, size int) ([]byte, error) {
 		k, err := key.Derive(label+"/"+hex.EncodeToString(storeID[:]), size)
 		if err != nil {
@@ -74,7 +74,7 @@ func newSealer(key secret.Key, version uint64, name string, storeID [32]byte) (*
 		defer k.Destroy()
 		return k.Reveal(), nil
 	}
-	data, err := derive("claviger/persist/pages/v2", chacha20poly1305.KeySize)
+	pageKeyBytes, err := derive("claviger/persist/pages/v2", chacha20poly1305.KeySize)
 	if err != nil {
 		return nil, err
 	}
@@ -83,16 +83,16 @@ func newSealer(key secret.Key, version uint64, name string, storeID [32]byte) (*
 		return nil, err
 	}
 	s.keyID = keyID(id)
-	mac, err := derive("claviger/persist/header/v2", sha256.Size)
+	macKey, err := derive("claviger/persist/header/v2", sha256.Size)
 	if err != nil {
 		return nil, err
 	}
-	defer clear(mac)
+	defer clear(macKey)
 	s.header = slices.Concat([]byte(magic), s.storeID[:], s.keyID[:])
-	m := hmac.New(sha256.New, mac)
-	m.Write(framing.Fields("claviger/persist/header/v2", []byte(s.name), s.header))
-	s.header = slices.Clip(m.Sum(s.header))
-	s.pageKey, err = newPageKey(data)
+	mac := hmac.New(sha256.New, macKey)
+	mac.Write(framing.Fields("claviger/persist/header/v2", []byte(s.name), s.header))
+	s.header = slices.Clip(mac.Sum(s.header)) // append the HMAC; without spare capacity, later appends to the header copy it
+	s.pageKey, err = newPageKey(pageKeyBytes)
 	return s, err
 }
 
@@ -109,7 +109,7 @@ func freshSealer(key secret.Key, version uint64, name string) (*sealer, error) {
 func (s *sealer) rotatedFrom(old *sealer) *sealer {
 	next := *s
 	next.labelled = true
-	next.first = old.first
+	next.firstKeyVersion = old.firstKeyVersion
 	next.era = (old.era + 1) % tree.Eras
 	next.older = append([]pageKey{old.pageKey}, old.older...)
 	return &next
@@ -151,13 +151,13 @@ func cloneWithTagSpace(page []byte) []byte {
 
 // openPage decrypts a page in place. The slice must have spare capacity for the tag.
 func (s *sealer) openPage(r *tree.Ref, sealed []byte) ([]byte, error) {
-	erasAgo := int((s.era - r.Era) % tree.Eras)
+	erasAgo := int((s.era - r.Era) % tree.Eras) // era numbers wrap around
 	if erasAgo > len(s.older) {
 		return nil, fmt.Errorf("%w: a page is encrypted with a key that the store does not have", ErrCorrupt)
 	}
 	aead := s.aead
 	if erasAgo > 0 {
-		aead = s.older[erasAgo-1].aead
+		aead = s.older[erasAgo-1].aead // older[0] is the key of the previous era
 	}
 	page, err := aead.Open(sealed[:0], pageNonce(r), append(sealed, r.Tag[:]...), nil)
 	if err != nil {
@@ -200,11 +200,11 @@ func splitLabel(raw []byte) (label, rest []byte) {
 func (s *sealer) sealRecord(purpose string, version uint64, plain []byte, unit int) ([]byte, error) {
 	var label []byte
 	if s.labelled {
-		label = binary.BigEndian.AppendUint64([]byte(labelMagic), s.version)
+		label = binary.BigEndian.AppendUint64([]byte(labelMagic), s.keyVersion)
 		label = append(label, s.keyID[:]...)
 	}
 	prefixSize := len(label) + recordPrefixSize
-	size := (prefixSize + len(plain) + tagSize + unit - 1) / unit * unit
+	size := (prefixSize + len(plain) + tagSize + unit - 1) / unit * unit // rounded up to a multiple of unit
 
 	b := append(make([]byte, 0, size), label...)
 	b = binary.BigEndian.AppendUint64(b, version)
@@ -212,7 +212,8 @@ func (s *sealer) sealRecord(purpose string, version uint64, plain []byte, unit i
 	if _, err := rand.Read(nonce); err != nil {
 		return nil, err
 	}
-	text := append(plain, make([]byte, size-prefixSize-len(plain)-tagSize)...)
+	padding := size - prefixSize - len(plain) - tagSize
+	text := append(plain, make([]byte, padding)...)
 	return s.aead.Seal(b[:prefixSize], nonce, text, s.associatedData(purpose, version, label)), nil
 }
 
@@ -237,7 +238,8 @@ func (s *sealer) openRecordWith(aead cipher.AEAD, purpose string, raw []byte) (v
 		return 0, nil, fmt.Errorf("%w: a head is truncated", ErrCorrupt)
 	}
 	version = binary.BigEndian.Uint64(raw)
-	plain, err = aead.Open(nil, raw[8:recordPrefixSize], raw[recordPrefixSize:], s.associatedData(purpose, version, label))
+	nonce := raw[8:recordPrefixSize] // it follows the version
+	plain, err = aead.Open(nil, nonce, raw[recordPrefixSize:], s.associatedData(purpose, version, label))
 	if err != nil {
 		return 0, nil, fmt.Errorf("%w: a head does not authenticate", ErrCorrupt)
 	}
@@ -257,7 +259,7 @@ func (s *sealer) appendKeys(b []byte) []byte {
 	if !s.labelled {
 		return b
 	}
-	b = binary.BigEndian.AppendUint64(b, s.first)
+	b = binary.BigEndian.AppendUint64(b, s.firstKeyVersion)
 	b = append(b, s.era, byte(len(s.older)))
 	for _, k := range s.older {
 		b = append(b, k.raw...)
@@ -281,8 +283,8 @@ func (s *sealer) readKeys(label keyLabel, b []byte) (withKeys *sealer, rest []by
 
 	next := *s
 	next.labelled = true
-	next.version = label.version
-	next.first = binary.BigEndian.Uint64(b)
+	next.keyVersion = label.version
+	next.firstKeyVersion = binary.BigEndian.Uint64(b)
 	next.era = era
 	next.older = nil
 	for raw := range slices.Chunk(b[fixedSize:end], chacha20poly1305.KeySize) {

@@ -49,7 +49,7 @@ type pinnedState struct {
 }
 
 // Moment pins the current states of the open stores. No commit begins while it runs. A commit that is already in progress
-// may or may not be included. A commit that begins after that one has finished is never included.
+// may or may not be included. A commit that begins later is never included.
 func (g *Group) Moment() (*Moment, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -119,8 +119,8 @@ func (mo *Moment) pinStore(m *Map) {
 	mo.pinned[m.name] = pinned
 }
 
-// removeMap removes a Map that is closing. Its pinned pages stay pinned, even if the store is reopened. clean is false
-// if the Map has failed. The caller holds the write lock.
+// removeMap removes a Map that is closing. The pages that the Moment has pinned stay pinned, even if the store is reopened.
+// clean is false if the Map has failed. The caller holds the write lock.
 func (g *Group) removeMap(m *Map, clean bool) {
 	if g == nil {
 		return
@@ -137,12 +137,12 @@ func (g *Group) removeMap(m *Map, clean bool) {
 	}
 	pinned.owner = nil
 	m.mu.Lock()
-	now := m.current
+	newest := m.current
 	m.mu.Unlock()
 	switch {
-	case now == nil: // the Map failed to open, and has written nothing
+	case newest == nil: // the Map failed to open, and has written nothing
 	case clean:
-		pinned.closedDigest = now.digest
+		pinned.closedDigest = newest.digest
 		pinned.held = slices.Clone(m.files.space.Held())
 	default:
 		pinned.err = fmt.Errorf("%w: it failed while it was being copied; try again", ErrFailed)
@@ -242,27 +242,27 @@ func (mo *Moment) Copy(ctx context.Context, files Files, name string, to io.Writ
 		err = pinned.err
 	}
 	mo.unpinStore(name)
-	return Copied{Registered: pinned.v.registered, Digest: pinned.v.digest, KeyVersion: pinned.v.seal.version}, err
+	return Copied{Registered: pinned.v.registered, Digest: pinned.v.digest, KeyVersion: pinned.v.seal.keyVersion}, err
 }
 
 // writeCopy writes the size of the file in pages, then each page of the pinned state as a run, and finally an empty run.
-func (k *pinnedState) writeCopy(ctx context.Context, files Files, name string, to io.Writer) error {
+func (pinned *pinnedState) writeCopy(ctx context.Context, files Files, name string, to io.Writer) error {
 	opts := Options{Name: name}
 	f, err := files.Open(opts.fileName(0))
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	c := &copier{fileBackend: fileBackend{file: f, seal: k.v.seal}, to: to}
-	if _, err := to.Write(binary.BigEndian.AppendUint64(nil, k.v.alloc.end)); err != nil {
+	c := &copier{fileBackend: fileBackend{file: f, seal: pinned.v.seal}, to: to}
+	if _, err := to.Write(binary.BigEndian.AppendUint64(nil, pinned.v.alloc.end)); err != nil {
 		return err
 	}
-	headerPage := append(k.v.seal.header, make([]byte, pageSize-headerSize)...)
-	if err := errors.Join(c.writeRun(0, headerPage), c.writeRun(headPage(k.v.version), k.head)); err != nil {
+	headerPage := append(pinned.v.seal.header, make([]byte, pageSize-headerSize)...)
+	if err := errors.Join(c.writeRun(0, headerPage), c.writeRun(headPage(pinned.v.version), pinned.head)); err != nil {
 		return err
 	}
 	// Walking the trees copies them, because c writes every page that it reads.
-	for _, root := range []tree.Ref{k.v.root, k.v.alloc.bitmap} {
+	for _, root := range []tree.Ref{pinned.v.root, pinned.v.alloc.bitmap} {
 		_, err := tree.Open(c, nil, root).Walk(ctx, func(*tree.Ref) bool { return true })
 		if errors.Is(err, tree.ErrNode) {
 			err = fmt.Errorf("%w: %w", ErrCorrupt, err)
@@ -271,7 +271,7 @@ func (k *pinnedState) writeCopy(ctx context.Context, files Files, name string, t
 			return err
 		}
 	}
-	return c.writeRun(0, nil)
+	return c.writeRun(0, nil) // the empty run that ends the copy
 }
 
 // copier reads the pages of a store, and writes each page that it reads to the copy.
@@ -343,7 +343,7 @@ func restoreFile(from io.Reader, f File) error {
 	if _, err := io.ReadFull(from, header[:8]); err != nil {
 		return malformed(err)
 	}
-	end := binary.BigEndian.Uint64(header)
+	end := binary.BigEndian.Uint64(header) // the size of the file in pages
 	if end < reservedPages || end > space.MaxPages {
 		return malformed(space.ErrState)
 	}
@@ -357,7 +357,7 @@ func restoreFile(from io.Reader, f File) error {
 		}
 		at := binary.BigEndian.Uint64(header)
 		pages := uint64(binary.BigEndian.Uint16(header[8:]))
-		if pages == 0 {
+		if pages == 0 { // the empty run that ends the copy
 			break
 		}
 		if pages > MaxPage/pageSize || at >= end || pages > end-at {

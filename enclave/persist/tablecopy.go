@@ -23,7 +23,7 @@ const (
 	recordHead  = 'H' // version (8 bytes), encrypted head
 	recordEnd   = 'E' // empty body
 
-	pagesPerQuery    = 1024 // a query requests fewer pages if they add up to copyBatchBytes
+	pagesPerQuery    = 1024 // a query requests fewer pages than this once their sizes add up to copyBatchBytes
 	recordBufferSize = 64 << 10
 )
 
@@ -145,8 +145,8 @@ func (t *tableSnapshot) rootPages(ctx context.Context, stores []*copyState) (roo
 	return roots, nil
 }
 
-// openHead authenticates h and checks that it is the version to be copied. If not, it sets s.Err and returns a nil
-// version. A returned error affects all stores.
+// openHead authenticates h and checks that it is the version to be copied. A problem of this store alone is recorded in
+// s.Err, and both results are then nil. A returned error affects all stores.
 func (t *tableSnapshot) openHead(ctx context.Context, s *copyState, h Head) (*version, error) {
 	if s.keys == nil {
 		o, err := t.storeOptions(ctx, s.Name)
@@ -174,7 +174,7 @@ func (t *tableSnapshot) openHead(ctx context.Context, s *copyState, h Head) (*ve
 	}
 	s.head = h.Sealed
 	s.seal = v.seal
-	s.KeyVersion = v.seal.version
+	s.KeyVersion = v.seal.keyVersion
 	return v, nil
 }
 
@@ -259,7 +259,7 @@ type recordWriter struct {
 func (w *recordWriter) writeStoreRecord(store string, kind byte, first, rest []byte) error {
 	if store != w.store {
 		w.store = store
-		_ = w.writeRecord(recordStore, []byte(store), nil)
+		_ = w.writeRecord(recordStore, []byte(store), nil) // an error is sticky, so the next write returns it
 	}
 	return w.writeRecord(kind, first, rest)
 }
@@ -267,7 +267,7 @@ func (w *recordWriter) writeStoreRecord(store string, kind byte, first, rest []b
 // writeRecord writes a record whose body is the concatenation of first and rest.
 func (w *recordWriter) writeRecord(kind byte, first, rest []byte) error {
 	header := binary.BigEndian.AppendUint32([]byte{kind}, uint32(len(first)+len(rest)))
-	_, _ = w.to.Write(append(header, first...))
+	_, _ = w.to.Write(append(header, first...)) // an error is sticky, so the next write returns it
 	_, err := w.to.Write(rest)
 	return err
 }
@@ -321,7 +321,7 @@ func RestoreRows(from io.Reader, putBatch func([]StoreCommit) error) (stores int
 		if name == "" || !c.addRecord(kind, body) {
 			return 0, fmt.Errorf("%w: the copy has an invalid record", ErrCorrupt)
 		}
-		batchSize += max(len(body), rowUnit)
+		batchSize += max(len(body), rowUnit) // a small record counts as one rowUnit, which bounds the records per batch
 		if kind == recordHead {
 			stores++
 		}
@@ -334,7 +334,7 @@ func readRecord(in io.Reader) (kind byte, body []byte, err error) {
 		return 0, nil, err
 	}
 	size := binary.BigEndian.Uint32(header[1:])
-	if size > uint32(len(PageID{})+MaxPage) {
+	if size > uint32(len(PageID{})+MaxPage) { // the largest body is a page with its id
 		return 0, nil, fmt.Errorf("%w: the copy has an oversized record of %d bytes", ErrCorrupt, size)
 	}
 	body = make([]byte, size)
@@ -353,7 +353,7 @@ func readRecordPart(in io.Reader, buf []byte) error {
 	return err
 }
 
-// addRecord adds a page or the head to c, and reports whether the record was valid.
+// addRecord adds a page or the head to c. It returns false if the record is invalid.
 func (c *Commit) addRecord(kind byte, body []byte) bool {
 	const idSize, versionSize = len(PageID{}), 8
 	switch {
@@ -364,7 +364,7 @@ func (c *Commit) addRecord(kind byte, body []byte) bool {
 		return true
 	case kind == recordHead && len(body) > versionSize && len(body) <= versionSize+MaxHead:
 		c.Head = Head{Version: binary.BigEndian.Uint64(body), Sealed: body[versionSize:]}
-		return c.Head.Version > 0 && c.Head.Version < 1<<63
+		return c.Head.Version > 0 && c.Head.Version < 1<<63 // versions start at 1, and must fit into an int64
 	}
 	return false
 }

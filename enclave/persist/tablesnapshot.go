@@ -176,7 +176,7 @@ func (t *tableSnapshot) takeSnapshot(ctx context.Context, table Snapshotter) (er
 	return nil
 }
 
-// selectVersions adds each store to t.states or t.needBaseline. Its argument is the baseline of the heads store, or nil.
+// selectVersions adds each store to t.states or t.needBaseline. common is the baseline of the heads store, or nil.
 func (t *tableSnapshot) selectVersions(ctx context.Context, common *baseline) (err error) {
 	var tx *Tx
 	if common != nil {
@@ -192,7 +192,7 @@ func (t *tableSnapshot) selectVersions(ctx context.Context, common *baseline) (e
 	for part := range slices.Chunk(names, storesPerQuery) {
 		asked := make([]StoreVersion, len(part))
 		for i, name := range part {
-			asked[i].Store = name
+			asked[i].Store = name // Version stays 0, which requests the newest head
 		}
 		heads, err := t.readHeads(ctx, asked...)
 		if err != nil {
@@ -276,8 +276,9 @@ func (t *tableSnapshot) storeNames(ctx context.Context, common *Tx) ([]string, e
 	}
 }
 
-// selectVersion decides which version of a store is copied, given its newest head h in the snapshot. A returned error
-// affects all stores.
+// selectVersion decides which version of a store is copied, given its newest head h in the snapshot. It adds the store to
+// t.states or t.needBaseline, unless the store was never created. A problem of this store alone is recorded in its state;
+// a returned error affects all stores.
 func (t *tableSnapshot) selectVersion(ctx context.Context, common *Tx, name string, h Head) error {
 	r, err := t.Register(name)
 	if err != nil {
@@ -309,13 +310,13 @@ func (t *tableSnapshot) selectVersion(ctx context.Context, common *Tx, name stri
 	case needsNewBaseline(base, e, h):
 		t.needBaseline = append(t.needBaseline, name)
 		return nil
-	case base.unused:
+	case base.unused: // base is not nil from here on, or needsNewBaseline would have been true
 		return nil
 	case base.err != nil:
 		s = failedState(name, base.err)
-	case h.Version == 0:
+	case h.Version == 0: // the snapshot does not contain the store
 		s = failedState(name, errAbsent)
-	case base.migrated:
+	case base.migrated: // the snapshot has no entry that names an available version
 		s = failedState(name, fmt.Errorf("%w: the database shows version %d, which is not the confirmed one", ErrRolledBack, h.Version))
 	default:
 		v, err := base.verifyHead(ctx, h)
@@ -347,11 +348,11 @@ func needsNewBaseline(base *baseline, e headEntry, h Head) bool {
 
 // entryOf returns the entry in the snapshot's heads store for the store whose register is r.
 func entryOf(common *Tx, r Register) (headEntry, error) {
-	underHeads, ok := r.(*headsRegister)
+	headsReg, ok := r.(*headsRegister)
 	if !ok || common == nil {
 		return headEntry{}, nil
 	}
-	return readEntry(common, underHeads.key)
+	return readEntry(common, headsReg.key)
 }
 
 // stateForEntry returns the version that the entry e of the heads store names, or nil if the snapshot does not contain it.
@@ -369,7 +370,7 @@ func (t *tableSnapshot) stateForEntry(ctx context.Context, e headEntry, base *ba
 		return nil, nil
 	}
 	if base != nil && base.backend != nil && base.newest.digest == e.digest {
-		s.keys = base.backend.keys
+		s.keys = base.backend.keys // the baseline has opened this version already, so its keys can be reused
 	}
 	return s, nil
 }
@@ -401,8 +402,8 @@ func affectsAllStores(ctx context.Context, err error) bool {
 }
 
 // takeBaseline opens a store in the ordinary way. That confirms a version left by a crashed host, and migrates the store to
-// Heads. If it migrated only after the copy, its register would be gone and a restored heads store would have no entry
-// for it.
+// Heads. The migration must precede the copy: a later one would remove the store's own register, while the copied heads
+// store would have no entry to replace that register after a restore.
 func (t *tableSnapshot) takeBaseline(ctx context.Context, name string) (*baseline, error) {
 	r, err := t.Register(name)
 	if err != nil {
@@ -470,13 +471,13 @@ func baselineOf(ctx context.Context, m *Map) (*baseline, error) {
 	if m.table() == nil {
 		return nil, fmt.Errorf("%w: %q is not stored in a Table", ErrOptions, m.name)
 	}
-	v, done, err := m.refreshAndPin(ctx)
+	v, unpin, err := m.refreshAndPin(ctx)
 	if err != nil {
 		return nil, err
 	}
-	defer done()
-	underHeads, ok := m.register.(*headsRegister)
-	return &baseline{backend: m.table(), newest: v, migrated: ok && underHeads.isMigrated()}, nil
+	defer unpin()
+	headsReg, ok := m.register.(*headsRegister)
+	return &baseline{backend: m.table(), newest: v, migrated: ok && headsReg.isMigrated()}, nil
 }
 
 // verifyHead returns the version in h if it is the baseline's version, or a later one that the register has confirmed.
@@ -486,7 +487,7 @@ func (b *baseline) verifyHead(ctx context.Context, h Head) (*version, error) {
 	case err != nil:
 		return nil, err
 	case v.digest == b.newest.digest:
-		return b.newest, nil // unlike v, it has the number under which the register holds it
+		return b.newest, nil // unlike v, b.newest has its field registered set to the register's number
 	case v.version <= b.newest.version:
 		return nil, fmt.Errorf("%w: the database returned version %d, but version %d was already confirmed", ErrRolledBack, v.version, b.newest.version)
 	}
@@ -516,6 +517,7 @@ func inParallel(ctx context.Context, n int, fn func(ctx context.Context, i int) 
 	defer fail(nil)
 	var all sync.WaitGroup
 	for first := range min(n, maxParallelLookups) {
+		// Each goroutine takes every maxParallelLookups-th index, starting at first.
 		all.Go(func() {
 			for i := first; i < n && ctx.Err() == nil; i += maxParallelLookups {
 				if err := fn(ctx, i); err != nil {

@@ -49,11 +49,11 @@ func (m *Map) View(ctx context.Context, fn func(*Tx) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	v, done, err := m.refreshAndPin(ctx)
+	v, unpin, err := m.refreshAndPin(ctx)
 	if err != nil {
 		return err
 	}
-	tx := &Tx{m: m, ctx: ctx, base: v, tree: m.treeAt(v), entries: v.entries, unpin: done}
+	tx := &Tx{m: m, ctx: ctx, base: v, tree: m.treeAt(v), entries: v.entries, unpin: unpin}
 	defer tx.Rollback()
 	return tx.withReadError(fn(tx))
 }
@@ -105,7 +105,7 @@ func (tx *Tx) runAndCommit(ctx context.Context, fn func(*Tx) error) error {
 		// The error may reveal what fn has read, so it is returned only if that state is confirmed.
 		return cmp.Or(tx.Confirm(ctx), err)
 	}
-	tx.managed = false
+	tx.managed = false // allow the Commit below
 	if tx.grouped != nil && len(tx.changes) > 0 && ctx.Err() == nil {
 		// The group is written even if ctx ends, and the caller may have to act on the outcome. So wait for it.
 		ctx = context.WithoutCancel(ctx)
@@ -141,12 +141,13 @@ func (m *Map) acquireWriteLock(ctx context.Context) error {
 
 // beginLocked starts a writing transaction. The caller holds m.writeLock.
 func (m *Map) beginLocked(ctx context.Context) (*Tx, error) {
-	const forceLock = false
-	return m.beginWithTableLock(ctx, forceLock, func() (*Tx, error) { return m.startRefreshed(ctx, forWriter) })
+	const noForcedLock = false
+	return m.beginWithTableLock(ctx, noForcedLock, func() (*Tx, error) { return m.startRefreshed(ctx, forWriter) })
 }
 
-// beginWithTableLock waits for all pending group commits, calls acquireTableLock, and then calls startTx. On error it
-// releases m.writeLock.
+// beginWithTableLock waits for all pending group commits, calls acquireTableLock, and then calls startTx. With forceLock, the
+// table lock is requested even if this host has not lost a race recently. The caller holds m.writeLock. On error, both
+// locks are released.
 func (m *Map) beginWithTableLock(ctx context.Context, forceLock bool, startTx func() (*Tx, error)) (*Tx, error) {
 	if err := m.queue.awaitAll(ctx); err != nil {
 		m.releaseWriteLocks(nil)
@@ -181,7 +182,8 @@ func (m *Map) beginWithoutRefresh(ctx context.Context) (*Tx, error) {
 	return tx, nil
 }
 
-// startRefreshed picks up the commits of other hosts, and starts a transaction on the newest state.
+// startRefreshed picks up the commits of other hosts, and starts a transaction on the newest state. writes is forWriter or
+// forReader.
 func (m *Map) startRefreshed(ctx context.Context, writes bool) (*Tx, error) {
 	if err := m.refreshIfNeeded(ctx, writes); err != nil {
 		return nil, err
@@ -191,7 +193,7 @@ func (m *Map) startRefreshed(ctx context.Context, writes bool) (*Tx, error) {
 
 // startOnCached starts a transaction on the newest state that this process knows.
 func (m *Map) startOnCached(ctx context.Context) (*Tx, error) {
-	v, done, err := m.pinCurrent()
+	v, unpin, err := m.pinCurrent()
 	if err != nil {
 		return nil, err
 	}
@@ -201,7 +203,7 @@ func (m *Map) startOnCached(ctx context.Context) (*Tx, error) {
 		base:           v,
 		tree:           m.treeAt(v),
 		write:          true,
-		unpin:          done,
+		unpin:          unpin,
 		began:          time.Now(),
 		entries:        v.entries,
 		accountedBytes: v.bytes,
@@ -260,7 +262,8 @@ func (tx *Tx) commitChanges(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	next := tx.base.nextHead(tx.m.register != nil)
+	hasRegister := tx.m.register != nil
+	next := tx.base.nextHead(hasRegister)
 	next.entries = tx.entries
 	next.bytes = tx.accountedBytes
 	next.seal, err = tx.m.keys.sealerForCommit(ctx, next.seal)
@@ -319,7 +322,7 @@ func (tx *Tx) Get(key []byte) (value []byte, ok bool, err error) {
 	if err != nil {
 		return nil, false, tx.recordError(err)
 	}
-	return append(make([]byte, 0, len(data)), data...), true, nil
+	return append(make([]byte, 0, len(data)), data...), true, nil // a copy that is never nil, even if it is empty
 }
 
 // Has reports whether key has a value.
@@ -354,12 +357,12 @@ func (tx *Tx) Put(key, value []byte) error {
 	if err := tx.checkWritable(); err != nil {
 		return err
 	}
-	l := tx.m.limits
-	if len(key) == 0 || len(key) > l.Key {
-		return fmt.Errorf("%w: a key must have 1 to %d bytes, not %d", ErrTooLarge, l.Key, len(key))
+	limits := tx.m.limits
+	if len(key) == 0 || len(key) > limits.Key {
+		return fmt.Errorf("%w: a key must have 1 to %d bytes, not %d", ErrTooLarge, limits.Key, len(key))
 	}
-	if len(value) > l.Value {
-		return fmt.Errorf("%w: a value may have at most %d bytes, not %d", ErrTooLarge, l.Value, len(value))
+	if len(value) > limits.Value {
+		return fmt.Errorf("%w: a value may have at most %d bytes, not %d", ErrTooLarge, limits.Value, len(value))
 	}
 	size, err := tx.checkChangeSize(key, len(value))
 	if err != nil {
@@ -377,8 +380,10 @@ func (tx *Tx) Put(key, value []byte) error {
 		entries++
 	}
 	// A change that does not grow the store is allowed even if the store is over its limit.
-	if accountedBytes > uint64(l.Store)+tx.extraQuota && accountedBytes > tx.accountedBytes {
-		return fmt.Errorf("%w: the store may hold at most %d bytes", ErrTooLarge, l.Store)
+	overLimit := accountedBytes > uint64(limits.Store)+tx.extraQuota
+	grows := accountedBytes > tx.accountedBytes
+	if overLimit && grows {
+		return fmt.Errorf("%w: the store may hold at most %d bytes", ErrTooLarge, limits.Store)
 	}
 
 	// The copy is never nil, because a nil change would mean a deletion.
@@ -431,7 +436,8 @@ const changeOverhead = 7
 // checkChangeSize returns the size of a change, or ErrTooLarge if the transaction would exceed its limits.
 func (tx *Tx) checkChangeSize(key []byte, valueSize int) (size int, err error) {
 	size = changeOverhead + len(key) + valueSize
-	if tx.size+size-tx.changes[string(key)] > tx.m.limits.Txn {
+	replacedSize := tx.changes[string(key)] // an earlier change of the same key no longer counts
+	if tx.size+size-replacedSize > tx.m.limits.Txn {
 		return 0, fmt.Errorf("%w: a transaction may change at most %d bytes", ErrTooLarge, tx.m.limits.Txn)
 	}
 	if unwrittenBytes := tx.tree.Held(); unwrittenBytes > maxHeld {
@@ -444,7 +450,7 @@ func (tx *Tx) recordChange(key []byte, value change, size int) {
 	if tx.grouped != nil {
 		tx.grouped.changes[string(key)] = value
 	}
-	tx.size += size - tx.changes[string(key)]
+	tx.size += size - tx.changes[string(key)] // this change replaces any earlier one of the same key
 	tx.changes[string(key)] = size
 }
 
@@ -503,7 +509,7 @@ func (tx *Tx) KeysAfter(prefix, afterKey []byte) iter.Seq[[]byte] {
 		}
 		tx.ascendFrom(from, func(key []byte, _ tree.Value) bool {
 			if len(afterKey) > 0 && bytes.Equal(key, afterKey) {
-				return true
+				return true // skip afterKey itself
 			}
 			return bytes.HasPrefix(key, prefix) && yield(bytes.Clone(key))
 		})

@@ -41,18 +41,18 @@ func (w *Writer) Fits(stores int) error {
 	return nil
 }
 
-// Store copies a file-based store in the state that it has in the snapshot mo. The argument register is the name of the
-// store's rollback register, and is ignored for a store that has none.
+// Store copies a file-based store in the state that it has at the given moment. register is the name of the store's
+// rollback register, and is ignored for a store that has none.
 //
 // If the store cannot be copied, Store records it as left out and returns false, and the backup can continue. An error
 // means that the whole backup has failed.
-func (w *Writer) Store(ctx context.Context, mo *persist.Moment, files persist.Files, name, register string) (copied bool, err error) {
+func (w *Writer) Store(ctx context.Context, moment *persist.Moment, files persist.Files, name, register string) (copied bool, err error) {
 	member, err := w.zip.CreateHeader(&zip.FileHeader{Name: storePrefix + name, Method: zip.Store})
 	if err != nil {
 		return false, err
 	}
 	sum := &hashingWriter{Writer: member, hash: sha256.New()}
-	state, err := mo.Copy(ctx, files, name, sum)
+	state, err := moment.Copy(ctx, files, name, sum)
 	if err := cmp.Or(sum.err, ctx.Err()); err != nil { // these errors are not the store's fault
 		return false, err
 	}
@@ -78,7 +78,7 @@ func (w *Writer) Store(ctx context.Context, mo *persist.Moment, files persist.Fi
 // Needs records that the backup depends on a key version. Version 0, which a store with a fixed key reports, counts as 1.
 func (w *Writer) Needs(version uint64) {
 	version = max(version, 1)
-	w.oldestKey = min(cmp.Or(w.oldestKey, version), version)
+	w.oldestKey = min(cmp.Or(w.oldestKey, version), version) // oldestKey is 0 at the first call, and must not win then
 }
 
 // LeaveOut records that a store is missing from the backup, and why.
@@ -100,18 +100,18 @@ type hashingWriter struct {
 	err   error // the first error of the Writer
 }
 
-func (m *hashingWriter) Write(p []byte) (int, error) {
-	_, _ = m.hash.Write(p)
-	m.bytes += int64(len(p))
-	n, err := m.Writer.Write(p)
-	m.err = cmp.Or(m.err, err)
+func (w *hashingWriter) Write(p []byte) (int, error) {
+	_, _ = w.hash.Write(p)
+	w.bytes += int64(len(p))
+	n, err := w.Writer.Write(p)
+	w.err = cmp.Or(w.err, err)
 	return n, err
 }
 
 // Close signs the manifest with key, and finishes the backup. version is the key version of that signing key.
 func (w *Writer) Close(key ed25519.PrivateKey, version uint64) error {
 	w.Needs(version)
-	if version > 1 {
+	if version > 1 { // Keys stays nil while all keys have version 1
 		w.Keys = &KeyVersions{Oldest: w.oldestKey, Signer: version}
 	}
 	if err := w.Sign(key); err != nil {
@@ -163,7 +163,7 @@ func Open(name string) (*Backup, error) {
 // store, it keeps only a hash of the name and the position in the archive. The caller must close the Backup.
 func Scan(name string) (*Backup, error) {
 	f, err := os.Open(name)
-	if name == "-" && err != nil {
+	if name == "-" && err != nil { // "-" usually means standard input, unless a file has that name
 		return nil, errPipe
 	}
 	if err != nil {
@@ -235,8 +235,8 @@ func (b *Backup) indexMembers(archive *io.SectionReader) error {
 }
 
 // checkMembersListed rejects an archive with a member that the manifest does not account for. isStore holds the stores
-// that the manifest lists. The stores that were left out are added to it, because their members may have been partly
-// written.
+// that the manifest lists. The function adds the stores that were left out to isStore, because their members may have been
+// partly written.
 func (b *Backup) checkMembersListed(archive *io.SectionReader, isStore map[nameKey]bool) error {
 	for _, l := range b.Left {
 		isStore[keyOf(l.Name)] = true
@@ -272,7 +272,8 @@ func (b *Backup) readManifestHeader() error {
 	if err != nil {
 		return err
 	}
-	header, err := streamManifest(r, func(string, []byte) error { return nil })
+	ignoreEntry := func(string, []byte) error { return nil }
+	header, err := streamManifest(r, ignoreEntry)
 	if err != nil {
 		return err
 	}
@@ -301,7 +302,7 @@ func ReadManifest(name string) (*Manifest, error) {
 	if m, parseErr := ParseManifest(raw); parseErr == nil {
 		return m, nil
 	}
-	return nil, err
+	return nil, err // neither a backup nor a manifest: report the error of Open
 }
 
 // Close closes the file.
@@ -322,9 +323,9 @@ func (b *Backup) readStore(ctx context.Context, s *Store, consume func(io.Reader
 	return b.readMember(ctx, storePrefix+s.Name, "store "+s.Name, s.Bytes, s.SHA256, consume)
 }
 
-// readMember passes the content of the named member to consume. Afterwards it returns ErrDamaged unless the content has the
-// given size and hash. So the data that consume reads is not verified yet. Error messages call the member by the given
-// description.
+// readMember passes the content of the named member to consume, and verifies the content only afterwards: it returns
+// ErrDamaged if the size or the hash differs from the given one. consume therefore reads unverified data. description
+// names the member in error messages.
 func (b *Backup) readMember(
 	ctx context.Context, name, description string, bytes int64, hash api.ID, consume func(io.Reader) error,
 ) error {

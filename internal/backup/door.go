@@ -75,8 +75,8 @@ func NewDoor(dir string, addr net.Addr, writeBackup func(context.Context, *Reque
 	return d, durable.Replace(filepath.Join(dir, accessName), append(raw, '\n'), 0o600)
 }
 
-// With returns a handler that passes authorized requests for Path to the Door, and all other requests to h. That includes
-// requests for Path without the token, because an app may have a page of its own there.
+// With returns a handler that passes authorized requests for Path to the Door, and all other requests to h. A request for
+// Path without the token goes to h too, because an app may have a page of its own there.
 func (d *Door) With(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == Path && d.isAuthorized(r) {
@@ -162,18 +162,18 @@ type lazyResponse struct {
 	started bool
 }
 
-func (b *lazyResponse) Write(p []byte) (int, error) {
-	if !b.started {
-		b.started = true
-		b.w.Header().Set("Content-Type", contentType)
-		b.w.Header().Set("Cache-Control", "no-store")
-		b.w.WriteHeader(http.StatusOK)
-		// Flushing forces chunked encoding. Otherwise a short response could not have a trailer.
-		if err := http.NewResponseController(b.w).Flush(); err != nil {
+func (r *lazyResponse) Write(p []byte) (int, error) {
+	if !r.started {
+		r.started = true
+		r.w.Header().Set("Content-Type", contentType)
+		r.w.Header().Set("Cache-Control", "no-store")
+		r.w.WriteHeader(http.StatusOK)
+		// Flushing forces chunked encoding, without which a short response could not have a trailer.
+		if err := http.NewResponseController(r.w).Flush(); err != nil {
 			return 0, err
 		}
 	}
-	return b.w.Write(p)
+	return r.w.Write(p)
 }
 
 // ErrNotRunning means that no running process that uses the data directory could be reached.
@@ -276,7 +276,7 @@ func responseError(res *http.Response) error {
 	var p httpserver.Problem
 	raw, err := io.ReadAll(io.LimitReader(res.Body, maxProblemBytes))
 	if err != nil || json.Unmarshal(raw, &p) != nil || p.Detail == "" {
-		return errors.New(strings.TrimSuffix(res.Status+": "+gateway.Explain(res), ": "))
+		return errors.New(strings.TrimSuffix(res.Status+": "+gateway.Explain(res), ": ")) // no colon is left if Explain has nothing to add
 	}
 	return errors.New(p.Detail)
 }

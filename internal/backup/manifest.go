@@ -151,7 +151,7 @@ func (m *Manifest) What() string {
 	case m.Database.Stores == 2: // one store is shared by the hosts, and each other one is a project
 		return "the function hosts with 1 project"
 	}
-	return fmt.Sprintf("the function hosts with %d projects", m.Database.Stores-1)
+	return fmt.Sprintf("the function hosts with %d projects", m.Database.Stores-1) // without the shared store
 }
 
 // Size returns the number of stores in the backup, and their total size in bytes.
@@ -165,8 +165,8 @@ func (m *Manifest) Size() (stores int, bytes int64) {
 	return len(m.Stores), bytes
 }
 
-// RegisterPrefix returns the prefix of the register names of the owner's stores. A manifest may name no other register,
-// because other registers do not hold the states of stores. One of them controls who may read all the data.
+// RegisterPrefix returns the prefix of the register names of the owner's stores. A manifest may name no register without
+// this prefix. Such registers do not hold the states of stores, and one of them controls who may read all the data.
 func (m *Manifest) RegisterPrefix() string { return m.Owner() + "/store/" }
 
 // KeyName returns the name of the key that signs the owner's manifests.
@@ -190,14 +190,14 @@ func (m *Manifest) signedMessage() ([]byte, error) {
 	unsigned := *m
 	unsigned.Signature = nil
 	unsigned.AppKeys = nil
-	size, err := unsigned.encodedSize("")
+	size, err := unsigned.encodedSize("") // "" asks for the JSON without line breaks
 	if err != nil {
 		return nil, err
 	}
 	// Ed25519 needs the whole message in memory. This builds the same bytes as framing.Fields would, but without a
 	// second copy of the JSON.
-	front := binary.BigEndian.AppendUint32(framing.Fields("claviger/backup/v1"), uint32(size))
-	text := bytes.NewBuffer(append(make([]byte, 0, len(front)+size), front...))
+	prefix := binary.BigEndian.AppendUint32(framing.Fields("claviger/backup/v1"), uint32(size))
+	text := bytes.NewBuffer(append(make([]byte, 0, len(prefix)+size), prefix...))
 	err = unsigned.encode(text, "")
 	return text.Bytes(), err
 }
@@ -325,7 +325,7 @@ func newEntryCheck(m *Manifest) *entryCheck {
 	return &entryCheck{manifest: m, isStore: map[nameKey]bool{}}
 }
 
-// recordName records the name of a store or file. It reports whether the name is new and matches pattern.
+// recordName records the name of a store or file. It returns false if the name was seen before, or does not match pattern.
 func (c *entryCheck) recordName(pattern *regexp.Regexp, name string, isStore bool) bool {
 	key := keyOf(name)
 	_, seen := c.isStore[key]
@@ -340,7 +340,8 @@ func (c *entryCheck) checkStore(s *Store) error {
 		return invalidManifestError("too many stores")
 	}
 
-	validName := c.recordName(storeNamePattern, s.Name, true)
+	const asStore = true
+	validName := c.recordName(storeNamePattern, s.Name, asStore)
 	fileBased := d == nil
 	hasMember := s.Bytes > 0 // required for a file-based store, and not allowed otherwise
 	hasRegister := s.Register != ""
@@ -356,7 +357,8 @@ func (c *entryCheck) checkStore(s *Store) error {
 
 func (c *entryCheck) checkFile(f *File) error {
 	c.files++
-	if c.files > maxFiles || c.manifest.Database != nil || !c.recordName(fileNamePattern, f.Name, false) {
+	const asFile = false
+	if c.files > maxFiles || c.manifest.Database != nil || !c.recordName(fileNamePattern, f.Name, asFile) {
 		return invalidManifestError("file %.80q", f.Name)
 	}
 	return nil

@@ -32,8 +32,8 @@ func (t *Table) Commit(ctx context.Context, store string, c *persist.Commit) err
 	return t.CommitAll(ctx, []persist.StoreCommit{{Store: store, Commit: c}})
 }
 
-// CommitAll implements [persist.Joint] with one database transaction. All joint commits must list the same store first.
-// They then wait for each other at that store. Waiting at the other stores could deadlock.
+// CommitAll implements [persist.Joint] with one database transaction. All joint commits must list the same store first, so
+// that they queue up at that store. If they waited for each other at different stores, they could deadlock.
 func (t *Table) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
 	for _, s := range all {
 		if err := checkCommit(&s); err != nil {
@@ -161,6 +161,7 @@ func (w *committer) claimVersions(ctx context.Context, c *pgx.Conn) error {
 			}
 			claim := b.Queue(w.t.sql.claim, s.Store, int64(s.Commit.Head.Version), w.token, nonNil(s.Commit.Head.Sealed))
 			claim.Query(func(rows pgx.Rows) error {
+				// ForEachRow scans the id. A failed claim returns no row, so the id stays 0.
 				_, err := pgx.ForEachRow(rows, []any{&w.storeIDs[i]}, func() error { return nil })
 				return err
 			})
@@ -174,11 +175,10 @@ func (t *Table) queueBegin(b *pgx.Batch) {
 	b.Queue(t.sql.settings, formatDuration(t.timeout/attemptsPerTimeout))
 }
 
-// resolveFailedClaim ends an attempt that could not claim all its versions. Either another writer has committed one of
-// them, or an earlier attempt of this commit succeeded. It returns nil in the second case, and a *persist.Refused in
-// the first.
+// resolveFailedClaim ends an attempt that could not claim all its versions. It returns nil if an earlier attempt of this
+// commit succeeded, and a *persist.Refused if another writer has committed one of the versions.
 func (w *committer) resolveFailedClaim(ctx context.Context, c *pgx.Conn) error {
-	// An earlier attempt wrote either all versions or none. If this attempt could claim any of them, it wrote none.
+	// An earlier attempt wrote either all versions or none. So if this attempt could claim any version, no earlier one succeeded.
 	claimedAny := slices.ContainsFunc(w.storeIDs, func(id int64) bool { return id != 0 })
 	if w.outcomeUnknown && !claimedAny {
 		committed, err := w.findEarlierAttempt(ctx, c)
@@ -204,7 +204,7 @@ func (w *committer) resolveFailedClaim(ctx context.Context, c *pgx.Conn) error {
 // findEarlierAttempt reports whether the stored head has this commit's token. It ends the open transaction, and waits until
 // the head that it has seen is durable.
 func (w *committer) findEarlierAttempt(ctx context.Context, c *pgx.Conn) (committed bool, err error) {
-	first := w.all[0]
+	first := w.all[0] // the commit is atomic, so one store's head tells the outcome for all
 	err = w.t.commitTx(ctx, c, func(b *pgx.Batch) {
 		lookup := b.Queue(w.t.sql.hasToken, first.Store, int64(first.Commit.Head.Version), w.token)
 		lookup.QueryRow(func(row pgx.Row) error { return row.Scan(&committed) })
@@ -219,7 +219,7 @@ func (w *committer) queueVersionUpdate(b *pgx.Batch, id int64, c *persist.Commit
 	version := int64(c.Head.Version)
 	b.Queue(w.t.sql.advance, id, version)
 	if version > 1 || len(c.Unused) > 0 {
-		part := 0
+		part := 0 // numbers the rows of this version
 		for ids := range slices.Chunk(c.Unused, pagesPerUnusedRow) {
 			b.Queue(w.t.sql.addUnused, id, version, part, toUUIDs(ids))
 			part++
@@ -257,7 +257,7 @@ func splitPages(pages []persist.Page) [][]persist.Page {
 	var from, size int
 	for i, p := range pages {
 		size += len(p.Data)
-		if size > maxSendBytes && i > from {
+		if size > maxSendBytes && i > from { // page i does not fit, so it starts the next chunk
 			chunks = append(chunks, pages[from:i])
 			from = i
 			size = len(p.Data)

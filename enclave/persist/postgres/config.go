@@ -135,8 +135,8 @@ type Table struct {
 	pool *pgxpool.Pool
 	// lockPool holds the connections on which writers wait for and hold the advisory write locks of stores; see Table.Turn.
 	lockPool *pgxpool.Pool
-	// commonLockPool is used instead for the lock of commonStore. Writers of other stores wait for that store's commit
-	// while they hold their own locks, so they could occupy all of lockPool.
+	// commonLockPool is used instead of lockPool for the lock of commonStore. Writers of other stores hold their own locks while
+	// they wait for commonStore's commit, so they could occupy all of lockPool and leave no connection for that commit's lock.
 	commonLockPool *pgxpool.Pool
 
 	sql     statements
@@ -147,7 +147,7 @@ type Table struct {
 	fullAt       atomic.Pointer[time.Time] // when a commit was last refused with ErrFull; nil after one that succeeded
 	behindPooler atomic.Bool               // see HasTurns
 
-	mu            sync.Mutex // guards sweeping, lastSweep and commonStore; also held to start a sweep and to cancel closing
+	mu            sync.Mutex // guards sweeping, lastSweep and commonStore; also held to start a sweep and to call cancelClosing
 	sweeping      bool       // a goroutine is deleting unused pages
 	lastSweep     time.Time  // when the last sweep ended
 	sweeper       sync.WaitGroup

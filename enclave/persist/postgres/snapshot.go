@@ -196,7 +196,7 @@ func (l *longTx) Pages(ctx context.Context, asked []persist.StorePage) ([][]byte
 	var data []byte
 	err := l.queryRows(ctx, query, []any{names, ids, persist.MaxPage}, len(asked), []any{&data}, func() {
 		size += len(data)
-		if size <= maxResponseBytes {
+		if size <= maxResponseBytes { // beyond the limit, keep nothing; the error is returned below
 			pages = append(pages, data)
 		}
 	})

@@ -23,7 +23,7 @@ const (
 // Remove implements [persist.Table]. The store disappears at once, and its rows are then deleted in small steps. If the
 // timeout expires or ctx ends first, the remaining rows are deleted by the sweeps that follow later commits on any host.
 func (t *Table) Remove(ctx context.Context, store string) error {
-	var id int64
+	var id int64 // stays 0 if the store does not exist
 	err := t.runWithRetry(ctx, func(ctx context.Context, c *pgx.Conn) error {
 		rows, err := c.Query(ctx, t.sql.findStore, store)
 		if err != nil {
@@ -64,7 +64,7 @@ func (t *Table) purgeStore(ctx context.Context, id int64) {
 	}
 }
 
-// repeatStep runs step, with retries, until it reports that no work is left or fails.
+// repeatStep runs step, with retries, until step fails or reports that no work is left.
 func (t *Table) repeatStep(ctx context.Context, step func(context.Context, *pgx.Conn) (more bool, err error)) error {
 	for more := true; more; {
 		err := t.runWithRetry(ctx, func(ctx context.Context, c *pgx.Conn) (err error) {
@@ -121,13 +121,13 @@ func (t *Table) sweepStep(ctx context.Context, c *pgx.Conn) (more bool, err erro
 	err = sendBatch(ctx, c, func(b *pgx.Batch) {
 		t.queueBegin(b)
 		b.Queue(t.sql.dueUnused, formatDuration(t.keep), maxSweepRows, t.sql.schema).Query(func(r pgx.Rows) error {
-			var d unusedRow
-			_, err := pgx.ForEachRow(r, []any{&d.store, &d.version, &d.part, &d.pages}, func() error {
-				if len(rows) == maxSweepRows || len(d.pages) > pagesPerUnusedRow {
+			var row unusedRow
+			_, err := pgx.ForEachRow(r, []any{&row.store, &row.version, &row.part, &row.pages}, func() error {
+				if len(rows) == maxSweepRows || len(row.pages) > pagesPerUnusedRow {
 					return fmt.Errorf("%w: the server returned more data than requested", persist.ErrCorrupt)
 				}
-				rows = append(rows, d)
-				d.pages = nil // the next row must not be scanned into the same slice
+				rows = append(rows, row)
+				row.pages = nil // the next row must not be scanned into the same slice
 				return nil
 			})
 			return err
@@ -144,14 +144,14 @@ func (t *Table) sweepStep(ctx context.Context, c *pgx.Conn) (more bool, err erro
 	return true, sendBatch(ctx, c, func(b *pgx.Batch) {
 		stores := map[int64]bool{}
 		pages := 0
-		for _, d := range rows {
-			pages += len(d.pages)
-			if pages > maxSweepPages && len(stores) > 0 {
+		for _, row := range rows {
+			pages += len(row.pages)
+			if pages > maxSweepPages && len(stores) > 0 { // the first row is always processed, whatever its size
 				break // leave the remaining rows for the next step
 			}
-			b.Queue(t.sql.dropPages, d.store, d.pages)
-			b.Queue(t.sql.dropUnused, d.store, d.version, d.part)
-			stores[d.store] = true
+			b.Queue(t.sql.dropPages, row.store, row.pages)
+			b.Queue(t.sql.dropUnused, row.store, row.version, row.part)
+			stores[row.store] = true
 		}
 		for id := range stores {
 			b.Queue(t.sql.dropHeads, id)
@@ -174,7 +174,7 @@ func (t *Table) purgeStep(ctx context.Context, c *pgx.Conn, lockSQL string, args
 	if err != nil {
 		return false, err
 	}
-	if id == 0 {
+	if id == 0 { // no store was locked, so there is nothing to do
 		_, err := c.Exec(ctx, "rollback")
 		return false, err
 	}

@@ -21,8 +21,8 @@ import (
 var errInvalidURL = fmt.Errorf("%w: URL cannot be read: write postgres://role@host:5432/database?sslmode=verify-full. "+
 	"In a password or name, write %%40 for @, %%2F for /, %%3F for ?, %%26 for &, %%25 for %% and %%20 for a space", ErrConfig)
 
-// parseURL parses a connection string, which is either a URL or in libpq's keyword/value format. It makes sure that no
-// error reveals the password, neither its own nor that of a later connection attempt.
+// parseURL parses a connection string, which is either a URL or in libpq's keyword/value format. It makes sure that the
+// password appears neither in its own errors nor in those of a later connection attempt.
 func parseURL(text string) (*pgxpool.Config, error) {
 	if misplacesPassword(text) {
 		return nil, errInvalidURL
@@ -86,8 +86,8 @@ func misplacesPassword(text string) bool {
 // explainURLError returns the error for a connection string that pgx rejected with err. pgx's message may quote parts of a
 // malformed password. It is therefore included only for a well-formed URL without a password parameter.
 func explainURLError(text string, err error) error {
-	if file, ok := errors.AsType[*fs.PathError](err); ok {
-		return fmt.Errorf("%w: URL: %w", ErrConfig, file)
+	if fileErr, ok := errors.AsType[*fs.PathError](err); ok {
+		return fmt.Errorf("%w: URL: %w", ErrConfig, fileErr)
 	}
 	refusal, ok := errors.AsType[*pgconn.ParseConfigError](err)
 	if !ok {
@@ -107,15 +107,15 @@ func explainURLError(text string, err error) error {
 // redactParameterError replaces err if the server has rejected a parameter that follows password= in connString. Such a
 // parameter may really be the rest of a password that contains an & or a space.
 func redactParameterError(connString string, err error) error {
-	server, ok := errors.AsType[*pgconn.PgError](err)
+	serverErr, ok := errors.AsType[*pgconn.PgError](err)
 	match := passwordKey.FindStringIndex(connString)
 	if !ok || match == nil || !errors.Is(err, errParameter) {
 		return err
 	}
-	// The server's message names the parameter in double quotes. It is safe to show if that name does not follow the
-	// password.
+	// The server's message names the parameter in double quotes, so parts[1] is that name. The message is safe to show if the
+	// name does not occur after "password=".
 	afterPassword := connString[match[1]:]
-	parts := strings.Split(server.Message, `"`)
+	parts := strings.Split(serverErr.Message, `"`)
 	if len(parts) > 2 && !strings.Contains(afterPassword, parts[1]) {
 		return err
 	}

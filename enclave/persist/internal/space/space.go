@@ -34,7 +34,7 @@ type Space struct {
 	load    Load
 	end     uint64            // size of the file in pages
 	chunks  map[uint64]*chunk // the chunks that have been loaded
-	changed map[uint64][]Run  // changes to the base, for the chunks that have not been loaded
+	changed map[uint64][]Run  // for the chunks that have not been loaded: the runs whose bits differ from the base
 	held    []Held            // oldest first
 
 	// firstWithRoom speeds up searches: no chunk before firstWithRoom[n] has n consecutive free pages.
@@ -66,21 +66,22 @@ func New(load Load, end uint64, changes []byte) (*Space, error) {
 	if end > MaxPages {
 		return nil, ErrState
 	}
+	// Decode the runs that runWriter has encoded. at is the end of the previous run.
 	for at := uint64(0); len(changes) > 0; {
-		gap, n := binary.Uvarint(changes)
+		gap, gapBytes := binary.Uvarint(changes)
 		// The limit is MaxPages and not end, because the base can cover pages beyond the end of a file that has shrunk.
-		if n <= 0 || gap >= MaxPages-at {
+		if gapBytes <= 0 || gap >= MaxPages-at {
 			return nil, ErrState
 		}
-		pages, k := binary.Uvarint(changes[n:])
-		if k <= 0 || pages == 0 || pages > MaxPages-at-gap {
+		pages, pagesBytes := binary.Uvarint(changes[gapBytes:])
+		if pagesBytes <= 0 || pages == 0 || pages > MaxPages-at-gap {
 			return nil, ErrState
 		}
 		forEachChunk(Run{at + gap, pages}, func(index uint64, part Run) {
 			s.changed[index] = append(s.changed[index], part)
 		})
 		at += gap + pages
-		changes = changes[n+k:]
+		changes = changes[gapBytes+pagesBytes:]
 	}
 	return s, nil
 }
@@ -97,9 +98,9 @@ func forEachChunk(r Run, f func(index uint64, part Run)) {
 	}
 }
 
-func (b *bitmap) setRun(r Run, to bool) {
+func (b *bitmap) setRun(r Run, occupied bool) {
 	for i := r.At; i < r.At+r.Pages; i++ {
-		if to {
+		if occupied {
 			b[i/64] |= 1 << (i % 64)
 		} else {
 			b[i/64] &^= 1 << (i % 64)
@@ -155,11 +156,11 @@ func (s *Space) Take(pages uint64) (at uint64, err error) {
 	var index uint64
 	if pages < hintCount {
 		index = s.firstWithRoom[pages]
-		defer func() { s.firstWithRoom[pages] = index }()
+		defer func() { s.firstWithRoom[pages] = index }() // the next search for this size starts where this one ends
 	}
 
 	loads := 0
-	for ; index*chunkPages < s.end && pages <= chunkPages; index++ {
+	for ; index*chunkPages < s.end && pages <= chunkPages; index++ { // a free run is never sought across chunks
 		if s.chunks[index] == nil {
 			loads++
 			if loads > maxChunkLoads {
@@ -208,7 +209,7 @@ func (b *bitmap) findFreeRun(pages, limit uint64) (at uint64, ok bool) {
 		// Skip the occupied pages that begin at i.
 		restOfWord := b[i/64] >> (i % 64)
 		if occupied := uint64(bits.TrailingZeros64(^restOfWord)); occupied > 0 {
-			i += min(occupied, 64-i%64)
+			i += min(occupied, 64-i%64) // at most to the end of the word
 			continue
 		}
 		n := b.countFree(i, min(pages, limit-i))
@@ -273,16 +274,16 @@ func (s *Space) resetHints(index uint64) {
 // Release allows the reuse of the pages that the given version or an earlier one has freed. The caller guarantees that all
 // older versions are no longer needed.
 func (s *Space) Release(version uint64) {
-	n := 0
-	for ; n < len(s.held) && s.held[n].Version <= version; n++ {
-		forEachChunk(s.held[n].Run, func(index uint64, part Run) {
+	released := 0
+	for ; released < len(s.held) && s.held[released].Version <= version; released++ {
+		forEachChunk(s.held[released].Run, func(index uint64, part Run) {
 			if c := s.chunks[index]; c != nil {
 				c.reserved.setRun(part, false)
 			}
 			s.resetHints(index)
 		})
 	}
-	s.held = slices.Delete(s.held, 0, n)
+	s.held = slices.Delete(s.held, 0, released)
 }
 
 // Held returns the runs that have been freed but not released, oldest first. The result can be passed to Hold.
@@ -360,6 +361,7 @@ func (w *runWriter) flush() []byte {
 // writeChanges adds to w the runs in which the chunk differs from its base. firstPage is the chunk's position in the file.
 func (c *chunk) writeChanges(firstPage uint64, w *runWriter) {
 	for word := range c.used {
+		// Each set bit of diff is a changed page. The loop consumes diff from its low end; bit counts the consumed bits.
 		diff := c.used[word] ^ c.base[word]
 		for bit := 0; diff != 0; {
 			unchanged := bits.TrailingZeros64(diff)
@@ -399,16 +401,16 @@ func (s *Space) Rebase(save func(chunk uint64, raw []byte) error) error {
 // Runs decodes a list of runs. Each run consists of two varints: its first page, and its number of pages.
 func Runs(raw []byte) (list []Run, err error) {
 	for len(raw) > 0 {
-		at, n := binary.Uvarint(raw)
-		if n <= 0 {
+		at, atBytes := binary.Uvarint(raw)
+		if atBytes <= 0 {
 			return nil, ErrState
 		}
-		pages, k := binary.Uvarint(raw[n:])
-		if k <= 0 || at >= MaxPages || pages > MaxPages {
+		pages, pagesBytes := binary.Uvarint(raw[atBytes:])
+		if pagesBytes <= 0 || at >= MaxPages || pages > MaxPages {
 			return nil, ErrState
 		}
 		list = append(list, Run{at, pages})
-		raw = raw[n+k:]
+		raw = raw[atBytes+pagesBytes:]
 	}
 	return list, nil
 }

@@ -88,7 +88,7 @@ func (v *value) entrySize(key []byte) int {
 }
 
 // innerEntrySize returns the encoded size of a key and the child that follows it in an inner node.
-func innerEntrySize(key []byte) int { return 2 + len(key) + RefSize }
+func innerEntrySize(key []byte) int { return 2 + len(key) + RefSize } // 2 bytes hold the size of the key
 
 // findKey returns the index of key, or the index at which it would be inserted.
 func (n *node) findKey(key []byte) (at int, found bool) {
@@ -145,7 +145,7 @@ func decode(raw []byte) (*node, error) {
 	}
 	count := int(binary.BigEndian.Uint16(raw[1:]))
 	n := &node{leaf: raw[0] == kindLeaf}
-	if (!n.leaf && raw[0] != kindInner) || count > len(raw)/entryHeaderSize {
+	if (!n.leaf && raw[0] != kindInner) || count > len(raw)/entryHeaderSize { // the bound on count limits the allocations below
 		return nil, ErrNode
 	}
 	n.keys = make([][]byte, count)
@@ -228,7 +228,7 @@ func (n *node) decodeInner(b []byte) (rest []byte, ok bool) {
 	return b, true
 }
 
-// setKey stores the key at index i. It reports whether the key is valid: not empty, and greater than the previous key.
+// setKey stores the key at index i. It returns false if the key is invalid: empty, or not greater than the previous key.
 func (n *node) setKey(i int, key []byte) bool {
 	n.keys[i] = key
 	return len(key) > 0 && (i == 0 || bytes.Compare(n.keys[i-1], key) < 0)

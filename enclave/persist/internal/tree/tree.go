@@ -44,8 +44,8 @@ func (t *Tree) loadNode(ctx context.Context, c *child) (*node, error) {
 	if c.node != nil {
 		return c.node, nil
 	}
-	if i := t.cache.get(&c.ref.ID); i != nil && i.node != nil {
-		return i.node, nil
+	if cached := t.cache.get(&c.ref.ID); cached != nil && cached.node != nil {
+		return cached.node, nil
 	}
 	raw, err := t.pages.Read(ctx, &c.ref)
 	if err != nil {
@@ -82,7 +82,7 @@ func (t *Tree) makeWritable(c *child, n *node) *node {
 		vals:     slices.Clone(n.vals),
 		children: slices.Clone(n.children),
 	}
-	if c.node == nil {
+	if c.node == nil { // n came from a page, which the copy makes obsolete
 		t.freed = append(t.freed, c.ref)
 		t.held += n.memorySize()
 	}
@@ -101,25 +101,25 @@ func (v Value) Len() int { return v.v.len() }
 
 // Bytes returns the content of the value. The result is shared, so the caller must not modify it.
 func (v Value) Bytes(ctx context.Context) ([]byte, error) {
-	f := v.v.overflow
-	if f == nil {
+	large := v.v.overflow
+	if large == nil {
 		return v.v.data, nil
 	}
-	if f.data != nil {
-		return f.data, nil
+	if large.data != nil {
+		return large.data, nil
 	}
-	if i := v.t.cache.get(&f.ref.ID); i != nil && i.data != nil {
-		return i.data, nil
+	if cached := v.t.cache.get(&large.ref.ID); cached != nil && cached.data != nil {
+		return cached.data, nil
 	}
-	raw, err := v.t.pages.Read(ctx, &f.ref)
+	raw, err := v.t.pages.Read(ctx, &large.ref)
 	if err != nil {
 		return nil, err
 	}
-	if len(raw) < int(f.size) {
+	if len(raw) < int(large.size) {
 		return nil, ErrNode
 	}
-	raw = raw[:f.size:f.size]
-	v.t.cache.add(&cacheItem{id: f.ref.ID, data: raw, weight: len(raw)})
+	raw = raw[:large.size:large.size]
+	v.t.cache.add(&cacheItem{id: large.ref.ID, data: raw, weight: len(raw)})
 	return raw, nil
 }
 
@@ -155,7 +155,7 @@ func (t *Tree) Put(ctx context.Context, key, data []byte) error {
 		t.root = child{node: &node{owner: t.owner, leaf: true, size: nodeHeaderSize}}
 	}
 	right, sep, err := t.put(ctx, &t.root, key, v)
-	if err != nil || right.isEmpty() {
+	if err != nil || right.isEmpty() { // an empty right means that the root was not split
 		return err
 	}
 
@@ -201,7 +201,7 @@ func (t *Tree) put(ctx context.Context, c *child, key []byte, v value) (right ch
 	return t.splitIfTooLarge(n, at)
 }
 
-// freeValue records the overflow pages of v as freed, if it has any.
+// freeValue records the overflow pages of v as freed. An overflow value that has not been written yet has none.
 func (t *Tree) freeValue(v *value) {
 	if v.overflow != nil && v.overflow.data == nil {
 		t.freed = append(t.freed, v.overflow.ref)
@@ -234,26 +234,26 @@ func (t *Tree) splitIfTooLarge(n *node, changedIndex int) (right child, sep []by
 		}
 	}
 
-	r := &node{owner: t.owner, leaf: n.leaf, size: nodeHeaderSize}
+	sibling := &node{owner: t.owner, leaf: n.leaf, size: nodeHeaderSize}
 	for _, size := range sizes[cut:] {
-		r.size += size
+		sibling.size += size
 	}
-	n.size -= r.size - nodeHeaderSize
+	n.size -= sibling.size - nodeHeaderSize // the entries that move to the sibling
 	if n.leaf {
 		sep = shortestSeparator(n.keys[cut-1], n.keys[cut])
-		r.keys = slices.Clone(n.keys[cut:])
-		r.vals = slices.Clone(n.vals[cut:])
+		sibling.keys = slices.Clone(n.keys[cut:])
+		sibling.vals = slices.Clone(n.vals[cut:])
 		n.vals = slices.Delete(n.vals, cut, len(n.vals))
 	} else {
 		// The key at the cut moves up to the parent, and its child becomes the first child of the right node.
 		sep = n.keys[cut]
-		r.size += RefSize - innerEntrySize(sep)
-		r.keys = slices.Clone(n.keys[cut+1:])
-		r.children = slices.Clone(n.children[cut+1:])
+		sibling.size += RefSize - innerEntrySize(sep) // the sibling keeps the reference to that child, but not the key
+		sibling.keys = slices.Clone(n.keys[cut+1:])
+		sibling.children = slices.Clone(n.children[cut+1:])
 		n.children = slices.Delete(n.children, cut+1, len(n.children))
 	}
 	n.keys = slices.Delete(n.keys, cut, len(n.keys))
-	return child{node: r}, sep, nil
+	return child{node: sibling}, sep, nil
 }
 
 // balancedCut returns the index at which to split sizes so that the larger part is as small as possible. Each part gets at
@@ -265,6 +265,7 @@ func balancedCut(sizes []int) int {
 	}
 	left := 0
 	for i, s := range sizes {
+		// left is the size of the entries before i. Cut here if moving entry i to the left part would not improve the balance.
 		if i > 0 && max(left, total-left) <= max(left+s, total-left-s) {
 			return i
 		}
@@ -279,7 +280,7 @@ func shortestSeparator(a, b []byte) []byte {
 	for n < len(a) && a[n] == b[n] {
 		n++
 	}
-	return b[:n+1]
+	return b[:n+1] // the common prefix, and one more byte of b
 }
 
 // Delete removes key, and reports whether it existed.
@@ -327,9 +328,9 @@ func (t *Tree) delete(ctx context.Context, c *child, key []byte) error {
 	case changed.hasNoEntries():
 		n.removeChild(at)
 	case changed.size < minNodeSize && at > 0:
-		t.mergeChildren(ctx, n, at-1)
+		t.mergeChildren(ctx, n, at-1) // with its left sibling
 	case changed.size < minNodeSize && len(n.children) > 1:
-		t.mergeChildren(ctx, n, 0)
+		t.mergeChildren(ctx, n, 0) // the first child has only a right sibling
 	}
 	return nil
 }
@@ -345,13 +346,13 @@ func (n *node) hasNoEntries() bool {
 // removeChild removes an empty child. A sibling takes over its range of keys.
 func (n *node) removeChild(at int) {
 	n.children = slices.Delete(n.children, at, at+1)
-	if len(n.keys) == 0 {
+	if len(n.keys) == 0 { // it was the only child
 		n.size = nodeHeaderSize
 		return
 	}
-	key := max(at-1, 0)
-	n.size -= innerEntrySize(n.keys[key])
-	n.keys = slices.Delete(n.keys, key, key+1)
+	keyIndex := max(at-1, 0) // the separator before the child; for the first child, the one after it
+	n.size -= innerEntrySize(n.keys[keyIndex])
+	n.keys = slices.Delete(n.keys, keyIndex, keyIndex+1)
 }
 
 // mergeChildren merges n's children i and i+1 if they fit into one node. Merging is only an optimization, so read errors are
@@ -375,7 +376,7 @@ func (t *Tree) mergeChildren(ctx context.Context, n *node, i int) {
 	}
 	left.size += right.size - nodeHeaderSize
 	if !left.leaf {
-		left.size += innerEntrySize(sep) - RefSize
+		left.size += innerEntrySize(sep) - RefSize // sep moves down; right.size has already counted the reference that follows it
 		left.keys = append(left.keys, sep)
 	}
 	left.keys = append(left.keys, right.keys...)
@@ -415,7 +416,7 @@ func (t *Tree) ascend(ctx context.Context, c *child, from []byte, yield func([]b
 		if more, err := t.ascend(ctx, &n.children[at], from, yield); err != nil || !more {
 			return false, err
 		}
-		from = nil
+		from = nil // all keys of the following children are in range
 	}
 	return true, nil
 }
@@ -440,16 +441,16 @@ func (t *Tree) flush(w Writer, c *child) error {
 		}
 	}
 	for i := range n.vals {
-		f := n.vals[i].overflow
-		if f == nil || f.data == nil {
+		large := n.vals[i].overflow
+		if large == nil || large.data == nil {
 			continue
 		}
-		ref, err := w.Write(f.data)
+		ref, err := w.Write(large.data)
 		if err != nil {
 			return err
 		}
-		t.cache.add(&cacheItem{id: ref.ID, data: f.data, weight: len(f.data)})
-		n.vals[i].overflow = &overflow{ref: ref, size: f.size}
+		t.cache.add(&cacheItem{id: ref.ID, data: large.data, weight: len(large.data)})
+		n.vals[i].overflow = &overflow{ref: ref, size: large.size}
 	}
 	raw := n.encode()
 	ref, err := w.Write(raw)
@@ -457,11 +458,11 @@ func (t *Tree) flush(w Writer, c *child) error {
 		return err
 	}
 	// Cache a freshly decoded node instead of n. It references only its own page, whereas n can keep other buffers alive.
-	clean, err := decode(raw)
+	decoded, err := decode(raw)
 	if err != nil {
 		return err
 	}
-	t.cache.add(&cacheItem{id: ref.ID, node: clean, weight: clean.memorySize()})
+	t.cache.add(&cacheItem{id: ref.ID, node: decoded, weight: decoded.memorySize()})
 	*c = child{ref: ref}
 	return nil
 }
