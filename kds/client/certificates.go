@@ -33,15 +33,15 @@ func (c *Client) Certificate(ctx context.Context, constraint string, key *ecdsa.
 		return nil, err
 	}
 	req := api.CertificateRequest{Constraint: constraint, PublicKey: der}
-	sum := sha256.Sum256(der)
-	parsed, err := checkRequest(&req, constraint)
+	keyHash := sha256.Sum256(der)
+	parsedConstraint, err := checkRequest(&req, constraint)
 	if err != nil {
 		return nil, err
 	}
 	var reply api.CertificateReply
 	var out Certificate
-	err = c.runCall(ctx, call{http.MethodPost, "/v1/certificates", req, &reply, func(epoch uint64) (err error) {
-		if _, err := c.checkRecord(&reply.Receipt, parsed, api.RecordCertificate, hex.EncodeToString(sum[:]), epoch); err != nil {
+	checkReply := func(epoch uint64) (err error) { // also fills in out
+		if _, err := c.checkRecord(&reply.Receipt, parsedConstraint, api.RecordCertificate, hex.EncodeToString(keyHash[:]), epoch); err != nil {
 			return err
 		}
 		out = Certificate{Issued: reply.Issued, Receipt: reply.Receipt}
@@ -53,17 +53,19 @@ func (c *Client) Certificate(ctx context.Context, constraint string, key *ecdsa.
 		if err != nil {
 			return err
 		}
-		leaf := out.Chain[0]
+		leaf := out.Chain[0] // parseCertificates refuses an empty list
 		if !key.Equal(leaf.PublicKey) || len(leaf.URIs) != 1 || !leaf.NotAfter.After(out.Issued) {
 			return errors.New("the certificate is for another key, has no SPIFFE id, or has expired")
 		}
-		return out.Chain[0].CheckSignatureFrom(out.Bundle[0])
-	}})
+		newestCA := out.Bundle[0]
+		return leaf.CheckSignatureFrom(newestCA)
+	}
+	err = c.runCall(ctx, call{http.MethodPost, "/v1/certificates", req, &reply, checkReply})
 	if err != nil {
 		return nil, err
 	}
-	// The certificate may look expired because the node's clock is wrong or because the local one is. So it is returned anyway,
-	// and the next call starts with another node.
+	// If the leaf looks expired, either the node's clock or the local clock is wrong. The client cannot tell which, so it returns
+	// the certificate anyway, and starts the next call with another node.
 	if out.Chain[0].NotAfter.Before(c.cfg.Clock()) {
 		c.endpoints.preferOther()
 	}
@@ -73,14 +75,15 @@ func (c *Client) Certificate(ctx context.Context, constraint string, key *ecdsa.
 // Bundle returns the cluster's CA certificates, the newest first. It needs no evidence.
 func (c *Client) Bundle(ctx context.Context) (bundle []*x509.Certificate, err error) {
 	var reply api.Bundle
-	err = c.runCall(ctx, call{http.MethodGet, "/v1/certificates/bundle", nil, &reply, func(epoch uint64) (err error) {
+	checkReply := func(epoch uint64) (err error) { // also sets bundle
 		if reply.ClusterID != c.cfg.ClusterID || reply.Epoch < epoch {
 			return fmt.Errorf("it belongs to cluster %s, epoch %d", reply.ClusterID, reply.Epoch)
 		}
 		bundle, err = parseCertificates(reply.Certificates)
 		return err
-	}})
-	if errors.Is(err, errNotFound) {
+	}
+	err = c.runCall(ctx, call{http.MethodGet, "/v1/certificates/bundle", nil, &reply, checkReply})
+	if errors.Is(err, errNotFound) { // the node's build does not have this route
 		return nil, ErrOutdated
 	}
 	return bundle, err

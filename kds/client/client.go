@@ -84,7 +84,7 @@ func New(cfg Config) (*Client, error) {
 func (c *Client) Close() error {
 	c.cancel()
 	c.memberPoller.stop()
-	c.transport.Renew() // busy connections close too, when their cancelled calls end
+	c.transport.Renew() // retires all connections; busy ones close when their cancelled calls end
 	return nil
 }
 
@@ -108,7 +108,7 @@ func (c *Client) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.K
 		}
 		return checkSameKey(askedKey(req), answeredKey{reply.Constraint, reply.Name, reply.Purpose, reply.Version}, constraint)
 	}})
-	defer func() { clear(reply.Key) }()
+	defer func() { clear(reply.Key) }() // also after an error, because a refused reply may hold a key
 	if err != nil {
 		return secret.Key{}, api.KeyReply{}, err
 	}
@@ -116,9 +116,9 @@ func (c *Client) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.K
 	if err != nil {
 		return secret.Key{}, api.KeyReply{}, fmt.Errorf("%w: %w", ErrReply, err)
 	}
-	meta := reply
-	meta.Key = nil
-	return key, meta, nil
+	withoutKey := reply
+	withoutKey.Key = nil
+	return key, withoutKey, nil
 }
 
 // PublicKey asks for the public half of an asymmetric key. It checks that the reply matches the request, and that the cluster's
@@ -260,19 +260,21 @@ type (
 )
 
 // checkSameKey fails if the reply is not for the requested key.
-func checkSameKey(q askedKey, a answeredKey, constraint policy.Constraint) error {
-	if !q.Root.IsZero() && q.Root == a.version.GenerationID { // a matching root id takes the place of the generation
-		q.Version = api.Version{Counter: q.Version.Counter}
+func checkSameKey(asked askedKey, answered answeredKey, constraint policy.Constraint) error {
+	// If the reply has the root that the request names, the requested generation and its id no longer matter.
+	if !asked.Root.IsZero() && asked.Root == answered.version.GenerationID {
+		asked.Version = api.Version{Counter: asked.Version.Counter}
 	}
 
 	// A zero field in the requested version matches any value.
-	sameGeneration := q.Version.Generation == 0 || q.Version.Generation == a.version.Generation
-	sameCounter := q.Version.Counter == 0 || q.Version.Counter == a.version.Counter
-	sameGenerationID := q.Version.GenerationID.IsZero() || q.Version.GenerationID == a.version.GenerationID
+	sameGeneration := asked.Version.Generation == 0 || asked.Version.Generation == answered.version.Generation
+	sameCounter := asked.Version.Counter == 0 || asked.Version.Counter == answered.version.Counter
+	sameGenerationID := asked.Version.GenerationID.IsZero() || asked.Version.GenerationID == answered.version.GenerationID
 	sameVersion := sameGeneration && sameCounter && sameGenerationID
-	if a.constraint != constraint.String() || a.name != q.Name || a.purpose != q.Purpose || !sameVersion {
+	if answered.constraint != constraint.String() || answered.name != asked.Name || answered.purpose != asked.Purpose || !sameVersion {
 		return fmt.Errorf("the response is for %q %q %q version %d.%d, id %.16s",
-			a.constraint, a.name, a.purpose, a.version.Generation, a.version.Counter, a.version.GenerationID)
+			answered.constraint, answered.name, answered.purpose,
+			answered.version.Generation, answered.version.Counter, answered.version.GenerationID)
 	}
 	return nil
 }

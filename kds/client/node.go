@@ -22,7 +22,7 @@ type provenNode struct {
 	oldestIssue    time.Time         // the oldest issue time in its collateral; zero for AMD collateral and on AWS
 	policy         api.NodePolicy    // the node policy that its evidence was checked against
 	server         api.ID            // the server id, which changes with each start of the node
-	clockAhead     time.Duration
+	clockAhead     time.Duration     // how far its clock was ahead of Config.Clock; zero if it showed no time
 }
 
 // refusedError is a handshake refusal from a verified node. A refusal from an unverified peer does not get this type, because
@@ -74,7 +74,7 @@ func (c *Client) dialAndVerify(ctx context.Context, protocol, network, addr stri
 	if err != nil {
 		return nil, err
 	}
-	var proved *provenNode
+	var proved *provenNode // set by Verify below; stays nil unless the node was verified
 	conn, err := ratls.Client(ctx, raw, &ratls.Config{
 		Protocols: []string{protocol},
 		ClusterID: c.cfg.ClusterID,
@@ -98,8 +98,8 @@ func (c *Client) dialAndVerify(ctx context.Context, protocol, network, addr stri
 		}
 		return nil, err
 	}
-	if shown := conn.Peer().Clock; !shown.IsZero() {
-		proved.clockAhead = shown.Sub(c.cfg.Clock())
+	if nodeTime := conn.Peer().Clock; !nodeTime.IsZero() {
+		proved.clockAhead = nodeTime.Sub(c.cfg.Clock())
 	}
 	c.noteProvenNode(proved)
 	return conn, nil
@@ -123,19 +123,19 @@ func (c *Client) verifyNode(hello ratls.Hello, ev ratls.Evidence) (*attest.Verif
 		return nil, nil, fmt.Errorf("%w: the cluster trusts root %x, this client %s", ErrConfig, manifest.Root.ID[:8], c.cfg.Root.Name)
 	}
 	now := c.flooredNow()
-	shown, err := c.newestNodePolicy(manifest, statement)
+	nodePolicy, err := c.newestNodePolicy(manifest, statement)
 	if err != nil {
 		return nil, nil, err
 	}
-	verified, err := c.verifyEvidence(ev, now, policy.GraceOf(shown.Constraints))
+	verified, err := c.verifyEvidence(ev, now, policy.GraceOf(nodePolicy.Constraints))
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := checkNodePolicy(shown.Constraints, verified, now); err != nil && !c.cfg.AnyMember {
+	if err := checkNodePolicy(nodePolicy.Constraints, verified, now); err != nil && !c.cfg.AnyMember {
 		return nil, nil, err
 	}
 	c.endpoints.noteSlot(statement.Membership.ServerID, statement.Membership.Slot)
-	n := &provenNode{epoch: hello.Epoch, identity: statement.IdentityKey, policy: shown, server: statement.Membership.ServerID}
+	n := &provenNode{epoch: hello.Epoch, identity: statement.IdentityKey, policy: nodePolicy, server: statement.Membership.ServerID}
 	if claims := verified.Claims(); claims.Nitro != nil {
 		n.latestIssue = claims.Nitro.Timestamp
 	} else {
@@ -149,20 +149,20 @@ func (c *Client) verifyNode(hello ratls.Hello, ev ratls.Evidence) (*attest.Verif
 // newestNodePolicy returns the newest node policy that this client has proof of. The proof is a chain of operators' signatures
 // from the pinned manifest. So a node can run newer code than the manifest's own policy names.
 func (c *Client) newestNodePolicy(m *api.Manifest, s *api.NodeStatement) (api.NodePolicy, error) {
-	shown, err := s.NodePolicy(m)
+	newest, err := s.NodePolicy(m)
 	if err != nil {
 		return api.NodePolicy{}, err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.nodePolicy.Newer(shown) {
-		shown = c.nodePolicy
+	if c.nodePolicy.Newer(newest) {
+		newest = c.nodePolicy
 	}
-	if shown.Version < c.cfg.MinNodePolicy {
+	if newest.Version < c.cfg.MinNodePolicy {
 		return api.NodePolicy{}, fmt.Errorf("%w: the node knows the node policy up to version %d, %d was seen",
-			api.ErrMembership, shown.Version, c.cfg.MinNodePolicy)
+			api.ErrMembership, newest.Version, c.cfg.MinNodePolicy)
 	}
-	return shown, nil
+	return newest, nil
 }
 
 // NodePolicy returns the version of the newest node policy that a node has proved to this client, or 0. Put it into the next build
@@ -243,7 +243,7 @@ func checkNodePolicy(nodePolicy []string, v *attest.Verified, now time.Time) err
 // noteProvenNode records the result of a handshake. The epoch and the time floor (the latest signed time seen) only rise.
 func (c *Client) noteProvenNode(n *provenNode) {
 	c.mu.Lock()
-	epochRose := c.identity != nil && n.epoch > c.epoch
+	epochRose := c.identity != nil && n.epoch > c.epoch // identity is nil before the first handshake
 	c.epoch = max(c.epoch, n.epoch)
 	c.identity = n.identity
 	c.collateralUntil = n.earliestExpiry

@@ -77,6 +77,7 @@ func (c *Client) Register(constraint, name string) (*Register, error) {
 	if c.cfg.Attest == nil {
 		return nil, ErrNoEvidence
 	}
+	// This request is never sent. It only serves to check the name and the constraint.
 	req := api.RegisterRequest{Constraint: constraint, Steps: []api.RegisterStep{{Kind: api.RegisterRead, Name: name}}}
 	parsed, err := checkRequest(&req, constraint)
 	if err != nil {
@@ -183,9 +184,9 @@ func (r *Register) runStep(ctx context.Context, st api.RegisterStep) (registerAn
 	if err != nil {
 		return registerAnswer{}, err
 	}
-	a := answers[0]
+	a := answers[0] // one answer for the one step
 	r.mu.Lock()
-	if a.receipt != nil && (r.receipt == nil || !isNewer(&r.receipt.Word, &a.receipt.Word)) {
+	if a.receipt != nil && (r.receipt == nil || !isNewer(&r.receipt.Word, &a.receipt.Word)) { // never go back to an older receipt
 		r.receipt = a.receipt
 	}
 	r.mu.Unlock()
@@ -232,33 +233,33 @@ func (r *Register) Read(ctx context.Context) (version uint64, digest [32]byte, e
 // repetition of that swap returns ErrOutcome too. While too few nodes answer, Swap tries again until ctx ends, so give ctx a deadline.
 func (r *Register) Swap(ctx context.Context, version uint64, digest [32]byte) error {
 	st := api.RegisterStep{Kind: api.RegisterSwap, Version: version, Digest: digest}
-	a, err := r.runStep(ctx, st)
-	same := func(other api.RegisterStep) bool { return other.Version == version && other.Digest == st.Digest }
+	answer, err := r.runStep(ctx, st)
+	isThisSwap := func(other api.RegisterStep) bool { return other.Version == version && other.Digest == st.Digest }
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	conflict := errors.Is(err, register.ErrConflict)
-	wasUncertain := slices.ContainsFunc(r.uncertainSwaps, same)
-	if conflict && a.Version != version && wasUncertain {
-		return outcomeError(r.name, version, a.Version)
+	wasUncertain := slices.ContainsFunc(r.uncertainSwaps, isThisSwap)
+	if conflict && answer.Version != version && wasUncertain { // this repeats an uncertain swap, whose first copy may have succeeded
+		return outcomeError(r.name, version, answer.Version)
 	}
-	r.uncertainSwaps = slices.DeleteFunc(r.uncertainSwaps, same)
+	r.uncertainSwaps = slices.DeleteFunc(r.uncertainSwaps, isThisSwap)
 
-	// Even if one node answered that it has no capacity, another attempt may have succeeded.
-	mayHaveApplied := a.Outcome == "" || a.maybeDoneEarlier || wasUncertain
+	// Remember a failed swap that may still have been applied. An empty Outcome means that no answer came. Even if one node
+	// answered that it has no capacity, another attempt may have succeeded.
+	mayHaveApplied := answer.Outcome == "" || answer.maybeDoneEarlier || wasUncertain
 	if err != nil && !conflict && mayHaveApplied {
-		excess := max(0, len(r.uncertainSwaps)+1-maxUncertainSwaps)
+		excess := max(0, len(r.uncertainSwaps)+1-maxUncertainSwaps) // how many of the oldest swaps must go to make room for this one
 		r.uncertainSwaps = append(r.uncertainSwaps[excess:], st)
 	}
 	return err
 }
 
-func outcomeError(name string, version, now uint64) error {
-	return fmt.Errorf("%w: to version %d, and %s is at %d", ErrOutcome, version, name, now)
+func outcomeError(name string, wanted, current uint64) error {
+	return fmt.Errorf("%w: to version %d, and %s is at %d", ErrOutcome, wanted, name, current)
 }
 
-// Receipt implements persist.Prover. It returns the cluster's signed receipt for the newest state of the register that this
-// value has seen, or nil.
+// Receipt implements persist.Prover. It returns the cluster's signed receipt for the newest state that r has seen, or nil.
 func (r *Register) Receipt() []byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -295,8 +296,8 @@ func (r *Register) HowToAccept(state [32]byte) string {
 	return fmt.Sprintf("%s can accept it: %s --name %s --accept %x", people, command, remedy.Word(r.name), state)
 }
 
-// Remove removes the register permanently, if it holds exactly this version and digest. Its name cannot be used again. Otherwise the
-// host could replay the store's first data, and then one version after another.
+// Remove removes the register permanently, if it holds exactly this version and digest. Its name cannot be used again, because
+// a reused name would let the host replay the store's first data, and then one version after another.
 func (r *Register) Remove(ctx context.Context, version uint64, digest [32]byte) error {
 	_, err := r.runStep(ctx, api.RegisterStep{Kind: api.RegisterRemove, Version: version, Digest: digest})
 	return err

@@ -49,13 +49,13 @@ const (
 // classifyError decides how a call continues after an attempt has failed with err.
 func classifyError(err error) errorClass {
 	if r, ok := errors.AsType[*ratls.RefusedError](err); ok {
-		_, proved := errors.AsType[*refusedError](err) // whether the refusal comes from a verified node
+		_, fromVerifiedNode := errors.AsType[*refusedError](err) // whether the refusal comes from a verified node
 		switch {
-		case r.Code == ratls.CodeInternal || (proved && api.Code(r.Code).Retry()):
+		case r.Code == ratls.CodeInternal || (fromVerifiedNode && api.Code(r.Code).Retry()):
 			return retryLater
-		case proved && refusal.KindOf(err).OneHostCanCause():
+		case fromVerifiedNode && refusal.KindOf(err).OneHostCanCause():
 			return needsMajority
-		case proved && api.Code(r.Code) != api.CodeEnded && api.Code(r.Code) != api.CodeInternal:
+		case fromVerifiedNode && api.Code(r.Code) != api.CodeEnded && api.Code(r.Code) != api.CodeInternal:
 			return endsCall
 		default:
 			return skipEndpoint // the peer is not verified, is in an ended epoch, or has a fault
@@ -108,9 +108,9 @@ func (c *Client) runCall(ctx context.Context, cl call) error {
 	return c.runCallObserved(ctx, cl, func(error) {})
 }
 
-// runCallObserved is like runCall. It also passes the error of each failed attempt to the callback.
-func (c *Client) runCallObserved(ctx context.Context, cl call, failed func(error)) error {
-	err := c.askEndpoints(ctx, cl, failed)
+// runCallObserved is like runCall. It also passes the error of each failed attempt to onFailure.
+func (c *Client) runCallObserved(ctx context.Context, cl call, onFailure func(error)) error {
+	err := c.askEndpoints(ctx, cl, onFailure)
 	if err == nil {
 		c.trackMembers(ctx, cl)
 	}
@@ -118,7 +118,7 @@ func (c *Client) runCallObserved(ctx context.Context, cl call, failed func(error
 }
 
 // askEndpoints goes from endpoint to endpoint until one of them gives a final answer.
-func (c *Client) askEndpoints(ctx context.Context, cl call, failed func(error)) error {
+func (c *Client) askEndpoints(ctx context.Context, cl call, onFailure func(error)) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(c.ctx, func() { cancel(ErrClosed) })()
@@ -131,7 +131,7 @@ func (c *Client) askEndpoints(ctx context.Context, cl call, failed func(error)) 
 	c.renewPoolIfOld()
 	picker := newEndpointPicker(c.endpoints.orderForCall())
 	picker.majority = c.endpoints.majoritySize()
-	return c.raceEndpoints(ctx, cl, picker, failed)
+	return c.raceEndpoints(ctx, cl, picker, onFailure)
 }
 
 // contextError is the error of a call whose context has ended. It includes the errors of the attempts.
@@ -155,7 +155,7 @@ type rawAnswer struct {
 	body     []byte // may contain a key, so clear it after use
 }
 
-// fetchAnswer sends the call to one endpoint. It does not touch cl.reply, so several can run at once.
+// fetchAnswer sends the call to one endpoint. It does not touch cl.reply, so several fetches of one call can run at once.
 func (c *Client) fetchAnswer(ctx context.Context, endpoint string, cl call) rawAnswer {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.AttemptTimeout)
 	defer cancel()
@@ -175,7 +175,7 @@ func (c *Client) fetchAnswer(ctx context.Context, endpoint string, cl call) rawA
 		revision: c.noteRevision(endpoint, res),
 		status:   res.StatusCode,
 	}
-	if a.revision < request.nodeRevision && res.StatusCode != http.StatusOK {
+	if a.revision < request.nodeRevision && res.StatusCode != http.StatusOK { // the request was encoded for a newer node
 		return noAnswer(endpoint, fmt.Errorf("%s: an older node now has this address (API revision %d, was %d): retrying",
 			endpoint, a.revision, request.nodeRevision))
 	}
@@ -183,7 +183,7 @@ func (c *Client) fetchAnswer(ctx context.Context, endpoint string, cl call) rawA
 	// The buffer has the announced size, because a growing buffer would leave copies of a key in memory.
 	size := min(max(res.ContentLength, bytes.MinRead), api.MaxReplyBody)
 	buf := bytes.NewBuffer(make([]byte, 0, size+1))
-	_, a.err = buf.ReadFrom(io.LimitReader(res.Body, api.MaxReplyBody+1))
+	_, a.err = buf.ReadFrom(io.LimitReader(res.Body, api.MaxReplyBody+1)) // one byte beyond the limit shows that a body is too long
 	a.body = buf.Bytes()
 	return a
 }
@@ -214,7 +214,7 @@ func (c *Client) sendRequest(ctx context.Context, endpoint, method, path string,
 	c.setRevisionHeaders(req.Header, request.neededRevision)
 	epoch := c.Epoch()
 	res, err := c.transport.RoundTrip(req)
-	if err != nil && ctx.Err() != nil && peer.Verified != nil {
+	if err != nil && ctx.Err() != nil && peer.Verified != nil { // the node was reached, but ctx ended first
 		err = fmt.Errorf("no answer yet (a node holds requests while it has no quorum): %w", err)
 	}
 	if err != nil {
@@ -237,8 +237,8 @@ func (a rawAnswer) decodeAndCheck(ctx context.Context, cl call) error {
 	}
 	// Report the node's revision to a caller that has asked for it with withShownRevision. Answers for pathCluster are left out,
 	// because trackMembers sends that request with the caller's ctx, and would overwrite the revision.
-	if to, ok := ctx.Value(shownRevisionKey{}).(*uint64); ok && cl.path != pathCluster {
-		*to = a.revision
+	if shownRevision, ok := ctx.Value(shownRevisionKey{}).(*uint64); ok && cl.path != pathCluster {
+		*shownRevision = a.revision
 	}
 	if a.status != http.StatusOK {
 		p := new(api.Problem)
@@ -263,7 +263,7 @@ func (c *Client) renewPoolIfOld() {
 	now := c.cfg.Clock()
 	c.mu.Lock()
 	age := now.Sub(c.poolRenewedAt)
-	due := age >= c.cfg.Reattest || age < 0
+	due := age >= c.cfg.Reattest || age < 0 // a negative age means that the clock was set back
 	if due {
 		c.poolRenewedAt = now
 	}

@@ -82,6 +82,7 @@ func (c *Client) Secret(ctx context.Context, constraint, name string) (*Secret, 
 	if err != nil {
 		return nil, err
 	}
+	// The nonce is part of the ciphertext. The empty destination keeps an empty value from being nil.
 	value, err := aead.Open([]byte{}, nil, reply.Ciphertext, nil)
 	if err != nil {
 		return nil, fmt.Errorf("%w: version %d of %s cannot be decrypted", ErrSecretValue, reply.Secret.Version, name)
@@ -131,7 +132,7 @@ func (c *Client) DraftSecret(ctx context.Context, policyID api.ID, name, format 
 	if err != nil {
 		return api.SecretWrite{}, err
 	}
-	ciphertext := aead.Seal(nil, nil, value, nil)
+	ciphertext := aead.Seal(nil, nil, value, nil) // the cipher chooses the nonce, and puts it into the ciphertext
 	statement.Format = format
 	statement.Salt = draft.Salt
 	statement.Ciphertext = sha256.Sum256(ciphertext)
@@ -206,7 +207,7 @@ func (c *Client) Secrets(ctx context.Context, req api.SecretListRequest) (api.Se
 	if _, err := checkRequest(&req, req.Constraint); err != nil {
 		return api.SecretList{}, err
 	}
-	if req.Statement == "" && c.cfg.Attest == nil {
+	if req.Statement == "" && c.cfg.Attest == nil { // the request must be authorized by a statement or by evidence
 		return api.SecretList{}, ErrNoEvidence
 	}
 	var all []api.SecretInfo
@@ -221,7 +222,7 @@ func (c *Client) Secrets(ctx context.Context, req api.SecretListRequest) (api.Se
 			page.Secrets = all
 			return page, nil
 		}
-		req.After = all[len(all)-1].Name
+		req.After = all[len(all)-1].Name // checkPage has refused an empty page with More
 	}
 	return api.SecretList{}, fmt.Errorf("%w: more than %d secrets", api.ErrTooLarge, len(all))
 }

@@ -131,49 +131,50 @@ func (j *Judge) Now() time.Time {
 // nil. Do not change the bundle after the call, because Assess caches its result by the bundle's memory address. Assess returns an
 // error of package attest, api.ErrTooLarge, ErrStale or ErrClockBehind. Until the operators allow AWS, Assess refuses its evidence
 // with ErrAWSOff, before any signature check.
-func (j *Judge) Assess(ctx context.Context, quote, bundle []byte, d Demand) (*Assessment, error) {
-	return j.assessEvidence(ctx, quote, bundle, d, j.machine.AllowsAWS())
+func (j *Judge) Assess(ctx context.Context, quote, bundle []byte, demand Demand) (*Assessment, error) {
+	return j.assessEvidence(ctx, quote, bundle, demand, j.machine.AllowsAWS())
 }
 
 // AssessMember is like Assess, for this node itself and for a peer that has proved its membership. It also accepts AWS while the
 // state does not allow it, because a node that joins or lags behind gets that state from the members.
-func (j *Judge) AssessMember(ctx context.Context, quote, bundle []byte, d Demand) (*Assessment, error) {
+func (j *Judge) AssessMember(ctx context.Context, quote, bundle []byte, demand Demand) (*Assessment, error) {
 	const allowsAWS = true
-	a, err := j.assessEvidence(ctx, quote, bundle, d, allowsAWS)
+	a, err := j.assessEvidence(ctx, quote, bundle, demand, allowsAWS)
 	// Keep a newer AWS document for the leader to replicate, so that the time floor also rises while nobody asks for keys.
 	if err == nil && isAWS(a.key) && a.toReplicate != nil {
-		j.memory.keepIfNewer(a.toReplicate, &candidate{}, state.CollateralMeta{})
+		noCollateral := &candidate{} // AWS needs none
+		j.memory.keepIfNewer(a.toReplicate, noCollateral, state.CollateralMeta{})
 	}
 	return a, err
 }
 
-func (j *Judge) assessEvidence(ctx context.Context, quote, bundle []byte, d Demand, allowsAWS bool) (*Assessment, error) {
+func (j *Judge) assessEvidence(ctx context.Context, quote, bundle []byte, demand Demand, allowsAWS bool) (*Assessment, error) {
 	if err := checkSizes(quote, bundle); err != nil {
 		return nil, err
 	}
 	now := j.Now()
-	if d == ForChannel {
+	if demand == ForChannel {
 		a := j.reuseJudgement(quote, bundle, now)
 		if a != nil && (allowsAWS || !isAWS(a.key)) {
 			return a, nil
 		}
 	}
-	q, known, err := j.parseQuoteCached(quote)
+	q, cachedFacts, err := j.parseQuoteCached(quote)
 	if err != nil {
 		return nil, err
 	}
 	if !q.TEE().OnAWS() {
-		return j.assessWithCollateral(ctx, q, known, quote, bundle, d, now)
+		return j.assessWithCollateral(ctx, q, cachedFacts, quote, bundle, demand, now)
 	}
 
 	if !allowsAWS {
 		return nil, j.refuseAWS()
 	}
-	h, err := j.assessAWS(q, d, now)
+	h, err := j.assessAWS(q, demand, now)
 	if err != nil {
 		return nil, err
 	}
-	if d == ForChannel {
+	if demand == ForChannel {
 		h.cacheJudgement([2]*candidate{}, nil, nil) // neither the source nor a bundle has played a part
 		j.memory.quotes.Put(cache.Content{quote}, h.parsed)
 		j.memory.channels.keepFacts(quote, h.parsed)
@@ -181,11 +182,12 @@ func (j *Judge) assessEvidence(ctx context.Context, quote, bundle []byte, d Dema
 	return &h.Assessment, nil
 }
 
-// assessWithCollateral verifies evidence of Intel or AMD. The quoteFacts are nil unless the quote was in the cache.
+// assessWithCollateral verifies evidence of Intel or AMD. q is the parsed form of quote. cachedFacts is nil unless the quote was
+// in the cache.
 func (j *Judge) assessWithCollateral(
-	ctx context.Context, q *attest.Quote, known *quoteFacts, quote, bundle []byte, d Demand, now time.Time,
+	ctx context.Context, q *attest.Quote, cachedFacts *quoteFacts, quote, bundle []byte, demand Demand, now time.Time,
 ) (*Assessment, error) {
-	h, err := j.checkPlatform(q, known, quote, now)
+	h, err := j.checkPlatform(q, cachedFacts, quote, now)
 	if err != nil {
 		return nil, err
 	}
@@ -193,26 +195,27 @@ func (j *Judge) assessWithCollateral(
 	if err != nil {
 		return nil, err
 	}
+	// Try the replicated set first. A set from the source or from the evidence replaces it only if that set is newer.
 	if err := h.tryReplicatedSet(); err != nil {
 		return nil, err
 	}
-	fromSource := j.setsFromSource(ctx, h, quote, d)
+	fromSource := j.setsFromSource(ctx, h, quote, demand)
 	for _, c := range append(fromSource[:], offered) {
 		if err := h.adoptIfNewer(c); err != nil {
 			return nil, err
 		}
 	}
-	if h.verified == nil {
+	if h.verified == nil { // no set has verified the quote
 		return nil, h.refusal
 	}
 	// Skip the age check for AMD. Its lists last for weeks, so even the newest list can be old.
 	issuedDaily := h.key.TEE != string(attest.SNP)
-	mustBeRecent := d == ForRoots && j.source != nil && issuedDaily
+	mustBeRecent := demand == ForRoots && j.source != nil && issuedDaily
 	if mustBeRecent && h.now.Sub(oldestIssueTime(h.meta)) > RootsAge {
 		return nil, ErrStale
 	}
 	h.cacheJudgement(fromSource, offered, bundle)
-	if d == ForChannel {
+	if demand == ForChannel {
 		j.memory.channels.keepFacts(quote, h.parsed)
 	}
 	return &h.Assessment, nil

@@ -15,11 +15,14 @@ import (
 )
 
 const (
-	maxPlatformKinds   = state.MaxCollateralSets // enough, because only genuine platforms are stored, and Intel has fewer kinds
-	maxRevoked         = 4096                    // provisioning keys on a revocation list
-	maxCachedQuotes    = 512                     // about 20 KiB each; open channels do not depend on this cache, see channelQuotes
-	maxCachedQuoteSize = 16 << 10                // bytes; larger evidence is parsed each time
-	maxCachedBundles   = 64                      // about 100 KiB each; platforms of one kind send the same bundle
+	// maxPlatformKinds limits the pending sets, and the source's answers. Each kind of platform has one set of collateral. The
+	// limit suffices, because only genuine platforms are stored, and Intel has fewer kinds than that.
+	maxPlatformKinds = state.MaxCollateralSets
+
+	maxRevoked         = 4096     // provisioning keys on a revocation list
+	maxCachedQuotes    = 512      // about 20 KiB each; open channels do not depend on this cache, see channelQuotes
+	maxCachedQuoteSize = 16 << 10 // bytes; larger evidence is parsed each time
+	maxCachedBundles   = 64       // about 100 KiB each; platforms of one kind send the same bundle
 )
 
 // quoteFacts is a parsed quote. Only the platform's certificate chain is verified, up to the root of trust. The quote itself is not
@@ -80,7 +83,7 @@ func (m *memory) pendingSetAndAnswer(key state.CollateralKey, replicated state.C
 	return m.pendingSets[key], m.answers[key]
 }
 
-// noteAnswer records when the source was asked. After a failure, the last answer stays.
+// noteAnswer records the source's answer c, and when the source was asked. c is nil after a failure, and the last answer stays.
 func (m *memory) noteAnswer(key state.CollateralKey, c *candidate, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -117,15 +120,15 @@ func (j *Judge) Pending() (list []*state.PutCollateral) {
 	m := &j.memory
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for key, k := range m.pendingSets {
+	for key, pending := range m.pendingSets {
 		if key.TEE == string(attest.SNP) && j.machine.Level() < state.LevelMakers {
 			continue // below this feature level, some nodes cannot read AMD's collateral
 		}
 		if isAWS(key) && !j.machine.AllowsAWS() {
 			continue
 		}
-		if known, _ := j.machine.Collateral(key); k.put.Replaces(known.Meta) {
-			list = append(list, &k.put)
+		if replicated, _ := j.machine.Collateral(key); pending.put.Replaces(replicated.Meta) {
+			list = append(list, &pending.put)
 		}
 	}
 	return list

@@ -17,8 +17,10 @@ import (
 
 // Intel publishes each TCB evaluation months before it takes effect. The outlook is a forecast: it checks recently seen machines
 // against that next evaluation, so that people can update firmware before keys are refused. It does the same for AMD's bulletins
-// that are not in effect yet. The outlook only warns, and affects no key release. A sighting is the record of one such
-// machine. Judge.See records a sighting, and Judge.Foretell computes the forecast from all sightings.
+// that are not in effect yet. The outlook only warns, and affects no key release.
+//
+// A sighting is the record of a recently seen machine. Judge.See records a sighting, and Judge.Foretell computes the forecast
+// from all sightings.
 
 const (
 	maxSightings     = 2048                // about 10 KiB each; see evictSightings
@@ -33,7 +35,7 @@ const (
 const evaluationDelayMonths = 12
 
 type outlook struct {
-	earlySource Source // nil: there is no outlook for Intel's machines
+	earlySource Source // supplies Intel's next evaluation; if nil, there is no outlook for Intel's machines
 
 	mu         sync.Mutex
 	overflowed bool                     // sightings were dropped since the last Foretell; guarded by mu
@@ -54,7 +56,7 @@ type sightingKey struct {
 type sighting struct {
 	facts  *quoteFacts
 	at     time.Time
-	admits func(*attest.Verified, time.Time) error
+	admits func(*attest.Verified, time.Time) error // checks evidence against the constraint or policy of the sighting
 }
 
 // sightingRefresh is the age at which a sighting is recorded again, with the current check of its constraint.
@@ -77,11 +79,11 @@ func (j *Judge) Unseen(a *Assessment, constraint string) bool {
 	return !known || s.facts.hash != a.facts.hash || a.now.Sub(s.at) >= sightingRefresh
 }
 
-// See records an admitted machine for Foretell. The second argument names the constraint or policy that has admitted the
-// machine. The third is a function that checks evidence against it.
+// See records an admitted machine for Foretell. constraint names the constraint or policy that has admitted the machine, and
+// admits checks evidence against that constraint or policy.
 func (j *Judge) See(a *Assessment, constraint string, admits func(*attest.Verified, time.Time) error) {
 	facts := a.facts
-	if facts.quote == nil && a.rawQuote != nil {
+	if facts.quote == nil && a.rawQuote != nil { // facts that are cached for a channel lack the parsed quote, which Foretell needs
 		quote, _, err := j.parseQuoteCached(a.rawQuote)
 		if err != nil { // only if the caller has changed the bytes
 			return
@@ -115,15 +117,18 @@ func (o *outlook) evictSightings() {
 		all = append(all, entry{key: k, at: s.at})
 	}
 
+	// Sort newest first, to count the newer sightings of each machine.
 	slices.SortFunc(all, func(a, b entry) int { return b.at.Compare(a.at) })
-	count := map[[32]byte]int{}
+	perMachine := map[[32]byte]int{}
 	for i := range all {
-		all[i].newer = count[all[i].key.machine]
-		count[all[i].key.machine]++
+		all[i].newer = perMachine[all[i].key.machine]
+		perMachine[all[i].key.machine]++
 	}
 
+	// Put the sightings to keep first: each machine's newest one, then each machine's second newest, and so on.
 	slices.SortFunc(all, func(a, b entry) int { return cmp.Or(a.newer-b.newer, b.at.Compare(a.at)) })
-	for _, e := range all[len(all)*3/4:] {
+	keep := len(all) * 3 / 4
+	for _, e := range all[keep:] {
 		delete(o.sightings, e.key)
 	}
 }
@@ -159,7 +164,7 @@ func (j *Judge) Foretell(ctx context.Context) {
 			next = append(next, *e)
 		}
 	}
-	slices.SortFunc(next, func(a, b api.NextEvaluation) int { return b.Refused - a.Refused })
+	slices.SortFunc(next, func(a, b api.NextEvaluation) int { return b.Refused - a.Refused }) // most refusals first
 	next = next[:min(len(next), api.MaxNextEvaluations)]
 	if countRefused(next) > countRefused(previous) {
 		j.warnOfRefusals(ctx, next)
@@ -264,11 +269,11 @@ func (j *Judge) forecastIntel(ctx context.Context, key state.CollateralKey, seen
 	e := newNextEvaluation(key)
 	refused := map[sightingKey]attest.Claims{}
 	newestTCB := map[[32]byte]time.Time{} // by machine
-	var failed error
+	var verifyErr error
 	for k, s := range seen {
 		v, err := j.verifier.Verify(s.facts.quote, set, now, attest.WithGrace(j.Grace()))
 		if err != nil { // this machine is refused today: it is revoked, or its certificate has expired
-			failed = err
+			verifyErr = err
 			continue
 		}
 		c := v.Claims()
@@ -285,7 +290,7 @@ func (j *Judge) forecastIntel(ctx context.Context, key state.CollateralKey, seen
 	}
 	e.Machines = len(newestTCB)
 	if e.Machines == 0 {
-		return nil, failed // no machine could be verified, so the fault may be in the collateral set
+		return nil, verifyErr // no machine could be verified, so the fault may be in the collateral set
 	}
 
 	// A machine that was updated shows a newer TCB. Then its earlier sightings do not count.
@@ -332,9 +337,9 @@ func (j *Judge) describeRefused(e *api.NextEvaluation, refused map[sightingKey]a
 }
 
 // estimateRefusalDate estimates when a platform with this TCB date will be refused. That happens when the first evaluation with a
-// newer TCB level takes effect. The result is zero if no level is newer. In that case the evaluation has downgraded the newest
-// level.
-func estimateRefusalDate(set *attest.Collateral, reached time.Time) time.Time {
+// newer TCB level takes effect. The result is zero if no level is newer, which means that the evaluation has downgraded even
+// the newest level.
+func estimateRefusalDate(set *attest.Collateral, tcbDate time.Time) time.Time {
 	type level struct {
 		Date time.Time `json:"tcbDate"`
 	}
@@ -353,7 +358,7 @@ func estimateRefusalDate(set *attest.Collateral, reached time.Time) time.Time {
 	}
 	var first time.Time
 	for _, l := range levels {
-		if l.Date.After(reached) && (first.IsZero() || l.Date.Before(first)) {
+		if l.Date.After(tcbDate) && (first.IsZero() || l.Date.Before(first)) {
 			first = l.Date
 		}
 	}

@@ -66,8 +66,8 @@ func (a *admissions) serveJoin(c *ratls.Conn) {
 	frame.Refuse(c, refusalOf(err))
 }
 
-// refusalOf turns an error into the refusal for the joiner. If the state machine has rejected the entry, the refusal is final for
-// this boot, unless the cause is that the state changed during the admission. After any other error the joiner may try again.
+// refusalOf turns an error into the refusal for the joiner. A Refusal is passed on as it is. A rejection by the state machine is
+// final for this boot, unless it is one of the retryableRejections. After any other error the joiner may try again.
 func refusalOf(err error) *frame.Refusal {
 	if r, ok := errors.AsType[*frame.Refusal](err); ok {
 		return r
@@ -166,9 +166,9 @@ func (a *admissions) admitJoiner(ctx context.Context, c *ratls.Conn, req joinReq
 	return a.promoteToVoter(ctx, member, policyVersion)
 }
 
-// checkRightToSlot checks that the joiner may have the slot, and returns the slot's holder. The slot of another machine
-// needs either a ticket (the operators' signed permission for this boot) or the join key, which lets a node move to another
-// machine without the operators. Only in the second case does checkRightToSlot return a machineMove.
+// checkRightToSlot checks that the joiner may have the slot, and returns the slot's holder, which is zero for a new slot. The
+// slot of another machine needs either a ticket (the operators' signed permission for this boot) or the join key, which lets a
+// node move to another machine without the operators. The machineMove is nil unless the joiner moves with the join key.
 func (a *admissions) checkRightToSlot(ctx context.Context, c *ratls.Conn, req joinRequest) (state.Member, *machineMove, error) {
 	joiner := c.Peer().Key
 	platform := c.Peer().Verified.Claims().Platform.ID()
@@ -180,7 +180,7 @@ func (a *admissions) checkRightToSlot(ctx context.Context, c *ratls.Conn, req jo
 	}
 
 	holder, err := a.slots.checkAndFindHolder(req.Slot, joiner, platform)
-	var signature []byte
+	var signature []byte // made with the join key; stays nil unless the joiner moves
 	switch {
 	case errors.Is(err, state.ErrTicket): // without a ticket, only the join key can give the joiner this slot
 		signature, err = a.machineMoves.askForMoveSignature(c, req, platform)
@@ -214,7 +214,8 @@ func ticketRefusal(slot string, joiner, platform [32]byte, moveErr error) error 
 }
 
 // assignSlot gives the joiner its slot. It returns the new member, and the version of the node policy that the joiner was checked
-// against. It leaves the queue and releases configLock before the joiner gets the answer, so neither blocks the joiner's next try.
+// against. The joiner's place in the queue and configLock are released before the joiner gets the answer, so neither blocks
+// its next try.
 func (a *admissions) assignSlot(
 	ctx context.Context, c *ratls.Conn, req joinRequest, holder state.Member, move *machineMove,
 ) (state.Member, uint64, error) {
@@ -299,8 +300,8 @@ func (a *admissions) promoteToVoter(ctx context.Context, member state.Member, po
 		return err
 	}
 	defer a.configLock.unlock()
-	// Another boot may have the slot by now. A boot without a slot must never get a vote. askPeersIfRemoved relies on this rule when it
-	// treats one peer's answer as final.
+	// Another boot may have the slot by now. A boot without a slot must never get a vote: askPeersIfRemoved relies on that to treat
+	// one peer's answer as final.
 	if !a.holdsSlot(member) {
 		return errSuperseded
 	}
@@ -326,12 +327,12 @@ func (a *admissions) holdsSlot(member state.Member) bool {
 	})
 }
 
-// commitAdmission commits Admit or Move for this attempt. If the boot already holds the slot, the entry changes nothing. The
-// entry then only proves that the boot may keep the slot.
+// commitAdmission commits an Admit or Move entry for this attempt. If the boot already holds the slot, the entry changes nothing,
+// and only proves that the boot may keep the slot.
 func (a *admissions) commitAdmission(
 	ctx context.Context, joiner [32]byte, policyVersion uint64, assessment *evidence.Assessment, req joinRequest, move *machineMove,
 ) (state.Member, error) {
-	incarnation := uint64(1)
+	incarnation := uint64(1) // counts the boots of the slot; 1 for a new slot
 	for _, old := range a.replica.view().Members {
 		if old.Slot != req.Slot {
 			continue
@@ -437,7 +438,7 @@ func (a *admissions) checkOlderBootMayLeave(ctx context.Context, slot string) er
 	view := a.replica.view()
 	members := a.replica.members()
 	for _, m := range members {
-		if held, _ := formerSlot(view, m.ID); held != slot {
+		if heldSlot, _ := formerSlot(view, m.ID); heldSlot != slot {
 			continue
 		}
 		if err := a.peers.checkRemoval(ctx, members, nil, pendingRemoval{Member: m, lostSlot: true}); err != nil {
@@ -447,16 +448,16 @@ func (a *admissions) checkOlderBootMayLeave(ctx context.Context, slot string) er
 	return nil
 }
 
-// removeSuperseded removes the older boot of this slot. It also removes the superseded nonvoters of all slots, which
-// interrupted admissions leave behind. The older voter of another slot stays until its successor is about to vote. The
-// reconciler handles slots that the operators have removed.
+// removeSuperseded removes the older boot of this slot, and returns the index of the resulting configuration. It also removes the
+// superseded nonvoters of all slots, which interrupted admissions leave behind. The older voter of another slot stays until its
+// successor is about to vote. The reconciler handles slots that the operators have removed.
 func (a *admissions) removeSuperseded(ctx context.Context, slot string) (index uint64, err error) {
 	s := a.replica.store.Load()
 	view := a.replica.view()
 	members, index := s.Members()
 	for _, m := range members {
-		held, superseded := formerSlot(view, m.ID)
-		voterOfOtherSlot := m.Voter && held != slot
+		heldSlot, superseded := formerSlot(view, m.ID)
+		voterOfOtherSlot := m.Voter && heldSlot != slot
 		if !superseded || voterOfOtherSlot {
 			continue
 		}

@@ -61,12 +61,12 @@ type prover struct {
 	fetches  singleflight.Group
 
 	mu               sync.Mutex // never held during I/O
-	attachment       []byte
-	legacyAttachment []byte // the attachment for apps of earlier builds, which know only the manifest's operators
+	attachment       []byte     // the membership statement; nil until this boot is a member
+	legacyAttachment []byte     // the attachment for apps of earlier builds, which know only the manifest's operators
 	bundle           *attest.Collateral
 	rawBundle        []byte
 	fetchedAt        time.Time
-	fetchedByClock   time.Time // the same moment, as Config.Clock showed it
+	fetchedByClock   time.Time // fetchedAt as Config.Clock showed it, for comparison with expiresAt
 	expiresAt        time.Time // earliest expiry in the bundle; zero until a bundle matches this node's quote
 	warnedAt         time.Time // time of the last warning about the expiry
 }
@@ -144,22 +144,22 @@ func (p *prover) proveWithoutStatement(ctx context.Context, reportData [64]byte)
 // is used while it is valid.
 func (p *prover) ownCollateral(ctx context.Context, quote []byte) ([]byte, error) {
 	p.mu.Lock()
-	old := p.bundle
-	raw := p.rawBundle
+	previous := p.bundle
+	previousRaw := p.rawBundle
 	age := time.Since(p.fetchedAt)
 	expired := p.expiredSinceFetch()
 	p.mu.Unlock()
-	if old != nil && age < bundleAge && !expired {
-		return raw, nil
+	if previous != nil && age < bundleAge && !expired {
+		return previousRaw, nil
 	}
 
-	done := p.fetches.DoChan("", func() (any, error) {
+	done := p.fetches.DoChan("", func() (any, error) { // there is only one kind of fetch, so the key is empty
 		fetchCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), fetchTimeout)
 		defer cancel()
 		return p.fetchCollateral(fetchCtx, quote)
 	})
 	limit := fetchTimeout
-	if old != nil {
+	if previous != nil {
 		limit = slowSourceTimeout
 	}
 	waitCtx, cancel := context.WithTimeout(ctx, limit)
@@ -174,9 +174,9 @@ func (p *prover) ownCollateral(ctx context.Context, quote []byte) ([]byte, error
 	case <-waitCtx.Done():
 		err = waitCtx.Err()
 	}
-	if old != nil && ctx.Err() == nil && p.bundleIsValid(old, quote) {
+	if previous != nil && ctx.Err() == nil && p.bundleIsValid(previous, quote) {
 		p.log.Warn("could not renew the collateral for this node's platform; using the current bundle", "reason", err)
-		return raw, nil
+		return previousRaw, nil
 	}
 	return nil, fmt.Errorf("%w: %w: %w", errOwnEvidence, errOwnCollateral, err)
 }
@@ -258,7 +258,7 @@ func (p *prover) collateralTimeLeft() time.Duration {
 // checkCollateralExpiry fails when the collateral has expired and its grace period is over. No peer accepts this node's
 // evidence then.
 func (p *prover) checkCollateralExpiry() error {
-	if left := p.collateralTimeLeft(); left < 0 && -left > p.grace() {
+	if left := p.collateralTimeLeft(); left < 0 && -left > p.grace() { // -left is the time since the expiry
 		return fmt.Errorf("not ready: the collateral for this node's own evidence expired %d hours ago, so it releases no keys; "+
 			"check its connection to the collateral source, and its clock", int(-left.Hours()))
 	}

@@ -186,7 +186,7 @@ func (c *Config) checkStartMode() error {
 	bootstraps := c.Genesis != nil
 	pinsCluster := !c.ClusterID.IsZero()
 	switch {
-	case bootstraps == pinsCluster:
+	case bootstraps == pinsCluster: // both or neither
 		return fmt.Errorf("%w: give either Genesis, to bootstrap a cluster, or ClusterID, to join one", ErrConfig)
 	case bootstraps && c.Recovery != nil:
 		return fmt.Errorf("%w: Genesis and Recovery are mutually exclusive", ErrConfig)

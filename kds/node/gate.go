@@ -36,8 +36,8 @@ const (
 	codeRecovered  ratls.Code = "recovered" // to a server of an epoch that has ended
 )
 
-// codeFirmware refuses join/1 to a boot until the operators allow its firmware. Boots of earlier releases stop when they
-// get it.
+// codeFirmware refuses join/1 to a boot until the operators allow its firmware. The boot keeps asking, but boots of earlier
+// releases stop when they get this code.
 const codeFirmware ratls.Code = "firmware"
 
 // gate verifies the peers of this node, on incoming and outgoing connections.
@@ -92,8 +92,8 @@ func (g *gate) checkRoot(m *api.Manifest) error {
 // verifyNodeEvidence verifies a member's evidence with the newest collateral, and checks that it satisfies the constraints.
 // If the evidence is genuine but the policy refuses it, both the evidence and the error are returned. The caller needs the
 // evidence because a refused member may have to stay connected: see refuseUnlessNeeded.
-func (g *gate) verifyNodeEvidence(ctx context.Context, constraints []string, ev ratls.Evidence, d evidence.Demand) (*attest.Verified, error) {
-	a, err := g.judge.AssessMember(ctx, ev.Quote, ev.Collateral, d)
+func (g *gate) verifyNodeEvidence(ctx context.Context, constraints []string, ev ratls.Evidence, demand evidence.Demand) (*attest.Verified, error) {
+	a, err := g.judge.AssessMember(ctx, ev.Quote, ev.Collateral, demand)
 	if err != nil {
 		return nil, err
 	}
@@ -122,7 +122,7 @@ func (g *gate) checkNodePolicy(constraints []string, a *evidence.Assessment) (*a
 }
 
 // verifyRaftEvidence verifies the other end of a raft/1 channel, and records the verdict for the periodic check of all
-// members. A slow source of collateral must not delay elections.
+// members. The verification has a short timeout, because a slow source of collateral must not delay elections.
 func (g *gate) verifyRaftEvidence(
 	ctx context.Context, m *membership, peer raftstore.ServerID, st *api.NodeStatement, ev ratls.Evidence,
 ) (*attest.Verified, error) {
@@ -142,9 +142,10 @@ func (g *gate) verifyRaftEvidence(
 	return v, nil
 }
 
-// markIfExpelled turns err into codeExpelled if the peer is out of the configuration and its code is no longer accepted.
-// That is final, because no admission gives a vote to such code. A node may send this code only after it has applied the
-// change of the policy. A node that has learnt the policy from a peer may still have an outdated configuration.
+// markIfExpelled turns err into a refusal with codeExpelled if the peer is out of the configuration, and the node policy no
+// longer accepts the peer's build. That is final, because no admission gives a vote to such a build. A node may send this
+// refusal only after it has applied the change of the policy. A node that has learnt the policy from a peer may still have an
+// outdated configuration.
 func (g *gate) markIfExpelled(m *membership, peer raftstore.ServerID, err error) error {
 	if !errors.Is(err, nodepolicy.ErrCode) {
 		return err
@@ -258,8 +259,8 @@ func refuseEarlierEpoch(m *membership, st *api.NodeStatement, peer [32]byte) err
 	if st.Membership.Epoch >= m.Epoch {
 		return nil
 	}
-	const firstEpoch = 1 // accept a statement of any epoch
-	if _, err := st.Verify(m.clusterID, firstEpoch, peer); err != nil {
+	const anyEpoch = 1 // the lowest epoch to accept; epochs start at 1
+	if _, err := st.Verify(m.clusterID, anyEpoch, peer); err != nil {
 		return fmt.Errorf("%w: %w", ErrNotMember, err)
 	}
 	return &ratls.RefusedError{Code: codeRecovered, Message: fmt.Sprintf(
@@ -275,14 +276,14 @@ type roster interface {
 
 // checkStillMember requires that a peer is in the configuration, or holds a slot, or was admitted after this node's last entry.
 // The last case lets a lagging member accept a leader that it does not know yet.
-func checkStillMember(r roster, peer [32]byte, m api.Membership) error {
+func checkStillMember(r roster, peer [32]byte, claimed api.Membership) error {
 	// Read the state before the configuration. The order matters: if a server is in the state but not in a later configuration, it has
 	// left permanently.
 	view := r.view()
 	if r.inConfiguration(peer) {
 		return nil
 	}
-	return refuseFormerMember(view, peer, m)
+	return refuseFormerMember(view, peer, claimed)
 }
 
 // refuseFormerMember checks a boot that is not in the configuration. It refuses the boot if a newer boot has its slot, or if
@@ -291,21 +292,23 @@ func checkStillMember(r roster, peer [32]byte, m api.Membership) error {
 // A membership statement is signed only after the admission is committed. So a boot that the state does not know was
 // admitted after this node's last entry. Its incarnation does not matter, because a slot that is removed and taken again
 // counts from 1. The incarnation decides only for boots that are too old for the slot's list of former boots.
-func refuseFormerMember(view state.View, peer [32]byte, m api.Membership) error {
-	for _, slot := range view.Members {
-		if slot.Slot != m.Slot || slot.ServerID == peer {
+func refuseFormerMember(view state.View, peer [32]byte, claimed api.Membership) error {
+	for _, holder := range view.Members {
+		if holder.Slot != claimed.Slot || holder.ServerID == peer {
 			continue
 		}
-		forgotten := len(slot.Former) == state.MaxFormer && m.Incarnation <= slot.Incarnation-state.MaxFormer
-		if slices.Contains(slot.Former, peer) || forgotten {
+		// A slot remembers only MaxFormer boots. If that list is full, a boot that is MaxFormer or more incarnations behind the
+		// holder counts as a former boot, even if it is not listed.
+		forgotten := len(holder.Former) == state.MaxFormer && claimed.Incarnation <= holder.Incarnation-state.MaxFormer
+		if slices.Contains(holder.Former, peer) || forgotten {
 			message := fmt.Sprintf("%v: incarnation %d of slot %s has been superseded and is no longer in the Raft configuration",
-				ErrNotMember, m.Incarnation, slot.Slot)
+				ErrNotMember, claimed.Incarnation, holder.Slot)
 			return &ratls.RefusedError{Code: codeSuperseded, Message: message}
 		}
 	}
 	if slices.Contains(view.Removed, peer) {
 		message := fmt.Sprintf("%v: the operators have removed slot %s, and this server is no longer in the Raft configuration",
-			ErrNotMember, m.Slot)
+			ErrNotMember, claimed.Slot)
 		return &ratls.RefusedError{Code: codeRemoved, Message: message}
 	}
 	return nil
@@ -335,6 +338,7 @@ func (g *gate) verifyRecoveringBoot(ctx context.Context, c *ratls.Conn) error {
 		return err
 	}
 	peer := c.Peer()
+	// The check above has used the policy in the state. verifyInbound uses the newest known policy.
 	if _, err := g.verifyInbound(ctx, ratls.Hello{Protocol: protocolRecover, PeerKey: peer.Key}, peer.Evidence); err != nil {
 		return &frame.Refusal{Text: err.Error()}
 	}

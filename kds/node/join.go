@@ -57,7 +57,7 @@ func (j *joiner) joinCluster(ctx context.Context) error {
 	started := time.Now()
 	loggedPlatform := false
 	for {
-		allFinal := true  // one bad address from the host must not keep this boot from asking the next
+		allFinal := true  // stays true only if every address refuses for good, so that one bad address from the host cannot end the join
 		var refusal error // the last refusal by a member, which is more useful than a connection error
 		for _, addr := range j.joinAddresses() {
 			err := j.joinThrough(ctx, addr)
@@ -120,7 +120,7 @@ func (j *joiner) logPlatformID(ctx context.Context) bool {
 
 // ownEvidence makes evidence of this boot, and verifies it with the newest collateral.
 func (j *joiner) ownEvidence(ctx context.Context) (ratls.Evidence, *attest.Verified, error) {
-	ev, err := j.prover.proveForRoots(ctx, [64]byte{})
+	ev, err := j.prover.proveForRoots(ctx, [64]byte{}) // no channel is involved, so the report data is empty
 	if err != nil {
 		return ratls.Evidence{}, nil, err
 	}
@@ -131,7 +131,7 @@ func (j *joiner) ownEvidence(ctx context.Context) (ratls.Evidence, *attest.Verif
 	return ev, a.Verified(), nil
 }
 
-// setNoMemberAnswers sets the flag, and logs an error when it turns true.
+// setNoMemberAnswers sets j.noMemberAnswers, and logs an error when the flag turns true.
 func (j *joiner) setNoMemberAnswers(silent bool) {
 	wasSilent := j.noMemberAnswers.Swap(silent)
 	if silent && !wasSilent {
@@ -140,9 +140,9 @@ func (j *joiner) setNoMemberAnswers(silent bool) {
 	}
 }
 
-// memberAnswered reports whether a member has refused this boot, or this boot has refused a member. It is false if nobody
-// answered, or if the other node still waits for its own admission. errOwnEvidence counts as an answer, because a peer has
-// asked for the evidence.
+// memberAnswered reports whether err shows that a member was reached: the member has refused this boot, or this boot has refused
+// the member. The result is false if nobody answered, or if the other node still waits for its own admission. errOwnEvidence
+// counts as an answer, because a peer has asked for the evidence.
 func memberAnswered(err error) bool {
 	if errors.Is(err, errOwnEvidence) {
 		return true
@@ -204,7 +204,7 @@ func (j *joiner) joinThrough(ctx context.Context, addr string) error {
 		if r, ok := errors.AsType[*ratls.RefusedError](err); ok && redirected && r.Code == ratls.CodeEvidence {
 			return fmt.Errorf("%w: %w", errLeaderDisagrees, err)
 		}
-		if err != nil || next == "" {
+		if err != nil || next == "" { // an empty next without an error means that this boot was admitted
 			return err
 		}
 		addr = next
@@ -212,7 +212,8 @@ func (j *joiner) joinThrough(ctx context.Context, addr string) error {
 	return fmt.Errorf("node: more than %d redirects", maxRedirects)
 }
 
-// dialAndAsk asks one member for admission. If that member is not the leader, next is the leader's address.
+// dialAndAsk asks one member for admission. If that member is not the leader, next is the leader's address. If this boot was
+// admitted, next is empty.
 func (j *joiner) dialAndAsk(ctx context.Context, addr string) (next string, err error) {
 	raw, err := j.cfg.dial(ctx, addr, joinDialTimeout)
 	if err != nil {
@@ -223,7 +224,7 @@ func (j *joiner) dialAndAsk(ctx context.Context, addr string) (next string, err 
 		return "", err
 	}
 	defer c.Close()
-	defer context.AfterFunc(ctx, func() { c.Close() })()
+	defer context.AfterFunc(ctx, func() { c.Close() })() // ctx interrupts the channel until this function returns
 	if m := j.replica.member.Load(); m != nil && m.Epoch < c.Peer().Epoch {
 		// This boot's peer listener serves the earlier epoch, and cannot answer the new leader.
 		return "", fmt.Errorf("%w: %w: it was admitted to epoch %d, and the cluster was recovered into epoch %d; start the node again",
@@ -257,27 +258,27 @@ func (j *joiner) proveWithReachLabel(ctx context.Context, reportData [64]byte) (
 	return ev, err
 }
 
-// requestAdmission runs the joiner's side of join/1.
+// requestAdmission runs the joiner's side of join/1. Its results are those of dialAndAsk.
 func (j *joiner) requestAdmission(ctx context.Context, c *ratls.Conn) (next string, err error) {
 	if err := frame.Send(c, kindRequest, j.newJoinRequest()); err != nil {
 		return "", err
 	}
-	k, body, err := frame.Receive(c)
+	frameKind, body, err := frame.Receive(c)
 	if err != nil {
 		return "", err
 	}
-	if k == kindAskKey {
+	if frameKind == kindAskKey {
 		if err := j.sendJoinKeySignature(c); err != nil {
 			return "", err
 		}
-		k, body, err = frame.Receive(c)
+		frameKind, body, err = frame.Receive(c)
 		if err != nil {
 			return "", err
 		}
 	}
-	if k == kindRedirect {
+	if frameKind == kindRedirect {
 		var r joinRedirect
-		if err := frame.Decode(k, body, kindRedirect, &r); err != nil {
+		if err := frame.Decode(frameKind, body, kindRedirect, &r); err != nil {
 			return "", err
 		}
 		if _, _, err := net.SplitHostPort(r.Addr); err != nil {
@@ -286,7 +287,7 @@ func (j *joiner) requestAdmission(ctx context.Context, c *ratls.Conn) (next stri
 		return r.Addr, nil
 	}
 	var g joinGrant
-	if err := frame.Decode(k, body, kindGrant, &g); err != nil {
+	if err := frame.Decode(frameKind, body, kindGrant, &g); err != nil {
 		return "", err
 	}
 	return "", j.acceptGrant(ctx, c, &g)
@@ -333,9 +334,9 @@ func (j *joiner) reportProgress(ctx context.Context, c *ratls.Conn, target uint6
 	tick := time.NewTicker(progressEvery)
 	defer tick.Stop()
 	store := j.replica.store.Load()
-	last := time.Now()
+	lastReport := time.Now()
 	for {
-		at := store.AppliedIndex()
+		applied := store.AppliedIndex()
 		if err := j.replica.machine.Halted(); err != nil { // a halted state machine has not applied all entries up to the index
 			return err
 		}
@@ -343,13 +344,13 @@ func (j *joiner) reportProgress(ctx context.Context, c *ratls.Conn, target uint6
 			return fmt.Errorf("%w: the secrets from this member are not the cluster's: %w", ErrJoin, err)
 		}
 		// Report every second, even while the index does not change because a snapshot is being loaded.
-		if at >= target || time.Since(last) > time.Second {
-			if err := frame.Send(c, kindProgress, joinIndex{Index: at}); err != nil {
+		if applied >= target || time.Since(lastReport) > time.Second {
+			if err := frame.Send(c, kindProgress, joinIndex{Index: applied}); err != nil {
 				return err
 			}
-			last = time.Now()
+			lastReport = time.Now()
 		}
-		if at >= target {
+		if applied >= target {
 			return nil
 		}
 		select {

@@ -43,7 +43,7 @@ type tuning struct {
 	sweepEvery           time.Duration // between two checks of the members' last evidence
 	forecastEvery        time.Duration // between two checks of all machines against Intel's next evaluation
 	expelGrace           time.Duration // members with refused code keep their channels this long after a change of the node policy
-	supersedeGrace       time.Duration // a boot asks its peers after the leader has been silent this long
+	supersedeGrace       time.Duration // a boot asks its peers whether it was removed, after the leader has been silent this long
 	bootBurst            int           // how many new boots of one slot are admitted without a pause
 	bootRefill           time.Duration // the time after which one more boot of a slot is allowed
 	reconcileEvery       time.Duration // between two checks of the configuration by the leader
@@ -154,7 +154,7 @@ func New(cfg Config) (*Node, error) {
 		return nil, err
 	}
 	n.archiveMaker = &archiveMaker{cfg: &n.cfg, id: n.boot.id, log: n.log}
-	var handleEarly func(net.Conn)
+	var handleEarly func(net.Conn)                 // answers a connection that arrives before this boot is a member
 	if cfg.Genesis == nil && cfg.Recovery == nil { // only a joiner must prove that it is reachable
 		handleEarly = n.answerReachCheck
 	}
@@ -169,6 +169,7 @@ func New(cfg Config) (*Node, error) {
 	return n, nil
 }
 
+// collateralSource adapts a function to evidence.Source.
 type collateralSource func(context.Context, []byte) (*attest.Collateral, error)
 
 // Collateral fetches collateral for a quote.
@@ -181,14 +182,14 @@ func (n *Node) assembleParts(verifier *attest.Verifier) error {
 	n.servers = newHTTPServers(n.life, n.log)
 	quotes := newQuoteQueue(clockSettingTEE{n.cfg.TEE, n.clock}, n.registry)
 	n.prover = newProver(&n.cfg, quotes, verifier, n.log)
-	// Enclaves that satisfy no policy yet may use a quarter of the connections, and at least the default.
+	// Enclaves that satisfy no policy yet may use a quarter of the connections, but never fewer than enclaveConns.
 	n.servers.rooms.enclaves.Conns = max(enclaveConns, n.cfg.Limits.Connections/4)
 	newCollateralMetric(n.registry, n.cfg.TEE.Kind(), n.prover.collateralTimeLeft)
 	n.replica = &replica{id: n.boot.id, level: state.KnownLevel(), machine: state.New()}
 	newStateMetrics(n.registry, n.replica.view)
 	n.registry.MustRegister(&movesLeftMetric{cfg: &n.cfg, replica: n.replica})
 
-	var early evidence.Source
+	var early evidence.Source // supplies Intel's next evaluation, for the forecast; may stay nil
 	if n.cfg.EarlyCollateral != nil {
 		early = collateralSource(n.cfg.EarlyCollateral)
 	}
@@ -237,7 +238,7 @@ func (n *Node) assemblePeerParts(judge *evidence.Judge, wakeSweeper, wakeReconci
 	}
 	n.gate = &gate{
 		clusterID: n.cfg.ClusterID,
-		minEpoch:  max(n.cfg.MinEpoch, 1),
+		minEpoch:  max(n.cfg.MinEpoch, 1), // epochs start at 1
 		judge:     judge,
 		policies:  policies,
 		checks:    checks,

@@ -79,7 +79,7 @@ type Recovery struct {
 
 	// Shares receives the request, and returns shares that are sealed (encrypted) to it. Approve receives the report, and returns the
 	// statement that the operators have signed. Both may wait for people until ctx ends. If the node refuses an answer, it calls the
-	// function again with the reason. The function gives up by returning an error.
+	// same function again, with the reason in refused. A function gives up by returning an error.
 	//
 	// With Survivors, Shares may be nil. A survivor then decrypts the archives of its epoch. After the survivor has handed over the
 	// roots, all archives are decrypted and compared with the source.
@@ -170,29 +170,36 @@ func (n *Node) beginRecoveredEpoch(ctx context.Context, manifest []byte, e *reco
 	if _, err := wrapped.Write(n.cfg.DataDir, e.Secrets, e.RecoveryKey); err != nil {
 		return err
 	}
-	// Block the reconciler, because this boot is the only server, and it has no slot until it is admitted.
+	// Hold configLock to block the reconciler, because this boot is the only server, and it has no slot until it is admitted.
 	if err := n.admissions.configLock.lock(ctx); err != nil {
 		return err
 	}
 	defer n.admissions.configLock.unlock()
 
-	s := e.Statement
-	self := api.Membership{ClusterID: s.ClusterID, Epoch: s.Epoch, Slot: n.cfg.Slot, Incarnation: e.Incarnation, ServerID: n.replica.id}
+	statement := e.Statement
+	self := api.Membership{
+		ClusterID:   statement.ClusterID,
+		Epoch:       statement.Epoch,
+		Slot:        n.cfg.Slot,
+		Incarnation: e.Incarnation,
+		ServerID:    n.replica.id,
+	}
 	m, err := n.becomeFirstMember(e.Secrets, manifest, self)
 	if err != nil {
 		return err
 	}
 	if err := n.beginEpochLog(ctx, m, e.Evidence, e.Entries...); err != nil {
-		return fmt.Errorf("node: recovery: epoch %d was begun and could not be finished; start again, with a later epoch: %w", s.Epoch, err)
+		return fmt.Errorf("node: recovery: epoch %d was begun and could not be finished; start again, with a later epoch: %w", statement.Epoch, err)
 	}
 	for _, entry := range e.Then { // the entries that follow this boot's admission: a node policy that allows this build
 		if _, err := n.replica.propose(ctx, entry); err != nil {
 			return fmt.Errorf("node: recovery: epoch %d was begun, but this build could not be added to the node policy; start again, with a later epoch: %w",
-				s.Epoch, err)
+				statement.Epoch, err)
 		}
 	}
-	n.log.Warn("RECOVERED: a new epoch is open", "epoch", s.Epoch, "generation", s.Generation, "source", s.Source.ServerID,
-		"source_epoch", s.Source.Epoch, "applied", s.Source.Applied, "releases", s.Source.LogSize)
+	n.log.Warn("RECOVERED: a new epoch is open", "epoch", statement.Epoch, "generation", statement.Generation,
+		"source", statement.Source.ServerID, "source_epoch", statement.Source.Epoch,
+		"applied", statement.Source.Applied, "releases", statement.Source.LogSize)
 	return nil
 }
 
@@ -225,14 +232,14 @@ func (n *Node) recoveryConfig() (recovery.Config, error) {
 	if c.Records == nil {
 		c.Records = file.Records
 	}
-	p := &recoveryCeremony{Recovery: r, self: c.Self, prove: n.prover.proveForRoots}
-	c.Approve = p.collectApprovals
+	operatorSteps := &recoveryCeremony{Recovery: r, self: c.Self, prove: n.prover.proveForRoots}
+	c.Approve = operatorSteps.collectApprovals
 	if r.Shares != nil {
-		p.key, err = kds.NewShareRecipient()
+		operatorSteps.key, err = kds.NewShareRecipient()
 		if err != nil {
 			return recovery.Config{}, fmt.Errorf("node: recovery key: %w", err)
 		}
-		c.Shares = p.collectShares
+		c.Shares = operatorSteps.collectShares
 	}
 	return c, nil
 }
@@ -244,6 +251,7 @@ type recoveringBoot struct {
 	manifest *api.Manifest
 }
 
+// Dial opens a recover/1 channel to a survivor. If key is not nil, the survivor must have that key.
 func (r recoveringBoot) Dial(ctx context.Context, addr string, key *[32]byte) (*ratls.Conn, error) {
 	raw, err := r.cfg.dial(ctx, addr, joinDialTimeout)
 	if err != nil {

@@ -198,14 +198,15 @@ type ArchiveReport struct {
 
 	Verdict string `json:"verdict"`           // "newest", "equal to the newest", "behind …", "diverged …", "FORKED …"
 	Refused string `json:"refused,omitempty"` // why this archive cannot be the source
-	Leaves  string `json:"leaves,omitempty"`  // the entries left behind if this archive is the source; operators must explicitly accept the loss
+	Leaves  string `json:"leaves,omitempty"`  // the entries that are lost if this archive is the source; operators must explicitly accept that
 	// Operators are the people who must sign a recovery from this history. The field is set only if they differ from the
 	// manifest's.
 	Operators *ReportedOperators `json:"operators,omitempty"`
 	// Admit is the sequence number for a statement that allows the recovering build. It is 0 if this history's node policy
 	// already allows that build.
 	Admit uint64 `json:"admit,omitempty"`
-	// JoinKey is this history's key for moving nodes to other machines, unless it is used up. A new epoch does not inherit it.
+	// JoinKey is this history's key for moving nodes to other machines. It is nil if there is none, or if the key is used up. A
+	// new epoch does not inherit it.
 	JoinKey *api.MovesAllowance `json:"join_key,omitempty"`
 	AWS     bool                `json:"aws,omitempty"` // this history allows AWS evidence, and so will a new epoch that continues it
 }
@@ -261,7 +262,7 @@ func (r *RecoveryReport) Verify(j Judge) (*api.Manifest, error) {
 	return m, r.verifyQuote(j, m, want)
 }
 
-// Archive returns the report's archive of a server, or nil.
+// Archive returns the first usable archive of a server in the report, or nil.
 func (r *RecoveryReport) Archive(id api.ID) *ArchiveReport {
 	for i := range r.Archives {
 		if a := &r.Archives[i]; a.Problem == "" && a.ServerID == id {

@@ -85,8 +85,8 @@ func (s *survivorServer) answerRequest(ctx context.Context, c *ratls.Conn, req *
 	if req.Version == survivor.VersionArchives {
 		return survivor.OpenArchives(c, s.openerOf)
 	}
-	// Check for the stop before reading the records, because a stopped store adds none. The fence alone is not enough,
-	// since the store may still be taking entries.
+	// Find out whether this server has stopped before exporting its records. A stopped store adds no records, so the export is then
+	// final. The fence alone does not prove the stop, since the store may still be taking entries.
 	store := s.replica.store.Load()
 	stopped := s.fence.isRaised() && isClosed(store.Done())
 	return survivor.Show(c, stopped, store.Export()) // sends the whole log
@@ -117,6 +117,7 @@ func (s *survivorServer) checkMayTakePart(ctx context.Context) error {
 	if why := s.departure.reasonToLeave(); why != nil && !errors.Is(why, ErrSuperseded) {
 		return &frame.Refusal{Text: "this server is no longer a member: " + why.Error()}
 	}
+	// Do not look for a quorum if this server has already stopped for a recovery, or if the epoch has ended.
 	if s.fence.isRaised() || s.replica.view().Ended {
 		return nil
 	}
@@ -149,8 +150,9 @@ func (s *survivorServer) reachesQuorum(ctx context.Context) bool {
 	}
 }
 
-// replayOwnLog replays this server's whole log, including entries that may not be committed. A dead leader may have
-// committed and acknowledged such an entry with this server's help. The log's last configuration must name this server.
+// replayOwnLog replays this server's whole log, and describes the result as a source. The replay includes entries that may not
+// be committed, because a dead leader may have committed and acknowledged such an entry with this server's help. The log's last
+// configuration must name this server.
 func (s *survivorServer) replayOwnLog() (api.RecoverySource, error) {
 	m := s.replica.member.Load()
 	records := s.replica.store.Load().Export()
@@ -165,14 +167,14 @@ func (s *survivorServer) replayOwnLog() (api.RecoverySource, error) {
 	if err != nil {
 		return api.RecoverySource{}, err
 	}
-	o, err := replay.Of(h, m.clusterID)
+	outcome, err := replay.Of(h, m.clusterID)
 	if err != nil {
 		return api.RecoverySource{}, err
 	}
-	if !o.Has(s.replica.id) {
+	if !outcome.Has(s.replica.id) {
 		return api.RecoverySource{}, &frame.Refusal{Text: "this server is not in the last Raft configuration of its log: the cluster continued without it"}
 	}
-	return o.Source, nil
+	return outcome.Source, nil
 }
 
 // stopAndHandOver stops this server as the operators' statement demands. If this server is the source, or the request asks
@@ -222,7 +224,7 @@ func (s *survivorServer) stopAndHandOver(ctx context.Context, c *ratls.Conn, req
 		return &frame.Refusal{Text: "this server has acknowledged new entries since the operators inspected it, and is now stopped: " +
 			"check the recovering enclave's new report, and sign a statement for a higher epoch"}
 	}
-	if isSource || req.Version == survivor.VersionArchives {
+	if isSource || req.Version == survivor.VersionArchives { // a request of that version asks for the roots
 		answer.Secrets, err = s.replica.secrets.Reveal()
 		if err != nil {
 			return err
@@ -246,13 +248,13 @@ func (s *survivorServer) checkStatement(peer [32]byte, req *survivor.Request) (*
 	if err := st.Check(m.clusterID, &operators, req.Approvals); err != nil {
 		return nil, refuse("%v", err)
 	}
-	at := slices.IndexFunc(st.Old, func(o api.OldServer) bool { return o.ServerID == api.ID(s.replica.id) })
+	ownIndex := slices.IndexFunc(st.Old, func(o api.OldServer) bool { return o.ServerID == api.ID(s.replica.id) })
 	switch {
 	case st.Enclave != peer:
 		return nil, refuse("the operators have signed for enclave %.16s, and this is %.16s", st.Enclave, api.ID(peer))
 	case st.Epoch <= m.Epoch:
 		return nil, refuse("the statement opens epoch %d, and this server belongs to epoch %d already", st.Epoch, m.Epoch)
-	case at < 0 || st.Old[at].Fate != api.FateStopped:
+	case ownIndex < 0 || st.Old[ownIndex].Fate != api.FateStopped:
 		return nil, refuse("the statement does not declare this server, %s, as stopped; name it with --stopped", api.ID(s.replica.id))
 	}
 	return st, nil
@@ -279,7 +281,7 @@ func (s *survivorServer) checkSignedSource(st *api.RecoveryStatement) error {
 // fenceAndStopStore stops this boot from voting, acknowledging entries and answering clients. Its log does not change
 // afterwards. If the disk hangs, the call waits until ctx ends. The fence then stays raised, and the caller may ask again.
 func (s *survivorServer) fenceAndStopStore(ctx context.Context, statement []byte, st *api.RecoveryStatement) error {
-	if s.fence.raise(statement, st.Epoch) {
+	if s.fence.raise(statement, st.Epoch) { // true only for the call that raises the fence
 		s.log.Error("STOPPED FOR A RECOVERY: the operators are opening a new epoch without this server; it no longer serves, and keeps its roots in memory",
 			"epoch", st.Epoch, "enclave", st.Enclave)
 	}

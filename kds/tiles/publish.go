@@ -82,7 +82,7 @@ func (p *Publisher) Publish(ctx context.Context, nodes []Node) (*Published, erro
 	if err != nil {
 		return nil, err
 	}
-	epoch := heads[0].Epoch
+	epoch := heads[0].Epoch // all heads belong to the newest epoch
 	place := &Place{name: p.Dir}
 	dir := epochDir(epoch)
 	latestEpoch, err := place.readLatestEpoch(ctx)
@@ -97,7 +97,7 @@ func (p *Publisher) Publish(ctx context.Context, nodes []Node) (*Published, erro
 	if err != nil {
 		return nil, err
 	}
-	newest := heads[0]
+	newest := heads[0]           // fetchHeads puts the longest first
 	if published.N >= newest.N { // the nodes that answer may be behind
 		newest = published
 	} else if err := p.extendOrRebuild(ctx, place, published, newest, nodes); err != nil {
@@ -136,14 +136,14 @@ func (p *Publisher) Publish(ctx context.Context, nodes []Node) (*Published, erro
 	return out, place.removeOldPartials(dir, cleanedSize, published.N, newest.N)
 }
 
-// cosignHead replaces the witnesses' signatures on a head with new ones, and fills in the fields Witnessed and Silent of the
-// result. It fails unless the new signatures satisfy the witness policy.
+// cosignHead replaces the witnesses' signatures on a head with new ones, and fills in result.Witnessed and result.Silent. It
+// fails unless the new signatures satisfy the witness policy. lastSize is the size of the log that was published before.
 func (p *Publisher) cosignHead(ctx context.Context, head *verifiedHead, lastSize int64, log tlog.HashReader, result *Published) error {
 	head.note = withoutCosignatures(head.note)
-	signed, failures := p.collectCosignatures(ctx, *head, lastSize, log)
+	signatureLines, failures := p.collectCosignatures(ctx, *head, lastSize, log)
 	result.Silent = failures
-	for _, line := range signed {
-		if len(head.note.Note)+len(line) <= api.MaxCosignedNote { // otherwise nobody could read the head, not even this publisher
+	for _, line := range signatureLines {
+		if len(head.note.Note)+len(line) <= api.MaxCosignedNote { // a longer head could not be read, not even by this publisher
 			head.note.Note += line
 			result.Witnessed++
 		}
@@ -211,8 +211,8 @@ func (p *Publisher) publishedHead(ctx context.Context, place *Place, epoch uint6
 	return verifiedHead{signed, note}, nil
 }
 
-// checkSameLog checks that h is the head of a prefix of the log. If not, it returns a *ForkError. The second argument is
-// the log's own head. If h is longer than the log, h is accepted without a check.
+// checkSameLog checks that h is the head of a prefix of the log. If not, it returns a *ForkError. newest is the log's own
+// head. If h is longer than the log, h is accepted without a check.
 func checkSameLog(log tlog.HashReader, newest, h verifiedHead) error {
 	if h.N > newest.N {
 		return nil
@@ -241,13 +241,14 @@ func (p *Publisher) saveForkProof(err error) error {
 	return errors.Join(fmt.Errorf("%w; they are in %s", err, filepath.Join(p.Dir, name)), writeErr)
 }
 
-// extendOrRebuild adds the missing leaves up to a head. If the published files are damaged, it replaces them.
-func (p *Publisher) extendOrRebuild(ctx context.Context, place *Place, published, to verifiedHead, nodes []Node) error {
-	dir := epochDir(to.Epoch)
-	extendErr := p.appendFromAnyNode(ctx, place, dir, published.Tree, to.SignedHead, nodes)
+// extendOrRebuild adds the leaves between the published head and target. If the published files are damaged, it replaces them.
+func (p *Publisher) extendOrRebuild(ctx context.Context, place *Place, published, target verifiedHead, nodes []Node) error {
+	dir := epochDir(target.Epoch)
+	extendErr := p.appendFromAnyNode(ctx, place, dir, published.Tree, target.SignedHead, nodes)
 	if extendErr == nil {
 		return nil
 	}
+	// A rebuild is useless if nothing was published yet, or if the nodes lack a leaf.
 	rebuildCanHelp := ctx.Err() == nil && published.N != 0 && !errors.Is(extendErr, errNoLeaf)
 	if !rebuildCanHelp {
 		return extendErr
@@ -255,26 +256,27 @@ func (p *Publisher) extendOrRebuild(ctx context.Context, place *Place, published
 
 	// Either the files are damaged, or the new head does not follow them. To find out which, build the log again in another
 	// directory.
-	fresh := fmt.Sprintf("%s.%d", dir, to.N)
-	defer os.RemoveAll(filepath.Join(p.Dir, fresh))
-	if err := p.appendFromAnyNode(ctx, place, fresh, tlog.Tree{}, to.SignedHead, nodes); err != nil {
+	rebuiltDir := fmt.Sprintf("%s.%d", dir, target.N)
+	defer os.RemoveAll(filepath.Join(p.Dir, rebuiltDir))
+	if err := p.appendFromAnyNode(ctx, place, rebuiltDir, tlog.Tree{}, target.SignedHead, nodes); err != nil {
 		if errors.Is(extendErr, errRootMismatch) && errors.Is(err, errRootMismatch) {
 			// This may be a fork, but only the other history's leaves could prove that.
-			name := fmt.Sprintf("unproven-fork-%d-%d.txt", to.Epoch, published.N)
+			name := fmt.Sprintf("unproven-fork-%d-%d.txt", target.Epoch, published.N)
 			suspected := fmt.Errorf(
 				"%w. The log may have forked before the nodes' oldest leaf, or their leaves are damaged. Nothing was published; both checkpoints are in %s",
 				extendErr, filepath.Join(p.Dir, name))
-			writeErr := place.writeFile(name, []byte(published.note.Note+"\n"+to.note.Note))
+			writeErr := place.writeFile(name, []byte(published.note.Note+"\n"+target.note.Note))
 			return errors.Join(suspected, writeErr)
 		}
 		return fmt.Errorf("%w. The published log is unchanged: restore any damaged files from a backup", extendErr)
 	}
-	if err := checkSameLog(place.hashReader(ctx, fresh, to.Tree), to, published); err != nil {
+	if err := checkSameLog(place.hashReader(ctx, rebuiltDir, target.Tree), target, published); err != nil {
 		return err
 	}
 
+	// The rebuilt log continues the published head, so the published files were damaged.
 	current := filepath.Join(p.Dir, dir)
 	moveAsideErr := durable.Rename(current, fmt.Sprintf("%s.damaged-%d", current, time.Now().Unix()))
-	replaceErr := durable.Rename(filepath.Join(p.Dir, fresh), current)
+	replaceErr := durable.Rename(filepath.Join(p.Dir, rebuiltDir), current)
 	return errors.Join(moveAsideErr, replaceErr)
 }

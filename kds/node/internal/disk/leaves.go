@@ -27,11 +27,11 @@ const (
 
 	segmentDir    = "leaves"
 	segmentLeaves = 8192    // leaves in one segment, which is one file in segmentDir
-	collectEvery  = 16      // applied entries between two calls of collectRecent; the state machine remembers the leaves of at least 36
+	collectEvery  = 16      // applied entries between two calls of collectRecent; the state machine remembers the leaves of at least 36 entries
 	maxPending    = 1 << 20 // leaves that may wait in memory while the disk fails
-	maxRemovals   = 256     // segments removed in one call, because each boot (run of the node) searches for old segments from number 0 on
+	maxRemovals   = 256     // limit for one call of dropOldSegments; each boot (run of the node) searches for old segments from number 0 on
 
-	maxApplyWait = time.Second
+	maxApplyWait = time.Second // how long NoteApplied waits for the disk
 )
 
 // Leaves keeps leaves for publishers of the log. The replicated state has only the hashes that the next tree head needs.
@@ -47,7 +47,7 @@ type Leaves struct {
 	NoSpace atomic.Bool   // whether leaves are waiting for disk space
 
 	// Only NoteApplied uses these.
-	applied int
+	applied int           // counts the applied entries
 	flushed chan struct{} // closed when the last Flush that NoteApplied started has ended
 
 	mu          sync.Mutex // never held during I/O
@@ -55,11 +55,11 @@ type Leaves struct {
 	next        uint64     // the index of the next leaf to collect
 	gaplessFrom uint64     // this boot has seen all leaves from this index on
 
-	writing           sync.Mutex // held during Flush
-	checkedStart      bool
-	nextRemoval       uint64 // the number of the next segment to remove
+	writing           sync.Mutex // held during Flush; guards the fields below
+	checkedStart      bool       // Flush has checked whether leaves from before this boot's first one are missing
+	nextRemoval       uint64     // the number of the next segment to remove
 	warnedOfAllowance bool
-	failing           bool
+	failing           bool // the last Flush has failed, and the failure was logged
 }
 
 // NoteApplied must be called after each applied entry. It waits for the disk if many leaves are pending, so a slow disk
@@ -74,6 +74,7 @@ func (l *Leaves) NoteApplied() {
 	pending := len(l.pending)
 	l.mu.Unlock()
 
+	// Start a Flush if enough leaves are pending, unless the previous one is still running.
 	select {
 	case <-l.flushed:
 		l.flushed = nil
@@ -106,7 +107,7 @@ func (l *Leaves) Flush() error {
 	l.mu.Unlock()
 	if len(pending) > 0 && !l.checkedStart {
 		l.checkedStart = true
-		if first > 0 && len(l.readStored(first-1, first)) == 0 {
+		if first > 0 && len(l.readStored(first-1, first)) == 0 { // the leaf just before the first pending one is not on disk
 			l.Log.Info("this node lacks leaves of the transparency log from before it joined", "before", first)
 		}
 	}
@@ -124,7 +125,7 @@ func (l *Leaves) collectRecent() (logSize uint64) {
 	}
 	if first != l.next || len(l.pending) >= maxPending {
 		from := l.firstPending()
-		if l.next > 0 && first > from {
+		if l.next > 0 && first > from { // while next is 0, this boot has seen no leaf, so it has lost none
 			l.Missed.Add(first - from)
 			l.Log.Warn("this node has a gap in the transparency log, because it fell behind or could not write; publishing needs another node's leaves",
 				"from", from, "to", first)
@@ -137,6 +138,7 @@ func (l *Leaves) collectRecent() (logSize uint64) {
 	return l.next
 }
 
+// writeAndTrim drops the segments beyond the allowance, and writes the pending leaves, which begin at the index first.
 func (l *Leaves) writeAndTrim(logSize, first uint64, pending [][32]byte) error {
 	trimErr := l.dropOldSegments(logSize)
 	writeErr := l.writePending(first, pending)
@@ -153,17 +155,18 @@ func (l *Leaves) segmentPath(number uint64) string {
 	return filepath.Join(l.Dir, segmentDir, fmt.Sprintf("%010d", number))
 }
 
+// writePending writes leaves that begin at the index first, one segment at a time, and removes them from l.pending.
 func (l *Leaves) writePending(first uint64, pending [][32]byte) error {
 	for len(pending) > 0 {
 		if err := durable.MkdirAll(filepath.Join(l.Dir, segmentDir), 0o700); err != nil {
 			return err
 		}
-		number, offset := first/segmentLeaves, int(first%segmentLeaves)
-		file, err := os.OpenFile(l.segmentPath(number), os.O_RDWR|os.O_CREATE, 0o600)
+		segment, offset := first/segmentLeaves, int(first%segmentLeaves)
+		file, err := os.OpenFile(l.segmentPath(segment), os.O_RDWR|os.O_CREATE, 0o600)
 		if err != nil {
 			return err
 		}
-		l.nextRemoval = min(l.nextRemoval, number)
+		l.nextRemoval = min(l.nextRemoval, segment) // this segment may have been removed before, and now exists again
 		count := min(len(pending), segmentLeaves-offset)
 		raw := make([]byte, 0, LeafSize*count)
 		for _, leaf := range pending[:count] {
@@ -176,10 +179,11 @@ func (l *Leaves) writePending(first uint64, pending [][32]byte) error {
 		first += uint64(count)
 		pending = pending[count:]
 
+		// Remove the written leaves from l.pending, which may have changed meanwhile. first is now the first unwritten index.
 		l.mu.Lock()
 		if first == l.next {
 			l.pending = nil
-		} else if first > l.firstPending() { // otherwise a gap has replaced them
+		} else if first > l.firstPending() { // false if a gap has already discarded the written leaves
 			l.pending = l.pending[first-l.firstPending():]
 		}
 		l.mu.Unlock()
@@ -188,13 +192,14 @@ func (l *Leaves) writePending(first uint64, pending [][32]byte) error {
 }
 
 func (l *Leaves) dropOldSegments(logSize uint64) error {
-	kept := l.Allowance / LeafSize
-	if logSize > kept/2 && !l.warnedOfAllowance {
+	leavesToKeep := l.Allowance / LeafSize
+	if logSize > leavesToKeep/2 && !l.warnedOfAllowance {
 		l.warnedOfAllowance = true
 		l.Log.Warn("this node keeps only the newest leaves of the transparency log; run 'claviger log publish' regularly, and back up its folder",
-			"log_size", logSize, "keeps", kept)
+			"log_size", logSize, "keeps", leavesToKeep)
 	}
-	firstKept := (logSize - min(logSize, kept)) / segmentLeaves
+	beyondAllowance := logSize - min(logSize, leavesToKeep) // how many leaves; 0 while the whole log fits
+	firstKept := beyondAllowance / segmentLeaves            // the number of the oldest segment that stays
 	l.Oldest.Store(firstKept * segmentLeaves)
 	if l.nextRemoval >= firstKept {
 		return nil
@@ -206,14 +211,14 @@ func (l *Leaves) dropOldSegments(logSize uint64) error {
 		}
 	}
 	legacy := filepath.Join(l.Dir, LegacyFile)
-	if info, err := os.Stat(legacy); err == nil && uint64(info.Size()/LeafSize) <= l.Oldest.Load() {
+	if info, err := os.Stat(legacy); err == nil && uint64(info.Size()/LeafSize) <= l.Oldest.Load() { // all its leaves were dropped
 		return os.Remove(legacy)
 	}
 	return nil
 }
 
-// From returns leaves from memory, or else from the files, which earlier boots may have written. They begin at the given
-// index. If this node does not have that leaf, the result begins at a later leaf.
+// From returns consecutive leaves from memory, or else from the files, which earlier boots may have written. The result begins
+// at the index from, or at a later index if this node does not have that leaf.
 func (l *Leaves) From(from uint64) (first uint64, leaves [][32]byte) {
 	firstRecent, leaves := l.Recent(from)
 	if firstRecent <= from {
@@ -225,24 +230,25 @@ func (l *Leaves) From(from uint64) (first uint64, leaves [][32]byte) {
 	firstPending := l.firstPending()
 	l.mu.Unlock()
 	oldest := max(from, l.Oldest.Load())
-	end := firstRecent
+	storedEnd := firstRecent // the files are read only up to the first leaf that is in memory
 	if len(pending) > 0 {
-		end = min(end, firstPending)
+		storedEnd = min(storedEnd, firstPending)
 	}
 
 	// Try the requested leaf, then the oldest leaf that was not dropped, and then the first leaf after the last gap.
 	for _, first := range slices.Compact([]uint64{from, oldest, max(oldest, gaplessFrom)}) {
-		if first >= firstPending && first-firstPending < uint64(len(pending)) {
+		if first >= firstPending && first-firstPending < uint64(len(pending)) { // that leaf is pending
 			return first, pending[first-firstPending:]
 		}
-		if stored := l.readStored(first, end); len(stored) > 0 {
+		if stored := l.readStored(first, storedEnd); len(stored) > 0 {
 			return first, stored
 		}
 	}
 	return firstRecent, leaves
 }
 
-// readStored returns at most api.MaxLeaves leaves. A leaf that cannot be read counts as missing.
+// readStored returns leaves from the files, starting at the index from and ending before the index to. It stops early at
+// api.MaxLeaves leaves, at the end of the segment, or at a missing leaf. A leaf that cannot be read counts as missing.
 func (l *Leaves) readStored(from, to uint64) [][32]byte {
 	if from >= to {
 		return nil
@@ -250,7 +256,7 @@ func (l *Leaves) readStored(from, to uint64) [][32]byte {
 	offset := from % segmentLeaves
 	count := min(to-from, api.MaxLeaves, segmentLeaves-offset)
 	leaves := make([][32]byte, count+1) // the extra leaf stays zero, so the search below always finds an end
-	// Segments come last, because they replace the leaves that a recovery has discarded.
+	// Read the segment after the legacy file, because segments replace the leaves that a recovery has discarded.
 	overlayFile(leaves[:count], filepath.Join(l.Dir, LegacyFile), from)
 	overlayFile(leaves[:count], l.segmentPath(from/segmentLeaves), offset)
 	return leaves[:slices.Index(leaves, [32]byte{})]

@@ -25,7 +25,7 @@ type acceptedStatement struct {
 	sourceState []byte
 	sourceView  state.View
 	secrets     *kds.Secrets // the secrets of the source; nil until a survivor has handed them over
-	loss        string       // the loss that was known at the first check
+	loss        string       // describes what the recovery would lose, as of the last successful checkStatement; empty if nothing
 	incarnation uint64       // of this boot in its slot
 	evidence    ratls.Evidence
 }
@@ -85,14 +85,15 @@ func (r *recovery) acceptApprovals(ctx context.Context, approvals *Approvals) (*
 	return accepted, nil
 }
 
-// Values for the last argument of checkStatement.
+// Values for the askedToStop parameter of checkStatement.
 const (
 	beforeStop = false
 	afterStop  = true
 )
 
-// checkStatement compares the statement with the present findings. The argument askedToStop means that the survivors have been asked
-// to stop.
+// checkStatement compares the statement with the present findings, and fills in the remaining fields of accepted. If there are
+// survivors, it runs twice: before and after they are asked to stop. A survivor hands over the roots only when it stops, so
+// only the second run requires them.
 func (r *recovery) checkStatement(ctx context.Context, accepted *acceptedStatement, askedToStop bool) error {
 	s := accepted.statement
 	h := findHistory(r.histories, s.Source.ServerID)
@@ -115,8 +116,8 @@ func (r *recovery) checkStatement(ctx context.Context, accepted *acceptedStateme
 			return err
 		}
 	}
-	if want := r.roots.generationFor(h) + 1; s.Generation != want {
-		return fmt.Errorf("%w: root generation %d is next, the statement says %d", ErrRefused, want, s.Generation)
+	if next := r.roots.generationFor(h) + 1; s.Generation != next {
+		return fmt.Errorf("%w: root generation %d is next, the statement says %d", ErrRefused, next, s.Generation)
 	}
 
 	// Read the receipts again, because a new receipt may have arrived since the report.
@@ -127,8 +128,8 @@ func (r *recovery) checkStatement(ctx context.Context, accepted *acceptedStateme
 	if err := errors.Join(r.checkMayBeSource(h), r.checkEpoch(s), r.checkFates(s, h, askedToStop), checkLoss(s, loss)); err != nil {
 		return err
 	}
-	// Archives that could not be decrypted when the operators signed may be readable now, and show a further loss. The operators have
-	// accepted only the loss that they were shown.
+	// The operators have accepted only the loss that they were shown, which the first run has stored in accepted.loss. Archives
+	// that could not be decrypted then may be readable now, and show a further loss.
 	if askedToStop && loss != "" && loss != accepted.loss {
 		return fmt.Errorf("%w: more data would be lost than was known when this was signed: %s; check the new report, and sign a statement for a higher epoch",
 			ErrRefused, loss)
@@ -137,6 +138,7 @@ func (r *recovery) checkStatement(ctx context.Context, accepted *acceptedStateme
 	return r.prepareFirstMember(ctx, accepted, h)
 }
 
+// problemsOf lists why the histories of a server cannot be used. Each problem starts with ": ", to continue an error message.
 func (r *recovery) problemsOf(id api.ID) (why string) {
 	for _, h := range r.histories {
 		if h.Server == id && h.Problem != "" {
@@ -192,10 +194,11 @@ func (r *recovery) checkFates(s *api.RecoveryStatement, source *History, askedTo
 	return nil
 }
 
-// checkLoss refuses to lose entries that another history shows, unless the operators explicitly accept the loss.
+// checkLoss refuses a recovery that would lose entries, unless the statement explicitly accepts that. loss describes the
+// entries that another history shows and the source lacks. It is empty if there are none.
 func checkLoss(s *api.RecoveryStatement, loss string) error {
-	acceptsLoss := s.AcceptsEntries()
-	if loss != "" && !acceptsLoss {
+	acceptsLostEntries := s.AcceptsEntries()
+	if loss != "" && !acceptsLostEntries {
 		return fmt.Errorf("%w: %s; recover from another history, or explicitly accept that its entries are lost", ErrRefused, loss)
 	}
 	return nil
@@ -315,15 +318,16 @@ func (r *recovery) buildEpoch(accepted *acceptedStatement) (*Epoch, error) {
 	if !r.manifest.Operators.Equal(&accepted.sourceView.Operators) { // the operators have changed, so add the proof of that
 		entries[0] = &state.RecoverMandated{Recover: *begin, Mandate: accepted.sourceView.NodePolicySigned}
 	}
-	at := 0
+	offset := 0
 	for part := range slices.Chunk(accepted.sourceState, state.MaxPart) {
-		entries = append(entries, &state.RecoverPart{Offset: uint64(at), Data: part})
-		at += len(part)
+		entries = append(entries, &state.RecoverPart{Offset: uint64(offset), Data: part})
+		offset += len(part)
 	}
 	if terms := accepted.termsEntry(); terms != nil {
 		entries = append(entries, terms)
 	}
 
+	// A new node policy is not among the first entries. It follows the entry that admits this boot as the first member.
 	var afterAdmission []state.Entry
 	if p := accepted.approvals.NodePolicy; p != nil {
 		afterAdmission = []state.Entry{&state.Operate{Statement: p.Statement, Approvals: p.Approvals}}
@@ -335,6 +339,6 @@ func (r *recovery) buildEpoch(accepted *acceptedStatement) (*Epoch, error) {
 		Incarnation: accepted.incarnation,
 		Evidence:    accepted.evidence,
 		Entries:     entries,
-		Then:        afterAdmission,
+		Then:        afterAdmission, // the entries that follow the admission of this boot
 	}, nil
 }

@@ -50,7 +50,7 @@ const maxProofs = 4 * MaxProofFiles
 
 var errTooManyProofs = errors.New("more than 1024 files of receipts or final checkpoints; keep only the newest, and start again")
 
-// mergeEarlierProofs keeps valid proofs whose files have gone since the last reading. The host must not be able to take
+// mergeEarlierProofs adds the valid proofs of the previous reading, before, that p lacks. The host must not be able to take
 // back a receipt by deleting its file.
 func (p *proofs) mergeEarlierProofs(before *proofs) error {
 	if before == nil {
@@ -82,7 +82,7 @@ func (p *proofs) mergeEarlierProofs(before *proofs) error {
 // also omit the file.
 func readProofs(receipts, finals []string, identity ed25519.PublicKey, id api.ID) (*proofs, error) {
 	p := &proofs{}
-	receipts = expandProofDirs(receipts, "")
+	receipts = expandProofDirs(receipts, "") // receipts may have any name
 	finals = expandProofDirs(finals, "final-")
 	if len(receipts) > MaxProofFiles || len(finals) > MaxProofFiles {
 		return nil, fmt.Errorf("%w: %w", ErrRefused, errTooManyProofs)
@@ -180,8 +180,8 @@ func (p *proofs) checkHistory(h *History, identity ed25519.PublicKey, id api.ID)
 	return nil
 }
 
-// ignoreUnseen accepts a proof that is older than the history's snapshot. Such a proof cannot be compared, and its entries
-// were committed before the snapshot.
+// ignoreUnseen turns state.ErrUnseen into nil. That error means that a proof is older than the history's snapshot. Such a
+// proof cannot be compared, and its entries were committed before the snapshot.
 func ignoreUnseen(err error) error {
 	if errors.Is(err, state.ErrUnseen) {
 		return nil

@@ -81,13 +81,13 @@ func (s *Survivors) VisitAll(ctx context.Context) {
 }
 
 // Visit reads one survivor's whole log, and replays it here. So the report does not rely on the survivor's own account of
-// its state.
+// its state. The Survivor and its History are never nil, even after an error.
 func (s *Survivors) Visit(ctx context.Context, addr string) (*Survivor, error) {
 	h := &History{Path: frame.Printable("survivor " + addr), Kind: KindAlive}
 	v := &Survivor{Addr: addr, History: h}
 	ctx, cancel := context.WithTimeout(ctx, survivor.Patience)
 	defer cancel()
-	c, err := s.cfg.Node.Dial(ctx, addr, nil)
+	c, err := s.cfg.Node.Dial(ctx, addr, nil) // without an expected key, because any server may answer at this address
 	if err != nil {
 		return v, err
 	}
@@ -154,7 +154,7 @@ func (s *Survivors) stopForRoots(ctx context.Context, v *Survivor, approvals *Ap
 func (s *Survivors) stopWithRetries(ctx context.Context, v *Survivor, version uint64, approvals *Approvals) (*kds.Secrets, error) {
 	for try := 1; ; try++ {
 		secrets, err := s.askToStop(ctx, v, version, approvals)
-		if err == nil || try == maxStopAttempts || errors.Is(err, ErrMoved) || s.cfg.Node.Final(err) { // Final: a retry is useless
+		if err == nil || try == maxStopAttempts || errors.Is(err, ErrMoved) || s.cfg.Node.Final(err) { // Final reports that a retry is useless
 			return secrets, err
 		}
 		s.cfg.Log.Info("a survivor has not answered the operators' statement; asking again", "address", v.Addr, "reason", err)
@@ -185,7 +185,7 @@ func (s *Survivors) askToStop(ctx context.Context, v *Survivor, version uint64, 
 		v.History.markUnusable(ErrMoved) // until it is visited again
 		return nil, ErrMoved
 	}
-	if len(answer.Secrets) == 0 {
+	if len(answer.Secrets) == 0 { // the survivor has stopped, and hands over no roots
 		return nil, nil
 	}
 	secrets, err := kds.ParseSecrets(answer.Secrets, s.cfg.IdentityKey)
@@ -206,8 +206,8 @@ func (r *recovery) stopSurvivors(ctx context.Context, approvals *Approvals, s *a
 		if v == provider {
 			continue
 		}
-		const providesRoots = false
-		if err := r.stopSurvivor(ctx, v, providesRoots, approvals, s); err != nil {
+		const providesNoRoots = false
+		if err := r.stopSurvivor(ctx, v, providesNoRoots, approvals, s); err != nil {
 			return err
 		}
 	}
@@ -228,7 +228,7 @@ func (r *recovery) stopSurvivor(ctx context.Context, v *Survivor, providesRoots 
 	if v.Stopped && !providesRoots {
 		return nil
 	}
-	if v.Stopped && held != nil && r.checkHandover(held, v.History) == nil {
+	if v.Stopped && held != nil && r.checkHandover(held, v.History) == nil { // the roots are no longer missing
 		return nil
 	}
 
