@@ -223,6 +223,7 @@ func (a *Alternative) toConstraint() (policy.Constraint, error) {
 			tokens = append(tokens, fmt.Sprintf("PROD:%d", *x.Product))
 		}
 		if x.MinSVN > 0 {
+			// REVOKE names the highest security version that is refused, which is one below the minimum.
 			tokens = append(tokens, fmt.Sprintf("REVOKE:%d", x.MinSVN-1))
 		}
 	}
@@ -259,7 +260,7 @@ func (a *Alternative) toConstraint() (policy.Constraint, error) {
 			tokens = append(tokens, "ADVISORY:"+s)
 		}
 	}
-	// White space separates tokens, so a value with white space could inject tokens. These could allow code that no
+	// White space separates tokens, so a value with white space could inject tokens. Injected tokens could allow code that no
 	// field of the document names.
 	for _, token := range tokens {
 		if strings.ContainsFunc(token, unicode.IsSpace) {

@@ -125,7 +125,8 @@ func Differences(previous, d *Document) []string {
 	}
 
 	keyRules := describeKeyRules(d.Keys)
-	if (previous == nil && len(d.Keys) > 0) || (previous != nil && keyRules != describeKeyRules(previous.Keys)) {
+	firstWithRules := previous == nil && len(d.Keys) > 0
+	if firstWithRules || (previous != nil && keyRules != describeKeyRules(previous.Keys)) {
 		addLine("has keys  %s", keyRules)
 	}
 	if d.Freshness != before.Freshness {
@@ -160,7 +161,7 @@ func Differences(previous, d *Document) []string {
 	return out
 }
 
-// keysNotIn returns the elements of the first list that are not in the second.
+// keysNotIn returns the elements of keys that are not in others.
 func keysNotIn(keys, others []string) []string {
 	return slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return slices.Contains(others, key) })
 }

@@ -28,7 +28,7 @@ type Document struct {
 	Policy    string        `json:"policy" yaml:"policy"`                           // the name, as team/name; only a label, which grants no rights
 	Allow     []Alternative `json:"allow,omitempty" yaml:"allow,omitempty"`         // evidence must satisfy one alternative; empty: nobody gets a key
 	Keys      []KeyRule     `json:"keys,omitempty" yaml:"keys,omitempty"`           // the keys that may be requested; empty: all keys
-	Freshness string        `json:"freshness,omitempty" yaml:"freshness,omitempty"` // FreshKey, or empty for FreshChannel; Normal turns "channel" into empty
+	Freshness string        `json:"freshness,omitempty" yaml:"freshness,omitempty"` // FreshKey, or empty for FreshChannel (see Normal)
 	Approvers Approvers     `json:"approvers" yaml:"approvers"`
 	Limits    *Limits       `json:"limits,omitempty" yaml:"limits,omitempty,flow"`
 	Frozen    bool          `json:"frozen,omitempty" yaml:"frozen,omitempty"` // the document can never be replaced
@@ -237,7 +237,7 @@ func (a *Approvers) Find(wire []byte) (text string, ok bool) {
 
 // decodeKeyText converts a key from its canonical text to its binary form. It returns nil for a malformed text.
 func decodeKeyText(text string) []byte {
-	fields := strings.Fields(text)
+	fields := strings.Fields(text) // the key's type, the key in base64, and an optional comment
 	if len(fields) < 2 {
 		return nil
 	}
@@ -264,7 +264,7 @@ func (d *Document) checkFixedRules() error {
 	for i, text := range a.Keys {
 		wire := decodeKeyText(text)
 		first := slices.IndexFunc(a.Keys, func(other string) bool { return bytes.Equal(decodeKeyText(other), wire) })
-		if len(wire) == 0 || first != i {
+		if len(wire) == 0 || first != i { // an earlier entry has the same key if first != i
 			return documentError("approvers.keys", "entry %d is not a key, or appears twice", i+1)
 		}
 	}

@@ -103,7 +103,7 @@ func ParseSignature(raw []byte) ([]byte, error) {
 	if len(raw) > maxSignatureFile {
 		return nil, fmt.Errorf("%w: %d bytes", ErrSignature, len(raw))
 	}
-	if !bytes.HasPrefix(raw, []byte("SSHSIG")) {
+	if !bytes.HasPrefix(raw, []byte("SSHSIG")) { // without this magic prefix of the binary form, the input is armored text
 		text, err := textfile.Text(raw)
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrSignature, err)

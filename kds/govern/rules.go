@@ -70,6 +70,7 @@ func (r *Rules) Admit(v *attest.Verified, now time.Time) error {
 			return nil
 		}
 		for _, f := range failures {
+			// Prefix the alternative's number. The separator is dropped if f.Alternative is empty.
 			f.Alternative = strings.TrimSuffix(fmt.Sprintf("allow %d: %s", i+1, f.Alternative), ": ")
 			denied.Failures = append(denied.Failures, f)
 		}
@@ -183,14 +184,14 @@ func (d *Document) Fresh(keyBound bool) error {
 	return NotFresh("ask the policy's approvers to add 'freshness: key'")
 }
 
-// NotFresh returns the refusal of evidence that is bound to a TLS key. Its hint suggests another client, or the remedy that the
-// argument describes.
-func NotFresh(otherwise string) error {
+// NotFresh returns the refusal of evidence that is bound to a TLS key. Its hint suggests using another client, or else the
+// given remedy.
+func NotFresh(remedy string) error {
 	return &policy.Denied{Failures: []policy.Failure{{
 		Clause: "freshness",
 		Want:   "evidence made for this connection",
 		Got:    "evidence bound to a TLS key",
-		Hint:   "connect with kds/client, or " + otherwise,
+		Hint:   "connect with kds/client, or " + remedy,
 	}}}
 }
 

@@ -20,7 +20,7 @@ const Label = "claviger/policy/v1"
 const (
 	MaxStatement = 16 << 10            // bytes of its text
 	MaxOpen      = 90 * 24 * time.Hour // time in which it may be signed and carried out
-	maxDepth     = 8
+	maxDepth     = 8                   // nesting depth of its JSON
 )
 
 // Kind is the type of a statement. The kinds below use two terms. A counter is the version number of a policy's keys,
@@ -83,8 +83,8 @@ type Statement struct {
 	Handover   *Handover `json:"handover,omitempty"` // of SettleHandover
 
 	// Repeats is set in a MoveHolders that repeats a statement which a recovery has lost. It is the epoch of the lost
-	// statement. A repetition may be outdated, so it skips holders that were moved in a later epoch, and workloads do
-	// not update their key records to match it. The field needs feature level 17.
+	// statement. A repetition may be outdated. So the cluster skips the holders that were moved in a later epoch, and workloads
+	// do not update their key records to match the repetition. The field needs feature level 17.
 	Repeats uint64 `json:"repeats,omitempty"`
 }
 
@@ -221,7 +221,7 @@ func (s *Statement) checkFieldsMatchKind() error {
 		usesCounter = true
 	case Reject:
 		usesProposal = true
-	case ConfirmRegisters, EnableKeys, SettleHandover:
+	case ConfirmRegisters, EnableKeys, SettleHandover: // these use none of the three
 	default:
 		return statementError(fmt.Sprintf("unknown kind %.40q", s.Kind))
 	}
@@ -274,7 +274,7 @@ func (s *Statement) AcceptsMany() bool { return s.Register == "" && !s.Accept.Is
 
 // Expired reports whether a statement's last day has passed. Check TooLong too, before carrying a statement out.
 func (s *Statement) Expired(now time.Time) bool {
-	return s.Expires != "" && now.UTC().Format(dateOnly) > s.Expires
+	return s.Expires != "" && now.UTC().Format(dateOnly) > s.Expires // dates in this format sort as text
 }
 
 // TooLong reports whether a statement stays open for longer than MaxOpen. Such a statement could be carried out long after its

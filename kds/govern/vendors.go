@@ -150,7 +150,7 @@ func AlternativeOf(c policy.Constraint) (a Alternative, err error) {
 	}
 	values := tokens.values
 
-	a.PCRs = &tokens.pcrs
+	a.PCRs = &tokens.pcrs // normalForm, below, turns an empty map into nil
 	_, a.StatelessTPM = values["STATELESS_TPM"]
 	_, a.BoundReport = values["BOUND_REPORT"]
 	switch {
@@ -193,7 +193,8 @@ func AlternativeOf(c policy.Constraint) (a Alternative, err error) {
 	return a, nil
 }
 
-// errMeasurementOrKey reports an alternative that has both fields. People expect that both must match, but one match is enough.
+// errMeasurementOrKey reports an alternative that has both SNP.Measurement and SNP.IDKey. People expect that both must match,
+// but one match is enough.
 var errMeasurementOrKey = errors.New("it has measurement and id_key, and accepts either of them")
 
 // Weaknesses returns the ways in which the alternative accepts more machines than it seems to: see policy.Constraint.Weaknesses.

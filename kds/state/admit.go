@@ -12,8 +12,8 @@ func (d *data) findSlot(name string) (at int, taken bool) {
 	return slices.BinarySearchFunc(d.members, name, func(m Member, s string) int { return cmp.Compare(m.Slot, s) })
 }
 
-// admitBoot gives a slot (a named place in the cluster) to a boot (one start of a node). The *Move is nil unless the boot
-// has presented a signature by the join key.
+// admitBoot gives a slot (a named place in the cluster) to a boot (one start of a node). The argument move is nil unless the
+// boot has presented a signature by the join key.
 func (d *data) admitBoot(e *Admit, move *Move) (any, error) {
 	at, taken := d.findSlot(e.Slot)
 	var old Member
@@ -135,7 +135,7 @@ func (d *data) checkEntitlement(e *Admit, old Member) (entitlement, error) {
 		return byTicket, nil
 	case d.awaitsFounder && d.isFounder(e.ServerID):
 		return byFounder, nil
-	case old.Slot != "":
+	case old.Slot != "": // the slot is taken, and belongs to another platform
 		return 0, fmt.Errorf("%w: %w", ErrTicket, ErrPlatform)
 	case d.openSlotsTaken < d.openSlots && !slices.Contains(d.removedPlatforms, e.PlatformID):
 		return byOpenSlot, nil
@@ -143,8 +143,8 @@ func (d *data) checkEntitlement(e *Admit, old Member) (entitlement, error) {
 	return 0, ErrTicket
 }
 
-// isFounder reports whether a boot is the founder, which is the first node of the epoch. A recovery names that boot. At
-// genesis founderID is zero, because no other boot exists.
+// isFounder reports whether a boot is the founder, which is the first node of the epoch. A recovery names that boot in
+// founderID. After genesis founderID is zero and any boot matches, because no other boot exists.
 func (d *data) isFounder(serverID [32]byte) bool {
 	return d.founderID == [32]byte{} || d.founderID == serverID
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// oldCAsKeptSeconds is how long the CAs of earlier root generations stay in the trust bundle. All certificates that they
-// issued have expired by then.
+// oldCAsKeptSeconds is how long the CAs of earlier root generations stay in the trust bundle: the longest lifetime of a
+// certificate, plus a margin of two hours. All certificates that they issued have expired by then.
 const oldCAsKeptSeconds = int64(govern.MaxLifetime/time.Second) + 2*3600
 
 // TellClock records the time of a member's clock. A host can set its node's clock. So a node issues certificates only if its clock
@@ -113,7 +113,7 @@ func (d *data) agreedTime() int64 {
 	for _, m := range d.members {
 		if at, found := d.authority.findClock(m.Slot); found {
 			times = append(times, d.authority.Clocks[at].Time)
-		} else if m.Admitted > 0 {
+		} else if m.Admitted > 0 { // a member that has joined in this epoch but not reported counts with the earliest time
 			times = append(times, 0)
 		}
 	}
@@ -121,7 +121,7 @@ func (d *data) agreedTime() int64 {
 		return 0
 	}
 	slices.Sort(times)
-	return times[(len(times)-1)/2]
+	return times[(len(times)-1)/2] // the lower median: a majority has reported this time or a later one
 }
 
 // medianBoundsSince returns bounds on the median of the members' clocks, or zero times if too few have reported. It uses
@@ -133,7 +133,7 @@ func (d *data) medianBoundsSince(round uint64) (atLeast, atMost time.Time) {
 	var times []int64
 	for _, m := range d.members {
 		at, found := a.findClock(m.Slot)
-		if found || m.Admitted > 0 {
+		if found || m.Admitted > 0 { // count the same members as agreedTime
 			members++
 		}
 		if found && a.Clocks[at].Round >= round {
@@ -155,7 +155,7 @@ func (d *data) authorityFor(slot string) Authority {
 	out := Authority{
 		Lead:   time.Duration(cmp.Or(a.Lead, api.DefaultClockLead)) * time.Hour,
 		Oldest: cmp.Or(a.Oldest, d.generation),
-		Asked:  a.Round > 0,
+		Asked:  a.Round > 0, // for a member that has never reported; replaced below if it has
 	}
 	if agreed := d.agreedTime(); agreed > 0 {
 		out.Agreed = time.Unix(agreed, 0).UTC()
@@ -183,7 +183,8 @@ func (a *authority) forgetClock(slot string) {
 }
 
 // afterRecovery returns the CA state that a new epoch begins with. Pass the newest root generation of the old state. If the
-// recovery loses entries, the CA of this generation stays in the bundle. It may have issued certificates whose records were lost.
+// recovery loses entries, the CA of that generation stays in the bundle even if no certificate is on record, because the lost
+// entries may have recorded some.
 func (a authority) afterRecovery(generation uint64, losesEntries bool) authority {
 	next := authority{Lead: a.Lead, Oldest: a.Oldest}
 	if losesEntries && a.Oldest == 0 {

@@ -61,8 +61,8 @@ type Genesis struct {
 }
 
 // Admit gives a slot to one boot (one start of a node). A new admission to a slot permanently supersedes the older boot.
-// The slot's current boot may be admitted a second time, and the state does not change then. That entry only proves that
-// the leader has checked the boot against the current policy and collateral.
+// The slot's current boot may be admitted a second time. Such a repeated admission does not change the state, and only proves
+// that the leader has checked the boot against the current policy and collateral.
 //
 // An Admit is rejected if the epoch, the node policy or the collateral has changed since the leader checked the boot.
 // The admitted node gets the root secrets, so a revocation that was committed in between must take effect.
@@ -200,7 +200,7 @@ func (*RecoverPart) requiredLevel() uint64     { return levelOperators }
 
 func (e *Admit) requiredLevel() uint64 {
 	teeLevel := requiredLevelOfTEE(e.TEE)
-	if teeLevel == levelFirst && len(e.Measurement) == lenTD {
+	if teeLevel == levelFirst && len(e.Measurement) == lenTD { // a TDX measurement that includes the RTMRs
 		return LevelRTMRs
 	}
 	return teeLevel
@@ -318,7 +318,7 @@ func (e *Admit) checkWellFormed() error {
 }
 
 func (e *RaiseLevel) checkWellFormed() error {
-	if e.Epoch == 0 || e.Level < levelOperators {
+	if e.Epoch == 0 || e.Level < levelOperators { // levelOperators is 2, the first level that can be raised to
 		return fmt.Errorf("%w: the epoch must be at least 1, and the feature level at least 2", ErrEntry)
 	}
 	return nil

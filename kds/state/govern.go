@@ -122,7 +122,7 @@ func (d *data) noteUse(policy [32]byte, u Use) {
 		return
 	}
 	if !d.storeUses(p, uses) {
-		uses = p.Uses
+		uses = p.Uses // the new list did not fit, so the policy keeps its old uses
 	}
 	if d.level >= LevelHolds {
 		d.holds.markUse(p, u, uses)
@@ -133,7 +133,7 @@ func (d *data) noteUse(policy [32]byte, u Use) {
 func (d *data) storeUses(p *Policy, uses []Use) bool {
 	next := *p
 	next.Uses = uses
-	// Below LevelKeptRoom, putWithin may drop the policy's past statements to make space for a use.
+	// putWithin would drop the policy's past statements to make space for a use. That is allowed only below LevelKeptRoom.
 	if d.level >= LevelKeptRoom && next.size() > d.policies.roomFor(p, MaxGoverned) {
 		return false
 	}
@@ -161,7 +161,8 @@ func (e *Govern) verifySignatures() ([]approval, error) {
 }
 
 // applyPolicyStatement adds signatures to a statement, and carries it out if there are enough. A statement about rollback
-// registers may come with a list of the store states that they are to accept. For other statements, "states" is empty.
+// registers may come with the argument states, which lists the store states that the registers are to accept. For other
+// statements, that list is empty.
 func (d *data) applyPolicyStatement(e *Govern, states []byte) (any, error) {
 	s, err := govern.Parse(e.Statement)
 	if err != nil {
@@ -302,8 +303,8 @@ func (d *data) checkStatementIsNext(p *Policy, s *govern.Statement, now time.Tim
 	return nil
 }
 
-// approveConfirmation records the signatures under a ConfirmRegisters, and changes the registers if there are enough. A
-// confirmation that would have no effect is done at once.
+// approveConfirmation records signatures for a ConfirmRegisters statement. Once there are enough signatures, it changes the
+// registers. A confirmation that would have no effect is reported as done at once.
 func (d *data) approveConfirmation(p *Policy, inForce *govern.Document, e *Govern, s *govern.Statement, signers []approval, states []byte) (any, error) {
 	c := &confirmation{name: s.Register, accept: s.Accept, version: s.Version, states: states}
 	confirmed, unchanged, err := d.registersAfterConfirmation(derive.Policy(p.ID), c, policyBinding)
@@ -341,7 +342,8 @@ func (d *data) recordApprovals(p *Policy, inForce *govern.Document, e *Govern, s
 		return Governed{}, err
 	}
 
-	// Change the holds on a copy even if signatures are missing, so that the first approver already sees a refusal.
+	// Try the statement on copies of the holds and the policy, even if signatures are still missing. If the holds forbid the
+	// statement, the first approver then already sees the refusal. The copies are kept only if the statement is done.
 	trialState := *d
 	trialPolicy := next
 	if err := trialState.changeHolds(p, &trialPolicy, s); err != nil {
@@ -354,7 +356,7 @@ func (d *data) recordApprovals(p *Policy, inForce *govern.Document, e *Govern, s
 		next.floorsBindNamedBuilds = d.level >= LevelNamedBuilds
 	}
 
-	// If Last has changed, all older proposals are invalid, and no withdrawal needs to be remembered.
+	// Withdrawn signatures must be remembered only while Last stays the same. A new Last makes all older proposals invalid.
 	if next.Last == p.Last && d.level >= LevelWithdrawals {
 		if err := next.recordWithdrawals(p.Open, e.Statement, s, signers); err != nil {
 			return Governed{}, err
@@ -377,8 +379,8 @@ func (d *data) recordApprovals(p *Policy, inForce *govern.Document, e *Govern, s
 
 // withoutExpired returns a copy of the proposals that leaves out those that have expired.
 func withoutExpired(proposals []Proposal, now time.Time) []Proposal {
-	return slices.DeleteFunc(slices.Clone(proposals), func(o Proposal) bool {
-		s, err := govern.Parse(o.Statement)
+	return slices.DeleteFunc(slices.Clone(proposals), func(proposal Proposal) bool {
+		s, err := govern.Parse(proposal.Statement)
 		return err != nil || s.Expired(now)
 	})
 }
@@ -400,7 +402,8 @@ func (d *data) createPolicy(e *Govern, s *govern.Statement, signers []approval) 
 	}
 	// A recovery may have lost this creation. The policy's id is an input of all its keys, so it must be possible to create
 	// the same policy again, even if another policy has taken the name since.
-	mayBeLost := d.level >= LevelKeyRecords && max(s.Epoch, 1) < d.epoch
+	signedEpoch := max(s.Epoch, 1) // a statement that names no epoch may be as old as the first epoch
+	mayBeLost := d.level >= LevelKeyRecords && signedEpoch < d.epoch
 	other, taken := d.policies.idOfName(name)
 	if taken && !mayBeLost {
 		return nil, fmt.Errorf("%w: %s has id %x", ErrPolicyName, name, other)
@@ -413,7 +416,7 @@ func (d *data) createPolicy(e *Govern, s *govern.Statement, signers []approval) 
 	if err != nil {
 		return nil, err
 	}
-	floors, err := s.Document.Follow(nil, nil)
+	floors, err := s.Document.Follow(nil, nil) // there is no previous document, and there are no floors yet
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 	}
@@ -432,7 +435,7 @@ func (d *data) createPolicy(e *Govern, s *govern.Statement, signers []approval) 
 	if d.level >= LevelDisabling {
 		p.versions.NextRoot = d.holds.nextRoot
 		p.versions.Checked = s.Epoch
-		p.versions.Roots = p.rootsWith(1, 0)
+		p.versions.Roots = p.rootsWith(1, 0) // counter 1 gets the root generation for new counters
 	}
 	if err := d.putPolicy(p); err != nil {
 		return nil, err
@@ -474,7 +477,7 @@ func (p *Policy) addApprovals(e *Govern, s *govern.Statement, inForce *govern.Do
 		return false, 0, err
 	}
 	at := slices.IndexFunc(p.Open, func(proposal Proposal) bool { return bytes.Equal(proposal.Statement, e.Statement) })
-	proposal := Proposal{Proposer: signers[0].key, Statement: e.Statement}
+	proposal := Proposal{Proposer: signers[0].key, Statement: e.Statement} // for a new proposal, the first signer counts as proposer
 	if at >= 0 {
 		proposal = p.Open[at]
 	}
@@ -491,7 +494,7 @@ func (p *Policy) addApprovals(e *Govern, s *govern.Statement, inForce *govern.Do
 		}
 		return false, inForce.Approvers.Threshold - have, nil
 	}
-	if s.Kind == govern.ConfirmRegisters { // the policy stays as it is
+	if s.Kind == govern.ConfirmRegisters { // a confirmation only closes its proposal, and does not become the policy's last statement
 		p.Open = slices.DeleteFunc(p.Open, func(other Proposal) bool { return bytes.Equal(other.Statement, proposal.Statement) })
 		return true, 0, nil
 	}
@@ -514,13 +517,13 @@ func (p *Policy) carryOut(s *govern.Statement, step Step, floors []govern.Floor)
 		return
 	case govern.RotateKeys:
 		p.versions.Roots = p.rootsWith(s.Counter, s.Generation)
-		if s.Counter > p.Counter { // otherwise the statement only gives an existing counter another root
+		if s.Counter > p.Counter { // a lower or equal counter exists already, and only gets another root
 			p.Counter = s.Counter
 			p.versions.NextRoot = max(p.versions.NextRoot, s.Generation)
 		}
 	case govern.RetireKeys:
 		p.Retired = s.Counter
-		if p.Retired >= p.Disabled() {
+		if p.Retired >= p.Disabled() { // all disabled counters are now retired
 			p.versions.Disabled = 0
 		}
 	case govern.DisableKeys, govern.EnableKeys:
@@ -551,13 +554,13 @@ func (p *Policy) checkStatement(s *govern.Statement, inForce *govern.Document) (
 }
 
 // approvals returns the proposal's signatures with the keys that made them.
-func (o *Proposal) approvals() ([]approval, error) {
-	signed := Govern{Statement: o.Statement, Signatures: o.Signatures}
+func (proposal *Proposal) approvals() ([]approval, error) {
+	signed := Govern{Statement: proposal.Statement, Signatures: proposal.Signatures}
 	return signed.verifySignatures()
 }
 
-// mergeSignatures returns the proposal's signatures together with the new signatures, sorted by key. It refuses an approver who
-// has rejected the proposal, because other people could replay that approver's old signature.
+// mergeSignatures returns the proposal's signatures together with the new signatures, sorted by key. It refuses the signature
+// of an approver who has rejected the proposal, because anybody could replay a signature from before the rejection.
 func mergeSignatures(proposal *Proposal, signers []approval) ([][]byte, error) {
 	list, err := proposal.approvals()
 	if err != nil {
@@ -581,13 +584,13 @@ func mergeSignatures(proposal *Proposal, signers []approval) ([][]byte, error) {
 
 // rejectProposal records rejections of an open proposal. The proposal ends if its proposer rejects it, or if too few approvers
 // are left to sign it.
-func (p *Policy) rejectProposal(s *govern.Statement, a *govern.Approvers, signers []approval) error {
+func (p *Policy) rejectProposal(s *govern.Statement, approvers *govern.Approvers, signers []approval) error {
 	at := slices.IndexFunc(p.Open, func(proposal Proposal) bool { return govern.Hash(proposal.Statement) == s.Proposal })
 	if at < 0 {
 		return ErrProposal
 	}
 	proposal := p.Open[at]
-	list, err := proposal.approvals()
+	signed, err := proposal.approvals()
 	if err != nil {
 		return err
 	}
@@ -600,15 +603,15 @@ func (p *Policy) rejectProposal(s *govern.Statement, a *govern.Approvers, signer
 		if !containsBytes(proposal.Rejected, by.key) {
 			proposal.Rejected = append(proposal.Rejected, by.key)
 		}
-		list = slices.DeleteFunc(list, func(old approval) bool { return bytes.Equal(old.key, by.key) })
+		signed = slices.DeleteFunc(signed, func(old approval) bool { return bytes.Equal(old.key, by.key) })
 	}
-	possibleSigners := uint64(len(a.Keys) - len(proposal.Rejected))
-	if withdrawn || possibleSigners < a.Threshold {
+	possibleSigners := uint64(len(approvers.Keys) - len(proposal.Rejected))
+	if withdrawn || possibleSigners < approvers.Threshold {
 		p.Open = slices.Delete(p.Open, at, at+1)
 		return nil
 	}
 	proposal.Signatures = nil
-	for _, by := range list {
+	for _, by := range signed {
 		proposal.Signatures = append(proposal.Signatures, by.signature)
 	}
 	p.Open[at] = proposal

@@ -18,7 +18,7 @@ import (
 // Until the approvers accept these keys, they are called an offer.
 
 // Size limits for holds, in bytes. The holds of inline constraints have their own capacity, because every genuine enclave
-// can invent constraints. No policy or constraint gets more than an eighth of the free capacity.
+// can invent constraints. No policy or constraint gets more than an eighth of the free capacity (see freeShareDivisor).
 const (
 	policyHoldsCapacity       = 32 << 20
 	constraintHoldsCapacity   = 16 << 20
@@ -61,7 +61,7 @@ type PutHold struct {
 	Basis       Basis
 	Binding     [32]byte // see derive.Registers
 	Kind, Name  string
-	Set, If     *Hold // the hold to write (nil: only read), and the one that must be stored now; as in api.HoldRequest
+	Set, If     *Hold // Set is the hold to write, or nil to only read; If must match the stored hold; see api.HoldRequest
 	TEE         string
 	Measurement []byte // as in Admit
 }
@@ -111,6 +111,7 @@ func (e *PutHold) checkWellFormed() error {
 			return fmt.Errorf("%w: %w", ErrEntry, err)
 		}
 	}
+	// Check the TEE and the measurement by the rules of a Use. Its counter does not matter for that.
 	build := Use{Counter: 1, TEE: e.TEE, Measurement: e.Measurement}
 	if err := build.checkWellFormed(); err != nil {
 		return err
@@ -155,9 +156,9 @@ type holdRow struct {
 // holdNote contains more details of a row. From LevelDisabling on, a snapshot stores it after the row.
 type holdNote struct {
 	_      struct{}   `cbor:",toarray"`
-	Newest uint64     // the highest counter that was requested for the name; may be below the hold's counter
+	Newest uint64     // the highest counter that was requested for the name; may be below Hold.Counter
 	By     *Requester // the enclave that was refused, or that offered the keys
-	Hashes string     // of the keys that were handed over: see api.HoldRequest
+	Hashes string     // hashes of the keys that were handed over: see api.HoldRequest
 	Former *Hold      // the handed-over keys, kept here after the name has switched to the policy's own keys
 
 	MovedFrom uint64 // see api.HoldReply
@@ -182,7 +183,8 @@ func (r *holdRow) highestCounter() uint64 { return max(r.Hold.Counter, r.note.Ne
 func (r *holdRow) checkWellFormed() error {
 	hasWrappedKeys := len(r.Hold.Wrapped) > 0
 	isOffer := r.Kind == api.HolderHandover
-	// Apart from programs, holders exist only under a policy. Of these, offers have wrapped keys, and no others do.
+	// A program's hold may belong to any binding, and may have wrapped keys. Every other kind of hold must belong to a policy,
+	// and has wrapped keys exactly if it is an offer.
 	if r.Kind != api.HolderProgram && (!r.Governed || hasWrappedKeys != isOffer) {
 		return errors.New("only a program has wrapped keys, or a hold under a constraint")
 	}
@@ -268,6 +270,7 @@ func (s *holds) removeRow(r *holdRow) {
 func (s *holds) hasRoomFor(r *holdRow) bool {
 	free := policyHoldsCapacity - s.policyBytes
 	if !r.Governed {
+		// An owner's share is free/freeShareDivisor, so this cap limits a constraint to maxHoldBytesPerConstraint.
 		free = min(constraintHoldsCapacity-s.constraintBytes, maxHoldBytesPerConstraint*freeShareDivisor)
 	}
 	if r.debug {
@@ -295,13 +298,13 @@ func (s *holds) replaceRow(old, next *holdRow) error {
 	return nil
 }
 
-// backupToEvict returns the oldest backup of the same holder if the holder has maxBackups already, and otherwise nil. The
-// name of a backup is HOLDER@TIME, so the names sort by age.
+// backupToEvict returns the backup that must make room for the new backup next. If the same holder has maxBackups already,
+// that is its oldest backup. If it has fewer, the result is nil. A backup is named HOLDER@TIME, so the names sort by age.
 func (s *holds) backupToEvict(next *holdRow) *holdRow {
-	holder := func(r *holdRow) string { return r.Name[:strings.LastIndexByte(r.Name, '@')+1] }
+	holderPrefix := func(r *holdRow) string { return r.Name[:strings.LastIndexByte(r.Name, '@')+1] } // "HOLDER@"
 	var list []*holdRow
-	for r := range s.rowsOf(next.Owner, api.HolderBackup+":"+holder(next)) {
-		if holder(r) == holder(next) {
+	for r := range s.rowsOf(next.Owner, api.HolderBackup+":"+holderPrefix(next)) {
+		if holderPrefix(r) == holderPrefix(next) {
 			list = append(list, r)
 		}
 	}
@@ -311,11 +314,11 @@ func (s *holds) backupToEvict(next *holdRow) *holdRow {
 	return list[0]
 }
 
-// holdsConfirmed reports whether people have confirmed the rollback registers of a binding since the last recovery that
-// lost entries, which confirms its holds too. It is true if there was no such recovery.
+// holdsConfirmed reports whether the holds of a binding are confirmed. After a recovery that lost entries, approvers or
+// operators confirm them by confirming the binding's rollback registers. Without such a recovery, they are always confirmed.
 func (d *data) holdsConfirmed(binding [32]byte, governed bool) bool {
-	h, _ := d.registers.findBinding(binding, governed)
-	return d.registers.lastConfirmedEpoch(&h) >= d.holds.lossEpoch
+	row, _ := d.registers.findBinding(binding, governed)
+	return d.registers.lastConfirmedEpoch(&row) >= d.holds.lossEpoch
 }
 
 // readHold returns the stored hold with the same owner, kind and name as the given row. The returned row is nil if there is no
@@ -358,9 +361,11 @@ func (d *data) putHold(e *PutHold, debug bool) (Holding, error) {
 	if e.Set == nil {
 		return result, nil
 	}
-	// A repeated write changes nothing, unless it confirms the hold, acknowledges a move, or names a retired counter.
+	// A repeated write changes nothing. A write is more than a repetition if it confirms the hold or acknowledges a move.
+	// A repetition that names a retired counter also goes on to writeHold, which decides whether to refuse it.
 	isRepeated := e.Set.equal(&result.Hold) && !result.Unconfirmed && result.MovedFrom == 0
-	if isRepeated && (old == nil || e.Set.Counter > live.retired) {
+	namesRetired := old != nil && e.Set.Counter <= live.retired
+	if isRepeated && !namesRetired {
 		return result, nil
 	}
 
@@ -379,11 +384,11 @@ func (d *data) putHold(e *PutHold, debug bool) (Holding, error) {
 	return result, nil
 }
 
-// writeHold replaces the old row by the next one, or removes the old row if the entry sets the zero Hold. The current
-// holding and the old row are the results of readHold.
+// writeHold replaces the row old by the row next, or removes old if the entry sets the zero Hold. The arguments current and
+// old are the results of readHold.
 func (d *data) writeHold(e *PutHold, current *Holding, old, next *holdRow, live liveCounters) (written bool, refusal error) {
-	signedHandovers := next.Governed && d.level >= LevelDisabling
-	var handoverErr error // returned only if no other reason refuses the write
+	signedHandovers := next.Governed && d.level >= LevelDisabling // handovers need the approvers' signatures
+	var handoverErr error                                         // returned only if no other reason refuses the write
 	if signedHandovers && (e.Kind == api.HolderProgram || e.Kind == api.HolderNamed) {
 		handoverErr = next.inheritFrom(old)
 		if handoverErr == nil && d.holds.awaitsFirstHandover(next.Owner, e.Name) {
@@ -391,7 +396,7 @@ func (d *data) writeHold(e *PutHold, current *Holding, old, next *holdRow, live 
 		}
 	}
 	if signedHandovers && old != nil && e.mayRestoreRetired() {
-		live.retired = 0
+		live.retired = 0 // treat no counter as retired for this write
 	}
 
 	if e.If != nil {
@@ -399,12 +404,13 @@ func (d *data) writeHold(e *PutHold, current *Holding, old, next *holdRow, live 
 			return false, ErrHoldConflict
 		}
 		if current.Unconfirmed {
-			// Apps begin with version 1.1, so a first hold on it is allowed. It protects the version, but stays unconfirmed.
+			// Apps begin with version 1.1 (generation 1, counter 1), so a first hold on that version is allowed. It protects the
+			// version, but stays unconfirmed. If handoverErr is set, the switch below decides the result.
 			isFirstHold := old == nil && e.Set.equal(&Hold{Generation: 1, Counter: 1})
 			if !isFirstHold && handoverErr == nil {
 				return false, ErrHoldUnconfirmed
 			}
-			next.Epoch = 0
+			next.Epoch = 0 // the hold stays unconfirmed
 		}
 	}
 
@@ -422,8 +428,8 @@ func (d *data) writeHold(e *PutHold, current *Holding, old, next *holdRow, live 
 	return refusal == nil, refusal
 }
 
-// mayRestoreRetired reports whether the entry may put a program's existing hold on a retired version. That is needed after
-// older data has been restored. Requests for the key are then refused, and do not get a wrong key.
+// mayRestoreRetired reports whether the entry may set a program's existing hold to a retired version. That is needed after
+// older data has been restored: the program's key requests are then refused, instead of being answered with a wrong key.
 func (e *PutHold) mayRestoreRetired() bool {
 	isPlainVersion := e.Set.Counter > 0 && !e.Set.Kept && len(e.Set.Wrapped) == 0
 	return e.Kind == api.HolderProgram && e.If != nil && isPlainVersion
@@ -436,6 +442,7 @@ func (d *data) removeHold(e *PutHold, old *holdRow, signedHandovers bool, retire
 		return false, nil
 	}
 	if handed := old.handedOverKeys(); signedHandovers && handed != nil && handed.Counter > retired {
+		// The entry carries no time, so the time floor stands in for it, or 1 if there is no floor yet.
 		remover := &Requester{Time: max(d.timeFloorUnix, 1), TEE: e.TEE, Measurement: e.Measurement}
 		refusal = d.holds.offerAgain(old, remover)
 		return refusal == nil, refusal
@@ -462,7 +469,7 @@ func (m *Machine) TryDebugHold(e *PutDebugHold) (h Holding, changes bool, err er
 
 func (m *Machine) tryHold(e Entry) (h Holding, changes bool, err error) {
 	d := m.frozenData()
-	d.applied++ // so that a new revision differs from every stored one
+	d.applied++ // as in Apply, so that a revision (see holdStamp) made by this entry differs from every stored one
 	result, err := d.applyEntry(e, m.knownLevel)
 	if err != nil {
 		return h, false, &Rejected{err}

@@ -70,7 +70,8 @@ func (s *holds) setMarks(next buildMarks) bool {
 	return true
 }
 
-// markRecording notes that a build records holds, and reports whether that is new.
+// markRecording marks a build as one that records holds. It returns true if it has stored a new mark, and false if the build
+// was marked already or the mark does not fit.
 func (s *holds) markRecording(p *Policy, tee string, measurement []byte) bool {
 	id := buildIDOf(tee, measurement)
 	marks, _ := s.marksOf(p)
@@ -83,6 +84,7 @@ func (s *holds) markRecording(p *Policy, tee string, measurement []byte) bool {
 		for i := range p.Uses {
 			used[p.Uses[i].buildID()] = true
 		}
+		// Such a mark exists, because maxBuildMarks exceeds MaxUses.
 		at := slices.IndexFunc(marks.Recording, func(b buildID) bool { return !used[b] })
 		marks.Recording = slices.Delete(marks.Recording, at, at+1)
 	}
@@ -93,15 +95,16 @@ func (s *holds) markRecording(p *Policy, tee string, measurement []byte) bool {
 // not fit into that list must still block a retirement, so markUse records its counter in Earlier.
 func (s *holds) markUse(p *Policy, u Use, newUses []Use) {
 	marks, stored := s.marksOf(p)
-	before := marks.Earlier
-	atRisk := append([]Use{u}, p.Uses[:min(1, len(p.Uses))]...) // only the new use or the oldest one can have been dropped
+	earlierBefore := marks.Earlier
+	// Only the new use or the policy's oldest use, if it has any, can have been dropped.
+	atRisk := append([]Use{u}, p.Uses[:min(1, len(p.Uses))]...)
 	for _, use := range atRisk {
 		dropped := !slices.ContainsFunc(newUses, use.sameBuildAndCounter)
 		if dropped && !slices.Contains(marks.Recording, use.buildID()) {
 			marks.Earlier = max(marks.Earlier, use.Counter)
 		}
 	}
-	if !stored || marks.Earlier != before {
+	if !stored || marks.Earlier != earlierBefore {
 		s.setMarks(marks)
 	}
 }
@@ -116,6 +119,7 @@ func (d *data) endBuildHolder(p *Policy, name string, oldestNeeded uint64) error
 	case name == api.OtherHolders && p.versions.Unlisted < oldestNeeded:
 		p.versions.Unlisted = 0
 	case name == api.OtherHolders || (name == api.EarlierBuilds && marks.Earlier >= oldestNeeded):
+		// These unknown holders may have a counter of oldestNeeded or above.
 		return errors.New("it may have this version too, so name a later one")
 	default:
 		return d.holds.forgetUses(p, marks, name, oldestNeeded)
@@ -127,7 +131,7 @@ func (d *data) endBuildHolder(p *Policy, name string, oldestNeeded uint64) error
 // or, if that name is api.EarlierBuilds, for all uses up to marks.Earlier.
 func (s *holds) forgetUses(p *Policy, marks buildMarks, name string, oldestNeeded uint64) error {
 	p.Uses = orNil(slices.DeleteFunc(slices.Clone(p.Uses), func(u Use) bool {
-		if u.Counter == 0 || u.Counter >= oldestNeeded {
+		if u.Counter == 0 || u.Counter >= oldestNeeded { // counter 0 stands for secrets and certificates
 			return false
 		}
 		if name == api.EarlierBuilds {
@@ -157,6 +161,7 @@ func (s *holds) buildsWithoutHolds(p *Policy) (list []Need) {
 	for i := range p.Uses {
 		u := &p.Uses[i]
 		id := u.buildID()
+		// Skip a use that is retired, that api.EarlierBuilds covers, or whose build records holds.
 		if u.Counter <= max(p.Retired, marks.Earlier) || slices.Contains(marks.Recording, id) {
 			continue
 		}

@@ -59,7 +59,7 @@ func (d *data) offerKeys(e *OfferKeys) (any, error) {
 	if err := d.checkBasisCurrent(&e.Basis); err != nil {
 		return nil, err
 	}
-	p, _ := d.policies.get(e.Basis.Policy)
+	p, _ := d.policies.get(e.Basis.Policy) // checkBasisCurrent has found the policy
 	if e.Hold.Counter <= p.Retired || e.Hold.Counter > p.Counter || e.Hold.Generation > d.generation {
 		return nil, ErrHoldVersion
 	}
@@ -124,8 +124,8 @@ func (r *holdRow) handedOverKeys() *Hold {
 	return r.note.Former
 }
 
-// counterOfName returns the counter that a program sees for its key. For handed-over keys that is always 1. The Counter of
-// their hold is another number: it identifies the policy's key that wraps them.
+// counterOfName returns the counter that a program sees for its key. For handed-over keys, the program always sees 1. The
+// field Counter has another meaning in such a hold: it identifies the policy's key that wraps the handed-over keys.
 func (h *Hold) counterOfName() uint64 {
 	if len(h.Wrapped) > 0 {
 		return 1
@@ -133,9 +133,11 @@ func (h *Hold) counterOfName() uint64 {
 	return h.Counter
 }
 
-// inheritFrom copies the notes of a program's old row into its next row. A build may wrap handed-over keys again, but only
-// approvers can add new keys. Counter 1 of such a name always means the handed-over keys, so a change to a later counter can be
-// undone.
+// inheritFrom copies the note of a program's old row, which may be nil, into its next row r. If r has wrapped keys, they must be
+// the keys that were handed over before: a build may wrap them again, but only approvers can add new keys.
+//
+// For a name with handed-over keys, counter 1 always means those keys. If r has a later counter, they are kept in
+// holdNote.Former, so that the change can be undone.
 func (r *holdRow) inheritFrom(old *holdRow) error {
 	var handed *Hold
 	if old != nil {
@@ -158,7 +160,7 @@ func (r *holdRow) inheritFrom(old *holdRow) error {
 	if r.Hold.Counter > 1 { // the name uses the policy's own keys
 		r.note.Former = handed
 	} else {
-		r.Hold = *handed
+		r.Hold = *handed // back to the handed-over keys
 	}
 	return nil
 }
@@ -180,7 +182,7 @@ func (d *data) settleOffers(p *Policy, h *govern.Handover) error {
 		next := *offer
 		next.Kind = api.HolderProgram
 		next.Epoch = d.epoch
-		next.stamp = d.newStamp(key.Replaces)
+		next.stamp = d.newStamp(key.Replaces) // replacing a key that programs have used counts as a move
 		d.holds.removeReports(p.ID, key.Name, isConflict)
 		if err := d.holds.replaceRow(old, &next); err != nil {
 			return err

@@ -27,8 +27,8 @@ func (w *Wanted) toAPI() *api.Wanted {
 
 func isConflict(w *Wanted) bool { return w.Reason == api.WantedConflict }
 
-// settlesConflict reports whether the row resolves a reported conflict. That is so if the reason in w is a conflict, and the
-// row, which is a program's, now has the wanted version and is not disputed. The receiver may be nil.
+// settlesConflict reports whether r, a program's row or nil, resolves the report w. It does if w reports a conflict, and the row
+// now has the wanted version and is not disputed.
 func (r *holdRow) settlesConflict(w *Wanted) bool {
 	if r == nil || !isConflict(w) || r.stamp.Disputed {
 		return false
@@ -60,7 +60,7 @@ func (e *NoteRefusal) checkWellFormed() error {
 
 // IsNewRefusal reports whether a refusal would change the holds.
 func (m *Machine) IsNewRefusal(e *NoteRefusal) bool {
-	d := m.frozenData()
+	d := m.frozenData() // a copy, so addReport does not change the state
 	p, ok := d.policies.get(e.Basis.Policy)
 	return ok && d.level >= LevelKeyRecords && d.holds.addReport(p, e)
 }
@@ -69,7 +69,7 @@ func (d *data) noteRefusal(e *NoteRefusal) (any, error) {
 	if err := d.checkBasisCurrent(&e.Basis); err != nil {
 		return nil, err
 	}
-	p, _ := d.policies.get(e.Basis.Policy)
+	p, _ := d.policies.get(e.Basis.Policy) // checkBasisCurrent has found the policy
 	d.holds.addReport(p, e)
 	return Noted{}, nil
 }
@@ -81,7 +81,7 @@ const askerDigits = 8
 // platform and build, and of the reason. The reason is empty in a request for a disabled version.
 func askedName(key string, by *Requester, reason string) string {
 	asker := sha256.Sum256(slices.Concat(by.Platform[:], by.Measurement, []byte(reason)))
-	return fmt.Sprintf("%s@%x", key, asker[:askerDigits/2])
+	return fmt.Sprintf("%s@%x", key, asker[:askerDigits/2]) // each byte gives two digits
 }
 
 // addReport stores a report, and returns whether that has changed anything. If the list is full, the report is dropped. The
@@ -116,9 +116,9 @@ func (s *holds) addReport(p *Policy, e *NoteRefusal) (changed bool) {
 	return true
 }
 
-// supersedesReport reports whether the new report r replaces the same requester's stored report. It always does if it
-// names an older counter. It never does if it is a conflict that names a newer counter, so that the oldest counter that any
-// data has needed stays on record. Otherwise it does once the stored report is refusalIntervalSeconds old.
+// supersedesReport reports whether the new report r replaces the same requester's stored report. A report with an older
+// counter always replaces it. A conflict with a newer counter never does, so that the oldest counter that any data has needed
+// stays on record. Any other report replaces it once the stored report is refusalIntervalSeconds old.
 func (r *holdRow) supersedesReport(old *holdRow) bool {
 	switch {
 	case r.Hold.Counter < old.Hold.Counter:
@@ -132,7 +132,8 @@ func (r *holdRow) supersedesReport(old *holdRow) bool {
 // removeReports removes the matching reports about a key name, and returns whether there were any.
 func (s *holds) removeReports(owner [32]byte, name string, matches func(*Wanted) bool) (removed bool) {
 	for r := range s.rowsOf(owner, api.HolderAsked+":"+name+"@") {
-		isAboutName := len(r.Name) == len(name)+1+askerDigits // the prefix also matches longer key names that contain an @
+		// The prefix also matches longer key names that contain an @, so check that only the asker's digits follow.
+		isAboutName := len(r.Name) == len(name)+1+askerDigits
 		if isAboutName && r.stamp.Wanted != nil && matches(r.stamp.Wanted) {
 			s.removeRow(r)
 			removed = true

@@ -72,24 +72,24 @@ func (m *Machine) IsNews(e *NoteRequest) bool {
 	if !ok || m.data.level < LevelDisabling {
 		return false
 	}
-	s := m.data.holds // a copy, so the calls below do not change the state
-	if e.marksBuild(p) && s.markRecording(p, e.By.TEE, e.By.Measurement) {
+	trialHolds := m.data.holds // a copy, so the calls below do not change the state
+	if e.marksBuild(p) && trialHolds.markRecording(p, e.By.TEE, e.By.Measurement) {
 		return true
 	}
-	if m.data.level >= LevelKeyRecords && s.noteRelease(p, e) {
+	if m.data.level >= LevelKeyRecords && trialHolds.noteRelease(p, e) {
 		return true
 	}
-	old, next := s.rowsForRequest(p, e)
+	old, next := trialHolds.rowsForRequest(p, e)
 	if next == nil {
 		return false
 	}
-	// A new row that does not fit changes nothing, if Unlisted already covers its counter.
-	return old != nil || e.Counter > p.versions.Unlisted || s.mayAddRow(next)
+	// Changing an existing row is always news. A new row is news if it fits, or if its counter would raise Unlisted.
+	return old != nil || e.Counter > p.versions.Unlisted || trialHolds.mayAddRow(next)
 }
 
-// marksBuild reports whether this request marks its build as one that records holds. The mark is correct only if the cluster
-// has recorded every key name that the build uses. So a build gets no mark if it has already received keys that are not
-// retired, because their names were not recorded.
+// marksBuild reports whether this request should mark its build as one whose needs are known from the holds. The mark is
+// correct only if the cluster has recorded every key name that the build uses. So a build gets no mark if it has already
+// received keys that are not retired, because the names of those keys were not recorded.
 func (e *NoteRequest) marksBuild(p *Policy) bool {
 	if !e.Unheld || e.Counter <= p.Disabled() {
 		return false
@@ -112,7 +112,7 @@ func (d *data) noteRequest(e *NoteRequest) (any, error) {
 	if err := d.checkBasisCurrent(&e.Basis); err != nil {
 		return nil, err
 	}
-	p, _ := d.policies.get(e.Basis.Policy)
+	p, _ := d.policies.get(e.Basis.Policy) // checkBasisCurrent has found the policy
 	if e.Counter <= p.Retired || e.Counter > p.Counter || e.Generation > d.generation {
 		return nil, ErrHoldVersion
 	}
@@ -141,15 +141,15 @@ func (d *data) noteUnlisted(p *Policy, counter uint64) {
 	d.policies.byID.put(p.ID[:], &next)
 }
 
-// rowsForRequest returns the row that represents a request, as it is now and as it will be after the request. The second
-// result is nil if nothing changes.
+// rowsForRequest returns the row that represents a request, as it is now (old) and as it will be after the request (next).
+// next is nil if nothing changes.
 func (s *holds) rowsForRequest(p *Policy, e *NoteRequest) (old, next *holdRow) {
 	kind, ok := s.holderKindForRequest(p, e)
 	if !ok {
 		return nil, nil
 	}
 	name := e.Name
-	var refused *Requester
+	var refused *Requester // set only if the request is refused because its counter is disabled
 	if kind == api.HolderAsked {
 		name = askedName(e.Name, &e.By, "")
 		refused = &e.By
@@ -163,6 +163,7 @@ func (s *holds) rowsForRequest(p *Policy, e *NoteRequest) (old, next *holdRow) {
 		}
 	}
 
+	// The row covers a range of counters, from Hold.Counter up to note.Newest. Widen that range to include this request.
 	next = &holdRow{Owner: p.ID, Governed: true, Kind: kind, Name: name, Epoch: e.Basis.Epoch}
 	if old != nil {
 		*next = *old
@@ -184,7 +185,7 @@ func (s *holds) holderKindForRequest(p *Policy, e *NoteRequest) (kind string, ok
 		if program.Hold.Counter <= p.Retired { // a hold on a retired version protects nothing
 			return api.HolderNamed, true
 		}
-		if program.Hold.Counter <= e.Counter && len(program.Hold.Wrapped) == 0 {
+		if program.Hold.Counter <= e.Counter && len(program.Hold.Wrapped) == 0 { // the program's own hold covers this counter
 			return api.HolderProgram, true
 		}
 	}

@@ -44,6 +44,7 @@ func (d *data) listNeeds(p *Policy) []Need {
 		list = append(list, d.holds.needOf(r))
 	}
 	list = append(list, d.holds.buildsWithoutHolds(p)...)
+	// Unknown holders may need any live counter, so each of the following placeholders needs the oldest one, p.Retired+1.
 	if d.level >= LevelDisabling && p.versions.Checked < d.holds.lossEpoch {
 		list = append(list, Need{Holder: lostHolders, Counter: p.Retired + 1})
 	}
@@ -122,8 +123,8 @@ func (d *data) policyConfirmed(p *Policy) bool {
 	return err == nil && d.holdsConfirmed(binding, policyBinding)
 }
 
-// changeHolds applies a statement to the holds, which record the version that each holder needs. It is given the policy as
-// it was before the statement, and as it is afterwards (p). It may change p further.
+// changeHolds applies a statement to the holds, which record the version that each holder needs. The argument before is the
+// policy before the statement. p is the policy after the statement, and changeHolds may change it further.
 func (d *data) changeHolds(before, p *Policy, s *govern.Statement) error {
 	switch s.Kind {
 	case govern.RetireKeys:
@@ -147,9 +148,10 @@ func (d *data) changeHolds(before, p *Policy, s *govern.Statement) error {
 // counter that was retired earlier.
 //
 // A program's hold stays, so that its key name gets a refusal and never another key. A store's hold stays too, unless the
-// approvers declare the store gone. If a name has also used a later version, it keeps a hold on the later versions.
-func (d *data) retireHolders(p *Policy, retiredBefore uint64, st *govern.Statement) {
-	gone := strings.Fields(st.Gone)
+// approvers declare the store gone. If a key name has also been used with a version that is not retired, it gets a hold on the
+// remaining versions.
+func (d *data) retireHolders(p *Policy, retiredBefore uint64, s *govern.Statement) {
+	gone := strings.Fields(s.Gone)
 	if d.level >= LevelDisabling && slices.Contains(gone, lostHolders.String()) {
 		p.versions.Checked = d.epoch
 	}
@@ -158,25 +160,27 @@ func (d *data) retireHolders(p *Policy, retiredBefore uint64, st *govern.Stateme
 		if r.note.Former != nil {
 			d.holds.resetFormerKeys(r)
 		}
-		if r.Hold.Counter > st.Counter {
+		if r.Hold.Counter > s.Counter {
 			continue
 		}
 		stays := r.Kind == api.HolderProgram || (r.Kind == api.HolderStore && !slices.Contains(gone, r.Kind+":"+r.Name))
 		if !stays {
 			d.holds.removeRow(r)
 		}
-		if r.note.Newest > st.Counter && r.Hold.Counter > retiredBefore && len(r.Hold.Wrapped) == 0 {
+		newlyRetired := r.Hold.Counter > retiredBefore
+		usedLiveCounter := r.note.Newest > s.Counter
+		if usedLiveCounter && newlyRetired && len(r.Hold.Wrapped) == 0 {
 			usedLater = append(usedLater, r)
 		}
 	}
 	for _, r := range usedLater {
-		d.holdLaterVersions(p, r, st.Counter+1)
+		d.holdLaterVersions(p, r, s.Counter+1)
 	}
 }
 
 // resetFormerKeys runs at a retirement, for a name that once used keys handed over from an inline constraint. It sets the
-// counter of those keys to 1, and clients then treat them as the oldest live version. The keys themselves are kept,
-// because the old build must still see the handover.
+// counter of those former keys to 1, which clients read as the oldest live version. The wrapped keys stay in the row,
+// because the build from before the handover must still see that the handover took place.
 func (s *holds) resetFormerKeys(r *holdRow) {
 	former := *r.note.Former
 	former.Counter = 1
@@ -218,7 +222,7 @@ func (d *data) setHolderVersions(p *Policy, s *govern.Statement) error {
 			ErrCounter, target.Generation, target.Counter, d.generation, p.Counter)
 	}
 	needsBefore := d.listNeeds(p)
-	isRepetition := s.Repeats > 0
+	isRepetition := s.Repeats > 0 // the statement repeats one of epoch s.Repeats that a recovery has lost
 	holdsMayBeLost := isRepetition || p.versions.Checked < d.holds.lossEpoch || !d.policyConfirmed(p)
 
 	for text := range strings.FieldsSeq(s.Holders) {
@@ -228,7 +232,8 @@ func (d *data) setHolderVersions(p *Policy, s *govern.Statement) error {
 			continue // the holder was moved again after the lost statement
 		}
 
-		// A workload's report shows that its hold may be lost or wrong, even if no recovery is known to have lost entries.
+		// Remove the reports of refusals for a program's key name. Such a report shows that the hold may be lost or wrong, even
+		// if no recovery is known to have lost entries.
 		mayBeLost := holdsMayBeLost
 		if !isRepetition && kind == api.HolderProgram {
 			hadReports := d.holds.removeReports(p.ID, name, func(*Wanted) bool { return true })
@@ -281,7 +286,8 @@ func (d *data) setHolderVersion(p *Policy, old *holdRow, target Hold, isRepetiti
 	next.Hold = target
 	next.Hold.Kept = isProgram
 	next.Epoch = d.epoch
-	next.stamp = d.newStamp(!isRepetition)
+	next.stamp = d.newStamp(!isRepetition) // only an original statement marks the hold as moved
+
 	if isRepetition { // the lost entries may also have had a later move, so a repetition confirms nothing
 		next.Epoch = old.Epoch
 		next.stamp.Disputed = old.stamp.Disputed
@@ -297,6 +303,7 @@ func (d *data) setHolderVersion(p *Policy, old *holdRow, target Hold, isRepetiti
 	}
 
 	if isProgram {
+		// Record where the move began: at the start of an earlier move that is not acknowledged yet, or else at the old counter.
 		if from := cmp.Or(old.note.MovedFrom, old.Hold.counterOfName()); from != target.Counter {
 			next.note.MovedFrom = from
 		}

@@ -12,9 +12,9 @@ import (
 // store, disk or program needs. Each hold counts against a capacity with at least its encoded size, so the capacities for
 // holds also bound the section.
 const (
-	maxHoldsSize  = policyHoldsCapacity + constraintHoldsCapacity + 64
-	maxLossesSize = 16 * MaxGenerations
-	maxHoldsValue = holdOverhead + maxBuildMarks*buildMarkSize
+	maxHoldsSize  = policyHoldsCapacity + constraintHoldsCapacity + 64 // the whole section; 64 bytes are for its header
+	maxLossesSize = 16 * MaxGenerations                                // the list holds.losses
+	maxHoldsValue = holdOverhead + maxBuildMarks*buildMarkSize         // any other single value
 )
 
 var errHoldRows = errors.New("the holds are inconsistent with the state")

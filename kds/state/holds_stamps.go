@@ -18,7 +18,7 @@ type holdStamp struct {
 	Moved        bool     // the version was chosen deliberately, by a workload or by the approvers
 	Disputed     bool     // restored data needs another version
 	KeyCheck     string   // see api.HoldRequest
-	Root         uint64   // the generation that derived the held version at its first release; 0 before that release
+	Root         uint64   // the root generation that the held key was derived from at its first release; 0 before that release
 	Wanted       *Wanted  // set in the report of a refusal
 }
 
@@ -91,7 +91,8 @@ func (d *data) swapHold(e *SwapHold) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if outdated && !e.PutHold.Set.equal(&result.Hold) { // a repeated request finds its own result, which is no conflict
+	// An outdated revision is no conflict if the hold already has the requested value, as after a retry.
+	if outdated && !e.PutHold.Set.equal(&result.Hold) {
 		result.Err = ErrHoldConflict
 	}
 
@@ -120,14 +121,15 @@ func (d *data) stampAfterWrite(e *SwapHold, old, row *holdRow) (stamp holdStamp)
 	declaresVersion := row.Kind == api.HolderProgram && row.Hold.Kept && !e.Repeats
 	switch {
 	case old == nil:
-		stamp = d.newStamp(declaresVersion)
+		stamp = d.newStamp(declaresVersion) // a declared version counts as moved
 	case len(old.Hold.Wrapped) > 0 && len(row.Hold.Wrapped) > 0 && old.Hold.Counter != row.Hold.Counter:
 		return old.stamp // the handed-over keys were only wrapped again
 	case old.Hold.counterOfName() != row.Hold.counterOfName() || old.Hold.Generation != row.Hold.Generation:
-		stamp = d.newStamp(!e.Repeats)
+		stamp = d.newStamp(!e.Repeats) // a changed version counts as moved, unless the write repeats a lost one
 	default: // the version has not changed
 		stamp = old.stamp
-		// A client without revisions cannot see a conflict, and its write may only acknowledge a move a second time.
+		// A client that sends no revision cannot see a conflict, and its write may merely be a second acknowledgement of a move.
+		// So such a write does not count as a declaration.
 		if e.Revision == nil {
 			declaresVersion = false
 		}
@@ -184,6 +186,7 @@ func (s *holds) noteRelease(p *Policy, e *NoteRequest) bool {
 	}
 	root := p.rootFor(e.Generation, e.Counter)
 	r := s.programRowWithVersion(p, e.Name, e.Generation, e.Counter)
+	// A report about this counter is resolved if the key was missing, if it wanted this root, or if the hold settles its conflict.
 	changed := s.removeReports(p.ID, e.Name, func(w *Wanted) bool {
 		if w.Counter != e.Counter {
 			return false
@@ -203,8 +206,8 @@ func (s *holds) noteRelease(p *Policy, e *NoteRequest) bool {
 	return changed
 }
 
-// bindEarlierHolds updates the holds of a counter that were written below LevelKeyRecords. Such holds name no root, so it
-// records the counter's current root in them. It must run before approvers give that counter another root.
+// bindEarlierHolds records the current root of a counter in those of its holds that were written below LevelKeyRecords, and
+// so name no root. It must run before approvers give that counter another root.
 func (s *holds) bindEarlierHolds(p *Policy, counter uint64) {
 	for r := range s.rowsOf(p.ID, api.HolderProgram+":") {
 		if r.Hold.Counter == counter && r.stamp.Epoch == 0 && r.stamp.Root == 0 {
@@ -222,8 +225,9 @@ type loss struct {
 // Loss describes the recoveries that may have lost holds of a policy. It is zero once the approvers have declared that no
 // holders are missing (see api.LostHolders).
 //
-// For an inline constraint, p is nil. A constraint has no approvers who could declare that, so its new names always get the
-// generation from before the first loss. Losing such a hold again then changes nothing.
+// For an inline constraint, p is nil. A constraint has no approvers who could make that declaration, so Loss always describes
+// the first loss. New key names of a constraint therefore always get the generation from before that loss, and if a later
+// recovery loses their holds, they get the same generation again.
 func (m *Machine) Loss(p *Policy) api.Loss {
 	d := m.frozenData()
 	losses := d.holds.losses
@@ -233,7 +237,9 @@ func (m *Machine) Loss(p *Policy) api.Loss {
 	case p == nil || d.level < LevelDisabling || p.versions.Checked >= d.holds.lossEpoch:
 		return api.Loss{}
 	}
-	found := api.Loss{From: api.FirstGeneration, To: d.generation - 1, First: p.Counter} // for a loss below LevelKeyRecords
+	// A loss below LevelKeyRecords is not listed in losses, so assume that it affects all generations before the current one.
+	// If losses since the approvers' last check are listed, their range is used instead.
+	found := api.Loss{From: api.FirstGeneration, To: d.generation - 1, First: p.Counter}
 	if at := slices.IndexFunc(losses, func(l loss) bool { return l.Epoch > p.versions.Checked }); at >= 0 {
 		found.From = losses[at].From
 		found.To = losses[len(losses)-1].To

@@ -30,7 +30,7 @@ var ErrParts = errors.New("state: the list of accepted states is incomplete; sen
 const (
 	// maxLists is how many lists the state keeps. A further list replaces the list whose last part is the oldest.
 	maxLists = 8
-	maxParts = (api.MaxLongStates + MaxPart - 1) / MaxPart // of a list
+	maxParts = (api.MaxLongStates + MaxPart - 1) / MaxPart // of one list; the division rounds up
 	// Size limits for one encoded list and for all lists together, in bytes.
 	maxListSize  = maxParts*(MaxPart+8) + 64
 	maxListsSize = maxLists * maxListSize

@@ -190,7 +190,7 @@ type data struct {
 	openSlots         uint64 // how many slots the manifest allows without a ticket
 	epoch             uint64
 	generation        uint64
-	rootIDs           [][32]byte // by generation from 1; see missesRootID
+	rootIDs           [][32]byte // one id for each generation, from generation 1 on; see missesRootID
 	epochEnded        bool
 	adminSequence     uint64
 	nodePolicyVersion uint64
@@ -201,7 +201,7 @@ type data struct {
 	log               frontier
 	members           []Member     // by slot
 	awaitsFounder     bool         // the boot that bootstrapped or recovered the cluster has not been admitted yet
-	founderID         [32]byte     // server id of that boot; zero at genesis, where there is no other boot
+	founderID         [32]byte     // server id of that boot after a recovery; zero after genesis, where there is no other boot
 	openSlotsTaken    uint64       // never decreases
 	tickets           []api.Ticket // oldest first
 	removedBoots      [][32]byte   // server ids, oldest first
@@ -277,19 +277,21 @@ func (m *Machine) Apply(index uint64, entry []byte) (result any) {
 	return out
 }
 
-// updateTail copies the leaves that an entry has appended to the log into m.tail.
+// updateTail copies the leaves that an entry has appended to the log into m.tail. It is given the log as it was before the
+// entry, and the entry's result.
 func (m *Machine) updateTail(before frontier, result any) {
-	now := m.data.log
-	if now.size == before.size {
+	after := m.data.log
+	if after.size == before.size {
 		return
 	}
-	leaves := [][32]byte{now.lastLeaf}
+	leaves := [][32]byte{after.lastLeaf}
 	if batch, ok := result.(ReleasedTogether); ok {
 		leaves = batch.leaves
 	}
-	m.tail.addLeaves(now.size, leaves)
-	if now.size != before.size+uint64(len(leaves)) { // a recovery has brought a whole log
-		m.tail.restoredLog = now
+	m.tail.addLeaves(after.size, leaves)
+	// If these leaves do not account for the new size, the entry has completed a recovery, which brings a whole log.
+	if after.size != before.size+uint64(len(leaves)) {
+		m.tail.restoredLog = after
 	}
 }
 
@@ -356,7 +358,8 @@ func (d *data) applyToRunningCluster(e Entry, knownLevel uint64) (any, error) {
 	case *ReleaseGoverned:
 		return d.recordGovernedRelease(e)
 	case *Releases:
-		return d.recordReleases(e, math.MaxUint64), nil
+		const unlimitedQuota = math.MaxUint64
+		return d.recordReleases(e, unlimitedQuota), nil
 	case *Rationed:
 		return d.recordRationedReleases(e)
 	case *Govern:
@@ -416,7 +419,7 @@ func (d *data) bootstrapCluster(g *Genesis) (any, error) {
 	if !d.clusterID.IsZero() {
 		return nil, ErrFounded
 	}
-	n := data{
+	founded := data{
 		applied:           d.applied,
 		level:             g.Level,
 		epoch:             g.Epoch,
@@ -425,14 +428,14 @@ func (d *data) bootstrapCluster(g *Genesis) (any, error) {
 		nodePolicyVersion: 1,
 		awaitsFounder:     true,
 	}
-	if err := n.setManifest(g.Manifest, g.IdentityKey); err != nil {
+	if err := founded.setManifest(g.Manifest, g.IdentityKey); err != nil {
 		return nil, err
 	}
-	n.allowsAWS = g.Level >= LevelAWS && NamesAWS(n.nodeConstraints)
-	if err := n.appendEpochLeaf(); err != nil {
+	founded.allowsAWS = g.Level >= LevelAWS && NamesAWS(founded.nodeConstraints)
+	if err := founded.appendEpochLeaf(); err != nil {
 		return nil, err
 	}
-	*d = n
+	*d = founded
 	return Founded{d.clusterID}, nil
 }
 
@@ -451,7 +454,7 @@ func (d *data) setManifest(raw, identity []byte) error {
 	d.clusterID = id
 	d.operators = m.Operators
 	d.openSlots = m.OpenSlots
-	if d.nodePolicyVersion == 1 {
+	if d.nodePolicyVersion == 1 { // a later version comes from the operators' statements, not from the manifest
 		d.nodeConstraints = m.NodePolicy
 	}
 	return nil
@@ -499,8 +502,9 @@ func epochLeaf(id api.ID, epoch uint64, old Head) ([32]byte, error) {
 	return sha256.Sum256(raw), nil
 }
 
-// putCollateral replaces a set if no part of the new set is older and some part is newer. It accepts the same set again,
-// which changes nothing. It also accepts and ignores an AWS document that is not a day newer than the replicated one.
+// putCollateral replaces the replicated set of collateral if no part of the new set is older and some part is newer. Two
+// kinds of entries succeed without changing anything: one that repeats the replicated set, and one with an AWS document that
+// is less than a day newer than the replicated document.
 func (d *data) putCollateral(e *PutCollateral) (any, error) {
 	if e.Epoch != d.epoch {
 		return nil, ErrEpoch
@@ -537,9 +541,12 @@ func (m CollateralMeta) Newer(old CollateralMeta) bool {
 		cmp.Compare(m.RootCRLIssue, old.RootCRLIssue),
 		cmp.Compare(m.PCKCRLIssue, old.PCKCRLIssue),
 	}
-	return slices.Min(order) >= 0 && slices.Max(order) > 0
+	noneDecreased := slices.Min(order) >= 0
+	someIncreased := slices.Max(order) > 0
+	return noneDecreased && someIncreased
 }
 
+// compareCRLNumbers compares two big-endian numbers. They have no leading zeros, so the longer number is the greater.
 func compareCRLNumbers(a, b []byte) int {
 	if c := cmp.Compare(len(a), len(b)); c != 0 {
 		return c

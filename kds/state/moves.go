@@ -103,12 +103,12 @@ func (d *data) checkMachineMove(e *Move) error {
 }
 
 // recordMachineMove uses up one of the machine moves that the join key allows.
-func (d *data) recordMachineMove(old, now Member) Moved {
-	record := api.MoveRecord{Slot: now.Slot, Incarnation: now.Incarnation, From: old.PlatformID, To: now.PlatformID}
+func (d *data) recordMachineMove(old, next Member) Moved {
+	record := api.MoveRecord{Slot: next.Slot, Incarnation: next.Incarnation, From: old.PlatformID, To: next.PlatformID}
 	d.machineMoves.Left--
 	d.machineMoves.Count++
 	d.machineMoves.Recent = keepLast(api.MaxMoves, d.machineMoves.Recent, record)
-	return Moved{Member: now, Record: record, Left: d.machineMoves.Left}
+	return Moved{Member: next, Record: record, Left: d.machineMoves.Left}
 }
 
 // checkRestored refuses values from a snapshot that Apply cannot produce.

@@ -128,7 +128,7 @@ func (d *data) changeOperators(e *Operate, change *api.OperatorsChange, attached
 	d.withdrawJoinKey()
 	d.rollout = rollout{}
 	if len(recipients) > 0 {
-		d.shares = shares{Due: d.adminSequence + 1, Recipients: recipients}
+		d.shares = shares{Due: d.adminSequence + 1, Recipients: recipients} // Due is the sequence number of this statement
 	}
 	return nil
 }
@@ -151,12 +151,12 @@ func (d *data) issueTicket(t ticket) error {
 	}
 	kept := withoutMatches(d.tickets, func(old ticket) bool { return old.ServerID == t.ServerID })
 	kept = append(slices.Clone(kept), t)
-	d.tickets = kept[max(0, len(kept)-MaxTickets):]
+	d.tickets = kept[max(0, len(kept)-MaxTickets):] // keep the newest MaxTickets
 	return nil
 }
 
-// removeSlot removes a slot permanently. Its platform can return only with a ticket. Otherwise the host of a removed machine
-// could start a node again in an open slot.
+// removeSlot removes a slot permanently. Its platform can return only with a ticket. Without that rule, the host of a removed
+// machine could start a node again in an open slot.
 func (d *data) removeSlot(slot string) error {
 	at, taken := d.findSlot(slot)
 	switch {
@@ -167,7 +167,8 @@ func (d *data) removeSlot(slot string) error {
 	}
 	m := d.members[at]
 	d.members = slices.Delete(slices.Clone(d.members), at, at+1)
-	d.removedBoots = keepLast(MaxRemoved, d.removedBoots, append(slices.Clone(m.Former), m.ServerID)...)
+	bootsOfSlot := append(slices.Clone(m.Former), m.ServerID)
+	d.removedBoots = keepLast(MaxRemoved, d.removedBoots, bootsOfSlot...)
 	d.removedPlatforms = keepLast(MaxRemoved, d.removedPlatforms, m.PlatformID)
 	d.tickets = withoutMatches(d.tickets, func(t ticket) bool { return t.Slot == slot })
 	d.quotas.forgetSlot(slot)

@@ -23,7 +23,8 @@ const (
 	// maxPast bounds the earlier statements of one policy, in bytes. The oldest are forgotten first.
 	maxPast = 64 << 10
 	// maxGovernedSize bounds one policy in a snapshot: the statement in force, the earlier ones, and one proposal from each
-	// approver.
+	// approver. Each statement is counted with two signatures' worth of bytes per approver, which also covers the keys in
+	// Proposal.Rejected. The space of one more statement and 96 KiB are left for the other fields.
 	maxGovernedSize = maxPast + (govern.MaxApprovers+2)*(govern.MaxStatement+govern.MaxApprovers*(govern.MaxSignature+govern.MaxSignature)) + 96<<10
 )
 
@@ -96,7 +97,7 @@ func (p *Policy) Document() (*govern.Document, error) {
 	return s.Document, nil
 }
 
-// Held returns the floors (minimum security versions) that also apply to the builds that the current document names by
+// Held returns the floors (minimum security versions) that builds must meet even if the current document names them by
 // MRENCLAVE. It returns nil for a document from before LevelNamedBuilds, so that such a document still allows the same builds.
 func (p *Policy) Held() []govern.Floor {
 	if !p.floorsBindNamedBuilds {
@@ -132,8 +133,8 @@ func (p *Policy) size() int {
 		n += useOverhead + len(p.Uses[i].Measurement)
 	}
 	for i := range p.Open {
-		o := &p.Open[i]
-		n += len(o.Proposer) + len(o.Statement) + totalBytes(o.Signatures) + totalBytes(o.Rejected)
+		proposal := &p.Open[i]
+		n += len(proposal.Proposer) + len(proposal.Statement) + totalBytes(proposal.Signatures) + totalBytes(proposal.Rejected)
 	}
 	for i := range p.withdrawn {
 		n += p.withdrawn[i].size()
@@ -173,7 +174,7 @@ func (p *Policy) usesWith(u Use) ([]Use, bool) {
 	}
 	list = append(list, u)
 	slices.SortStableFunc(list, func(a, b Use) int { return cmp.Compare(a.Day, b.Day) })
-	return list[max(0, len(list)-MaxUses):], true
+	return list[max(0, len(list)-MaxUses):], true // keep the newest MaxUses
 }
 
 // Team names the people who may create policies, and counts the policies that they have created.
@@ -210,7 +211,8 @@ func (s *policies) idOfName(name string) (id [32]byte, ok bool) {
 
 func (s *policies) len() int { return s.byID.len() }
 
-// roomFor returns how many bytes a new version of p may take, if all policies together may take capacity bytes.
+// roomFor returns how many bytes p may take when it replaces the stored policy with the same id, if there is one. All
+// policies together may take capacity bytes.
 func (s *policies) roomFor(p *Policy, capacity int) int {
 	free := capacity - s.usedBytes
 	if old, ok := s.get(p.ID); ok {
@@ -234,7 +236,7 @@ func (s *policies) putWithin(p *Policy, capacity int) error {
 	if _, ok := s.idOfName(p.Name); !ok && !p.nameTaken {
 		s.idsByName.put([]byte(p.Name), p.ID)
 	}
-	otherPolicies := capacity - room
+	otherPolicies := capacity - room // room is the capacity minus the bytes of the other policies
 	s.usedBytes = otherPolicies + size
 	return nil
 }
@@ -247,6 +249,7 @@ func (d *data) putPolicy(p *Policy) error {
 		return err
 	}
 	old, ok := d.policies.get(p.ID)
+	// The reserve is only for an existing policy, which must either not grow, or stay within maxSizeInReserve.
 	if !ok || p.size() > max(old.size(), maxSizeInReserve) {
 		return fmt.Errorf("%w; existing policies can still be changed, up to %d bytes each", err, maxSizeInReserve)
 	}
@@ -271,7 +274,7 @@ func restorePolicies(teams []Team, n uint64, capacity int, readNext func(*Policy
 		}
 	}
 	s.teams = orNil(teams)
-	var last []byte
+	var previousID []byte
 	if n > 0 {
 		s.byID.beginBatch()
 		s.idsByName.beginBatch()
@@ -284,10 +287,10 @@ func restorePolicies(teams []Team, n uint64, capacity int, readNext func(*Policy
 		if err := p.checkRestored(); err != nil {
 			return s, err
 		}
-		if bytes.Compare(last, p.ID[:]) >= 0 {
+		if bytes.Compare(previousID, p.ID[:]) >= 0 {
 			return s, errors.New("policies are not sorted")
 		}
-		last = p.ID[:]
+		previousID = p.ID[:]
 		s.byID.put(p.ID[:], p)
 		if !p.nameTaken {
 			if replaced := s.idsByName.put([]byte(p.Name), p.ID); replaced {
@@ -358,6 +361,7 @@ func (p *Policy) checkRestored() error {
 	switch {
 	case p.ID == [32]byte{} || p.Last == [32]byte{} || !validName || team == "":
 		return errors.New("a policy without an id, a name or a statement")
+	// The counter starts at 1, and a statement raises it by at most 1. So Counter-1 cannot exceed Accepted.
 	case p.Accepted == 0 || p.Counter == 0 || p.Retired >= p.Counter || p.Counter-1 > p.Accepted:
 		return fmt.Errorf("policy %s: key version %d, retired up to %d, after %d statements", p.Name, p.Counter, p.Retired, p.Accepted)
 	case !hasStatementInForce || !withinLimits:

@@ -27,7 +27,7 @@ func newProofTree(f frontier) *proofTree {
 	}
 	covered := uint64(0) // leaves under the peaks so far
 	for _, peak := range f.peaks {
-		level := bits.Len64(f.size-covered) - 1
+		level := bits.Len64(f.size-covered) - 1 // a peak covers the largest power of two that fits into the remaining leaves
 		r.startPeaks[tlog.StoredHashIndex(level, int64(covered>>level))] = peak
 		covered += 1 << level
 	}
@@ -46,7 +46,7 @@ func (r *proofTree) completeNodeHash(level int, n uint64) (hash tlog.Hash, ok bo
 
 // addLeaves appends leaves, and stores the nodes that the leaves complete. It returns false if a sibling's hash is unknown.
 func (r *proofTree) addLeaves(leaves [][32]byte) bool {
-	r.hashes = slices.Grow(r.hashes, 2*len(leaves))
+	r.hashes = slices.Grow(r.hashes, 2*len(leaves)) // on average, a leaf adds its own hash and one inner node
 	for i := range leaves {
 		node := tlog.RecordHash(leaves[i][:])
 		r.hashes = append(r.hashes, node)
@@ -100,7 +100,7 @@ func (r *proofTree) proveInclusion(index, size uint64) (proof [][32]byte, ok boo
 		if node == lastNode && node&1 == 0 { // the last node of this level is a left child, so it has no sibling
 			continue
 		}
-		sibling, ok := r.nodeHash(level, node^1, size)
+		sibling, ok := r.nodeHash(level, node^1, size) // node^1 is the other child of the same parent
 		if !ok {
 			return nil, false
 		}
@@ -111,7 +111,7 @@ func (r *proofTree) proveInclusion(index, size uint64) (proof [][32]byte, ok boo
 
 // nodeHash returns the hash of node n of a level, in a tree with the given number of leaves. The node may be incomplete.
 func (r *proofTree) nodeHash(level int, n, size uint64) (tlog.Hash, bool) {
-	if (n+1)<<level <= size {
+	if (n+1)<<level <= size { // all leaves below the node exist
 		return r.completeNodeHash(level, n)
 	}
 	left, ok := r.nodeHash(level-1, 2*n, size)

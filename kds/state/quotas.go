@@ -53,15 +53,17 @@ func (q *quotas) inForce() api.ReleaseQuotas {
 func (u NodeUse) refilledAt(now int64, quota uint64) NodeUse {
 	if now > u.Since {
 		elapsed := uint64(min(now-u.Since, secondsPerDay))
-		u.Used = min(u.Used, quota*secondsPerDay)
-		u.Used -= min(u.Used, elapsed*quota)
+		u.Used = min(u.Used, quota*secondsPerDay) // count at most a full quota as used
+		u.Used -= min(u.Used, elapsed*quota)      // refill, but not below zero
 		u.Since = now
 	}
 	return u
 }
 
+// releasesLeft returns how many whole releases remain of the quota.
 func (u NodeUse) releasesLeft(quota uint64) uint64 {
-	return (quota*secondsPerDay - min(u.Used, quota*secondsPerDay)) / secondsPerDay
+	full := quota * secondsPerDay // in the unit of Used
+	return (full - min(u.Used, full)) / secondsPerDay
 }
 
 func (q *quotas) findUse(slot string) (at int, found bool) {
@@ -112,7 +114,7 @@ func (d *data) recordRationedReleases(e *Rationed) (any, error) {
 	for i, r := range out.Results {
 		decision := &e.Releases.Decisions[e.Releases.Leaves[i].Decision]
 		if r.Err == nil && !decision.hasPolicy() {
-			use.Used += secondsPerDay
+			use.Used += secondsPerDay // one release, in the unit of Used
 		}
 	}
 	d.quotas.Uses = slices.Clone(d.quotas.Uses)

@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// pendingRecovery is a recovery whose snapshot has not fully arrived. Copies of the state may share the array that holds the
-// received bytes. That is safe, because append writes a new part only beyond the length of their slices.
+// pendingRecovery is a recovery whose snapshot has not fully arrived. Copies of the state may share the array behind the slice
+// received. That is safe, because a new part is appended beyond the end of the slice that each older copy holds.
 type pendingRecovery struct {
 	entry     *Recover
 	mandate   []byte // proves the current operators; nil if they are still as in the manifest
@@ -59,11 +59,11 @@ func (e *Recover) verifyApprovals(mandate []byte) (*pendingRecovery, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRecovery, err)
 	}
-	by, err := api.ParseMandate(m, id, mandate)
+	mandated, err := api.ParseMandate(m, id, mandate)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRecovery, err)
 	}
-	if err := s.Check(id, &by.Operators, e.Approvals); err != nil {
+	if err := s.Check(id, &mandated.Operators, e.Approvals); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRecovery, err)
 	}
 	if s.AcceptsEntries() && e.Level < LevelRoots { // earlier builds do not support the acceptance of lost entries
@@ -142,20 +142,23 @@ func (p *pendingRecovery) buildNewEpoch(knownLevel uint64) (*data, error) {
 
 // beginRecoveredEpoch turns the state of the old epoch into the first state of the new one, which has the given feature level.
 func (d *data) beginRecoveredEpoch(s *api.RecoveryStatement, level uint64) {
-	losesEntries := s.AcceptsEntries()
+	losesEntries := s.AcceptsEntries() // the operators have accepted the loss of entries
 
 	// These steps read the level and the generation of the old epoch.
 	if level >= LevelSecrets {
 		d.authority = d.authority.afterRecovery(d.generation, losesEntries)
 	}
-	var nextRoot uint64 // the root generation for new counters; 0 means no change
+	lastOldGeneration := s.Generation - 1 // the one before the recovery's new root; the snapshot may not know it
+
+	// nextRoot is the root generation for new counters; 0 means no change.
+	var nextRoot uint64
 	if !losesEntries {
 		nextRoot = s.Generation
-	} else if d.level >= LevelDisabling && s.Generation-1 > d.generation { // the recovery discards at least one epoch
-		nextRoot = s.Generation - 1
+	} else if d.level >= LevelDisabling && lastOldGeneration > d.generation { // the recovery discards at least one epoch
+		nextRoot = lastOldGeneration
 	}
 	if losesEntries && level >= LevelKeyRecords {
-		d.holds.losses = append(slices.Clone(d.holds.losses), loss{Epoch: s.Epoch, From: d.generation, To: s.Generation - 1})
+		d.holds.losses = append(slices.Clone(d.holds.losses), loss{Epoch: s.Epoch, From: d.generation, To: lastOldGeneration})
 	}
 
 	d.level = level
@@ -196,7 +199,7 @@ func (d *data) recordLoss() {
 }
 
 // checkStateMatches compares the state with the statement that the operators read and signed. The signed hash proves only that
-// the enclave showed them this snapshot. This check proves that the statement describes the snapshot correctly.
+// the enclave showed the operators this snapshot. This check proves that the statement describes the snapshot correctly.
 func (p *pendingRecovery) checkStateMatches(d *data) error {
 	s := p.statement
 	src := s.Source

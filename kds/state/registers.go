@@ -7,12 +7,9 @@ import (
 	"math"
 )
 
-// Limits of rollback registers. Each register belongs to a binding, which is a policy or an inline constraint. The first
-// three limits are for the whole cluster.
-//
-// Constraints may use only half of each limit, because every genuine enclave can invent constraints. Policies belong to teams
-// that the operators know, so they may use all capacity that constraints have not used. Constraints can still fill their half
-// afterwards, so the total can reach one and a half times the limit.
+// Inline constraints together may use only half of each limit, because every genuine enclave can invent constraints.
+// Policies belong to teams that the operators know, so policies may use all capacity that constraints have not used.
+// Constraints can still fill their half afterwards, so the total can reach one and a half times the limit.
 const (
 	MaxRegisters        = 1 << 20
 	MaxRemovedRegisters = 1 << 20 // names that cannot be used again
@@ -23,7 +20,7 @@ const (
 
 	freeShareDivisor = 8 // a binding may use this fraction of the free capacity: one eighth
 	// From LevelKeptRoom on, the last eighth of the capacity is reserved for bindings with fewer than smallBindingRegisters
-	// registers. Otherwise a team with a few hundred policies could take all of it.
+	// registers. Without this reserve, a team with a few hundred policies could take the whole capacity.
 	smallBindingRegisters = 16
 
 	// The highest totals that constraints and policies can reach together.
@@ -136,7 +133,7 @@ func (s *registers) hasRoom(ownCount, used, limit uint64, governed bool) bool {
 		return false
 	}
 	free := limit - used
-	if ownCount*freeShareDivisor >= free {
+	if ownCount*freeShareDivisor >= free { // the binding already has its share of the free capacity
 		return false
 	}
 	onlyReserveLeft := s.reservesLastEighth && free <= limit/freeShareDivisor
@@ -161,24 +158,24 @@ func (s *registers) findBinding(id [32]byte, governed bool) (binding bindingRow,
 	return binding, known
 }
 
-// readRegister returns a register and its binding, and reports whether a row is stored for the register.
-func (s *registers) readRegister(id, name [32]byte, governed bool) (r Register, binding bindingRow, live bool) {
+// readRegister returns a register and its binding. hasRow is false if the register was never written, or has been removed.
+func (s *registers) readRegister(id, name [32]byte, governed bool) (r Register, binding bindingRow, hasRow bool) {
 	binding, known := s.findBinding(id, governed)
 	if binding.dropped {
 		return Register{Removed: true, Dropped: true}, binding, false
 	}
 	var stored registerRow
 	if known {
-		stored, live = s.live.get(registerRow{bindingNumber: binding.number, name: name}.key())
+		stored, hasRow = s.live.get(registerRow{bindingNumber: binding.number, name: name}.key())
 	}
-	if !live && known {
+	if !hasRow && known {
 		if _, gone := s.tombstones.get(tombstoneOf(&binding, name).key()); gone {
 			return Register{Removed: true}, binding, false
 		}
 	}
 	r = Register{Version: stored.version, Digest: stored.digest, Epoch: max(uint64(stored.epoch), s.lastConfirmedEpoch(&binding))}
 	r.Confirmed = r.Epoch >= s.lossEpoch
-	return r, binding, live
+	return r, binding, hasRow
 }
 
 // lastConfirmedEpoch returns the last epoch in which people confirmed all registers of a binding.
@@ -207,7 +204,7 @@ func (s *registers) endBatch() {
 
 // applyStep applies one operation. It returns the content of the register afterwards, even if it refuses the operation.
 func (s *registers) applyStep(e *RegisterStep, governed bool, epoch uint64) (Register, error) {
-	current, binding, live := s.readRegister(e.Binding, e.Name, governed)
+	current, binding, hasRow := s.readRegister(e.Binding, e.Name, governed)
 	if current.Removed {
 		if e.Kind == StepRemove {
 			return current, nil // a retry of a removal that has succeeded
@@ -219,6 +216,7 @@ func (s *registers) applyStep(e *RegisterStep, governed bool, epoch uint64) (Reg
 	}
 
 	sameContent := current.Version == e.Version && current.Digest == e.Digest
+	// Each case either returns, or lets the step's content be written below.
 	switch e.Kind {
 	case StepProve:
 		if current.Confirmed {
@@ -229,7 +227,7 @@ func (s *registers) applyStep(e *RegisterStep, governed bool, epoch uint64) (Reg
 			return current, ErrUnconfirmed
 		}
 	case StepRemove:
-		if !sameContent || !live {
+		if !sameContent || !hasRow {
 			return current, ErrRegister
 		}
 		return s.removeRegister(&binding, e.Name, current)
@@ -237,12 +235,12 @@ func (s *registers) applyStep(e *RegisterStep, governed bool, epoch uint64) (Reg
 		if sameContent {
 			return current, nil // a retry of a swap that has succeeded
 		}
-		if current.Version == math.MaxUint64 || current.Version+1 != e.Version {
+		if current.Version == math.MaxUint64 || current.Version+1 != e.Version { // a swap must raise the version by exactly 1
 			return current, ErrRegister
 		}
 	}
 
-	if !live {
+	if !hasRow {
 		if err := s.allocateForStep(&binding, e.Kind); err != nil {
 			return current, err
 		}
@@ -261,7 +259,7 @@ func (s *registers) allocateForStep(binding *bindingRow, kind uint64) error {
 		}
 	}
 	if err := s.allocateRegister(binding); err != nil {
-		s.debugUse = debugUseBefore
+		s.debugUse = debugUseBefore // undo markDebug
 		return err
 	}
 	return nil
@@ -304,8 +302,8 @@ func (s *registers) addBinding(binding *bindingRow) error {
 	return nil
 }
 
-// removeRegister removes a register permanently, and remembers its name. If the name could start again at version 0, the host
-// could replay the store's old versions one after another.
+// removeRegister removes a register permanently, and remembers its name. If a register with that name could start again at
+// version 0, the host could replay the store's old versions one after another.
 func (s *registers) removeRegister(binding *bindingRow, name [32]byte, current Register) (Register, error) {
 	fits := s.hasRoom(uint64(binding.removed), s.useCountedFor(binding.governed).removed, MaxRemovedRegisters, binding.governed) &&
 		s.hasDebugRoom(binding, binding.removed, s.debugUse.removed, MaxRemovedRegisters)
@@ -344,11 +342,11 @@ func (s *registers) markConfirmed(id, name [32]byte, governed bool, epoch uint64
 		s.bindings.put(binding)
 		return nil
 	}
-	current, binding, live := s.readRegister(id, name, governed)
+	current, binding, hasRow := s.readRegister(id, name, governed)
 	if current.Removed {
 		return ErrGone
 	}
-	if !live {
+	if !hasRow {
 		if err := s.allocateRegister(&binding); err != nil {
 			return err
 		}
@@ -360,7 +358,7 @@ func (s *registers) markConfirmed(id, name [32]byte, governed bool, epoch uint64
 // acceptState sets a register to an earlier state of its store, which people have accepted. The state gets the next version, so
 // everything that was signed before is older. The confirmation names the register's current version, so it cannot be replayed.
 func (s *registers) acceptState(id, name [32]byte, governed bool, epoch uint64, c *confirmation) error {
-	current, binding, live := s.readRegister(id, name, governed)
+	current, binding, hasRow := s.readRegister(id, name, governed)
 	switch {
 	case current.Removed:
 		return ErrGone
@@ -368,7 +366,7 @@ func (s *registers) acceptState(id, name [32]byte, governed bool, epoch uint64, 
 		return fmt.Errorf("%w: %d, but the statement replaces version %d; check the register, and sign a new statement",
 			ErrRegister, current.Version, c.version)
 	}
-	if !live {
+	if !hasRow {
 		if err := s.allocateRegister(&binding); err != nil {
 			return err
 		}

@@ -29,6 +29,7 @@ func (s *registers) useRulesOfLevel(level uint64) {
 // hasRoomForBinding reports whether one more policy (if governed is true) or constraint may get registers.
 func (s *registers) hasRoomForBinding(governed bool) bool {
 	taken := s.useCountedFor(governed).bindings
+	// Dropped bindings do not count against the constraints' limit, as long as the state has room for another row.
 	if !governed && !s.countsDroppedBindings && s.bindings.count < MaxRegisterBindings {
 		taken -= min(s.droppedBindings, maxUncountedDropped)
 	}
@@ -121,13 +122,14 @@ func (s *registers) dropBinding(id [32]byte) error {
 }
 
 // dropRegisters drops the registers of the constraint in the operators' statement.
-func (d *data) dropRegisters(b *api.RegistersDrop) error {
+func (d *data) dropRegisters(drop *api.RegistersDrop) error {
 	m, err := api.ParseManifest(d.manifest)
 	if err != nil {
 		return err
 	}
-	debug := slices.Contains(strings.Fields(b.Constraint), "SEC:INSECURE")
-	id, err := derive.Registers(derive.RealmOf(m.Root.Simulated, debug), derive.Constraint(b.Constraint))
+	// A constraint that accepts debug enclaves has its registers in a separate realm.
+	debug := slices.Contains(strings.Fields(drop.Constraint), "SEC:INSECURE")
+	id, err := derive.Registers(derive.RealmOf(m.Root.Simulated, debug), derive.Constraint(drop.Constraint))
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrStatement, err)
 	}
@@ -148,9 +150,9 @@ func (s *registers) checkLevel(level uint64) error {
 }
 
 // dropBindings drops the registers of all bindings in the operators' statement. After an error, nothing has changed.
-func (d *data) dropBindings(b *api.BindingsDrop) error {
+func (d *data) dropBindings(drop *api.BindingsDrop) error {
 	next := d.registers
-	for _, id := range b.IDs {
+	for _, id := range drop.IDs {
 		if err := next.dropBinding(id); err != nil {
 			return fmt.Errorf("%w: binding %s", err, id)
 		}
@@ -170,7 +172,7 @@ func (m *Machine) Bindings(after api.ID) (list api.BindingList) {
 		if !binding.governed && (binding.live > 0 || binding.removed > 0) {
 			list.Bindings = append(list.Bindings, api.Binding{
 				ID:        binding.id,
-				Number:    uint64(binding.number) + 1,
+				Number:    uint64(binding.number) + 1, // the state numbers bindings from 0, and the API from 1
 				Registers: uint64(binding.live),
 				Removed:   uint64(binding.removed),
 				Debug:     binding.debug,

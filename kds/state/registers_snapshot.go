@@ -130,8 +130,9 @@ func (t tombstone) appendRecord(b []byte) []byte {
 	return binary.BigEndian.AppendUint64(b, t.namePrefix)
 }
 
+// parseBindingRow reads a record in the layout of bindingRow.appendRecord.
 func parseBindingRow(b []byte) (bindingRow, error) {
-	flags := b[40]
+	flags := b[bindingRowBytes-1] // the last byte
 	binding := bindingRow{
 		id:             [32]byte(b),
 		number:         binary.BigEndian.Uint32(b[32:]),
@@ -140,12 +141,14 @@ func parseBindingRow(b []byte) (bindingRow, error) {
 		debug:          flags&flagDebug != 0,
 		dropped:        flags&flagDropped != 0,
 	}
+	// Valid flags are flagGoverned alone, or any combination of the other two.
 	if !binding.governed && flags&^(flagDebug|flagDropped) != 0 {
 		return binding, errRegisterRows
 	}
 	return binding, nil
 }
 
+// parseRegisterRow reads a record in the layout of registerRow.appendRecord.
 func parseRegisterRow(b []byte) (registerRow, error) {
 	register := registerRow{
 		bindingNumber: binary.BigEndian.Uint32(b),
@@ -167,7 +170,7 @@ func parseTombstone(b []byte) (tombstone, error) {
 // writeRows writes records in pieces of about 64 KiB.
 func writeRows[R interface{ appendRecord([]byte) []byte }](w io.Writer, all iter.Seq[R]) (written int64, err error) {
 	const piece = 64 << 10
-	b := make([]byte, 0, piece+1<<10)
+	b := make([]byte, 0, piece+1<<10) // the extra KiB is for the record that crosses the end of a piece
 	flush := func() error {
 		n, err := w.Write(b)
 		written += int64(n)
@@ -189,6 +192,7 @@ func writeRows[R interface{ appendRecord([]byte) []byte }](w io.Writer, all iter
 	return written, err
 }
 
+// writeTo writes the records of all bindings, registers and tombstones. Iterating from the zero key yields every row.
 func (s *registers) writeTo(w io.Writer) (int64, error) {
 	bindingBytes, err := writeRows(w, s.bindings.iterateFrom([keySize]byte{}))
 	if err != nil {
@@ -248,6 +252,7 @@ func (s *registers) recountBindings(epoch uint64) error {
 	byNumber := make([]*bindingRow, len(sorted))
 	for i := range sorted {
 		binding := &sorted[i]
+		// The numbers must be 0 to len(sorted)-1, each used once.
 		if int(binding.number) >= len(byNumber) || byNumber[binding.number] != nil || uint64(binding.confirmedEpoch) > epoch {
 			return errRegisterRows
 		}
@@ -300,7 +305,7 @@ func (r *bindingRow) validCounts() bool {
 	if r.dropped {
 		return names == 0
 	}
-	return names+r.confirmedEpoch != 0 // a binding gets its row with its first register or its first confirmation
+	return names+r.confirmedEpoch != 0 // a binding gets a row only once it has a name or a confirmation, so not both are 0
 }
 
 // headExtension holds the values that follow a registersSnapshot. A value is zero below the level that added it.
@@ -341,6 +346,7 @@ func (x *headExtension) restoreInto(d *data) error {
 	}
 	d.quotas = x.quotas
 	d.partialLists = orNil(x.lists)
+	// Apply keeps only the lists that fit into a snapshot, so all restored lists must fit.
 	if len(d.listsThatFitSnapshot()) != len(x.lists) {
 		return ErrFull
 	}

@@ -29,7 +29,8 @@ type DecidedLeaf struct {
 }
 
 // MaxReleases is the largest number of releases in one entry. A full entry fits into MaxEntry bytes, even if each release has
-// its own decision. The exception is EC2 instances, whose measurements are longer: only 200 of their releases fit in that case.
+// its own decision. The exception is EC2 instances, whose measurements are longer: only 200 releases to them fit if each has its
+// own decision.
 const MaxReleases = 224
 
 // ReleasedTogether is the result of Releases.
@@ -101,6 +102,7 @@ func (j *Joining) setRelease(e *Release) {
 func Together(list []Joining) *Releases {
 	e := &Releases{Leaves: make([]DecidedLeaf, len(list))}
 	for i := range list {
+		// Find an equal decision in the entry, or append this one.
 		at := 0
 		for at < len(e.Decisions) && !e.Decisions[at].equal(&list[i].decision) {
 			at++
@@ -161,7 +163,7 @@ func (d *Decision) checkWellFormed() error {
 	if d.hasPolicy() {
 		return d.Use.checkWellFormed()
 	}
-	if !d.Use.equal(new(Use)) {
+	if !d.Use.equal(new(Use)) { // without a policy, Use must be zero
 		return fmt.Errorf("%w: the use of a policy without the policy", ErrEntry)
 	}
 	return nil

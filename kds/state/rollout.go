@@ -86,7 +86,7 @@ func (d *data) storeRollout(then *Operate, versionBefore uint64) error {
 	if err != nil {
 		return err
 	}
-	if d.nodePolicyVersion == versionBefore {
+	if d.nodePolicyVersion == versionBefore { // the first statement has left the node policy unchanged
 		return errors.New("the first statement is not a node policy")
 	}
 	return nil

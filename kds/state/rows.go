@@ -42,12 +42,12 @@ func (s *rows[R]) putLeaf(leafKey []byte, leaf []R) {
 }
 
 // findLeaf returns the leaf in which a key belongs, and the leaf's key in the tree.
-func (s *rows[R]) findLeaf(k *[keySize]byte) (at []byte, leaf []R) {
-	at, rows, found := s.leaves.findAtOrBelow(k[:])
+func (s *rows[R]) findLeaf(k *[keySize]byte) (leafKey []byte, leaf []R) {
+	leafKey, rows, found := s.leaves.findAtOrBelow(k[:])
 	if !found {
 		return make([]byte, keySize), nil
 	}
-	return at, rows.([]R)
+	return leafKey, rows.([]R)
 }
 
 func findInLeaf[R row](leaf []R, k *[keySize]byte) (at int, found bool) {
@@ -71,7 +71,7 @@ func (s *rows[R]) put(r R) {
 	k := r.key()
 	leafKey, leaf := s.findLeaf(&k)
 	at, found := findInLeaf(leaf, &k)
-	if found && s.unsharedLeaves[&leaf[0]] {
+	if found && s.unsharedLeaves[&leaf[0]] { // a leaf of this batch is not shared, so it may change in place
 		leaf[at] = r
 		return
 	}
@@ -86,7 +86,7 @@ func (s *rows[R]) put(r R) {
 		leaf = grown
 		s.count++
 	}
-	if len(leaf) > maxRowsPerLeaf { // split the leaf
+	if len(leaf) > maxRowsPerLeaf { // split the leaf: store its lower half here, and its upper half below, under a new key
 		half := len(leaf) / 2
 		s.putLeaf(leafKey, slices.Clone(leaf[:half]))
 		leaf = slices.Clone(leaf[half:])
@@ -121,7 +121,7 @@ func (s *rows[R]) iterateFrom(k [keySize]byte) iter.Seq[R] {
 
 // collectSortedRows builds a set of n rows, and calls next() for each. It returns errOrder unless the keys are strictly increasing.
 func collectSortedRows[R row](n int, next func() (R, error)) (s rows[R], err error) {
-	var last [keySize]byte
+	var previousKey [keySize]byte
 	leafKey := make([]byte, keySize) // the first leaf is stored under the lowest possible key
 	if n > 0 {
 		s.beginBatch()
@@ -134,11 +134,11 @@ func collectSortedRows[R row](n int, next func() (R, error)) (s rows[R], err err
 				return rows[R]{}, err
 			}
 			k := leaf[i].key()
-			if s.count+i > 0 && bytes.Compare(last[:], k[:]) >= 0 {
+			if s.count+i > 0 && bytes.Compare(previousKey[:], k[:]) >= 0 { // every row but the very first must follow the previous one
 				return rows[R]{}, errOrder
 			}
-			last = k
-			if i == 0 && s.count > 0 {
+			previousKey = k
+			if i == 0 && s.count > 0 { // each later leaf is stored under the key of its first row
 				leafKey = bytes.Clone(k[:])
 			}
 		}

@@ -89,13 +89,14 @@ func (s *secrets) usedBy(team string) uint64 {
 // replaceSecret stores the next version of a secret in place of the old one, which may be nil.
 func (s *secrets) replaceSecret(team string, old, next *Secret) {
 	s.rows.put(next)
+	// If the secret shrinks, the unsigned difference wraps around, and the addition still gives the right total.
 	s.bytesByTeam.put([]byte(team), s.usedBy(team)+next.size()-old.size())
 	s.usedBytes += next.size() - old.size()
 }
 
-// checkQuota checks a write against the team's quota, and against secretsCapacity. The team's quota applies only if the value
-// is new or grows, so that a team with a full quota can still change a password. If such a write has more signers than the
-// last one, the hashes of their keys may take the team over its quota.
+// checkQuota checks a write against the team's quota, and against secretsCapacity. The team's quota applies only if the secret
+// is new or its ciphertext grows, so that a team with a full quota can still change a password. An exempt write can still take
+// the team over its quota: if it has more signers than the previous write, Writers becomes longer.
 func (s *secrets) checkQuota(team *api.TeamRights, old, next *Secret) error {
 	grows := old == nil || len(next.Ciphertext) > len(old.Ciphertext)
 	if used := s.usedBy(team.Name); grows && used+next.size()-old.size() > team.SecretQuota {
@@ -116,15 +117,15 @@ func (d *data) putSecret(e *PutSecret) (any, error) {
 		return nil, err
 	}
 	old := d.secrets.rows.get(p.ID, next.Name)
-	var newest uint64
+	var storedVersion uint64
 	if old != nil {
-		newest = old.Version
+		storedVersion = old.Version
 	}
 	switch {
 	case old != nil && old.sameWrite(next):
 		return StoredSecret{Secret: old}, nil // a retry of a write that has succeeded
-	case next.Version != newest+1:
-		return nil, fmt.Errorf("%w: it is at version %d, and the statement is for %d", ErrSecretVersion, newest, next.Version)
+	case next.Version != storedVersion+1:
+		return nil, fmt.Errorf("%w: it is at version %d, and the statement is for %d", ErrSecretVersion, storedVersion, next.Version)
 	case next.Deleted() && !d.secretMayExist(p, old):
 		return nil, fmt.Errorf("%w: %s has no secret %s", ErrStatement, p.Name, next.Name)
 	}
@@ -212,9 +213,9 @@ func ciphertextMatches(s *govern.SecretStatement, ciphertext []byte) bool {
 	return len(ciphertext) >= api.SecretOverhead && sha256.Sum256(ciphertext) == s.Ciphertext
 }
 
-// secretsConfirmed reports whether the approvers have confirmed a policy's rollback registers since the last recovery that
-// lost entries, which confirms its secrets too. A new write confirms nothing, because the same recovery may have lost a
-// statement that revoked a build.
+// secretsConfirmed reports whether the secrets of a policy are confirmed. After a recovery that lost entries, the approvers
+// confirm them by confirming the policy's rollback registers. A new write of a secret confirms nothing, because the same
+// recovery may have lost a statement that revoked a build.
 func (d *data) secretsConfirmed(policy [32]byte) bool {
 	if d.secrets.lossEpoch == 0 {
 		return true
@@ -251,7 +252,8 @@ type SecretPage struct {
 // Secrets returns up to limit secrets of a policy. Names up to and including afterName are skipped.
 func (m *Machine) Secrets(p *Policy, afterName string, limit int) (page SecretPage) {
 	d := m.frozenData()
-	for s := range d.secrets.rows.iterateFrom(p.ID, afterName+"\x00") {
+	start := afterName + "\x00" // appending a zero byte gives the next possible name
+	for s := range d.secrets.rows.iterateFrom(p.ID, start) {
 		if s.Policy != p.ID || len(page.Secrets) == limit {
 			break
 		}

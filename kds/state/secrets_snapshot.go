@@ -12,10 +12,10 @@ import (
 // Size limits, in bytes, for the secrets section of a snapshot and for the values in it. A secret is charged at least its
 // encoded size, so the encoded secrets take at most secretsCapacity.
 const (
-	maxSecretsSize = maxSecretsHead + MaxTeams*maxRightsValue + secretsCapacity
-	maxSecretsHead = 8 << 10
-	maxRightsValue = 64 + api.MaxTeamDomains*256
-	maxSecretValue = api.MaxSecret + 1<<10
+	maxSecretsSize = maxSecretsHead + MaxTeams*maxRightsValue + secretsCapacity // the whole section
+	maxSecretsHead = 8 << 10                                                    // the secretsSnapshot
+	maxRightsValue = 64 + api.MaxTeamDomains*256                                // the rights of one team
+	maxSecretValue = api.MaxSecret + 1<<10                                      // one Secret
 )
 
 var errSecretRows = errors.New("the secrets, rights or clocks are inconsistent with the state")

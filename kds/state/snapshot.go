@@ -13,9 +13,9 @@ import (
 // Size limits of snapshots, in bytes. Feature levels have added sections to the snapshot, so each limit is the limit of the
 // levels before it plus the new sections.
 const (
-	// maxStateBelowRegisters adds the policies and the teams.
+	// maxStateBelowRegisters adds the policies and the teams to MaxState. A team counts as 1 KiB, plus 1 KiB for each key.
 	maxStateBelowRegisters = MaxState + MaxGoverned + MaxTeams*(api.MaxTeamKeys+1)<<10
-	// maxStateBelowLongLists adds the registers and the reserve for policies.
+	// maxStateBelowLongLists adds the reserve for policies, the registers, and a margin of 1 KiB.
 	maxStateBelowLongLists = maxStateBelowRegisters + reservedPolicyBytes + maxRegisterBytes + 1<<10
 	// maxStateBelowMoves adds one partial list; see listsThatFitSnapshot.
 	maxStateBelowMoves = maxStateBelowLongLists + maxListSize
@@ -51,7 +51,8 @@ func maxStateSizeAt(level uint64) uint64 {
 
 // Size limits at earlier feature levels, in bytes.
 const (
-	// LargestState bounds a snapshot below LevelKeptRoom.
+	// LargestState bounds a snapshot below LevelKeptRoom. Unlike maxStateBelowLongLists, it includes neither the reserve for
+	// policies, nor the half by which registers and removed names can exceed their limits (see maxTotalRegisters).
 	//
 	// Deprecated: use SnapshotLimit.
 	LargestState = maxStateBelowLongLists - reservedPolicyBytes - MaxRegisters/2*registerRowBytes - MaxRemovedRegisters/2*tombstoneBytes
@@ -85,8 +86,8 @@ type rootsSnapshot struct {
 	Roots [][32]byte
 }
 
-// The first byte of a snapshot identifies its format, because it is the head of a CBOR array and so contains the number of
-// fields.
+// A snapshot begins with a CBOR array, whose first byte contains the number of fields. That byte therefore identifies the
+// format. See also arrayOfSeven.
 const (
 	arrayOfThree = 0x83 // rootsSnapshot
 	arrayOfSix   = 0x86 // governedSnapshot
@@ -314,7 +315,7 @@ func parseSnapshot(r io.Reader, limit int, knownLevel uint64) (*data, error) {
 	if err := src.fillBuffer(1); err != nil {
 		return nil, err
 	}
-	if len(src.buf) > 0 && src.buf[0] == arrayOfSeven {
+	if len(src.buf) > 0 && src.buf[0] == arrayOfSeven { // a registersSnapshot
 		return parseRegisters(src, knownLevel)
 	}
 	raw, err := io.ReadAll(src)
@@ -557,10 +558,11 @@ func (d *data) checkRestoredMembership() error {
 	return nil
 }
 
-// hasMoreChangesThanStatements reports whether the sequence number is too low for the state. Each new node policy, each
-// ticket, each removed platform and the end of the epoch use up one sequence number.
+// hasMoreChangesThanStatements reports whether the state shows more changes than its sequence number of admin statements
+// can account for. Each new node policy, each ticket, each removed platform and the end of the epoch use up one sequence number.
 func (d *data) hasMoreChangesThanStatements() bool {
-	needed := max(d.nodePolicyVersion-1, uint64(len(d.tickets)), uint64(len(d.removedPlatforms)))
+	policyChanges := d.nodePolicyVersion - 1 // version 1 comes from the manifest
+	needed := max(policyChanges, uint64(len(d.tickets)), uint64(len(d.removedPlatforms)))
 	if d.epochEnded {
 		needed = max(needed, 1)
 	}
@@ -569,10 +571,11 @@ func (d *data) hasMoreChangesThanStatements() bool {
 
 // checkRestored refuses a member that no Admit can produce at this level.
 func (m *Member) checkRestored(level uint64) error {
+	// Rebuild the member's Admit. The state does not keep the collateral key of a member, so any valid key for its TEE will do.
 	key := CollateralKey{TEE: CollateralTEE(m.TEE), CA: "platform"}
 	switch key.TEE {
 	case "snp":
-		key.CA = "Genoa" // any product will do, because the state does not keep the collateral key of a member
+		key.CA = "Genoa" // any of AMD's products
 	case teeNitro:
 		key.CA = ""
 	}
@@ -595,7 +598,8 @@ func (m *Member) checkRestored(level uint64) error {
 	if e.requiredLevel() > level {
 		return fmt.Errorf("slot %s: its measurement needs feature level %d, the state is at %d", m.Slot, e.requiredLevel(), level)
 	}
-	if uint64(len(m.Former)) != min(m.Incarnation-1, MaxFormer) || slices.Contains(m.Former, m.ServerID) {
+	earlierBoots := m.Incarnation - 1 // incarnations count from 1
+	if uint64(len(m.Former)) != min(earlierBoots, MaxFormer) || slices.Contains(m.Former, m.ServerID) {
 		return fmt.Errorf("slot %s: %d former boots at incarnation %d", m.Slot, len(m.Former), m.Incarnation)
 	}
 	return nil
@@ -632,7 +636,7 @@ func (s *snapshot) checkCluster(d *data) error {
 
 // checkNodePolicy compares the node policy with the policy that the operators have signed. It also sets the operators from
 // the mandate, which is the chain of their signed statements.
-func (d *data) checkNodePolicy(list []string) error {
+func (d *data) checkNodePolicy(constraints []string) error {
 	m, err := api.ParseManifest(d.manifest)
 	if err != nil {
 		return err
@@ -643,10 +647,12 @@ func (d *data) checkNodePolicy(list []string) error {
 	}
 	d.operators = mandate.Operators
 	p := mandate.Policy
-	if p.Version != d.nodePolicyVersion || p.Epoch > d.epoch || !slices.Equal(p.Constraints, list) {
+	if p.Version != d.nodePolicyVersion || p.Epoch > d.epoch || !slices.Equal(p.Constraints, constraints) {
 		return errors.New("the node policy is not the one that the operators signed")
 	}
-	if (d.adminSequence == 0) != (d.lastStatementHash == [32]byte{}) {
+	hasSequence := d.adminSequence != 0
+	hasLastStatement := d.lastStatementHash != [32]byte{}
+	if hasSequence != hasLastStatement {
 		return errors.New("the last statement is not that of the sequence")
 	}
 	return nil

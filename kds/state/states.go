@@ -69,13 +69,13 @@ var (
 )
 
 // checkBelongTo refuses attachments that this kind of statement does not use.
-func (b *attachments) checkBelongTo(body api.AdminBody) error {
-	if _, ok := body.(*api.OperatorsChange); !ok && len(b.recipients) > 0 {
+func (a *attachments) checkBelongTo(body api.AdminBody) error {
+	if _, ok := body.(*api.OperatorsChange); !ok && len(a.recipients) > 0 {
 		return fmt.Errorf("%w: recipients attached to a statement of kind %s", ErrStatement, body.AdminKind())
 	}
 	c, ok := body.(*api.RegistersConfirmation)
 	acceptsList := ok && c.Name == "" && !c.Accept.IsZero()
-	if len(b.states) > 0 && !acceptsList {
+	if len(a.states) > 0 && !acceptsList {
 		return errUnwantedStates
 	}
 	return nil
@@ -141,9 +141,9 @@ func (d *data) operateStates(e *OperateStates) (any, error) {
 	return result, nil
 }
 
-// acceptAll sets registers of a binding to the states of a list. Each state names the register version that people saw, so the
-// list cannot be replayed. It returns true if nothing had to change, because all registers were confirmed and had these
-// states.
+// acceptAll sets registers of a binding to the store states in the list that is attached to c. Each state names the register
+// version that the signers saw, so the list cannot be replayed. unchanged is true if all these registers were already confirmed,
+// and already had these states.
 func (s *registers) acceptAll(id [32]byte, governed bool, epoch, level uint64, c *confirmation) (unchanged bool, err error) {
 	list, err := api.OpenStates(c.states, c.accept)
 	if err != nil {

@@ -196,7 +196,8 @@ func (d *data) registersWithNewPolicy(policy [32]byte, signedEpoch uint64) regis
 	if d.registers.lossEpoch == 0 || signedEpoch < d.registers.lossEpoch {
 		return d.registers
 	}
-	next, _, err := d.registersAfterConfirmation(derive.Policy(policy), new(confirmation), policyBinding)
+	confirmAll := new(confirmation) // without a name or a digest, it confirms all registers as they are
+	next, _, err := d.registersAfterConfirmation(derive.Policy(policy), confirmAll, policyBinding)
 	if err != nil { // there is no room now, so the approvers must confirm the registers later
 		return d.registers
 	}
@@ -214,13 +215,14 @@ type confirmation struct {
 	states  []byte // the attached list; see api.EncodeStates
 }
 
-// registersAfterConfirmation returns the registers with a confirmation applied, and reports whether they are unchanged. A
-// constraint that accepts debug enclaves has its keys and its registers in a separate realm.
+// registersAfterConfirmation returns a copy of the registers with a confirmation applied, and reports whether the
+// confirmation had no effect.
 func (d *data) registersAfterConfirmation(b derive.Binding, c *confirmation, governed bool) (next registers, unchanged bool, err error) {
 	m, err := api.ParseManifest(d.manifest)
 	if err != nil {
 		return next, false, err
 	}
+	// A constraint that accepts debug enclaves has its keys and its registers in a separate realm.
 	debug := !governed && slices.Contains(strings.Fields(b.Text), "SEC:INSECURE")
 	id, err := derive.Registers(derive.RealmOf(m.Root.Simulated, debug), b)
 	if err != nil {
@@ -228,7 +230,7 @@ func (d *data) registersAfterConfirmation(b derive.Binding, c *confirmation, gov
 	}
 	next = d.registers
 	next.useRulesOfLevel(d.level)
-	if c.name == "" && c.accept != [32]byte{} {
+	if c.name == "" && c.accept != [32]byte{} { // the confirmation accepts an attached list of states
 		unchanged, err = next.acceptAll(id, governed, d.epoch, d.level, c)
 		return next, unchanged, err
 	}

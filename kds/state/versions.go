@@ -50,7 +50,7 @@ func (p *Policy) RootOf(counter uint64) uint64 {
 
 // Roots lists the counters at which the result of RootOf changes. It also considers the counter of the next rotation.
 func (p *Policy) Roots() (list []api.CounterRoot) {
-	for _, r := range p.rootsWith(p.Counter+1, 0) {
+	for _, r := range p.rootsWith(p.Counter+1, 0) { // 0 selects the generation for new counters
 		list = append(list, api.CounterRoot{From: r.From, Generation: r.Generation})
 	}
 	return list
@@ -75,12 +75,12 @@ func (p *Policy) rootsWith(counter, generation uint64) []counterRoot {
 	list = append(list, sentinel)
 	slices.SortFunc(list, func(a, b counterRoot) int { return cmp.Compare(a.From, b.From) })
 	list = slices.CompactFunc(list, func(a, b counterRoot) bool { return a.Generation == b.Generation })
-	return orNil(list[1:])
+	return orNil(list[1:]) // without the sentinel, which sorts first
 }
 
-// checkRotation allows a statement that adds the next counter. It also allows a statement that assigns another root to a live
-// counter. That is needed if a recovery has lost a rotation, and the same counter was then added again with a different root. A
-// recovery from old disks may not even notice such a loss.
+// checkRotation allows a statement that adds the next counter. It also allows a repair, which assigns another root to a live
+// counter. A repair is needed if a recovery has lost a rotation, and the same counter was then added again with a different
+// root. A recovery from old disks may not even notice such a loss.
 func (d *data) checkRotation(p *Policy, s *govern.Statement) error {
 	repairs := s.Generation > 0 && s.Counter > p.Retired && s.Counter <= p.Counter
 	switch {
@@ -100,13 +100,14 @@ func (d *data) checkRotation(p *Policy, s *govern.Statement) error {
 // After a recovery without loss, newRoot is the new generation. After a loss, it is the generation of the last discarded
 // epoch, or 0 if no epoch was discarded. The root for new counters does not change while an earlier loss is unconfirmed.
 func (d *data) recoverVersions(newRoot uint64, losesEntries bool) {
+	// This is the root for policies that are created later. The operators' confirmation of all constraints counts for it.
 	if newRoot > 0 && d.registers.constraintsConfirmedEpoch >= d.registers.lossEpoch {
 		d.holds.nextRoot = newRoot
 	}
 	before := d.policies
 	_ = before.forEach(func(p *Policy) error {
 		next := *p
-		if losesEntries && p.versions.Checked >= d.holds.lossEpoch {
+		if losesEntries && p.versions.Checked >= d.holds.lossEpoch { // the first loss since the approvers' last check
 			next.versions.LostAt = p.Counter
 		}
 		if newRoot > 0 && d.policyConfirmed(p) {
@@ -154,14 +155,14 @@ func (p *Policy) checkVersions(generation, epoch uint64) error {
 // validRoots reports whether the list of roots is sorted by counter, names only existing counters and generations, and changes
 // the generation with each element.
 func (p *Policy) validRoots(newestGeneration uint64) bool {
-	last := counterRoot{Generation: api.FirstGeneration}
+	previous := counterRoot{Generation: api.FirstGeneration}
 	for _, r := range p.versions.Roots {
-		validCounter := r.From > last.From && r.From <= p.Counter
+		validCounter := r.From > previous.From && r.From <= p.Counter
 		validGeneration := r.Generation > 0 && r.Generation <= newestGeneration
-		if !validCounter || !validGeneration || r.Generation == last.Generation {
+		if !validCounter || !validGeneration || r.Generation == previous.Generation {
 			return false
 		}
-		last = r
+		previous = r
 	}
 	return true
 }

@@ -35,6 +35,7 @@ type withdrawal struct {
 	Statement [32]byte // hash
 }
 
+// size returns how many bytes the record is charged. The record itself counts as one more withdrawal.
 func (w *withdrawals) size() int { return len(w.Key) + withdrawalSize*(1+len(w.List)) }
 
 func (w *withdrawals) covers(s withdrawal) bool {
@@ -59,8 +60,8 @@ func findWithdrawals(list []withdrawals, key []byte) (at int, found bool) {
 	return slices.BinarySearchFunc(list, key, func(w withdrawals, key []byte) int { return bytes.Compare(w.Key, key) })
 }
 
-// recordWithdrawals records the withdrawals that statement s causes. It is given s both as text and parsed, and the proposals
-// that were open before s. If a proposal has ended without being carried out, everybody who signed or rejected it
+// recordWithdrawals records the withdrawals that the statement s causes. text is the text of s, and openBefore lists the
+// proposals that were open before s. If a proposal has ended without being carried out, everybody who signed or rejected it
 // withdraws it. An approver who rejects a proposal withdraws it even if the proposal stays open.
 func (p *Policy) recordWithdrawals(openBefore []Proposal, text []byte, s *govern.Statement, signers []approval) error {
 	for i := range openBefore {
@@ -71,12 +72,12 @@ func (p *Policy) recordWithdrawals(openBefore []Proposal, text []byte, s *govern
 		var keys [][]byte // of the approvers who withdraw this proposal
 		stillOpen := slices.ContainsFunc(p.Open, func(open Proposal) bool { return bytes.Equal(open.Statement, proposal.Statement) })
 		if !stillOpen {
-			list, err := proposal.approvals()
+			signed, err := proposal.approvals()
 			if err != nil {
 				return err
 			}
 			keys = slices.Clone(proposal.Rejected)
-			for _, by := range list {
+			for _, by := range signed {
 				keys = append(keys, by.key)
 			}
 		}
