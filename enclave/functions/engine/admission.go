@@ -17,76 +17,76 @@ type admission struct {
 }
 
 // acquireSlots waits for a concurrency permit and, if the call is large, for a large slot.
-func (p *admission) acquireSlots(ctx context.Context) error {
-	err := p.engine.acquirePermit(ctx)
-	p.hasPermit = err == nil
+func (a *admission) acquireSlots(ctx context.Context) error {
+	err := a.engine.acquirePermit(ctx)
+	a.hasPermit = err == nil
 	if err != nil {
 		return err
 	}
-	if p.isLarge {
-		return p.acquireLargeSlot(ctx)
+	if a.isLarge {
+		return a.acquireLargeSlot(ctx)
 	}
 	return nil
 }
 
 // reserveMemory obtains the given number of bytes for a new instance. It reserves them from the budget or, if they do not
 // fit, waits for a large slot.
-func (p *admission) reserveMemory(ctx context.Context, bytes int64) error {
-	if p.tryReserve(ctx, bytes) {
+func (a *admission) reserveMemory(ctx context.Context, bytes int64) error {
+	if a.tryReserve(ctx, bytes) {
 		return nil
 	}
-	if err := p.acquireLargeSlot(ctx); err != nil {
-		return p.engine.memoryWaitError(err)
+	if err := a.acquireLargeSlot(ctx); err != nil {
+		return a.engine.memoryWaitError(err)
 	}
 	return nil
 }
 
 // tryReserve reserves bytes from the budget without waiting, and reports whether it succeeded.
-func (p *admission) tryReserve(ctx context.Context, bytes int64) bool {
-	if !p.engine.pool.reserveForCall(ctx, bytes) {
+func (a *admission) tryReserve(ctx context.Context, bytes int64) bool {
+	if !a.engine.pool.reserveForCall(ctx, bytes) {
 		return false
 	}
-	p.reserved = bytes
+	a.reserved = bytes
 	return true
 }
 
-func (p *admission) releaseAll() {
-	p.releaseSlots()
-	p.releaseMemory()
+func (a *admission) releaseAll() {
+	a.releaseSlots()
+	a.releaseMemory()
 }
 
 // releaseMemory returns the reserved bytes to the budget.
-func (p *admission) releaseMemory() {
-	p.engine.pool.budget.Release(p.reserved)
-	p.reserved = 0
+func (a *admission) releaseMemory() {
+	a.engine.pool.budget.Release(a.reserved)
+	a.reserved = 0
 }
 
 // releaseSlots releases the large slot and the concurrency permit, but keeps the reserved bytes.
-func (p *admission) releaseSlots() {
-	if p.hasLargeSlot {
-		p.engine.largeSlots.Leave(p.owner)
-		p.hasLargeSlot = false
+func (a *admission) releaseSlots() {
+	if a.hasLargeSlot {
+		a.engine.largeSlots.Leave(a.owner)
+		a.hasLargeSlot = false
 	}
-	if p.hasPermit {
-		p.engine.releasePermit()
-		p.hasPermit = false
+	if a.hasPermit {
+		a.engine.releasePermit()
+		a.hasPermit = false
 	}
 }
 
 // acquireLargeSlot marks the call as large, and waits for a large slot. One slot is set aside for calls that have used kv,
 // because the holders of the other slots may be waiting for such a call's transaction.
-func (p *admission) acquireLargeSlot(ctx context.Context) (err error) {
+func (a *admission) acquireLargeSlot(ctx context.Context) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stop := context.AfterFunc(p.engine.lifetime, cancel)
+	stop := context.AfterFunc(a.engine.lifetime, cancel)
 	defer stop()
-	wait := p.engine.largeSlots.Wait
-	if p.usedKV {
-		wait = p.engine.largeSlots.WaitUrgently
+	wait := a.engine.largeSlots.Wait
+	if a.usedKV {
+		wait = a.engine.largeSlots.WaitUrgently
 	}
-	err = wait(ctx, p.owner)
-	p.isLarge = true
-	p.hasLargeSlot = err == nil
+	err = wait(ctx, a.owner)
+	a.isLarge = true
+	a.hasLargeSlot = err == nil
 	return err
 }
 
@@ -97,10 +97,10 @@ const smallCallBytes = 2 << 20
 // becomeLarge waits for a large slot, and then lets the call use the program's full memory limit. The wait does not count
 // against the call's time limit. If it fails, the call is halted.
 func (st *callState) becomeLarge() {
-	if p := st.admission; p != nil && !p.isLarge {
+	if adm := st.admission; adm != nil && !adm.isLarge {
 		st.task.pause()
 		restartTime := st.deadline.stopOwnTime()
-		err := p.acquireLargeSlot(st.ctx)
+		err := adm.acquireLargeSlot(st.ctx)
 		restartTime()
 		st.task.resume()
 		if err != nil {
@@ -114,7 +114,7 @@ func (st *callState) becomeLarge() {
 
 // suspend releases the call's slots, in the engine and in the Host, while the call waits for the network. It returns a
 // function that acquires them again. The instance must not run in between. The call keeps its slots if the Host is not
-// a Sleeper or declines, or if the call's memory does not fit into the budget.
+// a Sleeper, if the Host declines to release its own slot, or if the call's memory does not fit into the budget.
 func (st *callState) suspend() (wake func() error) {
 	keepSlots := func() error { return nil }
 	host, ok := st.host.(Sleeper)
@@ -132,8 +132,8 @@ func (st *callState) suspend() (wake func() error) {
 	}
 	var reserved bool
 	if st.grew && st.in.guest != nil {
-		// A WebAssembly module that has grown may reserve its memory only if half of the budget stays free. Its slot goes
-		// to another call, which then grows outside the budget.
+		// A WebAssembly module that has grown may reserve its memory only if half of the budget stays free, which
+		// reserveForCall ensures. The module's large slot goes to another call, which then grows outside the budget.
 		reserved = pool.reserveForCall(st.ctx, bytes)
 	} else {
 		reserved = budget.Reserve(bytes)
@@ -143,7 +143,7 @@ func (st *callState) suspend() (wake func() error) {
 	}
 
 	wakeHost := host.Sleep()
-	if wakeHost == nil {
+	if wakeHost == nil { // the Host declines
 		budget.Release(bytes)
 		return keepSlots
 	}
@@ -162,8 +162,8 @@ func (st *callState) suspend() (wake func() error) {
 // waitError returns the error for a call whose wait for a slot failed with err. An expired deadline or a closed engine
 // takes precedence over err.
 func (st *callState) waitError(err error) error {
-	if over := st.overdueError(); over != nil {
-		return over
+	if overdue := st.overdueError(); overdue != nil {
+		return overdue
 	}
 	return err
 }

@@ -40,7 +40,8 @@ func encodingOf(label string) (encoding.Encoding, string) {
 // and bytes, it returns the number of trailing bytes that a streaming decoder must hold back, because they start a
 // character that is not yet complete.
 func (c *hostCall) encodingInfo() value {
-	label := string(c.textArg(1, 64))
+	const maxLabel = 64 // bytes
+	label := string(c.textArg(1, maxLabel))
 	if c.badArgs {
 		return c.refuse(refuseInvalid)
 	}
@@ -96,7 +97,7 @@ func (d utf16Decoder) Transform(dst, src []byte, _ bool) (written, read int, err
 				r = utf16.DecodeRune(r, next)
 			}
 		}
-		written += utf8.EncodeRune(dst[written:], r)
+		written += utf8.EncodeRune(dst[written:], r) // EncodeRune writes U+FFFD for a lone surrogate
 	}
 	return written, read, nil
 }
@@ -104,10 +105,11 @@ func (d utf16Decoder) Transform(dst, src []byte, _ bool) (written, read int, err
 // decodeComplete decodes all complete characters in src to UTF-8. It also returns the number of trailing bytes that
 // belong to an incomplete character. It yields to other calls between pieces of output.
 func (c *hostCall) decodeComplete(decoder transform.Transformer, src []byte) (out []byte, rest int) {
-	piece := make([]byte, min(64<<10, 3*len(src)+16)) // a chunk of a stream may be small, and then needs no large buffer
+	// A chunk of a stream may be small, and then needs no large buffer: an input byte yields at most three bytes of UTF-8.
+	piece := make([]byte, min(64<<10, 3*len(src)+16))
 	for {
-		n, read, err := decoder.Transform(piece, src, false)
-		out = append(out, piece[:n]...)
+		written, read, err := decoder.Transform(piece, src, false)
+		out = append(out, piece[:written]...)
 		src = src[read:]
 		c.st.checkpoint()
 		if !errors.Is(err, transform.ErrShortDst) {
@@ -119,7 +121,8 @@ func (c *hostCall) decodeComplete(decoder transform.Transformer, src []byte) (ou
 // decodeAs implements opDecode for encodings other than UTF-8. Argument 3 is the label of the encoding. If fatal is set,
 // it refuses invalid input.
 func (c *hostCall) decodeAs(b []byte, fatal bool) value {
-	e, name := encodingOf(string(c.textArg(3, 64)))
+	const maxLabel = 64 // bytes
+	e, name := encodingOf(string(c.textArg(3, maxLabel)))
 	if c.badArgs || e == nil {
 		return c.refuse(refuseInvalid)
 	}
@@ -144,7 +147,7 @@ func (c *hostCall) decodeAs(b []byte, fatal bool) value {
 // decodeSingleByte decodes a single-byte encoding to UTF-8, and counts the invalid bytes. If the table has no character
 // for a byte from 0x80 to 0x9F, the standard maps it to the control character with the same number.
 func (c *hostCall) decodeSingleByte(table *charmap.Charmap, src []byte) (out []byte, invalid int) {
-	out = make([]byte, 0, len(src)+len(src)/8)
+	out = make([]byte, 0, len(src)+len(src)/8) // leave some room for characters of several bytes
 	for piece := range slices.Chunk(src, 64<<10) {
 		for _, b := range piece {
 			r := table.DecodeByte(b)
@@ -174,7 +177,9 @@ func countReplacements(encodingName string, b []byte) (n int) {
 			low = 1
 		}
 		for i := 0; i+1 < len(b); i += 2 {
-			if rune(b[i+low])|rune(b[i+1-low])<<8 == utf8.RuneError {
+			high := 1 - low
+			codeUnit := rune(b[i+low]) | rune(b[i+high])<<8
+			if codeUnit == utf8.RuneError {
 				n++
 			}
 		}

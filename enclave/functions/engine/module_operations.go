@@ -31,15 +31,17 @@ var userImports = map[string]hostFunction{
 
 	"project_key": operationImport(opProjectKey, ""),
 	"code_key":    operationImport(opCodeKey, ""),
-	"key_version": operationImport(opKeyVersion, "", int32(0)),
+	"key_version": operationImport(opKeyVersion, "", int32(0)), // version 0 asks for the number of the newest version
 	"project_key_at": {"I", "I", func(g *guest, s []uint64) {
-		// Versions start at 1. The operation would treat 0 as a request for the newest number, so make it invalid.
+		// Versions start at 1. The operation would treat 0 as a request for the number of the newest version, so replace 0
+		// with the invalid version -1.
 		version := cmp.Or(asInt32(s[0]), -1)
 		s[0] = g.importResult(g.performOperation(opKeyVersion, version))
 	}},
 	"secret_names": operationImport(opSecret, ""),
-	"caller":       operationImport(opCaller, "", int32(0)),
-	"schedule":     operationImport(opCaller, "", int32(1)),
+	// The fixed operand of opCaller selects the caller (0) or the schedule (1).
+	"caller":   operationImport(opCaller, "", int32(0)),
+	"schedule": operationImport(opCaller, "", int32(1)),
 
 	"fetch_start":  operationImport(opFetch, "bo"),
 	"fetch_read":   operationImport(opRead, "n"),
@@ -110,7 +112,7 @@ func (g *guest) optionalBlock(address uint64) any {
 func (g *guest) importResult(number uint32, data []byte, ok bool) uint64 {
 	switch {
 	case !ok:
-		return math.MaxUint64
+		return math.MaxUint64 // -1 as an i64
 	case data != nil:
 		defer clear(data)
 		return g.newBlock(data)
@@ -138,7 +140,7 @@ func (o *operands) arg(i uint32) value {
 	return jsUndefined
 }
 
-// jsObject is the placeholder value for an argument or a result that consists of bytes.
+// jsObject is the placeholder value for an argument or a result that consists of bytes. Its tag is tagObject (-1).
 const jsObject = value(math.MaxUint32) << 32
 
 // operandBytes returns argument i of a module's operation, which must be a block of at most limit bytes.
@@ -174,11 +176,12 @@ var refusalTexts = map[refusal]string{
 func (g *guest) performOperation(op int32, args ...any) (number uint32, data []byte, ok bool) {
 	st := g.st
 	o := &operands{args: append([]any{op}, args...)}
+	// Check this before the operation runs, because opResult clears st.completed.
 	fetchFailed := op == opResult && st.completed.err != nil && !errors.Is(st.completed.err, io.EOF)
 	c := &hostCall{st: st, ctx: g.ctx, in: st.in, operands: o, argc: uint32(len(o.args))}
 	v := c.performOperation()
 	switch {
-	case tagOf(v) == tagInt && int32(v) < 0:
+	case tagOf(v) == tagInt && int32(v) < 0: // a refusal
 		g.refusal = cmp.Or(st.refusalCause, refusalTexts[refusal(v)], "invalid argument")
 	case fetchFailed:
 		var failure struct{ Reason string }

@@ -31,10 +31,10 @@ type callState struct {
 	hostBytes    int  // bytes that host calls have transferred
 	inHost       bool // a host function is running
 	rejected     rejections
-	haltErr      error  // why the instance was halted
-	hostErr      error  // the first error of the Host
-	refusalCause string // why the last host call was refused
-	fuelSlices   int64
+	haltErr      error       // why the instance was halted
+	hostErr      error       // the first error of the Host
+	refusalCause string      // why the last host call was refused
+	fuelSlices   int64       // how many slices of fuel the call has received
 	task         *cpuTask    // nil while the engine boots
 	admission    *admission  // nil while the engine boots
 	requests     *requestSet // nil before the first request
@@ -53,11 +53,11 @@ func stateOf(ctx context.Context) *callState { return ctx.Value(stateKey{}).(*ca
 
 // newState starts a call or, if host is nil, a load. The returned context carries the state to the host functions, and
 // ends at the deadline. The caller must call the returned cancel function.
-func newState(ctx context.Context, in *instance, host Host, l *Limits, limit time.Duration) (*callState, context.Context, context.CancelFunc) {
+func newState(ctx context.Context, in *instance, host Host, l *Limits, timeLimit time.Duration) (*callState, context.Context, context.CancelFunc) {
 	st := &callState{in: in, host: host, limits: l, now: time.Unix(0, 0)}
 	st.logs.maxLines = l.LogLines
 	st.logs.bytesLeft = l.LogBytes
-	hostCtx, deadline, cancel := withDeadline(ctx, limit)
+	hostCtx, deadline, cancel := withDeadline(ctx, timeLimit)
 	st.ctx = hostCtx
 	st.deadline = deadline
 	st.refreshClock()
@@ -77,8 +77,8 @@ func (st *callState) refreshClock() {
 }
 
 // enterHost records that a host function is running, and returns a function that clears the record. It halts the
-// instance if host functions nest. They call back into the JavaScript engine, so a nested one would reenter a wazero
-// function, which is not allowed. Nesting should not occur, because those callbacks never run script code.
+// instance if host functions nest. Host functions call back into the JavaScript engine, so a nested one would reenter a
+// wazero function, which is not allowed. Nesting should not occur, because those callbacks never run script code.
 func (st *callState) enterHost() (leave func()) {
 	if st.inHost {
 		st.halt(ErrTrap)
@@ -126,7 +126,7 @@ func (st *callState) yieldProcessor() {
 	restartTime := st.deadline.stopOwnTime()
 	err := st.task.awaitProcessor(st.ctx)
 	restartTime()
-	if err != nil {
+	if err != nil { // the context has ended, so this halts the call
 		st.haltIfOverdue()
 	}
 }
@@ -168,7 +168,7 @@ func trap(ctx context.Context, _ api.Module, stack []uint64) {
 		st.halt(ErrStack)
 	case meter.TrapPages:
 		if st.in.maxPages.Get() < uint64(st.limits.Memory/pageSize) {
-			st.becomeLarge()
+			st.becomeLarge() // this also raises maxPages
 		}
 		return
 	}

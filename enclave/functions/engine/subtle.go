@@ -28,7 +28,7 @@ const maxIV = 128
 // run in constant time, and are so fast that their duration is negligible compared with the deadline.
 func (c *hostCall) runCrypto(op int32) value {
 	var out []byte
-	var r refusal
+	var r refusal // 0 means success
 	switch op {
 	case opDigest:
 		out, r = c.computeDigest()
@@ -86,7 +86,8 @@ func (c *hostCall) hashInPieces(h hash.Hash, data []byte) []byte {
 // computeHMAC implements opHMAC. The arguments are the hash ID, the key and the data.
 func (c *hostCall) computeHMAC() ([]byte, refusal) {
 	newHash := hashOf(c.intArg(1))
-	key := c.copyBytesArg(2, 1024)
+	const maxHMACKey = 1024 // bytes
+	key := c.copyBytesArg(2, maxHMACKey)
 	data := c.bytesArg(3, c.st.limits.HostBytes)
 	if c.badArgs || newHash == nil {
 		return nil, refuseInvalid
@@ -110,7 +111,8 @@ func (c *hostCall) runGCM(seal bool) ([]byte, refusal) {
 	if !seal {
 		tagSize = 16 // allow for the tag, so that the largest plaintext can be decrypted again
 	}
-	key := c.copyBytesArg(1, 32)
+	const maxAESKey = 32 // bytes
+	key := c.copyBytesArg(1, maxAESKey)
 	iv := c.copyBytesArg(2, maxIV)
 	aad := c.copyBytesArg(3, maxCrypto)
 	data := c.bytesArg(4, maxCrypto+tagSize)
@@ -167,18 +169,19 @@ func cryptoFailure(err error) exception {
 // failure, an exception as JSON.
 func (c *hostCall) webCrypto() value {
 	var r webcrypto.Request
-	text := c.textArg(1, 1<<10)
+	const maxRequestJSON = 1 << 10 // bytes
+	text := c.textArg(1, maxRequestJSON)
 	if err := json.Unmarshal(text, &r); err != nil && !c.badArgs {
 		c.badArgs = true
 		c.cause = "an algorithm's length, saltLength and iterations must be integers, and its namedCurve must be a string"
 	}
 	padding := 0
 	if r.Do == "decrypt" && r.Algorithm == "AES-CBC" {
-		padding = aes.BlockSize
+		padding = aes.BlockSize // allow for the padding, so that the largest plaintext can be decrypted again
 	}
 	key := c.copyBytesArg(2, maxCrypto)
 	data := c.copyBytesArg(3, maxCrypto+padding)
-	third := c.copyBytesArg(4, maxCrypto) // an IV, a label, a salt, a signature or a peer's key
+	extraInput := c.copyBytesArg(4, maxCrypto) // an IV, a label, a salt, a signature or a peer's key
 	defer clear(key)
 	if c.badArgs {
 		return c.refuse(refuseInvalid)
@@ -187,11 +190,11 @@ func (c *hostCall) webCrypto() value {
 	if r.Do == "generate" {
 		c.st.drewRandom = true
 	}
-	if !c.st.chargeHostCall(len(key) + len(data) + len(third)) {
+	if !c.st.chargeHostCall(len(key) + len(data) + len(extraInput)) {
 		return c.refuse(refuseQuota)
 	}
 	r.Pauser = pauser{c.st}
-	out, err := webcrypto.Run(&r, key, data, third)
+	out, err := webcrypto.Run(&r, key, data, extraInput)
 	if err != nil {
 		return c.returnJSON(cryptoFailure(err))
 	}

@@ -101,23 +101,23 @@ func (m *marker) acceptReads(call *ast.CallExpr) {
 // markCall marks the write of a call to one of the helpers in addressArguments.
 func (m *marker) markCall(call *ast.CallExpr) {
 	f, ok := call.Fun.(*ast.Ident)
-	if !ok || addressArguments[f.Name] == 0 || !m.acceptMemory(call.Args[0]) {
+	if !ok || addressArguments[f.Name] == 0 || !m.acceptMemory(call.Args[0]) { // an index of 0 means that f is not in the map
 		return
 	}
 	m.accepted[f] = true
-	at := call.Args[addressArguments[f.Name]]
+	address := call.Args[addressArguments[f.Name]]
 	isStore := f.Name[0] == 's' // store16, store32 or store64
 	if isStore {
-		m.markStore(call, at)
+		m.markStore(call, address)
 		return
 	}
 
 	// For a bulk operation, evaluate the address and the size once, mark the range, and pass both to the original call.
 	size := call.Args[len(call.Args)-1]
-	beforeAt := m.sourceText(call.Pos(), at.Pos())
-	beforeSize := m.sourceText(at.End(), size.Pos())
+	beforeAddress := m.sourceText(call.Pos(), address.Pos())
+	beforeSize := m.sourceText(address.End(), size.Pos())
 	m.replace(call.Pos(), call.End(), fmt.Sprintf("{ markAt, markSize := %s, %s; m.Written.Add(uint64(markAt), uint64(markSize)); %smarkAt%smarkSize) }",
-		m.sourceText(at.Pos(), at.End()), m.sourceText(size.Pos(), size.End()), beforeAt, beforeSize))
+		m.sourceText(address.Pos(), address.End()), m.sourceText(size.Pos(), size.End()), beforeAddress, beforeSize))
 }
 
 // markAssignment marks the store of a single byte. It also accepts two assignments that write nothing into the memory:
@@ -143,7 +143,7 @@ func (m *marker) markStore(store ast.Node, at ast.Expr) {
 		m.sourceText(at.Pos(), at.End()), m.sourceText(store.Pos(), at.Pos()), m.sourceText(at.End(), store.End())))
 }
 
-// acceptMemory reports whether an expression denotes the whole memory. If so, it also records this use as accepted.
+// acceptMemory accepts e as a known use if e denotes the whole memory, and reports whether it does.
 func (m *marker) acceptMemory(e ast.Expr) bool {
 	switch m.sourceText(e.Pos(), e.End()) {
 	case "mem":
