@@ -104,8 +104,8 @@ type genesisView struct {
 	AtNode       int                 `json:"signatures_at_node,omitempty"` // as the node reports it; not verified
 }
 
-// readStatement reads the genesis statement from the file of --statement, or fetches it from the node of --node. In the
-// second case it also returns the client for that node.
+// readStatement reads the genesis statement from the file of --statement, or fetches it from the node of --node. With
+// --node, it also returns the client for that node, and sets f.statement to a description for error messages.
 func (f *approveFlags) readStatement(ctx context.Context, s *cli.Streams) (raw json.RawMessage, c *machineClient, err error) {
 	if f.node == "" {
 		raw, err = s.ReadText(f.statement, maxStatementFile)
@@ -167,7 +167,8 @@ func (f *approveFlags) run(ctx context.Context, s *cli.Streams) error {
 	}
 	now := trust.Now()
 	view.Evidence = verifyGenesis(&st, m, trust, now)
-	if view.Evidence.OK && len(f.keys)+len(f.with) > 0 {
+	hasApprovals := len(f.keys) > 0 || len(f.with) > 0
+	if view.Evidence.OK && hasApprovals {
 		approvals, err := f.collectApprovals(s, &st, m, trust, now, view)
 		if err != nil {
 			return err
@@ -249,8 +250,8 @@ func verifyGenesis(st *node.Statement, m *api.Manifest, t *collateral.Trust, now
 		v.Deny(refusalStageOr(v, "statement"), err)
 		return v
 	}
-	// Check every line. The node may satisfy one constraint, while another one allows any code, or is written to
-	// mislead the reader.
+	// Check every line. The node needs to satisfy only one of them, and another line could allow any code, or be written
+	// to mislead the reader.
 	for _, text := range m.NodePolicy {
 		if !isCanonicalNodeConstraint(text) {
 			v.Deny("policy", fmt.Errorf("%w: %q", errGenesisPolicy, text))
@@ -393,13 +394,14 @@ func (v *genesisView) write(w io.Writer) {
 			"RTMR0 covers ACPI code that the host chooses. Unless you have computed it, it is what the machines reported, so sign only if you trust their hosts now.")
 	}
 	missing := int(v.Threshold) - len(v.Approved)
+	wroteFile := v.Approvals != ""
 	switch {
 	case !v.Evidence.OK:
 		fmt.Fprintln(w, "Nothing was signed: this statement failed verification. Do not sign it.")
-	case v.Approvals == "" && len(v.Approved) > 0:
+	case !wroteFile && len(v.Approved) > 0: // the approvals went to the node of --node
 		fmt.Fprintf(w, "Signed. The node reports %d of %d approvals. Once it has enough, continue with 'claviger cluster apply' or 'setup'.\n",
 			v.AtNode, v.Threshold)
-	case v.Approvals == "":
+	case !wroteFile:
 		fmt.Fprintln(w, "Nothing was signed, so nothing has changed. If the statement is correct, sign it with --key and --cluster-id "+v.ClusterID+".")
 	case missing > 0:
 		fmt.Fprintf(w, "Wrote %d of %d approvals to %s. The next operator adds theirs with --with %s.\n",
@@ -413,7 +415,7 @@ func (v *genesisView) write(w io.Writer) {
 // MarshalJSON repeats some values under the field names that other commands use for them. The original names remain,
 // because they have been released.
 func (v *genesisView) MarshalJSON() ([]byte, error) {
-	type released genesisView
+	type released genesisView // has the fields of genesisView, but not this method, which would recurse
 	return json.Marshal(struct {
 		*released
 		Needed uint64 `json:"signatures_needed"`

@@ -84,7 +84,7 @@ func verifyBackup(ctx context.Context, v *connect.View, m *backup.Manifest) erro
 		return fmt.Errorf("the backup belongs to cluster %s, but this is cluster %s", m.Cluster, v.Now.ClusterID)
 	}
 	oldest := m.KeyRequest()
-	oldest.Version.Counter = m.OldestKey()
+	oldest.Version.Counter = m.OldestKey() // the same key, at the oldest version that the backup needs
 	key, err := v.Client.PublicKey(ctx, oldest)
 	if errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
 		return fmt.Errorf("the backup cannot be opened, because the cluster does not release key version %d: %w", m.OldestKey(), err)
@@ -108,13 +108,15 @@ func signingKeyError(m *backup.Manifest, err error) error {
 // DoubtAppKeys returns a warning if data that an app has encrypted itself may be unreadable after a restore, because it
 // needs a retired or disabled key version. Otherwise it returns "". The caller must have verified the manifest with Compare.
 func DoubtAppKeys(ctx context.Context, v *connect.View, m *backup.Manifest) (string, error) {
-	if m.App == "" || m.OldestKey() == 1 { // Compare has already checked that version 1 is available
+	if m.App == "" || m.OldestKey() == 1 { // Compare has shown that version 1 is available, and so are all later ones
 		return "", nil
 	}
-	now, err := v.Client.Versions(ctx, api.VersionsRequest{Constraint: m.Constraint})
-	return describeAppKeyProblem(m, now.Live), connect.Unreached(err)
+	versions, err := v.Client.Versions(ctx, api.VersionsRequest{Constraint: m.Constraint})
+	return describeAppKeyProblem(m, versions.Live), connect.Unreached(err)
 }
 
+// describeAppKeyProblem returns the warning of DoubtAppKeys, or "". If the manifest does not say which key versions the
+// app has used, it assumes that the data needs version 1.
 func describeAppKeyProblem(m *backup.Manifest, live api.LiveVersions) string {
 	version := uint64(1)
 	needs := "its SDK version did not record the versions of App.Key and App.Seal, so its data may need"
@@ -135,8 +137,8 @@ func describeAppKeyProblem(m *backup.Manifest, live api.LiveVersions) string {
 // changedStores returns the stores whose state in the backup does not match their register, where registers[i] belongs
 // to stores[i]. A store whose state has already been accepted matches.
 //
-// Usually such a register has a later version than the backup. But if a recovery has lost entries, a confirmed register
-// may have an earlier version, or the same version from another history. The store does not open in those cases either.
+// Usually a mismatched register has a later version than the backup. But if a recovery has lost entries, a confirmed register
+// may have an earlier version, or the same version from another history. The store does not open in those two cases either.
 // They can be detected only if the nodes have compared the state digests, as comparedStates says.
 func changedStores(stores []backup.Store, registers []api.RegisterCount, comparedStates bool) (behind []Behind) {
 	for i := range stores {
@@ -149,7 +151,7 @@ func changedStores(stores []backup.Store, registers []api.RegisterCount, compare
 			behind = append(behind, Behind{
 				Register: store.Register,
 				Version:  register.Version,
-				Lost:     register.Version - min(register.Version, store.Version),
+				Lost:     register.Version - min(register.Version, store.Version), // the difference, but not below 0
 				Newer:    store.Version > register.Version,
 				state:    store.State,
 			})
@@ -167,8 +169,8 @@ type Acceptance struct {
 }
 
 // AcceptAll returns the states to which the registers must be reset after a backup was restored. If other people have
-// already started to sign lists of states, the caller passes the hashes of those lists as the last arguments.
-func AcceptAll(ctx context.Context, v *connect.View, m *backup.Manifest, begun ...api.ID) (*Acceptance, error) {
+// already started to sign lists of states, begunLists has the hashes of those lists.
+func AcceptAll(ctx context.Context, v *connect.View, m *backup.Manifest, begunLists ...api.ID) (*Acceptance, error) {
 	if v.Now.Level < state.LevelQuotas {
 		return nil, cli.Usagef(
 			"the cluster is at feature level %d, and accepts one store at a time with --name and --accept. From level %d on, after an update of all nodes, --accept-all is for all stores",
@@ -185,7 +187,7 @@ func AcceptAll(ctx context.Context, v *connect.View, m *backup.Manifest, begun .
 	if err != nil {
 		return nil, err
 	}
-	a, err := acceptanceForLevel(v.Now.Level, m, behind, begun)
+	a, err := acceptanceForLevel(v.Now.Level, m, behind, begunLists)
 	if err != nil {
 		return a, err
 	}
@@ -198,7 +200,7 @@ func AcceptAll(ctx context.Context, v *connect.View, m *backup.Manifest, begun .
 // acceptanceForLevel returns as many of the changed stores as one statement can accept at this feature level: a short list
 // below state.LevelLongLists, and a long list from then on. There is one exception. If other signers have started with the
 // short list, before an update of the cluster or with an older claviger, it returns that list, so that they can finish it.
-func acceptanceForLevel(level uint64, m *backup.Manifest, behind []Behind, begun []api.ID) (*Acceptance, error) {
+func acceptanceForLevel(level uint64, m *backup.Manifest, behind []Behind, begunLists []api.ID) (*Acceptance, error) {
 	short, err := newAcceptance(m, behind, api.MaxAcceptedStates)
 	if err != nil || len(behind) <= api.MaxAcceptedStates {
 		return short, err
@@ -210,7 +212,7 @@ func acceptanceForLevel(level uint64, m *backup.Manifest, behind []Behind, begun
 		return short, nil
 	}
 	long, err := newAcceptance(m, behind, api.MaxLongList)
-	if err == nil && slices.Contains(begun, short.Hash) && !slices.Contains(begun, long.Hash) {
+	if err == nil && slices.Contains(begunLists, short.Hash) && !slices.Contains(begunLists, long.Hash) {
 		return short, nil
 	}
 	return long, err

@@ -53,12 +53,14 @@ each machine. With --moves 0 alone, any machine that satisfies the node policy c
     --expected registers.json --node kds-a.example --node kds-b.example --node kds-c.example`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if f.fromNodes && len(f.here)+len(f.constraints) > 0 {
+			hasOwnPolicy := len(f.here) > 0 || len(f.constraints) > 0
+			if f.fromNodes && hasOwnPolicy {
 				return cli.Usagef(
 					"--from-nodes would add whatever answers to your node policy; leave it out, because 'claviger cluster setup' checks the nodes against --constraint and --here")
 			}
 			if !cmd.Flags().Changed("threshold") {
-				f.threshold = uint64(len(f.operators)/2 + 1)
+				majority := len(f.operators)/2 + 1
+				f.threshold = uint64(majority)
 			}
 			return f.run(cmd.Context(), s, args[0])
 		},
@@ -139,19 +141,19 @@ func (f *initFlags) makePlan(ctx context.Context, s *cli.Streams, dir string) (*
 		overNetwork: f.fromNodes,
 		reporters:   map[string][]string{},
 	}
-	full, err := filepath.Abs(dir)
+	absDir, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, err
 	}
 	if plan.Name == "" {
-		plan.Name = filepath.Base(full)
+		plan.Name = filepath.Base(absDir)
 	}
 	plan.Nodes, err = parseNodes(f.nodes)
 	if err != nil {
 		return nil, err
 	}
 	if !f.tickets {
-		plan.OpenSlots = uint64(len(plan.Nodes) - 1)
+		plan.OpenSlots = uint64(len(plan.Nodes) - 1) // one for each node after the first
 	}
 
 	if err := f.buildNodePolicy(ctx, s, plan); err != nil {
@@ -172,6 +174,7 @@ func (f *initFlags) makePlan(ctx context.Context, s *cli.Streams, dir string) (*
 		plan.Moves = &moves
 	}
 
+	// This genesis is only checked, and never run, so ShareFiles has nothing to do.
 	g := node.Genesis{
 		Name:       plan.Name,
 		NodePolicy: plan.NodePolicy,
@@ -190,7 +193,7 @@ func (f *initFlags) makePlan(ctx context.Context, s *cli.Streams, dir string) (*
 // buildNodePolicy sets the plan's node policy from --constraint and from the machines. If the machines are simulated, it
 // also records the file of their simulated world.
 func (f *initFlags) buildNodePolicy(ctx context.Context, s *cli.Streams, plan *bootstrapPlan) (err error) {
-	if len(f.here)+len(f.constraints) == 0 && !f.fromNodes {
+	if len(f.here) == 0 && len(f.constraints) == 0 && !f.fromNodes {
 		return cli.Usagef("--here is missing; run 'claviger here >here.txt' on a machine with the nodes' image, or give --from-nodes or --constraint")
 	}
 	plan.NodePolicy, err = nodeConstraints("--constraint", f.constraints)
@@ -217,7 +220,7 @@ func (f *initFlags) buildNodePolicy(ctx context.Context, s *cli.Streams, plan *b
 	if err != nil {
 		return err
 	}
-	if _, err := (&connect.Flags{Streams: s, Sim: plan.World}).World(); err != nil {
+	if _, err := (&connect.Flags{Streams: s, Sim: plan.World}).World(); err != nil { // only checks that the world can be opened
 		return err
 	}
 	plan.World, err = filepath.Abs(plan.World)
@@ -248,6 +251,7 @@ func (f *initFlags) addMachineConstraints(ctx context.Context, s *cli.Streams, p
 		}
 		nameOfProcess[m.process] = name
 
+		// Even without --sim, the cluster is simulated if its first machine is.
 		if i == 0 && m.Simulated {
 			simulated = true
 			plan.kind = m.Kind
@@ -261,7 +265,7 @@ func (f *initFlags) addMachineConstraints(ctx context.Context, s *cli.Streams, p
 		if err != nil {
 			return false, err
 		}
-		line := lines[0]
+		line := lines[0] // one text yields one line
 		plan.NodePolicy = append(plan.NodePolicy, line)
 		plan.reporters[line] = append(plan.reporters[line], name)
 	}
@@ -292,68 +296,68 @@ func (f *initFlags) readOperators(s *cli.Streams, plan *bootstrapPlan) (api.Oper
 	return o, nil
 }
 
-func (c *bootstrapPlan) write(w io.Writer) {
+func (plan *bootstrapPlan) write(w io.Writer) {
 	table := cli.Rows{W: w}
-	if c.World != "" {
+	if plan.World != "" {
 		table.Add("root of trust", "SIMULATED: such a cluster protects nothing")
 	}
-	table.Add("cluster", "%q", c.Name)
-	for i, text := range c.NodePolicy {
+	table.Add("cluster", "%q", plan.Name)
+	for i, text := range plan.NodePolicy {
 		table.Add(fmt.Sprintf("node policy %d", i+1), "%s", text)
 		table.List("", clusterstatus.WeaknessWarnings(text))
-		if names := c.reporters[text]; len(c.Warnings) > 0 && names != nil {
+		if names := plan.reporters[text]; len(plan.Warnings) > 0 && names != nil {
 			table.Add("", "  reported by %s", strings.Join(names, ", "))
 		}
 	}
-	table.List("", c.Warnings)
-	if c.image.IsZero() {
+	table.List("", plan.Warnings)
+	if plan.image.IsZero() {
 		table.Add("", "NOT PINNED: nothing has checked the firmware (MRTD), which can forge all other measurements. Use --expected and --firmware.")
 	}
-	if c.overNetwork && c.image.IsZero() {
+	if plan.overNetwork && plan.image.IsZero() {
 		table.Add("", "This policy contains whatever the machines reported. Compare EACH line with 'claviger measure' before you sign.")
 	}
-	table.Add("operators", "%d of %d must sign", c.Threshold, len(c.Operators))
-	table.List("", c.Operators)
-	writeAdmission(table, c.OpenSlots, c.Moves)
-	clusterstatus.WriteAWS(table, c.AWS)
-	for _, n := range c.Nodes {
-		table.Add("node "+n.Slot, "%s, in %s", n.Peer, filepath.Join(c.Dir, n.Slot))
+	table.Add("operators", "%d of %d must sign", plan.Threshold, len(plan.Operators))
+	table.List("", plan.Operators)
+	writeAdmission(table, plan.OpenSlots, plan.Moves)
+	clusterstatus.WriteAWS(table, plan.AWS)
+	for _, n := range plan.Nodes {
+		table.Add("node "+n.Slot, "%s, in %s", n.Peer, filepath.Join(plan.Dir, n.Slot))
 	}
-	if len(c.Nodes) < 3 {
+	if len(plan.Nodes) < 3 {
 		table.Add("", "WEAK: with fewer than three nodes, the loss of one stops the cluster")
 	}
-	c.writeNextSteps(w)
+	plan.writeNextSteps(w)
 }
 
 // writeNextSteps prints the commands that bootstrap the cluster.
-func (c *bootstrapPlan) writeNextSteps(w io.Writer) {
+func (plan *bootstrapPlan) writeNextSteps(w io.Writer) {
 	daemon := "clavigerd"
 	simFlag := ""
-	if c.World != "" {
+	if plan.World != "" {
 		daemon = "clavigerd-sim"
-		simFlag = " --sim " + remedy.Path(c.World)
+		simFlag = " --sim " + remedy.Path(plan.World)
 	}
 	command := "apply"
-	if c.image.IsZero() {
+	if plan.image.IsZero() {
 		command = "setup" // 'cluster apply' refuses to bootstrap without a pinned image
 	}
 	fmt.Fprintf(w, "\nGive each operator a copy of %s. For nodes that run with --setup, continue with:\n\n  claviger cluster %s %s%s\n",
-		remedy.Path(filepath.Join(c.Dir, setupKeyFile)), command, remedy.Path(c.Dir), simFlag)
-	if c.overNetwork {
+		remedy.Path(filepath.Join(plan.Dir, setupKeyFile)), command, remedy.Path(plan.Dir), simFlag)
+	if plan.overNetwork {
 		return
 	}
 
 	pathOf := func(n newNode, name ...string) string {
-		return remedy.Path(filepath.Join(c.Dir, n.Slot, filepath.Join(name...)))
+		return remedy.Path(filepath.Join(plan.Dir, n.Slot, filepath.Join(name...)))
 	}
-	first := c.Nodes[0]
+	first := plan.Nodes[0]
 	fmt.Fprintf(w, "\nOr copy each folder to its machine. Start the first node, and let the operators read and sign its statement:\n\n")
 	fmt.Fprintf(w, "  %s --genesis %s\n", daemon, pathOf(first, nodeFile))
 	fmt.Fprintf(w, "  claviger cluster approve --statement %s%s\n", pathOf(first, "data", "genesis", node.StatementFile), simFlag)
-	if len(c.Nodes) > 1 {
+	if len(plan.Nodes) > 1 {
 		fmt.Fprintf(w, "\nThen copy %s into the other folders, and start their nodes:\n\n", pathOf(first, "cluster.json"))
 	}
-	for _, n := range c.Nodes[1:] {
+	for _, n := range plan.Nodes[1:] {
 		fmt.Fprintf(w, "  %s %s\n", daemon, pathOf(n, nodeFile))
 	}
 }

@@ -36,8 +36,8 @@ var (
 	errNoAnswer = errors.New("nothing answers on this port")
 )
 
-// machineClient is an HTTP client for the setup endpoint or the management API of one machine. Its responses are
-// unauthenticated until attestMachine has pinned the server, unless they carry their own signatures.
+// machineClient is an HTTP client for the setup endpoint or the management API of one machine. Until attestMachine has
+// pinned the server, a response is authentic only if it carries its own signatures.
 type machineClient struct {
 	address string
 	client  *http.Client
@@ -86,7 +86,7 @@ func newMachineClient(address string, setupKey ...tls.Certificate) *machineClien
 // dial resolves the host name before it connects, so that a slow resolver does not use up dialTimeout.
 func (c *machineClient) dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
 	host, port, _ := net.SplitHostPort(address)
-	ips, err := net.DefaultResolver.LookupHost(ctx, host)
+	ips, err := net.DefaultResolver.LookupHost(ctx, host) // if this fails, ips is empty, and err is returned below
 	dialer := &net.Dialer{Timeout: c.dialTimeout}
 	for _, ip := range ips {
 		conn, err = dialer.DialContext(ctx, network, net.JoinHostPort(ip, port))
@@ -99,8 +99,8 @@ func (c *machineClient) dial(ctx context.Context, network, address string) (conn
 
 // newSetupClient returns a client for a node's setup endpoint. The address has the format of 'cluster init --node'.
 func newSetupClient(address string) (*machineClient, error) {
-	host, port, err := parseNodeAddress(address)
-	return newMachineClient(hostPort(host, port+apiAbove)), err
+	host, peerPort, err := parseNodeAddress(address)
+	return newMachineClient(hostPort(host, peerPort+apiAbove)), err // the setup endpoint uses the API port
 }
 
 // roundTrip sends a request, and calls the read function with a successful response. The timeout grows with size, which is
@@ -205,7 +205,8 @@ func (c *machineClient) awaitStatus(
 			reason = c.statusError(&s)
 		case errors.Is(err, errServing) && !expectRestart:
 			return nil, err
-		case reason == nil || ctx.Err() == nil: // a request that the timeout has cut short says less than the one before
+		// Keep the latest error, unless the timeout has cut this request short: then an earlier reason says more.
+		case reason == nil || ctx.Err() == nil:
 			reason = err
 		}
 

@@ -66,7 +66,7 @@ ADDRESS as for 'claviger cluster init --node'.`,
 				return err
 			}
 			view, err := f.attestMachine(cmd.Context(), s, c, kernelHashes, nil)
-			if view == nil {
+			if view == nil { // there is nothing to print; refused evidence comes with a view
 				return err
 			}
 			return errors.Join(s.Print(view, view.write), err)

@@ -142,7 +142,7 @@ func (o *operatorKeys) write(w io.Writer) {
 func classicalSharesWarning(recipients []string, threshold uint64) (lines []string) {
 	var classical uint64
 	for _, r := range recipients {
-		if !strings.HasPrefix(r, "age1pq1") && !strings.HasPrefix(r, "age1tagpq1") {
+		if !strings.HasPrefix(r, "age1pq1") && !strings.HasPrefix(r, "age1tagpq1") { // the two kinds of post-quantum recipients
 			classical++
 		}
 	}
@@ -205,6 +205,7 @@ const maxWrappedRow = 8 << 10
 func unwrapRecipient(text string) string {
 	return wrappedRecipient.ReplaceAllStringFunc(text, func(row string) string {
 		recipient := ""
+		// The first field is the word "recipient". Append the others until they form a valid recipient.
 		for _, part := range strings.Fields(row[:min(len(row), maxWrappedRow)])[1:] {
 			recipient += part
 			if kds.CheckRecipient(recipient) == nil {

@@ -49,7 +49,8 @@ Apps built with Claviger 0.1.0 know only the original operators, and connect onl
   claviger cluster operators --cluster cluster.json --remove 9f31… --add 5b1d… --recipient alice.txt --recipient dave.txt --key alice.key --out change.json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if len(f.add)+len(f.remove)+len(f.recipients) == 0 && f.threshold == 0 {
+			hasChange := len(f.add) > 0 || len(f.remove) > 0 || len(f.recipients) > 0 || f.threshold != 0
+			if !hasChange {
 				return f.showOperators(cmd, s)
 			}
 			// Convert each --recipient that names a file to the form KEY=age1….
@@ -98,16 +99,16 @@ func (f *operatorsFlags) showOperators(cmd *cobra.Command, s *cli.Streams) error
 	}
 	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		v.Now = v.FromLeader(ctx)
-		now, err := v.Now.Mandate(v.Manifest) // the operators and the node policy in force
+		mandate, err := v.Now.Mandate(v.Manifest) // the operators and the node policy in force
 		if err != nil {
 			return err
 		}
 		view := &operatorsView{
 			ClusterID: v.Now.ClusterID.String(),
-			Threshold: now.Operators.Threshold,
-			First:     now.Operators.Equal(&v.Manifest.Operators),
+			Threshold: mandate.Operators.Threshold,
+			First:     mandate.Operators.Equal(&v.Manifest.Operators),
 		}
-		for _, k := range now.Operators.Keys {
+		for _, k := range mandate.Operators.Keys {
 			view.Operators = append(view.Operators, hex.EncodeToString(k))
 		}
 		return s.Print(view, func(w io.Writer) {
@@ -125,11 +126,11 @@ func (f *operatorsFlags) showOperators(cmd *cobra.Command, s *cli.Streams) error
 
 // buildChange applies the flags to the current operators, and returns the statement body with its description.
 func (f *operatorsFlags) buildChange(c api.Cluster, m *api.Manifest) (api.AdminBody, []string, error) {
-	now, err := c.Mandate(m) // the operators and the node policy in force
+	mandate, err := c.Mandate(m) // the operators and the node policy in force
 	if err != nil {
 		return nil, nil, err
 	}
-	next := api.Operators{Threshold: now.Operators.Threshold, Keys: slices.Clone(now.Operators.Keys)}
+	next := api.Operators{Threshold: mandate.Operators.Threshold, Keys: slices.Clone(mandate.Operators.Keys)}
 	if f.threshold > 0 {
 		next.Threshold = f.threshold
 	}
@@ -160,7 +161,7 @@ func (f *operatorsFlags) buildChange(c api.Cluster, m *api.Manifest) (api.AdminB
 	if err := api.CheckSigningKeys(next.Keys...); err != nil {
 		return nil, nil, &cli.UsageError{Err: err}
 	}
-	return change, f.describeChange(c, now.Operators, change), nil
+	return change, f.describeChange(c, mandate.Operators, change), nil
 }
 
 // describeChange lists the operators who stay, join and leave, followed by the side effects of the change.
@@ -243,7 +244,7 @@ func findOperator(flag string, keys [][]byte, digits string) (int, error) {
 		return len(digits) >= minKeyDigits && strings.HasPrefix(hex.EncodeToString(k), digits)
 	}
 	i := slices.IndexFunc(keys, matches)
-	if i < 0 || slices.ContainsFunc(keys[i+1:], matches) {
+	if i < 0 || slices.ContainsFunc(keys[i+1:], matches) { // no key matches, or a second one does
 		return 0, cli.Usagef("%s %.70q names no operator, or several; 'claviger cluster operators' lists them", flag, digits)
 	}
 	return i, nil

@@ -46,7 +46,7 @@ If the policy lists several firmware versions, --add the new build once for each
   claviger cluster policy --cluster cluster.json --remove "C:40aa… SEC:SECURE" --key alice.key --key bob.key`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if len(f.add)+len(f.remove)+len(f.thenRemove) == 0 {
+			if len(f.add) == 0 && len(f.remove) == 0 && len(f.thenRemove) == 0 {
 				return f.showPolicy(cmd, s)
 			}
 			return f.run(cmd, s, f.buildChange)
@@ -63,11 +63,11 @@ If the policy lists several firmware versions, --add the new build once for each
 // buildChange applies the flags to the current node policy, and returns the statement body with its description. The
 // statement names the version of the policy that it replaces.
 func (f *policyFlags) buildChange(c api.Cluster, m *api.Manifest) (api.AdminBody, []string, error) {
-	now, err := c.Policy(m)
+	current, err := c.Policy(m)
 	if err != nil {
 		return nil, nil, err
 	}
-	list, err := f.addConstraints(slices.Clone(now.Constraints))
+	list, err := f.addConstraints(slices.Clone(current.Constraints))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -80,27 +80,27 @@ func (f *policyFlags) buildChange(c api.Cluster, m *api.Manifest) (api.AdminBody
 	}
 	slices.Sort(list)
 
-	says := []string{fmt.Sprintf("the node policy becomes version %d:", now.Version+1)}
+	says := []string{fmt.Sprintf("the node policy becomes version %d:", current.Version+1)}
 	for _, text := range list {
 		mark := "keeps"
-		if !slices.Contains(now.Constraints, text) {
+		if !slices.Contains(current.Constraints, text) {
 			mark = "adds"
 		}
 		says = append(says, fmt.Sprintf("%-7s %q", mark, text))
 		says = append(says, clusterstatus.WeaknessWarnings(text)...)
 	}
-	for _, text := range now.Constraints {
+	for _, text := range current.Constraints {
 		if !slices.Contains(list, text) {
 			says = append(says, fmt.Sprintf("%-7s %q", "removes", text))
 		}
 	}
 
-	change := &api.NodePolicyChange{Parent: now.Version, Constraints: list}
+	change := &api.NodePolicyChange{Parent: current.Version, Constraints: list}
 	later, err := f.buildFollowingPolicy(c, change)
 	if err != nil {
 		return nil, nil, err
 	}
-	warnings, err := f.checkFirmware(now.Constraints, list)
+	warnings, err := f.checkFirmware(current.Constraints, list)
 	return change, slices.Concat(says, later, warnings), err
 }
 
@@ -126,8 +126,8 @@ func (f *policyFlags) addConstraints(list []string) ([]string, error) {
 }
 
 // buildFollowingPolicy sets f.then to the second policy, which results from --then-remove, if that flag is given. The cluster
-// applies the second policy after the first one, once all members satisfy it. The result describes the second policy, and
-// says whether an earlier pending removal is cancelled.
+// applies the second policy after first, once all members satisfy it. The returned lines describe the second policy, and
+// say whether an earlier pending removal is cancelled.
 func (f *policyFlags) buildFollowingPolicy(c api.Cluster, first *api.NodePolicyChange) (says []string, err error) {
 	if len(c.NextNodePolicy) > 0 {
 		says = append(says, "the pending removal is cancelled")
@@ -143,8 +143,10 @@ func (f *policyFlags) buildFollowingPolicy(c api.Cluster, first *api.NodePolicyC
 	if err != nil {
 		return nil, err
 	}
-	f.then = &api.NodePolicyChange{Parent: first.Parent + 1, Constraints: list}
-	says = append(says, fmt.Sprintf("version %d follows automatically when all members satisfy it:", first.Parent+2))
+	firstVersion := first.Parent + 1
+	secondVersion := firstVersion + 1
+	f.then = &api.NodePolicyChange{Parent: firstVersion, Constraints: list}
+	says = append(says, fmt.Sprintf("version %d follows automatically when all members satisfy it:", secondVersion))
 	for _, text := range first.Constraints {
 		if !slices.Contains(list, text) {
 			says = append(says, fmt.Sprintf("%-7s %q", "removes", text))
@@ -207,7 +209,7 @@ func (v policyView) write(w io.Writer) {
 	table := cli.Rows{W: w}
 	table.Add("cluster", "%s", v.ClusterID)
 	by := "the manifest"
-	if v.Version > 1 {
+	if v.Version > 1 { // version 1 is the policy of the manifest
 		by = fmt.Sprintf("a verified statement of epoch %d", v.Epoch)
 	}
 	table.Add("node policy", "version %d, by %s", v.Version, by)
@@ -221,7 +223,7 @@ func (v policyView) write(w io.Writer) {
 // MarshalJSON repeats some values under the field names that other commands use for them. The original names remain,
 // because they have been released.
 func (v policyView) MarshalJSON() ([]byte, error) {
-	type released policyView
+	type released policyView // has the fields of policyView, but not this method, which would recurse
 	return json.Marshal(struct {
 		released
 		NodePolicy []string `json:"node_policy"`

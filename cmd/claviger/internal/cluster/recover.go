@@ -88,7 +88,7 @@ func (f *recoverFlags) admittedConstraints() ([]string, error) {
 	return lines, nil
 }
 
-// nodePolicy returns the constraints of --constraint. Nil means that the policy of the manifest applies.
+// nodePolicy returns the constraints of --constraint in canonical form, or nil if the flag was not given.
 func (f *recoverFlags) nodePolicy() ([]string, error) {
 	return nodeConstraints("--constraint", f.constraints)
 }
@@ -131,7 +131,8 @@ func matchesClusterID(clusterID string, id api.ID) (bool, error) {
 	}
 	want, err := api.ParseID(clusterID)
 	if err != nil {
-		return false, cli.Usagef("--cluster-id %s: write all %d digits of the id that you have read, in lower case", clusterID, 2*len(id))
+		hexDigits := 2 * len(id)
+		return false, cli.Usagef("--cluster-id %s: write all %d digits of the id that you have read, in lower case", clusterID, hexDigits)
 	}
 	return want == id, nil
 }
@@ -243,7 +244,7 @@ func (f *recoverFlags) newJudge(s *cli.Streams, manifest []byte) (j node.Judge, 
 		}
 		j.Constraints = f.namedPolicy.Constraints
 	case len(f.constraints) > 0:
-		f.namedPolicy = api.NodePolicy{Constraints: j.Constraints}
+		f.namedPolicy = api.NodePolicy{Constraints: j.Constraints} // newJudgeWithTrust has parsed them
 	default:
 		f.namedPolicy = m.FirstNodePolicy()
 	}
@@ -290,9 +291,13 @@ func withRemedy(err error) error {
 
 // signaturesNeeded returns how many operators must sign a recovery: the threshold, but at least a majority. Without a
 // majority, two separate groups of operators could each open the same epoch.
-func signaturesNeeded(o *api.Operators) int { return max(int(o.Threshold), len(o.Keys)/2+1) }
+func signaturesNeeded(o *api.Operators) int {
+	majority := len(o.Keys)/2 + 1
+	return max(int(o.Threshold), majority)
+}
 
-// operatorsOf returns the operators who must sign a recovery from an archive.
+// operatorsOf returns the operators who must sign a recovery from an archive. They are those of the manifest if a is nil or
+// names no operators.
 func (v *verifiedReport) operatorsOf(a *node.ArchiveReport) *api.Operators {
 	if a == nil || a.Operators == nil {
 		return &v.manifest.Operators
@@ -341,11 +346,11 @@ func (v *recoveryView) write(w io.Writer) {
 func (v *recoveryView) describeRoots() []string {
 	a := v.Archive(v.Newest)
 	switch {
-	case !v.Roots:
+	case !v.Roots: // the enclave holds no root secrets
 		return []string{"held by the surviving servers, which transfer them when the statement stops them"}
 	case a == nil:
 		return []string{"recovered"}
-	case a.Generation == 0:
+	case a.Generation == 0: // it holds no generation of this history
 		return []string{"recovered, but NOT those of the newest history: provide the wrapped roots of its epoch"}
 	}
 	text := []string{fmt.Sprintf("recovered up to generation %d; the new epoch uses generation %d", a.Generation, a.Generation+1)}
@@ -377,7 +382,8 @@ func (v *recoveryView) writeArchives(w io.Writer) {
 // isClosedArchive reports whether the enclave cannot decrypt an archive yet, because only the surviving servers have the
 // root secrets.
 func isClosedArchive(report *node.RecoveryReport, a node.ArchiveReport) bool {
-	return !report.Roots && a.Kind == node.KindArchive && a.Epoch == 0
+	isUndecrypted := a.Epoch == 0 // the epoch is known only from decrypted records
+	return !report.Roots && a.Kind == node.KindArchive && isUndecrypted
 }
 
 // epochText returns the epoch of an archive, or "?" if none of its records could be decrypted.
@@ -426,7 +432,7 @@ func archiveNotes(a node.ArchiveReport) (text string) {
 // writeProofs lists the key release receipts and the final checkpoints, which servers sign when they stop permanently. Both
 // would expose a rollback of the archives.
 func (v *recoveryView) writeProofs(w io.Writer) {
-	if len(v.Receipts)+len(v.Finals) == 0 {
+	if len(v.Receipts) == 0 && len(v.Finals) == 0 {
 		fmt.Fprint(w, "No receipts or final checkpoints were provided. Without them, a rollback of all archives cannot be detected.\n\n")
 		return
 	}
@@ -459,13 +465,14 @@ func (v *recoveryView) writeServers(w io.Writer) {
 	slices.SortStableFunc(servers, func(a, b node.ReportedServer) int {
 		return cmp.Or(cmp.Compare(b.Epoch, a.Epoch), strings.Compare(a.Slot, b.Slot))
 	})
-	newest := uint64(0)
+	newestEpoch := uint64(0)
 	if a := v.Archive(v.Newest); a != nil {
-		newest = a.Epoch
+		newestEpoch = a.Epoch
 	}
-	headingEpoch := newest
+	// Each epoch before that of the newest archive gets a heading of its own.
+	headingEpoch := newestEpoch
 	for _, o := range servers {
-		if o.Epoch < newest && o.Epoch != headingEpoch {
+		if o.Epoch < newestEpoch && o.Epoch != headingEpoch {
 			headingEpoch = o.Epoch
 			fmt.Fprintf(w, "and these too, if you choose a --source of epoch %d or below:\n", headingEpoch)
 		}

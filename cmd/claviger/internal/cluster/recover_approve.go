@@ -129,6 +129,7 @@ func (f *recoverApproveFlags) run(s *cli.Streams) error {
 			minHashDigits)
 	}
 	for _, key := range f.keys {
+		// --out must not overwrite any of these. KEY.epochs is listed twice, because memoryFile resolves symbolic links.
 		protected := slices.Concat([]string{key, memoryFile(key), key + ".epochs"}, journal.Paths(key), f.journals)
 		if err := files.Keeps(f.out, protected); err != nil {
 			return err
@@ -184,14 +185,15 @@ func (f *recoverApproveFlags) prepareStatement(s *cli.Streams, verified *verifie
 	if err != nil {
 		return nil, nil, err
 	}
+	// The hash that operators review also covers the node policy change, if any. The terms are already bound into raw.
 	hash := sha256.Sum256(slices.Concat(raw, view.policyStatement))
 	view.SHA256 = hex.EncodeToString(hash[:])
 	return view, raw, nil
 }
 
-// checkJournals requires --accept-lost-entries if a signer's journal is ahead of the source. It only warns if the report
-// lists a closed archive, which the enclave cannot decrypt yet. That archive may still contain the missing entries, and the
-// flag would discard them.
+// checkJournals requires --accept-lost-entries if a signer's journal is ahead of the source. But if the report lists a
+// closed archive, which the enclave cannot decrypt yet, there is only a warning: the closed archive may still contain the
+// missing entries, and --accept-lost-entries would discard them.
 func (f *recoverApproveFlags) checkJournals(s *cli.Streams, verified *verifiedReport, st *api.RecoveryStatement) error {
 	for _, name := range f.journals {
 		if len(journal.ReadIntact(s, []string{name}, verified.id)) == 0 {
@@ -210,6 +212,7 @@ func (f *recoverApproveFlags) checkJournals(s *cli.Streams, verified *verifiedRe
 // minHashDigits is the length of the shortest hex prefix that can identify a statement or an enclave.
 const minHashDigits = 16
 
+// errNotReviewed ends in mid-sentence, because the hash of the statement is appended to it.
 var errNotReviewed = errors.New("the statement differs from the one that you reviewed, because the report was replaced or your flags differ. " +
 	"Review it again without --key. Nothing was signed; the statement would have been")
 
@@ -235,7 +238,7 @@ func (f *recoverApproveFlags) buildStatement(verified *verifiedReport) (*api.Rec
 	for _, a := range verified.report.Archives {
 		newestEpoch = max(newestEpoch, a.Epoch)
 	}
-	if st.Epoch == 0 {
+	if st.Epoch == 0 { // --epoch was not given
 		st.Epoch = newestEpoch + 1
 	}
 	if st.Epoch <= newestEpoch {
@@ -255,8 +258,9 @@ func (f *recoverApproveFlags) admitBuild(verified *verifiedReport, view *stateme
 	at := slices.IndexFunc(verified.report.Archives, func(a node.ArchiveReport) bool {
 		return a.Problem == "" && a.ServerID == view.Statement.Source.ServerID
 	})
-	a := &verified.report.Archives[at] // buildStatement has already found this archive
-	isAllowed := a.Admit == 0          // otherwise Admit is the sequence number for the policy change
+	a := &verified.report.Archives[at] // the source; buildStatement has already found it, so at is valid
+	// Admit is the sequence number that the policy change must have, or 0 if the recovering build needs no change.
+	isAllowed := a.Admit == 0
 	switch {
 	case isAllowed && len(f.admit) == 0:
 		return nil
@@ -296,16 +300,17 @@ func (f *recoverApproveFlags) addTerms(verified *verifiedReport, view *statement
 	return nil
 }
 
-// checkAccepted requires a flag for each loss that the report shows. Lost entries may be accepted without such evidence, because only
-// the operators know whether the archives are backup copies.
+// checkAccepted requires a flag for each loss that the report shows. It refuses --accept-lost-servers if no server is lost.
+// But it never refuses --accept-lost-entries, because only the operators know whether the archives are backup copies.
 func (f *recoverApproveFlags) checkAccepted(old []api.OldServer, source *node.ArchiveReport) error {
-	lost := slices.IndexFunc(old, func(o api.OldServer) bool { return o.Fate == api.FateLost })
+	firstLost := slices.IndexFunc(old, func(o api.OldServer) bool { return o.Fate == api.FateLost })
+	hasLostServer := firstLost >= 0
 	switch {
-	case lost >= 0 && !f.acceptLostServers:
+	case hasLostServer && !f.acceptLostServers:
 		return cli.Usagef(
 			"server %.16s of slot %s is lost and may still serve clients that have not seen the new epoch; accept this with --accept-lost-servers",
-			old[lost].ServerID, old[lost].Slot)
-	case lost < 0 && f.acceptLostServers:
+			old[firstLost].ServerID, old[firstLost].Slot)
+	case !hasLostServer && f.acceptLostServers:
 		return cli.Usagef("--accept-lost-servers: no server is listed as lost; to accept writes that the source lacks, use --accept-lost-entries")
 	case !f.acceptLostEntries && isFromSnapshot(folderOfDocument(f.report)):
 		return errSnapshotLosesWrites
@@ -373,7 +378,8 @@ func (f *recoverApproveFlags) parseFates(servers []node.ReportedServer) (declare
 	return declared, defaultFate, nil
 }
 
-// impliedFate returns the fate of a server that no flag names individually.
+// impliedFate returns the fate of a server that no flag names individually. The result is "" if neither the report nor
+// defaultFate settles it.
 func impliedFate(o node.ReportedServer, defaultFate string) string {
 	if o.Alive && defaultFate != api.FateLost {
 		return api.FateStopped // the enclave will stop it, and obtain proof of that
@@ -452,7 +458,7 @@ func (r *recoverySignatures) toApprovals() node.RecoveryApprovals {
 }
 
 // signAndWrite collects the statement's approvals from --with, adds those of --key, and writes them all to a file. The
-// statement is passed both encoded and in view. The signers and the file are recorded in view.
+// argument raw is the encoding of view.Statement. The signers and the file are recorded in view.
 func (f *recoverApproveFlags) signAndWrite(s *cli.Streams, verified *verifiedReport, raw []byte, view *statementView) (err error) {
 	operators := verified.operatorsOf(verified.report.Archive(view.Statement.Source.ServerID))
 	signed := recoverySignatures{
@@ -498,46 +504,46 @@ func (f *recoverApproveFlags) signAndWrite(s *cli.Streams, verified *verifiedRep
 // records the statement in the key's journal and in KEY.epochs, the file that lists the epochs which the key has signed. The
 // record therefore exists before any signature does.
 func (f *recoverApproveFlags) readKeyAndRecordEpoch(
-	s *cli.Streams, verified *verifiedReport, name string, operators *api.Operators, raw []byte, st *api.RecoveryStatement,
+	s *cli.Streams, verified *verifiedReport, keyFile string, operators *api.Operators, raw []byte, st *api.RecoveryStatement,
 ) (ed25519.PrivateKey, error) {
-	if name == "-" {
+	if keyFile == "-" {
 		return nil, cli.Usagef("--key -: the key must be in a file, because the signed epochs are recorded next to it")
 	}
-	key, err := readKeyOfOperator(s, name, operators, "cluster")
+	key, err := readKeyOfOperator(s, keyFile, operators, "cluster")
 	if err != nil {
 		return nil, err
 	}
-	memory, r, err := f.checkMemory(s, verified, name, raw, st)
+	memory, entry, err := f.checkMemory(s, verified, keyFile, raw, st)
 	if err != nil {
 		return nil, err
 	}
-	if err := memory.recordSignature(name, r); err != nil {
+	if err := memory.recordSignature(keyFile, entry); err != nil {
 		return nil, err
 	}
-	journal.RecordOperator(s, map[string]ed25519.PrivateKey{name: key}, journal.Entry{Cluster: verified.id, Recovery: raw})
+	journal.RecordOperator(s, map[string]ed25519.PrivateKey{keyFile: key}, journal.Entry{Cluster: verified.id, Recovery: raw})
 	return key, nil
 }
 
-// checkMemory returns an error if the KEY.epochs file of a key forbids it to sign the statement. Otherwise it returns
-// the content of that file, and the entry to add to it.
+// checkMemory returns an error if the key's memory, which is its KEY.epochs file, forbids signing the statement. If
+// signing is allowed, it returns the memory and the entry to add to it. The argument raw is the encoding of st.
 func (f *recoverApproveFlags) checkMemory(
-	s *cli.Streams, verified *verifiedReport, key string, raw []byte, st *api.RecoveryStatement,
+	s *cli.Streams, verified *verifiedReport, keyFile string, raw []byte, st *api.RecoveryStatement,
 ) (*epochMemory, rememberedEpoch, error) {
-	r := rememberedEpoch{
+	entry := rememberedEpoch{
 		ClusterID:  verified.id,
 		Epoch:      st.Epoch,
 		Statement:  sha256.Sum256(raw),
 		NodePolicy: st.Source.NodePolicy,
 		Enclave:    st.Enclave,
 	}
-	memory, err := readMemory(s, key)
+	memory, err := readMemory(s, keyFile)
 	if err != nil {
-		return nil, r, err
+		return nil, entry, err
 	}
-	if err := memory.checkMaySign(r, st.Source.Epoch, f.ended); err != nil {
-		return nil, r, fmt.Errorf("%s: %w; nothing was signed", key, err)
+	if err := memory.checkMaySign(entry, st.Source.Epoch, f.ended); err != nil {
+		return nil, entry, fmt.Errorf("%s: %w; nothing was signed", keyFile, err)
 	}
-	return memory, r, nil
+	return memory, entry, nil
 }
 
 // checkMemories calls checkMemory for all keys, so that none of them signs unless all of them may.
@@ -564,7 +570,7 @@ func describeRecoveryDifference(raw []byte, ours *api.RecoveryStatement) string 
 		return fmt.Sprintf("theirs continues the archive of %.16s, yours that of %.16s", theirs.Source.ServerID, ours.Source.ServerID)
 	case theirs.Accept != ours.Accept:
 		return "they accept other losses"
-	case slices.Equal(theirs.Servers(), ours.Servers()):
+	case slices.Equal(theirs.Servers(), ours.Servers()): // the fates agree too, so the difference is taken to be in the terms
 		return "they name another join key or other machines"
 	}
 	return "they account for the old servers differently"

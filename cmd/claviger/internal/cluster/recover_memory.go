@@ -132,30 +132,30 @@ func readMemoryFile(s *cli.Streams, name string) (*epochMemory, error) {
 	return &m, nil
 }
 
-// checkMaySign returns an error if the key must not sign the recovery r, whose source archive is from sourceEpoch. The
-// last argument lists the enclaves that the operator has declared to be stopped, with --ended.
-func (m *epochMemory) checkMaySign(r rememberedEpoch, sourceEpoch uint64, ended []string) error {
+// checkMaySign returns an error if the key must not sign the recovery next, whose source archive is from sourceEpoch. The
+// list ended has the enclaves that the operator has declared to be stopped, with --ended.
+func (m *epochMemory) checkMaySign(next rememberedEpoch, sourceEpoch uint64, ended []string) error {
 	for _, old := range m.Clusters {
-		if old.ClusterID != r.ClusterID {
+		if old.ClusterID != next.ClusterID {
 			continue
 		}
 
 		// The epoch must be above the last one signed, unless the statement is exactly the same.
-		if r.Epoch < old.Epoch || (r.Epoch == old.Epoch && r.Statement != old.Statement) {
+		if next.Epoch < old.Epoch || (next.Epoch == old.Epoch && next.Statement != old.Statement) {
 			return fmt.Errorf(
 				"this key has already signed a different statement for epoch %d, and an epoch can be signed only once; if that epoch was never opened, use --epoch %d or higher",
 				old.Epoch, old.Epoch+1)
 		}
 
 		// The node policy must not be rolled back.
-		if r.NodePolicy < old.NodePolicy {
+		if next.NodePolicy < old.NodePolicy {
 			return fmt.Errorf("this key has seen version %d of the node policy, but that archive has version %d: it is an outdated copy",
-				old.NodePolicy, r.NodePolicy)
+				old.NodePolicy, next.NodePolicy)
 		}
 
 		// The enclave that the key approved last may have opened its epoch, and an archive from an earlier epoch would
 		// not show that. The operator must then confirm that this enclave has stopped.
-		approvedOtherEnclave := !old.Enclave.IsZero() && old.Enclave != r.Enclave
+		approvedOtherEnclave := !old.Enclave.IsZero() && old.Enclave != next.Enclave
 		if sourceEpoch < old.Epoch && approvedOtherEnclave && !namesEnclave(ended, old.Enclave) {
 			return fmt.Errorf("this key has signed epoch %d for another enclave, which may have opened it and still be serving, "+
 				"but your source is from epoch %d. Recover from that enclave's archive, or make sure that it has stopped and pass --ended %.16s",
@@ -192,8 +192,8 @@ func (m *epochMemory) recordSignature(key string, r rememberedEpoch) error {
 		return writeErr
 	}
 
-	// The key's path is a symbolic link. Write the file beside the link too if it exists, because an earlier release reads
-	// only that one. Do the same if the first write has failed, because the key may be on a read-only disk.
+	// The key's path is a symbolic link. The file beside the link is written too in two cases: if it exists, because an earlier
+	// release reads only that file, and if the first write has failed, because the key may be on a read-only disk.
 	_, statErr := os.Lstat(besideLink)
 	if writeErr == nil && errors.Is(statErr, fs.ErrNotExist) {
 		return nil

@@ -58,7 +58,9 @@ func (f *ownerFlags) readJournals(s *cli.Streams) ([]journal.Signer, error) {
 	}
 	for _, name := range f.shareKeys {
 		signed, err := readShareOwner(s, name)
-		foundOwn := len(signed) > 0 // then an unreadable journal is probably another person's
+		// The search covers whole directories. If it has found the owner's entries, an unreadable journal is probably
+		// another person's.
+		foundOwn := len(signed) > 0
 		if err := checkJournalError(s, err, foundOwn || f.ignoreJournal); err != nil {
 			return nil, err
 		}
@@ -169,7 +171,7 @@ func checkAgainstJournal(signed journal.Signer, document attestedDocument, j nod
 	if err != nil {
 		return "", err
 	}
-	clusters := signed.Clusters()
+	clusters := signed.Clusters() // for each cluster, the location of an entry about it
 	if len(clusters) == 0 {
 		return "", nil
 	}
@@ -186,6 +188,7 @@ func checkAgainstJournal(signed journal.Signer, document attestedDocument, j nod
 	if last == nil {
 		return clusters[id], nil
 	}
+	// Verify again, without the builds that the operator has revoked.
 	j.Constraints = last.Restrict(namedPolicy)
 	_, err = document.Verify(j)
 	if errors.Is(err, node.ErrNodePolicy) {

@@ -99,7 +99,7 @@ func (f *returnFlags) run(s *cli.Streams) error {
 	if len(f.shares) > 0 && view.Confirmed == "" && !f.ignoreJournal {
 		s.Notice(unconfirmedWarning)
 	}
-	if len(f.shares)+len(f.with) > 0 {
+	if len(f.shares) > 0 || len(f.with) > 0 {
 		if err := f.writeSealedShares(s, r, view); err != nil {
 			return err
 		}
@@ -107,7 +107,8 @@ func (f *returnFlags) run(s *cli.Streams) error {
 	return s.Print(view, view.write)
 }
 
-// findShares searches dirs for the share that belongs to each share key. It does nothing if --share was given.
+// findShares searches dirs for the share that belongs to each share key, and adds its file to f.shares. It does nothing if
+// --share was given.
 func (f *returnFlags) findShares(s *cli.Streams, dirs ...string) error {
 	if len(f.shares) > 0 {
 		return nil
@@ -251,6 +252,7 @@ func (f *returnFlags) writeSealedShares(s *cli.Streams, r *node.RecoveryRequest,
 		unit:        "shares",
 		nextPerson:  "holder",
 	}
+	// With only the shares of --with, the threshold is unknown, and out.needed stays 0.
 	if view.neededIsExact {
 		out.needed = int(view.Needed)
 	}

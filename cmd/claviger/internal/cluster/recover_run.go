@@ -144,11 +144,12 @@ func (r *recoveryRun) run(ctx context.Context) error {
 		return err
 	}
 	switch {
-	case r.rehearse && s.Awaits == node.RecoveryApprovalsFile:
+	case r.rehearse && s.Awaits == node.RecoveryApprovalsFile: // the enclave has read the archives, and a rehearsal goes no further
 		return r.endRehearsal(ctx, file)
-	case r.rehearse && !s.Rehearsed.IsZero():
+	case r.rehearse && !s.Rehearsed.IsZero(): // the node has tested the shares of the cluster with this id
 		return r.endSharesRehearsal(ctx, file)
-	case !r.rehearse && s.State == manageapi.Holding && !s.Unfinished: // the node has the keys of a new epoch; Unfinished would mean a bootstrap
+	case !r.rehearse && s.State == manageapi.Holding && !s.Unfinished:
+		// The node holds the keys of a new epoch. With Unfinished set, they would be those of a bootstrap.
 		return r.finishRecovery(ctx, file)
 	case s.State == wanted:
 		return r.fetchDocument(ctx, s)
@@ -188,7 +189,7 @@ func (r *recoveryRun) awaitTarget(ctx context.Context) (*manageapi.Status, error
 }
 
 // endSharesRehearsal prints the result of a rehearsal that has tested only the shares. It attests the node and fetches
-// the status again, because anybody on the network path could have forged the first one.
+// the status again, because anybody on the network path could have forged the status that run has seen.
 func (r *recoveryRun) endSharesRehearsal(ctx context.Context, file *clusterfile.File) error {
 	if err := r.verifyNode(ctx, r.target); err != nil {
 		return err
@@ -241,6 +242,7 @@ func (r *recoveryRun) newSpareNode(address string) (*folderNode, error) {
 // startRecovery uploads all files that the enclave needs to the target, and starts the enclave in the given state, which is
 // Recovering or Rehearsing.
 func (r *recoveryRun) startRecovery(ctx context.Context, start manageapi.State) error {
+	// Stop whatever the target is running, so that it waits for the files.
 	if err := r.sendOrder(ctx, r.target, manageapi.Waiting, nil); err != nil {
 		return err
 	}
@@ -346,6 +348,7 @@ func (r *recoveryRun) saveSection() ([]byte, error) {
 	return section, clusterspec.Write(r.dir, clusterspec.RecoverySectionFile, section)
 }
 
+// removeDocuments deletes the enclave's request and report, and the operators' responses, from r.documents.
 func (r *recoveryRun) removeDocuments() error {
 	names, _ := fs.Glob(os.DirFS(string(r.documents)), returnedSharePattern)
 	names = append(names, node.RecoveryRequestFile, node.RecoverySharesFile, node.RecoveryReportFile, pendingApprovalsFile, node.RecoveryApprovalsFile)
@@ -389,14 +392,14 @@ func (r *recoveryRun) uploadResponse(ctx context.Context, awaited string) error 
 	return r.target.putFile(ctx, manageapi.RecoveryDir+awaited, bytes.NewReader(raw), int64(len(raw)))
 }
 
-// fetchDocument downloads the request or report that the operators must answer next, and prints the command to run.
-// It does not verify the document, because that command does.
+// fetchDocument downloads the request or report that the operators must answer next, and prints their next command.
+// It does not verify the document: 'recover return' or 'recover inspect' does that.
 func (r *recoveryRun) fetchDocument(ctx context.Context, s *manageapi.Status) error {
-	state := "approvals"
+	awaited := "approvals"
 	name := node.RecoveryReportFile
 	command := "inspect --report"
 	if s.Awaits == node.RecoverySharesFile {
-		state = "shares"
+		awaited = "shares"
 		name = node.RecoveryRequestFile
 		command = "return --request"
 	}
@@ -405,14 +408,15 @@ func (r *recoveryRun) fetchDocument(ctx context.Context, s *manageapi.Status) er
 		return err
 	}
 	if s.Problem != "" {
-		return fmt.Errorf("%w\nIt waits for other %s. Its present document is %s", r.target.statusError(s), state, local)
+		return fmt.Errorf("%w\nIt waits for other %s. Its present document is %s", r.target.statusError(s), awaited, local)
 	}
 
-	hint := r.nextCommandHint(name == node.RecoveryReportFile)
+	signsNext := name == node.RecoveryReportFile
+	hint := r.nextCommandHint(signsNext)
 	text := fmt.Sprintf(
 		"The enclave waits for %s. Begin with:\n\n  claviger cluster recover %s %s\n\nWhen the response is saved next to that file, repeat this command.",
-		state, command, remedy.Path(local)+hint)
-	return r.printProgress(progress{State: state, Files: []string{local}, text: text})
+		awaited, command, remedy.Path(local)+hint)
+	return r.printProgress(progress{State: awaited, Files: []string{local}, text: text})
 }
 
 // nextCommandHint returns the text to print after the operators' next command: a further flag, or advice on which flags
@@ -464,9 +468,10 @@ func (r *recoveryRun) releaseTarget(ctx context.Context, file *clusterfile.File)
 	if err != nil {
 		return nil, err
 	}
-	newest, _ := filesToKeep(list, nil, 1)
+	const maxArchives = 1 // only the newest archive, which is that of the new epoch
+	newest, _ := filesToKeep(list, nil, maxArchives)
 	keepErr := r.target.keepCollected(r.dir, newest)
-	unmarkErr := manageapi.Folder(r.dir).Remove(snapshot.Marker)
+	unmarkErr := manageapi.Folder(r.dir).Remove(snapshot.Marker) // from now on, isFromSnapshot is false for this folder
 	if err := errors.Join(keepErr, unmarkErr); err != nil {
 		return nil, err
 	}
@@ -480,7 +485,8 @@ func (r *recoveryRun) finishRecovery(ctx context.Context, file *clusterfile.File
 		return err
 	}
 	cluster := &connect.Flags{Streams: r.streams, Cluster: r.clusterFile(), Sim: r.sim, Timeout: r.timeout}
-	if err := clusterstatus.AwaitVoters(ctx, cluster, 1); err != nil {
+	const voters = 1 // the target alone; the other nodes join later
+	if err := clusterstatus.AwaitVoters(ctx, cluster, voters); err != nil {
 		return err
 	}
 	text := "RECOVERED: a new epoch is open. Nodes in setup mode join automatically.\n" +

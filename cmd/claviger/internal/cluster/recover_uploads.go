@@ -54,7 +54,7 @@ func (r *recoveryRun) copySources(disks map[*folderNode]diskCopy) []copySource {
 	list = append(list, r.snapshotSources...)
 
 	for _, name := range foldersWithData(r.dir) {
-		if _, err := r.nodeInSlot(name); err == nil {
+		if _, err := r.nodeInSlot(name); err == nil { // a current node, which is in the list already
 			continue
 		}
 		// The archives in the folder of a former node are not uploaded, but its wrapped roots are.
@@ -95,9 +95,10 @@ func (r *recoveryRun) uploadSource(ctx context.Context, source copySource, start
 	if source.isFallback {
 		list = slices.DeleteFunc(list, func(e manageapi.Entry) bool { return r.hasNodeCopyOf(archiveOf(e.Name)) })
 	}
-	archives := min(source.archives, node.MaxArchives-len(r.section.Archives))
+	remainingRoom := node.MaxArchives - len(r.section.Archives)
+	archives := min(source.archives, remainingRoom)
 	if start == manageapi.Rehearsing {
-		archives = 0
+		archives = 0 // this state tests only the shares
 	}
 	list, _ = filesToKeep(list, source.disk.listed, archives)
 
@@ -135,7 +136,7 @@ func (r *recoveryRun) addToSection(name string, isFromDisk bool) {
 	switch {
 	case strings.HasSuffix(name, ".wrapped"):
 		r.section.Wrapped = append(r.section.Wrapped, name)
-	case archive == "":
+	case archive == "": // the only other files outside an archive are final checkpoints
 		r.section.Finals = append(r.section.Finals, name)
 	case !slices.Contains(r.section.Archives, archive) && len(r.section.Archives) < node.MaxArchives:
 		r.section.Archives = append(r.section.Archives, archive)
@@ -162,6 +163,7 @@ func (r *recoveryRun) uploadSetAside(ctx context.Context, n *folderNode) error {
 			return err
 		}
 		server, _, _ := strings.Cut(path.Base(dir), setAsideMark)
+		// The hash gives each copy a directory of its own, because several copies may belong to one server.
 		to := fmt.Sprintf("%s/earlier-%.4x/%s", manageapi.CopiesDir, sha256.Sum256([]byte(n.config.Slot+dir)), server)
 		for _, entry := range entries {
 			name := path.Join(to, entry.Name())
@@ -176,8 +178,8 @@ func (r *recoveryRun) uploadSetAside(ctx context.Context, n *folderNode) error {
 			if err := r.uploadFile(ctx, n.folder, file, name); err != nil {
 				return err
 			}
-			const isFromDisk = false // the copy was made in an earlier run
-			r.addToSection(name, isFromDisk)
+			const notFromDisk = false // the copy was made in an earlier run
+			r.addToSection(name, notFromDisk)
 		}
 	}
 	return nil

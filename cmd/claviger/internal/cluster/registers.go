@@ -132,12 +132,13 @@ func (f *registersFlags) confirmOrAccept(cmd *cobra.Command, s *cli.Streams) err
 	if err != nil {
 		return err
 	}
-	return f.run(cmd, s, func(now api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
+	return f.run(cmd, s, func(status api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
 		says := append(RegistersText(f.name, f.ownerText(), body.Accept, body.Version), warning...)
-		if body.Accept.IsZero() {
+		if body.Accept.IsZero() { // the statement is for --confirm
 			says = append(says, "CONFIRM LAST: first sign lost handovers again, and open every store")
 		}
-		if f.everyConstraint && now.Level < state.LevelCreationEpoch {
+		// Below this level, the confirmation of all constraints also applies to the policies that are created after it.
+		if f.everyConstraint && status.Level < state.LevelCreationEpoch {
 			says = append(says, "policies that are created from then on have new registers")
 		}
 		return body, says, nil
@@ -151,12 +152,13 @@ func (f *registersFlags) buildConfirmation(cmd *cobra.Command) (*api.RegistersCo
 	if !f.accept.Given() {
 		return b, nil
 	}
-	now, err := countRegisters(cmd, &f.cluster, f.constraint, f.name)
-	b.Version = now.Version
+	register, err := countRegisters(cmd, &f.cluster, f.constraint, f.name)
+	b.Version = register.Version
 	return b, err
 }
 
-// warnOfUnopened returns the warning for a confirmation of all registers, and nil for any other statement.
+// warnOfUnopened returns the warning about stores that have not been opened, if the statement confirms all registers. For
+// a statement about one register, it returns nil.
 func (f *registersFlags) warnOfUnopened(cmd *cobra.Command) (warning []string, err error) {
 	if f.name != "" {
 		return nil, nil
@@ -232,7 +234,8 @@ func (f *registersFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams) error 
 	})
 }
 
-// pendingListHashes returns the hashes of the state lists that other operators have signed in the files of --with.
+// pendingListHashes returns the hashes that other operators have signed in the files of --with. Each is the hash of a list
+// of store states, which a statement for --accept-all carries in its Accept field.
 func (f *registersFlags) pendingListHashes(s *cli.Streams) (hashes []api.ID, err error) {
 	signed, err := f.readOthersRequests(s)
 	if err != nil {
@@ -275,7 +278,8 @@ func (f *registersFlags) checkFlags() error {
 	if _, governed := c.Governed(); governed && f.confirmsOrAccepts() {
 		return cli.Usagef("its registers are managed by the approvers of a policy: claviger policy registers POLICY, with --confirm or --accept")
 	}
-	if !f.confirmsOrAccepts() && len(f.keys)+len(f.with) > 0 {
+	hasSigners := len(f.keys) > 0 || len(f.with) > 0
+	if !f.confirmsOrAccepts() && hasSigners {
 		return cli.Usagef("there is nothing to sign without --confirm or --accept")
 	}
 	f.constraint = c.String()
@@ -298,12 +302,12 @@ func (f *registersFlags) ownerText() string {
 }
 
 // RegistersText describes a statement about the rollback registers of an owner, which is a constraint or a policy. An
-// empty name means all of the owner's registers. The meaning of the statement depends on the accept argument:
+// empty name means all of the owner's registers. If accept is zero, the statement confirms the registers. Any other value
+// of accept has a meaning that depends on name:
 //
-//   - If it is zero, the statement confirms the registers.
-//   - Without a name, it is the hash of a backup's list of states.
-//   - For a handover register, it is the policy to which a workload's data migrates.
-//   - For any other register, it is the state that replaces the given version.
+//   - If name is empty, accept is the hash of a backup's list of states.
+//   - For a handover register, accept is the policy to which a workload's data migrates.
+//   - For any other register, accept is the state that replaces the given version.
 func RegistersText(name, owner string, accept api.ID, version uint64) []string {
 	if accept.IsZero() {
 		return confirmationText(name, owner)
@@ -386,6 +390,7 @@ func (v *registersView) write(w io.Writer) {
 	table.Add("registers", "%d of %d", v.Registers, v.Limit)
 	table.Add("unconfirmed", "%d", v.Unconfirmed)
 	table.Add("removed", "%d", v.Removed)
+	// The last row describes the register of --name. Without a name, it describes registers that do not exist yet.
 	label := cmp.Or(v.Name, "new ones")
 	switch {
 	case v.Name != "" && v.Confirmed:

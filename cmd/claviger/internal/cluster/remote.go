@@ -101,9 +101,9 @@ func NewRemote(address string, key tls.Certificate) Remote {
 
 // newManagementClient returns a client for the management port of the node with this API address.
 func newManagementClient(apiAddress string, key tls.Certificate) Remote {
-	host, text, _ := net.SplitHostPort(apiAddress)
-	port, _ := strconv.Atoi(text)
-	peerPort := port - apiAbove
+	host, apiPortText, _ := net.SplitHostPort(apiAddress)
+	apiPort, _ := strconv.Atoi(apiPortText)
+	peerPort := apiPort - apiAbove
 	return NewRemote(hostPort(host, peerPort+manageapi.ManagementAbove), key)
 }
 
@@ -116,7 +116,7 @@ func (r Remote) Call(ctx context.Context, path string, message, answer any) erro
 // not accept the key.
 //
 // In TLS 1.3, a server rejects a client key only after the client has finished its handshake, and the alert can be lost
-// in a TCP reset. So Probe also returns ErrRejected if the connection breaks at that point twice in a row.
+// in a TCP reset. So Probe also returns ErrRejected if the connection breaks after the handshake twice in a row.
 func (r Remote) Probe(ctx context.Context) (status manageapi.Status, err error) {
 	brokeAfterHandshake := func(err error) bool {
 		return errors.Is(err, errNoAnswer) && r.c.sawCertificate.Load() && ctx.Err() == nil
@@ -182,6 +182,7 @@ func (r Remote) ReadLog(ctx context.Context, position *manageapi.Entry) (text []
 		position.Size += int64(len(more))
 		return err
 	}
+	// Later log files have greater names. Move on to each later file, and read what is new in the file of position.
 	for _, e := range list[max(0, len(list)-keptLogFiles):] {
 		if e.Name > position.Name && manageapi.LogName.MatchString(e.Name) {
 			*position = manageapi.Entry{Name: e.Name}

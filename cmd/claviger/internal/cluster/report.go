@@ -170,7 +170,8 @@ func (f *reportFlags) listNodes(r *siteReport) (*connect.Target, error) {
 	return target, nil
 }
 
-// readSetupKey returns the key of --management-key as a client certificate. The list is empty if the flag is not set.
+// readSetupKey returns the key of --management-key as a client certificate. The list has that one element, or none if the
+// flag is not set.
 func (f *reportFlags) readSetupKey(s *cli.Streams) ([]tls.Certificate, error) {
 	if f.setupKey == "" {
 		return nil, nil
@@ -205,6 +206,7 @@ func readMeasured(s *cli.Streams, file string) (map[string]string, error) {
 	return registers, nil
 }
 
+// reportLogLines is how many lines from the end of a node's log go into the report.
 const reportLogLines = 100
 
 // fetchLog reads the end of the node's log from its management API. If that is not possible, it uses the few lines in the
@@ -216,15 +218,16 @@ func (n *nodeReport) fetchLog(ctx context.Context, setupKey []tls.Certificate) {
 	if len(setupKey) == 0 {
 		return
 	}
-	text, _ := newManagementClient(n.Address, setupKey[0]).ReadLog(ctx, new(manageapi.Entry))
+	fromStart := new(manageapi.Entry)
+	text, _ := newManagementClient(n.Address, setupKey[0]).ReadLog(ctx, fromStart)
 	if len(text) > 0 {
 		lines := strings.Split(strings.TrimSpace(string(text)), "\n")
 		n.Log = lines[max(0, len(lines)-reportLogLines):]
 	}
 }
 
-// fetchEvidence gets and verifies a node's evidence through its setup endpoint, or through its API if the node is serving.
-// In the first case, it also records the status from the setup endpoint.
+// fetchEvidence gets and verifies a node's evidence through its setup endpoint, and records that endpoint's status too.
+// A serving node has closed the setup endpoint, so its evidence is fetched through its API instead.
 func (f *reportFlags) fetchEvidence(ctx context.Context, n *nodeReport, setupKey []tls.Certificate, target *connect.Target) error {
 	c := newMachineClient(n.Address, setupKey...)
 	defer c.client.CloseIdleConnections()
@@ -262,6 +265,7 @@ func (n *nodeReport) fetchEvidenceFromAPI(ctx context.Context, t *connect.Target
 		if err != nil {
 			return nil, err
 		}
+		// Decide returns only a verdict, so its Admit hook captures the verified evidence, which ratls needs as the result.
 		keepVerified := func(v *attest.Verified, _ time.Time) error {
 			verified = v
 			return nil
@@ -271,12 +275,12 @@ func (n *nodeReport) fetchEvidenceFromAPI(ctx context.Context, t *connect.Target
 		return verified, n.Evidence.Err
 	}
 
-	raw, err := (&net.Dialer{}).DialContext(ctx, "tcp", n.Address)
+	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", n.Address)
 	if err != nil {
 		return err
 	}
-	defer raw.Close()
-	_, err = ratls.Client(ctx, raw, &ratls.Config{
+	defer conn.Close()
+	_, err = ratls.Client(ctx, conn, &ratls.Config{
 		Protocols: []string{client.Protocol},
 		ClusterID: t.File.ClusterID,
 		Clock:     t.Now,
@@ -310,7 +314,7 @@ func (r *siteReport) addCluster(ctx context.Context, v *connect.View) error {
 func (r *siteReport) checkNode(n nodeReport) {
 	fail := func(format string, args ...any) { r.noteFailure(n.Address, fmt.Errorf(format, args...)) }
 	r.noteFailure(n.Address, n.err)
-	if n.Door != nil {
+	if n.Door != nil { // the setup endpoint answers only while the node is not serving
 		fail("it is not serving, and reports that it is %s", quoteUntrusted(string(n.Door.State)))
 	}
 	if v := n.Evidence; v != nil && (v.Status == attest.StatusRevoked || v.Status == attest.StatusNotSupported) {

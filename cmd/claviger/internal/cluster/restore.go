@@ -137,7 +137,7 @@ func (r *restorer) checkFlags(cmd *cobra.Command) error {
 
 // openFolder opens the cluster folder. If the operators have lost it, openFolder first recreates it from the snapshot.
 func (r *restorer) openFolder(s *cli.Streams, dir string) (err error) {
-	if filepath.Base(dir) == clusterspec.File {
+	if filepath.Base(dir) == clusterspec.File { // the operator has named cluster.yaml instead of its folder
 		dir = filepath.Dir(dir)
 	}
 	r.streams = s
@@ -277,7 +277,7 @@ func (r *restorer) answerEnclave(ctx context.Context, status *manageapi.Status, 
 	if err != nil {
 		return nil, err
 	}
-	if status.Awaits == awaited {
+	if status.Awaits == awaited { // the uploaded file has not satisfied the enclave
 		return nil, fmt.Errorf("%w\nCorrect the cause, and repeat this command", r.target.statusError(status))
 	}
 	return status, nil
@@ -314,7 +314,8 @@ func (r *restorer) askOperator(ctx context.Context, question, refusal string) er
 	return errors.New(refusal + `, because the answer was not "yes". Repeat this command to answer again. In a script, add --yes`)
 }
 
-// awaitOperators prints the command for the next operator, and returns errOtherOperators.
+// awaitOperators prints text and the command for the next operator, and returns errOtherOperators. The state says what the
+// enclave still needs: "shares" or "approvals".
 func (r *restorer) awaitOperators(state, text string) error {
 	words := []string{"claviger cluster restore", remedy.Path(r.dir)}
 	if r.snapshotName != "" {
@@ -332,7 +333,8 @@ func (r *restorer) awaitOperators(state, text string) error {
 	for _, line := range r.constraints {
 		words = append(words, "--constraint", remedy.Word(line))
 	}
-	// Repeat --accept-lost-entries, because r.record forgets it if the recovering node fails and the restore starts over.
+	// The next operator must repeat --accept-lost-entries, because r.record is reset if the recovering node fails and the
+	// restore starts over.
 	if r.record.OutdatedDisks {
 		words = append(words, "--accept-lost-entries")
 	}

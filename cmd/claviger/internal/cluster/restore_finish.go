@@ -89,7 +89,8 @@ func (r *restorer) recordEpoch(ctx context.Context, epoch uint64) error {
 	if err := r.readRecord(); err != nil {
 		return err
 	}
-	if err := clusterstatus.AwaitVoters(ctx, r.connectFlags(epoch), 1); err != nil {
+	const voters = 1 // the target alone; the other nodes join later
+	if err := clusterstatus.AwaitVoters(ctx, r.connectFlags(epoch), voters); err != nil {
 		return err
 	}
 	view, err := r.readCluster(ctx, epoch)
@@ -150,8 +151,8 @@ func (r *restorer) awaitRejoining(ctx context.Context) {
 		if err != nil {
 			continue
 		}
-		// Poll without the management key, because a node that sees this key waits for orders instead of joining. No
-		// status ends the wait, only the node starting to serve. If it does not, 'cluster apply' reports that later.
+		// Poll without the management key, because a node that sees this key waits for orders instead of joining. The wait ends
+		// only when the node serves, or at the timeout. A node that has not joined by then is reported later by 'cluster apply'.
 		never := func(*manageapi.Status) bool { return false }
 		_, _ = newMachineClient(n.address).awaitStatus(ctx, r.shortTimeout(), failIfServing, never)
 	}
@@ -176,7 +177,8 @@ func (r *restorer) writeNextSteps(w io.Writer, statement *api.RecoveryStatement)
 	}
 }
 
-// haveSharesChanged reports whether the folder has shares other than those of the bootstrap.
+// haveSharesChanged reports whether the folder has shares other than those of the bootstrap. Such shares are in a
+// directory shares-N.
 func haveSharesChanged(dir string) bool {
 	return slices.ContainsFunc(snapshot.ShareFiles(dir), func(name string) bool { return strings.HasPrefix(path.Base(path.Dir(name)), "shares-") })
 }

@@ -32,12 +32,13 @@ type restoreRecord struct {
 	JoinKey      string   `json:"join_key,omitempty"`      // the new public join key, in hex; git ignores the file with the secret key
 	Receipts     []string `json:"receipts,omitempty"`      // paths on the recovering node
 
-	// OutdatedDisks records that an operator has given --accept-lost-entries, even if that run signed nothing.
+	// OutdatedDisks records that an operator has given --accept-lost-entries, so that later signers derive a statement
+	// that accepts the loss too. It is set even if that operator's run signed nothing.
 	OutdatedDisks bool `json:"outdated_disks,omitempty"`
 }
 
-// chooseNodes probes each node once. It treats the nodes that still serve as survivors, and chooses the target, which is the
-// node that runs the recovery. It reports whether the new epoch is already open, in which case it chooses nothing.
+// chooseNodes probes each node once. It adds the nodes that still serve to r.survivors, and sets r.target, which is the
+// node that runs the recovery. If the new epoch is already open, it does neither, and returns true.
 func (r *restorer) chooseNodes(ctx context.Context) (epochIsOpen bool, err error) {
 	for _, slot := range slices.Concat(r.survivors, r.without) {
 		if _, err := r.nodeInSlot(slot); err != nil {
@@ -102,8 +103,8 @@ func (r *restorer) probeNodes(ctx context.Context) (waiting map[*folderNode]*man
 	return waiting, serving
 }
 
-// defaultTarget returns the slot of the first node that waits in setup mode. If none does, it returns one that may still be
-// booting.
+// defaultTarget returns the slot of the first node that waits in setup mode. If none does, it returns the first node that is
+// neither a survivor nor in --without, because that node may still be booting.
 func (r *restorer) defaultTarget(waiting map[*folderNode]*manageapi.Status) (string, error) {
 	candidates := slices.DeleteFunc(slices.Clone(r.nodes), func(n *folderNode) bool {
 		return slices.Contains(r.survivors, n.config.Slot) || slices.Contains(r.without, n.config.Slot)
@@ -112,12 +113,13 @@ func (r *restorer) defaultTarget(waiting map[*folderNode]*manageapi.Status) (str
 		return "", fmt.Errorf("no node waits in setup mode. Leave the running nodes alone, boot another machine with the node image, and add it to %s",
 			clusterspec.File)
 	}
-	first := slices.IndexFunc(candidates, func(n *folderNode) bool { return waiting[n] != nil })
-	return candidates[max(first, 0)].config.Slot, nil
+	firstWaiting := slices.IndexFunc(candidates, func(n *folderNode) bool { return waiting[n] != nil })
+	chosen := max(firstWaiting, 0) // firstWaiting is -1 if no node waits
+	return candidates[chosen].config.Slot, nil
 }
 
-// checkQuorumIsLost returns an error if the cluster still has a quorum, because then there is nothing to restore. If that
-// quorum belongs to the epoch that this restore has opened, it reports epochIsOpen instead.
+// checkQuorumIsLost returns an error if the cluster still has a quorum, because then there is nothing to restore. The
+// exception is a quorum in the epoch that this restore has opened: in that case epochIsOpen is true, and there is no error.
 func (r *restorer) checkQuorumIsLost(ctx context.Context) (epochIsOpen bool, err error) {
 	signed, err := r.signedStatement()
 	if err != nil {
@@ -130,10 +132,11 @@ func (r *restorer) checkQuorumIsLost(ctx context.Context) (epochIsOpen bool, err
 			return true, nil
 		}
 	}
-	view, err := r.readCluster(ctx, 0)
+	const anyEpoch = 0
+	view, err := r.readCluster(ctx, anyEpoch)
 	if err != nil || !hasQuorum(view) {
-		// It is safe to continue even if this is wrong, because a survivor that can reach a quorum refuses to take part in a
-		// recovery.
+		// The quorum seems to be lost. It is safe to continue even if it is not, because a survivor that can reach a quorum
+		// refuses to take part in a recovery. So only the end of ctx is an error.
 		return false, ctx.Err()
 	}
 	return false, fmt.Errorf(
@@ -185,7 +188,8 @@ func (r *restorer) startEnclave(ctx context.Context) (*manageapi.Status, error) 
 	return r.target.awaitStatus(ctx, r.timeout, failIfServing, needsOperators)
 }
 
-// resumeRestore reads the record of the running enclave, and checks that this run's arguments agree with it.
+// resumeRestore reads the record of the running enclave, and checks that this run's arguments agree with it. It adds
+// --accept-lost-entries to the record, if this run has that flag.
 func (r *restorer) resumeRestore(status *manageapi.Status) error {
 	if err := r.readRecord(); err != nil {
 		return err
@@ -316,6 +320,7 @@ func (r *restorer) makeJoinKey(ctx context.Context, disks map[*folderNode]diskCo
 	r.record.JoinKey = public
 	r.target.config.JoinKey = r.documentPath(manageapi.JoinKeyFile)
 	for _, n := range r.nodes {
+		// disks has an entry for each node that waits in setup mode. The target gets the key with its order to recover.
 		if _, isWaiting := disks[n]; !isWaiting || n == r.target {
 			continue
 		}
@@ -332,9 +337,10 @@ func (r *restorer) sendJoinKey(ctx context.Context, n *folderNode, secret string
 		return err
 	}
 	order := manageapi.Order{Start: manageapi.Waiting, JoinKey: []byte(secret), TakeOver: r.takeOver}
-	return n.callJSON(ctx, manageapi.OrderPath, order, new(bool))
+	return n.callJSON(ctx, manageapi.OrderPath, order, new(bool)) // the reply is not needed
 }
 
+// writeRecord completes r.record and saves it. The section is the text that is appended to the target's configuration.
 func (r *restorer) writeRecord(disks map[*folderNode]diskCopy, section []byte) error {
 	r.record.Config = sha256.Sum256(slices.Concat(r.target.rawConfig, section))
 	r.record.DiskArchives = r.diskArchives

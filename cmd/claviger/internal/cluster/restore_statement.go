@@ -70,7 +70,7 @@ func (r *restorer) signStatement(ctx context.Context) error {
 }
 
 // deriveStatement makes the choices for which 'recover approve' has flags. Each signer derives the statement from the
-// report. From an earlier signer's statement it adopts only the epoch, the source and the acceptance of a loss, and all
+// report. Only the epoch, the source and the acceptance of a loss are adopted from an earlier signer's statement, and all
 // three are shown before signing.
 func (r *restorer) deriveStatement(ctx context.Context) (*restoreStatement, error) {
 	st, err := r.verifyReport(ctx)
@@ -110,10 +110,11 @@ func (st *restoreStatement) folderIsLater() bool {
 	return hasPolicy && (st.folderEpoch > st.history.Epoch || st.folderPolicy.Version > st.history.NodePolicy)
 }
 
-// checkRevokedBuilds refuses a history from the middle of an upgrade. The node policy of such a history allows both the
-// recovering build and a build that was revoked later. The statement cannot replace that policy: a policy change needs a
-// sequence number, and the report has one only if the recovering build is not allowed. So the revoked build could join the
-// new epoch before the operators revoke it again.
+// checkRevokedBuilds refuses a history from the middle of an upgrade, whose node policy allows both the recovering build
+// and a build that was revoked later. The revoked build could join the new epoch before the operators revoke it again.
+//
+// The statement cannot prevent that by replacing the policy. A policy change needs a sequence number, and the report
+// provides one only if the history's policy does not allow the recovering build.
 func (r *restorer) checkRevokedBuilds(st *restoreStatement) error {
 	revoked, err := r.revokedBuilds(st)
 	if err != nil || len(revoked) == 0 {
@@ -142,9 +143,10 @@ func (r *restorer) revokedBuilds(st *restoreStatement) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	var removed []string
+	var removed []string // the constraints that the journals record as revoked
 	for _, signed := range signers {
 		last := signed.LastNodePolicy(r.file.ClusterID, r.manifest)
+		// Skip a journal that is behind the folder, whose newer policy may allow such a build again.
 		if last != nil && !st.folderPolicy.Newer(last.NodePolicy) {
 			removed = append(removed, last.Revoked...)
 		}
@@ -243,15 +245,18 @@ func (r *restorer) readPending(verified *verifiedReport) (*signedApprovals, erro
 }
 
 // reasonForLoss explains why entries may be missing from the source, or returns "" if none can be. An entry is
-// acknowledged once a quorum has it, so only the disks or the memory of a quorum can show that nothing is missing. When in
-// doubt it assumes a loss. That only costs a repair, while an unnoticed loss could allow a revoked build again.
+// acknowledged once a quorum has it, so only the disks or the memory of a quorum can show that nothing is missing.
+//
+// When in doubt, reasonForLoss assumes a loss. A wrongly assumed loss only costs a repair, while an unnoticed loss could
+// allow a revoked build again.
 func (r *restorer) reasonForLoss(st *restoreStatement) string {
 	source := st.history
 	entries := journal.ReadIntact(r.streams, append(journal.Paths(r.operatorKeys...), r.journals...), r.file.ClusterID)
-	ahead := slices.IndexFunc(entries, func(e journal.Entry) bool { return e.IsAheadOf(source.Source()) })
+	firstAhead := slices.IndexFunc(entries, func(e journal.Entry) bool { return e.IsAheadOf(source.Source()) })
 	current, slots := r.countCurrentNodes(st.verified.report, source.Epoch)
 	stoppedAsPlanned := source.Ended && source.Final && current > 0
 	folderIsAhead := st.folderEpoch > source.Epoch || (st.folderEpoch == source.Epoch && st.folderPolicy.Version > source.NodePolicy)
+	quorumWasRead := 2*current > slots
 	switch {
 	case current == 0:
 		return "no node's disk or memory is left of that epoch"
@@ -263,9 +268,9 @@ func (r *restorer) reasonForLoss(st *restoreStatement) string {
 		return "an operator has declared the nodes' disks outdated"
 	case folderIsAhead:
 		return "the cluster folder has seen a later state"
-	case ahead >= 0:
-		return entries[ahead].Origin + " has seen a later state"
-	case 2*current <= slots && !stoppedAsPlanned:
+	case firstAhead >= 0: // a journal has an entry that is ahead of the source
+		return entries[firstAhead].Origin + " has seen a later state"
+	case !quorumWasRead && !stoppedAsPlanned:
 		return fmt.Sprintf("only %d of %d nodes are left, and the others may have had later entries", current, slots)
 	}
 	return ""
@@ -292,7 +297,8 @@ func (r *restorer) countCurrentNodes(report *node.RecoveryReport, epoch uint64) 
 	return len(read), len(all)
 }
 
-// isAheadOfAllNodes reports whether a copy, such as the snapshot, has entries that no node's disk or memory has.
+// isAheadOfAllNodes reports whether source has entries that no node's disk or memory has. Such a source is a copy, for
+// example the snapshot.
 func (r *restorer) isAheadOfAllNodes(report *node.RecoveryReport, source *node.ArchiveReport) bool {
 	return !slices.ContainsFunc(report.Archives, func(a node.ArchiveReport) bool {
 		return a.Epoch == source.Epoch && a.Index >= source.Index && r.isFromNode(&a)
@@ -301,9 +307,12 @@ func (r *restorer) isAheadOfAllNodes(report *node.RecoveryReport, source *node.A
 
 // isFromNode reports whether a usable history comes from a node's disk or memory.
 func (r *restorer) isFromNode(a *node.ArchiveReport) bool {
-	return a.Problem == "" && (a.Kind != node.KindArchive || r.isFromDisk(a))
+	isFromMemory := a.Kind != node.KindArchive
+	return a.Problem == "" && (isFromMemory || r.isFromDisk(a))
 }
 
+// isFromDisk reports whether the archive's path ends with one of r.record.DiskArchives. The slashes make sure that only
+// whole path elements match.
 func (r *restorer) isFromDisk(a *node.ArchiveReport) bool {
 	return slices.ContainsFunc(r.record.DiskArchives, func(name string) bool { return strings.HasSuffix("/"+a.Path, "/"+name) })
 }
@@ -323,6 +332,8 @@ func (r *restorer) chooseEpoch(st *restoreStatement, pending *signedApprovals) e
 		remembered = append(remembered, rememberedEpoch{Epoch: pending.statement.Epoch, Statement: sha256.Sum256(pending.Statement)})
 	}
 
+	// The epoch must be above those of the folder and of the archives. But it may equal one that was already signed for,
+	// because the same statement may be signed again.
 	st.epoch = st.folderEpoch + 1
 	for _, a := range st.verified.report.Archives {
 		st.epoch = max(st.epoch, a.Epoch+1)

@@ -78,19 +78,19 @@ A node accepts only the setup.key that configured it. While it has no data, --ta
 func (t *clusterFolder) bootstrap(ctx context.Context, keys []string) (file *clusterfile.File, collected []string, err error) {
 	file, err = clusterfile.Read(t.clusterFile())
 	if !errors.Is(err, fs.ErrNotExist) {
-		return file, nil, err
+		return file, nil, err // the cluster file exists, or cannot be read
 	}
-	waits, err := t.beginBootstrap(ctx)
+	awaitsSignatures, err := t.beginBootstrap(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	if waits && len(keys) > 0 {
-		waits, err = t.confirmGenesis(ctx, keys)
+	if awaitsSignatures && len(keys) > 0 {
+		awaitsSignatures, err = t.confirmGenesis(ctx, keys)
 		if err != nil {
 			return nil, nil, err
 		}
 	}
-	if waits {
+	if awaitsSignatures {
 		return nil, nil, nil
 	}
 	return t.collectBootstrap(ctx)
@@ -139,11 +139,11 @@ func (t *clusterFolder) setUp(ctx context.Context, keys []string) error {
 	if err := clusterstatus.AwaitVoters(ctx, cluster, len(t.nodes)); err != nil {
 		return fmt.Errorf("%w\nCheck whether two addresses lead to the same node, or whether a node serves another cluster", err)
 	}
-	now, err := t.savePolicy(ctx)
+	status, err := t.savePolicy(ctx)
 	if err != nil {
 		return err
 	}
-	if err := forEachNode(t.nodes, func(n *folderNode) error { return t.checkMember(ctx, n, now) }); err != nil {
+	if err := forEachNode(t.nodes, func(n *folderNode) error { return t.checkMember(ctx, n, status) }); err != nil {
 		return err
 	}
 
@@ -152,11 +152,13 @@ func (t *clusterFolder) setUp(ctx context.Context, keys []string) error {
 	return t.printProgress(progress{State: "running", ClusterID: file.ClusterID, Files: collected, text: text})
 }
 
-// nodeAddress returns the node's address in the format of --node, which contains the peer port.
+// nodeAddress returns the node's address in the format of --node: the host with the peer port, or only the host if that
+// port is the default. In contrast, n.address has the API port.
 func (n *folderNode) nodeAddress() string {
-	host, text, _ := net.SplitHostPort(n.address) // Resolve has checked it
-	port, _ := strconv.Atoi(text)
-	return strings.TrimSuffix(hostPort(host, port-apiAbove), ":"+strconv.Itoa(defaultPeerPort))
+	host, apiPortText, _ := net.SplitHostPort(n.address) // Resolve has checked it
+	apiPort, _ := strconv.Atoi(apiPortText)
+	peerPort := apiPort - apiAbove
+	return strings.TrimSuffix(hostPort(host, peerPort), ":"+strconv.Itoa(defaultPeerPort))
 }
 
 // runsWithFolderConfig reports whether the node accepts our setup key, is in the given state, and was started with the
@@ -167,7 +169,7 @@ func (n *folderNode) runsWithFolderConfig(s *manageapi.Status, state manageapi.S
 
 // beginBootstrap orders the first node to bootstrap the cluster, unless it has already begun. It returns when the node
 // either waits for the operators' signatures, or has created the cluster.
-func (t *clusterFolder) beginBootstrap(ctx context.Context) (waits bool, err error) {
+func (t *clusterFolder) beginBootstrap(ctx context.Context) (awaitsSignatures bool, err error) {
 	n := t.firstNode
 	if n == nil {
 		return false, cli.Usagef("%s is missing, and %s has no genesis section for a new cluster", t.clusterFile(), t.dir)
@@ -183,7 +185,8 @@ func (t *clusterFolder) beginBootstrap(ctx context.Context) (waits bool, err err
 	}
 	// Yours means that the node accepts our setup key. In the state Holding, it has the keys of the new cluster.
 	hasCreatedCluster := s.Yours && s.State == manageapi.Holding
-	if !n.runsWithFolderConfig(s, manageapi.Founding) && !hasCreatedCluster { // Founding is the state of a running bootstrap
+	isBootstrapping := n.runsWithFolderConfig(s, manageapi.Founding)
+	if !isBootstrapping && !hasCreatedCluster {
 		if err := t.sendOrder(ctx, n, manageapi.Founding, nil); err != nil {
 			return false, err
 		}
@@ -217,7 +220,8 @@ func (t *clusterFolder) collectBootstrap(ctx context.Context) (*clusterfile.File
 			return nil, nil, err
 		}
 	}
-	list, err := t.collectFiles(ctx, n, 1)
+	const maxArchives = 1
+	list, err := t.collectFiles(ctx, n, maxArchives)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -240,6 +244,7 @@ func (n *folderNode) checkRecoverable(list []manageapi.Entry, operators *api.Ope
 	if !hasArchive(list) {
 		return fmt.Errorf("%s withholds its archive, so its cluster could not be recovered. Restart its machine, and repeat this command", n.address)
 	}
+	// The wrapped roots are those of generation 1. A share is named after its operator's position and the start of their key.
 	prefixes := []string{"data/roots-1-"}
 	for i, key := range operators.Keys {
 		prefixes = append(prefixes, fmt.Sprintf("data/shares/share-%d-%x.age", i+1, key[:4]))
@@ -253,8 +258,8 @@ func (n *folderNode) checkRecoverable(list []manageapi.Entry, operators *api.Ope
 }
 
 // approvedCluster builds the cluster file from the first node's genesis statement. Enough of the operators in the folder's
-// genesis section must have signed that statement. They may have signed for other clusters too, so the statement must also
-// match the rest of that section.
+// genesis section must have signed that statement. Those operators may have signed for other clusters too, so the statement
+// must also match the rest of the genesis section.
 func (t *clusterFolder) approvedCluster(ctx context.Context) (*clusterfile.File, *api.Operators, error) {
 	n := t.firstNode
 	readGenesisFile := func(name string, v any) error {
@@ -287,7 +292,7 @@ func (t *clusterFolder) approvedCluster(ctx context.Context) (*clusterfile.File,
 	ours := n.config.Genesis.Operators
 	isForeign := func(a api.Approval) bool { return !slices.Contains(ours.Keys, hex.EncodeToString(a.Key)) }
 	signers := slices.DeleteFunc(m.Operators.Collect(message, approvals), isForeign)
-	if uint64(len(signers)) < max(ours.Threshold, 1) {
+	if uint64(len(signers)) < max(ours.Threshold, 1) { // one signature is needed even if the section's threshold is 0
 		return nil, nil, fmt.Errorf("%s presents a cluster that only %d of the required %d operators have signed; nothing was collected",
 			n.address, len(signers), ours.Threshold)
 	}
@@ -331,7 +336,7 @@ func (t *clusterFolder) startJoining(ctx context.Context, n *folderNode, file *c
 	switch {
 	case s.State == manageapi.Holding && !s.Unfinished:
 		return nil // the node has completed a recovery, and serves without an order from this command
-	case s.State == manageapi.Holding:
+	case s.State == manageapi.Holding: // the node has completed a bootstrap
 		return n.allowServing(ctx, file)
 	case s.Unfinished: // a bootstrap was ordered, and its cluster has never served
 		return fmt.Errorf("the bootstrap was interrupted before the cluster started serving. Move %s away, and repeat this command to bootstrap a new one",
@@ -345,8 +350,9 @@ func (t *clusterFolder) startJoining(ctx context.Context, n *folderNode, file *c
 	return t.sendOrder(ctx, n, manageapi.Joining, nil)
 }
 
-// awaitJoined waits for the outcome of a node's attempt to join. It always returns an error: errServing if the node has
-// joined, which forEachNode counts as success, and otherwise the reason for the failure.
+// awaitJoined waits for the outcome of a node's attempt to join. It always returns an error. A node that has joined starts
+// serving, which yields errServing, and forEachNode counts that as success. A node that has failed returns to the state
+// Waiting, and the error then says why.
 func (t *clusterFolder) awaitJoined(ctx context.Context, n *folderNode) error {
 	s, err := n.awaitStatus(ctx, t.timeout, failIfServing, func(s *manageapi.Status) bool { return s.State == manageapi.Waiting })
 	if err != nil {

@@ -32,9 +32,11 @@ func (t *clusterFolder) deriveSpec() (*clusterspec.Spec, error) {
 	return clusterspec.Derive(described, "")
 }
 
-// dropRetiredNodes leaves out the nodes that 'cluster setup' must not start: those that cluster.yaml no longer lists, and,
-// after the bootstrap, those without a folder. Deleting the folder is how operators who do not use 'cluster apply' retire a
-// node. It returns a notice for each node that it leaves out.
+// dropRetiredNodes removes from t.nodes the nodes that 'cluster setup' must not start, and returns a notice for each:
+//
+//   - Nodes that cluster.yaml no longer lists, unless their node.yaml was edited by hand.
+//   - After the bootstrap, nodes without a folder. Operators who do not use 'cluster apply' retire a node by deleting
+//     its folder.
 func (t *clusterFolder) dropRetiredNodes() (notices []string) {
 	if t.spec == nil {
 		return nil
@@ -54,7 +56,7 @@ func (t *clusterFolder) dropRetiredNodes() (notices []string) {
 		}
 	}
 	if len(remaining) == 0 {
-		return nil // no folder is left, so their absence says nothing about any one node
+		return nil // if all nodes seem retired, that says nothing about any one of them, so keep them all
 	}
 	t.nodes = remaining
 	return notices
@@ -115,7 +117,8 @@ func (t *clusterFolder) slotFor(apiAddress string, last *folderNode) (string, er
 		return "", cli.Usagef("cannot generate a slot name after %q; list the node in %s, or copy a node's folder and edit its %s",
 			slot, clusterspec.File, nodeFile)
 	}
-	return string(slot[0] + 1), nil
+	nextLetter := slot[0] + 1
+	return string(nextLetter), nil
 }
 
 // copySettings writes the node.yaml of a new node, and copies the last node's settings into it. This is needed if cluster.yaml
@@ -139,7 +142,7 @@ func (t *clusterFolder) prepareNodeFolders() error {
 	if err := t.writeNodes(); err != nil {
 		return err
 	}
-	var previous []byte
+	var previousKey []byte
 	for _, n := range t.nodes {
 		if n.config.JoinKey == "" {
 			continue
@@ -149,9 +152,9 @@ func (t *clusterFolder) prepareNodeFolders() error {
 			return err
 		}
 		if key != nil {
-			previous = key
-		} else if previous != nil {
-			if err := clusterspec.Write(string(n.folder), manageapi.JoinKeyFile, previous); err != nil {
+			previousKey = key
+		} else if previousKey != nil {
+			if err := clusterspec.Write(string(n.folder), manageapi.JoinKeyFile, previousKey); err != nil {
 				return err
 			}
 		}
@@ -159,8 +162,8 @@ func (t *clusterFolder) prepareNodeFolders() error {
 	return nil
 }
 
-// addEndpoints adds the address of each node in the folder to the cluster file. It keeps the existing addresses, up to
-// clusterfile.MaxEndpoints in total.
+// addEndpoints adds the address of each node in the folder to the cluster file. New addresses go to the front, so that
+// the existing ones are dropped first if the list exceeds clusterfile.MaxEndpoints.
 func addEndpoints(t *clusterFolder, file *clusterfile.File) error {
 	before := len(file.Endpoints)
 	for _, n := range t.nodes {
@@ -209,21 +212,21 @@ func (t *clusterFolder) lacksJoinKey(ctx context.Context, n *folderNode) bool {
 }
 
 // savePolicy fetches the cluster's state, verifies its node policy, and saves that policy in the folder.
-func (t *clusterFolder) savePolicy(ctx context.Context) (now api.Cluster, err error) {
+func (t *clusterFolder) savePolicy(ctx context.Context) (status api.Cluster, err error) {
 	flags := &connect.Flags{Streams: t.streams, Cluster: t.clusterFile(), Sim: t.sim, Timeout: t.timeout}
 	err = flags.Look(ctx, func(ctx context.Context, v *connect.View) error {
-		now = v.FromLeader(ctx)
-		if _, err := now.Policy(v.Manifest); err != nil {
+		status = v.FromLeader(ctx)
+		if _, err := status.Policy(v.Manifest); err != nil {
 			return err
 		}
-		return clusterspec.SavePolicy(t.dir, &now)
+		return clusterspec.SavePolicy(t.dir, &status)
 	})
-	return now, err
+	return status, err
 }
 
 // checkMember checks that the machine at a node's address is the member in that slot, and that it accepts our management
 // key. This detects a member that an outsider has configured first.
-func (t *clusterFolder) checkMember(ctx context.Context, n *folderNode, now api.Cluster) error {
+func (t *clusterFolder) checkMember(ctx context.Context, n *folderNode, clusterState api.Cluster) error {
 	remote := newManagementClient(n.address, t.key)
 	_, err := remote.Probe(ctx)
 	if errors.Is(err, errNoAnswer) && ctx.Err() == nil {
@@ -232,7 +235,7 @@ func (t *clusterFolder) checkMember(ctx context.Context, n *folderNode, now api.
 		return nil
 	}
 	if err != nil {
-		return cmp.Or(ctx.Err(), ErrForeign)
+		return cmp.Or(ctx.Err(), ErrForeign) // unless ctx has ended, the machine is taken to refuse our key
 	}
 
 	site := Site{Streams: t.streams, Dir: t.dir, Sim: t.sim, Timeout: t.timeout}
@@ -240,13 +243,13 @@ func (t *clusterFolder) checkMember(ctx context.Context, n *folderNode, now api.
 	if err != nil {
 		return err
 	}
-	if err := attested.Satisfies(now.NodePolicyNow); err != nil && !errors.Is(err, nodepolicy.ErrOutdated) {
+	if err := attested.Satisfies(clusterState.NodePolicyNow); err != nil && !errors.Is(err, nodepolicy.ErrOutdated) {
 		return err
 	}
 	if attested.Status.Role != manageapi.Admin {
 		return ErrForeign
 	}
-	member, _ := clusterstatus.MemberInSlot(now, n.config.Slot) // a missing member has a zero id
+	member, _ := clusterstatus.MemberInSlot(clusterState, n.config.Slot) // a missing member has a zero id
 	if member.ServerID != attested.Status.ServerID {
 		return fmt.Errorf("this slot is held by a machine other than %s; see 'claviger cluster status'", n.address)
 	}

@@ -54,7 +54,7 @@ func (f *statementFlags) register(s *cli.Streams, flags *pflag.FlagSet) {
 
 // hasSigningFlags reports whether --key, --with or --out was given.
 func (f *statementFlags) hasSigningFlags() bool {
-	return len(f.keys)+len(f.with) > 0 || f.out != ""
+	return len(f.keys) > 0 || len(f.with) > 0 || f.out != ""
 }
 
 // adminChange is an operator statement that is being signed and submitted. Its exported fields are the command's output.
@@ -75,7 +75,7 @@ type adminChange struct {
 
 	request api.AdminRequest
 	// fullStatement is the statement with its share recipients written out. Older builds sign this form, because they
-	// do not know the abridged one, which contains only a hash of the recipients.
+	// do not know the abridged form, which contains only a hash of the recipients.
 	fullStatement []byte
 	operators     *api.Operators                // the current operators
 	signers       map[string]ed25519.PrivateKey // the keys of --key, by file name
@@ -115,31 +115,31 @@ func (f *statementFlags) run(cmd *cobra.Command, s *cli.Streams, build func(api.
 }
 
 // prepareChange encodes body as the cluster's next operator statement, without any signatures.
-func (f *statementFlags) prepareChange(now api.Cluster, m *api.Manifest, body api.AdminBody, says []string) (*adminChange, error) {
-	if now.Ended {
+func (f *statementFlags) prepareChange(status api.Cluster, m *api.Manifest, body api.AdminBody, says []string) (*adminChange, error) {
+	if status.Ended {
 		return nil, api.NewProblem(api.CodeEnded, "the operators have ended this epoch; continue with 'claviger cluster recover'")
 	}
-	if err := checkFeatureLevel(now, body); err != nil {
+	if err := checkFeatureLevel(status, body); err != nil {
 		return nil, err
 	}
-	mandate, err := now.Mandate(m) // the operators and the node policy in force
+	mandate, err := status.Mandate(m) // the operators and the node policy in force
 	if err != nil {
 		return nil, err
 	}
 	ch := &adminChange{
-		ClusterID: now.ClusterID.String(),
+		ClusterID: status.ClusterID.String(),
 		Name:      m.Name,
-		Epoch:     now.Epoch,
-		Sequence:  now.AdminSequence + 1,
+		Epoch:     status.Epoch,
+		Sequence:  status.AdminSequence + 1,
 		Kind:      body.AdminKind(),
 		Body:      body,
 		Says:      says,
 		Threshold: mandate.Operators.Threshold,
 		operators: &mandate.Operators,
 		signers:   map[string]ed25519.PrivateKey{},
-		entry:     journal.Entry{Cluster: now.ClusterID, Epoch: now.Epoch, LogSize: now.LogSize, Says: says},
+		entry:     journal.Entry{Cluster: status.ClusterID, Epoch: status.Epoch, LogSize: status.LogSize, Says: says},
 	}
-	ch.fullStatement, err = api.NewAdmin(now.ClusterID, ch.Epoch, ch.Sequence, body)
+	ch.fullStatement, err = api.NewAdmin(status.ClusterID, ch.Epoch, ch.Sequence, body)
 	if err != nil {
 		return nil, err
 	}
@@ -149,15 +149,16 @@ func (f *statementFlags) prepareChange(now api.Cluster, m *api.Manifest, body ap
 	if f.then != nil {
 		ch.Then = f.then
 		ch.request.Then = &api.FollowingPolicy{}
-		ch.request.Then.Statement, err = api.NewAdmin(now.ClusterID, ch.Epoch, ch.Sequence, f.then)
+		ch.request.Then.Statement, err = api.NewAdmin(status.ClusterID, ch.Epoch, ch.Sequence, f.then)
 		if err != nil {
 			return ch, err
 		}
 	}
-	if c, ok := body.(*api.OperatorsChange); ok && now.Level >= api.LevelRecipients {
+	// If the cluster understands the abridged form, operators sign that, and the recipients travel next to the statement.
+	if c, ok := body.(*api.OperatorsChange); ok && status.Level >= api.LevelRecipients {
 		abridged, recipients := c.Abridged()
 		ch.request.Recipients = recipients
-		ch.request.Statement, err = api.NewAdmin(now.ClusterID, ch.Epoch, ch.Sequence, abridged)
+		ch.request.Statement, err = api.NewAdmin(status.ClusterID, ch.Epoch, ch.Sequence, abridged)
 		if err != nil {
 			return ch, err
 		}
@@ -166,9 +167,9 @@ func (f *statementFlags) prepareChange(now api.Cluster, m *api.Manifest, body ap
 }
 
 // checkFeatureLevel returns an error if the cluster's feature level is too low for this kind of statement.
-func checkFeatureLevel(now api.Cluster, body api.AdminBody) error {
-	if required := state.RequiredLevel(body); now.Level < required {
-		return fmt.Errorf("this needs feature level %d, but the cluster is at %d; update all nodes first", required, now.Level)
+func checkFeatureLevel(status api.Cluster, body api.AdminBody) error {
+	if required := state.RequiredLevel(body); status.Level < required {
+		return fmt.Errorf("this needs feature level %d, but the cluster is at %d; update all nodes first", required, status.Level)
 	}
 	return nil
 }
@@ -176,7 +177,7 @@ func checkFeatureLevel(now api.Cluster, body api.AdminBody) error {
 // signAndSubmit collects the signatures of --with and --key, and writes them to --out if that is set. If they reach the
 // threshold, it submits the statement to the cluster.
 func (f *statementFlags) signAndSubmit(ctx context.Context, s *cli.Streams, c *client.Client, ch *adminChange) error {
-	if len(f.keys)+len(f.with) == 0 {
+	if len(f.keys) == 0 && len(f.with) == 0 {
 		return nil
 	}
 	if err := f.gatherSignatures(s, ch); err != nil {
@@ -187,6 +188,7 @@ func (f *statementFlags) signAndSubmit(ctx context.Context, s *cli.Streams, c *c
 		return cli.Usagef("%d of %d signatures: specify a file for the next operator with --out", len(ch.request.Approvals), ch.Threshold)
 	}
 
+	// The journals record the statement twice: here, before the signatures leave this process, and below with the outcome.
 	ch.entry.Operator = ch.request.Statement
 	journal.RecordOperator(s, ch.signers, ch.entry)
 	if f.out != "" {
@@ -219,7 +221,7 @@ func (f *statementFlags) signAndSubmit(ctx context.Context, s *cli.Streams, c *c
 // operators would otherwise learn too late that it does not count.
 func (f *statementFlags) gatherSignatures(s *cli.Streams, ch *adminChange) error {
 	signed := signatures{Operators: ch.operators, Message: ch.request.Statement}
-	then := newCompanionSignatures(ch.operators, followingPolicyOf(ch.request).Statement)
+	thenSigned := newCompanionSignatures(ch.operators, followingPolicyOf(ch.request).Statement) // the signatures of f.then, if there is one
 	others, err := f.readOthersRequests(s)
 	if err != nil {
 		return err
@@ -241,7 +243,7 @@ func (f *statementFlags) gatherSignatures(s *cli.Streams, ch *adminChange) error
 			return fmt.Errorf("%s: %w", name, err)
 		}
 		theirThen := followingPolicyOf(theirs)
-		if err := then.addFromFile(theirThen.Statement, theirThen.Approvals); err != nil {
+		if err := thenSigned.addFromFile(theirThen.Statement, theirThen.Approvals); err != nil {
 			return fmt.Errorf("%s: %w: --then-remove: %w", name, errStatementMismatch, err)
 		}
 	}
@@ -252,7 +254,7 @@ func (f *statementFlags) gatherSignatures(s *cli.Streams, ch *adminChange) error
 			return err
 		}
 		ch.signers[name] = key
-		if err := errors.Join(signed.Add(api.Approve(signed.Message, key)...), then.sign(key)); err != nil {
+		if err := errors.Join(signed.Add(api.Approve(signed.Message, key)...), thenSigned.sign(key)); err != nil {
 			return err
 		}
 	}
@@ -260,7 +262,7 @@ func (f *statementFlags) gatherSignatures(s *cli.Streams, ch *adminChange) error
 	ch.request.Approvals = signed.List()
 	ch.Signed = signed.Keys()
 	if ch.request.Then != nil {
-		ch.request.Then.Approvals = then.List()
+		ch.request.Then.Approvals = thenSigned.List()
 	}
 	return nil
 }
@@ -273,9 +275,10 @@ func followingPolicyOf(r api.AdminRequest) api.FollowingPolicy {
 	return *r.Then
 }
 
-// readOthersRequests returns the contents of the files of --with. It reads each file only once, because it may be a pipe.
+// readOthersRequests returns the contents of the files of --with. It reads each file only once, because a file may be a pipe.
 func (f *statementFlags) readOthersRequests(s *cli.Streams) ([]api.AdminRequest, error) {
-	for _, name := range f.with[len(f.othersRequests):] {
+	alreadyRead := len(f.othersRequests)
+	for _, name := range f.with[alreadyRead:] {
 		r, err := readSignatures(s, name)
 		if err != nil {
 			return nil, err
@@ -359,7 +362,7 @@ func (ch *adminChange) write(w io.Writer) {
 // MarshalJSON repeats some values under the field names that other commands use for them. The original names remain,
 // because they have been released.
 func (ch *adminChange) MarshalJSON() ([]byte, error) {
-	type released adminChange
+	type released adminChange // has the fields of adminChange, but not this method, which would recurse
 	return json.Marshal(struct {
 		*released
 		Needed   uint64   `json:"signatures_needed"`

@@ -30,6 +30,7 @@ func sectionOf(s Settings, key string) Settings {
 func (s *Spec) encodeConfig(c, settings Settings) []byte {
 	c["data"] = manageapi.DataDir
 	c["cluster"] = manageapi.ClusterFile
+	// A simulated cluster gets a collateral directory only if the operators have written collateral settings.
 	if s.Sim == nil || settings["collateral"] != nil {
 		c["collateral"] = Settings{"dir": manageapi.CollateralDir}
 	}
@@ -52,6 +53,9 @@ func quotedScalar(address string) *yaml.Node {
 // withoutGenesis is the withGenesis argument for a node that does not bootstrap the cluster.
 const withoutGenesis = false
 
+// noPortOffset selects the port in a machine's own address: the peer port of a node, or the API port of a function host.
+const noPortOffset = 0
+
 // NodeConfig returns the node.yaml of a slot.
 func (s *Spec) NodeConfig(slot string, withGenesis bool) []byte {
 	m := s.keyNode(slot)
@@ -59,7 +63,7 @@ func (s *Spec) NodeConfig(slot string, withGenesis bool) []byte {
 	for _, other := range s.Slots() {
 		if other != slot {
 			peer := s.keyNode(other)
-			peers = append(peers, peer.addressOn(peer.Host, 0))
+			peers = append(peers, peer.addressOn(peer.Host, noPortOffset))
 		}
 	}
 
@@ -67,11 +71,11 @@ func (s *Spec) NodeConfig(slot string, withGenesis bool) []byte {
 		"slot": slot,
 		"join": peers,
 		"advertise": Settings{
-			"peer": quotedScalar(m.addressOn(m.Host, 0)),
+			"peer": quotedScalar(m.addressOn(m.Host, noPortOffset)),
 			"api":  quotedScalar(m.API()),
 		},
 		"listen": Settings{
-			"peer":  m.listenAddress(0),
+			"peer":  m.listenAddress(noPortOffset),
 			"api":   m.listenAddress(APIAbove),
 			"admin": m.addressOn("127.0.0.1", AdminAbove),
 		},
@@ -93,6 +97,7 @@ func (s *Spec) NodeConfig(slot string, withGenesis bool) []byte {
 func WithOneLineSections(generated []byte) []byte {
 	var document yaml.Node
 	_ = yaml.Unmarshal(generated, &document) // cannot fail for the output of NodeConfig
+	// The document contains one mapping, whose content alternates between keys and values.
 	for pair := range slices.Chunk(document.Content[0].Content, 2) {
 		pair[0].HeadComment = "" // encodeYAML writes it again
 		section := pair[1]
@@ -111,9 +116,9 @@ func WithOneLineSections(generated []byte) []byte {
 
 // FunctionsConfig returns the fn.yaml of a function host.
 func (s *Spec) FunctionsConfig(m Machine) []byte {
-	c := Settings{"listen": Settings{"api": m.listenAddress(0), "admin": m.addressOn("127.0.0.1", functionsAdminAbove)}}
+	c := Settings{"listen": Settings{"api": m.listenAddress(noPortOffset), "admin": m.addressOn("127.0.0.1", functionsAdminAbove)}}
 	if s.Functions.Settings["store"] != nil {
-		c["address"] = "http://" + m.addressOn(m.Host, 0)
+		c["address"] = "http://" + m.addressOn(m.Host, noPortOffset)
 	}
 	return s.encodeConfig(c, s.Functions.Settings)
 }
@@ -174,11 +179,11 @@ func WithPeers(raw []byte, peers []string) ([]byte, error) {
 	for _, peer := range peers {
 		list.Content = append(list.Content, quotedScalar(peer))
 	}
-	top := document.Content[0]
+	top := document.Content[0] // the top-level mapping, whose content alternates between keys and values
 	for pair := range slices.Chunk(top.Content, 2) {
 		if pair[0].Value == "join" {
 			list.LineComment = pair[1].LineComment
-			pair[1] = list
+			pair[1] = list // pair is a part of top.Content, so this changes the document
 			return yaml.Marshal(&document)
 		}
 	}
@@ -198,6 +203,7 @@ func Derive(nodes []Node, adminKey string) (*Spec, error) {
 			return nil, cli.Usagef("%s: %w", n.File(), err)
 		}
 	}
+	// addNodeConfig has set DefaultMoves if there is a join key. The genesis knows the actual number.
 	if s.Moves > 0 && s.Genesis != nil && s.Genesis.Moves != nil {
 		s.Moves = s.Genesis.Moves.Allow
 	}

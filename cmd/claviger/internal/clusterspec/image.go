@@ -22,7 +22,9 @@ type Image struct {
 }
 
 // IsZero reports whether the image pins nothing.
-func (i Image) IsZero() bool { return i.Registers == "" && len(i.Firmware)+len(i.Constraints) == 0 }
+func (i Image) IsZero() bool {
+	return i.Registers == "" && len(i.Firmware) == 0 && len(i.Constraints) == 0
+}
 
 // Renamed returns the image with standard file names that begin with prefix, so that its files can be copied to another
 // folder. It adds an entry to sources that maps each new name to the original one.
@@ -143,6 +145,7 @@ func (p *Pins) Check(constraint string) error {
 	if slices.Contains(p.Constraints, constraint) {
 		return nil
 	}
+	// Constraints, if set, is the complete policy. And a constraint without measurements has nothing that could be pinned.
 	if p.Constraints != nil || len(measurementsOf(constraint)) == 0 {
 		return fmt.Errorf("image.constraints does not list %q", constraint)
 	}
@@ -169,21 +172,28 @@ func (p *Pins) Check(constraint string) error {
 	return nil
 }
 
-// NodePolicy returns the node policy that allows the pinned image. It changes only the measurements in the current
-// constraints, so that their other conditions are preserved. The second argument has the constraints of the machines that
-// have been attested. Each of these adds a line if its code is pinned. If no line results, the error says why.
-func (p *Pins) NodePolicy(current, seen []string) (lines []string, refused error) {
+// NodePolicy returns the lines of a node policy that allows the pinned image. If p.Constraints is set, those are the lines.
+// Otherwise the lines are derived from current, the policy in force, by changing only measurements, so that all other
+// conditions are preserved:
+//
+//   - Each line of current is updated to the pinned measurements.
+//   - Each constraint in attested, which describes one machine, adds a line with that machine's measurements.
+//
+// A line is dropped if it would allow code that is not pinned. If no line remains, the error says why the last line of
+// current was dropped. The current policy must not be empty.
+func (p *Pins) NodePolicy(current, attested []string) (lines []string, refused error) {
 	if p.Constraints != nil {
 		return slices.Compact(slices.Sorted(slices.Values(p.Constraints))), nil
 	}
 	for _, line := range current {
 		old := measurementsOf(line)
 		next := replaceMeasurements(line, func(name, token string) string {
-			// A different firmware also changes RTMR0. If RTMR0 is not pinned, only a machine can report the new
-			// value, so this line keeps its firmware.
+			// Endorsed firmware stays, because it is still allowed. The firmware also stays if the line has an RTMR0
+			// that is not pinned: a different firmware changes RTMR0, and only a machine can report the new value.
+			const keepOldValue = ""
 			needsNewRTMR0 := name == "TD" && old["RTMR0"] != "" && p.measured["RTMR0"] == ""
 			if slices.Contains(p.endorsed, token) || needsNewRTMR0 {
-				return ""
+				return keepOldValue
 			}
 			return p.measured[name]
 		})
@@ -192,8 +202,10 @@ func (p *Pins) NodePolicy(current, seen []string) (lines []string, refused error
 			lines = append(lines, next)
 		}
 	}
-	for _, constraint := range seen {
-		next := replaceMeasurements(current[0], func(name, _ string) string { return measurementsOf(constraint)[name] })
+	for _, constraint := range attested {
+		// The machine supplies only the measurements. All other conditions come from the first line of the current policy.
+		template := current[0]
+		next := replaceMeasurements(template, func(name, _ string) string { return measurementsOf(constraint)[name] })
 		if p.Check(constraint) == nil && p.Check(next) == nil {
 			lines = append(lines, next)
 		}
@@ -215,5 +227,6 @@ func replaceMeasurements(constraint string, valueOf func(name, token string) str
 			tokens[i] = name + ":" + cmp.Or(valueOf(name, token), value)
 		}
 	}
+	// Adjacent tokens of the same name may have received the same value. Compact removes such repetitions.
 	return strings.Join(slices.Compact(tokens), " ")
 }

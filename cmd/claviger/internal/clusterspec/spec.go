@@ -128,6 +128,7 @@ func Parse(raw []byte) (*Spec, error) {
 	if err := errors.Join(s.checkMachines(), s.checkSettings(), timeServersErr, accessErr); err != nil {
 		return nil, err
 	}
+	// Check the settings as a node would, on the configuration of one slot. checkMachines has made sure that there is one.
 	_, err = ParseNode(s.NodeConfig(s.Slots()[0], withoutGenesis))
 	return s, err
 }
@@ -174,8 +175,8 @@ func decodeSpec(raw []byte) (*Spec, error) {
 }
 
 // keepText restores the strings in a settings section that YAML has taken for numbers, such as 1.10 or a key whose hex digits
-// are all decimal. It changes its first argument in place. The second argument is the same section, decoded into its
-// configuration type, which has preserved those strings.
+// are all decimal. It corrects written in place. The correct strings come from typed, which is the same section decoded into
+// its configuration type.
 func keepText(written Settings, typed any) error {
 	var document yaml.Node
 	if err := document.Encode(typed); err != nil {
@@ -279,7 +280,7 @@ func (s *Spec) Grants() (access manageapi.Access, err error) {
 	for _, name := range slices.Sorted(maps.Keys(s.Access)) {
 		key, err := api.ParseID(strings.ToLower(s.Access[name].Key))
 		role := manageapi.Role(s.Access[name].Role)
-		if err != nil || !role.Includes(manageapi.Metrics) {
+		if err != nil || !role.Includes(manageapi.Metrics) { // every valid role includes Metrics
 			return nil, fmt.Errorf("access.%s needs a public key of 64 hex digits, and the role admin, backup or metrics", name)
 		}
 		access = append(access, manageapi.Grant{Role: role, Key: key, Name: name})
@@ -287,5 +288,5 @@ func (s *Spec) Grants() (access manageapi.Access, err error) {
 	if !slices.ContainsFunc(access, func(g manageapi.Grant) bool { return g.Role == manageapi.Admin }) {
 		return nil, errors.New("access must list at least one key with the role admin")
 	}
-	return manageapi.ParseAccess(access.Marshal())
+	return manageapi.ParseAccess(access.Marshal()) // applies the checks that the machines apply
 }

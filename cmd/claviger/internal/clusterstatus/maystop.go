@@ -156,7 +156,8 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	}
 	others := c.classifyOthers(slot)
 	leaving := c.countLeavingVoters(m)
-	// The node in slot counts as a voter even if it is still joining, because it may get its vote before it is stopped.
+	// Count the voters from the Raft configuration, or from the members if that gives more. Among the members, the node in
+	// slot counts even if it is still joining, because it may get its vote before it is stopped.
 	voters := max(len(c.Voters), len(c.Members)-len(others.joining))
 	quorum := voters/2 + 1
 
@@ -171,7 +172,8 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	isWorkingVoter := m.Voter && !slices.ContainsFunc(c.Health, func(h MemberHealth) bool { return h.Slot == slot && !h.Counts() })
 	staleDays := c.staleCollateralDays(c.clusterTime())
 	wrongClocks := c.slotsWithBlockingClocks(slot)
-	wait := others.describeWait()
+	unavailableAfterStop := len(stop.Away) + leaving + 1 // including the node in slot
+	waitAdvice := others.describeWait()
 	switch {
 	case c.Ended:
 		return refuse(stopEnded, "the operators have ended this epoch, and a recovery needs the root secrets from a running node; see %s", connect.RecoveryPage)
@@ -179,7 +181,7 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 		return refuse(stopNoLeader, "no leader answers; wait for an election. If this persists, the quorum is lost: do not stop any running node, and see %s",
 			connect.RecoveryPage)
 	case others.healthy < quorum:
-		return refuse(stopQuorum, "without it %d of %d voters are left, and the cluster needs %d%s", others.healthy, voters, quorum, wait)
+		return refuse(stopQuorum, "without it %d of %d voters are left, and the cluster needs %d%s", others.healthy, voters, quorum, waitAdvice)
 	case staleDays > 0 && isWorkingVoter:
 		return refuse(stopCollateral,
 			"it would not be admitted when it starts again, because the newest collateral is %d days old. Check the nodes' connection to the collateral service",
@@ -187,16 +189,18 @@ func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
 	case len(wrongClocks) > 0 && isWorkingVoter:
 		return refuse(stopClocks, "it might not be admitted when it starts again, because the clocks of %s are two minutes or more off. %s",
 			strings.Join(wrongClocks, ", "), clockAdvice)
-	case len(stop.Away)+leaving < maxUnavailable:
+	case unavailableAfterStop <= maxUnavailable:
 		stop.May = true
 		stop.Reason = stopReady
 		return stop, nil
-	case len(others.silent)+len(others.notReplicating) > 0:
-		return refuse(stopNoAnswer, "another node is unavailable%s", wait)
-	case len(others.joining)+leaving > 0:
-		return refuse(stopMembershipChange, "a membership change is in progress; wait until every node votes and its previous boot has been removed%s", wait)
+	// Too many nodes would be unavailable. The remaining cases only choose the reason.
+	case len(others.silent) > 0 || len(others.notReplicating) > 0:
+		return refuse(stopNoAnswer, "another node is unavailable%s", waitAdvice)
+	case len(others.joining) > 0 || leaving > 0:
+		return refuse(stopMembershipChange, "a membership change is in progress; wait until every node votes and its previous boot has been removed%s",
+			waitAdvice)
 	}
-	return refuse(stopBehind, "another node is behind%s", wait)
+	return refuse(stopBehind, "another node is behind%s", waitAdvice)
 }
 
 // otherMembers groups the slots of all members by their condition, except for the member that is to be stopped.
@@ -266,14 +270,14 @@ func (o *otherMembers) describeWait() (text string) {
 	return text
 }
 
-func (a *Stop) write(w io.Writer) {
+func (s *Stop) write(w io.Writer) {
 	switch {
-	case !a.May:
-		fmt.Fprintf(w, "no: do not stop %s: %s\n", a.Slot, a.Text)
-	case a.Leads:
-		fmt.Fprintf(w, "yes: %s may be stopped; it is the leader, and transfers leadership on SIGTERM. The others survive the loss of %d\n", a.Slot, a.Survives)
+	case !s.May:
+		fmt.Fprintf(w, "no: do not stop %s: %s\n", s.Slot, s.Text)
+	case s.Leads:
+		fmt.Fprintf(w, "yes: %s may be stopped; it is the leader, and transfers leadership on SIGTERM. The others survive the loss of %d\n", s.Slot, s.Survives)
 	default:
-		fmt.Fprintf(w, "yes: %s may be stopped. The others survive the loss of %d\n", a.Slot, a.Survives)
+		fmt.Fprintf(w, "yes: %s may be stopped. The others survive the loss of %d\n", s.Slot, s.Survives)
 	}
 }
 

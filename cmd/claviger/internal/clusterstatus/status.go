@@ -51,22 +51,25 @@ func Status(ctx context.Context, v *connect.View) *View {
 	status.FirmwareRisk = firmwareRiskOf(status.Health)
 
 	voters, working := status.countVoters()
+	quorumIsWorking := 2*working > voters
 	switch {
-	case 2*working <= voters:
+	case !quorumIsWorking:
+		// The voters may only be unreachable from here, so the quorum counts as lost only if the leader is gone too.
 		if !stillHasLeader(ctx, v) {
 			status.Majority = new(false)
 		}
 	case !slices.ContainsFunc(status.Members, isAnsweringLeader):
-		status.Majority = new(true)
+		status.Majority = new(true) // there is a quorum, but no leader
 	}
 	return status
 }
 
-// countVoters returns the number of voters, and the number of those that are working, as MemberHealth.Counts defines it.
-// It also sets Answering and Survives.
+// countVoters sets Answering and Survives from the members' health. It returns the number of voters, and the number of
+// those that are working, as MemberHealth.Counts defines it.
 func (c *View) countVoters() (voters, working int) {
-	// Disk problems are counted separately, because without a leader, a node with a bad disk is neither Alone nor Stuck.
-	writing := 0
+	// Survives counts only voters with a good disk. Counts does not ensure that: while the cluster has no leader, a node with
+	// a bad disk is neither Alone nor Stuck.
+	workingWithGoodDisk := 0
 	for i, m := range c.Members {
 		h := &c.Health[i]
 		if h.Answers {
@@ -78,13 +81,13 @@ func (c *View) countVoters() (voters, working int) {
 		voters++
 		if h.Counts() {
 			working++
-			if h.Node.Disk == "" {
-				writing++
+			if h.Node.Disk == "" { // no disk problem is reported
+				workingWithGoodDisk++
 			}
 		}
 	}
 	quorum := voters/2 + 1
-	c.Survives = max(0, writing-quorum)
+	c.Survives = max(0, workingWithGoodDisk-quorum)
 	return voters, working
 }
 
@@ -104,8 +107,8 @@ func stillHasLeader(ctx context.Context, v *connect.View) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, connect.LeaderPatience)
 	defer cancel()
-	now, err := v.Client.Cluster(ctx)
-	return err == nil && slices.ContainsFunc(now.Members, isLeader)
+	reply, err := v.Client.Cluster(ctx)
+	return err == nil && slices.ContainsFunc(reply.Members, isLeader)
 }
 
 // mergeEvaluations combines the members' forecasts of upcoming TCB evaluations. Each member knows only the machines that
@@ -123,7 +126,7 @@ func mergeEvaluations(health []MemberHealth) []api.NextEvaluation {
 		}
 	}
 	return slices.SortedFunc(maps.Values(worst), func(a, b api.NextEvaluation) int {
-		return cmp.Or(b.Refused-a.Refused, strings.Compare(platformOf(a), platformOf(b)))
+		return cmp.Or(b.Refused-a.Refused, strings.Compare(platformOf(a), platformOf(b))) // the most refused machines first
 	})
 }
 
@@ -239,7 +242,7 @@ func queryMemberHealth(ctx context.Context, v *connect.View, m api.Member, hasLe
 }
 
 // collateralWarningPeriod is how long before its expiry the status warns about a node's collateral. Intel issues
-// collateral for 30 days, and nodes refresh it continually, so this little time left means that refreshing fails.
+// collateral for 30 days, and nodes refresh it continually. So collateral gets this close to expiry only if refreshing fails.
 const collateralWarningPeriod = 7 * 24 * time.Hour
 
 func (h *MemberHealth) write(table cli.Rows, now time.Time) {
@@ -362,7 +365,7 @@ func (c *View) Write(w io.Writer) {
 func (c *View) writeVoters(table cli.Rows) {
 	voters := 0
 	var failing []string // slots of the voters that are not working
-	missing := "ANSWER"  // what the cluster does not get from them
+	missing := "ANSWER"  // the word after "NO" in the messages below; "VOTE" if a failing voter does answer
 	for i, m := range c.Members {
 		if !m.Voter {
 			continue
@@ -390,10 +393,10 @@ func (c *View) writeVoters(table cli.Rows) {
 	case hasLeader:
 		table.Add("voters", "%d of %d slots. NO %s FROM %s: the next loss stops the cluster, and puts its keys at risk",
 			voters, slots, missing, strings.Join(failing, ", "))
-	case *c.Majority:
+	case *c.Majority: // no leader, but a quorum of the voters is working
 		table.Add("voters", "%d of %d slots; there is currently no leader, so no keys are released. Try again", voters, slots)
 		table.Add("", "If this persists, most nodes have full or broken disks, or cannot reach each other. Check their logs or /readyz. Do not stop any node")
-	default:
+	default: // neither a leader nor a quorum
 		table.Add("voters", "%d of %d slots. QUORUM LOST: only %s answers, so nothing is written and no key is released.",
 			voters, slots, strings.Join(c.Answering, ", "))
 		table.Add("", "A restarted node cannot join without a quorum. Unless this is only a network partition, see %s", connect.RecoveryPage)
