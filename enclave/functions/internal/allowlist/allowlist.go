@@ -85,7 +85,8 @@ func (l List) Strings() []string {
 	return out
 }
 
-// Find reports whether the list allows an origin. The second result is true only if an entry without a wildcard allows it.
+// Find reports in listed whether the list allows an origin. The result named is true only if an entry without a wildcard
+// allows it.
 func Find(l List, o Origin) (listed, named bool) {
 	for _, entry := range l.origins {
 		if entry == o {
@@ -150,7 +151,7 @@ func ParseOrigin(scheme, authority string) (Origin, error) {
 		return Origin{}, errors.New("has a user name or password: send them in a header")
 	}
 	host := authority
-	if i := strings.LastIndexByte(authority, ':'); i > strings.LastIndexByte(authority, ']') {
+	if i := strings.LastIndexByte(authority, ':'); i > strings.LastIndexByte(authority, ']') { // a colon inside IPv6 brackets starts no port
 		host = authority[:i]
 		port := authority[i+1:]
 		n, err := strconv.ParseUint(port, 10, 16)
@@ -184,7 +185,7 @@ func parseHost(text string) (string, error) {
 		return a.String(), nil
 	}
 	bad := fmt.Errorf("has the invalid host name %.60q", text)
-	if text == "" || len(text) > utf8.UTFMax*maxHostLength {
+	if text == "" || len(text) > utf8.UTFMax*maxHostLength { // reject early what is far too long; the exact limit applies to the ASCII form
 		return "", bad
 	}
 	host, err := idnaProfile.ToASCII(text)
@@ -197,8 +198,8 @@ func parseHost(text string) (string, error) {
 			return "", bad
 		}
 	}
-	// A name that ends in a number must be a well-formed IP address. Otherwise a resolver could interpret a form such as
-	// 0x7f.1 or 127.1 in its own way.
+	// A name that ends in a number must be a well-formed IP address, because a resolver could interpret a form such as 0x7f.1
+	// or 127.1 in its own way.
 	if last := labels[len(labels)-1]; strings.HasPrefix(last, "0x") || strings.Trim(last, "0123456789") == "" {
 		a, err := netip.ParseAddr(host)
 		if err != nil {

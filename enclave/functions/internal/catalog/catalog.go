@@ -84,8 +84,8 @@ type Config struct {
 	ProjectBytes, DiskBytes, TableBytes int64
 }
 
-// maxFileBytes returns the disk quota for the files of one project. It is well above ProjectBytes, because old and new
-// pages coexist for a while.
+// maxFileBytes returns the disk quota for the files of one project: four times ProjectBytes, plus 32 MiB. It is well above
+// ProjectBytes, because old and new pages coexist for a while.
 func (c *Config) maxFileBytes() int64 { return 4*c.ProjectBytes + 32<<20 }
 
 // Register returns the rollback register for a key id, or nil if the host uses no registers.
@@ -96,10 +96,10 @@ func (c *Config) Register(keyID wire.ProjectID) persist.Register {
 	return c.Registers(keyID)
 }
 
-// OrLostRotation returns a sentence to append to an error message about a store that no key can decrypt. The sentence names
-// another possible cause: a recovery of the cluster may have lost the key rotation under which the store was created. Such
-// a store looks as if it belonged to another runtime, because a store records its key version only once a rotation has
-// changed it.
+// OrLostRotation returns a sentence to append to an error message about a store that no key can decrypt, or "" if the keys
+// do not rotate. Such a store usually belongs to another runtime. The sentence names a second possible cause: a recovery of
+// the cluster may have lost the key rotation under which the store was created. The two causes look the same, because a
+// store records its key version only once a rotation has changed that version.
 func (c *Config) OrLostRotation() string {
 	if !workloadkeys.Rotates(c.Keys) {
 		return ""
@@ -152,11 +152,11 @@ type Entry struct {
 	Plan
 }
 
-// Plan records when a project's next work is due. It is set only if that time is far away and no job is waiting. Until
-// then, no host opens the project to look for work.
+// Plan records when a project's next work is due. It is set only if that time is far away and no job is waiting. Before
+// that time, no host opens the project to look for work.
 type Plan struct {
 	Due     int64 `cbor:"10,keyasint,omitempty"` // Unix milliseconds
-	Planned int64 `cbor:"11,keyasint,omitempty"` // when the plan was made; it is void if the clock shows an earlier time
+	Planned int64 `cbor:"11,keyasint,omitempty"` // when the plan was made; the plan is void if the clock shows an earlier time
 }
 
 // Later returns the future time at which work is due. It returns the zero time if there is no plan, if the plan is
@@ -186,10 +186,11 @@ const branchSize = 16
 // BranchOf returns the key id of a project's branch. For a nil branch, that is the project's own id.
 //
 // A project has one rollback register, so its store can exist at only one site. The owner can start the project afresh
-// at another site, as a branch. The store of a branch has its own key and register. Its functions also get another
-// project key, because they must not decrypt what was encrypted at the first site.
+// at another site, as a branch. The store of a branch has its own key and register. The functions in a branch also get
+// another project key, because they must not decrypt what was encrypted at the first site.
 //
-// A branch is identified by random bytes. They need no protection, because the store does not open with other bytes.
+// The argument branch holds the random bytes that identify a branch. They need no protection, because the store does not
+// open with other bytes.
 func BranchOf(id wire.ProjectID, branch []byte) wire.ProjectID {
 	if branch == nil {
 		return id

@@ -13,8 +13,8 @@ import (
 )
 
 // ListFile lists the projects that have files on this host, as a sequence of 32-byte ids. It is needed because
-// persist.Files cannot list a directory. The file is not authenticated: the quotas protect the untrusted host, so that
-// host gains nothing by changing it.
+// persist.Files cannot list a directory. The file is not authenticated. It serves the quotas, which exist for the benefit
+// of the untrusted machine that provides the disk, so that machine gains nothing by changing it.
 const (
 	ListFile  = "projects"
 	MaxListed = 1 << 20 // the maximum number of records in ListFile
@@ -54,13 +54,13 @@ func OpenDisk(files persist.Files, maxProjects int, projectQuota, totalQuota int
 		totalQuota:   totalQuota,
 		known:        map[wire.ProjectID]*usage{},
 	}
-	var live []byte
+	var live []byte // the new contents of ListFile
 	for _, id := range ids {
 		n, found, err := projectSize(files, id)
 		if err != nil {
 			return nil, fmt.Errorf("functions: looking for project %s: %w", id, err)
 		}
-		if found && d.known[id] == nil {
+		if found && d.known[id] == nil { // skip projects without a store, and duplicate records
 			d.known[id] = &usage{n}
 			d.used += n
 			live = append(live, id[:]...)
@@ -84,7 +84,7 @@ func ReadList(files persist.Files) (ids []wire.ProjectID, err error) {
 		return nil, fmt.Errorf("functions: reading the catalogue of projects: %w", err)
 	}
 	for ; len(raw) >= size; raw = raw[size:] {
-		ids = append(ids, wire.ProjectID(raw))
+		ids = append(ids, wire.ProjectID(raw)) // the conversion takes the first size bytes
 	}
 	return ids, nil
 }
@@ -169,6 +169,7 @@ func (d *Disk) appendToList(id wire.ProjectID) error {
 	if err != nil {
 		return err
 	}
+	// Write directly after the last complete record. That overwrites a record that a crash has truncated.
 	_, err = f.WriteAt(id[:], int64(d.listed*len(id)))
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
@@ -201,19 +202,19 @@ func (d *Disk) Totals() (projects int, size int64) {
 	return len(d.known), d.used
 }
 
-// Values of the last argument of Disk.addUsage and quotaFile.accountSize.
+// Values of the argument onDisk of Disk.addUsage and quotaFile.accountSize.
 const (
 	alreadyOnDisk = true  // count the bytes, whatever the quotas say
 	notYetOnDisk  = false // check the quotas first
 )
 
 // addUsage adds n bytes to a project's usage; n may be negative. It returns ErrDisk if growth would exceed a quota, unless
-// the bytes are already on the disk.
-func (d *Disk) addUsage(u *usage, n int64, written bool) error {
+// onDisk says that the bytes are already on the disk.
+func (d *Disk) addUsage(u *usage, n int64, onDisk bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	overQuota := n > d.projectQuota-u.total || n > d.totalQuota-d.used
-	if n > 0 && !written && overQuota {
+	if n > 0 && !onDisk && overQuota {
 		return ErrDisk
 	}
 	u.total += n
@@ -229,7 +230,8 @@ type QuotaFiles struct {
 	usage *usage
 }
 
-// Reset sets the project's usage to zero. Call it before the store opens its files, which counts them again.
+// Reset sets the project's usage to zero. Call it before the store opens its files, because opening a file counts its size
+// again.
 func (q *QuotaFiles) Reset() {
 	q.disk.mu.Lock()
 	defer q.disk.mu.Unlock()
@@ -284,9 +286,9 @@ type quotaFile struct {
 	size  int64
 }
 
-// accountSize records that the file has, or is about to have, the given size.
-func (f *quotaFile) accountSize(size int64, written bool) error {
-	if err := f.files.disk.addUsage(f.files.usage, size-f.size, written); err != nil {
+// accountSize records that the file has the given size or, if onDisk is false, is about to have it.
+func (f *quotaFile) accountSize(size int64, onDisk bool) error {
+	if err := f.files.disk.addUsage(f.files.usage, size-f.size, onDisk); err != nil {
 		return err
 	}
 	f.size = size
@@ -301,7 +303,8 @@ func (f *quotaFile) ReadsAtAnyTime() bool {
 
 // WriteAt implements persist.File.
 func (f *quotaFile) WriteAt(b []byte, at int64) (int, error) {
-	if err := f.accountSize(max(f.size, at+int64(len(b))), notYetOnDisk); err != nil {
+	sizeAfterWrite := max(f.size, at+int64(len(b)))
+	if err := f.accountSize(sizeAfterWrite, notYetOnDisk); err != nil {
 		return 0, err
 	}
 	n, err := f.File.WriteAt(b, at)

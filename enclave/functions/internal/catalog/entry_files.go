@@ -15,7 +15,7 @@ import (
 // keeps the keys of earlier versions in OldKeysFile, which is encrypted with the newest key. There are two kinds: entry keys,
 // which encrypt catalog entries, and mark keys, which encrypt the project states that callers keep (see package history).
 //
-// If only a retired key decrypts an entry, nothing is taken from it but Entry.Past, the deleted project's history.
+// If an entry can be decrypted only with a retired key, just Entry.Past is used, which is the deleted project's history.
 const (
 	OldKeysFile  = "cards.keys"
 	oldKeysLabel = "claviger/functions/old-card-keys/v1"
@@ -77,7 +77,7 @@ func (c *EntryFiles) Reseal(id wire.ProjectID) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	sealed, err := c.readSealed(EntryFile(id))
-	live := c.keys.All()
+	live := c.keys.All() // newest first
 	newest := live[0]
 	if e, key := openSealed[Entry](live, sealed, id[:]); key != nil && key != newest {
 		return c.writeSealed(EntryFile(id), newest, e, id[:])
@@ -89,10 +89,10 @@ func (c *EntryFiles) Reseal(id wire.ProjectID) error {
 func (c *EntryFiles) KeepOldKeys() (keyring.Old, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	live := c.keys.All()
+	live := c.keys.All() // newest first
 	newest, oldest := live[0], live[len(live)-1]
 	upToDate := c.syncedNewest == newest && c.syncedOldest == oldest
-	if upToDate || newest.Version == 1 {
+	if upToDate || newest.Version == 1 { // before the first rotation there are no old keys
 		return c.old, nil
 	}
 

@@ -18,7 +18,7 @@ import (
 )
 
 // Files is the catalog of a host that keeps its stores in files. A host with a Table (the catalog in a shared database) also
-// has one, for its cache of evaluated programs and for projects that have not been migrated into the database.
+// has a Files, for its cache of evaluated programs and for projects that have not been migrated into the database.
 type Files struct {
 	Config
 	*EntryFiles
@@ -58,7 +58,8 @@ func (f *Files) OwnedAmong(ids []wire.ProjectID, owner ed25519.PublicKey, visit 
 	return unread
 }
 
-// Find implements Catalog. It finds nothing, because all projects have files on this host.
+// Find implements Catalog. It finds nothing, because Catalog.Find leaves out the projects that have files on this host, and
+// here all projects do.
 func (f *Files) Find(context.Context, []string, int) []wire.ProjectID { return nil }
 
 // Stores implements Catalog. It also searches the directory, because a project that was copied from another machine
@@ -100,7 +101,7 @@ func (f *Files) Backup(ctx context.Context, w *backup.Writer, open func(wire.Pro
 	copied, err := stores.CopyFiles(ctx, w, &f.group, f.Config.Files, f.listedStores, func(store string) (register string, err error) {
 		id, _ := ProjectOf(store)
 		keyID, err := open(id)
-		return storeKeyName(keyID), err
+		return storeKeyName(keyID), err // a store's rollback register has the same name as its key
 	})
 
 	// addFile adds a small file to the backup if it exists. The first error is kept in err.
@@ -111,7 +112,7 @@ func (f *Files) Backup(ctx context.Context, w *backup.Writer, open func(wire.Pro
 			w.Files = append(w.Files, backup.File{Name: name, Content: raw})
 		}
 	}
-	var list []byte
+	var list []byte // the backup's ListFile, which names only the projects that were copied
 	for _, store := range copied {
 		id, _ := ProjectOf(store)
 		list = append(list, id[:]...)
@@ -134,9 +135,9 @@ func (f *Files) CheckRoom(_ context.Context, id wire.ProjectID) error {
 	return f.Disk.checkProjectLimit(id)
 }
 
-// Locate implements Catalog. A branch is a copy of a project that was started afresh at this site; see BranchOf. A store is
-// created in a branch only in the mode Branch. Otherwise the untrusted host could deliver an old deployment to the empty
-// store of a branch.
+// Locate implements Catalog. A branch is a copy of a project that was started afresh at this site; see BranchOf. Only the
+// mode Branch creates a store in a branch. If the mode Create reused a recorded branch, the untrusted host could deliver an
+// old deployment to the empty store of that branch.
 func (f *Files) Locate(ctx context.Context, id wire.ProjectID, mode Mode) (wire.ProjectID, error) {
 	exists, err := f.Known(ctx, id)
 	switch {
@@ -150,8 +151,9 @@ func (f *Files) Locate(ctx context.Context, id wire.ProjectID, mode Mode) (wire.
 		branch := newBranch()
 		return BranchOf(id, branch), replaceFile(f.Config.Files, BranchFile(id), branch)
 	}
+	// The mode is Create, and the project has no store.
 	branch, err := readFile(f.Config.Files, BranchFile(id), branchSize)
-	if branch != nil { // left by a store that is gone, or was never created
+	if branch != nil { // the branch was recorded for a store that is gone, or was never created
 		err = ErrElsewhere
 	}
 	return id, err
@@ -197,20 +199,21 @@ func (f *Files) Attended(context.Context, wire.ProjectID) bool { return true }
 // Images implements Catalog.
 func (f *Files) Images() *Images { return nil }
 
-// Foreign reports whether a project's files belong to another runtime, judging by the fact that this runtime has never
-// used the project's rollback register. On a host without registers it always returns true.
+// Foreign reports whether a project's files belong to another runtime. It assumes so if this runtime has never used the
+// project's rollback register. On a host without registers it always returns true.
 func (f *Files) Foreign(ctx context.Context, id wire.ProjectID) bool {
 	keyID, err := NamedInFiles(f.Config.Files, id)
 	r := f.Register(keyID)
 	return r == nil || (err == nil && stores.Unused(ctx, r))
 }
 
-// Remove removes the files of a closed project. Only its catalog entry remains, with historyEnd as the remainder of the
-// project's history.
+// Remove removes the files of a closed project. Only its catalog entry remains, which keeps historyEnd, the end of the
+// project's history, in Entry.Past.
 func (f *Files) Remove(id wire.ProjectID, historyEnd []byte) error {
 	removeErr := f.removeFiles(id, historyEnd)
 
-	// Measure what is left, even if the removal has failed.
+	// Update the disk usage, even if the removal has failed. Admit returns the project's part of the disk, and Abandon measures
+	// the files that are left in it.
 	quota, admitErr := f.Disk.Admit(id)
 	if admitErr == nil {
 		quota.Abandon()
@@ -218,8 +221,8 @@ func (f *Files) Remove(id wire.ProjectID, historyEnd []byte) error {
 	return errors.Join(removeErr, admitErr)
 }
 
-// removeFiles saves historyEnd in the entry before it removes anything. It then removes the store first, because the other
-// files mean nothing without it.
+// removeFiles saves historyEnd in the entry before it removes anything. Of the files, it removes the store first, because the
+// others mean nothing without the store.
 func (f *Files) removeFiles(id wire.ProjectID, historyEnd []byte) error {
 	files := f.Config.Files
 	entry := cmp.Or(f.Read(id), &Entry{})

@@ -23,10 +23,10 @@ const (
 	prefixImage         = "i/"      // + project id + first half of the image id → imageRecord
 	imagePageSize       = 512 << 10 // bytes
 	maxImages           = 1000      // of all projects together
-	maxImagesPerProject = 2         // two builds of the engine run during an update
+	maxImagesPerProject = 2         // two, because two builds of the engine run side by side during an update
 	imagesQuotaDivisor  = 8         // all images together may use Config.DiskBytes divided by this
 	imageUsedStep       = time.Hour // the precision of imageRecord.Used
-	imageHeadSize       = 16 + 4    // the id of the first page, and the number of pages
+	imageHeadSize       = 16 + 4    // the id of the first page (16 bytes), and the number of pages (4 bytes)
 )
 
 // Images is a cache of evaluated programs that hosts share through a Table (a database). Each encrypted memory image is kept
@@ -34,9 +34,9 @@ const (
 // the least recently used ones can be evicted. If the database loses an image or returns a wrong one, the host evaluates the
 // code itself.
 type Images struct {
-	cfg   *Config
-	table persist.Table
-	list  *persist.Map // the hosts' store
+	cfg        *Config
+	table      persist.Table
+	hostsStore *persist.Map // lists the images
 }
 
 // imageRecord holds the size of an image and the time of its last use, accurate to imageUsedStep. The untrusted clock
@@ -59,7 +59,7 @@ func (k ImageKey) Store() string { return "image-" + hex.EncodeToString([]byte(k
 
 func (k ImageKey) projectPrefix() ImageKey { return k[:len(prefixImage)+len(wire.ProjectID{})] }
 
-// imagePages returns n consecutive page ids, starting with first. The last four bytes of an id are a counter.
+// imagePages returns n consecutive page ids, starting with first. The last four bytes of an id, from offset 12, are a counter.
 func imagePages(first persist.PageID, n int) []persist.PageID {
 	ids := make([]persist.PageID, n)
 	for i := range ids {
@@ -73,27 +73,28 @@ func imagePages(first persist.PageID, n int) []persist.PageID {
 func (s *Images) Get(ctx context.Context, key ImageKey) []byte {
 	ctx, cancel := context.WithTimeout(ctx, ImageTime)
 	defer cancel()
-	head, err := s.table.Head(ctx, key.Store(), 0)
+	const newestVersion = 0
+	head, err := s.table.Head(ctx, key.Store(), newestVersion)
 	if err != nil || len(head.Sealed) != imageHeadSize {
 		return nil
 	}
-	n := binary.BigEndian.Uint32(head.Sealed[16:])
-	if n == 0 || n > MaxImage/imagePageSize {
+	pageCount := binary.BigEndian.Uint32(head.Sealed[16:]) // the count follows the 16-byte id of the first page
+	if pageCount == 0 || pageCount > MaxImage/imagePageSize {
 		return nil
 	}
-	pages, err := s.table.Pages(ctx, key.Store(), imagePages(persist.PageID(head.Sealed), int(n)))
+	pages, err := s.table.Pages(ctx, key.Store(), imagePages(persist.PageID(head.Sealed), int(pageCount)))
 	if err != nil || slices.ContainsFunc(pages, func(page []byte) bool { return len(page) > imagePageSize }) {
 		return nil
 	}
 	return slices.Concat(pages...)
 }
 
-// Used records that an image was used, unless that was recorded within imageUsedStep. It ignores errors, because they
-// only cause the image to be evicted earlier.
+// Used records that an image was used, unless a use was already recorded within imageUsedStep. It ignores errors, because
+// they only cause the image to be evicted earlier.
 func (s *Images) Used(ctx context.Context, key ImageKey) {
 	ctx, cancel := context.WithTimeout(ctx, ImageTime)
 	defer cancel()
-	_ = s.list.Update(ctx, func(tx *persist.Tx) error {
+	_ = s.hostsStore.Update(ctx, func(tx *persist.Tx) error {
 		r, found, err := records.Get[imageRecord](tx, []byte(key))
 		now := s.cfg.Clock()
 		if err != nil || !found {
@@ -114,7 +115,7 @@ func (s *Images) Put(ctx context.Context, key ImageKey, sealed []byte) error {
 	if err := s.evictFor(ctx, key, int64(len(sealed))); err != nil {
 		return err
 	}
-	err := s.list.Update(ctx, func(tx *persist.Tx) error {
+	err := s.hostsStore.Update(ctx, func(tx *persist.Tx) error {
 		return records.Put(tx, []byte(key), imageRecord{int64(len(sealed)), s.cfg.Clock().Unix()})
 	})
 	if err != nil {
@@ -122,7 +123,7 @@ func (s *Images) Put(ctx context.Context, key ImageKey, sealed []byte) error {
 	}
 
 	first := persist.PageID(wire.NewInvocation()) // a random id
-	binary.BigEndian.PutUint32(first[12:], 0)
+	binary.BigEndian.PutUint32(first[12:], 0)     // start the id's counter at zero
 	pieces := slices.Collect(slices.Chunk(sealed, imagePageSize))
 	head := binary.BigEndian.AppendUint32(first[:], uint32(len(pieces)))
 	commit := persist.Commit{Head: persist.Head{Version: 1, Sealed: head}}
@@ -152,7 +153,7 @@ func (s *Images) evictFor(ctx context.Context, key ImageKey, size int64) error {
 	kept := 1
 	keptOfProject := 1
 	keptBytes := size
-	evicted := []ImageKey{key}
+	evicted := []ImageKey{key} // any existing image with the same key is replaced
 	for _, k := range newestFirst {
 		sameProject := k.projectPrefix() == key.projectPrefix()
 		tooMany := kept == maxImages || (sameProject && keptOfProject == maxImagesPerProject)
@@ -170,11 +171,11 @@ func (s *Images) evictFor(ctx context.Context, key ImageKey, size int64) error {
 }
 
 func (s *Images) readRecords(ctx context.Context, prefix string) (map[ImageKey]imageRecord, error) {
-	return records.Read(ctx, s.list, func(tx *persist.Tx) (map[ImageKey]imageRecord, error) {
+	return records.Read(ctx, s.hostsStore, func(tx *persist.Tx) (map[ImageKey]imageRecord, error) {
 		all := map[ImageKey]imageRecord{}
 		for key, raw := range tx.Prefix([]byte(prefix)) {
 			r, err := wire.DecodeOpen[imageRecord](raw)
-			if err != nil || len(key) != len(ImageKeyOf(wire.ProjectID{}, [32]byte{})) {
+			if err != nil || len(key) != len(ImageKeyOf(wire.ProjectID{}, [32]byte{})) { // all keys have the same length
 				return nil, errors.Join(wire.ErrFormat, err)
 			}
 			all[ImageKey(key)] = r
@@ -190,7 +191,7 @@ func (s *Images) removeImages(ctx context.Context, keys []ImageKey) error {
 			return err
 		}
 	}
-	return s.list.Update(ctx, func(tx *persist.Tx) (err error) {
+	return s.hostsStore.Update(ctx, func(tx *persist.Tx) (err error) {
 		for _, key := range keys {
 			err = errors.Join(err, tx.Delete([]byte(key)))
 		}

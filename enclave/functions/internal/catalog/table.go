@@ -20,8 +20,11 @@ import (
 )
 
 // Hosts that share a Table keep one additional store in it, called the hosts' store. It contains the catalog, and the
-// list of hosts (see package site). A key id names a store's encryption key and its rollback register. It is the project's
-// id, unless the store is a branch (see BranchOf).
+// list of hosts (see package site). The comments on its key prefixes say what follows the prefix and, after the arrow,
+// what the value is.
+//
+// A key id names a store's encryption key and its rollback register. It is the project's id, unless the store is a branch:
+// a store that was started afresh at this site although another site has the project (see BranchOf).
 const (
 	HostsStore = "hosts"
 
@@ -44,7 +47,7 @@ var HostsID = wire.ProjectID(sha256.Sum256(framing.Fields("claviger/functions/ho
 // Table is the catalog of hosts that share a database.
 type Table struct {
 	Store *persist.Map   // the hosts' store
-	Heads *persist.Heads // nil if each project keeps its own rollback register
+	Heads *persist.Heads // records the newest version of each project's store; nil if each project keeps its own rollback register
 	// Away, if set, returns an error while the database or the cluster is known to be unreachable.
 	Away func() error
 
@@ -65,7 +68,8 @@ func OpenTable(ctx context.Context, cfg *Config, table persist.Table, create boo
 
 	t := &Table{Store: store, cfg: cfg, table: table, images: Images{cfg, table, store}}
 	if _, joint := table.(persist.Joint); joint && o.Register != nil { // only a Joint table can commit to several stores at once
-		t.Heads, err = persist.NewHeads(store, prefixHead, func() bool { return true })
+		alwaysMigrate := func() bool { return true } // stores may switch from their own registers to Heads at any time
+		t.Heads, err = persist.NewHeads(store, prefixHead, alwaysMigrate)
 		if err != nil {
 			return nil, errors.Join(err, store.Close())
 		}
@@ -93,7 +97,7 @@ func openHostsStore(ctx context.Context, cfg *Config, o persist.Options, create 
 }
 
 // CheckRegister closes the store and returns an error if the store has a rollback register, but was opened without it
-// (r is nil). Otherwise the store's next commit would create a version that no register confirms.
+// (r is nil). If such a store stayed open, its next commit would create a version that no register confirms.
 func CheckRegister(store *persist.Map, r persist.Register) error {
 	if stats, err := store.Stats(); err != nil || (r == nil && stats.Registered > 0) {
 		return errors.Join(cmp.Or(err, stores.ErrRegisterGone), store.Close())
@@ -110,8 +114,8 @@ func projectIDInKey(key []byte, prefix string) (id wire.ProjectID, ok bool) {
 	return id, len(key) == len(prefix)+len(id)
 }
 
-// readEntry returns a project's entry, or nil if it is missing or damaged. The boolean says whether anything is stored for
-// the project, so it is true for a damaged entry.
+// readEntry returns a project's entry, or nil if it is missing or damaged. The result exists says whether anything is stored
+// for the project, so it is true for a damaged entry.
 func readEntry(tx *persist.Tx, id wire.ProjectID) (e *Entry, exists bool) {
 	entry, exists, err := records.Get[Entry](tx, projectKey(prefixEntry, id))
 	if err != nil || !exists {
@@ -164,7 +168,7 @@ func putEntry(tx *persist.Tx, id wire.ProjectID, e *Entry) error {
 		err = records.Put(tx, []byte(keyTotals), totals)
 	}
 
-	if len(before.Owner) > 0 && !before.Owner.Equal(e.Owner) { // a deleted project has no owner
+	if len(before.Owner) > 0 && !before.Owner.Equal(e.Owner) { // the entry loses its owner when the project is deleted
 		err = errors.Join(err, tx.Delete(projectKey(prefixOwner+string(before.Owner), id)))
 	}
 	ownerKey := projectKey(prefixOwner+string(e.Owner), id)
@@ -202,14 +206,15 @@ func (t *Table) Find(ctx context.Context, prefixes []string, limit int) (ids []w
 	}
 	_ = t.Store.View(ctx, func(tx *persist.Tx) error {
 		for _, prefix := range prefixes {
-			// Scan by the prefix's whole bytes. An odd last digit is compared below.
+			// Scan by the whole bytes of the hexadecimal prefix, so round its length down to an even number. An odd last digit is
+			// compared below.
 			wholeBytes, _ := hex.DecodeString(prefix[:len(prefix)&^1])
-			end := len(ids) + limit
+			maxLen := len(ids) + limit // the limit applies to each prefix separately
 			for key := range tx.Keys(append([]byte(prefixEntry), wholeBytes...)) {
 				if id, ok := projectIDInKey(key, prefixEntry); ok && strings.HasPrefix(id.String(), prefix) {
 					ids = append(ids, id)
 				}
-				if len(ids) == end {
+				if len(ids) == maxLen {
 					break
 				}
 			}
@@ -233,15 +238,16 @@ func (t *Table) Known(ctx context.Context, id wire.ProjectID) (bool, error) {
 
 // storeExists reports whether the database contains a project's store.
 func (t *Table) storeExists(ctx context.Context, id wire.ProjectID) (bool, error) {
-	head, err := t.table.Head(ctx, StoreName(id), 0)
-	table, replicated := t.table.(persist.Replicated)
-	if err != nil || head.Version > 0 || !replicated {
+	const newestVersion = 0
+	head, err := t.table.Head(ctx, StoreName(id), newestVersion) // head.Version is 0 if there is no store
+	replicatedTable, isReplicated := t.table.(persist.Replicated)
+	if err != nil || head.Version > 0 || !isReplicated {
 		return head.Version > 0, err
 	}
 
-	// The store seems to be missing, but the database could be a former primary that a failover has replaced, and that lacks
-	// the newest projects. Reading through table.Lasting detects that. It costs a write, so it is done only for projects that
-	// the catalog lists.
+	// The store seems to be missing, but the database could be a former primary that a failover has replaced, and that is missing
+	// the newest projects. Reading through Lasting detects that. It costs a write, so it is done only for projects that the
+	// catalog lists.
 	if t.Away != nil && t.Away() != nil {
 		return false, wire.ErrUnreached
 	}
@@ -251,7 +257,7 @@ func (t *Table) storeExists(ctx context.Context, id wire.ProjectID) (bool, error
 	if err != nil || !listed {
 		return false, err
 	}
-	head, err = table.Lasting(ctx, StoreName(id), 0)
+	head, err = replicatedTable.Lasting(ctx, StoreName(id), newestVersion)
 	return head.Version > 0, err
 }
 
@@ -277,10 +283,11 @@ func (t *Table) Locate(ctx context.Context, id wire.ProjectID, mode Mode) (wire.
 		return BranchOf(id, branch), err
 	}
 
-	if mode == Create && branch != nil { // left by a store that is gone, or was never created
+	if mode == Create && branch != nil { // the branch was recorded for a store that is gone, or was never created
 		return id, ErrElsewhere
 	}
-	// An unused branch is kept, because another host may be creating its store right now.
+	// Create a new branch if there is none, or if the recorded one may already have had a store. A recorded branch that is
+	// still unused is kept, because another host may be creating its store right now.
 	if mode == Branch && (branch == nil || t.mayBeUsed(ctx, BranchOf(id, branch))) {
 		branch, err = t.replaceBranch(ctx, id, branch)
 		if err != nil {
@@ -290,8 +297,8 @@ func (t *Table) Locate(ctx context.Context, id wire.ProjectID, mode Mode) (wire.
 	return BranchOf(id, branch), t.countNewProject(ctx, id)
 }
 
-// replaceBranch replaces the project's previous branch with a new one, and returns that. If another host has already replaced
-// it, it returns that host's branch.
+// replaceBranch replaces the project's previous branch with a new one, and returns the new branch. If another host has
+// already replaced the previous branch, replaceBranch returns that host's branch.
 func (t *Table) replaceBranch(ctx context.Context, id wire.ProjectID, previous []byte) (branch []byte, err error) {
 	err = t.Store.Update(ctx, func(tx *persist.Tx) (err error) {
 		branch, _, err = tx.Get(projectKey(prefixBranch, id))
@@ -310,8 +317,8 @@ func (t *Table) mayBeUsed(ctx context.Context, keyID wire.ProjectID) bool {
 	if r == nil {
 		return false
 	}
-	n, _, err := r.Read(ctx)
-	return err != nil || n > 0
+	version, _, err := r.Read(ctx)
+	return err != nil || version > 0
 }
 
 // Options implements Catalog.
@@ -326,8 +333,8 @@ func (t *Table) Options(id, keyID wire.ProjectID, _ persist.Files) persist.Optio
 	return o
 }
 
-// acceptedID returns the id of the register in which signers can accept an older state of a project in place of its newest
-// version. Each newest version has its own such register.
+// acceptedID returns the id of the register that is used after a rollback of a project's store. In it, signers can accept an
+// older state in place of the lost version that newest identifies. Each such version has its own register.
 func acceptedID(keyID wire.ProjectID, newest [32]byte) wire.ProjectID {
 	return sha256.Sum256(framing.Fields("claviger/functions/accepted/v1", keyID[:], newest[:]))
 }

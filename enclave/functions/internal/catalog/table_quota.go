@@ -43,8 +43,8 @@ func (t *Table) countNewProject(ctx context.Context, id wire.ProjectID) error {
 	})
 }
 
-// checkProjectLimit reports whether a project has an entry, and so is already counted. If it has none, and the limit on
-// the number of projects has been reached, the error is ErrProjects.
+// checkProjectLimit returns ErrProjects if a project is new and the limit on the number of projects has been reached. The
+// result counted says that the project is not new: it has an entry, and so is already counted.
 func (t *Table) checkProjectLimit(tx *persist.Tx, id wire.ProjectID) (counted bool, err error) {
 	counted, err = tx.Has(projectKey(prefixEntry, id))
 	if err != nil || counted {
@@ -79,7 +79,8 @@ func (t *Table) Fits(ctx context.Context, id wire.ProjectID, grant *Grant, tx *p
 	newSize := wire.RoundUp(tx.Bytes())
 	oldSize := wire.RoundUp(store.Bytes())
 	granted := grant.Bytes.Load()
-	// If the old size does not match the cached grant, another host must have changed the reservation.
+	// Nothing needs to be reserved if the Table has no quota, or if the cached grant matches both sizes. The old size is checked
+	// too, because a mismatch there shows that another host has changed the reservation.
 	if t.cfg.TableBytes == 0 || (matchesGrant(newSize, granted) && matchesGrant(oldSize, granted)) {
 		return nil
 	}
@@ -96,7 +97,7 @@ func (t *Table) Fits(ctx context.Context, id wire.ProjectID, grant *Grant, tx *p
 // matchesGrant reports whether the granted reservation is at least size, and less than four times size.
 func matchesGrant(size, granted int64) bool { return size <= granted && size > granted/4 }
 
-// reserveBytes changes the reservation in a project's entry to size, unless it already matches, and returns the
+// reserveBytes changes the reservation in a project's entry to size, unless it already matches, and returns the resulting
 // reservation. It returns ErrTableFull only if the store grows.
 func (t *Table) reserveBytes(ctx context.Context, id wire.ProjectID, size int64, grows bool) (granted int64, err error) {
 	err = t.Store.Update(ctx, func(hosts *persist.Tx) error {
@@ -128,12 +129,14 @@ func (t *Table) Closed(id wire.ProjectID, grant *Grant, store *persist.Map) {
 }
 
 // countWritten charges the bytes that a store has written since the previous call against the project's write rate. It
-// reports whether the project may write more.
+// returns true if the project may write more, and false if the project has exceeded the rate.
 func (t *Table) countWritten(id wire.ProjectID, grant *Grant, store *persist.Map) bool {
 	chargeable := store.Written() - freeBytesPerCommit*int64(store.Commits())
 	alreadyCharged := grant.counted.Swap(chargeable)
+	// The budget is the quota of all projects together (TableBytes, or DiskBytes if that is zero), but at least the disk
+	// quota of one project.
 	budget := max(t.cfg.maxFileBytes(), cmp.Or(t.cfg.TableBytes, t.cfg.DiskBytes))
-	return t.rates.chargeWrite(id, max(0, chargeable-alreadyCharged), budget)
+	return t.rates.chargeWrite(id, max(0, chargeable-alreadyCharged), budget) // negative if recent commits were below their free part
 }
 
 // freeBytesPerCommit is the part of each commit that does not count against the write rate. A commit of one small value
@@ -157,9 +160,9 @@ type writeDebt struct {
 	at    time.Time
 }
 
-// chargeWrite adds the bytes that were written to a project's leaky bucket, and reports whether the project may write more.
-// The bucket holds half of the budget, and drains by the other half in each period of oldPagesKept. So a project writes at
-// most about one budget in any such period.
+// chargeWrite adds the bytes that were written to a project's leaky bucket, and returns true if the project may write more.
+// The bucket holds half of the budget, and drains by half of the budget in each period of oldPagesKept. So a project writes
+// at most about one budget in any such period.
 func (r *writeRates) chargeWrite(id wire.ProjectID, written, budget int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

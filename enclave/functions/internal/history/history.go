@@ -27,7 +27,7 @@ import (
 
 const (
 	keyState   = "s/state"  // → the newest state
-	prefixTerm = "s/reign/" // + life + term → the last version of that term, which has ended
+	prefixTerm = "s/reign/" // + life + term → the last version of that term; only for terms that have ended
 	keyLives   = "s/lives"  // → the encoded lifeEnds
 
 	// MaxTerms is how many ended terms a store remembers. States of older terms are accepted, so that no honest caller
@@ -60,8 +60,8 @@ func (s State) sameTerm(t State) bool { return s.life() == t.life() && s.term() 
 func (s State) termKey() []byte       { return append([]byte(prefixTerm), s[:2*wire.IDSize]...) }
 
 // lifeEnds covers the part of the history for which the store has no terms, either because the owner deleted the project
-// or because the terms were forgotten. It has one State per life, with a zero term, the most recently changed last. Any
-// state of that life is accepted up to that version.
+// or because the terms were forgotten. It has one State per life, in which the term is zero. Any state of that life is
+// accepted up to the version in that State. The life that was changed most recently comes last.
 type lifeEnds []State
 
 // lastVersion returns the version up to which the states of a life are accepted, or 0 for an unknown life.
@@ -79,7 +79,7 @@ func (l lifeEnds) withEnd(state State) lifeEnds {
 	last := max(state.version(), l.lastVersion(state.life()))
 	l = slices.DeleteFunc(slices.Clone(l), func(s State) bool { return s.life() == state.life() })
 	l = append(l, newState(state.life(), randomID{}, last))
-	return l[max(0, len(l)-maxLives):]
+	return l[max(0, len(l)-maxLives):] // keep only the last maxLives
 }
 
 func encodeStates(list []State) (raw []byte) {
@@ -118,27 +118,27 @@ type storedHistory struct {
 	past   lifeEnds
 }
 
-func readHistory(tx *persist.Tx) (r storedHistory, err error) {
-	r.tx = tx
-	if r.newest, err = Current(tx); err != nil || r.newest == (State{}) {
-		return r, err
+func readHistory(tx *persist.Tx) (h storedHistory, err error) {
+	h.tx = tx
+	if h.newest, err = Current(tx); err != nil || h.newest == (State{}) {
+		return h, err
 	}
 	raw, _, err := tx.Get([]byte(keyLives))
 	if err != nil {
-		return r, err
+		return h, err
 	}
-	r.past, err = decodeStates(raw)
-	return r, err
+	h.past, err = decodeStates(raw)
+	return h, err
 }
 
-// findInTerms looks for a state in the terms that the store remembers. It reports whether the state was found, and
-// whether its term is remembered at all. The states of a term form a chain, so it is enough to compare with the term's
-// last version.
-func (r *storedHistory) findInTerms(s State) (found, remembered bool, err error) {
-	if r.newest.sameTerm(s) {
-		return s.version() <= r.newest.version(), true, nil
+// findInTerms looks for a state in the terms that the store remembers. The result remembered says whether the store knows
+// the state's term, and found whether the state is part of that term. The states of a term form a chain, so it is enough to
+// compare with the term's last version.
+func (h *storedHistory) findInTerms(s State) (found, remembered bool, err error) {
+	if h.newest.sameTerm(s) {
+		return s.version() <= h.newest.version(), true, nil
 	}
-	raw, remembered, err := r.tx.Get(s.termKey())
+	raw, remembered, err := h.tx.Get(s.termKey())
 	if err != nil || !remembered {
 		return false, false, err
 	}
@@ -149,36 +149,37 @@ func (r *storedHistory) findInTerms(s State) (found, remembered bool, err error)
 }
 
 // includes reports whether a state is the newest one, or came before it.
-func (r *storedHistory) includes(s State) (bool, error) {
-	found, remembered, err := r.findInTerms(s)
+func (h *storedHistory) includes(s State) (bool, error) {
+	found, remembered, err := h.findInTerms(s)
 	if err != nil || remembered {
 		return found, err
 	}
-	return s.version() <= r.past.lastVersion(s.life()), nil
+	return s.version() <= h.past.lastVersion(s.life()), nil
 }
 
 // writeNextState stores the next state. The first state of a store starts a new life. If the term changes, the previous
 // term is recorded as ended.
-func (r *storedHistory) writeNextState(term randomID, version uint64) (State, error) {
-	next := newState(r.newest.life(), term, version)
-	if r.newest == (State{}) {
-		next = newState(wire.NewInvocation(), term, version)
-	} else if !next.sameTerm(r.newest) {
-		if err := errors.Join(r.putTerm(r.newest), r.tx.Delete(next.termKey()), r.dropOldTerms()); err != nil {
+func (h *storedHistory) writeNextState(term randomID, version uint64) (State, error) {
+	next := newState(h.newest.life(), term, version)
+	if h.newest == (State{}) {
+		next = newState(wire.NewInvocation(), term, version) // a new random id for the life
+	} else if !next.sameTerm(h.newest) {
+		// Record the previous term as ended. The next term may have ended before and be resuming, so delete its record.
+		if err := errors.Join(h.putTerm(h.newest), h.tx.Delete(next.termKey()), h.dropOldTerms()); err != nil {
 			return next, err
 		}
 	}
-	return next, r.tx.Put([]byte(keyState), next[:])
+	return next, h.tx.Put([]byte(keyState), next[:])
 }
 
 // putTerm records that a term has ended, given the term's last state.
-func (r *storedHistory) putTerm(last State) error {
-	return r.tx.Put(last.termKey(), binary.BigEndian.AppendUint64(nil, last.version()))
+func (h *storedHistory) putTerm(last State) error {
+	return h.tx.Put(last.termKey(), binary.BigEndian.AppendUint64(nil, last.version()))
 }
 
 // endedTerms returns the last state of each term that has ended.
-func (r *storedHistory) endedTerms() (last []State, err error) {
-	for key, raw := range r.tx.Prefix([]byte(prefixTerm)) {
+func (h *storedHistory) endedTerms() (last []State, err error) {
+	for key, raw := range h.tx.Prefix([]byte(prefixTerm)) {
 		if len(key) != len(prefixTerm)+2*wire.IDSize || len(raw) != versionSize {
 			return nil, fmt.Errorf("%w: the stored history", wire.ErrFormat)
 		}
@@ -187,18 +188,18 @@ func (r *storedHistory) endedTerms() (last []State, err error) {
 	return last, nil
 }
 
-// dropOldTerms forgets the oldest terms beyond MaxTerms, and extends r.past so that their states are still accepted.
-func (r *storedHistory) dropOldTerms() error {
-	terms, err := r.endedTerms()
+// dropOldTerms forgets the oldest terms beyond MaxTerms, and extends h.past so that their states are still accepted.
+func (h *storedHistory) dropOldTerms() error {
+	terms, err := h.endedTerms()
 	if err != nil || len(terms) <= MaxTerms {
 		return err
 	}
 	slices.SortFunc(terms, func(a, b State) int { return cmp.Compare(a.version(), b.version()) })
 	for _, last := range terms[:len(terms)-MaxTerms] {
-		r.past = r.past.withEnd(last)
-		if err := r.tx.Delete(last.termKey()); err != nil {
+		h.past = h.past.withEnd(last)
+		if err := h.tx.Delete(last.termKey()); err != nil {
 			return err
 		}
 	}
-	return r.tx.Put([]byte(keyLives), encodeStates(r.past))
+	return h.tx.Put([]byte(keyLives), encodeStates(h.past))
 }

@@ -40,7 +40,8 @@ type Ring struct {
 	source workloadkeys.Source
 
 	// oldByVersion keeps two keys of every version that this process has held: the entry key (see Key.Entries) and the mark
-	// key (see Key.Marks). That is necessary because a version can be retired before those keys have been saved.
+	// key (see Key.Marks). These two keys are still needed after a rotation, and their version can be retired before they have
+	// been saved.
 	mu           sync.Mutex
 	oldByVersion map[uint64]Old
 }
@@ -69,7 +70,7 @@ func Open(ctx context.Context, source workloadkeys.Source) (_ *Ring, err error) 
 
 // LacksDisabled reports whether the ring is missing older versions that are only disabled, and so may be enabled again.
 func (r *Ring) LacksDisabled() bool {
-	all := r.All()
+	all := r.All() // newest first, so the last key is the oldest
 	return all[len(all)-1].Version > r.source.Live().Oldest
 }
 
@@ -78,10 +79,10 @@ func (r *Ring) deriveKeys(version uint64, key secret.Key) (*Key, error) {
 	k := &Key{Version: version}
 	var old Old
 	var errs [8]error
-	keep := func(raw []byte) ([]byte, error) { return slices.Clone(raw), nil }
+	copyRawKey := func(raw []byte) ([]byte, error) { return slices.Clone(raw), nil }
 	k.Identity, errs[0] = mail.NewIdentity(key)
-	old.Entries, errs[1] = Derive(key, "claviger/functions/card/v1", keep)
-	old.Marks, errs[2] = Derive(key, "claviger/functions/mark/v1", keep)
+	old.Entries, errs[1] = Derive(key, "claviger/functions/card/v1", copyRawKey)
+	old.Marks, errs[2] = Derive(key, "claviger/functions/mark/v1", copyRawKey)
 	k.Entries, errs[3] = NewGCM(old.Entries)
 	k.Marks, errs[4] = chacha20poly1305.NewX(old.Marks)
 	k.Sessions, errs[5] = Derive(key, "claviger/functions/session/v1", aes.NewCipher)
@@ -129,7 +130,7 @@ func (r *Ring) CatchUp(ctx context.Context) error {
 func (r *Ring) OpenRequest(ctx context.Context, info, sealed []byte) ([]byte, *mail.ReplySealer, error) {
 	var tried uint64 // the newest version that has been tried without success
 	for refreshed := false; ; refreshed = true {
-		keys := r.All()
+		keys := r.All() // newest first
 		for _, k := range keys {
 			if k.Version <= tried {
 				break
@@ -145,7 +146,7 @@ func (r *Ring) OpenRequest(ctx context.Context, info, sealed []byte) ([]byte, *m
 		if refreshed {
 			return nil, nil, wire.ErrCannotOpen
 		}
-		tried = keys[0].Version
+		tried = keys[0].Version // the newest version; the second pass tries only newer ones
 		if err := r.CatchUp(ctx); err != nil {
 			return nil, nil, err
 		}
@@ -179,14 +180,14 @@ func Merge(list, extra []byte) []byte {
 	return list[max(0, len(list)-MaxOld*KeySize):]
 }
 
-// OldBefore extends list by the keys that this process has held for all versions below the given one, and returns the result.
-func (r *Ring) OldBefore(version uint64, list Old) Old {
+// OldBefore extends old by the keys that this process has held for all versions below the given one, and returns the result.
+func (r *Ring) OldBefore(version uint64, old Old) Old {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, v := range slices.Sorted(maps.Keys(r.oldByVersion)) {
 		if v < version {
-			list = list.With(r.oldByVersion[v])
+			old = old.With(r.oldByVersion[v])
 		}
 	}
-	return list
+	return old
 }

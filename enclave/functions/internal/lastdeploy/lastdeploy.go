@@ -45,11 +45,11 @@ func (d digest) sequence() uint64 { return binary.BigEndian.Uint64(d[:]) }
 
 // sameCode reports whether two digests stand for the same code and settings, regardless of their sequence numbers.
 func (d digest) sameCode(other digest) bool {
-	return [24]byte(d[8:]) == [24]byte(other[8:])
+	return [24]byte(d[8:]) == [24]byte(other[8:]) // the 24-byte hashes after the sequence numbers
 }
 
-// supersedes reports whether the other digest need not be written to a register that holds d. That is so if d is the same
-// deployment, its deletion, or a later deployment.
+// supersedes reports whether d is the same deployment as other, the deletion of other, or a later deployment. A register that
+// holds such a digest need not be updated to other.
 func (d digest) supersedes(other digest) bool {
 	return d == other || d == deletedAt(other.sequence()) || d.sequence() > other.sequence()
 }
@@ -86,7 +86,7 @@ func (r Register) Present(ctx context.Context, receipt []byte) error {
 	if !ok {
 		return nil
 	}
-	if err := prover.Prove(ctx, receipt); !errors.Is(err, persist.ErrUnconfirmed) {
+	if err := prover.Prove(ctx, receipt); !errors.Is(err, persist.ErrUnconfirmed) { // ErrUnconfirmed means that the receipt is no newer than the register
 		return err
 	}
 	return nil
@@ -117,7 +117,7 @@ func (r Register) Check(ctx context.Context, d *wire.Deployment, receipt []byte,
 			return s, nil
 		}
 
-		upToDate := version > 0 && current.sequence() >= d.Sequence
+		upToDate := version > 0 && current.sequence() >= d.Sequence // the register has d's sequence number or a higher one
 		if upToDate && !current.sameCode(mine) {
 			return s, ErrBehind
 		}
@@ -128,6 +128,7 @@ func (r Register) Check(ctx context.Context, d *wire.Deployment, receipt []byte,
 			return s, nil
 		}
 
+		// Record d, and read the register again. A conflict means that another host has written first.
 		if err := r.register.Swap(ctx, version+1, mine); err != nil && !errors.Is(err, persist.ErrConflict) {
 			return s, fmt.Errorf("functions: announcing a deployment: %w", err)
 		}
@@ -135,7 +136,8 @@ func (r Register) Check(ctx context.Context, d *wire.Deployment, receipt []byte,
 }
 
 // Withdraw records a deletion in the register. That ends the deployment with the given sequence number at all hosts,
-// and also any later one that the register has. Without it, a host with an empty disk would accept the deployment again.
+// and also any later one that the register has. Without that record, a host with an empty disk would accept the deleted
+// deployment again.
 func (r Register) Withdraw(ctx context.Context, sequence uint64, receipt []byte) error {
 	if r.register == nil {
 		return nil

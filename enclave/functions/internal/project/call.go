@@ -18,7 +18,7 @@ type Request struct {
 	Function string
 	Code     wire.CodeHash
 	// Foreign says that the call's session belongs to another process, so the invocation has not been recorded as used.
-	// That process may also run the call.
+	// That process may also run the call. Such a call is called a foreign call below.
 	Foreign bool
 }
 
@@ -47,14 +47,14 @@ func (p *Project) Call(ctx context.Context, r *Request) *wire.ReplyMessage {
 }
 
 // optimisticWindow is how long after a confirmed transaction calls may run optimistically, that is, without first checking
-// that this host has the newest state. Shortly after the window, a transaction would check for a newer state by itself, and
-// that check would not be bounded by the timeout catalog.LookTime.
+// that this host has the newest state. The window must not be longer: once a little more time has passed, a transaction
+// checks for a newer state by itself, and that check is not bounded by the timeout catalog.LookTime.
 const optimisticWindow = 900 * time.Millisecond
 
 // mayRunOptimistically reports whether the call can assume that this host has the newest state. With a shared database,
 // checking that costs a request to the cluster. A call that is expected to write can skip the check, because its commit fails
-// if the assumption was wrong. The assumption never causes a refusal: a call that would be refused is restarted with the
-// check.
+// if the assumption was wrong. A wrong assumption never causes a refusal, because an optimistic call that would be refused is
+// restarted with the check.
 func (c *call) mayRunOptimistically() bool {
 	_, current := c.project.loadedState()
 	if !c.project.site.Shared() || current == nil {
@@ -92,7 +92,8 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 		return wire.ReplyOf(wire.StaleSession())
 	}
 	if c.Foreign && current.CodeHash != c.Code { // the code that the call names may have side effects
-		return c.refusalReply(current.checkExpectations(c.Code, "", nil))
+		const noPromise = "" // only the code hash is checked, so the result is the refusal for a different hash
+		return c.refusalReply(current.checkExpectations(c.Code, noPromise, nil))
 	}
 
 	// 3. The caller can demand that the rollback register holds exactly this state.
@@ -102,7 +103,7 @@ func (c *call) answer(ctx context.Context) *wire.ReplyMessage {
 		}
 	}
 
-	// 4. A request for a job's result needs no further checks, because the job has pinned its code itself.
+	// 4. A request for a job's result needs no further checks, because the job records the code that its caller expected.
 	if len(c.Result) > 0 {
 		return jobResult(ctx, current.store, c.Result)
 	}
@@ -153,7 +154,8 @@ func (c *call) acquireDeployment(ctx context.Context) (*deployed, error) {
 		return nil, err
 	}
 
-	// The transactions below share one check for a newer state. An optimistic call skips even that one.
+	// The transactions below share one check for a newer state, because each accepts a state that was the newest at the instant
+	// since. An optimistic call skips even that check, by accepting any state since the store was opened.
 	c.arrived = persist.Now()
 	since := c.arrived
 	if store, _ := p.loadedState(); c.optimistic && store != nil {
@@ -205,7 +207,7 @@ func (c *call) confirmRegister(ctx context.Context) *wire.CallError {
 	switch err := store.Confirm(ctx); {
 	case err == nil:
 		return nil
-	case errors.Is(err, persist.ErrOptions):
+	case errors.Is(err, persist.ErrOptions): // the store was opened without a register
 		return wire.Refuse(wire.CodePromise, "the caller requires rollback protection, but this host keeps the project without a rollback register")
 	case store.mustReopen(err):
 		_ = c.project.closeStore(store) // the next call reopens the store, and reports what is wrong
@@ -224,9 +226,9 @@ func (c *call) refusalReply(refused *wire.CallError) *wire.ReplyMessage {
 }
 
 // adjustForeignReply returns the reply that may be given to a foreign call. The other process may have the same code
-// with other settings, for example with data, and may run the call. So a reply that depends on this host's settings is
-// replaced by one that says that the outcome is unknown. That is not necessary if the caller requires "data: none"
-// (c.Promise), because every host with data refuses such a call.
+// with other settings, for example with data, and may run the call. So if a reply depends on this host's settings, it is
+// replaced by the reply "the outcome is unknown". That is not necessary if the caller requires "data: none" (c.Promise),
+// because every host with data refuses such a call.
 func (c *call) adjustForeignReply(reply *wire.ReplyMessage) *wire.ReplyMessage {
 	if c.triedFetch.Load() {
 		return c.refusalReply(wire.Refuse(wire.CodeScript, "the project's settings on this host do not allow fetch"))

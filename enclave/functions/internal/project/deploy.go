@@ -24,8 +24,8 @@ const (
 )
 
 var (
-	// errLoad wraps a failure to load code. Stored code can stop loading, for example because limits were lowered. The
-	// owner can still deploy again then.
+	// errLoad wraps a failure to load code. Stored code can stop loading, for example because limits were lowered. In that
+	// case the owner can still deploy again.
 	errLoad     = errors.New("functions: loading the stored deployment")
 	errDeleting = errors.New("functions: the project is being deleted")
 )
@@ -36,7 +36,7 @@ type pendingDeployment struct {
 	project      *Project
 	settings     wire.Settings
 	startAfresh  bool            // the owner has asked to start the project afresh here, although another site has it
-	incomingMove *wire.MoveOrder // set if the project is then to wait for the data of that site
+	incomingMove *wire.MoveOrder // set if, after starting afresh, the project is to wait for its data to migrate from that other site
 
 	stored       []byte            // the deployment, encoded
 	lastSequence uint64            // the sequence number that the deployment must exceed
@@ -45,7 +45,7 @@ type pendingDeployment struct {
 	interpreter []byte // the archive of the interpreter, if the code is Python
 }
 
-// Deploy activates a verified deployment. The first deployment creates the project's store. The last argument is the
+// Deploy activates a verified deployment. The first deployment creates the project's store. The argument afreshOrder is the
 // owner's verified command to start the project afresh at this site, or nil if none came with the deployment.
 func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, afreshOrder *wire.OrderMessage) *wire.ReplyMessage {
 	d := &pendingDeployment{DeployMessage: m, project: p, startAfresh: afreshOrder != nil}
@@ -84,7 +84,7 @@ func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, afreshOrder
 	p.setCurrent(newDeployed(p.store, m.Deployment, &d.installed, program, free))
 	p.store.images.saveImage(program, bundle, took)
 	p.store.moving = d.incomingMove != nil
-	if p.store.moving {
+	if p.store.moving { // the project serves no calls until its data has arrived
 		p.setCurrent(nil)
 	}
 
@@ -95,7 +95,7 @@ func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, afreshOrder
 			"the deployment is active on this host, but the cluster did not record it, so other function hosts may keep running the previous one: deploy again"))
 	}
 
-	// 4. Update the catalog, and take over the data of earlier code. If that fails, the first call makes up for it. But a
+	// 4. Update the catalog, and take over the data of earlier code. If either step fails, the first call repeats it. But a
 	// project with schedules may never get a call, so its owner has to be told if the catalog was not updated.
 	written := p.updateCatalog(ctx, p.pool.clock())
 	if !written && !p.store.moving && len(d.settings.Schedules) > 0 {
@@ -147,20 +147,21 @@ func (d *pendingDeployment) installInStore(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := records.FinishDeletion(ctx, store.Map); err != nil { // another host may have started one
+	if err := records.FinishDeletion(ctx, store.Map); err != nil { // another host may have started a deletion
 		return err
 	}
-	reserved := int64(len(d.stored)+len(d.Code)+len(d.interpreter)) + 6*entryBytes
+	const estimatedEntries = 6 // the number of store entries that a deployment writes
+	reserved := int64(len(d.stored)+len(d.Code)+len(d.interpreter)) + estimatedEntries*entryBytes
 	if err := p.pool.Reserve(ctx, reserved); err != nil {
 		return err
 	}
 	defer store.settleMemory(reserved)
 
-	past := cmp.Or(p.site.Read(p.id), &catalog.Entry{}).Past
+	pastHistory := cmp.Or(p.site.Read(p.id), &catalog.Entry{}).Past
 	var beside bool // the project has "data: none", and another site had it first; see records.KeyBeside
 	_, err = store.commitChange(ctx, func(tx *persist.Tx) (err error) {
-		if len(past) > 0 { // the project has been deleted before, and its history continues
-			if err := errors.Join(history.Resume(tx, past), history.KeepMarkKeys(tx, p.pool.Local.OldMarkKeys())); err != nil {
+		if len(pastHistory) > 0 { // the project has been deleted before, and its history continues
+			if err := errors.Join(history.Resume(tx, pastHistory), history.KeepMarkKeys(tx, p.pool.Local.OldMarkKeys())); err != nil {
 				return err
 			}
 		}
@@ -185,22 +186,23 @@ func (d *pendingDeployment) installInStore(ctx context.Context) (err error) {
 // Project.mu.
 func (d *pendingDeployment) openOrCreateStore(ctx context.Context) error {
 	p := d.project
-	const announce = false // only compare the deployment with the newest one
-	newest, err := p.deploymentRegister().Check(ctx, &d.Deployment, nil, announce)
+	const compareOnly = false // do not announce the deployment as the newest yet
+	newest, err := p.deploymentRegister().Check(ctx, &d.Deployment, nil, compareOnly)
 	if err != nil {
 		d.lastSequence = newest.Sequence
 		return err
 	}
 
-	// A branch is a store of its own for a project that another site already has. A project that no site has yet is created
-	// without a branch, even if the owner has asked to start afresh. Otherwise other sites would not notice that it exists.
+	// A branch is a separate store for a project that another site already has. First try without a branch, even if the owner
+	// has asked to start afresh: if a project that no site has yet were created as a branch, other sites would not notice that
+	// it exists.
 	err = p.openAndLoad(ctx, catalog.Create)
 	if !errors.Is(err, catalog.ErrElsewhere) {
 		return err
 	}
 
-	// Without the owner's command, a branch is allowed only for "data: none", and only if the deployment register is in
-	// use. An unused register cannot show whether this deployment has been replaced.
+	// Another site has the project. Without the owner's command, a branch is allowed only for "data: none", and only if the
+	// deployment register is in use. An unused register cannot show whether this deployment has been replaced.
 	knownToBeNewest := d.settings.Data == wire.DataNone && !newest.Unused
 	if !d.startAfresh && !knownToBeNewest {
 		return err
@@ -208,8 +210,8 @@ func (d *pendingDeployment) openOrCreateStore(ctx context.Context) error {
 	return p.openAndLoad(ctx, catalog.Branch)
 }
 
-// writeRecords stores the deployment if it is a valid successor of the previous one. It reports whether the flag
-// records.KeyBeside is set in the store afterwards.
+// writeRecords stores the deployment if it is a valid successor of the previous one. The result beside says whether the flag
+// records.KeyBeside is set in the store afterwards; see updateBeside.
 func (d *pendingDeployment) writeRecords(tx *persist.Tx, inBranch bool) (beside bool, err error) {
 	if deleting, err := records.Deleting(tx); err != nil || deleting {
 		return false, cmp.Or(err, errDeleting)
@@ -252,9 +254,10 @@ func (d *pendingDeployment) writeRecords(tx *persist.Tx, inBranch bool) (beside 
 	)
 }
 
-// updateBeside sets or clears records.KeyBeside, and reports whether it is set afterwards. It is set by the deployment
-// that creates a branch without the owner's command. Such a branch can get a deployment with data only by that command,
-// and updateBeside returns catalog.ErrElsewhere otherwise.
+// updateBeside sets or clears the flag records.KeyBeside, and returns whether the flag is set afterwards. The flag marks a
+// branch that a deployment with "data: none" has created without the owner's command to start afresh. A deployment with data
+// to such a branch needs that command, and clears the flag. If the command is missing, updateBeside returns
+// catalog.ErrElsewhere.
 func (d *pendingDeployment) updateBeside(tx *persist.Tx, inBranch bool) (beside bool, err error) {
 	beside, _ = tx.Has([]byte(records.KeyBeside)) // a read error fails the whole transaction
 	hasData := d.settings.Data != wire.DataNone
@@ -288,13 +291,13 @@ func (d *pendingDeployment) writeEngineOptions(tx *persist.Tx) (err error) {
 // the replaced deployment may have used, so that the next rotation copies them.
 func (d *pendingDeployment) carryOverKeys(tx *persist.Tx, before *wire.Deployment) (err error) {
 	d.installed.KeyShift, err = records.KeyShift(tx)
-	if err != nil || len(before.Owner) == 0 {
+	if err != nil || len(before.Owner) == 0 { // without an owner, there is no deployment to replace
 		return err
 	}
 	if before.CodeHash != d.Deployment.CodeHash {
 		err = records.NoteCode(tx, before.CodeHash)
 	}
-	settings, _ := wire.ParseSettings(before.Settings)
+	settings, _ := wire.ParseSettings(before.Settings) // those of the replaced deployment
 	if settings.Data != wire.DataNone && d.settings.Data == wire.DataNone {
 		err = errors.Join(err, tx.Put([]byte(records.KeyHadData), nil))
 	}

@@ -49,7 +49,7 @@ type deployed struct {
 	lastCheckErr  error           // the result of that check
 }
 
-// newDeployed returns a deployed with one reference. The caller holds Project.mu.
+// newDeployed returns a loaded deployment whose reference count is 1. The caller holds Project.mu.
 func newDeployed(store *storage, deployment wire.Deployment, installed *records.Installed, program Program, closeProgram func()) *deployed {
 	settings, _ := wire.ParseSettings(deployment.Settings) // already verified
 	d := &deployed{
@@ -121,8 +121,8 @@ func (d *deployed) matchesStore(tx *persist.Tx) (bool, error) {
 	return adopted == d.adopted.Load() && changes == d.secrets.Changes, nil
 }
 
-// takeOverData gives the code the data of the earlier versions that it continues. It must succeed before the code's first
-// call. If a crash or a timeout interrupts it, the next call resumes it. The caller holds Project.mu.
+// takeOverData gives the code the data of the earlier code versions that it succeeds. This must be complete before the code's
+// first call. If a crash or a timeout interrupts it, the next call resumes it. The caller holds Project.mu.
 func (d *deployed) takeOverData(ctx context.Context) (err error) {
 	if d.dataTakenOver {
 		return nil
@@ -157,8 +157,9 @@ func (d *deployed) takeOverData(ctx context.Context) (err error) {
 	return nil
 }
 
-// checkExpectations refuses a caller whose expectations the deployment does not meet. A caller expects certain code. It can
-// also require a minimum data mode (the promise), and that data was taken over only from code versions that it trusts.
+// checkExpectations refuses a caller whose expectations the deployment does not meet. Every caller names the code that it
+// expects. A caller can also require a minimum data mode, called the promise. If it does, the code must also have taken over
+// data only from the code versions in trusted.
 func (d *deployed) checkExpectations(code wire.CodeHash, promise string, trusted []wire.CodeHash) *wire.CallError {
 	refuse := func(why wire.Code, format string, args ...any) *wire.CallError {
 		return &wire.CallError{Code: why, InForce: d.CodeHash, Message: fmt.Sprintf(format, args...)}
@@ -170,9 +171,10 @@ func (d *deployed) checkExpectations(code wire.CodeHash, promise string, trusted
 		return refuse(wire.CodeHashMismatch, "the deployed code is %s, with sequence %d", d.CodeHash, d.Sequence)
 	case promise == "", metByHavingNoData:
 		return nil
-	case wire.Promised(promise) < 0 && promise != wire.DataNone: // wire.Promised ranks the data modes by strength
+	// wire.Promised ranks the data modes by strength. It is negative for all modes but "code" and "sealed".
+	case wire.Promised(promise) < 0 && promise != wire.DataNone:
 		return refuse(wire.CodePromise, "this runtime does not support the data mode %.40q", promise)
-	case promise == wire.DataNone || wire.Promised(promise) > wire.Promised(data):
+	case promise == wire.DataNone || wire.Promised(promise) > wire.Promised(data): // the deployment's data mode is weaker than required
 		return refuse(wire.CodePromise, "the caller requires data: %s, but the owner deployed this code with data: %s",
 			promise, cmp.Or(data, wire.DataProject))
 	}
@@ -180,7 +182,7 @@ func (d *deployed) checkExpectations(code wire.CodeHash, promise string, trusted
 		if slices.Contains(trusted, origin) {
 			continue
 		}
-		if origin == (wire.CodeHash{}) {
+		if origin == (wire.CodeHash{}) { // the zero hash stands for the project's shared data
 			return refuse(wire.CodePromise, "the code has taken over data that any code of the project could write, which the caller does not trust")
 		}
 		return refuse(wire.CodePromise, "the code has taken over data of code %s, which the caller does not trust", origin)
@@ -209,7 +211,7 @@ func (d *deployed) checkStillNewest(ctx context.Context) error {
 	if errors.Is(d.lastCheckErr, errCodeUnconfirmed) { // fail fast for a short time, so that not every call waits in vain
 		validFor = site.Pulse
 	}
-	replaced := errors.Is(d.lastCheckErr, lastdeploy.ErrBehind)
+	replaced := errors.Is(d.lastCheckErr, lastdeploy.ErrBehind) // a replacement is final, so there is no need to ask again
 	if d.settings.Data != wire.DataNone || replaced || time.Since(d.lastCheck) < validFor {
 		return d.lastCheckErr
 	}
@@ -218,8 +220,8 @@ func (d *deployed) checkStillNewest(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), catalog.LookTime)
 	defer cancel()
 	receipt, _ := records.Read(ctx, d.store.Map, records.Receipt) // a failed store must not block calls that need no store
-	const announce = false                                        // only compare the deployment with the newest one
-	_, err := d.store.project.deploymentRegister().Check(ctx, &d.Deployment, receipt, announce)
+	const compareOnly = false                                     // do not announce the deployment as the newest
+	_, err := d.store.project.deploymentRegister().Check(ctx, &d.Deployment, receipt, compareOnly)
 	d.lastCheck = time.Now()
 	if err != nil && !errors.Is(err, lastdeploy.ErrBehind) {
 		d.store.project.warnOnError("calls to a stateless project are refused as busy until the cluster responds", err)
@@ -243,21 +245,21 @@ type accessPatterns struct {
 	byFunction map[string]accessPattern
 }
 
-func (h *accessPatterns) lookUp(function string) accessPattern {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.byFunction[function]
+func (a *accessPatterns) lookUp(function string) accessPattern {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.byFunction[function]
 }
 
-func (h *accessPatterns) recordCall(function string, wrote, fetched bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.byFunction == nil {
-		h.byFunction = map[string]accessPattern{}
+func (a *accessPatterns) recordCall(function string, wrote, fetched bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.byFunction == nil {
+		a.byFunction = map[string]accessPattern{}
 	}
-	if was := h.byFunction[function]; wrote || was.writes {
-		h.byFunction[function] = accessPattern{writes: true}
+	if was := a.byFunction[function]; wrote || was.writes {
+		a.byFunction[function] = accessPattern{writes: true}
 	} else {
-		h.byFunction[function] = accessPattern{readOnly: true, fetches: was.fetches || fetched}
+		a.byFunction[function] = accessPattern{readOnly: true, fetches: was.fetches || fetched}
 	}
 }

@@ -55,8 +55,8 @@ func (c *imageCache) Key(ctx context.Context, version uint64) (secret.Key, error
 func (c *imageCache) newestCipher() (cipher.AEAD, error) {
 	for {
 		_, newest := c.Known()
-		if have := c.cipher.Load(); have != nil && have.version == newest {
-			return have.AEAD, nil
+		if cached := c.cipher.Load(); cached != nil && cached.version == newest {
+			return cached.AEAD, nil
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), catalog.ImageTime)
 		key, err := c.Key(ctx, newest)
@@ -69,10 +69,10 @@ func (c *imageCache) newestCipher() (cipher.AEAD, error) {
 }
 
 // associatedData returns what the encryption binds an image to: the project and the code. An image in the Table is also
-// bound to its id, which is nil for the local file.
-func (c *imageCache) associatedData(b engine.Bundle, id []byte) []byte {
+// bound to imageID. For the local file, imageID is nil.
+func (c *imageCache) associatedData(b engine.Bundle, imageID []byte) []byte {
 	code := wire.HashCode(b.Code)
-	return slices.Concat(c.project.id[:], code[:], id)
+	return slices.Concat(c.project.id[:], code[:], imageID)
 }
 
 // decrypt decrypts an image in place. It returns nil if that fails.
@@ -85,13 +85,13 @@ func (c *imageCache) decrypt(sealed, associatedData []byte) []byte {
 	return image
 }
 
-// loadProgram starts the code from a cached image, or else evaluates it. It also returns the function that closes the
-// program.
+// loadProgram starts the code from a cached image, or else evaluates it. Besides the program, it returns a function that
+// closes the program.
 func (c *imageCache) loadProgram(ctx context.Context, b engine.Bundle) (Program, func(), error) {
 	pl := c.project.pool
 	if runner, ok := pl.Runner.(ImageRunner); ok {
 		program, free, err := pl.Load(ctx, func() (Program, error) { return c.loadImage(ctx, runner, b) })
-		if !errors.Is(err, engine.ErrImage) {
+		if !errors.Is(err, engine.ErrImage) { // ErrImage means that there is no usable image
 			return program, free, err
 		}
 	}
@@ -116,17 +116,17 @@ func (c *imageCache) loadImage(ctx context.Context, runner ImageRunner, b engine
 	if shared == nil {
 		return nil, engine.ErrImage
 	}
-	id, err := runner.ImageID(b)
+	imageID, err := runner.ImageID(b)
 	if err != nil {
 		return nil, engine.ErrImage
 	}
-	key := catalog.ImageKeyOf(c.project.id, id)
-	image := c.decrypt(shared.Get(ctx, key), c.associatedData(b, id[:]))
+	key := catalog.ImageKeyOf(c.project.id, imageID)
+	image := c.decrypt(shared.Get(ctx, key), c.associatedData(b, imageID[:]))
 	if image == nil {
 		return nil, engine.ErrImage
 	}
 	c.project.pool.Worker.Go(func(ctx context.Context) { shared.Used(ctx, key) })
-	c.logFailure("kept", c.writeFile(b, image)) // before LoadImage, which takes ownership of the bytes
+	c.logFailure("kept", c.writeFile(b, image)) // keep a local copy first, because LoadImage takes ownership of the bytes
 	return runner.LoadImage(b, image)
 }
 
@@ -155,7 +155,7 @@ func (c *imageCache) shareImage(b engine.Bundle, image []byte) {
 	if !ok || shared == nil {
 		return
 	}
-	id, err := runner.ImageID(b)
+	imageID, err := runner.ImageID(b)
 	aead, cipherErr := c.newestCipher()
 	if err != nil || cipherErr != nil {
 		return
@@ -164,13 +164,15 @@ func (c *imageCache) shareImage(b engine.Bundle, image []byte) {
 	if size > catalog.MaxImage || !pl.Budget.Reserve(size) {
 		return
 	}
-	sealed := aead.Seal(nil, nil, image, c.associatedData(b, id[:]))
+	sealed := aead.Seal(nil, nil, image, c.associatedData(b, imageID[:]))
 	pl.Worker.Go(func(ctx context.Context) {
 		defer pl.Budget.Release(size)
-		c.logFailure("shared", shared.Put(ctx, catalog.ImageKeyOf(c.project.id, id), sealed))
+		c.logFailure("shared", shared.Put(ctx, catalog.ImageKeyOf(c.project.id, imageID), sealed))
 	})
 }
 
+// logFailure logs err unless it is nil. The argument what completes the message: "kept" for the local file, or "shared" for
+// the Table.
 func (c *imageCache) logFailure(what string, err error) {
 	if err != nil {
 		c.project.pool.log.Info("an evaluated program could not be "+what, "project", c.project.id.String(), "error", err)
@@ -184,7 +186,7 @@ func (c *imageCache) readFile(b engine.Bundle) []byte {
 		return nil
 	}
 	defer f.Close()
-	c.files.Release(c.size) // Open has counted the file again
+	c.files.Release(c.size) // Open has counted the file's size, so release what was counted for it before
 	c.size, err = f.Size()
 	if err != nil || c.size > catalog.MaxImage {
 		return nil

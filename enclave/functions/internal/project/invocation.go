@@ -66,8 +66,8 @@ func (i *invocation) KVListAfter(ctx context.Context, prefix, after string, limi
 	return r.keys, err
 }
 
-// KVRelease implements engine.CodeKeeper. It writes nothing if all code of the project shares its data, because such data
-// needs no release.
+// KVRelease implements engine.CodeKeeper: it lets another version of the code take over the keys with the given prefix. It
+// writes nothing if all code of the project shares its data, because such data needs no release.
 func (i *invocation) KVRelease(ctx context.Context, code, prefix string) error {
 	to, err := wire.ParseCodeHash(code)
 	if err == nil && wire.OwnData(&i.current.settings) {
@@ -75,6 +75,9 @@ func (i *invocation) KVRelease(ctx context.Context, code, prefix string) error {
 		_, err = i.doStep(ctx, &step{kind: stepPut, key: key, value: []byte(prefix)})
 		return err
 	}
+
+	// Either the hash is malformed, or the data is shared. In the latter case only begin the transaction, as every kv
+	// operation does.
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if err != nil {
@@ -87,7 +90,7 @@ func (i *invocation) KVRelease(ctx context.Context, code, prefix string) error {
 func (i *invocation) ProjectKey(ctx context.Context) ([]byte, error) {
 	key, err := i.current.keys.projectKey(ctx)
 	i.mu.Lock()
-	if i.key.IsZero() {
+	if i.key.IsZero() { // remember the first key that the run has obtained; see checkKey
 		i.key = key
 	}
 	i.mu.Unlock()
@@ -107,7 +110,8 @@ func (i *invocation) CodeKey(ctx context.Context) ([]byte, error) {
 	return i.revealKey(i.current.keys.codeKey(ctx))
 }
 
-// revealKey returns a copy of the key's bytes, which the engine wipes. If err is not nil, it fails the run instead.
+// revealKey takes the results of a key lookup, and returns a copy of the key's bytes, which the engine wipes. If err is not
+// nil, it fails the run instead.
 func (i *invocation) revealKey(key secret.Key, err error) ([]byte, error) {
 	if err == nil {
 		return key.Reveal(), nil
@@ -147,8 +151,8 @@ func (i *invocation) Fetch(ctx context.Context, r *engine.FetchRequest) (*engine
 	return response, err
 }
 
-// Sleep implements engine.Sleeper. It releases the call's slot while the function is idle, and returns the function that
-// acquires a slot again.
+// Sleep implements engine.Sleeper. It releases the call's slot of Pool.callSlots while the function is idle, and returns a
+// function that acquires a slot again.
 //
 // A call that holds the write lock keeps its slot, and Sleep returns nil. Other calls of the project wait for that
 // lock, and they could occupy all slots by the time this call wakes up. The same applies to a call whose first fetch is

@@ -16,14 +16,15 @@ import (
 )
 
 const (
-	// RetryAfter is the delay before a job is retried that has failed because of the host rather than its function.
+	// RetryAfter is the delay before retrying a job whose failure was caused by the host rather than by its function.
 	RetryAfter = 30 * time.Second
 	// maxRetryDelay bounds the growing delay between attempts while a project fails for a reason that may persist.
 	maxRetryDelay = 15 * time.Minute
 	// maxTakeovers is how many processes in a row may take over a job. There is a limit because the job itself may be
 	// what crashes them.
 	maxTakeovers = 5
-	// minPlanDistance is how far away the next work must be to justify a catalog.Plan, which costs a write.
+	// minPlanDistance is how far in the future the next work must be to justify recording its time in the catalog (as a
+	// catalog.Plan), which costs a write.
 	minPlanDistance = 10 * time.Minute
 	// jobOverhead is the memory in bytes that is reserved for a job in addition to its variable-length fields.
 	jobOverhead = 512
@@ -39,7 +40,8 @@ var errJobTaken = errors.New("functions: another host has taken over the call")
 func acceptJob(ctx context.Context, current *deployed, j *records.Job) *wire.ReplyMessage {
 	store := current.store
 	p := store.project
-	reserved := int64(len(j.Args)+len(j.Function)+len(j.Trusted)*len(wire.CodeHash{})) + jobOverhead
+	trustedHashBytes := len(j.Trusted) * len(wire.CodeHash{})
+	reserved := int64(len(j.Args)+len(j.Function)+trustedHashBytes) + jobOverhead
 	if err := p.pool.Reserve(ctx, reserved); err != nil {
 		return wire.ReplyOf(p.refusalFor(err))
 	}
@@ -58,9 +60,10 @@ func acceptJob(ctx context.Context, current *deployed, j *records.Job) *wire.Rep
 	}
 
 	// The catalog must say that the project has work now, so that the job also runs if this process stops.
-	attended := p.site.Attended(ctx, p.id)
+	attended := p.site.Attended(ctx, p.id) // other hosts would run the project's jobs
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	// Works says that the project has background work, and a nonzero Due that none is planned before that time.
 	catalogOutdated := !attended || !p.entry.Works || p.entry.Due != 0
 	if p.store == store && catalogOutdated {
 		p.updateCatalog(ctx, time.Time{})
@@ -78,7 +81,7 @@ func jobResult(ctx context.Context, store *storage, invocation []byte) *wire.Rep
 	id := wire.Invocation(invocation)
 	reply, err := records.Read(ctx, store.Map, func(tx *persist.Tx) (*wire.ReplyMessage, error) {
 		state, stateErr := history.Current(tx)
-		beside, besideErr := tx.Has([]byte(records.KeyBeside))
+		dataIsElsewhere, besideErr := tx.Has([]byte(records.KeyBeside))
 		reply, resultErr := records.Result(tx, id)
 		if err := cmp.Or(stateErr, besideErr, resultErr); err != nil {
 			return nil, err
@@ -91,7 +94,7 @@ func jobResult(ctx context.Context, store *storage, invocation []byte) *wire.Rep
 		if waits, _ := records.Waiting(tx, id); waits {
 			return wire.ReplyOf(wire.Refuse(wire.CodePending, "the call has not finished; ask again later")), nil
 		}
-		if beside {
+		if dataIsElsewhere {
 			return wire.ReplyOf(wire.Refuse(wire.CodeElsewhere,
 				"this function host does not have the project's data; ask the host that has it for the result")), nil
 		}
@@ -112,9 +115,9 @@ type jobRunner struct {
 	clock   func() time.Time
 }
 
-// doDueWork does one round of a project's background work, in which it runs at most one job. It returns when work is due
-// next, or the zero time if there is none. It also reports whether the round is stuck, which means that it has failed for a
-// reason that may persist.
+// doDueWork does one round of a project's background work, in which it runs at most one job. The result due is the time at
+// which work is next due, or zero if there is none. The result stuck says that the round has failed for a reason that may
+// persist.
 func doDueWork(ctx context.Context, p *Project) (due time.Time, stuck bool) {
 	r := &jobRunner{project: p, clock: p.pool.clock}
 	if dueNow, later := r.hasWork(ctx); !dueNow {
@@ -144,7 +147,7 @@ func doDueWork(ctx context.Context, p *Project) (due time.Time, stuck bool) {
 	return due, false
 }
 
-// handleLoadFailure reports that the project's deployment is not available, and returns the results of doDueWork.
+// handleLoadFailure records that the project's deployment is not available. Its results are those of doDueWork.
 func (r *jobRunner) handleLoadFailure(err error) (due time.Time, stuck bool) {
 	p := r.project
 	code := p.refusalFor(err).Code
@@ -163,35 +166,39 @@ func isOutOfSpace(err error) bool {
 	return errors.Is(err, persist.ErrTooLarge) || errors.Is(err, catalog.ErrTableFull) || errors.Is(err, catalog.ErrDisk)
 }
 
-// hasWork reports whether the project may have work now, or else when it will. For a closed project that has a catalog
-// entry, it reads only that entry.
-func (r *jobRunner) hasWork(ctx context.Context) (now bool, due time.Time) {
+// hasWork reports in dueNow whether the project may have work now. If it does not, later is the time for which work is
+// planned, or zero. An open project always counts as having work. For a closed project that has a catalog entry, hasWork
+// reads only that entry.
+func (r *jobRunner) hasWork(ctx context.Context) (dueNow bool, later time.Time) {
 	p := r.project
 	if store, _ := p.loadedState(); store != nil {
-		return true, due
+		return true, later
 	}
 	if e := p.site.Read(p.id); e != nil {
-		due = e.Later(r.clock()) // zero unless the work is planned for the future
-		return e.Works && due.IsZero(), due
+		later = e.Later(r.clock()) // zero unless the work is planned for the future
+		return e.Works && later.IsZero(), later
 	}
+	// The project has no readable catalog entry, so build one from its store.
 	err := p.withStore(ctx, func() error {
 		p.updateCatalog(ctx, time.Time{})
-		now = p.entry.Works
+		dueNow = p.entry.Works
 		return nil
 	})
 	p.warnOnError("looking up a project's pending calls failed", err)
-	if now || waitsForApprovers(err) {
-		return true, due
+	if dueNow || waitsForApprovers(err) {
+		return true, later
 	}
 	if err == nil || errors.Is(err, persist.ErrNotFound) {
-		return false, due
+		return false, later
 	}
-	// A store of another runtime is skipped. After any other error, the disk or the database may just be unavailable.
+	// A store that belongs to another runtime has no work for this host. After any other error, assume that there is work,
+	// because the disk or the database may just be unavailable.
 	ofOtherRuntime := !p.site.Shared() && (errors.Is(err, persist.ErrWrongKey) || errors.Is(err, persist.ErrRetired))
-	return !ofOtherRuntime, due
+	return !ofOtherRuntime, later
 }
 
-// runNext turns due schedules into jobs, and runs this host's first job if that is due. It returns when work is due next.
+// runNext turns due schedules into jobs, and runs this host's first job if that is due. It returns the time at which work
+// is next due.
 func (r *jobRunner) runNext(ctx context.Context) (due time.Time, err error) {
 	owns := r.project.site.Owns(r.project.id) // this process is responsible for the project's schedules
 	if owns {
@@ -221,7 +228,7 @@ func (r *jobRunner) runNext(ctx context.Context) (due time.Time, err error) {
 	return r.clock(), err
 }
 
-// earlierDue returns the earlier of two due times. The first one is zero if nothing is due so far.
+// earlierDue returns the earlier of two due times. A zero soFar means that nothing is due so far, and yields other.
 func earlierDue(soFar, other time.Time) time.Time {
 	if soFar.IsZero() || other.Before(soFar) {
 		return other
@@ -235,10 +242,10 @@ func (r *jobRunner) findNextJob(ctx context.Context, owns bool) (*records.Job, e
 	p := r.project
 	self := p.site.Self()
 	return records.Read(ctx, r.store.Map, func(tx *persist.Tx) (*records.Job, error) {
-		_, waiting := records.Waiting(tx, wire.Invocation{})
+		_, waiting := records.Waiting(tx, wire.Invocation{}) // only the length of the queue is needed, so any id will do
 		var oldest time.Time
 		job, err := records.NextJob(tx, func(j *records.Job) bool {
-			if oldest.IsZero() {
+			if oldest.IsZero() { // this is the job at the head of the queue
 				oldest = time.UnixMilli(j.Accepted)
 			}
 			return bytes.Equal(j.Host, self) || (owns && !p.site.Alive(j.Host))
@@ -248,7 +255,7 @@ func (r *jobRunner) findNextJob(ctx context.Context, owns bool) (*records.Job, e
 	})
 }
 
-// enqueueSchedules adds a job for each schedule that is due, and returns when the next schedule is due.
+// enqueueSchedules adds a job for each schedule that is due, and returns the time at which the next schedule is due.
 func (r *jobRunner) enqueueSchedules(ctx context.Context) (next time.Time, err error) {
 	d := r.current
 	now := r.clock()
@@ -296,7 +303,7 @@ func (r *jobRunner) recordPlan(ctx context.Context, due time.Time) {
 		p.pool.Worker.updateCatalogLater(p.id)
 		return
 	}
-	if p.entry.Works && p.entry.Due == 0 {
+	if p.entry.Works && p.entry.Due == 0 { // writeEntry has dropped the plan, for example because a job has arrived
 		p.pool.Worker.Wake(p.id)
 	}
 }
@@ -310,7 +317,7 @@ func (r *jobRunner) claimJob(ctx context.Context, j *records.Job) error {
 	self := r.project.site.Self()
 	isOurs := bytes.Equal(j.Host, self)
 	mayFetch := r.current.mayFetch() && j.Schedule == "" // a scheduled run has no result that could report a fetch
-	if isOurs && (j.Fetched || !mayFetch) {
+	if isOurs && (j.Fetched || !mayFetch) {              // the stored job needs no change
 		return nil
 	}
 
@@ -319,8 +326,11 @@ func (r *jobRunner) claimJob(ctx context.Context, j *records.Job) error {
 	if !isOurs {
 		claimed.Takeovers++
 		if claimed.Takeovers > 1 {
+			// The delay is RetryAfter at the second takeover, and doubles with each further one up to maxTakeovers.
 			delay := RetryAfter << (min(claimed.Takeovers, maxTakeovers) - 2)
-			delay += delay * time.Duration(j.ID[0]) / 256 // jitter, so that jobs that were interrupted together restart apart
+			// Add up to 100 % of jitter, taken from the first byte of the job's id, so that jobs that were interrupted
+			// together restart apart.
+			delay += delay * time.Duration(j.ID[0]) / 256
 			claimed.Due = r.clock().Add(delay).UnixMilli()
 		}
 	}
@@ -329,9 +339,11 @@ func (r *jobRunner) claimJob(ctx context.Context, j *records.Job) error {
 		if err != nil {
 			return err
 		}
+		// j.Fetched covers only earlier attempts. The stored mark also covers this attempt, unless the job has been taken
+		// over so often that it will not run.
 		j.Fetched = j.Fetched || stored.Fetched
 		claimed.Fetched = j.Fetched || (mayFetch && claimed.Takeovers <= maxTakeovers)
-		tx.Exceed(records.AnyExcess)
+		tx.Exceed(records.AnyExcess) // a claim must succeed even in a full store
 		deploymentErr := r.current.checkStillDeployed(tx)
 		deleteErr := tx.Delete(j.Key())
 		putErr := records.Put(tx, claimed.Key(), &claimed)
@@ -369,7 +381,8 @@ func (r *jobRunner) runJob(ctx context.Context, j *records.Job) error {
 	} else {
 		reply = r.executeJob(ctx, j, start)
 	}
-	if reply.Code == "" || ctx.Err() != nil { // a successful job was completed in its own transaction
+	succeeded := reply.Code == "" // a successful job was completed in its own transaction
+	if succeeded || ctx.Err() != nil {
 		return ctx.Err()
 	}
 
@@ -413,7 +426,7 @@ func (r *jobRunner) postponeJob(ctx context.Context, j *records.Job, due time.Ti
 	later.Fetched = fetched
 	later.Takeovers = 0
 	return r.changeJob(ctx, j, func(tx *persist.Tx) error {
-		tx.Exceed(records.AnyExcess)
+		tx.Exceed(records.AnyExcess) // postponing must succeed even in a full store
 		return errors.Join(j.Delete(tx), later.Put(tx))
 	})
 }

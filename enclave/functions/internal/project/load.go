@@ -13,8 +13,8 @@ import (
 type loadReservation struct {
 	pool          *Pool
 	bytes         int64 // reserved from Pool.Budget
-	code          int64 // the part of bytes that is for a compiled WebAssembly module
-	newCode       int64 // acquired from Pool.newCode
+	moduleBytes   int64 // the part of bytes that is for a compiled WebAssembly module
+	newCode       int64 // acquired from Pool.newCode, which bounds the modules that are being compiled or loaded
 	replacedBytes int64 // the size of the loaded program that this one is going to replace
 }
 
@@ -29,11 +29,11 @@ func (pl *Pool) evaluateBundle(ctx context.Context, b engine.Bundle, replacedByt
 		releaseModule()
 	}()
 
-	// Compile a module before taking a load slot. Otherwise slow compilations would keep all other projects from opening.
+	// Compile a module before taking a load slot, so that slow compilations do not keep all other projects from opening.
 	if runner, ok := pl.Runner.(compiler); ok {
-		counted := b
-		counted.Reserve = func(kept, compiling int64) error { return reservation.reserveModule(ctx, kept, compiling) }
-		release, err := runner.Compile(ctx, counted)
+		withReserve := b
+		withReserve.Reserve = func(kept, compiling int64) error { return reservation.reserveModule(ctx, kept, compiling) }
+		release, err := runner.Compile(ctx, withReserve)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -41,7 +41,7 @@ func (pl *Pool) evaluateBundle(ctx context.Context, b engine.Bundle, replacedByt
 	}
 
 	// If the caller has given up during the compilation, finish loading anyway, so that its next call finds the program.
-	if reservation.newCode > 0 && ctx.Err() != nil {
+	if reservation.newCode > 0 && ctx.Err() != nil { // newCode is positive if a module has just been compiled
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
 		defer cancel()
@@ -73,7 +73,7 @@ func (r *loadReservation) loadProgram(ctx context.Context, load func() (Program,
 	case <-ctx.Done():
 		return nil, nil, ctx.Err()
 	}
-	if err := r.resize(ctx, min(r.code+pl.Runner.Largest(), pl.Budget.Limit())); err != nil {
+	if err := r.resize(ctx, min(r.moduleBytes+pl.Runner.Largest(), pl.Budget.Limit())); err != nil {
 		return nil, nil, err
 	}
 	program, err = load()
@@ -98,25 +98,27 @@ const (
 	compileMemoryStep    = 8 << 20          // how many bytes it reserves at a time
 )
 
-// reserveModule implements engine.Bundle.Reserve. The two numbers are the bytes that the module keeps for its code, and the
-// further bytes that it needs while it is being compiled.
+// reserveModule implements engine.Bundle.Reserve. The argument kept is the bytes that the module keeps for its code, and
+// compiling is the further bytes that it needs while it is being compiled.
 //
-// All modules that are not loaded yet share half of the budget. A single module may take more, but is then the only
-// one. A compilation leaves a quarter of the budget to others, and up to another quarter to the program that it
-// replaces. On a small host it may therefore use more memory than it has reserved.
+// All modules that are not loaded yet share half of the budget, through Pool.newCode. A single module may take more than
+// half, but no other module is compiled meanwhile. A compilation leaves a quarter of the budget to others, and up to another
+// quarter to the program that it replaces. On a small host it may therefore use more memory than it has reserved.
 func (r *loadReservation) reserveModule(ctx context.Context, kept, compiling int64) error {
 	pl := r.pool
 	limit := pl.Budget.Limit()
 	if compiling == 0 || kept > limit { // the compilation is over, or resize is going to refuse the module
-		// Keep as much of the compiler's memory as the load will need. If the load were refused for lack of memory, the
-		// compiled module would soon be evicted.
+		// Of the memory that is already reserved (r.bytes), keep as much as the load will need, which is the module plus the
+		// largest possible program. If the load were refused for lack of memory, the compiled module would soon be evicted.
 		bytes := max(kept, min(r.bytes, kept+pl.Runner.Largest()))
-		pl.newCode.Release(max(0, r.newCode-bytes))
-		r.code = kept
+		pl.newCode.Release(max(0, r.newCode-bytes)) // shrink the share of Pool.newCode to at most bytes
+		r.moduleBytes = kept
 		r.newCode = min(r.newCode, bytes)
 		return r.resize(ctx, bytes)
 	}
 
+	// The compilation is starting. Reserve what it needs as far as that is available, and always at least kept. The share of
+	// Pool.newCode is acquired anew, and is capped at that semaphore's size.
 	available := limit/4*3 - min(r.replacedBytes, limit/4)
 	bytes := max(kept, min(kept+compiling, available))
 	pl.newCode.Release(r.newCode)
@@ -129,8 +131,8 @@ func (r *loadReservation) reserveModule(ctx context.Context, kept, compiling int
 	return r.resizeInSteps(ctx, bytes)
 }
 
-// resizeInSteps is like resize, but waits up to compileMemoryTimeout for memory. It grows in steps and keeps each step,
-// because new calls would otherwise take the memory that finished calls release.
+// resizeInSteps is like resize, but waits up to compileMemoryTimeout for memory. It grows in steps and keeps each step. If it
+// waited for the whole amount at once, new calls would take the memory that finished calls release.
 func (r *loadReservation) resizeInSteps(ctx context.Context, bytes int64) error {
 	began := time.Now()
 	for r.bytes != bytes {

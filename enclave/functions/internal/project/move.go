@@ -19,8 +19,8 @@ import (
 // caller waits for a long call of another project, and a project whose migration fails continues in its files.
 
 const (
-	// resumedCallsDivisor limits the requests that have waited for a migration: Config.MaxCalls divided by this number
-	// may run at once.
+	// resumedCallsDivisor limits how many of the requests that have waited for a migration may run at once. The limit is
+	// Config.MaxCalls divided by this number.
 	resumedCallsDivisor = 4
 	// drainPollInterval is the pause between two checks whether a project is still in use.
 	drainPollInterval = 2 * time.Millisecond
@@ -36,9 +36,9 @@ type moveGate struct {
 	resumed chan struct{} // a semaphore for the requests that have waited and are now running
 }
 
-func (h *moveGate) wait(ctx context.Context) error {
+func (g *moveGate) wait(ctx context.Context) error {
 	select {
-	case <-h.opened:
+	case <-g.opened:
 		return nil
 	case <-ctx.Done():
 		return ErrHeld
@@ -55,7 +55,7 @@ func (pl *Pool) SwitchTo(shared *site.Shared, stay bool) {
 	if stay {
 		// Include the open projects, because one of them may be about to get its files.
 		for _, id := range slices.AppendSeq(pl.Local.Disk.Projects(), maps.Keys(pl.projects)) {
-			pl.staying[id] = nil
+			pl.staying[id] = nil // the project stays in its files, and has no gate yet
 		}
 	}
 	pl.Local.Disk.AllowAny()
@@ -101,7 +101,7 @@ func (pl *Pool) Move(ctx context.Context, id wire.ProjectID) error {
 		waitForever := time.Since(start) > wire.WithDefaults(pl.Largest).Time
 		wasOpen, err := m.drainAndClose(ctx, waitForever)
 		if err == nil {
-			err = m.copyToTable(ctx, wasOpen)
+			err = m.copyToTable(ctx, wasOpen) // load the code again if the project was open
 			m.finishMove(ctx, err)
 			return err
 		}
@@ -114,8 +114,10 @@ func (pl *Pool) Move(ctx context.Context, id wire.ProjectID) error {
 			return err
 		}
 	}
-	const loadCode = false
-	return m.copyToTable(ctx, loadCode)
+
+	// The project is no longer served from its files, so there are no calls to block.
+	const withoutLoadingCode = false
+	return m.copyToTable(ctx, withoutLoadingCode)
 }
 
 // mover migrates one project.
@@ -124,8 +126,9 @@ type mover struct {
 	id   wire.ProjectID
 }
 
-// closeGate reports whether the project is still served from its files, and if so blocks its new requests. If another mover
-// has closed the gate, it waits for that one first.
+// closeGate blocks the project's new requests and returns true, if the project is still served from its files. If it is not,
+// closeGate changes nothing and returns false. If another mover has closed the gate, closeGate first waits until that mover
+// opens it again.
 func (m mover) closeGate() bool {
 	pl := m.pool
 	for {
@@ -145,13 +148,14 @@ func (m mover) closeGate() bool {
 	}
 }
 
-// openGate lets the blocked requests continue. Its argument says whether the project is still served from its files.
-func (m mover) openGate(stays bool) {
+// openGate lets the blocked requests continue. The argument staysInFiles says whether the project is still served from its
+// files.
+func (m mover) openGate(staysInFiles bool) {
 	pl := m.pool
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
 	close(pl.staying[m.id].opened)
-	if stays {
+	if staysInFiles {
 		pl.staying[m.id] = nil
 	} else {
 		delete(pl.staying, m.id)
@@ -172,7 +176,7 @@ func (m mover) drainAndClose(ctx context.Context, waitForever bool) (wasOpen boo
 		}
 		pl.mu.Unlock()
 		if p == nil || idle {
-			return idle, err
+			return idle, err // an idle project was open, and has now been closed
 		}
 		if !waitForever && time.Since(start) >= HoldTime {
 			return false, ErrCrowded
@@ -214,20 +218,20 @@ func (m mover) copyToTable(ctx context.Context, loadCode bool) error {
 }
 
 // finishMove opens the gate after copyToTable has returned copyErr. After a failure, the project stays in its files if
-// they still have its newest state.
+// they still have the project's newest state.
 func (m mover) finishMove(ctx context.Context, copyErr error) {
 	if copyErr == nil {
-		const staysInFiles = false
-		m.openGate(staysInFiles)
+		const noLongerInFiles = false
+		m.openGate(noLongerInFiles)
 		return
 	}
 	_, err := m.pool.Local.Deployment(ctx, m.id)
-	stays := err == nil
-	if stays {
+	staysInFiles := err == nil
+	if staysInFiles {
 		const waitForever = true
 		_, _ = m.drainAndClose(context.WithoutCancel(ctx), waitForever) // copyToTable has left the Project bound to the new site
 	}
-	m.openGate(stays)
-	// The project may have no entry in the Table, and then no host would know about its schedules.
+	m.openGate(staysInFiles)
+	// Wake the project, because it may have no entry in the Table, and then no host would know about its schedules.
 	m.pool.Worker.Wake(m.id)
 }

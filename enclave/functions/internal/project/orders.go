@@ -25,7 +25,7 @@ type order struct {
 
 // orderHandler returns the function that executes an owner command, or nil if the command is not supported.
 func orderHandler(m *wire.OrderMessage) func(order, context.Context) (any, error) {
-	if step := copyOrders[m.Do]; step != nil && m.Move != nil {
+	if step := copyOrders[m.Do]; step != nil && m.Move != nil { // a step of a migration
 		return func(o order, ctx context.Context) (any, error) { return step(copyOrder{o}, ctx) }
 	}
 	switch m.Do {
@@ -90,11 +90,11 @@ func (o order) adoptKey(ctx context.Context) (any, error) {
 		return nil, wire.Refuse(wire.CodeBadOrder, "a project key must have %d bytes", ProjectKeySize)
 	}
 	_, err := o.store.commitChange(ctx, func(tx *persist.Tx) error {
-		have, _, err := tx.Get([]byte(records.KeyAdopted))
-		if err != nil || bytes.Equal(have, o.Key) {
+		adoptedKey, _, err := tx.Get([]byte(records.KeyAdopted))
+		if err != nil || bytes.Equal(adoptedKey, o.Key) {
 			return err
 		}
-		if len(have) > 0 || records.HasEntries(tx) {
+		if len(adoptedKey) > 0 || records.HasEntries(tx) {
 			return wire.Refuse(wire.CodeBadOrder, "functions: the project already has data, and therefore its own key")
 		}
 		return tx.Put([]byte(records.KeyAdopted), o.Key)
@@ -106,9 +106,9 @@ func (o order) adoptKey(ctx context.Context) (any, error) {
 	return struct{}{}, err
 }
 
-// deleteProject deletes the project with its data. If the host uses rollback registers or a shared database, or if the
-// project has "data: sealed", an empty store remains and remembers which deployments may follow. Otherwise the untrusted host
-// could replay the last deployment, and the deleted code would run with the project's keys.
+// deleteProject deletes the project with its data. An empty store remains if the host uses rollback registers or a shared
+// database, or if the project has "data: sealed". That store remembers which deployments may follow. Without it, the untrusted
+// host could replay the last deployment, and the deleted code would run with the project's keys.
 func (o order) deleteProject(ctx context.Context) (any, error) {
 	p := o.project
 	tx, err := o.store.Begin(ctx) // waits for the calls that are writing
@@ -142,9 +142,11 @@ func (o order) deleteProject(ctx context.Context) (any, error) {
 	return deleted, err
 }
 
-// deploymentToDelete returns the stored deployment, unless the command is meant for another copy of the project. The copy
-// is named in o.Move. Older clients do not name a copy. A newer client omits the name only if a host has told it that the
-// runtime is older. Such a command is refused, because that host may have redirected it here.
+// deploymentToDelete returns the stored deployment, unless the command is meant for another copy of the project. The command
+// names the copy in o.Move.
+//
+// An older client never names a copy, and its command is accepted. A newer client omits the name only if some host has told
+// it that the runtime is older. Its command is refused, because that host may have redirected the command here.
 func (o order) deploymentToDelete(tx *persist.Tx) (wire.Deployment, error) {
 	if o.Move == nil && o.Revision() >= wire.SinceMoves {
 		return wire.Deployment{}, wire.Refuse(wire.CodeBadOrder,
@@ -158,11 +160,11 @@ func (o order) deploymentToDelete(tx *persist.Tx) (wire.Deployment, error) {
 	return records.Deployment(tx)
 }
 
-// emptyStore deletes the project but keeps its store. A project with "data: sealed" keeps its whole deployment, and the
-// result is then true. Any other project keeps only the sequence number.
+// emptyStore deletes the project but keeps its store. A project with "data: sealed" keeps its whole deployment, which the
+// result sealed reports. Any other project keeps only the sequence number.
 func (o order) emptyStore(ctx context.Context) (sealed bool, err error) {
 	p := o.project
-	withdrawn := false // the deployment register may have been changed
+	withdrawn := false // set once the deployment register may have been changed
 
 	// retireDeployment withdraws a deployment with "data: none" from all sites, and reduces the stored deployment to
 	// its sequence number unless it is sealed.

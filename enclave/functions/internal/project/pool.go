@@ -64,7 +64,7 @@ type Pool struct {
 	terms     history.Terms
 	callSlots *fairqueue.Shares[*Project] // one slot for each call that the Runner can run at once
 	loadSlots chan struct{}               // one slot for each program that is being loaded
-	newCode   *semaphore.Weighted         // bounds the bytes of modules between the start of their compilation and the end of their load
+	newCode   *semaphore.Weighted         // bounds the total bytes of the modules that are being compiled or loaded
 
 	mu   sync.Mutex // guards the fields below
 	site site.Site
@@ -78,6 +78,8 @@ type Pool struct {
 
 // NewPool returns a Pool whose site is cfg.Local.
 func NewPool(cfg Config) *Pool {
+	// Loading programs may use half of the memory budget. Allow as many concurrent loads as fit into that half if each
+	// program has the largest possible size, but at least one.
 	loadBudget := cfg.Budget.Limit() / 2
 	maxLoads := max(1, loadBudget/max(1, cfg.Runner.Largest()))
 	pl := &Pool{
@@ -129,6 +131,7 @@ func (pl *Pool) Known(ctx context.Context, id wire.ProjectID) (bool, error) {
 		known, err := projectSite.Known(ctx, id)
 		siteNow, _ := pl.SiteOf(id)
 		migratedMeanwhile := siteNow != projectSite
+		// If the project has migrated during the lookup, the wrong site may have been asked, so try again.
 		if known || err != nil || !migratedMeanwhile {
 			return known, err
 		}
@@ -139,15 +142,16 @@ func (pl *Pool) Known(ctx context.Context, id wire.ProjectID) (bool, error) {
 // uses, so that a flood of calls locks out neither other projects nor the project's owner. It waits while the project
 // migrates.
 func (pl *Pool) Acquire(ctx context.Context, id wire.ProjectID, maxUses int) (*Project, error) {
-	const forMove = false
-	return pl.acquireProject(ctx, id, maxUses, forMove)
+	const notForMove = false
+	return pl.acquireProject(ctx, id, maxUses, notForMove)
 }
 
-// acquireProject implements Acquire. If forMove is set, it ignores the project's gate, and opens the project at the new
-// site.
+// acquireProject implements Acquire. The migration of a project sets forMove, in which case acquireProject ignores the
+// project's gate, and opens the project at the new site.
 func (pl *Pool) acquireProject(ctx context.Context, id wire.ProjectID, maxUses int, forMove bool) (*Project, error) {
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
+	// Each case either returns, or removes one obstacle and lets the loop check again.
 	for {
 		p := pl.projects[id]
 		gate := pl.staying[id]
@@ -196,25 +200,25 @@ func (pl *Pool) Evict() bool {
 
 // closeIdle implements Evict. The caller holds pl.mu, which closeIdle releases temporarily.
 func (pl *Pool) closeIdle() bool {
-	var idle *Project
+	var oldestIdle *Project
 	for _, p := range pl.projects {
-		if p.uses == 0 && (idle == nil || p.lastUse < idle.lastUse) {
-			idle = p
+		if p.uses == 0 && (oldestIdle == nil || p.lastUse < oldestIdle.lastUse) {
+			oldestIdle = p
 		}
 	}
-	if idle == nil {
+	if oldestIdle == nil {
 		return false
 	}
 	pl.Calls.Evicted()
-	idle.warnOnError("closing an idle project failed", pl.closeProject(idle))
+	oldestIdle.warnOnError("closing an idle project failed", pl.closeProject(oldestIdle))
 	return true
 }
 
 // closeProject closes an idle project and removes it from the pool. The caller holds pl.mu. Closing writes the owner's
 // log, so closeProject releases pl.mu meanwhile. A call that arrives during that time waits for p.mu and then reopens
-// the project, which stays in the pool.
+// the project. In that case the project stays in the pool.
 func (pl *Pool) closeProject(p *Project) error {
-	p.uses++
+	p.uses++ // keeps others from evicting the project while pl.mu is released
 	lastUse := p.lastUse
 	p.mu.Lock()
 	pl.mu.Unlock()
@@ -226,7 +230,7 @@ func (pl *Pool) closeProject(p *Project) error {
 	p.mu.Unlock()
 	pl.mu.Lock()
 	p.uses--
-	if p.lastUse == lastUse && pl.projects[p.id] == p {
+	if p.lastUse == lastUse && pl.projects[p.id] == p { // no call has acquired the project meanwhile
 		delete(pl.projects, p.id)
 	}
 	return err
@@ -249,7 +253,7 @@ func (pl *Pool) Close() (err error) {
 	pl.projects = nil
 	pl.mu.Unlock()
 	for _, p := range open {
-		err = errors.Join(err, p.closeStore(nil))
+		err = errors.Join(err, p.closeStore(nil)) // nil means whichever store is open
 	}
 	return err
 }
@@ -293,8 +297,8 @@ func (pl *Pool) Named(ctx context.Context, id wire.ProjectID) (keyID wire.Projec
 	return keyID, err
 }
 
-// Stateless reports whether a project is open and may be served by any host, because it has no data and no caller with
-// limits.
+// Stateless reports whether a project is open and may be served by any host. That is so if the project has no data, and no
+// limits are set for any of its callers.
 func (pl *Pool) Stateless(id wire.ProjectID) bool {
 	pl.mu.Lock()
 	p := pl.projects[id]

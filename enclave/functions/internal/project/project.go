@@ -67,8 +67,8 @@ func (p *Project) setCurrent(d *deployed) {
 	p.stateless.Store(d != nil && d.settings.Data == wire.DataNone && !d.callers.Limited())
 }
 
-// openAndLoad opens the store and loads its code, unless the store is already open. The modes other than
-// catalog.Existing are for a deployment. They tolerate old code that fails to load or is outdated, because that code is
+// openAndLoad opens the store and loads its code, unless the store is already open. A deployment passes a mode other than
+// catalog.Existing. In that case it is not an error if the old code fails to load or is outdated, because that code is
 // about to be replaced. The caller holds p.mu.
 func (p *Project) openAndLoad(ctx context.Context, mode catalog.Mode) error {
 	if p.store != nil {
@@ -84,7 +84,7 @@ func (p *Project) openAndLoad(ctx context.Context, mode catalog.Mode) error {
 		p.closeUnloaded()
 		return err
 	}
-	p.store.settleMemory(0)
+	p.store.settleMemory(0) // shrink the reservation to what the open store needs
 	p.updateCatalog(ctx, time.Time{})
 	return nil
 }
@@ -107,6 +107,7 @@ func (p *Project) withStore(ctx context.Context, f func() error) error {
 		return err
 	}
 	err := f()
+	// f may have detached the store, in which case p.store is nil.
 	if err != nil || (p.store != nil && !p.store.moving) {
 		p.closeUnloaded()
 	}
@@ -127,7 +128,7 @@ func (p *Project) loadCode(ctx context.Context, installed records.Installed) err
 		return fmt.Errorf("functions: the stored deployment: %w", err)
 	}
 	runtime := p.pool.Runtime
-	if len(installed.Former) > 0 && d.Runtime == string(installed.Former) { // it was signed for the runtime before a handover
+	if len(installed.Former) > 0 && d.Runtime == string(installed.Former) { // the deployment was signed for the former runtime, before a handover
 		runtime = d.Runtime
 	}
 	if refused := wire.VerifyDeployment(&d, p.id, runtime, installed.Code); refused != nil {
@@ -142,6 +143,7 @@ func (p *Project) loadCode(ctx context.Context, installed records.Installed) err
 	}
 
 	// Each of the engine's newer behaviors applies only if the store has recorded it for this deployment's sequence number.
+	// Lenient, ByCodePoint and WithoutEnv select the older behaviors, so each is set if its record does not match.
 	thisSequence := records.SequenceMark(&d)
 	program, free, err := p.store.images.loadProgram(ctx, engine.Bundle{
 		Code:        installed.Code,
@@ -249,7 +251,7 @@ func (p *Project) detachStore() *storage {
 	return store
 }
 
-// closeStore closes the project's store. If an expected store is given, it does nothing unless that is still the project's
+// closeStore closes the project's store. If expected is not nil, closeStore does so only if expected is still the project's
 // store. It holds p.mu until the store is closed, because the files cannot be open twice.
 func (p *Project) closeStore(expected *storage) error {
 	p.mu.Lock()
@@ -276,7 +278,7 @@ func (p *Project) updateCatalog(ctx context.Context, deployedAt time.Time) (writ
 		p.warnOnError("writing a project's catalog entry failed", err)
 		p.pool.Worker.updateCatalogLater(p.id)
 	}
-	if p.entry.Works && p.entry.Due == 0 {
+	if p.entry.Works && p.entry.Due == 0 { // the project has background work, and that is not planned for later
 		p.pool.Worker.Wake(p.id)
 	}
 	return err == nil
@@ -296,7 +298,7 @@ func (p *Project) writeEntry(ctx context.Context, deployedAt time.Time) error {
 			return err
 		}
 		p.entry = entry
-		needsNoEntry := existing == nil && len(entry.Owner) == 0
+		needsNoEntry := existing == nil && len(entry.Owner) == 0 // nothing is deployed
 		unchanged := existing != nil && reflect.DeepEqual(*existing, entry)
 		if needsNoEntry || unchanged {
 			break

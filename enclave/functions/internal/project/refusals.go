@@ -46,8 +46,8 @@ func (pl *Pool) Refusal(id wire.ProjectID, err error) *wire.CallError {
 }
 
 // refusalFor converts an error into a refusal for the caller, and logs the errors that concern the operator. Error
-// texts can be passed on, because they mention sizes and versions but never contents. With wire.CodeStorage the outcome
-// of the request is unknown. Every other code guarantees that nothing was stored.
+// texts can be passed on, because they mention sizes and versions but never contents. The code wire.CodeStorage means that
+// the outcome of the request is unknown. Every other code guarantees that nothing was stored.
 //
 // An error can match several cases, so their order matters.
 func (p *Project) refusalFor(err error) *wire.CallError {
@@ -62,7 +62,7 @@ func (p *Project) refusalFor(err error) *wire.CallError {
 	}
 
 	switch {
-	case is(persist.ErrOutcome):
+	case is(persist.ErrOutcome): // it is unknown whether a commit has succeeded
 		p.warnOnError("a project's store failed", err)
 		if is(persist.ErrNoRoom) { // the database is not trusted, and may have committed anyway
 			return wire.Refuse(wire.CodeStorage, "the database reports that it is full; it is unknown whether the change was committed")
@@ -161,6 +161,7 @@ func (p *Project) refusalFor(err error) *wire.CallError {
 		return p.engineRefusal(err)
 	}
 
+	// No case has matched. With a shared database, any error other than corruption is treated as a temporary outage.
 	p.warnOnError("a project's store failed", err)
 	if p.site.Shared() && !is(persist.ErrCorrupt) {
 		return wire.Refuse(wire.CodeBusy, "%v", wire.ErrUnreached)
@@ -207,7 +208,7 @@ func (p *Project) engineRefusal(err error) *wire.CallError {
 			continue
 		}
 		refused := wire.Refuse(c.code, "%v", c.err)
-		if limit, ok := errors.AsType[overLimit](err); ok && errors.Is(limit, c.err) {
+		if limit, ok := errors.AsType[overLimit](err); ok && errors.Is(limit, c.err) { // prefer the more detailed text, which is safe to pass on
 			refused.Message = limit.Error()
 		}
 		if threw {

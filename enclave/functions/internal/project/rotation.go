@@ -15,8 +15,9 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
-// maxBlockingRekeyBytes applies to a project whose code is not loaded. If its store is no larger than this, re-encrypting it
-// blocks its calls, because loading the code would take longer than the re-encryption.
+// maxBlockingRekeyBytes applies to a project whose code is not loaded. If its store is no larger than this, the project's
+// calls are blocked while the store is re-encrypted. Letting them continue requires loading the code, which would take longer
+// than the re-encryption.
 const maxBlockingRekeyBytes = 4 << 20
 
 var errStaying = errors.New("functions: the project is still in this host's files, and has not been migrated into the database")
@@ -25,8 +26,8 @@ var errStaying = errors.New("functions: the project is still in this host's file
 // belongs to another runtime.
 func (pl *Pool) Rekey(ctx context.Context, id wire.ProjectID) error {
 	projectSite, _ := pl.SiteOf(id)
-	// The shared database may contain another host's store of the same project, while this process would open the one in its
-	// files.
+	// Refuse a project that is still in local files after the switch to a shared database. The database may contain another
+	// host's store of the same project, while this process would re-encrypt only the store in its files.
 	if projectSite != pl.Site() {
 		return errStaying
 	}
@@ -59,7 +60,7 @@ func (p *Project) rekeyStore(ctx context.Context) error {
 	store := p.store
 	if p.current != nil {
 		p.mu.Unlock()
-		defer p.mu.Lock()
+		defer p.mu.Lock() // the caller expects to hold the lock again
 	}
 	return errors.Join(copyErr, store.Rekey(ctx))
 }
@@ -68,14 +69,14 @@ func (p *Project) rekeyStore(ctx context.Context) error {
 type rotation struct {
 	store   *storage
 	cluster workloadkeys.Source
-	live    workloadkeys.Span
+	live    workloadkeys.Span     // the range of key versions that are not retired
 	pins    map[string]uint64     // key name → its pinned version
 	unused  map[string]bool       // the names of the keys that no function has obtained at any host
 	fetched map[keyVersion][]byte // keys from the cluster; nil for a key that is needed but not fetched yet
 }
 
-// errMoreKeys aborts a transaction that needs keys from the cluster. It must not wait for them while it holds the write
-// lock, so they are fetched outside of it, and the transaction is repeated.
+// errMoreKeys aborts a transaction that needs keys from the cluster. A transaction must not wait for the cluster while it
+// holds the write lock, so the keys are fetched after the abort, and the transaction is then repeated.
 var errMoreKeys = errors.New("functions: more keys are needed")
 
 // copyUserKeys copies all keys that functions may have obtained, except those of the newest version.
@@ -92,8 +93,8 @@ func (r *rotation) copyUserKeys(ctx context.Context) error {
 		if err := r.store.Update(ctx, r.writeCopies); !errors.Is(err, errMoreKeys) {
 			return err
 		}
-		for wanted, known := range r.fetched {
-			if known != nil {
+		for wanted, fetchedKey := range r.fetched {
+			if fetchedKey != nil {
 				continue
 			}
 			key, err := deriveUserKey(ctx, r.cluster, wanted)
@@ -110,9 +111,10 @@ func (r *rotation) copyUserKeys(ctx context.Context) error {
 // have agreed through the cluster. Only a project with "data: none" has pins. Its functions get the pinned version of a key,
 // which can differ from the version that this host's store would use.
 //
-// A key without a pin gets no copy, because a new site would pin another version than that of the copy. There are two
-// exceptions. Software release 0.7.0 hands out keys without pinning them, so a key that the deployed code mentions is
-// pinned here. And a project that once had data may have used any key without a pin, so it keeps them all.
+// A key without a pin is marked as unused and gets no copy, because a new site would pin another version than that of the
+// copy. There are two exceptions. First, software release 0.7.0 hands out keys without pinning them, so readPins itself pins
+// a key that the deployed code mentions. Second, a project that once had data may have used any key without a pin, so all of
+// its keys are copied.
 func (r *rotation) readPins(ctx context.Context) error {
 	usage := keyUsage{inUse: map[string]bool{}}
 	if err := r.store.View(ctx, func(tx *persist.Tx) error { return r.readKeyUsage(tx, &usage) }); err != nil {
@@ -123,10 +125,10 @@ func (r *rotation) readPins(ctx context.Context) error {
 	r.unused = map[string]bool{}
 	for name, used := range usage.inUse {
 		var err error
-		if used && usage.derivedVersion >= r.live.Oldest {
+		if used && usage.derivedVersion >= r.live.Oldest { // the key is in use and its version is not retired, so pin it
 			source := keySource{name: name, version: usage.derivedVersion}
-			const withKey = false
-			_, err = source.pinVersion(ctx, r.store, withKey)
+			const versionOnly = false // pin the version without fetching the key
+			_, err = source.pinVersion(ctx, r.store, versionOnly)
 			ambiguous := errors.Is(err, workloadkeys.ErrAmbiguous) && !usage.hadData
 			if ambiguous || errors.Is(err, workloadkeys.ErrOnlyInCopy) { // the functions at this site cannot get the key
 				r.unused[name] = true
@@ -136,7 +138,7 @@ func (r *rotation) readPins(ctx context.Context) error {
 		} else {
 			r.pins[name], err = r.cluster.Held(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: name}) // reads the pin, or 0
 		}
-		if err != nil && !errors.Is(err, workloadkeys.ErrNoHolds) {
+		if err != nil && !errors.Is(err, workloadkeys.ErrNoHolds) { // ErrNoHolds means that the cluster does not support pins
 			return fmt.Errorf("functions: looking up a key version: %w", err)
 		}
 		hasNoPin := err == nil && r.pins[name] == 0
@@ -170,21 +172,22 @@ func (r *rotation) readKeyUsage(tx *persist.Tx, usage *keyUsage) (err error) {
 
 	id := r.store.project.id
 	usage.hadData = records.Any(tx, records.KeyHadData) || records.HasEntries(tx)
-	text, textErr := records.Code(tx)
+	deployedCode, codeErr := records.Code(tx)
 	keyID, keyIDErr := records.ProjectKeyID(tx, id, r.store.keyID)
-	codes, codesErr := records.Codes(tx)
+	codeHashes, hashesErr := records.Codes(tx)
+	// The deployed code mentions a key if its text contains the name of the function that returns the key.
 	if !records.Any(tx, string(records.ProjectKeyCopies(keyID))) {
-		usage.inUse[records.ProjectKeyName(keyID)] = bytes.Contains(text, []byte("getProjectKey"))
+		usage.inUse[records.ProjectKeyName(keyID)] = bytes.Contains(deployedCode, []byte("getProjectKey"))
 	}
-	for code := range codes {
+	for code := range codeHashes {
 		if !hasCodeKeyCopy(tx, code) {
-			usage.inUse[records.CodeKeyName(id, code)] = code == d.CodeHash && bytes.Contains(text, []byte("getCodeKey"))
+			usage.inUse[records.CodeKeyName(id, code)] = code == d.CodeHash && bytes.Contains(deployedCode, []byte("getCodeKey"))
 		}
 	}
 	for name, mentioned := range usage.inUse {
 		usage.inUse[name] = mentioned || records.Any(tx, records.PrefixKeyRecord+name)
 	}
-	return errors.Join(textErr, keyIDErr, codesErr)
+	return errors.Join(codeErr, keyIDErr, hashesErr)
 }
 
 func hasCodeKeyCopy(tx *persist.Tx, code wire.CodeHash) bool {
@@ -199,7 +202,7 @@ func (r *rotation) writeCopies(tx *persist.Tx) error {
 	if err != nil || derivedVersion >= r.live.Newest {
 		return err
 	}
-	missing, err := r.missingCopies(tx, derivedVersion)
+	missing, err := r.missingCopies(tx, derivedVersion) // err is returned at the end, together with those of the writes
 
 	tx.Exceed(records.Reserve)
 	for storeKey, wanted := range missing {
@@ -207,7 +210,7 @@ func (r *rotation) writeCopies(tx *persist.Tx) error {
 			continue
 		}
 		switch key := r.fetched[wanted]; {
-		case wanted.version < r.live.Oldest:
+		case wanted.version < r.live.Oldest: // the version is retired, so record that instead of a copy
 			err = errors.Join(err, tx.Put([]byte(storeKey), records.RetiredKey))
 		case key == nil:
 			r.fetched[wanted] = nil // asks copyUserKeys to fetch it
@@ -224,9 +227,10 @@ func (r *rotation) missingCopies(tx *persist.Tx, derivedVersion uint64) (map[str
 	id := r.store.project.id
 	missing := map[string]keyVersion{}
 	projectKeyID, keyIDErr := records.ProjectKeyID(tx, id, r.store.keyID)
+	// The project's key normally has the store's key id, but may have another one, so cover both.
 	for _, keyID := range []wire.ProjectID{r.store.keyID, projectKeyID} {
 		name := records.ProjectKeyName(keyID)
-		for version := cmp.Or(r.pins[name], derivedVersion); version < r.live.Newest; version++ {
+		for version := cmp.Or(r.pins[name], derivedVersion); version < r.live.Newest; version++ { // start at the pinned version, if there is one
 			storeKey := string(records.ProjectKeyCopy(keyID, version))
 			if !records.Any(tx, storeKey) { // a migration may already have brought a copy
 				missing[storeKey] = keyVersion{name, version}
@@ -244,13 +248,16 @@ func (r *rotation) missingCopies(tx *persist.Tx, derivedVersion uint64) (map[str
 	return missing, errors.Join(keyIDErr, codesErr)
 }
 
-// copyMarkKeys makes the project independent of the old versions of the invocation key. It copies the old mark keys, which
-// decrypt the project states that callers keep, into the store. It also re-encrypts the project's catalog entry.
+// copyMarkKeys makes the project independent of the old versions of the invocation key. It copies the old mark keys into the
+// store. Those keys decrypt marks, which are the encrypted states of the project that callers keep. It also re-encrypts the
+// project's catalog entry.
 func (r *rotation) copyMarkKeys(ctx context.Context) error {
 	p := r.store.project
 	local := p.pool.Local
 	updateKeys := p.pool.Keys.Follow
-	if r.live.Disabled > 0 && len(r.fetched) > 0 { // this host may not know yet that the old version is enabled again
+	// If keys were fetched although a version is listed as disabled, this host may not know yet that the old version is
+	// enabled again. In that case ask the cluster.
+	if r.live.Disabled > 0 && len(r.fetched) > 0 {
 		updateKeys = p.pool.Keys.Refresh
 	}
 	if err := updateKeys(ctx); err != nil {

@@ -27,8 +27,8 @@ const (
 	// disk.
 	MostPages = 64 << 20
 	// reservationStep is the granularity of a store's reservation. The untrusted host sees how much of the budget is
-	// used, and must not learn the length of a value from that. The reservation is rounded down, because StoreBytes
-	// covers the remainder.
+	// used, and must not learn the length of a value from that. The reservation is rounded down to a multiple of the step,
+	// which is safe because StoreBytes covers the remainder.
 	reservationStep = 4 << 10
 	// memoryExpansion is how many times larger a store can be in memory than in its files. The smallest entry takes 4
 	// bytes in a file, and 97 bytes in memory.
@@ -40,12 +40,12 @@ type storage struct {
 	*persist.Map
 	project         *Project
 	keyID           wire.ProjectID  // names the store's key and register; see package catalog
-	beside          bool            // the project has "data: none", and another site had it first; guarded by Project.mu
+	beside          bool            // the project has no data ("data: none"), and another site had it first; guarded by Project.mu
 	moving          bool            // this copy is stopped for a migration; guarded by Project.mu
 	opened          persist.Instant // an instant before the store's first transaction
 	images          *imageCache
-	grant           catalog.Grant
-	rollbackChecked atomic.Bool // checkNotRolledBack has passed, and need not be repeated
+	grant           catalog.Grant // caches the store's quota usage
+	rollbackChecked atomic.Bool   // checkNotRolledBack has passed, and need not be repeated
 	// confirmed is when the transaction of a call was last confirmed.
 	confirmed atomic.Pointer[time.Time]
 
@@ -82,7 +82,7 @@ func openStorage(ctx context.Context, p *Project, mode catalog.Mode) (_ *storage
 		return nil, installed, err
 	}
 
-	files.Reset()
+	files.Reset() // opening the store counts the size of its files again
 	s.Map, err = openMap(ctx, p, o, mode)
 	if err != nil {
 		pl.Budget.Release(s.reserved)
@@ -104,7 +104,8 @@ func openMap(ctx context.Context, p *Project, o persist.Options, mode catalog.Mo
 	}
 	m, err := open(ctx, o)
 	if mode != catalog.Existing && (stores.WentOn(err) || errors.Is(err, persist.ErrExists)) {
-		// The rollback register shows that a store has been written. If this site does not have it, another site must.
+		// The rollback register shows that the project's store has been written before. If this site does not have that store,
+		// another site must have it.
 		if known, err := p.site.Known(ctx, p.id); err == nil && !known {
 			return nil, catalog.ErrElsewhere
 		}
@@ -154,6 +155,7 @@ func (s *storage) initialize(ctx context.Context) (installed records.Installed, 
 	}
 	s.beside = installed.Beside
 	s.moving = installed.Moving
+	// The project needs the older of two key versions: that of its store, and that at which the cluster derives its keys.
 	pl.Opened(catalog.StoreName(s.project.id), min(stores.Needs(&stats), derivedVersion))
 	return installed, nil
 }
@@ -176,24 +178,25 @@ func (s *storage) close() error {
 	return err
 }
 
-// settleMemory adjusts the store's memory reservation to its current size. The argument is a reservation that the
-// caller hands over. Any growth is paid from it, and the remainder is released.
-func (s *storage) settleMemory(reserved int64) {
+// settleMemory adjusts the store's memory reservation to its current size. The caller passes on handedOver bytes that it has
+// reserved. Any growth of the store is paid from those bytes, and the remainder is released.
+func (s *storage) settleMemory(handedOver int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	budget := s.project.pool.Budget
 	if !s.closed {
+		// The operation &^ (reservationStep - 1) rounds down to a multiple of reservationStep.
 		needed := StoreBytes + (min(MostPages, s.Bytes()) &^ (reservationStep - 1))
-		growth := needed - s.reserved
+		growth := needed - s.reserved // negative if the store has shrunk
 		// A few bytes can be enough to cross a reservationStep, so the caller may not have reserved enough.
-		if shortfall := growth - reserved; shortfall > 0 && budget.Reserve(shortfall) {
-			reserved += shortfall
+		if shortfall := growth - handedOver; shortfall > 0 && budget.Reserve(shortfall) {
+			handedOver += shortfall
 		}
-		growth = min(growth, reserved&^(reservationStep-1))
+		growth = min(growth, handedOver&^(reservationStep-1)) // grow only by whole steps that are paid for
 		s.reserved += growth
-		reserved -= growth
+		handedOver -= growth
 	}
-	budget.Release(reserved)
+	budget.Release(handedOver)
 }
 
 // mustReopen reports whether an error means that the store is unusable until it is reopened.
@@ -254,7 +257,7 @@ func (s *storage) commitEvenIfMoving(ctx context.Context, change func(*persist.T
 // sweepExpired deletes expired entries. It uses separate transactions, so that the deletions neither make a call's
 // transaction too large, nor are undone when that transaction fails.
 func (s *storage) sweepExpired(ctx context.Context, now time.Time) error {
-	defer s.settleMemory(0)
+	defer s.settleMemory(0) // deletions only shrink the store, so no reservation is handed over
 	for {
 		found, err := records.Read(ctx, s.Map, func(tx *persist.Tx) (bool, error) { return records.Expired(tx, now), nil })
 		if err != nil || !found {
@@ -303,6 +306,7 @@ func (s *storage) checkMarks(ctx context.Context, callerMarks [][]byte) error {
 	}
 	marks := s.project.pool.Marks
 	id := s.project.id
+	// check returns a refusal if the history is missing one of the states, and nil if the marks are accepted.
 	check := func(tx *persist.Tx) (*wire.CallError, error) { return marks.Check(tx, id, callerMarks) }
 	refused, err := records.Read(ctx, s.Map, check)
 	if err != nil || refused == nil {
@@ -332,9 +336,9 @@ func (s *storage) beginHistory(ctx context.Context) history.State {
 	return state
 }
 
-// catalogEntry builds the catalog entry that describes the store. What the store does not know is taken from the catalog's
-// existing entry. The plan of when work is next due can also come from this host's cached copy of the entry, which takes
-// precedence. The argument deployedAt is the time of a new deployment, or zero.
+// catalogEntry builds the catalog entry that describes the store. Two fields are not in the store: the time of the deployment,
+// and the plan of when work is next due. They are taken from existing, which is the entry now in the catalog. A plan in cached,
+// which is this host's copy of the entry, takes precedence. The argument deployedAt is the time of a new deployment, or zero.
 func (s *storage) catalogEntry(ctx context.Context, existing, cached *catalog.Entry, deployedAt time.Time) (e catalog.Entry, err error) {
 	var hasCode, hasJobs, moving bool
 	d, err := records.Read(ctx, s.Map, func(tx *persist.Tx) (wire.Deployment, error) {
@@ -361,9 +365,10 @@ func (s *storage) catalogEntry(ctx context.Context, existing, cached *catalog.En
 		e.Bytes = wire.RoundUp(s.Bytes())
 		s.grant.Bytes.Store(e.Bytes)
 	}
-	if existing.Sequence == e.Sequence {
+	if existing.Sequence == e.Sequence { // the existing entry describes the same deployment
 		e.Deployed = existing.Deployed
 		onlySchedules := e.Works && !hasJobs
+		// Keep a plan only if no job is waiting, and the plan is for this deployment and still lies in the future.
 		for _, known := range []*catalog.Entry{existing, cached} {
 			if onlySchedules && known.Sequence == e.Sequence && !known.Later(s.project.pool.clock()).IsZero() {
 				e.Plan = known.Plan

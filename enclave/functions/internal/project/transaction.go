@@ -17,18 +17,21 @@ import (
 )
 
 // A call's transaction begins with its first kv operation, and usually takes the project's write lock. It sees the
-// changes of earlier calls, whose commits may still be in progress. A call that takes long releases the lock, and
-// continues on a draft, which is a transaction without the lock. To commit a draft, the call takes the lock again and
-// replays its steps, which are the kv operations that it has performed.
+// changes of earlier calls, whose commits may still be in progress. What it has read is confirmed once those commits
+// have succeeded, and the state is known to have been the newest.
+//
+// A call that takes long releases the lock, and continues on a draft, which is a transaction without the lock. To commit
+// a draft, the call takes the lock again and replays its steps, which are the kv operations that it has performed. If a
+// step then has a different result, the function is rerun from the start.
 const (
 	// writeLockHoldTime is how long a call holds the write lock before it continues on a draft.
 	writeLockHoldTime = 50 * time.Millisecond
-	// writeLockTimeout is how long a call that may not need the write lock waits for it.
+	// writeLockTimeout is how long a call waits for the write lock when it is not known whether the call will write.
 	writeLockTimeout = 250 * time.Millisecond
 	// maxReplays is how often the same steps are replayed before the function is rerun instead.
 	maxReplays = 100
 	// maxWaitBeforeFetch is the total time that a call may have spent waiting when it makes its first fetch. If the
-	// call's time limit is longer, that applies instead.
+	// call's own time limit is longer, the call may have waited for up to that limit.
 	maxWaitBeforeFetch = 25 * time.Second
 )
 
@@ -41,11 +44,11 @@ var (
 	errAdopted = errors.New("functions: the project's key has changed")
 )
 
-// transaction is the access to the store by one run of a function. Its methods that do not lock mu require that the
-// caller holds it.
+// transaction is the access to the store by one run of a function. A method that does not lock mu itself must be called
+// with mu held.
 type transaction struct {
 	*execution
-	lastRun bool         // the run holds the write lock until its end
+	lastRun bool         // the function will not be rerun, so this run holds the write lock until its end
 	fetched atomic.Bool  // the run may have contacted other servers
 	sent    atomic.Int64 // the requests to other servers, minus those that failed before they had a connection
 
@@ -55,7 +58,7 @@ type transaction struct {
 	finished bool
 	reserved int64 // bytes of the memory budget
 	steps    stepLog
-	changed  bool
+	changed  bool          // a step has changed the store
 	key      secret.Key    // the project's key, if the function has asked for it
 	state    history.State // the state on which tx began, or after a commit the new state
 	err      error         // the first error of the store or the keys; the script sees only a generic error
@@ -93,23 +96,23 @@ func (t *transaction) ensureBegun(ctx context.Context) error {
 	return nil
 }
 
-// noTimeout is the lock timeout of a transaction that must get the write lock.
+// noTimeout is the lock timeout of a transaction that must get the write lock, however long that takes.
 const noTimeout = -1
 
 // lockTimeout returns how long the run waits for the write lock, depending on how likely it is to need the lock.
 func (t *transaction) lockTimeout() time.Duration {
-	pattern := t.current.patterns.lookUp(t.function)
+	pattern := t.current.patterns.lookUp(t.function) // how earlier calls of this function have used the store
 	switch {
 	case t.lastRun, pattern.writes, t.fetched.Load() && t.fetchNeedsWriteLock():
 		return noTimeout
 	case pattern.readOnly:
-		return 0
+		return 0 // begin a draft at once
 	}
 	return writeLockTimeout
 }
 
 // openTx sets t.tx to a new transaction, and checks that the code is still deployed. It waits up to lockTimeout for the
-// write lock, and otherwise opens a draft.
+// write lock, and opens a draft if it does not get the lock.
 func (t *transaction) openTx(ctx context.Context, lockTimeout time.Duration) error {
 	now := t.project.pool.clock()
 	// It is enough to see the commits from before the call arrived, unless another server may have told the function
@@ -124,8 +127,10 @@ func (t *transaction) openTx(ctx context.Context, lockTimeout time.Duration) err
 	t.tx = tx
 
 	if err := t.checkDeployment(tx); err != nil {
-		tx.Rollback()                      // new code must not have to wait until this call ends
-		if errors.Is(err, errRedeployed) { // the commit of the new deployment may still fail
+		// Release the write lock at once, so that the new code does not have to wait until this call ends.
+		tx.Rollback()
+		if errors.Is(err, errRedeployed) {
+			// The commit of the new deployment may still fail, in which case that failure is returned instead.
 			return cmp.Or(tx.Confirm(ctx), err)
 		}
 		return err
@@ -160,6 +165,7 @@ func beginWithin(ctx context.Context, store *storage, lockTimeout time.Duration)
 	if lockTimeout > 0 {
 		waiting, cancel := context.WithTimeout(ctx, lockTimeout)
 		defer cancel()
+		// Fall back to a draft only if the attempt has failed and the wait has ended.
 		if tx, err := store.BeginGrouped(waiting); err == nil || waiting.Err() == nil {
 			return tx, err
 		}
@@ -167,9 +173,9 @@ func beginWithin(ctx context.Context, store *storage, lockTimeout time.Duration)
 	return store.Draft(ctx, 0)
 }
 
-// checkDeployment returns errRedeployed if the running code is no longer deployed. An optimistic call has skipped
-// Project.syncWithStore, so for such a call it also checks the project's key and secrets. After a fetch, t.Reach has
-// already checked those.
+// checkDeployment returns errRedeployed if the running code is no longer deployed. An optimistic call, which is one that has
+// skipped Project.syncWithStore, must also check that the project's key and secrets are unchanged. If the call has fetched,
+// t.Reach has already made that additional check.
 func (t *transaction) checkDeployment(tx *persist.Tx) error {
 	if !t.optimistic || t.fetched.Load() {
 		return t.current.checkStillDeployed(tx)
@@ -227,8 +233,9 @@ func (t *transaction) doStep(ctx context.Context, s *step) (r stepResult, err er
 	s.resultHash = r.hash
 	t.changed = t.changed || r.changed
 	if t.steps.needsRecording(s) {
-		reserveErr := t.reserveMemory(ctx, len(s.key)+len(s.after)+s.storedSize())
-		t.steps.add(s, reserveErr == nil)
+		stepBytes := len(s.key) + len(s.after) + s.storedSize()
+		memoryReserved := t.reserveMemory(ctx, stepBytes) == nil
+		t.steps.add(s, memoryReserved)
 	}
 	return r, nil
 }
@@ -270,7 +277,7 @@ func (t *transaction) canReplay(err error) bool {
 func (t *transaction) retryWithReplay(ctx context.Context, attempt func() error) error {
 	err := attempt()
 	for try := 0; try < maxReplays && t.canReplay(err); try++ {
-		if !errors.Is(err, persist.ErrAborted) {
+		if !errors.Is(err, persist.ErrAborted) { // another host has committed first
 			t.project.pool.Calls.Overtaken(t.project.id)
 			if err := pause.Backoff(ctx, try); err != nil {
 				return err
@@ -281,7 +288,7 @@ func (t *transaction) retryWithReplay(ctx context.Context, attempt func() error)
 			return errStoreStopped
 		}
 		if err != nil {
-			continue
+			continue // the loop's condition decides whether to replay again
 		}
 		err = attempt()
 	}
@@ -299,8 +306,9 @@ func (t *transaction) confirmReads(ctx context.Context) error {
 	return nil
 }
 
-// fetchNeedsWriteLock reports whether a run that fetches must hold the write lock. That is unnecessary only if the
-// function is known to just read and fetch, and this run has changed nothing so far. A job always writes its result.
+// fetchNeedsWriteLock reports whether a run that fetches must hold the write lock. The lock is unnecessary only if the
+// function is known to just read and fetch, and this run has changed nothing so far. A job, for which onSuccess is set,
+// always writes its result.
 func (t *transaction) fetchNeedsWriteLock() bool {
 	return t.changed || t.onSuccess != nil || !t.current.patterns.lookUp(t.function).fetches
 }
@@ -360,8 +368,8 @@ func (t *transaction) lockAndConfirm(ctx context.Context) error {
 // also fails if it has ignored a failed kv operation, because its transaction would contain only part of what it
 // intended. That failure, like any failure of finish itself, is in t.err.
 //
-// It returns the state of the store that the caller is to be given in encrypted form, or zero. It also reports whether the
-// function's reads are confirmed, which means that the caller may learn what the function has read.
+// The result state is the state of the store that the client is to be given in encrypted form, or zero if there is none.
+// The result confirmed says that the function's reads are confirmed, so the client may learn what the function has read.
 func (t *transaction) finish(ctx context.Context, reply *wire.ReplyMessage, engineErr error) (state history.State, confirmed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -384,7 +392,7 @@ func (t *transaction) finish(ctx context.Context, reply *wire.ReplyMessage, engi
 	}
 
 	t.current.store.confirmed.Store(new(time.Now()))
-	if t.state == (history.State{}) && t.err == nil {
+	if t.state == (history.State{}) && t.err == nil { // the store has no history yet
 		return t.current.store.beginHistory(ctx), true
 	}
 	t.project.pool.terms.Confirmed(t.project.id, t.state)
@@ -400,7 +408,7 @@ func (t *transaction) prepareToStoreReply(ctx context.Context, reply *wire.Reply
 }
 
 // commitOrConfirm commits the transaction of a run that has succeeded. For other runs it only confirms the reads, if the
-// reply depends on them. It reports whether the caller may learn what the function has read.
+// reply depends on them. The result says whether the client may learn what the function has read.
 func (t *transaction) commitOrConfirm(ctx context.Context, reply *wire.ReplyMessage, succeeded bool) (confirmed bool) {
 	if succeeded && t.tx != nil {
 		err := t.retryWithReplay(ctx, func() error { return t.tryCommit(ctx, reply) })
@@ -409,7 +417,7 @@ func (t *transaction) commitOrConfirm(ctx context.Context, reply *wire.ReplyMess
 	if t.tx == nil && !t.optimistic { // there is nothing to confirm
 		return true
 	}
-	if t.err != nil && !dependsOnData(t.err) {
+	if t.err != nil && !dependsOnData(t.err) { // the reply will be an error that reveals no data, so no confirmation is needed
 		return false
 	}
 
@@ -442,7 +450,7 @@ func (t *transaction) tryCommit(ctx context.Context, reply *wire.ReplyMessage) e
 
 	next, err := t.completeChanges(ctx, reply)
 	if err != nil {
-		// The error may result from the changes of earlier calls. It counts only if those are committed.
+		// The error may result from the changes of earlier calls. If those fail to commit, return their failure instead.
 		t.tx.Rollback()
 		return cmp.Or(t.tx.Confirm(ctx), err)
 	}
@@ -473,7 +481,7 @@ func (t *transaction) checkKey() error {
 		return nil
 	}
 	adopted, ok, err := t.tx.Get([]byte(records.KeyAdopted))
-	if err != nil || !ok {
+	if err != nil || !ok { // if no key was ever adopted, the key cannot have changed
 		return err
 	}
 	if current, err := secret.New(adopted); err != nil || !current.Equal(t.key) {

@@ -109,7 +109,7 @@ func (o copyOrder) exportPage(ctx context.Context) (any, error) {
 
 func (o copyOrder) importPage(ctx context.Context) (any, error) {
 	pl := o.project.pool
-	reserved := 2 * int64(len(o.Move.Page))
+	reserved := 2 * int64(len(o.Move.Page)) // an estimate of the memory that the import takes
 	if err := pl.Keys.CatchUp(ctx); err != nil {
 		return nil, err
 	}
@@ -131,7 +131,8 @@ func (o copyOrder) importPage(ctx context.Context) (any, error) {
 // the last step of a deployment that comes with wire.OrderReceive.
 func (d *pendingDeployment) awaitPages(tx *persist.Tx) error {
 	pl := d.project.pool
-	// The source may exceed its quota, because a rotation or a migration can have used part of the reserve.
+	// The source may exceed its quota, because a rotation or a migration can have used part of the reserve. So allow half of the
+	// reserve beyond this host's quota.
 	if quota := pl.Local.ProjectBytes; d.incomingMove.Bytes > quota+records.Reserve/2 {
 		return wire.Refuse(wire.CodeStorageFull, "the project has %d bytes, but this function host allows %d; ask its operator for a larger quota",
 			d.incomingMove.Bytes, quota)
@@ -157,7 +158,7 @@ func (k *userKeys) addKeysToPage(ctx context.Context, page *transfer.Page) (err 
 			return err
 		}
 	}
-	if len(page.After) > 0 { // only the first page follows no earlier key
+	if len(page.After) > 0 { // this is not the first page
 		return nil
 	}
 
@@ -171,7 +172,7 @@ func (k *userKeys) addKeysToPage(ctx context.Context, page *transfer.Page) (err 
 	}
 	page.Versions = make([][]byte, k.newestVersion())
 	for i := range page.Versions {
-		page.Versions[i], err = revealOrRetired(k.projectKeyAt(ctx, uint64(i)+1))
+		page.Versions[i], err = revealOrRetired(k.projectKeyAt(ctx, uint64(i)+1)) // versions start at 1
 		if err != nil {
 			return err
 		}

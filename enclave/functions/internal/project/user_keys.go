@@ -21,7 +21,7 @@ type userKeys struct {
 	store  *storage
 	keyID  wire.ProjectID // the id that names the project's key; see records.ProjectKeyID
 	code   wire.CodeHash
-	shift  uint64 // how far the versions that functions see are ahead of the runtime's; see records.KeyShift
+	shift  uint64 // a version as functions number it, minus the runtime's number for it; see records.KeyShift
 	pinned bool   // the project has "data: none", so all its sites must agree on (pin) each key version
 
 	mu              chanMutex // guards the fields below, which cache each key once a function has asked for it
@@ -58,11 +58,11 @@ type keySource struct {
 	name        string
 	version     uint64 // the version at which this store would have the cluster derive the key
 	storedCopy  []byte // the store's copy of the key; empty if the cluster derives it
-	copyVersion uint64 // 0 if it is unknown, or if the copy comes from another runtime
+	copyVersion uint64 // the version of storedCopy; 0 if it is unknown, or if the copy comes from another runtime
 }
 
-// locateSource finds out where a key comes from. It sets the default version, and runs the callback in the same transaction
-// to fill in the rest.
+// locateSource finds out where a key comes from. It sets source.version to the store's default, and calls locate in the same
+// transaction to fill in the other fields.
 func (k *userKeys) locateSource(ctx context.Context, locate func(*persist.Tx, *keySource) error) (source keySource, err error) {
 	err = k.store.View(ctx, func(tx *persist.Tx) (err error) {
 		source.version, err = records.DerivedVersion(tx)
@@ -74,8 +74,8 @@ func (k *userKeys) locateSource(ctx context.Context, locate func(*persist.Tx, *k
 	return source, err
 }
 
-// obtainKey returns a key, from its copy or from the cluster. The callback says where to find it. If pin is set, obtainKey
-// first agrees on the key with the other sites.
+// obtainKey returns a key, from its copy or from the cluster. The function locate says where to find it. If pin is set,
+// obtainKey first agrees on the key with the other sites.
 func (k *userKeys) obtainKey(ctx context.Context, pin bool, locate func(*persist.Tx, *keySource) error) (secret.Key, error) {
 	source, err := k.locateSource(ctx, locate)
 	if err != nil {
@@ -84,7 +84,7 @@ func (k *userKeys) obtainKey(ctx context.Context, pin bool, locate func(*persist
 	if pin {
 		const withKey = true
 		key, err := source.pinVersion(ctx, k.store, withKey)
-		if err != nil || !key.IsZero() {
+		if err != nil || !key.IsZero() { // pinning may already have fetched the key
 			return key, err
 		}
 	}
@@ -130,6 +130,7 @@ func (k *userKeys) locateProjectKey(tx *persist.Tx, source *keySource) (err erro
 	if err != nil || len(source.storedCopy) > 0 {
 		return err
 	}
+	// The store key of a copy ends with its version as 8 big-endian bytes, so the first entry is the oldest version.
 	for storeKey, key := range tx.Prefix(records.ProjectKeyCopies(k.keyID)) {
 		source.version = binary.BigEndian.Uint64(storeKey[len(storeKey)-8:])
 		source.storedCopy = key
@@ -154,29 +155,30 @@ func (k *userKeys) projectKeyAt(ctx context.Context, version uint64) (secret.Key
 		return key, nil
 	}
 
-	// Pin the project's key, without fetching it. The pinned version may be disabled, and is not needed here.
-	var pinned keySource
+	// Pin the project's key, but do not fetch it: the pinned version may be disabled, and is not needed here.
+	var pinnedSource keySource
 	if k.pinned {
 		var err error
-		pinned, err = k.locateSource(ctx, k.locateProjectKey)
+		pinnedSource, err = k.locateSource(ctx, k.locateProjectKey)
 		if err != nil {
 			return secret.Key{}, err
 		}
-		const withKey = false
-		if _, err := pinned.pinVersion(ctx, k.store, withKey); err != nil {
+		const withoutKey = false
+		if _, err := pinnedSource.pinVersion(ctx, k.store, withoutKey); err != nil {
 			return secret.Key{}, err
 		}
 	}
 
+	// Convert the version to the runtime's numbering. The result is 0 for a version from before this runtime.
 	runtimeVersion := version - min(version, k.shift)
-	const pin = false
-	key, err := k.obtainKey(ctx, pin, k.versionLocator(version, runtimeVersion))
+	const withoutPinning = false // any pinning has been done above
+	key, err := k.obtainKey(ctx, withoutPinning, k.versionLocator(version, runtimeVersion))
 	if err != nil {
 		return secret.Key{}, err
 	}
 	// The pin protects only its own and later versions from retirement, so the cluster must be told separately that an older
 	// version is needed.
-	if runtimeVersion > 0 && runtimeVersion < pinned.version {
+	if runtimeVersion > 0 && runtimeVersion < pinnedSource.version {
 		if err := workloadkeys.Need(ctx, k.store.project.pool.Local.Keys, records.ProjectKeyName(k.keyID), runtimeVersion); err != nil {
 			return secret.Key{}, err
 		}
@@ -193,7 +195,7 @@ func (k *userKeys) projectKeyAt(ctx context.Context, version uint64) (secret.Key
 // same version in the numbering of this runtime's keys; see records.KeyShift.
 func (k *userKeys) versionLocator(version, runtimeVersion uint64) func(*persist.Tx, *keySource) error {
 	return func(tx *persist.Tx, source *keySource) (err error) {
-		derivedVersion := source.version
+		derivedVersion := source.version // locateSource has set this default
 		source.name = records.ProjectKeyName(k.keyID)
 		source.version = runtimeVersion
 
@@ -205,7 +207,9 @@ func (k *userKeys) versionLocator(version, runtimeVersion uint64) func(*persist.
 		if err != nil || len(source.storedCopy) > 0 {
 			return err
 		}
-		if runtimeVersion < derivedVersion && !k.pinned { // no rotation would copy this version, so it would get lost
+		// The store has no copy. Rotations copy only the versions from derivedVersion on, unless the key is pinned. An older
+		// version would get lost, so it is treated as retired.
+		if runtimeVersion < derivedVersion && !k.pinned {
 			return errKeyRetired
 		}
 		return nil

@@ -31,12 +31,12 @@ type Worker struct {
 // alarm is the scheduling state of a project that has work.
 type alarm struct {
 	active     bool // a goroutine is working on the project
-	wokenAgain bool // Wake was called meanwhile, so that goroutine must do another round
+	wokenAgain bool // Wake was called while active was set, so that goroutine must do another round
 	// While the alarm is not active, these are the time at which the next round is due, and the time at which the previous
 	// round began. Both are by the host's clock.
 	due, roundStart time.Time
 	timer           *time.Timer
-	backoff         time.Duration // the delay after the previous round, if that was stuck; only the active goroutine uses it
+	backoff         time.Duration // the current retry delay, while rounds are stuck (see doDueWork); only the active goroutine uses it
 }
 
 func newWorker(pl *Pool) *Worker {
@@ -99,7 +99,7 @@ func (w *Worker) workUntilIdle(id wire.ProjectID, a *alarm) {
 		roundStart := w.pool.clock()
 		due, stuck := w.workOnce(id)
 		if stuck {
-			a.backoff = min(max(2*a.backoff, RetryAfter), maxRetryDelay)
+			a.backoff = min(max(2*a.backoff, RetryAfter), maxRetryDelay) // double the delay, within these bounds
 			due = w.pool.clock().Add(a.backoff)
 		} else {
 			a.backoff = 0
@@ -111,8 +111,8 @@ func (w *Worker) workUntilIdle(id wire.ProjectID, a *alarm) {
 	}
 }
 
-// scheduleNext sets the alarm to the due time, or removes it if that time is zero. If the project was woken during the last
-// round, it returns true instead.
+// scheduleNext sets the alarm to the due time, or removes the alarm if that time is zero, and returns false. If the project
+// was woken during the last round, it leaves the alarm active and returns true, so that the caller does another round.
 func (w *Worker) scheduleNext(id wire.ProjectID, a *alarm, roundStart, due time.Time) (woken bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -134,20 +134,19 @@ func (w *Worker) scheduleNext(id wire.ProjectID, a *alarm, roundStart, due time.
 	return false
 }
 
-// setTimer arranges for the project to be woken at a.due. The host's clock can be changed, so the timer checks it at
-// least once a minute, and also wakes the project if the clock was turned back to before a.roundStart. The caller holds
-// w.mu.
+// setTimer arranges for the project to be woken at a.due. The host's clock can be changed, so the timer checks the clock at
+// least once a minute. It also wakes the project if the clock was turned back to before a.roundStart. The caller holds w.mu.
 func (w *Worker) setTimer(id wire.ProjectID, a *alarm) {
 	delay := min(max(0, a.due.Sub(w.pool.clock())), time.Minute)
 	a.timer = time.AfterFunc(delay, func() {
 		w.mu.Lock()
 		now := w.pool.clock()
-		early := !a.active && now.Before(a.due) && !now.Before(a.roundStart)
-		if early && w.ctx.Err() == nil {
+		tooEarly := !a.active && now.Before(a.due) && !now.Before(a.roundStart)
+		if tooEarly && w.ctx.Err() == nil {
 			w.setTimer(id, a)
 		}
 		w.mu.Unlock()
-		if !early {
+		if !tooEarly {
 			w.Wake(id)
 		}
 	})
@@ -164,8 +163,10 @@ func (w *Worker) workOnce(id wire.ProjectID) (due time.Time, stuck bool) {
 	if known, err := w.pool.Known(w.ctx, id); err == nil && !known {
 		return due, false
 	}
-	waiting, stop := context.WithTimeout(w.ctx, HoldTime) // a migrating project must not keep the slot from others
-	p, err := w.pool.Acquire(waiting, id, max(1, w.pool.MaxCalls/2))
+	// Wait only briefly, because a migrating project must not keep the slot from others.
+	waiting, stop := context.WithTimeout(w.ctx, HoldTime)
+	maxUses := max(1, w.pool.MaxCalls/2)
+	p, err := w.pool.Acquire(waiting, id, maxUses)
 	stop()
 	if err != nil {
 		return w.pool.clock().Add(RetryAfter), false

@@ -72,8 +72,10 @@ func TakeOver(update Updater, s *wire.Settings, code wire.CodeHash) error {
 		}
 	}
 	for _, discarded := range s.Discards {
+		// Delete the version's data, its release entries and its origins.
+		const deleteKeys = "" // an empty newPrefix makes moveKeys delete the keys, and ignore oldPrefix
 		for _, prefix := range []string{dataPrefixOf(discarded), prefixRelease + string(discarded[:]), originsPrefix(discarded)} {
-			if err := moveKeys(update, prefix, "", ""); err != nil {
+			if err := moveKeys(update, prefix, "", deleteKeys); err != nil {
 				return err
 			}
 		}
@@ -85,7 +87,9 @@ func TakeOver(update Updater, s *wire.Settings, code wire.CodeHash) error {
 func takeOverReleased(update Updater, source, target wire.CodeHash) error {
 	released := map[string]string{} // key of a release entry → the released key prefix
 	err := update(func(tx *persist.Tx) error {
-		if source == (wire.CodeHash{}) && Any(tx, PrefixUser) { // shared data can be taken over without a release entry
+		// The zero hash stands for the shared data, which can be taken over without a release entry. The empty key stands
+		// for that missing entry, and the empty prefix matches all of the data.
+		if source == (wire.CodeHash{}) && Any(tx, PrefixUser) {
 			released[""] = ""
 		}
 		for key, prefix := range tx.Prefix([]byte(releasesPrefix(source, target))) {
@@ -168,5 +172,5 @@ func moveKey(tx *persist.Tx, key []byte, oldPrefix, newPrefix string) (size int,
 		return 0, err
 	}
 	// Delete the old entry first, because a full store has no space for both.
-	return 2*len(key) + len(value), errors.Join(Unset(tx, key), Set(tx, target, value, expires))
+	return 2*len(key) + len(value), errors.Join(Unset(tx, key), Set(tx, target, value, expires)) // two keys are involved, the old and the new one
 }

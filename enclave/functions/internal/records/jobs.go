@@ -15,6 +15,8 @@ import (
 
 // A job is an asynchronous call or one run of a schedule. It stays in the store until it has finished. The transaction
 // that commits the job's changes also replaces the job with its result, so both happen atomically and only once.
+//
+// The comments on the key prefixes say what follows the prefix and, after the arrow, what the value is.
 const (
 	PrefixJob    = "j/" // + due time + invocation id → the Job
 	PrefixArgs   = "a/" // + invocation id → the job's arguments, in pieces
@@ -57,7 +59,7 @@ type Job struct {
 
 // Key returns the job's key in the store. Keys sort by the time at which their jobs are due.
 func (j *Job) Key() []byte {
-	due := max(0, j.Accepted, j.Due)
+	due := max(0, j.Accepted, j.Due) // a job that was never postponed is due when it was accepted
 	key := binary.BigEndian.AppendUint64([]byte(PrefixJob), uint64(due))
 	return append(key, j.ID[:]...)
 }
@@ -91,7 +93,7 @@ func (j *Job) Delete(tx *persist.Tx) error {
 	return errors.Join(tx.Delete(j.Key()), DeleteAll(tx, j.argsPrefix()))
 }
 
-// Waiting reports whether the job with the given id is in the queue, and returns the length of the queue.
+// Waiting reports in waits whether the job with the given id is in the queue. The result count is the length of the queue.
 func Waiting(tx *persist.Tx, id wire.Invocation) (waits bool, count int) {
 	for key := range tx.Keys([]byte(PrefixJob)) {
 		waits = waits || bytes.HasSuffix(key, id[:])
@@ -109,7 +111,7 @@ func NextJob(tx *persist.Tx, match func(*Job) bool) (*Job, error) {
 			return nil, err
 		}
 		if match(&j) {
-			copy(j.ID[:], key[len(key)-wire.IDSize:])
+			copy(j.ID[:], key[len(key)-wire.IDSize:]) // the key ends with the job's id
 			j.Args, err = getPieces(tx, numberedKeys(j.argsPrefix()))
 			return &j, err
 		}
@@ -150,8 +152,8 @@ func lastRunKey(s *wire.Schedule) []byte {
 	return append([]byte(PrefixRan), hash[:16]...)
 }
 
-// ForgetOtherSchedules deletes the last-run times of all schedules except the current ones. Otherwise repeated
-// deployments could make a full store grow.
+// ForgetOtherSchedules deletes the last-run times of all schedules except the current ones. If those times were kept,
+// repeated deployments could make a full store grow.
 func ForgetOtherSchedules(tx *persist.Tx, current []wire.Schedule) (err error) {
 	keys := slices.Collect(tx.Keys([]byte(PrefixRan)))
 	for i := range current {
@@ -164,9 +166,9 @@ func ForgetOtherSchedules(tx *persist.Tx, current []wire.Schedule) (err error) {
 	return err
 }
 
-// Enqueue adds one job if a schedule is due, however many runs were missed, and returns when the schedule is due next. It
-// adds no job while the previous run is still in the queue. That bounds the growth, so Enqueue may exceed the limit of a
-// full store.
+// Enqueue adds one job if a schedule is due, however many runs were missed, and returns the time at which the schedule is
+// next due. It adds no job while the previous run is still in the queue. That bounds the growth of the store, so Enqueue may
+// exceed the limit of a full store.
 //
 // A new schedule starts counting from now. So does a schedule whose last run lies in the future, because the clock must
 // have been turned back. With several hosts, a last run up to ClockSkew in the future is still valid, because the clock
@@ -183,7 +185,7 @@ func Enqueue(tx *persist.Tx, s *wire.Schedule, code wire.CodeHash, now time.Time
 		return next, err
 	}
 
-	if len(last) == timeSize {
+	if len(last) == timeSize { // the schedule is not new
 		lastRun := time.UnixMilli(int64(binary.BigEndian.Uint64(last)))
 		inFuture := lastRun.After(now)
 		clockTurnedBack := inFuture && (!severalHosts || lastRun.Sub(now) > ClockSkew)
@@ -192,6 +194,8 @@ func Enqueue(tx *persist.Tx, s *wire.Schedule, code wire.CodeHash, now time.Time
 			return next, nil
 		}
 
+		// Look for a run of this schedule and code that is still in the queue. One that is due later than any postponement
+		// could explain does not count.
 		previousRun, err := NextJob(tx, func(j *Job) bool {
 			return bytes.Equal(j.RunOf, key) && j.Code == code && j.Due < now.Add(maxPostponement).UnixMilli()
 		})

@@ -12,6 +12,8 @@ import (
 
 // Functions can obtain a key of their project and a key of their code. The cluster derives these keys, and they must
 // never change. So a rotation copies them into the project's store before their key version can be retired.
+//
+// The comments on the prefixes say what follows the prefix in a store key and, after the arrow, what the value is.
 const (
 	// KeyDerived holds the lowest key version that has not been copied, and that the cluster therefore still derives. If
 	// the entry is missing, that is the version with which the store was created.
@@ -30,7 +32,7 @@ const KeySize = 32
 // RetiredKey is stored in place of a key whose version was retired before a rotation could copy it.
 var RetiredKey = []byte{0}
 
-// IsRetired reports whether a stored key is RetiredKey.
+// IsRetired reports whether a stored key is RetiredKey. The length is enough to tell, because a real key has KeySize bytes.
 func IsRetired(key []byte) bool { return len(key) == len(RetiredKey) }
 
 // InheritedKey returns the store key for a version of the project's key that was derived for another runtime or host.
@@ -47,9 +49,10 @@ func KeyShift(tx *persist.Tx) (uint64, error) {
 }
 
 // InheritKeys stores the keys of a project that has migrated here. The list of versions starts with version 1 of the
-// project's key. The last argument is the newest key version of this runtime.
-func InheritKeys(tx *persist.Tx, keyID wire.ProjectID, projectKey []byte, versions [][]byte, newest uint64) error {
-	shift := max(uint64(len(versions)), newest) - newest
+// project's key. The argument newestRuntimeVersion is the newest key version of this runtime.
+func InheritKeys(tx *persist.Tx, keyID wire.ProjectID, projectKey []byte, versions [][]byte, newestRuntimeVersion uint64) error {
+	// The shift is the number of versions that the project has beyond those of this runtime, or 0.
+	shift := max(uint64(len(versions)), newestRuntimeVersion) - newestRuntimeVersion
 	if err := errors.Join(tx.Put([]byte(KeyAdopted), projectKey), Put(tx, []byte(keyShift), shift)); err != nil {
 		return err
 	}
@@ -58,7 +61,7 @@ func InheritKeys(tx *persist.Tx, keyID wire.ProjectID, projectKey []byte, versio
 		if err := tx.Put(InheritedKey(version), key); err != nil {
 			return err
 		}
-		if version > newest || IsRetired(key) {
+		if version > newestRuntimeVersion || IsRetired(key) {
 			continue
 		}
 		// This second copy is for hosts that run an earlier software release.
@@ -72,7 +75,7 @@ func InheritKeys(tx *persist.Tx, keyID wire.ProjectID, projectKey []byte, versio
 // ForgetInheritedKeys deletes the copies of the project's key if InheritKeys has written to the store. They are system
 // entries, which FinishDeletion would leave in place.
 func ForgetInheritedKeys(tx *persist.Tx, keyID wire.ProjectID) error {
-	if !Any(tx, keyShift) {
+	if !Any(tx, keyShift) { // InheritKeys always writes this entry
 		return nil
 	}
 	return DeleteAll(tx, string(ProjectKeyCopies(keyID)))
@@ -116,6 +119,7 @@ func DerivedVersion(tx *persist.Tx) (uint64, error) {
 	if len(raw) == 8 {
 		return binary.BigEndian.Uint64(raw), nil
 	}
+	// The entry is missing, so use the version with which the store was created. Versions start at 1.
 	stats, err := tx.Map().Stats()
 	return max(stats.FirstKeyVersion, 1), err
 }

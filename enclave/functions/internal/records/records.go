@@ -22,8 +22,8 @@ const (
 	KeyDeployment = "s/deployment"
 	KeyCode       = "s/code"    // the code, in pieces; missing if the project was deleted
 	KeyStrict     = "s/strict"  // the sequence number of the last deployment that runs without engine.Bundle.Lenient
-	KeyOrder      = "s/order"   // the same for engine.Bundle.ByCodePoint
-	KeyEnv        = "s/env"     // the same for engine.Bundle.WithoutEnv
+	KeyOrder      = "s/order"   // like KeyStrict, for engine.Bundle.ByCodePoint
+	KeyEnv        = "s/env"     // like KeyStrict, for engine.Bundle.WithoutEnv
 	KeyAdopted    = "s/key"     // the project's key, if it was brought from another runtime
 	KeyDeleted    = "s/deleted" // present while a deletion is unfinished
 	KeyBeside     = "s/beside"  // present if the project has "data: none", and another site had it first
@@ -36,7 +36,7 @@ const (
 	PrefixUser = "u/" // the data that all code of the project shares
 )
 
-// Reserve is by how many bytes a store may exceed its size limit, so that even a full project can migrate and can
+// Reserve is the number of bytes by which a store may exceed its size limit, so that even a full project can migrate and can
 // complete a key rotation. The results of jobs may use a quarter of it.
 const Reserve = 256 << 10
 
@@ -110,8 +110,8 @@ func Any(tx *persist.Tx, prefix string) bool {
 	return false
 }
 
-// Deployment returns the stored deployment, or the zero value if there is none. A deployment that has no owner is the
-// remainder of a deletion.
+// Deployment returns the stored deployment, or the zero value if there is none. After a project was deleted, a deployment
+// without an owner remains.
 func Deployment(tx *persist.Tx) (d wire.Deployment, err error) {
 	raw, ok, err := tx.Get([]byte(KeyDeployment))
 	if err != nil || !ok {
@@ -132,7 +132,7 @@ type Installed struct {
 	KeyShift                            uint64
 	// These say whether KeyAdopted, KeyBeside and KeyDeleted are present.
 	Adopted, Beside, Deleting bool
-	// Moving is the result of the function Moving. If it is set, only the boolean fields have been read.
+	// Moving is the result of the function Moving. If it is set, only the boolean fields of Installed have been read.
 	Moving bool
 }
 
@@ -198,7 +198,7 @@ func HasCode(tx *persist.Tx) (bool, error) { return tx.Has([]byte(KeyCode)) }
 // Code returns the deployed code, or nil.
 func Code(tx *persist.Tx) ([]byte, error) { return getPieces(tx, codePieceKey) }
 
-// PutCode replaces the stored code. It keeps the interpreter, whose keys have the same prefix.
+// PutCode replaces the stored code. It keeps the interpreter, although the interpreter's keys also begin with KeyCode.
 func PutCode(tx *persist.Tx, code []byte) error {
 	for key := range tx.Keys([]byte(KeyCode)) {
 		if bytes.HasPrefix(key, []byte(prefixInterpreter)) {
@@ -278,7 +278,7 @@ func FinishDeletion(ctx context.Context, store *persist.Map) error {
 	return err
 }
 
-// deleteBatch deletes up to SweepBatch entries for FinishDeletion, and reports whether more remain.
+// deleteBatch deletes up to SweepBatch entries for FinishDeletion. The result more says whether entries remain.
 func deleteBatch(tx *persist.Tx) (more bool, err error) {
 	// Check in every transaction, because another host may have finished the deletion, and there may be new data since.
 	deleting, err := Deleting(tx)
@@ -298,6 +298,6 @@ func deleteBatch(tx *persist.Tx) (more bool, err error) {
 			return false, err
 		}
 	}
-	// Remove the marker in this transaction, because a later one could find the marker of another deletion.
+	// Remove the marker KeyDeleted in this transaction, because a later transaction could find the marker of another deletion.
 	return false, tx.Delete([]byte(KeyDeleted))
 }

@@ -32,7 +32,7 @@ const (
 
 	// committerSubject is the input from which highestRanked selects the committer, which is the host that commits for all.
 	committerSubject = "commits"
-	// committerPenaltyPulses is for how many heartbeats a committer is skipped after a failure.
+	// committerPenaltyPulses is the number of heartbeats for which a committer is skipped after a failure.
 	committerPenaltyPulses = 3
 	// maxFailedCommitters is the number of skipped committers at which a host assumes that the fault is its own, and
 	// commits by itself.
@@ -56,7 +56,7 @@ type member struct {
 	recentCalls *[recentCallsWindow]uint64     // see member.noteCallNumber
 
 	// members.mu guards the fields below.
-	heartbeat        uint64 // its last memberRecord.Beat
+	heartbeat        uint64 // the member's last memberRecord.Beat
 	missed           int    // heartbeats of this process since the member's last one
 	committerPenalty int    // heartbeats for which the member is still skipped as the committer
 	reach            reachability
@@ -75,11 +75,11 @@ type members struct {
 	running sync.WaitGroup
 
 	mu   sync.Mutex
-	list map[processID]*member
+	byID map[processID]*member
 }
 
 func newMembers(self processID, p *peers, log *slog.Logger) *members {
-	ms := &members{self: self, peers: p, log: log, list: map[processID]*member{}}
+	ms := &members{self: self, peers: p, log: log, byID: map[processID]*member{}}
 	ms.ctx, ms.cancel = context.WithCancel(context.Background())
 	return ms
 }
@@ -103,17 +103,18 @@ func (ms *members) stop() {
 func (ms *members) get(id processID) *member {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	return ms.list[id]
+	return ms.byID[id]
 }
 
 // updateList applies the list of hosts from the shared store. The argument atHeartbeat says that the list was read during a
-// heartbeat of this process. It reports whether the set of live hosts has changed, and whether a host has left it.
+// heartbeat of this process. The result changed says that the set of live hosts has changed, and hostLeft that a host has
+// left that set.
 func (ms *members) updateList(hosts map[processID]memberRecord, atHeartbeat bool) (changed, hostLeft bool) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	for id := range ms.list {
+	for id := range ms.byID {
 		if _, ok := hosts[id]; !ok {
-			delete(ms.list, id)
+			delete(ms.byID, id)
 			hostLeft = true
 		}
 	}
@@ -121,23 +122,24 @@ func (ms *members) updateList(hosts map[processID]memberRecord, atHeartbeat bool
 		if id == ms.self {
 			continue
 		}
-		m := ms.list[id]
+		m := ms.byID[id]
 		if m != nil && atHeartbeat {
 			m.committerPenalty = max(0, m.committerPenalty-1)
 		}
 		switch {
 		case m == nil || m.address != r.Address:
 			m = ms.newMember(id, r)
-			ms.list[id] = m
+			ms.byID[id] = m
 			changed = true
 		case m.heartbeat != r.Beat:
-			changed = changed || m.missed >= MissedGone
+			changed = changed || m.missed >= MissedGone // a member that was considered gone is back
 			m.heartbeat = r.Beat
 			m.missed = 0
-			// When a host with an older software release ends this member's sessions, it rewrites the record without
-			// memberRecord.Owns, which says that the member accepts relays. The member's next heartbeat restores it.
+			// Never clear acceptsRelays. When a host with an older software release ends this member's sessions, it rewrites the
+			// record without memberRecord.Owns, the field that says that the member accepts relays. The member's next heartbeat
+			// restores the field.
 			m.acceptsRelays = m.acceptsRelays || r.Owns
-		case atHeartbeat:
+		case atHeartbeat: // this process has sent a heartbeat, but the member has not
 			m.missed++
 			hostLeft = hostLeft || m.missed == MissedGone
 		}
@@ -164,7 +166,7 @@ func (ms *members) newMember(id processID, r memberRecord) *member {
 func (ms *members) isExpired(id processID, heartbeat uint64) bool {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	m := ms.list[id]
+	m := ms.byID[id]
 	return m != nil && m.heartbeat == heartbeat && m.missed >= MissedExpired
 }
 
@@ -174,7 +176,7 @@ func (ms *members) isAlive(id []byte) bool {
 	}
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	m := ms.list[processID(id)]
+	m := ms.byID[processID(id)]
 	return processID(id) == ms.self || (m != nil && m.missed < MissedGone)
 }
 
@@ -186,12 +188,12 @@ func answeringMember(m *member) bool { return m.reach == answering }
 func possibleOwner(m *member) bool   { return m.reach == answering && m.acceptsRelays }
 
 // highestRanked selects a host for a subject by rendezvous hashing, so that only a host's own share of the subjects is
-// reassigned when it joins or leaves. It returns the live, eligible member with the highest hash. It returns nil if
-// there is none, or if withSelf is set and this process ranks highest.
+// reassigned when it joins or leaves. It returns the live, eligible member with the highest hash, or nil if there is none.
+// If withSelf is set, this process competes too, and the result is also nil if this process wins.
 func (ms *members) highestRanked(subject []byte, withSelf bool, eligible func(*member) bool) (best *member) {
 	rank := func(id processID) []byte {
 		hash := sha256.Sum256(append(id[:], subject...))
-		return append(hash[:8], id[:]...)
+		return append(hash[:8], id[:]...) // the id breaks ties between equal 8-byte hashes
 	}
 	var highest []byte
 	if withSelf {
@@ -199,7 +201,7 @@ func (ms *members) highestRanked(subject []byte, withSelf bool, eligible func(*m
 	}
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	for id, m := range ms.list {
+	for id, m := range ms.byID {
 		if m.missed >= MissedGone || !eligible(m) {
 			continue
 		}
@@ -222,13 +224,14 @@ func (ms *members) isUnreachable(m *member) bool {
 // member.
 func (ms *members) probe(ctx context.Context, m *member) (verdict, reachability) {
 	got, err := m.questions.Call(ctx, question{Do: askSession, By: ms.self})
+	// One question was asked, so got[0] is its verdict.
 	switch {
 	case ctx.Err() != nil: // the cancellation says nothing about the member, so nothing is recorded
 		return verdict{}, declining
 	case err != nil:
 		ms.setReachability(m, unreachable, err)
 		return verdict{}, unreachable
-	case got[0].Code != "":
+	case got[0].Code != "": // the member has refused
 		ms.setReachability(m, declining, got[0].refusal())
 		return verdict{}, declining
 	}
@@ -252,7 +255,7 @@ func (ms *members) setReachability(m *member, reach reachability, cause error) {
 		return
 	}
 	ms.runInBackground(func(ctx context.Context) {
-		for pause.For(ctx, probeInterval) == nil && ms.get(m.id) == m {
+		for pause.For(ctx, probeInterval) == nil && ms.get(m.id) == m { // stop if the member is no longer listed
 			if _, reach := ms.probe(ctx, m); reach == answering {
 				return
 			}
@@ -260,11 +263,11 @@ func (ms *members) setReachability(m *member, reach reachability, cause error) {
 	})
 }
 
-// announceSelf makes this process known to all members. Otherwise they would keep serving its projects until their next
-// heartbeat.
+// announceSelf makes this process known to all members at once. Without the announcement, they would keep serving this
+// process's projects until their next heartbeat.
 func (ms *members) announceSelf() {
 	ms.mu.Lock()
-	all := slices.Collect(maps.Values(ms.list))
+	all := slices.Collect(maps.Values(ms.byID))
 	ms.mu.Unlock()
 	for _, m := range all {
 		ms.runInBackground(func(ctx context.Context) { _, _ = m.questions.Call(ctx, question{Do: askSession, By: ms.self}) })
@@ -278,7 +281,7 @@ var errNoCommits = errors.New("functions: this host does not commit for other ho
 // committerCourier returns the function that sends commits to the committer, or nil if this process should commit by
 // itself. It does no harm if hosts disagree about who the committer is.
 func (ms *members) committerCourier() persist.Courier {
-	failed := 0
+	failed := 0 // counts the members that are being skipped after a failure
 	const withSelf = true
 	m := ms.highestRanked([]byte(committerSubject), withSelf, func(m *member) bool {
 		if m.committerPenalty > 0 {
@@ -315,10 +318,10 @@ func (ms *members) penalizeCommitter(m *member, cause error) {
 func (ms *members) peerStatuses() (list []status.PeerStatus) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	for _, m := range ms.list {
+	for _, m := range ms.byID {
 		s := status.PeerStatus{Address: m.address, Gone: m.missed >= MissedGone}
 		if m.missed > 1 { // a single miss is normal, because the hosts' heartbeats are not synchronized
-			s.Silent = m.missed * int(Pulse/time.Second)
+			s.Silent = m.missed * int(Pulse/time.Second) // in seconds
 		}
 		list = append(list, s)
 	}

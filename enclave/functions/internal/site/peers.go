@@ -47,12 +47,12 @@ type question struct {
 	Do         string          `cbor:"1,keyasint"`
 	Session    wire.Session    `cbor:"2,keyasint"`
 	Invocation wire.Invocation `cbor:"3,keyasint"`
-	Caller     [32]byte        `cbor:"4,keyasint"` // a hash of project and caller
-	PerMinute  int             `cbor:"5,keyasint,omitempty"`
-	AtOnce     int             `cbor:"6,keyasint,omitempty"`
+	Caller     [32]byte        `cbor:"4,keyasint"`            // a hash of project and caller
+	PerMinute  int             `cbor:"5,keyasint,omitempty"`  // the caller's limit on calls per minute
+	AtOnce     int             `cbor:"6,keyasint,omitempty"`  // the caller's limit on concurrent calls
 	Final      bool            `cbor:"7,keyasint,omitempty"`  // for askUse: a refusal of the session must be permanent; see Site.Take
 	By         processID       `cbor:"8,keyasint"`            // the process that asks, or zero
-	Number     uint64          `cbor:"20,keyasint,omitempty"` // numbers the calls that By has asked about; release 0.5.0 sends none
+	Number     uint64          `cbor:"20,keyasint,omitempty"` // a serial number for the calls that the process By asks about; release 0.5.0 sends none
 }
 
 // verdict is the answer to a question. An empty Code means success.
@@ -79,7 +79,7 @@ func verdictOf(refused *wire.CallError) (v verdict) {
 }
 
 type peerRequest struct {
-	To      processID       `cbor:"1,keyasint"` // detects a load balancer between hosts, which could reach another process
+	To      processID       `cbor:"1,keyasint"` // the intended process; a load balancer between hosts could deliver the request to another one
 	Nonce   wire.Invocation `cbor:"2,keyasint"`
 	Asks    []question      `cbor:"3,keyasint"`
 	Commits []byte          `cbor:"9,keyasint,omitempty"` // for the host that commits on behalf of all
@@ -93,6 +93,7 @@ type peerReply struct {
 // sealMessage encodes and encrypts a message for another host. The label is the associated data.
 func sealMessage(key *keyring.Key, v any, label []byte) ([]byte, error) {
 	raw, err := wire.Codec.Marshal(v)
+	// Seal appends the ciphertext to the nonce, so leave room for it. The 64 extra bytes cover the nonce and the tag.
 	nonce := make([]byte, chacha20poly1305.NonceSizeX, len(raw)+64)
 	_, _ = rand.Read(nonce) // never fails
 	return key.Peers.Seal(nonce, nonce, raw, label), err
@@ -155,33 +156,33 @@ func (p *peers) askQuestions(ctx context.Context, to *member, asks []question) (
 	return reply.Verdicts, nil
 }
 
-// exchange sends a request, and returns the reply that is bound to it. If the other host has noticed a rotation first,
-// it refuses the old key, and exchange sends the request again with the new one. That is safe, because the network
-// could repeat a request anyway.
-func (p *peers) exchange(ctx context.Context, to *member, m peerRequest) (peerReply, error) {
+// exchange sends a request, and returns the reply, which is bound to the request by a nonce. If the other host has noticed a
+// key rotation first, that host refuses the old key, and exchange sends the request again with the new key. Sending it twice
+// is safe, because the network could repeat a request anyway.
+func (p *peers) exchange(ctx context.Context, to *member, request peerRequest) (peerReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, PeerTime)
 	defer cancel()
-	m.To = to.id
-	m.Nonce = wire.NewInvocation()
+	request.To = to.id
+	request.Nonce = wire.NewInvocation()
 	key := p.keys.Newest()
-	reply, err := p.exchangeWithKey(ctx, key, to, m)
+	reply, err := p.exchangeWithKey(ctx, key, to, request)
 	if problem, ok := errors.AsType[*wire.Problem](err); ok && problem.Code == wire.CodeCannotOpen {
-		// The error does not matter: either there is a newer key now, possibly thanks to another request, or the
+		// The error of Refresh does not matter: either there is a newer key now, possibly thanks to another request, or the
 		// refusal stands.
 		_ = p.keys.Refresh(ctx)
 		if newest := p.keys.Newest(); newest != key {
-			return p.exchangeWithKey(ctx, newest, to, m)
+			return p.exchangeWithKey(ctx, newest, to, request)
 		}
 	}
 	return reply, err
 }
 
-func (p *peers) exchangeWithKey(ctx context.Context, key *keyring.Key, to *member, m peerRequest) (reply peerReply, err error) {
-	sealed, err := sealMessage(key, m, []byte(requestLabel))
+func (p *peers) exchangeWithKey(ctx context.Context, key *keyring.Key, to *member, request peerRequest) (reply peerReply, err error) {
+	sealed, err := sealMessage(key, request, []byte(requestLabel))
 	if err != nil {
 		return reply, err
 	}
-	body, err := json.Marshal(wire.DeployDocument{Request: sealed})
+	body, err := json.Marshal(wire.DeployDocument{Request: sealed}) // a deployment's JSON envelope is reused for its "request" field
 	if err != nil {
 		return reply, err
 	}
@@ -206,54 +207,54 @@ func (p *peers) exchangeWithKey(ctx context.Context, key *keyring.Key, to *membe
 	if err := wire.ParseDocument(raw, map[string]*string{"reply": &text}, allowUnknown); err != nil {
 		return reply, err
 	}
-	return openMessage[peerReply](key, text, append([]byte(replyLabel), m.Nonce[:]...))
+	return openMessage[peerReply](key, text, append([]byte(replyLabel), request.Nonce[:]...))
 }
 
 // openRequest decrypts a request from another host, and also returns the key that it used. It accepts only the newest
-// key version, because a revoked build still has the older ones. If that version does not fit, it asks the cluster once
-// for a newer one.
-func (p *peers) openRequest(ctx context.Context, body []byte) (m peerRequest, key *keyring.Key, err error) {
+// key version, because a revoked build still has the older ones. If the newest key does not decrypt the request, openRequest
+// asks the cluster once for a newer version.
+func (p *peers) openRequest(ctx context.Context, body []byte) (request peerRequest, key *keyring.Key, err error) {
 	var text string
-	const allowUnknown = false
-	if err := wire.ParseDocument(body, map[string]*string{"request": &text}, allowUnknown); err != nil {
-		return m, nil, err
+	const rejectUnknownFields = false
+	if err := wire.ParseDocument(body, map[string]*string{"request": &text}, rejectUnknownFields); err != nil {
+		return request, nil, err
 	}
 	key = p.keys.Newest()
-	m, err = openMessage[peerRequest](key, text, []byte(requestLabel))
+	request, err = openMessage[peerRequest](key, text, []byte(requestLabel))
 	if !errors.Is(err, wire.ErrCannotOpen) {
-		return m, key, err
+		return request, key, err
 	}
 
 	if err := p.keys.CatchUp(ctx); err != nil {
-		return m, nil, err
+		return request, nil, err
 	}
 	key = p.keys.Newest()
-	m, err = openMessage[peerRequest](key, text, []byte(requestLabel))
-	return m, key, err
+	request, err = openMessage[peerRequest](key, text, []byte(requestLabel))
+	return request, key, err
 }
 
 // ServePeer handles the body of a request to PeersPath, and returns the encrypted reply.
 func (s *Shared) ServePeer(ctx context.Context, body []byte) ([]byte, error) {
-	m, key, err := s.peers.openRequest(ctx, body)
+	request, key, err := s.peers.openRequest(ctx, body)
 	switch {
 	case err != nil:
 		return nil, err
-	case m.To != s.sessions.self:
+	case request.To != s.sessions.self:
 		return nil, fmt.Errorf("%w: the request reached the wrong process: each host needs its own address", wire.ErrFormat)
-	case len(m.Asks) > maxQuestions:
-		return nil, fmt.Errorf("%w: %d questions", wire.ErrTooLarge, len(m.Asks))
+	case len(request.Asks) > maxQuestions:
+		return nil, fmt.Errorf("%w: %d questions", wire.ErrTooLarge, len(request.Asks))
 	}
-	reply := peerReply{Verdicts: make([]verdict, len(m.Asks))}
-	if len(m.Commits) > 0 && s.Heads != nil {
-		reply.Commits, err = s.Heads.Serve(ctx, m.Commits)
+	reply := peerReply{Verdicts: make([]verdict, len(request.Asks))}
+	if len(request.Commits) > 0 && s.Heads != nil {
+		reply.Commits, err = s.Heads.Serve(ctx, request.Commits)
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", wire.ErrFormat, err)
 		}
 	}
-	for i := range m.Asks {
-		reply.Verdicts[i] = s.answerQuestion(ctx, &m.Asks[i])
+	for i := range request.Asks {
+		reply.Verdicts[i] = s.answerQuestion(ctx, &request.Asks[i])
 	}
-	return sealMessage(key, reply, append([]byte(replyLabel), m.Nonce[:]...))
+	return sealMessage(key, reply, append([]byte(replyLabel), request.Nonce[:]...))
 }
 
 func (s *Shared) answerQuestion(ctx context.Context, q *question) verdict {
@@ -261,7 +262,7 @@ func (s *Shared) answerQuestion(ctx context.Context, q *question) verdict {
 	case askUse:
 		return verdictOf(s.takeLocally(ctx, q.Session, q.Invocation, q.Final)) // accepts the invocation at most once
 	case askSession:
-		if q.By != (processID{}) && s.members.get(q.By) == nil { // the sender must just have joined
+		if q.By != (processID{}) && s.members.get(q.By) == nil { // an unknown sender must just have joined, so refresh the list of hosts
 			s.members.runInBackground(func(ctx context.Context) { _, _ = s.findMember(ctx, q.By) })
 		}
 		if !s.acceptsRequests() {

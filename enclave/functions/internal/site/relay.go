@@ -17,11 +17,11 @@ import (
 )
 
 // Each project is served by one host, which this package calls its owner. The other hosts relay the project's requests
-// to it unchanged. Ownership is only a hint: two hosts may serve a project at the same time, and the version that the
-// rollback register protects then decides which of their commits succeeds.
+// to it unchanged. Ownership is only a hint, and two hosts may serve a project at the same time. If both then commit, the
+// store's version, which the rollback register protects, decides which commit succeeds.
 const (
-	// RelayHeader marks a relayed request, which must not be relayed again. Its value is authenticated. Otherwise a
-	// caller could choose the host that serves it, and use its limits once at each host.
+	// RelayHeader marks a relayed request, which must not be relayed again. Its value is authenticated, because a caller who
+	// could forge it could choose the host that serves a call, and so use up the caller's limits once at each host.
 	RelayHeader = "Claviger-Relayed"
 	// AnyHostHeader in the owner's response says that any host may serve the project, because it has no data and no
 	// caller with limits.
@@ -29,7 +29,7 @@ const (
 
 	relayLabel         = "claviger/functions/relay/v1"
 	anyHostTime        = time.Minute // how long a host relies on AnyHostHeader
-	maxAnyHostProjects = 1 << 14     // for how many projects it remembers that header
+	maxAnyHostProjects = 1 << 14     // the number of projects for which a host remembers that header
 	maxProblem         = 64 << 10    // bytes of an error response
 )
 
@@ -52,12 +52,12 @@ var errNotAccepted = errors.New("functions: the host that serves the project did
 
 // ownerOf returns the member that serves a project, or nil if this process does.
 func (s *Shared) ownerOf(ctx context.Context, id wire.ProjectID) *member {
-	withSelf := s.acceptsRequests()
+	withSelf := s.acceptsRequests() // this process is a candidate only while it accepts requests
 	m := s.members.highestRanked(id[:], withSelf, possibleOwner)
 	if m == nil || s.anyHost.contains(id) {
 		return nil
 	}
-	if inFiles, _ := s.local.Known(ctx, id); inFiles { // it has not migrated yet, so no other host can serve it
+	if inFiles, _ := s.local.Known(ctx, id); inFiles { // the project has not migrated yet, so no other host can serve it
 		return nil
 	}
 	return m
@@ -68,8 +68,11 @@ func (s *Shared) Elsewhere(ctx context.Context, id wire.ProjectID) bool {
 	return s.ownerOf(ctx, id) != nil
 }
 
-// Relay implements Site. It tries the next owner only if the previous one has certainly not accepted the request.
-// Otherwise the next owner would answer wire.CodeStaleSession, and some clients would then make the call a second time.
+// Relay implements Site. It returns true if it has relayed the request to the project's owner. It returns false if it has
+// not, in which case this host serves the request itself unless there is an error.
+//
+// Relay tries the next owner only if the previous one has certainly not accepted the request. If the previous one had
+// accepted it, the next owner would answer wire.CodeStaleSession, and some clients would then make the call a second time.
 func (s *Shared) Relay(r *http.Request, id wire.ProjectID, body []byte, onResponse func(*http.Response)) (bool, error) {
 	alreadyRelayed, err := s.peers.isRelayed(r, id)
 	if err != nil {
@@ -103,6 +106,8 @@ func (s *Shared) Relay(r *http.Request, id wire.ProjectID, body []byte, onRespon
 		if !errors.Is(err, errNotAccepted) {
 			return true, err
 		}
+		// relayToOwner has marked this owner as not answering, unless the request was cancelled. So ownerOf now selects
+		// another host.
 	}
 }
 
@@ -129,7 +134,7 @@ func relayToOwner(r *http.Request, ms *members, owner *member, id wire.ProjectID
 		return errOwnerLost
 	}
 	if err != nil {
-		if !sending.revoke() {
+		if !sending.revoke() { // the transport has started to send the body, so the owner may have the request
 			return responseLost()
 		}
 		if r.Context().Err() == nil {
@@ -195,8 +200,8 @@ func (p *peers) isRelayed(r *http.Request, id wire.ProjectID) (bool, error) {
 	if slices.ContainsFunc(p.keys.All(), opens) {
 		return true, nil
 	}
-	// The sender may have noticed a rotation first. If the cluster cannot be asked, refuse the request rather than
-	// treating it as not relayed. Hosts must not pass a request back and forth, and a caller can make CatchUp fail by
+	// The sender may have noticed a key rotation first. If the cluster cannot be asked for the new key, refuse the request.
+	// Treating it as not relayed could make hosts pass it back and forth, and a caller can make CatchUp fail on purpose by
 	// sending many forged headers.
 	if err := p.keys.CatchUp(r.Context()); err != nil {
 		return false, err
@@ -230,7 +235,8 @@ func (b *revocableBody) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// revoke withdraws the body, and reports whether that was in time. If so, no byte of it has been or will be sent.
+// revoke tries to withdraw the body, and returns true if it has succeeded. In that case no byte of the body has been or will
+// be sent.
 func (b *revocableBody) revoke() bool { return b.state.CompareAndSwap(bodyUnread, bodyRevoked) }
 
 // anyHostProjects remembers the projects that this host may serve without being their owner.

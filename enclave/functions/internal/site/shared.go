@@ -21,19 +21,19 @@ import (
 // Pulse is the interval between two heartbeats of a host.
 const Pulse = 5 * time.Second
 
-// prefixMember is the prefix of the list of hosts in the hosts' store, which holds the data common to all hosts. It is
-// followed by a processID, and the value is that process's memberRecord.
+// prefixMember is the key prefix of the list of hosts. The list is in the hosts' store, which holds the data common to all
+// hosts. In each key the prefix is followed by a processID, and the value is that process's memberRecord.
 const prefixMember = "h/"
 
 type memberRecord struct {
 	Address string `cbor:"1,keyasint"`
 	Beat    uint64 `cbor:"2,keyasint"`           // incremented by each heartbeat
-	Ended   uint32 `cbor:"3,keyasint,omitempty"` // its sessions up to this number have ended; see Shared.Take
-	// Owns says that the process accepts relayed requests. Hosts up to software release 0.7.0 get none, because they do
-	// not tell the others when they are shutting down.
+	Ended   uint32 `cbor:"3,keyasint,omitempty"` // the process's sessions up to this number have ended; see Shared.Take
+	// Owns says that other hosts may relay requests to the process. Hosts up to software release 0.7.0 do not set it, and get
+	// no relayed requests, because they do not tell the others when they are shutting down.
 	Owns bool `cbor:"4,keyasint,omitempty"`
-	// Replaced says that a newer process has the same address, so no schedules are assigned to this one. If it is alive
-	// after all, its next heartbeat clears the field.
+	// Replaced says that a newer process has the same address, so no schedules are assigned to this one. If this process is
+	// alive after all, its next heartbeat clears the field.
 	Replaced bool `cbor:"5,keyasint,omitempty"`
 }
 
@@ -64,7 +64,7 @@ type Shared struct {
 	counts   oldHostCounts
 
 	mu           sync.Mutex // guards the fields below
-	counters     []byte     // see catalog.News
+	counters     []byte     // the change counters of the work index as last read; see catalog.News
 	totals       catalog.Totals
 	heartbeatErr error // the result of the last heartbeat
 	leaving      bool
@@ -74,8 +74,8 @@ type Shared struct {
 // Join opens the hosts' store, and adds this process to the list of hosts. The caller must call Start afterwards.
 func Join(ctx context.Context, cfg Config) (*Shared, error) {
 	local := cfg.Local
-	const create = true
-	table, err := catalog.OpenTable(ctx, &local.Config, cfg.Table, create)
+	const createIfMissing = true
+	table, err := catalog.OpenTable(ctx, &local.Config, cfg.Table, createIfMissing)
 	if err != nil {
 		return nil, err
 	}
@@ -84,7 +84,7 @@ func Join(ctx context.Context, cfg Config) (*Shared, error) {
 	s.members = newMembers(local.Sessions.self, s.peers, s.log)
 	table.Away = s.Away
 	if table.Heads != nil {
-		table.Heads.HandOver(s.members.committerCourier)
+		table.Heads.HandOver(s.members.committerCourier) // send this host's commits to the one host that commits for all
 	}
 	if err := s.sendHeartbeat(ctx); err != nil {
 		s.members.stop()
@@ -93,8 +93,8 @@ func Join(ctx context.Context, cfg Config) (*Shared, error) {
 	return s, nil
 }
 
-// Start sends heartbeats until Close or Stop. It calls the given function for each project that has background work and is
-// assigned to this host.
+// Start sends heartbeats until Close or Stop. It calls wake for each project that has background work and is assigned to
+// this host.
 func (s *Shared) Start(wake func(wire.ProjectID)) {
 	s.work.start(wake)
 	s.members.announceSelf()
@@ -145,7 +145,8 @@ func (s *Shared) Close() error {
 	return s.Store.Close()
 }
 
-// roster is the list of hosts and the changes of the work index, as read from the hosts' store.
+// roster is what a heartbeat reads from the hosts' store: the list of hosts, and the changes of the work index, which lists
+// the projects that have background work.
 type roster struct {
 	hosts map[processID]memberRecord
 	news  catalog.News
@@ -195,9 +196,9 @@ func (s *Shared) sendHeartbeat(ctx context.Context) error {
 	return nil
 }
 
-// updateOtherRecords removes expired processes, both from the store and from the given map. When this process joins, it also
-// marks the earlier processes with its address as replaced. Otherwise a host that restarts often would be listed many
-// times, and would be assigned most of the schedules.
+// updateOtherRecords removes expired processes, both from the store and from hosts. At this process's first heartbeat, when
+// joined is still false, it also marks the earlier processes with the same address as replaced. Without that mark, a host
+// that restarts often would count many times, and would be assigned most of the schedules.
 func (s *Shared) updateOtherRecords(tx *persist.Tx, hosts map[processID]memberRecord, joined bool) (err error) {
 	for id, record := range hosts {
 		isPredecessor := id != s.sessions.self && record.Address == s.address
@@ -232,8 +233,8 @@ func (s *Shared) Refresh(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	const atHeartbeat = false
-	s.applyRoster(r, atHeartbeat)
+	const outsideHeartbeat = false
+	s.applyRoster(r, outsideHeartbeat)
 	return nil
 }
 
@@ -276,8 +277,8 @@ func (*Shared) Shared() bool { return true }
 // Self implements Site.
 func (s *Shared) Self() []byte { return s.sessions.self[:] }
 
-// Owns implements Site. It depends only on the records in the hosts' store, so hosts agree on it even if they cannot
-// reach each other.
+// Owns implements Site: it reports whether a project's background work is assigned to this process. The answer depends only
+// on the records in the hosts' store, so hosts agree on it even if they cannot reach each other.
 func (s *Shared) Owns(id wire.ProjectID) bool {
 	const withSelf = true
 	return s.members.highestRanked(id[:], withSelf, notReplaced) == nil // nil means that this process ranks highest
@@ -296,9 +297,9 @@ func (s *Shared) Totals() catalog.Totals {
 	return s.totals
 }
 
-// Away implements Site: it returns an error if the last heartbeat has failed. Two kinds of failure do not count. A full Table
-// can still be read. And if the hosts' store was rolled back, each project finds out by itself whether its own store was
-// rolled back too.
+// Away implements Site: it returns an error if the last heartbeat has failed. Two kinds of failure do not count. One is a
+// full Table, which can still be read. The other is a rollback of the hosts' store, because each project finds out by itself
+// whether its own store was rolled back too.
 func (s *Shared) Away() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -327,21 +328,21 @@ func (s *Shared) Leave(ctx context.Context) {
 	refreshCtx, cancel := context.WithTimeout(ctx, PeerTime)
 	defer cancel()
 	_ = s.Refresh(refreshCtx) // the successor of this process may have started since the last heartbeat
-	const withSelf = false
-	if s.members.highestRanked(nil, withSelf, anyMember) == nil {
+	const withoutSelf = false
+	if s.members.highestRanked(nil, withoutSelf, anyMember) == nil { // there is no other live host
 		return
 	}
 	s.mu.Lock()
 	s.leaving = true
 	s.mu.Unlock()
-	_ = pause.For(ctx, wire.AskAgain+PeerTime)
+	_ = pause.For(ctx, wire.AskAgain+PeerTime) // how long a client keeps using a session, plus the timeout of a request between hosts
 }
 
 // workShare tracks which of the projects with background work are assigned to this host.
 type workShare struct {
 	mu        sync.Mutex
 	wake      func(wire.ProjectID)                // nil before start
-	all, mine [catalog.WorkParts]catalog.WorkPart // the whole work index, and the part that is assigned to this host
+	all, mine [catalog.WorkParts]catalog.WorkPart // by partition: the whole work index, and the projects assigned to this host
 }
 
 func (w *workShare) start(wake func(wire.ProjectID)) {
@@ -355,21 +356,21 @@ func (w *workShare) start(wake func(wire.ProjectID)) {
 	}
 }
 
-// update recomputes the assignment for the partitions that have changed, or for all of them if the set of hosts has
-// changed. It wakes the projects that are newly assigned to this host, or have a new deployment. After a host has left,
-// it wakes all assigned projects, because any of them may have jobs of that host.
+// update recomputes the assignment for the partitions in parts, which are those that have changed, or for all partitions if
+// the set of hosts has changed. It wakes the projects that are newly assigned to this host, or have a new deployment. After a
+// host has left, it wakes all assigned projects, because any of them may have jobs of that host.
 func (w *workShare) update(parts map[int]catalog.WorkPart, hostsChanged, hostLeft bool, owns func(wire.ProjectID) bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for n := range catalog.WorkParts {
-		if part, changed := parts[n]; changed {
+		if part, partChanged := parts[n]; partChanged {
 			w.all[n] = part
 		} else if !hostsChanged {
 			continue
 		}
 		before := w.mine[n]
 		w.mine[n] = catalog.WorkPart{}
-		for id, sequence := range w.all[n] {
+		for id, sequence := range w.all[n] { // sequence is the number of the project's deployment
 			if !owns(id) {
 				continue
 			}

@@ -46,25 +46,25 @@ var publicOutcomes = map[wire.Code]bool{
 
 // slots is a ring buffer with one T for each of the most recent time slots. Slots are numbered from 1.
 type slots[T any] struct {
-	number [slotCount]int64
+	number [slotCount]int64 // the number of the slot that each position holds, or 0 if it was never used
 	values [slotCount]T
 }
 
-// slotAt returns the value of slot n. It resets the value if its position still holds an older slot.
-func (s *slots[T]) slotAt(n int64) *T {
-	i := n % slotCount
-	if s.number[i] != n {
+// slotAt returns the value of the slot with the given number. It resets the value if its position still holds an older slot.
+func (s *slots[T]) slotAt(slot int64) *T {
+	i := slot % slotCount
+	if s.number[i] != slot {
 		var zero T
-		s.number[i] = n
+		s.number[i] = slot
 		s.values[i] = zero
 	}
 	return &s.values[i]
 }
 
-// forEachInPeriod calls f for each slot of the Period that ends with slot n.
-func (s *slots[T]) forEachInPeriod(n int64, f func(*T)) {
+// forEachInPeriod calls f for each slot of the Period that ends with lastSlot.
+func (s *slots[T]) forEachInPeriod(lastSlot int64, f func(*T)) {
 	for i := range s.values {
-		if s.number[i] != 0 && s.number[i] > n-slotCount {
+		if s.number[i] != 0 && s.number[i] > lastSlot-slotCount {
 			f(&s.values[i])
 		}
 	}
@@ -76,13 +76,13 @@ type tally struct {
 	durations [24]int // durations[i] counts the calls whose duration rounds up to 2^i milliseconds
 }
 
-// percentile returns the duration in milliseconds within which the given percentage of calls ended. The first argument is the
-// number of calls in t.durations.
-func (t *tally) percentile(total, percent int) int64 {
+// percentile returns the duration in milliseconds within which the given percentage of calls ended. The argument totalCalls
+// is the sum of t.durations.
+func (t *tally) percentile(totalCalls, percent int) int64 {
 	seen := 0
 	for i, n := range t.durations {
 		seen += n
-		if n > 0 && 100*seen >= percent*total {
+		if n > 0 && 100*seen >= percent*totalCalls { // seen/totalCalls has reached percent/100
 			return 1 << i
 		}
 	}
@@ -93,7 +93,7 @@ type projectCounts struct{ calls, refused, overtaken int }
 
 type projectCalls struct {
 	counts    slots[projectCounts]
-	last      time.Time // when its last call ended
+	last      time.Time // when the project's last call ended
 	refusal   wire.Code // the code of the last refusal that was counted
 	refusedAt time.Time
 }
@@ -102,7 +102,7 @@ type projectCalls struct {
 type projectWork struct {
 	due     time.Time // when work is next due
 	waiting int       // the number of unfinished jobs
-	oldest  time.Time // when the next job was accepted
+	oldest  time.Time // when the job at the head of the queue was accepted
 }
 
 // Calls counts calls, for the status report and the metrics. None of its data depends on what functions do with their
@@ -132,14 +132,14 @@ func NewCalls() *Calls {
 // currentSlot returns the number of the current time slot, according to the monotonic clock.
 func (c *Calls) currentSlot() int64 { return 1 + int64(time.Since(c.began)/slotTime) }
 
-// Called counts a call that was decrypted. The duration is zero if the call was refused before it reached its project.
+// Called counts a call that was decrypted. The duration took is zero if the call was refused before it reached its project.
 func (c *Calls) Called(outcome wire.Code, took time.Duration) {
 	label := "answered"
 	if publicOutcomes[outcome] {
 		label = string(outcome)
 	}
 	c.calls.WithLabelValues(label).Inc()
-	c.durations.Observe(float64(wire.RoundUp(took.Milliseconds())) / 1000)
+	c.durations.Observe(float64(wire.RoundUp(took.Milliseconds())) / 1000) // in seconds
 	c.countOutcome(label, took)
 }
 
@@ -160,6 +160,7 @@ func (c *Calls) countOutcome(label string, took time.Duration) {
 	}
 	t.outcomes[label]++
 	if took > 0 {
+		// The bit length of ms-1 is the smallest i for which ms <= 2^i. The last bucket also takes all longer calls.
 		bucket := bits.Len64(uint64(max(0, took.Milliseconds()-1)))
 		t.durations[min(len(t.durations)-1, bucket)]++
 	}
@@ -185,18 +186,19 @@ func (c *Calls) Ended(id wire.ProjectID, outcome wire.Code) {
 	defer c.mu.Unlock()
 	p := c.callsOfProject(id)
 	p.last = time.Now()
-	n := p.counts.slotAt(c.currentSlot())
-	n.calls++
+	counts := p.counts.slotAt(c.currentSlot())
+	counts.calls++
 	clientRecovers := outcome == wire.CodeStaleSession || outcome == wire.CodeDuplicate
 	if publicOutcomes[outcome] && !clientRecovers {
-		n.refused++
+		counts.refused++
 		p.refusal = outcome
 		p.refusedAt = p.last
 	}
 }
 
-// Overtaken counts a commit that failed because another host committed first. The database can see that anyway. Whether
-// the function then runs again depends on what it has read, so that is not reported.
+// Overtaken counts a commit that failed because another host committed first. The count reveals nothing new, because the
+// database sees the failed commit anyway. Whether the function then runs again depends on what it has read, so reruns are
+// not counted.
 func (c *Calls) Overtaken(id wire.ProjectID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -216,7 +218,7 @@ func (c *Calls) Planned(id wire.ProjectID, due time.Time) {
 	c.work[id] = w
 }
 
-// Waiting records how many jobs of a project are unfinished, and since when the next one has been waiting.
+// Waiting records how many jobs of a project are unfinished, and when the job at the head of its queue was accepted.
 func (c *Calls) Waiting(id wire.ProjectID, jobs int, oldest time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -258,18 +260,18 @@ func (c *Calls) Summary() Summary {
 	covered := min(Period, time.Since(c.began))
 	s := Summary{Seconds: max(1, int(covered/time.Second)), Outcomes: map[string]int{}}
 	var all tally
-	total := 0
+	totalCalls := 0
 	c.all.forEachInPeriod(c.currentSlot(), func(t *tally) {
 		for outcome, n := range t.outcomes {
 			s.Outcomes[outcome] += n
 		}
 		for i, n := range t.durations {
 			all.durations[i] += n
-			total += n
+			totalCalls += n
 		}
 	})
-	s.P50 = all.percentile(total, 50)
-	s.P99 = all.percentile(total, 99)
+	s.P50 = all.percentile(totalCalls, 50)
+	s.P99 = all.percentile(totalCalls, 99)
 
 	for r := range c.running {
 		s.Longest = append(s.Longest, RunningCall{

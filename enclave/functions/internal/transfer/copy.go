@@ -18,10 +18,11 @@ import (
 )
 
 const (
-	// keyRecord holds the moveRecord. It is not a system key, so every software release deletes it with the project.
+	// keyRecord is the store key of the moveRecord. It is not a system key, so every software release deletes it with the
+	// project.
 	keyRecord = "move"
-	// prefixScript is used by the script that migrates projects on older runtimes. The script keeps its own entries
-	// under this prefix, and also the entries that it hides.
+	// prefixScript is used by the script that migrates projects on older runtimes. Under this prefix the script keeps its own
+	// entries, and also the project's entries that it hides. Any such entry shows that a migration by script is in progress.
 	prefixScript = records.PrefixUser + "\U0010FFFFclaviger/moved/"
 	// maxLabel bounds the combined length of a migration's id and host, in bytes.
 	maxLabel = 2 << 10
@@ -102,7 +103,7 @@ func (c *Copy) Describe(seals Seals, sameRuntime bool) wire.Copy {
 	// The owner must not learn the length of a call's result, or anything about data that is private to the code. So the
 	// size is rounded, and given only if the project can migrate.
 	if d.Obstacle == "" {
-		d.Bytes = c.tx.Map().Bytes() &^ (sizeStep - 1)
+		d.Bytes = c.tx.Map().Bytes() &^ (sizeStep - 1) // round down to a multiple of sizeStep
 	}
 
 	hasCode, _ := records.HasCode(c.tx) // a read error fails the whole transaction
@@ -113,7 +114,7 @@ func (c *Copy) Describe(seals Seals, sameRuntime bool) wire.Copy {
 		d.Cursor = seals.seal(&c.move, kindCursor, c.move.After)
 	case records.Any(c.tx, prefixScript):
 		d.Role = wire.RoleScript
-	case d.Role == "" && c.hasAdoptedKey():
+	case d.Role == "" && c.hasAdoptedKey(): // no migration is recorded, but the key came from another runtime
 		d.Role = wire.RoleArrived
 	}
 	return d
@@ -146,7 +147,7 @@ func (c *Copy) migrationObstacle(sameRuntime bool) string {
 	case wire.OwnData(&settings):
 		return fmt.Sprintf("the project is deployed with data: %s, so only its code can export the data", settings.Data)
 	}
-	for key := range c.tx.Keys([]byte(records.PrefixCode)) {
+	for key := range c.tx.Keys([]byte(records.PrefixCode)) { // one such entry is an obstacle, so the loop returns at the first
 		return fmt.Sprintf("the code %.32x has private data that cannot be migrated: if you do not need it, list that hash under discards, and deploy",
 			key[len(records.PrefixCode):])
 	}
@@ -172,7 +173,7 @@ func (c *Copy) Freeze(o *wire.MoveOrder, sameRuntime bool) error {
 // Receive turns a copy that has just been deployed into the target of a migration, which waits for pages.
 func (c *Copy) Receive(o *wire.MoveOrder, sameRuntime bool) error {
 	settings, _ := wire.ParseSettings(c.deployment.Settings)
-	if cmp.Or(settings.Data, wire.DataProject) != wire.DataProject {
+	if cmp.Or(settings.Data, wire.DataProject) != wire.DataProject { // an empty data mode means "data: project"
 		return refuseOrder("the target project must use data: project, because its owner controls the imported data")
 	}
 	if c.hasData() {

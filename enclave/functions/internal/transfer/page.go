@@ -16,8 +16,8 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// Entries are added to a page until their total weight would exceed pageBytes, but every page may hold at least one. An entry
-// weighs its size in bytes, plus the following amounts.
+// Entries are added to a page until their total weight would exceed pageBytes. The first entry is always added, however
+// large it is. An entry weighs its size in bytes, plus the following amounts.
 const (
 	pageBytes   = 1 << 20
 	entryWeight = 512      // for every entry, so that the number of entries stays within the limit of wire.Codec
@@ -30,7 +30,8 @@ type Page struct {
 	Entries []Entry `cbor:"2,keyasint,omitempty"`
 	Last    bool    `cbor:"3,keyasint,omitempty"`
 
-	// Only the first page has the following fields. A key with a length of one byte is records.RetiredKey.
+	// Only the first page has the following fields. In ProjectKey and Versions, a retired key is represented by
+	// records.RetiredKey, which is one byte long.
 	ProjectKey []byte   `cbor:"4,keyasint,omitempty"`
 	Versions   [][]byte `cbor:"5,keyasint,omitempty"` // all versions of the project's key, starting with version 1
 	History    []byte   `cbor:"6,keyasint,omitempty"`
@@ -55,8 +56,8 @@ func (e *Entry) UnderivedCode() (code wire.CodeHash, ok bool) {
 }
 
 // migratedPrefixes returns the prefixes of the entries that migrate, in key order. Only a migration within one runtime
-// (r.Private) is encrypted. Any other includes only entries that the owner could read and write anyway by deploying other
-// code.
+// (r.Private) is encrypted. The owner can read and change the pages of a migration between runtimes, so those include only
+// entries that the owner could read and write anyway by deploying other code.
 func (r *moveRecord) migratedPrefixes() []string {
 	if r.Private {
 		return []string{
@@ -73,8 +74,10 @@ func (r *moveRecord) migratedPrefixes() []string {
 	return []string{records.PrefixSecret, records.PrefixUser}
 }
 
-// Export returns the page that follows a cursor. The caller must add the project's keys and the code keys to it. Mark keys
-// decrypt the project states that callers keep, and oldMarkKeys has the old ones that the host keeps outside the store.
+// Export returns the page that follows a cursor. The caller must add the project's keys and the code keys to that page.
+//
+// The argument oldMarkKeys holds the old mark keys that the host keeps outside the store. A mark key decrypts the marks, which
+// are the encrypted states of the project that callers keep.
 func (c *Copy) Export(seals Seals, cursor, oldMarkKeys []byte) (p *Page, err error) {
 	if c.move.Role != wire.RoleFrozen {
 		return nil, refuseOrder("the project is not frozen")
@@ -87,7 +90,7 @@ func (c *Copy) Export(seals Seals, cursor, oldMarkKeys []byte) (p *Page, err err
 	if err != nil {
 		return nil, err
 	}
-	if len(p.After) == 0 {
+	if len(p.After) == 0 { // this is the first page
 		if err := c.exportHistory(p, oldMarkKeys); err != nil {
 			return p, err
 		}
@@ -116,7 +119,7 @@ func (p *Page) fillEntries(tx *persist.Tx) error {
 			}
 			e := Entry{Key: key, Value: value}
 			if !expires.IsZero() {
-				e.Expires = max(1, expires.UnixMilli())
+				e.Expires = max(1, expires.UnixMilli()) // at least 1, because 0 means that the entry does not expire
 			}
 			if _, underived := e.UnderivedCode(); underived {
 				weight += keyWeight
@@ -138,30 +141,30 @@ func (p *Page) Seal(seals Seals) ([]byte, error) {
 	return seals.seal(&p.move, kindPage, raw), err
 }
 
-// Import stores the next page in the target copy. After the last page, the copy starts to serve. The last argument is the
-// newest version of this runtime's keys.
+// Import stores the next page in the target copy. After the last page, the copy starts to serve. The argument
+// newestKeyVersion is the newest version of this runtime's keys.
 func (c *Copy) Import(seals Seals, sealed []byte, newestKeyVersion uint64) error {
-	r := c.move
-	if r.Role != wire.RoleArriving {
+	move := c.move
+	if move.Role != wire.RoleArriving {
 		return refuseOrder("the project is not expecting migration data")
 	}
-	raw, err := seals.open(&r, kindPage, sealed)
+	raw, err := seals.open(&move, kindPage, sealed)
 	if err != nil {
 		return err
 	}
 	p, err := wire.Decode[Page](raw)
-	if err != nil || !bytes.Equal(p.After, r.After) {
+	if err != nil || !bytes.Equal(p.After, move.After) {
 		return refuseOrder("this is not the next page of the migration")
 	}
 
 	c.tx.Exceed(records.Reserve)
-	if len(p.After) == 0 {
+	if len(p.After) == 0 { // this is the first page
 		if err := c.importKeysAndHistory(&p, newestKeyVersion); err != nil {
 			return err
 		}
 	}
 	for _, e := range p.Entries {
-		if err := c.importEntry(&r, e); err != nil {
+		if err := c.importEntry(&move, e); err != nil {
 			return err
 		}
 	}
@@ -171,20 +174,20 @@ func (c *Copy) Import(seals Seals, sealed []byte, newestKeyVersion uint64) error
 	}
 
 	if p.Last {
-		r.Role = wire.RoleArrived
-		r.After = nil
+		move.Role = wire.RoleArrived
+		move.After = nil
 	}
-	return c.saveMove(r)
+	return c.saveMove(move)
 }
 
-func (c *Copy) importEntry(r *moveRecord, e Entry) error {
+func (c *Copy) importEntry(move *moveRecord, e Entry) error {
 	hasPrefix := func(prefix string) bool { return bytes.HasPrefix(e.Key, []byte(prefix)) }
-	if bytes.Compare(e.Key, r.After) <= 0 || !slices.ContainsFunc(r.migratedPrefixes(), hasPrefix) {
+	if bytes.Compare(e.Key, move.After) <= 0 || !slices.ContainsFunc(move.migratedPrefixes(), hasPrefix) {
 		return refuseOrder("the page contains an entry that is out of order, or not allowed in a migration")
 	}
-	r.After = e.Key
+	move.After = e.Key
 	if hasPrefix(records.PrefixUser) {
-		r.Entries++
+		move.Entries++
 	}
 	var expires time.Time
 	if e.Expires != 0 {
