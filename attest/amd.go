@@ -39,6 +39,8 @@ func (v *Verifier) verifySNP(q *Quote, c *Collateral, now time.Time, o options) 
 
 // verifyAzure verifies evidence of a confidential VM on Azure. It verifies the hardware's report first, then the
 // paravisor's runtime data that the report binds, and last the quote of the virtual TPM.
+//
+// The parameter o is the result of applying opts. Both are needed, because a TD's quote is passed back to Verify.
 func (v *Verifier) verifyAzure(q *Quote, c *Collateral, now time.Time, opts []Option, o options) (*Verified, error) {
 	e := q.azure
 	var claims Claims
@@ -57,6 +59,7 @@ func (v *Verifier) verifyAzure(q *Quote, c *Collateral, now time.Time, opts []Op
 		claims.ReportData = e.report.SNP.ReportData
 	}
 
+	// So far, claims.ReportData is that of the hardware's report. The guest's own report data replaces it at the end.
 	const hint = "ask the machine for new evidence; if that does not help, its virtual TPM is not the one that the hardware vouches for"
 	// Vouched checks that the hardware's report data is the hash of the paravisor's runtime data.
 	if err := e.report.Vouched(claims.ReportData); err != nil {
@@ -163,7 +166,8 @@ func amdTCB(r *snp.Report, p snp.Product, at time.Time) TCBClaims {
 
 // verifyAMDChain verifies an SEV-SNP report and its certificates without a revocation list.
 func (v *Verifier) verifyAMDChain(r *snp.Report, e snp.Endorsement, now time.Time) error {
-	if _, err := v.amd.Verify(r, e, now, 0); err != nil {
+	const noGrace = 0
+	if _, err := v.amd.Verify(r, e, now, noGrace); err != nil {
 		return refuseAMD(err)
 	}
 	return nil
@@ -204,9 +208,9 @@ func Revocable(q *Quote) ([32]byte, error) {
 		return Platform{InstanceID: q.nitro.InstanceID()}.ID(), nil
 	case q.amd != nil:
 		return sha256.Sum256(q.amd.endorsement.Issuer), nil
-	case q.azure != nil && q.azure.td == nil:
+	case q.azure != nil && q.azure.td == nil: // a VM on Azure with SEV-SNP
 		return sha256.Sum256(q.azure.snp.Issuer), nil
-	case q.azure != nil:
+	case q.azure != nil: // a VM on Azure with TDX: continue with the TD's quote
 		q = q.azure.td
 	}
 	chain, err := pck.ParseChain(q.dcapParts().CertData)

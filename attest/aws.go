@@ -111,8 +111,8 @@ var awsRoot = sync.OnceValue(nitro.AWSRoot)
 
 var awsRootID = sync.OnceValue(func() [32]byte { return sha256.Sum256(awsRoot().RawSubjectPublicKeyInfo) })
 
-// nitroRoot returns the root certificate for AWS attestation documents that belongs to a root of trust. It follows the
-// same rule as amdRoots.
+// nitroRoot returns the root certificate for AWS attestation documents that belongs to a root of trust. As in amdRoots,
+// Intel's root stands for genuine hardware and selects AWS's real root, and a simulator's key serves for all vendors.
 func nitroRoot(root Root) *x509.Certificate {
 	if root.isIntel() {
 		return awsRoot()
@@ -164,7 +164,7 @@ func (v *Verifier) verifyNitro(q *Quote, c *Collateral, now time.Time) (*Verifie
 		TCB:        TCBClaims{Status: StatusUpToDate, Platform: TCBPart{Status: StatusUpToDate}}, // AWS publishes no status
 		Collateral: set,
 	}
-	if v.root.isIntel() {
+	if v.root.isIntel() { // the configured root stands for all genuine hardware, so name the vendor's own root
 		claims.Root = Root{Name: "aws", foreignID: awsRootID()}
 	}
 	for n, value := range d.PCRs {

@@ -265,8 +265,9 @@ func AzurePCRs() []int { return slices.Clone(azurePCRs[:]) }
 // AzureBootPCRs returns the numbers of all PCRs that measure what a VM on Azure has booted: 2, and those of [AzurePCRs].
 func AzureBootPCRs() []int { return append([]int{2}, azurePCRs[:]...) }
 
-// Code returns the measurements that identify the code in records, whose format is fixed. It does not include Azure's
-// PCR2, so do not base a decision on it. It is nil for zero claims, and otherwise the concatenation of:
+// Code returns the measurements that identify the code, in the fixed format in which records store them. They do not
+// include Azure's PCR2, so do not base a decision on them. The result is nil for zero claims. For all other claims it is
+// the concatenation of:
 //
 //   - for SGX, MRENCLAVE (32 bytes);
 //   - for TDX, MRTD and RTMR0 to RTMR3 (240 bytes);
@@ -292,6 +293,8 @@ func (c Claims) Code() []byte {
 	default:
 		return nil
 	}
+
+	// Only a VM on Azure gets here.
 	code := slices.Clone(paravisor)
 	for _, n := range azurePCRs {
 		value := c.Azure.PCRs[n]

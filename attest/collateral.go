@@ -93,7 +93,7 @@ func (f *bundleFormat) parse(raw []byte) (c *Collateral, ok bool) {
 func (f *bundleFormat) encode(c *Collateral) []byte {
 	size := len(bundlePrefix) + len(f.version) + len(bundleSuffix)
 	for _, p := range f.parts {
-		size += len(`,"":""`) + len(p.name) + base64.StdEncoding.EncodedLen(len(*p.field(c)))
+		size += len(`,"":""`) + len(p.name) + base64.StdEncoding.EncodedLen(len(*p.field(c))) // the literal is the punctuation around one part
 	}
 	b := append(make([]byte, 0, size), bundlePrefix+f.version...)
 	for _, p := range f.parts {

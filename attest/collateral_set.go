@@ -143,8 +143,8 @@ func (s *collateralSet) summarize(hash [32]byte) CollateralClaims {
 	}
 }
 
-// claimsWithChainExpiry returns the set's claims, with an EarliestExpiry no later than chainEnd. That is the time at
-// which the certificate chain that belongs to the PCK revocation list expires.
+// claimsWithChainExpiry returns the set's claims, with an EarliestExpiry no later than chainEnd. The caller passes the
+// expiry of the PCK chain, or of the PCK CA's chain, because those certificates are not part of the set.
 func (s *collateralSet) claimsWithChainExpiry(chainEnd time.Time) CollateralClaims {
 	c := s.summary
 	if chainEnd.Before(c.EarliestExpiry) {

@@ -32,6 +32,7 @@ func (v *Verifier) VerifyCollateral(c *Collateral, pckIssuer []byte, now time.Ti
 	if v == nil || v.store == nil {
 		return nil, refuse(StageParse, "make the verifier with NewVerifier", ErrConfig)
 	}
+	// Without a time, collateral of every vendor falls through to the ErrInput below.
 	if c.isAWS() && !now.IsZero() {
 		set, err := v.verifyNitroCollateral(c, now)
 		if err != nil {

@@ -72,7 +72,7 @@ func (e *Error) Error() string {
 // Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }
 
-// Is reports whether target is ErrClock and the cause is something that is not valid yet.
+// Is makes the error match ErrClock if its cause is a certificate, list or document that is not valid yet.
 func (e *Error) Is(target error) bool {
 	if target != ErrClock {
 		return false

@@ -125,7 +125,7 @@ func parseEnvelope(raw []byte) (*Quote, error) {
 
 	var parts [][]byte
 	for len(rest) > 0 {
-		part, after, err := framing.First(rest, len(rest))
+		part, after, err := framing.First(rest, len(rest)) // a part is limited only by the bytes that remain
 		if err != nil || len(parts) == maxEnvelopeParts {
 			return fail(fmt.Errorf("%w: part %d of the envelope is truncated or unexpected", ErrUnsupported, len(parts)+1))
 		}
@@ -150,7 +150,9 @@ func parseEnvelope(raw []byte) (*Quote, error) {
 	return q, nil
 }
 
-// parseAzure decodes the parts of an envelope of the kind envelopeAzure. The caller has checked their number.
+// parseAzure decodes the parts of an envelope of the kind envelopeAzure. The caller has checked their number. They are, by
+// index: 0 the HCL report, 1 the TPM message, 2 the TPM signature, 3 the PCRs, 4 the report data, and then either 5 the TD
+// quote, or 5 the leaf certificate and 6 its issuer.
 func parseAzure(parts [][]byte) (*azureEvidence, error) {
 	e := &azureEvidence{message: parts[1], signature: parts[2], pcrs: make(azure.Bank, azure.PCRs)}
 	pcrs := parts[3]

@@ -28,7 +28,7 @@ func marshalObject(writeMembers func(*jsonWriter)) ([]byte, error) {
 
 // writeKey begins a member. The name must not need escaping.
 func (w *jsonWriter) writeKey(name string) {
-	if w.buf[len(w.buf)-1] != '{' {
+	if w.buf[len(w.buf)-1] != '{' { // every member but the first follows a comma
 		w.buf = append(w.buf, ',')
 	}
 	w.buf = append(w.buf, '"')
@@ -132,12 +132,12 @@ func (w *jsonWriter) writeBool(name string, value bool) {
 
 func (w *jsonWriter) writeTime(name string, value time.Time) {
 	w.writeKey(name)
-	text, err := value.AppendText(append(w.buf, '"'))
+	withTime, err := value.AppendText(append(w.buf, '"')) // the whole buffer, the opening quote and the time
 	if err != nil {
-		w.appendRaw(nil, err)
+		w.appendRaw(nil, err) // only records the error
 		return
 	}
-	w.buf = append(text, '"')
+	w.buf = append(withTime, '"')
 }
 
 // writeOptionalTime omits the member if value is the zero time.

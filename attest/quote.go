@@ -173,8 +173,8 @@ func QuoteSize(raw []byte) (int, error) {
 	case tdx.Version5:
 		signedSize = tdx.HeaderSize + bodyDescriptorSize
 		if len(raw) >= signedSize {
-			bodySize := binary.LittleEndian.Uint32(raw[tdx.HeaderSize+2:])
-			signedSize += int(min(bodySize, MaxQuote))
+			bodySize := binary.LittleEndian.Uint32(raw[tdx.HeaderSize+2:]) // it follows the 2 bytes of the body type
+			signedSize += int(min(bodySize, MaxQuote))                     // the limit prevents an overflow of int
 		}
 	default:
 		return fail(fmt.Errorf("%w: version %d", ErrUnsupported, version))
@@ -237,7 +237,7 @@ func (q *Quote) ReportData() [64]byte {
 	case q.nitro != nil && len(q.nitro.UserData) == 64:
 		return [64]byte(q.nitro.UserData)
 	case q.nitro != nil:
-		return [64]byte{}
+		return [64]byte{} // user data of another size binds nothing
 	}
 	return q.sgx.Report.ReportData
 }
@@ -296,8 +296,8 @@ func (q *Quote) AzureAssurances() (statelessTPM, boundReport bool) {
 	if q.azure == nil {
 		return false, false
 	}
-	want := AzureUserData(q.azure.reportData)
-	return q.azure.report.StatelessTPM(), string(q.azure.report.UserData) == string(want[:])
+	boundUserData := AzureUserData(q.azure.reportData) // what a report that was made for this evidence contains
+	return q.azure.report.StatelessTPM(), string(q.azure.report.UserData) == string(boundUserData[:])
 }
 
 // Paravisor returns the paravisor's SEV-SNP report from the evidence of a VM on Azure's AMD machines, or nil for other

@@ -48,7 +48,7 @@ func NewVerifier(config Config) (*Verifier, error) {
 		return nil, fmt.Errorf("%w: set Config.Root to IntelRoot() or a simulated root", ErrConfig)
 	}
 	root := config.Root
-	root.Key = new(*root.Key)
+	root.Key = new(*root.Key) // do not keep the caller's pointer
 
 	amd, err := snp.NewVerifier(amdRoots(root), snp.Caches{Leaves: config.Caches.Chains, Reports: config.Caches.Quotes})
 	if err != nil {
@@ -72,7 +72,7 @@ func NewVerifier(config Config) (*Verifier, error) {
 func (v *Verifier) Root() Root {
 	root := v.root
 	if root.Key != nil {
-		root.Key = new(*root.Key)
+		root.Key = new(*root.Key) // do not hand out the verifier's own pointer
 	}
 	return root
 }
@@ -201,9 +201,9 @@ func (v *Verifier) verifyEndorsement(q *Quote, now time.Time) (*pck.Chain, error
 		return nil, err
 	case q.amd != nil:
 		return nil, v.verifyAMDChain(q.amd.report, q.amd.endorsement, now)
-	case q.azure != nil && q.azure.td == nil:
+	case q.azure != nil && q.azure.td == nil: // a VM on Azure with SEV-SNP
 		return nil, v.verifyAMDChain(q.azure.report.SNP, q.azure.snp, now)
-	case q.azure != nil:
+	case q.azure != nil: // a VM on Azure with TDX: continue with the TD's quote
 		q = q.azure.td
 	}
 	return v.verifyChain(q.dcapParts().CertData, now)
@@ -275,7 +275,7 @@ func (v *Verifier) verifyCollateral(c *Collateral, chain *pck.Chain, now time.Ti
 		return nil, refuseByCause(StageRevocation, hint, err)
 	}
 	err = chain.CheckRevocation(set.rootCRL, set.pckCRL, now, grace)
-	v.cacheVerifiedLists(c, set)
+	v.cacheVerifiedLists(c, set) // even if the check failed: the fault may lie with the chain, and not with the lists
 	if err != nil {
 		return nil, refuseByCause(StageRevocation, hint, err)
 	}
@@ -308,7 +308,7 @@ func (s *collateralSet) checkMatchesQuote(q *Quote, chain *pck.Chain) error {
 // PCK key signed, and the attestation key that this report binds.
 type verifiedQE struct {
 	report tcb.EnclaveReport
-	key    *ecdsa.PublicKey // nil if the 64 bytes are not a point on P-256
+	key    *ecdsa.PublicKey // nil if the quote's attestation key is not a point on P-256
 }
 
 // verifyQE verifies that the PCK key signed the QE report, that the report binds the attestation key, and that the
@@ -388,7 +388,8 @@ func verifyP256(key *ecdsa.PublicKey, signed []byte, signature *[64]byte) bool {
 	return ecdsa.VerifyASN1(key, digest[:], appendASN1(buffer[:0], signature))
 }
 
-// maxASN1Size is the size of the largest encoding by appendASN1.
+// maxASN1Size is the size of the largest encoding by appendASN1. The sequence and its two integers each have 2 bytes for
+// tag and length, and an integer has at most 33 bytes: a leading zero and 32 bytes of value.
 const maxASN1Size = 2 + 2*(2+33)
 
 // appendASN1 appends a signature as SEQUENCE { r INTEGER, s INTEGER } in DER, which is the form that crypto/ecdsa
@@ -412,7 +413,8 @@ func appendASN1(b []byte, signature *[64]byte) []byte {
 		}
 		b = append(b, n...)
 	}
-	b[start+1] = byte(len(b) - start - 2)
+	const headerSize = 2 // the sequence's tag and length
+	b[start+1] = byte(len(b) - start - headerSize)
 	return b
 }
 
@@ -441,9 +443,9 @@ func PlatformOf(q *Quote) (Platform, error) {
 		return Platform{InstanceID: q.nitro.InstanceID()}, nil
 	case q.amd != nil:
 		return amdPlatform(q.amd.endorsement)
-	case q.azure != nil && q.azure.td == nil:
+	case q.azure != nil && q.azure.td == nil: // a VM on Azure with SEV-SNP
 		return amdPlatform(q.azure.snp)
-	case q.azure != nil:
+	case q.azure != nil: // a VM on Azure with TDX: continue with the TD's quote
 		q = q.azure.td
 	}
 	chain, err := pck.ParseChain(q.dcapParts().CertData)

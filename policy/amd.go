@@ -49,7 +49,7 @@ const aliasCheckPart = "aliascheck"
 // minimumFirmware holds the requirements of an AMDTCB token for one product.
 type minimumFirmware struct {
 	versions    snp.Components
-	mitigations uint64 // bits that must be set in both mitigation vectors
+	mitigations uint64 // bits that must be set in both mitigation vectors, the one at launch and the current one
 	aliasCheck  bool
 }
 
@@ -107,6 +107,8 @@ func (m minimumFirmware) describeShortfall(e *attest.SNPClaims) string {
 	if below := e.Below(e.Product, m.versions); below != "" {
 		return below
 	}
+
+	// Collect the required mitigations, and the alias check, that the report does not show.
 	unmet := minimumFirmware{
 		mitigations: m.mitigations,
 		aliasCheck:  m.aliasCheck && e.PlatformInfo&snp.PlatformAliasCheck == 0,

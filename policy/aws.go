@@ -32,8 +32,8 @@ const (
 )
 
 // The two kinds of AWS evidence. An instance's PCR0, PCR1 and PCR7 have no token, because they change with AWS's firmware.
-// An enclave's PCR8, which names the image's signer, has none, because without a version number old builds of that signer
-// could not be revoked.
+// An enclave's PCR8, which names the image's signer, has no token either. An image has no version number, so a constraint
+// that accepted a signer could not revoke that signer's old builds.
 var (
 	nitroTPM = &awsKind{attest.NitroTPM, "an EC2 instance with NitroTPM", []awsRegister{
 		{token: "NITROTPM", number: 4, hint: hintOtherBoot},
@@ -98,10 +98,10 @@ func (c Constraint) AWSKind() attest.TEE {
 func checkAWSRegisterToken(key string) *ParseError {
 	upper := strings.ToUpper(key)
 	for _, kind := range awsKinds {
-		first := kind.registers[0]
-		if strings.HasPrefix(upper, first.token+"_PCR") && !slices.Contains(awsTokens, upper) {
+		mainRegister := kind.registers[0]
+		if strings.HasPrefix(upper, mainRegister.token+"_PCR") && !slices.Contains(awsTokens, upper) {
 			return newParseError(key, ErrUnknown, "%s has only the tokens %s; %s: takes its PCR%d",
-				kind.name, strings.Join(kind.tokenNames(), " "), first.token, first.number)
+				kind.name, strings.Join(kind.tokenNames(), " "), mainRegister.token, mainRegister.number)
 		}
 	}
 	return nil
@@ -153,12 +153,12 @@ func (c *clauses) validateAWS() *ParseError {
 func (k *checker) checkAWSEvidence() {
 	tee := k.claims.TEE
 	switch {
-	case k.aws == nil:
+	case k.aws == nil: // the evidence is from AWS, but the constraint is for other TEEs
 		k.failSGXAlternatives(string(tee))
 		k.failTDAlternatives(string(tee))
 		k.failAMDAlternatives(string(tee))
-	case k.aws.tee != tee:
-		token := k.aws.registers[0].token
+	case k.aws.tee != tee: // the constraint is for AWS, but the evidence is of another kind
+		token := k.aws.registers[0].token // the main token
 		k.failAlternative(token, k.fields[token], string(tee)+" evidence", hintKind+": it names "+k.aws.name)
 	case k.claims.Nitro == nil:
 		k.fail("TEE", "what AWS signed", "nothing", "verify the evidence first")
@@ -192,8 +192,8 @@ func (k *checker) compareAWSRegisters(pcrs map[int][48]byte) {
 	}
 }
 
-// constraintText returns the text of the constraint for the code with these PCRs. It omits the token of a PCR that is
-// missing, so that the parser refuses the text.
+// constraintText returns the text of the constraint for the code with these PCRs. It writes no optional tokens. If a
+// required PCR is missing, it omits that token too, so that the parser refuses the text.
 func (a *awsKind) constraintText(pcrs map[int][]byte) string {
 	var tokens []string
 	for _, r := range a.registers {

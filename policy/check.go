@@ -15,8 +15,8 @@ import (
 // must match one of the alternatives, such as a C, S or TD token, and every other token that applies to its TEE. Check
 // returns nil, or a *Denied that names every failed clause of every alternative.
 func (c Constraint) Check(v *attest.Verified, now time.Time) error {
-	const forNode = false
-	return c.checkClaims(v.Claims(), now, forNode)
+	const notForNode = false
+	return c.checkClaims(v.Claims(), now, notForNode)
 }
 
 // CheckNode is like Check, but for a node of a cluster, which holds root secrets. It additionally denies:
@@ -78,7 +78,7 @@ func (k *checker) checkMeasurements() {
 	switch {
 	case c.TEE == attest.SGX && c.SGX != nil:
 		k.checkSGX(c.SGX)
-		return
+		return // the checks for Azure below concern only VMs
 	case (c.TEE == attest.TDX || c.TEE == attest.AzureTDX) && c.TDX != nil:
 		k.checkTDX(c.TDX)
 	case (c.TEE == attest.SNP || c.TEE == attest.AzureSNP) && c.SNP != nil:
@@ -246,19 +246,19 @@ func Acceptable() []attest.Status { return slices.Clone(staleStatuses) }
 
 // checkSecurityLevel enforces SEC, which decides about debug mode and the TCB status.
 func (k *checker) checkSecurityLevel() {
-	sec := "SEC:" + string(k.sec)
+	clause := "SEC:" + string(k.sec)
 	switch {
 	case k.sec == Insecure && !k.claims.Debug:
-		k.fail(sec, "a debug enclave", "a production enclave",
+		k.fail(clause, "a debug enclave", "a production enclave",
 			"INSECURE accepts debug enclaves only, so that their keys stay separate from production keys; use STALE or SECURE")
 	case k.sec != Insecure && k.claims.Debug:
-		k.fail(sec, "a production enclave", "a debug enclave",
+		k.fail(clause, "a production enclave", "a debug enclave",
 			"the host can read a debug enclave; build it without debug, or name it with SEC:INSECURE for tests")
 	}
 
 	accepted := staleStatuses
 	if k.sec == Secure {
-		accepted = staleStatuses[:1]
+		accepted = staleStatuses[:1] // only UpToDate
 	}
 	status := k.claims.TCB.Status
 	if slices.Contains(accepted, status) {
@@ -279,7 +279,7 @@ func (k *checker) checkSecurityLevel() {
 		hint = "this version does not know that status; update it"
 	}
 	k.failures = append(k.failures, Failure{
-		Clause:     sec,
+		Clause:     clause,
 		Want:       strings.Join(names, " or "),
 		Got:        got,
 		Advisories: k.claims.TCB.Advisories,
@@ -313,6 +313,7 @@ func (k *checker) checkCollateralAge() {
 	if k.claims.SNP != nil {
 		issued = k.claims.Collateral.AMDCRLIssueDate
 	}
+	// Without a current time the age is unknown, so the check fails.
 	if !k.now.IsZero() && !k.now.After(k.expire.addTo(issued)) {
 		return
 	}

@@ -99,7 +99,7 @@ func (c Constraint) OtherMakers() bool {
 func (c Constraint) FeatureLevel() uint64 {
 	parsed, perr := parseCached(c.canonical)
 	switch {
-	case perr != nil:
+	case perr != nil: // only the zero Constraint fails to parse
 		return 1
 	case parsed.aws != nil:
 		return 16

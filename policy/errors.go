@@ -44,6 +44,7 @@ const maxErrorToken = 32
 func newParseError(token string, reason error, format string, args ...any) *ParseError {
 	if len(token) > maxErrorToken {
 		n := maxErrorToken
+		// Step back to the start of a character. Invalid UTF-8 may have none, so the search is bounded.
 		for n > maxErrorToken-utf8.UTFMax && !utf8.RuneStart(token[n]) {
 			n--
 		}

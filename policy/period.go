@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Bounds of a period. Its months and its days are each limited to a hundred years. A component may have as many digits as
-// a hundred years need in days, so that every canonical form can be parsed again.
+// Bounds of a period. Its months and its days are each limited to a hundred years. A number may have as many digits as
+// maxPeriodDays has, so that every canonical form can be parsed again.
 const (
 	maxPeriodMonths = 1200
 	maxPeriodDays   = 36525
@@ -30,22 +30,22 @@ func parsePeriod(text string) (period, error) {
 	var p period
 	units := "YMWD" // the units that may still follow
 	for rest != "" {
-		end := strings.IndexFunc(rest, func(r rune) bool { return r < '0' || r > '9' })
-		if end < 1 {
+		digitCount := strings.IndexFunc(rest, func(r rune) bool { return r < '0' || r > '9' })
+		if digitCount < 1 { // 0 if the number is missing, and -1 if no unit follows it
 			return period{}, fmt.Errorf("want a number and one of Y, M, W, D at %.8q; hours and smaller are not supported", rest)
 		}
-		n, err := strconv.Atoi(rest[:end])
-		hasLeadingZero := end > 1 && rest[0] == '0'
-		if err != nil || end > maxPeriodDigits || hasLeadingZero {
+		n, err := strconv.Atoi(rest[:digitCount])
+		hasLeadingZero := digitCount > 1 && rest[0] == '0'
+		if err != nil || digitCount > maxPeriodDigits || hasLeadingZero {
 			return period{}, fmt.Errorf("a component has at most %d digits and no leading zero", maxPeriodDigits)
 		}
-		at := strings.IndexByte(units, rest[end])
+		at := strings.IndexByte(units, rest[digitCount])
 		if at < 0 {
-			return period{}, fmt.Errorf("want each of Y, M, W, D at most once, in this order, at %.8q", rest[end:])
+			return period{}, fmt.Errorf("want each of Y, M, W, D at most once, in this order, at %.8q", rest[digitCount:])
 		}
 		p = p.addUnits(units[at], n)
 		units = units[at+1:]
-		rest = rest[end+1:]
+		rest = rest[digitCount+1:]
 	}
 	if p == (period{}) || p.months > maxPeriodMonths || p.days > maxPeriodDays {
 		return period{}, fmt.Errorf("a period must be longer than zero and at most 100 years")

@@ -60,7 +60,7 @@ func normalizeRune(r rune) rune {
 	case strings.ContainsRune("=：꞉", r):
 		return ':'
 	case unicode.Is(unicode.Cf, r): // marks, joiners, soft hyphens
-		return -1
+		return -1 // tells strings.Map to drop the character
 	}
 	return r
 }
@@ -104,13 +104,13 @@ func isHex(text string) bool { return strings.Trim(text, "0123456789abcdefABCDEF
 // normalizeToken spells the key and value of a token as ParseConstraint requires. It leaves a token with an unknown key
 // unchanged, so that the error shows it as it was written.
 func normalizeToken(token string) string {
-	key, value, colon := strings.Cut(token, ":")
+	key, value, hasColon := strings.Cut(token, ":")
 	upper := strings.ToUpper(key)
 	if !slices.Contains(canonicalOrder, upper) {
 		return token
 	}
 	switch {
-	case !colon:
+	case !hasColon:
 		return upper
 	case measurementSize(upper) > 0:
 		return upper + ":" + trimHexPrefix(value)

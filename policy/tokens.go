@@ -43,7 +43,7 @@ type clauses struct {
 	expire              *period
 	evaluation          *uint32  // minimum TCB evaluation data number
 	advisories          []string // the only advisories that may affect a platform that is not UpToDate; nil accepts all
-	grace               int      // in days; for a node policy
+	grace               int      // in days; it has an effect only in a node policy, see Constraint.Grace
 }
 
 // tdxFields are the tokens that compare one field of TD evidence.
@@ -63,6 +63,7 @@ var pcrTokens = func() (names []string) {
 var fieldSizes = func() map[string]int {
 	sizes := map[string]int{"XFAM": 8, hostDataToken: 32}
 	for _, name := range tdxFields {
+		// All TDX fields other than XFAM have 48 bytes.
 		if sizes[name] == 0 {
 			sizes[name] = 48
 		}
@@ -112,8 +113,8 @@ var flagTokens = []string{firmwareOnlyToken, kernelHashesToken, statelessTPMToke
 // repeatableTokens are the tokens that may occur more than once.
 var repeatableTokens = []string{"C", "S", "TD", "SNP", "SNPKEY", advisoryToken, cpuToken, amdTCBToken}
 
-// Tokens for AMD machines, in addition to SNP and SNPKEY. They need feature level 8. A cluster's feature level says what
-// all of its nodes can parse; see Constraint.FeatureLevel.
+// Tokens for AMD machines, in addition to SNP and SNPKEY. They need feature level 8. A cluster's feature level says which
+// tokens all of its nodes can parse; see Constraint.FeatureLevel.
 const (
 	// kernelHashesToken states that the launch measurement covers the kernel, the initial file system and the command line,
 	// or covers firmware that checks them against HOSTDATA.
@@ -194,7 +195,7 @@ func (c *clauses) setToken(key, value string) *ParseError {
 	case "PROD":
 		return setNumber(&c.prod, key, value, math.MaxUint16)
 	case "REVOKE":
-		return setNumber(&c.revoke, key, value, math.MaxUint16-1) // an ISVSVN above the value must be possible
+		return setNumber(&c.revoke, key, value, math.MaxUint16-1) // 65535 would revoke every possible ISVSVN
 	case firmwareOnlyToken:
 		c.firmwareOnly = true
 	case "SEC":
@@ -222,7 +223,7 @@ func (c *clauses) setToken(key, value string) *ParseError {
 			return newParseError(key, ErrValue, "use days or weeks, as in P14D, up to P%dD", maxGrace)
 		}
 		c.grace = p.days
-	default:
+	default: // one of the tokens in fieldSizes
 		raw, perr := parseHex(key, value, fieldSizes[key])
 		if perr != nil {
 			return perr
@@ -292,6 +293,7 @@ const hintAWSRegisters = "a register with 96 digits is from AWS, but the PCR tok
 // parseHex decodes the value of a token, which must be exactly size bytes in hexadecimal.
 func parseHex(key, value string, size int) ([]byte, *ParseError) {
 	raw, err := hex.DecodeString(value)
+	// The PCRs of AWS have 48 bytes, and those of Azure 32. Someone who confuses the two gets a hint of their own.
 	if err == nil && len(raw) == 48 && strings.HasPrefix(key, "PCR") {
 		return nil, newParseError(key, ErrValue, hintAWSRegisters)
 	}
@@ -334,7 +336,7 @@ func (c *clauses) canonicalValues(key string) []string {
 		return formatOptionalNumber(c.revoke)
 	case "SEC":
 		if c.governed != nil {
-			return nil
+			return nil // a policy reference stands alone, so it does not get the default SEC
 		}
 		return []string{string(c.sec)}
 	case "EXPIRE":

@@ -142,6 +142,7 @@ func (c *clauses) validateAzure() *ParseError {
 		}
 	}
 	unused := func(key string) bool { return isUnusedPCR(c.fields[key], sha256.New) }
+	// PCR4 must measure the boot programs, and PCR9 or PCR11 must measure the command line.
 	if unused("PCR4") || (unused("PCR9") && unused("PCR11")) {
 		return newParseError("PCR9", ErrMissing,
 			"this VM measures no command line, and the host could boot any: use an image with Linux 6.1 or later, or a unified kernel image")
@@ -161,8 +162,9 @@ func isUnusedPCR(register []byte, newHash func() hash.Hash) bool {
 		h.Write(data)
 		return h.Sum(nil)
 	}
-	separator := sum(make([]byte, 4))
+	separator := sum(make([]byte, 4)) // the data of a separator event is four zero bytes
 	value := make([]byte, len(separator))
+	// Compare the register with the value of a PCR after 0 to maxSeparators such events.
 	for range maxSeparators + 1 {
 		if string(register) == string(value) {
 			return true
@@ -175,9 +177,10 @@ func isUnusedPCR(register []byte, newHash func() hash.Hash) bool {
 // isAllZeros reports whether a register is all zeros, which means that nothing was measured into it.
 func isAllZeros(register []byte) bool { return bytes.Count(register, []byte{0}) == len(register) }
 
-// zeroKernelRTMRs returns the names of the kernel's measurement registers, RTMR1 and RTMR2, that the constraint requires
-// to be all zeros. It returns "" if there are none. Such values come from machines whose firmware measures no kernel.
-// Constraints like that already exist, so ParseConstraint still accepts them, but no evidence satisfies them.
+// zeroKernelRTMRs returns the names of those of the kernel's measurement registers, RTMR1 and RTMR2, that the constraint
+// requires to be all zeros. It returns "" if there are none. Such values come from machines whose firmware measures no
+// kernel. ParseConstraint accepts them, because constraints with them are already in use, but Check denies all TD evidence
+// for such a constraint.
 func (c *clauses) zeroKernelRTMRs() string {
 	var names []string
 	for _, key := range []string{"RTMR1", "RTMR2"} {
@@ -188,7 +191,7 @@ func (c *clauses) zeroKernelRTMRs() string {
 	return strings.Join(names, " and ")
 }
 
-// zeroKernelRTMRs is like the method of clauses. It returns "" for the zero Constraint.
+// zeroKernelRTMRs parses c, and returns the result of clauses.zeroKernelRTMRs. It returns "" for the zero Constraint.
 func (c Constraint) zeroKernelRTMRs() string {
 	parsed, perr := parse(c.canonical)
 	if perr != nil {

@@ -123,6 +123,7 @@ func (r *reader) readSelection() (Selection, error) {
 		if i >= PCRs/8 && b != 0 {
 			return Selection{}, fmt.Errorf("%w: PCRs above %d", ErrSelection, PCRs-1)
 		}
+		// Byte i covers PCRs 8i to 8i+7. Where the modulo takes effect, the check above has shown that b is zero.
 		s.PCRs |= uint32(b) << (8 * i % 32)
 	}
 	return s, nil

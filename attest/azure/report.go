@@ -146,8 +146,8 @@ type parsedRuntimeData struct {
 	vm       map[string]json.RawMessage
 }
 
-// runtimeDataCache holds the parsed runtime data of up to 256 recently seen VMs, if it is at most 4 KiB long. A VM's
-// runtime data stays the same while the VM runs, and the VM sends it with every quote.
+// runtimeDataCache holds the parsed runtime data of up to 256 recently seen VMs. Runtime data of more than 4 KiB is not
+// cached. A VM's runtime data stays the same while the VM runs, and the VM sends it with every quote.
 var runtimeDataCache = cache.New[*parsedRuntimeData](256, 4<<10)
 
 // readRuntimeData sets the fields AK, UserData and VM from r.RuntimeData.
@@ -209,7 +209,7 @@ func parseRuntimeData(raw []byte) (*parsedRuntimeData, error) {
 	return parsed, nil
 }
 
-// isAcceptableModulus reports whether a big-endian RSA modulus has 2048 to 4096 bits, and its top bit is set.
+// isAcceptableModulus reports whether a big-endian RSA modulus has 2048 to 4096 bits and has its top bit set.
 func isAcceptableModulus(modulus []byte) bool {
 	return len(modulus) >= 2048/8 && len(modulus) <= 4096/8 && modulus[0] >= 0x80
 }
@@ -226,19 +226,19 @@ func (r *Report) Vouched(reportData [64]byte) error {
 	h := r.Hash.New()
 	h.Write(r.RuntimeData)
 	var want [64]byte
-	h.Sum(want[:0])
+	h.Sum(want[:0]) // writes the hash to the front of want; the rest stays zero
 	if reportData != want {
 		return fmt.Errorf("%w: its hash is not the report data", ErrRuntimeData)
 	}
 	return nil
 }
 
-// StatelessTPM reports whether the paravisor says that it creates a new virtual TPM at each start. Otherwise the TPM's
-// state is loaded from a file that the host provides, and the host may know the attestation key. If the paravisor does
-// not say, the TPM is assumed to have such state.
+// StatelessTPM reports whether the paravisor says that it creates a new virtual TPM at each start. A TPM that is not
+// stateless loads its state from a file that the host provides, so the host may know the attestation key. If the
+// paravisor says nothing on the matter, StatelessTPM returns false.
 //
-// "tpm-persisted" alone is not enough. With a sealing policy, OpenHCL reports false and still loads the state (openvmm,
-// no_persistent_secrets).
+// It is not enough that "tpm-persisted" is false. With a sealing policy, OpenHCL reports false and still loads the state
+// (openvmm, no_persistent_secrets).
 func (r *Report) StatelessTPM() bool {
 	sealing, hasSealingPolicy := r.VM["hardware-sealing-policy"]
 	noSealing := !hasSealingPolicy || string(sealing) == `"none"`

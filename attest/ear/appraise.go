@@ -37,7 +37,7 @@ type Failure struct {
 }
 
 // Policy is the outcome of checking genuine evidence against an appraisal policy. The zero Policy means that no policy was
-// applied. The result can then warn or contraindicate, but not affirm.
+// applied. Without a policy, an appraisal can warn or contraindicate, but not affirm.
 type Policy struct {
 	ID       string // collision-resistant name of the policy; empty if there was none
 	Accepted bool   // the policy accepts the evidence
@@ -84,7 +84,7 @@ func Appraise(c attest.Claims, p Policy) (Appraisal, error) {
 		return Appraisal{}, fmt.Errorf("%w: claims of TEE %q", ErrInput, c.TEE)
 	}
 	switch p.Executables {
-	case NoClaim, ApprovedAtBoot, Unrecognized, Contraindicating:
+	case NoClaim, ApprovedAtBoot, Unrecognized, Contraindicating: // the valid values
 	default:
 		return Appraisal{}, fmt.Errorf("%w: executables of %d", ErrInput, p.Executables)
 	}
@@ -130,14 +130,14 @@ func statusOf(worst Status, p Policy) Status {
 	switch {
 	case p.ID != "" && !p.Accepted:
 		return Contraindicated
-	case worst == Affirming && !p.Accepted:
+	case worst == Affirming && !p.Accepted: // no policy was applied
 		return None
 	}
 	return worst
 }
 
-// Reject returns the appraisal for evidence that is not genuine, or that could not be evaluated. The argument is the stage
-// at which verification failed.
+// Reject returns the appraisal for evidence that is not genuine, or that could not be evaluated, given the stage at which
+// verification failed.
 func Reject(stage attest.Stage) Appraisal {
 	a := Appraisal{Label: LabelUnverified}
 	switch stage {
@@ -212,6 +212,7 @@ func vectorOf(c attest.Claims, p Policy) Vector {
 		v.RuntimeOpaque = Visible
 	}
 	if c.Root.Simulated {
+		// Simulated evidence must not pass for real evidence, so it gets none of the standard affirming values.
 		for _, value := range v.namedFields() {
 			if value.Tier() == Affirming {
 				*value = UnderSimulatedRoot
@@ -236,8 +237,8 @@ const (
 )
 
 // appraiseTDAttributes returns the configuration claim that a TD's attributes lead to. A migratable TD depends on a
-// service TD that cannot be appraised here. But if a policy accepts the TD, the policy has named that service TD, because
-// package policy denies all other migratable TDs.
+// service TD that cannot be appraised here. That service TD counts as known if a policy accepts the evidence, because
+// package policy accepts a migratable TD only when the constraint names its service TD.
 func appraiseTDAttributes(e *attest.TDXClaims, p Policy) Value {
 	bits := binary.LittleEndian.Uint64(e.TDAttributes[:])
 	hasUnknownBits := bits&^tdKnown != 0
@@ -320,7 +321,7 @@ func (a *Appraisal) checkConsistency() error {
 	switch {
 	case !genuine && a.Label != LabelUnverified:
 		return fmt.Errorf("%w: submodule %.40q", ErrMalformed, a.Label)
-	case genuine != (a.Claims != nil):
+	case genuine != (a.Claims != nil): // claims must be present exactly if the evidence is genuine
 		return fmt.Errorf("%w: claims and submodule %s", ErrInconsistent, a.Label)
 	case !statusFitsVector(a.Status, worst):
 		return fmt.Errorf("%w: status %s does not match a vector of tier %s", ErrInconsistent, a.Status, worst)
@@ -345,7 +346,7 @@ func statusFitsVector(status, worst Status) bool {
 		return false
 	}
 	if status == None {
-		return worst <= Affirming
+		return worst <= Affirming // the tiers are ordered None, Affirming, Warning, Contraindicated
 	}
 	return status >= worst
 }

@@ -43,7 +43,7 @@ const (
 	UnderSimulatedRoot Value = -2
 )
 
-// Tier returns the tier that v lies in.
+// Tier returns the tier that v lies in. AR4SI's ranges are nested around zero, so the first one that contains v decides.
 func (v Value) Tier() Status {
 	switch {
 	case v >= -1 && v <= 1:

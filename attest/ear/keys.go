@@ -95,7 +95,8 @@ func (k Keys) findByID(id string) (trustedKey, bool) {
 }
 
 // JWKs returns the set in the form of RFC 7517, for generic JWT libraries. Each key has the alg EdDSA. Some libraries use a
-// key only for tokens with the same alg, so set the field to Ed25519 for tokens with that alg.
+// key only for tokens whose alg equals the key's. To verify tokens with the alg Ed25519 in such a library, change each
+// key's Algorithm to Ed25519.
 func (k Keys) JWKs() []JWK {
 	out := make([]JWK, len(k.keys))
 	for i, t := range k.keys {

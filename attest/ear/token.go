@@ -17,8 +17,8 @@ const (
 	MinNonce  = 8         // bytes of a nonce (EAR, section 3)
 	MaxNonce  = 64
 
-	// DefaultLifetime is how long a result is valid. It is long enough to deliver the result to a relying party, and short
-	// compared with the day after which new collateral may change the verdict.
+	// DefaultLifetime is how long a result is valid. It is long enough to deliver the result to a relying party. It is also
+	// much shorter than a day, which is how often new collateral may change the verdict.
 	DefaultLifetime = 10 * time.Minute
 	// MaxLifetime is the longest lifetime that Verify accepts, whatever the token says.
 	MaxLifetime = 24 * time.Hour
@@ -77,12 +77,12 @@ type Statement struct {
 	Issuer   string // the holder of the signing key: "urn:claviger:cluster:" and the cluster id
 	Verifier VerifierID
 	IssuedAt time.Time // written as whole seconds, rounded down; also the start of validity
-	// Expires is rounded down too, and must be at most MaxLifetime after IssuedAt. Issue lowers it to the expiry of an AWS
-	// attestation document.
+	// Expires is rounded down too, and must be at most MaxLifetime after IssuedAt. If the evidence is an AWS attestation
+	// document that expires earlier, Issue uses that earlier time.
 	Expires   time.Time
 	Nonce     []byte // 8 to 64 bytes that the requester chose, or nil
 	Appraisal Appraisal
-	Algorithm Algorithm // empty: EdDSA
+	Algorithm Algorithm // EdDSA if empty
 }
 
 // wireClaims is the claims set of an EAR as JSON, with nbf and iss of RFC 7519.
@@ -158,8 +158,8 @@ func (st *Statement) toWire(alg Algorithm) wireClaims {
 	}
 }
 
-// validateAndCapExpiry refuses a statement that Verify would refuse. It also lowers Expires, if the result would otherwise
-// outlive an AWS attestation document.
+// validateAndCapExpiry refuses a statement that Verify would refuse. If the evidence is an AWS attestation document, it
+// also lowers st.Expires as far as is needed to keep the result from outliving that document.
 func (st *Statement) validateAndCapExpiry() error {
 	lifetime := st.Expires.Unix() - st.IssuedAt.Unix()
 	switch {

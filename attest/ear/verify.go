@@ -117,8 +117,9 @@ func (r *Result) verifySignature(token string, keys Keys) ([]byte, error) {
 		}
 		raw[i] = decoded
 	}
+	header, payload, signature := raw[0], raw[1], raw[2]
 
-	kid, err := r.readHeader(raw[0])
+	kid, err := r.readHeader(header)
 	if err != nil {
 		return nil, err
 	}
@@ -129,12 +130,12 @@ func (r *Result) verifySignature(token string, keys Keys) ([]byte, error) {
 	if parts[0] != key.encodedHeader(r.Algorithm) {
 		return nil, ErrType
 	}
-	signed, signature := parts[0]+"."+parts[1], raw[2]
+	signed := parts[0] + "." + parts[1] // the header and the payload in their encoded form
 	if !ed25519.Verify(key.key, []byte(signed), signature) {
 		return nil, ErrSignature
 	}
 	r.KeyID = key.id
-	return raw[1], nil
+	return payload, nil
 }
 
 // readHeader sets r.Algorithm and returns the key id. It ignores the header's other members, because the caller compares
@@ -158,7 +159,7 @@ func (r *Result) readHeader(raw []byte) (kid string, err error) {
 
 // readClaims reads all claims except for the times, which checkTimes reads.
 func (r *Result) readClaims(o object) error {
-	// The profile is checked first, because another draft may have other claims, or no tier "none".
+	// The profile is checked first, because another draft of EAR may define other claims, or may lack the tier "none".
 	var profile string
 	if err := o.readRequired("eat_profile", &profile); err != nil {
 		return err
@@ -208,7 +209,7 @@ func (r *Result) readSubmodule(o object, status Status) error {
 	if len(submodules) != 1 {
 		return fmt.Errorf("%w: %d submodules, want one", ErrMalformed, len(submodules))
 	}
-	for label := range submodules {
+	for label := range submodules { // there is exactly one
 		r.Appraisal, err = parseAppraisal(label, submodules)
 		if err != nil {
 			return err

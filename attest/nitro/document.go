@@ -77,8 +77,8 @@ func (d *Document) InstanceID() string {
 // Debug reports whether this is an enclave in debug mode. The PCR0 of such an enclave is zero, and its parent instance
 // can read its console.
 func (d *Document) Debug() bool {
-	image, ok := d.PCRs[0]
-	return !d.TPM && ok && len(bytes.TrimLeft(image, "\x00")) == 0
+	pcr0, ok := d.PCRs[0]
+	return !d.TPM && ok && len(bytes.TrimLeft(pcr0, "\x00")) == 0
 }
 
 // NotAfter returns the earliest expiry of a certificate in the document's chain, so that a machine can renew its own
@@ -96,7 +96,8 @@ func (d *Document) NotAfter() (end time.Time) {
 	return end
 }
 
-// chainBelowRoot returns the certificates from the first issuer down to the leaf.
+// chainBelowRoot returns the certificates from the one below the root down to the leaf. It leaves out Bundle[0], which is
+// the document's own copy of the root.
 func (d *Document) chainBelowRoot() [][]byte {
 	return slices.Concat(d.Bundle[min(1, len(d.Bundle)):], [][]byte{d.Certificate})
 }

@@ -101,6 +101,7 @@ func (v *Verifier) verifyChain(d *Document) ([]*x509.Certificate, error) {
 	chain := append(make([]*x509.Certificate, 0, len(d.Bundle)+1), v.root)
 	for _, der := range d.chainBelowRoot() {
 		issuer := chain[len(chain)-1]
+		// Bundle has one entry for each CA, including the root, and chain has the CAs down to and including issuer.
 		casBelow := len(d.Bundle) - len(chain)
 		if err := checkIssuer(issuer, casBelow); err != nil {
 			return nil, err
@@ -131,7 +132,8 @@ func (v *Verifier) verifyCertificate(der []byte, issuer *x509.Certificate) (c *x
 		}
 		v.certificates.Put(content, c)
 	}
-	if issuer.Raw != nil && !bytes.Equal(c.RawIssuer, issuer.RawSubject) { // a simulated root is a bare key without a name
+	issuerHasName := issuer.Raw != nil // a simulated root is a bare key without a name
+	if issuerHasName && !bytes.Equal(c.RawIssuer, issuer.RawSubject) {
 		return nil, errors.New("it names another issuer")
 	}
 	return c, nil

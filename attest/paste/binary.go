@@ -75,7 +75,7 @@ func fromHex(text []byte) []byte {
 	out := make([]byte, 0, len(text)/2)
 	for group := range bytes.FieldsFuncSeq(text, isSeparator) {
 		digits, prefixed := bytes.CutPrefix(bytes.ToLower(group), []byte("0x"))
-		if prefixed && len(digits) == 1 {
+		if prefixed && len(digits) == 1 { // C allows 0x5 for the byte 0x05
 			digits = append([]byte{'0'}, digits...)
 		}
 		var err error

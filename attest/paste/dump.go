@@ -22,7 +22,7 @@ func fromDecimal(text []byte) (out []byte) {
 // fromDump decodes the output of xxd, hexdump and 'od -tx1'. Each line must begin with its correct offset, in hexadecimal
 // or in octal. It returns nil if the text is anything else.
 func fromDump(text []byte) []byte {
-	if !bytes.HasPrefix(text, []byte("000000")) {
+	if !bytes.HasPrefix(text, []byte("000000")) { // the first offset is zero, and all these tools print at least six digits
 		return nil
 	}
 	const hexadecimal, octal = 16, 8
@@ -35,7 +35,7 @@ func fromDump(text []byte) []byte {
 // fromDumpInBase is like fromDump, for offsets in the given base.
 func fromDumpInBase(base int, text string) []byte {
 	var out, previousLine []byte
-	lines := 0
+	linesRead := 0
 	repeatPrevious := false
 	for line := range strings.Lines(text) {
 		line = strings.TrimSpace(line)
@@ -53,7 +53,8 @@ func fromDumpInBase(base int, text string) []byte {
 		for repeatPrevious && len(previousLine) > 0 && len(out) < int(offset) {
 			out = append(out, previousLine...)
 		}
-		// The final line has only the total length. If that is odd, hexdump has padded the last word with a zero.
+		// The final line has no data, only the total length as its offset. If that length is odd, hexdump has padded the last
+		// word with a zero, which is removed here.
 		if rest == "" && len(out) == int(offset)+1 {
 			out = out[:offset]
 		}
@@ -64,10 +65,10 @@ func fromDumpInBase(base int, text string) []byte {
 		}
 		out = append(out, data...)
 		previousLine = data
-		lines++
+		linesRead++
 		repeatPrevious = false
 	}
-	if lines < 2 || repeatPrevious {
+	if linesRead < 2 || repeatPrevious { // a single line is not taken as a dump, and a * needs an offset after it
 		return nil
 	}
 	return out
@@ -76,8 +77,8 @@ func fromDumpInBase(base int, text string) []byte {
 // decodeDumpLine decodes the part of a line that follows the offset. It ignores the column of characters at the end.
 func decodeDumpLine(line string, isXXD bool) (out []byte, err error) {
 	if isXXD {
-		line, _, _ = strings.Cut(line, "  ")
-	} else if at := strings.IndexAny(line, "|>"); at >= 0 {
+		line, _, _ = strings.Cut(line, "  ") // two spaces precede xxd's column of characters
+	} else if at := strings.IndexAny(line, "|>"); at >= 0 { // hexdump -C and od begin that column with | and >
 		line = line[:at]
 	}
 	for group := range strings.FieldsSeq(line) {

@@ -25,9 +25,10 @@ func Quote(raw []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	isOpenEnclaveReport := len(quote) > oereport.HeaderSize && binary.LittleEndian.Uint32(quote) == 1
+	const openEnclaveReportVersion = 1
+	isOpenEnclaveReport := len(quote) > oereport.HeaderSize && binary.LittleEndian.Uint32(quote) == openEnclaveReportVersion
 	if isOpenEnclaveReport {
-		declaredSize := binary.LittleEndian.Uint64(quote[8:])
+		declaredSize := binary.LittleEndian.Uint64(quote[8:]) // the header ends with the size of what follows it
 		quote = trimPadding(quote, oereport.HeaderSize+declaredSize)
 	}
 	quote, err = oereport.Unwrap(quote)

@@ -35,8 +35,8 @@ var (
 	ErrCRLIssuer  = errors.New("pck: revocation list is from another issuer")
 	ErrRevoked    = errors.New("pck: certificate is revoked")
 
-	// ErrEarly wraps ErrValidity, and says that something is not valid yet. Because it is already signed, the caller's
-	// clock must be behind.
+	// ErrEarly wraps ErrValidity, and says that a certificate or revocation list is not valid yet. Its issuer has already
+	// signed it, so the caller's clock must be behind.
 	ErrEarly = fmt.Errorf("%w", ErrValidity)
 )
 

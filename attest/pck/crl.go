@@ -25,8 +25,8 @@ type CRL struct {
 	list    *x509.RevocationList
 	revoked map[string]struct{} // serial numbers, big endian
 
-	// signer is the key under which the signature last verified. It saves repeating that check: the root's list is used for
-	// two chains, and the result does not depend on the time or on the issuer's name.
+	// signer is the key under which the signature last verified. Remembering it avoids a second check when the root's list is
+	// used for two chains. That is safe, because the result does not depend on the time or on the issuer's name.
 	signer atomic.Pointer[ecdsa.PublicKey]
 }
 

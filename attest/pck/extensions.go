@@ -173,7 +173,7 @@ func (e *Extensions) setTCB(item cryptobyte.String) bool {
 		if svn > 255 {
 			return false
 		}
-		e.Components[part-1] = byte(svn)
+		e.Components[part-1] = byte(svn) // the components are the parts 1 to 16
 	}
 	const allParts = 1<<(tcbCPUSVN+1) - 2 // bits 1 to 18
 	return seen == allParts

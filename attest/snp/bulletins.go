@@ -17,12 +17,13 @@ type Minimum struct {
 type bulletin struct {
 	name      string
 	published time.Time
-	// enforcedFrom is the day from which a machine without the fix is out of date. Zero means that it always is.
+	// enforcedFrom is the day from which a machine without the fix counts as out of date. If it is zero, the bulletin is
+	// enforced at all times.
 	enforcedFrom time.Time
 
 	snp        map[Product]uint8 // minimum version of the SNP firmware
 	microcode  []Minimum
-	mitigation map[Product]uint64 // bits that must be set in both mitigation vectors
+	mitigation map[Product]uint64 // bits that must be set in both mitigation vectors, the one at launch and the current one
 	aliasCheck []Product          // products on which the check for memory aliases must have run
 }
 
@@ -43,9 +44,6 @@ func microcodeMinimums(milan, milanX, genoa, genoaX, siena, turin, turinDense ui
 	}
 }
 
-// bulletins lists the known bulletins in the order of their publication. attest/DESIGN.md names the sources of the
-// numbers. The TypeScript client has the same table.
-//
 // A new entry must not lock out running machines without warning. So it is enforced a year after its publication, like
 // Intel's TCB evaluations, and at least two months after the software release that adds it.
 var bulletins = []bulletin{
@@ -142,7 +140,8 @@ func Deadlines(now time.Time) (days []time.Time) {
 }
 
 // Lacks returns the sorted names of the bulletins whose fix the report does not show. It considers only the bulletins that
-// apply to the product and are enforced at the given time, and also returns the publication date of the newest of those.
+// apply to the product and are enforced at the given time. The result newest is the publication date of the newest bulletin
+// that it considered, whether or not the report shows its fix.
 func (r *Report) Lacks(p Product, at time.Time) (names []string, newest time.Time) {
 	var mitigated uint64 // reports before version 5 have no mitigation vectors
 	if r.Mitigations != nil {

@@ -136,6 +136,7 @@ func parseLeafExtensions(c *x509.Certificate) (*leafExtensions, error) {
 			return nil, fmt.Errorf("%w: the leaf has no extension %s.%s", ErrChain, oidAMD, suffix)
 		}
 	}
+	// Only Turin, whose certificates have structure version 1, has the FMC component.
 	if ext.structure == 1 && !found[extFMCSVN] {
 		return nil, fmt.Errorf("%w: the leaf has no extension %s.3.9", ErrChain, oidAMD)
 	}

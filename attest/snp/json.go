@@ -12,7 +12,7 @@ import (
 // report names. Reports before version 3 name none, so for them it uses the product argument.
 func Describe(r *Report, product Product) map[string]any {
 	if r.CPU != nil {
-		product, _ = r.CPU.Product()
+		product, _ = r.CPU.Product() // empty for an unknown processor
 	}
 	m := map[string]any{
 		"version":           r.Version,

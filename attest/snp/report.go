@@ -265,7 +265,8 @@ func (r *Report) AppendSigned(b []byte) []byte {
 // -1 if there is none. Version 6 adds three fields from offset 0x220 on. They are zero on all processors that this
 // package knows, so it treats them as reserved.
 func (r *Report) findNonzeroReserved(raw []byte) int {
-	// The CPU and mitigation fields took over reserved bytes in versions 3 and 5.
+	// Version 3 took 3 reserved bytes for the CPU, and version 5 took 16 for the mitigations. In older reports, the reserved
+	// ranges begin where those fields would be.
 	afterCPU := 0x188
 	if r.Version >= 3 {
 		afterCPU += 3
@@ -278,11 +279,11 @@ func (r *Report) findNonzeroReserved(raw []byte) int {
 	for _, reserved := range []struct{ start, end int }{
 		{0x4C, 0x50},
 		{afterCPU, 0x1A0},
-		{0x1EB, 0x1EC},
-		{0x1EF, 0x1F0},
+		{0x1EB, 0x1EC}, // the padding of CurrentFirmware
+		{0x1EF, 0x1F0}, // the padding of CommittedFirmware
 		{afterMitigations, signedSize},
-		{offsetR + scalarSize, offsetS},
-		{offsetS + scalarSize, ReportSize},
+		{offsetR + scalarSize, offsetS},    // the padding of R
+		{offsetS + scalarSize, ReportSize}, // the padding of S, and the rest of the report
 	} {
 		if i := slices.IndexFunc(raw[reserved.start:reserved.end], func(c byte) bool { return c != 0 }); i >= 0 {
 			return reserved.start + i

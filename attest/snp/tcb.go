@@ -24,7 +24,7 @@ func (c CPU) Product() (Product, error) {
 	switch {
 	case c.Family == 0x19 && c.Model <= 0x0F:
 		return Milan, nil
-	case c.Family == 0x19 && (c.Model>>4 == 1 || c.Model>>4 == 0xA):
+	case c.Family == 0x19 && (c.Model>>4 == 1 || c.Model>>4 == 0xA): // models 0x10 to 0x1F, and 0xA0 to 0xAF
 		return Genoa, nil
 	case c.Family == 0x1A && c.Model <= 0x1F:
 		return Turin, nil

@@ -95,7 +95,8 @@ func NewVerifier(roots Roots, caches Caches) (*Verifier, error) {
 			return nil, fmt.Errorf("%w: %s has a key of type %T", ErrConfig, product, key)
 		}
 	}
-	const rootSignedCapacity = 16 // of each cache of what the root keys sign: intermediates and revocation lists
+	// The root keys sign few intermediates and revocation lists, so the caches of those two are small.
+	const rootSignedCapacity = 16
 	return &Verifier{
 		roots:   maps.Clone(roots),
 		issuers: cache.New[*issuer](rootSignedCapacity, MaxCertificate),
@@ -161,6 +162,7 @@ func (v *Verifier) VerifyCRL(raw []byte, now time.Time, grace time.Duration) (Pr
 	for product := range v.roots {
 		list, err := v.verifyCRLSignature(raw, product)
 		if err != nil {
+			// It is not this product's list, or it is malformed.
 			continue
 		}
 		return product, list, checkCRLPeriod(list, now, grace)
@@ -272,7 +274,7 @@ func (v *Verifier) verifyLeaf(raw, issuerRaw []byte, i *issuer) (*leaf, error) {
 // checkSignature checks a signature with a bare public key. AMD signs with RSA-PSS, and the simulator with ECDSA.
 func checkSignature(key crypto.PublicKey, algorithm x509.SignatureAlgorithm, data, signature []byte) error {
 	switch algorithm {
-	case x509.SHA384WithRSAPSS, x509.ECDSAWithSHA256, x509.ECDSAWithSHA384:
+	case x509.SHA384WithRSAPSS, x509.ECDSAWithSHA256, x509.ECDSAWithSHA384: // allowed
 	default:
 		return fmt.Errorf("signature algorithm %s", algorithm)
 	}

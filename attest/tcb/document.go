@@ -35,14 +35,14 @@ var (
 )
 
 // verifyEnvelope decodes a signed envelope {name: {…}, "signature": "…"}, and verifies the signature by signer over the
-// exact bytes of the inner object. It returns the inner object, which contains nothing but the signed bytes, because
-// every jsonValue refers to its own slice of the input.
+// exact bytes of the inner object. It returns the inner object. That value and its members were decoded from the signed
+// bytes alone, so nothing unsigned can be read through it.
 func (d *decoder) verifyEnvelope(envelope []byte, name string, signer *ecdsa.PublicKey) (jsonValue, error) {
 	inner, signature, err := d.splitEnvelope(envelope, name)
 	if err != nil {
 		return jsonValue{}, err
 	}
-	if outer := d.stack[0]; len(outer.members) != 2 {
+	if outer := d.stack[0]; len(outer.members) != 2 { // splitEnvelope has left the envelope on the stack
 		return jsonValue{}, fmt.Errorf("%w: envelope has keys other than %s and signature", ErrFormat, name)
 	}
 	if !isSignedBy(signer, inner.text, &signature) {

@@ -118,7 +118,8 @@ func (r *Result) summarizeParts() {
 	}
 }
 
-// unknownStatus returns the first status of a part that is not valid for that part, or "" if all are valid.
+// unknownStatus returns the first status of a part that is not valid for that part, or "" if all are valid. A status is
+// valid if asPlatformStatus, or asComponentStatus for the QE and the module, returns it unchanged.
 func (r *Result) unknownStatus() Status {
 	if s := r.Platform.Status; s != s.asPlatformStatus() {
 		return s
@@ -141,7 +142,8 @@ func (info *Info) matchLevel(p Platform, teeTCBSVN *[16]byte) Part {
 			continue
 		}
 		if teeTCBSVN != nil {
-			// From module major version 1 on, the first two SVNs belong to the module and are evaluated with its identity.
+			// From module major version 1 on, the first two bytes describe the module. They are skipped here, because matchModule
+			// evaluates them.
 			first := 0
 			if teeTCBSVN[moduleMajorByte] > 0 {
 				first = 2
@@ -165,7 +167,7 @@ func allAtLeast(svns, minimums []byte) bool {
 	return true
 }
 
-// matchISV returns the first level whose SVN is at most svn, in the order of the document.
+// matchISV returns the first of the given levels whose SVN is at most svn.
 func matchISV(levels []ISVLevel, svn uint16) Part {
 	for _, l := range levels {
 		if l.ISVSVN <= svn {

@@ -120,7 +120,7 @@ func parseInfo(v jsonValue) (*Info, error) {
 }
 
 // sortLevels orders the levels as Intel's library does: by SGX components, then PCESVN, then TDX components, highest first.
-// Two levels with the same SVNs would leave the status to the order of the document, so they are refused.
+// It refuses two levels with the same SVNs, because a platform's status would then depend on their order in the document.
 func (info *Info) sortLevels() error {
 	order := func(a, b Level) int {
 		return cmp.Or(bytes.Compare(b.SGX[:], a.SGX[:]), cmp.Compare(b.PCESVN, a.PCESVN), bytes.Compare(b.TDX[:], a.TDX[:]))

@@ -97,7 +97,7 @@ func (d *decoder) decode(data []byte) (jsonValue, error) {
 	if d.pos != len(data) {
 		return jsonValue{}, d.syntaxError("text after the document")
 	}
-	return d.stack[0], nil
+	return d.stack[0], nil // the top-level value is the only one left on the stack
 }
 
 func (d *decoder) syntaxError(what string) error {
@@ -137,24 +137,25 @@ func (d *decoder) parseValue(key []byte, depth int) (err error) {
 		return d.syntaxError("unexpected end")
 	}
 
-	at := len(d.stack)
+	slot := len(d.stack)
 	d.stack = append(d.stack, jsonValue{key: key, kind: d.data[start]})
+	firstMember := slot + 1 // the members of an object or array follow it on the stack
 	switch c := d.data[start]; {
 	case c == '{':
-		err = d.parseObject(at+1, depth)
+		err = d.parseObject(firstMember, depth)
 	case c == '[':
-		err = d.parseArray(at+1, depth)
+		err = d.parseArray(firstMember, depth)
 	case c == '"':
-		d.stack[at].text, err = d.parseString()
+		d.stack[slot].text, err = d.parseString()
 		return err
 	case c == '-' || (c >= '0' && c <= '9'):
-		d.stack[at].kind = kindNumber
+		d.stack[slot].kind = kindNumber
 		err = d.parseNumber()
 	default:
-		d.stack[at].kind = kindLiteral
+		d.stack[slot].kind = kindLiteral
 		err = d.parseLiteral()
 	}
-	d.stack[at].text = d.data[start:d.pos]
+	d.stack[slot].text = d.data[start:d.pos]
 	return err
 }
 
@@ -236,12 +237,12 @@ func (d *decoder) parseString() ([]byte, error) {
 			return []byte(s), nil
 		case c == '\\':
 			escaped = true
-			d.pos++
+			d.pos++ // skip the escaped character, which may be a quote
 		case c < 0x20:
 			return nil, d.syntaxError("control character in a string")
 		}
 	}
-	d.pos = len(d.data)
+	d.pos = len(d.data) // a final backslash has moved pos beyond the end
 	return nil, d.syntaxError("unterminated string")
 }
 
@@ -408,7 +409,8 @@ func (r *objectReader) readTime(key string) time.Time {
 	if !ok {
 		return time.Time{}
 	}
-	// time.Parse accepts a one-digit hour and fractions of a second, so the length and two positions are checked too.
+	// time.Parse accepts a one-digit hour and fractions of a second. So the length is checked too, and the positions of
+	// the colon after the hour (13) and of the final Z (19).
 	const layout = "2006-01-02T15:04:05Z"
 	t, err := time.Parse(layout, string(v.text))
 	hasExactLayout := len(v.text) == len(layout) && v.text[13] == ':' && v.text[19] == 'Z'

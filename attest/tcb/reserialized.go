@@ -54,9 +54,9 @@ func (d *decoder) verifyReserialized(envelope []byte, name string, signer *ecdsa
 	return jsonValue{}, fmt.Errorf("%w: %s, as received or reserialized", ErrSignature, name)
 }
 
-// intelKeyOrders lists the keys of each kind of object in Intel's documents, in the order in which Intel writes them. The
-// first list that contains all keys of an object is used. So the TDX module must precede the enclave identity, whose
-// list also contains all keys of a module.
+// intelKeyOrders lists the keys of each kind of object in Intel's documents, in the order in which Intel writes them. An
+// object is sorted by the first list that contains all of its keys. The list for the enclave identity also contains all
+// keys of a TDX module, in a different order, so the list for the TDX module must come first.
 var intelKeyOrders = [][]string{
 	// TCB info
 	{

@@ -6,7 +6,7 @@ const (
 	BodySize10 = 584
 	// BodySize15 is the size of the TDX 1.5 body: the 1.0 body, TEE_TCB_SVN_2 and MRSERVICETD.
 	BodySize15 = BodySize10 + 16 + 48
-	// BodySize15Ex is the size of the extended TDX 1.5 body: the 1.5 body and what Body15Ex holds.
+	// BodySize15Ex is the size of the extended TDX 1.5 body: the 1.5 body, and then the fields of Body15Ex in their order.
 	BodySize15Ex = BodySize15 + 1 + 32 + 48 + 48 + 8 + 16 + 16 + 12 + 48 + 8
 )
 

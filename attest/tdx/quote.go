@@ -114,11 +114,11 @@ func (q *Quote) parseBodies(raw []byte) ([]byte, error) {
 	if size >= BodySize15 {
 		q.Body15 = new(Body15)
 		copy(q.Body15.TEETCBSVN2[:], raw[BodySize10:])
-		copy(q.Body15.MRServiceTD[:], raw[BodySize10+16:])
+		copy(q.Body15.MRServiceTD[:], raw[BodySize10+16:]) // after the 16 bytes of TEETCBSVN2
 	}
 	if size == BodySize15Ex {
 		q.Body15Ex = &Body15Ex{VMID: raw[BodySize15]}
-		rest := raw[BodySize15+1:]
+		rest := raw[BodySize15+1:] // after the one byte of VMID
 		for _, field := range q.Body15Ex.byteFields() {
 			n := copy(field, rest)
 			rest = rest[n:]

@@ -58,13 +58,13 @@ func (a *Auth) Parse(version uint16, raw []byte) error {
 func (a *Auth) parseQE(raw []byte) (err error) {
 	a.QEReport = [ReportSize]byte(raw)
 	a.QEReportSignature = [64]byte(raw[ReportSize:])
-	n := int(binary.LittleEndian.Uint16(raw[qeFixedSize:]))
+	authDataSize := int(binary.LittleEndian.Uint16(raw[qeFixedSize:]))
 	raw = raw[qeFixedSize+2:]
-	if len(raw) < n+certHeaderSize {
-		return fmt.Errorf("%w: QE authentication data of %d bytes", ErrLength, n)
+	if len(raw) < authDataSize+certHeaderSize {
+		return fmt.Errorf("%w: QE authentication data of %d bytes", ErrLength, authDataSize)
 	}
-	a.QEAuthData = bytes.Clone(raw[:n])
-	a.CertType, a.CertData, err = parseCertificationData(raw[n:])
+	a.QEAuthData = bytes.Clone(raw[:authDataSize])
+	a.CertType, a.CertData, err = parseCertificationData(raw[authDataSize:])
 	a.CertData = bytes.Clone(a.CertData)
 	return err
 }
@@ -91,6 +91,7 @@ func minQESection(version uint16) int {
 
 // Append appends the length-prefixed encoding of the signature data to b. It is the exact inverse of Parse.
 func (a *Auth) Append(b []byte, version uint16) []byte {
+	// The minimum sizes count every field except the contents of these two.
 	variableSize := len(a.QEAuthData) + len(a.CertData)
 	b = binary.LittleEndian.AppendUint32(b, uint32(signatureAndKeySize+minQESection(version)+variableSize))
 	b = append(b, a.Signature[:]...)
