@@ -36,9 +36,9 @@ func (s *Service) Operate(ctx context.Context, req api.AdminRequest) (api.AdminR
 	return reply, s.finishRequest("operate", err)
 }
 
-// checkAndCommitStatement makes one attempt of Operate. The last three arguments are the statement's optional attachments:
-// the recipients of new recovery shares, an encoded list of states for rollback registers to accept, and a node policy
-// that comes into force later.
+// checkAndCommitStatement makes one attempt of Operate. A statement has three optional attachments: recipients are those of new
+// recovery shares, states is an encoded list of states for rollback registers to accept, and followUp is a node policy that
+// comes into force later.
 func (s *Service) checkAndCommitStatement(
 	ctx context.Context, signed api.SignedAdmin, recipients []string, states []byte, followUp *api.FollowingPolicy,
 ) (api.AdminReply, error) {
@@ -67,10 +67,10 @@ func (s *Service) checkAndCommitStatement(
 	}
 
 	reply := api.AdminReply{ClusterID: view.ClusterID, Epoch: st.Epoch, Sequence: st.Sequence, Kind: st.Kind, Index: view.Applied}
-	if isLastStatement(view, signed) {
+	if isLastStatement(view, signed) { // a retry of a statement that is already applied
 		return reply, nil
 	}
-	if len(states) > 0 && view.Level < state.LevelQuotas { // older builds halt at such an entry
+	if len(states) > 0 && view.Level < state.LevelQuotas { // older builds would halt at an entry with a list of states
 		return api.AdminReply{}, refuseStatement(stageContent, state.ErrOneState)
 	}
 
@@ -154,7 +154,7 @@ func checkStatement(view state.View, signed api.SignedAdmin, recipients []string
 	switch {
 	case st.Epoch != view.Epoch:
 		return nil, refuseStatement(stageEpoch, fmt.Errorf("it is for epoch %d, the cluster is in epoch %d; make and sign a new one", st.Epoch, view.Epoch))
-	case isLastStatement(view, signed):
+	case isLastStatement(view, signed): // a retry, whose sequence number and content were accepted before
 		return st, nil
 	case view.Ended:
 		return nil, errEnded
@@ -164,7 +164,7 @@ func checkStatement(view state.View, signed api.SignedAdmin, recipients []string
 			st.Sequence, view.Sequence+1))
 	}
 
-	if len(recipients) > 0 && view.Level < state.LevelRecipients { // older builds halt at such an entry
+	if len(recipients) > 0 && view.Level < state.LevelRecipients { // older builds would halt at an entry with recipients
 		return nil, refuseStatement(stageContent, fmt.Errorf(
 			"recipients attached to a statement need feature level %d, the cluster is at %d", state.LevelRecipients, view.Level))
 	}

@@ -62,11 +62,12 @@ func (s *Service) assessQuote(ctx context.Context, req api.AttestRequest) (*evid
 	return a, nil
 }
 
-// errCollateralExpired refuses expired collateral even in the node policy's grace period. That period does not apply to relying
-// parties.
+// errCollateralExpired refuses expired collateral. The node policy can grant a grace period for expired collateral, but that
+// period does not apply to relying parties.
 var errCollateralExpired = errors.New("kds: the collateral has expired, so it cannot support an attestation result")
 
-// signRejection returns the verdict on evidence that is not genuine.
+// signRejection returns the signed verdict on evidence that is not genuine. err is the error from assessing that evidence. If err
+// does not amount to a verdict, signRejection returns an error instead.
 func (s *Service) signRejection(req api.AttestRequest, verdict api.Verdict, err error) (api.Verdict, error) {
 	verdict, err = refusalAsVerdict(verdict, s.withholdVerdict(err))
 	if err != nil {
@@ -86,7 +87,7 @@ func (s *Service) appraiseAndSign(req api.AttestRequest, verdict api.Verdict, v 
 	verdict.Status = string(claims.TCB.Status)
 	verdict.Advisories = claims.TCB.Advisories
 	verdict.TCBDate = claims.TCB.Date
-	verdict.OK = true
+	verdict.OK = true // until one of the checks below fails
 
 	var reportDataErr error
 	if req.ReportData != nil {
@@ -121,17 +122,18 @@ func (s *Service) applyConstraint(
 	if err != nil {
 		return api.Verdict{}, ear.Policy{}, err
 	}
-	denied := condition.checkEvidence(v, verdict.Time)
-	result, err := earPolicyOf(c, claims, denied)
+	denial := condition.checkEvidence(v, verdict.Time)
+	result, err := earPolicyOf(c, claims, denial)
 	if err != nil {
 		return api.Verdict{}, ear.Policy{}, err
 	}
 
-	if denied != nil {
-		verdict, err = refusalAsVerdict(verdict, s.withholdVerdict(denied))
+	if denial != nil {
+		verdict, err = refusalAsVerdict(verdict, s.withholdVerdict(denial))
 		return verdict, result, err
 	}
-	// A policy that checks only the firmware does not recognize the executables, because the firmware may have booted anything.
+	// If the policy checks only the firmware, the result calls the executables unrecognized, because the firmware may have booted
+	// anything.
 	if condition.policy != nil && !condition.rules.Knows(v, verdict.Time) {
 		result.Executables = ear.Unrecognized
 	}

@@ -24,7 +24,7 @@ const maxChainLinks = 4
 // authorityCache holds the CAs of all generations. They are created on first use.
 type authorityCache struct {
 	mu           sync.Mutex
-	byGeneration []*authority.CA // from generation 1
+	byGeneration []*authority.CA // index 0 is generation 1
 }
 
 // authoritiesOf returns the CA of each root generation, the oldest first.
@@ -37,11 +37,12 @@ func (s *Service) authoritiesOf(view state.View, manifest *api.Manifest) ([]*aut
 		if n > 0 {
 			previous = a.byGeneration[n-1]
 		}
-		root, err := rootsecrets.Root(s.secrets, n+1)
+		generation := n + 1
+		root, err := rootsecrets.Root(s.secrets, generation)
 		if err != nil {
 			return nil, err
 		}
-		ca, err := authority.New(root, view.ClusterID, n+1, manifest.Root.Simulated, previous)
+		ca, err := authority.New(root, view.ClusterID, generation, manifest.Root.Simulated, previous)
 		if err != nil {
 			return nil, err
 		}
@@ -50,7 +51,7 @@ func (s *Service) authoritiesOf(view state.View, manifest *api.Manifest) ([]*aut
 	return a.byGeneration[:view.Generation], nil
 }
 
-// bundleOf returns the CAs that peers trust, the newest first.
+// bundleOf returns the CAs that peers trust, the newest first. list is the result of authoritiesOf, so list[0] is generation 1.
 func (s *Service) bundleOf(list []*authority.CA) (bundle [][]byte) {
 	oldestGeneration := s.machine.Authority(s.slot).Oldest
 	for _, ca := range slices.Backward(list[oldestGeneration-1:]) {
@@ -88,7 +89,7 @@ func (s *Service) Certificate(ctx context.Context, ev api.Evidence, req api.Cert
 }
 
 func (s *Service) issueCertificate(ctx context.Context, ev api.Evidence, req *api.CertificateRequest, charged *bool) (api.CertificateReply, error) {
-	sum := sha256.Sum256(req.PublicKey)
+	sum := sha256.Sum256(req.PublicKey) // the record of the release uses this hash as its name
 	request, err := s.parsePolicyRequest(ctx, req.Check(), req.Constraint, hex.EncodeToString(sum[:]), api.RecordCertificate)
 	if err != nil {
 		return api.CertificateReply{}, err
@@ -113,7 +114,7 @@ func (s *Service) issueCertificate(ctx context.Context, ev api.Evidence, req *ap
 		return api.CertificateReply{}, err
 	}
 	leaf.Serial = g.requestID
-	der, err := list[len(list)-1].Issue(leaf)
+	der, err := list[len(list)-1].Issue(leaf) // the newest CA issues it
 	if err != nil {
 		return api.CertificateReply{}, err
 	}
@@ -131,7 +132,7 @@ func (s *Service) leafFor(ctx context.Context, g *grant, key *ecdsa.PublicKey) (
 		return authority.Leaf{}, err
 	}
 	name := g.condition.policy.Name
-	if g.condition.policy.NameTaken() { // a certificate states the name, so any team member could impersonate the other policy
+	if g.condition.policy.NameTaken() { // a certificate states the name, so a team member could otherwise impersonate the policy that owns it
 		return authority.Leaf{}, &policy.Denied{Failures: []policy.Failure{{
 			Clause: "certificates",
 			Want:   "a policy that owns its name",

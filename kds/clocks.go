@@ -29,32 +29,32 @@ type clockChecker struct {
 	judge   *evidence.Judge // supplies this node's time
 	slot    string          // of this node
 
-	agreed  agreedClock
-	commits singleflight.Group // see reportClock
-	asked   atomic.Bool        // this process has asked the other nodes for their clocks
-	checked atomic.Bool        // it has also waited for their answers
+	majority agreedClock
+	commits  singleflight.Group // see reportClock
+	asked    atomic.Bool        // this process has asked the other nodes for their clocks
+	checked  atomic.Bool        // this process has also waited for their answers
 }
 
 // agreedClock estimates the current time of the majority of nodes. It adds the elapsed time to the last time that the
 // nodes agreed on. A node uses it to detect that its own clock is behind.
 type agreedClock struct {
-	mu     sync.Mutex
-	agreed time.Time
-	seenAt time.Time // when agreed last changed; used only to measure elapsed time
+	mu         sync.Mutex
+	lastAgreed time.Time
+	seenAt     time.Time // when lastAgreed last changed; used only to measure elapsed time
 }
 
-// advanceFrom updates the estimate. Its argument is state.Authority.AtLeast, a lower bound on the median of the nodes' clocks,
-// which is zero while too few nodes have answered the last query. It returns the last agreed time, and a time that the
+// advanceFrom updates the estimate. agreed is state.Authority.AtLeast, a lower bound on the median of the nodes' clocks. That
+// bound is zero while too few nodes have answered the last query. advanceFrom returns the last agreed time, and a time that the
 // majority's clocks have reached since.
 func (c *agreedClock) advanceFrom(agreed time.Time) (last, reached time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	changed := !agreed.IsZero() && !agreed.Equal(c.agreed)
+	changed := !agreed.IsZero() && !agreed.Equal(c.lastAgreed)
 	if changed || c.seenAt.IsZero() {
-		c.agreed = agreed
+		c.lastAgreed = agreed
 		c.seenAt = time.Now()
 	}
-	return c.agreed, c.agreed.Add(time.Since(c.seenAt))
+	return c.lastAgreed, c.lastAgreed.Add(time.Since(c.seenAt))
 }
 
 // disagreesWith updates the estimate, and reports whether localTime differs from the last agreed time by more than the
@@ -62,12 +62,14 @@ func (c *agreedClock) advanceFrom(agreed time.Time) (last, reached time.Time) {
 // expire before its renewal.
 func (c *agreedClock) disagreesWith(localTime, agreed time.Time, tolerance, lifetime time.Duration) bool {
 	last, reached := c.advanceFrom(agreed)
-	return localTime.Sub(last).Abs() > tolerance || reached.Sub(localTime) > max(lifetime/4, clockQueryInterval)
+	farFromAgreed := localTime.Sub(last).Abs() > tolerance
+	maxLag := max(lifetime/4, clockQueryInterval)
+	return farFromAgreed || reached.Sub(localTime) > maxLag
 }
 
-// timeOfIssue returns the issue time for a certificate. It fails if this node's clock may be ahead. Otherwise a host could
-// collect certificates that stay valid long after its build is revoked. It also fails if the clock is so far behind that
-// the certificate could expire before its renewal.
+// timeOfIssue returns the issue time for a certificate. It fails if this node's clock may be ahead, because a host could use such
+// a clock to collect certificates that stay valid long after its build is revoked. It also fails if the clock is so far behind
+// that the certificate could expire before its renewal.
 func (c *clockChecker) timeOfIssue(ctx context.Context, assessment *evidence.Assessment, lifetime time.Duration) (time.Time, error) {
 	now := assessment.Now().Truncate(time.Second)
 	clocks := c.machine.Authority(c.slot)
@@ -75,7 +77,7 @@ func (c *clockChecker) timeOfIssue(ctx context.Context, assessment *evidence.Ass
 
 	// A process that has just started always asks for the other nodes' clocks, because it does not know how old the agreed
 	// time is. Later it asks when half of the tolerance is used up, so that frequent callers never have to wait.
-	drifting := c.agreed.disagreesWith(now, clocks.AtLeast, authority.ClockSlack/2, lifetime)
+	drifting := c.majority.disagreesWith(now, clocks.AtLeast, authority.ClockSlack/2, lifetime)
 	lastOwnReport := clocks.Told
 	reportedRecently := !lastOwnReport.IsZero() && now.Sub(lastOwnReport).Abs() < clockQueryInterval
 	if (drifting && !reportedRecently) || !c.asked.Load() {
@@ -89,7 +91,7 @@ func (c *clockChecker) timeOfIssue(ctx context.Context, assessment *evidence.Ass
 
 	clocks = c.awaitClockReports(ctx, clocks, now, lifetime, firstCheck)
 	c.checked.Store(true)
-	if c.agreed.disagreesWith(now, clocks.AtLeast, authority.ClockSlack, lifetime) {
+	if c.majority.disagreesWith(now, clocks.AtLeast, authority.ClockSlack, lifetime) {
 		return time.Time{}, api.NewProblem(api.CodeBusy, fmt.Sprintf(
 			"this node's clock shows %s, which no quorum has confirmed yet; if this persists, compare the nodes' clocks", now.Format(time.RFC3339)))
 	}
@@ -112,10 +114,11 @@ func (c *clockChecker) awaitClockReports(
 	ctx context.Context, clocks state.Authority, now time.Time, lifetime time.Duration, firstCheck bool,
 ) state.Authority {
 	deadline, _ := ctx.Deadline()
-	sinceOwnReport := now.Sub(clocks.Told).Abs()
+	sinceOwnReport := now.Sub(clocks.Told).Abs() // the query for the other clocks was part of this node's own report
 	wait := min(clockAnswerWait-sinceOwnReport, time.Until(deadline)/2)
 	for ; wait > 0; wait -= clockPollInterval {
-		disagrees := c.agreed.disagreesWith(now, clocks.AtLeast, authority.ClockSlack, lifetime)
+		disagrees := c.majority.disagreesWith(now, clocks.AtLeast, authority.ClockSlack, lifetime)
+		// AtMost is an upper bound on the median of the nodes' clocks, and is zero while too few nodes have answered.
 		awaitsFirstAnswers := firstCheck && clocks.AtMost.IsZero()
 		mayBeBehind := awaitsFirstAnswers || clocks.AtMost.Sub(now) > clockQueryInterval
 		confirmed := !disagrees && !mayBeBehind
@@ -130,7 +133,7 @@ func (c *clockChecker) awaitClockReports(
 
 // clockAhead returns how far this node's clock may be ahead of the majority's, in whole minutes.
 func (c *clockChecker) clockAhead(now time.Time) time.Duration {
-	_, reached := c.agreed.advanceFrom(c.machine.Authority(c.slot).AtLeast)
+	_, reached := c.majority.advanceFrom(c.machine.Authority(c.slot).AtLeast)
 	return min(max(now.Sub(reached), 0), authority.ClockSlack).Truncate(time.Minute)
 }
 
@@ -147,7 +150,7 @@ func (c *clockChecker) reportClock(ctx context.Context, askOthers bool) (state.A
 // isReportWanted reports whether another node waits for this node's time. It also updates the estimate of the agreed time.
 func (c *clockChecker) isReportWanted() bool {
 	clocks := c.machine.Authority(c.slot)
-	c.agreed.advanceFrom(clocks.AtLeast)
+	c.majority.advanceFrom(clocks.AtLeast)
 	return clocks.Asked
 }
 
@@ -159,7 +162,7 @@ func (s *Service) AnswerClock(ctx context.Context) error {
 	if _, _, err := s.liveView(); err != nil {
 		return err
 	}
-	const askOthers = false
-	_, err := s.clock.reportClock(ctx, askOthers)
+	const answerOnly = false // do not ask the other nodes in turn
+	_, err := s.clock.reportClock(ctx, answerOnly)
 	return err
 }

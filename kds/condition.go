@@ -36,7 +36,7 @@ func (s *Service) lookUpCondition(c policy.Constraint) (condition, error) {
 	}
 	id, governed := c.Governed()
 	if !governed {
-		return condition{binding: derive.Constraint(c.String()), counter: 1, constraint: c}, nil
+		return condition{binding: derive.Constraint(c.String()), counter: 1, constraint: c}, nil // a constraint has only one key version
 	}
 	p, ok := s.machine.Policy(id)
 	if !ok {
@@ -47,7 +47,7 @@ func (s *Service) lookUpCondition(c policy.Constraint) (condition, error) {
 }
 
 // rulesOf returns the rules of a policy's document in force. They include the minimum security versions that apply to the
-// policy, which Policy.Held returns.
+// policy: Policy.Held returns these versions, and Rules.Above adds them to the rules.
 func (s *Service) rulesOf(p *state.Policy) (*govern.Rules, error) {
 	content := cache.Content{p.InForce.Statement}
 	if r, ok := s.rulesCache.Get(content); ok {
@@ -84,6 +84,7 @@ func (c *condition) checkSender(ctx context.Context, a *evidence.Assessment) err
 		return nil
 	}
 	connection := httpserver.GuestOf(ctx)
+	// Bounded means that the limits still apply to the connection. Knows means that the policy checks the whole code.
 	if connection.Bounded() && !v.Claims().Debug && c.rules.Knows(v, a.Now()) {
 		connection.Exempt()
 	}

@@ -136,10 +136,12 @@ func (a *Assessment) Replicate(ctx context.Context, r Replica, epoch uint64) err
 	return a.Assessment.Replicate(ctx, r.Propose, epoch)
 }
 
-// storeAndJudge returns the store and the judge. It takes them from the current fields, or from the deprecated fields.
+// storeAndJudge returns the store and the judge. It takes them from the fields Store and Judge, or else from the deprecated
+// fields.
 func (c *Config) storeAndJudge() (Store, *evidence.Judge, error) {
 	store := c.Store
-	if (store == nil) == (c.Replica == nil) { // exactly one of them must be set
+	exactlyOneSet := (store != nil) != (c.Replica != nil)
+	if !exactlyOneSet {
 		return nil, nil, errors.New("Store is required, and Replica must not be set")
 	}
 	if store == nil {

@@ -83,31 +83,31 @@ func tokenExpiry(now time.Time, claims attest.Claims) time.Time {
 	return expires
 }
 
-// earPolicyOf converts the outcome of checking a constraint into the form that package ear needs. The last argument is the
-// error from that check, or nil. The failed clauses decide how the attestation result rates the executables.
-func earPolicyOf(c policy.Constraint, claims attest.Claims, denied error) (ear.Policy, error) {
+// earPolicyOf converts the outcome of checking a constraint into the form that package ear needs. checkErr is the error from that
+// check, or nil. The failed clauses decide how the attestation result rates the executables.
+func earPolicyOf(c policy.Constraint, claims attest.Claims, checkErr error) (ear.Policy, error) {
 	id, err := api.PolicyURN(c.String())
 	if err != nil {
 		return ear.Policy{}, err
 	}
-	p := ear.Policy{ID: id, Accepted: denied == nil, Executables: ear.ApprovedAtBoot}
+	p := ear.Policy{ID: id, Accepted: checkErr == nil, Executables: ear.ApprovedAtBoot}
 	if claims.SGX == nil && slices.Contains(strings.Fields(c.String()), "FIRMWARE_ONLY_UNSAFE") {
 		p.Executables = ear.Unrecognized // the firmware may have booted anything
 	}
-	if denied == nil {
+	if checkErr == nil {
 		return p, nil
 	}
-	d, ok := errors.AsType[*policy.Denied](denied)
+	d, ok := errors.AsType[*policy.Denied](checkErr)
 	if !ok {
-		return ear.Policy{}, denied
+		return ear.Policy{}, checkErr
 	}
 	for _, f := range d.Failures {
 		p.Failures = append(p.Failures, ear.Failure(f))
 		switch {
-		case f.Clause == "REVOKE", f.Clause == "GUESTSVN":
+		case f.Clause == "REVOKE", f.Clause == "GUESTSVN": // the code is revoked or outdated
 			p.Executables = ear.Contraindicating
 		case slices.Contains(codeClauses, f.Clause), strings.HasPrefix(f.Clause, "PCR"), strings.HasPrefix(f.Clause, "NITRO"):
-			if p.Executables != ear.Contraindicating {
+			if p.Executables != ear.Contraindicating { // keep the worse rating
 				p.Executables = ear.Unrecognized
 			}
 		}

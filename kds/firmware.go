@@ -26,8 +26,8 @@ type firmwareWatch struct {
 	started        time.Time
 	keys, policies firmwareUses // separate tables, so that unknown clients cannot use up the capacity for policies
 
-	mu      sync.Mutex
-	byValue map[api.ID]policyVerdict // guarded by mu; one entry for each policy in the table above
+	mu       sync.Mutex
+	verdicts map[api.ID]policyVerdict // guarded by mu; one entry for each policy in the table policies
 
 	lastReport atomic.Pointer[datedReport] // nil while the tables are small
 }
@@ -56,7 +56,8 @@ func (w *firmwareWatch) noteRelease(c *condition, request releaseRequest, claims
 	switch {
 	case claims.SGX != nil || claims.Nitro != nil: // the measurements of SGX and Nitro contain no firmware of a provider
 	case c.policy != nil:
-		const noKeyName, noPurpose = "", "" // these apply only to the table of keys
+		// A key's name and purpose apply only to the table of keys.
+		const noKeyName, noPurpose = "", ""
 		w.policies.noteUse(c.policy.ID, noKeyName, noPurpose, claims, now)
 	case !namesSigner(c.binding.Text, claims):
 		purpose := request.purpose.String()
@@ -91,13 +92,13 @@ func (w *firmwareWatch) policiesByValue(machine *state.Machine, now time.Time) m
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for id, use := range uses {
-		v := w.byValue[id]
+		v := w.verdicts[id]
 		if p, ok := machine.Policy(id); ok && p.Last != v.lastStatement {
 			d, err := p.Document()
 			v = policyVerdict{
 				lastStatement: p.Last,
 				name:          p.Name,
-				byValue:       err != nil || slices.ContainsFunc(d.Allow, alternativeByValue),
+				byValue:       err != nil || slices.ContainsFunc(d.Allow, alternativeByValue), // warn if the document cannot be read
 			}
 		}
 		verdicts[id] = v
@@ -108,7 +109,7 @@ func (w *firmwareWatch) policiesByValue(machine *state.Machine, now time.Time) m
 		use.name = v.name
 		uses[id] = use
 	}
-	w.byValue = verdicts
+	w.verdicts = verdicts
 	return uses
 }
 
@@ -120,7 +121,7 @@ func (s *Service) firmwareReport(view state.View) api.FirmwareReport {
 		return last.FirmwareReport
 	}
 	keys, keysIncomplete := w.keys.count(now)
-	policies, policiesIncomplete := w.policies.count(now)
+	trackedPolicies, policiesIncomplete := w.policies.count(now)
 	since := now.Add(-firmwareUseLifetime)
 	if w.started.After(since) {
 		since = w.started
@@ -132,7 +133,7 @@ func (s *Service) firmwareReport(view state.View) api.FirmwareReport {
 		NodePolicy: slices.ContainsFunc(view.NodePolicyText, constraintByValue),
 		Incomplete: keysIncomplete || policiesIncomplete,
 	}
-	if policies >= cacheReportFrom {
+	if trackedPolicies >= cacheReportFrom {
 		w.lastReport.Store(&datedReport{report, now})
 	}
 	return report
@@ -163,7 +164,7 @@ func (s *Service) firmwareList(ctx context.Context, req api.FirmwareRequest) (ap
 
 	var uses []api.FirmwareUse
 	add := func(id api.ID, use firmwareUse, keyName, policyName string) {
-		if slices.Compare(id[:], req.After[:]) > 0 {
+		if slices.Compare(id[:], req.After[:]) > 0 { // skip the entries of earlier pages
 			uses = append(uses, api.FirmwareUse{
 				ID:      id,
 				Key:     keyName,

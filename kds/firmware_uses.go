@@ -20,7 +20,7 @@ const (
 type firmwareUses struct {
 	mu             sync.Mutex
 	uses           map[api.ID]firmwareUse
-	addedByMachine map[[32]byte]int // number of entries
+	addedByMachine map[[32]byte]int // for each platform id, how many of the entries that machine has added
 	lastFullAt     time.Time        // when an entry was last refused
 	sweptAt        time.Time
 }
@@ -33,7 +33,8 @@ type firmwareUse struct {
 	lastRelease   time.Time
 }
 
-// noteUse records a release. The entry keeps its first build and machine.
+// noteUse records a key release. For a known id it updates only the time, so the entry keeps the build and the machine of the
+// first release.
 func (t *firmwareUses) noteUse(id api.ID, name, purpose string, claims *attest.Claims, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -56,7 +57,7 @@ func (t *firmwareUses) noteUse(id api.ID, name, purpose string, claims *attest.C
 	t.uses[id] = use
 }
 
-// forgetOldUses deletes expired entries. The caller holds t.mu.
+// forgetOldUses deletes expired entries, at most once per firmwareSweepInterval. The caller holds t.mu.
 func (t *firmwareUses) forgetOldUses(now time.Time) {
 	if now.Sub(t.sweptAt).Abs() < firmwareSweepInterval {
 		return

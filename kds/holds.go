@@ -139,7 +139,8 @@ func (s *Service) tryHoldEntry(
 }
 
 // refuseHoldGrowth decides about a write when the state has no capacity left. It allows the write only if the hold exists and
-// does not grow. The second argument is the result that the write would have if there were capacity.
+// does not grow. proposed is the result that the write would have if there were capacity. A refused write returns the
+// existing hold, with the reason in its field Err.
 func (s *Service) refuseHoldGrowth(e state.PutHold, proposed state.Holding) (existing state.Holding, changes bool, err error) {
 	// Without Set and If, the entry only reads the existing hold.
 	e.Set = nil
@@ -148,13 +149,15 @@ func (s *Service) refuseHoldGrowth(e state.PutHold, proposed state.Holding) (exi
 	if err != nil {
 		return existing, false, err
 	}
-	if existing.Hold.Counter > 0 && len(proposed.Hold.Wrapped) <= len(existing.Hold.Wrapped) {
+	holdExists := existing.Hold.Counter > 0
+	if holdExists && len(proposed.Hold.Wrapped) <= len(existing.Hold.Wrapped) {
 		return proposed, true, nil
 	}
 	existing.Err = state.ErrHoldRoom
 	return existing, false, nil
 }
 
+// holdReply builds the reply to a hold request. In holding, a hold with the counter 0 means that no hold exists.
 func (s *Service) holdReply(client *bindingClient, req *api.HoldRequest, holding state.Holding) api.HoldReply {
 	hold := holding.Hold
 	reply := api.HoldReply{
@@ -203,10 +206,11 @@ func requesterOf(a *evidence.Assessment) state.Requester {
 // uses the key without writing a hold for it. How the node learns that depends on the client's API revision, which api.Reader
 // returns:
 //
-//   - From revision 13 on, the request says so.
-//   - For revisions 11 and 12 it is unknown. The state machine then goes by whether the client's build has ever written a hold.
-//   - Earlier clients never write a hold, but another program in the same image may do so. Their request is marked as
-//     Unheld only in that case.
+//   - From revision 13 (revisionDisabling) on, the request says so in its field Held.
+//   - For revisions 11 (revisionHolds) and 12 it is unknown. The state machine then goes by whether the client's build has
+//     ever written a hold.
+//   - Earlier clients never write a hold, but another program in the same image may do so, and the state machine would then
+//     assume a hold for this key too. So their request is marked as Unheld if their build has written a hold.
 func (s *Service) noteRequest(ctx context.Context, g *grant, req *api.KeyRequest) error {
 	p := g.condition.policy
 	if p == nil {
@@ -238,8 +242,9 @@ func (g *grant) bindingClient() *bindingClient {
 // noteRefusal records that a workload cannot get the key of its data, so that the policy's approvers can see it.
 func (s *Service) noteRefusal(ctx context.Context, client *bindingClient, name string, w api.Wanted, dispute bool) error {
 	wanted := state.Wanted{Reason: w.Reason, Generation: w.Generation, Counter: w.Counter, Root: w.Root}
-	// The root id identifies the generation more exactly than the generation's number does. But the report of a conflict keeps the
-	// reported number, because the approvers resolve a conflict by signing exactly the version that the key name has.
+	// The root id identifies the generation more exactly than the generation's number does, so the number is looked up from
+	// that id where possible. A conflict is the exception and keeps the reported number, because the approvers resolve it by
+	// signing exactly the version that the key name has.
 	if w.Reason != api.WantedConflict {
 		wanted.Generation = cmp.Or(generationOf(client.view, w.Root), w.Generation)
 	}
@@ -345,7 +350,7 @@ func (s *Service) describeVersions(ctx context.Context, req *api.VersionsRequest
 		reply.Pinned = api.Version{Generation: pin.Hold.Generation, Counter: pin.Hold.Counter}
 		reply.HandedOver = len(pin.Hold.Wrapped) > 0
 		reply.Unconfirmed = pin.Unconfirmed
-		if pin.Hold.Counter == 0 {
+		if pin.Hold.Counter == 0 { // the name has no hold
 			reply.Loss = s.machine.Loss(current.condition.policy)
 		}
 		if p := current.condition.policy; p != nil && pin.Hold.Counter == 0 {
@@ -360,14 +365,14 @@ func (s *Service) describeVersions(ctx context.Context, req *api.VersionsRequest
 	return reply, nil
 }
 
-// retirementOf describes the holders that would lose their keys if the approvers retired all key versions up to the given
-// counter. The second argument is the highest counter that is already retired.
-func retirementOf(needs []state.Need, retired, counter uint64) *api.Retirement {
+// retirementOf describes the holders that would lose their keys if the approvers retired all key versions up to retireUpTo.
+// alreadyRetired is the highest counter that is retired now.
+func retirementOf(needs []state.Need, alreadyRetired, retireUpTo uint64) *api.Retirement {
 	r := &api.Retirement{Backups: []string{}}
 	for _, n := range needs {
 		switch {
-		case n.Counter <= retired || n.Counter > counter: // not affected
-		case n.Prevents():
+		case n.Counter <= alreadyRetired || n.Counter > retireUpTo: // not affected
+		case n.Prevents(): // this holder prevents the retirement; the other holders are backups
 			r.Holders++
 		case len(r.Backups) < maxListedHolders:
 			r.Backups = append(r.Backups, n.Holder.Name)

@@ -86,7 +86,7 @@ func (s *Service) commitGovern(ctx context.Context, e state.Entry) (state.Govern
 	if err != nil {
 		return state.Governed{}, refuseStatement(stageOf(err), err)
 	}
-	if len(plan) == 0 {
+	if len(plan) == 0 { // the statement would change nothing
 		return result.(state.Governed), nil
 	}
 	statement, err := s.commitParts(ctx, plan)
@@ -146,7 +146,7 @@ func (s *Service) findPolicy(ctx context.Context, idOrName string) (api.Policy, 
 		return api.Policy{}, err
 	}
 	id, err := api.ParseID(idOrName)
-	if err != nil {
+	if err != nil { // not an id, so it must be a name
 		known, ok := s.machine.PolicyNamed(idOrName)
 		if !ok {
 			return api.Policy{}, fmt.Errorf("%w: %.100q", state.ErrPolicy, idOrName)
@@ -167,15 +167,16 @@ const (
 	revisionDisabling = 13 // the statements about keys that state.LevelDisabling has introduced
 )
 
-// trimForClient leaves out the statements that an older client cannot read. The statements that were carried out are the
-// policy's Steps, and inForce is the number of the step with the document in force. A client accepts gaps in these steps, but it
-// needs that step and the last one. If the client cannot read those two, trimForClient fails.
+// trimForClient leaves out the statements that an older client cannot read. p.Steps lists the statements that were carried
+// out, and inForce is the number of the step that holds the document in force. A client accepts gaps in the steps, but it
+// needs the step inForce and the last step. If the client cannot read those two, trimForClient fails.
 func trimForClient(p api.Policy, inForce, clientRevision uint64) (api.Policy, error) {
 	if clientRevision >= revisionDisabling {
 		return p, nil
 	}
 
-	// An agent of release 0.8.0 reads its policy while it serves. Statements about keys must not make that read fail.
+	// First hide the statements about keys, as if they had never been made. An agent of release 0.8.0 reads its policy while it
+	// serves, and such a statement must not make that read fail, even if it is the last one.
 	p.Steps = slices.DeleteFunc(p.Steps, func(s api.PolicyStep) bool { return needsLevelDisabling(s.Statement) })
 	p.Open = slices.DeleteFunc(p.Open, func(o api.PolicyProposal) bool { return needsLevelDisabling(o.Statement) })
 	last := p.Steps[len(p.Steps)-1] // never empty, because the step with the document in force stays

@@ -68,7 +68,7 @@ func (s *Service) verifyReadStatement(view state.View, statement string, signatu
 		return refuse(stageCluster, state.ErrPolicy)
 	case st.Epoch != view.Epoch:
 		return refuse(stageEpoch, state.ErrEpoch)
-	case st.Expired(now) || st.Expires > lastAllowedDay:
+	case st.Expired(now) || st.Expires > lastAllowedDay: // dates in this form sort as text
 		return refuse(stageContent, state.ErrExpired)
 	}
 	key, err := govern.Verify(text, signature)
@@ -120,7 +120,8 @@ func (s *Service) listTeamPolicies(ctx context.Context, clusterID api.ID, team, 
 	// Searching a statement for the signer's key is much cheaper than parsing it, and rules out most policies. The search
 	// uses the end of the key, because keys of one type have the same prefix.
 	keyText := base64.StdEncoding.EncodeToString(signer.Wire)
-	keySuffix := []byte(keyText[max(0, len(keyText)-32):])
+	const suffixLength = 32
+	keySuffix := []byte(keyText[max(0, len(keyText)-suffixLength):])
 
 	for ctx.Err() == nil {
 		scanned := s.machine.PoliciesOf(team, cursor, policyScanBatch)
@@ -133,7 +134,9 @@ func (s *Service) listTeamPolicies(ctx context.Context, clusterID api.ID, team, 
 			if !visible {
 				continue
 			}
-			if n := len(out.Policies); n == maxListedPolicies { // the cursor is a listed name, so it reveals no other policy
+			if n := len(out.Policies); n == maxListedPolicies {
+				// The page is full. The next one starts after the last listed name, and not after the variable cursor, so that
+				// the reply reveals no name of an unlisted policy.
 				out.After = out.Policies[n-1].Name
 				return out, nil
 			}

@@ -95,6 +95,7 @@ func problemOf(err error) *api.Problem {
 	if _, ok := errors.AsType[*NotLeaderError](err); ok {
 		return api.NewProblem(api.CodeNotLeader, "this node is not the leader; ask the leader")
 	}
+	// A constraint that is too long gets its code from sentinelProblems instead.
 	if e, ok := errors.AsType[*policy.ParseError](err); ok && !errors.Is(e, policy.ErrTooLong) {
 		return api.NewProblem(api.CodeBadRequest, e.Error())
 	}

@@ -150,8 +150,8 @@ func (s *spenders) spendingOf(who spender, now time.Time, quota uint64) *spendin
 }
 
 // chargeRelease counts a key release against the quotas and the policy's rate limit. If a limit is reached, it counts nothing,
-// and returns a *quotaError or errRateLimit. A release counts only once, so a caller that repeats a decision passes true as the
-// last argument.
+// and returns a *quotaError or errRateLimit. A release counts only once, so a caller that repeats a decision sets charged. Only
+// the quota that all constraints share is then checked again.
 func (q *quotaEnforcer) chargeRelease(c condition, a *evidence.Assessment, platform attest.Platform, charged bool) error {
 	limits, sharedFree := q.machine.ReleaseQuotas(q.slot, a.Now())
 	hasQuotas := limits != api.ReleaseQuotas{}
@@ -176,6 +176,7 @@ func (q *quotaEnforcer) spendKey(c condition, platform attest.Platform, limits a
 	platformID := platform.ID()
 	machineQuota, flag := machineKeyQuota(platform, limits)
 	machine := spender{id: platformID}
+	// A release counts against two quotas: that of the machine, and that of the binding, which is the constraint or policy.
 	var binding spender
 	bindings := &q.constraints
 	if c.policy != nil {
@@ -225,8 +226,9 @@ const quotaLogInterval = 12 * time.Hour
 
 // logQuotaUsedUp logs a warning, at most once per quotaLogInterval for each spender. It returns e.
 func (q *quotaEnforcer) logQuotaUsedUp(usage *spending, e *quotaError, platform [32]byte) error {
-	if usage.refilledAt.Sub(usage.loggedAt) >= quotaLogInterval {
-		usage.loggedAt = usage.refilledAt
+	now := usage.refilledAt // spendingOf has just advanced it to the current time
+	if now.Sub(usage.loggedAt) >= quotaLogInterval {
+		usage.loggedAt = now
 		q.logger.Warn("a quota for key releases is used up", "by", e.subject, "quota", e.quota, slog.String("platform", api.ID(platform).String()))
 	}
 	return e

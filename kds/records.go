@@ -37,10 +37,10 @@ type logPosition struct {
 	rejection error // set if Apply rejected the release
 }
 
-// decideRelease is decideWithRetry for a key, a secret or a certificate. It also decides again if the leader was lost, so that the
-// record of the release may or may not be committed. That is safe. At worst the log records a release that reached nobody, which
-// also happens when a reply is lost. Other writes, such as operators' statements and changes of rollback registers or holds, are
-// not repeated in this way, because the second result could hide the first.
+// decideRelease is decideWithRetry for a key, a secret or a certificate. It also decides again if the leader was lost, in which
+// case the record of the release may or may not be committed. Deciding again is safe. At worst the log records a release that
+// reached nobody, which also happens when a reply is lost. Other writes, such as operators' statements and changes of rollback
+// registers or holds, are not repeated in this way, because the second result could hide the first.
 func decideRelease[T any](ctx context.Context, s *Service, decide func() (T, error)) (T, error) {
 	return decideWithRetry(ctx, s, func() (T, error) {
 		for round := 1; ; round++ {
@@ -48,7 +48,7 @@ func decideRelease[T any](ctx context.Context, s *Service, decide func() (T, err
 			if !errors.Is(err, ErrOutcomeUnknown) || round == maxDecisionAttempts {
 				return decision, err
 			}
-			// TestProcessChaos counts these lines. Warnings would be rate-limited.
+			// TestProcessChaos counts these log messages. They have the level Info, because warnings are rate-limited.
 			s.logger.Info("repeating a release whose outcome is unknown; the transparency log may record it twice")
 		}
 	})
@@ -77,6 +77,7 @@ func (s *Service) commitRecord(ctx context.Context, view state.View, e state.Ent
 	if err != nil {
 		return logPosition{}, err
 	}
+	// done has one element, because one release was passed.
 	if done[0].rejection != nil {
 		return logPosition{}, &state.Rejected{Err: done[0].rejection}
 	}
@@ -85,7 +86,8 @@ func (s *Service) commitRecord(ctx context.Context, view state.View, e state.Ent
 
 // commitReleases commits one entry for all releases, and signs one head for the accepted ones.
 func (s *Service) commitReleases(ctx context.Context, list []*pendingRelease) ([]logPosition, error) {
-	// Only an entry of the type state.Rationed counts against the shared quota.
+	// Only an entry of the type state.Rationed counts against the shared quota. So a single release uses its own entry only if it
+	// does not count against that quota.
 	rationed := slices.ContainsFunc(list, func(r *pendingRelease) bool { return r.usesSharedQuota })
 	if len(list) == 1 && !rationed {
 		done, err := state.Commit[state.Released](ctx, s.store.Submit, list[0].soloEntry)

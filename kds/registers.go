@@ -21,8 +21,8 @@ var errNoRegisters = api.NewProblem(api.CodeNodeOutdated, fmt.Sprintf(
 	"rollback registers need feature level %d, which the cluster reaches automatically once every node is updated; 'claviger cluster status' shows which are outdated",
 	state.LevelRegisters))
 
-// errDropped means that the operators have dropped a constraint's registers. The outcome "removed" would be wrong here. A store
-// treats "removed" as a decision of its owner, such as the end of a migration.
+// errDropped means that the operators have dropped a constraint's registers. The service returns this error instead of the
+// outcome "removed", because a store treats "removed" as a decision of its owner, such as the end of a migration.
 var errDropped = api.NewProblem(api.CodeBadRequest,
 	"the operators have permanently dropped the registers of this constraint; start over with another constraint or a policy")
 
@@ -178,7 +178,7 @@ func (client *bindingClient) decisionBasis() state.Basis {
 func (s *Service) commitChanges(ctx context.Context, client *bindingClient, steps []api.RegisterStep) ([]*state.StepResult, error) {
 	results := make([]*state.StepResult, len(steps))
 	var changes []proposedStep
-	var stepIndexes []int
+	var stepIndexes []int // for each element of changes, its index in steps
 	for i := range steps {
 		if step, ok := s.toLogStep(client, &steps[i]); ok {
 			changes = append(changes, proposedStep{step: step})
@@ -220,7 +220,7 @@ func (s *Service) commitChanges(ctx context.Context, client *bindingClient, step
 	if err != nil {
 		return nil, err
 	}
-	if done[0].Void { // the basis has changed
+	if done[0].Void { // the basis has changed; all steps share it, so the first result stands for all
 		return nil, &state.Rejected{Err: done[0].Err}
 	}
 	for i := range done {
@@ -248,7 +248,7 @@ func (s *Service) describeResults(client *bindingClient, steps []api.RegisterSte
 			Epoch:     register.Epoch,
 			Confirmed: register.Confirmed,
 		}
-		if out[i].Outcome == "" {
+		if out[i].Outcome == "" { // the error has no matching outcome, so the whole request fails
 			return nil, r.Err
 		}
 	}
@@ -276,6 +276,7 @@ func (s *Service) toLogStep(client *bindingClient, st *api.RegisterStep) (out st
 	out = state.RegisterStep{Binding: client.bindingID, Name: api.RegisterName(st.Name), Version: st.Version, Digest: st.Digest}
 	switch st.Kind {
 	case api.RegisterSwap:
+		// A swap is the zero value of out.Kind. Only a debug enclave's swap under a plain constraint has a kind of its own.
 		if client.view.Level >= state.LevelDebugRoom && client.condition.policy == nil && client.assessment.Verified().Claims().Debug {
 			out.Kind = state.StepDebugSwap
 		}

@@ -40,9 +40,12 @@ func decideWithRetry[T any](ctx context.Context, s *Service, decide func() (T, e
 	}
 }
 
-// shouldDecideAgain reports true in two cases. Either the state machine rejected the log entry, because the state had changed. Or
-// the decision was a refusal, and this node turns out to have been behind. A refusal is final only if it is based on the newest
-// state.
+// shouldDecideAgain reports whether a decision that ended with err must be repeated, and returns the error to pass on. applied
+// is the machine's applied index from before the decision. A decision is repeated in two cases:
+//
+//   - The state machine rejected the log entry, because the state had changed.
+//   - The decision was a refusal, and this node turns out to have been behind. A refusal is final only if it is based on the
+//     newest state.
 func (s *Service) shouldDecideAgain(ctx context.Context, applied uint64, err error) (bool, error) {
 	if err == nil {
 		return false, nil
@@ -73,8 +76,8 @@ func (s *Service) releaseKey(ctx context.Context, ev api.Evidence, req *api.KeyR
 		var wanted *api.Wanted
 		g.version, wanted, err = resolveVersionAndRoot(s.machine, g.view, g.condition, req)
 		if wanted != nil { // let the approvers see which version the workload was refused
-			const dispute = false
-			if noteErr := s.noteRefusal(ctx, g.bindingClient(), req.Name, *wanted, dispute); noteErr != nil {
+			const noDispute = false
+			if noteErr := s.noteRefusal(ctx, g.bindingClient(), req.Name, *wanted, noDispute); noteErr != nil {
 				return noteErr
 			}
 		}
@@ -129,8 +132,8 @@ type grant struct {
 // release makes the checks of one request for a key, a secret or a certificate, in order. Before it runs, package ratls has bound
 // the evidence to the channel, and package httpapi has checked the channel's age.
 //
-// The callback in the last argument looks up or derives the requested value. The caller may send that value only if release
-// returns no error.
+// The callback find looks up or derives the requested value. The caller may send that value only if release returns no error.
+// release sets *charged once the request has counted against the quotas, so that a retry does not count again.
 func (s *Service) release(ctx context.Context, ev api.Evidence, request releaseRequest, charged *bool, find func(*grant) error) (*grant, error) {
 	view, manifest, err := s.liveView()
 	if err != nil {
@@ -171,8 +174,7 @@ func (s *Service) release(ctx context.Context, ev api.Evidence, request releaseR
 	if err := find(g); err != nil {
 		return nil, err
 	}
-	// 4. Record. A majority must commit the record while policy, collateral and epoch are unchanged. Otherwise nothing is
-	// released.
+	// 4. Record. Nothing is released unless a majority commits the record while policy, collateral and epoch are unchanged.
 	if err := s.quotas.chargeRelease(condition, a, claims.Platform, *charged); err != nil {
 		return nil, err
 	}

@@ -93,8 +93,8 @@ func (s *Service) readSecret(ctx context.Context, ev api.Evidence, req *api.Secr
 	if err != nil {
 		return api.SecretReply{}, err
 	}
-	// This node has now applied the log entry that records the release. So it has also applied every write that was committed
-	// before the request.
+	// Check that the secret has not changed meanwhile. This node has now applied the log entry that records the release, so it
+	// has also applied every write that was committed before the request.
 	if latest, _ := s.machine.Secret(stored.Policy, stored.Name); latest == nil || latest.Version != stored.Version {
 		return api.SecretReply{}, errSecretChanged
 	}
@@ -254,7 +254,7 @@ func (s *Service) listSecrets(ctx context.Context, ev api.Evidence, req *api.Sec
 		return api.SecretList{}, err
 	}
 	team, _, _ := strings.Cut(p.Name, "/")
-	page := s.machine.Secrets(p, req.After, api.MaxSecretPage+1)
+	page := s.machine.Secrets(p, req.After, api.MaxSecretPage+1) // one extra, to learn whether more follow
 	list := api.SecretList{
 		More:        len(page.Secrets) > api.MaxSecretPage,
 		Unconfirmed: page.Doubt > 0, // Doubt is the epoch of a recovery that may have lost writes

@@ -264,7 +264,8 @@ func parseCanonical(text string) (policy.Constraint, error) {
 var errEnded = api.NewProblem(api.CodeEnded, "the operators have ended this epoch; the cluster is unavailable until it is recovered into a new one")
 
 // liveView is like checkedView, but it also refuses an epoch that the operators have ended. Such an epoch must not answer about
-// keys or evidence, because the next epoch may answer differently. And its final checkpoints need a state that no longer changes.
+// keys or evidence, because the next epoch may answer differently. Also, the final checkpoints of the ended epoch need a state
+// that no longer changes.
 func (s *Service) liveView() (state.View, *api.Manifest, error) {
 	view, manifest, err := s.checkedView()
 	if err != nil {
@@ -294,8 +295,9 @@ func (s *Service) Cluster(ctx context.Context) (api.Cluster, error) {
 
 const leaderProofTimeout = 2 * time.Second
 
-// peersWithProvenLeader names this node as leader only if a majority confirms it. A disconnected leader does not step down
-// while its host stops its clock. That matters because operators delete old archives based on the leader's answer.
+// peersWithProvenLeader names this node as leader only if a majority confirms it. The node's own belief is not enough, because
+// a disconnected leader does not step down while its host stops its clock. A false leader would do harm, because operators
+// delete old archives based on the leader's answer.
 func (s *Service) peersWithProvenLeader(ctx context.Context) Peers {
 	p := s.peers()
 	if p.Progress == nil { // this node does not believe that it is the leader
@@ -303,7 +305,7 @@ func (s *Service) peersWithProvenLeader(ctx context.Context) Peers {
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderProofTimeout)
 	defer cancel()
-	if s.store.Read(ctx) == nil {
+	if s.store.Read(ctx) == nil { // a majority has confirmed the leader
 		return s.peers()
 	}
 	p.Leader = api.ID{}
@@ -398,6 +400,6 @@ func (p *Peers) lagOf(id api.ID) *uint64 {
 	if !known {
 		return nil
 	}
-	behind := p.Last - min(index, p.Last)
+	behind := p.Last - min(index, p.Last) // 0 if the server has reported a later index than Last
 	return &behind
 }

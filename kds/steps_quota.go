@@ -29,11 +29,11 @@ const (
 	minutesPerDay    = 24 * 60
 )
 
-// chargeCostlySteps counts the costly steps of a request against the quota of its machine. If they exceed the quota, it returns
-// their results, keyed by their index in changes. The caller must keep these steps out of the log. The other steps still run,
-// because a client sends the steps of all its stores together.
+// chargeCostlySteps counts the costly steps of a request against the quota of its machine. It returns nil if all steps may run.
+// If the costly steps exceed the quota, it returns their results, keyed by their index in changes. The caller must keep these
+// steps out of the log. The other steps still run, because a client sends the steps of all its stores together.
 func (q *quotaEnforcer) chargeCostlySteps(ctx context.Context, client *bindingClient, changes []proposedStep) (map[int]*state.StepResult, error) {
-	if client.condition.policy != nil {
+	if client.condition.policy != nil { // only constraints have this quota
 		return nil, nil
 	}
 	costly := q.findCostlySteps(changes)
@@ -42,7 +42,7 @@ func (q *quotaEnforcer) chargeCostlySteps(ctx context.Context, client *bindingCl
 		return nil, nil
 	}
 	if !noCapacity && q.spendSteps(client, q.costOfSteps(client, costly), refuseSilently) == nil {
-		return nil, nil
+		return nil, nil // the quota covers the steps
 	}
 
 	// Try again with the newest state before refusing. A node that is behind mistakes existing registers for new ones.
@@ -51,7 +51,7 @@ func (q *quotaEnforcer) chargeCostlySteps(ctx context.Context, client *bindingCl
 	}
 	costly = q.findCostlySteps(changes)
 	if !noCapacity && q.spendSteps(client, q.costOfSteps(client, costly), refuseAndReport) == nil {
-		return nil, nil
+		return nil, nil // the quota covers the steps
 	}
 	return costly, nil
 }
@@ -66,7 +66,7 @@ func (q *quotaEnforcer) awsCapacityExhausted(client *bindingClient) bool {
 // costOfSteps returns how much of the quota the costly steps use.
 func (q *quotaEnforcer) costOfSteps(client *bindingClient, costly map[int]*state.StepResult) int {
 	if len(costly) > 0 && !q.machine.HasBinding(client.bindingID) {
-		return len(costly) + bindingCost - 1
+		return len(costly) + bindingCost - 1 // the first register costs bindingCost instead of 1
 	}
 	return len(costly)
 }
@@ -80,8 +80,8 @@ func (q *quotaEnforcer) findCostlySteps(changes []proposedStep) map[int]*state.S
 	costly := map[int]*state.StepResult{}
 	for i := range changes {
 		step := &changes[i].step
-		const isPolicy = false
-		register := q.machine.Register(step.Binding, step.Name, isPolicy)
+		const notPolicy = false // only steps under a constraint get here
+		register := q.machine.Register(step.Binding, step.Name, notPolicy)
 		var err error
 		switch {
 		case register.Dropped:
@@ -89,10 +89,10 @@ func (q *quotaEnforcer) findCostlySteps(changes []proposedStep) map[int]*state.S
 		// Steps on unconfirmed registers are not costly either, because all stores must show their receipts after a recovery.
 		case register.Version > 0, register.Removed, !register.Confirmed:
 			continue
-		case step.Kind == state.StepProve: // a confirmed register needs no proof
-		case step.Kind == state.StepRemove, step.Version != 1:
+		case step.Kind == state.StepProve: // a confirmed register needs no proof, so the result has no error
+		case step.Kind == state.StepRemove, step.Version != 1: // the step expects a register that does not exist
 			err = state.ErrRegister
-		default:
+		default: // the step would create the register
 			err = state.ErrNoRoom
 		}
 		costly[i] = &state.StepResult{Register: register, Err: err}
@@ -138,6 +138,7 @@ func (q *quotaEnforcer) spendSteps(client *bindingClient, n int, reportRefusal b
 		q.refusedMachines.noteRefusal(usage, limits, now)
 		q.stepsOverQuota.Add(float64(n))
 	}
+	// spendingOf has just advanced refilledAt to the current time.
 	if reportRefusal && usage.refilledAt.Sub(usage.loggedAt) >= quotaLogInterval {
 		usage.loggedAt = usage.refilledAt
 		q.logger.Warn("a quota for new registers and holds is used up", "quota", quota, "platform", api.ID(platform).String(),
@@ -152,7 +153,8 @@ func (q *quotaEnforcer) spendSteps(client *bindingClient, n int, reportRefusal b
 func machineKeyQuota(platform attest.Platform, limits api.ReleaseQuotas) (keys uint64, flag string) {
 	// If a cloud provider's key signed the report, the chip id is zero, and all machines of that provider have the same
 	// platform id. Together they get the larger quota of a constraint or policy.
-	if platform.Product != "" && platform.ChipID == (attest.Platform{}).ChipID {
+	noChipID := platform.ChipID == (attest.Platform{}).ChipID
+	if platform.Product != "" && noChipID {
 		return limits.Binding, "binding"
 	}
 	return limits.Machine, "machine"

@@ -37,7 +37,7 @@ type evidenceKind struct {
 	keyBound     bool
 
 	// On Azure, policies also check these values. They are separate because attest.Claims.Code does not include them.
-	pcr2                      [32]byte
+	pcr2                      [32]byte // measures the firmware's drivers
 	statelessTPM, boundReport bool
 
 	parentRole [48]byte // of a Nitro Enclave; not part of attest.Claims.Code either
@@ -181,7 +181,7 @@ func (s *Service) describeUsage(ctx context.Context, req api.UsageRequest) (api.
 	return out, nil
 }
 
-// maxUsageEvidence limits the kinds of evidence in one reply, so that they fit with their failures.
+// maxUsageEvidence limits the kinds of evidence in one reply, so that the reply has room for their failed clauses too.
 const maxUsageEvidence = 64
 
 // changeRank returns 1 if the draft would change the verdict on this evidence, and otherwise 0. The field Allowed is the current
@@ -216,7 +216,8 @@ func parseDocument(raw []byte, p *state.Policy, level uint64) (*govern.Rules, er
 
 // buildOf splits a value of attest.Claims.Code into its measurements. For a TD, the value may end after MRTD.
 func buildOf(tee string, code []byte) api.Build {
-	const registerSize = len(attest.TDXClaims{}.MRTD) // also the size of an SNP measurement; the whole code of SGX is shorter
+	// The code begins with the main measurement. That has 48 bytes for TDX and SNP. For SGX it is shorter, and is the whole code.
+	const registerSize = len(attest.TDXClaims{}.MRTD)
 	firstSize := min(registerSize, len(code))
 	b := api.Build{TEE: tee, Measurement: hex.EncodeToString(code[:firstSize])}
 	rest := code[firstSize:]
@@ -226,7 +227,7 @@ func buildOf(tee string, code []byte) api.Build {
 			b.RTMR = append(b.RTMR, hex.EncodeToString(register))
 		}
 	case attest.SNP:
-		if !bytes.Equal(rest, make([]byte, len(rest))) {
+		if !bytes.Equal(rest, make([]byte, len(rest))) { // host data that is all zero is left out
 			b.HostData = hex.EncodeToString(rest)
 		}
 	case attest.AzureSNP, attest.AzureTDX:
@@ -236,7 +237,7 @@ func buildOf(tee string, code []byte) api.Build {
 		}
 	case attest.NitroTPM:
 		b.PCRs = splitRegisters(code, attest.NitroTPMPCRs())
-		b.Measurement = b.PCRs[4]
+		b.Measurement = b.PCRs[4] // PCR 4 measures the boot image
 	case attest.Nitro:
 		b.PCRs = splitRegisters(code, attest.NitroPCRs())
 	}

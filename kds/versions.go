@@ -12,9 +12,9 @@ import (
 // ErrVersion means that a request names a version which does not exist.
 var ErrVersion = errors.New("kds: no such key version")
 
-// resolveVersionAndRoot is like resolveVersion, but it also checks the root secret that would derive the key. That must be the
-// root that the request names. If the request names none, it must be the root that programs have already used for this key name.
-// If a recovery may have caused a refusal, the second result describes the needed version for the approvers.
+// resolveVersionAndRoot is like resolveVersion, but for a policy it also checks the root secret that would derive the key. That
+// must be the root that the request names. If the request names none, it must be the root that programs have already used for
+// this key name. If a recovery may have caused a refusal, wanted describes the needed version for the approvers.
 func resolveVersionAndRoot(m *state.Machine, view state.View, c condition, req *api.KeyRequest) (_ api.Version, wanted *api.Wanted, _ error) {
 	requested := req.Version
 	if !req.Root.IsZero() {
@@ -26,23 +26,23 @@ func resolveVersionAndRoot(m *state.Machine, view state.View, c condition, req *
 	}
 	if err != nil {
 		neverRecovered := view.Generation == api.FirstGeneration
-		if neverRecovered || requested.Counter <= c.retired {
+		if neverRecovered || requested.Counter <= c.retired { // then no recovery is to blame
 			return v, nil, err
 		}
 		wanted = &api.Wanted{Reason: api.WantedMissing, Generation: req.Version.Generation, Counter: requested.Counter, Root: req.Root}
 		return v, wanted, fmt.Errorf("%w. If a recovery has lost it, the approvers run 'claviger repair %s'", err, c.policy.Name)
 	}
 
-	needed := v.Generation
+	neededGeneration := v.Generation
 	if req.Root.IsZero() {
-		needed = m.HeldRoot(c.policy, req.Name, v) // 0 if no root is recorded for this name and version
+		neededGeneration = m.HeldRoot(c.policy, req.Name, v) // 0 if no root is recorded for this name and version
 	}
-	root := c.rootOf(v)
-	if needed != 0 && needed != root {
-		wanted = &api.Wanted{Reason: api.WantedRoot, Generation: needed, Counter: v.Counter, Root: rootID(view, needed)}
+	actualGeneration := c.rootOf(v)
+	if neededGeneration != 0 && neededGeneration != actualGeneration {
+		wanted = &api.Wanted{Reason: api.WantedRoot, Generation: neededGeneration, Counter: v.Counter, Root: rootID(view, neededGeneration)}
 		return api.Version{}, wanted, fmt.Errorf(
 			"%w: the data needs key version %d from root %d (%.16s), but that key version now uses root %d. The approvers run 'claviger repair %s'",
-			ErrVersion, v.Counter, needed, wanted.Root, root, c.policy.Name)
+			ErrVersion, v.Counter, neededGeneration, wanted.Root, actualGeneration, c.policy.Name)
 	}
 	return v, nil, nil
 }
@@ -51,7 +51,7 @@ func resolveVersionAndRoot(m *state.Machine, view state.View, c condition, req *
 // which grows with each key rotation. In the request, 0 means the newest. It fails if the version does not exist or is retired.
 func resolveVersion(view state.View, c condition, v api.Version) (api.Version, error) {
 	if v.Generation == 0 && !v.GenerationID.IsZero() {
-		v.Generation = generationOf(view, v.GenerationID)
+		v.Generation = generationOf(view, v.GenerationID) // 0 if the root is unknown, which the comparison of ids below refuses
 	} else if v.Generation == 0 {
 		v.Generation = view.Generation
 	}
@@ -96,5 +96,5 @@ func generationOf(view state.View, root api.ID) uint64 {
 	if root.IsZero() {
 		return 0
 	}
-	return uint64(slices.Index(view.GenerationIDs, [32]byte(root)) + 1)
+	return uint64(slices.Index(view.GenerationIDs, [32]byte(root)) + 1) // index 0 is generation 1, and "not found" (-1) becomes 0
 }

@@ -21,16 +21,16 @@ func (n Nonce) MarshalText() ([]byte, error) { return base64.URLEncoding.AppendE
 func (n *Nonce) UnmarshalText(text []byte) error {
 	raw, err := base64.URLEncoding.Strict().DecodeString(string(text))
 	validLength := len(raw) >= MinNonce && len(raw) <= MaxNonce
-	if err != nil || !validLength || base64.URLEncoding.EncodeToString(raw) != string(text) {
+	if err != nil || !validLength || base64.URLEncoding.EncodeToString(raw) != string(text) { // the comparison allows only one spelling
 		return fmt.Errorf("%w: a nonce is %d to %d bytes in base64url with padding", ErrMalformed, MinNonce, MaxNonce)
 	}
 	*n = raw
 	return nil
 }
 
-// Tokens and key sets have two names for their algorithm, which is always Ed25519. Tokens with AlgEd25519 encode their nonces in
-// base64 instead of base64url. The default is AlgEdDSA, which every release accepts. That matters because the verifier of a
-// token may be older than its requester.
+// The algorithm of tokens and key sets is always Ed25519, but it has two names. Tokens with AlgEd25519 encode their
+// nonces in base64 instead of base64url. The default is AlgEdDSA, because every software release accepts it, and the verifier
+// of a token may be older than its requester.
 const (
 	AlgEdDSA   = "EdDSA"
 	AlgEd25519 = "Ed25519"

@@ -169,9 +169,9 @@ type AdminRequest struct {
 	Recipients []string `json:"recipients,omitempty" since:"6"`
 	// States is the list whose hash is in a RegistersConfirmation; see EncodeStates.
 	States []byte `json:"states,omitempty" since:"9"`
-	// The field Then holds a second, narrower node policy, which comes into force when all members satisfy it. It is allowed only
-	// if Statement changes the node policy. Both statements have the same epoch and sequence number. The parent of the second
-	// policy is the version that Statement creates.
+	// The field Then holds a second, narrower node policy, which comes into force when all members satisfy it. The field is allowed
+	// only if Statement changes the node policy. Both statements have the same epoch and sequence number. The second policy
+	// replaces the version that Statement creates, so that version is its NodePolicyChange.Parent.
 	Then *FollowingPolicy `json:"then,omitempty" since:"11"`
 }
 

@@ -103,7 +103,8 @@ type FirmwareUse struct {
 	Last    time.Time `json:"last,omitzero" since:"11"`     // time of the last release
 }
 
-// Check checks the form of a page. Its IDs must be in ascending order, and greater than the given last ID of the previous page.
+// Check checks the form of a page. Its IDs must be in ascending order, and greater than after, which is the last ID of the
+// previous page.
 func (l *FirmwareList) Check(after ID) error {
 	if len(l.Uses) > MaxFirmwarePage || (l.More && len(l.Uses) == 0) {
 		return fmt.Errorf("%w: a page of %d uses", ErrMalformed, len(l.Uses))

@@ -24,7 +24,7 @@ const (
 	HolderBackup  = "backup"  // named HOLDER@TIME; it does not prevent a retirement
 	HolderBuild   = "build"   // a build that got keys and records no holds; only the cluster lists this kind
 
-	HolderAsked    = "asked"    // named KEY@ASKER: a build on a machine that was refused a key version; only the cluster lists this kind
+	HolderAsked    = "asked"    // named KEY@ASKER: a build that was refused a key version on some machine; only the cluster lists this kind
 	HolderHandover = "handover" // keys that a build has offered for a name, until the approvers sign; only the cluster lists this kind
 )
 
@@ -34,8 +34,8 @@ const (
 	OtherHolders = "others" // workloads that did not fit into the list
 )
 
-// EarlierBuilds is another name of that sort. It stands for workloads that got a key below feature level 12, or that were
-// dropped from the policy's list of uses.
+// EarlierBuilds is a holder name like LostHolders and OtherHolders. It stands for workloads that got a key below feature level
+// 12, or that were dropped from the policy's list of uses.
 const EarlierBuilds = "earlier"
 
 // Holder is something that needs a version of a key.
@@ -81,7 +81,8 @@ type Hold struct {
 	// Wrapped contains keys that were handed over from another constraint. The holder has encrypted them under this version.
 	// Only holders of the kind HolderProgram can have wrapped keys.
 	Wrapped []byte `json:"wrapped,omitempty"`
-	// Kept means that a program has declared this version for its data. Otherwise the name got the version at its first use.
+	// Kept is true if a program has declared this version for its data. It is false if the key name simply got the version at its
+	// first use.
 	Kept bool `json:"kept,omitempty"`
 }
 
@@ -116,8 +117,8 @@ type HoldRequest struct {
 
 	// The cluster ignores the remaining fields below feature level 17.
 
-	// Revision is the revision that the caller has read. Set is applied only if the hold still has it, so a delayed copy of the
-	// request cannot undo a later write.
+	// Revision is the revision of the hold that the caller has read. Set is applied only if the hold is still at that revision, so
+	// a delayed copy of the request cannot undo a later write.
 	Revision *HoldRevision `json:"revision,omitempty" since:"15,hint"`
 	// Repeats is true if Set restores a hold that a recovery has lost. Such a write does not confirm the hold. Nor does it count
 	// as a move, which is a deliberate change of the version.
@@ -200,8 +201,8 @@ type HoldReply struct {
 	// First is the counter that an app's key name gets if it has no hold yet. It is the newest counter, unless older data may exist that the
 	// cluster has no record of.
 	First uint64 `json:"first,omitempty" since:"13"`
-	// Handed contains the keys that a program's name had under another constraint, and that were handed over to it. Counter 1
-	// refers to these keys. The field stays set after a move to a later counter.
+	// Handed contains the keys that a program's name had under another constraint, and that were handed over to this policy.
+	// Counter 1 refers to these keys. The field stays set after a move to a later counter.
 	Handed  *HandedKeys    `json:"handed,omitempty" since:"13"`
 	Offered *HandedKeys    `json:"offered,omitempty" since:"13"` // for a program: keys that wait for the approvers
 	Listed  []PolicyHolder `json:"listed,omitempty" since:"13"`  // the reply to List, sorted by name; ask for the next page until it is empty
@@ -209,7 +210,7 @@ type HoldReply struct {
 	Stamp HoldStamp `json:"stamp,omitzero" since:"15"`
 	Loss  Loss      `json:"loss,omitzero" since:"15"` // set if a program has no hold, and a recovery may have lost it
 
-	// These fields are set for PollHolder.
+	// These fields are set only in the reply to a poll; see PollHolder.
 	Changes Changes `json:"changes,omitzero" since:"15"`
 	Members string  `json:"members,omitempty" since:"15"` // the API addresses of the members, separated by spaces
 }

@@ -28,9 +28,9 @@ func (e *Evidence) KeyBound() bool { return e.Binding == [64]byte{} && e.KeyBind
 // id belongs to the root itself, so the same number with another id means other keys. If you seal data for years, store the id
 // with it, and ask with the id.
 //
-// Under a policy, a rotation may have created the counter after a newer generation replaced the requested one. The key then comes
-// from the root that was current at that rotation; see CounterRoot. So only KeyReply.Root identifies the bytes of a policy's key
-// for certain.
+// Under a policy, a key does not always come from the requested generation. If that generation had already been replaced when a
+// rotation created the counter, the key comes from the root that was current at that rotation; see CounterRoot. So only
+// KeyReply.Root identifies the bytes of a policy's key for certain.
 type Version struct {
 	Generation   uint64 `json:"generation"`
 	Counter      uint64 `json:"counter"`
@@ -47,8 +47,8 @@ type KeyRequest struct {
 	Name       string  `json:"name"`
 	Purpose    string  `json:"purpose"`
 	Version    Version `json:"version,omitzero"`
-	// Held is true if the caller itself records in the cluster which versions of this key it needs; see HoldRequest. Otherwise,
-	// for a policy's key, the cluster records the requested version as needed, under the kind HolderNamed.
+	// Held is true if the caller itself records in the cluster which versions of this key it needs; see HoldRequest. If Held is
+	// false and the key belongs to a policy, the cluster records the requested version as needed, under the kind HolderNamed.
 	Held bool `json:"held,omitempty" since:"13,hint"`
 	// Root makes the request exact: the cluster derives the key from this root, or refuses. It replaces the generation in Version.
 	// Store KeyReply.Root and the counter with your data, and ask with both. Nodes before revision 15 ignore this field.

@@ -89,7 +89,7 @@ func (h LogHead) Open(identityKey ed25519.PublicKey, clusterID ID) (SignedHead, 
 	origin, _, _ := strings.Cut(h.Note, "\n")
 	digits, ours := strings.CutPrefix(origin, originPrefix+clusterID.String()+"/")
 	epoch, err := strconv.ParseUint(digits, 10, 64)
-	if !ours || err != nil || LogOrigin(clusterID, epoch) != origin {
+	if !ours || err != nil || LogOrigin(clusterID, epoch) != origin { // the comparison allows only one spelling of the epoch
 		return SignedHead{}, fmt.Errorf("%w: it is of %.120q, not of cluster %s", ErrLogHead, origin, clusterID)
 	}
 
@@ -111,7 +111,7 @@ func (h LogHead) Open(identityKey ed25519.PublicKey, clusterID ID) (SignedHead, 
 		return SignedHead{}, fmt.Errorf("%w: %d lines", ErrLogHead, len(lines)-1)
 	}
 	size, err := strconv.ParseInt(lines[1], 10, 64)
-	if err != nil || size <= 0 || strconv.FormatInt(size, 10) != lines[1] {
+	if err != nil || size <= 0 || strconv.FormatInt(size, 10) != lines[1] { // the comparison allows only one spelling of the size
 		return SignedHead{}, fmt.Errorf("%w: a log of %.30q leaves", ErrLogHead, lines[1])
 	}
 	root, err := tlog.ParseHash(lines[2])

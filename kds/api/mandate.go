@@ -63,6 +63,7 @@ type mandateChain struct {
 // cborArrayOfOne is the first byte of an encoded mandateChain. No SignedAdmin begins with it.
 const cborArrayOfOne = 0x81
 
+// parseMandates decodes the proof of a mandate, which is empty, a single SignedAdmin or a mandateChain. It verifies nothing.
 func parseMandates(signed []byte) ([]SignedAdmin, error) {
 	if len(signed) == 0 {
 		return nil, nil
@@ -151,7 +152,7 @@ func NextMandate(signed []byte, next *SignedAdmin) ([]byte, error) {
 	}
 	kept = append(kept, *next)
 
-	if len(kept) == 1 && st.Kind == AdminNodePolicy {
+	if len(kept) == 1 && st.Kind == AdminNodePolicy { // only a node policy, so use the form without a chain
 		return next.Marshal()
 	}
 	raw, err := MarshalCanonical(mandateChain{Statements: kept})
@@ -176,13 +177,14 @@ func changesOperators(list []SignedAdmin) bool {
 // OldMandate returns the part of a mandate for builds that know only the manifest's operators. That is the newest node policy that
 // those operators have signed.
 func OldMandate(signed []byte) []byte {
-	if len(signed) == 0 || signed[0] != cborArrayOfOne {
+	if len(signed) == 0 || signed[0] != cborArrayOfOne { // not a chain, so old builds can read it
 		return signed
 	}
 	list, err := parseMandates(signed)
 	if err != nil || len(list) == 0 {
 		return nil
 	}
+	// If the manifest's operators have signed a node policy, NextMandate has kept the newest one as the chain's first statement.
 	if st, err := ParseAdmin(list[0].Statement); err != nil || st.Kind != AdminNodePolicy {
 		return nil
 	}

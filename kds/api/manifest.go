@@ -14,7 +14,8 @@ const ManifestVersion = 1
 // ErrManifest means that a manifest can be decoded, but has invalid values.
 var ErrManifest = errors.New("api: manifest refused")
 
-// RootOfTrust names the attestation root of a cluster. It never changes. Intel's root also stands for AMD's roots.
+// RootOfTrust names the attestation root of a cluster. It never changes. A cluster that names Intel's root also trusts AMD's
+// roots.
 type RootOfTrust struct {
 	_         struct{} `cbor:",toarray"`
 	ID        [32]byte // SHA-256 of the root key's SubjectPublicKeyInfo

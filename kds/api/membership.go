@@ -143,9 +143,8 @@ func ParseNodeStatement(raw []byte) (*NodeStatement, error) {
 	return &s, nil
 }
 
-// Verify checks the statement against the pinned cluster id and the lowest accepted epoch, and returns the manifest. The last
-// argument is the SHA-256 of the key that the peer used on this channel. The caller must then check the peer's evidence against
-// the node policy.
+// Verify checks the statement against the pinned cluster id and the lowest accepted epoch, and returns the manifest. peer is the
+// SHA-256 of the key that the peer used on this channel. The caller must then check the peer's evidence against the node policy.
 func (s *NodeStatement) Verify(clusterID ID, minEpoch uint64, peer [32]byte) (*Manifest, error) {
 	id, err := ClusterID(s.Manifest, s.IdentityKey)
 	if err != nil {

@@ -80,8 +80,8 @@ func ParseNodePolicy(m *Manifest, clusterID ID, signed []byte) (NodePolicy, erro
 	return mandate.Policy, err
 }
 
-// NodePolicy verifies the node policy in a verified statement, under the manifest that Verify returned. The node may not have the
-// newest policy. So the caller must remember the newest policy that any node has shown.
+// NodePolicy verifies the node policy in s. The caller must have verified s itself, and m is the manifest that Verify returned.
+// The node may not have the newest policy. So the caller must remember the newest policy that any node has shown.
 func (s *NodeStatement) NodePolicy(m *Manifest) (NodePolicy, error) {
 	p, err := ParseNodePolicy(m, s.Membership.ClusterID, s.Policy)
 	if err != nil {

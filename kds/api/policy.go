@@ -66,7 +66,7 @@ type Policy struct {
 	Epoch     uint64           `json:"epoch"`
 	ID        ID               `json:"id"`
 	Name      string           `json:"name"`
-	Last      ID               `json:"last"`     // hash of the last statement that was carried out; the next one names it
+	Last      ID               `json:"last"`     // hash of the last statement that was carried out; the next statement must contain this hash
 	Accepted  uint64           `json:"accepted"` // number of statements that were carried out
 	Counter   uint64           `json:"counter"`  // counter of the current keys
 	Retired   uint64           `json:"retired"`  // this counter and all earlier counters are retired; 0 if nothing is retired

@@ -76,7 +76,7 @@ var laterCodes = map[Code]struct {
 }
 
 // Since returns the revision that introduced the code.
-func (c Code) Since() uint64 { return max(1, laterCodes[c].since) }
+func (c Code) Since() uint64 { return max(1, laterCodes[c].since) } // a code that is not in laterCodes has existed since revision 1
 
 // Status returns the HTTP status that belongs to the code. For an unknown code, it returns 500.
 func (c Code) Status() int {

@@ -157,8 +157,8 @@ func ParseRecovery(raw []byte) (*RecoveryStatement, error) {
 }
 
 // Check returns nil if the statement may open its epoch. It checks the form and the cluster id. A threshold of the
-// operators must have signed, and the signers must also be a majority of the operators. Otherwise two separate groups
-// could open the same epoch twice. With a majority, at least one operator is asked to sign both statements. That
+// operators must have signed, and the signers must also be a majority of the operators. Without a majority, two separate
+// groups could open the same epoch twice. With one, at least one operator is asked to sign both statements. That
 // operator's tool refuses the second one, because it records signed epochs in the file KEY.epochs beside the key.
 //
 // The caller must check that its own state matches Source, and that Old lists the servers of that state.
@@ -173,7 +173,8 @@ func (s *RecoveryStatement) Check(clusterID ID, operators *Operators, approvals 
 	if err := operators.Check(raw, approvals); err != nil {
 		return fmt.Errorf("%w: %w", ErrRecovery, err)
 	}
-	if 2*len(approvals) <= len(operators.Keys) {
+	signedByMajority := 2*len(approvals) > len(operators.Keys)
+	if !signedByMajority {
 		return fmt.Errorf("%w: %d of %d operators have signed; a new epoch needs a majority of them, regardless of the threshold",
 			ErrRecovery, len(approvals), len(operators.Keys))
 	}

@@ -31,10 +31,11 @@ type SlotMachine struct {
 }
 
 func (t *RecoveryTerms) checkForm() error {
+	const firstRecoveredEpoch = 2 // genesis opens epoch 1
 	switch {
 	case t.Label != RecoveryTermsLabel:
 		return fmt.Errorf("%w: label %.40q", ErrRecovery, t.Label)
-	case t.ClusterID.IsZero() || t.Enclave.IsZero() || t.Epoch < 2 || len(t.Machines) > MaxMembers:
+	case t.ClusterID.IsZero() || t.Enclave.IsZero() || t.Epoch < firstRecoveredEpoch || len(t.Machines) > MaxMembers:
 		return fmt.Errorf("%w: terms without cluster, enclave or epoch, or with more than %d machines", ErrRecovery, MaxMembers)
 	}
 	for i, m := range t.Machines {

@@ -13,8 +13,8 @@ import (
 var ErrRegisterReceipt = errors.New("api: receipt of a register refused")
 
 const (
-	registerLabel  = "claviger/register/v1"
-	registersLabel = "claviger/register-words/v1"
+	registerLabel  = "claviger/register/v1"       // begins each RegisterWord
+	registersLabel = "claviger/register-words/v1" // begins the signed message about a tree of words
 )
 
 // RegisterName returns the hash under which the cluster keeps a register's name.
@@ -62,7 +62,7 @@ func OpenRegisterReceipt(raw []byte, identityKey ed25519.PublicKey, clusterID ID
 	if err != nil {
 		return nil, err
 	}
-	if r.Size > MaxRegisterSteps { // a number above the range of int64 would turn negative
+	if r.Size > MaxRegisterSteps { // this also keeps the conversion of Size to int64 below from turning negative
 		return nil, fmt.Errorf("%w: one of %d", ErrRegisterReceipt, r.Size)
 	}
 	proof := make(tlog.RecordProof, len(r.Proof))

@@ -189,5 +189,5 @@ func ValidAcceptance(name string, state ID, version uint64) bool {
 	if state.IsZero() || name == "" {
 		return version == 0
 	}
-	return version < math.MaxUint64
+	return version < math.MaxUint64 // the accepted state gets the next version, which must not overflow
 }

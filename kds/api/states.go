@@ -15,7 +15,8 @@ import (
 // such a list, so that the stores' rollback registers accept the restored data as the newest.
 const RevisionStates = 9
 
-// Limits of a list of accepted states. An encoded state has at most 80 bytes.
+// Limits of a list of accepted states. An encoded state has at most 80 bytes, and 256 bytes are a margin for the list's own
+// encoding.
 const (
 	MaxAcceptedStates = 512                        // states at feature level 10, where the list must fit into one log entry
 	MaxStates         = MaxAcceptedStates*80 + 256 // bytes of such a list
@@ -25,7 +26,7 @@ const (
 	MaxLongListBody = MaxAdminBody + (MaxLongStates+2)/3*4 // JSON body of a statement with such a list in base64
 )
 
-// statesCodec reads longer arrays than codec does.
+// statesCodec decodes arrays of up to MaxLongList elements, which is more than the package's usual codec allows.
 var statesCodec = canonical.New(MaxLongList)
 
 // AcceptedState makes one rollback register accept the state of a restored backup.
@@ -80,7 +81,8 @@ func checkStates(list []AcceptedState) error {
 		s := &list[i]
 		incomplete := s.Register.IsZero() || s.State.IsZero()
 		unsorted := i > 0 && slices.Compare(list[i-1].Register[:], s.Register[:]) >= 0
-		if incomplete || s.Version == math.MaxUint64 || unsorted {
+		versionOverflows := s.Version == math.MaxUint64 // the state gets the next version
+		if incomplete || versionOverflows || unsorted {
 			return fmt.Errorf("%w: state %d has no register or no digest, or is not in order", ErrStates, i+1)
 		}
 	}

@@ -31,8 +31,8 @@ func AgeIdentity(scalar secret.Key) (*age.X25519Identity, error) {
 // bech32Charset is the alphabet of BIP 173.
 const bech32Charset = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
 
-// encodeBech32 follows BIP 173. Like age, it has no length limit. hrp must be in lower case. This function exists because age
-// exports no constructor from raw keys.
+// encodeBech32 follows BIP 173. Like age, it has no length limit. hrp is the human-readable part, and must be in lower case. This
+// function exists because age exports no constructor from raw keys.
 func encodeBech32(hrp string, data []byte) string {
 	groups := toFiveBitGroups(data)
 
@@ -47,7 +47,7 @@ func encodeBech32(hrp string, data []byte) string {
 	}
 	values = append(values, groups...)
 	values = append(values, 0, 0, 0, 0, 0, 0)
-	sum := bech32Checksum(values) ^ 1
+	sum := bech32Checksum(values) ^ 1 // BIP 173 prescribes this final XOR
 	clear(values)
 
 	var b strings.Builder
@@ -57,7 +57,7 @@ func encodeBech32(hrp string, data []byte) string {
 		b.WriteByte(bech32Charset[g])
 	}
 	clear(groups)
-	for i := range 6 {
+	for i := range 6 { // the checksum, as six groups of five bits, the highest first
 		b.WriteByte(bech32Charset[(sum>>(5*(5-i)))&31])
 	}
 	return b.String()
@@ -65,7 +65,7 @@ func encodeBech32(hrp string, data []byte) string {
 
 // toFiveBitGroups puts the most significant bits first, and pads the last group with zero bits.
 func toFiveBitGroups(data []byte) []byte {
-	out := make([]byte, (len(data)*8+4)/5)
+	out := make([]byte, (len(data)*8+4)/5) // the number of bits divided by 5, rounded up
 	for i := range len(data) * 8 {
 		bit := (data[i/8] >> (7 - i%8)) & 1
 		out[i/5] |= bit << (4 - i%5)

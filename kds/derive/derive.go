@@ -71,7 +71,10 @@ func (p Params) check() error {
 	return nil
 }
 
-var codec = canonical.New(16)
+// maxArrayElements is the longest CBOR array that the codec decodes.
+const maxArrayElements = 16
+
+var codec = canonical.New(maxArrayElements)
 
 // hkdfInfo encodes the parameters as the info input of HKDF.
 func (p Params) hkdfInfo() ([]byte, error) {
@@ -128,7 +131,8 @@ func (r Root) expandKey(p Params) (secret.Key, error) {
 // bytes, and SerializePrivateKey encodes it.
 func (r Root) Key(p Params) (secret.Key, error) {
 	okm, err := r.expandKey(p)
-	if err != nil || (p.Purpose != X25519 && p.Purpose != P256) {
+	usesDeriveKeyPair := p.Purpose == X25519 || p.Purpose == P256
+	if err != nil || !usesDeriveKeyPair {
 		return okm, err
 	}
 	defer okm.Destroy()

@@ -39,7 +39,7 @@ type handler struct {
 	timeout     time.Duration
 	metrics     *metrics
 	revision    uint64       // of the API that this node speaks
-	sharedBytes atomic.Int64 // the part of sharedBodyBytes that is in use
+	sharedBytes atomic.Int64 // how much of sharedBodyBytes, the shared memory for large request bodies, is in use
 
 	leafPageSlots chan struct{} // a semaphore of size maxLeafPages
 }
@@ -78,7 +78,7 @@ func newHandler(cfg Config) (*handler, error) {
 func (h *handler) newRouter(routes []route) http.Handler {
 	// SkipClean: no path is rewritten or redirected, so each endpoint has one spelling.
 	router := mux.NewRouter().SkipClean(true)
-	fixed := map[routeKey]http.Handler{}
+	fixed := map[routeKey]http.Handler{} // the routes without path variables, which bypass the router
 	for _, rt := range routes {
 		endpoint := h.wrapRoute(rt)
 		router.Handle(rt.path, endpoint).Methods(rt.allowedMethods()...)
@@ -125,8 +125,9 @@ func methodsAtPath(router *mux.Router, r *http.Request) (methods []string) {
 // Handlers find the peer through its ConnContext.
 func Server(h http.Handler, log *slog.Logger) *http.Server {
 	settings := httpserver.Server{Handler: h, Log: log, Quiet: true, Read: 15 * time.Second, Write: 30 * time.Second}
-	s := settings.NewWithoutRoom() // without the limits for unknown clients; the caller adds them with httpserver.Guard
+	s := settings.NewWithoutRoom() // has no limits for unknown clients yet; the caller adds them with httpserver.Guard
 	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
+		// The time of the handshake is backdated if the channel must expire early; see initialAge.
 		return context.WithValue(ctx, handshakeTimeKey{}, time.Now().Add(-initialAge(c)))
 	}
 	ratls.ConfigureServer(s) // HTTP/1.1 and HTTP/2, and the peer in the context

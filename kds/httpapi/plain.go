@@ -39,7 +39,7 @@ type plainHandler struct {
 	inFlight    singleflight.Group
 	mu          sync.Mutex
 	cache       map[string]*recordedAnswer
-	cachedBytes int
+	cachedBytes int // counts all that was added since the cache was last cleared
 }
 
 // recordedAnswer is a response of the API, kept in memory so that it can be cached and sent to many clients.
@@ -197,7 +197,7 @@ func (p *plainHandler) addToCache(target string, a *recordedAnswer) {
 	defer p.mu.Unlock()
 	size := len(target) + len(a.body) + len(a.gzipped) + cacheEntryOverhead
 	p.cachedBytes += size
-	if p.cachedBytes > maxCachedBytes {
+	if p.cachedBytes > maxCachedBytes { // the cache is full: start again with only this answer
 		clear(p.cache)
 		p.cachedBytes = size
 	}
@@ -222,7 +222,7 @@ func (a *recordedAnswer) Write(b []byte) (int, error) {
 
 // tagAndCompress completes a recorded answer. It computes the ETag, and a compressed body if that is worthwhile.
 func (a *recordedAnswer) tagAndCompress() {
-	a.WriteHeader(http.StatusOK)
+	a.WriteHeader(http.StatusOK) // sets the status only if the API has written none
 	hash := sha256.Sum256(a.body)
 	a.etag = base64.RawURLEncoding.EncodeToString(hash[:12])
 	if a.status != http.StatusOK || len(a.body) < minGzipSize {

@@ -37,8 +37,8 @@ func (h *handler) writeResponse(w http.ResponseWriter, r *http.Request, rt route
 	return codeOK
 }
 
-// wipeKey clears the key of a reply that has been encoded. Otherwise the key would stay in memory after the request. Later traffic
-// overwrites the copies in the buffers of HTTP and TLS.
+// wipeKey clears the key of a reply that has been encoded, so that the key does not stay in memory after the request. It cannot
+// reach the copies in the buffers of HTTP and TLS, but later traffic overwrites those.
 func wipeKey(reply any) {
 	switch r := reply.(type) {
 	case api.KeyReply:
@@ -67,8 +67,8 @@ func (h *handler) problemOf(rt route, err error) *api.Problem {
 	return api.NewProblem(api.CodeInternal, "the service failed to answer; try another node, and see this node's log")
 }
 
-// writeProblem sends p. It turns a redirect into "no_quorum" if the leader has no usable address. It does the same for a client
-// without an attested channel, because the leader's address accepts only attested channels.
+// writeProblem sends p. It turns a redirect to the leader into "no_quorum" if the leader has no usable address. It does the same
+// for a client without an attested channel, because the leader's address accepts only attested channels.
 func (h *handler) writeProblem(w http.ResponseWriter, r *http.Request, p *api.Problem) {
 	clientRevision := api.Reader(r.Context())
 	p = p.For(clientRevision)

@@ -87,7 +87,7 @@ var routes = []route{
 	{
 		method: http.MethodPost, path: "/v1/keys/versions", maxBody: api.MaxKeyBody,
 		serve:  serveJSON(holdService.Versions),
-		public: true, // of the data that still needs a key version, it names only backups
+		public: true, // the reply names backups that still need a key version, and only counts the other holders
 	},
 	{
 		method: http.MethodPost, path: "/v1/policies", maxBody: api.MaxLongListBody,

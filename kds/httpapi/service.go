@@ -76,7 +76,7 @@ func serviceAs[S any](h *handler) (S, error) {
 
 // unsupportedDetail returns the text that a client gets if the service does not implement the optional interface S.
 func unsupportedDetail[S any]() string {
-	switch any(new(S)).(type) { // a type switch needs a value, and a nil interface would match no case
+	switch any(new(S)).(type) { // switch on *S, because the zero value of S is a nil interface, which matches no case
 	case *Ledger:
 		return "this node does not serve the transparency log"
 	case *Governor:

@@ -132,7 +132,7 @@ func deriveCAKey(root secret.Key) (*ecdsa.PrivateKey, error) {
 func keyID(key *ecdsa.PublicKey) ([]byte, error) {
 	point, err := key.Bytes()
 	sum := sha256.Sum256(point)
-	return sum[:20], err
+	return sum[:20], err // the leftmost 160 bits, as the RFC specifies
 }
 
 // positiveSerial puts the byte 1 before b, because RFC 5280 demands a positive number.
@@ -163,7 +163,7 @@ type Leaf struct {
 func (ca *CA) Issue(l Leaf) ([]byte, error) {
 	template := &x509.Certificate{
 		SerialNumber: positiveSerial(l.Serial[:]),
-		NotBefore:    l.Issued.Add(-backdate - l.Ahead),
+		NotBefore:    l.Issued.Add(-backdate - l.Ahead), // already valid by the majority's clock
 		NotAfter:     l.Issued.Add(l.Lifetime),
 		// The subject has no common name, because old clients treat a common name as a host name.
 		Subject:               pkix.Name{Organization: []string{ca.trustDomain}, OrganizationalUnit: []string{l.Policy}},

@@ -23,7 +23,8 @@ type rootOrigins struct {
 func (o *rootOrigins) checkEpochs(generations int) error {
 	last := uint64(0)
 	for i, epoch := range o.Epochs {
-		if epoch != 0 && (i == 0 || epoch <= last || epoch > api.MaxEpoch) {
+		isFirstRoot := i == 0
+		if epoch != 0 && (isFirstRoot || epoch <= last || epoch > api.MaxEpoch) {
 			return fmt.Errorf("%w: the root of generation %d cannot be of epoch %d", ErrSecrets, i+1, epoch)
 		}
 		last = max(last, epoch)
@@ -74,10 +75,10 @@ func (s *Secrets) OpenedBy(o *api.Operators) bool {
 // ArchiveKey returns the 32-byte key that encrypts one server's archive of the Raft log. The key is derived from the newest root
 // if NextEpoch made that root. Otherwise it is derived from the first root.
 func (s *Secrets) ArchiveKey(serverID [32]byte) (secret.Key, error) {
-	if n := len(s.roots); n > 0 && s.RootEpochs()[n-1] != 0 {
+	if n := len(s.roots); n > 0 && s.RootEpochs()[n-1] != 0 { // NextEpoch made the newest root
 		return s.ArchiveKeyOf(uint64(n), serverID)
 	}
-	return s.ArchiveKeyOf(1, serverID)
+	return s.ArchiveKeyOf(api.FirstGeneration, serverID)
 }
 
 // ArchiveKeyOf returns the archive key that is derived from the root of a generation. A recovery needs it for archives of earlier

@@ -36,7 +36,7 @@ type Secrets struct {
 	rootIDs      [][32]byte
 	logKeys      []secret.Key // one for each root; see DeriveOpening
 	identitySeed secret.Key   // RFC 8032 seed of the identity key
-	origins      *rootOrigins // nil until NextEpoch
+	origins      *rootOrigins // which recovery made each root; nil until NextEpoch
 	identity     identitySigner
 	prepared     atomic.Pointer[preparedRoots]
 }
@@ -123,8 +123,8 @@ const rootIDLabel = "claviger/root-id/v1"
 // generation number; see state.CommitRoots.
 func (s *Secrets) GenerationIDs() [][32]byte { return slices.Clone(s.rootIDs) }
 
-// Check returns nil if the secrets have all roots whose ids the cluster has committed to. They may have later roots too. Otherwise
-// the error matches ErrRoots, and names the root that differs or is missing.
+// Check returns nil if the secrets have all roots whose ids the cluster has committed to. They may have later roots too. If a
+// committed root differs or is missing, the error matches ErrRoots and names that root.
 func (s *Secrets) Check(committed [][32]byte) error {
 	for i, want := range committed {
 		switch {
@@ -230,7 +230,7 @@ func ParseSecrets(raw []byte, identityKey ed25519.PublicKey) (*Secrets, error) {
 	var form secretsForm
 	defer func() { form.wipeSecrets() }()
 	v2 := secretsFormV2{Secrets: &form}
-	// Try the first form, and then the second. Both fill in the variable form.
+	// Try secretsForm first, and then secretsFormV2. Both fill in the variable form, because v2.Secrets points to it.
 	if err := api.UnmarshalCanonical(raw, maxSecrets, &form); err != nil {
 		err = api.UnmarshalCanonical(raw, maxSecrets, &v2)
 		if err != nil || v2.Origins == nil {

@@ -76,7 +76,7 @@ func (s Share) Encrypt(recipient string) ([]byte, error) {
 	}
 	defer clear(raw)
 	// The buffer has its final size, so that append leaves no uncleared copy of the share.
-	text := make([]byte, 0, hex.EncodedLen(len(raw))+1)
+	text := make([]byte, 0, hex.EncodedLen(len(raw))+1) // one more byte for the newline
 	text = hex.AppendEncode(text, raw)
 	text = append(text, '\n')
 	defer clear(text)

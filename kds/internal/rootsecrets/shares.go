@@ -30,7 +30,7 @@ const (
 	scalarLabel  = "claviger/recovery-key/v1"
 	maxShare     = 256
 	maxSealed    = 2048                // a share sealed to an enclave
-	maxWrapped   = maxSecrets + 2*1216 // wrapped secrets: the encapsulated key is 1120 bytes
+	maxWrapped   = maxSecrets + 2*1216 // the secrets, and ample room for the encapsulated key (1120 bytes) and the other fields
 	scalarLength = 32
 )
 
@@ -69,7 +69,8 @@ func NewRecoveryKey(threshold, n uint64) (public []byte, shares []Share, err err
 		return nil, nil, err
 	}
 	public = private.PublicKey().Bytes()
-	sharing := secretsharing.New(rand.Reader, uint(threshold-1), scalar) // in this library, t shares reveal nothing, and t+1 give the secret
+	degree := uint(threshold - 1) // of the polynomial: this many shares reveal nothing, and one more gives the secret
+	sharing := secretsharing.New(rand.Reader, degree, scalar)
 	for i, s := range sharing.Share(uint(n)) {
 		value, err := scalarAsSecret(s.Value)
 		if err != nil {
@@ -124,6 +125,7 @@ func combineShares(shares []Share) (_ hpke.PrivateKey, wrong []uint64, _ error) 
 		subset[i] = i
 	}
 	keyHash := shares[0].Key
+	// Try subsets until one yields the key. All have been tried when the highest index runs past the end of parts.
 	for tried := 0; tried < maxSubsets && subset[len(subset)-1] < len(parts); tried++ {
 		private := rebuildKey(parts, subset, keyHash)
 		if private == nil {
@@ -153,7 +155,8 @@ func rebuildKey(parts []secretsharing.Share, subset []int, keyHash [32]byte) hpk
 	for _, i := range subset {
 		chosen = append(chosen, parts[i])
 	}
-	scalar, err := secretsharing.Recover(uint(len(chosen)-1), chosen)
+	degree := uint(len(chosen) - 1) // of the polynomial, as in NewRecoveryKey
+	scalar, err := secretsharing.Recover(degree, chosen)
 	if err != nil {
 		return nil
 	}
@@ -167,6 +170,7 @@ func rebuildKey(parts []secretsharing.Share, subset []int, keyHash [32]byte) hpk
 // advanceSubset changes subset to its successor in colexicographic order. That order tries all subsets of the first n
 // shares before it uses share n+1, and so uses as few spare shares as possible.
 func advanceSubset(subset []int) {
+	// Increment the lowest index that can grow without meeting the next one, and reset the indexes below it to 0, 1, 2 and so on.
 	i := 0
 	for i+1 < len(subset) && subset[i]+1 == subset[i+1] {
 		subset[i] = i
@@ -181,7 +185,8 @@ func WrongShares(shares []Share) []uint64 {
 	return wrong
 }
 
-// checkShares refuses shares that are too few, or do not belong to one set.
+// checkShares converts the shares for the secret sharing library. It refuses shares that are too few, or do not belong to
+// one set.
 func checkShares(shares []Share) ([]secretsharing.Share, error) {
 	if len(shares) == 0 {
 		return nil, fmt.Errorf("%w: there are none", ErrShares)
