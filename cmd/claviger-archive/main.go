@@ -109,7 +109,7 @@ func readCommand(s *cli.Streams) *cobra.Command {
 			if err := limitMemory(maxReaderMemory); err != nil {
 				return err
 			}
-			if err := printRecords(s.Out, args[0]); err != nil && !errors.Is(err, syscall.EPIPE) {
+			if err := printRecords(s.Out, args[0]); err != nil && !errors.Is(err, syscall.EPIPE) { // EPIPE: the server has stopped reading
 				return err
 			}
 			return nil

@@ -24,7 +24,7 @@ import (
 const (
 	maxReaderMemory = 1 << 30          // bytes
 	maxReaderIdle   = 30 * time.Second // longest wait for the next record
-	maxReaders      = 8                // concurrent readers; otherwise a client could start one for each connection
+	maxReaders      = 8                // concurrent readers; without a limit, a client could start one for each connection
 )
 
 // printRecords writes each record of a database, prefixed by its length in 4 big-endian bytes. file.Frames reads that format.
@@ -89,7 +89,7 @@ func recordsFromProcess(ctx context.Context, maxIdle time.Duration, program stri
 		}
 		if timedOut.Load() {
 			err = fmt.Errorf("the database reader produced no record for %s", maxIdle)
-		} else if (err == nil && exitErr != nil) || errors.Is(err, io.ErrUnexpectedEOF) {
+		} else if (err == nil && exitErr != nil) || errors.Is(err, io.ErrUnexpectedEOF) { // it failed between records, or within one
 			err = fmt.Errorf("the database reader exited: %w: %s", exitErr, stderr.firstLine())
 		}
 		if err != nil {
@@ -110,13 +110,13 @@ func startWithStdout(cmd *exec.Cmd) (io.Reader, error) {
 // prefixBuffer keeps the first 1024 bytes that are written to it, and discards the rest.
 type prefixBuffer struct{ b []byte }
 
-func (h *prefixBuffer) Write(p []byte) (int, error) {
-	h.b = append(h.b, p[:min(len(p), 1024-len(h.b))]...)
+func (buf *prefixBuffer) Write(p []byte) (int, error) {
+	buf.b = append(buf.b, p[:min(len(p), 1024-len(buf.b))]...)
 	return len(p), nil
 }
 
 // firstLine returns the first line that is not blank.
-func (h *prefixBuffer) firstLine() string {
-	line, _, _ := bytes.Cut(bytes.TrimSpace(h.b), []byte("\n"))
+func (buf *prefixBuffer) firstLine() string {
+	line, _, _ := bytes.Cut(bytes.TrimSpace(buf.b), []byte("\n"))
 	return strings.ToValidUTF8(string(line), ".")
 }

@@ -55,6 +55,7 @@ func start(ctx context.Context, s *cli.Streams, file string, modeFlags *kdsd.Mod
 	if err != nil {
 		return err
 	}
+	// The zero attest.Root stands for the roots of real hardware.
 	if modeFlags.Setup {
 		return kdsd.Setup(ctx, s, file, modeFlags, kdsd.Hardware(file, attest.Root{}, pinned))
 	}

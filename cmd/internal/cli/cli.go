@@ -91,7 +91,7 @@ func Main(run func(ctx context.Context, args, env []string, stdin io.Reader, std
 // Run executes the command tree below root with args, prints the error if there is one, and returns the exit code. It adds
 // the flags --json and --version. Any error that occurs before a command starts counts as wrong usage.
 func Run(ctx context.Context, root *cobra.Command, s *Streams, args []string) int {
-	started := false
+	started := false // set once the command line is parsed and the command is about to run
 	s.noticed = new(sync.Map)
 	out := &resultWriter{w: s.Out}
 	s.Out = out
@@ -118,7 +118,7 @@ func Run(ctx context.Context, root *cobra.Command, s *Streams, args []string) in
 	root.SetOut(s.Out)
 	root.SetErr(s.Err)
 	addStrictChecks(root)
-	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) { // only a completion request from the shell needs them
+	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) { // the shell is asking for completions
 		addCompletions(root)
 	}
 	addVersionSupport(root, slices.Contains(args, "--json"))
@@ -170,7 +170,7 @@ func possibleURLs(args []string) (list []string) {
 		if strings.HasPrefix(arg, "-") {
 			_, arg, _ = strings.Cut(arg, "=")
 		}
-		if !json.Valid([]byte(arg)) {
+		if !json.Valid([]byte(arg)) { // a JSON argument is not a URL
 			list = append(list, arg)
 		}
 	}
@@ -197,7 +197,9 @@ func NoCommand(cmd *cobra.Command, args []string) error {
 			names = append(names, sub.Name())
 		}
 	}
-	return &UsageError{Suggest(fmt.Errorf("unknown command %q; '%s --help' lists the commands", args[0], cmd.CommandPath()), "", args[0], names)}
+	const noPrefix = ""
+	unknown := fmt.Errorf("unknown command %q; '%s --help' lists the commands", args[0], cmd.CommandPath())
+	return &UsageError{Suggest(unknown, noPrefix, args[0], names)}
 }
 
 // Failure is the JSON form of an error.

@@ -85,7 +85,7 @@ func readAll(name string, in io.Reader, size int64) (raw []byte, err error) {
 	if size == 0 {
 		raw, err = io.ReadAll(in)
 	} else {
-		buffer := bytes.NewBuffer(make([]byte, 0, size+bytes.MinRead))
+		buffer := bytes.NewBuffer(make([]byte, 0, size+bytes.MinRead)) // ReadFrom needs MinRead spare bytes to detect the end without growing
 		_, err = buffer.ReadFrom(in)
 		raw = buffer.Bytes()
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// errEmpty refuses an empty flag value or argument. Otherwise, a script that forgot to set a variable would behave as if
-// the flag were absent, and would silently skip the check that it asked for.
+// errEmpty refuses an empty flag value or argument. If empty values were accepted, a script that forgot to set a variable
+// would behave as if the flag were absent, and would silently skip the check that it asked for.
 var errEmpty = errors.New("it is empty; leave it out, or check for an unset shell variable")
 
 // nonEmptyValue wraps a flag's value, and refuses empty text. If "none" is a meaningful choice, offer a separate flag.
@@ -118,7 +118,7 @@ func wrapFlagValue(cmd *cobra.Command, f *pflag.Flag) {
 	list, isList := f.Value.(pflag.SliceValue)
 	isSingle := slices.Contains(singleValueFlags, f.Name) || slices.Contains(singleValueFlags, cmd.Name()+":"+f.Name)
 	switch {
-	case f.Annotations[mayBeEmpty] != nil:
+	case f.Annotations[mayBeEmpty] != nil: // no check for emptiness
 	case isList:
 		f.Value = nonEmptyList{nonEmptyValue{f.Value}, list}
 	case isSingle && f.Value.Type() != "bool":
@@ -142,13 +142,13 @@ func Choices(cmd *cobra.Command, flag string, values ...string) {
 // flag whose help text names a `file` or a `directory`, and nothing for other flags.
 func addCompletions(cmd *cobra.Command) {
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
-		if _, chosen := cmd.GetFlagCompletionFunc(f.Name); chosen || f.NoOptDefVal != "" {
+		if _, chosen := cmd.GetFlagCompletionFunc(f.Name); chosen || f.NoOptDefVal != "" { // NoOptDefVal marks a flag that needs no value
 			return
 		}
 		directive := cobra.ShellCompDirectiveNoFileComp
 		switch kind, _ := pflag.UnquoteUsage(f); kind {
 		case "file":
-			return
+			return // the shell completes file names by default
 		case "directory":
 			directive = cobra.ShellCompDirectiveFilterDirs
 		}
@@ -162,19 +162,19 @@ func addCompletions(cmd *cobra.Command) {
 // checkArguments returns an argument check that is derived from a usage line such as "call FUNCTION [JSON...]". It resolves
 // old spellings of flags, refuses missing and empty arguments by name, and then runs the command's own check, if there is one.
 func checkArguments(use string, own cobra.PositionalArgs) cobra.PositionalArgs {
-	all := strings.Fields(use)[1:]
+	allNames := strings.Fields(use)[1:] // without the command's name; optional arguments begin with '['
 	return func(cmd *cobra.Command, args []string) error {
 		if err := forwardOldSpellings(cmd); err != nil {
 			return err
 		}
-		names := all
-		if len(args) < len(all) && all[0][0] == '[' {
-			names = all[1:] // as in "logs [DIR] NAME", the first argument is the one that is left out
+		names := allNames
+		if len(args) < len(allNames) && allNames[0][0] == '[' {
+			names = allNames[1:] // as in "logs [DIR] NAME", the first argument is the one that is left out
 		}
 		for i, name := range names {
 			switch {
 			case i >= len(args) && name[0] != '[':
-				return fmt.Errorf("%s is missing, as in '%s %s'", name, cmd.CommandPath(), strings.Join(all, " "))
+				return fmt.Errorf("%s is missing, as in '%s %s'", name, cmd.CommandPath(), strings.Join(allNames, " "))
 			case i < len(args) && strings.TrimSpace(args[i]) == "":
 				return fmt.Errorf("%s: %w", strings.Trim(name, "[]."), errEmpty)
 			}
@@ -183,7 +183,8 @@ func checkArguments(use string, own cobra.PositionalArgs) cobra.PositionalArgs {
 			return nil
 		}
 		err := own(cmd, args)
-		if _, usage := errors.AsType[*UsageError](err); err != nil && !usage && len(args) > len(names) {
+		_, isUsage := errors.AsType[*UsageError](err)
+		if err != nil && !isUsage && len(args) > len(names) {
 			return fmt.Errorf("unexpected argument %q; pass values with a flag, see --help", args[len(names)])
 		}
 		return err
@@ -215,14 +216,14 @@ func flagError(cmd *cobra.Command, err error) error {
 // "--", is printed before each of them.
 func Suggest(err error, prefix, word string, names []string) error {
 	// Cobra offers its similarity search only for subcommands, so turn the names into commands.
-	all := &cobra.Command{SuggestionsMinimumDistance: 2}
+	parent := &cobra.Command{SuggestionsMinimumDistance: 2}
 	if len(word) <= 3 {
-		all.SuggestionsMinimumDistance = 1 // two changes turn a short word into an unrelated one, such as "get" into "put"
+		parent.SuggestionsMinimumDistance = 1 // two changes turn a short word into an unrelated one, such as "get" into "put"
 	}
 	for _, name := range names {
-		all.AddCommand(&cobra.Command{Use: name, Run: func(*cobra.Command, []string) {}})
+		parent.AddCommand(&cobra.Command{Use: name, Run: func(*cobra.Command, []string) {}})
 	}
-	near := all.SuggestionsFor(word)
+	near := parent.SuggestionsFor(word)
 	if len(near) == 0 || word == "" {
 		return err
 	}

@@ -120,7 +120,7 @@ func addVersionFlag(cmd *cobra.Command) {
 }
 
 // asksForVersion reports whether the command line asks only for the version. It reports false if the user evidently meant
-// to run the command. Otherwise 'key disable POLICY --version 1' would succeed and do nothing.
+// to run the command, so that 'key disable POLICY --version 1' fails instead of succeeding without doing anything.
 func asksForVersion(cmd *cobra.Command) bool {
 	version, _ := cmd.Flags().GetBool("version") // cobra's own commands lack the flag
 	help, _ := cmd.Flags().GetBool("help")
@@ -128,7 +128,8 @@ func asksForVersion(cmd *cobra.Command) bool {
 }
 
 // asksForWork reports whether the user evidently meant to run the command. That is the case if the command line has arguments,
-// or if a subcommand has flags other than --version, --json, --cluster and --sim. Wrapper scripts add the last two to every call.
+// or if a subcommand has flags other than --version, --json, --cluster and --sim. Wrapper scripts add --cluster and --sim to
+// every call.
 func asksForWork(cmd *cobra.Command) bool {
 	asks := cmd.Flags().NArg() > 0
 	cmd.Flags().Visit(func(f *pflag.Flag) {

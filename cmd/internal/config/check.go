@@ -125,7 +125,7 @@ func (c *checker) checkMapping(n *yaml.Node, t reflect.Type, key string) error {
 		return invalidAt(n, key, "want keys and their values, as in %s", strings.Join(keysOf(t), ": …, ")+": …")
 	}
 	lines := map[string]int{}
-	for i := 0; i+1 < len(n.Content); i += 2 {
+	for i := 0; i+1 < len(n.Content); i += 2 { // Content alternates between keys and values
 		name := n.Content[i]
 		value := n.Content[i+1]
 		if err := checkFeatures(name); err != nil {
@@ -208,7 +208,7 @@ func keysOf(t reflect.Type) (keys []string) {
 
 // checkString refuses invalid UTF-8 in a string. It also records the string in c.shellValues or c.reread, if it belongs there.
 func (c *checker) checkString(n *yaml.Node, key string) error {
-	if strings.Contains(n.Value, string(replacement)) {
+	if strings.Contains(n.Value, string(replacement)) { // the character that stands in for invalid bytes
 		return invalidAt(n, key, "%s has characters that are not UTF-8: save the file as UTF-8", n.Value)
 	}
 	if textfile.ForShell(n.Value) {

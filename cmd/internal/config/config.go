@@ -30,7 +30,7 @@ var (
 // Reread.
 func Load[T any](name string) (v T, reread []Reread, err error) {
 	var zero T
-	raw, err := durable.ReadStart(name, MaxFile+1)
+	raw, err := durable.ReadStart(name, MaxFile+1) // one more byte lets parse detect an oversized file
 	if err != nil {
 		return zero, nil, err
 	}
@@ -100,6 +100,7 @@ func adviseWhitespace(err error, text []byte) error {
 }
 
 // unquoted matches a line with a value that YAML parses as syntax, such as *.example.org, @daily, or the * of a schedule.
+// Its second group is the offending character.
 var unquoted = regexp.MustCompile("^[^#\"']*?(^|: |- |\\[|,) *([*@`%])")
 
 // adviseQuotes adds a hint to a syntax error. The hint names the first line whose value needs quotes.

@@ -35,8 +35,8 @@ type Certificate struct {
 	loggedAt  time.Time // when the expiry was last logged
 }
 
-// OpenCertificate reads a certificate chain and its key from PEM files. The result is usable even if there is an error. It
-// then tries the files again for each connection, and refuses connections until it has a certificate.
+// OpenCertificate reads a certificate chain and its key from PEM files. The returned Certificate is usable even if there is
+// an error: it then tries the files again for each connection, and refuses connections until they can be loaded.
 func OpenCertificate(chain, key string, log *slog.Logger) (*Certificate, error) {
 	c := &Certificate{chain: chain, key: key, log: log, clock: time.Now}
 	return c, c.reload()
@@ -63,7 +63,8 @@ func (c *Certificate) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, er
 	return c.current, nil
 }
 
-// reloadAndLog calls reload, and logs a failure unless there was no certificate before. The caller has set c.reloading.
+// reloadAndLog calls reload, and logs a failure. If missing is set, there was no certificate before, and nothing is logged.
+// The caller has set c.reloading.
 func (c *Certificate) reloadAndLog(missing bool) {
 	if err := c.reload(); err != nil && !missing { // a renewal may have replaced only one of the two files so far
 		c.log.Warn("the renewed certificate cannot be used; still serving the previous one", "reason", err)
@@ -79,7 +80,7 @@ func (c *Certificate) reload() error {
 	defer c.mu.Unlock()
 	c.checkedAt = c.clock()
 	c.reloading = false
-	content := bytes.Join([][]byte{chain, key}, []byte{0})
+	content := bytes.Join([][]byte{chain, key}, []byte{0}) // only for the comparison with the last load
 	if err != nil {
 		return err
 	}

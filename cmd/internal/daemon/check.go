@@ -91,7 +91,7 @@ func (f *Faults) newFault(key string, err error) Fault {
 	line := 0
 	for at := key; at != "" && line == 0; {
 		line = f.lines[at]
-		at = at[:max(0, strings.LastIndexByte(at, '.'))]
+		at = at[:max(0, strings.LastIndexByte(at, '.'))] // "a.b" becomes "a", and "a" becomes ""
 	}
 	message := strings.TrimPrefix(redact.Text(err.Error()), f.file+": ") // the errors of Load begin with the file's name
 	return Fault{File: f.file, Line: line, Key: key, Error: message}
@@ -118,7 +118,7 @@ func checkDirectory(path string) (brokenLink bool, err error) {
 	for at := path; ; at = filepath.Dir(at) {
 		info, err := os.Stat(at)
 		switch {
-		case errors.Is(err, fs.ErrNotExist) && at != filepath.Dir(at):
+		case errors.Is(err, fs.ErrNotExist) && at != filepath.Dir(at): // missing and not the root: try the parent next
 			if _, err := os.Lstat(at); err == nil {
 				return true, fmt.Errorf("%s is a broken symbolic link", at)
 			}
@@ -160,7 +160,7 @@ func (f *Faults) checkListenAddress(key, address string) error {
 	}
 	wanted := listener{key: key, address: address, host: host, port: strconv.Itoa(number)}
 	for _, l := range f.addresses {
-		if number != 0 && l.port == wanted.port && hostsOverlap(l.host, host) {
+		if number != 0 && l.port == wanted.port && hostsOverlap(l.host, host) { // port 0 picks a free port, and never conflicts
 			return fmt.Errorf("%s is also the address of %s, which is %s", address, l.key, l.address)
 		}
 	}
@@ -170,6 +170,7 @@ func (f *Faults) checkListenAddress(key, address string) error {
 	if err != nil || ip.IsUnspecified() || ip.IsLoopback() {
 		return nil
 	}
+	// An IP address that is neither a wildcard nor loopback must belong to one of this machine's interfaces.
 	local, err := net.InterfaceAddrs()
 	for _, a := range local {
 		if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().Unmap() == ip.Unmap().WithZone("") {
@@ -265,9 +266,9 @@ func (f *Fault) write(w io.Writer, kind string) {
 
 // printReport prints the faults and warnings. If there are faults, it returns an error that only sets the exit code.
 func (f *Faults) printReport(s *cli.Streams) error {
-	done := Checked{File: f.file, OK: len(f.list) == 0, Faults: append([]Fault{}, f.list...), Warnings: f.warnings}
-	err := s.Print(done, func(w io.Writer) {
-		if done.OK {
+	report := Checked{File: f.file, OK: len(f.list) == 0, Faults: append([]Fault{}, f.list...), Warnings: f.warnings}
+	err := s.Print(report, func(w io.Writer) {
+		if report.OK {
 			fmt.Fprintf(w, "%s: ok\n", f.file)
 		}
 		for _, fault := range f.list {
@@ -277,7 +278,7 @@ func (f *Faults) printReport(s *cli.Streams) error {
 			fault.write(w, "warning: ")
 		}
 	})
-	if err != nil || done.OK {
+	if err != nil || report.OK {
 		return err
 	}
 	return cli.Ended(cli.ExitUsage)

@@ -201,9 +201,9 @@ func Command(
 	return cmd
 }
 
-// A daemon's check runs in two situations: for --check, and after a failed start (see blameConfig). The second must report
-// only the faults that can make a start fail. The check is a callback that receives only its streams and the file, so
-// blameConfig marks the situation by the type of the standard output.
+// A daemon's check runs in two situations: for --check, and after a failed start (see blameConfig). After a failed start, it
+// must report only the faults that can make a start fail. The check is a callback that receives only its streams and the
+// file, so blameConfig signals that situation by passing a *failedStartOutput as the standard output.
 
 // failedStartOutput collects the report of a check that runs after a failed start.
 type failedStartOutput struct{ strings.Builder }

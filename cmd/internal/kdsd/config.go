@@ -158,7 +158,7 @@ func HashConfig(raw []byte) (api.ID, error) {
 	c.Genesis = nil
 	c.Recovery = nil
 
-	// Writing out a default changes nothing.
+	// A default that is written out must hash the same as one that is omitted.
 	if c.Fsync == fsyncAlways {
 		c.Fsync = ""
 	}
@@ -297,7 +297,9 @@ func (c *Config) checkArchive() error {
 	if c.Archive == "" {
 		c.Archive = archiveFile
 	}
-	if (c.Archive == archiveRemote) != (c.ArchiveServer != "") {
+	isRemote := c.Archive == archiveRemote
+	hasServer := c.ArchiveServer != ""
+	if isRemote != hasServer {
 		return fmt.Errorf("%w: archive: remote and archive_server: host:port must be set together", daemon.ErrConfig)
 	}
 	if c.Archive == archiveRemote {
@@ -319,7 +321,8 @@ func (c *Config) archiveConstructor() Archive {
 	if c.Archive != archiveRemote {
 		return c.Archives[c.Archive]
 	}
-	// If its store fails to open, a boot creates another archive. The calls are sequential, so the counter needs no lock.
+	// A boot whose Raft store fails to open creates another archive, so the attempts are numbered. The calls are sequential,
+	// so the counter needs no lock.
 	attempt := uint16(0)
 	return func(_ string, id raftstore.ServerID) (raftstore.Archive, error) {
 		attempt++

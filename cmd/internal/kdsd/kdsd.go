@@ -100,7 +100,7 @@ func Run(ctx context.Context, c *Config, p Platform, mode Mode, log *slog.Logger
 		// These minimums apply both to the survivors and to the recovered state.
 		nc.MinEpoch = c.MinEpoch
 		nc.MinNodePolicy = c.MinNodePolicy
-	default:
+	default: // Join
 		nc.ClusterID, err = c.clusterToJoin(p.Pinned)
 		nc.MinEpoch = c.MinEpoch
 		nc.MinNodePolicy = c.MinNodePolicy
@@ -128,7 +128,7 @@ func Run(ctx context.Context, c *Config, p Platform, mode Mode, log *slog.Logger
 		}
 		return nil
 	}
-	return cmp.Or(markFinal(err), mode.unfinishedError(n.Ready()))
+	return cmp.Or(markFinal(err), mode.unfinishedError(n.Ready())) // the node's own error takes precedence
 }
 
 // markFinal wraps the errors after which a node must not restart automatically in a cli.FinalError. A restart would

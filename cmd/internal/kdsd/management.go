@@ -90,7 +90,7 @@ func (m managedNode) getSnapshot(_ http.ResponseWriter, r *http.Request) (any, e
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), quorumTimeout)
 	defer cancel()
-	_, err := n.Inspector().ReadMembers(ctx)
+	_, err := n.Inspector().ReadMembers(ctx) // succeeds only if a quorum confirms that this node is up to date
 	snapshot := manageapi.Snapshot{ServerID: api.ID(n.ServerID()), Current: err == nil}
 	for _, f := range n.Inspector().RecoveryFiles() {
 		name, err := filepath.Rel(string(m.endpoint.folder), f.Path)

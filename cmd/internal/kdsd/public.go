@@ -29,12 +29,14 @@ func (c *Config) resolvePublic(dir string) error {
 		}
 	}
 	p := &c.Public
+	hasCertificate := p.Certificate != ""
+	hasKey := p.Key != ""
 	switch {
-	case (p.Certificate == "") != (p.Key == ""):
+	case hasCertificate != hasKey:
 		return fmt.Errorf("%w: public.certificate and public.key must be set together", daemon.ErrConfig)
-	case p.Certificate != "" && c.Listen.Public == "":
+	case hasCertificate && c.Listen.Public == "":
 		return fmt.Errorf("%w: public has a certificate, and there is no listen.public to use it", daemon.ErrConfig)
-	case p.Certificate == "" && c.Listen.Public != "" && !isLoopbackAddress(c.Listen.Public):
+	case !hasCertificate && c.Listen.Public != "" && !isLoopbackAddress(c.Listen.Public):
 		return fmt.Errorf("%w: listen.public %s is reachable from other machines and has no certificate: write public: {certificate: FILE, key: FILE}, "+
 			"or listen on 127.0.0.1 behind a proxy that has one", daemon.ErrConfig, c.Listen.Public)
 	}

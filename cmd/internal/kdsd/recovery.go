@@ -58,7 +58,7 @@ func (r *Recovery) resolve(dir string) {
 func (r *Recovery) archiveDirs() ([]string, error) {
 	var all []string
 	for _, dir := range r.Archives {
-		if _, _, ok := remote.Split(dir); ok {
+		if _, _, ok := remote.Split(dir); ok { // dir is itself one archive
 			all = append(all, dir)
 			continue
 		}
@@ -140,7 +140,8 @@ func (c *Config) planRecovery(p Platform, mode Mode) (*node.Recovery, api.ID, er
 	if err != nil {
 		return nil, api.ID{}, &cli.UsageError{Err: err}
 	}
-	if mode == Recover && len(dirs)+len(c.Recovery.Survivors) == 0 {
+	noSources := len(dirs) == 0 && len(c.Recovery.Survivors) == 0
+	if mode == Recover && noSources {
 		return nil, api.ID{}, cli.Usagef("recovery.archives is empty; list the data directories of all old nodes, or live ones in recovery.survivors")
 	}
 	if n := len(c.Recovery.Survivors); mode == Recover && n > node.MaxSurvivors {
@@ -183,8 +184,8 @@ func (c *Config) planRecovery(p Platform, mode Mode) (*node.Recovery, api.ID, er
 	return r, cluster.ClusterID, nil
 }
 
-// needsShares reports whether the recovery asks the operators for their shares. A survivor has the root secrets, so
-// shares are then optional. Operators opt in by setting Wrapped, to inspect the archives before the survivor stops.
+// needsShares reports whether the recovery asks the operators for their shares. A survivor has the root secrets, so with a
+// survivor the shares are optional. Operators opt in by setting Wrapped, to inspect the archives before the survivor stops.
 func (r *Recovery) needsShares() bool { return len(r.Survivors) == 0 || len(r.Wrapped) > 0 }
 
 // recordsReader returns the reader for the configured kind of archive, or nil if the binary has none. A remote archive

@@ -44,6 +44,9 @@ type SetupConfig struct {
 	Sim    map[string]string `yaml:"sim"`
 }
 
+// noOrder stands for the ordered state in an automatic start, which no admin has ordered.
+const noOrder manageapi.State = ""
+
 // supervisor starts and stops the node, either automatically or on an order, which is an admin's request to the setup endpoint
 // (see manageapi.Order). Only one goroutine uses it.
 type supervisor struct {
@@ -53,7 +56,7 @@ type supervisor struct {
 
 	open       Opener
 	machine    Platform
-	collateral *platform.Collateral // the source of collateral that the platform above was opened with; nil if none could be opened
+	collateral *platform.Collateral // the source of collateral that machine was opened with; nil if no source could be opened
 
 	cancel func()     // stops the running node
 	ended  chan error // receives the result of the running node; nil while none runs
@@ -145,6 +148,7 @@ func (u *supervisor) openMachine() (err error) {
 // run is the supervisor's event loop. It returns when ctx ends, or when a node that has served stops.
 func (u *supervisor) run(ctx context.Context) error {
 	autoStart := time.After(startDelay) // fires for a start without an order; nil disables that
+	// If the last process lost its membership, show the reason and do not start automatically. That applies only once.
 	if why, err := u.endpoint.folder.Read(exclusionFile); err == nil && u.endpoint.folder.Remove(exclusionFile) == nil {
 		u.endpoint.noteNodeEnded(fmt.Errorf("%w: %.500s", errNoLongerMember, why))
 		autoStart = nil
@@ -158,7 +162,7 @@ func (u *supervisor) run(ctx context.Context) error {
 			autoStart = time.After(startDelay)
 			if u.endpoint.isAdminIdle() {
 				autoStart = nil
-				u.startNode(ctx, "")
+				u.startNode(ctx, noOrder)
 			}
 
 		case o := <-u.endpoint.orders:
@@ -200,8 +204,8 @@ func (u *supervisor) prepareRestart(err error, excluded bool) error {
 		return nil
 	}
 	if excluded {
-		if failed := u.endpoint.folder.Write(exclusionFile, strings.NewReader(err.Error())); failed != nil {
-			return errors.Join(err, failed)
+		if writeErr := u.endpoint.folder.Write(exclusionFile, strings.NewReader(err.Error())); writeErr != nil {
+			return errors.Join(err, writeErr)
 		}
 	}
 	return errors.New(err.Error()) // drops the error's type, so that the exit code is 1
@@ -218,8 +222,8 @@ func (u *supervisor) stopNode() (err error) {
 	return err
 }
 
-// startNode runs the node in the background, in the state that an admin has ordered. For an automatic start, that argument is
-// empty, and the marker files on the disk select the mode.
+// startNode runs the node in the background, in the state that an admin has ordered. If ordered is noOrder, the marker
+// files on the disk select the mode.
 func (u *supervisor) startNode(ctx context.Context, ordered manageapi.State) {
 	ctx, u.cancel = context.WithCancel(ctx)
 	ended := make(chan error, 1)
@@ -233,7 +237,7 @@ func (u *supervisor) startNode(ctx context.Context, ordered manageapi.State) {
 		return
 	}
 	state := ordered
-	if state == "" {
+	if state == noOrder {
 		state, err = u.stateFromMarkerFiles()
 		if err != nil {
 			ended <- err
@@ -261,7 +265,8 @@ func (u *supervisor) runNode(ctx context.Context, c *Config, log *slog.Logger, s
 	}
 	trial.Close()
 
-	// Reopen the platform if the source of collateral has changed. A CA file may have been replaced under the same name.
+	// Reopen the platform if the source of collateral has changed. Also reopen it whenever a CA file is configured, because
+	// that file may have been replaced under the same name.
 	p := u.machine
 	if u.collateral == nil || *u.collateral != c.Collateral || c.Collateral.CAFile != "" {
 		p, err = u.open(&c.Collateral, log)

@@ -89,7 +89,7 @@ func (d *setupEndpoint) checkConfig(raw []byte) (needs manage.Needs, err error) 
 		}
 	}
 	needs = manage.Needs{Files: []string{c.Collateral.CAFile, c.Public.Certificate, c.Public.Key}, Update: c.Collateral.Update}
-	_, err = c.Log.Logger(&cli.Streams{})
+	_, err = c.Log.Logger(&cli.Streams{}) // only to validate the log section
 	return needs, errors.Join(err, c.Resolve(string(d.folder)))
 }
 
@@ -189,8 +189,8 @@ func (d *setupEndpoint) applyOrder(o order) error {
 	return nil
 }
 
-// resetBootstrap sets aside the data of an interrupted bootstrap, and removes its cluster file. If another bootstrap
-// begins, it writes the marker unfinishedFile. Otherwise it removes the marker.
+// resetBootstrap sets aside the data of an interrupted bootstrap, and removes its cluster file. It then writes the marker
+// unfinishedFile if beginsAnother is set, and removes the marker if not.
 func (d *setupEndpoint) resetBootstrap(beginsAnother bool) error {
 	if d.hasData() {
 		if err := SetAside(filepath.Join(string(d.folder), manageapi.DataDir), d.log); err != nil {

@@ -51,8 +51,8 @@ func (d *setupEndpoint) serve(management *manage.Server) (stop func()) {
 	}
 }
 
-// rejectAPIClients closes the connections of API clients without a TLS alert. To them, the node then looks like any
-// other that is not serving yet, and they try another node.
+// rejectAPIClients closes the connection of an API client without sending a TLS alert. To that client, the node then looks
+// like any other node that is not serving yet, so the client tries another one.
 func rejectAPIClients(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	if hello.ServerName != manageapi.ServerName {
 		return nil, errors.Join(errors.New("not a client of the setup endpoint"), hello.Conn.Close())
@@ -65,6 +65,7 @@ func (d *setupRoutes) callerIsAdmin(r *http.Request) bool {
 }
 
 func (d *setupRoutes) handler() http.Handler {
+	const openToAll, adminOnly = false, true // as the needsAdmin argument of wrapRoute
 	mux := http.NewServeMux()
 	// These routes need no admin key. postOrder checks the caller's key itself.
 	for pattern, route := range map[string]manage.Route{
@@ -75,7 +76,7 @@ func (d *setupRoutes) handler() http.Handler {
 		"POST " + manageapi.OrderPath:     d.postOrder,
 		"GET " + manageapi.EventLogPath:   d.prover.GetEventLog,
 	} {
-		mux.Handle(pattern, d.wrapRoute(route, false))
+		mux.Handle(pattern, d.wrapRoute(route, openToAll))
 	}
 	// These routes need an admin key.
 	for pattern, route := range map[string]manage.Route{
@@ -83,7 +84,7 @@ func (d *setupRoutes) handler() http.Handler {
 		"PUT " + manageapi.FilesPath + "{name...}": d.putFile,
 		"POST " + manageapi.ReleasePath:            d.postRelease,
 	} {
-		mux.Handle(pattern, d.wrapRoute(route, true))
+		mux.Handle(pattern, d.wrapRoute(route, adminOnly))
 	}
 	return mux
 }
@@ -141,8 +142,8 @@ func (d *setupRoutes) getStatement(http.ResponseWriter, *http.Request) (any, err
 	return d.pendingStatement()
 }
 
-// postApprovals merges the valid signatures of the request into the approvals file. It never removes a valid signature,
-// because anybody may call it. It responds with the number of operators who have signed every message of the statement.
+// postApprovals merges the valid signatures of the request into the approvals file. Anybody may call this route, so it never
+// removes a valid signature. It responds with the number of signers, counted for the statement's least-signed message.
 func (d *setupRoutes) postApprovals(w http.ResponseWriter, r *http.Request) (any, error) {
 	var uploaded, stored, merged []api.Approval
 	if err := manage.ReadJSON(w, r, maxApprovals, &uploaded); err != nil {
@@ -162,6 +163,7 @@ func (d *setupRoutes) postApprovals(w http.ResponseWriter, r *http.Request) (any
 	if err != nil {
 		return nil, err
 	}
+	// Every operator signs all messages of the statement, so the first one suffices to recognize a useless upload.
 	if len(m.Operators.Collect(messages[0], uploaded)) == 0 {
 		return nil, errors.New("the upload has no operator's signature of this node's current statement; fetch the statement again")
 	}
@@ -247,10 +249,11 @@ func (d *setupRoutes) putFile(w http.ResponseWriter, r *http.Request) (any, erro
 		return nil, httpserver.ErrTooLarge
 	}
 	before := d.currentStatus()
-	// Update the status before writing. The node may refuse the file at once, and that reason must not be cleared.
+	// Update the status before writing. The node may refuse the file as soon as it is written, and a later update would clear
+	// the reason for that refusal from the status.
 	d.noteFileReceived(path.Base(name))
 	err := d.folder.Write(name, r.Body)
-	if err != nil && before.Awaits == path.Base(name) {
+	if err != nil && before.Awaits == path.Base(name) { // the write has failed, so the node still awaits the file
 		d.noteAwaitedFile(before.Awaits, err)
 	}
 	return true, err

@@ -60,9 +60,9 @@ func (d *setupEndpoint) isClosed() (closed bool) {
 }
 
 // isAdminIdle reports whether no request with an admin key has been in progress for adminIdleTime.
-func (d *setupEndpoint) isAdminIdle() (quiet bool) {
-	d.withLock(func() { quiet = d.adminRequests == 0 && time.Since(d.lastAdminRequest) > adminIdleTime })
-	return quiet
+func (d *setupEndpoint) isAdminIdle() (idle bool) {
+	d.withLock(func() { idle = d.adminRequests == 0 && time.Since(d.lastAdminRequest) > adminIdleTime })
+	return idle
 }
 
 func (d *setupEndpoint) setStatus(s manageapi.Status) { d.withLock(func() { d.status = s }) }
@@ -86,21 +86,21 @@ func (d *setupEndpoint) noteRehearsal(cluster api.ID) {
 // showed the same one.
 func (d *setupEndpoint) noteNodeEnded(problem error) {
 	before := d.currentStatus()
-	now := manageapi.Status{State: manageapi.Waiting, Config: before.Config}
+	after := manageapi.Status{State: manageapi.Waiting, Config: before.Config}
 	if problem != nil {
-		now.Problem = problem.Error()
+		after.Problem = problem.Error()
 	} else {
-		now.Rehearsed = before.Rehearsed
+		after.Rehearsed = before.Rehearsed
 	}
-	d.setStatus(now)
-	if now.Problem != "" && now.Problem != before.Problem {
+	d.setStatus(after)
+	if after.Problem != "" && after.Problem != before.Problem {
 		d.log.Warn("the node is waiting to be set up", "reason", problem)
 	}
 }
 
 // cancelNodeForOrder stops the node for an order (a request to restart it), if the order is authorized. It never stops a node
-// that has the root secrets of a running cluster. The quorum may need its vote, and its memory may contain the only copy of
-// the keys.
+// that has the root secrets of a running cluster, because the quorum may need that node's vote, and the node's memory may
+// contain the only copy of the keys.
 func (d *setupEndpoint) cancelNodeForOrder(o order, cancel func()) error {
 	if err := d.authorizeOrder(o); err != nil {
 		return err
@@ -145,7 +145,7 @@ func (d *setupEndpoint) closeAfterHold(ctx context.Context, ordered manageapi.St
 	return nil
 }
 
-// waitForRelease blocks a bootstrapped or recovered node until an admin lets it serve, which closes the channel. A recovered
+// waitForRelease blocks a bootstrapped or recovered node until an admin lets it serve, which closes released. A recovered
 // cluster has clients that are waiting, so a recovered node blocks only as long as an admin keeps sending requests.
 func (d *setupEndpoint) waitForRelease(ctx context.Context, ordered manageapi.State, released <-chan struct{}) error {
 	for ordered == manageapi.Founding || (ordered == manageapi.Recovering && !d.isAdminIdle()) {
@@ -176,7 +176,7 @@ func (t *logTail) Write(line []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	text := strings.TrimSpace(string(line[:min(len(line), tailWidth)]))
-	excess := max(0, len(t.lines)+1-tailLines)
+	excess := max(0, len(t.lines)+1-tailLines) // the oldest lines, which make room for the new one
 	t.lines = append(t.lines[excess:], text)
 	return len(line), nil
 }

@@ -32,7 +32,7 @@ func CallerKey(c *tls.ConnectionState) string {
 }
 
 // keyring contains the management keys that a machine accepts: the setup key, and those of the access file. If one of
-// the two files is malformed, it grants nothing, but the other file still applies.
+// the two files is malformed, that file grants nothing, but the other still applies.
 type keyring struct {
 	setup               string // hex
 	access              manageapi.Access
@@ -77,16 +77,16 @@ func (s *Settings) ReloadKeys() {
 	access, accessErr := s.readKeyFile(manageapi.AccessFile)
 	readErr := errors.Join(setupErr, accessErr)
 	s.logKeyReadError(readErr)
-	first := s.keys.CompareAndSwap(nil, &keyring{})
-	if readErr != nil && !first {
+	isFirstCall := s.keys.CompareAndSwap(nil, &keyring{})
+	if readErr != nil && !isFirstCall {
 		return
 	}
-	now := parseKeyring(setup, access)
-	before := s.keys.Swap(now)
-	setupBroke := now.setupErr != nil && before.setupErr == nil
-	accessBroke := now.accessErr != nil && before.accessErr == nil
+	after := parseKeyring(setup, access)
+	before := s.keys.Swap(after)
+	setupBroke := after.setupErr != nil && before.setupErr == nil
+	accessBroke := after.accessErr != nil && before.accessErr == nil
 	if setupBroke || accessBroke {
-		s.Log.Error("a file with management keys is malformed, and is ignored", manageapi.SetupKeyFile, now.setupErr, manageapi.AccessFile, now.accessErr)
+		s.Log.Error("a file with management keys is malformed, and is ignored", manageapi.SetupKeyFile, after.setupErr, manageapi.AccessFile, after.accessErr)
 	}
 }
 

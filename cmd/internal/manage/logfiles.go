@@ -51,7 +51,7 @@ func startLogWriter(write func([]byte) error) *LogFiles {
 				batch = fmt.Appendf(batch, "%d log lines were dropped, because the disk was slow or full\n", dropped)
 			}
 			if write(batch) != nil {
-				l.dropped.Add(dropped + count)
+				l.dropped.Add(dropped + count) // nothing was written, so a later batch reports all of these
 			}
 		}
 	}()
@@ -98,7 +98,7 @@ func (l *LogFiles) Close(reason error) {
 	}
 }
 
-// appendLog appends to the newest file. When that one is full, it removes the older ones and begins another.
+// appendLog appends to the newest file. When that file is full, appendLog keeps it, removes all older ones, and begins a new one.
 func appendLog(folder manageapi.Folder, text []byte) error {
 	files, err := listLogs(folder)
 	if err != nil {

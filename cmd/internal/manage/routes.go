@@ -23,7 +23,7 @@ import (
 const maxLeaseRequest = 1 << 10
 
 func (s *Server) addRoutes() {
-	// Monitoring requests are forwarded to the daemon's admin handler. Until the daemon runs, this one stands in for it.
+	// Monitoring requests are forwarded to the daemon's admin handler. Until the daemon runs, they go to the handler waiting.
 	waiting := readiness.Admin(s.whyWaiting, prometheus.NewRegistry(), slog.New(slog.DiscardHandler))
 	forward := func(w http.ResponseWriter, r *http.Request) (any, error) {
 		r = r.Clone(r.Context())
@@ -99,6 +99,7 @@ func (s *Server) postStage(w http.ResponseWriter, r *http.Request) (any, error) 
 	if err := s.settings.stageFiles(caller, &stage, s.place); err != nil {
 		return nil, err
 	}
+	// The first digits of the key identify the admin.
 	s.log.Info("files were staged", "by", caller[:8], "files", slices.Sorted(maps.Keys(stage.Files)), "bundles", len(stage.Collateral))
 	return true, nil
 }
@@ -114,11 +115,11 @@ type lease struct {
 // the lease's mutex.
 func (s *Server) checkLeaseFree(holder string) error {
 	l := &s.lease
-	left := time.Until(l.expires)
-	inForce := left > 0 && s.settings.RoleOf(l.key) == manageapi.Admin
+	remaining := time.Until(l.expires)
+	inForce := remaining > 0 && s.settings.RoleOf(l.key) == manageapi.Admin
 	if inForce && l.holder != holder {
 		return fmt.Errorf("another command is changing this cluster, with the key %.8s. Wait until it finishes; its lease ends in %s",
-			l.key, left.Round(time.Second))
+			l.key, remaining.Round(time.Second))
 	}
 	return nil
 }

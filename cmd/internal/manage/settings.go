@@ -113,8 +113,8 @@ func (s *Settings) stageFiles(caller string, stage *manageapi.Stage, place *plat
 	if s.RoleOf(caller) != manageapi.Admin {
 		return errors.New("your key is no longer an admin key of this machine")
 	}
-	// 2. Names and sizes are fixed, so that no key can fill the disk or replace data.
-	after := s.readFiles()
+	// 2. Names and sizes are restricted, so that no admin can fill the disk or replace data.
+	after := s.readFiles() // becomes the folder's contents after staging
 	for name, raw := range stage.Files {
 		if !slices.Contains(s.fileNames(), name) || len(raw) > manageapi.MaxStagedFile {
 			return fmt.Errorf("%.100q cannot be staged: this machine accepts %q, of at most %d bytes each", name, s.fileNames(), manageapi.MaxStagedFile)
@@ -155,13 +155,13 @@ func (s *Settings) stageFiles(caller string, stage *manageapi.Stage, place *plat
 	return nil
 }
 
-// checkFile validates one staged file. The second argument is the folder's contents as they will be after staging.
+// checkFile validates one staged file. files contains the folder's contents as they will be after staging.
 func (s *Settings) checkFile(name string, files map[string][]byte) (err error) {
 	switch raw := files[name]; name {
 	case manageapi.AccessFile:
 		_, err = manageapi.ParseAccess(raw)
 	case manageapi.SetupKeyFile, manageapi.JoinKeyFile:
-		if parseKeyring(raw, nil).setup == "" {
+		if parseKeyring(raw, nil).setup == "" { // a join key has the same format as a setup key
 			err = errors.New("it is not a key of 64 hex digits")
 		}
 	case timeservers.File:

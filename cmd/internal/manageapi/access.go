@@ -21,7 +21,7 @@ const (
 
 var roles = []Role{Metrics, Backup, Admin}
 
-// Includes reports whether r has all the permissions of other.
+// Includes reports whether r has all the permissions of other. The empty role is not in roles, so it ranks below all others.
 func (r Role) Includes(other Role) bool { return slices.Index(roles, r) >= slices.Index(roles, other) }
 
 // Grant gives a role to an Ed25519 public key.

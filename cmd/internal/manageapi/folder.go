@@ -22,7 +22,7 @@ func (f Folder) Path(name string) (string, error) {
 	path := string(f)
 	for part := range strings.SplitSeq(name, "/") {
 		path = filepath.Join(path, part)
-		if at, err := os.Lstat(path); err == nil && !at.IsDir() && !at.Mode().IsRegular() {
+		if info, err := os.Lstat(path); err == nil && !info.IsDir() && !info.Mode().IsRegular() {
 			return "", fmt.Errorf("%s is a link or a special file, which is not allowed here", path)
 		}
 	}

@@ -33,6 +33,12 @@ const (
 	token     = "the owner's long token"
 )
 
+// Values for the outOfDate parameter of simworld.At and of the demo's own methods.
+const (
+	upToDateTCB  = false
+	outOfDateTCB = true
+)
+
 func (d *demo) showRealQuote(context.Context) ([]string, error) {
 	c, err := verifyRealQuote()
 	if err != nil {
@@ -103,7 +109,7 @@ func (d *demo) requestAppKey(ctx context.Context, machine string, outOfDate bool
 }
 
 func (d *demo) sealOnA(ctx context.Context) ([]string, error) {
-	key, reply, err := d.requestAppKey(ctx, machineA, false, appImage)
+	key, reply, err := d.requestAppKey(ctx, machineA, upToDateTCB, appImage)
 	if err != nil {
 		return nil, err
 	}
@@ -273,7 +279,7 @@ func (d *demo) killLeader(ctx context.Context) ([]string, error) {
 	}
 	d.killed = leader
 	start := time.Now()
-	key, reply, err := d.requestAppKey(ctx, machineA, false, appImage)
+	key, reply, err := d.requestAppKey(ctx, machineA, upToDateTCB, appImage)
 	if err != nil {
 		return nil, err
 	}
@@ -337,7 +343,7 @@ func (d *demo) moveToB(ctx context.Context) ([]string, error) {
 func (d *demo) sealingKeysDiffer(ctx context.Context) error {
 	var keys []secret.Key
 	for _, machine := range []string{machineA, machineB} {
-		place, err := simworld.At(d.cluster.World, machine, false)
+		place, err := simworld.At(d.cluster.World, machine, upToDateTCB)
 		if err != nil {
 			return err
 		}
@@ -356,7 +362,7 @@ func (d *demo) sealingKeysDiffer(ctx context.Context) error {
 }
 
 func (d *demo) readOnB(ctx context.Context) error {
-	key, _, err := d.requestAppKey(ctx, machineB, false, appImage)
+	key, _, err := d.requestAppKey(ctx, machineB, upToDateTCB, appImage)
 	if err != nil {
 		return err
 	}
@@ -399,19 +405,19 @@ func (d *demo) expectRefusal(ctx context.Context, outOfDate bool, image sim.Imag
 func (d *demo) refuseOtherCode(ctx context.Context) ([]string, error) {
 	other := appImage
 	other.Version = "2-with-a-backdoor"
-	f, err := d.expectRefusal(ctx, false, other, "C")
+	f, err := d.expectRefusal(ctx, upToDateTCB, other, "C") // C is the clause for the code's measurement
 	return []string{fmt.Sprintf("clause %s: want %.16s…, got %.16s…", f.Clause, f.Want, f.Got), f.Hint}, err
 }
 
 func (d *demo) refuseDebug(ctx context.Context) ([]string, error) {
 	debug := appImage
 	debug.Debug = true
-	f, err := d.expectRefusal(ctx, false, debug, "SEC:SECURE")
+	f, err := d.expectRefusal(ctx, upToDateTCB, debug, "SEC:SECURE")
 	return []string{fmt.Sprintf("clause %s: want %s, got %s", f.Clause, f.Want, f.Got), f.Hint}, err
 }
 
 func (d *demo) refuseOldTCB(ctx context.Context) ([]string, error) {
-	f, err := d.expectRefusal(ctx, true, appImage, "SEC:SECURE")
+	f, err := d.expectRefusal(ctx, outOfDateTCB, appImage, "SEC:SECURE")
 	if err != nil {
 		return nil, err
 	}

@@ -72,7 +72,8 @@ func StartDev(ctx context.Context, o DevOptions) (*Dev, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Listen before touching any file. If an earlier run still holds the address, it also still needs its cluster file.
+	// Listen before touching any file. If an earlier run is still listening at the address, this run fails here, and leaves that
+	// run's cluster file alone.
 	listener, err := net.Listen("tcp", o.Functions)
 	if err != nil {
 		return nil, err
@@ -179,7 +180,7 @@ func (d *Dev) start(ctx context.Context, o *DevOptions, listener net.Listener, p
 		return err
 	}
 
-	stores := filepath.Join(o.Dir, "data", "fn-"+file.ClusterID.String()[:16])
+	stores := filepath.Join(o.Dir, "data", "fn-"+file.ClusterID.String()[:16]) // one directory for each cluster, named by the start of its id
 	configure := func(p *fnd.Params) {
 		p.Limits = o.hostLimits()
 		p.Waiting = o.Waiting

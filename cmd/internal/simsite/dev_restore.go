@@ -73,7 +73,7 @@ func (d *Dev) startCluster(ctx context.Context, o *DevOptions, world *sim.World)
 
 // discardOldCluster removes the data and the recovery file of an earlier cluster, whose keys are about to be lost. It leaves
 // other files in the directory alone, because 'claviger dev' did not create them.
-func discardOldCluster(data, kept string) error {
+func discardOldCluster(data, recoveryPath string) error {
 	var old []string
 	for _, pattern := range []string{"kds-*", "fn-*"} {
 		found, err := filepath.Glob(filepath.Join(data, pattern))
@@ -83,14 +83,14 @@ func discardOldCluster(data, kept string) error {
 		old = append(old, found...)
 	}
 	var errs []error
-	for _, name := range append(old, kept) {
+	for _, name := range append(old, recoveryPath) {
 		errs = append(errs, os.RemoveAll(name))
 	}
 	return errors.Join(errs...)
 }
 
 func readRecoveryFile(name string) (*simcluster.Memory, error) {
-	raw, err := durable.ReadStart(name, maxRecoveryFile+1)
+	raw, err := durable.ReadStart(name, maxRecoveryFile+1) // one more byte reveals an oversized file
 	if err != nil {
 		return nil, err
 	}

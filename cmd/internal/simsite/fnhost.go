@@ -49,8 +49,7 @@ func startFunctionHost(
 	ctx context.Context, c *Cluster, machine, dir string, listener net.Listener,
 	permitted egress.Permissions, log *slog.Logger, options ...func(*fnd.Params),
 ) (*FunctionHost, error) {
-	const outOfDate = false
-	place, err := simworld.At(c.World, machine, outOfDate)
+	place, err := simworld.At(c.World, machine, upToDateTCB)
 	if err != nil {
 		return nil, err
 	}

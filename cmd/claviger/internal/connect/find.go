@@ -98,8 +98,8 @@ func (f *Flags) fromVariable() string {
 }
 
 // findCluster returns the name of the cluster file. All commands search in this order: the result of Selected, the directory
-// of the named world file, the working directory, and the directory of 'claviger dev'. In the last case, devDir is that
-// directory. Otherwise it is empty.
+// of the named world file, the working directory, and the directory of 'claviger dev'. devDir is set only if the search ends
+// in the directory of 'claviger dev'.
 func (f *Flags) findCluster() (name, devDir string) {
 	if selected := f.Selected(); selected != "" {
 		return clusterFileAt(selected), ""
@@ -125,7 +125,7 @@ func (f *Flags) Pinned() (*clusterfile.File, error) {
 		return nil, cli.Usagef("%s does not exist; set %s to the folder or file of a bootstrapped cluster, or unset it", name, ClusterVariable)
 	case missing && f.Cluster != "":
 		return nil, cli.Usagef("%s does not exist; specify the cluster file with --cluster", name)
-	case missing && name != clusterName:
+	case missing && name != clusterName: // name lies beside a world file
 		return nil, cli.Usagef(
 			"%s does not exist; start 'claviger dev' or a node with --genesis in this world, or specify the cluster file with --cluster", name)
 	case missing:
@@ -153,8 +153,9 @@ func (f *Flags) Pinned() (*clusterfile.File, error) {
 	return file, nil
 }
 
-// checkVariable keeps a forgotten ClusterVariable from deciding unseen. It refuses the variable's cluster if the working
-// directory pins another one. If --cluster overrides the variable, it warns, because a suggested command may lack that flag.
+// checkVariable guards against a ClusterVariable that the user has forgotten. If the variable selects the cluster, but the
+// working directory pins another one, it fails. If a flag overrides the variable with another cluster, it warns, because a
+// suggested command may lack that flag.
 func (f *Flags) checkVariable(selected *clusterfile.File) error {
 	if f.fromVariable() != "" {
 		if pinsAnotherCluster(clusterName, selected) {
@@ -196,7 +197,7 @@ func (f *Flags) PinnedOffline() (*clusterfile.File, error) {
 	return file, nil
 }
 
-// Named reports whether a flag or the environment names the cluster. Otherwise the working directory decides.
+// Named reports whether a flag or the environment names the cluster. If neither does, the working directory decides.
 func (f *Flags) Named() bool { return f.Selected() != "" || WorldFile(f.Streams, f.Sim) != "" }
 
 // Simulated reports whether a simulator is named, or the cluster file is that of 'claviger dev'.

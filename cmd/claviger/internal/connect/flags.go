@@ -96,7 +96,7 @@ func (f *Flags) Open() (*Target, error) {
 		return nil, err
 	}
 	if f.Sim == "" && !m.Root.Simulated {
-		// The environment variable does not apply to a real cluster.
+		// The cluster is real and --sim is not given, so ignore any simulated world that SimVariable names.
 		t.World = nil
 		t.Root = attest.IntelRoot()
 	}
@@ -176,13 +176,15 @@ func (f *Flags) WaitsFor(v *View, what string) {
 // It also accepts members that do not satisfy the node policy, because operators must be able to repair a policy that no
 // member satisfies.
 func (f *Flags) Look(ctx context.Context, use func(context.Context, *View) error) error {
-	return f.withView(ctx, true, use)
+	const anyMember = true
+	return f.withView(ctx, anyMember, use)
 }
 
 // Believe is like Look, but accepts only members that satisfy the node policy. Use it when the command acts on what the
 // members report.
 func (f *Flags) Believe(ctx context.Context, use func(context.Context, *View) error) error {
-	return f.withView(ctx, false, use)
+	const onlyCompliantMembers = false // as the anyMember argument
+	return f.withView(ctx, onlyCompliantMembers, use)
 }
 
 func (f *Flags) withView(ctx context.Context, anyMember bool, use func(context.Context, *View) error) error {
@@ -198,7 +200,8 @@ func (f *Flags) withView(ctx context.Context, anyMember bool, use func(context.C
 	v := &View{Target: t, anyMember: anyMember, stopNotice: Patiently(f.Streams, "the cluster to answer", f.Timeout)}
 	v.SameCluster = f.SameCluster()
 	defer func() { v.stopNotice() }() // WaitsFor may replace the function
-	v.Client, err = v.Ask(0, t.File.Endpoints...)
+	const anyPolicyVersion = 0
+	v.Client, err = v.Ask(anyPolicyVersion, t.File.Endpoints...)
 	if err != nil {
 		return err
 	}

@@ -76,8 +76,7 @@ func WithFolderDefault(s *cli.Streams, cmd *cobra.Command) *cobra.Command {
 	return cmd
 }
 
-// beginsWithFolder reports whether the first of args is DIR. It compares them with the placeholders of the usage line, which
-// begin with DIR.
+// beginsWithFolder reports whether the first of args is DIR. names are the placeholders of the usage line, which begin with DIR.
 func beginsWithFolder(names, args []string) bool {
 	if len(args) == 0 {
 		return false
@@ -97,6 +96,7 @@ func beginsWithFolder(names, args []string) bool {
 // missingArgument guesses which argument the user has forgotten, when one is missing and DIR has no default.
 func missingArgument(names, args []string) string {
 	if len(args) > 0 {
+		// If the first argument names a cluster's folder or its cluster.yaml, the last argument is the missing one.
 		if _, err := os.Stat(clusterFileAt(args[0])); err == nil && clusterFileAt(args[0]) != args[0] {
 			return names[len(names)-1]
 		}

@@ -67,6 +67,7 @@ func intervalOf(t time.Time) int64 { return t.UnixNano() / int64(sampleInterval)
 func (h *history) record(interval int64, current readings) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	// The previous readings serve as the baseline only if they were taken at the end of the preceding interval.
 	before := map[string]counters{}
 	for _, r := range slices.Concat(h.readings.nodes, h.readings.hosts, h.readings.log) {
 		if r.err == nil && h.lastInterval == interval-1 {
@@ -87,6 +88,7 @@ func (h *history) record(interval int64, current readings) {
 		}
 		return counters{served: r.served - b.served, refused: r.refused - b.refused}, true
 	})
+	// Drop samples that are too old, or lie in the future.
 	maps.DeleteFunc(h.samples, func(i int64, _ sample) bool { return i <= interval-keptSamples || i > interval })
 	h.lastInterval = interval
 	h.readings = current
@@ -110,7 +112,9 @@ func (h *history) buildChart(now time.Time, perBar int64) activity {
 	if h.lastInterval == end-1 { // the readings for that interval are still being taken
 		end--
 	}
-	first := (end/perBar - chartBars + 1) * perBar
+	// Bars begin at multiples of perBar. first is the first interval of the leftmost bar.
+	lastBar := end / perBar
+	first := (lastBar - chartBars + 1) * perBar
 	a := activity{
 		Start:      time.Unix(0, first*int64(sampleInterval)).UTC(),
 		BarSeconds: perBar * int64(sampleInterval/time.Second),
@@ -133,10 +137,10 @@ func (h *history) buildChart(now time.Time, perBar int64) activity {
 func (r *consoleReader) keepSampling(ctx context.Context) {
 	for first := true; ; first = false {
 		now := time.Now()
-		limited, cancel := context.WithTimeout(ctx, sampleInterval-time.Second)
-		all := r.readCounters(limited)
+		sampleCtx, cancel := context.WithTimeout(ctx, sampleInterval-time.Second)
+		all := r.readCounters(sampleCtx)
 		cancel()
-		interval := intervalOf(now) - 1
+		interval := intervalOf(now) - 1 // the interval that has just ended
 		if first {
 			// The first readings provide the totals at once, but were not taken at the end of an interval. Dating them
 			// back keeps the next sample from using them as its baseline.

@@ -45,11 +45,8 @@ func (r *consoleReader) followBlocked(ctx context.Context) {
 	}
 }
 
-// readBlocked reads the inventories of a team's policies. An inventory lists the workloads that use or request a policy's key
-// versions, and only the policy's approvers may see it.
-//
-// If a policy denies access, readBlocked stores the policy's revision (its number of accepted statements) in the map, and does
-// not ask again until that changes. That keeps the console from filling the nodes' logs with refusals.
+// If a policy denies access, readBlocked stores the policy's revision (its number of accepted statements) in denied, and does
+// not ask again until the revision changes. That keeps the console from filling the nodes' logs with refusals.
 func (r *consoleReader) readBlocked(ctx context.Context, team string, denied map[api.ID]uint64) (all []finding, _ error) {
 	policies, err := r.List(ctx, team)
 	if err != nil {
@@ -67,7 +64,7 @@ func (r *consoleReader) readBlocked(ctx context.Context, team string, denied map
 			}
 			usage, err := v.Client.Usage(ctx, api.UsageRequest{Policy: listed.ID, Statement: statement, Signature: signature})
 			if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Code == api.CodeStatement && problem.Stage == "signatures" {
-				denied[listed.ID] = listed.Accepted
+				denied[listed.ID] = listed.Accepted // the user is not one of this policy's approvers
 			} else if err != nil {
 				return err
 			}
@@ -102,7 +99,7 @@ func blockedFindings(p *api.Policy, holders []api.PolicyHolder) (all []finding) 
 		Command: "claviger repair " + p.Name + " --key YOUR_KEY",
 	}
 	for _, h := range holders {
-		if h.Kind != api.HolderAsked || h.Build == nil || h.Counter <= p.Retired {
+		if h.Kind != api.HolderAsked || h.Build == nil || h.Counter <= p.Retired { // not a refused workload, or its key version is retired
 			continue
 		}
 		who := fmt.Sprintf("%s:%s, %s, last refused at %s; ", h.Kind, h.Name, clusterstatus.BuildText(*h.Build), h.Time.Format(time.RFC3339))

@@ -81,7 +81,9 @@ func (f *consoleFlags) validate() error {
 			return cli.Usagef("--team %q: use the name of a team, such as acme", team)
 		}
 	}
-	if (len(f.teams) > 0) != (f.key != "") {
+	hasTeams := len(f.teams) > 0
+	hasKey := f.key != ""
+	if hasTeams != hasKey {
 		return cli.Usagef("--team and --key must be used together: policies are visible only to team members and approvers")
 	}
 	if at, err := netip.ParseAddrPort(f.listen); err != nil || !at.Addr().IsLoopback() {
@@ -136,8 +138,9 @@ func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
 	defer stop()
 	sampling.Go(func() { reader.keepSampling(ctx) })
 	sampling.Go(func() { reader.followBlocked(ctx) })
-	server := httpserver.Server{Handler: consoleHandler(reader, l.Addr().String(), secret), Log: cli.Logger(s, true), AtOnce: true}
-	if err := server.Serve(ctx, l); ctx.Err() == nil {
+	const verbose = true
+	server := httpserver.Server{Handler: consoleHandler(reader, l.Addr().String(), secret), Log: cli.Logger(s, verbose), AtOnce: true}
+	if err := server.Serve(ctx, l); ctx.Err() == nil { // an interrupt is the normal end, and no error
 		return err
 	}
 	return nil

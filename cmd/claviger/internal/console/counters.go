@@ -87,18 +87,20 @@ func classifyNodeMetric(name, labels string) (served, refused bool) {
 	hasLabel := func(label string, values ...string) bool {
 		return slices.ContainsFunc(values, func(v string) bool { return strings.Contains(labels, label+`="`+v+`"`) })
 	}
-	ok := hasLabel("code", "ok")
+	succeeded := hasLabel("code", "ok")
 	switch {
-	case hasLabel("operation", "release", "read_secret", "certificate"):
-		return ok, !ok
-	case hasLabel("operation", "verify"): // the handshake
-		return false, !ok
-	case hasLabel("operation", "hold", "list_secrets", "registers"):
+	case hasLabel("operation", "release", "read_secret", "certificate"): // each request is either served or refused
+		return succeeded, !succeeded
+	case hasLabel("operation", "verify"): // the handshake; only a failure counts, as a refusal
+		return false, !succeeded
+	case hasLabel("operation", "hold", "list_secrets", "registers"): // only refusals because of the policy or the evidence count
 		return false, hasLabel("code", string(api.CodePolicyDenied), string(api.CodeEvidenceRefused))
 	}
 	return false, false
 }
 
+// classifyHostMetric counts answered calls as served. Calls with any other outcome, and calls that found the host busy, count
+// as refused.
 func classifyHostMetric(name, labels string) (served, refused bool) {
 	if name != "claviger_fn_calls_total" {
 		return false, name == "claviger_fn_busy_total"
@@ -114,7 +116,7 @@ var errOtherMetrics = errors.New("the metrics are not those of this kind of daem
 
 // parse sums the counters in Prometheus' text format. The metrics of another program give an error, not a count of zero.
 func (k metricKind) parse(text string) (c counters, err error) {
-	known := false
+	known := false // a metric with the prefix has been seen
 	for line := range strings.Lines(text) {
 		known = known || strings.HasPrefix(line, k.prefix)
 		series, value, _ := strings.Cut(strings.TrimSpace(line), " ")

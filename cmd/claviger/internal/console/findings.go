@@ -56,7 +56,7 @@ const (
 	maxConflicts = 10
 )
 
-// findings returns the current problems, with the most severe first. The last argument maps project ids to names.
+// findings returns the current problems, with the most severe first. names maps project ids to project names.
 func (s *observations) findings(now time.Time, names map[string]string) []finding {
 	if s.dev && s.clusterErr != nil {
 		return []finding{{
@@ -66,17 +66,17 @@ func (s *observations) findings(now time.Time, names map[string]string) []findin
 			Command: "claviger dev",
 		}}
 	}
-	all, down := s.clusterFindings()
-	if !down {
+	all, clusterDown := s.clusterFindings()
+	if !clusterDown {
 		all = append(all, s.databaseFindings()...)
 	}
-	// The first finding so far that affects others is an outage of the cluster or of the database.
+	// So far, only an outage of the cluster or of the database has entries in For. outage is the index of that finding, or -1.
 	outage := slices.IndexFunc(all, func(f finding) bool { return len(f.For) > 0 })
-	if !down && s.clusterErr == nil {
+	if !clusterDown && s.clusterErr == nil {
 		all = append(all, s.blocked...)
 	}
-	all = append(all, s.hostFindings(down, names)...)
-	if !down && s.cluster != nil {
+	all = append(all, s.hostFindings(clusterDown, names)...)
+	if !clusterDown && s.cluster != nil {
 		all = append(all, memberFindings(s.cluster, now.Add(s.cluster.Ahead))...)
 		all = append(all, certificateFindings(s.cluster, now)...)
 		all = append(all, adminFindings(s.cluster, s.nodes)...)
@@ -165,8 +165,8 @@ func (s *observations) hostsMissing(parts ...string) (names []string) {
 	return names
 }
 
-// clusterFindings reports problems with the cluster as a whole. The second result is true if the cluster is not working,
-// which explains why function hosts are not ready.
+// clusterFindings reports problems with the cluster as a whole. down is true if the cluster is not working, which
+// explains why function hosts are not ready.
 func (s *observations) clusterFindings() (all []finding, down bool) {
 	// The database is included, because a host that has lost the cluster may at first report the database as the cause.
 	waiting := s.hostsMissing(httpapi.PartCluster, httpapi.PartQuorum, httpapi.PartDatabase)
@@ -198,7 +198,7 @@ func (s *observations) clusterFindings() (all []finding, down bool) {
 		}}, true
 	case c.Majority != nil: // set only if the cluster has no leader
 		return []finding{leaderlessFinding(c, waiting)}, true
-	case len(waiting) > 0 && len(s.hostsMissing(httpapi.PartDatabase)) < len(waiting):
+	case len(waiting) > 0 && len(s.hostsMissing(httpapi.PartDatabase)) < len(waiting): // some hosts blame the cluster or its quorum
 		return []finding{{
 			Grade: gradeStops,
 			What:  "Function hosts cannot reach the cluster, although it works.",
@@ -212,7 +212,7 @@ func (s *observations) clusterFindings() (all []finding, down bool) {
 
 const statusCommand = "claviger cluster status"
 
-// leaderlessFinding explains why a cluster has no leader. The second argument lists the affected function hosts.
+// leaderlessFinding explains why a cluster has no leader. waiting lists the affected function hosts.
 func leaderlessFinding(c *clusterstatus.View, waiting []string) finding {
 	affected := append(waiting, "apps that ask for keys")
 	switch {
@@ -286,7 +286,7 @@ func (s *observations) databaseFindings() []finding {
 
 // hostFindings reports problems of individual function hosts. While the cluster is down, it does not report their load,
 // which is then only a symptom. A host that reports a database failure does not suppress findings about the others.
-func (s *observations) hostFindings(down bool, names map[string]string) (all []finding) {
+func (s *observations) hostFindings(clusterDown bool, names map[string]string) (all []finding) {
 	for _, h := range s.hosts {
 		st := h.Status
 		if st == nil {
@@ -309,7 +309,7 @@ func (s *observations) hostFindings(down bool, names map[string]string) (all []f
 				Command: "claviger cluster logs DIR NAME",
 			})
 		}
-		if st.Ready && !down {
+		if st.Ready && !clusterDown {
 			all = append(all, h.loadFindings(names)...)
 		}
 		all = append(all, s.clockFindings(&h)...)
@@ -462,7 +462,8 @@ func projectFindings(projects []projectView, now time.Time) (all []finding) {
 				Do:    "They run one at a time. Check the function host's log for failures.",
 			})
 		}
-		if p.Overtaken > maxConflicts && 4*p.Overtaken > p.Calls {
+		manyConflicts := p.Overtaken > maxConflicts && 4*p.Overtaken > p.Calls // Overtaken counts the conflicting commits
+		if manyConflicts {
 			all = append(all, finding{
 				Grade: gradeHarms,
 				What:  "Calls of project " + p.title() + " wait for commits of other hosts.",

@@ -120,7 +120,7 @@ func (h *adminClient) readStatus(ctx context.Context, at string, projects []stri
 	if err != nil {
 		return failedHost(at, err)
 	}
-	if code == http.StatusNotFound {
+	if code == http.StatusNotFound { // an earlier software release has no /status
 		return h.readReadiness(ctx, at)
 	}
 	if code != http.StatusOK {
@@ -182,7 +182,7 @@ func (h *adminClient) get(ctx context.Context, address string) (code int, body [
 		return 0, nil, err
 	}
 	defer resp.Body.Close()
-	body, err = io.ReadAll(io.LimitReader(resp.Body, maxResponse+1))
+	body, err = io.ReadAll(io.LimitReader(resp.Body, maxResponse+1)) // one more byte reveals an oversized response
 	if err != nil {
 		return resp.StatusCode, body, err
 	}

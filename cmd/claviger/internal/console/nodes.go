@@ -86,7 +86,8 @@ func adminFindings(c *clusterstatus.View, nodes []reading) []finding {
 			silent = append(silent, fmt.Sprintf("%s: %q", withoutScheme(n.source), sanitizeReason(errorText(n.err))))
 		}
 	}
-	if len(silent) <= len(c.Members)-len(c.Answering) {
+	nodesDown := len(c.Members) - len(c.Answering)
+	if len(silent) <= nodesDown {
 		return nil
 	}
 	return []finding{{
@@ -107,7 +108,7 @@ func collateralFindings(c *clusterstatus.View, now time.Time) []finding {
 		if h.Issued != nil {
 			newest = latest(newest, *h.Issued)
 		}
-		if h.Collateral != nil && h.Collateral.Sub(now) < collateralWarningTime {
+		if h.Collateral != nil && h.Collateral.Sub(now) < collateralWarningTime { // h.Collateral is the time of expiry
 			slots = append(slots, h.Slot)
 			if firstExpiry.IsZero() || h.Collateral.Before(firstExpiry) {
 				firstExpiry = *h.Collateral
@@ -157,7 +158,9 @@ func disksBreakQuorum(c *clusterstatus.View) bool {
 			writable++
 		}
 	}
-	return 2*responding > voters && 2*writable <= voters
+	quorumResponds := 2*responding > voters
+	quorumCanWrite := 2*writable > voters
+	return quorumResponds && !quorumCanWrite
 }
 
 // diskFaults says which nodes cannot write.
@@ -199,13 +202,13 @@ func certificateFindings(c *clusterstatus.View, now time.Time) (all []finding) {
 	for _, u := range certificateUses {
 		for _, h := range c.Health {
 			for _, end := range h.Node.Certificates {
-				ends := clusterstatus.CertificateEnds(end, now)
-				if end.Use != u.use || ends == "" {
+				expiryText := clusterstatus.CertificateEnds(end, now)
+				if end.Use != u.use || expiryText == "" {
 					continue
 				}
 				f := finding{
 					Grade:   gradeHarms,
-					What:    u.name + " " + ends + ".",
+					What:    u.name + " " + expiryText + ".",
 					Why:     u.consequence,
 					Do:      u.do,
 					Command: u.command,

@@ -79,8 +79,8 @@ func (p *projectView) merge(o *functions.ProjectStatus) {
 	p.Refused += o.Refused
 	p.Overtaken += o.Overtaken
 	p.Bytes = max(p.Bytes, o.Bytes)
-	p.Accepted = max(p.Accepted, o.Accepted)
-	if o.Sequence >= p.Sequence {
+	p.Accepted = max(p.Accepted, o.Accepted) // the number of queued asynchronous calls
+	if o.Sequence >= p.Sequence {            // the newest deployment wins
 		p.Sequence = o.Sequence
 		p.Deployed = o.Deployed
 		p.Deleted = o.Deleted

@@ -66,6 +66,7 @@ func newConsoleReader(s *cli.Streams, f *consoleFlags) (*consoleReader, error) {
 	if err != nil {
 		return nil, err
 	}
+	// The cluster client's notices are discarded, so that the page's requests do not print to the terminal.
 	silent := *s
 	silent.Err = io.Discard
 	r := &consoleReader{
@@ -274,8 +275,8 @@ func (r *consoleReader) readChanges(ctx context.Context, open []string) (all []p
 
 // getPolicy returns the details of one policy, including the effect that each pending change would have.
 func (r *consoleReader) getPolicy(req *http.Request) (any, error) {
-	names := mux.Vars(req)
-	which := names["team"] + "/" + names["name"]
+	vars := mux.Vars(req)
+	which := vars["team"] + "/" + vars["name"]
 	out := struct {
 		Policy  *policy.Life             `json:"policy"`
 		Effects map[string]*policy.Trial `json:"effects"` // by statement

@@ -66,7 +66,7 @@ func (r *consoleReader) explainPolicies(ctx context.Context, lists ...[]event) {
 }
 
 // allowCommand returns the command that proposes to allow a refused build, or "" if that would be a guess. It also returns ""
-// for a build that the policy has ever listed: such a build has been allowed since the refusal, or was revoked on purpose.
+// for a build that the policy has ever listed: either that build was allowed after the refusal, or it was revoked on purpose.
 func allowCommand(e *event, history []govern.Event, sameCluster string) string {
 	if !e.Unlisted || e.Code != string(api.CodePolicyDenied) {
 		return ""

@@ -29,7 +29,7 @@ func CreateAll(dir string, list []New) (undo func() error, err error) {
 	var existing []string
 	for _, f := range list {
 		name := filepath.Join(dir, filepath.FromSlash(f.Name))
-		if info, err := os.Lstat(name); err == nil && (f.Name != Ignore || !info.Mode().IsRegular()) {
+		if info, err := os.Lstat(name); err == nil && (f.Name != Ignore || !info.Mode().IsRegular()) { // a regular .gitignore is appended to
 			existing = append(existing, name)
 		}
 	}
@@ -120,8 +120,9 @@ func (c *creation) appendLines(name, lines string, mode fs.FileMode) error {
 	return nil
 }
 
+// mkdirAll creates dir and its missing ancestors, and records how to remove each of them.
 func (c *creation) mkdirAll(dir string) error {
-	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || dir == filepath.Dir(dir) {
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || dir == filepath.Dir(dir) { // dir exists, cannot be examined, or is the root
 		return err
 	}
 	if err := c.mkdirAll(filepath.Dir(dir)); err != nil {

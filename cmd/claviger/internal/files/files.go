@@ -98,12 +98,12 @@ func (o *Output) Write(raw []byte) error {
 		return err
 	}
 	_, writeErr := o.draft.WriteAt(raw, 0)
-	truncateErr := o.draft.Truncate(int64(len(raw)))
+	truncateErr := o.draft.Truncate(int64(len(raw))) // drop the rest of the reserved space
 	if err := errors.Join(writeErr, truncateErr); err != nil {
 		return err
 	}
 	err := o.draft.Replace()
-	if errors.Is(err, syscall.EBUSY) {
+	if errors.Is(err, syscall.EBUSY) { // the file is a mount point
 		return overwrite(o.name, raw)
 	}
 	return err
@@ -136,7 +136,7 @@ func realPath(name string) (string, error) {
 		return "", err
 	}
 	resolved, err := filepath.EvalSymlinks(name)
-	if parent := filepath.Dir(name); errors.Is(err, fs.ErrNotExist) && parent != name {
+	if parent := filepath.Dir(name); errors.Is(err, fs.ErrNotExist) && parent != name { // resolve the closest ancestor that exists
 		resolved, err = realPath(parent)
 		resolved = filepath.Join(resolved, filepath.Base(name))
 	}

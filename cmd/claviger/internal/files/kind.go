@@ -141,7 +141,7 @@ func KindOf(raw []byte) Kind {
 			return p.kind
 		}
 	}
-	if bytes.HasPrefix(text, []byte("eyJ")) && bytes.Count(text, []byte(".")) == 2 {
+	if bytes.HasPrefix(text, []byte("eyJ")) && bytes.Count(text, []byte(".")) == 2 { // "eyJ" is how a JSON object begins in base64
 		return Token
 	}
 	decoded, _ := Binary(raw, "file") // after an error, decoded is nil and its kind is unknown
@@ -184,7 +184,7 @@ func hasMagic(raw []byte, offset int, magic string) bool {
 // isDCAPQuote checks the version and the type of the attestation key in the header of an SGX or TDX quote.
 func isDCAPQuote(raw []byte) bool {
 	const headerSize = 48
-	return len(raw) > headerSize && raw[0] >= 3 && raw[0] < 9 && hasMagic(raw, 1, "\x00\x02\x00")
+	return len(raw) > headerSize && raw[0] >= 3 && raw[0] < 9 && hasMagic(raw, 1, "\x00\x02\x00") // version 3 to 8, key type 2 (ECDSA P-256)
 }
 
 // isSNPReport checks the version and the signature algorithm of an SEV-SNP report that begins at the given offset.
@@ -206,7 +206,8 @@ func isSNPResponse(raw []byte) bool {
 // isTPMSignature recognizes a TPMT_SIGNATURE with the scheme RSASSA or RSAPSS.
 func isTPMSignature(raw []byte) bool {
 	isRSA := hasMagic(raw, 0, "\x00\x14\x00") || hasMagic(raw, 0, "\x00\x16\x00")
-	return isRSA && endsWithTPM2B(raw, 4)
+	const signatureOffset = 4 // after the scheme and the hash algorithm
+	return isRSA && endsWithTPM2B(raw, signatureOffset)
 }
 
 // isTPMPublic recognizes a TPM2B_PUBLIC with an RSA or ECC key.
@@ -216,7 +217,8 @@ func isTPMPublic(raw []byte) bool {
 
 // endsWithTPM2B reports whether the 16-bit length at the given offset covers exactly the rest of raw.
 func endsWithTPM2B(raw []byte, offset int) bool {
-	return len(raw) > offset+2 && int(binary.BigEndian.Uint16(raw[offset:])) == len(raw)-offset-2
+	const lengthSize = 2
+	return len(raw) > offset+lengthSize && int(binary.BigEndian.Uint16(raw[offset:])) == len(raw)-offset-lengthSize
 }
 
 // isPEImage recognizes a DOS header that points to a PE signature.
@@ -242,7 +244,7 @@ func derKind(raw []byte) Kind {
 }
 
 // Binary decodes binary data that is encoded as text, in any form that package paste knows. A file that is not text is
-// returned unchanged. The second argument describes the data, for error messages.
+// returned unchanged. Error messages describe the data as what.
 func Binary(raw []byte, what string) ([]byte, error) {
 	decoded, err := paste.Binary(raw, what, "\x00") // no text begins with a NUL
 	if err != nil && !IsText(raw) {

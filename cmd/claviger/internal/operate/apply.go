@@ -187,7 +187,8 @@ func (a *applier) converge(ctx context.Context) error {
 		}
 	}
 	for round := range maxRounds {
-		p, err := a.makePlan(ctx, round == 0)
+		isFirstRound := round == 0
+		p, err := a.makePlan(ctx, isFirstRound)
 		if err != nil {
 			return errors.Join(err, a.sendWithoutCluster(ctx, err))
 		}
@@ -208,7 +209,8 @@ func (a *applier) converge(ctx context.Context) error {
 		if problems != nil {
 			a.Streams.Notice(problems.Error())
 		}
-		if !isNew || round > 0 { // the operators have just confirmed the bootstrap
+		confirmedByBootstrap := isNew && isFirstRound // the operators have just confirmed the bootstrap
+		if !confirmedByBootstrap {
 			if err := a.confirm(ctx, "apply this plan"); err != nil {
 				return err
 			}
@@ -294,11 +296,12 @@ func (a *applier) bootstrap(ctx context.Context) error {
 	if err := a.writeFolder(nil); err != nil {
 		return err
 	}
-	waits, err := a.Bootstrap(ctx, nodes[0].key, a.operatorKeys, a.yes)
-	if err != nil || !waits {
+	needsSignatures, err := a.Bootstrap(ctx, nodes[0].key, a.operatorKeys, a.yes)
+	if err != nil || !needsSignatures {
 		return err
 	}
-	// Send the list of management keys now, because the next operator may connect with a different key.
+	// Send the list of management keys now, because the next operator may connect with a different key. No join key is in
+	// force yet.
 	if err := a.deliverTo(ctx, nodes[0].Machine, genesis.NodePolicy, api.ID{}); err != nil {
 		return err
 	}

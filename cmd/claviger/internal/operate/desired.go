@@ -85,6 +85,7 @@ func (d *desiredState) loadFolder(dir string) (err error) {
 		d.access = append(d.access, manageapi.Grant{Role: manageapi.Metrics, Key: scraper, Name: "prometheus"})
 	}
 
+	// Assemble each machine's files only to find errors in them. No join key is needed for that.
 	for _, m := range d.spec.Machines() {
 		if _, err := d.filesOf(m, api.ID{}); err != nil {
 			return err
@@ -113,9 +114,9 @@ func (d *desiredState) checkManualEdits() error {
 	return err
 }
 
-// checkGuessedAccess fails if the folder has no cluster.yaml, so that its list of management keys is only a guess, but a
-// machine has further keys that came from such a file. The folder is then an outdated copy, and applying it would revoke
-// those keys.
+// checkGuessedAccess guards against applying an outdated copy of the folder. Without a cluster.yaml, the folder's list of
+// management keys is only a guess. If the machine has a key that is not in that list, the key came from a cluster.yaml
+// that this copy lacks. Applying the folder would revoke the key, so checkGuessedAccess fails.
 func (d *desiredState) checkGuessedAccess(m *machine) error {
 	if d.hasFile(clusterspec.File) {
 		return nil
@@ -203,7 +204,7 @@ func publicKeyOfSeedFile(file []byte) api.ID {
 
 // findJoinKey searches the folder for the join key with the given public key, and returns the contents of its file. If the
 // public key is zero, as before the bootstrap, it returns any join key from a node's subfolder. It returns nil if it finds none.
-func (d *desiredState) findJoinKey(public api.ID) (found []byte) {
+func (d *desiredState) findJoinKey(public api.ID) (fallback []byte) {
 	names, _ := fs.Glob(os.DirFS(d.Dir), "*/"+manageapi.JoinKeyFile)
 	for _, name := range names {
 		key, err := cluster.ReadOperator(d.Streams, d.path(name))
@@ -215,14 +216,14 @@ func (d *desiredState) findJoinKey(public api.ID) (found []byte) {
 			return file
 		}
 		if name != pendingJoinKey && public.IsZero() {
-			found = file
+			fallback = file
 		}
 	}
-	return found
+	return fallback
 }
 
-// filesOf returns all files that a machine should have. The last argument is the public key of the join key in force. If
-// the folder lacks the matching secret key, the result has no join key, and the machine keeps the one that it has.
+// filesOf returns all files that a machine should have. joinKey is the public key of the join key in force. If the folder
+// lacks the matching secret key, the result has no join key, and the machine keeps the one that it has.
 func (d *desiredState) filesOf(m clusterspec.Machine, joinKey api.ID) (manageapi.Stage, error) {
 	config, err := d.configOf(m)
 	if err != nil {
@@ -262,13 +263,14 @@ func (d *desiredState) changesOf(m *machine, joinKey api.ID) (immediate manageap
 			atRestart[name] = content
 		}
 	}
-	whole := maps.Clone(immediate.Files)
+	allFiles := maps.Clone(immediate.Files)
 	maps.DeleteFunc(immediate.Files, func(name string, content []byte) bool {
 		return atRestart[name] != nil || m.Status.Files[name] == sha256.Sum256(content)
 	})
-	if immediate.Files[manageapi.PublicCertFile] != nil || immediate.Files[manageapi.PublicKeyFile] != nil { // a node checks them as a pair
-		immediate.Files[manageapi.PublicCertFile] = whole[manageapi.PublicCertFile]
-		immediate.Files[manageapi.PublicKeyFile] = whole[manageapi.PublicKeyFile]
+	// A node checks the certificate and its key as a pair, so both are sent if either has changed.
+	if immediate.Files[manageapi.PublicCertFile] != nil || immediate.Files[manageapi.PublicKeyFile] != nil {
+		immediate.Files[manageapi.PublicCertFile] = allFiles[manageapi.PublicCertFile]
+		immediate.Files[manageapi.PublicKeyFile] = allFiles[manageapi.PublicKeyFile]
 	}
 	return immediate, atRestart, nil
 }
@@ -328,7 +330,7 @@ func (d *desiredState) writeNodeFolders(view *clusterstatus.View) error {
 	for _, n := range nodes {
 		if n.Listed {
 			err = writeUnlessNil(string(n.Folder), manageapi.JoinKeyFile, joinKey)
-		} else if memberOf(view, n.Slot).Slot == "" {
+		} else if memberOf(view, n.Slot).Slot == "" { // neither listed nor a member: the node has left
 			err = errors.Join(n.Folder.Remove(clusterspec.NodeFile), n.Folder.Remove(clusterspec.SumFile), n.Folder.Remove(manageapi.JoinKeyFile))
 		}
 		if err != nil {
@@ -349,7 +351,8 @@ func writeUnlessNil(dir, name string, content []byte) error {
 func (d *desiredState) removeObsolete(view *clusterstatus.View) error {
 	obsolete, _ := fs.Glob(os.DirFS(d.Dir), pendingDir+"/statement-*.json")
 	obsolete = slices.DeleteFunc(obsolete, func(name string) bool {
-		return strings.HasPrefix(name, pendingPrefix(view.Epoch, view.AdminSequence+1))
+		nextSequence := view.AdminSequence + 1 // a statement with this sequence number is still pending, and is kept
+		return strings.HasPrefix(name, pendingPrefix(view.Epoch, nextSequence))
 	})
 	joinKeyFiles, err := d.obsoleteJoinKeyFiles(view)
 	if err != nil {

@@ -32,7 +32,7 @@ func (s *site) findEpoch(ctx context.Context) (uint64, error) {
 		}
 		return nil
 	})
-	if err != nil && recorded > 1 {
+	if err != nil && recorded > 1 { // 1 is the epoch before any recovery
 		return 0, fmt.Errorf("%w\nOnly nodes of epoch %d or later count, because of %s", err, recorded, source)
 	}
 	return epoch, err
@@ -51,7 +51,8 @@ func (s *site) folderEpoch() (epoch uint64, source string, err error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, "", err
 	}
-	config, err := clusterspec.ParseNode(s.spec.NodeConfig(s.spec.Slots()[0], false))
+	const withoutGenesis = false
+	config, err := clusterspec.ParseNode(s.spec.NodeConfig(s.spec.Slots()[0], withoutGenesis)) // all nodes share min_epoch
 	if err != nil {
 		return 0, "", err
 	}

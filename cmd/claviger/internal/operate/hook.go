@@ -58,14 +58,15 @@ func (a *applier) runHook(ctx context.Context, hook string, m *machine) error {
 	return nil
 }
 
-// hookEnvironment returns env without connect.ClusterVariable. That may name another cluster than the folder that is applied,
-// and a claviger command in the hook would prefer it to the cluster.json in its working directory.
+// hookEnvironment returns env without connect.ClusterVariable. The variable may name a cluster other than the one being
+// applied, and a claviger command in the hook would prefer that cluster to the cluster.json in its working directory.
 func hookEnvironment(env []string) []string {
 	selectsCluster := func(variable string) bool { return strings.HasPrefix(variable, connect.ClusterVariable+"=") }
 	return slices.DeleteFunc(slices.Clone(env), selectsCluster)
 }
 
-// checkHooks fails if a hook cannot be started. Otherwise the mistake would show only after a node has got its new settings.
+// checkHooks fails if a hook cannot be started. Without this check, the mistake would show only after a node has got its new
+// settings.
 func (d *desiredState) checkHooks() (err error) {
 	for _, hook := range []struct{ key, path string }{{"reboot", d.spec.Hooks.Reboot}, {"replace", d.spec.Hooks.Replace}} {
 		if hook.path == "" {
@@ -139,6 +140,8 @@ func checkInterpreter(start []byte, dir string, env []string) error {
 	if !isProgram(dir, words[0]) {
 		return fmt.Errorf("needs the interpreter %+q, which is not installed. Install it, or correct the first line", words[0])
 	}
+	// A first line such as "#!/usr/bin/env bash" looks up the interpreter in PATH. Options, assignments and paths after env
+	// are not checked.
 	searchesPath := filepath.Base(words[0]) == "env" && len(words) > 1 && !strings.HasPrefix(words[1], "-") && !strings.ContainsAny(words[1], "=/")
 	if searchesPath && isMissingFromPath(dir, words[1], env) {
 		return fmt.Errorf("needs the interpreter %+q, which is not in PATH. Install it, or correct the first line", words[1])

@@ -24,12 +24,12 @@ import (
 // git ignores it, so this file tells them which public key to sign.
 const joinKeyProposalFile = pendingDir + "/join-key.json"
 
-// joinKeyProposal describes a new join key. It exists from the key's creation until apply finds the key in force, in a copy
-// of the folder that has the secret key.
+// joinKeyProposal describes a new join key. It is written when the key is created. It is deleted once the key is in force
+// and apply has run in a copy of the folder that has the secret key.
 type joinKeyProposal struct {
 	PublicKey api.ID `json:"public_key"`
-	// Basis is the proposalBasis at the key's creation. The proposal expires when that changes, so that an outdated clone
-	// never revives a revoked key, or one that a former operator has made.
+	// Basis is the result of proposalBasis at the key's creation. The proposal expires when that result changes, so that an
+	// outdated clone never revives a revoked key, or a key that a former operator has made.
 	Basis api.ID `json:"basis"`
 }
 
@@ -72,7 +72,8 @@ func (d *desiredState) unsignedJoinKey(view *clusterstatus.View) (api.ID, error)
 		// Release 0.10.0 writes no proposal. Its key is pending if somebody has signed for it.
 		secret, _ := manageapi.Folder(d.Dir).Read(pendingJoinKey)
 		public := publicKeyOfSeedFile(secret)
-		if d.hasFile(pendingStatementName(view.Epoch, view.AdminSequence+1, d.allowJoinKeyArgs(public))) {
+		nextSequence := view.AdminSequence + 1
+		if d.hasFile(pendingStatementName(view.Epoch, nextSequence, d.allowJoinKeyArgs(public))) {
 			return public, nil
 		}
 		return api.ID{}, nil
@@ -88,12 +89,14 @@ func (d *desiredState) allowJoinKeyArgs(public api.ID) []string {
 	return []string{"moves", "--by", public.String(), "--allow", fmt.Sprint(d.spec.Moves)}
 }
 
+// planJoinKey plans to withdraw the join key if cluster.yaml allows no moves, or to sign a new one if that is requested or
+// already pending.
 func (p *plan) planJoinKey() {
 	unsigned, err := p.unsignedJoinKey(p.view)
 	switch {
 	case p.spec.Moves == 0 && !p.view.Moves.Key.IsZero():
 		p.addStep(func(ctx context.Context) error { return p.signStatement(ctx, "moves", "--withdraw") }, "sign the withdrawal of the join key")
-	case p.spec.Moves == 0:
+	case p.spec.Moves == 0: // no key is wanted, and none is in force
 	case !unsigned.IsZero() && !p.hasJoinKey(unsigned):
 		p.addStep(p.renewJoinKey, "sign another operator's new join key for %d moves", p.spec.Moves)
 	case p.newJoinKey || !unsigned.IsZero() || err != nil: // the step reports the error
@@ -195,8 +198,10 @@ func (d *desiredState) noticeMissingSecrets(view *clusterstatus.View) {
 	}
 }
 
+// checkJoinKey returns an error that says what is wrong with the join key, if cluster.yaml allows moves.
 func (d *desiredState) checkJoinKey(view *clusterstatus.View) error {
-	statements, _ := fs.Glob(os.DirFS(d.Dir), pendingPrefix(view.Epoch, view.AdminSequence+1)+"moves-*.json")
+	nextSequence := view.AdminSequence + 1
+	statements, _ := fs.Glob(os.DirFS(d.Dir), pendingPrefix(view.Epoch, nextSequence)+"moves-*.json")
 	switch {
 	case d.spec.Moves == 0:
 		return nil

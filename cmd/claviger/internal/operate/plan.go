@@ -116,7 +116,9 @@ func (p *plan) choosePolicy() (err error) {
 	if p.spec.Image.IsZero() {
 		return nil
 	}
-	p.policy, _ = p.pins.NodePolicy(p.view.NodePolicyNow, nil) // an error may disappear once the machines' measurements are added
+	// First derive the policy from the pinned image alone, to find the nodes that it would refuse. An error is ignored,
+	// because it may disappear once those nodes' measurements are added.
+	p.policy, _ = p.pins.NodePolicy(p.view.NodePolicyNow, nil)
 	var seen []string
 	for _, m := range p.nodes {
 		if m.problem == nil && m.checkConstraints(p.policy) != nil {
@@ -152,15 +154,17 @@ func (p *plan) checkMachines() {
 		if m.problem != nil {
 			continue
 		}
-		if m.Functions && m.isServing() { // if it runs the wrong code, it gets no files, but planRestarts gives it the new image
+		// A serving function host is not checked here. If it runs the wrong code, planFiles skips it, and planRestarts
+		// gives it the new image.
+		if m.Functions && m.isServing() {
 			continue
 		}
-		lines := p.allowedConstraints()
+		constraints := p.allowedConstraints()
 		if m.isServing() {
 			// A serving node receives files before the operators sign anything, and a real member satisfies the current policy.
-			lines = p.view.NodePolicyNow
+			constraints = p.view.NodePolicyNow
 		}
-		if err := p.checkCode(m, lines); err != nil {
+		if err := p.checkCode(m, constraints); err != nil {
 			m.problem = fmt.Errorf("it does not run the pinned image and firmware: %w", err)
 		} else if m.isServing() {
 			m.problem = m.checkMember(p.view)
@@ -286,7 +290,7 @@ func (p *plan) planRestarts() (err error) {
 			}
 		}
 		hook := p.spec.Hooks.Reboot
-		reason := "reboot %s for its new " + joinFileNames(files)
+		reason := "reboot %s for its new " + joinFileNames(files) // a format: addStep fills in the machine
 		if awaitsImage(m) || (m.isServing() && p.checkCode(m, p.policy) != nil) {
 			hook = p.spec.Hooks.Replace
 			reason = "restart %s with the new image"

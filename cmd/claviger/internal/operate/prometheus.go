@@ -66,8 +66,8 @@ func readScraperKey(s *site, name string) (api.ID, error) {
 	return api.ID{}, fmt.Errorf("%s is not a certificate for an Ed25519 key; delete it to get a new one", name)
 }
 
-// checkScraperKey returns an error unless the folder has the key of the client certificate. A clone gets no key of its
-// own, because that would revoke the one with which Prometheus is running.
+// checkScraperKey returns an error unless the folder has the key of the client certificate. A git clone of the folder gets no
+// key of its own, because a new key would revoke the one with which Prometheus is running.
 func checkScraperKey(s *site) error {
 	keyFile := s.path(prometheusDir + "/" + scraperKey)
 	certificate, certErr := s.Streams.ReadText(s.path(prometheusDir+"/"+scraperCert), manageapi.MaxStagedFile)

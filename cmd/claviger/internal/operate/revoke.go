@@ -18,8 +18,8 @@ import (
 // probeTimeout is short, so that one machine that hangs does not delay a revocation on the others for long.
 const probeTimeout = 10 * time.Second
 
-// probedMachine is a machine whose management API was asked for its status, without attestation. That needs neither the
-// quorum nor valid collateral. In return, the machine may receive only files that are not secret.
+// probedMachine is a machine whose management API was asked for its status, without attestation. Probing needs neither the
+// quorum nor valid collateral. Because the machine is not attested, it may receive only files that are not secret.
 type probedMachine struct {
 	*machine
 	status manageapi.Status
@@ -120,21 +120,22 @@ func (a *applier) replaceKeys(ctx context.Context, to clusterspec.Machine) error
 	return a.sendPublic(ctx, m, manageapi.Stage{Files: keys})
 }
 
-// interimAccess returns nil unless the connection uses a key that is about to be revoked. A machine does not let a key revoke
-// itself. So the caller first sends the returned file, which adds the new keys and keeps that one, and then connects again.
+// interimAccess returns nil unless the connection's own key is about to lose the admin role. A machine does not let a key
+// revoke itself. So the caller first sends the returned access file, which adds the new keys and keeps the connection's key
+// as an admin, and then connects again.
 func (a *applier) interimAccess(m *machine) []byte {
 	old := publicKeyHex(m.key)
 	if a.access.RoleOf(old) == manageapi.Admin {
 		return nil
 	}
 	id, _ := api.ParseID(old)
-	both := slices.DeleteFunc(slices.Clone(a.access), func(g manageapi.Grant) bool { return g.Key == id })
-	return append(both, manageapi.Grant{Role: manageapi.Admin, Key: id}).Marshal()
+	others := slices.DeleteFunc(slices.Clone(a.access), func(g manageapi.Grant) bool { return g.Key == id })
+	return append(others, manageapi.Grant{Role: manageapi.Admin, Key: id}).Marshal()
 }
 
 // publicFiles returns the named files, which must be the same for all machines.
 func (a *applier) publicFiles(names ...string) (map[string][]byte, error) {
-	stage, err := a.filesOf(a.spec.KeyNodes()[0], api.ID{})
+	stage, err := a.filesOf(a.spec.KeyNodes()[0], api.ID{}) // any machine will do, and no join key is needed
 	maps.DeleteFunc(stage.Files, func(name string, _ []byte) bool { return !slices.Contains(names, name) })
 	return stage.Files, err
 }
@@ -144,12 +145,12 @@ func (a *applier) publicFiles(names ...string) (map[string][]byte, error) {
 func (a *applier) sendPublic(ctx context.Context, m probedMachine, stage manageapi.Stage) error {
 	ctx, cancel := context.WithTimeout(ctx, min(a.Timeout, responseTimeout))
 	defer cancel()
-	guarded, err := a.publicFiles(manageapi.ClusterFile)
+	withClusterFile, err := a.publicFiles(manageapi.ClusterFile)
 	if err != nil {
 		return err
 	}
-	maps.Copy(guarded, stage.Files)
-	stage.Files = guarded
+	maps.Copy(withClusterFile, stage.Files)
+	stage.Files = withClusterFile
 	return m.remote.Stage(ctx, stage)
 }
 
@@ -190,9 +191,10 @@ func (a *applier) checkRevoked(ctx context.Context) error {
 // checkNoneRevoked fails if a key of this folder was revoked on a machine after this run began. A revocation does not wait for
 // the lease, so a run that waited at a prompt would otherwise grant the key again.
 func (a *applier) checkNoneRevoked(m clusterspec.Machine, status manageapi.Status) error {
-	now := rolesOf(status)
+	current := rolesOf(status)
 	for key, before := range a.rolesAtStart[m] {
-		if !now[key].Includes(before) && !now[key].Includes(a.access.RoleOf(key)) {
+		wasRevoked := !current[key].Includes(before)
+		if wasRevoked && !current[key].Includes(a.access.RoleOf(key)) { // and this run would grant it again
 			return fmt.Errorf("somebody has revoked the key %+.16q during this run, but your %s still lists it. Get the current folder from the other operators",
 				key, clusterspec.File)
 		}

@@ -138,7 +138,7 @@ func (p *plan) splitSignatures(pendingFile, scratch string) (files []string, err
 		return nil, err
 	}
 	versions := clusterspec.MergedVersions(text)
-	if bytes.Equal(bytes.TrimSpace(text), bytes.TrimSpace(versions[0])) {
+	if bytes.Equal(bytes.TrimSpace(text), bytes.TrimSpace(versions[0])) { // no merge has left other versions
 		return []string{p.path(pendingFile)}, nil
 	}
 	for i, version := range versions {

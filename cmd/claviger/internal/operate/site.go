@@ -201,7 +201,7 @@ func (s *site) connectUnclaimed(ctx context.Context, m *machine, connectErr erro
 	m.remote = cluster.NewRemote(address, m.key)
 	status, err := m.remote.Probe(ctx)
 	switch {
-	case errors.Is(connectErr, cluster.ErrSilent) && errors.Is(err, cluster.ErrRejected):
+	case errors.Is(connectErr, cluster.ErrSilent) && errors.Is(err, cluster.ErrRejected): // the API answers, but the management API does not
 		return fmt.Errorf("%s: %w", m.Management(), errUnmanaged)
 	case errors.Is(connectErr, cluster.ErrSilent):
 		return fmt.Errorf("%w.\nCheck its address, the firewall and its serial console. If it is permanently gone, replace it in %s",

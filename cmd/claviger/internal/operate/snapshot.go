@@ -71,8 +71,8 @@ The command records the snapshot's SHA-256 in DIR, where 'claviger cluster resto
 			if err := s.openFolder(args[0]); err != nil {
 				return err
 			}
-			const needsQuorum = false
-			r, err := s.writeSnapshot(cmd.Context(), args[1], needsQuorum)
+			const quorumOptional = false // as the needsQuorum argument
+			r, err := s.writeSnapshot(cmd.Context(), args[1], quorumOptional)
 			if r == nil {
 				return err
 			}
@@ -86,8 +86,9 @@ The command records the snapshot's SHA-256 in DIR, where 'claviger cluster resto
 	return cmd
 }
 
-// automaticSnapshotName returns the file name of the snapshot that apply takes. The name also changes with the set of
-// operators, because it contains a hash of the signed node policy, which includes the changes of operators.
+// automaticSnapshotName returns the file name of the snapshot that apply takes. The name changes with the epoch, the node
+// policy and the set of operators. The last is covered by a hash of the signed node policy, which includes the changes of
+// operators.
 func automaticSnapshotName(view *clusterstatus.View) string {
 	hash := sha256.Sum256(slices.Concat(view.ClusterID[:], view.PolicySigned))
 	return fmt.Sprintf(clusterspec.SnapshotsDir+"/epoch-%d-policy-%d-%.4x.zip", view.Epoch, view.NodePolicy, hash)
@@ -199,14 +200,14 @@ func copyNode(ctx context.Context, m *machine, view *clusterstatus.View, dir str
 	if err := errors.Join(m.checkConstraints(view.NodePolicyNow), m.checkMember(view)); err != nil {
 		return err
 	}
-	quorumIsLost := view.Majority != nil && !*view.Majority
+	quorumIsLost := view.Majority != nil && !*view.Majority // Majority is set only if there is no leader
 	if !quorumIsLost {
 		if err := awaitNewShares(ctx, m, view); err != nil {
 			return err
 		}
 	}
 	for attempt := range copyAttempts {
-		if err := pause.For(ctx, time.Duration(attempt)*pollInterval); err != nil {
+		if err := pause.For(ctx, time.Duration(attempt)*pollInterval); err != nil { // the first attempt does not wait
 			return err
 		}
 		err = copyFiles(ctx, m.remote, manageapi.Folder(dir))
@@ -263,7 +264,7 @@ func (s *site) addFolder(draft string, view *clusterstatus.View) error {
 	if spec.Functions.Settings["store"] != nil {
 		spec.Functions.Settings["store"] = "REMOVED, because it may contain a password"
 	}
-	// This maps each name in the snapshot to its file in the operators' folder. The calls of Renamed add the images' files.
+	// sources maps each name in the snapshot to its file in the operators' folder. The calls of Renamed add the images' files.
 	sources := map[string]string{manageapi.ClusterFile: manageapi.ClusterFile, manageapi.PCCSCAFile: manageapi.PCCSCAFile}
 	spec.Image = spec.Image.Renamed("", sources)
 	spec.Functions.Image = spec.Functions.Image.Renamed("functions-", sources)
@@ -287,7 +288,7 @@ func copyWrappedRoots(from, to string) error {
 // collectFiles copies files from the nodes' subfolders of one folder to the subfolder CollectedDir of another.
 func collectFiles(from, to string, names []string) error {
 	for _, source := range names {
-		_, rest, _ := strings.Cut(source, "/")
+		_, rest, _ := strings.Cut(source, "/") // without the node's subfolder
 		name := clusterspec.CollectedDir + "/" + rest
 		if !snapshot.Allows(name) || manageapi.Folder(to).Has(name) {
 			continue

@@ -69,9 +69,9 @@ func lastRenewal(signed []byte) (sequence uint64, err error) {
 	return sequence, nil
 }
 
-// addShares makes sure that the draft directory of a snapshot has the encrypted shares of the recovery key in force, and no
-// others, because a former operator can decrypt an earlier share. It returns their number. If they are too few, the error
-// wraps errNoShares.
+// addShares makes sure that the draft directory of a snapshot has the encrypted shares of the recovery key in force. It keeps
+// no earlier shares, because a former operator could decrypt one. It returns the number of shares. If they are too few, the
+// error wraps errNoShares.
 func (s *site) addShares(ctx context.Context, draft string, nodes []*machine, manifest *api.Manifest) (int, error) {
 	// Nodes list the shares of a renewed key with their other files, so the draft has them already.
 	if renewed := snapshot.ShareFiles(draft); len(renewed) > 0 {
@@ -98,7 +98,8 @@ func (s *site) addShares(ctx context.Context, draft string, nodes []*machine, ma
 	return count, nil
 }
 
-// keepNewestShares removes the shares of a node that has not yet seen the last renewal, and counts the remaining ones.
+// keepNewestShares removes the shares that are older than the last renewal, which come from a node that has not seen it yet.
+// It returns the number of distinct shares that remain.
 func keepNewestShares(draft string, names []string) (int, error) {
 	var newest uint64
 	for _, name := range names {

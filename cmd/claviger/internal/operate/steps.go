@@ -23,6 +23,8 @@ func (a *applier) deliverTo(ctx context.Context, to clusterspec.Machine, nodePol
 	if err := a.checkNoneRevoked(m.Machine, m.Status); err != nil {
 		return err
 	}
+	// If the new list of management keys must be reached in two steps (see interimAccess), send the interim list first,
+	// and then connect and verify the machine again.
 	if access := a.interimAccess(m); access != nil {
 		interim := manageapi.Stage{Holder: a.lease.holder, Files: map[string][]byte{manageapi.AccessFile: access}}
 		if err := m.remote.Stage(ctx, interim); err != nil {
@@ -54,7 +56,8 @@ func (p *plan) refreshView(ctx context.Context) error {
 // startMachine sets up a machine that is not serving: it starts the machine, sends its files, and waits until it is ready.
 func (p *plan) startMachine(ctx context.Context, m *machine) error {
 	if !m.authorized {
-		delete(p.rolesAtStart, m.Machine) // a new disk has lost its keys, and nobody has revoked them
+		// The machine has a new disk. The keys that it accepted earlier were lost with the old disk, and not revoked.
+		delete(p.rolesAtStart, m.Machine)
 	}
 	if err := p.orderStart(ctx, m); err != nil {
 		return err
@@ -68,15 +71,15 @@ func (p *plan) startMachine(ctx context.Context, m *machine) error {
 	return p.refreshView(ctx) // record the new member's address in the folder while an old member still responds
 }
 
-// orderStart tells a machine to start, by sending it a manageapi.Order. Such a request stops a running node, so none is sent to a
-// node that the cluster has already admitted: it may already vote. If its settings have changed, the next plan restarts it
-// safely. Nodes after release 0.10.0 also refuse such a request themselves.
+// orderStart tells a machine to start, by sending it a manageapi.Order. An order stops a running node. A node that the
+// cluster has already admitted may already vote, so it gets no order. If that node's settings have changed, the next plan
+// restarts it safely. Nodes after release 0.10.0 also refuse such an order themselves.
 func (p *plan) orderStart(ctx context.Context, m *machine) error {
 	if m.Functions {
 		return m.remote.Call(ctx, manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting, TakeOver: p.TakeOver}, new(bool))
 	}
-	status := p.probeMachine(ctx, m.Machine).status // the plan may be old
-	if status.State == manageapi.Joining && status.Cluster == p.view.ClusterID {
+	status := p.probeMachine(ctx, m.Machine).status                              // the plan may be old
+	if status.State == manageapi.Joining && status.Cluster == p.view.ClusterID { // already admitted
 		return nil
 	}
 	return p.StartNode(ctx, m.key, m.Name)
@@ -112,7 +115,7 @@ func (p *plan) awaitReady(ctx context.Context, described clusterspec.Machine) er
 			if ticket == nil {
 				return reason
 			}
-			return nil
+			return nil // stop polling, to have the ticket signed
 		})
 		if err != nil || ticket == nil {
 			return err
@@ -197,8 +200,8 @@ func (s *site) checkMayStop(ctx context.Context, m *machine) error {
 
 // restartMachine sends a machine its new settings, restarts it through the hook, and waits until it is ready again.
 func (p *plan) restartMachine(ctx context.Context, m *machine, hook string) error {
-	// 1. Renew the leases. Without leases from a quorum, another run could stop a second node at the same time. Nodes
-	// without a management API cannot grant a lease, so the requirement is waived while there are any.
+	// 1. Renew the leases. Without leases from a quorum, another run could stop a second node at the same time. A node
+	// without a management API cannot grant a lease, so the quorum of leases is not required while such a node exists.
 	hasQuorum, err := p.lease.acquire(ctx)
 	if err != nil {
 		return err

@@ -28,7 +28,8 @@ func isHealthyVoter(view *clusterstatus.View, slot string) bool {
 	return counts && memberOf(view, slot).Voter
 }
 
-// planSurvivors restarts the survivors of a recovery. Removals and other restarts need their votes.
+// planSurvivors plans to restart the survivors of a recovery. They vote only after a restart, and removals and other restarts
+// need their votes.
 func (p *plan) planSurvivors() {
 	for _, m := range p.nodes {
 		if !m.isSurvivor(p.view) {
@@ -69,6 +70,7 @@ func checkSurvivorMayStop(view *clusterstatus.View) error {
 	if view.Ended {
 		return errors.New("it must not stop now: the operators have ended this epoch")
 	}
+	// Only the leader's own response includes the lag.
 	hasLeader := slices.ContainsFunc(view.Members, func(m api.Member) bool { return m.Leader && m.Lag != nil })
 	if !hasLeader {
 		return errors.New("it must not stop now: no leader of the new epoch answers")

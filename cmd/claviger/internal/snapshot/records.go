@@ -51,9 +51,9 @@ func ReadRecords(dir string) ([]Record, error) {
 		if len(fields) < 2 {
 			continue
 		}
-		sum, badSum := api.ParseID(strings.ToLower(fields[0]))
-		taken, badTime := time.Parse(time.RFC3339, fields[1])
-		if badSum == nil && badTime == nil && !seen[sum] {
+		sum, sumErr := api.ParseID(strings.ToLower(fields[0]))
+		taken, timeErr := time.Parse(time.RFC3339, fields[1])
+		if sumErr == nil && timeErr == nil && !seen[sum] {
 			seen[sum] = true
 			records = append(records, Record{SHA256: sum, Taken: taken, NoQuorum: slices.Contains(fields, noQuorumMark)})
 		}

@@ -107,8 +107,8 @@ func writeNodeConfigs(dir string) error {
 	}
 	spec.DropPublicListener()
 	for _, slot := range spec.Slots() {
-		const withGenesis = false
-		config := spec.NodeConfig(slot, withGenesis)
+		const withoutGenesis = false
+		config := spec.NodeConfig(slot, withoutGenesis)
 		folder := filepath.Join(dir, slot)
 		configErr := clusterspec.Write(folder, clusterspec.NodeFile, config)
 		sumErr := clusterspec.Write(folder, clusterspec.SumFile, []byte(clusterspec.Sum(config)))

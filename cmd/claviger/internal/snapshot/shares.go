@@ -56,11 +56,11 @@ func unarmor(text []byte) io.Reader {
 // FindShare searches operators' folders for the shares that the age key in keyFile decrypts, and returns the path of the
 // newest. Among equally new shares, it prefers the one in the earliest of dirs.
 func FindShare(s *cli.Streams, keyFile string, dirs ...string) (found string, err error) {
-	if _, err := readIdentities(s, []string{keyFile}); err != nil {
+	if _, err := readIdentities(s, []string{keyFile}); err != nil { // fail early, because the loop below ignores errors
 		return "", err
 	}
 	var newest uint64
-	for _, dir := range slices.Backward(dirs) {
+	for _, dir := range slices.Backward(dirs) { // backward, so that the earliest folder wins a tie
 		for _, name := range ShareFiles(dir) {
 			number := RenewalOf(name)
 			share, err := ReadShare(s, filepath.Join(dir, name), []string{keyFile})

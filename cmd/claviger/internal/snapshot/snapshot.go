@@ -58,7 +58,7 @@ func Pack(dir, name string) (sum api.ID, err error) {
 	}
 	defer file.Drop()
 	hash := sha256.New()
-	list := index{Format: formatVersion, Files: map[string]api.ID{}}
+	memberIndex := index{Format: formatVersion, Files: map[string]api.ID{}}
 	archive := zip.NewWriter(io.MultiWriter(file, hash))
 	err = fs.WalkDir(os.DirFS(dir), ".", func(member string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
@@ -72,13 +72,13 @@ func Pack(dir, name string) (sum api.ID, err error) {
 			return err
 		}
 		defer content.Close()
-		list.Files[member], err = addMember(archive, member, content)
+		memberIndex.Files[member], err = addMember(archive, member, content)
 		return err
 	})
 	if err != nil {
 		return sum, err
 	}
-	raw, _ := json.Marshal(list)
+	raw, _ := json.Marshal(memberIndex)
 	_, err = addMember(archive, indexName, bytes.NewReader(raw))
 	if err := errors.Join(err, archive.Close()); err != nil {
 		return sum, err
@@ -106,16 +106,16 @@ func Unpack(file io.ReaderAt, size int64, to manageapi.Folder) error {
 	if err != nil {
 		return ErrDamaged
 	}
-	var list index
+	var memberIndex index
 	member, err := archive.Open(indexName)
 	if err != nil {
 		return ErrDamaged
 	}
-	if err := json.NewDecoder(io.LimitReader(member, maxIndexSize)).Decode(&list); err != nil {
+	if err := json.NewDecoder(io.LimitReader(member, maxIndexSize)).Decode(&memberIndex); err != nil {
 		return ErrDamaged
 	}
-	if list.Format != formatVersion {
-		return fmt.Errorf("the snapshot has format %d, which needs a newer claviger", list.Format)
+	if memberIndex.Format != formatVersion {
+		return fmt.Errorf("the snapshot has format %d, which needs a newer claviger", memberIndex.Format)
 	}
 
 	// Encrypted members cannot be compressed, so a genuine snapshot never unpacks to much more than its own size.
@@ -127,14 +127,14 @@ func Unpack(file io.ReaderAt, size int64, to manageapi.Folder) error {
 		if !Allows(f.Name) || f.UncompressedSize64 > capacity {
 			return fmt.Errorf("%w: it contains %+.100q", ErrDamaged, f.Name)
 		}
-		if err := unpackMember(f, list.Files[f.Name], to); err != nil {
+		if err := unpackMember(f, memberIndex.Files[f.Name], to); err != nil {
 			return fmt.Errorf("%s: %w", f.Name, err)
 		}
 		capacity -= f.UncompressedSize64
-		delete(list.Files, f.Name)
+		delete(memberIndex.Files, f.Name)
 	}
-	if len(list.Files) > 0 {
-		return fmt.Errorf("%w: %d files are missing", ErrDamaged, len(list.Files))
+	if len(memberIndex.Files) > 0 {
+		return fmt.Errorf("%w: %d files are missing", ErrDamaged, len(memberIndex.Files))
 	}
 	return nil
 }
