@@ -180,12 +180,18 @@ func (c *Client) fetchAnswer(ctx context.Context, endpoint string, cl call) rawA
 			endpoint, a.revision, request.nodeRevision))
 	}
 
-	// The buffer has the announced size, because a growing buffer would leave copies of a key in memory.
-	size := min(max(res.ContentLength, bytes.MinRead), api.MaxReplyBody)
-	buf := bytes.NewBuffer(make([]byte, 0, size+1))
-	_, a.err = buf.ReadFrom(io.LimitReader(res.Body, api.MaxReplyBody+1)) // one byte beyond the limit shows that a body is too long
-	a.body = buf.Bytes()
+	a.body, a.err = readReplyBody(res.Body, res.ContentLength)
 	return a
+}
+
+// readReplyBody reads a response into one buffer of the announced length, because a growing buffer would leave copies of a key
+// in memory. It reads one byte beyond api.MaxReplyBody, so that the caller can tell that a body is too long.
+func readReplyBody(body io.Reader, announced int64) ([]byte, error) {
+	size := min(max(announced, 0), api.MaxReplyBody)
+	// ReadFrom grows a buffer that has fewer than bytes.MinRead free bytes, also before the read that finds the end.
+	buf := bytes.NewBuffer(make([]byte, 0, size+bytes.MinRead))
+	_, err := buf.ReadFrom(io.LimitReader(body, api.MaxReplyBody+1))
+	return buf.Bytes(), err
 }
 
 func noAnswer(endpoint string, err error) rawAnswer {
