@@ -103,6 +103,7 @@ func usageWithSimulatorSection(cmd *cobra.Command, standardUsage func(*cobra.Com
 		section = "\nSimulator Flags:\n" + simulator.FlagUsages()
 	}
 
+	// Capture the standard text while the simulator's flags are hidden, and then restore the flags and the output.
 	var usage strings.Builder
 	out := cmd.OutOrStderr()
 	cmd.SetOut(&usage)

@@ -132,8 +132,8 @@ func (f *attestFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 	return verdictError(verdict)
 }
 
-// openTarget opens the cluster that will verify the evidence. With --quote, it refuses the flags that describe a simulated
-// enclave. It also calls MayJudge, which refuses a simulated cluster that the user has not named explicitly.
+// openTarget opens the cluster that will verify the evidence. With --quote, it refuses the flags that describe a
+// simulated enclave, and it refuses a simulated cluster that the user has not named explicitly (see MayJudge).
 func (f *attestFlags) openTarget(cmd *cobra.Command) (*connect.Target, error) {
 	if f.quote == "" {
 		return f.cluster.Open()
@@ -192,7 +192,7 @@ func (f *attestFlags) buildRequest() (api.AttestRequest, error) {
 	}
 	hasQuote := f.quote != ""
 	hasSimulatedEnclave := f.image.Machine != "" || f.image.Image.Name != ""
-	if hasQuote == hasSimulatedEnclave {
+	if hasQuote == hasSimulatedEnclave { // both or neither
 		return req, cli.Usagef("specify either a quote with --quote, or a simulated enclave with --sim, --machine and --image")
 	}
 	if f.constraint != "" {

@@ -129,8 +129,8 @@ func (f *verifyFlags) run(s *cli.Streams, name string) error {
 	if !accepted {
 		return fmt.Errorf("%w: status %s", errNotAffirmed, a.Status)
 	}
-	// Only report data that the relying party itself expects binds the evidence. Report data that the requester of the result
-	// required does not, because the requester may have read it from a copied quote.
+	// The evidence is bound only by report data that the relying party itself expects. It is not enough that the requester of
+	// the result required specific report data, because the requester may have read it from a copied quote.
 	if f.want.ReportData == nil {
 		s.Notice(unboundWarning)
 	}
@@ -151,7 +151,7 @@ func (f *verifyFlags) parseExpectations() (time.Time, error) {
 		}
 	}
 	hasConstraint := f.want.Constraint != ""
-	if hasConstraint == f.want.AnyConstraintUnsafe {
+	if hasConstraint == f.want.AnyConstraintUnsafe { // both or neither
 		return time.Time{}, cli.Usagef("specify the expected code with --constraint, or inspect any result with --any-constraint-unsafe")
 	}
 	if hasConstraint {

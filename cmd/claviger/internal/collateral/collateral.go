@@ -88,7 +88,7 @@ verification.`,
 func readParts(s *cli.Streams, f Files, bundle, base string) (*attest.Collateral, error) {
 	hasBundle := bundle != ""
 	hasParts := f != Files{}
-	if hasBundle == hasParts {
+	if hasBundle == hasParts { // both or neither
 		return nil, cli.Usagef("specify either --bundle or single files, as in --tcb-info FILE, or a directory with --collateral-dir")
 	}
 	if hasBundle {

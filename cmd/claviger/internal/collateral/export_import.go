@@ -55,8 +55,8 @@ func parseSetName(file string) (pcs.Request, bool) {
 		return pcs.Request{}, false
 	}
 	if len(part) == 4 {
-		number, isNumber := strings.CutPrefix(part[3], "e")
-		if n, err := strconv.Atoi(number); isNumber && err == nil {
+		number, hasPrefixE := strings.CutPrefix(part[3], "e")
+		if n, err := strconv.Atoi(number); hasPrefixE && err == nil {
 			r.Evaluation = n
 		} else {
 			r.Update = pcs.Update(part[3])
@@ -184,7 +184,7 @@ func (f *importFlags) run(s *cli.Streams) error {
 	hasBundle := f.bundle != ""
 	hasParts := parts != Files{}
 	switch {
-	case f.dir == "" || hasBundle == hasParts:
+	case f.dir == "" || hasBundle == hasParts: // equal means both or neither
 		return cli.Usagef("specify --collateral-dir, and either --bundle or the five parts of the collateral")
 	case f.issuer != "" && f.files.Quote != "":
 		return cli.Usagef("--pck-issuer and --quote cannot be combined")
@@ -272,6 +272,8 @@ func (f *importFlags) candidateIssuers(s *cli.Streams) ([][]byte, error) {
 		chain, err := attest.PCKIssuer(q)
 		return [][]byte{chain}, err
 	}
+
+	// Neither flag names a chain, so look next to the bundle. files.Read reports a missing file as a usage error.
 	var list [][]byte
 	for _, ca := range []string{pcs.PlatformCA, pcs.ProcessorCA} {
 		beside := filepath.Join(filepath.Dir(cli.Below(f.base, f.bundle)), issuerName(ca))
@@ -296,8 +298,8 @@ func importWithAnyIssuer(d *pcs.Directory, raw []byte, issuers [][]byte) (*pcs.S
 		if err == nil {
 			return set, nil
 		}
-		// A later error replaces a verification failure only if its chain got past verification. ErrNoIssuer does not count,
-		// because it only means that the directory holds no chain.
+		// Keep the first error, with one exception: a verification failure is replaced by the error of a later chain that got
+		// past verification. ErrNoIssuer is not such an error, because it only means that the directory holds no chain.
 		passedVerification := !errors.Is(err, pcs.ErrVerify) && !errors.Is(err, pcs.ErrNoIssuer)
 		if reported == nil || (errors.Is(reported, pcs.ErrVerify) && passedVerification) {
 			reported = err

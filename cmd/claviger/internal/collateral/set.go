@@ -93,6 +93,7 @@ func (f *setFlags) buildRequest(s *cli.Streams) (pcs.Request, error) {
 		if err != nil {
 			return r, err
 		}
+		// The platform CA is the default of --ca, so only another value shows that the user gave the flag.
 		if f.ca != pcs.PlatformCA && f.ca != r.CA {
 			return r, cli.Usagef("--ca %s has no effect with --quote: the quote names %s", f.ca, r.CA)
 		}
@@ -150,11 +151,11 @@ func (f *TrustFlags) RegisterSim(flags *pflag.FlagSet) {
 		"world `file` of the simulator; default $"+connect.SimVariable+"; its root of trust applies only to a SIMULATED cluster")
 }
 
-// OpenFor is like Open, for verifying evidence about the cluster that m describes. A simulated cluster uses the root of the
-// world that the user has named. A real cluster never uses a world's root.
+// OpenFor is like Open, for verifying evidence about the cluster that m describes. A simulated cluster uses the root of
+// the world (the simulator's state file) that the user has named. A real cluster never uses a world's root.
 //
-// OpenFor does not search for the world of 'claviger dev', because a malicious host could send such a world together with
-// its request for signatures or shares.
+// OpenFor does not search for the world of 'claviger dev', because a malicious host could send such a world together
+// with its request for signatures or shares.
 func (f *TrustFlags) OpenFor(s *cli.Streams, m *api.Manifest) (*Trust, error) {
 	switch {
 	case f.root != "" && f.sim != "":

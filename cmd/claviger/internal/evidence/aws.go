@@ -20,13 +20,13 @@ var awsDemands = []string{"nonce", "user_data", "report_data", "public_key", "pc
 // awsKind returns the kind for NitroTPM or Nitro Enclave attestation documents.
 func awsKind(tee attest.TEE, alias string) kind {
 	return kind{
-		name:     string(tee),
-		alias:    alias,
-		parts:    []string{"document"},
-		optional: []string{"root"},
-		demands:  awsDemands,
-		anySize:  true,
-		verify:   func(j *job) (map[string]any, error) { return j.verifyAWSDocument(tee) },
+		name:          string(tee),
+		alias:         alias,
+		parts:         []string{"document"},
+		optional:      []string{"root"},
+		demands:       awsDemands,
+		variableSizes: true,
+		verify:        func(j *job) (map[string]any, error) { return j.verifyAWSDocument(tee) },
 	}
 }
 
@@ -83,7 +83,7 @@ func (d *demand) checkAWS(doc *nitro.Document) error {
 	}{
 		{errNonce, d.nonce, doc.Nonce},
 		{errUserData, d.userData, doc.UserData},
-		{errReportData, d.reportData, doc.UserData},
+		{errReportData, d.reportData, doc.UserData}, // AWS's documents carry the report data as user data
 		{errPublicKey, d.publicKey, doc.PublicKey},
 	} {
 		if field.want != nil && len(field.got) == 0 {

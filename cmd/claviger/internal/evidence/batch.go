@@ -191,6 +191,7 @@ func verifyBatch(ctx context.Context, s *cli.Streams, name string) error {
 		if inputErr == nil {
 			inputErr = r.parse(line.Raw)
 		}
+		// The result unjudged is always false, because true would make the whole batch fail.
 		return func() (_ any, unjudged bool) {
 			if inputErr != nil {
 				return answer{ID: r.ID, Valid: new(false), Reason: "input", Detail: inputErr.Error()}, false

@@ -87,7 +87,7 @@ func parseDemand(k *kind, demands map[string]json.RawMessage) (d demand, _ error
 func (d *demand) parseValue(k *kind, name string, raw json.RawMessage) (err error) {
 	userDataSize := azureUserDataSize
 	pcrSize := azurePCRSize
-	if k.anySize {
+	if k.variableSizes {
 		userDataSize = anySize
 		pcrSize = anySize
 	}
@@ -117,12 +117,14 @@ func (d *demand) parseValue(k *kind, name string, raw json.RawMessage) (err erro
 			return errors.New("write true or false")
 		}
 	case "vmpl":
-		n, err := strconv.ParseUint(text, 10, 2)
+		const vmplBits = 2
+		n, err := strconv.ParseUint(text, 10, vmplBits)
 		if err != nil {
 			return errors.New("a privilege level is a number from 0 to 3")
 		}
 		d.vmpl = new(uint32(n))
 	case "pcr_selection":
+		// json.Unmarshal would read a null in the list as PCR 0.
 		if json.Unmarshal(raw, &d.selection) != nil || len(d.selection) == 0 || strings.Contains(text, "null") {
 			return errors.New("write one or more numbers, as in [4, 11]")
 		}
@@ -197,6 +199,7 @@ func parseMinTCB(text string) (*minTCB, error) {
 	for _, floor := range floors {
 		var c snp.Components
 		versions := map[string]*uint8{"fmc": &c.FMC, "bootloader": &c.BootLoader, "tee": &c.TEE, "snp": &c.SNP, "microcode": &c.Microcode}
+		// A floor is the product followed by component versions, as in genoa-snp23-microcode84.
 		parts := strings.Split(floor, "-")
 		for _, part := range parts[1:] {
 			name := strings.TrimRight(part, "0123456789")
@@ -212,14 +215,14 @@ func parseMinTCB(text string) (*minTCB, error) {
 }
 
 func (m *minTCB) checkReport(r *snp.Report, p snp.Product) error {
-	var below string
+	var below string // describes the components that are too old, or is empty
 	least, named := m.products[strings.ToLower(string(p))]
 	switch {
 	case named:
 		below = r.Below(p, least)
 	case m.products != nil:
 		return fmt.Errorf("%w: the machine is a %s, and min_tcb names no versions for it", snp.ErrProduct, p)
-	case m.raw.Components(p).TCB(p) != m.raw:
+	case m.raw.Components(p).TCB(p) != m.raw: // decoding and encoding again drops the reserved bytes
 		return fmt.Errorf("%w: min_tcb sets bytes that are reserved on %s", snp.ErrProduct, p)
 	default:
 		below = r.ReportedTCB.Components(p).Below(m.raw.Components(p))

@@ -19,14 +19,14 @@ import (
 // kind describes a kind of evidence: which parts (files) it has, which demands it supports, and how to verify it. A demand
 // is a value that the caller requires of the evidence, such as its report data.
 type kind struct {
-	name      string
-	alias     string   // another spelling of name, or empty
-	parts     []string // the required parts
-	optional  []string // the optional parts
-	demands   []string // the names of the demands that this kind supports
-	verify    func(j *job) (claims map[string]any, err error)
-	parseOnly bool // the parts do not suffice for a verification, so the evidence is only parsed
-	anySize   bool // user data and PCRs have no fixed size
+	name          string
+	alias         string   // another spelling of name, or empty
+	parts         []string // the required parts
+	optional      []string // the optional parts
+	demands       []string // the names of the demands that this kind supports
+	verify        func(j *job) (claims map[string]any, err error)
+	parseOnly     bool // the parts do not suffice for a verification, so the evidence is only parsed
+	variableSizes bool // user data and PCRs have no fixed size
 }
 
 var (
@@ -103,7 +103,7 @@ func (j *job) amdVerifier() (*snp.Verifier, error) {
 	return snp.NewVerifier(roots, snp.Caches{})
 }
 
-// noCRLGrace is the time for which a revocation list is still accepted after its next update was due.
+// noCRLGrace is a grace period of zero: a revocation list is refused as soon as its next update is overdue.
 const noCRLGrace time.Duration = 0
 
 func (j *job) verifySNP() (map[string]any, error) {

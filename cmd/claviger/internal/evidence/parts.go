@@ -28,7 +28,8 @@ func readParts(k *kind, names map[string]string) (map[string][]byte, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", part, err)
 		}
-		// An empty file would count as an absent part, and an absent CRL is not checked. Empty evidence is left to its parser.
+		// Refuse an empty file, because it would count as an absent part, and an absent CRL is not checked. The exception is
+		// the evidence itself, whose parser gives the verdict.
 		isEvidence := part == "report" || part == "hcl_report" || part == "document"
 		if len(raw) == 0 && !isEvidence {
 			return nil, fmt.Errorf("%s: %s is empty", part, names[part])
@@ -164,6 +165,7 @@ func findEmbeddedPart(part string, given, earlier map[string][]byte) []byte {
 			}
 		}
 	case "tpm_signature", "pcrs":
+		// The YAML output of tpm2_quote holds the signature and the PCRs as well as the message.
 		if raw := given["tpm_message"]; quoteField(raw, "quoted") != nil {
 			decoded, _ := decodePart(part, raw, earlier)
 			return decoded
@@ -213,7 +215,7 @@ func certificatePart(role string, raw []byte, earlier map[string][]byte) ([]byte
 	case len(matching) == 1:
 		return matching[0], nil
 	case len(all) == 0:
-		return raw, nil
+		return raw, nil // no certificate could be decoded, so let the verifier report the damage
 	case len(all) == 1:
 		// The role does not match. Let the verifier refuse it; explainMisplacedCertificates then adds the cause.
 		return all[0], nil

@@ -51,6 +51,7 @@ func decodeTPMMessage(raw []byte) ([]byte, error) {
 		return message, nil
 	}
 	raw, err := binaryPart(raw, "message", files.TPMMessage)
+	// Remove the size prefix of a TPM2B_ATTEST.
 	if len(raw) > 2 && int(binary.BigEndian.Uint16(raw)) == len(raw)-2 {
 		raw = raw[2:]
 	}
@@ -231,6 +232,7 @@ func scanPCRYAML(text string) map[string]map[string]string {
 	bank := make(map[string]string)
 	for line := range strings.Lines(text) {
 		line = strings.TrimSpace(line)
+		// A line such as "sha256:" starts a bank, and a line such as "4 : 0xA1B2…" gives a PCR's number and value.
 		if m := bankLine.FindStringSubmatch(line); m != nil {
 			bank = make(map[string]string)
 			file[m[1]] = bank

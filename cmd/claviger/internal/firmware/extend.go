@@ -123,16 +123,17 @@ func (f *Flags) selectBuilds(e *endorsement, tee attest.TEE, entries []Entry) ([
 		}
 	}
 
-	values := slices.Sorted(maps.Keys(byFirmware))
+	// Every remaining firmware must have the same builds.
+	firmwares := slices.Sorted(maps.Keys(byFirmware))
 	var builds []Entry
-	for i, value := range values {
-		list := byFirmware[value]
+	for i, firmware := range firmwares {
+		list := byFirmware[firmware]
 		slices.SortFunc(list, func(a, b Entry) int { return strings.Compare(a.Build, b.Build) })
 		list = slices.Compact(list)
 		if i > 0 && !slices.Equal(list, builds) {
 			return nil, cli.Usagef(
 				"--from is missing: the policy has different builds for each firmware. Specify the one that your VMs on Google have now: %s",
-				strings.Join(values, " or "))
+				strings.Join(firmwares, " or "))
 		}
 		builds = list
 	}
@@ -168,7 +169,7 @@ func (l launch) fitsSize(size uint) bool {
 	if l.TEE == attest.SNP {
 		return uint(l.VCPUs) == size
 	}
-	return l.Memory == 0 || uint(l.Memory) == size
+	return l.Memory == 0 || uint(l.Memory) == size // a measurement without a memory size fits every size
 }
 
 // Lacking compares a policy's entries before and after a change, and returns those that were probably forgotten. If the

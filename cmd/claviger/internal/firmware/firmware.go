@@ -138,7 +138,7 @@ func (f rootFlag) verifyEndorsement(s *cli.Streams, name string, world *sim.Worl
 		return nil, err
 	}
 	simulated := world != nil && f == ""
-	target := connect.Target{World: world}
+	target := connect.Target{World: world} // only for its clock, which is the world's in a simulation
 	fw, err := gcefirmware.Verify(raw, root, target.Now())
 	switch {
 	case errors.Is(err, gcefirmware.ErrRoot):

@@ -93,7 +93,7 @@ func (m message) recordError(err error) { *m.err = cmp.Or(*m.err, err) }
 // singleValue returns the value of a field that may occur at most once, or the zero value if it is absent. values holds the
 // field's occurrences with the expected wire type.
 func singleValue[T any](m message, field protowire.Number, values []T) (value T) {
-	occurrences := len(m.numbers[field]) + len(m.byteStrings[field])
+	occurrences := len(m.numbers[field]) + len(m.byteStrings[field]) // with either wire type
 	if len(values) > 1 || len(values) != occurrences {
 		m.recordError(fmt.Errorf("field %d is repeated, or of another type", field))
 	} else if len(values) == 1 {
@@ -146,7 +146,7 @@ func parse(raw []byte) (*endorsement, error) {
 	if len(raw) > MaxSize {
 		return nil, fmt.Errorf("more than %d bytes", MaxSize)
 	}
-	var err error
+	var err error // the accessors of all messages below store their first error here
 	outer := decodeMessage(raw, &err)
 	e := &endorsement{signed: outer.bytesValue(outerSigned), signature: outer.bytesValue(outerSignature)}
 	if len(e.signed) == 0 || len(e.signature) == 0 {

@@ -113,7 +113,7 @@ func (g *simGuest) applySandbox() (err error) {
 	return cli.Unused(g.cmd, "without --pod or --gramine", "init-data", "gramine-root")
 }
 
-// Open implements guest.Source.
+// Open implements guest.Source. The constraint that it returns is empty, which binds keys to exactly this image.
 func (g *simGuest) Open(context.Context) (*platform.Place, string, error) {
 	if connect.WorldFile(g.s, g.cluster.Sim) == "" && g.image.Machine == "" {
 		return nil, "", cli.Usagef(

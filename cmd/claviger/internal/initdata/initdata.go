@@ -70,7 +70,7 @@ func parseFile(raw []byte) (document, []byte, error) {
 	if err != nil {
 		return document{}, nil, err
 	}
-	// TOML comes first, because an agent policy may mention the annotation.
+	// Try TOML first, because the agent policy in a TOML document may mention the annotation's name.
 	d, tomlErr := parseTOML(text)
 	if tomlErr == nil {
 		if !bytes.Equal(text, raw) {

@@ -23,9 +23,9 @@ var jsonString = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
 type position int
 
 const (
-	elsewhere      position = iota
-	podAnnotations          // the annotations of a pod or a pod template, or a fragment that belongs to no object
-	notForPods              // the metadata of an object that is not a pod, and everything in it
+	elsewhere      position = iota // any other place, where the annotation has no effect
+	podAnnotations                 // the annotations of a pod or a pod template, or a fragment that belongs to no object
+	notForPods                     // the metadata of an object that is not a pod, and everything in it
 )
 
 // annotationSearch collects the values of the annotation in a manifest.
@@ -56,7 +56,7 @@ func findAnnotation(manifest []byte) (string, error) {
 		if err != nil {
 			return "", fmt.Errorf("the manifest is not valid YAML or JSON: %w; look there for a tab, a non-breaking space or an unrendered template", err)
 		}
-		search.searchNode(&root, podAnnotations)
+		search.searchNode(&root, podAnnotations) // a file may be just a fragment with the annotation
 	}
 	values := slices.Collect(maps.Keys(search.values))
 	switch {
@@ -93,6 +93,7 @@ func (s *annotationSearch) searchNode(node *yaml.Node, at position) {
 		return
 	}
 	isOtherObject := hasOtherKindThanPod(node)
+	// The Content of a mapping alternates between keys and values.
 	for pair := range slices.Chunk(node.Content, 2) {
 		key := pair[0]
 		value := resolveAlias(pair[1])

@@ -17,6 +17,7 @@ import (
 // proofText returns the bytes that an operator signs for an entry. It lists the fields explicitly, so that adding a field to
 // Entry does not invalidate existing proofs.
 func (e *Entry) proofText() []byte {
+	// The lists are copied so that nil and empty both encode as [].
 	text, _ := json.Marshal([]any{"claviger/journal/v1", e.Cluster, e.Epoch, e.Index, e.Done, e.Refused, e.Operator, e.Recovery,
 		append([]string{}, e.Command...), append([]string{}, e.Says...)})
 	return text
@@ -41,7 +42,7 @@ func (e *Entry) Prover() ([]byte, error) {
 
 // CommandLine returns the arguments of a running command, without the flags that select the cluster and collect signatures.
 func CommandLine(cmd *cobra.Command) []string {
-	words := append(strings.Fields(cmd.CommandPath())[1:], cmd.Flags().Args()...)
+	words := append(strings.Fields(cmd.CommandPath())[1:], cmd.Flags().Args()...) // [1:] drops the program's name
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		if slices.Contains([]string{"key", "with", "out", "json", "cluster", "sim", "endpoint", "min-epoch", "timeout"}, f.Name) {
 			return

@@ -76,37 +76,37 @@ func (signed Signer) LastNodePolicy(cluster api.ID, manifest *api.Manifest) *Nod
 		everAllowed = append(everAllowed, change.Constraints...)
 		remaining := slices.DeleteFunc(slices.Clone(change.Constraints), st.entry.removesLater)
 		last = &NodePolicy{
-			NodePolicy: api.NodePolicy{Epoch: st.Epoch, Version: change.Parent + 1, Sequence: st.Sequence, Constraints: remaining},
+			NodePolicy: api.NodePolicy{Epoch: st.Epoch, Version: change.Parent + 1, Sequence: st.Sequence, Constraints: remaining}, // Parent is the version that the change replaces
 			Origin:     st.entry.Origin,
 		}
 	}
 	if last != nil {
-		last.Revoked = slices.DeleteFunc(everAllowed, func(line string) bool { return slices.Contains(last.Constraints, line) })
+		last.Revoked = slices.DeleteFunc(everAllowed, func(constraint string) bool { return slices.Contains(last.Constraints, constraint) })
 	}
 	return last
 }
 
 // Restrict returns those constraints of the given node policy that the operator has not revoked.
-func (last *NodePolicy) Restrict(named api.NodePolicy) []string {
+func (last *NodePolicy) Restrict(given api.NodePolicy) []string {
 	allowed := []string{} // not nil, which would mean the policy of the genesis
-	for _, line := range named.Constraints {
-		if last.permits(named, line) {
-			allowed = append(allowed, line)
+	for _, constraint := range given.Constraints {
+		if last.permits(given, constraint) {
+			allowed = append(allowed, constraint)
 		}
 	}
 	return allowed
 }
 
-// permits reports whether the operator's journal leaves one constraint, line, of the given node policy in force.
-func (last *NodePolicy) permits(named api.NodePolicy, line string) bool {
-	if named.Newer(last.NodePolicy) {
+// permits reports whether the operator's journal leaves one constraint of the given node policy in force.
+func (last *NodePolicy) permits(given api.NodePolicy, constraint string) bool {
+	if given.Newer(last.NodePolicy) {
 		return true // other operators have signed a later policy
 	}
-	typedByHand := named.Version == 0
-	if typedByHand && !slices.Contains(last.Revoked, line) {
+	typedByHand := given.Version == 0
+	if typedByHand && !slices.Contains(last.Revoked, constraint) {
 		return true
 	}
-	return slices.Contains(last.Constraints, line)
+	return slices.Contains(last.Constraints, constraint)
 }
 
 // operatorStatement is a parsed statement of the operators, with its entry.
@@ -148,12 +148,12 @@ func (signed Signer) effectiveStatements(cluster api.ID) []operatorStatement {
 
 // removesLater reports whether the entry's command line names the constraint in --then-remove. That flag produces a second
 // statement, which the entry does not contain.
-func (e *Entry) removesLater(line string) bool {
+func (e *Entry) removesLater(constraint string) bool {
 	for i := 1; i < len(e.Command); i++ {
 		if e.Command[i-1] != "--then-remove" {
 			continue
 		}
-		if c, err := policy.ParseConstraint(e.Command[i]); err == nil && c.String() == line {
+		if c, err := policy.ParseConstraint(e.Command[i]); err == nil && c.String() == constraint {
 			return true
 		}
 	}

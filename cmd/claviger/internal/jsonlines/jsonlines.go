@@ -30,7 +30,7 @@ type Line struct {
 }
 
 // A Judge receives a line and returns a function that computes its answer. Calls of the Judge are sequential, but the
-// returned functions run concurrently. The answer is encoded as JSON. The second result is true if the line could not be
+// returned functions run concurrently. The answer is encoded as JSON. unjudged is true if the line could not be
 // processed.
 type Judge func(Line) func() (answer any, unjudged bool)
 
@@ -51,6 +51,7 @@ func Answer(ctx context.Context, s *cli.Streams, name string, judge Judge) error
 	go func() { end <- b.writeAnswers(ctx) }()
 	select {
 	case err := <-end:
+		// An error after ctx has ended is reported as an interruption, below.
 		if err == nil || ctx.Err() == nil {
 			return err
 		}
@@ -120,9 +121,9 @@ type timestampingReader struct {
 	last time.Time
 }
 
-func (a *timestampingReader) Read(b []byte) (int, error) {
-	n, err := a.Reader.Read(b)
-	a.last = time.Now()
+func (r *timestampingReader) Read(b []byte) (int, error) {
+	n, err := r.Reader.Read(b)
+	r.last = time.Now()
 	return n, err
 }
 
@@ -174,9 +175,9 @@ func (b *batch) dispatchLines(ctx context.Context, queue chan<- chan *outputLine
 
 // encodeAnswer encodes an answer as a JSON line. The workers call it, because encoding is a large part of the total time.
 func encodeAnswer(answer any, unjudged bool) *outputLine {
-	a := &outputLine{unjudged: unjudged}
-	a.err = (&cli.Streams{Out: &a.text}).PrintJSON(answer)
-	return a
+	line := &outputLine{unjudged: unjudged}
+	line.err = (&cli.Streams{Out: &line.text}).PrintJSON(answer)
+	return line
 }
 
 var errUTF16 = errors.New("the lines are UTF-16; save them as UTF-8")

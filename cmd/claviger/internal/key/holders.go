@@ -97,6 +97,7 @@ func groupOffers(holders []api.PolicyHolder, names []string) []offer {
 			continue
 		}
 
+		// Add the key to this build's offer, or start a new offer if there is none with room.
 		at := slices.IndexFunc(offers, func(o offer) bool {
 			return o.Handover.TEE == h.Build.TEE && o.Handover.Code == h.Offer.Code && len(o.Handover.Keys) < maxKeysPerOffer
 		})

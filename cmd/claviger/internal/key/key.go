@@ -77,6 +77,7 @@ func (f *Flags) Check() error {
 }
 
 // checkPublic is Check for a public key request. It requires --policy, because there is no image to take a default from.
+// With --age, the purpose defaults to age.
 func (f *Flags) checkPublic(asAge bool) error {
 	if asAge && f.Purpose == "" {
 		f.Purpose = derive.Age.String()
@@ -255,6 +256,7 @@ version if no program has requested it. For a key from App.Key, pass --app. For 
 			namesRoot := given("generation") || given("generation-id")
 			wantsCurrent := given("key-version") && req.Version.Counter == 0
 			return cluster.Call(cmd.Context(), t, nil, func(ctx context.Context, c *client.Client) error {
+				// Unless the flags name a root or ask for the current version, look up the version that workloads receive.
 				if !namesRoot && !wantsCurrent {
 					version, note, err := versionInUse(ctx, c, &req, app != "")
 					if err != nil {

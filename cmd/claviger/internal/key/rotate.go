@@ -86,6 +86,7 @@ its workloads first. 'claviger key inventory' shows which root a refused workloa
 	}, func(st *keyStep, _ []string) error {
 		st.Counter = cmp.Or(version.Counter, st.policy.Counter+1)
 		st.Generation = version.Generation
+		// Naming a version that already exists is a request to change its root.
 		if st.Counter <= st.policy.Counter {
 			return st.checkRootChange(holders, changeKeys)
 		}
@@ -95,7 +96,7 @@ its workloads first. 'claviger key inventory' shows which root a refused workloa
 		if err != nil {
 			return err
 		}
-		if loss.To > 0 {
+		if loss.To > 0 { // a loss awaits repair
 			st.remarks = append(st.remarks, "WARNING: the repair after a recovery has not ended with --all-started. "+
 				"Until then, this rotation makes the cluster refuse new key names without version=, and new function projects without data")
 		}
@@ -140,7 +141,7 @@ func (st *keyStep) chooseRoot(f *policy.StepFlags, loss api.Loss) error {
 // discarded an epoch, the cluster defaults to that epoch's root, although a lost rotation may have used an earlier one.
 func (st *keyStep) checkRootIsKnown(f *policy.StepFlags, loss api.Loss) error {
 	if loss.From == loss.To {
-		return nil
+		return nil // there is no loss, or only one root is possible
 	}
 	if f.JournalIsAhead(st.view, st.policy) {
 		return nil // StepFlags.Run will refuse for that reason, with a more helpful message
@@ -158,10 +159,10 @@ func (st *keyStep) checkRootIsKnown(f *policy.StepFlags, loss api.Loss) error {
 			"If you know the root, specify it with --generation", st.Counter, loss.To)
 }
 
-// checkRootChange handles a rotation that gives an existing version a different root. It adds a remark for each holder (a
-// store, disk or program that needs keys) that may use the version. After a change to an older root, workloads can still
-// request the newer one. A change to a newer root makes their keys unavailable, so it is refused unless the user has
-// accepted that.
+// checkRootChange handles a rotation that gives an existing version a different root. It adds a remark for each holder
+// (a store, disk or program that needs keys) that may use the version. If the version gets an older root, workloads
+// can still request the keys of its present root. If it gets a newer root, the present keys become unavailable. So that
+// change is refused while there are such holders, unless accepted (--change-keys-unsafe) is set.
 func (st *keyStep) checkRootChange(holders []api.PolicyHolder, accepted bool) error {
 	root := st.policy.RootOf(st.Counter)
 	if st.Generation == 0 || st.Generation == root {

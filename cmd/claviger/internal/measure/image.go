@@ -158,8 +158,8 @@ func (f *flags) computeSNP(s *cli.Streams, image string) (*view, error) {
 		v.Warning = hashesWarning
 	}
 	// The CPU model that QEMU emulates says nothing about the real processor, so Milan is excluded until the user adds it.
-	const acceptMilan = false
-	v.setConstraint(append(tokens, v.processorTokens(acceptMilan)...))
+	const withoutMilan = false
+	v.setConstraint(append(tokens, v.processorTokens(withoutMilan)...))
 	return v, nil
 }
 
@@ -180,7 +180,7 @@ func (f *flags) computeAzure(s *cli.Streams, image string) (*view, error) {
 	var tokens []string
 	for _, n := range []int{4, 8, 9, 11, 12} {
 		if values[n] == nil {
-			values[n] = make([]byte, sha256.Size)
+			values[n] = make([]byte, sha256.Size) // a PCR that is never extended stays zero
 			v.addRegister(fmt.Sprintf("PCR%d", n), values[n])
 		}
 		tokens = append(tokens, fmt.Sprintf("PCR%d:%x", n, values[n]))
@@ -228,7 +228,7 @@ func (f *flags) computeNitro(s *cli.Streams, image string) (*view, error) {
 	var tokens []string
 	for _, n := range attest.NitroTPMPCRs() {
 		if values[n] == nil {
-			values[n] = make([]byte, sha512.Size384)
+			values[n] = make([]byte, sha512.Size384) // a PCR that is never extended stays zero
 		}
 		v.Registers = append(v.Registers, describeRegister(l, n, values[n], f.events))
 		tokens = append(tokens, fmt.Sprintf("%s:%x", tokenName(l.Kind, n), values[n]))

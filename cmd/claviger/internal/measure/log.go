@@ -187,26 +187,27 @@ func tokenName(kind measure.Kind, n int) string {
 	switch {
 	case kind != measure.NitroPCR:
 		return fmt.Sprintf("%s%d", kind, n)
-	case n == 4:
+	case n == 4: // PCR 4 measures the boot image, and its token has no suffix
 		return "NITROTPM"
 	}
 	return fmt.Sprintf("NITROTPM_PCR%d", n)
 }
 
-// newView returns a view of the registers of a log, with their differences. If events is true, it lists their events too.
-func newView(l *measure.Log, differences []measure.Difference, events bool) *view {
+// newView returns a view of the registers of a log, with their differences. If listEvents is true, it lists their events
+// too.
+func newView(l *measure.Log, differences []measure.Difference, listEvents bool) *view {
 	v := &view{Unchecked: l.Unchecked}
 	values := l.Replay()
 	for _, d := range differences {
 		values[d.Register] = d.Got
 	}
 	for _, n := range slices.Sorted(maps.Keys(values)) {
-		r := describeRegister(l, n, values[n], events)
+		r := describeRegister(l, n, values[n], listEvents)
 		if i := slices.IndexFunc(differences, func(d measure.Difference) bool { return d.Register == n }); i >= 0 {
 			d := differences[i]
 			r.Expected = hex.EncodeToString(d.Want)
 			r.Reason = d.Reason
-			r.Later = d.Phase != ""
+			r.Later = d.Phase != "" // a later boot phase explains the difference
 			r.Event = describeEvent(d.Event)
 			r.Instead = describeEvent(d.Instead)
 		}
@@ -215,13 +216,13 @@ func newView(l *measure.Log, differences []measure.Difference, events bool) *vie
 	return v
 }
 
-func describeRegister(l *measure.Log, n int, value []byte, events bool) register {
+func describeRegister(l *measure.Log, n int, value []byte, listEvents bool) register {
 	r := register{Name: fmt.Sprint("PCR", n), Value: hex.EncodeToString(value)}
 	if l.Kind == measure.RTMR {
 		r.Name = fmt.Sprint("RTMR", n)
 	}
 	for _, e := range l.Events {
-		if events && e.Digest != nil && e.Register == n {
+		if listEvents && e.Digest != nil && e.Register == n {
 			r.Events = append(r.Events, *describeEvent(&e))
 		}
 	}

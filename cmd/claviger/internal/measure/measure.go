@@ -124,7 +124,7 @@ Exit code 0 means that no register differs.`,
   claviger measure --log CCEL --constraint 'TD:… RTMR1:… RTMR2:…'`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			image := strings.Join(args, "")
+			image := strings.Join(args, "") // the only argument, or "" if there is none
 			if err := f.checkCombination(cmd, image); err != nil {
 				return err
 			}

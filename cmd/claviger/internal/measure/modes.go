@@ -81,25 +81,25 @@ func (f *flags) conditionalFlags(image string) map[string]flagUse {
 	computes := func(kind string) bool {
 		return f.log == "" && f.kind == kind && (f.hasBootFiles(image) || f.firmware != "")
 	}
-	boots := f.hasBootFiles(image) && f.kind != snp
-	rtmr0 := computes(tdx) && f.machineLog != ""
+	predictsBoot := f.hasBootFiles(image) && f.kind != snp
+	computesRTMR0 := computes(tdx) && f.machineLog != ""
 	kernel := flagUse{image != "", "IMAGE; with --partition, GRUB's configuration decides"}
-	boot := flagUse{boots, "IMAGE or --partition, for tdx, azure and nitro-tpm"}
+	boot := flagUse{predictsBoot, "IMAGE or --partition, for tdx, azure and nitro-tpm"}
 	launch := flagUse{computes(snp), "--kind snp, without --log"}
-	machine := flagUse{rtmr0, "--machine-log and --kind tdx, without --log"}
+	machine := flagUse{computesRTMR0, "--machine-log and --kind tdx, without --log"}
 	return map[string]flagUse{
 		"firmware":       {computes(tdx) || computes(snp), "--kind tdx or snp, without --log"},
 		"init-data":      {f.log == "" && f.kind != azure && f.kind != nitro, "--kind tdx or snp, without --log"},
 		"initrd":         kernel,
 		"cmdline":        kernel,
-		"memory":         {boots && image != "" && f.kind != nitro, "IMAGE, for tdx and azure"},
+		"memory":         {predictsBoot && image != "" && f.kind != nitro, "IMAGE, for tdx and azure"},
 		"disk":           boot,
 		"secure-boot":    boot,
-		"partition":      {boots, "tdx, azure and nitro-tpm. The launch measurement of SEV-SNP does not cover what GRUB loads: specify a kernel"},
+		"partition":      {predictsBoot, "tdx, azure and nitro-tpm. The launch measurement of SEV-SNP does not cover what GRUB loads: specify a kernel"},
 		"known":          {f.partitions != nil, "--partition"},
-		"old-firmware":   {(boots && f.kind != azure && f.kind != nitro) || rtmr0, "IMAGE, --partition or --machine-log, for tdx"},
+		"old-firmware":   {(predictsBoot && f.kind != azure && f.kind != nitro) || computesRTMR0, "IMAGE, --partition or --machine-log, for tdx"},
 		"old-host":       {computes(tdx) && f.firmware != "", "--kind tdx and --firmware, without --log"},
-		"machine-log":    {rtmr0, "--kind tdx, without --log"},
+		"machine-log":    {computesRTMR0, "--kind tdx, without --log"},
 		"rtmr0":          {computes(tdx), "--kind tdx and IMAGE or --firmware, without --log"},
 		"machine-memory": machine,
 		"acpi":           machine,
@@ -108,6 +108,6 @@ func (f *flags) conditionalFlags(image string) map[string]flagUse {
 		"hypervisor":     launch,
 		"cpu":            {launch.applies && f.hypervisor == string(measure.QEMU), "--kind snp and --hypervisor qemu, without --log"},
 		"phase":          {(computes(azure) || computes(nitro)) && (image != "" || f.phase == "none"), "IMAGE and --kind azure or nitro-tpm, without --log"},
-		"events":         {f.log != "" || boots || rtmr0, "registers that have events: RTMRs and PCRs"},
+		"events":         {f.log != "" || predictsBoot || computesRTMR0, "registers that have events: RTMRs and PCRs"},
 	}
 }

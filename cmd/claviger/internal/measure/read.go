@@ -68,6 +68,7 @@ func openImage(s *cli.Streams, name, what string) (*imageFile, error) {
 		return &imageFile{content: content, start: start, close: func() {}}, nil
 	}
 	if size > 0 {
+		// The size is known, so this is a regular file, which can be opened again.
 		f, err := os.Open(name)
 		if err != nil {
 			return nil, err

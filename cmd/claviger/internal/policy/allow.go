@@ -44,7 +44,7 @@ Compare the measurements with a build that you trust. Other builds stay allowed 
 // parseBuild parses the measurements of one build, and prints warnings about them. Messages refer to the argument by the
 // name in where. The result is an alternative, that is, one entry of a policy's list of allowed builds.
 func parseBuild(s *cli.Streams, where, text string) (a govern.Alternative, err error) {
-	isBareHash := len(text) >= 64 && strings.Trim(text, "0123456789abcdefABCDEF") == ""
+	isBareHash := len(text) >= 64 && strings.Trim(text, "0123456789abcdefABCDEF") == "" // 64 hex digits are a SHA-256 hash, the shortest measurement
 	if isBareHash {
 		return a, cli.Usagef(
 			"%s is a measurement without a prefix, such as C: for an SGX enclave; use the whole constraint that 'claviger here' or 'claviger measure' prints",

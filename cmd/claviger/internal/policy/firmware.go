@@ -17,7 +17,7 @@ import (
 
 func policyFirmwareCommand(s *cli.Streams) *cobra.Command {
 	var f StepFlags
-	var next firmware.Flags
+	var selection firmware.Flags
 	cmd := &cobra.Command{
 		Use: "firmware POLICY ENDORSEMENT", Short: "Allow a policy's builds to run on new Google-signed firmware",
 		Long: `Verifies a Google launch endorsement, and proposes to add its firmware to the policy. Run this before Google rolls out
@@ -30,7 +30,7 @@ the firmware, so that restarted VMs are not refused.
 			return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
 				var notes []string
 				st, says, err := f.draftAllowMore(ctx, v, args[0], func(d *govern.Document) ([]govern.Alternative, error) {
-					added, endorsementNotes, err := next.Extend(s, args[1], v.Target.World, firmwareEntries(d))
+					added, endorsementNotes, err := selection.Extend(s, args[1], v.Target.World, firmwareEntries(d))
 					if err != nil {
 						return nil, err
 					}
@@ -42,7 +42,7 @@ the firmware, so that restarted VMs are not refused.
 		},
 	}
 	f.Register(s, cmd.Flags())
-	next.Register(cmd.Flags())
+	selection.Register(cmd.Flags())
 	return cmd
 }
 
@@ -69,7 +69,7 @@ func firmwareEntries(d *govern.Document) (entries []firmware.Entry) {
 		var e firmware.Entry
 		switch {
 		case a.PCRs != nil:
-			continue
+			continue // an Azure VM
 		case a.TDX != nil:
 			e = firmware.Entry{TEE: attest.TDX, Firmware: a.TDX.MRTD, RTMR0: a.TDX.RTMR0 != ""}
 			a.TDX = new(*a.TDX) // copy it, so that d is not modified

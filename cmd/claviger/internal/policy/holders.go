@@ -87,11 +87,11 @@ func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement
 	if st.Kind != govern.RetireKeys && st.Kind != govern.DisableKeys {
 		return nil, nil
 	}
-	now, err := v.Client.Versions(ctx, api.VersionsRequest{Constraint: "POLICY:" + st.Policy.String(), Retire: st.Counter})
+	versions, err := v.Client.Versions(ctx, api.VersionsRequest{Constraint: "POLICY:" + st.Policy.String(), Retire: st.Counter})
 	if err != nil {
 		return nil, err
 	}
-	r := now.Retirement
+	r := versions.Retirement
 	if r == nil {
 		return []string{"the cluster does NOT KNOW who needs these keys: it records that once all of its nodes are updated"}, nil
 	}

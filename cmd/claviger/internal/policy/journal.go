@@ -84,7 +84,7 @@ func changesDocument(step plan.Step) bool { return step.Document != nil }
 // an urgent one.
 func (f *StepFlags) checkJournal(ctx context.Context, s *cli.Streams, v *connect.View, st *govern.Statement) error {
 	paths := journal.Paths(f.keys...)
-	if len(paths) == 0 || v.Now.Epoch == 1 {
+	if len(paths) == 0 || v.Now.Epoch == 1 { // in epoch 1, the cluster has never been recovered
 		return nil
 	}
 	if st.Kind == govern.Create {
@@ -152,15 +152,15 @@ func SaveHistory(ctx context.Context, s *cli.Streams, v *connect.View, paths []s
 
 // sendRecorded sends a statement to the cluster. It records the statement in the journals beforehand, and the outcome
 // afterwards.
-func (f *StepFlags) sendRecorded(ctx context.Context, s *cli.Streams, v *connect.View, st *submission, signatures [][]byte) (api.StatementReply, error) {
+func (f *StepFlags) sendRecorded(ctx context.Context, s *cli.Streams, v *connect.View, sub *submission, signatures [][]byte) (api.StatementReply, error) {
 	paths := append(journal.PathsToWrite(s, f.keys...), f.journals...)
 	at := journal.At(&v.Now, v.Target.Now())
-	id := at.Signed(&v.Now, nil, string(st.text), nil).Policy
+	id := at.Signed(&v.Now, nil, string(sub.text), nil).Policy // this entry is built only to learn the policy's id
 	p := SaveHistory(ctx, s, v, paths, at, id)
-	entry := at.Signed(&v.Now, p, string(st.text), signatures)
+	entry := at.Signed(&v.Now, p, string(sub.text), signatures)
 	journal.Append(s, paths, entry)
 
-	reply, err := f.sendSignatures(ctx, v, st, signatures)
+	reply, err := f.sendSignatures(ctx, v, sub, signatures)
 	if journal.IsRefusal(err) {
 		entry.Refused = true
 		journal.Append(s, paths, entry)

@@ -186,7 +186,7 @@ func (f *policyNewFlags) alternativeFromQuote(s *cli.Streams, name string) (a go
 	case f.firmwareSigner:
 		c = bySigner
 		fmt.Fprintf(s.Err, "%s: the policy names the paravisor by its signer.\n%s\n", name, SignerTrust)
-	case signed:
+	case signed: // --firmware-signer was not given, but would be possible
 		fmt.Fprintf(s.Err, "%s: this VM waits for the approvers after each update of Azure's paravisor. --firmware-signer names its signer instead.\n%s\n",
 			name, SignerTrust)
 	}

@@ -91,11 +91,11 @@ func (f *StepFlags) draftRegisterStatement(ctx context.Context, v *connect.View,
 	st.Register = name
 	st.Accept = accept
 	if !accept.IsZero() {
-		now, err := v.Client.CountRegisters(ctx, api.RegisterCountRequest{Constraint: "POLICY:" + p.ID.String(), Name: name})
+		register, err := v.Client.CountRegisters(ctx, api.RegisterCountRequest{Constraint: "POLICY:" + p.ID.String(), Name: name})
 		if err != nil {
 			return nil, err
 		}
-		st.Version = now.Version
+		st.Version = register.Version
 	}
 	return st, nil
 }

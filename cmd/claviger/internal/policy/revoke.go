@@ -64,6 +64,7 @@ func (f *StepFlags) draftRevocation(ctx context.Context, v *connect.View, which 
 			}
 		}
 		if len(kept) == len(old.Allow) {
+			// The empty element makes Join end the last caution with a newline.
 			return nil, fmt.Errorf("no entry of %s has all these measurements, so nothing was revoked.\n%s"+
 				"Pass only the measurements that 'claviger policy show %s --document' lists. To change a signer's entry, edit that document and submit it with 'claviger policy propose'",
 				old.Policy, strings.Join(append(cautions, ""), "\n"), which)
@@ -73,9 +74,9 @@ func (f *StepFlags) draftRevocation(ctx context.Context, v *connect.View, which 
 	return st, append(says, cautions...), err
 }
 
-// matchBuild compares a policy entry with a build, and has two results. The entry matches the build if it has all of the
-// build's measurements, regardless of its requirements on the platform. The entry may allow the build if it is for the same
-// TEE and none of its measurements differs.
+// matchBuild compares a policy entry with a build. matches is true if the entry has all of the build's measurements,
+// regardless of its requirements on the platform. mayAllow is true if the entry is for the same TEE and none of its
+// measurements differs.
 func matchBuild(entry, build govern.Alternative) (matches, mayAllow bool) {
 	matches = true
 	mayAllow = true
@@ -89,6 +90,7 @@ func matchBuild(entry, build govern.Alternative) (matches, mayAllow bool) {
 			if !ok || entryFields[name] == measurement {
 				continue
 			}
+			// The entry does not have this measurement. If it pins no value at all for the field, it may still allow the build.
 			matches = false
 			if otherTEE || entryFields[name] != nil {
 				mayAllow = false
@@ -99,7 +101,7 @@ func matchBuild(entry, build govern.Alternative) (matches, mayAllow bool) {
 }
 
 // imageOf concatenates the measurements that depend on a VM's image or a pod, but not on the machine or its firmware. It
-// returns "" if there are none.
+// returns "" if there are none. A ConfigID or HostData of all zeros is trimmed to "", so that it counts as absent.
 func imageOf(a govern.Alternative) string {
 	switch {
 	case a.PCRs != nil:

@@ -76,7 +76,7 @@ type submission struct {
 	text      []byte
 	reference string // how to name the policy in a command: by its name, or by its id if another policy has that name
 	document  *govern.Document
-	backup    bool // see govern.Statement.AcceptsMany
+	backup    bool // the statement accepts a whole backup: see govern.Statement.AcceptsMany
 }
 
 // defaultValidity is how long a statement stays valid without --expires.
@@ -97,6 +97,7 @@ func LastDay(now time.Time, expires string) (time.Time, error) {
 		return now.Add(defaultValidity).UTC(), nil
 	}
 	day, err := time.Parse(time.DateOnly, expires)
+	// day is midnight at the start of the day, so today is up to 24 hours in the past.
 	if err != nil || day.Before(now.Add(-24*time.Hour)) || day.After(now.Add(govern.MaxOpen)) {
 		return time.Time{}, cli.Usagef("--expires %q: use a date within the next %d days, such as 2027-01-15", expires, int(govern.MaxOpen.Hours()/24))
 	}
@@ -172,21 +173,21 @@ func newSubmission(text []byte, st *govern.Statement, says []string) *submission
 }
 
 // signAndSubmit writes the statement to --out, signs it with each --key, and submits the signatures.
-func (f *StepFlags) signAndSubmit(ctx context.Context, s *cli.Streams, v *submission) error {
+func (f *StepFlags) signAndSubmit(ctx context.Context, s *cli.Streams, sub *submission) error {
 	// Check the document again. A node of an earlier release may have accepted one that allows more than its description says.
-	if v.document != nil {
-		if err := v.document.Check(); err != nil {
-			return fmt.Errorf("nothing was signed, and nobody should sign statement %s: %w", v.Statement, err)
+	if sub.document != nil {
+		if err := sub.document.Check(); err != nil {
+			return fmt.Errorf("nothing was signed, and nobody should sign statement %s: %w", sub.Statement, err)
 		}
 	}
 	if f.out != "" {
-		if err := files.Replace(f.out, v.text); err != nil {
+		if err := files.Replace(f.out, sub.text); err != nil {
 			return err
 		}
-		v.File = f.out
+		sub.File = f.out
 	}
 	if f.dryRun {
-		return f.submitAndPrint(ctx, s, v, nil)
+		return f.submitAndPrint(ctx, s, sub, nil)
 	}
 
 	var signatures [][]byte
@@ -194,34 +195,34 @@ func (f *StepFlags) signAndSubmit(ctx context.Context, s *cli.Streams, v *submis
 		if err := f.cluster.OpenAndAnnounceSigning(); err != nil {
 			return err
 		}
-		raw, err := Sign(ctx, s, name, v.text)
+		raw, err := Sign(ctx, s, name, sub.text)
 		if err != nil {
 			return err
 		}
 		signatures = append(signatures, raw)
 	}
-	return f.submitAndPrint(ctx, s, v, signatures)
+	return f.submitAndPrint(ctx, s, sub, signatures)
 }
 
 // submitAndPrint sends the signatures to the cluster, if there are any, and prints the state of the statement.
-func (f *StepFlags) submitAndPrint(ctx context.Context, s *cli.Streams, v *submission, signatures [][]byte) error {
+func (f *StepFlags) submitAndPrint(ctx context.Context, s *cli.Streams, sub *submission, signatures [][]byte) error {
 	for _, raw := range signatures {
-		key, err := govern.Verify(v.text, raw)
+		key, err := govern.Verify(sub.text, raw)
 		if err != nil {
 			return err
 		}
-		v.Signed = append(v.Signed, key.Fingerprint())
+		sub.Signed = append(sub.Signed, key.Fingerprint())
 	}
 	if len(signatures) > 0 {
 		err := f.cluster.Believe(ctx, func(ctx context.Context, c *connect.View) error {
-			reply, err := f.sendRecorded(ctx, s, c, v, signatures)
-			v.Policy = reply.Policy.String()
-			v.Done = reply.Done
-			v.Missing = reply.Missing
-			v.reference = v.Name
-			if v.Missing > 0 {
-				if named, _ := Find(ctx, c, v.Name); named != nil && named.ID != reply.Policy {
-					v.reference = v.Policy
+			reply, err := f.sendRecorded(ctx, s, c, sub, signatures)
+			sub.Policy = reply.Policy.String()
+			sub.Done = reply.Done
+			sub.Missing = reply.Missing
+			sub.reference = sub.Name
+			if sub.Missing > 0 {
+				if named, _ := Find(ctx, c, sub.Name); named != nil && named.ID != reply.Policy {
+					sub.reference = sub.Policy
 				}
 			}
 			return connect.Unreached(err)
@@ -231,25 +232,25 @@ func (f *StepFlags) submitAndPrint(ctx context.Context, s *cli.Streams, v *submi
 		}
 	}
 
-	v.Next = v.nextAction(ApproverOfDev(&f.cluster, v.Name), f.cluster.SameCluster())
-	if f.dryRun && v.File == "" {
-		v.Next = "Nothing was signed, so nothing has changed. To sign, repeat the command without --dry-run."
-	} else if f.review && v.File == "" {
-		v.Next = fmt.Sprintf("Nothing was signed, so nothing has changed. To sign, repeat the command with --proposal %s and --key.", v.Statement)
+	sub.Next = sub.nextAction(ApproverOfDev(&f.cluster, sub.Name), f.cluster.SameCluster())
+	if f.dryRun && sub.File == "" {
+		sub.Next = "Nothing was signed, so nothing has changed. To sign, repeat the command without --dry-run."
+	} else if f.review && sub.File == "" {
+		sub.Next = fmt.Sprintf("Nothing was signed, so nothing has changed. To sign, repeat the command with --proposal %s and --key.", sub.Statement)
 	}
-	return s.Print(v, v.writeText)
+	return s.Print(sub, sub.writeText)
 }
 
 // sendSignatures sends a statement with its signatures to the cluster. If one signer is not authorised, the cluster refuses all
 // signatures without naming that signer. So sendSignatures works out which keys are at fault.
-func (f *StepFlags) sendSignatures(ctx context.Context, c *connect.View, v *submission, signatures [][]byte) (api.StatementReply, error) {
-	request := api.StatementRequest{Statement: string(v.text), Signatures: signatures, States: f.states}
+func (f *StepFlags) sendSignatures(ctx context.Context, c *connect.View, sub *submission, signatures [][]byte) (api.StatementReply, error) {
+	request := api.StatementRequest{Statement: string(sub.text), Signatures: signatures, States: f.states}
 	reply, err := c.Client.Govern(ctx, request)
 	if !refusesSigner(err) {
 		return reply, err
 	}
-	if v.Kind != string(govern.Create) {
-		return reply, fmt.Errorf("%w%s", err, f.describeNonApprovers(ctx, c, v, signatures))
+	if sub.Kind != string(govern.Create) {
+		return reply, fmt.Errorf("%w%s", err, f.describeNonApprovers(ctx, c, sub, signatures))
 	}
 	if len(signatures) <= 1 {
 		return reply, err
@@ -260,7 +261,7 @@ func (f *StepFlags) sendSignatures(ctx context.Context, c *connect.View, v *subm
 		request.Signatures = signatures[i : i+1]
 		reply, err = c.Client.Govern(ctx, request)
 		if err == nil {
-			v.Signed = v.Signed[i : i+1]
+			sub.Signed = sub.Signed[i : i+1]
 		}
 		if !refusesSigner(err) {
 			break
@@ -275,15 +276,16 @@ func refusesSigner(err error) bool {
 }
 
 // describeNonApprovers returns a line of advice for each signer that is not an approver of the current policy.
-func (f *StepFlags) describeNonApprovers(ctx context.Context, c *connect.View, v *submission, signatures [][]byte) (lines string) {
-	_, events, err := Inspect(ctx, c, v.Name)
+func (f *StepFlags) describeNonApprovers(ctx context.Context, c *connect.View, sub *submission, signatures [][]byte) (lines string) {
+	_, events, err := Inspect(ctx, c, sub.Name)
 	if err != nil {
 		return ""
 	}
 	for i, raw := range signatures {
-		key, _ := govern.Verify(v.text, raw) // submitAndPrint has already verified it
+		key, _ := govern.Verify(sub.text, raw) // submitAndPrint has already verified it
 		if _, found := govern.InForce(events).Approvers.Find(key.Wire); !found {
 			name := key.Fingerprint()
+			// The key files match the signatures by index, unless the signatures were made elsewhere.
 			if len(f.keys) == len(signatures) {
 				name = f.keys[i] + " (" + name + ")"
 			}
@@ -379,8 +381,8 @@ func isReformattedKey(file string) bool {
 	return !intact && bytes.Contains(text, []byte(label))
 }
 
-// Sign signs a text with the SSH key in a file. It uses ssh-keygen if that is installed, because it supports agents, security
-// keys and passphrases. Otherwise, or if ssh-keygen could not read the key's format, it signs in this process.
+// Sign signs a text with the SSH key in a file. It prefers ssh-keygen, which supports agents, security keys and
+// passphrases. It signs in this process if ssh-keygen is not installed, or would not be able to read the key's format.
 func Sign(ctx context.Context, s *cli.Streams, key string, text []byte) ([]byte, error) {
 	program, err := exec.LookPath("ssh-keygen")
 	if err != nil || isReformattedKey(key) {

@@ -77,6 +77,7 @@ func (f *StepFlags) draftProposal(ctx context.Context, v *connect.View, d *gover
 	if err := checkNewSigners(old, d); err != nil {
 		return nil, nil, err
 	}
+	// Only the error matters here: Follow checks that d is a valid successor of old.
 	if _, err := d.Follow(old, nil); err != nil {
 		return nil, nil, err
 	}
@@ -97,8 +98,8 @@ func draftCreation(v *connect.View, d *govern.Document, fresh bool) (*govern.Sta
 	st := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: v.Now.ClusterID, Document: d}
 	if fresh {
 		st.Epoch = v.Now.Epoch
-		// Weak builds are refused only with --new, and otherwise get warnings. After a recovery, it must remain possible to
-		// create a lost policy from its original document, because only that gives the same id.
+		// Weak builds are refused only with --new. Without that flag they only get warnings, because after a recovery it must
+		// remain possible to create a lost policy from its original document. No other document gives the same id.
 		if err := checkNewBuilds(nil, d.Allow); err != nil {
 			return nil, nil, err
 		}

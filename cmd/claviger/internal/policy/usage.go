@@ -33,24 +33,24 @@ func askMemberForUsage(ctx context.Context, v *connect.View, endpoint string, re
 
 // mergeUsage merges u, the evidence that one more node has seen, into the total so far, and returns the new total. For the
 // first node, the total is nil.
-func mergeUsage(all, u *api.Usage) *api.Usage {
-	if all == nil {
+func mergeUsage(total, u *api.Usage) *api.Usage {
+	if total == nil {
 		return u
 	}
-	all.More += u.More
+	total.More += u.More
 	for _, w := range u.Evidence {
-		at := slices.IndexFunc(all.Evidence, func(o api.PolicyWitness) bool { return sameEvidence(o, w) })
+		at := slices.IndexFunc(total.Evidence, func(o api.PolicyWitness) bool { return sameEvidence(o, w) })
 		if at < 0 {
-			all.Evidence = append(all.Evidence, w)
+			total.Evidence = append(total.Evidence, w)
 			continue
 		}
-		w.Releases += all.Evidence[at].Releases
-		if all.Evidence[at].Last.After(w.Last) {
-			w.Last = all.Evidence[at].Last
+		w.Releases += total.Evidence[at].Releases
+		if total.Evidence[at].Last.After(w.Last) {
+			w.Last = total.Evidence[at].Last
 		}
-		all.Evidence[at] = w
+		total.Evidence[at] = w
 	}
-	return all
+	return total
 }
 
 // sameEvidence reports whether two nodes describe the same build and TCB, with the same verdicts.
@@ -205,7 +205,8 @@ request. 'claviger key retire --help' explains how to update each kind of holder
 	return cmd
 }
 
-// maxListedVersions limits the list of key versions. Only retired versions are left out, so the list can be longer.
+// maxListedVersions is the number of newest key versions that are always listed. Older versions are listed too, unless
+// they are retired.
 const maxListedVersions = 100
 
 // versionsOf lists the versions of a policy's keys, oldest first, with their holders and uses.
@@ -213,7 +214,9 @@ func versionsOf(p *api.Policy, events []govern.Event, usage *api.Usage) []keyVer
 	list := []keyVersion{}
 	first := uint64(1)
 	if p.Counter > maxListedVersions {
-		first = min(p.Counter-maxListedVersions+1, p.Retired+1)
+		firstOfNewest := p.Counter - maxListedVersions + 1
+		firstUnretired := p.Retired + 1
+		first = min(firstOfNewest, firstUnretired)
 	}
 	for n := first; n <= p.Counter; n++ {
 		v := keyVersion{Counter: n, State: "old"}
@@ -230,7 +233,7 @@ func versionsOf(p *api.Policy, events []govern.Event, usage *api.Usage) []keyVer
 		}
 		for i, e := range events {
 			if (e.Kind == govern.RotateKeys && e.Counter == n) || (e.Kind == govern.Create && n == 1) {
-				v.Since = &p.Steps[i].Time
+				v.Since = &p.Steps[i].Time // events and p.Steps correspond by index
 			}
 		}
 		for _, h := range usage.Holders {
@@ -293,14 +296,14 @@ func printVersions(s *cli.Streams, list []keyVersion, usage *api.Usage) error {
 	return s.Print(out, func(w io.Writer) {
 		table := cli.Rows{W: w}
 		for _, v := range list {
-			since := ""
+			details := ""
 			if v.Since != nil {
-				since = ", made " + v.Since.Format(time.RFC3339)
+				details = ", made " + v.Since.Format(time.RFC3339)
 			}
 			if v.Root > 0 {
-				since += fmt.Sprintf(", from the root of generation %d", v.Root)
+				details += fmt.Sprintf(", from the root of generation %d", v.Root)
 			}
-			table.Add(fmt.Sprintf("version %d", v.Counter), "%s", v.State+since)
+			table.Add(fmt.Sprintf("version %d", v.Counter), "%s", v.State+details)
 			for i := range v.Holders {
 				table.Add("", "%s", holderText(&v.Holders[i]))
 			}

@@ -73,6 +73,7 @@ func (x *nitroFields) writeRows(table cli.Rows, tee attest.TEE, debug bool) {
 			table.Add(field.name, "%s", field.value)
 		}
 	}
+	// UserData is in hex, with two digits for each byte.
 	if n := len(x.UserData) / 2; n != len(attest.Claims{}.ReportData) {
 		table.Add("report data", "none: user_data has %d bytes, and a key or a channel needs exactly 64", n)
 	}

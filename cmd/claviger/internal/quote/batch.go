@@ -65,6 +65,7 @@ func (j *Judge) judgeLine(line *batchLine) *Verdict {
 		return Refused(err)
 	}
 
+	// Unquote a JSON string. A number keeps its JSON text.
 	text := string(line.At)
 	if len(line.At) > 0 && line.At[0] == '"' {
 		if err := json.Unmarshal(line.At, &text); err != nil {

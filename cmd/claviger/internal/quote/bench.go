@@ -53,8 +53,8 @@ const (
 // measureCases runs the cases in alternation until the budget is used up. It returns a measurement for each case, and the
 // number of rounds.
 func measureCases(ctx context.Context, cases []benchCase, budget time.Duration) ([]measurement, int, error) {
-	rounds := make([][]float64, len(cases)) // nanoseconds per run
-	batch := make([]int, len(cases))
+	rounds := make([][]float64, len(cases)) // by case and round: nanoseconds per run
+	batch := make([]int, len(cases))        // by case: the number of runs in one round
 	for i := range cases {
 		if _, err := timeRuns(&cases[i], 1); err != nil { // warm up
 			return nil, 0, err
@@ -63,7 +63,8 @@ func measureCases(ctx context.Context, cases []benchCase, budget time.Duration) 
 		if err != nil {
 			return nil, 0, err
 		}
-		batch[i] = min(int(float64(batchTime)/max(once, 1))+1, maxBatch)
+		runsThatFit := int(float64(batchTime) / max(once, 1)) // max avoids a division by zero on a coarse clock
+		batch[i] = min(runsThatFit+1, maxBatch)
 	}
 
 	end := time.Now().Add(budget)
@@ -89,7 +90,7 @@ func measureCases(ctx context.Context, cases []benchCase, budget time.Duration) 
 
 	out := make([]measurement, len(cases))
 	for i := range cases {
-		out[i] = summarizeRounds(&cases[i], rounds[i], rounds[0])
+		out[i] = summarizeRounds(&cases[i], rounds[i], rounds[0]) // case 0 is the floor
 		var err error
 		out[i].Allocs, out[i].Bytes, err = countAllocations(&cases[i])
 		if err != nil {
@@ -100,10 +101,10 @@ func measureCases(ctx context.Context, cases []benchCase, budget time.Duration) 
 }
 
 // timeRuns runs a case n times, and returns the mean time of a run in nanoseconds.
-func timeRuns(s *benchCase, n int) (float64, error) {
+func timeRuns(c *benchCase, n int) (float64, error) {
 	start := time.Now()
 	for range n {
-		if err := s.run(); err != nil {
+		if err := c.run(); err != nil {
 			return 0, err
 		}
 	}
@@ -111,23 +112,23 @@ func timeRuns(s *benchCase, n int) (float64, error) {
 }
 
 // summarizeRounds compares the times of a case with those of the floor, round by round.
-func summarizeRounds(s *benchCase, times, floor []float64) measurement {
+func summarizeRounds(c *benchCase, times, floor []float64) measurement {
 	ratios := make([]float64, len(times))
 	for i := range times {
 		ratios[i] = times[i] / floor[i]
 	}
 	slices.Sort(ratios)
-	checks := float64(s.checks)
+	checks := float64(c.checks)
 	return measurement{
-		Name:        s.name,
+		Name:        c.name,
 		Median:      int64(quartile(slices.Sorted(slices.Values(times)), median)),
-		Checks:      s.checks,
+		Checks:      c.checks,
 		Floors:      quartile(ratios, median),
 		Ratio:       quartile(ratios, median) / checks,
 		RatioLow:    quartile(ratios, lowerQuartile) / checks,
 		RatioHigh:   quartile(ratios, upperQuartile) / checks,
-		Reach:       s.targetRatio,
-		AllocsReach: s.targetAllocs,
+		Reach:       c.targetRatio,
+		AllocsReach: c.targetAllocs,
 	}
 }
 
@@ -143,12 +144,12 @@ func quartile(sorted []float64, q int) float64 { return sorted[(len(sorted)-1)*q
 
 // countAllocations returns the mean number and size of the allocations of one run. It uses the counters of the whole process,
 // whose other goroutines are idle at this point.
-func countAllocations(s *benchCase) (count, bytes float64, err error) {
+func countAllocations(c *benchCase) (count, bytes float64, err error) {
 	const runs = 16
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	for range runs {
-		if err := s.run(); err != nil {
+		if err := c.run(); err != nil {
 			return 0, 0, err
 		}
 	}
@@ -168,19 +169,19 @@ type scaling struct {
 }
 
 // measureScaling measures a case alternately on one core and on all cores, until the budget is used up.
-func measureScaling(ctx context.Context, s *benchCase, budget time.Duration) (scaling, error) {
-	out := scaling{Name: s.name, Cores: runtime.GOMAXPROCS(0)}
+func measureScaling(ctx context.Context, c *benchCase, budget time.Duration) (scaling, error) {
+	out := scaling{Name: c.name, Cores: runtime.GOMAXPROCS(0)}
 	var ratios []float64
 	end := time.Now().Add(budget)
 	for n := 0; n < maxRounds && (n < minRounds || time.Now().Before(end)); n++ {
 		if err := ctx.Err(); err != nil {
 			return out, err
 		}
-		one, err := measureRate(s, 1)
+		one, err := measureRate(c, 1)
 		if err != nil {
 			return out, err
 		}
-		all, err := measureRate(s, out.Cores)
+		all, err := measureRate(c, out.Cores)
 		if err != nil {
 			return out, err
 		}
@@ -196,7 +197,7 @@ func measureScaling(ctx context.Context, s *benchCase, budget time.Duration) (sc
 
 // measureRate returns the runs per second of a case on the given number of goroutines. For a warm verification, the window is
 // about a millisecond. That is long compared with starting a goroutine, and short enough to fit between bursts of other load.
-func measureRate(s *benchCase, workers int) (float64, error) {
+func measureRate(c *benchCase, workers int) (float64, error) {
 	const runsPerWorker = 12
 	failures := make(chan error, workers)
 	start := time.Now()
@@ -204,7 +205,7 @@ func measureRate(s *benchCase, workers int) (float64, error) {
 	for range workers {
 		wg.Go(func() {
 			for range runsPerWorker {
-				if err := s.run(); err != nil {
+				if err := c.run(); err != nil {
 					failures <- err
 					return
 				}

@@ -76,6 +76,7 @@ func benchVerify(ctx context.Context, budget time.Duration) (*verifyBench, error
 		return nil, err
 	}
 	b := &verifyBench{Go: runtime.Version(), OS: runtime.GOOS, Arch: runtime.GOARCH, Cores: runtime.GOMAXPROCS(0)}
+	// Three quarters of the budget are for the cases on one core.
 	b.Rows, b.Rounds, err = measureCases(ctx, cases, budget*3/4)
 	if err != nil {
 		return nil, err
@@ -89,7 +90,8 @@ func benchVerify(ctx context.Context, budget time.Duration) (*verifyBench, error
 		if !isFloor && !isWarmPlatform {
 			continue
 		}
-		row, err := measureScaling(ctx, &cases[i], budget/12)
+		perCase := budget / 12 // a third of that quarter
+		row, err := measureScaling(ctx, &cases[i], perCase)
 		if err != nil {
 			return nil, err
 		}
@@ -101,7 +103,8 @@ func benchVerify(ctx context.Context, budget time.Duration) (*verifyBench, error
 	return b, nil
 }
 
-// verifyCases returns the cases to measure. The first one is the floor.
+// verifyCases returns the cases to measure. The first one is the floor: one raw signature check, to which the others
+// are compared.
 func verifyCases() ([]benchCase, error) {
 	floor, err := newSignatureCheck()
 	if err != nil {
@@ -117,18 +120,18 @@ func verifyCases() ([]benchCase, error) {
 		if err != nil {
 			return nil, err
 		}
-		fresh, err := e.warmCollateralCase()
+		warmCollateral, err := e.warmCollateralCase()
 		if err != nil {
 			return nil, err
 		}
-		warm, err := e.warmPlatformCase()
+		warmPlatform, err := e.warmPlatformCase()
 		if err != nil {
 			return nil, err
 		}
 		cases = append(cases,
 			benchCase{name: string(tee) + "/cold", checks: 9, targetRatio: 1.4, run: e.coldCase()},
-			benchCase{name: string(tee) + "/warm-collateral", checks: 3, targetRatio: 1.3, run: fresh},
-			benchCase{name: string(tee) + "/warm-platform", checks: 1, targetRatio: 1.25, targetAllocs: 40, run: warm},
+			benchCase{name: string(tee) + "/warm-collateral", checks: 3, targetRatio: 1.3, run: warmCollateral},
+			benchCase{name: string(tee) + "/warm-platform", checks: 1, targetRatio: 1.25, targetAllocs: 40, run: warmPlatform},
 		)
 	}
 	return cases, nil
@@ -204,6 +207,7 @@ func (e *benchEvidence) parseAndVerify(v *attest.Verifier, quote []byte) error {
 func (e *benchEvidence) coldCase() func() error {
 	i := 0
 	return func() error {
+		// A capacity of -1 turns a cache off.
 		v, err := attest.NewVerifier(attest.Config{Root: e.root, Caches: attest.Caches{Collateral: 1, Lists: 1, Chains: 1, QE: 1, Quotes: -1}})
 		if err != nil {
 			return err
@@ -225,7 +229,9 @@ func (e *benchEvidence) warmCollateralCase() (func() error, error) {
 		if err := e.parseAndVerify(v, e.quotes[i%len(e.quotes)]); err != nil {
 			return err
 		}
-		if s := v.Stats(); s.Chains.Hits+s.QE.Hits != 0 {
+		s := v.Stats()
+		platformWasCached := s.Chains.Hits != 0 || s.QE.Hits != 0
+		if platformWasCached {
 			return errBenchWarm
 		}
 		return nil

@@ -29,7 +29,7 @@ type fileCache struct {
 
 type cacheKey struct {
 	name string
-	as   *files.Form[[]byte]
+	form *files.Form[[]byte]
 }
 
 type cachedFile struct {
@@ -40,35 +40,35 @@ type cachedFile struct {
 
 // read is like files.Read, but uses the cache. The result reflects every change that was made to the file before notBefore.
 // The caller must not modify it.
-func (k *fileCache) read(name string, as *files.Form[[]byte], notBefore time.Time) ([]byte, error) {
-	key := cacheKey{name, as}
-	if f := k.checkedSince(key, notBefore); f != nil {
+func (c *fileCache) read(name string, form *files.Form[[]byte], notBefore time.Time) ([]byte, error) {
+	key := cacheKey{name, form}
+	if f := c.checkedSince(key, notBefore); f != nil {
 		return f.read()
 	}
 
-	fresh := func() ([]byte, error) { return files.Read(k.s, name, *as) }
+	readFromDisk := func() ([]byte, error) { return files.Read(c.s, name, *form) }
 	now := time.Now()
 	info, err := os.Stat(name)
 	if err != nil || !info.Mode().IsRegular() || time.Since(info.ModTime()) < settleTime {
-		return fresh()
+		return readFromDisk()
 	}
 
-	raw, err := k.lookupOrAdd(key, info, now, fresh).read()
+	raw, err := c.lookupOrAdd(key, info, now, readFromDisk).read()
 	if err != nil {
 		// Do not cache a failure. A later read may succeed, for example once the permissions are corrected.
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		delete(k.files, key)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		delete(c.files, key)
 	}
 	return raw, err
 }
 
 // checkedSince returns the cached file if it was found unchanged at or after the given time, and nil otherwise. So when
 // several lines arrive together, only the first one needs to stat the file.
-func (k *fileCache) checkedSince(name cacheKey, since time.Time) *cachedFile {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if f := k.files[name]; f != nil && !f.checkedAt.Before(since) {
+func (c *fileCache) checkedSince(key cacheKey, since time.Time) *cachedFile {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if f := c.files[key]; f != nil && !f.checkedAt.Before(since) {
 		return f
 	}
 	return nil
@@ -77,22 +77,22 @@ func (k *fileCache) checkedSince(name cacheKey, since time.Time) *cachedFile {
 // lookupOrAdd returns the cache entry for a file, given its info and the time at which that was taken. It adds a new entry if
 // there is none, or if the file has changed. The first caller of an entry's read function reads the file, and the others
 // wait for it.
-func (k *fileCache) lookupOrAdd(name cacheKey, info fs.FileInfo, now time.Time, fresh func() ([]byte, error)) *cachedFile {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if f := k.files[name]; f != nil && isUnchanged(f.info, info) {
+func (c *fileCache) lookupOrAdd(key cacheKey, info fs.FileInfo, now time.Time, readFromDisk func() ([]byte, error)) *cachedFile {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if f := c.files[key]; f != nil && isUnchanged(f.info, info) {
 		f.checkedAt = now
 		return f
 	}
 
 	// A full cache is simply emptied.
-	k.size += info.Size()
-	if k.files == nil || k.size > maxCacheSize {
-		k.files = map[cacheKey]*cachedFile{}
-		k.size = info.Size()
+	c.size += info.Size()
+	if c.files == nil || c.size > maxCacheSize {
+		c.files = map[cacheKey]*cachedFile{}
+		c.size = info.Size()
 	}
-	f := &cachedFile{info: info, read: sync.OnceValues(fresh), checkedAt: now}
-	k.files[name] = f
+	f := &cachedFile{info: info, read: sync.OnceValues(readFromDisk), checkedAt: now}
+	c.files[key] = f
 	return f
 }
 

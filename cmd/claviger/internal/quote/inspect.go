@@ -33,8 +33,8 @@ type inspection struct {
 	Platform *pckPlatform `json:"platform,omitempty"`
 	PCKError string       `json:"platform_error,omitempty"` // why Platform is absent
 
-	report *snp.Report
-	pcrs   map[int][]byte
+	report *snp.Report    // the source of SNP, for the text output
+	pcrs   map[int][]byte // the source of Azure.PCRs, for the text output
 }
 
 type sgxFields struct {
@@ -146,7 +146,7 @@ func inspectQuote(q *attest.Quote, size int) *inspection {
 	switch {
 	case err != nil:
 		in.PCKError = err.Error()
-	case p.Product != "":
+	case p.Product != "": // an AMD machine
 		in.Platform = &pckPlatform{CA: string(p.Product)}
 	default:
 		in.Platform = &pckPlatform{FMSPC: hex.EncodeToString(p.FMSPC[:]), PCEID: hex.EncodeToString(p.PCEID[:]), CA: p.CA}

@@ -23,7 +23,8 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// errTCBStatus refuses a TCB status that no policy could accept. It is used if there is no constraint to check the status.
+// errTCBStatus refuses a TCB status that no policy could accept. It is used only without a constraint, because a
+// constraint checks the status itself.
 var errTCBStatus = errors.New("genuine, but no policy accepts this TCB status: the platform is revoked or too old to have one")
 
 // Verdict is one line of batch output, and the JSON of a single verification.
@@ -44,7 +45,7 @@ type Verdict struct {
 // Judge verifies quotes. It holds what all verifications of one command share.
 type Judge struct {
 	s          *cli.Streams
-	base       string
+	base       string // the directory against which relative paths are resolved
 	Verifier   *attest.Verifier
 	constraint *policy.Constraint                      // if nil, only evidence that no policy could accept is refused
 	Admit      func(*attest.Verified, time.Time) error // if not nil, it is checked instead of the constraint
@@ -132,7 +133,7 @@ func (f *VerifyFlags) run(ctx context.Context, s *cli.Streams) error {
 
 	v := j.Decide(quote, collateral, at)
 	if !v.OK && v.Claims == nil {
-		return v.Err
+		return v.Err // the evidence is not genuine, so there are no claims to print
 	}
 	if err := s.Print(v, v.Write); err != nil {
 		return err

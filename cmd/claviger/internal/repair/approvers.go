@@ -62,6 +62,7 @@ func (c *command) measureCoverage(approvers *govern.Approvers) (err error) {
 		return err
 	}
 	for _, file := range c.files {
+		// A journal next to a --key belongs to that key, so it never counts as forwarded.
 		if !c.coverage.addForwarded(file, c.now.Epoch) {
 			c.addToCoverage(file)
 		}
@@ -163,8 +164,8 @@ func (cover *coverage) signersOfAll(entries []journal.Entry, epoch uint64) []app
 	return candidates
 }
 
-// addForwarded reports whether a file is another approver's --out file. It also marks as read the journals that the file's
-// writer has read in the current epoch.
+// addForwarded marks as read the journals that the writer of an --out file has read in the current epoch. It returns
+// true if file is such a file from another approver, and false if it is an ordinary journal.
 func (cover *coverage) addForwarded(file *journalFile, epoch uint64) (forwarded bool) {
 	for _, e := range file.entries {
 		// Only the entry that --out adds has a policy but no statement.

@@ -145,6 +145,7 @@ func (c *command) addEntries(file *journalFile) {
 // signedText returns the policy statement or the secret statement of an entry. An entry has at most one of them.
 func signedText(e journal.Entry) string { return e.Statement + e.Secret }
 
+// checkDamage returns an error if any journal entry is unusable. With --ignore-damaged, it only prints a warning.
 func (c *command) checkDamage(damage []error) error {
 	if len(damage) == 0 {
 		return nil

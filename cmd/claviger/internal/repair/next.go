@@ -157,5 +157,6 @@ func (c *command) adviceBeforeConfirmation() string {
 	return text + "\nAfter that, confirm the policy:" + c.roundCommand("--confirm")
 }
 
-// blocksSteps reports whether more steps may follow once a task is done.
+// blocksSteps reports whether more steps may follow once a task is done. That is not the case for mere advice, which
+// has no ID, or for a lost secret.
 func blocksSteps(t plan.Task) bool { return !t.ID.IsZero() && t.Kind != "secret" }

@@ -53,7 +53,8 @@ func (c *command) repairPolicy(ctx context.Context, h *plan.History) error {
 			return err
 		}
 	}
-	c.setNextAction(c.options.Usage != nil || !h.Exists)
+	holdersKnown := c.options.Usage != nil || !h.Exists // a policy that does not exist has no holders
+	c.setNextAction(holdersKnown)
 	return nil
 }
 
@@ -155,15 +156,16 @@ func (c *command) readProgress(ctx context.Context, v *connect.View) error {
 	if err != nil {
 		return err
 	}
-	// A loss that only the placeholder for lost holders has revealed stays open until this run has applied --all-started.
+	// c.loss.To is nonzero while the cluster reports a loss. Nodes of release 0.9.0 report none, and readClusterState
+	// sets AwaitsAllStarted instead. In that case, the flag stays set until this run has applied --all-started.
 	ended := slices.ContainsFunc(c.report.Steps, func(s stepReport) bool { return s.Done && s.endsRepair })
 	c.report.AwaitsAllStarted = c.loss.To > 0 || (c.report.AwaitsAllStarted && !ended)
 	return nil
 }
 
-// completeChain returns the plan's steps, followed by those that need a flag: moves, the confirmation, --all-started and a
-// retirement. The confirmation is never implicit, so that a second approver who runs the first round a moment too late does
-// not confirm by accident.
+// completeChain returns the plan's steps, followed by those that need a flag: moves, the confirmation, --all-started
+// and a retirement. The confirmation always needs --confirm. If it were implied whenever no steps are left, a second
+// approver who runs the command just after the first has applied the steps would confirm by accident.
 func (c *command) completeChain(current *api.Policy, p *plan.Plan) ([]plan.Step, error) {
 	steps := p.Steps
 	for _, text := range c.moves {
@@ -186,6 +188,7 @@ func (c *command) completeChain(current *api.Policy, p *plan.Plan) ([]plan.Step,
 		return nil, err
 	}
 	if c.allStarted && c.report.AwaitsAllStarted {
+		// --all-started is expressed as a move of the placeholder for the lost holders.
 		end := govern.Statement{Kind: govern.MoveHolders, Holders: plan.LostHolders, Counter: current.Counter}
 		steps = append(steps, plan.Step{Statement: end, Before: p.Document})
 	}
@@ -203,7 +206,7 @@ func (c *command) completeChain(current *api.Policy, p *plan.Plan) ([]plan.Step,
 
 // answerConflict returns the statement for one --move HOLDER=VERSION, and removes the tasks that it resolves.
 func (c *command) answerConflict(text string) (govern.Statement, error) {
-	at := strings.LastIndexByte(text, '=')
+	at := strings.LastIndexByte(text, '=') // -1 if there is none; the holder is then empty, which is refused below
 	version, ok := parseVersion(text[at+1:])
 	st := govern.Statement{Kind: govern.MoveHolders, Holders: text[:max(at, 0)], Generation: version.Generation, Counter: version.Counter}
 	if _, err := api.ParseHolder(st.Holders); err != nil || !ok {
@@ -278,7 +281,8 @@ func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.S
 	if needsMoreSignatures && c.out == "" {
 		return cli.Usagef("nothing was changed: more approvers must sign these statements.\nSpecify a file for the next approver with --out")
 	}
-	// Check the coverage only for the last signer of a confirmation, because each earlier one adds a journal to the --out file.
+	// Check that enough journals were read only when the confirmation is fully signed, because each earlier signer adds a
+	// journal to the --out file.
 	if slices.ContainsFunc(steps, func(s plan.Step) bool { return s.Kind == govern.ConfirmRegisters && s.Missing() == 0 }) {
 		if err := c.coverage.checkConfirmation(); err != nil {
 			return err
@@ -332,10 +336,10 @@ func (c *command) writeForNextApprover(id api.ID, signed []journal.Entry) error 
 			seen[line] = true
 		}
 	}
-	read := journal.At(&c.now, c.cluster.Now())
-	read.Policy = id
-	read.Says = c.coverage.readMarks()
-	return files.Replace(c.out, journal.Encode(slices.Concat(evidence, []journal.Entry{read}, signed)...))
+	coverageEntry := journal.At(&c.now, c.cluster.Now())
+	coverageEntry.Policy = id
+	coverageEntry.Says = c.coverage.readMarks()
+	return files.Replace(c.out, journal.Encode(slices.Concat(evidence, []journal.Entry{coverageEntry}, signed)...))
 }
 
 // submitSteps sends the steps in order, up to the first one that needs more signatures. A creation is held back until the step
@@ -345,6 +349,7 @@ func (c *command) submitSteps(ctx context.Context, steps []plan.Step) error {
 		at := journal.At(&c.now, v.Target.Now())
 		var failed error
 		for i, step := range steps {
+			// A creation is always steps[0], so steps[1] is the step after it.
 			heldBack := step.Kind == govern.Create && len(steps) > 1 && steps[1].Missing() > 0
 			if step.Missing() > 0 || heldBack {
 				break

@@ -51,11 +51,11 @@ func (c *command) adviseOnConflict(task *plan.Task, p *api.Policy, w *api.Wanted
 	name := task.Name
 	task.Kind = "conflict"
 	task.Name = api.HolderProgram + ":" + name
-	held := c.heldVersion(name)
+	pinned := c.pinnedVersion(name) // its Counter is 0 if the cluster has pinned no version
 	choose := fmt.Sprintf("try the versions on a copy of the data, and choose the one that opens it with --move %s=VERSION", task.Name)
 
-	if candidates, ambiguous := c.candidatesOf(p, w, held); ambiguous {
-		if !c.report.AwaitsAllStarted || held.Counter > 0 {
+	if candidates, ambiguous := c.candidatesOf(p, w, pinned); ambiguous {
+		if !c.report.AwaitsAllStarted || pinned.Counter > 0 {
 			return false // the name has received a version since the report
 		}
 		if !slices.Contains(c.ambiguous, task.Name) {
@@ -67,13 +67,15 @@ func (c *command) adviseOnConflict(task *plan.Task, p *api.Policy, w *api.Wanted
 	}
 
 	task.Says = append(task.Says, policy.WantedText(w))
-	if held.Counter > 0 {
-		task.Says = append(task.Says, "the cluster has version "+workloadkeys.VersionText(held))
+	if pinned.Counter > 0 {
+		task.Says = append(task.Says, "the cluster has version "+workloadkeys.VersionText(pinned))
 	}
-	if held.Counter == w.Counter && w.Counter > 1 {
+	if pinned.Counter == w.Counter && w.Counter > 1 {
 		task.Says = append(task.Says, "a restored map may need an older version, unless all the data is from one backup; retire nothing until the data opens")
 	}
-	if held.Counter > 0 || w.Root.IsZero() || c.isContradicted(name, w) {
+	// Suggest no command if the cluster has pinned a version, the workload has no key record (its report names no root),
+	// or another report disagrees.
+	if pinned.Counter > 0 || w.Root.IsZero() || c.isContradicted(name, w) {
 		task.Says = append(task.Says, unverifiedReportNote, choose)
 		return true
 	}
@@ -84,8 +86,8 @@ func (c *command) adviseOnConflict(task *plan.Task, p *api.Policy, w *api.Wanted
 	return true
 }
 
-// heldVersion returns the version that the cluster has pinned for a key name, or the zero version.
-func (c *command) heldVersion(name string) api.Version {
+// pinnedVersion returns the version that the cluster has pinned for a key name, or the zero version.
+func (c *command) pinnedVersion(name string) api.Version {
 	for _, h := range c.options.Usage.Holders {
 		if h.Kind == api.HolderProgram && h.Name == name {
 			return api.Version{Generation: h.Generation, Counter: h.Counter}
@@ -94,10 +96,10 @@ func (c *command) heldVersion(name string) api.Version {
 	return api.Version{}
 }
 
-// candidatesOf reports whether w comes from a workload that does not know its version, and returns the possible versions. A
-// workload of release 0.10.0 does not mark such a report. It reports the oldest candidate like any other conflict, but
-// without a root, because it has no key record.
-func (c *command) candidatesOf(p *api.Policy, w *api.Wanted, held api.Version) (_ workloadkeys.Candidates, ambiguous bool) {
+// candidatesOf returns the versions that the workload's key could have. ambiguous is true if the report w comes from a
+// workload that does not know its version. A workload of release 0.10.0 does not mark its report as ambiguous. It
+// reports the oldest candidate like any other conflict, but without a root, because it has no key record.
+func (c *command) candidatesOf(p *api.Policy, w *api.Wanted, pinned api.Version) (_ workloadkeys.Candidates, ambiguous bool) {
 	if candidates, marked := workloadkeys.ReportedCandidates(w); marked {
 		return candidates, true
 	}
@@ -105,12 +107,12 @@ func (c *command) candidatesOf(p *api.Policy, w *api.Wanted, held api.Version) (
 		Oldest: api.Version{Generation: w.Generation, Counter: w.Counter},
 		Newest: api.Version{Generation: max(w.Generation, c.loss.To), Counter: max(w.Counter, p.Counter)},
 	}
-	unrecorded := held.Counter == 0 && w.Root.IsZero()
+	unrecorded := pinned.Counter == 0 && w.Root.IsZero()
 	return candidates, c.report.AwaitsAllStarted && unrecorded && candidates.Oldest != candidates.Newest
 }
 
-// isContradicted reports whether another workload needs a different version of the key name. It also returns true if the list
-// of holders was truncated, because that cannot be ruled out then.
+// isContradicted reports whether another workload needs a different version of the key name. It also returns true if the
+// list of holders was truncated, because such a workload may then be missing from it.
 func (c *command) isContradicted(name string, w *api.Wanted) bool {
 	usage := c.options.Usage
 	return usage.MoreHolders > 0 || slices.ContainsFunc(usage.Holders, func(h api.PolicyHolder) bool {

@@ -35,7 +35,7 @@ type command struct {
 
 	files     []*journalFile
 	coverage  *coverage
-	threshold int             // of the repaired policy
+	threshold int             // the approval threshold of the repaired policy
 	loss      api.Loss        // zero once --all-started was signed
 	ambiguous []string        // programs whose key version the cluster can only guess, as program:NAME
 	answered  bool            // the user has answered a question at the terminal
@@ -188,7 +188,7 @@ func (c *command) findStatement(prefix string) (id api.ID, found bool) {
 		return api.ID{}, false
 	}
 	for _, e := range c.entries {
-		// An entry has at most one of these statements.
+		// At most one of these three fields is set, so their concatenation is the entry's statement.
 		id := govern.Hash([]byte(e.Statement + e.Secret + string(e.Operator)))
 		if strings.HasPrefix(id.String(), prefix) {
 			return id, true
@@ -210,6 +210,7 @@ func (c *command) recordSkips() {
 // findHistory returns the history of the policy with the given name or id. It resolves a name through the journals and not
 // through the cluster, because another policy may have taken that name since the loss.
 func (c *command) findHistory(ctx context.Context, v *connect.View, which string) (*plan.History, error) {
+	// Ignore the skips at first, so that a skipped policy can still be named. They only decide between several matches.
 	withoutSkips := slices.DeleteFunc(slices.Clone(c.entries), func(e journal.Entry) bool { return !e.Skip.IsZero() })
 	var ids []api.ID
 	for id, name := range plan.Names(withoutSkips) {
@@ -281,7 +282,7 @@ func (c *command) surveyPolicy(ctx context.Context, v *connect.View, h *plan.His
 			return err
 		}
 		if loss.To == 0 {
-			return nil
+			return nil // no loss awaits repair
 		}
 		state = "has a repair that has not ended with --all-started"
 	}

@@ -105,7 +105,8 @@ func (c *command) askQuestions(h *plan.History) *plan.Plan {
 		c.options.Repeat[q.ID] = answer == "repeat"
 		c.options.Skip[q.ID] = answer == "skip"
 		c.answered = true
-		// A skipped question disappears from the plan. After an unknown answer, ask again.
+		// Do not ask again after Enter or 'repeat'. A skipped question needs no mark, because it disappears from the plan. Any
+		// other answer is not understood, so the question is asked again.
 		asked[q.ID] = answer == "" || answer == "repeat"
 	}
 }
@@ -177,7 +178,8 @@ func writeItem(w io.Writer, label, title string, id api.ID, says []string) {
 
 func (r *report) writeResult(w io.Writer) { fmt.Fprintf(w, "\n%s\n", r.Next) }
 
-// blocksConfirmation reports whether an open task or question prevents the confirmation.
+// blocksConfirmation reports whether an open task or question prevents the confirmation. A task without an ID is only
+// advice, and does not prevent it.
 func (r *report) blocksConfirmation() bool {
 	return r.hasOpenQuestions() || slices.ContainsFunc(r.Tasks, func(t plan.Task) bool { return !t.ID.IsZero() })
 }

@@ -48,6 +48,7 @@ type History struct {
 func NewHistory(c *api.Cluster, id api.ID, p *api.Policy, entries []journal.Entry) (*History, error) {
 	h := &History{Policy: p, Exists: p != nil, cluster: c, entries: entries, byID: map[api.ID]*record{}}
 	if h.Exists {
+		// Treat the cluster's own history like further journal entries.
 		entries = slices.Concat(entries, journal.Entry{Epoch: c.Epoch}.History(c, p))
 	}
 	for _, e := range entries {
@@ -82,6 +83,7 @@ func (h *History) addEntry(e journal.Entry) error {
 	}
 	id := govern.Hash([]byte(e.Statement))
 	st, err := govern.Parse([]byte(e.Statement))
+	// A creation names no policy, because its own hash becomes the policy's id.
 	if err != nil || len(signers) == 0 || st.Cluster != h.cluster.ClusterID || cmp.Or(st.Policy, id) != e.Policy {
 		return fmt.Errorf("%s has no signed statement of this policy that this release can read", e.Origin)
 	}
@@ -227,16 +229,17 @@ func (h *History) hasQuorum(r *record, document *govern.Document) bool {
 	approvals := r.approvalsBy(&document.Approvers)
 	for _, o := range h.byID {
 		if o.Proposal == r.id {
+			// o is a rejection of r.
 			maps.DeleteFunc(approvals, func(key string, _ []byte) bool { return o.signatures[key] != nil })
 		}
 	}
 	return uint64(len(approvals)) >= document.Approvers.Threshold
 }
 
-// doubtFormerQuorums handles lost statements whose signers the cluster has replaced in a later epoch, so that they no longer
-// form a quorum. Former approvers can backdate statements. So such statements are marked as uncertain, and the user is asked
-// about them. Either all lost statements from before the last change are marked or none, so that an outdated part of the
-// history is never repeated on its own.
+// doubtFormerQuorums handles lost statements whose signers no longer form a quorum, because a change in a later epoch
+// has replaced them. Former approvers can backdate statements, so such statements are marked as uncertain, and the user
+// is asked about them. Either all lost statements from before the last change are marked or none, so that an outdated
+// part of the history is never repeated on its own.
 func (h *History) doubtFormerQuorums() {
 	var lastChangeEpoch uint64
 	for _, r := range h.records {
@@ -289,14 +292,14 @@ func (r *record) correctsRoot() bool {
 			return true
 		}
 	}
-	return r.Counter == 1
+	return r.Counter == 1 // version 1 exists from the creation on
 }
 
 // Skipped returns the statements that the owners of these journals have decided not to repeat.
 func Skipped(entries []journal.Entry) map[api.ID]bool {
 	skipped := map[api.ID]bool{}
 	for _, e := range entries {
-		skipped[e.Skip] = !e.Skip.IsZero()
+		skipped[e.Skip] = !e.Skip.IsZero() // an entry that skips nothing has the zero id, which maps to false
 	}
 	return skipped
 }

@@ -74,9 +74,9 @@ func (in *intent) applyRecord(r *record) {
 	}
 }
 
-// replacesMove reports whether the move r takes the place of the same holder's earlier move, which may be nil. An approver
-// with an incomplete journal may have repeated an outdated move, and that must not replace a newer one. In a repeated move,
-// Repeats is the epoch of the original. Otherwise it is 0.
+// replacesMove reports whether the move r takes the place of the same holder's earlier move, which may be nil. An
+// approver with an incomplete journal may have repeated an outdated move, and that must not replace a newer one. The
+// field Repeats is 0 in an original move. In a repeated move, it is the epoch of the original.
 func (r *record) replacesMove(old *record) bool {
 	if r.Repeats == 0 || old == nil {
 		return true
@@ -102,8 +102,9 @@ func (in *intent) applyHandover(r *record) {
 	}
 }
 
-// isRepeatedEnable reports whether the enable r is the first half of a repair, whose second half repeats the lost disable. A
-// repair needs an enable only to lower the last disabled version. Any other enable is a new decision.
+// isRepeatedEnable reports whether the enable r is the first half of a repair, whose second half repeats the lost
+// disable. A disable cannot lower the last disabled version, so a repair that must lower it first enables all versions.
+// Any other enable is a new decision.
 func (in *intent) isRepeatedEnable(r *record) bool {
 	if !in.enable.isLost() || !in.disable.isLost() || in.disable.Epoch >= r.Epoch {
 		return false
@@ -122,12 +123,13 @@ func (in *intent) applyChange(r *record) {
 	case in.lostChange == nil:
 		in.document = r.Document
 	case sameDocument(r.Document, in.documentForHandovers(r.Epoch)):
-		// A repair has signed this document. If it was widened for lost handovers, it is only temporary, so ignore it.
+		// A repair has signed this document. If it differs from the intended one, it was widened for lost handovers. Such a
+		// document is only temporary, so ignore it.
 		if !sameDocument(r.Document, in.document) {
 			return
 		}
 	case in.repeatsOutdatedDocument(r):
-		// Take over only its revocations, so that it does not hide the revocations that followed the original.
+		// Take over only the revocations of r, so that r does not hide those that were signed after the change that it repeats.
 		d := *in.document
 		d.Allow = slices.DeleteFunc(slices.Clone(d.Allow), func(a govern.Alternative) bool {
 			return containsDeep(r.before.Allow, a) && !containsDeep(r.Document.Allow, a)
@@ -186,47 +188,49 @@ func sameDocument(a, b *govern.Document) bool {
 	return a.Frozen == b.Frozen && slices.Equal(govern.Differences(a, b), govern.Differences(b, b))
 }
 
-// mergeChange is a three-way merge, in which before is the common ancestor of the other two documents. With such a merge,
-// a revocation that was signed between the loss and the repair neither hides a lost revocation, nor is undone by the repair.
-func mergeChange(base, before, after *govern.Document) *govern.Document {
-	if sameDocument(base, before) {
+// mergeChange applies the change from before to after to the document current, as a three-way merge with before as the
+// common ancestor. With such a merge, a revocation that was signed between the loss and the repair neither hides a lost
+// revocation, nor is undone by the repair.
+func mergeChange(current, before, after *govern.Document) *govern.Document {
+	if sameDocument(current, before) {
 		return after
 	}
 
 	d := *after
-	// Drop the alternatives below the min_svn of either document, so that the higher min_svn wins.
-	baseFloors, _ := base.Follow(nil, nil)
+	// Drop the alternatives below the min_svn of either document, so that the higher min_svn wins. Follow returns a
+	// document's min_svn floors, and fails if the document falls below the floors that it is given.
+	currentFloors, _ := current.Follow(nil, nil)
 	afterFloors, _ := after.Follow(nil, nil)
-	d.Allow = slices.DeleteFunc(mergeList(base.Allow, before.Allow, after.Allow), func(a govern.Alternative) bool {
+	d.Allow = slices.DeleteFunc(mergeList(current.Allow, before.Allow, after.Allow), func(a govern.Alternative) bool {
 		alone := govern.Document{Allow: []govern.Alternative{a}}
-		_, baseErr := alone.Follow(nil, baseFloors)
+		_, currentErr := alone.Follow(nil, currentFloors)
 		_, afterErr := alone.Follow(nil, afterFloors)
-		return baseErr != nil || afterErr != nil
+		return currentErr != nil || afterErr != nil
 	})
-	d.Writers = mergeList(base.Writers, before.Writers, after.Writers)
-	d.Approvers.Keys = mergeList(base.Approvers.Keys, before.Approvers.Keys, after.Approvers.Keys)
-	d.Approvers.Threshold = mergeValue(base.Approvers.Threshold, before.Approvers.Threshold, after.Approvers.Threshold)
-	d.Keys = mergeValue(base.Keys, before.Keys, after.Keys)
-	d.Freshness = mergeValue(base.Freshness, before.Freshness, after.Freshness)
-	d.Limits = mergeValue(base.Limits, before.Limits, after.Limits)
-	d.Frozen = mergeValue(base.Frozen, before.Frozen, after.Frozen)
-	d.Certificates = mergeValue(base.Certificates, before.Certificates, after.Certificates)
+	d.Writers = mergeList(current.Writers, before.Writers, after.Writers)
+	d.Approvers.Keys = mergeList(current.Approvers.Keys, before.Approvers.Keys, after.Approvers.Keys)
+	d.Approvers.Threshold = mergeValue(current.Approvers.Threshold, before.Approvers.Threshold, after.Approvers.Threshold)
+	d.Keys = mergeValue(current.Keys, before.Keys, after.Keys)
+	d.Freshness = mergeValue(current.Freshness, before.Freshness, after.Freshness)
+	d.Limits = mergeValue(current.Limits, before.Limits, after.Limits)
+	d.Frozen = mergeValue(current.Frozen, before.Frozen, after.Frozen)
+	d.Certificates = mergeValue(current.Certificates, before.Certificates, after.Certificates)
 	return &d
 }
 
-// mergeValue is a three-way merge of one value. It returns the changed value if there was a change, and otherwise base.
-func mergeValue[T any](base, before, after T) T {
+// mergeValue is a three-way merge of one value. It returns after if that differs from before, and otherwise current.
+func mergeValue[T any](current, before, after T) T {
 	if reflect.DeepEqual(before, after) {
-		return base
+		return current
 	}
 	return after
 }
 
-// mergeList is a three-way merge of lists. It returns the union of base and after, without duplicates. It leaves out each
-// item that is in the list before, but that one of the other two lists has removed.
-func mergeList[T any](base, before, after []T) (merged []T) {
-	for _, item := range slices.Concat(base, after) {
-		removed := containsDeep(before, item) && (!containsDeep(base, item) || !containsDeep(after, item))
+// mergeList is a three-way merge of lists. It returns the union of current and after, without duplicates. It leaves out
+// each item that is in the list before, but that one of the other two lists has removed.
+func mergeList[T any](current, before, after []T) (merged []T) {
+	for _, item := range slices.Concat(current, after) {
+		removed := containsDeep(before, item) && (!containsDeep(current, item) || !containsDeep(after, item))
 		if !removed && !containsDeep(merged, item) {
 			merged = append(merged, item)
 		}

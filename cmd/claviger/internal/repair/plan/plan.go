@@ -56,6 +56,7 @@ func (h *History) Plan(o Options) *Plan {
 	var questions []Step
 	for _, r := range h.records {
 		decided := r.certain || o.Repeat[r.id] || o.Skip[r.id]
+		// Ask about r only if the plan that assumes r differs from the plan without it.
 		if decided || reflect.DeepEqual(p, h.planWith(o, r)) {
 			continue
 		}
@@ -79,8 +80,8 @@ type planner struct {
 	counter uint64 // the newest key version after Steps
 }
 
-// planWith computes a plan from the statements that are certain, or that the approver has chosen to repeat. It also includes
-// the uncertain statement assumed, unless that is nil.
+// planWith computes a plan from the statements that are certain, or that the approver has chosen to repeat. If assumed
+// is not nil, planWith treats that one uncertain statement as if it were certain too.
 func (h *History) planWith(o Options, assumed *record) *Plan {
 	var records []*record
 	for _, r := range h.records {
@@ -136,11 +137,11 @@ func (p *planner) findHolder(holder string) *api.PolicyHolder {
 	return nil
 }
 
-// restoreCreation repeats a lost creation. It adds a rotation that names the root of key version 1, because a creation cannot
-// name a root, and the cluster might now choose a different one.
+// restoreCreation repeats a lost creation. It adds a rotation that names the root of key version 1, because a creation
+// cannot name a root, and the cluster might now choose a different one.
 func (p *planner) restoreCreation() bool {
 	h := p.history
-	first := p.intent.roots[1]
+	first := p.intent.roots[1] // the statement that chose the root of key version 1
 	if !h.Exists {
 		creation := h.byID[h.Policy.ID]
 		if p.Skip[creation.id] || !p.checkRoot(first, 1) || !p.checkAgreement(first, 1) {
@@ -149,11 +150,13 @@ func (p *planner) restoreCreation() bool {
 		p.addStep(creation, *creation.Statement, "the policy gets its original id")
 	}
 
+	// LevelDisabling is also the feature level from which a rotation can name its root.
 	if first != nil && first.rootGeneration() > 0 && h.cluster.Level >= state.LevelDisabling {
 		root := govern.Statement{Kind: govern.RotateKeys, Counter: 1, Generation: first.rootGeneration()}
 		signed := h.findSigned(h.inChainAfter(root, h.Policy.ID))
 		// An earlier repair may have been interrupted after the creation, with this rotation signed but not applied.
-		interrupted := h.Policy.Accepted == 1 && signed != nil && h.hasQuorum(signed, h.inForce)
+		onlyCreated := h.Policy.Accepted == 1
+		interrupted := onlyCreated && signed != nil && h.hasQuorum(signed, h.inForce)
 		if !h.Exists || interrupted {
 			p.addStep(first, root, "")
 			delete(p.intent.roots, 1)
@@ -177,8 +180,9 @@ func (p *planner) checkRoot(r *record, counter uint64) bool {
 	return false
 }
 
-// checkAgreement matters if the signed statement does not name its root, so that only the journals do. It reports whether they
-// agree, or the approver has chosen to repeat the statement anyway. If neither is the case, it adds a question.
+// checkAgreement reports whether the journals agree on the root that r used, or the approver has chosen to repeat r
+// anyway. If neither is the case, it adds a question. Journals can disagree only if the signed statement does not name
+// its root.
 func (p *planner) checkAgreement(r *record, counter uint64) bool {
 	if r.otherRoot == 0 || p.Repeat[r.id] {
 		return true
@@ -200,8 +204,9 @@ const (
 // ExceedsJournal reports whether a step for a lost handover does more than the approvers had signed.
 func (s Step) ExceedsJournal() bool { return s.Note == noteRevokedBuilds || s.Note == noteReplacedKey }
 
-// restoreDocument repeats lost handovers and lost changes of the document. In a handover, the approvers accept keys that a
-// build offers to the policy. The handovers come first, because the last document may revoke the builds that offer the keys.
+// restoreDocument repeats lost handovers and lost changes of the document. In a handover, the approvers accept keys
+// that a build offers to the policy. The handovers come first, because the last document may revoke the builds that
+// offer the keys. Planning can go on only if neither has left a task.
 func (p *planner) restoreDocument() bool {
 	for _, name := range sortedKeys(p.intent.handovers) {
 		if r := p.intent.handovers[name]; r.isLost() {
@@ -381,7 +386,7 @@ func (p *planner) restoreMoves() {
 		}
 		switch {
 		case r.Counter > p.counter || r.Generation > p.history.cluster.Generation:
-			p.addTask(r, "move", holder, "%s had moved to version %d.%d, which does not exist", holder, max(r.Generation, 1), r.Counter)
+			p.addTask(r, "move", holder, "%s had moved to version %d.%d, which does not exist", holder, max(r.Generation, 1), r.Counter) // generation 0 is shown as 1
 		case st.Repeats == 0 && current == nil && p.knowsAllHolders():
 			p.addTask(r, "move", holder, "%s had moved to version %d.%d, and the cluster does not know this holder\n"+
 				"start it with that version", holder, max(r.Generation, 1), r.Counter)
@@ -400,9 +405,9 @@ func (p *planner) knowsAllHolders() bool {
 func (p *planner) restoreDisabling() {
 	in := p.intent
 	disabled := p.history.Policy.Disabled // the last disabled version
-	var wanted uint64
+	var wanted uint64                     // the last version that should be disabled, or 0 for none
 	if in.disable != nil {
-		wanted = min(in.disable.Counter, p.counter-1)
+		wanted = min(in.disable.Counter, p.counter-1) // the newest version cannot be disabled
 	}
 	if in.enable.isLost() && wanted < disabled {
 		p.addStep(in.enable, govern.Statement{Kind: govern.EnableKeys}, "")

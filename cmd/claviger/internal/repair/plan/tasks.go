@@ -196,8 +196,9 @@ func (h *operatorHistory) isSettled(i int) bool {
 		if h.repeats(o, r) {
 			return true
 		}
-		// Of identical statements, only the last applied one and those after it are listed. For example, if the operators refused
-		// something, allowed it and refused it again, the first refusal is dropped. Otherwise one repetition would settle both.
+		// Of identical statements, only the last applied one and those after it are listed. For example, if the operators
+		// refused something, allowed it and refused it again, the first refusal is dropped. If both refusals were listed,
+		// repeating the first would also count as repeating the second.
 		if isLater && o.entry.Done && o.Kind == r.Kind && bytes.Equal(o.Body, r.Body) {
 			return true
 		}
@@ -205,25 +206,26 @@ func (h *operatorHistory) isSettled(i int) bool {
 	return false
 }
 
-// repeats reports whether o repeats r in a later epoch, and was applied as far as the journals and the cluster show.
-func (h *operatorHistory) repeats(o, r operatorRecord) bool {
-	if o.Epoch <= r.Epoch || o.Kind != r.Kind {
+// repeats reports whether the statement later repeats the statement original in a later epoch, and was applied as far as
+// the journals and the cluster show.
+func (h *operatorHistory) repeats(later, original operatorRecord) bool {
+	if later.Epoch <= original.Epoch || later.Kind != original.Kind {
 		return false
 	}
-	if !bytes.Equal(o.Body, r.Body) && !slices.Equal(o.entry.Command, r.entry.Command) {
+	if !bytes.Equal(later.Body, original.Body) && !slices.Equal(later.entry.Command, original.entry.Command) {
 		return false
 	}
-	if o.entry.Done {
+	if later.entry.Done {
 		return true
 	}
-	return o.Sequence <= h.cluster.AdminSequence && !slices.ContainsFunc(h.records, o.isVoidedBy)
+	return later.Sequence <= h.cluster.AdminSequence && !slices.ContainsFunc(h.records, later.isVoidedBy)
 }
 
 // asTask returns the task of repeating r.
 func (r operatorRecord) asTask() Task {
 	says := []string{fmt.Sprintf("statement %d of epoch %d is lost, signed on %s:", r.Sequence, r.Epoch, r.entry.Time.Format(time.DateOnly))}
 	says = append(says, r.entry.Says...)
-	prover := r.entry.Proof[0].Key
+	prover := r.entry.Proof[0].Key // the operator whose signature the entry carries
 	says = append(says, fmt.Sprintf("only operator %.4x vouches for this: run the command without --key first, and read the statement", prover))
 	if !r.entry.Done {
 		says = append(says, "no journal shows that it reached its threshold")
@@ -231,10 +233,10 @@ func (r operatorRecord) asTask() Task {
 	return Task{ID: govern.Hash(r.entry.Operator), Kind: "operator", Name: r.Kind, Says: says, Command: r.entry.Command}
 }
 
-// isVoidedBy reports whether o shows that the cluster refused r, or gave its sequence number to another statement.
-func (r operatorRecord) isVoidedBy(o operatorRecord) bool {
-	if bytes.Equal(o.entry.Operator, r.entry.Operator) {
-		return o.entry.Refused
+// isVoidedBy reports whether other shows that the cluster refused r, or gave its sequence number to another statement.
+func (r operatorRecord) isVoidedBy(other operatorRecord) bool {
+	if bytes.Equal(other.entry.Operator, r.entry.Operator) {
+		return other.entry.Refused
 	}
-	return o.entry.Done && o.Epoch == r.Epoch && o.Sequence == r.Sequence
+	return other.entry.Done && other.Epoch == r.Epoch && other.Sequence == r.Sequence
 }
