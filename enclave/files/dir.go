@@ -57,7 +57,7 @@ func (s *store) listEntries(dir uint64, afterName string, limit int) ([]fs.DirEn
 		from := v.key(keyEntry, dir, "")
 		prefixLen := len(from)
 		if afterName != "" {
-			from += afterName + "\x00"
+			from += afterName + "\x00" // the smallest key after that of afterName
 		}
 		var err error
 		v.scan(from, v.key(keyEntry, dir, keyUpperBound), func(key string, value []byte) bool {

@@ -248,7 +248,8 @@ func (f *File) changeContentsSync(fn func(*op, attr) (attr, error)) error {
 }
 
 // changeContentsWith runs fn as an operation, and sets the modification time. runUpdate is store.update or store.updateSync.
-// If fn reports data left over from a truncation, changeContentsWith removes that data and runs fn again.
+// If fn returns errTruncationPending, an earlier truncation has left data beyond the end of the file. changeContentsWith then
+// removes that data and runs fn again.
 func (f *File) changeContentsWith(runUpdate func(func(*op) error) error, fn func(*op, attr) (attr, error)) error {
 	for {
 		err := runUpdate(func(o *op) error {
@@ -292,7 +293,7 @@ func (f *File) Commit(parts []Part) error {
 			return err
 		}
 		return f.changeContentsSync(func(o *op, a attr) (_ attr, err error) {
-			o.ownWrites = map[string][]byte{} // two parts may change the same chunk
+			o.ownWrites = map[string][]byte{} // lets a part read what earlier parts wrote, because two parts may change the same chunk
 			for _, p := range parts {
 				a, err = o.write(f.node, a, p.Data, p.Offset)
 				if err != nil {
@@ -329,7 +330,7 @@ func (f *File) truncate(size int64, applyChange func(func(*op, attr) (attr, erro
 	if size > MaxSize {
 		return syscall.EFBIG
 	}
-	var more bool
+	var more bool // data remains beyond the new end
 	err := applyChange(func(o *op, a attr) (attr, error) {
 		a, err := o.resize(f.node, a, size)
 		more = a.truncating

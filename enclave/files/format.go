@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// A file system consists of these records. Every key begins with Options.Prefix.
+// A file system consists of these records. Every key begins with Options.Prefix. Numbers in parentheses are sizes in bytes.
 //
 //	v                     superblock: magic, version (4), next free inode number (8), random token (16)
 //	i NUMBER              attributes of a file or directory
@@ -56,7 +56,7 @@ const (
 
 // key returns the key of a record of the given kind. The suffix follows the inode number.
 func (s *store) key(kind byte, inode uint64, suffix string) string {
-	b := make([]byte, 0, len(s.prefix)+9+len(suffix))
+	b := make([]byte, 0, len(s.prefix)+9+len(suffix)) // 9 bytes for the kind and the inode number
 	b = append(append(b, s.prefix...), kind)
 	return string(append(binary.BigEndian.AppendUint64(b, inode), suffix...))
 }
@@ -89,13 +89,13 @@ func newToken() (t token) {
 	return t
 }
 
-func (r superblock) encode() []byte {
+func (sb superblock) encode() []byte {
 	version := uint32(formatVersion)
-	if r.hasStaged {
+	if sb.hasStaged {
 		version = formatStaged
 	}
 	b := binary.BigEndian.AppendUint32([]byte(magic), version)
-	return append(binary.BigEndian.AppendUint64(b, r.nextInode), r.token[:]...)
+	return append(binary.BigEndian.AppendUint64(b, sb.nextInode), sb.token[:]...)
 }
 
 func parseSuperblock(raw []byte) (superblock, error) {
@@ -111,15 +111,15 @@ func parseSuperblock(raw []byte) (superblock, error) {
 	if len(raw) != 8+len(token{}) {
 		return superblock{}, fmt.Errorf("%w: its first record", ErrCorrupt)
 	}
-	r := superblock{
+	sb := superblock{
 		nextInode: binary.BigEndian.Uint64(raw),
 		token:     token(raw[8:]),
 		hasStaged: version == formatStaged,
 	}
-	if r.nextInode <= rootInode || r.nextInode >= 1<<63 {
+	if sb.nextInode <= rootInode || sb.nextInode >= 1<<63 {
 		return superblock{}, fmt.Errorf("%w: its first record", ErrCorrupt)
 	}
-	return r, nil
+	return sb, nil
 }
 
 // attr holds the attributes of a file or directory.
@@ -153,6 +153,8 @@ func (a attr) encode() []byte {
 	return binary.BigEndian.AppendUint32(b, uint32(a.mtime.Nanosecond()))
 }
 
+// parseAttr decodes what attr.encode returns. The fields are at these offsets: flags 0, permission bits 1, size 3, seconds
+// of mtime 11, and nanoseconds 19.
 func parseAttr(raw []byte) (attr, error) {
 	if len(raw) != attrSize || raw[0]&^knownFlags != 0 {
 		return attr{}, fmt.Errorf("%w: attributes", ErrCorrupt)
@@ -193,6 +195,7 @@ func (e entry) encode() []byte {
 	return append(binary.BigEndian.AppendUint64(nil, e.inode), kind)
 }
 
+// parseEntry decodes what entry.encode returns: an inode number of 8 bytes, and one byte for the kind.
 func parseEntry(raw []byte) (entry, error) {
 	if len(raw) != 9 || (raw[8] != kindFile && raw[8] != kindDir) {
 		return entry{}, fmt.Errorf("%w: a directory's entry", ErrCorrupt)

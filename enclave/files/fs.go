@@ -58,7 +58,7 @@ func Open(ctx context.Context, m *persist.Map, opts Options) (*FS, error) {
 	if len(opts.Prefix) > MaxPrefix {
 		return nil, fmt.Errorf("%w: Prefix can have at most %d bytes", ErrOptions, MaxPrefix)
 	}
-	incompleteLedger := (opts.Ledger.Map == nil) != (len(opts.Ledger.Key) == 0)
+	incompleteLedger := (opts.Ledger.Map == nil) != (len(opts.Ledger.Key) == 0) // only one of the two is set
 	if incompleteLedger || len(opts.Ledger.Key) > persist.MaxKey {
 		return nil, fmt.Errorf("%w: Ledger needs both Map and a Key of at most %d bytes, or neither", ErrOptions, persist.MaxKey)
 	}
@@ -82,7 +82,7 @@ func Open(ctx context.Context, m *persist.Map, opts Options) (*FS, error) {
 	if s.delay <= 0 {
 		s.delay = defaultDelay
 	}
-	s.unlockCommits() // an empty channel means locked
+	s.unlockCommits() // the new channel is empty, which means locked
 
 	if err := s.markInUse(); err != nil {
 		return nil, err
@@ -96,7 +96,7 @@ func Open(ctx context.Context, m *persist.Map, opts Options) (*FS, error) {
 		s.unmarkInUse()
 		return nil, err
 	}
-	if inode != 0 { // a crash interrupted a removal
+	if inode != 0 { // there is an orphan, which is data that no file uses: a crash interrupted a removal
 		s.sweeper.Go(func() { _ = s.sweep() })
 	}
 	return &FS{s: s, dir: "."}, nil
@@ -277,8 +277,8 @@ func (f *FS) Chmod(name string, mode fs.FileMode) error {
 	return f.setAttr("chmod", name, func(a *attr) { a.perm = mode.Perm() })
 }
 
-// Chtimes sets the modification time, unless mtime is zero. There is no access time. Its parameter exists only to match
-// os.Chtimes.
+// Chtimes sets the modification time, unless mtime is zero. Files have no access time. The parameter for the access time
+// exists only to match os.Chtimes.
 func (f *FS) Chtimes(name string, _, mtime time.Time) error {
 	return f.setAttr("chtimes", name, func(a *attr) {
 		if !mtime.IsZero() {

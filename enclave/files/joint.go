@@ -15,7 +15,7 @@ type Transaction interface {
 }
 
 // Ledger names a second Map whose transactions can change the file system. Transactions of the Map that stores the files
-// always can.
+// can change it without a Ledger.
 type Ledger struct {
 	// Map returns the second Map, which must be open. Open calls it only if a crash interrupted one of that Map's
 	// transactions on the files. If that Map is stored in a database, Open may then write to it, so do not call Open
@@ -124,8 +124,9 @@ func (s *store) beginJoint(tx *persist.Tx, sameMap bool) (persist.Partner, error
 	return s.joint, nil
 }
 
-// blockCommits holds the commit lock while a transaction of the ledger accesses the files. A commit in progress may still
-// undo its operation, so the transaction must not build on that state. For any other store, blockCommits does nothing.
+// blockCommits acquires the commit lock if s is the store of a ledger's transaction, and returns the function that releases
+// it. A commit in progress may still undo its operation, so the transaction must not build on that operation's changes. For
+// any other store, blockCommits does nothing.
 func (s *store) blockCommits() (unblock func()) {
 	if s.outer == nil || s.commitLock == nil {
 		return func() {}
@@ -153,8 +154,10 @@ func (s *store) awaitJoint() error {
 }
 
 // checkConflict returns errWaitForJoint if o would change a key that the transaction has changed. A background operation
-// does not wait, and gets errSweepDeferred instead. It is no conflict if both only update a directory's modification time,
-// so both may add and remove different entries of one directory. j may be nil.
+// does not wait: it gets errSweepDeferred instead, and checkConflict schedules a sweep for the end of the transaction.
+//
+// There is no conflict if o and the transaction both only update a directory's modification time, so they may add and remove
+// different entries of one directory. j may be nil.
 func (j *jointTx) checkConflict(o *op) error {
 	if j == nil || o.forJoint {
 		return nil
@@ -218,9 +221,9 @@ func (v *view) refreshOpenFiles() error {
 func (s *store) makeRoom(o *op) error {
 	s.mu.RLock()
 	j := s.joint
-	full := j == nil || j.sameMap || j.inner.active.size+o.size > s.limits.buffer
+	cannotMakeRoom := j == nil || j.sameMap || j.inner.active.size+o.size > s.limits.buffer
 	s.mu.RUnlock()
-	if full {
+	if cannotMakeRoom {
 		return fmt.Errorf("%w: one transaction can change at most %d bytes of files", persist.ErrTooLarge, s.limits.buffer)
 	}
 	return s.commit()
@@ -251,7 +254,7 @@ func (j *jointTx) Prepare() error {
 		j.stagedRecords = 0
 		return err
 	}
-	return j.tx.Put(s.ledger.Key, s.triedToken[:])
+	return j.tx.Put(s.ledger.Key, s.triedToken[:]) // the token of the commit that has just staged the changes
 }
 
 // freezeWithOuter sets j.frozen to everything that the transaction writes: the buffered changes of other users, with the
@@ -282,8 +285,9 @@ func (j *jointTx) freezeWithOuter() error {
 	return nil
 }
 
-// checkNotPublished returns errWaitForJoint if tx already sees the committed joint transaction. The buffered changes and
-// the open files then do not match the Map until Done has run, which happens next. j may be nil.
+// checkNotPublished returns errWaitForJoint if tx already sees the committed joint transaction, although Done has not yet
+// published it. Until Done has run, which happens next, the buffered changes and the open files do not match the Map. j may
+// be nil.
 func (j *jointTx) checkNotPublished(tx *persist.Tx) error {
 	if j == nil || j.frozen == nil {
 		return nil
@@ -327,12 +331,13 @@ func (j *jointTx) addChangesTo(o *op) error {
 
 // updateOpenFiles adds an attribute change to o for each open file whose inode record o changes.
 func (o *op) updateOpenFiles() error {
-	inodes := o.prefix + string(byte(keyInode))
+	inodePrefix := o.prefix + string(byte(keyInode))
 	for _, c := range o.changes {
-		if len(c.key) != len(inodes)+8 || c.key[:len(inodes)] != inodes {
+		const inodeNumberSize = 8
+		if len(c.key) != len(inodePrefix)+inodeNumberSize || c.key[:len(inodePrefix)] != inodePrefix {
 			continue
 		}
-		n := o.nodes[binary.BigEndian.Uint64([]byte(c.key[len(inodes):]))]
+		n := o.nodes[binary.BigEndian.Uint64([]byte(c.key[len(inodePrefix):]))]
 		if n == nil {
 			continue
 		}
@@ -374,7 +379,7 @@ func (j *jointTx) Done(outcome error) {
 		s.unlockCommits()
 	}
 
-	// A joint transaction does not free the data of the files that it removes.
+	// A joint transaction does not free the data of the files that it removes. That data is orphaned until the next sweep.
 	mayHaveOrphans := j.sweepDeferred || (outcome == nil && wrote)
 	if s.stopErr == nil && mayHaveOrphans {
 		s.sweeper.Go(func() { _ = s.sweep() })
@@ -455,8 +460,8 @@ func (s *store) askLedger() (committed bool, err error) {
 		committed = string(last) == string(s.token[:])
 		return err
 	}
-	// A Map that is stored in files stops after an unknown outcome, so reading it gives the final answer. Such a Map must
-	// not be written here, because the caller may be inside one of its transactions.
+	// If the ledger is stored in local files, it stops after an unknown outcome, so reading it gives the final answer. Such a
+	// ledger must not be written here, because the caller may be inside one of its transactions.
 	if err := ledger.View(s.ctx, readLedger); err != nil || committed || !ledger.Shared() {
 		return committed, err
 	}

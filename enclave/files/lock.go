@@ -36,7 +36,7 @@ func (f *File) acquireLock(ctx context.Context, weight int64) error {
 	err := f.runOp("lock", func() error {
 		f.lock.mu.Lock()
 		defer f.lock.mu.Unlock()
-		if f.lock.weight != 0 {
+		if f.lock.weight != 0 { // this handle already holds the lock, or waits for it
 			return syscall.EDEADLK
 		}
 		f.lock.weight = weight
@@ -85,7 +85,7 @@ func (f *File) Unlock() error {
 	return f.runOp("unlock", func() error {
 		f.lock.mu.Lock()
 		defer f.lock.mu.Unlock()
-		if f.lock.weight == 0 || f.lock.cancelWait != nil {
+		if f.lock.weight == 0 || f.lock.cancelWait != nil { // the handle has no lock, or still waits for it
 			return fs.ErrInvalid
 		}
 		f.node.lock.Release(f.lock.weight)

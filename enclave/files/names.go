@@ -43,29 +43,29 @@ func (o *op) mkdirAll(full string, perm fs.FileMode) error {
 	if full == "." {
 		return nil
 	}
-	at := entry{inode: rootInode, dir: true}
+	current := entry{inode: rootInode, dir: true}
 	creating := false // set at the first missing directory; everything below it is missing too
 	for part := range strings.SplitSeq(full, "/") {
-		if !at.dir {
+		if !current.dir {
 			return syscall.ENOTDIR
 		}
 		if !creating {
-			next, err := o.lookup(at.inode, part)
+			next, err := o.lookup(current.inode, part)
 			if err == nil {
-				at = next
+				current = next
 				continue
 			}
 			if !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
-			if err := o.touchDir(at.inode); err != nil {
+			if err := o.touchDir(current.inode); err != nil {
 				return err
 			}
 			creating = true
 		}
-		at = o.createEntry(at.inode, part, attr{dir: true, perm: perm.Perm(), mtime: o.now()})
+		current = o.createEntry(current.inode, part, attr{dir: true, perm: perm.Perm(), mtime: o.now()})
 	}
-	if !at.dir {
+	if !current.dir {
 		return syscall.ENOTDIR
 	}
 	return nil
@@ -127,7 +127,7 @@ func (f *FS) RemoveAll(name string) error {
 				return err
 			}
 			if e.dir {
-				o.put(o.key(keyOrphan, e.inode, ""), []byte{orphanUnlinked})
+				o.put(o.key(keyOrphan, e.inode, ""), []byte{orphanUnlinked}) // the sweep removes everything below the directory
 				o.needsSweep = true
 			}
 			return o.touchDir(dir)

@@ -42,14 +42,14 @@ func (s *store) releaseHandle(n *node) {
 		return
 	}
 	delete(s.nodes, n.inode)
-	orphan := n.unlinked && !n.dir && s.stopErr == nil
+	sweepNow := n.unlinked && !n.dir && s.stopErr == nil
 	// If a transaction (see FS.In) still has the file open, the data is removed when that transaction ends.
-	if j := s.joint; orphan && j.hasOpenFile(n.inode) {
+	if j := s.joint; sweepNow && j.hasOpenFile(n.inode) {
 		j.sweepDeferred = true
-		orphan = false
+		sweepNow = false
 	}
 	s.mu.Unlock()
-	if orphan {
+	if sweepNow {
 		_ = s.sweep() // after a failure, the data is removed after the next Open
 	}
 }
@@ -64,6 +64,7 @@ func (o *op) write(n *node, attrs attr, p []byte, off int64) (attr, error) {
 		index, start := off/chunkSize, int(off%chunkSize)
 		length := min(chunkSize-start, len(p))
 		key := o.chunkKey(n.inode, index)
+		// The old chunk need not be read if the write covers all of it, or all of it up to the end of the file.
 		replacesChunk := start == 0 && (length == chunkSize || off+int64(length) >= attrs.size)
 		var chunk []byte
 		if replacesChunk {
@@ -96,7 +97,7 @@ func (o *op) resize(n *node, attrs attr, size int64) (attr, error) {
 		return attrs, nil
 	}
 	o.freesSpace = true
-	if tail := size % chunkSize; tail != 0 {
+	if tail := size % chunkSize; tail != 0 { // the new end lies inside a chunk, so shorten that chunk
 		key := o.chunkKey(n.inode, size/chunkSize)
 		old, err := o.get(key)
 		if err != nil {
@@ -109,7 +110,7 @@ func (o *op) resize(n *node, attrs attr, size int64) (attr, error) {
 	from, to := chunkCount(size), chunkCount(attrs.size)
 	if to-from > int64(o.limits.chunksPerStep) {
 		attrs.truncating = true
-		if !n.unlinked {
+		if !n.unlinked { // an unlinked file already has an orphan record
 			o.put(o.key(keyOrphan, n.inode, ""), []byte{orphanTruncated})
 		}
 	} else {
@@ -124,7 +125,7 @@ func (o *op) resize(n *node, attrs attr, size int64) (attr, error) {
 // readAt fills p with the file's contents from off, and returns the number of bytes read. That is less than len(p) if the
 // file ends earlier.
 func (v *view) readAt(n *node, p []byte, off int64) (int, error) {
-	p = p[:max(0, min(int64(len(p)), n.attr.size-off))]
+	p = p[:max(0, min(int64(len(p)), n.attr.size-off))] // read no further than the end of the file
 	for done := 0; done < len(p); {
 		pos := off + int64(done)
 		index, start := pos/chunkSize, int(pos%chunkSize)
@@ -137,7 +138,7 @@ func (v *view) readAt(n *node, p []byte, off int64) (int, error) {
 			return done, ErrCorrupt
 		}
 		copied := copy(part, chunk[min(start, len(chunk)):])
-		clear(part[copied:])
+		clear(part[copied:]) // bytes that the chunk does not store read as zeros
 		done += len(part)
 	}
 	return len(p), nil

@@ -75,12 +75,12 @@ func (v *view) scanKeys(prefix, afterKey string, visit func(key string) bool) {
 			}
 		}
 	}
-	from := max(prefix, afterKey+"\x00")
+	from := max(prefix, afterKey+"\x00") // appending a zero byte gives the smallest key after afterKey
 	v.mergeChanges(stored, from, prefix+keyUpperBound, func(key string, _ []byte) bool { return visit(key) })
 }
 
 // mergeChanges visits the stored records and the buffered changes with from ≤ key < to, in order. A buffered change hides
-// the stored record of the same key.
+// the stored record of the same key. A change with a nil value is a deletion, and is not visited.
 func (v *view) mergeChanges(stored iter.Seq2[[]byte, []byte], from, to string, visit func(key string, value []byte) bool) {
 	buffered, more := v.nextChange(from, to)
 	for k, value := range stored {
@@ -89,6 +89,7 @@ func (v *view) mergeChanges(stored iter.Seq2[[]byte, []byte], from, to string, v
 			if buffered.value != nil && !visit(buffered.key, buffered.value) {
 				return
 			}
+			// Appending a zero byte gives the smallest key after buffered.key.
 			buffered, more = v.nextChange(buffered.key+"\x00", to)
 		}
 		if more && buffered.key == key {
@@ -135,21 +136,21 @@ func (v *view) lookup(dir uint64, name string) (entry, error) {
 
 // resolvePath returns the directory entry that a path refers to.
 func (v *view) resolvePath(name string) (entry, error) {
-	at := entry{inode: rootInode, dir: true}
+	current := entry{inode: rootInode, dir: true}
 	if name == "." {
-		return at, nil
+		return current, nil
 	}
 	for part := range strings.SplitSeq(name, "/") {
-		if !at.dir {
+		if !current.dir {
 			return entry{}, syscall.ENOTDIR
 		}
 		var err error
-		at, err = v.lookup(at.inode, part)
+		current, err = v.lookup(current.inode, part)
 		if err != nil {
 			return entry{}, err
 		}
 	}
-	return at, nil
+	return current, nil
 }
 
 // resolveParent returns the inode of a path's parent directory, and the last element of the path. It fails for the root.
@@ -157,14 +158,14 @@ func (v *view) resolveParent(name string) (dir uint64, base string, err error) {
 	if name == "." {
 		return 0, "", fs.ErrInvalid
 	}
-	at, err := v.resolvePath(path.Dir(name))
+	parent, err := v.resolvePath(path.Dir(name))
 	if err != nil {
 		return 0, "", err
 	}
-	if !at.dir {
+	if !parent.dir {
 		return 0, "", syscall.ENOTDIR
 	}
-	return at.inode, path.Base(name), nil
+	return parent.inode, path.Base(name), nil
 }
 
 // op is one operation that changes the file system. It collects changes, which take effect in apply. Its reads see the
@@ -178,7 +179,7 @@ type op struct {
 	needsSweep    bool         // it leaves an orphan: data that no file uses, and that store.sweep must remove
 	background    bool         // it only frees space, and no caller waits for it
 	forJoint      bool         // it stages or publishes the changes of a joint transaction
-	stagesChanges bool         // it stages them
+	stagesChanges bool         // it stages the changes of a joint transaction, which do not take effect yet
 	nextInode     uint64       // the next free inode number, or 0 if the operation has allocated none
 	opened        *node        // the node that gets one more handle in apply
 
@@ -221,13 +222,13 @@ func (o *op) apply() {
 	}
 	for _, c := range o.attrs {
 		c.node.attr = c.attr
-		c.node.unlinked = (c.node.unlinked || c.unlinked) && !c.linked
+		c.node.unlinked = (c.node.unlinked || c.unlinked) && !c.linked // keep the flag unless the change sets it or links the node
 	}
 	if o.nextInode != 0 {
 		o.rootStore().nextInode = o.nextInode
 	}
 	if o.opened != nil {
-		if n := o.nodes[o.opened.inode]; n != nil {
+		if n := o.nodes[o.opened.inode]; n != nil { // the file is already open, so share its node
 			o.opened = n
 		} else {
 			o.nodes[o.opened.inode] = o.opened
@@ -236,8 +237,8 @@ func (o *op) apply() {
 	}
 }
 
-// addHandle makes the later call of op.apply add a handle to a file or directory, whose node is then in o.opened. attrs must
-// be the attributes that it has after this operation.
+// addHandle arranges for op.apply to add a handle to a file or directory. After op.apply, o.opened is the handle's node. attrs
+// must be the attributes that the file or directory has after this operation.
 func (o *op) addHandle(inode uint64, attrs attr) { o.opened = newNode(inode, attrs) }
 
 // setAttr changes the attributes of a file or directory.
@@ -265,6 +266,7 @@ func (o *op) touchDir(dir uint64) error {
 	a.mtime = o.now()
 	before := len(o.changes)
 	o.setAttr(dir, a)
+	// Mark the changes that setAttr has just added; see jointTx.checkConflict.
 	for i := range o.changes[before:] {
 		o.changes[before+i].mtimeOnly = true
 	}
@@ -277,7 +279,7 @@ func (o *op) allocateInode() uint64 {
 		o.nextInode = o.rootStore().nextInode
 	}
 	o.nextInode++
-	return o.nextInode - 1
+	return o.nextInode - 1 // the number from before the increment
 }
 
 // createEntry creates an empty file or directory. The name must not exist yet.
@@ -335,12 +337,12 @@ func (o *op) discardInode(e entry) error {
 
 // isEmptyDir reports whether a directory has no entries.
 func (v *view) isEmptyDir(dir uint64) bool {
-	none := true
+	empty := true
 	v.scan(v.key(keyEntry, dir, ""), v.key(keyEntry, dir, keyUpperBound), func(string, []byte) bool {
-		none = false
+		empty = false
 		return false
 	})
-	return none
+	return empty
 }
 
 // changeAttr applies fn to the attributes of the file or directory at a path.

@@ -34,7 +34,7 @@ type store struct {
 	// the ledger, and otherwise has none.
 	commitLock chan struct{}
 	token      token          // identifies the last commit, as last read from the superblock; guarded by commitLock
-	triedToken token          // token of the latest commit, which may have taken effect despite an error; guarded by commitLock
+	triedToken token          // token of the last attempted commit, which may have taken effect despite an error; guarded by commitLock
 	sweepMu    sync.Mutex     // held during a sweep, which removes data that no file uses; acquired before mu
 	sweeper    sync.WaitGroup // background sweeps
 	changes    atomic.Uint64  // see FS.Changes
@@ -69,8 +69,8 @@ var inUse struct {
 func (s *store) markInUse() error {
 	inUse.Lock()
 	defer inUse.Unlock()
-	for o := range inUse.open {
-		if o.m == s.m && (strings.HasPrefix(o.prefix, s.prefix) || strings.HasPrefix(s.prefix, o.prefix)) {
+	for other := range inUse.open {
+		if other.m == s.m && (strings.HasPrefix(other.prefix, s.prefix) || strings.HasPrefix(s.prefix, other.prefix)) {
 			return ErrInUse
 		}
 	}
@@ -111,7 +111,7 @@ func (s *store) load() error {
 	}
 
 	err := s.m.View(s.ctx, readSuperblock)
-	if hasStaged {
+	if hasStaged { // a joint transaction was interrupted after it had staged its changes
 		return s.recoverJoint()
 	}
 	if err != nil || found {
@@ -133,7 +133,7 @@ func (s *store) load() error {
 	if err != nil || !hasStaged {
 		return err
 	}
-	return s.recoverJoint() // that process has also staged a joint transaction
+	return s.recoverJoint() // another process created the file system first, and has staged a joint transaction in it
 }
 
 // versionKey returns the key of the superblock.
@@ -289,8 +289,8 @@ func (s *store) commit() error {
 		defer s.mu.RUnlock()
 		return s.checkRunning()
 	}
-	const withOp = false
-	if err := s.waitToCommit(withOp); err != nil {
+	const withoutOp = false
+	if err := s.waitToCommit(withoutOp); err != nil {
 		return err
 	}
 	defer s.unlockCommits()
@@ -350,7 +350,7 @@ func (s *store) updateSync(fn func(*op) error) error {
 	}
 
 	if applied.needsSweep {
-		_ = s.sweep()
+		_ = s.sweep() // as in update, a later sweep continues after an error
 	}
 	return nil
 }
@@ -377,13 +377,14 @@ func (s *store) commitOnce(syncOp func(*op) error) error {
 		unsynced := s.hasUnsynced()
 		s.mu.RUnlock()
 		if err != nil || !unsynced {
-			return err // do not wait for other writers of the Map
+			return err // with nothing to write, do not wait for other writers of the Map
 		}
 	}
 
 	c := &commitPartner{s: s, hasSyncOp: syncOp != nil}
 	nextToken := newToken()
 	err := s.m.Update(s.ctx, func(tx *persist.Tx) error {
+		// Join the transaction, so that the Map calls c.Done when it ends.
 		_, c.err = tx.Join(c, func(*persist.Tx) (_ persist.Partner, err error) {
 			c.frozen, err = s.freeze(syncOp)
 			return c, err
@@ -443,7 +444,7 @@ func (s *store) writeFrozen(tx *persist.Tx, f *frozenChanges, nextToken token) e
 }
 
 // resolveOutcome reads the superblock to find out whether a commit with an unknown outcome took effect. It returns nil if
-// so, and commitErr otherwise. Only a commit with an operation that may have to be undone needs to know.
+// so, and commitErr otherwise. It is needed only if the commit includes an operation, which must be undone after a failure.
 //
 // If the superblock cannot be read, the state in memory may no longer match the Map, so resolveOutcome stops the store.
 func (s *store) resolveOutcome(commitToken token, commitErr error) error {
@@ -503,7 +504,7 @@ func (s *store) freeze(syncOp func(*op) error) (*frozenChanges, error) {
 		f.changes = &layer{tree: s.active.tree.Clone(), size: s.active.size}
 		s.active = f.changes
 		o.apply()
-		f.countsAsChange = !o.stagesChanges
+		f.countsAsChange = !o.stagesChanges // staged changes are counted only when the ledger has committed
 	}
 	s.cancelScheduledCommit()
 	if f.changes.tree.Len() == 0 {
@@ -552,7 +553,8 @@ func (s *store) undoAttrChange(u attrChange) {
 	if n.unlinked {
 		return
 	}
-	// An inode record that was buffered during the commit has the size that is being undone.
+	// If another operation buffered the file's inode record during the commit, that record has the size that is being undone.
+	// Replace it with the restored attributes.
 	key := s.key(keyInode, n.inode, "")
 	if c, ok := s.active.get(key); ok && c.value != nil {
 		s.active.set(change{key: key, value: n.attr.encode()})
@@ -596,8 +598,9 @@ func (s *store) cancelScheduledCommit() {
 	}
 }
 
-// checkToken returns ErrTaken if another process has committed since this one last did. It also accepts the token of a
-// commit that reported an error but took effect. That commit's changes are then simply written again.
+// checkToken returns ErrTaken if another process has committed since this process last did. It also accepts s.triedToken,
+// because a commit that reported an error may have taken effect. That commit's changes are then simply written again.
+// If the stored token is accepted, checkToken saves it in s.token.
 func (s *store) checkToken(tx *persist.Tx) error {
 	raw, _, err := tx.Get([]byte(s.versionKey()))
 	if err != nil {

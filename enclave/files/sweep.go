@@ -32,12 +32,12 @@ func (s *store) sweep() error {
 // nextOrphan returns the inode number and the kind of the first orphan that can be removed. The number is 0 if there is none.
 func (s *store) nextOrphan() (found uint64, kind byte, err error) {
 	err = s.read(func(v *view) error {
-		from := s.prefix + string(byte(keyOrphan))
+		orphanPrefix := s.prefix + string(byte(keyOrphan))
 		var corrupt error
-		v.scan(from, from+keyUpperBound, func(key string, value []byte) bool {
-			raw := strings.TrimPrefix(key, from)
+		v.scan(orphanPrefix, orphanPrefix+keyUpperBound, func(key string, value []byte) bool {
+			raw := strings.TrimPrefix(key, orphanPrefix)
 			validKind := len(value) == 1 && (value[0] == orphanUnlinked || value[0] == orphanTruncated)
-			if len(raw) != 8 || !validKind {
+			if len(raw) != 8 || !validKind { // the rest of the key is an inode number
 				corrupt = fmt.Errorf("%w: the list of pending deletions", ErrCorrupt)
 				return false
 			}
@@ -82,8 +82,8 @@ func (s *store) sweepStep(inode uint64, kind byte) (more bool, err error) {
 
 // trimTail removes part of the data beyond the end of a truncated file, and reports whether more may remain.
 func (s *store) trimTail(inode uint64) (more bool, err error) {
-	const background = false
-	return s.trimTailStep(inode, background)
+	const foreground = false
+	return s.trimTailStep(inode, foreground)
 }
 
 // trimTailStep implements trimTail. background is true if a sweep calls it; see op.background.
@@ -111,7 +111,7 @@ func (s *store) trimTailStep(inode uint64, background bool) (more bool, err erro
 		}
 		a.truncating = false
 		o.setAttr(inode, a)
-		if n == nil || !n.unlinked {
+		if n == nil || !n.unlinked { // an unlinked file keeps its orphan record, so that a sweep removes the rest of its data
 			o.delete(key)
 		}
 		return nil
@@ -124,7 +124,7 @@ func (o *op) deleteChunks(inode uint64, firstIndex int64) bool {
 	count := 0
 	after := ""
 	if firstIndex > 0 {
-		after = o.chunkKey(inode, firstIndex-1)
+		after = o.chunkKey(inode, firstIndex-1) // scanKeys begins after this key
 	}
 	o.scanKeys(o.key(keyData, inode, ""), after, func(key string) bool {
 		o.delete(key)

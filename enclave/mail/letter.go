@@ -77,7 +77,7 @@ func (h *Heading) validate() error {
 		return fmt.Errorf("%w: an envelope can have at most %d bytes, not %d", ErrTooLarge, MaxEnvelope, len(h.Envelope))
 	case len(h.Topic) == 0 || len(h.Topic) > MaxTopic || !utf8.ValidString(h.Topic):
 		return fmt.Errorf("%w: a topic must have 1 to %d bytes of UTF-8", ErrFormat, MaxTopic)
-	case h.Sequence == 0 || h.ID == LetterID{} || isFirst == hasPrevious:
+	case h.Sequence == 0 || h.ID == LetterID{} || isFirst == hasPrevious: // every letter but the first has a predecessor
 		return fmt.Errorf("%w: the heading was not made by NewHeading and Next", ErrFormat)
 	}
 	return nil
@@ -115,7 +115,8 @@ func (s *Sender) Write(out io.Writer, to *Recipient, info []byte, h Heading, pad
 	if err != nil {
 		return nil, fmt.Errorf("mail: generating a response key: %w", err)
 	}
-	enc, sender, err := hpke.NewSender(to.key, kdf(), hpke.ExportOnly(), letterInfo(info)(suite, h.Envelope))
+	hpkeInfo := letterInfo(info)(suite, h.Envelope)
+	enc, sender, err := hpke.NewSender(to.key, kdf(), hpke.ExportOnly(), hpkeInfo)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrKey, err)
 	}
@@ -163,13 +164,13 @@ func (s *Sender) Seal(to *Recipient, info []byte, h Heading, body []byte) (lette
 // beginMessage starts a letter or an answer. It writes the plaintext header and the encapsulated key enc to out. It then
 // starts the stream of chunks, encrypted with key, and writes headFields to it.
 func beginMessage(out io.Writer, version byte, s Suite, envelope, enc, key, headFields []byte, padding Padding) (*stream.Writer, error) {
-	front := binary.BigEndian.AppendUint16([]byte{version, byte(s)}, uint16(len(envelope)))
-	front = append(append(front, envelope...), enc...)
+	unencrypted := binary.BigEndian.AppendUint16([]byte{version, byte(s)}, uint16(len(envelope)))
+	unencrypted = append(append(unencrypted, envelope...), enc...)
 	chunks, err := newWriter(out, key, padding)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := out.Write(front); err != nil {
+	if _, err := out.Write(unencrypted); err != nil {
 		return nil, err
 	}
 	_, err = chunks.Write(headFields)
@@ -226,6 +227,7 @@ func (l *Letter) Read(p []byte) (int, error) { return l.chunks.Read(p) }
 func (l *Letter) Body(limit int64) ([]byte, error) { return readAll(l.chunks, limit) }
 
 func readAll(r io.Reader, limit int64) ([]byte, error) {
+	// Read one byte more than the limit, to detect longer contents. That sum must not overflow.
 	limit = min(limit, math.MaxInt64-1)
 	body, err := io.ReadAll(io.LimitReader(r, limit+1))
 	if err != nil {

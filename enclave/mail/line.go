@@ -74,7 +74,7 @@ func (a *agreement) messageKeys(salt, info []byte) (key, replyBinder []byte) {
 // seal pads plaintext together with replyKey (see pad) and encrypts it. It returns version ‖ encapsulated key ‖ salt ‖
 // ciphertext.
 func (a *agreement) seal(info, aad, replyKey, plaintext []byte) (sealed, replyBinder []byte, err error) {
-	const headerSize = 1 + keySize + saltSize
+	const headerSize = 1 + keySize + saltSize // version, encapsulated key and salt
 	sealed, err = padWithHeadroom(headerSize, replyKey, plaintext)
 	if err != nil {
 		return nil, nil, err
@@ -95,7 +95,7 @@ func (a *agreement) seal(info, aad, replyKey, plaintext []byte) (sealed, replyBi
 
 // open decrypts what seal has returned, and leaves the padding in place. encapsulatedKeyOf must have accepted sealed.
 func (a *agreement) open(info, aad, sealed []byte) (padded, replyBinder []byte, err error) {
-	const headerSize = 1 + keySize + saltSize
+	const headerSize = 1 + keySize + saltSize // version, encapsulated key and salt
 	salt := sealed[1+keySize : headerSize]
 	key, replyBinder := a.messageKeys(salt, info)
 	box, err := chacha20poly1305.New(key)
@@ -115,7 +115,8 @@ func encapsulatedKeyOf(sealed []byte) (enc [keySize]byte, err error) {
 	if len(sealed) > MaxSealed+saltSize {
 		return enc, ErrTooLarge
 	}
-	if len(sealed) < 1+keySize+saltSize+minBucket+tagSize || sealed[0] != lineVersion {
+	const minSealed = 1 + keySize + saltSize + minBucket + tagSize // the 1 is the version byte
+	if len(sealed) < minSealed || sealed[0] != lineVersion {
 		return enc, ErrFormat
 	}
 	return [keySize]byte(sealed[1:]), nil
@@ -138,10 +139,10 @@ type cachedAgreement struct {
 
 // getOrCreate returns the cached agreement for key. If there is none, or it has expired, it calls create and caches the
 // result.
-func (s *agreementCache) getOrCreate(key [keySize]byte, create func() (*agreement, error)) (*agreement, error) {
-	s.mu.Lock()
-	found, ok := s.known[key]
-	s.mu.Unlock()
+func (c *agreementCache) getOrCreate(key [keySize]byte, create func() (*agreement, error)) (*agreement, error) {
+	c.mu.Lock()
+	found, ok := c.known[key]
+	c.mu.Unlock()
 	if ok && time.Now().Before(found.expires) {
 		return found.agreement, nil
 	}
@@ -151,35 +152,35 @@ func (s *agreementCache) getOrCreate(key [keySize]byte, create func() (*agreemen
 		return nil, err
 	}
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.known == nil {
-		s.known = map[[keySize]byte]cachedAgreement{}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.known == nil {
+		c.known = map[[keySize]byte]cachedAgreement{}
 	}
-	if len(s.known) == 0 {
-		time.AfterFunc(LineTime, s.dropExpired)
+	if len(c.known) == 0 { // dropExpired schedules itself only while the cache has entries
+		time.AfterFunc(LineTime, c.dropExpired)
 	}
-	for other := range s.known { // if the cache is full, evict an arbitrary entry
-		if len(s.known) < maxCachedAgreements {
+	for other := range c.known { // if the cache is full, evict an arbitrary entry
+		if len(c.known) < maxCachedAgreements {
 			break
 		}
-		delete(s.known, other)
+		delete(c.known, other)
 	}
-	s.known[key] = cachedAgreement{a, time.Now().Add(LineTime)}
+	c.known[key] = cachedAgreement{a, time.Now().Add(LineTime)}
 	return a, nil
 }
 
 // dropExpired deletes the expired agreements, and schedules itself again if any agreements remain.
-func (s *agreementCache) dropExpired() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for key, a := range s.known {
+func (c *agreementCache) dropExpired() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for key, a := range c.known {
 		if !time.Now().Before(a.expires) {
-			delete(s.known, key)
+			delete(c.known, key)
 		}
 	}
-	if len(s.known) > 0 {
-		time.AfterFunc(LineTime, s.dropExpired)
+	if len(c.known) > 0 {
+		time.AfterFunc(LineTime, c.dropExpired)
 	}
 }
 
@@ -188,9 +189,9 @@ func (s *agreementCache) dropExpired() {
 // use, and is redacted when formatted.
 type Line struct {
 	redacted
-	to      *agreement
-	key     hpke.PrivateKey // for replies
-	replies agreementCache
+	requests *agreement      // the agreement for all requests
+	key      hpke.PrivateKey // the private key to which replies are sealed
+	replies  agreementCache
 }
 
 // NewLine makes the key agreement with the recipient, whose suite must be X25519.
@@ -206,15 +207,15 @@ func NewLine(to *Recipient) (*Line, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Line{to: a, key: key}, nil
+	return &Line{requests: a, key: key}, nil
 }
 
 // SealRequest seals plaintext, up to MaxPlaintext bytes. Identity.OpenRequest opens it.
 func (l *Line) SealRequest(info, aad, plaintext []byte) (sealed []byte, reply *ReplyOpener, err error) {
-	if l == nil || l.to == nil {
+	if l == nil || l.requests == nil {
 		return nil, nil, ErrKey
 	}
-	sealed, replyBinder, err := l.to.seal(framing.Fields(lineRequestLabel, info), aad, l.key.PublicKey().Bytes(), plaintext)
+	sealed, replyBinder, err := l.requests.seal(framing.Fields(lineRequestLabel, info), aad, l.key.PublicKey().Bytes(), plaintext)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -253,7 +254,7 @@ func (r *ReplySealer) sealLine(aad, plaintext []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	sealed, _, err := a.seal(r.info, aad, make([]byte, keySize), plaintext)
+	sealed, _, err := a.seal(r.info, aad, make([]byte, keySize), plaintext) // a reply has zeros in place of a reply key
 	return sealed, err
 }
 

@@ -20,7 +20,7 @@ var (
 	// ErrFormat means that the bytes are not a message of a known format version.
 	ErrFormat = errors.New("mail: not an encrypted message of this format version")
 	// ErrOpen means that the message cannot be decrypted with this key, info and aad. It gives no further reason, because
-	// that would tell an attacker which of them was right.
+	// that would tell an attacker which of the three was right.
 	ErrOpen = errors.New("mail: the message cannot be decrypted")
 	// ErrTooLarge means that the plaintext or the sealed message exceeds its limit.
 	ErrTooLarge = errors.New("mail: message too large")
@@ -31,16 +31,16 @@ const (
 	MaxPlaintext = maxBucket - prefixSize
 	// MaxSealed is the maximum size of a sealed request or reply, in bytes. Messages that share a key agreement (see Line) may be
 	// longer by their 32-byte salt.
-	MaxSealed = 1 + encSize + maxBucket + tagSize
+	MaxSealed = 1 + encSize + maxBucket + tagSize // the 1 is the version byte
 
 	// version1 also identifies the cipher suite below. Another suite would get another version byte.
 	version1 = 1
 
 	keySize    = 32
-	encSize    = 32
+	encSize    = 32 // an HPKE encapsulated key
 	tagSize    = 16
-	prefixSize = keySize + 4 // reply key (zero in a reply) and length
-	minBucket  = 1 << 10
+	prefixSize = keySize + 4 // before the plaintext: the reply key (zero in a reply) and the plaintext's length
+	minBucket  = 1 << 10     // a bucket is a size to which plaintexts are padded; see bucketSize
 	maxBucket  = 4 << 20
 
 	requestLabel  = "claviger/mail/request/v1"
@@ -212,7 +212,7 @@ func (r *ReplyOpener) Open(aad, sealed []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if [keySize]byte(key) != [keySize]byte{} {
+	if [keySize]byte(key) != [keySize]byte{} { // in a reply, the field for the reply key must be zero
 		return nil, ErrFormat
 	}
 	return plaintext, nil
@@ -248,7 +248,8 @@ func openHPKE(key hpke.PrivateKey, info, aad, sealed []byte) ([]byte, *hpke.Reci
 	if len(sealed) > MaxSealed {
 		return nil, nil, ErrTooLarge
 	}
-	if len(sealed) < 1+encSize+minBucket+tagSize || sealed[0] != version1 {
+	const minSealed = 1 + encSize + minBucket + tagSize // the 1 is the version byte
+	if len(sealed) < minSealed || sealed[0] != version1 {
 		return nil, nil, ErrFormat
 	}
 	enc := sealed[1 : 1+encSize]

@@ -19,7 +19,7 @@ var (
 	// state was then rolled back.
 	ErrGap = errors.New("mail: earlier messages are missing")
 	// ErrForked means that sender and receiver know different letters under this sequence number or the previous one.
-	// Either one of them was rolled back, or two instances of the sender are running.
+	// Either the sender or the receiver was rolled back, or two instances of the sender are running.
 	ErrForked = errors.New("mail: sender and receiver have different message histories")
 	// ErrVoid means that the receiver has already refused the letter, or its sender has abandoned it. It will never be
 	// accepted.
@@ -142,6 +142,7 @@ func (o *Order) Last(t Table, from SenderKey, topic string) (last Taken, err err
 	if err != nil || !ok {
 		return last, err
 	}
+	// The state is the void flag (1 byte, 0 or 1), the sequence number (8 bytes) and the ID.
 	if len(state) != 1+8+len(last.ID) || state[0] > 1 {
 		return last, fmt.Errorf("%w: the stored ordering state of topic %q is invalid", ErrFormat, topic)
 	}

@@ -114,7 +114,7 @@ func (s *Sender) Key() SenderKey {
 // sign returns a signature of signatureSize bytes, which SenderKey.verify accepts.
 func (s *Sender) sign(message []byte) ([]byte, error) {
 	if len(s.public.raw) == ed25519.PublicKeySize {
-		return s.key.Sign(rand.Reader, message, crypto.Hash(0))
+		return s.key.Sign(rand.Reader, message, crypto.Hash(0)) // Ed25519 signs the message itself, not a hash
 	}
 	digest := sha256.Sum256(message)
 	der, err := s.key.Sign(rand.Reader, digest[:], crypto.SHA256)

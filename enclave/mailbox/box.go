@@ -273,7 +273,7 @@ func (b *Box) update(ctx context.Context, grouped bool, fn func(tx *Tx) error) (
 	}
 
 	if b.isShared() {
-		b.peers.outageLogged.Store(false)
+		b.peers.outageLogged.Store(false) // the commit shows that any outage is over
 	}
 	for _, outboxKey := range tx.postedOutboxes {
 		b.postWaiters.notify(outboxKey)

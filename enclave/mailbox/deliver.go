@@ -25,30 +25,30 @@ func (b *Box) Deliver(ctx context.Context, in io.Reader, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	l := &delivery{Letter: letter.Letter, keyUse: letter.keyUse}
-	if b.cfg.Topics[l.Topic].Stream != nil {
+	d := &delivery{Letter: letter.Letter, keyUse: letter.keyUse}
+	if b.cfg.Topics[d.Topic].Stream != nil {
 		sealed.remaining += sealedSize(b.cfg.Limits.Stream)
 	}
 
-	tx, stream, err := b.processLetter(ctx, l)
+	tx, stream, err := b.processLetter(ctx, d)
 	if closer, ok := stream.(io.Closer); ok {
 		defer closer.Close()
 	}
 	if err == nil {
-		reply := &wire.Reply{Last: l.Sequence, LastID: wire.ID(l.ID), Posts: tx.postsTo(l.Sender)}
+		reply := &wire.Reply{Last: d.Sequence, LastID: wire.ID(d.ID), Posts: tx.postsTo(d.Sender)}
 		return b.writeReply(letter, reply, stream, out)
 	}
 	if errors.Is(err, errRead) || errors.Is(err, errOlderKey) || ctx.Err() != nil {
 		return err // the sender gets no encrypted reply
 	}
 
-	reply, err := b.refuseLetter(ctx, l, err)
+	reply, err := b.refuseLetter(ctx, d, err)
 	if err != nil {
 		return err
 	}
-	if l.keyUse != nil && !l.keyUse.known {
+	if d.keyUse != nil && !d.keyUse.known {
 		// Recording the refusal has made the sender known, so record its key version too. The refusal stands even if that fails.
-		_ = l.keyUse.checkAndRecord(ctx)
+		_ = d.keyUse.checkAndRecord(ctx)
 	}
 	return b.writeReply(letter, reply, nil, out)
 }
@@ -73,8 +73,8 @@ var errUnsupportedProtocol = &Refusal{Text: "this mailbox does not support the c
 
 var errRead = errors.New("mailbox: the message was not received intact")
 
-// readError wraps err in errRead, for a message that did not arrive complete and authentic, and so gets no reply. A message that
-// is only too large does get a reply, so mail.ErrTooLarge is returned unchanged.
+// readError wraps err in errRead, which means that the message was incomplete or not authentic, and gets no reply. A message
+// that is only too large does get a reply, so mail.ErrTooLarge is returned unchanged.
 func readError(err error) error {
 	if errors.Is(err, mail.ErrTooLarge) {
 		return err
@@ -82,52 +82,52 @@ func readError(err error) error {
 	return fmt.Errorf("%w: %w", errRead, err)
 }
 
-// appError wraps an error that one of the app's functions has returned. Even if that error matches one of package mail, it says
-// nothing about the position of this message in its sequence.
+// appError wraps an error that one of the app's functions has returned. The wrapper keeps such an error from being mistaken for
+// one about this message's position in its sequence, even if it matches an error of package mail.
 type appError struct{ error }
 
 func (e appError) Unwrap() error { return e.error }
 
 // runAppFunc calls one of the app's functions for a message, and turns a panic into an error.
-func (b *Box) runAppFunc(l *delivery, function func() error) error {
-	if !l.appRan {
-		l.appRan = true
-		l.sideEffectsBefore = b.cfg.Beside()
+func (b *Box) runAppFunc(d *delivery, function func() error) error {
+	if !d.appRan {
+		d.appRan = true
+		d.sideEffectsBefore = b.cfg.Beside()
 	}
 	return callRecovering(function)
 }
 
 // processLetter reads a message's contents and accepts it. For a streamed message, stream is the app's Outcome.Answer.
-func (b *Box) processLetter(ctx context.Context, l *delivery) (tx *Tx, stream io.Reader, err error) {
+func (b *Box) processLetter(ctx context.Context, d *delivery) (tx *Tx, stream io.Reader, err error) {
 	// Do not read the contents of a message that would be refused anyway.
-	if err := b.cfg.Store.View(ctx, func(tx *persist.Tx) error { return b.order.Check(tx, l.Letter) }); err != nil {
+	if err := b.cfg.Store.View(ctx, func(tx *persist.Tx) error { return b.order.Check(tx, d.Letter) }); err != nil {
 		return nil, nil, err
 	}
-	front, err := wire.ReadFront(l)
+	front, err := wire.ReadFront(d)
 	if errors.Is(err, wire.ErrMessage) {
 		return nil, nil, errUnsupportedProtocol
 	}
 	if err != nil {
 		return nil, nil, readError(err)
 	}
-	l.front = *front
+	d.front = *front
 
-	topic := b.cfg.Topics[l.Topic]
+	topic := b.cfg.Topics[d.Topic]
 	if topic.Stream != nil {
-		return b.processStream(ctx, l, topic)
+		return b.processStream(ctx, d, topic)
 	}
-	body, free, err := b.readBody(l)
+	body, free, err := b.readBody(d)
 	defer free()
 	if err != nil {
 		return nil, nil, readError(err)
 	}
-	letter := &Letter{Heading: l.Heading, Sender: l.Sender, Body: body, Received: b.cfg.Clock()}
-	grouped := topic.Grouped || topic.Handle == nil
-	tx, err = b.acceptLetter(ctx, l, grouped, func(tx *Tx) error {
+	letter := &Letter{Heading: d.Heading, Sender: d.Sender, Body: body, Received: b.cfg.Clock()}
+	grouped := topic.Grouped || topic.Handle == nil // the transaction may share its commit with others
+	tx, err = b.acceptLetter(ctx, d, grouped, func(tx *Tx) error {
 		if topic.Handle == nil {
 			return tx.enqueue(letter)
 		}
-		return b.runAppFunc(l, func() error { return topic.Handle(ctx, tx, letter) })
+		return b.runAppFunc(d, func() error { return topic.Handle(ctx, tx, letter) })
 	})
 	return tx, nil, err
 }
@@ -141,7 +141,7 @@ func (b *Box) readBody(in io.Reader) (body []byte, free func(), err error) {
 	body = make([]byte, 0, 4<<10)
 	for {
 		if len(body) == cap(body) {
-			more := int64(cap(body))
+			more := int64(cap(body)) // the buffer doubles
 			charged += more
 			if b.arrivingBytes.Add(more) > limits.Arriving {
 				return nil, free, ErrBusy
@@ -164,11 +164,11 @@ func (b *Box) readBody(in io.Reader) (body []byte, free func(), err error) {
 
 // processStream passes a message's contents to topic.Stream, and then accepts the message. It returns the app's
 // Outcome.Answer even with an error, so that the caller can close it.
-func (b *Box) processStream(ctx context.Context, l *delivery, topic Topic) (*Tx, io.Reader, error) {
-	in := &limitedReader{in: l, remaining: b.cfg.Limits.Stream}
+func (b *Box) processStream(ctx context.Context, d *delivery, topic Topic) (*Tx, io.Reader, error) {
+	in := &limitedReader{in: d, remaining: b.cfg.Limits.Stream}
 	var outcome Outcome
-	err := b.runAppFunc(l, func() (err error) {
-		outcome, err = topic.Stream(ctx, &Letter{Heading: l.Heading, Sender: l.Sender, Received: b.cfg.Clock()}, in)
+	err := b.runAppFunc(d, func() (err error) {
+		outcome, err = topic.Stream(ctx, &Letter{Heading: d.Heading, Sender: d.Sender, Received: b.cfg.Clock()}, in)
 		return err
 	})
 	if err != nil {
@@ -184,11 +184,11 @@ func (b *Box) processStream(ctx context.Context, l *delivery, topic Topic) (*Tx,
 	}
 
 	grouped := topic.Grouped || outcome.Commit == nil
-	tx, err := b.acceptLetter(ctx, l, grouped, func(tx *Tx) error {
+	tx, err := b.acceptLetter(ctx, d, grouped, func(tx *Tx) error {
 		if outcome.Commit == nil {
 			return nil
 		}
-		return b.runAppFunc(l, func() error { return outcome.Commit(tx) })
+		return b.runAppFunc(d, func() error { return outcome.Commit(tx) })
 	})
 	return tx, outcome.Answer, err
 }
@@ -218,7 +218,7 @@ func (r *limitedReader) Read(p []byte) (int, error) {
 
 // acceptLetter runs the transaction that accepts a message. That transaction advances the sender's sequence, deletes the posts
 // (outgoing messages) that the sender has acknowledged, and calls act.
-func (b *Box) acceptLetter(ctx context.Context, l *delivery, grouped bool, act func(tx *Tx) error) (*Tx, error) {
+func (b *Box) acceptLetter(ctx context.Context, d *delivery, grouped bool, act func(tx *Tx) error) (*Tx, error) {
 	runs := 0
 	var sideEffectsAtFirstRun uint64
 	return b.update(ctx, grouped, func(tx *Tx) error {
@@ -227,19 +227,19 @@ func (b *Box) acceptLetter(ctx context.Context, l *delivery, grouped bool, act f
 			// Read the counter only now, because other messages may have raised it while this one waited for the store.
 			sideEffectsAtFirstRun = b.cfg.Beside()
 		} else if b.cfg.Beside() != sideEffectsAtFirstRun {
-			l.rerunAfterSideEffects = true
+			d.rerunAfterSideEffects = true
 		}
 
-		if err := l.keyUse.checkInTx(tx); err != nil {
+		if err := d.keyUse.checkInTx(tx); err != nil {
 			return err
 		}
-		if err := tx.admitSender(l.Sender, l.Topic, l.front.At); err != nil {
+		if err := tx.admitSender(d.Sender, d.Topic, d.front.At); err != nil {
 			return err
 		}
-		if err := b.order.Accept(tx, l.Letter); err != nil {
+		if err := b.order.Accept(tx, d.Letter); err != nil {
 			return err
 		}
-		if err := tx.acknowledgePosts(l.Sender, l.front.Had, l.front.HadID); err != nil {
+		if err := tx.acknowledgePosts(d.Sender, d.front.Had, d.front.HadID); err != nil {
 			return err
 		}
 
@@ -254,25 +254,23 @@ func (b *Box) acceptLetter(ctx context.Context, l *delivery, grouped bool, act f
 	})
 }
 
-// refuseLetter returns the reply for a message that was not accepted because of cause. An error means that the sender cannot
-// be given a reply now.
-//
-// If the message could still be accepted later, refuseLetter voids it, which uses up its sequence number. Otherwise the host
-// could deliver it again at a time when the app would accept it, while its sender believes that it had no effect.
-func (b *Box) refuseLetter(ctx context.Context, l *delivery, cause error) (*wire.Reply, error) {
+// If the message could still be accepted later, refuseLetter voids it, which uses up its sequence number. If it were not
+// voided, the host could deliver it again at a time when the app would accept it, while its sender believes that it had no
+// effect.
+func (b *Box) refuseLetter(ctx context.Context, d *delivery, cause error) (*wire.Reply, error) {
 	reply := new(wire.Reply)
 	reply.Code, reply.Detail = codeOf(cause)
 
 	// During an outage of a shared store, the sender should try another instance. But that must not repeat changes that the app
 	// has already made outside the transaction.
-	hasSideEffects := l.appRan && b.cfg.Beside() != l.sideEffectsBefore
+	hasSideEffects := d.appRan && b.cfg.Beside() != d.sideEffectsBefore
 	tryElsewhere := func(err error) bool { return b.isStoreOutage(err) && !hasSideEffects }
 	if isFailure(reply.Code) && tryElsewhere(cause) {
 		return nil, b.reportUnavailable(ctx, cause)
 	}
 
 	if mustVoid(reply.Code) {
-		accepted, err := b.voidLetter(ctx, l.Sender, l.Heading, l.front.At)
+		accepted, err := b.voidLetter(ctx, d.Sender, d.Heading, d.front.At)
 		switch {
 		case accepted: // by a concurrent delivery of the same message
 			reply.Code = wire.Duplicate
@@ -280,8 +278,8 @@ func (b *Box) refuseLetter(ctx context.Context, l *delivery, cause error) (*wire
 		case err == nil:
 			// The refusal is recorded.
 		case errors.Is(err, ErrFull), errors.Is(err, errForgotten):
-			// The message may still take effect later, or may have done so at another instance.
-			if l.appRan && reply.Code != wire.Full {
+			// The refusal is not recorded. The message may still take effect later, or may have done so at another instance.
+			if d.appRan && reply.Code != wire.Full {
 				reply.Code = wire.Unknown
 				reply.Detail = "the app refused the message, but could not record the refusal; ask for the message's status"
 			}
@@ -290,25 +288,25 @@ func (b *Box) refuseLetter(ctx context.Context, l *delivery, cause error) (*wire
 		default:
 			reply.Code = wire.Unknown
 			reply.Detail = "the store failed; ask for the message's status"
-			b.cfg.Logger.ErrorContext(ctx, "the refusal of a message could not be recorded", "topic", l.Topic, "error", err)
+			b.cfg.Logger.ErrorContext(ctx, "the refusal of a message could not be recorded", "topic", d.Topic, "error", err)
 		}
 	}
 
 	// A Refusal is the app's promise that nothing has happened, but that promise does not cover earlier runs of the transaction.
-	effectsMayRemain := l.rerunAfterSideEffects || (hasSideEffects && reply.Code != wire.Refused)
+	effectsMayRemain := d.rerunAfterSideEffects || (hasSideEffects && reply.Code != wire.Refused)
 	if mustVoid(reply.Code) && effectsMayRemain {
 		reply.Code = wire.Unknown
 		reply.Detail = "the app failed, and its changes to files or other stores up to that point remain; it will not process this message again"
 	}
 	if isFailure(reply.Code) {
-		b.cfg.Logger.ErrorContext(ctx, "a message could not be handled", "topic", l.Topic, "error", redactForLog(cause))
+		b.cfg.Logger.ErrorContext(ctx, "a message could not be handled", "topic", d.Topic, "error", redactForLog(cause))
 	}
 
-	err := b.cfg.Store.View(ctx, func(tx *persist.Tx) error { return b.fillSenderState(tx, reply, l.Sender, l.Topic) })
+	err := b.cfg.Store.View(ctx, func(tx *persist.Tx) error { return b.fillSenderState(tx, reply, d.Sender, d.Topic) })
 	if err != nil && tryElsewhere(err) {
 		return nil, b.reportUnavailable(ctx, err)
 	}
-	return reply, nil // after any other error, the code alone is enough
+	return reply, nil // if the sender's state could not be read for another reason, the reply's code alone is enough
 }
 
 // isFailure reports whether code stands for a failure of the app or of the store, as opposed to a deliberate refusal.
@@ -323,8 +321,8 @@ func mustVoid(code wire.Code) bool {
 	return false
 }
 
-// voidLetter ensures that a message will never be accepted, or reports that it already has been. errForgotten also means that
-// it will not be accepted in future, but the Box no longer knows whether it was accepted in the past.
+// voidLetter ensures that a message will never be accepted. If it is too late for that, accepted is true. The error errForgotten
+// means that the message will not be accepted in future, but that the Box no longer knows whether it was accepted in the past.
 func (b *Box) voidLetter(ctx context.Context, from mail.SenderKey, h mail.Heading, at int64) (accepted bool, err error) {
 	_, err = b.update(ctx, groupCommit, func(tx *Tx) error {
 		if err := tx.admitSender(from, h.Topic, at); err != nil {
@@ -374,7 +372,8 @@ func (tx *Tx) postsTo(sender mail.SenderKey) (posts []wire.Post) {
 // writeReply encrypts reply for the sender of l, and writes it to out. If stream is not nil, its contents follow the reply.
 func (b *Box) writeReply(l openedLetter, reply *wire.Reply, stream io.Reader, out io.Writer) error {
 	reply.OldKey = l.oldKey
-	w, err := l.ReturnAddress().Write(out, nil, 1, b.cfg.Padding)
+	const firstAnswer = 1 // the answers to a message are numbered
+	w, err := l.ReturnAddress().Write(out, nil, firstAnswer, b.cfg.Padding)
 	if err != nil {
 		return err
 	}

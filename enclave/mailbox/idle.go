@@ -41,14 +41,14 @@ func (b *Box) currentDay() int64 { return b.cfg.Clock().Unix() / daySeconds }
 // the sender's first message on the topic, that needs space for a new record.
 func (tx *Tx) admitSender(from mail.SenderKey, topic string, sentAt int64) error {
 	day := max(0, sentAt/daySeconds)
-	if day > tx.box.currentDay()+1 {
+	if day > tx.box.currentDay()+1 { // the client's clock may be one day ahead
 		return errClock
 	}
 	last, err := tx.box.order.Last(tx, from, topic)
 	if err != nil {
 		return err
 	}
-	if last.Sequence == 0 && day < tx.totals.Since {
+	if last.Sequence == 0 && day < tx.totals.Since { // the sender is unknown on this topic
 		return errForgotten
 	}
 	return tx.recordUse(tx.box.order.Key(from, topic), day)
@@ -92,35 +92,35 @@ func (tx *Tx) makeRoom() error {
 	if tx.totals.Remembered < limits.Remembered {
 		return nil
 	}
-	full := fmt.Errorf("%w for another sender or topic", ErrFull)
+	errNoRoom := fmt.Errorf("%w for another sender or topic", ErrFull)
 	if tx.box.noIdleOnDay.Load() == today {
-		return full
+		return errNoRoom
 	}
 
 	idle := tx.idleRecords(today - limits.idleDays())
 	evicted := 0
-	for _, u := range idle {
+	for _, record := range idle {
 		if evicted == maxEvictions {
 			break
 		}
-		ok, err := tx.evictRecord(u.key)
+		ok, err := tx.evictRecord(record.key)
 		if err != nil {
 			return err
 		}
 		if ok {
 			evicted++
-			tx.totals.Since = max(tx.totals.Since, u.day+1)
+			tx.totals.Since = max(tx.totals.Since, record.day+1) // the cutoff day must be after the record's last use
 		}
 	}
 
 	if evicted == 0 {
-		// Another scan today would find nothing either, so cache the result. The cache outlives this transaction, so the state
-		// that was scanned must be confirmed first.
+		// Another scan today would find nothing either, so cache the result. The cache outlives this transaction, which may have
+		// read changes that are not committed yet. Confirm makes sure that they are.
 		if err := tx.Confirm(tx.ctx); err != nil {
 			return err
 		}
 		tx.box.noIdleOnDay.Store(today)
-		return full
+		return errNoRoom
 	}
 	return tx.evictKeyVersions()
 }
@@ -149,8 +149,8 @@ func (tx *Tx) idleRecords(cutoffDay int64) (all []idleRecord) {
 func (tx *Tx) evictRecord(relativeKey []byte) (bool, error) {
 	key := tx.box.key(relativeKey)
 	if bytes.HasPrefix(relativeKey, []byte("post/")) {
-		var box outbox
-		if _, err := getRecord(tx.Tx, key, &box); err != nil || box.Floor < box.Last {
+		var ob outbox
+		if _, err := getRecord(tx.Tx, key, &ob); err != nil || ob.Floor < ob.Last {
 			return false, err
 		}
 	}

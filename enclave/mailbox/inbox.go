@@ -58,7 +58,8 @@ type senderTopic struct {
 	topic  string
 }
 
-// checkOut marks a message as in flight. It returns false if a message of the same sequence is already in flight.
+// checkOut marks a message as in flight, and returns true. If a message of the same sequence is already in flight, it changes
+// nothing and returns false.
 func (q *queue) checkOut(arrival uint64, t senderTopic) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -74,7 +75,7 @@ func (q *queue) checkOut(arrival uint64, t senderTopic) bool {
 	return true
 }
 
-// release marks a message as no longer in flight, and reports whether it was.
+// release marks a message as no longer in flight, and reports whether it was in flight before.
 func (q *queue) release(arrival uint64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -203,8 +204,8 @@ func (b *Box) claimNext(ctx context.Context) (*Letter, error) {
 	}
 }
 
-// stillQueued reports whether a message is still in the store. Another caller may have acknowledged it after checkOutOldest took
-// its snapshot, and before it checked the message out.
+// stillQueued reports whether a message is still in the store. Another caller may have acknowledged the message between the
+// moment when checkOutOldest took its snapshot of the store and the moment when checkOutOldest checked the message out.
 func (b *Box) stillQueued(ctx context.Context, l *Letter) (queued bool, err error) {
 	err = b.cfg.Store.View(ctx, func(tx *persist.Tx) (err error) {
 		queued, err = tx.Has(b.queueKey(l.arrival))
@@ -213,8 +214,8 @@ func (b *Box) stillQueued(ctx context.Context, l *Letter) (queued bool, err erro
 	return queued, err
 }
 
-// checkOutOldest marks as in flight, and returns, the oldest queued message whose sequence has no message in flight in any Box.
-// It returns nil if there is none.
+// checkOutOldest finds the oldest queued message whose sequence has no message in flight in any Box. It marks that message as
+// in flight and returns it. It returns nil if there is none.
 func (b *Box) checkOutOldest(ctx context.Context) (found *Letter, err error) {
 	if b.isClosed() {
 		return nil, ErrClosed
@@ -224,7 +225,8 @@ func (b *Box) checkOutOldest(ctx context.Context) (found *Letter, err error) {
 	blocked := map[senderTopic]bool{}
 	err = b.cfg.Store.View(ctx, func(tx *persist.Tx) error {
 		for key := range tx.Keys(prefix) {
-			if len(key) != len(prefix)+8 { // the key holds a part of a message's contents
+			const arrivalSize = 8
+			if len(key) != len(prefix)+arrivalSize { // a longer key holds a part of a message's contents
 				continue
 			}
 			arrival := binary.BigEndian.Uint64(key[len(prefix):])
@@ -299,7 +301,7 @@ func (l *Letter) Acknowledge(ctx context.Context, act func(tx *Tx) error) error 
 	if l == nil || l.box == nil || !l.box.queue.isInFlight(l.arrival) {
 		return ErrDone
 	}
-	lost := false
+	lost := false // the message is gone, or belongs to another Box
 	err := l.box.Update(ctx, func(tx *Tx) error {
 		key := l.box.queueKey(l.arrival)
 		err := l.endClaim(tx, key)

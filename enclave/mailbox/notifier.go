@@ -21,71 +21,71 @@ type waiterGroup struct {
 }
 
 // subscribe returns a channel that the next notify for name closes. The caller must call stop when it no longer waits.
-func (b *notifier) subscribe(name string) (notified <-chan struct{}, stop func()) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	r := b.waiting[name]
-	if r == nil {
-		r = &waiterGroup{notified: make(chan struct{})}
-		if b.waiting == nil {
-			b.waiting = map[string]*waiterGroup{}
+func (n *notifier) subscribe(name string) (notified <-chan struct{}, stop func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	group := n.waiting[name]
+	if group == nil {
+		group = &waiterGroup{notified: make(chan struct{})}
+		if n.waiting == nil {
+			n.waiting = map[string]*waiterGroup{}
 		}
-		b.waiting[name] = r
+		n.waiting[name] = group
 	}
-	r.count++
-	return r.notified, func() {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		r.count--
-		if r.count == 0 && b.waiting[name] == r {
-			delete(b.waiting, name)
+	group.count++
+	return group.notified, func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		group.count--
+		if group.count == 0 && n.waiting[name] == group {
+			delete(n.waiting, name)
 		}
 	}
 }
 
 // notify wakes all goroutines that wait for name.
-func (b *notifier) notify(name string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if r := b.waiting[name]; r != nil {
-		close(r.notified)
-		delete(b.waiting, name)
+func (n *notifier) notify(name string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if group := n.waiting[name]; group != nil {
+		close(group.notified)
+		delete(n.waiting, name)
 	}
 }
 
 // hasWaiters reports whether any goroutine waits for any name.
-func (b *notifier) hasWaiters() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return len(b.waiting) > 0
+func (n *notifier) hasWaiters() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return len(n.waiting) > 0
 }
 
 // setLastPost records the number of the last post in an outbox that a waiter knows of. The waiter must have subscribed first.
-func (b *notifier) setLastPost(name string, last uint64) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	r := b.waiting[name]
-	if r == nil { // the waiter has been notified in the meantime
+func (n *notifier) setLastPost(name string, last uint64) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	group := n.waiting[name]
+	if group == nil { // the waiter has been notified in the meantime
 		return
 	}
-	if !r.hasLastPost || last < r.lastPost {
-		r.lastPost = last
+	if !group.hasLastPost || last < group.lastPost {
+		group.lastPost = last
 	}
-	r.hasLastPost = true
-	r.hasNewWaiter = true
+	group.hasLastPost = true
+	group.hasNewWaiter = true
 }
 
 // awaitedPosts returns the outboxes that polls wait for, each with the last post that all its waiters know of. Unless
 // includeAll is true, it returns only the outboxes that have gained a waiter since the previous call.
-func (b *notifier) awaitedPosts(includeAll bool) map[string]uint64 {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	list := map[string]uint64{}
-	for name, r := range b.waiting {
-		if r.hasLastPost && (includeAll || r.hasNewWaiter) {
-			list[name] = r.lastPost
+func (n *notifier) awaitedPosts(includeAll bool) map[string]uint64 {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	lastPosts := map[string]uint64{}
+	for name, group := range n.waiting {
+		if group.hasLastPost && (includeAll || group.hasNewWaiter) {
+			lastPosts[name] = group.lastPost
 		}
-		r.hasNewWaiter = false
+		group.hasNewWaiter = false
 	}
-	return list
+	return lastPosts
 }

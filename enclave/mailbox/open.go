@@ -37,11 +37,11 @@ func (b *Box) openLetter(ctx context.Context, in io.Reader, info string) (opened
 			return openedLetter{}, fmt.Errorf("%w: the newest key is not known: %w", ErrUnavailable, err)
 		}
 		l, index, err := r.tryKeys(keys, tried, info)
-		if err == nil && len(keys) > 1 {
+		if err == nil && len(keys) > 1 { // with several live versions, track which one the sender uses
 			use := b.newKeyUse(l.Sender, keys, index)
 			return openedLetter{Letter: l, oldKey: index > 0, keyUse: use}, use.checkAndRecord(ctx)
 		}
-		if refresh || !errors.Is(err, mail.ErrOpen) {
+		if refresh || !errors.Is(err, mail.ErrOpen) { // success, an error that other keys cannot fix, or the second pass
 			return openedLetter{Letter: l}, err
 		}
 		tried = keys

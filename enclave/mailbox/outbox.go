@@ -96,12 +96,12 @@ func (tx *Tx) addPost(to mail.SenderKey, p wire.Post) error {
 	}
 
 	key := tx.box.outboxKey(to)
-	var box outbox
-	if _, err := getRecord(tx.Tx, key, &box); err != nil {
+	var ob outbox
+	if _, err := getRecord(tx.Tx, key, &ob); err != nil {
 		return err
 	}
 	cost := int64(len(p.Body)) + postCost
-	if err := tx.checkPostLimits(&box, cost); err != nil {
+	if err := tx.checkPostLimits(&ob, cost); err != nil {
 		return err
 	}
 	if err := tx.recordUse(key, tx.box.currentDay()); err != nil {
@@ -109,28 +109,29 @@ func (tx *Tx) addPost(to mail.SenderKey, p wire.Post) error {
 	}
 
 	now := tx.box.cfg.Clock()
-	p.Number = box.Last + 1
+	p.Number = ob.Last + 1
 	p.Posted = now.Unix()
 	_, _ = rand.Read(p.ID[:]) // never fails
-	if err := tx.storePost(postKey(key, p.Number), &p, now.Add(tx.box.cfg.Limits.Keep).Unix()); err != nil {
+	expires := now.Add(tx.box.cfg.Limits.Keep).Unix()
+	if err := tx.storePost(postKey(key, p.Number), &p, expires); err != nil {
 		return err
 	}
 
-	box.Last = p.Number
-	box.LastID = p.ID
-	box.Bytes += cost
+	ob.Last = p.Number
+	ob.LastID = p.ID
+	ob.Bytes += cost
 	tx.totals.PostBytes += cost
 	tx.postedOutboxes = append(tx.postedOutboxes, string(key))
 	tx.posted = append(tx.posted, postedTo{to, p})
-	return putRecord(tx.Tx, key, &box)
+	return putRecord(tx.Tx, key, &ob)
 }
 
-// checkPostLimits returns ErrFull if a post of the given cost does not fit into box. The byte limits are raised by one postCost,
-// so that a single post can have exactly as many bytes as a limit allows.
-func (tx *Tx) checkPostLimits(box *outbox, cost int64) error {
+// checkPostLimits returns ErrFull if a post of the given cost does not fit into the outbox ob. The byte limits are raised by one
+// postCost, so that a single post can have exactly as many bytes as a limit allows.
+func (tx *Tx) checkPostLimits(ob *outbox, cost int64) error {
 	limits := &tx.box.cfg.Limits
-	unfetched := box.Last - box.Floor
-	receiverFull := int64(unfetched) >= limits.Posts || box.Bytes+cost > limits.PostBytes+postCost
+	unfetched := ob.Last - ob.Floor
+	receiverFull := int64(unfetched) >= limits.Posts || ob.Bytes+cost > limits.PostBytes+postCost
 	storeFull := tx.totals.PostBytes+cost > limits.AllPostBytes+postCost
 	if receiverFull || storeFull {
 		return fmt.Errorf("%w for another outgoing message: its receiver has %d unfetched messages, and all receivers together have %d bytes",
@@ -177,24 +178,24 @@ func (b *Box) expiryKey(p *storedPost, key []byte) []byte {
 }
 
 // deletePosts deletes the posts up to and including lastNumber from the outbox under key, and stores the updated outbox.
-func (tx *Tx) deletePosts(key []byte, box *outbox, lastNumber uint64) error {
-	for ; box.Floor < min(lastNumber, box.Last); box.Floor++ {
-		at := postKey(key, box.Floor+1)
-		p, err := getPost(tx.Tx, at, box.Floor+1)
+func (tx *Tx) deletePosts(key []byte, ob *outbox, lastNumber uint64) error {
+	for ; ob.Floor < min(lastNumber, ob.Last); ob.Floor++ {
+		recordKey := postKey(key, ob.Floor+1)
+		p, err := getPost(tx.Tx, recordKey, ob.Floor+1)
 		if err != nil {
 			return err
 		}
-		if err := deleteWithBody(tx.Tx, at, p.Size); err != nil {
+		if err := deleteWithBody(tx.Tx, recordKey, p.Size); err != nil {
 			return err
 		}
-		if err := tx.Delete(tx.box.expiryKey(&p, at)); err != nil {
+		if err := tx.Delete(tx.box.expiryKey(&p, recordKey)); err != nil {
 			return err
 		}
-		box.FloorID = p.ID
-		box.Bytes -= p.Size + postCost
+		ob.FloorID = p.ID
+		ob.Bytes -= p.Size + postCost
 		tx.totals.PostBytes -= p.Size + postCost
 	}
-	return putRecord(tx.Tx, key, box)
+	return putRecord(tx.Tx, key, ob)
 }
 
 // maxExpiriesPerCall is how many expired posts one call of expirePosts looks up. Each new post triggers one call, so posts can expire
@@ -220,11 +221,11 @@ func (tx *Tx) expirePosts() error {
 		// A post's key is the key of its outbox, followed by its number in 8 bytes.
 		outboxKey := key[:len(key)-8]
 		number := binary.BigEndian.Uint64(key[len(key)-8:])
-		var box outbox
-		if _, err := getRecord(tx.Tx, outboxKey, &box); err != nil {
+		var ob outbox
+		if _, err := getRecord(tx.Tx, outboxKey, &ob); err != nil {
 			return err
 		}
-		if err := tx.deletePosts(outboxKey, &box, number); err != nil {
+		if err := tx.deletePosts(outboxKey, &ob, number); err != nil {
 			return err
 		}
 	}
@@ -238,16 +239,16 @@ const (
 )
 
 // postsAfter returns the posts of an outbox with numbers above afterNumber, as many as fit into a reply. It skips expired
-// posts at the beginning, and advances box.Floor past them, as expirePosts will.
-func (b *Box) postsAfter(tx *persist.Tx, key []byte, box *outbox, afterNumber uint64) (posts []wire.Post, err error) {
+// posts at the beginning, and advances ob.Floor past them. That changes only ob; expirePosts deletes those posts later.
+func (b *Box) postsAfter(tx *persist.Tx, key []byte, ob *outbox, afterNumber uint64) (posts []wire.Post, err error) {
 	now := b.cfg.Clock().Unix()
-	if afterNumber >= box.Last {
+	if afterNumber >= ob.Last {
 		return nil, nil
 	}
 	size := 0
-	for n := max(afterNumber, box.Floor) + 1; n <= box.Last && len(posts) < maxReplyPosts; n++ {
-		at := postKey(key, n)
-		p, err := getPost(tx, at, n)
+	for n := max(afterNumber, ob.Floor) + 1; n <= ob.Last && len(posts) < maxReplyPosts; n++ {
+		recordKey := postKey(key, n)
+		p, err := getPost(tx, recordKey, n)
 		if err != nil {
 			return nil, err
 		}
@@ -257,11 +258,11 @@ func (b *Box) postsAfter(tx *persist.Tx, key []byte, box *outbox, afterNumber ui
 		}
 		if p.Expires <= now && len(posts) == 0 {
 			size = 0
-			box.Floor = n
-			box.FloorID = p.ID
+			ob.Floor = n
+			ob.FloorID = p.ID
 			continue
 		}
-		body, err := getBody(tx, at, p.Size)
+		body, err := getBody(tx, recordKey, p.Size)
 		if err != nil {
 			return nil, err
 		}

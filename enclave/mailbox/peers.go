@@ -69,10 +69,10 @@ type heartbeat struct {
 }
 
 func newPeerWatcher(b *Box) *peerWatcher {
-	o := &peerWatcher{box: b, givenBack: make(chan struct{}, 1), heartbeats: map[boxID]*heartbeat{}}
-	_, _ = rand.Read(o.self[:]) // never fails
-	o.shared.Store(b.cfg.Store.Shared())
-	return o
+	w := &peerWatcher{box: b, givenBack: make(chan struct{}, 1), heartbeats: map[boxID]*heartbeat{}}
+	_, _ = rand.Read(w.self[:]) // never fails
+	w.shared.Store(b.cfg.Store.Shared())
+	return w
 }
 
 // isShared reports whether other Boxes can use the store. A store can be migrated into a persist.Table while callers wait, so
@@ -87,7 +87,8 @@ func (b *Box) isShared() bool {
 	return true
 }
 
-// claimKey returns the key of the claim for a message's sender and topic. It ends with the key of their mail.Order state.
+// claimKey returns the key of the claim for a message's sender and topic. It ends with the key under which mail.Order stores the
+// state of that sender and topic, without the Box's prefix.
 func (b *Box) claimKey(l *Letter) []byte {
 	return b.key([]byte("hand/"), b.order.Key(l.Sender, l.Topic)[len(b.cfg.Prefix):])
 }
@@ -96,90 +97,90 @@ func (b *Box) heartbeatKey(id []byte) []byte { return b.key([]byte("box/"), id) 
 
 // ensureRunning starts the goroutine, unless it is running. A caller that will wait must subscribe first, so that stopIfIdle
 // sees it.
-func (o *peerWatcher) ensureRunning() {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if !o.started && !o.box.isClosed() {
-		o.started = true
-		o.running.Go(o.run)
+func (w *peerWatcher) ensureRunning() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !w.started && !w.box.isClosed() {
+		w.started = true
+		w.running.Go(w.run)
 	}
 }
 
 // waitStopped waits for the goroutine to exit. The Box must be closed.
-func (o *peerWatcher) waitStopped() {
-	o.mu.Lock()
-	o.started = true // keeps ensureRunning from starting it again
-	o.mu.Unlock()
-	o.running.Wait()
+func (w *peerWatcher) waitStopped() {
+	w.mu.Lock()
+	w.started = true // keeps ensureRunning from starting it again
+	w.mu.Unlock()
+	w.running.Wait()
 }
 
-func (o *peerWatcher) run() {
+func (w *peerWatcher) run() {
 	ticks := time.NewTicker(checkInterval)
 	defer ticks.Stop()
 	for {
 		select {
-		case <-o.box.lifetime.Done():
-			o.releaseAllClaims()
+		case <-w.box.lifetime.Done():
+			w.releaseAllClaims()
 			return
-		case <-o.givenBack:
-			o.syncClaims(o.box.lifetime)
+		case <-w.givenBack:
+			w.syncClaims(w.box.lifetime)
 		case <-ticks.C:
-			if o.stopIfIdle() {
+			if w.stopIfIdle() {
 				return
 			}
-			o.checkStore(o.box.lifetime)
+			w.checkStore(w.box.lifetime)
 		}
 	}
 }
 
 // notifyGivenBack makes the goroutine delete the claim of a message that was given back, so that peers can take the message.
-func (o *peerWatcher) notifyGivenBack() {
+func (w *peerWatcher) notifyGivenBack() {
 	select {
-	case o.givenBack <- struct{}{}:
+	case w.givenBack <- struct{}{}:
 	default: // a signal is already pending
 	}
-	o.ensureRunning()
+	w.ensureRunning()
 }
 
 // stopIfIdle reports whether the goroutine is no longer needed. If so, it marks the goroutine as stopped, and the caller must exit.
-func (o *peerWatcher) stopIfIdle() bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.started = o.hasClaimWork() || o.box.postWaiters.hasWaiters() || o.box.queue.arrived.hasWaiters()
-	return !o.started
+func (w *peerWatcher) stopIfIdle() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.started = w.hasClaimWork() || w.box.postWaiters.hasWaiters() || w.box.queue.arrived.hasWaiters()
+	return !w.started
 }
 
 // hasClaimWork reports whether this Box has claims to renew or to delete, or is blocked by the claim of a peer.
-func (o *peerWatcher) hasClaimWork() bool {
-	return o.registered.Load() || o.blockedByPeer.Load() || len(o.givenBack) > 0
+func (w *peerWatcher) hasClaimWork() bool {
+	return w.registered.Load() || w.blockedByPeer.Load() || len(w.givenBack) > 0
 }
 
 // checkStore wakes the callers for which a peer may have added a post or a message. It also removes dead peers, and periodically
 // writes this Box's heartbeat.
-func (o *peerWatcher) checkStore(ctx context.Context) {
-	b := o.box
-	var posted []string
+func (w *peerWatcher) checkStore(ctx context.Context) {
+	b := w.box
+	var posted []string // keys of the outboxes whose last post has changed
 	var dead []boxID
 	version := uint64(0)
 	err := b.cfg.Store.View(ctx, func(tx *persist.Tx) (err error) {
 		version = tx.Version()
-		storeChanged := version != o.version
-		for key, last := range b.postWaiters.awaitedPosts(storeChanged) {
-			var box outbox
-			if _, err := getRecord(tx, []byte(key), &box); err != nil {
+		storeChanged := version != w.version
+		for key, lastKnown := range b.postWaiters.awaitedPosts(storeChanged) {
+			var stored outbox
+			if _, err := getRecord(tx, []byte(key), &stored); err != nil {
 				return err
 			}
-			if box.Last != last {
+			if stored.Last != lastKnown {
 				posted = append(posted, key)
 			}
 		}
-		if o.blockedByPeer.Load() { // even if no caller waits in Next now, because they may all be busy
-			dead, err = o.findDeadPeers(tx)
+		if w.blockedByPeer.Load() { // even if no caller waits in Next now, because they may all be busy
+			dead, err = w.findDeadPeers(tx)
 		}
 		return err
 	})
 	if err != nil { // callers see the error when they read the store themselves
-		o.version = 0
+		w.version = 0
 		return
 	}
 
@@ -187,33 +188,34 @@ func (o *peerWatcher) checkStore(ctx context.Context) {
 		b.postWaiters.notify(key)
 	}
 	if len(dead) > 0 {
-		o.removeDeadPeers(ctx, dead)
+		w.removeDeadPeers(ctx, dead)
 	}
-	if version != o.version || len(dead) > 0 {
+	if version != w.version || len(dead) > 0 {
 		b.queue.arrived.notify("")
 	}
-	o.version = version
+	w.version = version
 
-	o.checks++
-	if o.checks%checksPerHeartbeat == 0 && o.registered.Load() {
-		o.syncClaims(ctx)
+	w.checks++
+	if w.checks%checksPerHeartbeat == 0 && w.registered.Load() {
+		w.syncClaims(ctx)
 	}
 }
 
 // findDeadPeers reads the peers' heartbeats, and returns the peers whose heartbeat has not changed for maxMissedChecks checks.
-func (o *peerWatcher) findDeadPeers(tx *persist.Tx) (dead []boxID, err error) {
-	prefix := o.box.heartbeatKey(nil)
+// It updates w.heartbeats, and leaves w.blockedByPeer set only if a peer still has a heartbeat record.
+func (w *peerWatcher) findDeadPeers(tx *persist.Tx) (dead []boxID, err error) {
+	prefix := w.box.heartbeatKey(nil)
 	current := map[boxID]*heartbeat{}
 	for key, raw := range tx.Prefix(prefix) {
-		if len(key) != len(prefix)+len(boxID{}) || len(raw) != 8 {
+		if len(key) != len(prefix)+len(boxID{}) || len(raw) != 8 { // the value is a 64-bit counter
 			return nil, errors.New("mailbox: the store contains an invalid heartbeat record")
 		}
 		id := boxID(key[len(prefix):])
-		if id == o.self {
+		if id == w.self {
 			continue
 		}
 		count := binary.BigEndian.Uint64(raw)
-		last := o.heartbeats[id]
+		last := w.heartbeats[id]
 		if last == nil || last.count != count {
 			current[id] = &heartbeat{count: count}
 			continue
@@ -224,22 +226,22 @@ func (o *peerWatcher) findDeadPeers(tx *persist.Tx) (dead []boxID, err error) {
 		}
 		current[id] = last
 	}
-	o.heartbeats = current
-	o.blockedByPeer.Store(len(current) > 0)
+	w.heartbeats = current
+	w.blockedByPeer.Store(len(current) > 0)
 	return dead, nil
 }
 
 // removeDeadPeers deletes the heartbeat records of dead peers, which invalidates their claims. It spares a peer that has written a
 // new heartbeat in the meantime.
-func (o *peerWatcher) removeDeadPeers(ctx context.Context, dead []boxID) {
-	_ = o.box.cfg.Store.Update(ctx, func(tx *persist.Tx) error { // after an error, the next check tries again
+func (w *peerWatcher) removeDeadPeers(ctx context.Context, dead []boxID) {
+	_ = w.box.cfg.Store.Update(ctx, func(tx *persist.Tx) error { // after an error, the next check tries again
 		for _, id := range dead {
-			key := o.box.heartbeatKey(id[:])
+			key := w.box.heartbeatKey(id[:])
 			raw, ok, err := tx.Get(key)
 			if err != nil {
 				return err
 			}
-			if ok && binary.BigEndian.Uint64(raw) == o.heartbeats[id].count {
+			if ok && binary.BigEndian.Uint64(raw) == w.heartbeats[id].count {
 				if err := tx.Delete(key); err != nil {
 					return err
 				}
@@ -249,75 +251,76 @@ func (o *peerWatcher) removeDeadPeers(ctx context.Context, dead []boxID) {
 	})
 }
 
-// claimedByPeer reports whether a live peer has claimed a message with the same sender and topic as l.
-func (o *peerWatcher) claimedByPeer(tx *persist.Tx, l *Letter) (bool, error) {
+// claimedByPeer reports whether a live peer has claimed a message with the same sender and topic as l. If so, it also sets
+// w.blockedByPeer, so that the peer's heartbeat is watched.
+func (w *peerWatcher) claimedByPeer(tx *persist.Tx, l *Letter) (bool, error) {
 	var c claim
-	known, err := getRecord(tx, o.box.claimKey(l), &c)
-	if err != nil || !known || string(c.Box) == string(o.self[:]) {
+	found, err := getRecord(tx, w.box.claimKey(l), &c)
+	if err != nil || !found || string(c.Box) == string(w.self[:]) {
 		return false, err
 	}
-	alive, err := tx.Has(o.box.heartbeatKey(c.Box))
+	alive, err := tx.Has(w.box.heartbeatKey(c.Box))
 	if alive {
-		o.blockedByPeer.Store(true)
+		w.blockedByPeer.Store(true)
 	}
 	return alive, err
 }
 
 // acquireClaim claims a queued message for this Box. It returns false if the message is gone, or a peer has claimed it first.
-func (o *peerWatcher) acquireClaim(ctx context.Context, l *Letter) (mine bool, err error) {
-	b := o.box
+func (w *peerWatcher) acquireClaim(ctx context.Context, l *Letter) (mine bool, err error) {
+	b := w.box
 	err = b.cfg.Store.Update(ctx, func(tx *persist.Tx) error {
 		mine = false
 		queued, err := tx.Has(b.queueKey(l.arrival))
 		if err != nil || !queued {
 			return err
 		}
-		if taken, err := o.claimedByPeer(tx, l); err != nil || taken {
+		if taken, err := w.claimedByPeer(tx, l); err != nil || taken {
 			return err
 		}
-		o.registered.Store(true)
-		o.ensureRunning() // the goroutine may have exited while this transaction waited
+		w.registered.Store(true)
+		w.ensureRunning() // the goroutine may have exited while this transaction waited
 		// If the Box is closed after this check, releaseAllClaims waits for this transaction, and then deletes the claim.
 		if b.isClosed() {
 			return ErrClosed
 		}
 		mine = true
-		return errors.Join(putRecord(tx, b.claimKey(l), &claim{o.self[:], l.arrival}), o.writeHeartbeat(tx))
+		return errors.Join(putRecord(tx, b.claimKey(l), &claim{w.self[:], l.arrival}), w.writeHeartbeat(tx))
 	})
-	l.claimed = true
+	l.claimed = true // releaseClaim must check the claim; this matters only if Next goes on to return l
 	return mine && err == nil, err
 }
 
 // releaseClaim deletes this Box's claim on a message, in the transaction that acknowledges it. It returns ErrDone if this Box no
 // longer has the claim.
-func (o *peerWatcher) releaseClaim(tx *persist.Tx, l *Letter) error {
+func (w *peerWatcher) releaseClaim(tx *persist.Tx, l *Letter) error {
 	if !l.claimed { // Next returned the message before the store was migrated into a persist.Table
-		claimed, err := o.claimedByPeer(tx, l)
+		claimed, err := w.claimedByPeer(tx, l)
 		if claimed {
 			return ErrDone
 		}
 		return err
 	}
 	var c claim
-	key := o.box.claimKey(l)
+	key := w.box.claimKey(l)
 	if _, err := getRecord(tx, key, &c); err != nil {
 		return err
 	}
-	if string(c.Box) != string(o.self[:]) || c.Arrival != l.arrival {
+	if string(c.Box) != string(w.self[:]) || c.Arrival != l.arrival {
 		return ErrDone
 	}
 	return tx.Delete(key)
 }
 
 // writeHeartbeat increments this Box's heartbeat counter in the store.
-func (o *peerWatcher) writeHeartbeat(tx *persist.Tx) error {
-	return tx.Put(o.box.heartbeatKey(o.self[:]), encodeUint64(o.heartbeatCount.Add(1)))
+func (w *peerWatcher) writeHeartbeat(tx *persist.Tx) error {
+	return tx.Put(w.box.heartbeatKey(w.self[:]), encodeUint64(w.heartbeatCount.Add(1)))
 }
 
 // syncClaims deletes this Box's claims on messages that are no longer in flight. If any claims remain, it writes a heartbeat.
 // Otherwise it deletes the heartbeat record.
-func (o *peerWatcher) syncClaims(ctx context.Context) {
-	b := o.box
+func (w *peerWatcher) syncClaims(ctx context.Context) {
+	b := w.box
 	err := b.cfg.Store.Update(ctx, func(tx *persist.Tx) error {
 		hasClaims := false
 		for key, raw := range tx.Prefix(b.key([]byte("hand/"))) {
@@ -325,7 +328,7 @@ func (o *peerWatcher) syncClaims(ctx context.Context) {
 			if err := decodeRecord(raw, &c); err != nil {
 				return err
 			}
-			if string(c.Box) != string(o.self[:]) {
+			if string(c.Box) != string(w.self[:]) {
 				continue
 			}
 			if b.queue.isInFlight(c.Arrival) {
@@ -337,26 +340,26 @@ func (o *peerWatcher) syncClaims(ctx context.Context) {
 			}
 		}
 		if hasClaims {
-			return o.writeHeartbeat(tx)
+			return w.writeHeartbeat(tx)
 		}
-		o.registered.Store(false) // acquireClaim sets it again, in a later transaction
-		return tx.Delete(b.heartbeatKey(o.self[:]))
+		w.registered.Store(false) // acquireClaim sets it again, in a later transaction
+		return tx.Delete(b.heartbeatKey(w.self[:]))
 	})
 	if err != nil {
-		o.registered.Store(true)
+		w.registered.Store(true) // the heartbeat and the claims may still be in the store
 	}
 }
 
 // releaseAllClaims gives back all messages when the Box is closed. If that fails, the peers notice the missing heartbeats a little
 // later.
-func (o *peerWatcher) releaseAllClaims() {
-	o.box.queue.releaseAll()
-	if !o.registered.Load() {
+func (w *peerWatcher) releaseAllClaims() {
+	w.box.queue.releaseAll()
+	if !w.registered.Load() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
-	o.syncClaims(ctx)
+	w.syncClaims(ctx)
 }
 
 // isStoreOutage reports whether err means that this Box cannot reach a shared store. Such an error may be temporary, and other

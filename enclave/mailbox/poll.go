@@ -120,33 +120,33 @@ func (b *Box) readPosts(ctx context.Context, sender mail.SenderKey, key []byte, 
 		if err := b.fillSenderState(tx, reply, sender, p.Topic); err != nil {
 			return err
 		}
-		var box outbox
-		if _, err := getRecord(tx, key, &box); err != nil {
+		var ob outbox
+		if _, err := getRecord(tx, key, &ob); err != nil {
 			return err
 		}
-		last = box.Last
-		err := checkLastPost(tx, key, &box, p.After, p.AfterID)
+		last = ob.Last
+		err := checkLastPost(tx, key, &ob, p.After, p.AfterID)
 		if errors.Is(err, errStoreRolledBack) {
 			reply.Code, reply.Detail = codeOf(err)
-			reply.Dropped = box.Floor
-			reply.DroppedID = box.FloorID
+			reply.Dropped = ob.Floor
+			reply.DroppedID = ob.FloorID
 			return nil
 		}
 		if err != nil {
 			return err
 		}
 
-		day, _, err := b.lastUse(tx, key)
+		lastUseDay, _, err := b.lastUse(tx, key)
 		if err != nil {
 			return err
 		}
-		acknowledgesPosts := p.After > box.Floor
+		acknowledgesPosts := p.After > ob.Floor
 		// A poll counts as activity, which keeps the outbox from being evicted.
-		needsUpdate = acknowledgesPosts || (box.Last > 0 && day < b.currentDay())
+		needsUpdate = acknowledgesPosts || (ob.Last > 0 && lastUseDay < b.currentDay())
 
-		reply.Posts, err = b.postsAfter(tx, key, &box, max(p.After, p.Seen))
-		reply.Dropped = box.Floor
-		reply.DroppedID = box.FloorID
+		reply.Posts, err = b.postsAfter(tx, key, &ob, max(p.After, p.Seen))
+		reply.Dropped = ob.Floor
+		reply.DroppedID = ob.FloorID
 		return err
 	})
 	if err != nil || !needsUpdate {
@@ -168,36 +168,37 @@ func (tx *Tx) acknowledgePosts(from mail.SenderKey, lastNumber uint64, lastID wi
 		return nil
 	}
 	key := tx.box.outboxKey(from)
-	var box outbox
-	if _, err := getRecord(tx.Tx, key, &box); err != nil {
+	var ob outbox
+	if _, err := getRecord(tx.Tx, key, &ob); err != nil {
 		return err
 	}
-	if err := checkLastPost(tx.Tx, key, &box, lastNumber, lastID); err != nil {
+	if err := checkLastPost(tx.Tx, key, &ob, lastNumber, lastID); err != nil {
 		return err
 	}
-	if err := tx.recordUse(key, tx.box.currentDay()); err != nil || lastNumber <= box.Floor {
+	if err := tx.recordUse(key, tx.box.currentDay()); err != nil || lastNumber <= ob.Floor { // up to Floor, the posts are already deleted
 		return err
 	}
-	return tx.deletePosts(key, &box, lastNumber)
+	return tx.deletePosts(key, &ob, lastNumber)
 }
 
 // errStoreRolledBack means that the client has a post that this mailbox has no record of sending. So the store was rolled back.
 var errStoreRolledBack = errors.New("mailbox: the client has received a message that this mailbox has no record of: its store was rolled back")
 
 // checkLastPost returns errStoreRolledBack unless the client's last post, which lastNumber and lastID identify, is the one that
-// the mailbox sent under that number. The posts up to box.Floor have been deleted. Below that number the IDs are no longer
+// the mailbox sent under that number. The posts up to ob.Floor have been deleted. Below that number the IDs are no longer
 // known, so any ID passes.
-func checkLastPost(tx *persist.Tx, key []byte, box *outbox, lastNumber uint64, lastID wire.ID) error {
+func checkLastPost(tx *persist.Tx, key []byte, ob *outbox, lastNumber uint64, lastID wire.ID) error {
 	var known wire.ID
 	switch {
-	case lastNumber == 0 || lastNumber < box.Floor:
+	case lastNumber == 0 || lastNumber < ob.Floor:
 		return nil
-	case lastNumber > box.Last:
+	case lastNumber > ob.Last:
 		return errStoreRolledBack
-	case lastNumber == box.Floor:
-		known = box.FloorID
+	case lastNumber == ob.Floor:
+		known = ob.FloorID
 	default:
 		var stored storedPost
+		// The post's key is the outbox's key and the post's number. Limiting the capacity makes append copy key.
 		if _, err := getRecord(tx, append(key[:len(key):len(key)], encodeUint64(lastNumber)...), &stored); err != nil {
 			return err
 		}

@@ -110,7 +110,8 @@ func getBody(tx *persist.Tx, key []byte, size int64) ([]byte, error) {
 
 // deleteWithBody deletes the record under key, and its size bytes of contents.
 func deleteWithBody(tx *persist.Tx, key []byte, size int64) error {
-	for n := range int((size + partSize - 1) / partSize) {
+	partCount := int((size + partSize - 1) / partSize) // rounded up
+	for n := range partCount {
 		if err := tx.Delete(partKey(key, n)); err != nil {
 			return err
 		}

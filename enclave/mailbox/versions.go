@@ -30,7 +30,8 @@ func fingerprintOf(key *mail.Identity) []byte {
 	return sum[:16]
 }
 
-// recordedIndex returns the index in keys of the key version that a record names, or -1.
+// recordedIndex returns the index in keys of the key version that a record names, or -1. A record ends with the fingerprint of
+// that version.
 func recordedIndex(record []byte, keys []*mail.Identity) int {
 	return slices.IndexFunc(keys, func(k *mail.Identity) bool { return bytes.HasSuffix(record, fingerprintOf(k)) })
 }
@@ -43,7 +44,7 @@ type keyUse struct {
 	recordKey []byte           // the store key of the sender's record
 	newRecord []byte           // the value of that record after this message
 	oldest    bool             // the message uses the oldest version; a record of that would exclude nothing, so none is created
-	known     bool             // at the last check, the sender had a record or needed one
+	known     bool             // at the last check, the sender had a record, or was due to get one; see knowsSender
 }
 
 func (b *Box) newKeyUse(from mail.SenderKey, keys []*mail.Identity, index int) *keyUse {
@@ -58,13 +59,14 @@ func (b *Box) newKeyUse(from mail.SenderKey, keys []*mail.Identity, index int) *
 	}
 }
 
-// isOlderThan reports whether record names a live version, and the message's version is neither that one nor a newer one.
+// isOlderThan reports whether the message uses an older key version than the one that record names. A message whose version is
+// no longer live counts as older. If the version in record is not live, the result is false.
 func (u *keyUse) isOlderThan(record []byte) bool {
 	recorded := recordedIndex(record, u.keys)
 	if recorded < 0 {
 		return false
 	}
-	sameOrNewer := u.keys[:recorded+1]
+	sameOrNewer := u.keys[:recorded+1] // u.keys is sorted newest first
 	return recordedIndex(u.newRecord, sameOrNewer) < 0
 }
 
@@ -99,7 +101,8 @@ func (u *keyUse) updateRecord(ctx context.Context) (record []byte, err error) {
 
 	if record != nil && recordedIndex(record, u.keys) < 0 {
 		// The recorded version is not among the live ones. It is disabled, or another instance has learned of a rotation first.
-		u.keys, err = b.cfg.Versions(ctx, true)
+		const refresh = true
+		u.keys, err = b.cfg.Versions(ctx, refresh)
 		if err != nil {
 			return nil, err
 		}

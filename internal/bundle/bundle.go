@@ -100,7 +100,7 @@ func Build(o Options) (*Result, error) {
 
 	built := api.Build(options)
 	if len(built.Errors) > 0 && o.Worker != nil {
-		r.modules[envModule] += laterExports
+		r.modules[envModule] += laterExports // try again with the optional exports
 		built = api.Build(options)
 	}
 	if len(built.Errors) > 0 {
@@ -130,7 +130,7 @@ func baseOptions(dir, entry string, minify bool) api.BuildOptions {
 		Charset:           api.CharsetASCII,
 		Sourcemap:         api.SourceMapExternal,
 		LegalComments:     api.LegalCommentsNone,
-		LogLimit:          maxMessages + 1,
+		LogLimit:          maxMessages + 1, // one more than is shown, to detect that there are more
 		MinifyWhitespace:  minify,
 		MinifyIdentifiers: minify,
 		MinifySyntax:      minify,
@@ -170,9 +170,13 @@ func newResult(r *resolver, built api.BuildResult) (*Result, error) {
 
 // Inspect reports whether a file is already a finished bundle, and returns the names that it exports as a module.
 //
-// A file is not finished if it is TypeScript or JSX, if it has import statements, which the runtime refuses, if it exports through
-// a destructuring pattern that the runtime does not support, or if it exports through CommonJS's module.exports. A file that does
-// not parse counts as finished, so that the runtime reports the syntax error.
+// A file is not finished in any of these cases:
+//   - It is TypeScript or JSX.
+//   - It has import statements, which the runtime refuses.
+//   - It exports through a destructuring pattern that the runtime does not support.
+//   - It exports through CommonJS's module.exports.
+//
+// A file that does not parse counts as finished, so that the runtime reports the syntax error.
 func Inspect(name string, code []byte) (finished bool, exports []string) {
 	switch strings.ToLower(filepath.Ext(name)) {
 	case ".ts", ".mts", ".cts", ".tsx", ".jsx":
@@ -225,8 +229,10 @@ var destructuringExport = regexp.MustCompile(`\bexport\s+(?:const|let|var)\s*(?:
 // A match may also lie in a string or a comment. So hasDestructuringExport blanks out the keyword of each match, and checks whether
 // the module then has fewer exports.
 func hasDestructuringExport(code []byte, exports []string) bool {
-	for _, at := range destructuringExport.FindAllIndex(code, 100) {
-		without := slices.Concat(code[:at[0]], []byte("      "), code[at[0]+len("export"):])
+	const maxMatches = 100
+	for _, at := range destructuringExport.FindAllIndex(code, maxMatches) {
+		start := at[0]
+		without := slices.Concat(code[:start], []byte("      "), code[start+len("export"):])
 		if _, _, remaining := analyzeModule(without); len(remaining) < len(exports) {
 			return true
 		}

@@ -40,13 +40,13 @@ func (m Message) String() string {
 		return text
 	}
 	// Keep the tabs, so that the caret lines up with its character in any terminal.
-	mark := strings.Map(func(r rune) rune {
+	indent := strings.Map(func(r rune) rune {
 		if r == '\t' {
 			return r
 		}
 		return ' '
 	}, string(runes[:m.Column-1]))
-	return fmt.Sprintf("%s\n    %s\n    %s^", text, line, mark)
+	return fmt.Sprintf("%s\n    %s\n    %s^", text, line, indent)
 }
 
 // Error lists the problems in the sources of a bundle.
@@ -78,7 +78,7 @@ func sourceErrorf(format string, args ...any) *Error {
 func convertMessage(m api.Message) Message {
 	out := Message{Text: m.Text}
 	if at := m.Location; at != nil {
-		column := min(at.Column, len(at.LineText))
+		column := min(at.Column, len(at.LineText)) // esbuild counts bytes, from 0
 		out.File = filepath.ToSlash(at.File)
 		out.Line = at.Line
 		out.Source = strings.TrimRight(at.LineText, "\r")
@@ -103,7 +103,8 @@ func (r *resolver) buildError(list []api.Message) error {
 
 // stringLiteralAt returns the value of the string literal at a location, if the location covers exactly one such literal.
 func stringLiteralAt(at *api.Location) (string, bool) {
-	if at == nil || at.Length < 3 || at.Column+at.Length > len(at.LineText) {
+	const minLiteral = 3 // two quotes and one character
+	if at == nil || at.Length < minLiteral || at.Column+at.Length > len(at.LineText) {
 		return "", false
 	}
 	text := at.LineText[at.Column : at.Column+at.Length]
@@ -118,13 +119,13 @@ func stringLiteralAt(at *api.Location) (string, bool) {
 func (r *resolver) missingImportText(specifier, importerPath string) string {
 	builtin, hasNodePrefix := strings.CutPrefix(specifier, "node:")
 	instead, known := nodeBuiltins[packageName(builtin)]
-	from := ""
+	importedBy := ""
 	if pkg := packageOf(importerPath); pkg != "" {
-		from = ", which the package " + pkg + " imports,"
+		importedBy = ", which the package " + pkg + " imports,"
 	}
 	switch {
 	case hasNodePrefix || known:
-		text := fmt.Sprintf("%s%s is part of Node, and functions do not run in Node", specifier, from)
+		text := fmt.Sprintf("%s%s is part of Node, and functions do not run in Node", specifier, importedBy)
 		if instead != "" {
 			text += ": use " + instead
 		}
@@ -137,9 +138,9 @@ func (r *resolver) missingImportText(specifier, importerPath string) string {
 		return fmt.Sprintf("the package %s has no browser export named %s", pkg, specifier)
 	}
 	if r.isListedDependency(pkg) {
-		return fmt.Sprintf("the package %s%s is not installed: run 'npm install'", pkg, from)
+		return fmt.Sprintf("the package %s%s is not installed: run 'npm install'", pkg, importedBy)
 	}
-	return fmt.Sprintf("the package %s%s is not installed: run 'npm install %s'", pkg, from, pkg)
+	return fmt.Sprintf("the package %s%s is not installed: run 'npm install %s'", pkg, importedBy, pkg)
 }
 
 // isListedDependency reports whether the project's package.json mentions a package.
@@ -163,13 +164,13 @@ func (r *Result) Largest(n int) string {
 	}
 	slices.SortFunc(names, func(a, b string) int {
 		if sizes[a] != sizes[b] {
-			return sizes[b] - sizes[a]
+			return sizes[b] - sizes[a] // largest first
 		}
 		return strings.Compare(a, b)
 	})
 	var parts []string
 	for _, name := range names[:min(n, len(names))] {
-		parts = append(parts, fmt.Sprintf("%s %d KB", name, (sizes[name]+999)/1000))
+		parts = append(parts, fmt.Sprintf("%s %d KB", name, (sizes[name]+999)/1000)) // rounded up
 	}
 	return strings.Join(parts, ", ")
 }

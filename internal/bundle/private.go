@@ -62,7 +62,7 @@ func (r *resolver) hidePrivateMembers(options api.BuildOptions, firstBuild *Resu
 	if err != nil {
 		return firstBuild, err
 	}
-	isJSX := strings.HasSuffix(entry, "x")
+	isJSX := strings.HasSuffix(entry, "x") // .jsx or .tsx
 	if !isScript && scanClasses(string(raw), isJSX).exportsLiteral() {
 		return firstBuild, nil
 	}
@@ -83,13 +83,13 @@ func (r *resolver) hidePrivateMembers(options api.BuildOptions, firstBuild *Resu
 		r.wrapDefaultExport(&options, helper, isCommonJS)
 	}
 
-	after, err := newResult(r, api.Build(options))
+	secondBuild, err := newResult(r, api.Build(options))
 	if err != nil {
 		return nil, err
 	}
-	after.Warnings = firstBuild.Warnings
-	after.Map, err = r.restoreSources(after.Map)
-	return after, err
+	secondBuild.Warnings = firstBuild.Warnings
+	secondBuild.Map, err = r.restoreSources(secondBuild.Map)
+	return secondBuild, err
 }
 
 // wrapScriptExports appends code that passes the global cclexports through the JavaScript function callable. The argument
@@ -138,12 +138,12 @@ func (r *resolver) restoreSources(raw []byte) ([]byte, error) {
 }
 
 // markSources adds marks to the classes in the TypeScript files among inputs. It returns the files that have changed, by path,
-// so the list is empty if no class has private members. mayCopy reports whether any of the TypeScript files may copy objects.
-func (r *resolver) markSources(inputs map[string]metaInput) (list map[string]markedSource, mayCopy bool, err error) {
+// so marked is empty if no class has private members. mayCopy reports whether any of the TypeScript files may copy objects.
+func (r *resolver) markSources(inputs map[string]metaInput) (marked map[string]markedSource, mayCopy bool, err error) {
 	scanned := map[string]*scanner{}
 	hidden := map[string]bool{} // the names that some class declares private or protected
 	for name, in := range inputs {
-		if in.Bytes == 0 || loaderOf(name) == api.LoaderDefault {
+		if in.Bytes == 0 || loaderOf(name) == api.LoaderDefault { // the file contributes no code, or is not TypeScript
 			continue
 		}
 		path := filepath.Join(r.dir, filepath.FromSlash(name))
@@ -164,13 +164,13 @@ func (r *resolver) markSources(inputs map[string]metaInput) (list map[string]mar
 		mayCopy = mayCopy || mayCopyObject.Match(raw)
 	}
 
-	list = map[string]markedSource{}
+	marked = map[string]markedSource{}
 	for path, s := range scanned {
 		if text := s.markedText(hidden, mayCopy); text != s.src {
-			list[path] = markedSource{s.src, text}
+			marked[path] = markedSource{s.src, text}
 		}
 	}
-	return list, mayCopy, nil
+	return marked, mayCopy, nil
 }
 
 // loaderOf returns esbuild's loader for a TypeScript file, and LoaderDefault for any other file.

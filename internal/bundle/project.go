@@ -51,11 +51,11 @@ func checkTSConfig(dir string, w workspace, name string, seen map[string]bool) e
 	if json.Unmarshal(jsonc.ToJSON(text), &config) != nil {
 		return nil // esbuild reports the syntax error with its position
 	}
-	list, several := config.Extends.([]any)
-	if !several {
-		list = []any{config.Extends}
+	bases, isList := config.Extends.([]any)
+	if !isList {
+		bases = []any{config.Extends}
 	}
-	for _, e := range list {
+	for _, e := range bases {
 		base, _ := e.(string)
 		if err := checkExtends(dir, w, name, base, seen); err != nil {
 			return err
@@ -70,7 +70,7 @@ func checkExtends(dir string, w workspace, configPath, base string, seen map[str
 	switch {
 	case base == "":
 		return nil
-	case !filepath.IsAbs(base) && !strings.HasPrefix(base, "."):
+	case !filepath.IsAbs(base) && !strings.HasPrefix(base, "."): // a package
 		if pkg := packageName(base); !w.isInstalled(dir, pkg) {
 			return sourceErrorf("%s extends %s, which is not installed: run 'npm install' in %s", filepath.ToSlash(relName), base, dir)
 		}
@@ -84,7 +84,7 @@ func checkExtends(dir string, w workspace, configPath, base string, seen map[str
 		return sourceErrorf("%s extends %s, which is outside of the project's folder: copy it into the project", filepath.ToSlash(relName), filepath.ToSlash(base))
 	}
 	if info, err := os.Stat(base); err != nil || info.IsDir() {
-		base += ".json"
+		base += ".json" // the extension may be omitted
 	}
 	return checkTSConfig(dir, w, base, seen)
 }

@@ -88,6 +88,7 @@ func outsideProjectText(name string) string {
 
 // packageOf returns the npm package that a file belongs to, or "" if it belongs to none.
 func packageOf(name string) string {
+	// With the added slash, i is the index in name at which "node_modules/" begins, even at the start of name.
 	i := strings.LastIndex("/"+name, "/node_modules/")
 	if i < 0 {
 		return ""

@@ -42,7 +42,7 @@ var framePattern = regexp.MustCompile(`\bbundle:([0-9]{1,7}):([0-9]{1,7})\b`)
 func (t *Trace) Stack(stack string) string {
 	return framePattern.ReplaceAllStringFunc(stack, func(text string) string {
 		m := framePattern.FindStringSubmatch(text)
-		if at := t.sourcePosition(m[1], m[2]); at != "" {
+		if at := t.sourcePosition(m[1], m[2]); at != "" { // line and column
 			return at
 		}
 		return text

@@ -12,8 +12,8 @@ import (
 
 // token is a TypeScript token, with only the details that are needed to find the members of classes.
 type token struct {
-	// text is the whole text of a word, "=>" for an arrow, and "." for optional chaining. For any other token, including a string,
-	// a template, a regular expression or a JSX element, it is only the first character.
+	// text is the whole text of a word (an identifier, a keyword or a number), "=>" for an arrow, and "." for optional chaining. For
+	// any other token, including a string, a template, a regular expression or a JSX element, it is only the first character.
 	text           string
 	at, end        int  // byte offsets in the source
 	newline        bool // a line break precedes the token
@@ -34,7 +34,7 @@ type class struct {
 // scope is a construct that the scanner has entered and not yet left.
 type scope struct {
 	kind    byte // the opening bracket, or one of the constants below
-	open    int  // token index of the opening bracket
+	open    int  // token index of the opening bracket, or 0 if the scope has none
 	isBlock bool // braces around statements, or the parentheses of if, while, for or with; no expression ends at the closing bracket
 	angles  int  // number of open angle brackets, in a class head or a JSX tag
 	derived bool // for a class head or body: the class extends another one
@@ -60,6 +60,12 @@ type scanner struct {
 	scopes  []scope // a stack, with the top level of the file at the bottom
 }
 
+// These constants name the values of addToken's parameter endsExpression.
+const (
+	mayEndExpression    = true
+	cannotEndExpression = false
+)
+
 // operatorKeywords are the words that an expression cannot end with. Like all word lists here, it has the form that oneOf expects.
 const operatorKeywords = " return typeof case in of instanceof new delete void throw do else yield await extends "
 
@@ -76,7 +82,7 @@ func scanClasses(src string, jsx bool) *scanner {
 func (s *scanner) lostTrack() bool { return len(s.scopes) > 1 }
 
 func (s *scanner) innerScope() *scope      { return &s.scopes[len(s.scopes)-1] }
-func (s *scanner) pushScope(p scope)       { s.scopes = append(s.scopes, p) }
+func (s *scanner) pushScope(entered scope) { s.scopes = append(s.scopes, entered) }
 func (s *scanner) popScope()               { s.scopes = s.scopes[:len(s.scopes)-1] }
 func (s *scanner) lastToken() token        { return s.tokens[len(s.tokens)-1] }
 func (s *scanner) remainingSource() string { return s.src[s.at:] }
@@ -103,7 +109,7 @@ func (s *scanner) scanCode() {
 	case c == '\n' || c == '\r':
 		s.newline = true
 		s.at++
-	case c <= ' ':
+	case c <= ' ': // a space or a control character
 		s.at++
 	case strings.HasPrefix(rest, "\u2028"), strings.HasPrefix(rest, "\u2029"), strings.HasPrefix(rest, "\ufeff"), strings.HasPrefix(rest, "\u00a0"):
 		// Whitespace outside ASCII.
@@ -116,16 +122,16 @@ func (s *scanner) scanCode() {
 	case s.at == 0 && strings.HasPrefix(rest, "#!"):
 		s.at += indexOrEnd(rest, "\n", 0)
 	case c == '"' || c == '\'':
-		s.addToken(stringLength(rest), true)
+		s.addToken(stringLength(rest), mayEndExpression)
 	case c == '`':
-		s.addToken(1, false)
+		s.addToken(1, cannotEndExpression)
 		s.pushScope(scope{kind: inTemplate})
 	case isWordByte(c):
 		s.scanWord(wordLength(rest))
 	case c == '/' && !s.lastToken().endsExpression: // after an expression, it would be a division
-		s.addToken(regexpLength(rest), true)
+		s.addToken(regexpLength(rest), mayEndExpression)
 	case s.jsx && c == '<' && !s.lastToken().endsExpression && startsJSXElement(rest):
-		s.addToken(1, false)
+		s.addToken(1, cannotEndExpression)
 		s.pushScope(scope{kind: inJSXTag})
 	default:
 		s.scanPunctuation(rest)
@@ -145,9 +151,9 @@ func indexOrEnd(text, substr string, start int) int {
 func commentLength(text string) int {
 	switch {
 	case strings.HasPrefix(text, "//"):
-		return indexOrEnd(text, "\n", 2)
+		return indexOrEnd(text, "\n", len("//"))
 	case strings.HasPrefix(text, "/*"):
-		return min(indexOrEnd(text, "*/", 2)+2, len(text))
+		return min(indexOrEnd(text, "*/", len("/*"))+len("*/"), len(text))
 	}
 	return 0
 }
@@ -157,8 +163,8 @@ func stringLength(text string) int {
 	for i := 1; i < len(text); i++ {
 		switch text[i] {
 		case '\\':
-			i++
-		case text[0]:
+			i++ // skip the escaped character
+		case text[0]: // the closing quote
 			return i + 1
 		}
 	}
@@ -222,7 +228,7 @@ func (s *scanner) addToken(length int, endsExpression bool) {
 // scanWord consumes an identifier, a keyword or a number, and notices the beginning of a class.
 func (s *scanner) scanWord(length int) {
 	isProperty := s.lastToken().text == "." // after a dot, a keyword is an ordinary name
-	s.addToken(length, true)
+	s.addToken(length, mayEndExpression)    // corrected below, once the word is known
 	word := s.lastToken().text
 	s.tokens[len(s.tokens)-1].endsExpression = isProperty || !oneOf(operatorKeywords, word)
 	if isProperty {
@@ -239,7 +245,7 @@ func (s *scanner) scanWord(length int) {
 }
 
 // mayFollowClassKeyword reports whether text can continue a class declaration: with a name, a body, type parameters or a comment.
-// Otherwise the word class was a property name.
+// If it cannot, the word class before it was a property name.
 func mayFollowClassKeyword(text string) bool {
 	text = strings.TrimLeft(text, " \t\r\n")
 	return text != "" && (isWordByte(text[0]) || strings.ContainsRune("{</", rune(text[0])))
@@ -263,19 +269,20 @@ func (s *scanner) scanOpeningBracket(c byte) {
 	// In a class head, a brace begins the body, unless it is inside type arguments or begins an object type.
 	mayBeginBody := inner.kind == inClassHead && inner.angles == 0 && !oneOf(" extends implements , ", before.text)
 
-	p := scope{kind: c, open: len(s.tokens)}
+	opened := scope{kind: c, open: len(s.tokens)}
 	switch {
 	case c == '(':
-		p.isBlock = oneOf(" if while for with ", before.text) && s.tokens[len(s.tokens)-2].text != "."
+		// After a dot, these keywords are method names.
+		opened.isBlock = oneOf(" if while for with ", before.text) && s.tokens[len(s.tokens)-2].text != "."
 	case c == '{' && mayBeginBody:
-		p.kind = inClassBody
-		p.derived = inner.derived
-		s.popScope()
+		opened.kind = inClassBody
+		opened.derived = inner.derived
+		s.popScope() // the body replaces the class head
 	case c == '{':
-		p.isBlock = oneOf(" ) ; { } => else do try finally ", before.text)
+		opened.isBlock = oneOf(" ) ; { } => else do try finally ", before.text)
 	}
-	s.addToken(1, false)
-	s.pushScope(p)
+	s.addToken(1, cannotEndExpression)
+	s.pushScope(opened)
 }
 
 func (s *scanner) scanClosingBracket() {
@@ -284,7 +291,7 @@ func (s *scanner) scanClosingBracket() {
 	}
 	inner := *s.innerScope()
 	s.addToken(1, !inner.isBlock)
-	if len(s.scopes) > 1 {
+	if len(s.scopes) > 1 { // never leave the top level
 		s.closeScope(inner)
 	}
 }
@@ -318,23 +325,23 @@ func (s *scanner) scanOperator(rest string) {
 	}
 }
 
-// closeScope leaves p, the innermost scope, whose closing bracket is the last token. If p is a class body, it records the class.
-func (s *scanner) closeScope(p scope) {
+// closeScope leaves the innermost scope, closed, whose closing bracket is the last token. For a class body, it records the class.
+func (s *scanner) closeScope(closed scope) {
 	s.popScope()
 	end := len(s.tokens) - 1
-	if p.open > 0 {
-		s.tokens[p.open].pair = end
-		s.tokens[end].pair = p.open
+	if closed.open > 0 {
+		s.tokens[closed.open].pair = end
+		s.tokens[end].pair = closed.open
 	}
-	if p.kind == inClassBody {
-		s.classes = append(s.classes, class{end: s.tokens[end].at, derived: p.derived, members: s.findMembers(p.open, end)})
+	if closed.kind == inClassBody {
+		s.classes = append(s.classes, class{end: s.tokens[end].at, derived: closed.derived, members: s.findMembers(closed.open, end)})
 	}
 }
 
 // openEmbeddedExpression consumes the brace that begins an expression inside a template or JSX.
 func (s *scanner) openEmbeddedExpression() {
 	s.pushScope(scope{kind: '{', open: len(s.tokens)})
-	s.addToken(1, false)
+	s.addToken(1, cannotEndExpression)
 }
 
 // scanTemplate consumes a template literal up to its end, or up to the next embedded expression.
@@ -343,14 +350,14 @@ func (s *scanner) scanTemplate() {
 		switch {
 		case rest[0] == '`':
 			s.popScope()
-			s.addToken(1, true)
+			s.addToken(1, mayEndExpression)
 			return
 		case strings.HasPrefix(rest, "${"):
-			s.at++
+			s.at++ // skip the dollar sign
 			s.openEmbeddedExpression()
 			return
 		case rest[0] == '\\':
-			s.at++
+			s.at++ // skip the backslash, so that the escaped character is skipped below
 		}
 		s.at = min(s.at+1, len(s.src))
 	}
@@ -365,9 +372,9 @@ func startsJSXElement(text string) bool {
 	}
 	after := strings.TrimLeft(name[length:], " \t\r\n")
 	switch {
-	case after == "" || after[0] == ',' || after[0] == '=' || strings.HasPrefix(after, "extends "):
+	case after == "" || after[0] == ',' || after[0] == '=' || strings.HasPrefix(after, "extends "): // type parameters, as in <T,>, <T = U> or <T extends U>
 		return false
-	case after[0] == '>':
+	case after[0] == '>': // <T> is an element only if a closing tag follows
 		return strings.Contains(after, "</"+name[:length])
 	}
 	return true
@@ -382,11 +389,11 @@ func (s *scanner) scanJSXTag() {
 		s.at += commentLength(rest)
 	case strings.HasPrefix(rest, "/>"):
 		s.popScope()
-		s.addToken(2, true)
+		s.addToken(len("/>"), mayEndExpression)
 	case c == '<': // type arguments
 		s.at++
 		tag.angles++
-	case strings.HasPrefix(rest, "=>"):
+	case strings.HasPrefix(rest, "=>"): // an arrow in the type arguments, whose > closes nothing
 		s.at += 2
 	case c == '>' && tag.angles > 0:
 		s.at++
@@ -411,7 +418,7 @@ func (s *scanner) scanJSXContent() {
 	case strings.HasPrefix(rest, "</"):
 		s.popScope()
 		tagEnd := indexOrEnd(rest, ">", 0)
-		s.addToken(min(tagEnd+1, len(rest)), true)
+		s.addToken(min(tagEnd+1, len(rest)), mayEndExpression)
 	case rest[0] == '<':
 		s.at++
 		s.pushScope(scope{kind: inJSXTag})
@@ -440,7 +447,7 @@ func oneOf(list, text string) bool { return text != "" && strings.Contains(list,
 // class body or, in a recursive call, the parameters of a constructor, which can declare members too.
 //
 // In a class, private and protected are reserved words. So if a name follows them, they are modifiers.
-func (s *scanner) findMembers(openIndex, closeIndex int) (list []member) {
+func (s *scanner) findMembers(openIndex, closeIndex int) (members []member) {
 	var m member               // collects the modifiers of the current declaration
 	inDeclarationHead := false // only decorators and modifiers precede the current token in its declaration
 	afterPrefix := false       // the previous token ended a decorator or was a modifier
@@ -470,16 +477,16 @@ func (s *scanner) findMembers(openIndex, closeIndex int) (list []member) {
 		if t.text != "constructor" && (m.hidden || isField) {
 			nameEnd := max(t.end, s.tokens[t.pair].end) // a computed name extends to its closing bracket
 			m.name = s.src[t.at:nameEnd]
-			list = append(list, m)
+			members = append(members, m)
 		}
 		m = member{}
 
 		if t.text == "(" && strings.Trim(s.src[before.at:before.end], `'"`) == "constructor" {
-			list = append(list, s.findMembers(i, t.pair)...)
+			members = append(members, s.findMembers(i, t.pair)...)
 		}
 		i = max(i, t.pair) // skip everything in brackets
 	}
-	return list
+	return members
 }
 
 // mayBeginDeclaration reports whether t can be the first token of a member's declaration, given the token before it.
@@ -494,17 +501,17 @@ func mayBeginDeclaration(before, t token) bool {
 // decoratorEnd returns the index of the last token of the decorator whose expression begins at index i. The expression is a dotted
 // name with optional arguments, or is in parentheses.
 func (s *scanner) decoratorEnd(i int) int {
-	for s.tokens[i+1].text == "." {
+	for s.tokens[i+1].text == "." { // skip the dot and the next part of the name
 		i += 2
 	}
-	if s.tokens[i+1].text == "(" && s.tokens[i].pair == 0 {
+	if s.tokens[i+1].text == "(" && s.tokens[i].pair == 0 { // arguments follow a name
 		i++
 	}
-	return max(i, s.tokens[i].pair)
+	return max(i, s.tokens[i].pair) // if token i is an opening bracket, the decorator ends at the matching one
 }
 
-// markerMethod returns the mark that records a member's visibility at run time. The mark is an empty method that is never called,
-// with a name such as "private x". If the member's name is not an identifier, the mark gets a computed name.
+// markerMethod returns the source text of a mark, which records a member's visibility at run time. A mark is an empty method that
+// is never called, with a name such as "private x". If the member's name is not an identifier, the mark gets a computed name.
 func (m member) markerMethod() string {
 	word := "public "
 	if m.hidden {

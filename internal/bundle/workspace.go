@@ -21,15 +21,15 @@ type workspace struct {
 	packages []string // glob patterns for the packages' folders
 }
 
-// findWorkspace returns the nearest parent folder whose workspace definition lists the project. The parent must name the project, so
-// the project's author cannot make a build read files from a folder outside it.
+// findWorkspace returns the nearest parent folder whose workspace definition lists the project. Only the parent decides that, so
+// the project's author cannot make a build read files from a folder outside the project.
 func findWorkspace(dir string) workspace {
 	for root := filepath.Dir(dir); ; root = filepath.Dir(root) {
 		w := workspace{root, workspacePatterns(root)}
 		if w.isMember(dir) && !isWorldWritable(root) {
 			return w
 		}
-		if root == filepath.Dir(root) {
+		if root == filepath.Dir(root) { // the root of the file system
 			return workspace{}
 		}
 	}
@@ -109,14 +109,14 @@ func matchesPattern(pattern, parts []string) bool {
 	if len(pattern) == 0 {
 		return len(parts) == 0
 	}
-	if pattern[0] == "**" && matchesPattern(pattern[1:], parts) {
+	if pattern[0] == "**" && matchesPattern(pattern[1:], parts) { // ** matches no further folder
 		return true
 	}
 	if len(parts) == 0 {
 		return false
 	}
 	if pattern[0] == "**" {
-		return matchesPattern(pattern, parts[1:])
+		return matchesPattern(pattern, parts[1:]) // ** consumes one folder
 	}
 	ok, err := path.Match(pattern[0], parts[0])
 	return ok && err == nil && matchesPattern(pattern[1:], parts[1:])

@@ -50,15 +50,16 @@ func paceCollections(ctx context.Context, garbageBytes int64) {
 
 	for awaitCollection(ctx) {
 		live, overhead := heapSizes()
-		heap := max(live, garbageBytes, 1) // includes the ballast
+		heap := max(live, garbageBytes, 1) // includes the ballast; at least 1, because it is a divisor below
 
 		// The allowed garbage falls by one byte for every four bytes of heap beyond the ballast, down to half of garbageBytes.
-		garbage := max(garbageBytes/2, garbageBytes-(heap-garbageBytes)/4)
-		percent := max(minGCPercent, 100*garbage/heap)
+		allowedGarbage := max(garbageBytes/2, garbageBytes-(heap-garbageBytes)/4)
+		percent := max(minGCPercent, 100*allowedGarbage/heap)
 		debug.SetGCPercent(int(percent))
 
 		// Without a memory limit, Go keeps free pages for seconds, although large buffers often do not fit into them. This limit
 		// lies just above the heap size at which the next collection runs, so it causes no additional collections.
+		// The limit is at least the ballast plus three times garbageBytes; see Start.
 		limit := max(4*garbageBytes, heap*(100+percent+headroomPercent)/100+overhead)
 		debug.SetMemoryLimit(min(originalLimit, limit))
 	}
@@ -76,7 +77,7 @@ func heapSizes() (live, overhead int64) {
 	}
 	metrics.Read(samples)
 	live = int64(samples[0].Value.Uint64())
-	overhead = int64(samples[1].Value.Uint64())
+	overhead = int64(samples[1].Value.Uint64()) // the total, from which the three heap classes are subtracted
 	for _, heapClass := range samples[2:] {
 		overhead -= int64(heapClass.Value.Uint64())
 	}

@@ -18,8 +18,8 @@ var (
 	// ErrOutdated accompanies ErrRefused if the code is allowed and the platform is genuine, and only the platform's TCB status or the
 	// age of the TCB info is refused.
 	ErrOutdated = errors.New("the platform's TCB is older than the policy requires")
-	// ErrCode accompanies ErrRefused if no constraint accepts the code itself, regardless of the platform's state. Only the operators
-	// can cause that for a running node, because the quote reports what runs and the operators set the constraints.
+	// ErrCode accompanies ErrRefused if no constraint accepts the code itself, regardless of the platform's state. For a running node,
+	// only the operators can cause this error, because the quote reports what runs and the operators set the constraints.
 	ErrCode = errors.New("the code is not allowed by the policy")
 	// ErrFirmware accompanies ErrCode if a constraint fails only on the measurements of a VM's firmware. A cloud provider can replace
 	// that firmware at any time.
@@ -63,7 +63,7 @@ func Check(constraints []string, v *attest.Verified, now time.Time) error {
 	onlyFirmwareDenied := false // some constraint denies only the firmware
 	for _, text := range constraints {
 		c, err := policy.ParseConstraint(text)
-		if err != nil || c.Insecure() || c.String() != text {
+		if err != nil || c.Insecure() || c.String() != text { // the text must be in canonical form
 			denials = append(denials, fmt.Errorf("constraint %.80q cannot be used in a node policy", text))
 			continue
 		}
@@ -102,6 +102,7 @@ func isOnlyFirmware(v *attest.Verified, err error) bool {
 	isLaunchFailure := func(f policy.Failure) bool {
 		return (f.Clause == "TD" && v.Claims().TDX != nil) || (f.Clause == "SNP" && v.Claims().SNP != nil)
 	}
+	// Failure.Alternative is empty for a clause that applies to all of the constraint's alternatives, such as its TD tokens.
 	isOtherFailure := func(f policy.Failure) bool { return f.Alternative == "" && f.Clause != "RTMR0" }
 	return ok && slices.ContainsFunc(d.Failures, isLaunchFailure) && !slices.ContainsFunc(d.Failures, isOtherFailure)
 }
@@ -112,7 +113,8 @@ var platformClauses = []string{"EXPIRE", "EVALUATION", "ADVISORY", "AMDTCB"}
 // isOnlyPlatform reports whether a denial concerns only the platform, so that the constraint accepts the code.
 func isOnlyPlatform(err error) bool {
 	d, ok := errors.AsType[*policy.Denied](err)
-	return ok && !slices.ContainsFunc(d.Failures, func(f policy.Failure) bool {
+	isCodeFailure := func(f policy.Failure) bool {
 		return !strings.HasPrefix(f.Clause, "SEC:") && !slices.Contains(platformClauses, f.Clause)
-	})
+	}
+	return ok && !slices.ContainsFunc(d.Failures, isCodeFailure)
 }

@@ -41,7 +41,8 @@ type Collateral struct {
 	// installation of a PCCS creates. The self-signed one expires after a year, so prefer a CA. Empty means the system's CAs.
 	CAFile string `yaml:"ca_file"`
 	// Update selects which of Intel's data applies during a TCB recovery: "standard", which is the default, or "early". A cluster never
-	// returns to a lower TCB evaluation number. So once it has used the early data, it keeps them until the standard data has caught up.
+	// returns to a lower TCB evaluation number. So once a cluster has used the early data, that data stays in force until the standard
+	// data has caught up.
 	Update pcs.Update `yaml:"update"`
 	// Offline takes collateral only from Dir.
 	Offline bool `yaml:"offline"`
@@ -65,7 +66,7 @@ func (c *Collateral) Resolve(dir string) error {
 		return fmt.Errorf("%w: collateral.update is %q; use %s or %s", ErrConfig, c.Update, pcs.Standard, pcs.Early)
 	}
 	if c.Dir == "" {
-		return nil // a simulated daemon needs no directory, and Open refuses any other
+		return nil // a simulated daemon needs no directory; for a production daemon, Open reports that it is missing
 	}
 	for _, path := range []*string{&c.Dir, &c.CAFile} {
 		if *path != "" && !filepath.IsAbs(*path) {
@@ -199,7 +200,7 @@ func (c *Collateral) Endorse(root attest.Root, guest *snpguest.Config) {
 	newEndorser := sync.OnceValues(func() (*pcs.Endorser, error) {
 		config := pcs.EndorserConfig{Dir: c.Dir}
 		if err := durable.MkdirAll(c.Dir, 0o700); err != nil || c.Offline {
-			return pcs.NewEndorser(config), err
+			return pcs.NewEndorser(config), err // without a client, the endorser uses only the directory
 		}
 		verifier, err := attest.NewVerifier(attest.Config{Root: root})
 		if err != nil {
@@ -293,7 +294,7 @@ func refreshingSource(s *pcs.Source, update pcs.Update, maxAge time.Duration, lo
 		if time.Since(set.Fetched) > maxAge {
 			wait := refreshTimeout
 			if end, ok := ctx.Deadline(); ok {
-				wait = min(wait, time.Until(end)/2)
+				wait = min(wait, time.Until(end)/2) // leave the caller half of its remaining time
 			}
 			waiting, cancel := context.WithTimeout(ctx, wait)
 			fresh, err := s.Refresh(waiting, r)

@@ -134,8 +134,9 @@ func choosesNitroTPM(byDefault bool) bool {
 }
 
 func openNitroTPM(o *Options) (enclave.TEE, error) {
-	// This default changes no existing node's identity. BesideSNP, which allows NitroTPM on an instance that also has SEV-SNP, matters only
-	// where SEV-SNP reports are signed with a VLEK, and nodes have never run with those reports.
+	// Nodes prefer NitroTPM by default, and that changes no existing node's identity. The preference is passed as BesideSNP, which allows
+	// NitroTPM on an instance that also has SEV-SNP. It matters only where SEV-SNP reports are signed with a VLEK, and nodes have never run
+	// with those reports.
 	preferNitroTPM := choosesNitroTPM(o.Node || o.forLook)
 	tee, err := awsnitro.OpenInstance(awsnitro.Config{Kernel: o.Kernel, BesideSNP: preferNitroTPM})
 	if err != nil {
@@ -163,7 +164,8 @@ func openSNP(o *Options) (enclave.TEE, error) {
 	if err != nil {
 		return nil, err
 	}
-	if choosesNitroTPM(false) {
+	const notByDefault = false
+	if choosesNitroTPM(notByDefault) {
 		// NitroTPM was selected explicitly. If it has failed, do not silently fall back to another kind of evidence.
 		return nil, &tsm.Fault{
 			Need:   tsm.NeedGuest,
@@ -217,7 +219,7 @@ func openSGX(o *Options) (enclave.TEE, error) {
 	if ego.Built {
 		return nil, &tsm.Fault{Need: needEnclave, Remedy: "no enclave", Err: err}
 	}
-	if _, readErr := o.Kernel.Read(sgxDevice, 0); errors.Is(readErr, fs.ErrNotExist) {
+	if _, readErr := o.Kernel.Read(sgxDevice, 0); errors.Is(readErr, fs.ErrNotExist) { // reads no bytes, only checks that the device exists
 		return nil, &tsm.Fault{Need: needMachine, Remedy: "there is no " + sgxDevice + "; use a machine with SGX, or enable it in the firmware", Err: err}
 	}
 	return nil, &tsm.Fault{Need: needProgram, Remedy: "this machine has SGX; build the program with EGo to use it", Err: err}

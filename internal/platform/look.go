@@ -46,14 +46,14 @@ func (e *MissingError) Unwrap() error { return e.err }
 // checksFor returns the state of each of k's needs, which are its prerequisites for evidence. err is the result of opening the TEE or
 // of requesting a quote. If err does not name one of the needs, it is attributed to the need at defaultIndex.
 func (k *kind) checksFor(err error, defaultIndex int) []Check {
-	failed := len(k.needs) // index of the unmet need
+	unmet := len(k.needs) // index of the first unmet need; past the end if all are met
 	if err != nil {
-		failed = defaultIndex
+		unmet = defaultIndex
 	}
 	fault, isFault := errors.AsType[*tsm.Fault](err)
 	if isFault {
 		if i := slices.IndexFunc(k.needs, func(n need) bool { return n.name == fault.Need }); i >= 0 {
-			failed = i
+			unmet = i
 		}
 	}
 
@@ -61,13 +61,13 @@ func (k *kind) checksFor(err error, defaultIndex int) []Check {
 	for i, n := range k.needs {
 		out[i] = Check{Name: n.name, Title: n.title, State: Met}
 		switch {
-		case i > failed:
+		case i > unmet:
 			out[i].State = Unknown
-		case i == failed && isFault:
+		case i == unmet && isFault:
 			out[i].State = Missing
 			out[i].Remedy = fault.Remedy
 			out[i].Reason = fault.Err.Error()
-		case i == failed:
+		case i == unmet:
 			out[i].State = Missing
 			out[i].Reason = err.Error()
 		}
@@ -88,8 +88,9 @@ func openTEE(list []kind, o *Options) (enclave.TEE, error) {
 		if err == nil {
 			return tee, nil
 		}
-		checks := kind.checksFor(err, 0)
-		met := slices.IndexFunc(checks, func(c Check) bool { return c.State == Missing }) // all needs before it are met
+		const firstNeed = 0
+		checks := kind.checksFor(err, firstNeed)
+		met := slices.IndexFunc(checks, func(c Check) bool { return c.State == Missing }) // the index of the first missing need is the number of needs that are met
 		if closest == nil || met > mostMet {
 			closest = &MissingError{Kind: kind.name, Checks: checks, err: err}
 			mostMet = met
@@ -130,12 +131,14 @@ func Look(ctx context.Context, o Options, reportData [enclave.ReportDataSize]byt
 		r := Report{Kind: kind.name, Title: kind.title}
 		tee, err := kind.open(&o)
 		if err != nil {
-			r.Checks = kind.checksFor(err, 0)
+			const firstNeed = 0
+			r.Checks = kind.checksFor(err, firstNeed)
 		} else {
 			begun := time.Now()
 			r.Quote, err = tee.Quote(ctx, reportData)
 			r.Took = time.Since(begun)
-			r.Checks = kind.checksFor(err, len(kind.needs)-1)
+			lastNeed := len(kind.needs) - 1
+			r.Checks = kind.checksFor(err, lastNeed)
 		}
 		out = append(out, r)
 	}

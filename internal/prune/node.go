@@ -53,7 +53,7 @@ func (n Node) Prune(ctx context.Context) (int, error) {
 	}
 	unneeded := slices.DeleteFunc(archives, func(a Archive) bool { return a.Keep != "" || slices.Contains(epochs.Keep, a.Server) })
 	sortNewestFirst(unneeded)
-	unneeded = unneeded[min(spareArchives, len(unneeded)):]
+	unneeded = unneeded[min(spareArchives, len(unneeded)):] // keep the spare archives
 	return len(unneeded), Remove(unneeded)
 }
 

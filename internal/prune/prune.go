@@ -71,8 +71,8 @@ func (a *Archive) addFileStats(dir string) error {
 }
 
 // CheckSettled returns nil if the epoch has not ended, every slot has a voter, and every voter has a slot. A slot is a node's position
-// in the cluster, which its successive boots occupy. A quorum of the archives in use then holds every entry that an earlier boot has
-// acknowledged.
+// in the cluster, which its successive boots occupy. In such a settled cluster, a quorum of the archives in use holds every entry that
+// an earlier boot has acknowledged.
 func CheckSettled(c api.Cluster) error {
 	if c.Ended {
 		return api.NewProblem(api.CodeEnded, "the operators have ended this epoch, and the next recovery needs the archives; nothing was deleted")

@@ -99,11 +99,11 @@ func Unpack(archive []byte, hash Hash) (*Interpreter, error) {
 	if HashOf(archive) != hash {
 		return nil, fmt.Errorf("%w: the archive's hash is not %s", ErrMissing, hash)
 	}
-	in, err := extractArchive(archive)
+	interpreter, err := extractArchive(archive)
 	if err != nil {
 		return nil, fmt.Errorf("the archive %s is not a Python interpreter: %w", hash, err)
 	}
-	return in, nil
+	return interpreter, nil
 }
 
 func extractArchive(archive []byte) (*Interpreter, error) {
@@ -111,13 +111,13 @@ func extractArchive(archive []byte) (*Interpreter, error) {
 	if err != nil {
 		return nil, err
 	}
-	in := &Interpreter{Library: map[string][]byte{}, Typings: map[string][]byte{}}
+	interpreter := &Interpreter{Library: map[string][]byte{}, Typings: map[string][]byte{}}
 	files := tar.NewReader(io.LimitReader(z, maxUnpacked))
 	remaining := int64(maxUnpacked)
 	for {
 		h, err := files.Next()
-		if err == io.EOF && in.Module != nil {
-			return in, nil
+		if err == io.EOF && interpreter.Module != nil { // without a module, the end of the archive is an error
+			return interpreter, nil
 		}
 		if err != nil {
 			return nil, err
@@ -132,11 +132,11 @@ func extractArchive(archive []byte) (*Interpreter, error) {
 		}
 		switch folder, _, _ := strings.Cut(h.Name, "/"); folder {
 		case "python.wasm":
-			in.Module = content
+			interpreter.Module = content
 		case "lib":
-			in.Library[h.Name] = content
+			interpreter.Library[h.Name] = content
 		case "typings":
-			in.Typings[h.Name] = content
+			interpreter.Typings[h.Name] = content
 		}
 	}
 }

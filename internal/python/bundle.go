@@ -18,8 +18,8 @@ import (
 	"github.com/claviger/claviger/internal/strictjson"
 )
 
-// header is the beginning of every bundle, and JSON follows it. That makes a bundle valid JavaScript too. So an older function host, which
-// runs it as JavaScript, tells the project's owner why it cannot load it.
+// header is the beginning of every bundle, and JSON follows it. That makes a bundle valid JavaScript too. An older function host runs the
+// bundle as JavaScript, and the error that the header throws then tells the project's owner why the bundle cannot be loaded.
 const header = `throw new Error("This function host is too old for Python. Ask its operator to update it.");` + "\nclaviger_python_v1 = "
 
 // Hash is the SHA-256 of an interpreter's archive.
@@ -64,19 +64,19 @@ func IsBundle(code []byte) bool { return bytes.HasPrefix(code, []byte(header)) }
 
 // Encode returns the bundle in the form that is deployed.
 func (b *Bundle) Encode() []byte {
-	d := bundleJSON{Interpreter: b.Interpreter.String(), Entry: b.Entry}
+	encoded := bundleJSON{Interpreter: b.Interpreter.String(), Entry: b.Entry}
 	for _, name := range slices.Sorted(maps.Keys(b.Files)) {
-		if content := b.Files[name]; utf8.Valid(content) && bytes.IndexByte(content, 0) < 0 {
-			d.Files = append(d.Files, fileJSON{Path: name, Text: string(content)})
+		if content := b.Files[name]; utf8.Valid(content) && bytes.IndexByte(content, 0) < 0 { // text without a zero byte
+			encoded.Files = append(encoded.Files, fileJSON{Path: name, Text: string(content)})
 		} else {
-			d.Files = append(d.Files, fileJSON{Path: name, Binary: content})
+			encoded.Files = append(encoded.Files, fileJSON{Path: name, Binary: content})
 		}
 	}
 	out := bytes.NewBufferString(header)
 	e := json.NewEncoder(out)
 	e.SetEscapeHTML(false)
 	e.SetIndent("", " ")
-	_ = e.Encode(d) // cannot fail for strings and byte slices
+	_ = e.Encode(encoded) // cannot fail for strings and byte slices
 	return out.Bytes()
 }
 
@@ -93,21 +93,21 @@ const (
 // ParseBundle decodes a bundle. The caller must have limited the size of code.
 func ParseBundle(code []byte) (*Bundle, error) {
 	raw, ok := bytes.CutPrefix(code, []byte(header))
-	var d bundleJSON
-	if !ok || strictjson.Decode(raw, maxJSONDepth, &d) != nil {
+	var decoded bundleJSON
+	if !ok || strictjson.Decode(raw, maxJSONDepth, &decoded) != nil {
 		return nil, errors.New("the code is not a Python bundle from 'claviger fn build'")
 	}
-	if len(d.Files) > maxFiles {
+	if len(decoded.Files) > maxFiles {
 		return nil, fmt.Errorf("a bundle can have at most %d files", maxFiles)
 	}
-	hash, err := ParseHash(d.Interpreter)
+	hash, err := ParseHash(decoded.Interpreter)
 	if err != nil {
 		return nil, err
 	}
 
-	b := &Bundle{Interpreter: hash, Entry: d.Entry, Files: make(map[string][]byte, len(d.Files))}
+	b := &Bundle{Interpreter: hash, Entry: decoded.Entry, Files: make(map[string][]byte, len(decoded.Files))}
 	last := "" // the previous path
-	for _, f := range d.Files {
+	for _, f := range decoded.Files {
 		if !fs.ValidPath(f.Path) || f.Path == "." || len(f.Path) > maxPath || strings.ContainsRune(f.Path, 0) {
 			return nil, fmt.Errorf("the bundle has a file with the invalid path %.80q", f.Path)
 		}

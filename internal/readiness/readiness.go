@@ -74,25 +74,25 @@ type probe struct {
 const readyTimeout = 2 * time.Second
 
 // checkReady returns the readiness error as one line of text, and the missing component. Both are empty if the process is ready.
-func (r *probe) checkReady(ctx context.Context) (text, part string) {
+func (p *probe) checkReady(ctx context.Context) (text, part string) {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	if err := r.ready(ctx); err != nil {
+	if err := p.ready(ctx); err != nil {
 		text = strings.Join(strings.Fields(err.Error()), " ")
 		part = cmp.Or(PartOf(err), partOther)
 	}
 
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	switch {
-	case part == r.lastPart:
+	case part == p.lastPart:
 		// Nothing has changed.
 	case part == "":
-		r.log.Info("ready again")
+		p.log.Info("ready again")
 	default:
-		r.log.Warn("not ready", "missing", part, "reason", text)
+		p.log.Warn("not ready", "missing", part, "reason", text)
 	}
-	r.lastPart = part
+	p.lastPart = part
 	return text, part
 }
 
@@ -106,15 +106,15 @@ var (
 )
 
 // Describe implements prometheus.Collector.
-func (r *probe) Describe(out chan<- *prometheus.Desc) {
+func (p *probe) Describe(out chan<- *prometheus.Desc) {
 	out <- readyDesc
 	out <- missingDesc
 	out <- buildDesc
 }
 
 // Collect implements prometheus.Collector.
-func (r *probe) Collect(out chan<- prometheus.Metric) {
-	_, missing := r.checkReady(context.Background())
+func (p *probe) Collect(out chan<- prometheus.Metric) {
+	_, missing := p.checkReady(context.Background())
 	gauge := func(d *prometheus.Desc, yes bool, labels ...string) {
 		v := 0.0
 		if yes {

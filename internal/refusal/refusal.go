@@ -73,7 +73,7 @@ func kindOfDenial(failures []api.Failure) Kind {
 	for _, f := range failures {
 		alternative, _, _ := strings.Cut(f.Alternative, ":") // as in "allow 2: C:…"
 		if !strings.HasPrefix(alternative, "allow ") {
-			alternative = ""
+			alternative = "" // all failures of a constraint form one group
 		}
 		severest[alternative] = max(severest[alternative], kindOfClause(f))
 	}

@@ -40,7 +40,7 @@ var (
 // isLabel reports whether the last colon-separated part of text is a single word, such as the name of a package or a flag. Such a text is
 // only a prefix, and does not state a problem yet.
 func isLabel(text string) bool {
-	before := text[:max(0, strings.LastIndexByte(text, ' '))]
+	before := text[:max(0, strings.LastIndexByte(text, ' '))] // text without its last word
 	return before == "" || strings.HasSuffix(before, ":")
 }
 
@@ -78,7 +78,7 @@ func remedyFollows(line string, i int) bool {
 	switch line[i] {
 	case ';', '.':
 		return remedyStart.MatchString(line[i:])
-	case ':': // also separates the parts of a wrapped Go error
+	case ':': // a colon also separates the parts of a wrapped Go error, so it needs more checks
 		return remedyStart.MatchString(line[i:]) && !isLabel(line[:i]) && !operationPrefix.MatchString(line[i+2:])
 	}
 	return false

@@ -92,7 +92,7 @@ func (r Rest) Join(v any) ([]byte, error) {
 		return own, err
 	}
 	rest, err := json.Marshal(r)
-	if err != nil || len(own) == len("{}") {
+	if err != nil || len(own) == len("{}") { // v has no fields, so the result is only rest
 		return rest, err
 	}
 	// Replace the closing brace of own, and the opening brace of rest, with a comma.

@@ -51,11 +51,11 @@ func stripCodeFence(text []byte) []byte {
 func decodeToUTF8(raw []byte) ([]byte, error) {
 	raw = bytes.TrimPrefix(raw, []byte("\xef\xbb\xbf")) // the byte-order mark of UTF-8
 	switch {
-	case bytes.HasPrefix(raw, []byte{0xff, 0xfe}):
+	case bytes.HasPrefix(raw, []byte{0xff, 0xfe}): // the byte-order marks of UTF-16
 		return fromUTF16(raw[2:], binary.LittleEndian)
 	case bytes.HasPrefix(raw, []byte{0xfe, 0xff}):
 		return fromUTF16(raw[2:], binary.BigEndian)
-	case len(raw) > 1 && raw[0] != 0 && raw[1] == 0:
+	case len(raw) > 1 && raw[0] != 0 && raw[1] == 0: // no mark, but an ASCII character in UTF-16
 		return fromUTF16(raw, binary.LittleEndian)
 	case len(raw) > 1 && raw[0] == 0 && raw[1] != 0:
 		return fromUTF16(raw, binary.BigEndian)

@@ -83,18 +83,19 @@ func (r Reports) Make(ctx context.Context, data []byte, limit int) ([]byte, erro
 	return raw, err
 }
 
-// MakeWith is like Make, but also reads extraFile from the same entry, and returns up to limit+1 bytes of it.
-func (r Reports) MakeWith(ctx context.Context, data []byte, limit int, extraFile string) (raw, more []byte, err error) {
+// MakeWith is like Make, but also reads extraFile from the same entry, and returns up to limit+1 bytes of it. An empty extraFile
+// means none.
+func (r Reports) MakeWith(ctx context.Context, data []byte, limit int, extraFile string) (raw, extra []byte, err error) {
 	limited, cancel := context.WithTimeout(ctx, busyTimeout)
 	defer cancel()
 	pause := firstPause
 	disturbed := 0
 	for {
-		raw, more, err := r.requestReport(data, limit, extraFile)
+		raw, extra, err := r.requestReport(data, limit, extraFile)
 		if errors.Is(err, ErrDisturbed) {
 			disturbed++
 		} else if !Busy(err) {
-			return raw, more, err
+			return raw, extra, err // success, or an error that a retry cannot fix
 		}
 		if disturbed == maxDisturbed {
 			return nil, nil, err
@@ -126,7 +127,7 @@ func Busy(err error) bool {
 }
 
 // requestReport makes one attempt to get a report, in a new entry.
-func (r Reports) requestReport(data []byte, limit int, extraFile string) (raw, more []byte, err error) {
+func (r Reports) requestReport(data []byte, limit int, extraFile string) (raw, extra []byte, err error) {
 	e, err := r.createEntry()
 	if err != nil {
 		return nil, nil, err
@@ -150,7 +151,7 @@ func (r Reports) requestReport(data []byte, limit int, extraFile string) (raw, m
 		return nil, nil, err
 	}
 	if extraFile != "" {
-		more, err = e.readFile(extraFile, limit+1)
+		extra, err = e.readFile(extraFile, limit+1)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -164,7 +165,7 @@ func (r Reports) requestReport(data []byte, limit int, extraFile string) (raw, m
 	if after != before+1 {
 		return nil, nil, ErrDisturbed
 	}
-	return raw, more, nil
+	return raw, extra, nil
 }
 
 // entry is a directory in reportDir that this process has created.

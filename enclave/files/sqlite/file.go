@@ -16,7 +16,7 @@ type file struct {
 	*files.File
 	adapter *vfsAdapter
 	flags   vfs.OpenFlag
-	index   vfs.SharedMemory
+	index   vfs.SharedMemory // the index of a write-ahead log, or nil; see SharedMemory
 
 	locks       *locks        // shared by all connections to the database; nil unless the file is a database
 	level       vfs.LockLevel // the lock that this connection holds
@@ -31,8 +31,8 @@ type file struct {
 	leftover          bool // a crash or a failed commit left it behind, and it has not been written since
 	syncDeferred      bool // the sync of its database is deferred until the journal ends; see Sync
 
-	// noSync is set on a database that must not wait for a commit of the file system; see useMemoryJournal. Meanwhile the
-	// only journal that can end is a leftover one, and that need not be durable.
+	// noSync is set on a database that must not wait for a commit of the file system; see useMemoryJournal. While it is set,
+	// SQLite can end no journal but a leftover one, and the end of a leftover journal need not be durable.
 	noSync bool
 
 	inBatch    bool         // between BeginAtomicWrite and the commit or rollback of the batch
@@ -46,8 +46,8 @@ var (
 	_ vfs.FileSharedMemory     = (*file)(nil)
 )
 
-func newFile(s *vfsAdapter, f *files.File, flags vfs.OpenFlag) (*file, error) {
-	out := &file{File: f, adapter: s, flags: flags}
+func newFile(adapter *vfsAdapter, f *files.File, flags vfs.OpenFlag) (*file, error) {
+	out := &file{File: f, adapter: adapter, flags: flags}
 	if flags&vfs.OPEN_MAIN_DB != 0 {
 		var ok bool
 		out.locks, ok = f.Shared(newLocks).(*locks)
@@ -57,7 +57,7 @@ func newFile(s *vfsAdapter, f *files.File, flags vfs.OpenFlag) (*file, error) {
 		out.index = sharedIndex(out.locks, flags)
 		out.locks.catchUp(out) // a new connection has no cached pages that could be outdated
 	}
-	s.addOpenFiles(1)
+	adapter.addOpenFiles(1)
 	return out, nil
 }
 
@@ -81,7 +81,7 @@ func (f *file) Close() error {
 func (f *file) ReadAt(p []byte, off int64) (int, error) {
 	n, err := f.File.ReadAt(p, off)
 	readsChangeCounter := f.locks != nil && off == changeCounterOffset && len(p) == changeCounterSize
-	if err == nil && readsChangeCounter && f.locks.catchUp(f) {
+	if err == nil && readsChangeCounter && f.locks.catchUp(f) { // the connection has missed a commit
 		p[0] ^= 0xff // make SQLite drop its page cache
 	}
 	if err == io.EOF {

@@ -20,8 +20,8 @@ type locks struct {
 	index    string        // name of the shared index of a write-ahead log
 }
 
-// lockWaitTimeout is how long waitUntil waits for a lock. After that, SQLite's busy handler takes over. It polls with growing
-// pauses, so it can miss a moment when the lock is free.
+// lockWaitTimeout is how long waitUntil waits for a lock. After that, SQLite's busy handler takes over. The handler polls with
+// growing pauses, so unlike waitUntil it can miss a moment when the lock is free.
 const lockWaitTimeout = 10 * time.Millisecond
 
 func newLocks() any { return &locks{index: indexName()} }
@@ -84,6 +84,7 @@ func (l *locks) isWriter(f *file) bool {
 	return l.reserved == f || l.pending == f
 }
 
+// never is a giveUp function for waitUntil that never stops the wait early.
 func never() bool { return false }
 
 // Lock raises the connection's lock to level, or returns sqlite3.BUSY.
@@ -137,7 +138,8 @@ func (f *file) lockExclusive() error {
 	l.pending = f
 	l.wakeWaiters()
 	f.level = vfs.LOCK_PENDING
-	if !l.waitUntil(func() bool { return l.shared == 1 }, never) {
+	onlyOwnSharedLock := func() bool { return l.shared == 1 }
+	if !l.waitUntil(onlyOwnSharedLock, never) {
 		return sqlite3.BUSY
 	}
 	f.level = vfs.LOCK_EXCLUSIVE

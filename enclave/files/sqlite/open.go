@@ -93,7 +93,7 @@ func (c *connector) initConn(conn *sqlite3.Conn) error {
 		return strings.Contains(strings.ToLower(p), "cache_size")
 	})
 	if !hasCacheSize {
-		if err := conn.Exec("PRAGMA cache_size = -8000"); err != nil {
+		if err := conn.Exec("PRAGMA cache_size = -8000"); err != nil { // a negative size is in KiB
 			return err
 		}
 	}

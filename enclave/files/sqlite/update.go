@@ -189,18 +189,19 @@ func (f *file) useMemoryJournal(conn *sqlite3.Conn, pragma string) (mode string,
 
 // end restores the connection before it returns to the pool. After an error, the pool closes the connection instead.
 //
-// The Map's transaction has not committed yet, so the connection must not keep anything that it has seen in it. This method
-// drops the page cache, and reloads the schema now, while the schema version on file still differs from the cached one.
-// Later it might not: if the transaction is rolled back, the next schema change gets the same version number.
+// The Map's transaction has not committed yet, so the connection must not keep anything that it has read in that transaction.
+// This method drops the page cache and reloads the schema. The reload must happen now, while the schema version in the file
+// still differs from the cached version. Later the two might be equal again: if the transaction is rolled back, the next
+// schema change gets the same version number.
 func (s *session) end() error {
 	if len(s.dbs) > 0 && !s.conn.GetAutocommit() {
-		// The context has ended. Package sql then rolls back, but asynchronously. Roll back now, so that this does not
-		// happen to the original file, which other connections use.
-		interrupt := s.conn.SetInterrupt(context.Background())
+		// The SQL transaction is still open because its context has ended. Package sql then rolls back, but asynchronously.
+		// Roll back now, so that the rollback cannot reach the original file, which other connections use.
+		interrupt := s.conn.SetInterrupt(context.Background()) // clear the ended context, which would interrupt the rollback
 		err := s.conn.Exec("ROLLBACK")
 		s.conn.SetInterrupt(interrupt)
 		if err != nil {
-			s.dbs[0].file.joint.recordWriteError(err)
+			s.dbs[0].file.joint.recordWriteError(err) // one database is enough to make the Map's transaction fail
 		}
 	}
 
@@ -247,7 +248,7 @@ func queryFirstColumn(conn *sqlite3.Conn, query string) (out []string, err error
 func (l *locks) invalidateCache(f *file) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	f.seenCommits = math.MaxUint64
+	f.seenCommits = math.MaxUint64 // never equals l.commits
 }
 
 // jointTx is a joint transaction: a transaction of a Map that also changes a database. It implements persist.Partner, and
@@ -277,8 +278,8 @@ func (j *jointTx) lockHolder() *file {
 	return j.placeholder
 }
 
-// Prepare implements persist.Partner. It blocks new readers and waits for the current ones to finish. Otherwise a reader
-// could see pages from both before and after the commit.
+// Prepare implements persist.Partner. It blocks new readers and waits for the current ones to finish, so that no reader sees
+// pages from both before and after the commit.
 func (j *jointTx) Prepare() error {
 	if j.writeErr != nil {
 		return fmt.Errorf("sqlite: a database was only partially written: %w", j.writeErr)
@@ -294,6 +295,7 @@ func (j *jointTx) Prepare() error {
 	defer cancel()
 	expired := func() bool { return ctx.Err() != nil }
 	pendingAvailable := func() bool { return l.pending == nil || l.pending == j.placeholder }
+	// waitUntil may give up before ctx has expired, so both waits are loops.
 	for !l.waitUntil(pendingAvailable, expired) {
 		if expired() {
 			return errReaders

@@ -35,41 +35,41 @@ type vfsAdapter struct {
 }
 
 // noteJournalClosed records whether a journal was a leftover one when it was closed. Delete needs to know that.
-func (s *vfsAdapter) noteJournalClosed(journal string, leftover bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.leftover == nil {
-		s.leftover = map[string]bool{}
+func (a *vfsAdapter) noteJournalClosed(journal string, leftover bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.leftover == nil {
+		a.leftover = map[string]bool{}
 	}
-	delete(s.leftover, journal)
+	delete(a.leftover, journal)
 	if leftover {
-		s.leftover[journal] = true
+		a.leftover[journal] = true
 	}
 }
 
 // setNoSync sets or clears f.noSync, and records it for Delete under the name of the database's journal.
-func (s *vfsAdapter) setNoSync(f *file, noSync bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.noSync == nil {
-		s.noSync = map[string]*file{}
+func (a *vfsAdapter) setNoSync(f *file, noSync bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.noSync == nil {
+		a.noSync = map[string]*file{}
 	}
 	f.noSync = noSync
 	if noSync {
-		s.noSync[f.Name()+"-journal"] = f
+		a.noSync[f.Name()+"-journal"] = f
 	} else {
-		delete(s.noSync, f.Name()+"-journal")
+		delete(a.noSync, f.Name()+"-journal")
 	}
 }
 
-// deleteMayWait reports whether the deletion of a journal may wait until it is durable. That is not the case for a leftover
-// journal, or if the database's writer has noSync set. It also clears the journal's entry in s.leftover.
-func (s *vfsAdapter) deleteMayWait(journal string) bool {
-	s.mu.Lock()
-	noSyncDB := s.noSync[journal]
-	leftover := s.leftover[journal]
-	delete(s.leftover, journal)
-	s.mu.Unlock()
+// deleteMaySync reports whether Delete may wait for the deletion of a journal to become durable. It may not if the journal is
+// a leftover one, or if the database's writer has noSync set. deleteMaySync also clears the journal's entry in a.leftover.
+func (a *vfsAdapter) deleteMaySync(journal string) bool {
+	a.mu.Lock()
+	noSyncDB := a.noSync[journal]
+	leftover := a.leftover[journal]
+	delete(a.leftover, journal)
+	a.mu.Unlock()
 
 	if leftover {
 		return false
@@ -78,27 +78,27 @@ func (s *vfsAdapter) deleteMayWait(journal string) bool {
 }
 
 // addOpenFiles adds n, which may be negative, to the number of open files. If none is open then, it calls onUnused.
-func (s *vfsAdapter) addOpenFiles(n int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.openFiles += n
-	if s.openFiles == 0 && s.onUnused != nil {
-		s.onUnused()
-		s.onUnused = nil
+func (a *vfsAdapter) addOpenFiles(n int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.openFiles += n
+	if a.openFiles == 0 && a.onUnused != nil {
+		a.onUnused()
+		a.onUnused = nil
 	}
 }
 
 // whenUnused calls fn as soon as no file is open. That can be later than sql.DB.Close, because connections that are in use
 // outlive it.
-func (s *vfsAdapter) whenUnused(fn func()) {
-	s.mu.Lock()
-	s.onUnused = fn
-	s.mu.Unlock()
-	s.addOpenFiles(0) // calls fn if no file is open now
+func (a *vfsAdapter) whenUnused(fn func()) {
+	a.mu.Lock()
+	a.onUnused = fn
+	a.mu.Unlock()
+	a.addOpenFiles(0) // calls fn if no file is open now
 }
 
 // FullPathname converts a name, with or without a leading slash, to a path of io/fs.
-func (s *vfsAdapter) FullPathname(name string) (string, error) {
+func (a *vfsAdapter) FullPathname(name string) (string, error) {
 	full := strings.TrimPrefix(path.Clean("/"+name), "/")
 	if full == "" || !fs.ValidPath(full) {
 		return "", sqlite3.CANTOPEN_FULLPATH
@@ -107,8 +107,8 @@ func (s *vfsAdapter) FullPathname(name string) (string, error) {
 }
 
 // OpenFilename is like Open. If the file is a database's journal, it also links the two, and detects a leftover journal.
-func (s *vfsAdapter) OpenFilename(name *vfs.Filename, flags vfs.OpenFlag) (vfs.File, vfs.OpenFlag, error) {
-	f, flags, err := s.Open(name.String(), flags)
+func (a *vfsAdapter) OpenFilename(name *vfs.Filename, flags vfs.OpenFlag) (vfs.File, vfs.OpenFlag, error) {
+	f, flags, err := a.Open(name.String(), flags)
 	if err != nil || flags&vfs.OPEN_MAIN_JOURNAL == 0 {
 		return f, flags, err
 	}
@@ -121,20 +121,20 @@ func (s *vfsAdapter) OpenFilename(name *vfs.Filename, flags vfs.OpenFlag) (vfs.F
 	journal.database = db
 	db.journal = journal
 	size, err := journal.Size()
-	journal.neededForRecovery = err != nil || size > 0
-	journal.leftover = journal.neededForRecovery
+	journal.neededForRecovery = err != nil || size > 0 // if the size is unknown, assume that it has contents
+	journal.leftover = journal.neededForRecovery       // a journal that has contents when it is opened is a leftover one
 	return f, flags, nil
 }
 
 // Open opens a database or a journal. If name is empty, it opens a temporary file, which SQLite uses for data that does not
 // fit into its cache.
-func (s *vfsAdapter) Open(name string, flags vfs.OpenFlag) (vfs.File, vfs.OpenFlag, error) {
+func (a *vfsAdapter) Open(name string, flags vfs.OpenFlag) (vfs.File, vfs.OpenFlag, error) {
 	if name == "" {
-		f, err := s.fs.Temp()
+		f, err := a.fs.Temp()
 		if err != nil {
 			return nil, flags, toSQLiteError(err, sqlite3.CANTOPEN)
 		}
-		out, err := newFile(s, f, flags)
+		out, err := newFile(a, f, flags)
 		return out, flags, err
 	}
 	osFlags := os.O_RDWR
@@ -147,7 +147,7 @@ func (s *vfsAdapter) Open(name string, flags vfs.OpenFlag) (vfs.File, vfs.OpenFl
 	if flags&vfs.OPEN_EXCLUSIVE != 0 {
 		osFlags |= os.O_EXCL
 	}
-	f, err := s.fs.OpenFile(name, osFlags, 0o600)
+	f, err := a.fs.OpenFile(name, osFlags, 0o600)
 	if err != nil {
 		if errors.Is(err, syscall.EISDIR) {
 			return nil, flags, vfs.SystemError(err, sqlite3.CANTOPEN_ISDIR)
@@ -155,21 +155,21 @@ func (s *vfsAdapter) Open(name string, flags vfs.OpenFlag) (vfs.File, vfs.OpenFl
 		return nil, flags, toSQLiteError(err, sqlite3.CANTOPEN)
 	}
 	if flags&vfs.OPEN_DELETEONCLOSE != 0 {
-		if err := s.fs.Remove(name); err != nil {
+		if err := a.fs.Remove(name); err != nil {
 			return nil, flags, errors.Join(err, f.Close())
 		}
 	}
-	out, err := newFile(s, f, flags)
+	out, err := newFile(a, f, flags)
 	return out, flags, err
 }
 
 // Delete removes a journal. That is the commit point of a transaction, so the removal either becomes durable or does not
-// happen. This holds even if SQLite does not ask for a sync, unless it runs with synchronous=off. deleteMayWait names the other
-// exceptions.
-func (s *vfsAdapter) Delete(name string, sync bool) error {
-	remove := s.fs.Remove
-	if s.deleteMayWait(name) && (sync || s.syncSeen.Load()) {
-		remove = s.fs.RemoveSync
+// happen. This holds even if SQLite does not ask for a sync. The exceptions are a database that runs with synchronous=off,
+// and the cases that deleteMaySync describes.
+func (a *vfsAdapter) Delete(name string, sync bool) error {
+	remove := a.fs.Remove
+	if a.deleteMaySync(name) && (sync || a.syncSeen.Load()) {
+		remove = a.fs.RemoveSync
 	}
 	err := remove(name)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -178,8 +178,8 @@ func (s *vfsAdapter) Delete(name string, sync bool) error {
 	return toSQLiteError(err, sqlite3.IOERR_DELETE)
 }
 
-func (s *vfsAdapter) Access(name string, _ vfs.AccessFlag) (bool, error) {
-	_, err := s.fs.Stat(name)
+func (a *vfsAdapter) Access(name string, _ vfs.AccessFlag) (bool, error) {
+	_, err := a.fs.Stat(name)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return false, nil
 	}

@@ -82,8 +82,8 @@ type Poll struct {
 	Wait    uint64 `cbor:"3,keyasint,omitempty"` // seconds to wait for a post
 	Topic   string `cbor:"4,keyasint,omitempty"` // the topic for Reply.Last and for GiveUp
 	Seen    uint64 `cbor:"5,keyasint,omitempty"` // the last post that the client has received; only later ones are sent
-	// GiveUp is a message on Topic whose outcome the client does not know. Unless the mailbox has already accepted it, it
-	// never will.
+	// GiveUp is a message on Topic whose outcome the client does not know. If the mailbox has not accepted that message yet, it
+	// voids the message, so that it is never accepted.
 	GiveUp *Letter `cbor:"6,keyasint,omitempty"`
 }
 

@@ -73,7 +73,7 @@ func (b Book) Save(addresses []string) error {
 
 // Clean returns the valid addresses of a list, sorted and without duplicates. It returns at most api.MaxMembers.
 func Clean(addresses []string) []string {
-	list := slices.DeleteFunc(append([]string{}, addresses...), func(a string) bool { return !Valid(a) })
+	list := slices.DeleteFunc(append([]string{}, addresses...), func(a string) bool { return !Valid(a) }) // a copy that is never nil, so JSON gets [] instead of null
 	slices.Sort(list)
 	list = slices.Compact(list)
 	return list[:min(len(list), api.MaxMembers)]

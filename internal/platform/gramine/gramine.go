@@ -22,7 +22,7 @@ const Dir = "/dev/attestation"
 
 const (
 	keySize    = 16
-	defaultKey = "default" // of a mount without key_name
+	defaultKey = "default" // the key name of a mount without key_name
 )
 
 // ErrOtherEnclave means that the host has substituted a quote. Gramine passes the host's response on without checking it.
@@ -107,14 +107,15 @@ func (e Enclave) ownReport(reportData [enclave.ReportDataSize]byte) (*sgx.Report
 	if err := e.writeFile("user_report_data", reportData[:]); err != nil {
 		return nil, err
 	}
-	body, err := e.readFile("report", sgx.ReportSize) // a key id and a MAC follow
+	body, err := e.readFile("report", sgx.ReportSize) // reads only the report's body, not the key id and the MAC that follow it
 	if err != nil {
 		return nil, err
 	}
 	return sgx.ParseReport(body)
 }
 
-// CheckMounts checks that the manifest has a mount for each key name, and that no mount without a key name would stay locked.
+// CheckMounts checks that the manifest has a mount for each of keyNames. It also checks that the default key will be set if a mount
+// needs it, which is the case for a mount without a key name.
 func (e Enclave) CheckMounts(keyNames []string) error {
 	for _, name := range keyNames {
 		key, err := e.readFile("keys/"+name, keySize)
@@ -126,7 +127,7 @@ func (e Enclave) CheckMounts(keyNames []string) error {
 
 	key, err := e.readFile("keys/"+defaultKey, keySize)
 	clear(key)
-	defaultKeyUnset := err == nil && len(key) == 0
+	defaultKeyUnset := err == nil && len(key) == 0 // a mount uses the default key, but the key has no value yet
 	if defaultKeyUnset && !slices.Contains(keyNames, defaultKey) {
 		return errors.New("an encrypted mount names no key, so the program could not open its files; set its key_name in the Gramine manifest, and pass that name to --mount-key")
 	}

@@ -68,7 +68,7 @@ func Open(getenv func(string) string, notice func(string)) *Store {
 func (s *Store) Current() (python.Hash, error) {
 	archive, err := python.Current(s.Folders)
 	if !errors.Is(err, python.ErrMissing) {
-		return python.HashOf(archive), err
+		return python.HashOf(archive), err // an interpreter is installed, or looking for it has failed
 	}
 	if _, err := python.Find(s.Folders, Pinned()); err != nil && s.disabledReason != "" {
 		return python.Hash{}, s.missingError(Pinned(), s.disabledError())
@@ -127,7 +127,7 @@ func fileName(hash python.Hash) string { return fmt.Sprintf("claviger-python-%.1
 func (s *Store) downloadURL(hash python.Hash) string {
 	folder := s.mirror
 	if folder == "" || folder == "off" {
-		folder = releaseURLPrefix + hash.String()[:12]
+		folder = releaseURLPrefix + hash.String()[:12] // the same 12 hex digits as in fileName
 	}
 	return gateway.Join(folder, "/"+fileName(hash))
 }

@@ -76,7 +76,8 @@ func (c *collector) visit(name string, d fs.DirEntry, err error) error {
 	case d.IsDir(), excluded.MatchString(name):
 		return nil
 	case nativeLibrary.MatchString(name) && strings.HasPrefix(name, "packages/"):
-		// A Python file with the module's name takes precedence over the stand-in.
+		// A native module is replaced by nativeStandIn, unless there is a Python file with its name. m[1] is the module's path
+		// without an extension.
 		if m := nativeModule.FindStringSubmatch(name); m != nil && c.files[m[1]+".py"] == nil {
 			c.files[m[1]+".py"] = []byte(nativeStandIn)
 		}
@@ -123,17 +124,17 @@ func Largest(files map[string][]byte) string {
 }
 
 // describeLargest groups files by the first two elements of their paths, and lists the five largest groups.
-func describeLargest(files map[string]int64) string {
-	sizes := map[string]int64{}
-	for name, size := range files {
+func describeLargest(fileSizes map[string]int64) string {
+	groupSizes := map[string]int64{}
+	for name, size := range fileSizes {
 		parts := strings.SplitN(name, "/", 3)
-		sizes[path.Join(parts[:min(2, len(parts))]...)] += size
+		groupSizes[path.Join(parts[:min(2, len(parts))]...)] += size
 	}
-	largestFirst := func(a, b string) int { return cmp.Or(cmp.Compare(sizes[b], sizes[a]), cmp.Compare(a, b)) }
-	names := slices.SortedFunc(maps.Keys(sizes), largestFirst)
+	largestFirst := func(a, b string) int { return cmp.Or(cmp.Compare(groupSizes[b], groupSizes[a]), cmp.Compare(a, b)) }
+	names := slices.SortedFunc(maps.Keys(groupSizes), largestFirst)
 	names = names[:min(5, len(names))]
 	for i, name := range names {
-		names[i] = fmt.Sprintf("%s %d KB", name, (sizes[name]+999)/1000)
+		names[i] = fmt.Sprintf("%s %d KB", name, (groupSizes[name]+999)/1000) // rounded up
 	}
 	return strings.Join(names, ", ")
 }
@@ -150,7 +151,7 @@ func readSource(root *os.Root, name string) ([]byte, error) {
 	if err != nil || path.Ext(name) != ".py" {
 		return content, err
 	}
-	if bytes.HasPrefix(content, []byte{0xff, 0xfe}) || bytes.HasPrefix(content, []byte{0xfe, 0xff}) {
+	if bytes.HasPrefix(content, []byte{0xff, 0xfe}) || bytes.HasPrefix(content, []byte{0xfe, 0xff}) { // the byte-order marks of UTF-16
 		return nil, fmt.Errorf("%s is saved as UTF-16, which Python does not read: save it as UTF-8", name)
 	}
 	content = bytes.TrimPrefix(content, []byte("\ufeff"))

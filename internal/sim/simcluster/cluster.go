@@ -119,13 +119,13 @@ func (c *Cluster) Start(ctx context.Context, slot string) error {
 // Config returns the configuration that Start would use. A test can modify it and pass it to Launch.
 func (c *Cluster) Config(slot string) (node.Config, error) {
 	config, err := c.baseConfig(slot)
-	if err == nil && c.Pins.ClusterID.IsZero() {
+	if err == nil && c.Pins.ClusterID.IsZero() { // the first node bootstraps the cluster
 		config.Genesis, err = c.newGenesis()
 		return config, err
 	}
-	for name := range c.nodes {
-		if name != slot {
-			config.Join = append(config.Join, c.addresses[name].Peer)
+	for otherSlot := range c.nodes {
+		if otherSlot != slot {
+			config.Join = append(config.Join, c.addresses[otherSlot].Peer)
 		}
 	}
 	slices.Sort(config.Join)
@@ -137,8 +137,8 @@ const anyPort = "127.0.0.1:0"
 
 // baseConfig returns the part of the configuration that all boots of a slot share.
 func (c *Cluster) baseConfig(slot string) (node.Config, error) {
-	const outOfDateTCB = false
-	place, err := simworld.At(c.World, "kds-"+slot, outOfDateTCB)
+	const currentTCB = false // the machine's TCB is not out of date
+	place, err := simworld.At(c.World, "kds-"+slot, currentTCB)
 	if err != nil {
 		return node.Config{}, err
 	}
@@ -229,7 +229,7 @@ func (c *Cluster) newGenesis() (*node.Genesis, error) {
 			return nil
 		},
 		Shares: func(shares []kds.Share) (err error) {
-			c.share, err = shares[0].Reveal()
+			c.share, err = shares[0].Reveal() // the recovery key has only one share
 			return err
 		},
 	}, nil
@@ -297,7 +297,7 @@ func (c *Cluster) awaitStatus(ctx context.Context, description string, isWanted 
 		if err == nil && isWanted(&reply) {
 			return reply.Members, nil
 		}
-		if pause.For(ctx, pollInterval) != nil {
+		if pause.For(ctx, pollInterval) != nil { // ctx has ended
 			return nil, errors.Join(fmt.Errorf("%w: it does not have %s, but %+v", ErrCluster, description, reply.Members), err)
 		}
 	}
@@ -306,6 +306,7 @@ func (c *Cluster) awaitStatus(ctx context.Context, description string, isWanted 
 // pollInterval is the pause between two requests of awaitStatus.
 const pollInterval = 50 * time.Millisecond
 
+// isSettled reports whether there are exactly n members, all of them voters with distinct slots, and one of them is the leader.
 func isSettled(members []api.Member, n int) bool {
 	if len(members) != n {
 		return false

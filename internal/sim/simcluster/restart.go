@@ -58,8 +58,8 @@ func (c *Cluster) Memory() *Memory {
 // Restart recovers a cluster whose nodes have all stopped. The simulated operator opens a new epoch from the disks below dir, as
 // docs/how-to/recovery.md describes, and the other nodes then join it. Nodes listen on their previous addresses if they can.
 func Restart(ctx context.Context, world *sim.World, dir string, slots []string, m *Memory, log *slog.Logger) (*Cluster, error) {
-	const acceptLoss = false
-	return New(world, dir, log).restart(ctx, slots, m, acceptLoss)
+	const withoutLoss = false
+	return New(world, dir, log).restart(ctx, slots, m, withoutLoss)
 }
 
 // Resume is like Restart, but continues the same epoch with the same root secrets, and can be repeated any number of times. This is not
@@ -67,8 +67,8 @@ func Restart(ctx context.Context, world *sim.World, dir string, slots []string, 
 func Resume(ctx context.Context, world *sim.World, dir string, slots []string, m *Memory, log *slog.Logger) (*Cluster, error) {
 	c := New(world, dir, log)
 	c.resumes = true
-	const acceptLoss = false
-	return c.restart(ctx, slots, m, acceptLoss)
+	const withoutLoss = false
+	return c.restart(ctx, slots, m, withoutLoss)
 }
 
 // RestartWithLoss is like Restart, but recovers from the oldest archive below dir. The operator accepts the loss of all later entries, even
@@ -78,6 +78,7 @@ func RestartWithLoss(ctx context.Context, world *sim.World, dir string, slots []
 	return New(world, dir, log).restart(ctx, slots, m, acceptLoss)
 }
 
+// restart recovers the cluster on the machine of the first slot, and then lets the nodes of the other slots join it.
 func (c *Cluster) restart(ctx context.Context, slots []string, m *Memory, acceptLoss bool) (*Cluster, error) {
 	if len(m.Operator) != ed25519.SeedSize {
 		return nil, fmt.Errorf("%w: its saved state has no operator key", ErrCluster)
@@ -133,17 +134,18 @@ func (c *Cluster) recoverCluster(ctx context.Context, slot string, acceptLoss bo
 		}
 		err = c.launchAndWait(ctx, config)
 		if err == nil {
-			if !o.asked { // the same epoch continues, so it still needs the files of its roots
+			if !o.asked { // no new epoch was opened, so keep the offered files: the same epoch still needs their roots
 				wrapped = slices.DeleteFunc(wrapped, func(file string) bool { return slices.Contains(offered, file) })
 			}
 			return c.removeOldFiles(slot, wrapped)
 		}
 
 		// Try again without the files of epochs that were never opened. If there are none, the error is final.
-		before := len(archives) + len(offered)
+		countBefore := len(archives) + len(offered)
 		archives = slices.DeleteFunc(archives, func(dir string) bool { return slices.Contains(o.unopened, dir) })
 		offered = slices.DeleteFunc(offered, func(file string) bool { return slices.Contains(o.unopened, filepath.Base(file)) })
-		if len(archives)+len(offered) == before {
+		countAfter := len(archives) + len(offered)
+		if countAfter == countBefore {
 			return err
 		}
 	}
@@ -256,8 +258,8 @@ func (o *operator) approve(_ context.Context, r *node.RecoveryReport, refused er
 		return nil, errUnopened
 	}
 
-	const acceptLostServers = false
-	s.Accept = api.AcceptSentence(acceptLostServers, o.acceptLoss || sourceLosesEntries)
+	const noLostServers = false
+	s.Accept = api.AcceptSentence(noLostServers, o.acceptLoss || sourceLosesEntries)
 	// The statement must declare the fate of each server of the source's epoch and of later ones.
 	for _, server := range node.AccountFor(r.Servers, source.Epoch) {
 		s.Old = append(s.Old, api.OldServer{Slot: server.Slot, ServerID: server.ServerID, Fate: api.FateDestroyed})

@@ -114,6 +114,7 @@ func (c *Config) Open(dir string) (*Place, error) {
 
 // checkKind accepts the kinds of TEE that the simulator supports, and "" for the default.
 func checkKind(kind string) error {
+	// An image of an unknown kind has no constraint.
 	if kind != "" && (sim.Image{Kind: enclave.Kind(kind)}).Constraint() == "" {
 		return fmt.Errorf("is %.40q; write sgx, tdx, snp, azure-snp, azure-tdx, nitro-tpm or nitro", kind)
 	}
