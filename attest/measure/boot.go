@@ -210,23 +210,26 @@ func (b *Boot) patchKernel(kernel *io.SectionReader, initrd hashedFile) (*io.Sec
 	patched := io.NewSectionReader(patchedFile{header, kernel}, 0, kernel.Size())
 	header[setupTypeOfLoader] = qemuLoaderID
 	header[setupLoadFlags] |= canUseHeap
-	binary.LittleEndian.PutUint16(header[setupHeapEnd:], cmdlineAt-kernelAt-0x200)
+	// The boot protocol stores the offset of the heap's end minus heapEndBias.
+	const heapEndBias = 0x200
+	binary.LittleEndian.PutUint16(header[setupHeapEnd:], cmdlineAt-kernelAt-heapEndBias) // the heap ends at the command line
 	binary.LittleEndian.PutUint32(header[setupCmdlinePtr:], cmdlineAt)
 	if initrd.digest == nil {
 		return patched, nil
 	}
 
 	// QEMU puts the initial file system at the highest page where it fits.
-	low := lowMemory(b.Memory)
-	limit := uint64(binary.LittleEndian.Uint32(header[setupInitrdAddrMax:]))
+	low := lowMemory(b.Memory)                                               // the size of the memory below 4 GiB
+	limit := uint64(binary.LittleEndian.Uint32(header[setupInitrdAddrMax:])) // the highest address that the initrd may occupy
 	if header[setupXLoadFlags]&canLoadAbove4GiB != 0 {
 		limit = fourGiB - 1
 	}
-	if low < acpiReserved+initrd.size+1 {
+	if low < acpiReserved+initrd.size+1 { // also keeps low-acpiReserved-1 from underflowing
 		return nil, fmt.Errorf("%w: the initial file system does not fit into %d bytes of memory", ErrBoot, b.Memory)
 	}
 	limit = min(limit, low-acpiReserved-1)
-	binary.LittleEndian.PutUint32(header[setupRamdiskImage:], uint32(limit-initrd.size)&^(pageSize-1))
+	initrdAt := uint32(limit-initrd.size) &^ (pageSize - 1) // rounded down to the start of a page
+	binary.LittleEndian.PutUint32(header[setupRamdiskImage:], initrdAt)
 	binary.LittleEndian.PutUint32(header[setupRamdiskSize:], uint32(initrd.size))
 	return patched, nil
 }
@@ -279,7 +282,7 @@ func (b *Boot) imageSteps(image *program, initrd hashedFile) ([]step, error) {
 	if err != nil {
 		return nil, err
 	}
-	if linux == nil {
+	if linux == nil { // a plain kernel; only a unified kernel image has this section
 		if b.bootsFromDisk() {
 			return nil, fmt.Errorf("%w: a kernel alone gets its command line from a boot loader, whose events cannot be predicted from the files", ErrBoot)
 		}
@@ -364,7 +367,7 @@ func (b *Boot) stubSteps(image *program, linux *io.SectionReader) ([]step, error
 	}
 
 	var steps []step
-	parts := make(map[string]*io.SectionReader)
+	measured := make(map[string]*io.SectionReader)
 	for _, s := range stubSections {
 		data, err := image.openSection(s.name)
 		if err != nil {
@@ -373,7 +376,7 @@ func (b *Boot) stubSteps(image *program, linux *io.SectionReader) ([]step, error
 		if data == nil || version < s.since {
 			continue
 		}
-		parts[s.name] = data
+		measured[s.name] = data
 		digest, err := b.Kind.sumParts(data)
 		if err != nil {
 			return nil, err
@@ -405,7 +408,7 @@ func (b *Boot) stubSteps(image *program, linux *io.SectionReader) ([]step, error
 		steps = append(steps, step{pcr: 4, eventType: evApplication, digest: digest, subject: "the kernel in the image"})
 	}
 
-	initrdDigest, err := b.stubInitrdDigest(image, version, parts)
+	initrdDigest, err := b.stubInitrdDigest(image, version, measured)
 	if err != nil {
 		return nil, err
 	}
@@ -424,12 +427,12 @@ var stubExtraFiles = []struct {
 }
 
 // stubInitrdDigest returns the digest of the initial file system that the stub passes to its kernel, or nil if there is
-// none. The last argument maps the name of each section that the stub has measured to its contents.
-func (b *Boot) stubInitrdDigest(image *program, version int, parts map[string]*io.SectionReader) ([]byte, error) {
+// none. The map measured holds the contents of each section that the stub has measured, by name.
+func (b *Boot) stubInitrdDigest(image *program, version int, measured map[string]*io.SectionReader) ([]byte, error) {
 	var initrds []*io.SectionReader
 	for _, name := range []string{".ucode", ".initrd"} {
-		if parts[name] != nil {
-			initrds = append(initrds, parts[name])
+		if measured[name] != nil {
+			initrds = append(initrds, measured[name])
 		}
 	}
 	for _, file := range stubExtraFiles {
@@ -454,12 +457,14 @@ func joinedDigest(kind Kind, parts []*io.SectionReader) ([]byte, error) {
 	for _, part := range parts {
 		padded = append(padded, part)
 		if len(parts) > 1 {
-			padded = append(padded, inMemory(make([]byte, -part.Size()&3)))
+			padding := -part.Size() & 3 // the distance to the next multiple of 4
+			padded = append(padded, inMemory(make([]byte, padding)))
 		}
 	}
 	return kind.sumParts(padded...)
 }
 
+// padTo4Bytes appends zeros to b until its length is a multiple of 4.
 func padTo4Bytes(b []byte) []byte { return append(b, make([]byte, -len(b)&3)...) }
 
 // cpioArchive returns an archive with one file in the directory /.extra, byte for byte as systemd's stub writes it.
@@ -474,9 +479,9 @@ func cpioArchive(name string, data []byte) []byte {
 	}
 	entry(1, 0o040555, 1, ".extra", nil)
 	entry(2, 0o100444, 1, ".extra/"+name, data)
-	end := len(b)
+	trailerAt := len(b)
 	entry(0, 0, 1, "TRAILER!!!", nil)
-	copy(b[end:], bytes.ToUpper(b[end:])) // the stub writes the trailer's hex digits in upper case
+	copy(b[trailerAt:], bytes.ToUpper(b[trailerAt:])) // the stub writes the trailer's hex digits in upper case
 	return b
 }
 
@@ -499,7 +504,8 @@ func gptEventData(disk []byte) ([]byte, error) {
 	var used []byte
 	n := 0
 	for i := range int(count) {
-		entry := disk[int(start)*sector+i*int(size):][:size]
+		entryAt := int(start)*sector + i*int(size)
+		entry := disk[entryAt:][:size]
 		if !bytes.Equal(entry[:16], make([]byte, 16)) { // the type GUID of an unused entry is zero
 			used = append(used, entry...)
 			n++

@@ -98,11 +98,13 @@ func (e *Event) Subject() string {
 	case evVariableConfig, evVariableBoot, evVariableBoot2, evVariableAuthority:
 		// The data begin with a GUID and two 8-byte lengths: that of the name in characters, and that of the value. The name
 		// and the value follow.
-		if len(e.Data) < 32 {
+		const nameAt = 16 + 8 + 8
+		if len(e.Data) < nameAt {
 			return ""
 		}
-		if n := binary.LittleEndian.Uint64(e.Data[16:]); n <= uint64(len(e.Data)-32)/2 {
-			return "variable " + printableText(utf16Text(e.Data[32:32+2*n]))
+		// The name is in UTF-16, so each of its n characters takes 2 bytes.
+		if n := binary.LittleEndian.Uint64(e.Data[16:]); n <= uint64(len(e.Data)-nameAt)/2 {
+			return "variable " + printableText(utf16Text(e.Data[nameAt:nameAt+2*n]))
 		}
 		return ""
 	case evApplication, evBootDriver, evRuntimeDriver:
@@ -130,12 +132,14 @@ func (e *Event) Subject() string {
 
 // decodeText decodes data as UTF-16 or UTF-8. It returns "" if the result is not printable.
 func decodeText(data []byte) string {
-	if len(data) >= 4 && data[1] == 0 && data[3] == 0 {
+	if len(data) >= 4 && data[1] == 0 && data[3] == 0 { // in UTF-16, every second byte of ASCII text is zero
 		return printableText(utf16Text(data))
 	}
+	// A character takes up to 4 bytes in UTF-8.
 	return printableText(strings.TrimRight(string(data[:min(len(data), 4*maxSubject)]), "\x00"))
 }
 
+// utf16Text decodes up to maxSubject units of little-endian UTF-16, and removes trailing zeros.
 func utf16Text(data []byte) string {
 	data = data[:min(len(data), 2*maxSubject)]
 	units := make([]uint16, len(data)/2)
@@ -157,8 +161,8 @@ func printableText(s string) string {
 	return s
 }
 
-// devicePathFile returns the file name at the end of a UEFI device path. Each node of the path begins with its type,
-// subtype and length.
+// devicePathFile returns the file name at the end of a UEFI device path. Each node of the path begins with a 4-byte header:
+// its type, its subtype, and its 2-byte length, which includes the header.
 func devicePathFile(data []byte) string {
 	const (
 		typeEnd         = 0x7F

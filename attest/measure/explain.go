@@ -56,8 +56,8 @@ const maxSearch = 512
 // Explain replays the log and compares the result with the register values in want. For each register that differs, it
 // identifies the first event that may be the cause.
 //
-// The second argument is a log with the expected events, and may be nil. It comes from a known-good machine or from
-// Boot.Log. If the map of wanted values is nil, that log supplies the expected values too.
+// The parameter other is a log with the expected events, and may be nil. It comes from a known-good machine or from
+// Boot.Log. If want is nil, the values that other produces are used instead.
 func (l *Log) Explain(want map[int][]byte, other *Log) ([]Difference, error) {
 	if other != nil && other.Kind != l.Kind {
 		return nil, fmt.Errorf("%w: one log is of %ss, the other of %ss", ErrAlgorithm, l.Kind, other.Kind)
@@ -92,8 +92,8 @@ func (l *Log) Explain(want map[int][]byte, other *Log) ([]Difference, error) {
 	return differences, nil
 }
 
-// explainByPhases reports whether the boot phases that systemd measures account for the whole difference. If so, it sets
-// Phase and Reason.
+// explainByPhases sets Phase and Reason if the boot phases that systemd measures account for the whole difference. It
+// reports whether they do.
 func (d *Difference) explainByPhases(kind Kind) bool {
 	phaseRegister := phasePCR
 	if kind == RTMR {
@@ -127,10 +127,10 @@ func (d *Difference) explainByOtherLog(events, others []Event, otherIsExact bool
 		d.Instead = &others[at]
 		d.Reason = "the other log has another event in its place"
 		switch {
-		case at+1 < len(events) && bytes.Equal(events[at+1].Digest, others[at].Digest):
+		case at+1 < len(events) && bytes.Equal(events[at+1].Digest, others[at].Digest): // this log has an extra event
 			d.Instead = nil
 			d.Reason = "the other log does not have it"
-		case at+1 < len(others) && bytes.Equal(events[at].Digest, others[at+1].Digest):
+		case at+1 < len(others) && bytes.Equal(events[at].Digest, others[at+1].Digest): // the other log has an extra event
 			d.Event = nil
 			d.Reason = "this log lacks the event"
 		}
@@ -156,7 +156,7 @@ func (d *Difference) explainByOneEvent(l *Log, events []Event) {
 		d.Reason = "the log has no event of this register"
 		return
 	}
-	before := make([][]byte, len(events)) // the register before each event
+	before := make([][]byte, len(events)) // before[i] is the register's value before events[i]
 	value := l.initialValue(d.Register)
 	for i, e := range events {
 		before[i] = value

@@ -65,6 +65,7 @@ type firmware struct {
 // parseFirmware reads the table of GUID-tagged entries at the end of an OVMF image.
 func parseFirmware(raw []byte) (*firmware, error) {
 	const resetVectorSize = 32 // the reset vector follows the table
+	// An IGVM file need not consist of whole pages. It passes this check so that it gets its own error below.
 	if len(raw) > MaxFirmware || len(raw) < pageSize || (len(raw)%pageSize != 0 && string(raw[:4]) != igvmMagic) {
 		return nil, fmt.Errorf("%w: %d bytes; want whole pages, up to %d bytes", ErrFirmware, len(raw), MaxFirmware)
 	}
@@ -74,7 +75,7 @@ func parseFirmware(raw []byte) (*firmware, error) {
 
 	// The table has the form of an entry, whose data are the other entries.
 	g, table, _, err := cutLastEntry(raw[:len(raw)-resetVectorSize])
-	if g != guidTable {
+	if g != guidTable { // checked before err, because this message is more useful for a file of another kind
 		return nil, fmt.Errorf("%w: it has no EDK2 table. Use the firmware image that the machine boots, such as OVMF.fd", ErrUnsupported)
 	}
 	if err != nil {
@@ -99,14 +100,14 @@ func cutLastEntry(b []byte) (g guid, data, rest []byte, err error) {
 	if len(b) < footerSize {
 		return g, nil, nil, fmt.Errorf("%w: its table is truncated", ErrFirmware)
 	}
-	footer := len(b) - footerSize
-	size := int(binary.LittleEndian.Uint16(b[footer:]))
+	footerAt := len(b) - footerSize
+	size := int(binary.LittleEndian.Uint16(b[footerAt:]))
 	if size < footerSize || size > len(b) {
 		return g, nil, nil, fmt.Errorf("%w: an entry of its table has %d bytes", ErrFirmware, size)
 	}
-	copy(g[:], b[footer+2:])
+	copy(g[:], b[footerAt+2:])
 	start := len(b) - size
-	return g, b[start:footer], b[:start], nil
+	return g, b[start:footerAt], b[:start], nil
 }
 
 // tableUint32 returns the 32-bit number at the start of the table entry g, and whether there is one.
@@ -121,22 +122,23 @@ func (f *firmware) tableUint32(g guid) (uint32, bool) {
 // metadataSections returns the section descriptors in the metadata that the table entry g points to. Each is descriptorSize
 // bytes long. The descriptors follow a 16-byte header with magic, size, version and count.
 func (f *firmware) metadataSections(g guid, magic string, descriptorSize int) ([][]byte, error) {
-	fromEnd, ok := f.tableUint32(g)
+	fromEnd, ok := f.tableUint32(g) // the entry holds the distance from the end of the file
 	if !ok {
 		return nil, fmt.Errorf("%w: it has no %s metadata", ErrUnsupported, magic)
 	}
-	if fromEnd < 16 || uint64(fromEnd) > uint64(len(f.raw)) {
+	const headerSize = 16
+	if fromEnd < headerSize || uint64(fromEnd) > uint64(len(f.raw)) {
 		return nil, fmt.Errorf("%w: its %s metadata is out of bounds", ErrFirmware, magic)
 	}
 	data := f.raw[len(f.raw)-int(fromEnd):]
 	version := binary.LittleEndian.Uint32(data[8:])
 	count := binary.LittleEndian.Uint32(data[12:])
-	if string(data[:4]) != magic || version != 1 || uint64(count)*uint64(descriptorSize) > uint64(len(data)-16) {
+	if string(data[:4]) != magic || version != 1 || uint64(count)*uint64(descriptorSize) > uint64(len(data)-headerSize) {
 		return nil, fmt.Errorf("%w: its %s metadata have version %d and %d sections", ErrFirmware, magic, version, count)
 	}
 	sections := make([][]byte, count)
 	for i := range sections {
-		sections[i] = data[16+i*descriptorSize:][:descriptorSize]
+		sections[i] = data[headerSize+i*descriptorSize:][:descriptorSize]
 	}
 	return sections, nil
 }

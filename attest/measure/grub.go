@@ -34,15 +34,15 @@ func (b *GRUBBoot) Log() (*Log, error) {
 	if err != nil {
 		return nil, err
 	}
-	programs, start, err := b.findBootChain()
+	programs, partitionName, err := b.findBootChain()
 	if err != nil {
 		return nil, err
 	}
-	loader, err := grub.ParseProgram(programs[len(programs)-1].raw)
+	loader, err := grub.ParseProgram(programs[len(programs)-1].raw) // GRUB is the last program
 	if err != nil {
 		return nil, err
 	}
-	machine := &grub.Machine{Program: loader, Start: start, Partitions: b.Partitions, Known: b.Known}
+	machine := &grub.Machine{Program: loader, Start: partitionName, Partitions: b.Partitions, Known: b.Known}
 	boot, err := machine.Boot()
 	if err != nil {
 		return nil, err
@@ -97,7 +97,7 @@ func (b *GRUBBoot) bootChainSteps(programs []*program) ([]step, error) {
 			return nil, err
 		}
 		steps = append(steps, step{pcr: 4, eventType: evApplication, digest: digest, subject: subjects[i]})
-		if i < len(programs)-1 {
+		if i < len(programs)-1 { // every program before GRUB is shim
 			shimSteps, err := p.shimSteps()
 			if err != nil {
 				return nil, err
@@ -146,7 +146,7 @@ func readBootChain(files fs.FS, name string) ([]*program, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !slices.ContainsFunc(first.sections, isVendorCert) {
+	if !slices.ContainsFunc(first.sections, isVendorCert) { // only shim has a section for a vendor certificate
 		return []*program{first}, nil
 	}
 	second, err := readProgram(files, path.Join(path.Dir(name), "grubx64.efi"))

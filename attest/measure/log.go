@@ -157,6 +157,7 @@ func parseLog(raw []byte, nitro bool) (*Log, error) {
 		l.Kind = NitroPCR
 		alg = algSHA384
 		missing = "no SHA-384, which NitroTPM signs"
+		// A log without SHA-256 digests is taken to be that of a TDX guest.
 	} else if _, ok := sizes[algSHA256]; !ok {
 		l.Kind = RTMR
 		alg = algSHA384
@@ -165,7 +166,7 @@ func parseLog(raw []byte, nitro bool) (*Log, error) {
 		return nil, fmt.Errorf("%w: it has %s", ErrAlgorithm, missing)
 	}
 
-	for number := 2; len(r.rest) > 0 && !isPadding(r.rest); number++ {
+	for number := 2; len(r.rest) > 0 && !isPadding(r.rest); number++ { // event 1 was read above
 		e, err := l.parseEvent(r, number, sizes, alg)
 		if err != nil {
 			return nil, err
@@ -195,7 +196,7 @@ func parseFirstEvent(r *reader) (map[uint16]int, error) {
 		return nil, fmt.Errorf("%w: it does not begin with an event", ErrLogFormat)
 	case eventType != evNoAction || !bytes.HasPrefix(data, specID):
 		return nil, fmt.Errorf("%w: it does not begin with %q. Logs of TPM 1.2 have no digests that evidence could be compared with",
-			ErrLogFormat, specID[:15])
+			ErrLogFormat, specID[:15]) // without the terminating zero
 	}
 	return parseDigestSizes(data[len(specID):])
 }
@@ -259,6 +260,7 @@ func (l *Log) parseEvent(r *reader, number int, sizes map[uint16]int, alg uint16
 	}
 
 	if e.Type == evNoAction {
+		// Such an event extends nothing, so any register number is allowed. It is clamped so that it fits into an int.
 		e.Digest = nil
 		e.Register = int(min(register, uint32(l.Kind.registerCount())))
 		return e, nil

@@ -30,6 +30,12 @@ type program struct {
 	signaturesSize  int // the signatures are at the end of the file
 }
 
+// Sizes in bytes of the two header fields that the Authenticode hash skips.
+const (
+	checksumSize       = 4
+	directoryEntrySize = 8
+)
+
 // maxSmallSection bounds the sections that are read into memory, such as a command line or a key, in bytes.
 const maxSmallSection = 16 << 20
 
@@ -61,31 +67,32 @@ func openProgram(in *io.SectionReader) (*program, error) {
 		return nil, fmt.Errorf("%w: %w", ErrImage, err)
 	}
 
-	// The optional header follows the 4-byte signature and the file header.
-	optional := int(binary.LittleEndian.Uint32(peOffset[:])) + 4 + binary.Size(pe.FileHeader{})
-	p := &program{file: in, sections: file.Sections, checksumOffset: optional + 64}
+	// The optional header follows the 4-byte signature and the file header. It holds the checksum at offset 64, and the table
+	// of up to 16 data directories at offset 96 (PE32) or 112 (PE32+).
+	optionalAt := int(binary.LittleEndian.Uint32(peOffset[:])) + 4 + binary.Size(pe.FileHeader{})
+	p := &program{file: in, sections: file.Sections, checksumOffset: optionalAt + 64}
 	var directoriesOffset int
 	var directories []pe.DataDirectory
 	switch h := file.OptionalHeader.(type) {
 	case *pe.OptionalHeader32:
 		p.headersSize = int(h.SizeOfHeaders)
-		directoriesOffset = optional + 96
+		directoriesOffset = optionalAt + 96
 		directories = h.DataDirectory[:min(h.NumberOfRvaAndSizes, 16)]
 	case *pe.OptionalHeader64:
 		p.headersSize = int(h.SizeOfHeaders)
-		directoriesOffset = optional + 112
+		directoriesOffset = optionalAt + 112
 		directories = h.DataDirectory[:min(h.NumberOfRvaAndSizes, 16)]
 	default:
 		return nil, fmt.Errorf("%w: it has no optional header", ErrImage)
 	}
-	p.certEntryOffset = directoriesOffset + pe.IMAGE_DIRECTORY_ENTRY_SECURITY*8
+	p.certEntryOffset = directoriesOffset + pe.IMAGE_DIRECTORY_ENTRY_SECURITY*directoryEntrySize
 	if len(directories) <= pe.IMAGE_DIRECTORY_ENTRY_SECURITY {
 		return nil, fmt.Errorf("%w: it has no certificate table entry", ErrImage)
 	}
 	p.signaturesSize = int(directories[pe.IMAGE_DIRECTORY_ENTRY_SECURITY].Size)
 
 	size := int(in.Size())
-	if p.headersSize < p.certEntryOffset+8 || p.headersSize > size || p.signaturesSize > size-p.headersSize {
+	if p.headersSize < p.certEntryOffset+directoryEntrySize || p.headersSize > size || p.signaturesSize > size-p.headersSize {
 		return nil, fmt.Errorf("%w: its headers do not fit its size", ErrImage)
 	}
 	return p, nil
@@ -96,8 +103,8 @@ func openProgram(in *io.SectionReader) (*program, error) {
 func (p *program) authenticodeDigest(kind Kind) ([]byte, error) {
 	parts := []*io.SectionReader{
 		p.byteRange(0, p.checksumOffset),
-		p.byteRange(p.checksumOffset+4, p.certEntryOffset),
-		p.byteRange(p.certEntryOffset+8, p.headersSize),
+		p.byteRange(p.checksumOffset+checksumSize, p.certEntryOffset),
+		p.byteRange(p.certEntryOffset+directoryEntrySize, p.headersSize),
 	}
 	sections := slices.DeleteFunc(slices.Clone(p.sections), func(s *pe.Section) bool { return s.Size == 0 })
 	slices.SortStableFunc(sections, func(a, b *pe.Section) int { return cmp.Compare(a.Offset, b.Offset) })
@@ -134,7 +141,7 @@ func (k Kind) sumParts(parts ...*io.SectionReader) ([]byte, error) {
 // readSection returns the contents of a small section, or nil if the program has no such section.
 func (p *program) readSection(name string) ([]byte, error) {
 	in, err := p.openSection(name)
-	if in == nil {
+	if in == nil { // err is nil too if the section is missing
 		return nil, err
 	}
 	if in.Size() > maxSmallSection {

@@ -7,7 +7,8 @@ import (
 	"slices"
 )
 
-// Types of a section in the TDX metadata of the firmware.
+// Types of a section in the TDX metadata of the firmware. A section's descriptor holds the offset and size in the firmware
+// file at bytes 0 and 4, the address and size in memory at bytes 8 and 16, and the type at byte 24.
 const (
 	tdxVariables = 1 // the configuration volume
 	tdxHandoff   = 2 // the TD HOB, in which the host describes the memory
@@ -37,9 +38,9 @@ type Platform struct {
 // RTMR0 returns the expected events of RTMR0. It computes the host's memory map and the configuration volume from Firmware
 // and Memory. It also computes the events for the Secure Boot keys, if the firmware contains no keys.
 //
-// It copies all other events from p.Log, and lists the copied events in its second result. They are the boot variables, the
-// ACPI tables unless their files are given, and anything that newer firmware adds.
-func (p *Platform) RTMR0() (l *Log, taken []Event, err error) {
+// It takes all other events unchanged from p.Log, and also lists those in copied. They are the boot variables, the ACPI
+// tables unless their files are given, and anything that newer firmware adds.
+func (p *Platform) RTMR0() (l *Log, copied []Event, err error) {
 	if p.Log == nil || p.Log.Kind != RTMR {
 		return nil, nil, fmt.Errorf("%w: RTMR0 needs the log of a TDX guest", ErrAlgorithm)
 	}
@@ -51,7 +52,7 @@ func (p *Platform) RTMR0() (l *Log, taken []Event, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	memory, err := handoffList(sections, p.Memory)
+	memoryMap, err := handoffList(sections, p.Memory)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -70,8 +71,8 @@ func (p *Platform) RTMR0() (l *Log, taken []Event, err error) {
 	for i, e := range events {
 		var data []byte
 		switch {
-		case i == 0:
-			data = memory
+		case i == 0: // checkLoggedEvents has checked the types of the first two events
+			data = memoryMap
 		case i == 1:
 			data = volume
 		case e.Type == evVariableConfig && variables[e.Subject()] != nil:
@@ -80,7 +81,7 @@ func (p *Platform) RTMR0() (l *Log, taken []Event, err error) {
 			data = tables[0]
 			tables = tables[1:]
 		default:
-			taken = append(taken, e)
+			copied = append(copied, e)
 			l.Events = append(l.Events, e)
 			continue
 		}
@@ -92,7 +93,7 @@ func (p *Platform) RTMR0() (l *Log, taken []Event, err error) {
 	if p.ACPI != nil {
 		l.Unchecked = append(l.Unchecked, "values computed from ACPI files have not been confirmed against the log of a TDX guest")
 	}
-	return l, taken, nil
+	return l, copied, nil
 }
 
 // checkLoggedEvents checks that the RTMR0 events of p.Log begin as expected, and agree with p.OldFirmware.
@@ -125,6 +126,7 @@ var (
 // contains a variable.
 func emptySecureBootKeys(volume []byte) map[string][]byte {
 	const headers = 100 // size of the headers of the volume and of its variable store; free space is 0xFF
+	// A variable would begin with a 2-byte marker directly after the headers.
 	if len(volume) < headers+2 || volume[headers] != 0xFF || volume[headers+1] != 0xFF {
 		return nil
 	}
@@ -200,7 +202,7 @@ func handoffList(sections [][]byte, memory uint64) ([]byte, error) {
 		accepted, unaccepted           = 0, 7    // resource types
 		maxMemory                      = 1 << 46 // more than any machine has
 	)
-	used, listAddress, err := acceptedRanges(sections)
+	acceptedMemory, listAddress, err := acceptedRanges(sections)
 	if err != nil {
 		return nil, err
 	}
@@ -221,25 +223,26 @@ func handoffList(sections [][]byte, memory uint64) ([]byte, error) {
 	}
 	low := lowMemory(memory)
 	at := uint64(0)
-	for _, u := range used {
-		if u.start < at || u.end > low {
+	for _, r := range acceptedMemory {
+		if r.start < at || r.end > low {
 			return nil, fmt.Errorf("%w: its sections overlap, or do not fit into %d bytes of memory", ErrBoot, memory)
 		}
-		add(unaccepted, at, u.start)
-		add(accepted, u.start, u.end)
-		at = u.end
+		add(unaccepted, at, r.start)
+		add(accepted, r.start, r.end)
+		at = r.end
 	}
 	if memory > maxMemory {
 		return nil, fmt.Errorf("%w: %d bytes of memory", ErrBoot, memory)
 	}
 	add(unaccepted, at, low)
-	add(unaccepted, fourGiB, fourGiB+memory-low)
+	add(unaccepted, fourGiB, fourGiB+memory-low) // the rest of the memory lies above 4 GiB
 
 	header := make([]byte, headerSize)
 	binary.LittleEndian.PutUint16(header, 1) // EFI_HOB_TYPE_HANDOFF
 	binary.LittleEndian.PutUint16(header[2:], headerSize)
-	binary.LittleEndian.PutUint32(header[8:], 9)                                                    // version
-	binary.LittleEndian.PutUint64(header[48:], listAddress+headerSize+uint64(len(entries))+endSize) // where the list ends
+	binary.LittleEndian.PutUint32(header[8:], 9) // version
+	listEnd := listAddress + headerSize + uint64(len(entries)) + endSize
+	binary.LittleEndian.PutUint64(header[48:], listEnd)
 	return append(header, entries...), nil
 }
 

@@ -71,9 +71,9 @@ const (
 
 // addPage extends the measurement by one page. It hashes a PAGE_INFO structure, which contains the measurement so far, the
 // hash of the page's contents, and the page's type and address.
-func (l *launchDigest) addPage(kind byte, address uint64, contents []byte) {
-	info := make([]byte, 0x70)
-	copy(info, l[:])
+func (d *launchDigest) addPage(kind byte, address uint64, contents []byte) {
+	info := make([]byte, 0x70) // the size of PAGE_INFO
+	copy(info, d[:])
 	if contents != nil {
 		sum := sha512.Sum384(contents)
 		copy(info[48:], sum[:])
@@ -81,13 +81,13 @@ func (l *launchDigest) addPage(kind byte, address uint64, contents []byte) {
 	binary.LittleEndian.PutUint16(info[96:], uint16(len(info)))
 	info[98] = kind
 	binary.LittleEndian.PutUint64(info[104:], address)
-	*l = sha512.Sum384(info)
+	*d = sha512.Sum384(info)
 }
 
 // addEmptyPages extends the measurement by a range of pages whose contents are not hashed. The size is in bytes.
-func (l *launchDigest) addEmptyPages(kind byte, address, size uint64) {
+func (d *launchDigest) addEmptyPages(kind byte, address, size uint64) {
 	for at := uint64(0); at < size; at += pageSize {
-		l.addPage(kind, address+at, nil)
+		d.addPage(kind, address+at, nil)
 	}
 }
 
@@ -117,16 +117,17 @@ func (g *SNPGuest) Measurement() ([]byte, error) {
 		return nil, fmt.Errorf("%w: %d processors", ErrBoot, g.CPUs)
 	}
 
-	var l launchDigest
-	start := fourGiB - uint64(len(f.raw))
+	var digest launchDigest
+	start := fourGiB - uint64(len(f.raw)) // the firmware is mapped so that it ends at 4 GiB
 	for at := 0; at < len(f.raw); at += pageSize {
-		l.addPage(pageNormal, start+uint64(at), f.raw[at:at+pageSize])
+		digest.addPage(pageNormal, start+uint64(at), f.raw[at:at+pageSize])
 	}
-	if err := g.addSections(&l, f); err != nil {
+	if err := g.addSections(&digest, f); err != nil {
 		return nil, err
 	}
 
-	reset, ok := f.tableUint32(guidReset)
+	// Each processor adds one VMSA page. All but the first begin to execute at an address from the firmware's table.
+	othersStart, ok := f.tableUint32(guidReset)
 	if !ok && g.CPUs > 1 {
 		return nil, fmt.Errorf("%w: it has no reset vector for additional processors", ErrUnsupported)
 	}
@@ -135,28 +136,28 @@ func (g *SNPGuest) Measurement() ([]byte, error) {
 		return nil, err
 	}
 	const vmsaAddress = 0xFFFFFFFFF000
-	l.addPage(pageVMSA, vmsaAddress, first)
+	digest.addPage(pageVMSA, vmsaAddress, first)
 	if g.CPUs > 1 {
-		others, err := g.initialVMSA(reset)
+		others, err := g.initialVMSA(othersStart)
 		if err != nil {
 			return nil, err
 		}
 		for range g.CPUs - 1 {
-			l.addPage(pageVMSA, vmsaAddress, others)
+			digest.addPage(pageVMSA, vmsaAddress, others)
 		}
 	}
-	return l[:], nil
+	return digest[:], nil
 }
 
 // addSections measures the pages that the firmware's SEV metadata declares in addition to the firmware image.
-func (g *SNPGuest) addSections(l *launchDigest, f *firmware) error {
+func (g *SNPGuest) addSections(digest *launchDigest, f *firmware) error {
 	sections, err := f.metadataSections(guidSEV, "ASEV", sevDescriptorSize)
 	if err != nil {
 		return err
 	}
 	var hashes []byte
 	var total uint64
-	var cpuid []uint64
+	var deferredCPUID []uint64
 	for _, s := range sections {
 		address := uint64(binary.LittleEndian.Uint32(s))
 		size := uint64(binary.LittleEndian.Uint32(s[4:]))
@@ -169,23 +170,23 @@ func (g *SNPGuest) addSections(l *launchDigest, f *firmware) error {
 		switch kind {
 		case sevMemory:
 			if g.Hypervisor == GCE {
-				l.addEmptyPages(pageUnmeasured, address, size)
+				digest.addEmptyPages(pageUnmeasured, address, size)
 			} else {
-				l.addEmptyPages(pageZero, address, size)
+				digest.addEmptyPages(pageZero, address, size)
 			}
 		case sevSecrets:
-			l.addPage(pageSecrets, address, nil)
+			digest.addPage(pageSecrets, address, nil)
 		case sevCPUID:
 			if g.Hypervisor == EC2 { // EC2 adds the CPUID pages after all others
-				cpuid = append(cpuid, address)
+				deferredCPUID = append(deferredCPUID, address)
 			} else {
-				l.addPage(pageCPUID, address, nil)
+				digest.addPage(pageCPUID, address, nil)
 			}
 		case sevSVSM:
-			l.addEmptyPages(pageZero, address, size)
+			digest.addEmptyPages(pageZero, address, size)
 		case sevHashes:
 			if !g.Hashes {
-				l.addEmptyPages(pageZero, address, size)
+				digest.addEmptyPages(pageZero, address, size)
 				break
 			}
 			if hashes == nil { // InitrdReader can be read only once
@@ -197,13 +198,13 @@ func (g *SNPGuest) addSections(l *launchDigest, f *firmware) error {
 			if size != pageSize {
 				return fmt.Errorf("%w: %d bytes for the hashes of the kernel", ErrFirmware, size)
 			}
-			l.addPage(pageNormal, address, hashes)
+			digest.addPage(pageNormal, address, hashes)
 		default:
 			return fmt.Errorf("%w: a section of the unknown type %d", ErrFirmware, kind)
 		}
 	}
-	for _, address := range cpuid {
-		l.addPage(pageCPUID, address, nil)
+	for _, address := range deferredCPUID {
+		digest.addPage(pageCPUID, address, nil)
 	}
 	if g.Hashes && hashes == nil {
 		return fmt.Errorf("%w: it has no section for kernel hashes, so any kernel could run under this measurement. Use the build for AMD SEV (EDK2's AmdSevX64)", ErrUnsupported)
@@ -241,7 +242,8 @@ func (g *SNPGuest) kernelHashesPage(f *firmware) ([]byte, error) {
 		{kernelHashes.kernel, kernel},
 	}
 	table := slices.Clone(kernelHashes.table[:])
-	table = binary.LittleEndian.AppendUint16(table, headerSize+3*entrySize)
+	const tableSize = headerSize + 3*entrySize
+	table = binary.LittleEndian.AppendUint16(table, tableSize)
 	for _, part := range entries {
 		table = append(table, part.name[:]...)
 		table = binary.LittleEndian.AppendUint16(table, entrySize)
@@ -295,7 +297,7 @@ func (g *SNPGuest) initialVMSA(start uint32) ([]byte, error) {
 	segment := func(at int, selector, attributes uint16, base uint64) {
 		binary.LittleEndian.PutUint16(page[at:], selector)
 		binary.LittleEndian.PutUint16(page[at+2:], attributes)
-		binary.LittleEndian.PutUint32(page[at+4:], 0xFFFF)
+		binary.LittleEndian.PutUint32(page[at+4:], 0xFFFF) // the segment's limit
 		binary.LittleEndian.PutUint64(page[at+8:], base)
 	}
 	segment(0x00, 0, 0x93, 0)                             // ES
@@ -309,7 +311,7 @@ func (g *SNPGuest) initialVMSA(start uint32) ([]byte, error) {
 	segment(0x80, 0, 0, 0)                                // IDTR
 	segment(0x90, 0, task, 0)                             // TR
 
-	registers := map[int]uint64{
+	registers := map[int]uint64{ // by offset in the page
 		0x0D0: 0x1000,                 // EFER: SVME
 		0x148: 0x40,                   // CR4: MCE
 		0x158: 0x10,                   // CR0

@@ -46,7 +46,8 @@ func MRTD(firmware []byte, wholeSections bool) ([]byte, error) {
 		if total > maxMeasured {
 			return nil, fmt.Errorf("%w: its sections have more than %d bytes", ErrFirmware, maxMeasured)
 		}
-		if attributes&^(tdxMeasured|tdxAddedLater) != 0 || attributes == tdxMeasured|tdxAddedLater {
+		unknownAttributes := attributes &^ (tdxMeasured | tdxAddedLater)
+		if unknownAttributes != 0 || attributes == tdxMeasured|tdxAddedLater { // pages that are added later cannot be measured
 			return nil, fmt.Errorf("%w: a section with the attributes %#x", ErrFirmware, attributes)
 		}
 		if attributes&tdxAddedLater != 0 {

@@ -32,29 +32,31 @@ var amdProducts = []string{string(snp.Milan), string(snp.Genoa), string(snp.Turi
 // fetchAMDParts fetches AMD's revocation list for a product, whose name is in r.CA. The second result, the chain of a PCK
 // CA, is always nil.
 func (c *Client) fetchAMDParts(ctx context.Context, r Request) (*attest.Collateral, []byte, error) {
-	a, err := c.get(ctx, document{part: "AMD's revocation list", url: c.config.AMDURL + "/vcek/v1/" + r.CA + "/crl", limit: maxHexCRL})
+	response, err := c.get(ctx, document{part: "AMD's revocation list", url: c.config.AMDURL + "/vcek/v1/" + r.CA + "/crl", limit: maxHexCRL})
 	if err != nil {
 		return nil, nil, err
 	}
-	list, err := decodeCRL(a.body)
+	list, err := decodeCRL(response.body)
 	if err != nil {
-		return nil, nil, a.decodeError(err)
+		return nil, nil, response.decodeError(err)
 	}
 	return &attest.Collateral{AMDCRL: c.chooseRevocationList(ctx, r, list)}, nil, nil
 }
 
 // chooseRevocationList returns the one list that goes into the collateral. AMD publishes two: one for the keys of chips
-// (VCEK), and one for the keys of cloud providers (VLEK), to which their issuers (ASVK) refer. The result is normally the
-// VCEK list. It is the VLEK list if that revokes more and is not older. The same root key signs both lists, and neither
-// limits its scope, so each is valid for all issuers.
+// (VCEK), and one for the keys of cloud providers (VLEK). The certificates of the VLEKs' issuers (ASVK) point to the VLEK
+// list. The same root key signs both lists, and neither limits its scope, so each is valid for all issuers.
+//
+// The result is normally the VCEK list. It is the VLEK list if that list revokes everything on the VCEK list and more, and
+// is not older.
 func (c *Client) chooseRevocationList(ctx context.Context, r Request, vcekDER []byte) []byte {
 	log := c.config.Logger.With("product", r.CA)
-	a, failed := c.getOnce(ctx, document{part: "AMD's VLEK revocation list", url: c.config.AMDURL + "/vlek/v1/" + r.CA + "/crl", limit: maxHexCRL})
+	response, failed := c.getOnce(ctx, document{part: "AMD's VLEK revocation list", url: c.config.AMDURL + "/vlek/v1/" + r.CA + "/crl", limit: maxHexCRL})
 	if failed != nil { // a mirror may serve only the VCEK list
 		log.Info("collateral: could not fetch AMD's VLEK revocation list; using only the VCEK list", "error", failed)
 		return vcekDER
 	}
-	vlekDER, vlekList, err := c.verifyAMDList(r, a.body)
+	vlekDER, vlekList, err := c.verifyAMDList(r, response.body)
 	if err != nil {
 		log.Warn("collateral: AMD's VLEK revocation list does not verify; using only the VCEK list", "error", err)
 		return vcekDER
@@ -84,7 +86,7 @@ func (c *Client) verifyAMDList(r Request, body []byte) ([]byte, *x509.Revocation
 	return der, list, err
 }
 
-// revokesAllOf reports whether the first list contains every serial number of the second.
+// revokesAllOf reports whether list contains every serial number that other contains.
 func revokesAllOf(list, other *x509.RevocationList) bool {
 	revoked := make(map[string]bool)
 	for _, entry := range list.RevokedCertificateEntries {
@@ -95,8 +97,8 @@ func revokesAllOf(list, other *x509.RevocationList) bool {
 	})
 }
 
-// isOlderList reports whether the first list has an earlier date or a lower number than the second. A cluster that has seen
-// the second list would refuse the first as a rollback, and the cluster's collateral would eventually expire.
+// isOlderList reports whether list has an earlier date or a lower CRL number than other. A cluster that has seen the newer
+// of two lists would refuse the older as a rollback, and the cluster's collateral would eventually expire.
 func isOlderList(list, other *x509.RevocationList) bool {
 	lowerNumber := list.Number != nil && other.Number != nil && list.Number.Cmp(other.Number) < 0
 	return list.ThisUpdate.Before(other.ThisUpdate) || lowerNumber
@@ -200,20 +202,20 @@ func (e *Endorser) Issuer(ctx context.Context, r *snp.Report, leaf []byte) ([]by
 	}
 
 	name := "amd-vlek-" + string(product) + ".pem"
-	// Without a Client nothing can be fetched or checked, and these two stay empty.
-	var from string
+	// Without a Client nothing can be fetched or checked, so sourceURL and check stay empty.
+	var sourceURL string
 	var check func(chain []byte) error
 	if c := e.config.Client; c != nil {
-		from = c.config.AMDURL + "/vlek/v1/" + string(product) + "/cert_chain"
+		sourceURL = c.config.AMDURL + "/vlek/v1/" + string(product) + "/cert_chain"
 		check = func(chain []byte) error { return e.verifyChain(r, leaf, firstCertificate(chain)) }
 	}
-	chain, err := e.loadOrFetch(ctx, name, from, check)
+	chain, err := e.loadOrFetch(ctx, name, sourceURL, check)
 	if err != nil {
 		return nil, err
 	}
 	if check != nil && check(chain) != nil {
-		// Either AMD has a new issuer, or the leaf is bad. In the second case the fetch fails, and the cached chain stays.
-		chain, err = e.fetch(ctx, name, from, check)
+		// Either AMD has a new issuer, or the leaf is bad. With a bad leaf the fetch fails too, and the cached chain stays.
+		chain, err = e.fetch(ctx, name, sourceURL, check)
 		if err != nil {
 			return nil, err
 		}
@@ -266,6 +268,7 @@ func amdTimeoutError(ctx context.Context) error {
 	return newError(fmt.Errorf("%w: %w", ErrTimeout, ctx.Err()), "AMD's service issues one certificate every ten seconds: allow more time")
 }
 
+// vcekURL returns the URL of a VCEK or of the VCEKs' chain. It is empty if there is no Client, and thus nothing to fetch.
 func (e *Endorser) vcekURL(product snp.Product, name string, query url.Values) string {
 	if e.config.Client == nil {
 		return ""
@@ -308,7 +311,7 @@ func vcekFileName(product snp.Product, r *snp.Report) string {
 }
 
 // loadOrFetch returns a certificate from memory or from the disk, or else downloads it with fetch.
-func (e *Endorser) loadOrFetch(ctx context.Context, name, from string, check func([]byte) error) ([]byte, error) {
+func (e *Endorser) loadOrFetch(ctx context.Context, name, sourceURL string, check func([]byte) error) ([]byte, error) {
 	if cached := e.cache[name]; cached != nil {
 		return cached, nil
 	}
@@ -325,28 +328,27 @@ func (e *Endorser) loadOrFetch(ctx context.Context, name, from string, check fun
 	if e.config.Client == nil {
 		return nil, newError(fmt.Errorf("%w: %s", ErrNoBundle, name), "fetch it on a machine with network access, and copy it into the collateral directory")
 	}
-	return e.fetch(ctx, name, from, check)
+	return e.fetch(ctx, name, sourceURL, check)
 }
 
-// fetch downloads a certificate from the service, and caches it under the given name. If a check function is given, the
-// response must pass it first. That function is nil only for the chain of the VCEKs' issuer, which cannot be checked
-// without a VCEK.
-func (e *Endorser) fetch(ctx context.Context, name, from string, check func([]byte) error) ([]byte, error) {
+// fetch downloads a certificate from the service, and caches it under the given name. The response must first pass check.
+// A nil check marks a request for the chain of the VCEKs' issuer, which cannot be checked without a VCEK.
+func (e *Endorser) fetch(ctx context.Context, name, sourceURL string, check func([]byte) error) ([]byte, error) {
 	// The rate limit applies to the certificates of chips. The VCEK chain need not wait.
 	isVCEKChain := check == nil
 	get := e.config.Client.get
 	if !isVCEKChain {
 		get = e.getPaced
 	}
-	a, err := get(ctx, document{part: name, url: from, limit: 4 * snp.MaxCertificate})
+	response, err := get(ctx, document{part: name, url: sourceURL, limit: 4 * snp.MaxCertificate})
 	if err != nil {
 		return nil, err
 	}
-	raw := bytes.TrimSpace(a.body)
+	raw := bytes.TrimSpace(response.body)
 	if !isVCEKChain {
-		raw = a.body
+		raw = response.body // not trimmed, because a VCEK is binary DER
 		if err := check(raw); err != nil {
-			return nil, a.decodeError(&attestError{ErrVerify, err})
+			return nil, response.decodeError(&attestError{ErrVerify, err})
 		}
 	}
 
@@ -368,10 +370,10 @@ func (e *Endorser) getPaced(ctx context.Context, d document) (*reply, error) {
 		if pause.For(ctx, time.Until(e.nextRequest)) != nil {
 			return nil, amdTimeoutError(ctx)
 		}
-		a, err := c.getOnce(ctx, d)
+		response, err := c.getOnce(ctx, d)
 		e.nextRequest = time.Now().Add(amdRequestInterval)
 		if err == nil {
-			return a, nil
+			return response, nil
 		}
 		if !errors.Is(err.Err, ErrRateLimited) {
 			return nil, err

@@ -233,7 +233,7 @@ type Set struct {
 	Fetched    time.Time // when it came from the service, or was imported
 }
 
-// Fetch gets the four parts of the collateral that r names, and verifies them together.
+// Fetch gets the parts of the collateral that r names (four from Intel, or one from AMD), and verifies them together.
 func (c *Client) Fetch(ctx context.Context, r Request) (*Set, error) {
 	if err := r.Check(); err != nil {
 		return nil, err
@@ -244,16 +244,16 @@ func (c *Client) Fetch(ctx context.Context, r Request) (*Set, error) {
 	if r.TEE == attest.SNP {
 		fetchParts = c.fetchAMDParts
 	}
-	raw, issuer, err := fetchParts(ctx, r)
+	collateral, issuer, err := fetchParts(ctx, r)
 	if err != nil {
 		return nil, err
 	}
 	now := c.config.Clock()
-	report, err := verifySet(c.config.Verifier, raw, issuer, r, now)
+	report, err := verifySet(c.config.Verifier, collateral, issuer, r, now)
 	if err != nil {
 		return nil, err
 	}
-	return &Set{Request: r, Collateral: raw, PCKIssuer: issuer, Report: report, Fetched: now}, nil
+	return &Set{Request: r, Collateral: collateral, PCKIssuer: issuer, Report: report, Fetched: now}, nil
 }
 
 // fetchIntelParts fetches and decodes the four parts of Intel's collateral, and the chain of the PCK CA. It does not
@@ -275,20 +275,20 @@ func (c *Client) fetchIntelParts(ctx context.Context, r Request) (*attest.Collat
 		{rootCRL, &out.RootCRL, decodeCRL, nil, nil},
 	}
 	for _, step := range steps {
-		a, err := c.get(ctx, step.document)
+		response, err := c.get(ctx, step.document)
 		if err != nil {
 			return nil, nil, err
 		}
-		*step.body, err = step.decode(a.body)
+		*step.body, err = step.decode(response.body)
 		if err != nil {
-			return nil, nil, a.decodeError(err)
+			return nil, nil, response.decodeError(err)
 		}
 		if step.chain == nil {
 			continue
 		}
-		*step.chain, err = chainFromHeader(a.header, step.names...)
+		*step.chain, err = chainFromHeader(response.header, step.names...)
 		if err != nil {
-			return nil, nil, a.decodeError(err)
+			return nil, nil, response.decodeError(err)
 		}
 	}
 	if err := checkSameSigner(out.TCBSigningChain, identityChain); err != nil {
@@ -307,6 +307,7 @@ func verifySet(v *attest.Verifier, c *attest.Collateral, issuer []byte, r Reques
 	report, err := v.VerifyCollateral(c, issuer, now)
 	var expired error
 	if err != nil {
+		// If the set verifies once expiry is ignored, it is genuine, and has merely expired.
 		var graceErr error
 		report, graceErr = v.VerifyCollateral(c, issuer, now, attest.WithGrace(unlimitedGrace))
 		if graceErr != nil {

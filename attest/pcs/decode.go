@@ -120,7 +120,7 @@ func decodeCRL(body []byte) ([]byte, error) {
 	text := bytes.TrimSpace(body)
 	switch {
 	case len(body) > 1 && body[0] == 0x30 && body[1]&0x80 != 0:
-		// The body is DER already: it begins like a sequence of more than 127 bytes.
+		// The body is DER already: 0x30 is the tag of a SEQUENCE, and the top bit of the next byte marks a length above 127.
 	case bytes.HasPrefix(text, []byte("-----BEGIN X509 CRL-----")):
 		block, rest := pem.Decode(text)
 		if block == nil || block.Type != "X509 CRL" || len(block.Headers) != 0 || len(bytes.TrimSpace(rest)) != 0 {

@@ -132,7 +132,7 @@ func (d *Directory) load(r Request, issuer []byte) (*Set, error) {
 	if err != nil {
 		asError(err).Path = path
 	}
-	if report == nil {
+	if report == nil { // an expired set has both a report and an error, and is returned below
 		return nil, err
 	}
 	if written.After(now) {
@@ -179,6 +179,7 @@ func (d *Directory) Save(set *Set) error {
 		return err
 	}
 
+	// Errors are ignored: load returns an expired set despite its error, and a file that yields no set is overwritten.
 	old, _ := d.load(set.Request, set.PCKIssuer)
 	if old == nil { // the stored set may be from an earlier key of the CA, whose chain is in the file
 		old, _ = d.load(set.Request, nil)
@@ -227,12 +228,12 @@ func (d *Directory) Import(bundle, pckIssuer []byte) (*Set, error) {
 	}
 
 	now := d.config.Clock()
-	var last error
+	var lastErr error
 	for _, issuer := range issuers {
 		// This verification only determines what the set is for, so it ignores expiry. Save verifies the set again.
 		report, err := d.config.Verifier.VerifyCollateral(c, issuer, now, attest.WithGrace(unlimitedGrace))
 		if err != nil {
-			last = newError(&attestError{ErrVerify, err}, "use a bundle and a PCK CA chain under the verifier's root")
+			lastErr = newError(&attestError{ErrVerify, err}, "use a bundle and a PCK CA chain under the verifier's root")
 			continue
 		}
 		r := Request{TEE: report.TEE, FMSPC: report.FMSPC, CA: report.CA}.withTCBChoice(d.config.Update, d.config.Evaluation)
@@ -242,7 +243,7 @@ func (d *Directory) Import(bundle, pckIssuer []byte) (*Set, error) {
 		}
 		return set, nil
 	}
-	return nil, last
+	return nil, lastErr
 }
 
 // readIssuers returns the PCK CA chains in the directory. It fails only if it can read none of them.
@@ -281,11 +282,11 @@ func (d *Directory) issuerPath(ca string) string {
 }
 
 // prune deletes the oldest bundles, so that the directory stays within maxFiles once the bundle at newPath is written. It
-// gives up if the directory cannot be listed. That does little harm, because only requests that Intel answered reach the
-// disk, and there are only a few hundred of those.
+// gives up if the directory cannot be listed. Giving up does little harm, because only requests that Intel answered reach
+// the disk, and there are only a few hundred such requests.
 func (d *Directory) prune(newPath string) {
 	if _, err := os.Stat(newPath); err == nil {
-		return
+		return // replacing a file does not add one
 	}
 	entries, err := os.ReadDir(d.config.Path)
 	if err != nil {
@@ -334,7 +335,7 @@ func readRegularFile(path string, limit int) ([]byte, time.Time, error) {
 	if !info.Mode().IsRegular() {
 		return nil, time.Time{}, fmt.Errorf("%s is not a regular file", path)
 	}
-	raw, err := durable.ReadStart(path, int64(limit)+1)
+	raw, err := durable.ReadStart(path, int64(limit)+1) // one more byte reveals a file that is too large
 	if err != nil {
 		return nil, time.Time{}, err
 	}
@@ -362,8 +363,8 @@ func replaceFile(path string, raw []byte, written time.Time) error {
 	if err != nil {
 		return err
 	}
-	// The modification time records when the contents were fetched. It only determines when they are renewed, so a failure is
-	// harmless. EGo cannot change file times, so the call is made only if the difference matters.
+	// The modification time records when the contents were fetched. It only determines when they are renewed, so a failure to
+	// set it is harmless. EGo cannot change file times, so Chtimes is called only if the time is off by more than a minute.
 	if info.ModTime().Sub(written).Abs() > time.Minute {
 		_ = os.Chtimes(draft.Name(), written, written)
 	}

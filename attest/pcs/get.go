@@ -28,12 +28,12 @@ type reply struct {
 }
 
 // decodeError wraps an error from decoding the response, and adds where the response came from.
-func (a *reply) decodeError(err error) *Error {
+func (r *reply) decodeError(err error) *Error {
 	hint := "the service does not implement the PCS API, or a proxy alters its responses: check the base URL and proxies"
 	if errors.Is(err, ErrHeader) {
 		hint = "a proxy may strip the header; without it the signature cannot be verified: ask the service directly"
 	}
-	return &Error{Part: a.part, URL: a.url, Status: http.StatusOK, RequestID: a.requestID, Err: err, Hint: hint}
+	return &Error{Part: r.part, URL: r.url, Status: http.StatusOK, RequestID: r.requestID, Err: err, Hint: hint}
 }
 
 // get makes a request, with retries. It stops when the request succeeds or fails permanently, when the attempts are used
@@ -41,9 +41,9 @@ func (a *reply) decodeError(err error) *Error {
 func (c *Client) get(ctx context.Context, d document) (*reply, error) {
 	backoff := c.config.Backoff
 	for attempt := 1; ; attempt++ {
-		a, e := c.getOnce(ctx, d)
+		response, e := c.getOnce(ctx, d)
 		if e == nil {
-			return a, nil
+			return response, nil
 		}
 		e.Attempts = attempt
 
@@ -105,7 +105,7 @@ func (c *Client) getOnce(ctx context.Context, d document) (*reply, *Error) {
 		return nil, e
 	}
 	request.Header.Set("User-Agent", "claviger")
-	if d.path != "" && !c.config.APIKey.IsZero() {
+	if d.path != "" && !c.config.APIKey.IsZero() { // only requests below BaseURL have a path
 		request.Header.Set("Ocp-Apim-Subscription-Key", *c.config.APIKey.key)
 	}
 	response, err := c.http.Do(request)
@@ -127,7 +127,7 @@ func (c *Client) getOnce(ctx context.Context, d document) (*reply, *Error) {
 		c.config.Logger.Warn("collateral: the service sent a warning", "part", d.part, "warning", sanitize(warning, 256))
 	}
 
-	body, err := io.ReadAll(io.LimitReader(response.Body, int64(d.limit)+1))
+	body, err := io.ReadAll(io.LimitReader(response.Body, int64(d.limit)+1)) // one more byte reveals a body that is too large
 	switch {
 	case len(body) > d.limit:
 		e.Err = fmt.Errorf("%w: more than %d bytes", ErrTooLarge, d.limit)
@@ -190,10 +190,10 @@ func stripURL(err error) error {
 // shortened.
 type sanitizedError struct{ error }
 
-func (q sanitizedError) Error() string { return sanitize(q.error.Error(), 512) }
+func (s sanitizedError) Error() string { return sanitize(s.error.Error(), 512) }
 
 // Unwrap returns the wrapped error.
-func (q sanitizedError) Unwrap() error { return q.error }
+func (s sanitizedError) Unwrap() error { return s.error }
 
 // setStatusCause classifies a status other than 200 by its meaning in the API. It sets Err, Hint and RetryAfter, and
 // returns e.

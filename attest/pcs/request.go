@@ -58,7 +58,7 @@ func requestAndIssuerFor(quote []byte) (Request, []byte, error) {
 	if err != nil {
 		return Request{}, nil, newError(&attestError{ErrRequest, err}, hint)
 	}
-	if p.Product != "" {
+	if p.Product != "" { // only AMD's platforms have a product name
 		return Request{TEE: attest.SNP, CA: string(p.Product)}, nil, nil
 	}
 	issuer, err := attest.PCKIssuer(q)
@@ -133,7 +133,7 @@ func (r Request) String() string { return r.name() }
 
 // document describes one thing to download, such as one of the four parts of a set.
 type document struct {
-	part  string
+	part  string // its name in errors and logs
 	path  string // relative to the base URL, with the query; "" for the root's revocation list, which has its own URL
 	url   string // if set, the full URL at another service, which is used instead of path
 	limit int    // the maximum size of the body in bytes
@@ -155,12 +155,12 @@ func (r Request) documents() (info, identity, pckCRL, rootCRL document) {
 		}
 		return p
 	}
-	family := url.Values{"fmspc": {strings.ToUpper(hex.EncodeToString(r.FMSPC[:]))}}
+	tcbInfoQuery := url.Values{"fmspc": {strings.ToUpper(hex.EncodeToString(r.FMSPC[:]))}}
 	for key, value := range choice {
-		family[key] = value
+		tcbInfoQuery[key] = value
 	}
 
-	info = document{part: "TCB info", path: path(r.TEE, "tcb", family), limit: attest.MaxTCBInfo}
+	info = document{part: "TCB info", path: path(r.TEE, "tcb", tcbInfoQuery), limit: attest.MaxTCBInfo}
 	identity = document{part: "QE identity", path: path(r.TEE, "qe/identity", choice), limit: attest.MaxQEIdentity}
 	// Both TEEs share this list, and only the SGX half of the API serves it.
 	crlQuery := url.Values{"ca": {r.CA}, "encoding": {"der"}}

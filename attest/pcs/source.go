@@ -29,7 +29,8 @@ type SourceConfig struct {
 	Update     Update
 	Evaluation int
 	// MaxAge is the age by which a set is renewed even though it is still valid, so that revocations and TCB recoveries take
-	// effect. A set with a shorter life is renewed after a half to three quarters of it. 0 means DefaultMaxAge.
+	// effect. A set that expires soon is renewed earlier, after a half to three quarters of its remaining validity. 0 means
+	// DefaultMaxAge.
 	MaxAge time.Duration
 	// Clock returns the current time; nil means time.Now.
 	Clock func() time.Time
@@ -129,9 +130,9 @@ func (s *Source) Collateral(ctx context.Context, quote []byte) (*attest.Collater
 	return set.Collateral, nil
 }
 
-// Get returns the set for a request. If the cache has a valid set, Get returns it immediately, and starts a renewal in the
-// background if one is due. So an outage of the service has no effect until that set expires. Otherwise Get waits for the
-// service. The result is a copy that the caller may modify.
+// Get returns the set for a request. If the cache has no valid set, Get waits for the service. If it has one, Get returns
+// that set immediately, and starts a renewal in the background if one is due. So an outage of the service has no effect
+// until the cached set expires. The result is a copy that the caller may modify.
 func (s *Source) Get(ctx context.Context, r Request) (*Set, error) {
 	if err := r.Check(); err != nil {
 		return nil, err
@@ -217,8 +218,8 @@ func (f *flight) wait(ctx context.Context) (*Set, error) {
 // startFetch returns the running fetch for r, or starts one. The caller holds s.mu.
 //
 // It returns nil if maxFlights fetches are running. The limit is needed because a quote cannot be verified before its
-// collateral is fetched, so any client can cause any request. Renewals of cached sets are exempt. Otherwise a flood of
-// other requests could keep the Source from learning of a revocation.
+// collateral is fetched, so any client can cause any request. Renewals of cached sets are exempt from the limit, so that
+// a flood of other requests cannot keep the Source from learning of a revocation.
 func (s *Source) startFetch(r Request) *flight {
 	if f := s.flights[r]; f != nil {
 		return f
@@ -296,7 +297,7 @@ func (s *Source) fetch(r Request) (*Set, error) {
 
 // recordFailure caches a failure, and postpones the next attempt. The caller holds s.mu.
 func (s *Source) recordFailure(r Request, err error, now time.Time) {
-	if s.ctx.Err() != nil {
+	if s.ctx.Err() != nil { // the Source is closing
 		return
 	}
 	e := s.entries[r]
@@ -304,6 +305,7 @@ func (s *Source) recordFailure(r Request, err error, now time.Time) {
 		e = &entry{lastUsed: now}
 		s.putEntry(r, e)
 	}
+	// Callers get this failure for failureMemory, or for longer if the service asks for that, but at most for refreshRetry.
 	wait := max(failureMemory, asError(err).RetryAfter)
 	e.failure = err
 	e.retryAt = now.Add(min(wait, refreshRetry))
@@ -319,10 +321,11 @@ func (s *Source) recordFailure(r Request, err error, now time.Time) {
 // of the life that the set had left when it was fetched, and one in the last quarter of MaxAge. The randomness keeps the
 // nodes of a cluster from fetching at the same moment.
 func (s *Source) renewalTime(set *Set) time.Time {
-	left := max(set.Report.Set.EarliestExpiry.Sub(set.Fetched), 0)
-	life := left/2 + rand.N(left/4+1)
-	age := s.config.MaxAge - rand.N(s.config.MaxAge/4+1)
-	return set.Fetched.Add(min(life, age))
+	remaining := max(set.Report.Set.EarliestExpiry.Sub(set.Fetched), 0)
+	// The +1 keeps the argument of rand.N positive, as it requires.
+	byExpiry := remaining/2 + rand.N(remaining/4+1)
+	byMaxAge := s.config.MaxAge - rand.N(s.config.MaxAge/4+1)
+	return set.Fetched.Add(min(byExpiry, byMaxAge))
 }
 
 // putEntry stores an entry, and evicts another if that exceeds maxEntries. The caller holds s.mu.
@@ -332,14 +335,14 @@ func (s *Source) putEntry(r Request, e *entry) {
 		return
 	}
 	var victim Request
-	var worst *entry
+	var victimEntry *entry
 	for other, candidate := range s.entries {
 		if other == r {
 			continue
 		}
-		if worst == nil || candidate.evictBefore(worst) {
+		if victimEntry == nil || candidate.evictBefore(victimEntry) {
 			victim = other
-			worst = candidate
+			victimEntry = candidate
 		}
 	}
 	delete(s.entries, victim)
@@ -362,13 +365,15 @@ func (s *Source) loadFromDisk(r Request) {
 	}
 	now := s.config.Clock()
 	s.mu.Lock()
-	before := s.entries[r]
+	cached := s.entries[r]
 	s.mu.Unlock()
-	if before != nil && before.isValid(now) {
+	if cached != nil && cached.isValid(now) {
 		return
 	}
 	set, err := s.disk.load(r, nil)
-	if before == nil && err != nil && !errors.Is(err, ErrNoBundle) {
+	// load returns an expired set together with an error. An unusable file is logged only while the request has no entry,
+	// so that the warning is not repeated on every call.
+	if cached == nil && err != nil && !errors.Is(err, ErrNoBundle) {
 		s.config.Logger.Warn("collateral: file not used, fetching again", "request", r, "error", err)
 	}
 	s.cacheLoadedSet(r, set, now)

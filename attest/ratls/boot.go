@@ -16,9 +16,9 @@ import (
 )
 
 // Age limits for a boot quote, which is a quote that one process reuses for all its channels (see Boot). Each channel
-// verifies the quote again with current collateral. But an old quote shows neither what was loaded since (which a TD's
-// RTMRs would), nor whether its enclave is still running. An open channel has the same blind spot, so the limits are of the
-// same order as a channel's lifetime.
+// verifies the quote again with current collateral. But an old quote does not show what a TD has measured into its RTMRs
+// since then, or whether the enclave is still running. The quote of an open channel has the same blind spot, so the limits
+// are of the same order as a channel's lifetime.
 const (
 	// MaxBootAge is the age beyond which peers reject a boot quote.
 	MaxBootAge = 30 * time.Minute
@@ -71,7 +71,8 @@ func reuseLifetime(quote []byte) time.Duration {
 	}
 	d := q.Nitro()
 	life := max(0, d.NotAfter().Sub(d.Timestamp))
-	return min(maxReuseAge, life/2, life-BootSkew) // leave half of the validity for channels that stay open
+	// Leave half of the validity, and at least BootSkew, for channels that stay open.
+	return min(maxReuseAge, life/2, life-BootSkew)
 }
 
 // bootStatement is the content whose hash is the report data of a boot quote.
@@ -101,8 +102,10 @@ func (b *Boot) signForChannel(ctx context.Context, digest [64]byte, peerClock ti
 	if err != nil {
 		return evidenceFrame2{}, false, err
 	}
-	// Both bounds are tighter than those of checkBoot, which leaves a margin for the peer's clock.
-	if age := peerClock.Sub(boot.made); age > maxReuseAge || age < time.Minute-BootSkew {
+	// Both bounds are tighter than those of checkBoot, to leave a margin for the peer's clock. A negative age means that
+	// the quote is dated in the peer's future.
+	const maxAhead = BootSkew - time.Minute
+	if age := peerClock.Sub(boot.made); age > maxReuseAge || age < -maxAhead {
 		return evidenceFrame2{}, false, nil
 	}
 	ev, err := b.completeEvidence(ctx, boot)
@@ -169,6 +172,7 @@ func (b *Boot) currentEvidence(ctx context.Context) (*bootEvidence, error) {
 		}
 	}
 
+	// Start a renewal, or join the one that is running. There is only one kind of call, so its key is empty.
 	renewal := b.renewals.DoChan("", func() (any, error) { return b.renewEvidence(context.WithoutCancel(ctx)) })
 	if usable {
 		return cached, nil

@@ -135,11 +135,11 @@ func (c *Config) handshakeTimeout() time.Duration {
 	return DefaultHandshakeTimeout
 }
 
-func orDefault(d, otherwise time.Duration) time.Duration {
+func orDefault(d, fallback time.Duration) time.Duration {
 	if d > 0 {
 		return d
 	}
-	return otherwise
+	return fallback
 }
 
 // checkForRole rejects a configuration that is invalid, or that would accept any peer because a field is missing.

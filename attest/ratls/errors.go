@@ -14,7 +14,8 @@ var (
 	ErrConfig = errors.New("ratls: unusable configuration")
 	// ErrTLS says that the TLS handshake failed: another version, no common ALPN, or a broken connection.
 	ErrTLS = errors.New("ratls: TLS handshake failed")
-	// ErrALPN says that the peer negotiated neither "claviger/1" nor "claviger/2", or did so on a key-bound connection.
+	// ErrALPN says that the peer of a channel negotiated neither "claviger/1" nor "claviger/2", or that the peer of a
+	// key-bound connection negotiated one of them.
 	ErrALPN = errors.New("ratls: peer does not speak claviger/1")
 	// ErrLeaf says that the peer's certificate is not a single leaf with a canonical P-256 or Ed25519 key, or that a
 	// key-bound certificate is outside its validity period.
@@ -108,7 +109,7 @@ var refusalCodes = []struct {
 
 // refusalFor chooses what the peer is told about err.
 func refusalFor(err error) RefusedError {
-	if r, ok := errors.AsType[*RefusedError](err); ok && errors.Is(err, ErrEvidence) {
+	if r, ok := errors.AsType[*RefusedError](err); ok && errors.Is(err, ErrEvidence) { // Config.Verify has chosen the refusal
 		return RefusedError{Code: sanitizeCode(r.Code), Message: sanitizeText(r.Message, maxMessage)}
 	}
 	for _, e := range refusalCodes {
@@ -133,7 +134,7 @@ func sanitizeText(s string, n int) string {
 	if len(s) <= n {
 		return s
 	}
-	for n > 0 && !utf8.RuneStart(s[n]) {
+	for n > 0 && !utf8.RuneStart(s[n]) { // do not cut within a character
 		n--
 	}
 	return s[:n]

@@ -23,7 +23,7 @@ const (
 	kindRefuse         frameKind = 5
 )
 
-const frameHeader = 5
+const frameHeader = 5 // bytes of kind and length
 
 // frameBounds gives the maximum body size of each kind of frame, in bytes. The extra 1 KiB is for the fields other than
 // evidence.
@@ -44,6 +44,7 @@ const (
 	wantRequired evidenceRequest = 2
 )
 
+// evidenceFrame carries one side's evidence in claviger/1. The types whose names end in 2 belong to claviger/2.
 type evidenceFrame struct {
 	_          struct{} `cbor:",toarray"`
 	Quote      []byte
@@ -135,7 +136,7 @@ func writeFrame(w io.Writer, k frameKind, v any) error {
 	b := frameBuffers.Get().(*bytes.Buffer)
 	defer frameBuffers.Put(b)
 	b.Reset()
-	b.Write(make([]byte, frameHeader))
+	b.Write(make([]byte, frameHeader)) // a placeholder, filled in once the size is known
 	if err := codec.MarshalToBuffer(v, b); err != nil {
 		panic(err) // the frame types above always encode
 	}

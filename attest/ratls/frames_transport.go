@@ -29,6 +29,7 @@ type framesPool struct {
 
 // RoundTrip implements http.RoundTripper.
 func (p *framesPool) RoundTrip(req *http.Request) (*http.Response, error) {
+	// A streamed body has an unknown length. net/http also uses a length of 0 for that, if there is a body.
 	streamed := req.ContentLength < 0 || (req.ContentLength == 0 && req.Body != nil && req.Body != http.NoBody)
 	fitsFrame := !streamed && req.ContentLength <= exchange.MaxBody
 	if req.URL.Scheme != "https" || !fitsFrame || p.isHTTPOnly(req.URL.Host) {
@@ -40,6 +41,7 @@ func (p *framesPool) RoundTrip(req *http.Request) (*http.Response, error) {
 	}
 	if exchange.Carries(req, body) { // the request is within the limits of the framed protocol
 		res, err := p.frames.Do(req, body)
+		// Only a server's refusal of the framed protocol leads to the fallback. Any other outcome is final.
 		if r, ok := errors.AsType[*RefusedError](err); !ok || r.Code != CodeProtocol {
 			return res, err
 		}
@@ -47,11 +49,11 @@ func (p *framesPool) RoundTrip(req *http.Request) (*http.Response, error) {
 	}
 
 	// Fall back to HTTP/2. The original body has been consumed, so send the copy.
-	again := *req
+	retry := *req
 	if len(body) > 0 { // an empty reader would look like a body of unknown length
-		again.Body = io.NopCloser(bytes.NewReader(body))
+		retry.Body = io.NopCloser(bytes.NewReader(body))
 	}
-	return p.http.RoundTrip(&again)
+	return p.http.RoundTrip(&retry)
 }
 
 func (p *framesPool) isHTTPOnly(host string) bool {

@@ -62,7 +62,7 @@ type handshake struct {
 	peerClock time.Time // only over claviger/2
 	hello     Hello     // describes the peer; set by setPeerHello
 
-	sentLastFrame bool // the peer may read anything further as application data
+	sentLastFrame bool // once set, no refusal is sent, because the peer might read it as application data
 }
 
 // runHandshake runs a handshake within the configured timeout. On success conn has no deadline.
@@ -104,6 +104,7 @@ func wrapTimeout(ctx context.Context, err error) error {
 func (h *handshake) refuseAndClose(conn net.Conn, err error) {
 	defer conn.Close()
 	_, refused := errors.AsType[*RefusedError](err)
+	// A RefusedError inside ErrEvidence came from the Verify callback, not from this peer.
 	refusedByPeer := refused && !errors.Is(err, ErrEvidence)
 	if !h.tls.ConnectionState().HandshakeComplete || refusedByPeer {
 		return
@@ -184,8 +185,9 @@ func (h *handshake) handshakeTLS(ctx context.Context, conn net.Conn, l *leaf) er
 	return err
 }
 
-// startTLSTimeout starts a server's short timeout for TLS, because opening a connection costs a client nothing. The stop function
-// returns false if the timeout has already fired.
+// startTLSTimeout starts the short timeout in which a server requires the TLS handshake to finish. It is short because
+// opening a connection costs a client nothing. A client has no such timeout. The stop function returns false if the
+// timeout has already fired.
 func (h *handshake) startTLSTimeout(conn net.Conn) (stop func() bool) {
 	if h.role == RoleClient {
 		return func() bool { return true }
@@ -211,8 +213,8 @@ func (h *handshake) runClient(ctx context.Context) (Peer, error) {
 
 	h.setPeerHello(RoleServer, protocol, server.Epoch)
 	asked := h.cfg.Verify != nil
-	const required = true // a server that was asked for evidence must send it
-	peer, err := h.verifyPeerEvidence(ctx, server.Evidence, asked, required)
+	const evidenceRequired = true // a server that was asked for evidence must send it
+	peer, err := h.verifyPeerEvidence(ctx, server.Evidence, asked, evidenceRequired)
 	if err != nil {
 		return Peer{}, err
 	}
@@ -266,7 +268,9 @@ func (h *handshake) runServer(ctx context.Context) (Peer, error) {
 	if err != nil {
 		return Peer{}, err
 	}
-	peer, err := h.verifyPeerEvidence(ctx, theirs, wants != wantNothing, wants == wantRequired)
+	asked := wants != wantNothing
+	required := wants == wantRequired
+	peer, err := h.verifyPeerEvidence(ctx, theirs, asked, required)
 	if err != nil {
 		return Peer{}, err
 	}
@@ -280,7 +284,7 @@ func (h *handshake) runServer(ctx context.Context) (Peer, error) {
 	return peer, nil
 }
 
-// setPeerHello records the values from which both sides' report data is computed.
+// setPeerHello records the values from which both sides' report data is computed. The given role is the peer's.
 func (h *handshake) setPeerHello(role Role, protocol string, epoch uint64) {
 	h.hello = Hello{Role: role, Protocol: protocol, ClusterID: h.cfg.ClusterID, Epoch: epoch, PeerKey: h.peerKey}
 	h.hello.ReportData = h.reportData(role)
@@ -312,6 +316,7 @@ func (h *handshake) ownEvidence(ctx context.Context, wanted bool) (evidenceFrame
 		return evidenceFrame2{}, nil
 	}
 	digest := h.reportData(h.role)
+	// Prefer the reusable quote of Boot. If Boot declines, fall back to a quote for this channel alone.
 	if h.isV2 && h.cfg.Boot != nil {
 		f, ok, err := h.cfg.Boot.signForChannel(ctx, digest, h.peerClock)
 		if err != nil {
@@ -330,7 +335,7 @@ func (h *handshake) ownEvidence(ctx context.Context, wanted bool) (evidenceFrame
 }
 
 // verifyPeerEvidence verifies the peer's frame and returns the Peer. The result never contains unverified evidence. The
-// last two arguments say whether this side has asked for evidence, and whether it refuses a peer that sends none.
+// flag asked means that this side has asked for evidence, and required that it refuses a peer that sends none.
 func (h *handshake) verifyPeerEvidence(ctx context.Context, f evidenceFrame2, asked, required bool) (Peer, error) {
 	peer := Peer{Key: h.peerKey, Protocol: h.hello.Protocol, Epoch: h.hello.Epoch}
 	ev, err := evidenceOf(f.toV1())
@@ -365,6 +370,7 @@ func (h *handshake) verifyPeerEvidence(ctx context.Context, f evidenceFrame2, as
 		return Peer{}, fmt.Errorf("%w: Verify returned no result", ErrEvidence)
 	}
 	claims := verified.Claims()
+	// AWS's user data has a variable length. It must be exactly as long as the report data that stands for it.
 	if claims.Nitro != nil && len(claims.Nitro.UserData) != len(claims.ReportData) {
 		return Peer{}, fmt.Errorf("%w: %w", ErrUnbound, attest.ErrUserData)
 	}
@@ -387,6 +393,7 @@ const (
 	maxSharedBundleSize = 64 << 10 // bytes
 )
 
+// shareCollateral returns the shared copy of a bundle. If there is none yet, it offers bundle to the cache and returns it.
 func shareCollateral(bundle []byte) []byte {
 	if len(bundle) == 0 {
 		return bundle

@@ -46,32 +46,32 @@ func newSourceLimiter(l handshakeLimits) *sourceLimiter {
 }
 
 // addConn counts a new connection. It returns false if the address already has too many.
-func (c *sourceLimiter) addConn(key string) (*sourceState, bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	v := c.sources[key]
-	if v == nil {
-		v = &sourceState{slots: make(chan struct{}, c.limits.perAddress)}
-		c.sources[key] = v
+func (l *sourceLimiter) addConn(key string) (*sourceState, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	source := l.sources[key]
+	if source == nil {
+		source = &sourceState{slots: make(chan struct{}, l.limits.perAddress)}
+		l.sources[key] = source
 	}
-	if v.pending >= max(c.limits.maxPending()/2, 1) {
+	if source.pending >= max(l.limits.maxPending()/2, 1) {
 		return nil, false
 	}
-	v.pending++
-	return v, true
+	source.pending++
+	return source, true
 }
 
 // removeConn undoes addConn, and forgets an address that has no connections left.
-func (c *sourceLimiter) removeConn(key string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	v := c.sources[key]
-	if v == nil {
+func (l *sourceLimiter) removeConn(key string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	source := l.sources[key]
+	if source == nil {
 		return
 	}
-	v.pending--
-	if v.pending == 0 {
-		delete(c.sources, key)
+	source.pending--
+	if source.pending == 0 {
+		delete(l.sources, key)
 	}
 }
 

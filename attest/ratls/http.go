@@ -21,8 +21,8 @@ const (
 	MaxHTTPStreams = 64
 
 	httpStreamWindow     = 64 << 10  // bytes of one request body that may wait for its handler
-	httpConnectionWindow = 512 << 10 // the same for all bodies on a connection
-	httpFrame            = 16 << 10  // the smallest bound that HTTP/2 allows
+	httpConnectionWindow = 512 << 10 // bytes of all request bodies on a connection that may wait
+	httpFrame            = 16 << 10  // the maximum frame size; HTTP/2 allows no lower maximum
 	httpHeaderTimeout    = 5 * time.Second
 	httpIdleTimeout      = 2 * time.Minute
 	httpWriteTimeout     = 10 * time.Second // how long a write may make no progress
@@ -59,10 +59,10 @@ func ConfigureServer(s *http.Server) {
 	if s.IdleTimeout == 0 {
 		s.IdleTimeout = httpIdleTimeout
 	}
-	next := s.ConnContext
+	existing := s.ConnContext
 	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
-		if next != nil {
-			ctx = next(ctx, c)
+		if existing != nil {
+			ctx = existing(ctx, c)
 		}
 		return KeyBoundConnContext(ConnContext(ctx, c), c)
 	}
@@ -117,16 +117,16 @@ func newTransport(newPool func() connPool) *Transport {
 // httpPool is a connPool for HTTP/1.1, HTTP/2 or both.
 type httpPool struct{ *http.Transport }
 
-func newHTTPPool(dial func(ctx context.Context, network, addr string) (net.Conn, error), set func(*http.Protocols)) httpPool {
+func newHTTPPool(dial func(ctx context.Context, network, addr string) (net.Conn, error), setProtocols func(*http.Protocols)) httpPool {
 	protocols := new(http.Protocols)
-	set(protocols)
+	setProtocols(protocols)
 	return httpPool{attestedTransport(dial, protocols)}
 }
 
 func (p httpPool) closeWhenIdle() { p.CloseIdleConnections() }
 
-func newHTTPTransport(dial func(ctx context.Context, network, addr string) (net.Conn, error), set func(*http.Protocols)) *Transport {
-	return newTransport(func() connPool { return newHTTPPool(dial, set) })
+func newHTTPTransport(dial func(ctx context.Context, network, addr string) (net.Conn, error), setProtocols func(*http.Protocols)) *Transport {
+	return newTransport(func() connPool { return newHTTPPool(dial, setProtocols) })
 }
 
 // RoundTrip sends a request; see http.RoundTripper.

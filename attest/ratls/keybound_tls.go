@@ -18,7 +18,7 @@ import (
 type keyBound struct {
 	cfg  *KeyBoundConfig
 	role Role
-	leaf *leaf // nil for a client without evidence, which presents no certificate
+	leaf *leaf // nil for a client with neither evidence nor a key, which presents no certificate
 }
 
 // newKeyBound prepares this side's key and certificate, with a quote if cfg.Attest is set. If peers would reject the quote
@@ -62,9 +62,9 @@ func newKeyBound(ctx context.Context, cfg *KeyBoundConfig, role Role) (*keyBound
 	return k, err
 }
 
-// tlsConfig returns a configuration that calls onVerified with each verified peer. Connections can share the configuration
-// only if that callback ignores the peer. The configuration allows only TLS 1.3. It issues no session tickets, and offers
-// none because it has no session cache.
+// tlsConfig returns a configuration that calls onVerified with each verified peer. The callback is not told the connection,
+// so several connections can share the configuration only if onVerified ignores the peer. The configuration allows only TLS
+// 1.3. It issues no session tickets, and offers none because it has no session cache.
 func (k *keyBound) tlsConfig(ctx context.Context, onVerified func(KeyBoundPeer)) *tls.Config {
 	c := &tls.Config{
 		MinVersion:             tls.VersionTLS13,
@@ -101,9 +101,9 @@ func (k *keyBound) clientAuth() tls.ClientAuthType {
 	return tls.RequireAnyClientCert
 }
 
-// verifyConnection makes all checks of a key-bound connection. It must use TLS 1.3 without resumption, and not a channel-bound
-// ALPN protocol. The peer's key must differ from ours and match PeerKey. Its certificate's dates and evidence must be
-// valid.
+// verifyConnection makes all checks of a key-bound connection. The connection must use TLS 1.3 without resumption, and must
+// not have negotiated the ALPN protocol of a channel-bound connection. The peer's key must differ from ours and match
+// PeerKey. The dates and the evidence in the peer's certificate must be valid.
 func (k *keyBound) verifyConnection(ctx context.Context, cs tls.ConnectionState) (KeyBoundPeer, error) {
 	if cs.Version != tls.VersionTLS13 || cs.DidResume {
 		return KeyBoundPeer{}, fmt.Errorf("%w: version %#x, resumed %t", ErrTLS, cs.Version, cs.DidResume)
@@ -232,8 +232,9 @@ type keyBoundNet struct {
 	verified bool // set before the connection is handed out, never after
 }
 
-// startTLSTimeout applies the TLS timeout twice: once until the client's certificate is verified, and again afterwards. The time
-// spent in Verify does not count. The stop function returns false if the timeout has already fired.
+// startTLSTimeout starts a server's timeout for the TLS handshake. It wraps cfg.VerifyConnection so that the timer stops
+// while the client is being verified, and then restarts in full. So the time spent in Verify does not count. The stop
+// function returns false if the timeout has already fired.
 func (k *keyBound) startTLSTimeout(cfg *tls.Config, conn net.Conn) (stop func() bool) {
 	limit := orDefault(k.cfg.TLSTimeout, DefaultTLSTimeout)
 	timer := time.AfterFunc(limit, func() { conn.SetDeadline(aLongTimeAgo) })

@@ -36,8 +36,8 @@ func KeyHash(pub crypto.PublicKey) ([32]byte, error) {
 	return sha256.Sum256(spki), nil
 }
 
-// The constant parts of a leaf, in DER (RFC 5280, section 4.1). Package x509 would encode them by reflection, and then verify its
-// own signature. That would be a tenth of a new client's work.
+// The constant parts of a leaf, in DER (RFC 5280, section 4.1). They are written out because package x509 would encode them
+// by reflection, and then verify its own signature, which would be a tenth of a new client's work.
 const (
 	p256KeyPrefix    = "\x30\x59\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\x03\x42\x00" // RFC 5480
 	ed25519KeyPrefix = "\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00"                                                         // RFC 8410
@@ -94,20 +94,20 @@ type leaf struct {
 
 // newLeaf creates a self-signed certificate for key, or for a new key if key is nil. Its dates are fixed, so it needs no clock.
 func newLeaf(key *ecdsa.PrivateKey, extensions ...pkix.Extension) (*leaf, error) {
-	const signed = true
-	return makeLeaf(key, extensions, signed)
+	const withSignature = true
+	return makeLeaf(key, extensions, withSignature)
 }
 
 // newClientLeaf is like newLeaf, but leaves the signature empty. Only this package's servers see such a certificate,
 // and no released version of them checks the signature; see peerKeyHash.
 func newClientLeaf(key *ecdsa.PrivateKey) (*leaf, error) {
-	const signed = false
-	return makeLeaf(key, nil, signed)
+	const withoutSignature = false
+	return makeLeaf(key, nil, withoutSignature)
 }
 
 func makeLeaf(key *ecdsa.PrivateKey, extensions []pkix.Extension, signed bool) (*leaf, error) {
-	given := key != nil
-	if !given {
+	keyGiven := key != nil
+	if !keyGiven {
 		var err error
 		key, err = NewKey()
 		if err != nil {
@@ -118,7 +118,7 @@ func makeLeaf(key *ecdsa.PrivateKey, extensions []pkix.Extension, signed bool) (
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
-	if given && !halvesMatch(key) {
+	if keyGiven && !halvesMatch(key) {
 		return nil, fmt.Errorf("%w: the public and private halves of Key do not match", ErrConfig)
 	}
 	der, err := encodeLeaf(key, spki, extensions, signed)
@@ -142,9 +142,9 @@ func halvesMatch(key *ecdsa.PrivateKey) bool {
 func encodeLeaf(key *ecdsa.PrivateKey, spki []byte, extensions []pkix.Extension, signed bool) ([]byte, error) {
 	var body, certificate cryptobyte.Builder
 	body.AddASN1(asn1.SEQUENCE, func(b *cryptobyte.Builder) {
-		b.AddBytes([]byte(versionAndSerial + ecdsaWithSHA256 + leafName + leafValidity + leafName))
+		b.AddBytes([]byte(versionAndSerial + ecdsaWithSHA256 + leafName + leafValidity + leafName)) // leafName is both issuer and subject
 		b.AddBytes(spki)
-		b.AddASN1(asn1.Tag(3).Constructed().ContextSpecific(), func(b *cryptobyte.Builder) {
+		b.AddASN1(asn1.Tag(3).Constructed().ContextSpecific(), func(b *cryptobyte.Builder) { // the extensions
 			b.AddASN1(asn1.SEQUENCE, func(b *cryptobyte.Builder) {
 				b.AddBytes([]byte(usageSignature))
 				for _, e := range extensions {
@@ -178,7 +178,7 @@ func encodeLeaf(key *ecdsa.PrivateKey, spki []byte, extensions []pkix.Extension,
 func (l *leaf) tlsConfig(cfg *Config) *tls.Config {
 	groups := []tls.CurveID{tls.X25519MLKEM768, tls.SecP256r1MLKEM768, tls.SecP384r1MLKEM1024}
 	if cfg.AllowClassicalUnsafe {
-		groups = nil
+		groups = nil // the defaults of crypto/tls
 	}
 	return &tls.Config{
 		CurvePreferences:       groups,

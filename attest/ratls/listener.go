@@ -47,22 +47,22 @@ func NewListener(inner net.Listener, cfg *Config) *Listener {
 type acceptor struct {
 	inner          net.Listener
 	handshake      func(ctx context.Context, conn net.Conn) (net.Conn, error) // closes conn on error
-	refused        func(remote net.Addr, err error)                           // may be nil
+	onRefused      func(remote net.Addr, err error)                           // may be nil
 	ctx            context.Context
 	cancel         context.CancelFunc
 	pendingSlots   chan struct{} // one token per connection that is accepted and not finished
 	handshakeSlots chan struct{} // one token per handshake that runs
 	limiter        *sourceLimiter
-	done           chan net.Conn  // unbuffered, so an established channel keeps its slot until Accept takes it
+	established    chan net.Conn  // unbuffered, so an established channel keeps its slot until Accept takes it
 	failed         chan struct{}  // closed when accepting has failed
-	cause          error          // the failure; read it only after the channel above is closed
+	cause          error          // the failure; read it only after failed is closed
 	wg             sync.WaitGroup // the accepting goroutine and all handshakes
 }
 
 func (l *acceptor) init(inner net.Listener) {
 	l.inner = inner
 	l.ctx, l.cancel = context.WithCancel(context.Background())
-	l.done = make(chan net.Conn)
+	l.established = make(chan net.Conn)
 	l.failed = make(chan struct{})
 }
 
@@ -72,11 +72,11 @@ func (l *acceptor) failAccept(err error) {
 	close(l.failed)
 }
 
-func (l *acceptor) startAccepting(lim handshakeLimits, refused func(net.Addr, error), handshake func(context.Context, net.Conn) (net.Conn, error)) {
+func (l *acceptor) startAccepting(lim handshakeLimits, onRefused func(net.Addr, error), handshake func(context.Context, net.Conn) (net.Conn, error)) {
 	l.pendingSlots = make(chan struct{}, lim.maxPending())
 	l.handshakeSlots = make(chan struct{}, lim.handshakes)
 	l.limiter = newSourceLimiter(lim)
-	l.refused = refused
+	l.onRefused = onRefused
 	l.handshake = handshake
 	l.wg.Go(l.acceptLoop)
 }
@@ -124,13 +124,13 @@ func isTemporary(err error) bool {
 func (l *acceptor) handleConn(conn net.Conn) {
 	defer func() { <-l.pendingSlots }()
 	key := sourceKey(conn.RemoteAddr())
-	from, ok := l.limiter.addConn(key)
+	source, ok := l.limiter.addConn(key)
 	if !ok {
 		l.rejectConn(conn, fmt.Errorf("%w: %s", ErrCrowded, key))
 		return
 	}
 	defer l.limiter.removeConn(key)
-	release, err := l.acquireHandshakeSlot(from)
+	release, err := l.acquireHandshakeSlot(source)
 	if err != nil {
 		l.rejectConn(conn, err)
 		return
@@ -142,27 +142,27 @@ func (l *acceptor) handleConn(conn net.Conn) {
 		return
 	}
 	select {
-	case l.done <- c:
+	case l.established <- c:
 	case <-l.ctx.Done():
 		c.Close()
 	}
 }
 
-// acquireHandshakeSlot waits until a handshake may run. It takes the per-address slot first, so that a connection that waits for it
-// holds no global slot.
-func (l *acceptor) acquireHandshakeSlot(from *sourceState) (release func(), err error) {
+// acquireHandshakeSlot waits until a handshake may run. It takes the per-address slot before the global one, so that a
+// connection holds no global slot while it waits behind others from its address.
+func (l *acceptor) acquireHandshakeSlot(source *sourceState) (release func(), err error) {
 	queueTimeout := time.NewTimer(l.limiter.limits.queueTimeout)
 	defer queueTimeout.Stop()
-	if err := l.acquireSlot(from.slots, queueTimeout.C); err != nil {
+	if err := l.acquireSlot(source.slots, queueTimeout.C); err != nil {
 		return nil, err
 	}
 	if err := l.acquireSlot(l.handshakeSlots, queueTimeout.C); err != nil {
-		<-from.slots
+		<-source.slots
 		return nil, err
 	}
 	return func() {
 		<-l.handshakeSlots
-		<-from.slots
+		<-source.slots
 	}, nil
 }
 
@@ -181,8 +181,8 @@ func (l *acceptor) acquireSlot(slots chan<- struct{}, timeout <-chan time.Time) 
 // rejectConn closes conn and reports why, unless the listener is closing.
 func (l *acceptor) rejectConn(conn net.Conn, err error) {
 	conn.Close()
-	if l.refused != nil && l.ctx.Err() == nil {
-		l.refused(conn.RemoteAddr(), err)
+	if l.onRefused != nil && l.ctx.Err() == nil {
+		l.onRefused(conn.RemoteAddr(), err)
 	}
 }
 
@@ -202,13 +202,14 @@ func (l *acceptor) handshakeWithRecover(conn net.Conn) (c net.Conn, err error) {
 
 // Accept returns the next finished channel. After Close it returns net.ErrClosed.
 func (l *acceptor) Accept() (net.Conn, error) {
+	// Check for Close first, because the select below chooses at random among the cases that are ready.
 	select {
 	case <-l.ctx.Done():
 		return nil, net.ErrClosed
 	default:
 	}
 	select {
-	case c := <-l.done:
+	case c := <-l.established:
 		return c, nil
 	case <-l.failed:
 		return nil, l.cause

@@ -5,7 +5,8 @@ import "slices"
 // The handshake uses the frame types of claviger/2 internally. This file converts to and from those of claviger/1,
 // which carry neither timestamps nor reusable quotes (see Boot).
 
-// offeredALPN returns this side's protocols in order of preference. Offering only claviger/1 forces per-channel quotes.
+// offeredALPN returns this side's ALPN protocols in order of preference. A client whose one application protocol is listed
+// in Config.Fresh offers only claviger/1, which forces per-channel quotes.
 func (h *handshake) offeredALPN() []string {
 	if h.role == RoleClient && slices.Contains(h.cfg.Fresh, h.cfg.Protocols[0]) {
 		return []string{alpn}

@@ -52,7 +52,8 @@ func (m *Platform) signingKey() snp.SigningKey {
 	return snp.VCEK
 }
 
-// amdIssuer returns the ASK, or the ASVK for a VLEK. It is not cached, because each call produces the same key and bytes.
+// amdIssuer returns the intermediate CA: the ASK, which issues VCEKs, or the ASVK, which issues VLEKs. The result is not
+// cached, because each call produces the same key and certificate.
 func (p *PKI) amdIssuer(product snp.Product, signing snp.SigningKey) (authority, error) {
 	name := "SEV-" + string(product)
 	if signing == snp.VLEK {
@@ -69,9 +70,9 @@ func (p *PKI) amdIssuer(product snp.Product, signing snp.SigningKey) (authority,
 	return authority{key: key, cert: cert}, err
 }
 
-// amdRoot returns the root key under the name of AMD's root (ARK). Its key id, which appears in everything that it signs,
-// is the whole public key. AMD's evidence contains no root certificate, so this is where a verifier that knows only the
-// hash of a simulated root finds the key.
+// amdRoot returns the PKI's root key under the name of AMD's root (ARK). The key ID, which appears in everything that the
+// root signs, is the whole public key. AMD's evidence contains no root certificate, so a verifier that knows only the hash
+// of a simulated root reads the key from that ID.
 func (p *PKI) amdRoot(product snp.Product) *authority {
 	id, err := p.root.key.PublicKey.Bytes()
 	if err != nil {
@@ -135,7 +136,7 @@ func (m *Platform) endorsementKey(issuer *authority) (*ecdsa.PrivateKey, []byte,
 	if err != nil {
 		return nil, nil, err
 	}
-	template := m.pki.amdTemplate("SEV-"+m.signingKey().String(), 0)
+	template := m.pki.amdTemplate("SEV-"+m.signingKey().String(), 0) // the serial number is always 0
 	template.ExtraExtensions, err = m.endorsementExtensions(tcb)
 	if err != nil {
 		return nil, nil, err
@@ -337,7 +338,7 @@ func (m *Platform) Paravisor(vm AzureVM, ak *rsa.PublicKey) (p Paravisor, err er
 		}
 		// Build the TDREPORT_STRUCT from the quote. The fields from ATTRIBUTES to RTMR3 have the same layout in both.
 		const (
-			offsetInQuote  = 48 + 120
+			offsetInQuote  = 48 + 120 // the quote's header, and the fields of its body before ATTRIBUTES
 			offsetInReport = 512
 			size           = 400
 		)
@@ -401,9 +402,9 @@ func hclReport(kind uint32, hardware []byte, runtime string) []byte {
 	size := uint32(len(runtime))
 	b := make([]byte, headerSize)
 	copy(b, "HCLA")
-	le.PutUint32(b[4:], 2) // version
-	le.PutUint32(b[8:], headerSize+uint32(len(hardware))+runtimeHeaderSize+size)
-	le.PutUint32(b[12:], 2) // request type
+	le.PutUint32(b[4:], 2)                                                       // version
+	le.PutUint32(b[8:], headerSize+uint32(len(hardware))+runtimeHeaderSize+size) // total size
+	le.PutUint32(b[12:], 2)                                                      // request type
 	b = append(b, hardware...)
 	// The header of the runtime data: total size, version, report type, hash type (SHA-256), and size of the JSON.
 	for _, n := range []uint32{size + runtimeHeaderSize, 1, kind, 1, size} {
@@ -417,8 +418,8 @@ func tpmQuote(pcrs [azure.PCRs][32]byte, extra []byte) []byte {
 	be := binary.BigEndian
 	b := be.AppendUint32(nil, 0xFF544347) // TPM_GENERATED_VALUE
 	b = be.AppendUint16(b, 0x8018)        // TPM_ST_ATTEST_QUOTE
-	b = be.AppendUint16(b, 34)
-	b = append(b, make([]byte, 34)...) // the signer's name
+	b = be.AppendUint16(b, 34)            // the size of the signer's name
+	b = append(b, make([]byte, 34)...)    // the signer's name
 	b = be.AppendUint16(b, uint16(len(extra)))
 	b = append(b, extra...)
 	b = append(b, make([]byte, 8+4+4+1+8)...) // clock, resets, restarts, safe, firmware

@@ -118,13 +118,13 @@ func (a *aws) signDocument(instance string, d NitroDocument) ([]byte, error) {
 // encodeFields encodes a CBOR map with the fields in the given order. If indefinite is true, the map has no declared
 // length, which is how NitroTPM writes it.
 func encodeFields(fields []NitroField, indefinite bool) ([]byte, error) {
-	sorted, err := cbor.CoreDetEncOptions().EncMode()
+	encoder, err := cbor.CoreDetEncOptions().EncMode()
 	if err != nil {
 		return nil, err
 	}
 	var members []byte
 	for _, f := range fields {
-		pair, err := sorted.Marshal([]any{f.Name, f.Value})
+		pair, err := encoder.Marshal([]any{f.Name, f.Value})
 		if err != nil {
 			return nil, err
 		}
@@ -166,8 +166,9 @@ func signCOSE(key *ecdsa.PrivateKey, payload []byte) ([]byte, error) {
 	return cbor.Marshal([]any{protected, map[int]int{}, payload, signature})
 }
 
-// issueChain returns the issuers from the root down, and the leaf. Their lifetimes and path lengths are those of genuine documents.
-func (a *aws) issueChain(instance, module string, d NitroDocument) (bundle [][]byte, last authority, err error) {
+// issueChain returns a document's certificates: the CAs in DER from the root down, and the leaf with its key. Their
+// lifetimes and path lengths are those of genuine documents.
+func (a *aws) issueChain(instance, module string, d NitroDocument) (bundle [][]byte, current authority, err error) {
 	const domain = "." + awsRegion + ".aws.nitro-enclaves"
 	begin := d.LeafBegin
 	if begin.IsZero() {
@@ -181,20 +182,22 @@ func (a *aws) issueChain(instance, module string, d NitroDocument) (bundle [][]b
 		awsTemplate(instance+domain, d.At.Truncate(day/2).Add(-time.Hour), day, 0),
 		awsTemplate(module+"."+awsRegion+".aws", begin, cmp.Or(d.LeafLife, 3*time.Hour), notCA),
 	}
+	// Each certificate is signed by the previous one, which is in current. So current ends as the leaf.
 	for depth, template := range templates {
 		if depth > 0 {
-			bundle = append(bundle, last.cert.Raw)
+			bundle = append(bundle, current.cert.Raw)
 		}
 		edited := depth > 0 && d.EditCertificate != nil
 		if edited {
 			d.EditCertificate(depth, template)
 		}
-		last, err = a.issueCertificate(last, template, !edited)
+		useCache := !edited
+		current, err = a.issueCertificate(current, template, useCache)
 		if err != nil {
 			return nil, authority{}, err
 		}
 	}
-	return bundle, last, nil
+	return bundle, current, nil
 }
 
 func awsTemplate(name string, begin time.Time, life time.Duration, pathLength int) *x509.Certificate {
@@ -217,13 +220,13 @@ func awsTemplate(name string, begin time.Time, life time.Duration, pathLength in
 
 // issueCertificate signs template for a key that is derived from its name and validity period. If the issuer is the zero
 // value, it creates the self-signed root, whose key id is the whole public key; see amdRoot.
-func (a *aws) issueCertificate(issuer authority, template *x509.Certificate, useCache bool) (next authority, err error) {
+func (a *aws) issueCertificate(issuer authority, template *x509.Certificate, useCache bool) (subject authority, err error) {
 	id := fmt.Sprint(template.Subject.CommonName, " ", template.NotBefore.Unix(), " ", template.NotAfter.Unix())
-	content := cache.Content{[]byte(id)}
+	cacheKey := cache.Content{[]byte(id)} // has two parts; the second is the issuer's certificate, if there is one
 	if issuer.cert != nil {
-		content[1] = issuer.cert.Raw
+		cacheKey[1] = issuer.cert.Raw
 	}
-	if known, ok := a.issued.Get(content); ok && useCache {
+	if known, ok := a.issued.Get(cacheKey); ok && useCache {
 		return known, nil
 	}
 
@@ -232,11 +235,11 @@ func (a *aws) issueCertificate(issuer authority, template *x509.Certificate, use
 		return authority{}, err
 	}
 	if issuer.cert == nil {
-		next.key = a.pki.root.key
-		issuer = authority{key: next.key, cert: template}
-		template.SubjectKeyId, err = next.key.PublicKey.Bytes()
+		subject.key = a.pki.root.key
+		issuer = authority{key: subject.key, cert: template}
+		template.SubjectKeyId, err = subject.key.PublicKey.Bytes()
 	} else {
-		next.key, err = keygen.ECDSA(elliptic.P384(), secret)
+		subject.key, err = keygen.ECDSA(elliptic.P384(), secret)
 	}
 	if err != nil {
 		return authority{}, err
@@ -244,12 +247,12 @@ func (a *aws) issueCertificate(issuer authority, template *x509.Certificate, use
 
 	serial := sha256.Sum256(secret)
 	template.SerialNumber = new(big.Int).SetBytes(serial[:16])
-	next.cert, err = signCertificate(&issuer, template, &next.key.PublicKey)
+	subject.cert, err = signCertificate(&issuer, template, &subject.key.PublicKey)
 	if err != nil {
-		return next, err
+		return subject, err
 	}
 	if useCache {
-		a.issued.Put(content, next)
+		a.issued.Put(cacheKey, subject)
 	}
-	return next, nil
+	return subject, nil
 }

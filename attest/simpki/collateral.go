@@ -22,9 +22,9 @@ const (
 // timeFormat is the only form of a time in Intel's collateral.
 const timeFormat = "2006-01-02T15:04:05Z"
 
-// Collateral returns what Intel would serve at the given time for a platform family. The FMSPC may have any value. That
-// is TCB info version 3 and QE identity version 2 in signed envelopes, their signing chain, and the revocation lists of
-// the root and of the platform CA.
+// Collateral returns what Intel would serve at the given time for a platform family, whose FMSPC may have any value. The
+// result holds TCB info version 3 and QE identity version 2 in signed envelopes, their signing chain, and the revocation
+// lists of the root and of the platform CA.
 //
 // The collateral is issued at the start of that time's UTC day, and expires 30 days later (the root's list after a year).
 // So its bytes stay the same for a whole day, unless a revocation or a TCB recovery changes them. The list of such events
@@ -47,7 +47,7 @@ func (p *PKI) EarlyCollateralFor(tee attest.TEE, fmspc [6]byte, ca CA, at time.T
 	return p.collateralAt(tee, fmspc, ca, at, earlyUpdate)
 }
 
-// Values for the last argument of collateralAt.
+// Values for the parameter early of collateralAt.
 const (
 	standardUpdate = false
 	earlyUpdate    = true
@@ -75,23 +75,23 @@ func (p *PKI) collateralAt(tee attest.TEE, fmspc [6]byte, ca CA, at time.Time, e
 	}
 
 	e := p.visibleEvents(at, early)
-	r := collateralKey{
-		tee:        tee,
-		fmspc:      fmspc,
-		ca:         ca,
-		issued:     issued,
-		recoveries: len(e.recoveries),
-		revoked:    len(e.revoked),
-		script:     e.total,
+	key := collateralKey{
+		tee:          tee,
+		fmspc:        fmspc,
+		ca:           ca,
+		issued:       issued,
+		recoveries:   len(e.recoveries),
+		revoked:      len(e.revoked),
+		scriptLength: e.total,
 	}
-	if c := p.cachedCollateral(r); c != nil {
+	if c := p.cachedCollateral(key); c != nil {
 		return c, nil
 	}
-	c, err := p.buildCollateral(r, issuer, e)
+	c, err := p.buildCollateral(key, issuer, e)
 	if err != nil {
 		return nil, err
 	}
-	p.cacheCollateral(r, c)
+	p.cacheCollateral(key, c)
 	return c, nil
 }
 
@@ -104,27 +104,27 @@ type collateralKey struct {
 	ca                  CA
 	issued              time.Time
 	recoveries, revoked int
-	script              int // the length of the script
+	scriptLength        int
 }
 
 // maxCached limits the sets of collateral that a PKI caches.
 const maxCached = 64
 
-// cachedCollateral returns a copy of the cached collateral for r, or nil.
-func (p *PKI) cachedCollateral(r collateralKey) *attest.Collateral {
+// cachedCollateral returns a copy of the cached collateral for key, or nil.
+func (p *PKI) cachedCollateral(key collateralKey) *attest.Collateral {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return cloneCollateral(p.cached[r])
+	return cloneCollateral(p.cached[key])
 }
 
-// cacheCollateral stores a copy of the collateral for r. It empties the cache when that is full.
-func (p *PKI) cacheCollateral(r collateralKey, c *attest.Collateral) {
+// cacheCollateral stores a copy of the collateral under key. If the cache is full, it is emptied first.
+func (p *PKI) cacheCollateral(key collateralKey, c *attest.Collateral) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.cached == nil || len(p.cached) >= maxCached {
 		p.cached = map[collateralKey]*attest.Collateral{}
 	}
-	p.cached[r] = cloneCollateral(c)
+	p.cached[key] = cloneCollateral(c)
 }
 
 // cloneCollateral returns a deep copy of Intel's collateral, or nil for nil.
@@ -141,9 +141,9 @@ func cloneCollateral(c *attest.Collateral) *attest.Collateral {
 	}
 }
 
-// buildCollateral creates and signs the collateral for r.
-func (p *PKI) buildCollateral(r collateralKey, issuer authority, e events) (*attest.Collateral, error) {
-	info, err := p.tcbInfo(r.tee, r.fmspc, r.issued, e)
+// buildCollateral creates and signs the collateral that key describes.
+func (p *PKI) buildCollateral(key collateralKey, issuer authority, e events) (*attest.Collateral, error) {
+	info, err := p.tcbInfo(key.tee, key.fmspc, key.issued, e)
 	if err != nil {
 		return nil, err
 	}
@@ -152,15 +152,15 @@ func (p *PKI) buildCollateral(r collateralKey, issuer authority, e events) (*att
 	if err != nil {
 		return nil, err
 	}
-	c.QEIdentity, err = p.signEnvelope("enclaveIdentity", p.qeIdentity(r.tee, r.issued, e))
+	c.QEIdentity, err = p.signEnvelope("enclaveIdentity", p.qeIdentity(key.tee, key.issued, e))
 	if err != nil {
 		return nil, err
 	}
-	c.RootCRL, err = issueCRL(p.root, rootIssuer, r.issued, rootCRLLife, e)
+	c.RootCRL, err = issueCRL(p.root, rootIssuer, key.issued, rootCRLLife, e)
 	if err != nil {
 		return nil, err
 	}
-	c.PCKCRL, err = issueCRL(issuer, string(r.ca), r.issued, collateralLife, e)
+	c.PCKCRL, err = issueCRL(issuer, string(key.ca), key.issued, collateralLife, e)
 	return c, err
 }
 
@@ -184,7 +184,8 @@ func issueCRL(issuer authority, name string, issued time.Time, life time.Duratio
 	var entries []x509.RevocationListEntry
 	for _, r := range e.revoked {
 		if r.issuer == name {
-			entries = append(entries, x509.RevocationListEntry{SerialNumber: r.serial, RevocationTime: issued, ReasonCode: 1})
+			const keyCompromise = 1 // RFC 5280, section 5.3.1
+			entries = append(entries, x509.RevocationListEntry{SerialNumber: r.serial, RevocationTime: issued, ReasonCode: keyCompromise})
 			if at := r.from.UTC().Truncate(time.Second); at.After(issued) {
 				issued = at
 			}
@@ -301,7 +302,8 @@ func (p *PKI) tcbInfo(tee attest.TEE, fmspc [6]byte, issued time.Time, e events)
 	for _, l := range p.platformLevels(e.recoveries) {
 		tcb := platformTCB{SGX: tcbComponents(l.versions.sgxComponents(), sgxTypes), PCESVN: pceSVN}
 		if tee == attest.TDX {
-			// The levels require no major version. That version selects the module identity instead.
+			// The levels do not require a major version of the TDX module, because a verifier uses the major version to select one
+			// of the module identities below.
 			const moduleSVN, noMajorVersion = 5, 0
 			svns := l.versions.tdxComponents(moduleSVN, noMajorVersion)
 			tcb.TDX = tcbComponents(svns, tdxTypes)

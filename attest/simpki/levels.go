@@ -43,13 +43,13 @@ const (
 type tcbVersions struct{ microcode, hardening, configuration byte }
 
 // sgxComponents returns the 16 SGX TCB components.
-func (d tcbVersions) sgxComponents() [16]byte {
-	return [16]byte{d.microcode, d.microcode, 3, 3, 255, d.hardening, d.configuration, 5}
+func (v tcbVersions) sgxComponents() [16]byte {
+	return [16]byte{v.microcode, v.microcode, 3, 3, 255, v.hardening, v.configuration, 5} // the other components have fixed values
 }
 
 // tdxComponents returns the 16 TDX TCB components as TEE_TCB_SVN holds them.
-func (d tcbVersions) tdxComponents(module, major byte) [16]byte {
-	return [16]byte{module, major, d.microcode}
+func (v tcbVersions) tdxComponents(module, major byte) [16]byte {
+	return [16]byte{module, major, v.microcode}
 }
 
 // platformLevel is one TCB level of the TCB info.
@@ -95,7 +95,7 @@ func (p *PKI) platformLevels(recoveries []time.Time) []platformLevel {
 func (p *PKI) microcodeDate(microcode byte, recoveries []time.Time) time.Time {
 	switch {
 	case microcode > microcodeTop:
-		return recoveries[microcode-microcodeTop-1].UTC().Truncate(day)
+		return recoveries[microcode-microcodeTop-1].UTC().Truncate(day) // the first recovery introduces microcodeTop+1
 	case microcode == microcodeTop:
 		return p.created.Add(-newestAge)
 	}

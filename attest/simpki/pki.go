@@ -65,12 +65,12 @@ type Config struct {
 
 // PKI is a simulated Intel. It is safe for concurrent use.
 type PKI struct {
-	seed    [32]byte
-	created time.Time // start of a UTC day
-	root    authority
-	ca      map[CA]authority
-	signer  authority // signs TCB info and QE identity; guarded by mu once the PKI is shared
-	signers int       // how often signer has been replaced
+	seed               [32]byte
+	created            time.Time // start of a UTC day
+	root               authority
+	ca                 map[CA]authority
+	signer             authority // signs TCB info and QE identity; guarded by mu once the PKI is shared
+	signerReplacements int       // how often signer has been replaced
 
 	// ak returns the attestation key of all virtual TPMs. They share one, because generating an RSA key is slow, and nothing
 	// here depends on the keys being different.
@@ -100,13 +100,15 @@ func New(config Config) (*PKI, error) {
 	p.aws = aws{pki: p, issued: cache.New[authority](cacheEntries, cacheKeyBytes)}
 
 	var err error
-	p.root, err = p.issueAuthority(nil, rootName, rootLife, 1)
+	const caPathLength = 0 // a PCK CA issues only end-entity certificates
+	const rootPathLength = caPathLength + 1
+	p.root, err = p.issueAuthority(nil, rootName, rootLife, rootPathLength)
 	if err != nil {
 		return nil, err
 	}
 	caNames := map[CA]string{PlatformCA: platformName, ProcessorCA: processorName}
 	for ca, name := range caNames {
-		p.ca[ca], err = p.issueAuthority(&p.root, name, caLife, 0)
+		p.ca[ca], err = p.issueAuthority(&p.root, name, caLife, caPathLength)
 		if err != nil {
 			return nil, err
 		}
@@ -181,7 +183,7 @@ func (p *PKI) certificateTemplate(name string, key *ecdsa.PublicKey, life time.D
 	return &x509.Certificate{
 		SerialNumber:          new(big.Int).SetBytes(id),
 		SubjectKeyId:          id,
-		AuthorityKeyId:        id,
+		AuthorityKeyId:        id, // for the root; package x509 replaces it with the issuer's ID in all other certificates
 		RawSubject:            rawSubject,
 		NotBefore:             from,
 		NotAfter:              from.Add(life),

@@ -203,7 +203,7 @@ func (m *Platform) sgxExtension() ([]byte, error) {
 	for i, svn := range comps {
 		tcb = append(tcb, attribute{sgxOID(2, i+1), int(svn)})
 	}
-	tcb = append(tcb, attribute{sgxOID(2, 17), pceSVN}, attribute{sgxOID(2, 18), comps[:]})
+	tcb = append(tcb, attribute{sgxOID(2, 17), pceSVN}, attribute{sgxOID(2, 18), comps[:]}) // PCESVN and CPUSVN follow the 16 components
 
 	sgxType := asn1.Enumerated(0) // standard
 	if m.ca == PlatformCA {

@@ -33,7 +33,7 @@ func (e quotingEnclave) mrSigner() [32]byte {
 
 // qeAttributes are the attributes of the quoting enclaves: initialised, 64-bit, and with access to the provisioning key.
 // The QE identity's mask ignores the 64-bit flag.
-var qeAttributes = [16]byte{0: 0x15, 8: 0xe7}
+var qeAttributes = [16]byte{0: 0x15, 8: 0xe7} // the flags are at byte 0, and XFRM at byte 8
 
 // attestationKey is the part of a quote that does not depend on the quoted report: the attestation key, the quoting
 // enclave's report that binds this key, and the PCK key's signature over that report.
@@ -75,19 +75,19 @@ func (m *Platform) quoteSGX(version uint16, report sgx.Report) ([]byte, error) {
 	}
 	copy(q.Header.UserData[:], id)
 
-	v, err := m.qe()
+	ak, err := m.qe()
 	if err != nil {
 		return nil, err
 	}
 	q.Auth = sgx.Auth{
-		AttestationKey:    v.public,
-		QEReport:          v.report,
-		QEReportSignature: v.reportSignature,
-		QEAuthData:        v.authData,
+		AttestationKey:    ak.public,
+		QEReport:          ak.report,
+		QEReportSignature: ak.reportSignature,
+		QEAuthData:        ak.authData,
 		CertType:          sgx.CertTypePCKChain,
 		CertData:          append(m.Chain(), 0), // Intel's QE ends the PEM in NUL
 	}
-	q.Auth.Signature, err = sign(v.key, q.AppendSigned(nil))
+	q.Auth.Signature, err = sign(ak.key, q.AppendSigned(nil))
 	if err != nil {
 		return nil, err
 	}
@@ -127,19 +127,19 @@ func (m *Platform) quoteTDX(q tdx.Quote) ([]byte, error) {
 	q.Body.MRSignerSEAM = [48]byte{} // zero means a module signed by Intel
 	q.Body.SEAMAttributes = [8]byte{}
 
-	v, err := m.tdQE()
+	ak, err := m.tdQE()
 	if err != nil {
 		return nil, err
 	}
 	q.Auth = tdx.Auth{
-		AttestationKey:    v.public,
-		QEReport:          v.report,
-		QEReportSignature: v.reportSignature,
-		QEAuthData:        v.authData,
+		AttestationKey:    ak.public,
+		QEReport:          ak.report,
+		QEReportSignature: ak.reportSignature,
+		QEAuthData:        ak.authData,
 		CertType:          tdx.CertTypePCKChain,
 		CertData:          m.chain,
 	}
-	q.Auth.Signature, err = sign(v.key, q.AppendSigned(nil))
+	q.Auth.Signature, err = sign(ak.key, q.AppendSigned(nil))
 	if err != nil {
 		return nil, err
 	}
@@ -148,18 +148,18 @@ func (m *Platform) quoteTDX(q tdx.Quote) ([]byte, error) {
 
 // newAttestationKey derives the attestation key of a quoting enclave and certifies it. The key's hash goes into a report of
 // the enclave, and the PCK key signs that report.
-func (m *Platform) newAttestationKey(enclave quotingEnclave) (v attestationKey, err error) {
-	v.key, err = m.deriveKey("attestation " + enclave.id)
+func (m *Platform) newAttestationKey(enclave quotingEnclave) (ak attestationKey, err error) {
+	ak.key, err = m.deriveKey("attestation " + enclave.id)
 	if err != nil {
-		return v, err
+		return ak, err
 	}
-	v.public, err = rawPoint(&v.key.PublicKey)
+	ak.public, err = rawPoint(&ak.key.PublicKey)
 	if err != nil {
-		return v, err
+		return ak, err
 	}
-	v.authData = make([]byte, 32)
-	for i := range v.authData {
-		v.authData[i] = byte(i)
+	ak.authData = make([]byte, 32)
+	for i := range ak.authData {
+		ak.authData[i] = byte(i)
 	}
 
 	report := sgx.Report{
@@ -170,9 +170,9 @@ func (m *Platform) newAttestationKey(enclave quotingEnclave) (v attestationKey, 
 		ISVProdID:  enclave.productID,
 		ISVSVN:     uint16(m.qeSVN),
 	}
-	bound := sha256.Sum256(append(v.public[:], v.authData...))
+	bound := sha256.Sum256(append(ak.public[:], ak.authData...))
 	copy(report.ReportData[:], bound[:])
-	copy(v.report[:], report.Append(nil))
-	v.reportSignature, err = sign(m.pck.key, v.report[:])
-	return v, err
+	copy(ak.report[:], report.Append(nil))
+	ak.reportSignature, err = sign(m.pck.key, ak.report[:])
+	return ak, err
 }

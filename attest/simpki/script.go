@@ -49,8 +49,8 @@ func (p *PKI) RevokeTCBSigning(at time.Time) {
 func (p *PKI) ReplaceTCBSigning() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.signers++
-	signer, err := p.issueNumbered(&p.root, signingName, p.signers, signLife, notCA)
+	p.signerReplacements++
+	signer, err := p.issueNumbered(&p.root, signingName, p.signerReplacements, signLife, notCA)
 	if err != nil {
 		return err
 	}

@@ -86,7 +86,7 @@ func (x *nvIndex) removeLeftover(ours tpm2.TPMSNVPublic) error {
 	if err != nil {
 		return err
 	}
-	found.Attributes.Written = false
+	found.Attributes.Written = false // the TPM sets this attribute on the first write, so it is ignored
 	if string(tpm2.Marshal(found)) != string(tpm2.Marshal(&ours)) {
 		return tpm2.TPMRCNVDefined
 	}
@@ -129,7 +129,7 @@ func (x *nvIndex) readItem() ([]byte, error) {
 			return nil, fmt.Errorf("reading the response: the TPM returned %d bytes instead of %d", n, size)
 		}
 		read = append(read, piece.Data.Buffer...)
-		if !errors.Is(cbor.Wellformed(read), io.ErrUnexpectedEOF) {
+		if !errors.Is(cbor.Wellformed(read), io.ErrUnexpectedEOF) { // the item is complete, or malformed
 			break
 		}
 	}

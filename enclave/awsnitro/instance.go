@@ -46,7 +46,7 @@ func OpenInstance(c Config) (*TEE, error) {
 	if err := refuseOtherGuests(m, c.BesideSNP); err != nil {
 		return nil, unsupportedError(err)
 	}
-	if err := probeDevice(m, tpmDevice); err != nil && !errors.Is(err, syscall.EBUSY) {
+	if err := probeDevice(m, tpmDevice); err != nil && !errors.Is(err, syscall.EBUSY) { // a busy device is fine: each exchange waits for it
 		return nil, unsupportedError(m.explainOpen(err))
 	}
 	return &TEE{kind: enclave.NitroTPM, device: queue.New(1), exchange: m.exchangeWithTPM}, nil
@@ -98,7 +98,7 @@ func (m instance) explainOpen(err error) error {
 
 // awaitDevice opens the TPM. While another program has it open, it retries for up to busyLimit.
 func (m instance) awaitDevice(ctx context.Context) (io.ReadWriteCloser, error) {
-	end := time.Now().Add(busyLimit)
+	deadline := time.Now().Add(busyLimit)
 	for {
 		device, err := m.Open(tpmDevice)
 		switch {
@@ -106,7 +106,7 @@ func (m instance) awaitDevice(ctx context.Context) (io.ReadWriteCloser, error) {
 			return device, nil
 		case !errors.Is(err, syscall.EBUSY):
 			return nil, m.explainOpen(err)
-		case !time.Now().Before(end):
+		case !time.Now().Before(deadline):
 			return nil, &tsm.Fault{
 				Need: tsm.NeedRights,
 				Err:  err,

@@ -32,8 +32,8 @@ type Config struct {
 	// Clock returns the current time; nil means time.Now.
 	Clock func() time.Time
 	// BoundReport makes each quote use a new hardware report, which the constraint token BOUND_REPORT requires. The paravisor
-	// produces one report every two seconds for the whole VM, so quotes have to wait. Otherwise, one report is reused for an
-	// hour.
+	// produces one report every two seconds for the whole VM, so quotes then have to wait. If BoundReport is false, one
+	// report is reused for an hour.
 	BoundReport bool
 }
 
@@ -45,7 +45,7 @@ type TEE struct {
 
 	// serviceQueue serializes the calls to the host's services, which may not respond. It guards the fields below.
 	serviceQueue *queue.Device
-	cached       *hardwareEvidence // it stays the same for hours
+	cached       *hardwareEvidence // reused between quotes, because it stays the same for hours
 	lastRead     time.Time         // when the paravisor's report was last read
 }
 
@@ -133,8 +133,9 @@ func (t *TEE) mayBeMicrosoft() bool {
 	return err != nil || strings.HasPrefix(string(vendor), "Microsoft")
 }
 
-// readConsistentReport returns the paravisor's report. The report is read in pieces, and a read by another program can
-// renew it between two of them. In that case the next renewal is two seconds away, so a second read is consistent.
+// readConsistentReport returns the paravisor's report. The report is read in pieces. If another program reads it too, the
+// paravisor may renew the report between two pieces. The next renewal is then two seconds away, so a second read is
+// consistent.
 func (t *TEE) readConsistentReport() (*hclReport, error) {
 	r, err := t.readReport()
 	if err != nil || r.isConsistent() {
@@ -145,12 +146,12 @@ func (t *TEE) readConsistentReport() (*hclReport, error) {
 
 // isConsistent reports whether the hardware's part of the report binds the report's runtime data. The method Vouched checks
 // that binding, and returns nil if it holds.
-func (p *hclReport) isConsistent() bool {
-	if p.SNP != nil {
-		return p.Vouched(p.SNP.ReportData) == nil
+func (r *hclReport) isConsistent() bool {
+	if r.SNP != nil {
+		return r.Vouched(r.SNP.ReportData) == nil
 	}
 	const reportDataAt = 128 // in a TDREPORT_STRUCT
-	return p.Vouched([64]byte(p.TDReport[reportDataAt:])) == nil
+	return r.Vouched([64]byte(r.TDReport[reportDataAt:])) == nil
 }
 
 func (t *TEE) readReport() (*hclReport, error) {
@@ -232,12 +233,12 @@ func noQuoteFault(err error) error {
 
 // matchesQuote reports whether the quote in parts is signed by the key that the paravisor attests, and covers the PCR
 // values in parts.
-func (p *hclReport) matchesQuote(parts *attest.AzureParts) bool {
+func (r *hclReport) matchesQuote(parts *attest.AzureParts) bool {
 	bank := make(azure.Bank, len(parts.PCRs))
 	for n := range parts.PCRs {
 		bank[n] = parts.PCRs[n][:]
 	}
-	_, _, err := p.VerifyQuote(parts.Message, parts.Signature, map[azure.Algorithm]azure.Bank{azure.SHA256: bank})
+	_, _, err := r.VerifyQuote(parts.Message, parts.Signature, map[azure.Algorithm]azure.Bank{azure.SHA256: bank})
 	return err == nil
 }
 

@@ -67,13 +67,13 @@ func (t *TEE) currentHardwareEvidence(ctx context.Context, reportData [64]byte) 
 		if err != nil {
 			return nil, err
 		}
-		earlier = earlier.withReport(r)
+		earlier = earlier.withReport(r) // nil unless the cached certificates also cover the new report
 	}
 	now := t.config.Clock()
 	if earlier != nil && now.Before(earlier.expires) {
 		return earlier, nil
 	}
-	if r == nil {
+	if r == nil { // BoundReport is off, so no report has been read yet
 		r, err = t.readConsistentReport()
 		if err != nil {
 			return nil, err
@@ -126,18 +126,18 @@ func (t *TEE) fetchCertificates(ctx context.Context, r *snp.Report) (leaf, issue
 	if err := t.callService(ctx, http.MethodGet, certificateURL, nil, &answer); err != nil {
 		return nil, nil, err
 	}
-	first, _ := pem.Decode([]byte(answer.Leaf))
-	second, _ := pem.Decode([]byte(answer.Chain)) // the intermediate comes first, then the root
-	if first == nil || second == nil {
+	leafPEM, _ := pem.Decode([]byte(answer.Leaf))
+	issuerPEM, _ := pem.Decode([]byte(answer.Chain)) // the intermediate comes first, then the root
+	if leafPEM == nil || issuerPEM == nil {
 		return nil, nil, errors.New("the response has no certificates")
 	}
-	if !r.SignedBy(first.Bytes) || !issuedBy(first.Bytes, second.Bytes) { // a host may still serve the certificate for its earlier firmware
+	if !r.SignedBy(leafPEM.Bytes) || !issuedBy(leafPEM.Bytes, issuerPEM.Bytes) { // a host may still serve the certificate for its earlier firmware
 		return nil, nil, fmt.Errorf("%w: its certificates do not match the signing key", errOtherReport)
 	}
-	return first.Bytes, second.Bytes, nil
+	return leafPEM.Bytes, issuerPEM.Bytes, nil
 }
 
-// issuedBy reports whether the first certificate was signed with the key of the second.
+// issuedBy reports whether the certificate leaf was signed with the key in the certificate issuer.
 func issuedBy(leaf, issuer []byte) bool {
 	leafCert, err := x509.ParseCertificate(leaf)
 	if err != nil {
@@ -194,7 +194,7 @@ func (t *TEE) callService(ctx context.Context, method, url string, body []byte, 
 		return err
 	}
 	defer answer.Body.Close()
-	raw, err := io.ReadAll(io.LimitReader(answer.Body, maxResponse+1))
+	raw, err := io.ReadAll(io.LimitReader(answer.Body, maxResponse+1)) // one more byte reveals a response that is too large
 	switch {
 	case err != nil:
 		return err

@@ -73,7 +73,7 @@ func writeNV(tpm transport.TPM, index tpm2.TPMHandle, data []byte) error {
 // ensureNV returns the public area of an NV index. If the index does not exist, it first defines it with the given size.
 func ensureNV(tpm transport.TPM, index tpm2.TPMHandle, size uint16) (*tpm2.NVReadPublicResponse, error) {
 	public, err := tpm2.NVReadPublic{NVIndex: index}.Execute(tpm)
-	if !errors.Is(err, tpm2.TPMRCHandle) {
+	if !errors.Is(err, tpm2.TPMRCHandle) { // success, or an error other than "no such index"
 		return public, err
 	}
 	define := tpm2.NVDefineSpace{
@@ -103,7 +103,7 @@ func selectPCRs(pcrs ...uint) tpm2.TPMLPCRSelection {
 	return tpm2.TPMLPCRSelection{PCRSelections: []tpm2.TPMSPCRSelection{selection}}
 }
 
-// readPCRs reads all PCRs of the SHA-256 bank. It reads four at a time, because a TPM returns at most 8 in one response.
+// readPCRs reads all PCRs of the SHA-256 bank. A TPM returns at most 8 in one response, so it reads them in groups of four.
 func readPCRs(tpm transport.TPM) (values [azure.PCRs][sha256.Size]byte, err error) {
 	for n := uint(0); n < azure.PCRs; {
 		answer, err := tpm2.PCRRead{PCRSelectionIn: selectPCRs(n, n+1, n+2, n+3)}.Execute(tpm)

@@ -174,7 +174,7 @@ func extractQuote(report []byte, reportData [enclave.ReportDataSize]byte) ([]byt
 	if v := binary.LittleEndian.Uint16(quote); v != quoteVersion {
 		return nil, fmt.Errorf("%w: quote of version %d, want %d", ErrReport, v, quoteVersion)
 	}
-	rest := len(quote) - signatureSizeAt - 4
+	rest := len(quote) - signatureSizeAt - 4 // the bytes after the length field
 	if size := binary.LittleEndian.Uint32(quote[signatureSizeAt:]); uint64(size) != uint64(rest) {
 		return nil, fmt.Errorf("%w: quote says %d bytes of signature data, %d follow", ErrReport, size, rest)
 	}

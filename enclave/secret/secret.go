@@ -57,7 +57,8 @@ type buf struct {
 	mu   sync.RWMutex
 	view func() []byte // returns the bytes themselves, never a copy; nil once destroyed
 	// mac caches an HMAC that is keyed with the bytes, so that the HMAC's key setup runs only once, however many keys are
-	// derived. It is nil before the first derivation, and while a derivation is using the HMAC.
+	// derived. Like the bytes, the HMAC is hidden in a closure. The pointer is nil before the first derivation, and while a
+	// derivation is using the HMAC.
 	mac atomic.Pointer[func() hash.Hash]
 }
 
@@ -143,7 +144,7 @@ func (k Key) Derive(label string, n int) (Key, error) {
 	if len(label) < 1 || len(label) > MaxLabel {
 		return Key{}, fmt.Errorf("%w: %d bytes, want 1 to %d", ErrLabel, len(label), MaxLabel)
 	}
-	info := make([]byte, 0, 6+len(deriveLabel)+len(label))
+	info := make([]byte, 0, 6+len(deriveLabel)+len(label)) // 6 bytes for the three uint16 values
 	info = binary.BigEndian.AppendUint16(info, uint16(len(deriveLabel)))
 	info = append(info, deriveLabel...)
 	info = binary.BigEndian.AppendUint16(info, uint16(len(label)))
@@ -178,15 +179,15 @@ func (k Key) Expand(info []byte, n int) (out Key, err error) {
 func (b *buf) expandBlock(prk, info []byte) []byte {
 	mac := b.mac.Swap(nil)
 	if mac == nil {
-		made := hmac.New(sha512.New, prk)
-		view := func() hash.Hash { return made }
-		mac = &view
+		fresh := hmac.New(sha512.New, prk)
+		hidden := func() hash.Hash { return fresh }
+		mac = &hidden
 	} else {
 		(*mac)().Reset()
 	}
 	h := (*mac)()
 	h.Write(info)
-	h.Write([]byte{1})
+	h.Write([]byte{1}) // HKDF's counter for the first block
 	block := h.Sum(make([]byte, 0, sha512.Size))
 	b.mac.Store(mac)
 	return block

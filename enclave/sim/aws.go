@@ -52,16 +52,16 @@ func extendZero(data []byte) [48]byte { return sha512.Sum384(append(make([]byte,
 // awsTokens returns the tokens (space-separated terms) of the policy constraint for an image on AWS.
 func (i Image) awsTokens() []string {
 	name := "NITRO"
-	first := 0 // the PCR of the leading token
+	leadingPCR := 0 // the PCR of the leading token
 	registers := attest.NitroPCRs()
 	if i.Kind == enclave.NitroTPM {
 		name = "NITROTPM"
-		first = 4
+		leadingPCR = 4
 		registers = attest.NitroTPMPCRs()
 	}
-	tokens := []string{fmt.Sprintf("%s:%x", name, i.NitroPCR(first))}
+	tokens := []string{fmt.Sprintf("%s:%x", name, i.NitroPCR(leadingPCR))}
 	for _, n := range registers {
-		if n != first {
+		if n != leadingPCR {
 			tokens = append(tokens, fmt.Sprintf("%s_PCR%d:%x", name, n, i.NitroPCR(n)))
 		}
 	}
@@ -87,9 +87,9 @@ func (e *Enclave) quoteNitro(reportData [enclave.ReportDataSize]byte) ([]byte, e
 		case d.TPM: // an instance reports all PCRs unchanged
 		case n >= 16: // an enclave shows only its locked registers
 			continue
-		case n == 4:
+		case n == 4: // the parent's instance id
 			value = extendZero([]byte(m.platform.InstanceID()))
-		case n <= 2 && e.image.Debug:
+		case n <= 2 && e.image.Debug: // debug mode hides the code's measurements
 			value = [48]byte{}
 		}
 		d.PCRs[n] = value[:]

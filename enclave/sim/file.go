@@ -28,8 +28,8 @@ type worldFile struct {
 	Created string `json:"created"` // RFC 3339, UTC, whole seconds
 }
 
-// CreateWorld creates a world with a random seed, and writes its file, which only its owner can read. It never changes an
-// existing file. In that case the error matches fs.ErrExist.
+// CreateWorld creates a world with a random seed, and writes its file, which only its owner can read. If the file already
+// exists, it is left unchanged, and the error matches fs.ErrExist.
 func CreateWorld(path string) (*World, error) {
 	var seed [32]byte
 	if _, err := rand.Read(seed[:]); err != nil {
@@ -50,7 +50,7 @@ func CreateWorld(path string) (*World, error) {
 // for trailing data, and for files over 4 KiB. The world's clock is time.Now until World.MoveTo advances it. Changes to the
 // world are recorded in a history file in the same directory.
 func OpenWorld(path string) (*World, error) {
-	raw, err := durable.ReadStart(path, maxFile+1)
+	raw, err := durable.ReadStart(path, maxFile+1) // one more byte lets parseFile detect a file that is too large
 	if err != nil {
 		return nil, fmt.Errorf("sim: open world (`claviger sim init` makes one): %w", err)
 	}

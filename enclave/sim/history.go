@@ -81,8 +81,8 @@ func historyFile(world string) string { return strings.TrimSuffix(world, ".json"
 
 // readHistory reads the history file. If the file is missing, or belongs to an earlier world, the history is empty.
 func (w *World) readHistory() (h history, err error) {
-	p := &w.tracker
-	raw, err := durable.ReadStart(p.file, maxHistory+1)
+	tracker := &w.tracker
+	raw, err := durable.ReadStart(tracker.file, maxHistory+1) // one more byte lets parseHistory detect a file that is too large
 	if errors.Is(err, fs.ErrNotExist) {
 		return history{}, nil
 	}
@@ -91,7 +91,7 @@ func (w *World) readHistory() (h history, err error) {
 	}
 	h, err = parseHistory(raw)
 	if err != nil {
-		return history{}, fmt.Errorf("%w: %s: %w", ErrFile, p.file, err)
+		return history{}, fmt.Errorf("%w: %s: %w", ErrFile, tracker.file, err)
 	}
 	if h.Created != w.createdText() {
 		return history{}, nil
@@ -138,24 +138,24 @@ func (w *World) attachHistory(file string) error {
 // currentHistory returns the history, and first reads its file again if pollInterval has passed. If the file cannot be read
 // or applied, it returns the last known history.
 func (w *World) currentHistory() history {
-	p := &w.tracker
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.file != "" && time.Since(p.lastRead) > pollInterval {
+	tracker := &w.tracker
+	tracker.mu.Lock()
+	defer tracker.mu.Unlock()
+	if tracker.file != "" && time.Since(tracker.lastRead) > pollInterval {
 		if h, err := w.readHistory(); err == nil {
 			_ = w.applyHistory(h)
 		}
 	}
-	return p.history
+	return tracker.history
 }
 
 // applyHistory makes h the current history, and announces its new TCB evaluations in the simulated PKI. The caller holds
 // w.tracker.mu.
 func (w *World) applyHistory(h history) error {
-	p := &w.tracker
-	p.lastRead = time.Now()
-	known := len(p.history.Evaluations)
-	if len(h.Evaluations) < known || !slices.Equal(h.Evaluations[:known], p.history.Evaluations) {
+	tracker := &w.tracker
+	tracker.lastRead = time.Now()
+	known := len(tracker.history.Evaluations)
+	if len(h.Evaluations) < known || !slices.Equal(h.Evaluations[:known], tracker.history.Evaluations) {
 		return fmt.Errorf("%w: published TCB evaluations cannot be changed", ErrHistory)
 	}
 	for _, day := range h.Evaluations[known:] {
@@ -168,18 +168,18 @@ func (w *World) applyHistory(h history) error {
 			return err
 		}
 	}
-	p.history = h
+	tracker.history = h
 	return nil
 }
 
 // changeHistory calls the edit function on the history, and stores the result. When it returns, all processes that have the
 // world open see the change.
 func (w *World) changeHistory(edit func(*history) error) error {
-	p := &w.tracker
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	h := p.history
-	if p.file != "" {
+	tracker := &w.tracker
+	tracker.mu.Lock()
+	defer tracker.mu.Unlock()
+	h := tracker.history
+	if tracker.file != "" {
 		var err error
 		h, err = w.readHistory()
 		if err != nil {
@@ -201,7 +201,7 @@ func (w *World) changeHistory(edit func(*history) error) error {
 		return fmt.Errorf("%w: %w", ErrHistory, err)
 	}
 
-	if p.file != "" {
+	if tracker.file != "" {
 		raw, err := json.MarshalIndent(h, "", "  ")
 		if err != nil {
 			return err
@@ -210,7 +210,7 @@ func (w *World) changeHistory(edit func(*history) error) error {
 		if _, err := parseHistory(raw); err != nil { // such a file would make the world impossible to open
 			return fmt.Errorf("%w: its history could not be read again: %w", ErrHistory, err)
 		}
-		if err := durable.Replace(p.file, raw, 0o600); err != nil {
+		if err := durable.Replace(tracker.file, raw, 0o600); err != nil {
 			return err
 		}
 		time.Sleep(pollInterval + time.Millisecond) // after this, every process reads the file again before it uses the history
@@ -225,6 +225,7 @@ func (w *World) changeHistory(edit func(*history) error) error {
 func (w *World) PublishEvaluation(from time.Time) error {
 	now := w.Now().UTC()
 	from = startOfDay(from)
+	// The publication, a year before the day, must be later than the newest TCB level of a new world.
 	first := startOfDay(w.createdAt.Add(-newestFirmwareAge).AddDate(1, 0, 1))
 	last := now.AddDate(1, 0, 0)
 	if from.Before(first) || from.After(last) || !from.After(now) {
@@ -255,13 +256,13 @@ func (w *World) UpdateFirmware(machines ...string) error {
 // MoveTo advances the world's date to a later day. The time of day stays the same. Time never goes back, so MoveTo fails
 // with ErrHistory unless the given day is after the current date.
 func (w *World) MoveTo(day time.Time) error {
-	now := startOfDay(w.Now())
+	today := startOfDay(w.Now())
 	day = startOfDay(day)
-	if !day.After(now) {
-		return fmt.Errorf("%w: the simulated date is already %s; choose a later day", ErrHistory, now.Format(time.DateOnly))
+	if !day.After(today) {
+		return fmt.Errorf("%w: the simulated date is already %s; choose a later day", ErrHistory, today.Format(time.DateOnly))
 	}
 	return w.changeHistory(func(h *history) error {
-		h.Ahead += int64(day.Sub(now) / time.Second)
+		h.Ahead += int64(day.Sub(today) / time.Second)
 		return nil
 	})
 }

@@ -46,7 +46,7 @@ func App(name string) Image { return Image{Kind: enclave.SGX, Name: name, Versio
 
 // firmwareName returns the string that stands for the virtual firmware of the image's VM. MRTD measures only this.
 func (i Image) firmwareName() string {
-	return fmt.Sprint("claviger simulated firmware ", int(i.Firmware)+1)
+	return fmt.Sprint("claviger simulated firmware ", int(i.Firmware)+1) // the firmware without updates is version 1
 }
 
 // measurementInput returns the framed bytes that a measurement hashes.
@@ -124,7 +124,7 @@ func (i Image) Constraint() string {
 
 // check returns ErrImage unless the image can be launched.
 func (i Image) check() error {
-	if i.Constraint() == "" {
+	if i.Constraint() == "" { // only an unknown kind has no constraint
 		return fmt.Errorf("%w: kind %.32q; use sgx, tdx, snp, azure-snp, azure-tdx, nitro-tpm or nitro", ErrImage, i.Kind)
 	}
 	if i.Debug && i.Kind == enclave.NitroTPM {
@@ -156,7 +156,7 @@ func (i Image) sgxReport(reportData [enclave.ReportDataSize]byte) sgx.Report {
 		ReportData: reportData,
 	}
 	r.Attributes[0] = flagsProduction
-	r.Attributes[8] = xfrm
+	r.Attributes[8] = xfrm // XFRM follows the 8 bytes of flags
 	if i.Debug {
 		r.Attributes[0] |= flagDebug
 	}

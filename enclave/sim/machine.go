@@ -22,7 +22,7 @@ type Machine struct {
 	root      secret.Key   // stands for the secret in the processor's fuses
 	quoteTime atomic.Int64 // nanoseconds that a quote takes
 
-	nitroFault atomic.Pointer[func(*simpki.NitroDocument)]
+	nitroFault atomic.Pointer[func(*simpki.NitroDocument)] // see SetNitroFault
 }
 
 // MachineOption changes the kind of machine that World.Machine returns.
@@ -115,7 +115,7 @@ func (m *Machine) Launch(image Image) (*Enclave, error) {
 type Enclave struct {
 	machine *Machine
 	image   Image
-	device  *queue.Device
+	device  *queue.Device // serializes the quotes if SetQuoteTime has set a delay
 }
 
 var _ enclave.TEE = (*Enclave)(nil)

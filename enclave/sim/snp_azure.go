@@ -40,8 +40,8 @@ func (i Image) PCR(n int) [32]byte {
 // snpOrAzureTokens returns the tokens (space-separated terms) of the policy constraint for an image on SEV-SNP or on Azure,
 // and nil for other kinds.
 func (i Image) snpOrAzureTokens() []string {
-	hardware := i.Measurement()
-	launch := "SNP:" + hex.EncodeToString(hardware[:])
+	measurement := i.Measurement()
+	launch := "SNP:" + hex.EncodeToString(measurement[:])
 	switch i.Kind {
 	case enclave.SNP:
 		if i.InitData != [48]byte{} {
@@ -49,7 +49,7 @@ func (i Image) snpOrAzureTokens() []string {
 		}
 		return []string{launch, "KERNEL_HASHES"}
 	case enclave.AzureTDX:
-		launch = "TD:" + hex.EncodeToString(hardware[:])
+		launch = "TD:" + hex.EncodeToString(measurement[:])
 	case enclave.AzureSNP: // launch already has the right prefix
 	default:
 		return nil

@@ -64,14 +64,14 @@ func (w *World) Now() time.Time {
 	if ahead == 0 {
 		return w.clock()
 	}
-	return w.clock().Round(0).Add(time.Duration(ahead) * time.Second)
+	return w.clock().Round(0).Add(time.Duration(ahead) * time.Second) // Round(0) strips the monotonic clock reading
 }
 
 // Collateral returns what Intel serves now for the platform and TEE of a quote. The quote is parsed, but not verified. For an
 // AWS attestation document, the collateral is taken from the document itself.
 func (w *World) Collateral(ctx context.Context, quote []byte) (*attest.Collateral, error) {
 	isAWSDocument := nitro.Begins(quote)
-	if isAWSDocument && ctx.Err() == nil {
+	if isAWSDocument && ctx.Err() == nil { // if ctx has ended, CollateralAt returns its error
 		return attest.NitroCollateral(quote)
 	}
 	return w.CollateralAt(ctx, quote, w.Now())

@@ -63,10 +63,10 @@ func (t *TEE) selectInterface() error {
 	fault, ok := errors.AsType[*tsm.Fault](probeErr)
 	configfsMissing := ok && (fault.Need == tsm.NeedConfigfs || fault.Need == tsm.NeedDriver)
 	if !configfsMissing {
-		return probeErr
+		return probeErr // nil if configfs-tsm works
 	}
 	_, ioctlErr := t.reportByIoctl([64]byte{})
-	if errors.Is(ioctlErr, fs.ErrNotExist) {
+	if errors.Is(ioctlErr, fs.ErrNotExist) { // neither interface exists, so report what configfs-tsm lacks
 		return probeErr
 	}
 	t.useIoctl = true
@@ -108,12 +108,12 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 // kernelResponse holds a report, and the table of certificates that the host supplied with it.
 type kernelResponse struct{ report, table []byte }
 
-func (t *TEE) requestReport(ctx context.Context, reportData [64]byte) (a kernelResponse, err error) {
+func (t *TEE) requestReport(ctx context.Context, reportData [64]byte) (response kernelResponse, err error) {
 	if t.useIoctl {
 		return t.reportByIoctl(reportData)
 	}
-	a.report, a.table, err = t.reports.MakeWith(ctx, reportData[:], maxTable, "auxblob") // auxblob holds the certificates
-	return a, err
+	response.report, response.table, err = t.reports.MakeWith(ctx, reportData[:], maxTable, "auxblob") // auxblob holds the certificates
+	return response, err
 }
 
 // explainKernelError adds a remedy to those errors of the kernel that have a known cause. It returns others unchanged.

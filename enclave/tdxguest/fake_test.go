@@ -166,11 +166,11 @@ func (f *fake) Ioctl(name string, request uintptr, buffer []byte, _ ...tsm.Point
 		return syscall.ENOTTY
 	}
 	report := buffer[64:]
-	copy(report[identityReport:], identity)
+	copy(report[identityInReport:], identity)
 	if f.identity != nil {
-		copy(report[identityReport:], f.identity)
+		copy(report[identityInReport:], f.identity)
 	}
-	report[identityReport+rtmr3] += f.rtmr3
+	report[identityInReport+rtmr3] += f.rtmr3
 	return f.reportErr
 }
 
@@ -192,8 +192,8 @@ func (f *fake) quoteOver(reportData [64]byte) []byte {
 	}
 	body := make([]byte, bodySize)
 	copy(body[reportDataAt:], reportData[:])
-	copy(body[identityQuote:], identity)
-	body[identityQuote+rtmr3] += f.rtmr3
+	copy(body[identityInQuote:], identity)
+	body[identityInQuote+rtmr3] += f.rtmr3
 	quote = append(quote, body...)
 	quote = binary.LittleEndian.AppendUint32(quote, 9)
 	quote = append(quote, bytes.Repeat([]byte{0xee}, 9)...)

@@ -174,16 +174,16 @@ const (
 	reportDataAt   = 520 // the same offset in every type of body
 	teeTypeTDX     = 0x81
 	bodyExSize     = 885  // a body with an instance id
-	cborArray      = 0x80 // a CBOR array or tag begins with this byte or a higher one, a quote with its small version number
+	cborArray      = 0x80 // a CBOR array or tag begins with this byte or a higher one; a quote begins with its version, which is lower
 )
 
 // A TD's identity is the consecutive fields ATTRIBUTES, XFAM, MRTD, MRCONFIGID, MROWNER, MROWNERCONFIG and the four RTMRs.
 // They have the same layout in a quote's body and in a TDREPORT_STRUCT (Intel TDX Module ABI).
 const (
-	reportSize     = 1024
-	identitySize   = 8 + 8 + 8*48
-	identityQuote  = 120 // the offset in a quote's body
-	identityReport = 512 // the offset in a report
+	reportSize       = 1024
+	identitySize     = 8 + 8 + 8*48 // ATTRIBUTES, XFAM, and eight fields of 48 bytes
+	identityInQuote  = 120          // the offset in a quote's body
+	identityInReport = 512          // the offset in a report
 )
 
 // identityOf returns the identity fields of a TDREPORT_STRUCT, or nil if report has the wrong size.
@@ -191,62 +191,63 @@ func identityOf(report []byte) []byte {
 	if len(report) != reportSize {
 		return nil
 	}
-	return report[identityReport:][:identitySize]
+	return report[identityInReport:][:identitySize]
 }
 
 // SameTD reports whether a TD quote and a TDREPORT_STRUCT show the same identity. The quote must be well-formed.
 func SameTD(quote, report []byte) bool {
-	body := headerSize
+	bodyAt := headerSize
 	if binary.LittleEndian.Uint16(quote) == 5 {
-		body += descriptorSize
+		bodyAt += descriptorSize
 	}
-	return bytes.Equal(quote[body+identityQuote:][:identitySize], identityOf(report))
+	return bytes.Equal(quote[bodyAt+identityInQuote:][:identitySize], identityOf(report))
 }
 
 // extractQuote checks the structure of raw, and returns the quote in it, which must bind reportData. The quote generation
 // service may respond with a buffer of fixed size, so trailing zeros are removed. Any other trailing bytes are an error.
 func extractQuote(raw []byte, reportData [enclave.ReportDataSize]byte) ([]byte, error) {
-	if len(raw) < headerSize+body10Size+4 || len(raw) > maxQuote {
+	const lengthSize = 4 // the length of the signature data, which follows the body
+	if len(raw) < headerSize+body10Size+lengthSize || len(raw) > maxQuote {
 		return nil, fmt.Errorf("%w: %d bytes", ErrQuote, len(raw))
 	}
 	if tee := binary.LittleEndian.Uint32(raw[4:]); tee != teeTypeTDX {
 		return nil, fmt.Errorf("%w: TEE type %#x, want %#x", ErrQuote, tee, teeTypeTDX)
 	}
 
-	body := headerSize // the offset of the body
-	size := body10Size
+	bodyAt := headerSize // the offset of the body
+	bodySize := body10Size
 	switch version := binary.LittleEndian.Uint16(raw); version {
-	case 4:
+	case 4: // the defaults above apply
 	case 5:
-		body += descriptorSize
-		size = int(min(binary.LittleEndian.Uint32(raw[headerSize+2:]), maxQuote))
-		if size == bodyExSize {
+		bodyAt += descriptorSize
+		bodySize = int(min(binary.LittleEndian.Uint32(raw[headerSize+2:]), maxQuote)) // the size follows the 2-byte body type
+		if bodySize == bodyExSize {
 			return nil, &tsm.Fault{
 				Need:   tsm.NeedQuote,
 				Err:    fmt.Errorf("%w: version 5 with body type 4", ErrQuote),
 				Remedy: "the host generates quotes with instance ids, for which no verification rules are published; configure its quote generation service for body type 2 or 3",
 			}
 		}
-		if size != body10Size && size != body15Size {
-			return nil, fmt.Errorf("%w: version 5 with a body of %d bytes", ErrQuote, size)
+		if bodySize != body10Size && bodySize != body15Size {
+			return nil, fmt.Errorf("%w: version 5 with a body of %d bytes", ErrQuote, bodySize)
 		}
 	default:
 		return nil, fmt.Errorf("%w: version %d, want 4 or 5", ErrQuote, version)
 	}
 
-	end := body + size + 4 // the 4-byte length of the signature data follows the body
+	end := bodyAt + bodySize + lengthSize
 	if len(raw) < end {
 		return nil, fmt.Errorf("%w: truncated at %d bytes", ErrQuote, len(raw))
 	}
-	signature := binary.LittleEndian.Uint32(raw[end-4:])
-	if uint64(signature) > uint64(len(raw)-end) {
-		return nil, fmt.Errorf("%w: %d bytes of signature data declared, %d present", ErrQuote, signature, len(raw)-end)
+	signatureSize := binary.LittleEndian.Uint32(raw[end-lengthSize:])
+	if uint64(signatureSize) > uint64(len(raw)-end) {
+		return nil, fmt.Errorf("%w: %d bytes of signature data declared, %d present", ErrQuote, signatureSize, len(raw)-end)
 	}
-	end += int(signature)
+	end += int(signatureSize)
 	if rest := raw[end:]; !bytes.Equal(rest, make([]byte, len(rest))) {
 		return nil, fmt.Errorf("%w: %d bytes that are not padding follow it", ErrQuote, len(rest))
 	}
-	if !bytes.Equal(raw[body+reportDataAt:][:len(reportData)], reportData[:]) {
+	if !bytes.Equal(raw[bodyAt+reportDataAt:][:len(reportData)], reportData[:]) {
 		return nil, fmt.Errorf("%w: it does not bind the requested report data", ErrQuote)
 	}
 	return bytes.Clone(raw[:end]), nil

@@ -86,7 +86,7 @@ func TestRealQuote(t *testing.T) {
 	copy(data[:], raw[headerSize+reportDataAt:])
 
 	out := real
-	tee := openFake(t, &fake{provider: provider.Name, identity: real[headerSize+identityQuote:][:identitySize], mangle: func([]byte) []byte { return bytes.Clone(out) }})
+	tee := openFake(t, &fake{provider: provider.Name, identity: real[headerSize+identityInQuote:][:identitySize], mangle: func([]byte) []byte { return bytes.Clone(out) }})
 	if quote, err := tee.Quote(t.Context(), data); err != nil || !bytes.Equal(quote, real) {
 		t.Fatalf("%d bytes, %v", len(quote), err)
 	}
@@ -121,7 +121,7 @@ func TestQuoteWhileRegistersAreExtended(t *testing.T) {
 	for extends := range maxQuoteAttempts {
 		f := &fake{provider: provider.Name, extends: extends}
 		quote, err := openFake(t, f).Quote(t.Context(), [64]byte{1})
-		if err != nil || quote[headerSize+identityQuote+rtmr3] != identity[rtmr3]+f.rtmr3 || f.made != extends+1 {
+		if err != nil || quote[headerSize+identityInQuote+rtmr3] != identity[rtmr3]+f.rtmr3 || f.made != extends+1 {
 			t.Errorf("extended during %d quotes: %d quotes, %v", extends, f.made, err)
 		}
 	}

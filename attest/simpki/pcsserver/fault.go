@@ -43,7 +43,7 @@ func WrongSignature() Fault {
 			a.Body[len(a.Body)-1] ^= 1
 			return
 		}
-		lastDigit := len(a.Body) - 3
+		lastDigit := len(a.Body) - 3 // before the closing quote and brace
 		if a.Body[lastDigit] == '0' {
 			a.Body[lastDigit] = '1'
 		} else {

@@ -76,8 +76,8 @@ type Server struct {
 }
 
 type injection struct {
-	times int // how many more responses are faulty; negative means all
-	fault Fault
+	remaining int // how many more responses are faulty; negative means all
+	fault     Fault
 }
 
 // New returns a server, or ErrConfig without a PKI.
@@ -113,14 +113,14 @@ func (s *Server) recordRequest(r Request) Fault {
 	if len(s.log) < maxLog {
 		s.log = append(s.log, r)
 	}
-	in := s.faults[r.Document]
-	if in == nil || in.times == 0 {
+	injected := s.faults[r.Document]
+	if injected == nil || injected.remaining == 0 {
 		return Fault{}
 	}
-	if in.times > 0 {
-		in.times--
+	if injected.remaining > 0 {
+		injected.remaining--
 	}
-	return in.fault
+	return injected.fault
 }
 
 // ServeHTTP answers one request.
@@ -215,11 +215,11 @@ func (s *Server) buildAnswer(tee attest.TEE, document Document, query url.Values
 
 	switch document {
 	case TCBInfo:
-		name := TCBInfoChain
+		headerName := TCBInfoChain
 		if s.config.PCCS {
-			name = TCBInfoChainOld
+			headerName = TCBInfoChainOld
 		}
-		return signedAnswer(c.TCBInfo, name, c.TCBSigningChain, query)
+		return signedAnswer(c.TCBInfo, headerName, c.TCBSigningChain, query)
 	case QEIdentity:
 		return signedAnswer(c.QEIdentity, QEIdentityChain, c.TCBSigningChain, query)
 	case PCKCRL:
@@ -230,7 +230,7 @@ func (s *Server) buildAnswer(tee attest.TEE, document Document, query url.Values
 		a := s.crlAnswer(c.PCKCRL, query.Get("encoding"))
 		a.Header.Set(PCKCRLChain, EncodeChain(chain))
 		return a
-	default:
+	default: // RootCRL
 		if s.config.PCCS {
 			return s.crlAnswer(c.RootCRL, "")
 		}
@@ -238,8 +238,8 @@ func (s *Server) buildAnswer(tee attest.TEE, document Document, query url.Values
 	}
 }
 
-// parseQuery reports whether the parameters of a request are valid, and returns the platform family and the CA that they
-// name. If the document does not depend on one of the two, it returns a default for it.
+// parseQuery returns the platform family and the CA that a request names, and whether its parameters are valid. The family
+// is zero unless the document is TCBInfo, and the CA is the platform CA unless the document is PCKCRL.
 func parseQuery(document Document, query url.Values) (fmspc [6]byte, ca simpki.CA, ok bool) {
 	for _, values := range query {
 		if len(values) != 1 {
@@ -274,6 +274,7 @@ func parseQuery(document Document, query url.Values) (fmspc [6]byte, ca simpki.C
 	return fmspc, ca, true
 }
 
+// knowsFamily reports whether the server has the document for a platform family. Only TCB info depends on the family.
 func (s *Server) knowsFamily(document Document, fmspc [6]byte) bool {
 	if document != TCBInfo || len(s.config.FMSPCs) == 0 {
 		return true
@@ -327,7 +328,7 @@ func evaluationNumber(envelope []byte) (int, error) {
 
 // crlAnswer returns a response with a revocation list. Without an encoding, PCS sends PEM and PCCS sends hex.
 func (s *Server) crlAnswer(der []byte, encoding string) *Answer {
-	kind := "application/pkix-crl"
+	contentType := "application/pkix-crl"
 	var body []byte
 	switch {
 	case encoding == "der":
@@ -335,10 +336,10 @@ func (s *Server) crlAnswer(der []byte, encoding string) *Answer {
 	case s.config.PCCS && encoding == "":
 		body = []byte(hex.EncodeToString(der))
 	default:
-		kind = "application/x-pem-file"
+		contentType = "application/x-pem-file"
 		body = pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der})
 	}
-	return &Answer{Status: http.StatusOK, Header: http.Header{"Content-Type": {kind}}, Body: body}
+	return &Answer{Status: http.StatusOK, Header: http.Header{"Content-Type": {contentType}}, Body: body}
 }
 
 // EncodeChain percent-encodes a PEM chain for a header, as Intel does.
