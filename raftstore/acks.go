@@ -7,7 +7,7 @@ import (
 )
 
 // ackTracker records which servers have acknowledged AppendEntries requests, including heartbeats, that were sent after a
-// round began. Reads and changes of the voters use such rounds. It is part of the transport because raft's own
+// round began. Reads and changes of the voters use such rounds. The transport does this counting itself, because raft's own
 // VerifyLeader also counts replies to earlier requests, and replies from nonvoters.
 type ackTracker struct {
 	mu     sync.Mutex
@@ -55,7 +55,7 @@ func (a *ackTracker) recordAck(peer raft.ServerID, term, stamp uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for r := range a.rounds {
-		if term != r.term || stamp < r.stamp {
+		if term != r.term || stamp < r.stamp { // the request belongs to another term, or was sent before the round began
 			continue
 		}
 		r.from[peer] = true
@@ -78,15 +78,15 @@ func (r *ackRound) hasAckFrom(peer raft.ServerID) bool {
 func (r *ackRound) hasQuorum(c raft.Configuration, self raft.ServerID) bool {
 	r.acks.mu.Lock()
 	defer r.acks.mu.Unlock()
-	var voters, have int
+	var voters, acknowledged int
 	for _, s := range c.Servers {
 		if s.Suffrage != raft.Voter {
 			continue
 		}
 		voters++
 		if s.ID == self || r.from[s.ID] {
-			have++
+			acknowledged++
 		}
 	}
-	return have > voters/2
+	return acknowledged > voters/2
 }

@@ -21,8 +21,8 @@ const (
 // sizeCheckInterval is how often the log's size is checked. Raft's own checks are too rare for a fast writer.
 const sizeCheckInterval = 250 * time.Millisecond
 
-// logLimits returns the log size that forces a compaction, and the size at which a leader rejects entries until that
-// compaction.
+// logLimits returns two sizes of the log in bytes. Beyond compactAt, a compaction is forced. Beyond rejectAt, a leader rejects
+// entries until that compaction has happened.
 func (s *Store) logLimits() (compactAt, rejectAt int) {
 	_, size := s.snaps.newestIndexAndSize()
 	compactAt = max(largeLog, int(size)+trailingBytes)
@@ -55,12 +55,12 @@ func (s *Store) scheduleSnapshots() {
 		next := current
 		next.SnapshotThreshold = s.cfg.Compaction.Threshold
 		if !s.snapshotDue() {
-			next.SnapshotThreshold = math.MaxInt64
+			next.SnapshotThreshold = math.MaxInt64 // unreachable, so that raft takes no snapshot by itself
 		}
 		// Set TrailingLogs only when the computed value changes, because tests set it directly.
-		if fits := s.logs.trailingEntries(s.cfg.Compaction.Trailing, trailingBytes); fits != trailing {
-			next.TrailingLogs = fits
-			trailing = fits
+		if newTrailing := s.logs.trailingEntries(s.cfg.Compaction.Trailing, trailingBytes); newTrailing != trailing {
+			next.TrailingLogs = newTrailing
+			trailing = newTrailing
 		}
 		settingsChanged := next != current
 		if settingsChanged {
@@ -98,11 +98,12 @@ func (s *logStore) trailingEntries(maxEntries, maxBytes uint64) uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	n := len(s.entries)
+	// Find the oldest entry from which the rest of the log fits. The end of an entry is a cumulative size; see logEntry.
 	first := sort.Search(n, func(i int) bool {
 		sizeFromHere := s.entries[n-1].end - s.entries[i].end + uint64(len(s.entries[i].Data))
 		return sizeFromHere <= maxBytes
 	})
-	if first == 0 {
+	if first == 0 { // the whole log fits
 		return maxEntries
 	}
 	return min(maxEntries, uint64(n-first))

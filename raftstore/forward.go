@@ -27,9 +27,9 @@ var errNotAppended = errors.New("raftstore: the proposal was not appended")
 // ErrNoQuorum, or a *NotLeaderError if a leader is known but unreachable from here.
 //
 // A proposal that may have been accepted is never sent again. Submit returns ErrOutcomeUnknown if a remote leader or
-// the connection to it is lost before the reply. It does so too if the entry committed but has no local result, because
-// this server skipped it by installing a snapshot. If this server was the leader and is deposed, it waits for the next
-// leader to learn the outcome.
+// the connection to it is lost before the reply. It returns the same error if the entry committed but has no local result,
+// because this server skipped it by installing a snapshot. If this server was the leader and is deposed, Submit waits until
+// the next leader's log shows the outcome.
 func (s *Store) Submit(ctx context.Context, entry []byte) (uint64, any, error) {
 	if err := checkEntrySize(entry); err != nil {
 		return 0, nil, err
@@ -160,7 +160,7 @@ func (f *forwarder) releaseProposal(p *proposal) {
 	f.pending--
 	f.bytes -= len(p.entry)
 	select {
-	case <-p.done:
+	case <-p.done: // a finished proposal is no longer queued
 	default:
 		if i := slices.Index(f.queue, p); i >= 0 {
 			f.queue = slices.Delete(f.queue, i, i+1)
@@ -274,8 +274,8 @@ func (f *forwarder) sendBatch(batch []*proposal) {
 	f.stream.sendBatch(batch)
 }
 
-// maxStreamAge is the age at which a stream to the leader is replaced, between two frames. The caller's channels have a
-// maximum age too, and one that expired in the middle of a frame would leave its outcome unknown.
+// maxStreamAge is the age at which a stream to the leader is replaced, between two frames. The connections that the Dialer
+// opens have a maximum age too, and if one expired in the middle of a frame, the outcome of that frame would be unknown.
 const maxStreamAge = 5 * time.Minute
 
 // drainStream waits until no frame is in flight, and then closes the stream. The caller already holds one slot, so every

@@ -16,7 +16,7 @@ type forwardStream struct {
 	peer     ServerID
 	addr     string
 	conn     *peerConn
-	slots    <-chan struct{}
+	slots    <-chan struct{} // the forwarder's tokens, one for each frame in flight; receiving from it frees one
 	openedAt time.Time
 	done     chan struct{} // closed when receiveLoop returns
 
@@ -111,7 +111,8 @@ func (st *forwardStream) writeForward(w *wireForward) error {
 	return writeFrameAndFlush(st.conn.w, frameForward, payload)
 }
 
-// trackFrame records a frame as in flight. It must be called before any of the frame is sent.
+// trackFrame records a frame as in flight, and returns its sequence number. It must be called before any of the frame is sent.
+// If the stream is broken or retired, it records nothing and returns false.
 func (st *forwardStream) trackFrame(batch []*proposal) (seq uint64, ok bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -174,7 +175,7 @@ func (st *forwardStream) watchLeader() {
 func (st *forwardStream) retireWithin(timeout time.Duration) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	until := time.Now()
+	until := time.Now() // with no reply outstanding, the stream can end at once
 	if len(st.inflight) > 0 {
 		until = until.Add(timeout)
 	}
@@ -205,7 +206,7 @@ func (st *forwardStream) receiveLoop() {
 	}
 
 	st.mu.Lock()
-	left := st.inflight
+	unanswered := st.inflight
 	st.inflight = nil
 	err := ErrOutcomeUnknown
 	if isRefusal(st.broken) {
@@ -213,7 +214,7 @@ func (st *forwardStream) receiveLoop() {
 		err = fmt.Errorf("%w: %w", ErrNoQuorum, st.broken)
 	}
 	st.mu.Unlock()
-	for _, fl := range left {
+	for _, fl := range unanswered {
 		finishAll(fl.batch, err)
 		<-st.slots
 	}

@@ -95,12 +95,12 @@ func decodeForward(payload []byte, peer ServerID, seq uint64) ([][]byte, error) 
 	return w.Entries, nil
 }
 
-func decodeOutcomes(payload []byte, seq uint64, entries int) ([]wireOutcome, error) {
+func decodeOutcomes(payload []byte, seq uint64, entryCount int) ([]wireOutcome, error) {
 	var w wireOutcomes
 	if err := decodeCBOR(payload, &w); err != nil {
 		return nil, fmt.Errorf("%w: outcomes: %w", ErrPeer, err)
 	}
-	if w.Seq != seq || len(w.Outcomes) != entries {
+	if w.Seq != seq || len(w.Outcomes) != entryCount {
 		return nil, fmt.Errorf("%w: the outcomes do not match the frame that was sent", ErrPeer)
 	}
 	for _, o := range w.Outcomes {
@@ -126,13 +126,13 @@ func decodeReadIndexReply(payload []byte) (wireReadIndexReply, error) {
 		return wireReadIndexReply{}, fmt.Errorf("%w: read index: %w", ErrPeer, err)
 	}
 	validCode := w.Code == outcomeDone || w.Code == outcomeNotLeader || w.Code == outcomeHalted
-	zero := w.LeaderTerm == 0 && w.Index == 0 && w.EntryTerm == 0
+	allZero := w.LeaderTerm == 0 && w.Index == 0 && w.EntryTerm == 0
 	switch {
 	case !validCode:
 		return wireReadIndexReply{}, fmt.Errorf("%w: invalid code %d in a read index reply", ErrPeer, w.Code)
 	case w.Code == outcomeDone && (w.LeaderTerm == 0 || w.Index == 0 || w.EntryTerm > w.LeaderTerm):
 		return wireReadIndexReply{}, fmt.Errorf("%w: a read index reply has an invalid index or term", ErrPeer)
-	case w.Code != outcomeDone && !zero:
+	case w.Code != outcomeDone && !allZero:
 		return wireReadIndexReply{}, fmt.Errorf("%w: a read index from a server that is not the leader", ErrPeer)
 	}
 	return w, nil

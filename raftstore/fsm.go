@@ -97,8 +97,8 @@ func (f *fsm) haltMachine(why string, attrs ...any) {
 	})
 }
 
-// checkHalter halts the fsm and returns true if the machine is a Halter that has halted.
-func (f *fsm) checkHalter(index uint64) bool {
+// haltIfMachineHalted halts the fsm and returns true if the machine is a Halter that has halted.
+func (f *fsm) haltIfMachineHalted(index uint64) bool {
 	h, ok := f.machine.(Halter)
 	if !ok || !h.Halted() {
 		return false
@@ -132,7 +132,7 @@ func (f *fsm) Apply(l *raft.Log) (out any) {
 		}
 	}()
 	result := f.machine.Apply(l.Index, l.Data)
-	if f.checkHalter(l.Index) {
+	if f.haltIfMachineHalted(l.Index) {
 		return applyResult{term: l.Term, halted: true}
 	}
 	_, chain := f.progress.get() // only this goroutine changes the progress
@@ -209,7 +209,7 @@ func (f *fsm) restoreMachine(state io.Reader, applied uint64) (err error) {
 	if err := f.machine.Restore(state); err != nil {
 		return fmt.Errorf("raftstore: restoring the state machine: %w", err)
 	}
-	if f.checkHalter(applied) {
+	if f.haltIfMachineHalted(applied) {
 		return ErrHalted
 	}
 	return nil
@@ -223,11 +223,12 @@ type fsmSnapshot struct {
 	locked       bool // this snapshot holds snapshotLock
 }
 
-// Persist writes the state to the sink and closes it, or cancels it on error. From then until Release, it blocks the
-// installation of a leader's snapshot. In that interval raft records this snapshot as its latest, in a goroutine that
-// the host can pause. If a newer snapshot were installed meanwhile, raft would record the older one as the latest. As
-// leader it would then not find the entries between the two, and would resend its snapshot forever to any follower that
-// needs them.
+// Persist writes the state to the sink and closes it, or cancels it on error.
+//
+// From just before it closes the sink until Release, it blocks the installation of a leader's snapshot. In that interval raft
+// records this snapshot as its latest, in a goroutine that the host can pause. If a newer snapshot were installed meanwhile,
+// raft would record the older one as the latest. As leader, raft would then not find the entries between the two, and would
+// resend its snapshot forever to any follower that needs them.
 func (s *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 	if err := s.writeState(sink); err != nil {
 		sink.Cancel()

@@ -81,7 +81,7 @@ func (h *hclogAdapter) Log(l hclog.Level, msg string, args ...any) {
 		case fmt.Stringer:
 			a = v.String()
 		}
-		if i%2 == 0 { // slog requires keys to be strings
+		if i%2 == 0 { // args alternates between keys and values, and slog requires keys to be strings
 			a = fmt.Sprint(a)
 		}
 		out = append(out, a)
@@ -132,6 +132,7 @@ func (h *hclogAdapter) ResetNamed(name string) hclog.Logger {
 // SetLevel does nothing, because the slog handler determines the level.
 func (h *hclogAdapter) SetLevel(hclog.Level) {}
 
+// GetLevel returns the lowest level that is enabled. It skips Trace and Info, which map to the same slog level as Debug.
 func (h *hclogAdapter) GetLevel() hclog.Level {
 	for _, l := range []hclog.Level{hclog.Debug, hclog.Warn} {
 		if h.isEnabled(l) {

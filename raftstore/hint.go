@@ -7,9 +7,9 @@ import (
 )
 
 // commitHint is what a leader's reply reveals about its commit index: the entry at (index, term) is committed, according to
-// the leader of leaderTerm. The leader's next AppendEntries request would say the same up to two commit intervals
-// later, and the hint is passed to raft as such a request. Raft checks the leader's term and that it has the matching
-// entry before it commits. A hint therefore has no more authority than that request.
+// the leader of leaderTerm. The leader's next AppendEntries request would say the same, but up to two commit intervals
+// later. The hint is passed to raft in the form of such a request, so it has no more authority than one: before raft commits,
+// it checks the leader's term, and that the local log has the matching entry.
 type commitHint struct {
 	leader      ServerID
 	addr        string

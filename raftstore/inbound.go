@@ -77,11 +77,11 @@ func (c *inboundConn) Read(p []byte) (int, error) {
 }
 
 // registerInbound adds a connection. If the peer already has maxInboundPerPeer connections, the new one replaces the one that
-// has been idle longest. That one is returned, and the caller must close it. The network can hide a disconnect indefinitely,
-// and a peer that lost all its connections that way must be able to reconnect.
+// has been idle longest, which is returned for the caller to close. Replacing is necessary because the network can hide a
+// disconnect indefinitely, and a peer that lost all its connections that way must be able to reconnect.
 //
-// A connection with a request in progress is never replaced, because the request would keep waiting for raft. While the
-// host stalls raft's disk, a peer that times out and redials could otherwise exhaust memory.
+// A connection with a request in progress is never replaced, because the request would keep waiting for raft. If such requests
+// could pile up while the host stalls raft's disk, a peer that times out and redials could exhaust memory.
 func (t *transport) registerInbound(conn *inboundConn, peer ServerID) (idle *inboundConn, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -120,7 +120,7 @@ func (t *transport) registerInbound(conn *inboundConn, peer ServerID) (idle *inb
 func (t *transport) markBusy(conn *inboundConn, peer ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	conn.busy = t.inbound[peer][conn]
+	conn.busy = t.inbound[peer][conn] // false if conn is no longer registered
 	return conn.busy
 }
 
@@ -168,7 +168,8 @@ func (t *transport) serveRequest(conn net.Conn, r *bufio.Reader, w *bufio.Writer
 			t.logRefusal(peer, err)
 		}
 		_ = writeFrameAndFlush(w, frameRefusal, []byte{code})
-		return code != refusedPeer && ft != frameSnapshot // the remaining snapshot chunks must not be read as requests
+		// A refused peer loses its connection. So does a failed snapshot, whose remaining chunks must not be read as requests.
+		return code != refusedPeer && ft != frameSnapshot
 	}
 	out, err := codec.Marshal(&rep)
 	if err != nil {
@@ -241,7 +242,8 @@ func (t *transport) handleVote(peer ServerID, ft frameType, payload []byte) (wir
 		return t.handlePreVote(peer, h, w)
 	}
 
-	// Raft starts an election on any TimeoutNow, without a pre-vote and despite a healthy leader. Accept it only from the leader.
+	// The request is a TimeoutNow. Raft starts an election on any such request, without a pre-vote and despite a healthy leader,
+	// so accept it only from the leader.
 	currentLeader := t.leader.Load()
 	if currentLeader == nil || (*currentLeader)() != peer.raftID() {
 		return wireReply{}, fmt.Errorf("%w: TimeoutNow from a server that is not the leader", ErrPeer)

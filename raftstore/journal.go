@@ -73,7 +73,7 @@ func newSealer(key secret.Key, chain Chain) (*sealer, error) {
 		return nil, fmt.Errorf("%w: archive key: %w", ErrConfig, err)
 	}
 	s := &sealer{aead: aead, chain: chain, seq: 1}
-	s.prev = sha256.Sum256(s.associatedData())
+	s.prev = sha256.Sum256(s.associatedData()) // the first record has no predecessor, so it is chained to a hash of the chain's identity
 	return s, nil
 }
 
@@ -87,7 +87,9 @@ func (s *sealer) associatedData() []byte {
 
 // chainPrefix returns the part of the associated data that identifies the chain, independent of the position.
 func (s *sealer) chainPrefix(label string) []byte {
-	b := make([]byte, 0, len(label)+1+32+8+32+8+32)
+	// The capacity also covers the sequence number and the hash that associatedData appends.
+	const sizeAfterLabel = 1 + 32 + 8 + 32 + 8 + 32 // separator, cluster, epoch, server, sequence number, hash
+	b := make([]byte, 0, len(label)+sizeAfterLabel)
 	b = append(b, label...)
 	b = append(b, 0)
 	b = append(b, s.chain.ClusterID[:]...)
@@ -107,7 +109,9 @@ func (s *sealer) checkpointRecord() Record {
 	return Record{Kind: RecordCheckpoint, Index: s.seq, Data: bytes.Clone(s.prev[:])}
 }
 
-// sealFor encrypts the next record with the given associated data, and advances the chain.
+// sealFor encrypts the next record with the given associated data, and advances the chain. The result is the nonce followed
+// by the ciphertext. If markKey is set and an archive can begin with this record, the end of the nonce is replaced by a
+// mark; see epochMark.
 func (s *sealer) sealFor(plain, associated []byte) []byte {
 	out := make([]byte, chacha20poly1305.NonceSizeX, sealOverhead+len(plain))
 	rand.Read(out) // never fails: crypto/rand ends the process instead
@@ -115,7 +119,7 @@ func (s *sealer) sealFor(plain, associated []byte) []byte {
 	if canBeginArchive && !s.markKey.IsZero() {
 		copy(out[markRandom:], epochMark(s.markKey, s.chain, out))
 	}
-	out = s.aead.Seal(out, out, plain, associated)
+	out = s.aead.Seal(out, out, plain, associated) // out holds only the nonce, and the ciphertext is appended to it
 	s.advanceChain(out)
 	return out
 }
@@ -137,9 +141,9 @@ const (
 	RecordCheckpoint RecordKind = 7
 )
 
-// An index can appear in several RecordLog records. With the same term, it is the same entry repeated after a
-// checkpoint. It must then change nothing, because the archive may end before the later entries are repeated. With a
-// different term, it replaces that entry and all later ones.
+// An index can appear in several RecordLog records. If a later record has the same term, it repeats the same entry after a
+// checkpoint. A reader must then leave its log unchanged, because the archive may end before the following entries are
+// repeated too. If the later record has a different term, it replaces that entry and all following ones.
 
 // Record is a decrypted journal record. Each RecordKind documents the fields that it uses.
 type Record struct {
@@ -293,8 +297,8 @@ func (j *journal) trimArchive() (trimErr, err error) {
 	if err := j.fence.check(); err != nil {
 		return nil, err
 	}
-	const skipSync = false
-	if err := j.syncArchive(skipSync); err != nil {
+	const neverSkip = false
+	if err := j.syncArchive(neverSkip); err != nil {
 		return nil, err
 	}
 	return j.archive.Drop(), nil

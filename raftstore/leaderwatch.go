@@ -65,10 +65,10 @@ func (w *leaderWatch) observeLeader(id raft.ServerID) (isNew bool) {
 }
 
 // watchLeader follows raft's observations until the store stops. Observations that are dropped in a burst do no harm,
-// because others are still queued, and each one makes it read the current state.
+// because others are still queued, and for each of those the goroutine reads the current state.
 func (s *Store) watchLeader() {
-	const blocking = false
-	s.raft.RegisterObserver(raft.NewObserver(s.leaders.seen, blocking, func(o *raft.Observation) bool {
+	const nonBlocking = false // raft drops an observation if the channel is full
+	s.raft.RegisterObserver(raft.NewObserver(s.leaders.seen, nonBlocking, func(o *raft.Observation) bool {
 		switch o.Data.(type) {
 		case raft.RaftState, raft.LeaderObservation:
 			return true
@@ -102,11 +102,12 @@ type leaderRetry struct {
 // leaderWaitTimeout is how long a call waits for a leader: twice the time of a failover, so 7 s by default. Followers notice
 // the loss of a leader after up to three heartbeat timeouts, and one round of an election takes up to two election timeouts.
 //
-// After several such periods without a leader, the cluster is considered down. The timeout is then shorter, so that
-// callers with short deadlines get the real cause.
+// After three times that long without a leader, the cluster is considered down. A call then waits for only one election
+// timeout, so that callers with short deadlines get the real cause instead of their own timeout.
 func (s *Store) leaderWaitTimeout() time.Duration {
 	election := max(s.cfg.Timeouts.Election, s.cfg.Timeouts.Heartbeat)
-	timeout := 2 * (3*s.cfg.Timeouts.Heartbeat + 2*election)
+	failover := 3*s.cfg.Timeouts.Heartbeat + 2*election
+	timeout := 2 * failover
 	if s.leaders.leaderlessFor() > 3*timeout {
 		return election
 	}

@@ -20,7 +20,7 @@ const (
 	maxLease     = 3 * time.Second // a partitioned leader gives up after this time, whatever the latency was
 	latencyDecay = 0.98            // factor by which the peak latency decays with each heartbeat
 
-	beatsPerTimeout = 5               // see hasRecentAck
+	beatsPerTimeout = 5               // an idle leader sends at most this many heartbeats per heartbeat timeout; see hasRecentAck
 	idleAfter       = 5 * time.Second // time without entries after which a cluster is idle
 )
 
@@ -59,8 +59,9 @@ func (p *heartbeatState) recordRejection() {
 	p.rejected = true
 }
 
-// isResponsive reports whether the peer follows this leader and has recently replied quickly. On overloaded machines no message
-// may be skipped, because any reply could be the one that keeps the lease.
+// isResponsive reports whether the peer follows this leader, its round trips take less than an eighth of the heartbeat timeout,
+// and it has acknowledged a heartbeat from the last half of that timeout. Messages are skipped only for such a peer, because on
+// overloaded machines any reply could be the one that keeps the lease.
 func (p *heartbeatState) isResponsive(timeout time.Duration) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -74,8 +75,9 @@ func (p *heartbeatState) coversLateReply(term uint64) bool {
 	return term == p.term && time.Since(p.sent) < min(leaseRounds*p.peakLatency, maxLease)
 }
 
-// hasRecentAck reports whether the next heartbeat can be skipped. Raft sends one every tenth to fifth of the timeout, which is
-// most of an idle cluster's work. A heartbeat is never skipped if an ackRound has begun since the last one was sent.
+// hasRecentAck reports whether the next heartbeat can be skipped. Raft's interval between heartbeats is a tenth to a fifth of the
+// timeout, and they are most of an idle cluster's work. A heartbeat is never skipped if an ackRound has begun since the last one
+// was sent, which changes the stamp.
 func (p *heartbeatState) hasRecentAck(term, stamp uint64, timeout time.Duration) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -103,10 +105,11 @@ func (t *transport) sendHeartbeat(id raft.ServerID, target raft.ServerAddress, a
 		return nil
 	}
 
-	late := time.NewTimer(t.timeouts.Lease / 3)
+	late := time.NewTimer(t.timeouts.Lease / 3) // a reply counts as late after a third of the lease
 	defer late.Stop()
 	request := *args // a copy, because the request may outlive this call
-	succeedEarly := func() bool {
+	// trySucceedEarly fills in a successful reply, and reports whether it may be returned. If not, the real reply overwrites it.
+	trySucceedEarly := func() bool {
 		*resp = raft.AppendEntriesResponse{Term: request.Term, Success: true}
 		return p.coversLateReply(request.Term)
 	}
@@ -115,7 +118,7 @@ func (t *transport) sendHeartbeat(id raft.ServerID, target raft.ServerAddress, a
 	select {
 	case p.inflight <- struct{}{}:
 	case <-late.C:
-		if succeedEarly() {
+		if trySucceedEarly() {
 			return nil
 		}
 		p.inflight <- struct{}{} // the previous heartbeat ends at its deadline at the latest
@@ -130,7 +133,7 @@ func (t *transport) sendHeartbeat(id raft.ServerID, target raft.ServerAddress, a
 	select {
 	case result = <-done:
 	case <-late.C:
-		if succeedEarly() {
+		if trySucceedEarly() {
 			return nil
 		}
 		result = <-done

@@ -24,8 +24,8 @@ const (
 
 	snapshotLimit = 520 << 20
 
-	maxAppendEntries = 64 // entries in one AppendEntries request
-	maxAppendFrame   = maxAppendEntries*(MaxEntry+64) + 4096
+	maxAppendEntries = 64                                    // entries in one AppendEntries request
+	maxAppendFrame   = maxAppendEntries*(MaxEntry+64) + 4096 // the entries, with room for encoding each of them and the header
 	maxConfigSize    = 64 << 10
 	maxSmallFrame    = 4 << 10 // votes, leadership transfer, replies
 	maxSnapshotFrame = maxConfigSize + 4096

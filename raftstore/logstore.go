@@ -47,9 +47,10 @@ var (
 )
 
 // errCampaigning rejects anything that could change a candidate's configuration. Raft computes the quorum size when a
-// candidate starts its pre-vote, but requests the real votes from whatever configuration it has afterwards. A snapshot
-// does not end the campaign. Neither do entries, if the candidate received a TimeoutNow while campaigning. It could
-// thus be elected by an outdated quorum while the real quorum follows another leader.
+// candidate starts its pre-vote, but requests the real votes from whatever configuration it has afterwards. The
+// configuration can change in between, because a snapshot does not end the campaign, and neither do entries if the candidate
+// received a TimeoutNow while campaigning. The candidate could thus be elected by an outdated quorum while the real quorum
+// follows another leader.
 var errCampaigning = errors.New("raftstore: a candidate does not accept entries or snapshots")
 
 func (s *logStore) isCandidate() bool { return s.isCampaigning != nil && s.isCampaigning() }
@@ -67,8 +68,8 @@ func (s *logStore) FirstIndex() (uint64, error) {
 	return s.first, nil
 }
 
-// LastIndex returns the index of the newest snapshot if the log is empty, or 0 if there is none. Raft subtracts its
-// last snapshot index from the result to decide whether another snapshot is due.
+// LastIndex returns the index of the last entry. If the log is empty, it returns the index of the newest snapshot, or 0 if
+// there is none, because raft subtracts its last snapshot index from the result to decide whether another snapshot is due.
 func (s *logStore) LastIndex() (uint64, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -203,8 +204,8 @@ func logRecord(l *raft.Log) Record {
 	return Record{Kind: RecordLog, Index: l.Index, Term: l.Term, Type: uint8(l.Type), Data: l.Data}
 }
 
-// recordsAfter returns the entries after a snapshot at (index, term) as archive records. It returns none if the log
-// conflicts with the snapshot, even though raft has not deleted them yet. The caller holds writeLock.
+// recordsAfter returns the entries after a snapshot at (index, term) as archive records. If the log conflicts with the
+// snapshot, it returns nothing, even if raft has not yet deleted the conflicting entries. The caller holds writeLock.
 func (s *logStore) recordsAfter(index, term uint64) []Record {
 	if s.stale || (s.hasIndexLocked(index) && s.entries[index-s.first].Term != term) {
 		return nil
@@ -226,13 +227,15 @@ func (s *logStore) sizeAfter(index uint64) (entries, bytes int) {
 	if last <= index {
 		return 0, 0
 	}
-	// Both ends of the range are cumulative sizes; see logEntry.
-	from := s.entries[0].end - uint64(len(s.entries[0].Data))
+	// The byte count is the difference of two cumulative sizes; see logEntry. If index is before the first entry, the range begins
+	// where that entry's data begins.
+	startOffset := s.entries[0].end - uint64(len(s.entries[0].Data))
 	if index >= s.first {
-		from = s.entries[index-s.first].end
+		startOffset = s.entries[index-s.first].end
 	}
-	to := s.entries[len(s.entries)-1].end
-	return int(last - max(index, s.first-1)), int(to - from)
+	endOffset := s.entries[len(s.entries)-1].end
+	lastUncounted := max(index, s.first-1)
+	return int(last - lastUncounted), int(endOffset - startOffset)
 }
 
 // firstIndexOfTerm returns the index of the first entry of a term that this server leads. Only a term's leader creates its
@@ -261,9 +264,10 @@ func (s *logStore) lastApplicable(index uint64) uint64 {
 // leader overwrites it.
 //
 // After it installs a leader's snapshot, raft deletes the whole log but keeps its cached last entry. If that entry is
-// beyond the snapshot, the entries in between belong to a divergent history; otherwise installSnapshot would have
-// skipped the snapshot. They are kept as stale entries, in memory only, so that raft finds the term conflict and
-// deletes them itself. If raft could not find its cached entry, it would reject the leader forever.
+// beyond the snapshot, the entries in between belong to a divergent history: had they matched the leader's, installSnapshot
+// would have skipped the snapshot. If raft could not find its cached entry, it would reject the leader forever. DeleteRange
+// therefore keeps those entries as stale entries, in memory only, so that raft finds the term conflict and deletes them
+// itself.
 //
 // Stale entries are harmless. Nothing can be appended to them, and they cannot win an election, because a quorum has
 // the entry of a later term that committed the snapshot's contents.
@@ -298,7 +302,8 @@ func (s *logStore) DeleteRange(lo, hi uint64) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.stale = keepAsStale || (s.stale && lo > s.first)
+	staleFrontRemains := s.stale && lo > s.first // only the back of a stale log is deleted
+	s.stale = keepAsStale || staleFrontRemains
 	if lo == s.first {
 		// A copy, so that the dropped front can be collected.
 		s.entries = append([]logEntry(nil), s.entries[hi-s.first+1:]...)

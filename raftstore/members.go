@@ -23,15 +23,15 @@ type members struct {
 	mu        sync.Mutex
 	index     uint64
 	current   []Member
-	seen      map[ServerID]bool // true while in the configuration
+	seen      map[ServerID]bool // every server that was ever a member; true while it is one, and false once it is removed
 	changed   chan struct{}     // closed and replaced at every update
 	onRemoved func(ServerID)    // drops the connections of a removed server
 	log       *slog.Logger      // nil disables logging
 	self      ServerID          // used only for logging
 }
 
-func newMembers(onGone func(ServerID)) *members {
-	return &members{seen: map[ServerID]bool{}, changed: make(chan struct{}), onRemoved: onGone}
+func newMembers(onRemoved func(ServerID)) *members {
+	return &members{seen: map[ServerID]bool{}, changed: make(chan struct{}), onRemoved: onRemoved}
 }
 
 // applyConfiguration records a committed configuration, drops the connections of removed servers, and logs the change.
@@ -40,7 +40,7 @@ func (m *members) applyConfiguration(index uint64, c raft.Configuration) {
 	for _, id := range removed {
 		m.onRemoved(id)
 	}
-	if m.log == nil || list == nil {
+	if m.log == nil || list == nil { // list is nil if the configuration was ignored
 		return
 	}
 	m.mu.Lock()
@@ -76,8 +76,9 @@ func describeIDs(list []ServerID) []string {
 	return out
 }
 
-// replaceIfNewer installs a configuration, and returns its members and the servers that it removes. It ignores a configuration
-// that is not newer, because a snapshot may finish after its configuration has been superseded.
+// replaceIfNewer installs a configuration, and returns its members and the servers that it removes. If the configuration is not
+// newer than the current one, it changes nothing and returns nil. That happens when a snapshot finishes after its configuration
+// has been superseded.
 func (m *members) replaceIfNewer(index uint64, c raft.Configuration) (list []Member, removed []ServerID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -95,8 +96,8 @@ func (m *members) replaceIfNewer(index uint64, c raft.Configuration) (list []Mem
 		present[id] = true
 		m.current = append(m.current, Member{ID: id, Address: addr, Voter: s.Suffrage == raft.Voter})
 	}
-	for id, in := range m.seen {
-		if in && !present[id] {
+	for id, isMember := range m.seen {
+		if isMember && !present[id] {
 			removed = append(removed, id)
 			m.seen[id] = false
 		}
@@ -112,8 +113,8 @@ func (m *members) replaceIfNewer(index uint64, c raft.Configuration) (list []Mem
 func (m *members) wasRemoved(id ServerID) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	in, seen := m.seen[id]
-	return seen && !in
+	isMember, seen := m.seen[id]
+	return seen && !isMember
 }
 
 // list returns the members, the index of their configuration, and a channel that is closed at the next change.

@@ -89,6 +89,7 @@ func (s *Store) changeMembership(ctx context.Context, op string, id ServerID, ad
 // cluster would be stuck permanently. This can happen with only one of three voters down, if the leader removes the
 // server that it has itself replaced after a restart.
 func (s *Store) checkNewQuorum(ctx context.Context, op string, id ServerID) error {
+	// Build the resulting configuration from all servers except id, which is added again below if it becomes a voter.
 	var next raft.Configuration
 	votersChange := op == opAddVoter
 	for _, m := range s.latestConfiguration().Servers {

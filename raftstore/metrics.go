@@ -157,7 +157,7 @@ func (l lagCollector) Collect(out chan<- prometheus.Metric) {
 	list, _ := l.s.Members()
 	for _, m := range list {
 		if m.ID != l.s.cfg.ID {
-			lag := last - min(last, matchIndex[m.ID])
+			lag := last - min(last, matchIndex[m.ID]) // never negative
 			out <- prometheus.MustNewConstMetric(lagDesc, prometheus.GaugeValue, float64(lag), m.ID.short())
 		}
 	}
@@ -166,7 +166,7 @@ func (l lagCollector) Collect(out chan<- prometheus.Metric) {
 func (m *metrics) observeCommit(d time.Duration) { m.commits.Observe(d.Seconds()) }
 
 // register publishes the metrics. The store must be fully initialised. If another store has registered the same names,
-// this one's metrics stay unpublished.
+// this store's metrics stay unpublished.
 func (m *metrics) register() {
 	if m.registerer == nil {
 		return
@@ -179,7 +179,8 @@ func (m *metrics) register() {
 }
 
 func (m *metrics) unregister() {
-	for _, c := range m.registered { // Unregister matches by name, and would remove another store's collectors too
+	// Unregister matches by name. Calling it for a collector that was not accepted would remove another store's collector.
+	for _, c := range m.registered {
 		m.registerer.Unregister(c)
 	}
 }

@@ -27,7 +27,7 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAd
 	}
 	c, err := t.dialPeer(peer, addr)
 	if err != nil {
-		t.backoff.recordFailure(peer, time.Now(), time.Now())
+		t.backoff.recordFailure(peer, time.Now(), time.Now()) // the pipeline ended as soon as it began
 		return nil, err
 	}
 	p := &pipeline{
@@ -47,9 +47,10 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAd
 // pipeline implements raft.AppendPipeline. Replies arrive in order, because the peer handles requests sequentially.
 // Only raft's replication goroutine for that peer calls AppendEntries and Close.
 //
-// Raft ignores a future's error, and even counts a failed future as contact with the peer. It is therefore never given
-// one. Instead the next request fails, and raft falls back to single requests from the last acknowledged index.
-// Resending the entries in flight is safe, because storing them twice changes nothing and they were never counted.
+// Raft ignores a future's error, and even counts a failed future as contact with the peer. The pipeline therefore never
+// delivers a failed future. Instead the next request fails, and raft falls back to single requests from the last
+// acknowledged index. Resending the entries in flight is safe, because storing them twice changes nothing and they were
+// never counted.
 type pipeline struct {
 	t          *transport
 	id         raft.ServerID
@@ -94,9 +95,12 @@ type lastAppend struct {
 	last, commit uint64
 }
 
-// isRepeat reports whether args only repeats the previous request, which an idle raft does every 20 to 40 ms. One repeat
-// per interval is still sent, so that a dead connection is found before entries need it. The caller also sends repeats
-// after a rejected heartbeat, because raft looks for a later term only in these replies.
+// isRepeat reports whether args only repeats the request recorded in s, and that request was sent less than interval ago. If
+// it returns false, it also records args in s as the latest request.
+//
+// An idle raft repeats its request every 20 to 40 ms. One repeat per interval is still sent, so that a dead connection is
+// found before entries need it. After a rejected heartbeat the caller skips no repeats, because raft looks for a later term
+// only in the replies to these requests.
 func (s *lastAppend) isRepeat(args *raft.AppendEntriesRequest, interval time.Duration) bool {
 	next := lastAppend{
 		at:     time.Now(),
@@ -162,9 +166,11 @@ func (p *pipeline) Close() error {
 	return nil
 }
 
-// trackRequest records a request as in flight and returns its write deadline, which allows for the requests ahead of it. The
-// read deadline covers only the oldest unanswered request. If every new request extended it, steady traffic would keep
-// a dead connection open forever.
+// trackRequest records a request as in flight and returns its write deadline, which is the sum of the time allowed for each
+// request in flight.
+//
+// It sets the read deadline only if no other request is in flight, because that deadline covers only the oldest unanswered
+// request. If every new request extended it, steady traffic would keep a dead connection open forever.
 func (p *pipeline) trackRequest(f *pipelinedRequest) (time.Time, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -218,9 +224,9 @@ func (p *pipeline) receiveLoop() {
 	}
 }
 
-// deliverReply passes a reply to raft, with a timeout. Raft stops consuming after the first unsuccessful reply, but its sender
-// notices that only between requests. Without the timeout, a request that waits for a slot would block forever, and so
-// would replication to this peer and Shutdown.
+// deliverReply passes a reply to raft, and returns false if the pipeline has ended instead. It needs a timeout, because raft
+// stops consuming after the first unsuccessful reply, and raft's sender notices that only between requests. Without the
+// timeout, a request that waits for a slot would block forever, and so would replication to this peer and Shutdown.
 func (p *pipeline) deliverReply(f *pipelinedRequest) bool {
 	limit := time.NewTimer(p.t.timeouts.RPC)
 	defer limit.Stop()

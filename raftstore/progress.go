@@ -68,7 +68,8 @@ func (t *transport) recordAppendReply(id raft.ServerID, args *raft.AppendEntries
 		return
 	}
 	if err == nil {
-		t.matched.recordMatch(peer, args.Term, args.PrevLogEntry+uint64(len(args.Entries)))
+		lastSent := args.PrevLogEntry + uint64(len(args.Entries))
+		t.matched.recordMatch(peer, args.Term, lastSent)
 	}
 	t.acks.recordAck(id, args.Term, stamp) // last, because the waiters that this wakes also read the match index
 }
@@ -80,9 +81,9 @@ func (s *Store) Progress() map[ServerID]uint64 {
 	if !ok {
 		return map[ServerID]uint64{}
 	}
-	list := s.trans.matched.indexesInTerm(term)
-	maps.DeleteFunc(list, func(id ServerID, _ uint64) bool { return !s.hasMember(id) })
-	return list
+	matchIndex := s.trans.matched.indexesInTerm(term)
+	maps.DeleteFunc(matchIndex, func(id ServerID, _ uint64) bool { return !s.hasMember(id) })
+	return matchIndex
 }
 
 // Answering returns, on the leader, the other members that have replied within the given time. On other servers it is

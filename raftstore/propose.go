@@ -19,7 +19,7 @@ const enqueueTimeout = 5 * time.Second
 // Other servers return a *NotLeaderError, or ErrNoQuorum if no leader is known. An entry has 1 to MaxEntry bytes. If
 // the leader's backlog is full, the error is ErrBusy.
 //
-// After ErrOutcomeUnknown, whatever its cause, and after ctx has ended, the entry may have committed or may commit
+// If the error is ErrOutcomeUnknown, whatever its cause, or if ctx has ended, the entry may have committed or may commit
 // later. After any other error it was not appended and never will be.
 func (s *Store) Propose(ctx context.Context, entry []byte) (uint64, any, error) {
 	if err := checkEntrySize(entry); err != nil {
@@ -60,18 +60,19 @@ func (s *Store) commitEntry(ctx context.Context, entry []byte) (uint64, any, err
 
 	if err := s.awaitRaft(ctx, f); err != nil {
 		failure := s.proposalError(ctx, err)
+		// If leadership was lost after the entry was appended, record the entry's position, so that its outcome can be learned later.
 		// Check isStopped before f.Index, because raft may still write to the future after the store has stopped.
 		if termKnown && errors.Is(err, raft.ErrLeadershipLost) && !s.isStopped() && f.Index() > 0 {
 			failure = &lostEntry{index: f.Index(), term: term, error: failure}
 		}
 		return 0, nil, failure
 	}
-	done, ok := f.Response().(applyResult)
-	if !ok || done.halted {
+	applied, ok := f.Response().(applyResult)
+	if !ok || applied.halted {
 		return 0, nil, s.unknownOutcome(ctx, ErrHalted)
 	}
 	s.metrics.observeCommit(time.Since(start))
-	return f.Index(), done.result, nil
+	return f.Index(), applied.result, nil
 }
 
 // proposalError translates the error of a failed proposal. The outcome is unknown unless err proves that nothing was appended.
@@ -82,8 +83,9 @@ func (s *Store) proposalError(ctx context.Context, err error) error {
 	return s.unknownOutcome(ctx, err)
 }
 
-// asNotAppended translates an error of applyIfCapacity or futureError that proves that the entry was not appended. For
-// any other error it returns nil, because even an entry whose write failed may be in the archive.
+// asNotAppended takes an error of applyIfCapacity or futureError. If that error proves that the entry was not appended,
+// asNotAppended returns its translation. For any other error it returns nil, because even an entry whose write failed may be
+// in the archive.
 func (s *Store) asNotAppended(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
@@ -123,6 +125,8 @@ func (s *Store) checkLeader(ctx context.Context) error {
 	return nil
 }
 
+// enqueueTimeoutFor returns enqueueTimeout, or the time until ctx's deadline if that is shorter. The result is at least a
+// millisecond, because raft takes a timeout of zero or less to mean no timeout.
 func enqueueTimeoutFor(ctx context.Context) time.Duration {
 	if d, ok := ctx.Deadline(); ok {
 		return max(min(time.Until(d), enqueueTimeout), time.Millisecond)

@@ -164,7 +164,7 @@ func (s *Store) proveLeadership(r *readRound) error {
 		return err
 	}
 	index := s.logs.lastApplicable(s.raft.CommitIndex())
-	if index == 0 { // compacted, and thus applied here; followers still need an index to wait for
+	if index == 0 { // the entry was compacted, so it is applied here; followers still need an index to wait for
 		index = s.AppliedIndex()
 	}
 
@@ -195,13 +195,13 @@ func (s *Store) awaitQuorumAcks(term uint64, limit <-chan time.Time, configurati
 	self := s.cfg.ID.raftID()
 	round := s.trans.acks.beginRound(term)
 	defer round.stopCounting()
-	missing := func() bool {
+	quorumMissing := func() bool {
 		return slices.ContainsFunc(configurations, func(c func() raft.Configuration) bool { return !round.hasQuorum(c(), self) })
 	}
-	if missing() {
+	if quorumMissing() {
 		s.triggerHeartbeats()
 	}
-	for missing() {
+	for quorumMissing() {
 		if err := waitWhileLeader(s, term, round.acked, limit); err != nil {
 			return err
 		}
@@ -233,9 +233,10 @@ const maxHeartbeatTriggers = 8
 // candidateState reports whether this server is a candidate, and returns the leader that raft still remembers, if any.
 //
 // A candidate should have no leader. But raft records the sender of a snapshot as leader, and also the sender of entries after
-// a TimeoutNow. If that server then dies, raft rejects all other candidates forever, because it believes that it has a leader.
-// Raft skips this check for a vote after a leadership transfer, and for a pre-vote from the leader itself. While this server is
-// a candidate, handleVote presents requests to raft in those two forms. This bypasses no other check.
+// a TimeoutNow. If that sender then dies, raft rejects all other candidates forever, because it believes that it has a leader.
+// Raft skips this check in two cases: for a vote after a leadership transfer, and for a pre-vote from the leader itself. While
+// this server is a candidate, handleVote therefore makes every vote and pre-vote look like one of those. This bypasses no other
+// check.
 func (s *Store) candidateState() (leader raft.ServerAddress, ok bool) {
 	leader, _ = s.raft.LeaderWithID()
 	return leader, s.raft.State() == raft.Candidate

@@ -74,6 +74,8 @@ func (s *Store) readOnce(ctx context.Context) error {
 // fetchReadIndex requests a read index, and gives up if the known leader changes. Only the index in the reply is trusted. It
 // could be too low only if the peer answered for a term that it no longer leads. That cannot happen, because a server
 // answers only after a quorum round that began after the request arrived.
+//
+// Although a read appends nothing, fetchReadIndex returns errNotAppended for a failure that Read should retry.
 func (s *Store) fetchReadIndex(r *readRound) error {
 	id, addr, ok := s.Leader()
 	if !ok || id == s.cfg.ID {
@@ -127,7 +129,7 @@ func (t *transport) requestReadIndex(ctx context.Context, id ServerID, addr stri
 func (t *transport) requestReadIndexOn(ctx context.Context, c *peerConn, payload []byte) (wireReadIndexReply, error) {
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	answer, err := t.exchangeReadIndex(c, payload)
-	if !stop() || err != nil {
+	if !stop() || err != nil { // stop returns false if ctx has ended, which closes c
 		t.closeConn(c)
 		return wireReadIndexReply{}, errors.Join(err, ctx.Err())
 	}
@@ -208,6 +210,7 @@ func (s *Store) readIndexFor(peer ServerID) (wireReadIndexReply, error) {
 	}
 
 	answer := wireReadIndexReply{Code: outcomeDone, LeaderTerm: r.term, Index: r.index}
+	// Add the term of the entry at the read index, if the log still has it. The peer uses it for a commit hint.
 	var entry raft.Log
 	if s.logs.GetLog(r.index, &entry) == nil && entry.Term <= r.term {
 		answer.EntryTerm = entry.Term

@@ -13,11 +13,11 @@ import (
 
 // forwardedBatch is the leader's state for one frame of another server's proposals.
 type forwardedBatch struct {
-	seq      uint64
-	refused  bool          // the peer may not forward; ends the connection
-	done     chan struct{} // closed when outcomes are complete
-	outcomes []wireOutcome
-	entries  int
+	seq        uint64
+	refused    bool          // the peer may not forward; ends the connection
+	done       chan struct{} // closed when outcomes are complete
+	outcomes   []wireOutcome
+	entryCount int
 }
 
 // serveForwards handles a peer's stream of proposals, starting with the frame in payload. Frames are answered in order,
@@ -91,7 +91,7 @@ func (t *transport) handleForwards(peer ServerID, payload []byte, seq uint64) (*
 	if err := t.fence.check(); err != nil {
 		return nil, err
 	}
-	fr := &forwardedBatch{seq: seq, done: make(chan struct{}), entries: len(entries)}
+	fr := &forwardedBatch{seq: seq, done: make(chan struct{}), entryCount: len(entries)}
 	return fr, t.store.proposeFor(peer, entries, fr)
 }
 
@@ -113,6 +113,7 @@ func (t *transport) answerForwards(conn net.Conn, w *bufio.Writer, frames <-chan
 func (t *transport) answerForward(conn net.Conn, w *bufio.Writer, fr *forwardedBatch) error {
 	if fr.refused {
 		conn.SetWriteDeadline(t.deadlineFor(0))
+		// Return an error even if the refusal is written, so that answerForwards closes the connection.
 		return errors.Join(writeFrame(w, frameRefusal, []byte{refusedPeer}), w.Flush(), ErrRefusedByPeer)
 	}
 	limit := time.NewTimer(forwardTimeout)
@@ -121,14 +122,14 @@ func (t *transport) answerForward(conn net.Conn, w *bufio.Writer, fr *forwardedB
 	select {
 	case <-fr.done:
 		answer.Outcomes = fr.outcomes
-	case <-limit.C: // fr.outcomes are still being written
-		for range fr.entries {
+	case <-limit.C: // fr.outcomes cannot be read while they are still being written, so report all as unknown
+		for range fr.entryCount {
 			answer.Outcomes = append(answer.Outcomes, wireOutcome{Code: outcomeUnknown})
 		}
 	case <-t.ctx.Done():
 		return ErrStopped
 	}
-	// As for every reply, check the fence, which trips when an archive write fails, after raft has answered.
+	// The fence trips when an archive write fails. As for every reply, check it after raft has answered.
 	if err := t.fence.check(); err != nil {
 		return err
 	}
@@ -199,12 +200,12 @@ func (s *Store) proposeOne(entry []byte) wireOutcome {
 	if err := s.futureError(f); err != nil {
 		return s.failedOutcome(err)
 	}
-	done, ok := f.Response().(applyResult)
+	applied, ok := f.Response().(applyResult)
 	if !ok {
 		return wireOutcome{Code: outcomeUnknown}
 	}
 	s.metrics.observeCommit(time.Since(start))
-	return wireOutcome{Code: outcomeDone, Index: f.Index(), Term: done.term}
+	return wireOutcome{Code: outcomeDone, Index: f.Index(), Term: applied.term}
 }
 
 // failedOutcome returns the outcome to report for a forwarded entry whose proposal failed with err.

@@ -78,8 +78,8 @@ func (s *snapshotStore) publishSnapshot(meta raft.SnapshotMeta, data snapshotChu
 	s.publishLock.Lock()
 	defer s.publishLock.Unlock()
 	if s.newestIndex() > meta.Index {
-		// A newer snapshot was received meanwhile. Raft must not record this one as its latest: as leader it would not find
-		// the entries between the two, and would resend its snapshot forever.
+		// A newer snapshot was received meanwhile, so raft must not record this older one as its latest. If it did, then as leader
+		// it would not find the entries between the two, and would resend its snapshot forever.
 		return errSnapshotGone
 	}
 
@@ -120,8 +120,8 @@ func (s *snapshotStore) newestIndexAndSize() (index uint64, size int64) {
 	return s.meta.Index, s.meta.Size
 }
 
-// writeCheckpoint starts a new part of the archive with the current term, vote, and log after the snapshot. It locks both
-// stores so that these are consistent.
+// writeCheckpoint starts a new part of the archive for the snapshot at (index, term). That part begins with the current term,
+// the vote, and the log after the snapshot. The stable store and the log store are both locked, so that these are consistent.
 func (s *snapshotStore) writeCheckpoint(index, term uint64) error {
 	s.stable.mu.Lock()
 	defer s.stable.mu.Unlock()
@@ -165,7 +165,7 @@ type snapshotChunks [][]byte
 func (p *snapshotChunks) appendBytes(b []byte) {
 	for len(b) > 0 {
 		last := len(*p) - 1
-		if last < 0 || len((*p)[last]) == chunkSize {
+		if last < 0 || len((*p)[last]) == chunkSize { // there is no chunk yet, or the last one is full
 			*p = append(*p, make([]byte, 0, chunkSize))
 			last++
 		}

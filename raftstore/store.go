@@ -190,7 +190,8 @@ func (s *Store) raftConfig() *raft.Config {
 // halted give up leadership.
 func (s *Store) watchFailures() {
 	halted := s.fsm.haltedCh
-	wait := s.cfg.Timeouts.Election
+	retryDelay := s.cfg.Timeouts.Election
+	// The loop passes the select only after the state machine has halted, and from then on each time the retry timer fires.
 	var retry <-chan time.Time
 	for {
 		select {
@@ -201,15 +202,15 @@ func (s *Store) watchFailures() {
 		case <-s.stopped:
 			return
 		case <-halted:
-			halted = nil
+			halted = nil // a closed channel would be selected again at once
 		case <-retry:
 		}
 		if s.IsLeader() {
 			// Back off, because if every voter has halted, endless transfers would fill the log.
 			s.stepDownHalted()
-			wait = min(2*wait, maxHaltedRetryDelay)
+			retryDelay = min(2*retryDelay, maxHaltedRetryDelay)
 		}
-		retry = time.After(wait)
+		retry = time.After(retryDelay)
 	}
 }
 
@@ -218,7 +219,8 @@ const maxHaltedRetryDelay = 10 * time.Second
 
 // stepDownHalted transfers leadership to another voter, whose state machine may still be running.
 func (s *Store) stepDownHalted() {
-	if err := s.transferLeadership(s.trans.ctx, func(raft.Server) bool { return true }); err != nil {
+	anyVoter := func(raft.Server) bool { return true }
+	if err := s.transferLeadership(s.trans.ctx, anyVoter); err != nil {
 		s.log.Warn("the state machine has halted, and the leadership transfer failed", "reason", err)
 	}
 }

@@ -10,10 +10,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file implements leadership transfer instead of using raft's. Raft waits for the target to catch up in a
-// goroutine. If the network delays the target's replies until leadership ends for another reason, that goroutine waits
-// forever. The server can then be elected again and send heartbeats, but rejects every entry because a transfer seems
-// to be in progress. Raft also stops accepting entries without checking that the target is alive.
+// This file implements leadership transfer instead of using raft's, which has two faults. First, raft waits for the target to
+// catch up in a goroutine. If the network delays the target's replies until leadership ends for another reason, that goroutine
+// waits forever. The server can then be elected again and send heartbeats, but rejects every entry because a transfer seems
+// to be in progress. Second, raft stops accepting entries without checking that the target is alive.
 
 // errTransferInProgress is returned if a transfer is requested while another is running.
 var errTransferInProgress = errors.New("raftstore: a leadership transfer is already in progress; wait for it to finish")
@@ -68,8 +68,8 @@ func (s *Store) transferLeadership(ctx context.Context, eligible func(raft.Serve
 
 // transferInTerm picks a successor, stops accepting proposals, waits until the successor has caught up, and tells it to campaign.
 func (s *Store) transferInTerm(ctx context.Context, term uint64, eligible func(raft.Server) bool) error {
-	election := s.raft.ReloadableConfig().ElectionTimeout
-	successor, err := s.awaitSuccessor(ctx, term, election, s.raft.LastIndex(), eligible)
+	electionTimeout := s.raft.ReloadableConfig().ElectionTimeout
+	successor, err := s.awaitSuccessor(ctx, term, electionTimeout, s.raft.LastIndex(), eligible)
 	if err != nil {
 		return err
 	}
@@ -77,18 +77,18 @@ func (s *Store) transferInTerm(ctx context.Context, term uint64, eligible func(r
 		return errTransferInProgress
 	}
 	defer s.transferring.Store(false)
-	limited, cancel := context.WithTimeout(ctx, election)
+	limited, cancel := context.WithTimeout(ctx, electionTimeout)
 	defer cancel()
 	// After the barrier, every entry that raft accepted earlier is committed.
 	if err := s.awaitRaft(limited, s.raft.Barrier(enqueueTimeoutFor(limited))); err != nil {
 		return s.transferError(ctx, err)
 	}
 	isChosen := func(v raft.Server) bool { return v.ID == successor.ID }
-	successor, err = s.awaitSuccessor(limited, term, election, s.raft.LastIndex(), isChosen)
+	successor, err = s.awaitSuccessor(limited, term, electionTimeout, s.raft.LastIndex(), isChosen)
 	if err != nil {
 		return s.transferError(ctx, err)
 	}
-	return s.sendTimeoutNow(ctx, term, election, successor)
+	return s.sendTimeoutNow(ctx, term, electionTimeout, successor)
 }
 
 // transferError translates the error of a transfer that failed before it changed anything.
@@ -107,7 +107,7 @@ func (s *Store) transferError(ctx context.Context, err error) error {
 func (s *Store) awaitSuccessor(ctx context.Context, term uint64, timeout time.Duration, index uint64, eligible func(raft.Server) bool) (raft.Server, error) {
 	round := s.trans.acks.beginRound(term)
 	defer round.stopCounting()
-	limit := time.NewTimer(min(timeout, enqueueTimeoutFor(ctx)))
+	limit := time.NewTimer(min(timeout, enqueueTimeoutFor(ctx))) // ctx is not watched below, so its deadline must shorten the timer
 	defer limit.Stop()
 	s.triggerHeartbeats()
 	for {
@@ -127,8 +127,8 @@ func (s *Store) awaitSuccessor(ctx context.Context, term uint64, timeout time.Du
 	}
 }
 
-// sendTimeoutNow tells the target to campaign, and waits until this server is no longer the leader. The request may arrive
-// later than that. This is harmless, because a server accepts TimeoutNow only from its current leader.
+// sendTimeoutNow tells the successor to campaign, and waits until this server is no longer the leader. The request may arrive
+// after this server has lost leadership. This is harmless, because a server accepts TimeoutNow only from its current leader.
 func (s *Store) sendTimeoutNow(ctx context.Context, term uint64, timeout time.Duration, successor raft.Server) error {
 	sent := make(chan error, 1)
 	go func() { // ends with the request's own deadline, or with the transport
@@ -148,7 +148,7 @@ func (s *Store) sendTimeoutNow(ctx context.Context, term uint64, timeout time.Du
 			if err != nil {
 				return s.translateError(err)
 			}
-			sent = nil
+			sent = nil // the request was delivered; keep waiting for the leader to change
 		case <-limit.C:
 			return ErrNoQuorum
 		case <-ctx.Done():

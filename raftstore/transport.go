@@ -163,8 +163,8 @@ func (t *transport) sendEntries(id raft.ServerID, target raft.ServerAddress, arg
 	return nil
 }
 
-// awaitLocalSync delays a peer's acknowledgement of entries until they are durable on this server too. "written" is the number
-// of asynchronous writes before the request was sent; see fence.awaitDurable.
+// awaitLocalSync delays a peer's acknowledgement of entries until they are durable on this server too. The parameter written
+// counts the asynchronous writes that the journal had made before the request was sent; see fence.awaitDurable.
 func (t *transport) awaitLocalSync(args *raft.AppendEntriesRequest, rep wireReply, written uint64) error {
 	if !rep.OK || len(args.Entries) == 0 {
 		return t.fence.check()
@@ -189,8 +189,8 @@ func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, arg
 }
 
 // RequestPreVote asks whether the target would vote for this server. If two servers ask each other at the same time, the one with
-// the higher id abandons its round. Otherwise both would vote for themselves, and one in three elections would fail in a cluster
-// that spans regions.
+// the higher id abandons its round. Without that rule, both would vote for themselves, and one in three elections would fail in a
+// cluster that spans regions.
 func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	sent := time.Now()
 	grantedBefore := t.preVotesToLowerID.Load()
@@ -208,7 +208,7 @@ func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, 
 	granted := rep.OK
 	hasRival := t.preVotesToLowerID.Load() != grantedBefore // a server with a lower id got a pre-vote from this one meanwhile
 	if granted && hasRival && t.yieldRound(sent) {
-		granted = false
+		granted = false // abandon the round: raft sees the pre-vote as refused
 	}
 	*resp = raft.RequestPreVoteResponse{Term: rep.Term, Granted: granted}
 	return nil
@@ -431,6 +431,7 @@ func (t *transport) dialPeerContext(ctx context.Context, peer ServerID, addr str
 	return c, nil
 }
 
+// registerOutbound adds c to the open connections. It returns false instead if the transport is closed or the peer was removed.
 func (t *transport) registerOutbound(c *peerConn) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -454,6 +455,7 @@ func (t *transport) closeConn(c *peerConn) {
 	}
 }
 
+// putIdleConn returns c to the pool. It closes c instead if the transport is closed, the peer was dropped, or the pool is full.
 func (t *transport) putIdleConn(c *peerConn) {
 	t.mu.Lock()
 	keep := !t.closed && t.open[c.peer][c] && len(t.idle[c.peer]) < maxIdlePerPeer
@@ -506,8 +508,8 @@ func appendConns(list []net.Conn, out map[*peerConn]bool, in map[*inboundConn]bo
 }
 
 // closeAll closes the connections concurrently. Closing TLS sends an alert, which can block for seconds if the host
-// stops reading. The caller must therefore hold no lock, and must not be the state machine's goroutine, which reports
-// removed members.
+// stops reading. The caller must therefore hold no lock. Nor may it be the state machine's goroutine, on which dropPeer
+// is called.
 func closeAll(list []net.Conn) {
 	var closing sync.WaitGroup
 	for _, c := range list {

@@ -23,45 +23,45 @@ type unsyncedWrites struct {
 }
 
 // recordWrite counts an asynchronous write. The caller holds the journal's lock.
-func (a *unsyncedWrites) recordWrite() {
-	a.since.CompareAndSwap(nil, new(time.Now()))
-	a.written.Add(1)
+func (u *unsyncedWrites) recordWrite() {
+	u.since.CompareAndSwap(nil, new(time.Now()))
+	u.written.Add(1)
 }
 
 // recordSync records that all writes so far are durable. The caller holds the journal's lock.
-func (a *unsyncedWrites) recordSync() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.durable.Store(a.written.Load())
-	a.since.Store(nil)
-	if a.changed != nil {
-		close(a.changed)
-		a.changed = nil
+func (u *unsyncedWrites) recordSync() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.durable.Store(u.written.Load())
+	u.since.Store(nil)
+	if u.changed != nil {
+		close(u.changed)
+		u.changed = nil
 	}
 }
 
 // watchUnlessDurable returns nil if the first n writes are durable, and otherwise a channel that is closed after the next sync.
-func (a *unsyncedWrites) watchUnlessDurable(n uint64) <-chan struct{} {
-	if a.durable.Load() >= n {
+func (u *unsyncedWrites) watchUnlessDurable(n uint64) <-chan struct{} {
+	if u.durable.Load() >= n {
 		return nil
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.durable.Load() >= n {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.durable.Load() >= n {
 		return nil
 	}
-	if a.changed == nil {
-		a.changed = make(chan struct{})
+	if u.changed == nil {
+		u.changed = make(chan struct{})
 	}
-	return a.changed
+	return u.changed
 }
 
-// awaitDurable waits until the first n asynchronous writes are durable, and fails if a fatal error has tripped the fence. A
-// follower's reply to entries is held back until everything written before the request is durable, so an entry commits only
-// when it is on the leader's disk too.
+// awaitDurable waits until the first n asynchronous writes are durable, and fails if a fatal error has tripped the fence. The
+// leader calls it to hold back a follower's reply until everything written before the request is durable, so an entry commits
+// only when it is on the leader's disk too.
 //
-// This server's own acknowledgements need no such wait. It acknowledges only to a leader of a later term, and before it
-// replies it has written and synced that term after its own entries.
+// The acknowledgements that this server sends need no such wait. Once it has written entries as leader, it acknowledges only to
+// a leader of a later term. Before it replies, it writes that term to the archive and syncs, which covers those entries too.
 func (f *fence) awaitDurable(ctx context.Context, n uint64) error {
 	for {
 		synced := f.unsynced.watchUnlessDurable(n)
@@ -82,8 +82,8 @@ func (f *fence) awaitDurable(ctx context.Context, n uint64) error {
 // commit without another server's reply. A configuration entry does not qualify, because it may make this server the
 // only voter. The call runs on raft's main loop, so the answer cannot change meanwhile.
 //
-// It is also limited to a single outstanding proposal. Under load, proposals are batched while raft waits for the disk.
-// Without that wait they would be sent and synced one by one.
+// It also returns false if more than one proposal is outstanding. Under load, proposals are batched while raft waits for the
+// disk. Without that wait they would be sent and synced one by one.
 func (s *Store) canSyncInBackground(logs []*raft.Log) bool {
 	if s.raft == nil || s.raft.State() != raft.Leader {
 		return false

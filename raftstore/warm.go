@@ -15,8 +15,8 @@ const (
 	// minWarmPause and maxWarmPause bound the backoff for a peer that cannot be reached.
 	minWarmPause = 500 * time.Millisecond
 	maxWarmPause = 30 * time.Second
-	// maxIdleAge is the age at which an idle connection is replaced. The caller's channels have a maximum age, and an
-	// expired one is not noticed until it is used.
+	// maxIdleAge is the age at which an idle connection is replaced. The connections that the Dialer opens have a maximum age,
+	// and an expired one is not noticed until it is used.
 	maxIdleAge = 5 * time.Minute
 )
 
@@ -54,12 +54,12 @@ func (w *connWarmer) run() {
 // peersToDial returns the members that have too few connections, or none if this server is not a member. It also forgets
 // former members.
 func (w *connWarmer) peersToDial(list []Member, now time.Time) (want []Member) {
-	member := false
+	selfIsMember := false
 	known := map[ServerID]bool{}
 	for _, m := range list {
 		known[m.ID] = true
 		if m.ID == w.t.self {
-			member = true
+			selfIsMember = true
 			continue
 		}
 		if !now.Before(w.unreachable[m.ID].until) && !w.t.hasWarmConns(m.ID) {
@@ -71,7 +71,7 @@ func (w *connWarmer) peersToDial(list []Member, now time.Time) (want []Member) {
 			delete(w.unreachable, id)
 		}
 	}
-	if !member {
+	if !selfIsMember {
 		return nil
 	}
 	return want
@@ -120,7 +120,8 @@ func (t *transport) openIdleConn(m Member) error {
 }
 
 // hasWarmConns reports whether at least warmPerPeer pooled connections to peer are open, in use or idle, and are not due for
-// replacement. Pipelines and forward streams do not count, because heartbeats must continue at once when one of those ends.
+// replacement. The connections of pipelines and forward streams do not count, because they never join the pool, and heartbeats
+// must continue at once when one of them ends.
 func (t *transport) hasWarmConns(peer ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -23,7 +23,7 @@ const (
 	frameChunk          frameType = 6
 	frameForward        frameType = 7    // proposals for the leader; a connection that carries one carries nothing else
 	frameReadIndex      frameType = 8    // requests a read index
-	frameReply          frameType = 0x40 // Term, LastLog, Success, NoRetryBackoff or Granted
+	frameReply          frameType = 0x40 // a wireReply, which answers each of raft's own requests
 	frameRefusal        frameType = 0x41 // one byte: refusedPeer or refusedFailed
 	frameOutcome        frameType = 0x42 // answers frameForward
 	frameReadIndexReply frameType = 0x43 // answers frameReadIndex
@@ -31,8 +31,8 @@ const (
 
 // Refusals are numeric codes. Raft interprets some error strings, so a peer's text must never reach it.
 const (
-	refusedPeer   byte = 1
-	refusedFailed byte = 2
+	refusedPeer   byte = 1 // the peer or its message is not acceptable (ErrPeer)
+	refusedFailed byte = 2 // the request failed for another reason
 )
 
 // isPeerRefusal reports whether a frame is a refusal with the code refusedPeer.
@@ -203,17 +203,17 @@ func decodeAppend(payload []byte, peer ServerID) (*raft.AppendEntriesRequest, er
 		return nil, fmt.Errorf("%w: %d entries in one request", ErrPeer, len(w.Entries))
 	}
 	a := &raft.AppendEntriesRequest{RPCHeader: h, Term: w.Term, Leader: h.Addr, PrevLogEntry: w.PrevIndex, PrevLogTerm: w.PrevTerm}
-	term := w.PrevTerm
+	previousTerm := w.PrevTerm
 	for i, e := range w.Entries {
-		indexFollows := e.Index == w.PrevIndex+1+uint64(i) && e.Index > w.PrevIndex // the second test detects overflow
-		termInRange := term <= e.Term && e.Term <= w.Term
+		indexFollows := e.Index == w.PrevIndex+1+uint64(i) && e.Index > w.PrevIndex // the second test fails if the sum has wrapped around
+		termInRange := previousTerm <= e.Term && e.Term <= w.Term
 		if !indexFollows || !termInRange {
 			return nil, fmt.Errorf("%w: entry %d does not follow the one before it", ErrPeer, e.Index)
 		}
 		if err := checkEntry(e); err != nil {
 			return nil, err
 		}
-		term = e.Term
+		previousTerm = e.Term
 		a.Entries = append(a.Entries, &raft.Log{Index: e.Index, Term: e.Term, Type: raft.LogType(e.Type), Data: e.Data})
 	}
 	a.LeaderCommitIndex = min(w.Commit, w.PrevIndex+uint64(len(w.Entries)))

@@ -110,7 +110,8 @@ func (g *Group[Q, A]) scheduleStallCheck() {
 }
 
 // slotWasReplaced reports whether a batch that has just ended must give up its slot. That is the case if a slot was
-// added while the batch ran, and more than Width slots are still in use. The caller holds mu.
+// added while the batch ran, and more than Width slots are still in use. extraSlotsAtStart is the value that g.extraSlots
+// had when the batch started. The caller holds mu.
 func (g *Group[Q, A]) slotWasReplaced(extraSlotsAtStart uint64) bool {
 	return g.running > g.Width && extraSlotsAtStart < g.extraSlots
 }
@@ -154,7 +155,8 @@ func (g *Group[Q, A]) runQueuedBatches() {
 }
 
 // takeNextBatch moves queued calls into b, and returns them with their requests. If the queue is empty, or if the slot
-// was replaced during its previous batch, takeNextBatch frees the slot and returns no calls.
+// was replaced during its previous batch, takeNextBatch frees the slot and returns no calls. extraSlotsAtStart belongs to
+// that previous batch, not to b.
 func (g *Group[Q, A]) takeNextBatch(b *batch, extraSlotsAtStart uint64) (calls []*call[Q, A], requests []Q) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

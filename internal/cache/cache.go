@@ -72,7 +72,7 @@ func (c *Cache[V]) hash(key *Content) uint64 {
 		}
 		h = h*multiplier + maphash.Bytes(c.seed, part) + n
 	}
-	return h ^ h>>32
+	return h ^ h>>32 // mix the high bits into the low ones, which select the bucket
 }
 
 func (k *Content) equal(other *Content) bool {
@@ -124,22 +124,22 @@ func (c *Cache[V]) Put(key Content, value V) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	bucket := &c.buckets[e.hash%uint64(len(c.buckets))]
-	slot := -1
+	slotIndex := -1 // the index of a free entry, if the bucket has one
 	for i := range bucket {
 		switch old := bucket[i].Load(); {
 		case old == nil:
-			slot = i
+			slotIndex = i
 		case old.hash == e.hash && old.key.equal(&e.key):
 			return // another goroutine has already stored it
 		}
 	}
-	if slot >= 0 {
+	if slotIndex >= 0 {
 		c.size++
 	} else {
-		slot = chooseVictim(bucket, c.evicted)
+		slotIndex = chooseVictim(bucket, c.evicted) // the number of evictions serves as a start index that varies
 		c.evicted++
 	}
-	bucket[slot].Store(e)
+	bucket[slotIndex].Store(e)
 }
 
 // chooseVictim returns the index of the entry to evict from a full bucket, and clears the used flags of all entries. It
@@ -149,11 +149,12 @@ func chooseVictim[V any](bucket *[ways]atomic.Pointer[entry[V]], startIndex uint
 	found := -1
 	for n := range uint64(ways) {
 		i := int((startIndex + n) % ways)
+		// Swap clears the flag of every entry, so the loop continues after the first unused entry is found.
 		if !bucket[i].Load().used.Swap(false) && found < 0 {
 			found = i
 		}
 	}
-	if found < 0 {
+	if found < 0 { // every entry was used
 		found = int(startIndex % ways)
 	}
 	return found

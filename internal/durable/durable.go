@@ -31,7 +31,7 @@ type Draft struct {
 
 var draftName = regexp.MustCompile(`^\.tmp-[A-Z2-7]{26,}$`)
 
-// IsDraft reports whether name is the file name of a draft. An old draft was left behind by a process that died.
+// IsDraft reports whether name is the file name of a draft. If such a file is old, a process that died has left it behind.
 func IsDraft(name string) bool { return draftName.MatchString(name) }
 
 // ErrDash is returned for a file or directory named "-", because a user who writes that means standard output.
@@ -62,7 +62,8 @@ func undoUmask(f *os.File, mode fs.FileMode) error {
 	if err != nil {
 		return err
 	}
-	if mode&^info.Mode().Perm() == 0 {
+	missingBits := mode &^ info.Mode().Perm()
+	if missingBits == 0 {
 		return nil
 	}
 	return f.Chmod(mode)
@@ -172,6 +173,7 @@ func ReadStart(name string, n int64) ([]byte, error) {
 	var raw bytes.Buffer
 	// Allocate the buffer once, because growing it step by step would use twice the memory.
 	if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
+		// ReadFrom grows the buffer unless MinRead bytes are free, even for the read that finds the end of the file.
 		raw.Grow(int(max(0, min(n, info.Size()))) + bytes.MinRead)
 	}
 	_, err = raw.ReadFrom(io.LimitReader(f, n))
@@ -181,6 +183,7 @@ func ReadStart(name string, n int64) ([]byte, error) {
 // MkdirAll creates a directory and any missing parents.
 func MkdirAll(dir string, mode fs.FileMode) error {
 	var parents []string // directories that get a new entry
+	// Walk up from dir to the first directory that exists, or to the root.
 	for at := filepath.Clean(dir); filepath.Dir(at) != at; at = filepath.Dir(at) {
 		if _, err := os.Stat(at); !errors.Is(err, fs.ErrNotExist) {
 			break
@@ -217,6 +220,7 @@ func Remove(name string) error {
 	return SyncDir(filepath.Dir(name))
 }
 
+// syncAll syncs the directories in order. It skips a directory that is the same as the one before it.
 func syncAll(dirs ...string) error {
 	for i, dir := range dirs {
 		if i > 0 && dir == dirs[i-1] {

@@ -146,7 +146,7 @@ func (c *clientConn) roundTrip(ctx context.Context, frame []byte) ([]byte, error
 		c.releaseSlot()
 		c.mu.Unlock()
 		<-c.writing
-		return nil, errServerDraining
+		return nil, errServerDraining // nothing was sent, so the caller may use another connection, whatever c.err is
 	}
 	c.lastID++
 	id := c.lastID
@@ -188,7 +188,7 @@ func (c *clientConn) abandonCall(id uint32, pending *call) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	pending.abandoned = true
-	clear(pending.response)
+	clear(pending.response) // a response that has already arrived may hold a key
 	if c.waiting[id] == pending {
 		go c.sendControl(kindCancel, id)
 	}
@@ -232,11 +232,12 @@ func (c *clientConn) handleFrame(k kind, id uint32, raw []byte) error {
 		c.lastUsed = c.lastReceived
 		c.finishCall(id, raw, nil)
 	case kindClosing:
+		// Here id is the last request that the server has accepted. It will never process the later ones.
 		c.closing = true
 		c.err = errServerDraining
-		for sent := range c.waiting {
-			if sent > id {
-				c.finishCall(sent, nil, errServerDraining)
+		for requestID := range c.waiting {
+			if requestID > id {
+				c.finishCall(requestID, nil, errServerDraining)
 			}
 		}
 		c.closeIfFinished()

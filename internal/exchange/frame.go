@@ -77,8 +77,9 @@ const (
 	KindClosing = uint8(kindClosing)
 )
 
-// beginMessage appends everything that precedes a message's body to b, which must be empty. The caller then appends the body
-// and calls finishMessage.
+// beginMessage appends everything that precedes a message's body to b, which must be empty: the frame's header, the id, and
+// the message's head, which holds the start line and the HTTP headers. The caller then appends the body and calls
+// finishMessage.
 func beginMessage(b []byte, k kind, h http.Header, startLine ...string) []byte {
 	b = framing.AppendHead(b, k, 0)
 	b = append(b, make([]byte, idSize+lengthSize)...) // placeholders for the id and the length of the head
@@ -90,7 +91,7 @@ func beginMessage(b []byte, k kind, h http.Header, startLine ...string) []byte {
 			b = appendString(appendString(b, name), value)
 		}
 	}
-	binary.BigEndian.PutUint32(b[headOffset-lengthSize:], uint32(len(b)-headOffset))
+	binary.BigEndian.PutUint32(b[headOffset-lengthSize:], uint32(len(b)-headOffset)) // fill in the length of the head
 	return b
 }
 
@@ -162,7 +163,7 @@ func (r *headReader) readString() (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", ErrFrame, err)
 	}
-	end := len(r.whole) - len(rest)
+	end := len(r.whole) - len(rest) // the offset in the head at which value ends
 	r.unread = rest
 	return r.whole[end-len(value) : end], nil
 }
@@ -187,6 +188,7 @@ func (r *headReader) readHeader() (http.Header, error) {
 			continue
 		}
 		values = append(values, value)
+		// The slice's capacity is 1, so that appending a second value copies it instead of overwriting the next header's value.
 		h[name] = values[len(values)-1 : len(values) : len(values)]
 	}
 	return h, nil
@@ -265,11 +267,11 @@ func (in *Input) Contents(n int) (id uint32, rest []byte, err error) {
 // readFrame reads a frame, and refuses it unless isExpected accepts its kind. It calls reserve with the size of the contents
 // before it allocates memory for them.
 func (in *Input) readFrame(isExpected func(kind) bool, reserve func(k kind, n int) error) (k kind, id uint32, rest []byte, err error) {
-	raw, n, err := in.Head()
+	rawKind, n, err := in.Head()
 	if err != nil {
 		return 0, 0, nil, err
 	}
-	k = kind(raw)
+	k = kind(rawKind)
 	if !isExpected(k) || n > k.maxContentSize() {
 		return 0, 0, nil, fmt.Errorf("%w: kind %d with %d bytes", ErrFrame, k, n)
 	}

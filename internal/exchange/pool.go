@@ -66,9 +66,9 @@ func (p *Pool) forEachConn(do func(*clientConn)) {
 	}
 }
 
-// Carries reports whether a request with the given body fits within the limits of the protocol.
+// Carries reports whether the protocol can carry a request with the given body, that is, whether it is within the size limits.
 func Carries(r *http.Request, body []byte) bool {
-	const maxFieldSize = MaxHead / 16
+	const maxFieldSize = MaxHead / 16 // far below the half of MaxHead that is left for the start line, because escaping can lengthen the target
 	targetFits := len(r.URL.Path)+len(r.URL.RawQuery) < maxFieldSize
 	hostFits := len(r.Host)+len(r.URL.Host) < maxFieldSize
 	return len(body) <= MaxBody && targetFits && hostFits && headerFits(r.Header)
@@ -141,6 +141,7 @@ func (p *Pool) acquireConn(ctx context.Context, addr string) (*clientConn, error
 		if d.err != nil {
 			return nil, d.err
 		}
+		// Fail if the new connection has already been lost or drained. If it is usable, the next iteration reserves a slot.
 		if closing, err := d.conn.isClosing(); closing && err != nil {
 			return nil, fmt.Errorf("%s: %w", addr, err)
 		}

@@ -88,7 +88,7 @@ func (s *Server) signalIfDrained() {
 		return
 	}
 	select {
-	case <-s.drained:
+	case <-s.drained: // already closed
 	default:
 		close(s.drained)
 		s.workers.stopIdleWorkers()
@@ -174,7 +174,7 @@ func (w *responseWriter) reset() {
 	clear(w.frame) // it may hold a key
 	clear(w.header)
 	w.frame = w.frame[:0]
-	if cap(w.frame) > chunkSize {
+	if cap(w.frame) > chunkSize { // do not keep a large buffer for reuse
 		w.frame = nil
 	}
 }
@@ -184,7 +184,8 @@ func (w *responseWriter) Header() http.Header { return w.header }
 
 // WriteHeader implements http.ResponseWriter.
 func (w *responseWriter) WriteHeader(status int) {
-	if len(w.frame) > 0 || status < 200 { // the protocol has no informational (1xx) responses
+	// The status is already written if the frame has begun. The protocol has no informational (1xx) responses.
+	if len(w.frame) > 0 || status < 200 {
 		return
 	}
 	if !headerFits(w.header) {
@@ -213,7 +214,7 @@ func (w *responseWriter) Write(b []byte) (int, error) {
 // statusText formats a status as three digits.
 func statusText(status int) string {
 	if status == http.StatusOK {
-		return "200"
+		return "200" // the usual case needs no allocation
 	}
 	return fmt.Sprintf("%03d", status)
 }

@@ -165,7 +165,9 @@ func (c *serverConn) awaitCapacity(k kind, n int) error {
 		c.capacityFreed.Wait()
 	}
 	c.mu.Unlock()
-	if !c.guest.Take(n - idSize + jobBytes) {
+	// The frame's length n includes the request id, which is not kept with the request's contents.
+	contentBytes := n - idSize
+	if !c.guest.Take(contentBytes + jobBytes) {
 		return net.ErrClosed
 	}
 	return nil
@@ -180,7 +182,7 @@ func (c *serverConn) startRequest(id uint32, raw []byte) error {
 		return fmt.Errorf("%w: request %d after %d", ErrFrame, id, c.lastID)
 	case c.draining:
 		c.mu.Unlock()
-		c.guest.Give(len(raw) + jobBytes)
+		c.guest.Give(len(raw) + jobBytes) // refund what awaitCapacity reserved
 		return nil
 	case len(c.running) == MaxRequests:
 		c.mu.Unlock()
@@ -205,7 +207,7 @@ func (c *serverConn) serveJob(j *job, w *responseWriter) {
 		c.server.callHandler(w, r)
 	}
 	j.cancel()
-	w.WriteHeader(http.StatusOK)
+	w.WriteHeader(http.StatusOK) // has no effect if the handler has already set a status
 	if slices.Contains(w.header["Connection"], "close") {
 		c.drain() // before the response, so that the client sends no further request here
 	}
@@ -293,7 +295,7 @@ func (j *job) parseRequest() (*http.Request, error) {
 	method := m.startLine[0]
 	target := m.startLine[1]
 	host := m.startLine[2]
-	validMethod := method != "" && strings.Trim(method, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") == ""
+	validMethod := method != "" && strings.Trim(method, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") == "" // only capital letters
 	u, err := url.ParseRequestURI(target)
 	if err != nil || target[0] != '/' || !validMethod {
 		return nil, fmt.Errorf("%w: invalid request line", ErrFrame)

@@ -98,6 +98,7 @@ func Fields(label string, values ...[]byte) []byte {
 // which are maximum sizes in bytes.
 func ReadFields(r io.Reader, label string, limits ...int) ([][]byte, error) {
 	fields := make([][]byte, 0, 1+len(limits))
+	// The label is the first field, and its limit is the length of the expected label.
 	for _, limit := range append([]int{len(label)}, limits...) {
 		value, err := Read(r, limit)
 		if err != nil {

@@ -20,7 +20,7 @@ import (
 func NewRequest(ctx context.Context, method, address string, body io.Reader) (*http.Request, error) {
 	r, err := http.NewRequestWithContext(ctx, method, address, body)
 	if err != nil {
-		// The error of net/http quotes the address, so prefer the redacted one.
+		// The error of net/http quotes the address, so prefer the error of redact.Parse, which masks the password.
 		_, redacted := redact.Parse(address)
 		err = cmp.Or(redacted, err)
 	}
@@ -37,7 +37,7 @@ var stockTransport, _ = http.DefaultTransport.(*http.Transport)
 // and dials again for all other requests.
 var pooledTransport = sync.OnceValue(func() *http.Transport {
 	pooled := stockTransport.Clone()
-	pooled.MaxIdleConnsPerHost = cmp.Or(pooled.MaxIdleConnsPerHost, pooled.MaxIdleConns)
+	pooled.MaxIdleConnsPerHost = cmp.Or(pooled.MaxIdleConnsPerHost, pooled.MaxIdleConns) // unless it is set, one server may use all idle connections
 	return pooled
 })
 
@@ -78,7 +78,8 @@ func Do(client *http.Client, r *http.Request) (*http.Response, error) {
 	res, err := strict.Do(r)
 	if failed, ok := errors.AsType[*url.Error](err); ok {
 		failed.URL = redact.URL(failed.URL)
-		if note := ProxyNote(client, r); note != "" && !failed.Timeout() { // for a refused CONNECT, net/http says only "Forbidden"
+		// If a proxy refuses a CONNECT, net/http says only "Forbidden", so name the proxy.
+		if note := ProxyNote(client, r); note != "" && !failed.Timeout() {
 			failed.Err = fmt.Errorf("%w%s", failed.Err, note)
 		}
 	}

@@ -41,8 +41,10 @@ func withBodyStallTimeout(h http.Handler) http.Handler {
 				setDeadline: http.NewResponseController(w).SetReadDeadline,
 				deadlineFor: func(int64) time.Time { return time.Now().Add(Stall) },
 			}
-			_ = b.setDeadline(b.deadlineFor(0)) // if the handler does not read the body, the server drains it
-			r.Body = b                          // do not clone r: the server removes the temporary files of the original request
+			// Set a deadline now, because the server drains the body itself if the handler never reads it.
+			_ = b.setDeadline(b.deadlineFor(0))
+			// Change r instead of a clone, because the server removes only the temporary files of the original request.
+			r.Body = b
 		}
 		h.ServeHTTP(w, r)
 	})
@@ -102,8 +104,8 @@ func ReadBounded(from io.Reader, length, limit int64, reserve func(more int64) b
 	raw := make([]byte, 0, min(expected+1, Own)) // the extra byte lets Read report EOF without growing the buffer
 	for {
 		if len(raw) == cap(raw) {
-			needed := max(expected, int64(len(raw))+1)
-			size := min(needed, 2*int64(cap(raw))) // grow by doubling, but not beyond the expected length
+			needed := max(expected, int64(len(raw))+1) // at least one more byte, even if the expected length has been read
+			size := min(needed, 2*int64(cap(raw)))     // grow by doubling, but not beyond the expected length
 			if reserve != nil && !reserve(size-int64(cap(raw))) {
 				return nil, ErrNoRoom
 			}
@@ -111,12 +113,12 @@ func ReadBounded(from io.Reader, length, limit int64, reserve func(more int64) b
 		}
 		n, err := from.Read(raw[len(raw):cap(raw)])
 		raw = raw[:len(raw)+n]
-		_, large := errors.AsType[*http.MaxBytesError](err)
+		_, tooLarge := errors.AsType[*http.MaxBytesError](err)
 		switch {
-		case err == nil:
+		case err == nil: // keep reading
 		case errors.Is(err, io.EOF):
 			return raw, nil
-		case large:
+		case tooLarge:
 			return nil, fmt.Errorf("%w: it has more than %d bytes", ErrTooLarge, limit)
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			return nil, ErrSlow

@@ -39,7 +39,7 @@ func (b Bounds) ListenCounted(inner net.Listener, log *slog.Logger) (net.Listene
 	return l, func() Use {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		use := Use{Open: l.open, Refused: l.logged + l.refused}
+		use := Use{Open: l.open, Refused: l.refusedBeforeLog + l.refusedSinceLog}
 		for _, open := range l.sources {
 			use.BusiestSource = max(use.BusiestSource, open)
 		}
@@ -63,12 +63,12 @@ type limitedListener struct {
 	rateLimiter *sourceRateLimiter // nil if there is no rate limit
 	log         *slog.Logger
 
-	mu       sync.Mutex
-	open     int
-	sources  map[netip.Addr]int
-	refused  int // connections refused since the last log line, which was written at loggedAt
-	logged   int // connections refused before that log line
-	loggedAt time.Time
+	mu               sync.Mutex
+	open             int
+	sources          map[netip.Addr]int // the number of open connections of each source
+	refusedSinceLog  int                // connections refused since the last log line, which was written at loggedAt
+	refusedBeforeLog int                // connections refused before that log line
+	loggedAt         time.Time
 }
 
 // Accept implements net.Listener.
@@ -127,12 +127,12 @@ func (l *limitedListener) releaseSlot(from netip.Addr) {
 func (l *limitedListener) logRefusal(from netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.refused++
+	l.refusedSinceLog++
 	if now := time.Now(); now.Sub(l.loggedAt) >= logInterval {
 		l.log.Warn("connections are refused: a connection or rate limit was reached",
-			"refused", l.refused, "open", l.open, "last_from", from.String(), "open_from_there", l.sources[from])
-		l.logged += l.refused
-		l.refused = 0
+			"refused", l.refusedSinceLog, "open", l.open, "last_from", from.String(), "open_from_there", l.sources[from])
+		l.refusedBeforeLog += l.refusedSinceLog
+		l.refusedSinceLog = 0
 		l.loggedAt = now
 	}
 }

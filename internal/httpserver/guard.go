@@ -27,8 +27,8 @@ const (
 	readAhead    = 4 << 10  // how far net/http may read beyond the end of a request
 )
 
-// Guard charges each connection of s to the Room that roomOf selects from the connection's context. If that is nil, the
-// connection is not limited. Request headers and bodies count against the memory limit, and so do responses until they
+// Guard charges each connection of s to the Room that roomOf selects from the connection's context. If roomOf returns nil,
+// the connection is not limited. Request headers and bodies count against the memory limit, and so do responses until they
 // are sent. Guard returns s.
 //
 // Incomplete headers are counted only on plain connections from Bounds.Listen. With TLS, keep s.MaxHeaderBytes small,
@@ -48,7 +48,7 @@ func Guard(s *http.Server, roomOf func(context.Context) *Room) *http.Server {
 		g := room.Enter(c)
 		guests.Store(c, g)
 		if plain, ok := c.(*limitedConn); ok {
-			plain.header = &headerMeter{guest: g, waiting: true}
+			plain.header = &headerMeter{guest: g, awaitingHeader: true}
 		}
 		return context.WithValue(ctx, guestKey{}, g)
 	}
@@ -86,10 +86,10 @@ func Guard(s *http.Server, roomOf func(context.Context) *Room) *http.Server {
 type headerMeter struct {
 	guest *Guest
 
-	mu           sync.Mutex
-	waiting      bool // the meter is waiting for the end of a header
-	reserved     int
-	lastReadCost int // the cost of the last read, whose end may be the start of the next header
+	mu             sync.Mutex
+	awaitingHeader bool // the meter is waiting for the end of a header
+	reserved       int
+	lastReadCost   int // the cost of the last read, whose end may be the start of the next header
 }
 
 // countRead must be called with all bytes read from the connection. It does nothing on a nil meter.
@@ -97,14 +97,16 @@ func (m *headerMeter) countRead(read []byte) {
 	if m == nil {
 		return
 	}
+	// net/http reads headers through a buffer of readAhead bytes. A larger read is part of a body, so only its end is counted.
 	read = read[max(0, len(read)-readAhead):]
 	cost := len(read) + lineBytes*bytes.Count(read, []byte{'\n'})
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if len(read) > 1 { // net/http reads one byte to notice the end of a connection
+	// net/http reads a single byte to notice the end of a connection. Such a read must not replace the cost of the one before.
+	if len(read) > 1 {
 		m.lastReadCost = cost
 	}
-	if m.waiting {
+	if m.awaitingHeader {
 		m.reserved += cost
 		m.guest.Take(cost)
 	}
@@ -115,7 +117,7 @@ func (m *headerMeter) setAwaitingHeader(waiting bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.guest.Give(m.reserved)
-	m.waiting = waiting
+	m.awaitingHeader = waiting
 	m.reserved = 0
 	if waiting {
 		m.reserved = m.lastReadCost
@@ -125,7 +127,7 @@ func (m *headerMeter) setAwaitingHeader(waiting bool) {
 
 // requestSize estimates the memory of a request, excluding its response.
 func (g *Guest) requestSize(r *http.Request) int {
-	const defaultBodyCharge = Own
+	const defaultBodyCharge = Own // 64 KiB
 	body := int64(cmp.Or(g.room.Body, defaultBodyCharge))
 	if r.ContentLength >= 0 {
 		body = min(body, r.ContentLength)
@@ -150,7 +152,8 @@ func (g *Guest) serveMetered(h http.Handler, w http.ResponseWriter, r *http.Requ
 	if counted.evicted {
 		panic(http.ErrAbortHandler) // a truncated response must not look complete
 	}
-	if r.ProtoMajor == 2 { // otherwise the stream could wait for its client after its memory was released
+	// Flush an HTTP/2 response now. Its stream could otherwise wait for the client after its memory was released.
+	if r.ProtoMajor == 2 {
 		counted.Flush()
 	}
 }

@@ -18,14 +18,14 @@ type Room struct {
 	Name  string // describes the clients in the log
 	Conns int    // maximum number of connections
 	Bytes int64  // memory limit
-	Each  int64  // extra bytes per connection, so that all connections can wait for a response at once
+	Each  int64  // bytes by which each open connection raises the memory limit, so that all can wait for a response at once
 	Body  int    // how many bytes of a request body are charged (default: 64 KiB); a handler that reads more must limit that itself
 	Log   *slog.Logger
 
 	mu       sync.Mutex
 	guests   map[*Guest]struct{}
 	reserved int64
-	entered  uint64
+	entered  uint64     // number of connections that have ever entered
 	evicted  []net.Conn // to be closed by unlockAndClose
 	closed   int        // evictions since loggedAt
 	loggedAt time.Time
@@ -60,8 +60,8 @@ func (r *Room) Enter(c net.Conn) *Guest {
 	return g
 }
 
-// unlockAndClose unlocks mu and closes the evicted connections synchronously. Otherwise a flood could fill the listener
-// with connections that are waiting to be closed, and the listener would refuse new clients.
+// unlockAndClose unlocks mu and closes the evicted connections synchronously. If it closed them in the background, a flood
+// could fill the listener with connections that are waiting to be closed, and the listener would refuse new clients.
 func (r *Room) unlockAndClose() {
 	evicted := r.evicted
 	r.evicted = nil
@@ -94,26 +94,26 @@ func (r *Room) evictHeaviest(weight func(*Guest) int64) {
 			return x > y
 		}
 		if x, y := a.idle.Load(), b.idle.Load(); x != y {
-			return x
+			return x // an idle connection is evicted first
 		}
 		return a.sequence < b.sequence
 	}
-	var worst *Guest
+	var victim *Guest
 	for g := range r.guests {
-		if worst == nil || heavier(g, worst) {
-			worst = g
+		if victim == nil || heavier(g, victim) {
+			victim = g
 		}
 	}
 
-	if worst == nil {
+	if victim == nil {
 		return
 	}
-	r.removeGuest(worst)
-	r.evicted = append(r.evicted, worst.conn)
+	r.removeGuest(victim)
+	r.evicted = append(r.evicted, victim.conn)
 	r.closed++
 	if now := time.Now(); now.Sub(r.loggedAt) >= logInterval {
 		r.Log.Warn("connections are closed: the connection or memory limit was reached",
-			"of", r.Name, "closed", r.closed, "last_from", worst.source.String())
+			"of", r.Name, "closed", r.closed, "last_from", victim.source.String())
 		r.closed = 0
 		r.loggedAt = now
 	}
@@ -158,7 +158,7 @@ func (g *Guest) Take(n int) bool {
 	r.mu.Lock()
 	defer r.unlockAndClose()
 	if g.removed {
-		return g.exempt.Load()
+		return g.exempt.Load() // an exempt Guest has left the Room too, but was not evicted
 	}
 	g.reserved += int64(n)
 	r.reserved += int64(n)

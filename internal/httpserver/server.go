@@ -14,7 +14,7 @@ import (
 const (
 	headerTimeout   = 10 * time.Second // for a header, and for a TLS handshake
 	idleTimeout     = 2 * time.Minute  // longer than the usual 60 s of load balancers, so that their requests do not race with the close
-	shutdownTimeout = 10 * time.Second // a confidential function may run for five seconds
+	shutdownTimeout = 10 * time.Second // the grace period, which must outlast a confidential function; one may run for five seconds
 	maxHeader       = 32 << 10         // bytes; what common proxies allow
 )
 
@@ -68,11 +68,14 @@ func (s Server) NewWithoutRoom() *http.Server {
 	return server
 }
 
-// Serve serves the connections of a listener until ctx ends, and returns why it has ended. It closes the listener.
+// Serve serves the connections of a listener until ctx ends or serving fails, and returns the reason. It closes the listener.
 func (s Server) Serve(ctx context.Context, l net.Listener) error {
 	room := &Room{Name: "clients of " + l.Addr().String(), Conns: cmp.Or(s.Bounds.Conns, defaultConns), Log: s.Log}
-	room.Bytes = cmp.Or(s.Memory, 32<<20+int64(room.Conns)*requestBytes)
-	s.Bounds.Conns = 2 * room.Conns // the Room evicts to admit new clients; this limit covers hijacked and closing connections
+	defaultMemory := 32<<20 + int64(room.Conns)*requestBytes
+	room.Bytes = cmp.Or(s.Memory, defaultMemory)
+	// The listener's limit is higher than the Room's, so that a new client is accepted and the Room evicts another for it.
+	// It also covers hijacked and closing connections, which the Room does not count.
+	s.Bounds.Conns = 2 * room.Conns
 	bounded := s.Bounds.newListener(l, s.Log)
 	if bounded.rateLimiter != nil {
 		s.Handler = bounded.rateLimiter.limitRequests(s.Handler)
@@ -94,9 +97,9 @@ func (s Server) Serve(ctx context.Context, l net.Listener) error {
 	}
 
 	ended := make(chan error, 1)
-	stop := context.AfterFunc(ctx, func() { ended <- End(all, grace) })
+	cancelShutdown := context.AfterFunc(ctx, func() { ended <- End(all, grace) })
 	err := server.Serve(l)
-	if stop() { // Serve failed before ctx ended
+	if cancelShutdown() { // the shutdown has not begun, so Serve failed before ctx ended
 		return errors.Join(err, all.Close())
 	}
 	if err := <-ended; err != nil {
@@ -120,7 +123,7 @@ func End(s stoppable, within time.Duration) error {
 		return nil
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = nil
+		err = nil // the end of the grace period is not a failure
 	}
 	return errors.Join(err, s.Close())
 }

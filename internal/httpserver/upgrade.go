@@ -29,20 +29,20 @@ type upgradeServer struct {
 	Upgrades
 	shutdownCtx, closeCtx       context.Context
 	signalShutdown, signalClose context.CancelFunc
-	open                        *semaphore.Weighted // 1 for each connection
+	open                        *semaphore.Weighted // each upgraded connection holds a weight of 1
 }
 
 type upgradeServerKey struct{}
 
 func withUpgrades(s *http.Server, u Upgrades) *upgradeServer {
-	all := &upgradeServer{Server: s, Upgrades: u, open: semaphore.NewWeighted(math.MaxInt32)}
-	all.closeCtx, all.signalClose = context.WithCancel(context.Background())
-	all.shutdownCtx, all.signalShutdown = context.WithCancel(all.closeCtx)
+	server := &upgradeServer{Server: s, Upgrades: u, open: semaphore.NewWeighted(math.MaxInt32)}
+	server.closeCtx, server.signalClose = context.WithCancel(context.Background())
+	server.shutdownCtx, server.signalShutdown = context.WithCancel(server.closeCtx)
 	connContext := s.ConnContext
 	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
-		return context.WithValue(connContext(ctx, c), upgradeServerKey{}, all)
+		return context.WithValue(connContext(ctx, c), upgradeServerKey{}, server)
 	}
-	return all
+	return server
 }
 
 // Shutdown is like http.Server.Shutdown, and also waits for upgraded connections.
@@ -51,7 +51,7 @@ func (s *upgradeServer) Shutdown(ctx context.Context) error {
 	if err := s.Server.Shutdown(ctx); err != nil {
 		return err
 	}
-	return s.open.Acquire(ctx, math.MaxInt32)
+	return s.open.Acquire(ctx, math.MaxInt32) // the whole weight is free once every upgraded connection has closed
 }
 
 // Close is like http.Server.Close, and also closes upgraded connections.
@@ -85,12 +85,13 @@ func Upgrade(w http.ResponseWriter, r *http.Request, protocol string, serveConn 
 	c, buffers, err := http.NewResponseController(w).Hijack()
 	if err != nil {
 		s.open.Release(1)
-		return true
+		return true // the response has been written, so the caller must not write another
 	}
 	if plain, ok := c.(*limitedConn); ok {
-		plain.header = nil
+		plain.header = nil // stop metering HTTP headers
 	}
-	early, _ := buffers.Peek(buffers.Reader.Buffered()) // net/http sends the status before it stops reading
+	// net/http sends the status before it stops reading, so it may have buffered the client's first bytes in the new protocol.
+	early, _ := buffers.Peek(buffers.Reader.Buffered())
 	u := &Upgraded{
 		Conn:     c,
 		Upgrades: s.Upgrades,
@@ -107,7 +108,7 @@ func Upgrade(w http.ResponseWriter, r *http.Request, protocol string, serveConn 
 		defer stopWatching()
 		defer func() {
 			if v := recover(); v != nil {
-				s.ErrorLog.Printf("panic serving %s: %T\n%s", c.RemoteAddr(), v, debug.Stack()) // its value may hold a secret
+				s.ErrorLog.Printf("panic serving %s: %T\n%s", c.RemoteAddr(), v, debug.Stack()) // only the type: the value may hold a secret
 			}
 		}()
 		u.guest.idle.Store(true)
@@ -117,8 +118,8 @@ func Upgrade(w http.ResponseWriter, r *http.Request, protocol string, serveConn 
 }
 
 // asksForUpgrade reports whether r asks for an upgrade to protocol, as in RFC 9110, section 7.8. It requires the Connection
-// header too, because a proxy that does not support upgrades may forward Upgrade, but not Connection. Such a proxy would send
-// the requests of other clients over the upgraded connection.
+// header too, because a proxy that does not support upgrades may forward the Upgrade header, but not the Connection header. If
+// such a proxy's connection were upgraded, the proxy would send the requests of other clients over it.
 func asksForUpgrade(r *http.Request, protocol string) bool {
 	if r.Proto != "HTTP/1.1" || r.ContentLength != 0 {
 		return false

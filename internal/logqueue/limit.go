@@ -47,7 +47,8 @@ func (l limited) WithGroup(name string) slog.Handler {
 func (l limited) Handle(ctx context.Context, r slog.Record) error {
 	if r.Level >= slog.LevelWarn {
 		text := r.Message
-		if digit := strings.IndexAny(text, "0123456789"); digit >= 0 { // net/http puts the client's address into the message
+		// Compare messages only up to their first digit, because net/http puts the client's address into the message.
+		if digit := strings.IndexAny(text, "0123456789"); digit >= 0 {
 			text = text[:digit]
 		}
 		suppressed, pass := l.repeats.countLine(message{r.Level, text})
@@ -83,8 +84,8 @@ type repeats struct {
 	windows map[message]window
 }
 
-// countLine counts a line, and reports whether it is within the limit. If the line starts a new window, and lines were dropped
-// in the previous window, the first result is their number. Otherwise that result is zero or negative.
+// countLine counts a line, and reports in pass whether it is within the limit. If the line starts a new window, and lines were
+// dropped in the previous window, suppressed is their number. In all other cases suppressed is zero or negative.
 func (r *repeats) countLine(m message) (suppressed int, pass bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

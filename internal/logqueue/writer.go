@@ -61,7 +61,7 @@ func (w *Writer) drainQueue() {
 		w.mu.Unlock()
 
 		if dropped > 0 {
-			lines = append(lines, dropNotice(lines[0], dropped))
+			lines = append(lines, dropNotice(lines[0], dropped)) // any line serves as an example of the format
 		}
 		for _, line := range lines {
 			if _, err := w.Out.Write(line); err != nil {

@@ -36,6 +36,7 @@ var (
 // which part is the password, only the scheme remains.
 func URL(text string) string {
 	prefix := schemePattern.FindString(text)
+	// The result is prefix + rest + suffix. Each step below moves a secret part out of rest, and puts a mask in its place.
 	rest := text[len(prefix):]
 	if at := endOfUser(rest); at >= 0 {
 		if strings.Contains(rest[:at], "?") || secretParameter.MatchString(rest[:at]) { // the @ may be inside a parameter
@@ -50,9 +51,10 @@ func URL(text string) string {
 		rest = rest[:i]
 	}
 	if at := secretParameter.FindStringIndex(rest); at != nil {
-		rest = rest[:at[1]]
+		rest = rest[:at[1]] // keep the text up to the parameter's "="
 		suffix = mask
 	}
+	// If what should be the host is not a list of hosts, it may hold the password; see hostList.
 	if host, _, _ := strings.Cut(rest, "/"); prefix != "" && !hostList.MatchString(host) {
 		return schemePattern.FindString(text) + mask
 	}
@@ -96,8 +98,10 @@ func Parse(text string) (*url.URL, error) {
 func Text(message string, knownURLs ...string) string {
 	for _, text := range knownURLs {
 		if hasSecret(text) {
+			// The message may show the URL as it is, or escaped as by %q.
 			quoted := strconv.Quote(text)
-			message = strings.NewReplacer(text, URL(text), quoted[1:len(quoted)-1], URL(text)).Replace(message)
+			escaped := quoted[1 : len(quoted)-1] // without the surrounding quotation marks
+			message = strings.NewReplacer(text, URL(text), escaped, URL(text)).Replace(message)
 		}
 	}
 	if !strings.Contains(message, "://") {
@@ -105,7 +109,9 @@ func Text(message string, knownURLs ...string) string {
 	}
 	return urlInText.ReplaceAllStringFunc(message, func(text string) string {
 		_, rest, _ := strings.Cut(text, "://")
-		if hasSecret(rest) { // keep a user name without a password, as in the advice to write postgres://role@host
+		// Without the scheme, hasSecret ignores a user name that has no password. Such a URL stays readable, as it must in
+		// the advice to write postgres://role@host.
+		if hasSecret(rest) {
 			return URL(text)
 		}
 		return text

@@ -49,6 +49,7 @@ func Parse(values []string) (uint64, error) {
 		return 1, nil
 	}
 	n, err := strconv.ParseUint(values[0], 10, 32)
+	// Formatting the number again rejects other spellings of it, such as leading zeros.
 	if err != nil || n == 0 || len(values) > 1 || strconv.FormatUint(n, 10) != values[0] {
 		return 0, ErrHeader
 	}
@@ -76,50 +77,50 @@ func TagOf(f reflect.StructField) Tag {
 	return Tag{Since: since, Hint: option == "hint", Signed: option == "signed"}
 }
 
-// Of returns two revisions for a request. The first is the lowest revision that understands all of the request except perhaps
-// its hints. The second is the lowest revision that understands the hints too.
+// Of returns two revisions for a request. needs is the lowest revision that understands all of the request except perhaps its
+// hints. uses is the lowest revision that understands the hints too.
 func Of(request any) (needs, uses uint64) {
-	s := requirement{needs: 1, uses: 1}
-	s.addValue(reflect.ValueOf(request))
-	return s.needs, s.uses
+	req := requirement{needs: 1, uses: 1}
+	req.addValue(reflect.ValueOf(request))
+	return req.needs, req.uses
 }
 
 // requirement accumulates the results of Of.
 type requirement struct{ needs, uses uint64 }
 
-func (s *requirement) addValue(v reflect.Value) {
+func (req *requirement) addValue(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Invalid:
 		return
 	case reflect.Pointer, reflect.Interface:
-		s.addValue(v.Elem())
+		req.addValue(v.Elem())
 		return
 	case reflect.Slice, reflect.Array:
 		for i := range elementsToVisit(v) {
-			s.addValue(v.Index(i))
+			req.addValue(v.Index(i))
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
-			s.addField(v.Type().Field(i), v.Field(i))
+			req.addField(v.Type().Field(i), v.Field(i))
 		}
 	}
 	if e, ok := v.Interface().(Value); ok {
-		s.needs = max(s.needs, e.Since())
-		s.uses = max(s.uses, e.Since())
+		req.needs = max(req.needs, e.Since())
+		req.uses = max(req.uses, e.Since())
 	}
 }
 
-func (s *requirement) addField(f reflect.StructField, v reflect.Value) {
+func (req *requirement) addField(f reflect.StructField, v reflect.Value) {
 	if !f.IsExported() || isOmitted(v) {
 		return
 	}
 	tag := TagOf(f)
-	s.uses = max(s.uses, tag.Since)
+	req.uses = max(req.uses, tag.Since)
 	if !tag.Hint {
-		s.needs = max(s.needs, tag.Since)
+		req.needs = max(req.needs, tag.Since)
 	}
-	// The contents of a hint count too. If a newer part were dropped from a hint, its meaning would change.
-	s.addValue(v)
+	// A newer part inside a hint raises needs too, because dropping that part alone would change the meaning of the hint.
+	req.addValue(v)
 }
 
 // elementsToVisit returns the length of a slice or array. It returns 0 if the elements are bytes, which have no revision.
@@ -160,7 +161,7 @@ func downgrade(v reflect.Value, reader uint64) error {
 		clone.Elem().Set(v.Elem())
 		err := downgrade(clone.Elem(), reader)
 		if v.Kind() == reflect.Interface {
-			clone = clone.Elem()
+			clone = clone.Elem() // clone is a pointer to the copy, but the interface must hold the copy itself
 		}
 		v.Set(clone)
 		return err

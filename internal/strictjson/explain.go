@@ -15,6 +15,7 @@ func Explain(raw []byte, err error) error {
 	if err == nil {
 		return nil
 	}
+	// Parse raw again, so that a syntax error is explained first, with an offset from the start of the input.
 	var whole json.RawMessage
 	if syntax, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(raw, &whole)); ok {
 		return explainSyntaxError(raw, syntax)
@@ -27,7 +28,8 @@ func Explain(raw []byte, err error) error {
 
 // lineOf returns the number of the line at which a decoder stopped after reading offset bytes.
 func lineOf(raw []byte, offset int64) int {
-	return 1 + bytes.Count(raw[:min(max(offset-1, 0), int64(len(raw)))], []byte("\n"))
+	lastRead := min(max(offset-1, 0), int64(len(raw))) // the index of the last byte read, kept within raw
+	return 1 + bytes.Count(raw[:lastRead], []byte("\n"))
 }
 
 func fieldPrefix(field string) string {
@@ -58,7 +60,7 @@ func describeType(t reflect.Type) string {
 
 // explainSyntaxError describes the first character at which the input is not valid JSON.
 func explainSyntaxError(raw []byte, err *json.SyntaxError) error {
-	at := int(min(max(err.Offset-1, 0), int64(len(raw))))
+	at := int(min(max(err.Offset-1, 0), int64(len(raw)))) // Offset counts the offending byte, so its index is one less
 	line := lineOf(raw, err.Offset)
 	if len(bytes.TrimSpace(raw)) == 0 {
 		return errors.New("it is empty")

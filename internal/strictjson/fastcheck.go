@@ -22,101 +22,101 @@ func passesFastCheck(raw []byte, depth int, structKeys bool) bool {
 	if !json.Valid(raw) {
 		return false
 	}
-	q := fastScanner{raw: raw, structKeys: structKeys}
-	return q.scanValue(depth)
+	s := fastScanner{raw: raw, structKeys: structKeys}
+	return s.scanValue(depth)
 }
 
 // peekToken skips white space, commas and colons, and returns the next byte without consuming it. json.Valid has already
 // checked that the separators are in the right places.
-func (q *fastScanner) peekToken() byte {
+func (s *fastScanner) peekToken() byte {
 	for {
-		switch c := q.raw[q.at]; c {
+		switch c := s.raw[s.at]; c {
 		case ' ', '\t', '\r', '\n', ',', ':':
-			q.at++
+			s.at++
 		default:
 			return c
 		}
 	}
 }
 
-func (q *fastScanner) scanValue(depth int) bool {
-	switch c := q.peekToken(); c {
+func (s *fastScanner) scanValue(depth int) bool {
+	switch c := s.peekToken(); c {
 	case '"':
-		q.scanString()
+		s.scanString()
 		return true
 	case '{', '[':
-		q.at++
-		return depth > 0 && q.scanContainer(c == '{', depth-1)
+		s.at++
+		return depth > 0 && s.scanContainer(c == '{', depth-1)
 	default:
-		return q.scanLiteral(c == '-' || (c >= '0' && c <= '9'))
+		return s.scanLiteral(c == '-' || (c >= '0' && c <= '9'))
 	}
 }
 
 // scanContainer reads the rest of an object or array, after its opening bracket.
-func (q *fastScanner) scanContainer(isObject bool, depth int) bool {
-	firstKey := q.keyCount
+func (s *fastScanner) scanContainer(isObject bool, depth int) bool {
+	firstKey := s.keyCount
 	for {
-		if c := q.peekToken(); c == '}' || c == ']' {
-			q.at++
-			q.keyCount = firstKey
+		if c := s.peekToken(); c == '}' || c == ']' {
+			s.at++
+			s.keyCount = firstKey // forget the keys of the object that has ended
 			return true
 		}
-		if isObject && !q.scanKey(firstKey) {
+		if isObject && !s.scanKey(firstKey) {
 			return false
 		}
-		if !q.scanValue(depth) {
+		if !s.scanValue(depth) {
 			return false
 		}
 	}
 }
 
-// scanKey reads an object key and checks that it is not a duplicate. The object's earlier keys begin at q.keys[firstKey].
-func (q *fastScanner) scanKey(firstKey int) bool {
-	key, simple := q.scanString()
-	if !simple || q.keyCount == len(q.keys) {
+// scanKey reads an object key and checks that it is not a duplicate. The object's earlier keys begin at s.keys[firstKey].
+func (s *fastScanner) scanKey(firstKey int) bool {
+	key, simple := s.scanString()
+	if !simple || s.keyCount == len(s.keys) {
 		return false
 	}
-	if q.structKeys && !isFieldName(string(key)) {
+	if s.structKeys && !isFieldName(string(key)) {
 		return false
 	}
-	for _, other := range q.keys[firstKey:q.keyCount] {
+	for _, other := range s.keys[firstKey:s.keyCount] {
 		if string(other) == string(key) {
 			return false
 		}
 	}
-	q.keys[q.keyCount] = key
-	q.keyCount++
+	s.keys[s.keyCount] = key
+	s.keyCount++
 	return true
 }
 
 // scanString reads a string, and returns the bytes between its quotes. The string is simple if it is ASCII without escapes,
 // so that these bytes are its value.
-func (q *fastScanner) scanString() (inner []byte, simple bool) {
+func (s *fastScanner) scanString() (inner []byte, simple bool) {
 	simple = true
-	start := q.at + 1
-	for q.at = start; q.raw[q.at] != '"'; q.at++ {
-		if q.raw[q.at] == '\\' {
+	start := s.at + 1
+	for s.at = start; s.raw[s.at] != '"'; s.at++ {
+		if s.raw[s.at] == '\\' {
 			simple = false
-			q.at++
-		} else if q.raw[q.at] >= 0x80 {
+			s.at++ // skip the escaped character, which may be a quote
+		} else if s.raw[s.at] >= 0x80 {
 			simple = false
 		}
 	}
-	q.at++
-	return q.raw[start : q.at-1], simple
+	s.at++ // the closing quote
+	return s.raw[start : s.at-1], simple
 }
 
 // scanLiteral reads a number, true, false or null. It returns false for a long number and for one with an exponent, because
 // encoding/json refuses numbers that do not fit in a float64.
-func (q *fastScanner) scanLiteral(isNumber bool) bool {
-	start := q.at
-	for ; q.at < len(q.raw); q.at++ {
-		switch c := q.raw[q.at]; {
+func (s *fastScanner) scanLiteral(isNumber bool) bool {
+	start := s.at
+	for ; s.at < len(s.raw); s.at++ {
+		switch c := s.raw[s.at]; {
 		case isNumber && (c == 'e' || c == 'E'):
 			return false
 		case c == ',' || c == '}' || c == ']' || c <= ' ':
-			return q.at-start <= maxFastNumberSize
+			return s.at-start <= maxFastNumberSize
 		}
 	}
-	return q.at-start <= maxFastNumberSize
+	return s.at-start <= maxFastNumberSize
 }

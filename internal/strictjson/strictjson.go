@@ -20,8 +20,8 @@ var ErrForm = errors.New("not strict JSON")
 
 // Check returns an error unless raw is a single JSON value without duplicate keys, nested at most depth levels deep.
 func Check(raw []byte, depth int) error {
-	const structKeys = false
-	return checkForm(raw, depth, structKeys)
+	const anyKeys = false // keys need not be valid field names
+	return checkForm(raw, depth, anyKeys)
 }
 
 // Decode decodes a single value into v. It refuses fields that v does not have.
@@ -36,12 +36,12 @@ func Decode(raw []byte, depth int, v any) error {
 // DecodeOpen is like Decode, but ignores fields that v does not have. Use it for messages that may come from a newer version.
 // The ignored fields must still follow the rules of this package.
 func DecodeOpen(raw []byte, depth int, v any) error {
-	return decode(raw, depth, v, json.Unmarshal) // a Decoder would copy the text
+	return decode(raw, depth, v, json.Unmarshal) // not a Decoder, which would copy the text
 }
 
 func decode(raw []byte, depth int, v any, unmarshal func([]byte, any) error) error {
-	const structKeys = true
-	if err := checkForm(raw, depth, structKeys); err != nil {
+	const onlyFieldNames = true
+	if err := checkForm(raw, depth, onlyFieldNames); err != nil {
 		return err
 	}
 	if err := unmarshal(raw, v); err != nil {
@@ -69,7 +69,7 @@ func checkForm(raw []byte, depth int, structKeys bool) error {
 	}
 	dec := json.NewDecoder(bytes.NewReader(raw))
 	if err := checkValue(dec, depth, structKeys); err != nil {
-		if explained := Explain(raw, err); explained != err {
+		if explained := Explain(raw, err); explained != err { // Explain has recognised the error
 			return fmt.Errorf("%w: %w", ErrForm, explained)
 		}
 		return fmt.Errorf("%w: line %d: %w", ErrForm, lineOf(raw, dec.InputOffset()), err)
@@ -86,8 +86,8 @@ func checkValue(dec *json.Decoder, depth int, structKeys bool) error {
 	if err != nil {
 		return err
 	}
-	open, container := token.(json.Delim)
-	if !container {
+	open, isContainer := token.(json.Delim)
+	if !isContainer {
 		return nil
 	}
 	if depth == 0 {
@@ -104,7 +104,7 @@ func checkValue(dec *json.Decoder, depth int, structKeys bool) error {
 			return err
 		}
 	}
-	_, err = dec.Token()
+	_, err = dec.Token() // the closing bracket or brace
 	return err
 }
 

@@ -22,8 +22,9 @@ const (
 	// moment when its server stopped.
 	Diverged Relation = "diverged"
 	// Forked means that entries which are committed in one history are missing from the other, or that the histories have different
-	// entries with the same index and term. No failure that Raft tolerates can cause this. Either an archive that others had built on
-	// was rolled back, or two epochs ran at the same time. Choosing either history loses entries that may have been acknowledged.
+	// entries with the same index and term. No failure that Raft tolerates can cause this. Either an archive was rolled back after
+	// others had built on it, or two epochs ran at the same time. Choosing either history loses entries that may have been
+	// acknowledged.
 	Forked Relation = "forked"
 	// Unknown means that the entries which would decide the relation have been compacted in one of the histories. If Pair.Part,
 	// the index of the first difference, is set, the histories are known to differ, but may be either Diverged or Forked.
@@ -105,13 +106,13 @@ type comparableLog struct {
 }
 
 func newComparableLog(h *History) *comparableLog {
-	p := &comparableLog{h: h, chain: map[uint64][32]byte{}}
+	log := &comparableLog{h: h, chain: map[uint64][32]byte{}}
 	for i := range h.Entries {
 		e := &h.Entries[i]
-		p.sums = append(p.sums, sha256.Sum256(append([]byte{e.Type}, e.Data...)))
+		log.sums = append(log.sums, sha256.Sum256(append([]byte{e.Type}, e.Data...)))
 	}
 	if h.Complete() != nil { // the history is incomplete
-		return p
+		return log
 	}
 
 	var snapshotIndex uint64
@@ -119,7 +120,7 @@ func newComparableLog(h *History) *comparableLog {
 	if s := h.Snapshot; s != nil {
 		snapshotIndex = s.Index
 		hash = s.chain
-		p.chain[snapshotIndex] = hash
+		log.chain[snapshotIndex] = hash
 	}
 	for i := range h.Entries {
 		e := &h.Entries[i]
@@ -129,39 +130,39 @@ func newComparableLog(h *History) *comparableLog {
 		if e.Type == Command {
 			hash = raftstore.ExtendChain(hash, e.Index, e.Term, e.Data)
 		}
-		p.chain[e.Index] = hash
+		log.chain[e.Index] = hash
 	}
-	return p
+	return log
 }
 
 // pointAt returns the point at a log index, and reports whether the history has one there.
-func (p *comparableLog) pointAt(index uint64) (point, bool) {
+func (log *comparableLog) pointAt(index uint64) (point, bool) {
 	var out point
 	known := false
-	if s := p.h.Snapshot; s != nil && s.Index == index {
+	if s := log.h.Snapshot; s != nil && s.Index == index {
 		known = true
 		out.term = s.Term
 	}
-	list := p.h.Entries
+	list := log.h.Entries
 	if len(list) > 0 && index >= list[0].Index && index-list[0].Index < uint64(len(list)) {
 		i := index - list[0].Index
 		known = true
 		out.term = list[i].Term
 		out.hasEntry = true
-		out.content = p.sums[i]
+		out.content = log.sums[i]
 	}
-	out.chain, out.hasChain = p.chain[index]
+	out.chain, out.hasChain = log.chain[index]
 	return out, known
 }
 
-// knownIndexes returns the indexes at which p has a point, in ascending order.
-func (p *comparableLog) knownIndexes() []uint64 {
+// knownIndexes returns the indexes at which the log has a point, in ascending order.
+func (log *comparableLog) knownIndexes() []uint64 {
 	var out []uint64
-	if s := p.h.Snapshot; s != nil {
+	if s := log.h.Snapshot; s != nil {
 		out = append(out, s.Index)
 	}
-	for i := range p.h.Entries {
-		out = append(out, p.h.Entries[i].Index)
+	for i := range log.h.Entries {
+		out = append(out, log.h.Entries[i].Index)
 	}
 	slices.Sort(out)
 	return slices.Compact(out)
@@ -184,22 +185,22 @@ func relateLogs(older, newer *comparableLog) Pair {
 	var p Pair
 	var forked, compared bool
 	for _, i := range older.knownIndexes() {
-		x, _ := older.pointAt(i)
-		y, inBoth := newer.pointAt(i)
+		olderPoint, _ := older.pointAt(i)
+		newerPoint, inBoth := newer.pointAt(i)
 		if !inBoth {
 			continue
 		}
 		compared = true
 		switch {
-		case x.agreesWith(y) && p.Part == 0:
+		case olderPoint.agreesWith(newerPoint) && p.Part == 0: // no difference has been found yet
 			p.Agree = i
-		case x.agreesWith(y):
+		case olderPoint.agreesWith(newerPoint):
 			forked = true // the logs agree again after they have differed
 		default:
 			if p.Part == 0 {
 				p.Part = i
 			}
-			if x.term == y.term {
+			if olderPoint.term == newerPoint.term {
 				forked = true // the same index and term have different contents
 			}
 		}
@@ -212,10 +213,11 @@ func relateLogs(older, newer *comparableLog) Pair {
 	case forked || lacksCommittedEntries(older.h, newer.h, p.Part):
 		p.Relation = Forked
 	case p.Part > 0 && (olderSnapshot == nil || p.Agree >= olderSnapshot.Index):
+		// The difference begins after the older history's snapshot, if it has one.
 		p.Relation = Diverged
 	case p.Part > 0: // the difference may begin within the older history's snapshot, which is committed
 		p.Relation = Unknown
-	case !compared:
+	case !compared: // the histories have no index in common
 		p.Relation = Unknown
 	case p.Agree == olderLast && olderLast == newerLast:
 		p.Relation = Equal

@@ -129,35 +129,36 @@ func (b *builder) addRecord(r *raftstore.Record) error {
 // addEntry appends an entry, or replaces the entry at that index and all later ones. If the existing entry has the same term, the
 // record only repeats it after a checkpoint. The later entries then stay, because the archive may end before they are repeated too.
 func (b *builder) addEntry(r *raftstore.Record) error {
-	list := b.h.Entries
-	size := b.logSize
-	var keep uint64 // number of existing entries that stay
-	if n := uint64(len(list)); n > 0 {
-		first := list[0].Index
+	entries := b.h.Entries
+	size := b.logSize // becomes the total size of the entries that stay
+	var keep uint64   // number of existing entries that stay
+	if n := uint64(len(entries)); n > 0 {
+		first := entries[0].Index
+		// The entry must have an index of the log, or the one directly after the last.
 		if r.Index < first || r.Index-first > n {
 			return fmt.Errorf("%w: entry %d is not contiguous with the log, which has entries %d to %d", ErrRecords, r.Index, first, first+n-1)
 		}
 		keep = r.Index - first
-		if keep < n && list[keep].Term == r.Term {
-			if e := &list[keep]; e.Type != r.Type || !bytes.Equal(e.Data, r.Data) {
+		if keep < n && entries[keep].Term == r.Term {
+			if e := &entries[keep]; e.Type != r.Type || !bytes.Equal(e.Data, r.Data) {
 				return fmt.Errorf("%w: entry %d of term %d is repeated with different content", ErrRecords, r.Index, r.Term)
 			}
 			return nil
 		}
-		for _, e := range list[keep:] {
+		for _, e := range entries[keep:] {
 			size -= len(e.Data)
 		}
 	}
 	switch {
 	case r.Index == 0 || r.Index == math.MaxUint64 || r.Term == 0:
 		return fmt.Errorf("%w: invalid entry %d of term %d", ErrRecords, r.Index, r.Term)
-	case keep > 0 && list[keep-1].Term > r.Term:
-		return fmt.Errorf("%w: entry %d of term %d follows one of term %d", ErrRecords, r.Index, r.Term, list[keep-1].Term)
+	case keep > 0 && entries[keep-1].Term > r.Term:
+		return fmt.Errorf("%w: entry %d of term %d follows one of term %d", ErrRecords, r.Index, r.Term, entries[keep-1].Term)
 	case keep >= MaxEntries || size+len(r.Data) > MaxLog:
 		return fmt.Errorf("%w: the log is longer than %d entries or %d bytes", ErrRecords, MaxEntries, MaxLog)
 	}
-	clear(list[keep:])
-	b.h.Entries = append(list[:keep], Entry{Index: r.Index, Term: r.Term, Type: r.Type, Data: r.Data})
+	clear(entries[keep:])
+	b.h.Entries = append(entries[:keep], Entry{Index: r.Index, Term: r.Term, Type: r.Type, Data: r.Data})
 	b.logSize = size + len(r.Data)
 	return nil
 }
@@ -168,11 +169,11 @@ func (b *builder) deleteEntries(lo, hi uint64) error {
 	if lo == 0 || lo > hi {
 		return fmt.Errorf("%w: invalid deletion of entries %d to %d", ErrRecords, lo, hi)
 	}
-	list := b.h.Entries
-	if len(list) == 0 {
+	entries := b.h.Entries
+	if len(entries) == 0 {
 		return nil
 	}
-	first, last := list[0].Index, list[len(list)-1].Index
+	first, last := entries[0].Index, entries[len(entries)-1].Index
 	lo = max(lo, first)
 	hi = min(hi, last)
 	if lo > hi {
@@ -181,15 +182,15 @@ func (b *builder) deleteEntries(lo, hi uint64) error {
 	if lo != first && hi != last {
 		return fmt.Errorf("%w: deleting entries %d to %d would leave a gap in %d to %d", ErrRecords, lo, hi, first, last)
 	}
-	for _, e := range list[lo-first : hi-first+1] {
+	for _, e := range entries[lo-first : hi-first+1] {
 		b.logSize -= len(e.Data)
 	}
-	clear(list[lo-first : hi-first+1])
+	clear(entries[lo-first : hi-first+1])
 	if lo == first {
-		b.h.Entries = append([]Entry(nil), list[hi-first+1:]...)
+		b.h.Entries = append([]Entry(nil), entries[hi-first+1:]...)
 		return nil
 	}
-	b.h.Entries = list[:lo-first]
+	b.h.Entries = entries[:lo-first]
 	return nil
 }
 
@@ -209,6 +210,7 @@ func (b *builder) beginSnapshot(r *raftstore.Record) error {
 // addChunk appends data to the pending snapshot. When that is complete, it becomes the history's snapshot.
 func (b *builder) addChunk(data []byte) error {
 	s := b.pending
+	// The chunk must fit in the part of the pending snapshot that is still missing.
 	if s == nil || len(data) == 0 || uint64(len(data)) > b.pendingSize-uint64(len(s.Data)) {
 		return fmt.Errorf("%w: %d bytes that belong to no snapshot", ErrRecords, len(data))
 	}
@@ -247,6 +249,7 @@ func (b *builder) dropSupersededEntries() {
 	followsSnapshot := first == s.Index+1 && h.Entries[0].Term >= s.Term
 	overlapsSnapshot := first <= s.Index && last >= s.Index && h.Entries[s.Index-first].Term == s.Term
 	hasGap := first > s.Index+1 // Complete reports this case
+	// The log stays in each of those three cases. In any other, it ends before the snapshot or conflicts with it.
 	if !hasGap && !followsSnapshot && !overlapsSnapshot {
 		h.Entries = nil
 	}

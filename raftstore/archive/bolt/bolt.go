@@ -117,7 +117,7 @@ func (a *Archive) Sync() error {
 
 // Cut marks the current end of the archive as the position up to which Drop removes records.
 func (a *Archive) Cut() error {
-	if err := a.Sync(); err != nil { // otherwise a record from before the cut could be written after a Drop
+	if err := a.Sync(); err != nil { // without this Sync, a record from before the cut could be written after a Drop
 		return err
 	}
 	a.cut = a.next
@@ -127,8 +127,9 @@ func (a *Archive) Cut() error {
 // Drop deletes the records before the last Cut. The file does not shrink, but bbolt reuses the freed pages.
 //
 // If a write fails, for example on a full disk, bbolt rolls the transaction back and the archive remains usable. Any other
-// failure is final. The kernel's cache may then hold a meta page that never reached the disk. According to that page, the pages
-// that the meta page on disk refers to are free, so the next commit would overwrite them before its own meta page is durable.
+// failure is final, because the kernel's cache may then hold a new meta page that never reached the disk. The new meta page
+// lists pages as free that the old one, which is still on disk, refers to. The next commit would overwrite those pages before
+// its own meta page is durable.
 func (a *Archive) Drop() error {
 	if a.err != nil {
 		return a.err
@@ -188,7 +189,7 @@ func Records(dir string) iter.Seq2[[]byte, error] {
 			yield(nil, fmt.Errorf("archive/bolt: %w", err))
 			return
 		}
-		for i := max(first, 1); i <= last; i++ {
+		for i := max(first, 1); i <= last; i++ { // first and last are both 0 in an empty database
 			var l raft.Log
 			if err := db.GetLog(i, &l); err != nil {
 				yield(nil, fmt.Errorf("archive/bolt: record %d: %w", i, err))

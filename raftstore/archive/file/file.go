@@ -241,6 +241,7 @@ func (a *Archive) writeFirstSegmentNumber() error {
 //
 // The number is only a hint from the host. A wrong one leads to records that fail to decrypt.
 func readFirstSegmentNumber(dir string) (int, error) {
+	// Read one byte more than a valid file has, to detect a file that is too long.
 	raw, err := durable.ReadStart(filepath.Join(dir, firstFileName), firstFileLength+1)
 	if errors.Is(err, os.ErrNotExist) {
 		return 1, nil
@@ -248,7 +249,7 @@ func readFirstSegmentNumber(dir string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	n, err := strconv.ParseUint(string(raw), 10, 31)
+	n, err := strconv.ParseUint(string(raw), 10, 31) // 31 bits, so that the number fits in an int
 	if err != nil || n == 0 || len(raw) != firstFileLength {
 		return 1, nil
 	}
@@ -279,7 +280,7 @@ func Records(dir string) iter.Seq2[[]byte, error] {
 		for n := first; ; n++ {
 			f, err := os.Open(filepath.Join(dir, segmentName(n)))
 			if errors.Is(err, os.ErrNotExist) && n > first {
-				return
+				return // the previous segment was the last one
 			}
 			if err != nil {
 				yield(nil, fmt.Errorf("archive/file: %w", err))

@@ -16,8 +16,8 @@ import (
 
 // Options configures a client. The zero value is ready to use.
 type Options struct {
-	// Timeout limits each exchange with the server. For Records and List, it limits each frame. The default is 10 s. A timeout is a
-	// failure, but it does not apply while a store runs; see Archive.WaitWhile.
+	// Timeout limits each exchange with the server. For Records and List, it limits each frame. The default is 10 s. An exchange
+	// that times out has failed. While a store runs, the timeout is disabled; see Archive.WaitWhile.
 	Timeout time.Duration
 	// Dial opens the connection. The default uses TCP. Inside EGo, the address must be numeric, because there is no resolver.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
@@ -130,7 +130,7 @@ func Create(ctx context.Context, address string, name Name, o Options) (*Archive
 	a := &Archive{server: server}
 	unwatch := context.AfterFunc(ctx, func() { server.conn.Close() })
 	err = a.roundTrip(appendFrame(nil, frameCreate, encodeHello(&name)))
-	if !unwatch() || err != nil {
+	if !unwatch() || err != nil { // unwatch returns false if ctx has ended, which closes the connection
 		return nil, errors.Join(ctx.Err(), err, server.conn.Close())
 	}
 	return a, nil
@@ -224,7 +224,7 @@ func (a *Archive) Drop() error {
 	}
 	err := a.sendRequest(frameDrop)
 	if dropErr, ok := errors.AsType[*dropError](err); ok {
-		a.err = nil
+		a.err = nil // undo the permanent failure that roundTrip recorded
 		return &dropErr.ServerError
 	}
 	return err

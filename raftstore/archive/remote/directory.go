@@ -18,8 +18,8 @@ import (
 
 // Directory is a Backend that keeps its archives below one directory. A boot may need several attempts, each with its own
 // archive. The layout is the same as on a node with its own disk: the first attempt of a server id is in Root/<server id>, and
-// later attempts are in Root/attempt-<n>/<server id>. Directory lists directories, so it is meant for the host and not for a
-// TEE. The methods List and Dir need only the field Root.
+// later attempts are in Root/attempt-<n>/<server id>. This type is meant for the host, because it lists directories, which a TEE
+// may be unable to do. The methods List and Dir need only the field Root.
 type Directory struct {
 	Root string
 	// Make creates an archive in attemptDir/<server id>. If that exists, the error must match fs.ErrExist.

@@ -21,7 +21,7 @@ const (
 	magic      = "claviger-archive/1"
 	nameSize   = 2 + 32                    // an encoded Name: the attempt and the server id
 	batchSize  = 256 << 10                 // a batch is sent once it has this many bytes
-	maxBatch   = batchSize + 4 + MaxRecord // so a batch never has more bytes than this
+	maxBatch   = batchSize + 4 + MaxRecord // the largest batch: almost batchSize, and then one more record with its length prefix
 	maxNames   = 1024                      // names in one frame
 	maxText    = 200                       // bytes of text in a fault
 	headerSize = 5                         // the length and the type of a frame
@@ -68,7 +68,7 @@ func payloadLimits(t frameType) (minSize, maxSize int) {
 	case frameSync, frameCut, frameDrop, frameClose, frameDone, frameEnd:
 		return countSize, countSize
 	case frameFault:
-		return 1, 1 + maxText
+		return 1, 1 + maxText // a code of one byte, and optional text
 	case frameNames:
 		return nameSize, maxNames * nameSize
 	}

@@ -43,9 +43,9 @@ type Backend interface {
 type Server struct {
 	backend Backend
 	log     *slog.Logger
-	// room limits the number and the memory of the connections that are not writing an archive. Each of them has an account in
-	// it, a Guest, whose method Take reserves memory. Writers are exempt, because the limit is enforced by closing connections,
-	// and that would stop a writing node permanently.
+	// room limits the number and the memory of the connections that are not writing an archive. Each such connection has a
+	// Guest, an account whose method Take reserves memory. Writers are exempt, because the limit is enforced by closing
+	// connections, and that would stop a writing node permanently.
 	room    *httpserver.Room
 	listing sync.Mutex // allows only one listing at a time
 
@@ -67,19 +67,20 @@ func NewServer(b Backend, log *slog.Logger) *Server {
 // Serve accepts connections on l until ctx ends, and closes l. It then finishes and answers the requests in progress, and syncs
 // and closes every archive before it returns. Stores that are still writing to this server stop permanently.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
-	l = httpserver.Bounds{Conns: maxWriters + 2*maxOtherConns}.Listen(l, s.log)
+	const maxAccepted = maxWriters + 2*maxOtherConns // above the server's own two limits, so that those take effect first
+	l = httpserver.Bounds{Conns: maxAccepted}.Listen(l, s.log)
 	shutDown := func() {
 		l.Close()
 		s.beginShutdown()
 	}
-	stop := context.AfterFunc(ctx, shutDown)
+	cancelShutDown := context.AfterFunc(ctx, shutDown)
 
 	var work sync.WaitGroup
 	err := s.acceptLoop(ctx, l, &work)
-	if stop() { // the listener failed before ctx ended
+	if cancelShutDown() { // shutDown has not run, so the listener failed before ctx ended
 		shutDown()
 	} else {
-		err = nil
+		err = nil // Accept failed only because shutDown closed the listener
 	}
 
 	deadline := time.AfterFunc(shutdownTimeout, s.closeAllConns)
@@ -149,8 +150,8 @@ func (s *Server) closeAllConns() {
 }
 
 // readRequest reads a frame that must begin within timeout, and must then be complete within ioTimeout. A timeout of 0 disables
-// both deadlines. Writers need that, because either machine may be paused in the middle of a frame, and a closed connection stops
-// a node permanently.
+// both deadlines. A writer's connection must have no deadlines, because either machine may be paused in the middle of a frame, and
+// a closed connection stops a node permanently.
 func (s *Server) readRequest(conn net.Conn, r io.Reader, timeout time.Duration, allowed ...frameType) (frameType, []byte, error) {
 	var firstByteDeadline time.Time
 	if timeout > 0 {
@@ -333,6 +334,7 @@ func (s *Server) handleWriteRequests(conn net.Conn, r io.Reader, archive raftsto
 			}
 			continue
 		}
+		// Every other request carries the number of records that the client has sent.
 		if parseCount(payload) != stored {
 			return stored, false, fmt.Errorf("%w: the client reports %d records, but %d were received", ErrProtocol, parseCount(payload), stored)
 		}
@@ -344,6 +346,7 @@ func (s *Server) handleWriteRequests(conn net.Conn, r io.Reader, archive raftsto
 			if _, dropFailed := errors.AsType[*dropError](err); !dropFailed {
 				return stored, false, err
 			}
+			// A failed drop is reported to the client, but does not end the connection.
 			answer = appendFrame(nil, frameFault, encodeFault(err))
 		}
 		if err := writeWithoutDeadline(conn, answer); err != nil {
@@ -431,7 +434,8 @@ func (s *Server) sendRecords(ctx context.Context, conn net.Conn, guest *httpserv
 func (s *Server) listNames(guest *httpserver.Guest) ([]Name, error) {
 	s.listing.Lock()
 	defer s.listing.Unlock()
-	if !guest.Take(0) { // the connection was evicted while it waited for the lock
+	// Taking no memory only checks whether the connection was evicted while it waited for the lock.
+	if !guest.Take(0) {
 		return nil, net.ErrClosed
 	}
 	names, err := s.backend.List()
