@@ -73,10 +73,10 @@ type clockKeeper struct {
 
 // run corrects the clock now, and then every clockPoll until ctx ends.
 func (k *clockKeeper) run(ctx context.Context) {
-	var problem errorThrottle
+	var throttle errorThrottle
 	for wait := time.Duration(0); pause.For(ctx, wait) == nil; wait = clockPoll {
 		if err := k.correctDrift(ctx); err != nil {
-			problem.report(fmt.Errorf("clock: %+.2000q", err)) // quoted, because the host chose the server names in the error
+			throttle.report(fmt.Errorf("clock: %+.2000q", err)) // quoted, because the host chose the server names in the error
 		}
 	}
 }
@@ -93,7 +93,7 @@ func (k *clockKeeper) correctDrift(ctx context.Context) error {
 		return failures
 	}
 
-	if len(offsets)%2 == 0 { // the machine's own clock breaks a tie
+	if len(offsets)%2 == 0 { // break a tie by counting the machine's own clock, whose offset is 0
 		offsets = append(offsets, 0)
 	}
 	slices.Sort(offsets)
@@ -108,8 +108,8 @@ func (k *clockKeeper) correctDrift(ctx context.Context) error {
 func (k *clockKeeper) pollServers(ctx context.Context, servers []string) (offsets []time.Duration, failures error) {
 	pollsToSkip := map[string]int{} // a new map forgets the servers that are no longer configured
 	for _, server := range servers {
-		if left := k.pollsToSkip[server]; left > 0 {
-			pollsToSkip[server] = left - 1
+		if remaining := k.pollsToSkip[server]; remaining > 0 {
+			pollsToSkip[server] = remaining - 1
 			failures = errors.Join(failures, fmt.Errorf("%s: %w", server, errKissOfDeath))
 			continue
 		}
@@ -138,6 +138,7 @@ func (k *clockKeeper) chooseServers() ([]string, error) {
 	if err != nil || slices.Contains(servers, timeservers.Off) {
 		return nil, err
 	}
+	// Fall back to the cloud's NTP service, but only if no server is configured.
 	drivers, _ := filepath.Glob(k.cardsFolder + "/*/device/driver") // fails for bad patterns only
 	for _, link := range drivers {
 		driver, _ := os.Readlink(link)
@@ -173,19 +174,20 @@ func queryOffset(ctx context.Context, server string) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	mode := reply[0] & 7
+	mode := reply[0] & 7 // the low three bits
 	if n < len(reply) || mode != ntpModeServer || !bytes.Equal(reply[ntpOriginateAt:ntpReceiveAt], nonce) {
 		return 0, errors.New("the packet is not an answer to this request")
 	}
 	if err := checkUsableTime(reply[:]); err != nil {
 		return 0, err
 	}
+	// The clock offset of RFC 4330: averaging the two directions cancels a symmetric network delay.
 	return (stampOffset(reply[ntpReceiveAt:], sent) + stampOffset(reply[ntpTransmitAt:], received)) / 2, nil
 }
 
 // checkUsableTime refuses an answer whose timestamps must not move the clock.
 func checkUsableTime(reply []byte) error {
-	leap := reply[0] >> 6
+	leap := reply[0] >> 6 // the leap indicator, in the top two bits
 	stratum := reply[1]
 	kissCode := string(reply[ntpKissCodeAt : ntpKissCodeAt+4])
 	if stratum == 0 && slices.Contains([]string{"DENY", "RSTR", "RATE"}, kissCode) {

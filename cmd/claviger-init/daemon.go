@@ -46,7 +46,7 @@ func runDaemon(ctx context.Context, p profile) error {
 		daemon.Dir = p.folder
 		daemon.Stdout = console
 		daemon.Stderr = &tracebackFilter{console: console}
-		daemon.Env = []string{"GOTRACEBACK=crash"} // otherwise a crash exits with code 2, which counts as final
+		daemon.Env = []string{"GOTRACEBACK=crash"} // without this, a crash exits with code 2, after which superviseDaemon does not restart
 		daemon.SysProcAttr = &syscall.SysProcAttr{
 			Setsid:      true,
 			Credential:  &syscall.Credential{Uid: daemonUser, Gid: daemonUser},
@@ -88,8 +88,8 @@ func superviseDaemon(ctx context.Context, name string, run func() (exitCode int,
 
 // reapOrphans kills all other processes of the machine, and waits for them. Only the daemon can have left any behind.
 func reapOrphans() {
-	err := unix.Kill(-1, unix.SIGKILL)
-	for err == nil || err == unix.EINTR {
+	err := unix.Kill(-1, unix.SIGKILL)    // -1 means every process except the init
+	for err == nil || err == unix.EINTR { // ends when no child is left
 		_, err = unix.Wait4(-1, nil, 0, nil)
 	}
 }

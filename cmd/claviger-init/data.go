@@ -114,13 +114,13 @@ func walkPlainFiles(folder string, visit func(path string, info fs.FileInfo) err
 // startWatching checks for a full data disk, and for new inbox disks, with which the VM's owner delivers files. It does so once
 // before it returns, and then in the background until ctx ends.
 func (f *dataFolder) startWatching(ctx context.Context) {
-	var space errorThrottle
+	var spaceErrors errorThrottle
 	var seen []disk
 	poll := func() {
 		if f.hasInbox {
 			seen = readNewInboxes(f.disks.listDisks(), seen, f.copyInbox)
 		}
-		space.report(checkSpace(f.folder))
+		spaceErrors.report(checkSpace(f.folder))
 	}
 	poll()
 	go func() {
@@ -140,15 +140,15 @@ func checkSpace(folder string) error {
 
 func checkFree(stat *unix.Statfs_t) error {
 	outOfBlocks := stat.Bavail*uint64(stat.Bsize) < minFreeBytes
-	outOfInodes := stat.Files > 0 && stat.Ffree == 0
+	outOfInodes := stat.Files > 0 && stat.Ffree == 0 // a file system without an inode limit reports 0 Files
 	if outOfBlocks || outOfInodes {
 		return errors.New("the data disk is full: enlarge it and reboot. Reboot a key node only after 'claviger cluster may-stop' says yes")
 	}
 	return nil
 }
 
-// readNewInboxes calls the callback for each inbox disk that it has not seen before, so an inbox is read once each time it is
-// attached. It returns the list of seen disks, with the new inboxes added.
+// readNewInboxes calls read for each inbox disk that is not in seen, so an inbox is read once each time it is attached.
+// It returns seen with the new inboxes added.
 func readNewInboxes(disks, seen []disk, read func(disk) error) []disk {
 	for _, d := range disks {
 		if d.label != inboxLabel || slices.Contains(seen, d) {
@@ -180,7 +180,7 @@ func (f *dataFolder) copyInbox(d disk) error {
 // so the daemon never sees a partial file.
 func copyFiles(from, to string, user int) error {
 	return walkPlainFiles(from, func(path string, info fs.FileInfo) (err error) {
-		target := to + path[len(from):]
+		target := to + path[len(from):] // every walked path begins with from
 		if info.IsDir() {
 			err = durable.MkdirAll(target, 0o700)
 		} else {

@@ -113,6 +113,7 @@ type diskChooser struct {
 // that disk and returns it.
 func (c *diskChooser) chooseDataDisk(ctx context.Context, list func() []disk) (disk, error) {
 	disks := list()
+	// The disks have settled if the previous call saw the same ones.
 	settled := c.emptyResults != nil && slices.Equal(disks, c.previous)
 	if !settled {
 		c.previous = disks
@@ -164,7 +165,7 @@ func (c *diskChooser) findEmpty(ctx context.Context, disks []disk) (_ disk, err 
 		if !known {
 			err = checkEmpty(ctx, d, c.template)
 		}
-		if err == nil || err == errNotEmpty {
+		if err == nil || err == errNotEmpty { // cache only a definite result; after any other error, check the disk again
 			c.emptyResults[d] = err
 		}
 		if err != nil {

@@ -29,7 +29,7 @@ func readTemplate(name string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	template := make([]byte, binary.LittleEndian.Uint32(packed[len(packed)-4:])) // gzip ends with the size
+	template := make([]byte, binary.LittleEndian.Uint32(packed[len(packed)-4:])) // gzip's last 4 bytes are the uncompressed size
 	if _, err := io.ReadFull(reader, template); err != nil {
 		return nil, err
 	}
@@ -62,7 +62,7 @@ func checkEmpty(ctx context.Context, d disk, template []byte) error {
 		}
 		for i := 0; i < len(chunk); i += sectorSize {
 			sector := chunk[i:min(i+sectorSize, len(chunk))]
-			templateOffset := min(offset+int64(i), int64(len(template)))
+			templateOffset := min(offset+int64(i), int64(len(template))) // beyond the template's end, only zeros match
 			if !bytes.HasPrefix(zeros, sector) && !bytes.HasPrefix(template[templateOffset:], sector) {
 				return errNotEmpty
 			}

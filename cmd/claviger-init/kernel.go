@@ -102,7 +102,8 @@ func ignoreInput(terminal int) error {
 	return nil
 }
 
-// watchPowerButtons calls the callback at the first event of an ACPI power button. It opens no keyboard.
+// watchPowerButtons calls pressed at the first event of an ACPI power button. It opens no other input device, such as a
+// keyboard.
 func watchPowerButtons(pressed func()) {
 	inputs, _ := filepath.Glob("/sys/class/input/event*") // fails for bad patterns only
 	for _, input := range inputs {

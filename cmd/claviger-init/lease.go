@@ -86,12 +86,12 @@ type leaseKeeper struct {
 // address and keeps asking for a new one. It calls onLease after each successful request.
 func keepLease(ctx context.Context, name string, card networkCard, onLease func()) {
 	k := &leaseKeeper{name: name, card: card}
-	var problem errorThrottle
+	var throttle errorThrottle
 	for wait := time.Duration(0); pause.For(ctx, wait) == nil; {
 		err := k.renew(ctx)
 		if _, refused := errors.AsType[*nclient4.ErrNak](err); refused {
 			err = errors.New("the server rejected the request")
-			k.expires = time.Now()
+			k.expires = time.Now() // a rejection ends the lease at once
 		}
 
 		wait = leaseRetry
@@ -109,7 +109,7 @@ func keepLease(ctx context.Context, name string, card networkCard, onLease func(
 			err = errors.Join(err, card.configure(nil))
 			k.forgetLease()
 		}
-		problem.report(err)
+		throttle.report(err)
 	}
 }
 
@@ -122,7 +122,7 @@ func (k *leaseKeeper) forgetLease() {
 func (k *leaseKeeper) renew(ctx context.Context) error {
 	// The DHCP library's own timeout is not enough, because unrelated packets keep it from expiring.
 	limit := time.Minute
-	if k.lease != nil { // after the lease, the address may belong to another machine
+	if k.lease != nil { // stop when the lease expires, because the address may then belong to another machine
 		limit = min(limit, time.Until(k.expires))
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -146,6 +146,7 @@ func (k *leaseKeeper) renew(ctx context.Context) error {
 	}
 	k.lease = lease
 	k.applied = s
-	k.expires = asked.Add(max(lease.ACK.IPAddressLeaseTime(time.Hour), minLeaseTime))
+	const defaultLeaseTime = time.Hour // if the server names none
+	k.expires = asked.Add(max(lease.ACK.IPAddressLeaseTime(defaultLeaseTime), minLeaseTime))
 	return nil
 }

@@ -68,7 +68,7 @@ func main() {
 		}
 		return
 	}
-	new(errorThrottle).report(ignoreInput(unix.Stderr))
+	new(errorThrottle).report(ignoreInput(unix.Stderr)) // standard error is the console
 	if err := runMachine(); err != nil {
 		log.Print(err)
 	}
@@ -102,7 +102,7 @@ func runMachine() error {
 		return nil
 	}
 	data.startWatching(ctx)
-	if pause.For(online, addressWait) == nil { // nil means that the whole time has passed
+	if pause.For(online, addressWait) == nil { // nil means that addressWait has passed before any card got an address
 		log.Print("the machine has no address yet; the daemon starts without one")
 	}
 
@@ -120,8 +120,8 @@ func runMachine() error {
 
 // retryUntilSuccess repeats a step until it succeeds, and logs its errors. It returns false if ctx ends first.
 func retryUntilSuccess(ctx context.Context, step func() error) bool {
-	var problem errorThrottle
-	for problem.report(step()) {
+	var throttle errorThrottle
+	for throttle.report(step()) { // report returns true if the step has failed
 		if pause.For(ctx, pollInterval) != nil {
 			return false
 		}
@@ -136,13 +136,13 @@ type errorThrottle struct {
 }
 
 // report logs err, unless it has logged the same error within the last minute. It returns whether err is non-nil.
-func (p *errorThrottle) report(err error) bool {
+func (t *errorThrottle) report(err error) bool {
 	if err == nil {
-		*p = errorThrottle{}
+		*t = errorThrottle{}
 		return false
 	}
-	if err.Error() != p.text || time.Since(p.printed) >= time.Minute {
-		*p = errorThrottle{text: err.Error(), printed: time.Now()}
+	if err.Error() != t.text || time.Since(t.printed) >= time.Minute {
+		*t = errorThrottle{text: err.Error(), printed: time.Now()}
 		log.Print(err)
 	}
 	return true

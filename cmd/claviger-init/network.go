@@ -30,22 +30,22 @@ func runNetwork(onLease func()) {
 	// Block until the kernel's random generator is ready. The DHCP library only polls it, and on a processor without RDRAND
 	// the kernel gathers no entropy until a caller blocks.
 	rand.Text()
-	var problem errorThrottle
-	problem.report(netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
-	names := &resolver{file: resolverFile, byCard: map[int][]net.IP{}}
+	var throttle errorThrottle
+	throttle.report(netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
+	dns := &resolver{file: resolverFile, byCard: map[int][]net.IP{}}
 	known := map[int]bool{} // by interface index
 	for {
 		links, err := netlink.LinkList()
 		for _, link := range links {
 			if attrs := link.Attrs(); attrs.EncapType == "ether" && !known[attrs.Index] {
 				known[attrs.Index] = true
-				go keepLease(context.Background(), attrs.Name, ethernetCard{link, names}, onLease)
+				go keepLease(context.Background(), attrs.Name, ethernetCard{link, dns}, onLease)
 			}
 		}
 		if err == nil && len(known) == 0 {
 			err = errors.New("no network card: the image has drivers for virtio, gVNIC, ENA and Hyper-V")
 		}
-		problem.report(err)
+		throttle.report(err)
 		time.Sleep(pollInterval)
 	}
 }

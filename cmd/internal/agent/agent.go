@@ -107,15 +107,16 @@ func (a *Agent) Status() error {
 
 // currentCache returns the cache, or the reason why the agent is not serving.
 func (a *Agent) currentCache() (*cache, error) {
-	s := a.admission.Load()
-	if s.err == nil && time.Until(s.until) <= 0 {
+	current := a.admission.Load()
+	if current.err == nil && time.Until(current.until) <= 0 {
 		return nil, fmt.Errorf("%w: it has not answered for %s", ErrAway, a.Offline)
 	}
-	return s.cache, s.err
+	return current.cache, current.err
 }
 
-// Ask makes one call to the cluster, with a timeout. Its error matches one of this package's errors. After a refusal it
-// polls, and empties the cache only if the cluster refuses the build as well, because a policy can refuse a single key.
+// Ask makes one call to the cluster, with a timeout. Its error matches one of this package's errors. A policy can refuse
+// a single key, so a refused call alone does not empty the cache. Ask then polls the cluster, and empties the cache only
+// if the poll is refused too.
 func (a *Agent) Ask(ctx context.Context, call func(context.Context) error) error {
 	return a.askWithin(ctx, callTimeout, call)
 }
@@ -166,13 +167,14 @@ func (a *Agent) stopServing(reason error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	before := a.admission.Swap(&admission{err: reason})
+	// Log only a change: the agent was serving until now, or the reason has switched between a refusal and an outage.
 	if before.err == nil || errors.Is(before.err, ErrRefused) != errors.Is(reason, ErrRefused) {
 		a.Log.Error("the agent has stopped serving and cleared its cache", "error", reason)
 	}
 }
 
-// extendAdmission records a successful poll. The first argument is the admission that was in force when the poll started. The
-// new admission counts from the start of the poll, because the host can delay the reply.
+// extendAdmission records a successful poll. The argument previous is the admission that was in force when the poll
+// started. The new admission counts from the start of the poll, because the host can delay the reply.
 func (a *Agent) extendAdmission(previous *admission, pollStart time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -200,14 +202,14 @@ func (a *Agent) watchCluster(ctx context.Context) {
 		}
 
 		err := a.checkAdmission(ctx)
-		s := a.admission.Load()
+		current := a.admission.Load()
 		switch {
-		case ctx.Err() != nil, s.err != nil:
+		case ctx.Err() != nil, current.err != nil:
 			// The agent is shutting down, or stopServing has already logged the reason.
-		case err != nil && time.Until(s.until) <= 0:
-			a.stopServing(a.Status())
+		case err != nil && time.Until(current.until) <= 0:
+			a.stopServing(a.Status()) // the admission has expired, and Status returns the error for that
 		case err != nil && !wasFailing:
-			a.Log.Warn("the cluster does not answer, and the agent serves from its cache", "for", time.Until(s.until).Round(time.Second), "error", err)
+			a.Log.Warn("the cluster does not answer, and the agent serves from its cache", "for", time.Until(current.until).Round(time.Second), "error", err)
 		case err == nil && wasFailing:
 			a.Log.Info("the cluster answers again")
 		}

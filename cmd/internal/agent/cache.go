@@ -89,6 +89,7 @@ func (c *cache) applyTag(tag string, pollStart time.Time) {
 			continue
 		}
 		switch {
+		// Extend the entry by secretTTL only if the extension ends before the daily reread is due.
 		case s.tag == tag && pollStart.Sub(s.readAt) < RereadEvery-secretTTL:
 			c.entries[key] = &entry{value: e.value, size: e.size, staleAt: pollStart.Add(secretTTL)}
 		case s.tag != tag && e.staleAt.After(pollStart):
@@ -137,7 +138,8 @@ func getOrFetch[V any](ctx context.Context, a *Agent, key cacheKey, ttl time.Dur
 		return old.value.(V), nil
 	}
 
-	// During a known outage, use the stale value at once. If there is no such value, wait only for the rest of maxOutageWait.
+	// During a known outage, use the stale value at once. Without such a value, wait only until the outage has lasted for
+	// maxOutageWait.
 	canUseStale := old != nil && !key.strict && time.Since(old.staleAt) < a.Offline
 	timeout := maxOutageWait
 	if o := a.outage.Load(); o != nil {

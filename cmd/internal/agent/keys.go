@@ -26,7 +26,7 @@ func (a *Agent) Versions(ctx context.Context, name string, pin bool) (workloadke
 	if err != nil {
 		return a.versionsFrom(held), err
 	}
-	if held < a.Cluster.Live().Oldest && pin {
+	if held < a.Cluster.Live().Oldest && pin { // the key has no hold (0), or its held version is retired
 		held, err = a.placeHold(ctx, name)
 	}
 	return a.versionsFrom(held), err
@@ -74,7 +74,7 @@ func (a *Agent) MayRead(ctx context.Context, name string, version uint64) (bool,
 	if version < live.Oldest || version > newest+maxLostRotations {
 		return false, nil
 	}
-	if held > 0 && held <= version && version <= newest {
+	if held > 0 && held <= version && version <= newest { // the hold already covers this version
 		return true, nil
 	}
 
@@ -116,12 +116,12 @@ func (a *Agent) Keep(ctx context.Context, name string, oldest uint64) error {
 	if err != nil {
 		return err
 	}
-	defer c.put(cacheKey{kind: "hold", name: name}, nil)
+	defer c.put(cacheKey{kind: "hold", name: name}, nil) // drop the cached hold afterwards, because it is outdated
 	return a.askWithin(ctx, maxOutageWait, func(ctx context.Context) error { return a.Cluster.Moved(ctx, name, oldest) })
 }
 
-// Key returns a version of a key, as converted by the callback. The converted value is cached, so all callers with the same name
-// and purpose must use the same conversion. A recovery does not change the key.
+// Key returns a version of a key, as converted by prepare. The converted value is cached, so all callers with the same
+// name and purpose must use the same conversion. A recovery does not change the key.
 func Key[V any](ctx context.Context, a *Agent, name, purpose string, version uint64, prepare func(secret.Key) (V, error)) (none V, _ error) {
 	live := a.Cluster.Live()
 	if version < live.Oldest {

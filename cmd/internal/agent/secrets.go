@@ -41,7 +41,8 @@ type taggedSecret struct {
 // Secret returns the newest version of a secret of the policy. A new version or a deletion becomes visible after the next
 // poll, or within a minute if the nodes are too old to send change tags. The caller must not modify the result.
 func (a *Agent) Secret(ctx context.Context, name string) (*client.Secret, error) {
-	return a.cachedSecret(ctx, name, 0)
+	const anyVersion = 0
+	return a.cachedSecret(ctx, name, anyVersion)
 }
 
 // cachedSecret returns a secret through the cache. When it refreshes a stale entry, it always rereads a secret whose version
@@ -68,8 +69,9 @@ func (a *Agent) cachedSecret(ctx context.Context, name string, minVersion uint64
 	return s.Secret, err
 }
 
-// findUnchanged returns the cached secret, and reports whether the change tag has changed only because of other secrets. It
-// checks that with a list of the secrets, which is cheaper than a read, because a read counts as a key release.
+// findUnchanged returns the cached secret. It sets ok if the change tag has changed, but only because of other secrets,
+// so that this secret need not be read again. It checks that with a list of the secrets, which is cheaper than a read,
+// because a read counts as a key release.
 func (a *Agent) findUnchanged(ctx context.Context, key cacheKey, poll *api.HoldReply) (s taggedSecret, ok bool) {
 	if c, _ := a.currentCache(); c != nil {
 		if e := c.get(key); e != nil {
@@ -85,6 +87,7 @@ func (a *Agent) findUnchanged(ctx context.Context, key cacheKey, poll *api.HoldR
 		return s, false
 	}
 
+	// The tag is part of the cache key, so that a list from before the change is not reused.
 	list, err := a.listSecrets(ctx, cacheKey{kind: "list", name: tag, strict: true}, listTTL)
 	if err != nil || list.Unconfirmed {
 		return s, false
@@ -103,7 +106,8 @@ func (a *Agent) SecretAtLeast(ctx context.Context, name string, version uint64) 
 	}
 
 	// Check the list first, because a read would add a record to the transparency log.
-	list, err := a.listSecrets(ctx, cacheKey{kind: "list", strict: true}, 100*time.Millisecond)
+	const freshListTTL = 100 * time.Millisecond
+	list, err := a.listSecrets(ctx, cacheKey{kind: "list", strict: true}, freshListTTL)
 	if err != nil {
 		return nil, err
 	}
@@ -122,8 +126,8 @@ func (a *Agent) SecretAtLeast(ctx context.Context, name string, version uint64) 
 	return s, err
 }
 
-// checkNoRollback refuses a version of a secret that is older than one that the agent has already read. Otherwise it
-// remembers the version.
+// checkNoRollback refuses a version of a secret that is older than one that the agent has already read. It records
+// each version that it accepts as the newest one seen.
 func (a *Agent) checkNoRollback(name string, got secretVersion) error {
 	for {
 		stored, _ := a.newestSeen.LoadOrStore(name, got)
@@ -132,7 +136,7 @@ func (a *Agent) checkNoRollback(name string, got secretVersion) error {
 			a.Log.Error("rejected an outdated version of a secret", "secret", name, "version", got.version, "seen", seen.version)
 			return fmt.Errorf("%w: it shows version %d of the secret, which is older than version %d", ErrAway, got.version, seen.version)
 		}
-		if a.newestSeen.CompareAndSwap(name, seen, got) {
+		if a.newestSeen.CompareAndSwap(name, seen, got) { // fails after a concurrent update; then compare again
 			return nil
 		}
 	}

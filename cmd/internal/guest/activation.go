@@ -58,26 +58,27 @@ func inheritedSockets(n int) (*net.UnixListener, []*net.UnixConn, error) {
 	return l, kept, nil
 }
 
-// storeInSystemd puts a connection into systemd's file descriptor store. If this process is killed, systemd passes the connection to
-// the next process. Otherwise the connection would close, and the service would start with an empty credential.
+// storeInSystemd puts a connection into systemd's file descriptor store. If this process is killed, systemd passes the
+// connection to the next process. Without the store, the connection would close when this process dies, and the service
+// would start with an empty credential.
 //
 // The argument notify is systemd's notification socket. If it is empty, nothing is stored.
 func storeInSystemd(conn *net.UnixConn, notify string) error {
 	if notify == "" {
 		return nil
 	}
-	to, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	sender, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
-	defer unix.Close(to)
+	defer unix.Close(sender)
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return err
 	}
 	var sendErr error
 	err = raw.Control(func(fd uintptr) {
-		sendErr = unix.Sendmsg(to, []byte("FDSTORE=1\nFDNAME=asked"), unix.UnixRights(int(fd)), &unix.SockaddrUnix{Name: notify}, 0)
+		sendErr = unix.Sendmsg(sender, []byte("FDSTORE=1\nFDNAME=asked"), unix.UnixRights(int(fd)), &unix.SockaddrUnix{Name: notify}, 0)
 	})
 	if err := errors.Join(err, sendErr); err != nil {
 		return fmt.Errorf("systemd cannot keep the connection: %w", err)

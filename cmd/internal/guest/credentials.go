@@ -53,7 +53,7 @@ Under systemd the socket comes from claviger-credentials.socket; see docs/how-to
 			}
 			defer l.Close()
 
-			c := &credentialServer{keys: keys, secrets: secrets, log: log, kept: kept, notify: s.Getenv("NOTIFY_SOCKET")}
+			c := &credentialServer{keys: keys, secrets: secrets, log: log, inherited: kept, notifySocket: s.Getenv("NOTIFY_SOCKET")}
 			err = f.withSession(cmd.Context(), func(ctx context.Context, sess *session) error {
 				if err := sess.checkHasPolicy(); err != nil && len(secrets) > 0 {
 					return err
@@ -84,7 +84,8 @@ func parseCredentialFlags(keyFlags, secretFlags []string) ([]keySpec, []secretSp
 	if err != nil {
 		return nil, nil, err
 	}
-	secrets, secretsErr := parseSecrets("--secret", secretFlags, false)
+	const notVariables = false
+	secrets, secretsErr := parseSecrets("--secret", secretFlags, notVariables)
 	err = errors.Join(
 		secretsErr,
 		checkSingleVersions("--key", keys),
@@ -102,13 +103,13 @@ func parseCredentialFlags(keyFlags, secretFlags []string) ([]keySpec, []secretSp
 
 // credentialServer answers systemd's requests for LoadCredential=.
 type credentialServer struct {
-	keys      []keySpec
-	getKey    func(context.Context, keySpec) ([]byte, error)
-	secrets   []secretSpec
-	getSecret func(context.Context, secretSpec) ([]byte, error)
-	log       *slog.Logger
-	kept      []*net.UnixConn // unanswered connections of a previous process that was killed
-	notify    string          // systemd's notification socket, or empty
+	keys         []keySpec
+	getKey       func(context.Context, keySpec) ([]byte, error)
+	secrets      []secretSpec
+	getSecret    func(context.Context, secretSpec) ([]byte, error)
+	log          *slog.Logger
+	inherited    []*net.UnixConn // unanswered connections of a previous process that was killed
+	notifySocket string          // systemd's notification socket, or empty
 }
 
 // serve answers requests until ctx ends. It needs no connection limit, because systemd only connects when it starts a service.
@@ -117,7 +118,7 @@ func (c *credentialServer) serve(ctx context.Context, l *net.UnixListener) error
 	defer stop()
 	var running sync.WaitGroup
 	defer running.Wait()
-	for _, conn := range c.kept {
+	for _, conn := range c.inherited {
 		running.Go(func() { c.handleConnection(conn, func(string) error { return errKilled }) })
 	}
 	for {
@@ -147,14 +148,15 @@ func (c *credentialServer) handleConnection(conn *net.UnixConn, answer func(id s
 	c.log.Info("credential given", "unit", unit, "credential", id)
 }
 
-// answerRequest identifies a request, stores its connection in systemd, and calls answer. It returns the unit and the credential
-// ID for the log, even with an error.
+// answerRequest identifies a request, and calls answer. Before that, it hands a copy of the connection to systemd, so that
+// the next process can refuse the request if this one is killed. It returns the unit and the credential ID for the log,
+// even with an error.
 func (c *credentialServer) answerRequest(conn *net.UnixConn, answer func(id string) error) (unit, id string, err error) {
 	unit, id, err = parseCredentialRequest(conn.RemoteAddr())
 	if err != nil {
 		return unit, id, err
 	}
-	if err := storeInSystemd(conn, c.notify); err != nil {
+	if err := storeInSystemd(conn, c.notifySocket); err != nil {
 		return unit, id, err
 	}
 	return unit, id, answer(id)

@@ -45,7 +45,7 @@ func (f *diskFlags) register(s *cli.Streams, source Source, cmd *cobra.Command, 
 	cmd.Flags().StringVar(&f.key, "key", "", "`name` of the disk's key; default disk/NAME")
 }
 
-// keyName returns the name of a disk's key: the value of --key, or else a name derived from that of the disk.
+// keyName returns the name of the key for the disk with the given name: the value of --key, or else disk/<name>.
 func (f *diskFlags) keyName(name string) (string, error) {
 	if strings.ContainsAny(name, "/ ") || strings.HasPrefix(name, "-") || len(name) > 100 {
 		return "", cli.Usagef("%q cannot be the name of a disk: use up to 100 characters, without slashes, spaces or a leading dash", name)
@@ -69,15 +69,16 @@ type diskResult struct {
 	Open      []string    `json:"open"` // the paths in /dev/mapper at which the disk is open
 }
 
-// printDisk prints a volume's description. The argument outcome says what the command has done or found.
+// printDisk prints a volume's description. The argument outcome says what the command has done or found, and formatted
+// says whether the command has just formatted the disk.
 func printDisk(s *cli.Streams, v *luks.Volume, device, outcome string, formatted bool) error {
-	b := v.Slots[0]
+	slot := v.Slots[0] // the newest key slot
 	out := diskResult{
 		Device:    device,
-		Key:       b.Name,
-		BoundTo:   b.Constraint,
-		Version:   b.Version,
-		ClusterID: b.ClusterID,
+		Key:       slot.Name,
+		BoundTo:   slot.Constraint,
+		Version:   slot.Version,
+		ClusterID: slot.ClusterID,
 		Integrity: v.Integrity(),
 		Others:    v.Others(),
 		Formatted: formatted,
@@ -95,8 +96,8 @@ func printDisk(s *cli.Streams, v *luks.Volume, device, outcome string, formatted
 			fmt.Fprintf(w, "%-15s %s\n", name, fmt.Sprintf(format, args...))
 		}
 		row("disk", "%s: %s", device, outcome)
-		row("key", "%s, version %d.%d, of cluster %s", b.Name, b.Version.Generation, b.Version.Counter, b.ClusterID)
-		row("bound to", "%s", b.Constraint)
+		row("key", "%s, version %d.%d, of cluster %s", slot.Name, slot.Version.Generation, slot.Version.Counter, slot.ClusterID)
+		row("bound to", "%s", slot.Constraint)
 		if out.Integrity {
 			row("integrity", "modified data is detected; a rollback is not")
 		} else {
@@ -175,7 +176,7 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 	if f.form.mkfs != "" && !f.format {
 		return cli.Usagef("--mkfs is for a new disk, so it must go with --format-if-empty")
 	}
-	name, err := f.keyName(mapped)
+	keyName, err := f.keyName(mapped)
 	if err := errors.Join(err, f.form.check()); err != nil {
 		return err
 	}
@@ -185,12 +186,12 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 	}
 	return f.withSession(ctx, func(ctx context.Context, sess *session) error {
 		if slices.Contains(openAs, mapped) {
-			return withVolume(ctx, device, func(v *luks.Volume) error { return f.reportOpenDisk(sess, v, device, name) })
+			return withVolume(ctx, device, func(v *luks.Volume) error { return f.reportOpenDisk(sess, v, device, keyName) })
 		}
 		formatted := false
 		if f.format {
 			const allowExisting = true
-			formatted, err = f.form.formatIfEmpty(ctx, f.s, sess, device, mapped, name, allowExisting)
+			formatted, err = f.form.formatIfEmpty(ctx, f.s, sess, device, mapped, keyName, allowExisting)
 			if err != nil {
 				return err
 			}
@@ -199,7 +200,7 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 			if err := requireIntegrity(f.form.integrity, v, device); err != nil {
 				return err
 			}
-			err := sess.withSlotKey(ctx, v, device, name, func(s luks.Slot, key secret.Key) error {
+			err := sess.withSlotKey(ctx, v, device, keyName, func(s luks.Slot, key secret.Key) error {
 				if err := v.Open(ctx, s, key, mapped, f.discard); err != nil {
 					return err
 				}
@@ -217,6 +218,7 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 // reportOpenDisk prints the description of a disk that is already open. It fails unless this command would have accepted the disk,
 // because an earlier command may have opened it with weaker options.
 func (f *openFlags) reportOpenDisk(sess *session, v *luks.Volume, device, name string) (err error) {
+	// One acceptable key slot is enough. If there is none, err is the refusal of the last slot.
 	for _, s := range v.Slots {
 		err = sess.checkBinding(&s.Binding, device, name)
 		if err == nil {
@@ -226,7 +228,8 @@ func (f *openFlags) reportOpenDisk(sess *session, v *luks.Volume, device, name s
 	if err := errors.Join(err, requireIntegrity(f.form.integrity, v, device)); err != nil {
 		return err
 	}
-	return printDisk(f.s, v, device, "already open", false)
+	const notNewlyFormatted = false
+	return printDisk(f.s, v, device, "already open", notNewlyFormatted)
 }
 
 func diskTestCommand(s *cli.Streams, source Source) *cobra.Command {
@@ -252,7 +255,8 @@ a disk image file. The cluster records which key version the disk needs.`,
 					if err := sess.withSlotKey(ctx, v, device, name, testKey); err != nil {
 						return err
 					}
-					return printDisk(s, v, device, "its key opens it", false)
+					const notNewlyFormatted = false
+					return printDisk(s, v, device, "its key opens it", notNewlyFormatted)
 				})
 			})
 		},
@@ -268,7 +272,8 @@ func diskStatusCommand(s *cli.Streams) *cobra.Command {
 		Long:    "Reads the disk's header. This needs neither the cluster nor a TEE.",
 		Example: "  claviger disk status /dev/vdb", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return withVolume(cmd.Context(), args[0], func(v *luks.Volume) error { return printDisk(s, v, args[0], "a Claviger volume", false) })
+			const notNewlyFormatted = false
+			return withVolume(cmd.Context(), args[0], func(v *luks.Volume) error { return printDisk(s, v, args[0], "a Claviger volume", notNewlyFormatted) })
 		},
 	}
 }

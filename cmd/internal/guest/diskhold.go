@@ -34,7 +34,7 @@ func (sess *session) lowerHold(ctx context.Context, v *luks.Volume, b *luks.Bind
 		if err != nil {
 			return err
 		}
-		if held != 0 && held <= b.Version.Counter {
+		if held != 0 && held <= b.Version.Counter { // 0 means that the disk has no hold yet
 			return nil
 		}
 		return keys.HoldVersion(ctx, h, b.Version)
@@ -66,7 +66,8 @@ func (sess *session) slotKey(ctx context.Context, v *luks.Volume, b *luks.Bindin
 			if holdErr != nil && ctx.Err() != nil {
 				return holdErr
 			}
-			key, _, err = sess.client.Key(ctx, slotRequest(b, holdErr == nil))
+			holdRecorded := holdErr == nil
+			key, _, err = sess.client.Key(ctx, slotRequest(b, holdRecorded))
 			return err
 		})
 		// At boot, wait without a limit for the approvers to enable the version, because nothing would restart a failed unit.
@@ -81,8 +82,8 @@ func (sess *session) slotKey(ctx context.Context, v *luks.Volume, b *luks.Bindin
 	return key, err
 }
 
-// slotRequest returns the request for a slot's key. It requires the root key that the slot names, which is always the root from
-// which the slot's key was derived. The second argument says whether the cluster has recorded the disk's hold.
+// slotRequest returns the request for a slot's key. It requires the root key that the slot names, which is always the
+// root from which the slot's key was derived. The argument held says whether the cluster has recorded the disk's hold.
 func slotRequest(b *luks.Binding, held bool) api.KeyRequest {
 	return api.KeyRequest{
 		Constraint: b.Constraint,

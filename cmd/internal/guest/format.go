@@ -66,13 +66,14 @@ still roll back single sectors or the whole disk.`,
 				return err
 			}
 			return f.withSession(cmd.Context(), func(ctx context.Context, sess *session) error {
-				const allowExisting = false
-				if _, err := form.formatIfEmpty(ctx, s, sess, device, mapped, name, allowExisting); err != nil {
+				const refuseExisting = false
+				if _, err := form.formatIfEmpty(ctx, s, sess, device, mapped, name, refuseExisting); err != nil {
 					return err
 				}
 				return withVolume(ctx, device, func(v *luks.Volume) error {
 					sess.warnIfDiskHasNoPolicy(&v.Slots[0].Binding, device, mapped)
-					return printDisk(s, v, device, "formatted", true)
+					const newlyFormatted = true
+					return printDisk(s, v, device, "formatted", newlyFormatted)
 				})
 			})
 		},
@@ -106,7 +107,7 @@ func (f *formatFlags) formatIfEmpty(ctx context.Context, s *cli.Streams, sess *s
 		}
 	}
 
-	if err := luks.Empty(ctx, device); err != nil {
+	if err := luks.Empty(ctx, device); err != nil { // fails unless the device is empty
 		return false, err
 	}
 	return true, f.format(ctx, s, sess, device, mapped, name)
@@ -115,11 +116,11 @@ func (f *formatFlags) formatIfEmpty(ctx context.Context, s *cli.Streams, sess *s
 // format creates a volume on a device with the newest version of a key. It also records the disk's hold, which tells the cluster
 // that the disk needs this version.
 func (f *formatFlags) format(ctx context.Context, s *cli.Streams, sess *session, device, mapped, keyName string) error {
-	// Map the disk under a temporary name until it is finished. Under its real name, systemd would mount it at once, and would give up
-	// when it is closed again.
-	unfinished := mapped + ".unfinished"
-	if open, _ := luks.Mapped(device); slices.Contains(open, unfinished) { // left by a command that was killed
-		if err := luks.Close(ctx, unfinished); err != nil {
+	// Map the disk under a temporary name until it is finished. Under its real name, systemd would mount the disk at once,
+	// and would give up on the mount when this function closes the mapping again.
+	temporaryName := mapped + ".unfinished"
+	if open, _ := luks.Mapped(device); slices.Contains(open, temporaryName) { // left by a command that was killed
+		if err := luks.Close(ctx, temporaryName); err != nil {
 			return err
 		}
 	}
@@ -143,11 +144,12 @@ func (f *formatFlags) format(ctx context.Context, s *cli.Streams, sess *session,
 	}
 
 	if f.integrity || f.mkfs != "" {
-		if err := v.Open(ctx, v.Slots[0], key, unfinished, false); err != nil {
+		const noDiscards = false
+		if err := v.Open(ctx, v.Slots[0], key, temporaryName, noDiscards); err != nil {
 			return err
 		}
-		initErr := f.initializeData(ctx, s, "/dev/mapper/"+unfinished)
-		closeErr := luks.Close(context.WithoutCancel(ctx), unfinished)
+		initErr := f.initializeData(ctx, s, "/dev/mapper/"+temporaryName)
+		closeErr := luks.Close(context.WithoutCancel(ctx), temporaryName)
 		if err := errors.Join(initErr, closeErr); err != nil {
 			return err
 		}

@@ -42,9 +42,9 @@ func parseMountKeys(values []string) ([]keySpec, error) {
 }
 
 // checkGramine compares the flags with the enclave's manifest, before any key is requested.
-func (f *runFlags) checkGramine(o *runRequest) error {
+func (f *runFlags) checkGramine(request *runRequest) error {
 	switch {
-	case !f.sandbox.Gramine && len(o.mounts) > 0:
+	case !f.sandbox.Gramine && len(request.mounts) > 0:
 		return cli.Usagef("--mount-key requires --gramine")
 	case !f.sandbox.Gramine:
 		return nil
@@ -52,12 +52,12 @@ func (f *runFlags) checkGramine(o *runRequest) error {
 		return cli.Usagef("--user is not supported with --gramine; set loader.uid and loader.gid in the Gramine manifest")
 	}
 	// Gramine does not report the type of a file system, so we can only check that the directory exists.
-	writesFiles := o.certificate || len(o.files) > 0 || len(o.secretFiles) > 0
+	writesFiles := request.certificate || len(request.files) > 0 || len(request.secretFiles) > 0
 	if _, err := os.Stat(f.sandbox.Enclave.Root + keysDir); err != nil && writesFiles {
 		return cli.Usagef(`the directory for keys and secrets is missing: %w; add { type = "tmpfs", path = %q } to fs.mounts in the Gramine manifest`,
 			err, keysDir)
 	}
-	return f.sandbox.Enclave.CheckMounts(destinationsOf(o.mounts, nil))
+	return f.sandbox.Enclave.CheckMounts(destinationsOf(request.mounts, nil))
 }
 
 // unlockMounts sets the keys of encrypted mounts.
@@ -78,8 +78,8 @@ func (sess *session) unlockMounts(ctx context.Context, e gramine.Enclave, mounts
 
 // warnOfLockedMounts warns about encrypted mounts that have no key. The program still starts, because it may set these keys itself.
 // No data can be lost, because Gramine refuses to open a file on such a mount.
-func (f *runFlags) warnOfLockedMounts(o *runRequest) {
-	for _, name := range o.enclave.UnsetKeys() {
+func (f *runFlags) warnOfLockedMounts(request *runRequest) {
+	for _, name := range request.enclave.UnsetKeys() {
 		fmt.Fprintf(f.s.Err,
 			"claviger: the encrypted mounts with key_name %q stay locked, so the program cannot open their files; add a --mount-key for them\n", name)
 	}

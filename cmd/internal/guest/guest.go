@@ -66,7 +66,7 @@ func (f *flags) register(s *cli.Streams, source Source, cmd *cobra.Command, time
 // session is a guest's connection to its cluster, for the duration of one command.
 type session struct {
 	client    *client.Client
-	timeout   time.Duration // for one key
+	timeout   time.Duration // applies to each key separately
 	endpoints []string
 	keys      *workloadkeys.Keys // the keys that are bound to the constraint in the field policy
 	warn      func(string)
@@ -132,8 +132,8 @@ func (f *flags) withSession(ctx context.Context, use func(context.Context, *sess
 	return use(ctx, sess)
 }
 
-// setConstraints sets the session's image and policy. The last argument is the constraint from the flags or the configuration. If
-// it is empty, keys are bound to exactly this image.
+// setConstraints sets the session's image and policy. The argument configured is the constraint from the flags or the
+// configuration. If it is empty, keys are bound to exactly this image.
 func (sess *session) setConstraints(ctx context.Context, place *platform.Place, configured string) error {
 	if !sess.pod {
 		image, err := holder.Constraint(ctx, place)
@@ -192,7 +192,8 @@ func (sess *session) callAndWarnIfSlow(ctx context.Context, call func(context.Co
 	return call(ctx)
 }
 
-// retryUntilApproved repeats a call that has failed with err, for as long as it waits for the approvers and ctx has not ended.
+// retryUntilApproved repeats a call that has failed with err. It stops when the result is no longer a refusal that the
+// approvers can lift, or when ctx ends.
 func (sess *session) retryUntilApproved(ctx context.Context, call func(context.Context) error, err error) error {
 	for waitsForApprovers(err) && ctx.Err() == nil {
 		select {
@@ -211,14 +212,14 @@ func (sess *session) retryUntilApproved(ctx context.Context, call func(context.C
 // addAllowHint extends an error with the command that would allow this image, if the policy has refused the image's measurements.
 func (sess *session) addAllowHint(err error) error {
 	id, governed := strings.CutPrefix(sess.policy, "POLICY:")
-	p, refused := errors.AsType[*api.Problem](err)
-	if sess.pod && refused && slices.ContainsFunc(p.Failures, identifiesPod) {
+	problem, isRefusal := errors.AsType[*api.Problem](err)
+	if sess.pod && isRefusal && slices.ContainsFunc(problem.Failures, identifiesPod) {
 		return fmt.Errorf("%w; %s", err, podRemedy)
 	}
-	if !governed || !refused || !failsOnMeasurements(p.Failures) {
+	if !governed || !isRefusal || !failsOnMeasurements(problem.Failures) {
 		return err
 	}
-	build, _, _ := strings.Cut(cmp.Or(sess.image, "MEASUREMENTS-OF-THE-IMAGE"), " SEC:")
+	build, _, _ := strings.Cut(cmp.Or(sess.image, "MEASUREMENTS-OF-THE-IMAGE"), " SEC:") // the measurements, without the SEC clause
 	return fmt.Errorf("%w; if this image should have access, the policy's approvers can allow it: claviger policy allow %s %s --key KEY", err, id, build)
 }
 
@@ -229,7 +230,7 @@ var measurementClause = regexp.MustCompile(`^(allow|TEE|C|S|TD|SNP|SNPKEY|RTMR\d
 func failsOnMeasurements(failures []api.Failure) bool {
 	hasMeasurementFailure := map[string]bool{} // by entry
 	for _, f := range failures {
-		entry := strings.SplitN(f.Alternative, ":", 2)[0] // as in "allow 2: C:…"
+		entry := strings.SplitN(f.Alternative, ":", 2)[0] // "allow 2" from "allow 2: C:…"
 		hasMeasurementFailure[entry] = hasMeasurementFailure[entry] || measurementClause.MatchString(f.Clause)
 	}
 	for _, found := range hasMeasurementFailure {
@@ -247,9 +248,9 @@ func waitsForApprovers(err error) bool {
 	return errors.Is(err, workloadkeys.ErrDisabled) || errors.Is(err, workloadkeys.ErrWaiting)
 }
 
-// trustsConstraint reports whether this guest accepts a disk that is bound to a constraint. A guest with a policy does not trust the
-// constraint of its own image, except when the user rekeys the disk. That constraint omits RTMR0, and PCR2 on Azure, so the host can
-// obtain its keys on a machine that the policy refuses.
+// trustsConstraint reports whether this guest accepts a disk that is bound to a constraint. A guest with a policy does
+// not trust the constraint of its own image, except when the user rekeys the disk. An image's constraint omits RTMR0
+// (and PCR2 on Azure), so the host can obtain the image's keys on a machine that the policy refuses.
 func (sess *session) trustsConstraint(constraint string) bool {
 	if constraint == "" {
 		return false

@@ -165,7 +165,8 @@ func (h *Hardware) readClusterFile(c *Config) (*clusterfile.File, error) {
 	return file, nil
 }
 
-// Resolve implements daemon.Config. Only Check uses it; Open resolves the paths that it needs itself.
+// Resolve implements daemon.Config. It resolves the collateral's paths against dir. Only Hardware.Check uses it, because
+// Hardware.Open resolves paths by itself.
 func (c *Config) Resolve(dir string) error {
 	if c.Collateral == nil {
 		return nil

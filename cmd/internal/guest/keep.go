@@ -13,8 +13,9 @@ import (
 // The cluster pins each key name to one version. To move a name means to pin it to another version, which the setting keep= does
 // after the data has been re-encrypted. A key record is a file beside the data that says which version the data uses.
 
-// ownMoves tracks the key records that may still be updated because this command has moved their key name. A command can request
-// several keys with the same name, each with its own record. The first of them moves the name for all.
+// ownMoves is the set of key records whose key name this command has moved, and which it may therefore still update.
+// A command can request several keys with the same name, each with its own record. The first of these keys moves the name
+// for all of them.
 type ownMoves struct {
 	mu      sync.Mutex
 	records map[string]bool // by path
@@ -44,14 +45,16 @@ func (m *ownMoves) remove(path string) {
 	delete(m.records, path)
 }
 
-// keepAtStart applies the setting keep= of keepSpec, which moves the key name to keepSpec.version. The record belongs to the key
-// that is being requested, which is either keepSpec itself or another key with the same name.
+// keepAtStart applies the setting keep= of keepSpec, which moves the key name to keepSpec.version. The record belongs to
+// the key that is being requested, which is either keepSpec itself or another key with the same name.
 //
-// A setting can linger in units and in old images. So it must not undo a later move, and it changes the version in a record only
-// during the start that moves the name. After that start, a record with another version belongs to restored data, or to a replica
-// that has its own data.
+// A keep= setting can linger in units and in old images. So it must not undo a later move, and it changes the version in
+// a record only during the start that moves the name. After that start, a record with another version belongs to restored
+// data, or to a replica that has its own data.
 func (sess *session) keepAtStart(ctx context.Context, name *workloadkeys.Name, keepSpec *keySpec, record *workloadkeys.Record, recordPath string) error {
 	if record.Version.Counter > 0 && record.Version != keepSpec.version {
+		// The record names another version. Accept that only if the program had the kept key to re-encrypt its data with,
+		// and if it is this command that moves the name.
 		couldReencrypt := record.HasReceived(keepSpec.version) && record.Version.Counter <= keepSpec.version.Counter
 		movedEarlier := name.Version() == keepSpec.version || record.MissedMove(name.View())
 		if !couldReencrypt || (movedEarlier && !sess.moves.has(recordPath)) {

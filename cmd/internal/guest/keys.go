@@ -44,7 +44,7 @@ type keySpec struct {
 	// linkKeySpecs sets the remaining fields, from the command's keys that have the same name.
 
 	recordsOfName []string // for keptVersion: the record paths of all those keys
-	stillNumbered bool     // for keptVersion: one of those keys is a numberedVersion
+	stillNumbered bool     // for keptVersion: one of those keys still requests a version by number
 	kept          *keySpec // for pinnedVersion and allVersions: the key with keep=, if there is one
 }
 
@@ -204,7 +204,7 @@ func (spec *keySpec) encodePEM(raw []byte) ([]byte, error) {
 		private, err = ecdh.X25519().NewPrivateKey(raw)
 	case derive.P256:
 		private, err = ecdsa.ParseRawPrivateKey(elliptic.P256(), raw)
-	default:
+	default: // Ed25519, the only other purpose that parseKeySpec allows with PEM
 		private = ed25519.NewKeyFromSeed(raw)
 	}
 	if err != nil {

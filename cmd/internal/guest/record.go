@@ -113,11 +113,11 @@ func parseRecord(raw []byte) (*recordFile, error) {
 }
 
 // writeRecord stores a record if it has changed.
-func (spec *keySpec) writeRecord(before, now *workloadkeys.Record) error {
-	if spec.record == "" || now.Equal(before) {
+func (spec *keySpec) writeRecord(before, updated *workloadkeys.Record) error {
+	if spec.record == "" || updated.Equal(before) {
 		return nil
 	}
-	raw, err := json.MarshalIndent(recordFile{Claviger: recordLabel, Name: spec.name, Record: *now}, "", "  ")
+	raw, err := json.MarshalIndent(recordFile{Claviger: recordLabel, Name: spec.name, Record: *updated}, "", "  ")
 	if err != nil {
 		return fmt.Errorf("encoding the key record: %w", err)
 	}

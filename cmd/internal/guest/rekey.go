@@ -55,7 +55,10 @@ retire the old key version. Run the command for each clone of the disk.`,
 				}
 				sess.warn(device + ": the data is not re-encrypted, so a build that could once open this disk can still read it, including later writes; " +
 					"to revoke that access, copy the data to a new disk with a new key name")
-				return withVolume(ctx, device, func(v *luks.Volume) error { return printDisk(s, v, device, "only its newest key opens it", false) })
+				const notNewlyFormatted = false
+				return withVolume(ctx, device, func(v *luks.Volume) error {
+					return printDisk(s, v, device, "only its newest key opens it", notNewlyFormatted)
+				})
 			})
 		},
 	}
@@ -104,11 +107,12 @@ func (sess *session) rekeyDisk(ctx context.Context, device, name string) error {
 	return fmt.Errorf("%s did not store the new key slot, so the old key still opens it; check the disk, and run the command again", device)
 }
 
-// isCurrent reports whether a slot is bound to the guest's policy and has the newest key version. It ignores which root key the slot
-// uses. A recovery adds a root that earlier snapshots do not contain, and no approver has agreed that this disk may depend on it.
+// isCurrent reports whether a slot is bound to the guest's policy and has the newest key version. It ignores which root
+// key the slot uses, so that the disk does not move to a root that a recovery has added: earlier snapshots do not contain
+// that root, and no approver has agreed that this disk may depend on it.
 //
-// The exception is a disk without a policy. Its key cannot be rotated, so its only way to leave an old root is this command, when a
-// person runs it without --same-policy.
+// The exception is a disk without a policy. Its key cannot be rotated, so its only way to leave an old root is this
+// command, when a person runs it without --same-policy.
 func (r *diskRekey) isCurrent(s luks.Slot) bool {
 	wantsNewestRoot := r.rekeying && !strings.HasPrefix(r.policy, "POLICY:")
 	if wantsNewestRoot {
@@ -176,6 +180,7 @@ func (sess *session) keepOnly(ctx context.Context, v *luks.Volume, kept luks.Slo
 	if sess.from == "" || sess.from == kept.Constraint {
 		return nil
 	}
+	// The zero version releases the hold.
 	if err := sess.holdDisk(ctx, v, &luks.Binding{Constraint: sess.from, Name: kept.Name}, api.Version{}); err != nil {
 		sess.warn(fmt.Sprintf("%s may still list the disk; 'claviger key retire --gone' removes it: %v", sess.from, err))
 	}

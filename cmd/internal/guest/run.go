@@ -90,48 +90,49 @@ type runRequest struct {
 	certificate                  bool
 }
 
-func (o *runRequest) needsPolicy() bool {
-	return o.certificate || len(o.secretFiles) > 0 || len(o.secretVariables) > 0
+func (r *runRequest) needsPolicy() bool {
+	return r.certificate || len(r.secretFiles) > 0 || len(r.secretVariables) > 0
 }
 
 func (f *runFlags) parse() (*runRequest, error) {
-	o := &runRequest{certificate: f.certificate, enclave: f.sandbox.Enclave}
+	request := &runRequest{certificate: f.certificate, enclave: f.sandbox.Enclave}
 	var errs [5]error
-	o.files, errs[0] = parseKeySpecs("--key", "raw", f.files)
-	o.variables, errs[1] = parseKeySpecs("--env-unsafe", "hex", f.variables)
-	o.secretFiles, errs[2] = parseSecrets("--secret", f.secretFiles, false)
-	o.secretVariables, errs[3] = parseSecrets("--secret-env-unsafe", f.secretVariables, true)
-	o.mounts, errs[4] = parseMountKeys(f.mounts)
+	request.files, errs[0] = parseKeySpecs("--key", "raw", f.files)
+	request.variables, errs[1] = parseKeySpecs("--env-unsafe", "hex", f.variables)
+	const asFiles, asVariables = false, true
+	request.secretFiles, errs[2] = parseSecrets("--secret", f.secretFiles, asFiles)
+	request.secretVariables, errs[3] = parseSecrets("--secret-env-unsafe", f.secretVariables, asVariables)
+	request.mounts, errs[4] = parseMountKeys(f.mounts)
 	if err := errors.Join(errs[:]...); err != nil {
 		return nil, err
 	}
 
-	hasKeys := len(o.files) > 0 || len(o.variables) > 0 || len(o.mounts) > 0
-	if !hasKeys && !o.needsPolicy() {
+	hasKeys := len(request.files) > 0 || len(request.variables) > 0 || len(request.mounts) > 0
+	if !hasKeys && !request.needsPolicy() {
 		return nil, cli.Usagef("nothing to deliver; pass --key (as in --key db=db.key), --secret or --certificate")
 	}
-	files := destinationsOf(o.files, o.secretFiles)
-	if o.certificate && slices.Contains(files, certificateDir) {
+	files := destinationsOf(request.files, request.secretFiles)
+	if request.certificate && slices.Contains(files, certificateDir) {
 		return nil, cli.Usagef("--certificate writes the directory %s, so no file can have that name", certificateDir)
 	}
-	for _, name := range destinationsOf(nil, o.secretVariables) {
+	for _, name := range destinationsOf(nil, request.secretVariables) {
 		if !variableName.MatchString(name) {
 			return nil, cli.Usagef("--secret-env-unsafe: %q is not a valid variable name", name)
 		}
 	}
-	return o, errors.Join(
-		checkFileNames("--key", destinationsOf(o.files, nil)),
-		checkFileNames("--secret", destinationsOf(nil, o.secretFiles)),
+	return request, errors.Join(
+		checkFileNames("--key", destinationsOf(request.files, nil)),
+		checkFileNames("--secret", destinationsOf(nil, request.secretFiles)),
 		checkDistinct("--secret", files),
-		checkDistinct("--secret-env-unsafe", destinationsOf(o.variables, o.secretVariables)),
-		checkSingleVersions("--env-unsafe", o.variables),
-		linkKeySpecs(o.files, o.variables, o.mounts),
-		f.checkGramine(o),
+		checkDistinct("--secret-env-unsafe", destinationsOf(request.variables, request.secretVariables)),
+		checkSingleVersions("--env-unsafe", request.variables),
+		linkKeySpecs(request.files, request.variables, request.mounts),
+		f.checkGramine(request),
 	)
 }
 
 func (f *runFlags) run(ctx context.Context, args []string) error {
-	o, err := f.parse()
+	request, err := f.parse()
 	if err != nil {
 		return err
 	}
@@ -150,7 +151,7 @@ func (f *runFlags) run(ctx context.Context, args []string) error {
 		d.setVariable("LOGNAME", u.name)
 	}
 
-	err = f.withSession(ctx, func(ctx context.Context, sess *session) error { return sess.fillDelivery(ctx, d, o) })
+	err = f.withSession(ctx, func(ctx context.Context, sess *session) error { return sess.fillDelivery(ctx, d, request) })
 	if err != nil {
 		return err
 	}
@@ -159,8 +160,8 @@ func (f *runFlags) run(ctx context.Context, args []string) error {
 		return inProcess.Start(d.files)
 	}
 	if f.sandbox.Gramine {
-		f.warnOfLockedMounts(o)
-		return d.execInGramine(o.enclave)
+		f.warnOfLockedMounts(request)
+		return d.execInGramine(request.enclave)
 	}
 	return d.start()
 }
@@ -172,21 +173,21 @@ type inProcessProgram interface {
 }
 
 // fillDelivery fetches all keys and secrets, and the certificate, that the program is to receive.
-func (sess *session) fillDelivery(ctx context.Context, d *delivery, o *runRequest) error {
-	if err := sess.checkHasPolicy(); err != nil && o.needsPolicy() {
+func (sess *session) fillDelivery(ctx context.Context, d *delivery, request *runRequest) error {
+	if err := sess.checkHasPolicy(); err != nil && request.needsPolicy() {
 		return err
 	}
 	// Unlock the mounts first, because the records of other keys may be stored on them.
-	if err := sess.unlockMounts(ctx, o.enclave, o.mounts); err != nil {
+	if err := sess.unlockMounts(ctx, request.enclave, request.mounts); err != nil {
 		return err
 	}
-	if err := sess.fillKeys(ctx, d, o.files, o.variables); err != nil {
+	if err := sess.fillKeys(ctx, d, request.files, request.variables); err != nil {
 		return err
 	}
-	if err := sess.fillSecrets(ctx, d, o.secretFiles, o.secretVariables); err != nil {
+	if err := sess.fillSecrets(ctx, d, request.secretFiles, request.secretVariables); err != nil {
 		return err
 	}
-	if !o.certificate {
+	if !request.certificate {
 		return nil
 	}
 	return sess.fillCertificate(ctx, d)
@@ -234,18 +235,18 @@ func (d *delivery) setVariable(name, value string) {
 	d.env = append(withoutVariable(d.env, name), name+"="+value)
 }
 
-func withoutVariable(env []string, name string) (left []string) {
+func withoutVariable(env []string, name string) (others []string) {
 	for _, pair := range env {
 		if !strings.HasPrefix(pair, name+"=") {
-			left = append(left, pair)
+			others = append(others, pair)
 		}
 	}
-	return left
+	return others
 }
 
 // writeFiles writes the program's files into an in-memory directory, and sets the environment variables that name it.
 func (d *delivery) writeFiles(dir string) error {
-	for name, key := range d.files {
+	for name, content := range d.files {
 		if err := os.MkdirAll(filepath.Dir(dir+"/"+name), 0o700); err != nil {
 			return err
 		}
@@ -253,11 +254,11 @@ func (d *delivery) writeFiles(dir string) error {
 		if err != nil {
 			return fmt.Errorf("cannot write to the in-memory key directory: %w", err)
 		}
-		_, err = f.Write(key)
+		_, err = f.Write(content)
 		if d.user != nil {
 			err = errors.Join(err, f.Chown(d.user.uid, d.user.gid))
 		}
-		clear(key)
+		clear(content)
 		if err := errors.Join(err, f.Close()); err != nil {
 			return err
 		}
@@ -272,7 +273,7 @@ func (d *delivery) writeFiles(dir string) error {
 		}
 	}
 	d.setVariable(KeysVariable, dir)
-	programEnv := &cli.Streams{Env: d.env}
+	programEnv := &cli.Streams{Env: d.env} // used only for its Getenv
 	if programEnv.Getenv(credentialsVariable) == "" {
 		d.setVariable(credentialsVariable, dir)
 	}

@@ -66,7 +66,7 @@ func (r *runKeyResult) printTable(w io.Writer) {
 	default:
 		table.Add("version", "%s", workloadkeys.VersionText(r.Version))
 	}
-	oldest := max(r.Live.Retired, r.Live.Disabled) + 1
+	oldest := max(r.Live.Retired, r.Live.Disabled) + 1 // the oldest counter that is neither retired nor disabled
 	if r.Live.Generation == api.FirstGeneration {
 		table.Add("live", "%d to %d", oldest, r.Live.Counter)
 	} else {
@@ -201,6 +201,7 @@ Later versions belong to the policy alone, so rotate the key and re-encrypt the 
 		if err != nil {
 			return err
 		}
+		// old is the same key name under the constraint that it is bound to now. Pin its version, then offer that key.
 		old, err := workloadkeys.New(sess.client, constraint.String()).Name(ctx, args[0])
 		if err != nil {
 			return err

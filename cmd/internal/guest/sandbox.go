@@ -31,7 +31,7 @@ type Sandbox struct {
 	clusterID string
 }
 
-func (b *Sandbox) sandbox() *Sandbox { return b }
+func (s *Sandbox) sandbox() *Sandbox { return s }
 
 // sandboxOf returns the Sandbox that a source embeds. For a source that embeds none, it returns an empty Sandbox.
 func sandboxOf(source Source) *Sandbox {
@@ -41,27 +41,27 @@ func sandboxOf(source Source) *Sandbox {
 	return new(Sandbox)
 }
 
-func (b *Sandbox) isSandboxed() bool { return b.Pod != "" || b.Gramine }
+func (s *Sandbox) isSandboxed() bool { return s.Pod != "" || s.Gramine }
 
 // registerFlags adds the flags that 'run' and 'agent' share.
-func (b *Sandbox) registerFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&b.Pod, "pod", "",
+func (s *Sandbox) registerFlags(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&s.Pod, "pod", "",
 		"run in a Confidential Containers pod on this `kind` of TEE: tdx or snp; requires --cluster-id and --policy. WARNING: "+podWarning)
-	cmd.Flags().StringVar(&b.clusterID, "cluster-id", "", "trust only the cluster with this `id`, whatever the cluster file says")
+	cmd.Flags().StringVar(&s.clusterID, "cluster-id", "", "trust only the cluster with this `id`, whatever the cluster file says")
 	cli.Choices(cmd, "pod", string(enclave.TDX), string(enclave.SNP))
 }
 
 // checkFlags checks the flags together with the value of --policy.
-func (b *Sandbox) checkFlags(policy string) error {
-	kind := enclave.Kind(b.Pod)
+func (s *Sandbox) checkFlags(policy string) error {
+	kind := enclave.Kind(s.Pod)
 	switch {
-	case !b.isSandboxed():
+	case !s.isSandboxed():
 		return nil
-	case b.Pod != "" && b.Gramine:
+	case s.Pod != "" && s.Gramine:
 		return cli.Usagef("--pod and --gramine cannot be combined")
-	case !b.Gramine && kind != enclave.TDX && kind != enclave.SNP:
-		return cli.Usagef("--pod %.40q is not supported; use tdx or snp", b.Pod)
-	case b.clusterID == "" || policy == "":
+	case !s.Gramine && kind != enclave.TDX && kind != enclave.SNP:
+		return cli.Usagef("--pod %.40q is not supported; use tdx or snp", s.Pod)
+	case s.clusterID == "" || policy == "":
 		return cli.Usagef(
 			"a pod or a Gramine enclave needs both --cluster-id and --policy POLICY:<id> on its command line, because the host controls its files")
 	}
@@ -80,8 +80,8 @@ func (b *Sandbox) checkFlags(policy string) error {
 }
 
 // checkCluster compares the ID in the cluster file with --cluster-id, if that flag is set.
-func (b *Sandbox) checkCluster(found api.ID) error {
-	pinned, err := api.ParseID(cmp.Or(b.clusterID, found.String()))
+func (s *Sandbox) checkCluster(found api.ID) error {
+	pinned, err := api.ParseID(cmp.Or(s.clusterID, found.String())) // without the flag, found is compared with itself
 	if err != nil {
 		return cli.Usagef("--cluster-id: %w; copy cluster_id from your cluster.json", err)
 	}
@@ -94,19 +94,19 @@ func (b *Sandbox) checkCluster(found api.ID) error {
 
 // openPlatform opens the TEE that the flags select. Without such flags, it detects the kind of VM. Pods and enclaves send no
 // collateral, so the cluster verifies their evidence with the collateral that it has.
-func (b *Sandbox) openPlatform(o platform.Options) (*platform.Place, error) {
-	if !b.isSandboxed() {
+func (s *Sandbox) openPlatform(o platform.Options) (*platform.Place, error) {
+	if !s.isSandboxed() {
 		// Under Gramine, do not detect the platform: the host could imitate the devices of a VM.
-		if _, err := os.Stat(b.Enclave.Root + gramine.Dir); err == nil {
+		if _, err := os.Stat(s.Enclave.Root + gramine.Dir); err == nil {
 			return nil, errors.New("this process runs under Gramine, where only 'run --gramine' is supported")
 		}
 		return platform.Open(o)
 	}
 	o.SetDefaults()
-	if b.Gramine {
-		return &platform.Place{TEE: b.Enclave, Root: o.Root}, nil
+	if s.Gramine {
+		return &platform.Place{TEE: s.Enclave, Root: o.Root}, nil
 	}
-	tee := &pod.TEE{Hardware: enclave.Kind(b.Pod), Transport: o.Services}
+	tee := &pod.TEE{Hardware: enclave.Kind(s.Pod), Transport: o.Services}
 	if o.Collateral != nil {
 		o.Collateral.Endorse(o.Root, &tee.Certificates)
 	}

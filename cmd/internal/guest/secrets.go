@@ -30,18 +30,18 @@ const secretHelp = "NAME omits the team and policy; ',field=NAME' selects one fi
 // variableName matches the name of an environment variable. It allows dots and hyphens, which .env files and Java settings use.
 var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]{0,255}$`)
 
-// parseSecrets parses the values of a flag. The last argument says whether the destinations are environment variables. For these,
+// parseSecrets parses the values of a flag. If asVariables is set, the destinations are environment variables, and
 // NAME,fields=A,B is short for NAME=A,field=A and NAME=B,field=B.
 //
-// The command line must name every variable. If the writer of a secret could choose a name such as LD_PRELOAD, they could run code in
-// the guest.
-func parseSecrets(flag string, values []string, variables bool) (all []secretSpec, err error) {
+// The command line must name every variable. If the writer of a secret could choose a name such as LD_PRELOAD, they could
+// run code in the guest.
+func parseSecrets(flag string, values []string, asVariables bool) (all []secretSpec, err error) {
 	if len(values) > maxKeys {
 		return nil, cli.Usagef("%s: %d secrets requested, but the limit is %d", flag, len(values), maxKeys)
 	}
 	for _, value := range values {
-		names, setting, hasSetting := strings.Cut(value, ",")
-		name, destination, hasDestination := strings.Cut(names, "=")
+		target, setting, hasSetting := strings.Cut(value, ",")
+		name, destination, hasDestination := strings.Cut(target, "=")
 		field, isField := strings.CutPrefix(setting, "field=")
 		fields, isList := strings.CutPrefix(setting, "fields=")
 		if err := api.CheckSecretName(name); err != nil {
@@ -50,11 +50,11 @@ func parseSecrets(flag string, values []string, variables bool) (all []secretSpe
 
 		isSingleField := isField && field != "" && !strings.Contains(field, ",")
 		switch {
-		case variables && isList && !hasDestination:
+		case asVariables && isList && !hasDestination:
 			for field := range strings.SplitSeq(fields, ",") {
 				all = append(all, secretSpec{name: name, destination: field, field: field})
 			}
-		case variables && (destination == "" || isList):
+		case asVariables && (destination == "" || isList):
 			return nil, cli.Usagef("%s %q: name the variables, as in %s=PASSWORD or %s,fields=DB_USER,DB_PASSWORD", flag, value, name, name)
 		case destination == "":
 			return nil, cli.Usagef("%s %q: the destination is missing; add it, as in %s=password", flag, value, name)
@@ -118,7 +118,7 @@ func (sess *session) fetchSecret(ctx context.Context, name string) (s *client.Se
 		s, err = sess.client.Secret(ctx, sess.policy, name)
 		return err
 	})
-	if errors.Is(err, &api.Problem{Code: api.CodeNoSecret}) && strings.Count(name, "/") >= 2 {
+	if errors.Is(err, &api.Problem{Code: api.CodeNoSecret}) && strings.Count(name, "/") >= 2 { // looks like team/policy/name
 		err = fmt.Errorf("%w; in a guest, write the name without team and policy", err)
 	}
 	if err != nil {

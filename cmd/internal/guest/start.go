@@ -45,12 +45,12 @@ func lookUpAccount(text string) (*account, error) {
 	if g, err := user.LookupGroup(group); err == nil {
 		group = g.Gid
 	}
-	id, err := strconv.ParseUint(group, 10, 31)
+	id, err := strconv.ParseUint(group, 10, 31) // 31 bits, so that the ID fits an int everywhere
 	if err != nil {
 		return nil, cli.Usagef("--user: /etc/group has no group %q; write a name or a number", group)
 	}
 	a.gid = int(id)
-	a.groups = nil
+	a.groups = nil // an explicit group also drops the user's supplementary groups
 	return a, nil
 }
 
@@ -96,6 +96,7 @@ func lookUpUser(name string) (*account, error) {
 func (d *delivery) start() error {
 	runtime.LockOSThread() // the new mount namespace applies only to this thread, until the exec
 	err := mountPrivateRamfs(keysDir)
+	// If this process may not mount, or cannot create the mount point, fall back to a temporary directory.
 	if errors.Is(err, unix.EPERM) || errors.Is(err, unix.EACCES) || errors.Is(err, unix.EROFS) {
 		return d.runAsChild() // on this thread, which may already be in its own mount namespace
 	}
@@ -105,6 +106,7 @@ func (d *delivery) start() error {
 	if err := d.writeFiles(keysDir); err != nil {
 		return err
 	}
+	// Make the mount read-only, now that the files are written.
 	if err := unix.Mount("", keysDir, "", unix.MS_REMOUNT|unix.MS_BIND|unix.MS_RDONLY|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
 		return err
 	}
@@ -130,7 +132,7 @@ func mountPrivateRamfs(dir string) error {
 	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 		return err
 	}
-	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil { // keep the new mount from propagating to other namespaces
 		return err
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -185,22 +187,22 @@ func shouldForward(sig os.Signal) bool {
 	case syscall.SIGCHLD, syscall.SIGURG, syscall.SIGPIPE:
 		return false
 	case syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTSTP, syscall.SIGWINCH:
-		group, err := unix.IoctlGetInt(0, unix.TIOCGPGRP)
+		group, err := unix.IoctlGetInt(0, unix.TIOCGPGRP) // the foreground group of the terminal on standard input
 		return err != nil || group != unix.Getpgrp()
 	}
 	return true
 }
 
-// waitForProgram waits for the program, and returns a non-zero exit code as an error. The first process of a container inherits all
-// orphans, and must set reapOrphans to reap them too.
+// waitForProgram waits for the process with the ID program, and returns a non-zero exit code as an error. With
+// reapOrphans it also reaps all other children. The first process of a container must do so, because it inherits all orphans.
 func waitForProgram(program int, reapOrphans bool) error {
-	children := program
+	waitTarget := program
 	if reapOrphans {
-		children = -1 // any child
+		waitTarget = -1 // any child
 	}
 	for {
 		var status syscall.WaitStatus
-		pid, err := syscall.Wait4(children, &status, 0, nil)
+		pid, err := syscall.Wait4(waitTarget, &status, 0, nil)
 		switch {
 		case err != nil && err != syscall.EINTR:
 			return err

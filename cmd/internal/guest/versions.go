@@ -88,10 +88,12 @@ func linkKeySpecs(lists ...[]keySpec) error {
 	return nil
 }
 
-// linkTo refuses settings that contradict those of another key with the same name, which may also be this key itself. If this key
-// has the setting keep=, linkTo also records how the two keys affect each other.
+// linkTo compares spec with other, a key of the same name that may be spec itself, and refuses contradictory settings. If
+// spec has the setting keep=, linkTo also notes in spec how other uses the name, and makes other follow the kept version
+// if other would get the pinned one.
 func (spec *keySpec) linkTo(other *keySpec) error {
 	sharesRecord := spec.record != "" && spec.record == other.record
+	// A key record stores one version, so keys that share a record must ask for the same counter.
 	if spec.shortForm && sharesRecord && other.selection == numberedVersion && other.version.Counter != spec.version.Counter {
 		return cli.Usagef("key %s: a key record has one version; keep record= only on the key that the data has now", spec.name)
 	}
@@ -123,8 +125,9 @@ func (sess *session) resolveVersion(ctx context.Context, spec *keySpec, program 
 		v, err = sess.selectNumbered(ctx, n, spec, program)
 		return n, v, err
 	}
-	// After a recovery, even an explicit version needs the approvers' confirmation. The recovery may have lost a handover, which
-	// gives an image's key to a policy, and that changes which key a number refers to. Only the keys of a policy are affected.
+	// After a recovery, even an explicit version needs the approvers' confirmation. The recovery may have lost a handover
+	// (the transfer of an image's key to a policy), and the same number would then refer to another key. Only the keys of
+	// a policy are affected.
 	if sess.keys.Governed() {
 		if err := n.Confirmed(); err != nil {
 			program.Record.Report(ctx, n)
@@ -141,16 +144,18 @@ func (sess *session) resolveVersion(ctx context.Context, spec *keySpec, program 
 	case keptVersion:
 		return n, spec.version, sess.keepAtStart(ctx, n, spec, &program.Record, spec.record)
 	}
+	// Another key of this command has the same name and the setting keep=, so this key gets that version too.
 	if spec.kept != nil {
 		return n, spec.kept.version, sess.keepAtStart(ctx, n, spec.kept, &program.Record, spec.record)
 	}
 
 	live := n.Live()
 	unpinned := n.Version().Counter == 0
-	if spec.needsAllVersions() && unpinned && live.Retired+1 < live.Counter {
+	oldestCounter := live.Retired + 1 // the oldest version that is not retired
+	if spec.needsAllVersions() && unpinned && oldestCounter < live.Counter {
 		// The name will be pinned to the newest version. But the program may also read data of older versions, such as messages
 		// that were encrypted to an older public key.
-		if err := n.Need(ctx, api.Version{Generation: api.FirstGeneration, Counter: live.Retired + 1}); err != nil {
+		if err := n.Need(ctx, api.Version{Generation: api.FirstGeneration, Counter: oldestCounter}); err != nil {
 			return nil, v, err
 		}
 	}
@@ -207,7 +212,8 @@ func explainNumbered(err error, spec *keySpec, live api.LiveVersions) error {
 	case other.Recorded.Counter >= counter:
 		return fmt.Errorf("%w, but the setting is version=%d. Start the program with version=%s", err, counter, workloadkeys.VersionText(other.Recorded))
 	}
-	// A backup that was made during the re-encryption contains data of both versions, so the old key alone would be wrong too.
+	// The record has an older version than the setting. A backup that was made during the re-encryption contains data of
+	// both versions, so the old key alone would be wrong too.
 	return fmt.Errorf(
 		"%w, but the setting is version=%d. Run the deployment with both versions, which keeps the record with version=%s, and re-encrypts the data: see docs/how-to/rotation.md",
 		err, counter, workloadkeys.VersionText(other.Recorded))
@@ -238,15 +244,15 @@ func (sess *session) pinVersion(ctx context.Context, n *workloadkeys.Name, name 
 	}
 
 	version := workloadkeys.VersionText(v)
-	first := before.Version.Counter == 0
+	newlyPinned := before.Version.Counter == 0
 	switch {
 	case !n.Recorded():
 		sess.warn(fmt.Sprintf(
 			"key %s has version %s now, and can get another one after a rotation or a recovery, because the cluster cannot pin versions until all its nodes are upgraded. "+
 				"To prevent that, add the settings version= and record= to the key.", name, version))
-	case first && before.Loss.To > 0:
+	case newlyPinned && before.Loss.To > 0: // the name is affected by log entries that a recovery has lost
 		sess.warn(fmt.Sprintf("key %s gets version %s, as it would have before a recovery lost entries, and keeps it from now on.", name, version))
-	case first:
+	case newlyPinned:
 		sess.warn(fmt.Sprintf("key %s gets version %s, the newest, and keeps it from now on. "+
 			"To name the version of its data yourself, add the settings version= and record= to the key.", name, version))
 	}
@@ -292,6 +298,7 @@ func (sess *session) buildKeyFiles(ctx context.Context, spec *keySpec) (files ma
 	}
 	sess.moves.remove(spec.record)
 
+	// texts[0] is the selected version, because versionsToDeliver returns it first.
 	files = map[string][]byte{spec.destination: slices.Clone(texts[0])}
 	if spec.isAgeIdentityFile() {
 		clear(files[spec.destination])

@@ -49,7 +49,7 @@ type token struct {
 // Slot is a key slot that a key of a cluster opens.
 type Slot struct {
 	Binding
-	slot, token string
+	slot, token string // the numbers of the key slot and of its token, as the metadata spells them
 }
 
 // boundSlots returns the slots that are bound to cluster keys, the newest key version first. It ignores the tokens and
@@ -74,7 +74,7 @@ func (m *metadata) boundSlots() ([]Slot, error) {
 		if err := strictjson.Decode(m.Tokens[name], maxJSONDepth, &t); err != nil {
 			return nil, fmt.Errorf("%w: token %.10s: %w", ErrHeader, name, err)
 		}
-		if len(t.Keyslots) != 1 || m.Keyslots[t.Keyslots[0]].Type == "" {
+		if len(t.Keyslots) != 1 || m.Keyslots[t.Keyslots[0]].Type == "" { // an empty type means that there is no such slot
 			continue // its slot was removed by a change that was then interrupted
 		}
 		if err := errors.Join(t.check(), m.Keyslots[t.Keyslots[0]].KDF.checkCost()); err != nil {

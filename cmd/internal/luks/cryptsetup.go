@@ -51,7 +51,7 @@ type cryptsetup struct {
 }
 
 // inheritedPath returns the path under which the program finds its nth inherited file, counted from 0. The files of
-// withFile come first, followed by the keys of withKey.
+// withFile come first, followed by the keys of withKey. Their descriptors begin at 3, after the standard streams.
 func inheritedPath(n int) string { return fmt.Sprintf("/proc/self/fd/%d", 3+n) }
 
 func (c cryptsetup) withFile(f *os.File) cryptsetup {

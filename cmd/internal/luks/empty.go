@@ -42,7 +42,7 @@ func Empty(ctx context.Context, device string) error { return checkEmptyFrom(ctx
 // Torn reports whether a device is empty apart from the metadata of a header, so that it has no key slots. A power loss
 // during Format leaves this state, and such a device cannot contain data.
 func Torn(ctx context.Context, device string) bool {
-	return checkEmptyFrom(ctx, device, 2*metadataSize) == nil
+	return checkEmptyFrom(ctx, device, 2*metadataSize) == nil // skips both copies of the metadata
 }
 
 // checkEmptyFrom is like Empty, but ignores the bytes before the start offset.
@@ -68,12 +68,12 @@ func checkEmptyFrom(ctx context.Context, device string, start int64) error {
 	}
 
 	for _, r := range regionsToCheck(size) {
-		skip := max(0, min(start-r.offset, r.length))
+		skip := max(0, min(start-r.offset, r.length)) // how much of the region lies before start
 		at, err := findNonZero(f, r.offset+skip, r.length-skip)
 		if err != nil {
 			return err
 		}
-		if at >= 0 {
+		if at >= 0 { // -1 means that the region has only zeros
 			return fmt.Errorf("%s: %w: %s. If you do not need that data, erase it with 'blkdiscard --zeroout %s'",
 				device, ErrNotEmpty, describeContent(ctx, device, at), remedy.Path(device))
 		}
@@ -141,7 +141,8 @@ func Mapped(device string) ([]string, error) {
 	if err := unix.Stat(device, &st); err != nil {
 		return nil, err
 	}
-	return mappedNames(fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev)), 2), nil
+	const maxLayers = 2
+	return mappedNames(fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev)), maxLayers), nil
 }
 
 // mappedNames takes the sysfs folder of a device, and returns the names of the topmost device-mapper devices that are stacked

@@ -116,9 +116,11 @@ func (h *Header) Check(ctx context.Context) (*Volume, error) {
 type writeOrder []struct{ from, to int64 }
 
 var (
-	// keysFirst is for adding a slot. The slot is on the disk before any metadata refers to it.
+	// keysFirst writes the key slots, then the second copy of the metadata, then the first. It is for adding a slot, which
+	// must be on the disk before any metadata refers to it.
 	keysFirst = writeOrder{{2 * metadataSize, HeaderSize}, {metadataSize, 2 * metadataSize}, {0, metadataSize}}
-	// keysLast is for removing a slot. No metadata refers to the slot any more when it is wiped.
+	// keysLast writes the second copy of the metadata, then the first, then the key slots. It is for removing a slot, to
+	// which no metadata may refer any more when it is wiped.
 	keysLast = writeOrder{{metadataSize, 2 * metadataSize}, {0, metadataSize}, {2 * metadataSize, HeaderSize}}
 )
 
@@ -129,8 +131,8 @@ func (h *Header) writeToDisk(order writeOrder) error {
 	if err != nil {
 		return err
 	}
-	for _, p := range order {
-		_, err := io.Copy(io.NewOffsetWriter(f, p.from), io.NewSectionReader(h.memory, p.from, p.to-p.from))
+	for _, part := range order {
+		_, err := io.Copy(io.NewOffsetWriter(f, part.from), io.NewSectionReader(h.memory, part.from, part.to-part.from))
 		if err := errors.Join(err, f.Sync()); err != nil {
 			return errors.Join(fmt.Errorf("writing the header of %s: %w", h.device, err), f.Close())
 		}
@@ -158,16 +160,16 @@ func (h *Header) testKey(ctx context.Context, key secret.Key, slot string) error
 		"open", "--test-passphrase", "--key-slot", slot, "--key-file", inheritedPath(1), inheritedPath(0))
 }
 
-// importToken adds a token for a slot to the in-memory header. The last argument is the number of the token to replace, or empty
-// to add a new one.
-func (h *Header) importToken(ctx context.Context, b Binding, slot, replace string) error {
+// importToken adds a token for a slot to the in-memory header. If replacedToken is not empty, the new token replaces the
+// token with that number.
+func (h *Header) importToken(ctx context.Context, b Binding, slot, replacedToken string) error {
 	raw, err := json.Marshal(token{Type: tokenType, Keyslots: []string{slot}, Format: tokenFormat, Binding: b})
 	if err != nil {
 		return err
 	}
 	args := []string{"token", "import", "--json-file", "-", inheritedPath(0)}
-	if replace != "" {
-		args = append(args, "--token-id", replace, "--token-replace")
+	if replacedToken != "" {
+		args = append(args, "--token-id", replacedToken, "--token-replace")
 	}
 	return cryptsetup{stdin: raw}.withFile(h.memory).run(ctx, args...)
 }

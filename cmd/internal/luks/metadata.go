@@ -129,19 +129,19 @@ func (m *metadata) check() error {
 	if !expectedLayout || !expectedCipher {
 		return fmt.Errorf("data are encrypted with %.40q at %.20q, want %s at %s", s.Encryption, s.Offset, cipher, dataOffset)
 	}
-	size := cipherKeySize
+	volumeKeySize := cipherKeySize
 	if i := s.Integrity; i != nil {
 		if i.Type != integrity || i.JournalEncryption != "none" || i.JournalIntegrity != "none" {
 			return fmt.Errorf("integrity by %.40q, want %s", i.Type, integrity)
 		}
-		size += integrityKeySize
+		volumeKeySize += integrityKeySize
 	}
 
 	if len(m.Keyslots) == 0 {
 		return errors.New("it has no key slots")
 	}
 	for _, name := range slices.Sorted(maps.Keys(m.Keyslots)) {
-		if err := m.Keyslots[name].check(size); err != nil {
+		if err := m.Keyslots[name].check(volumeKeySize); err != nil {
 			return fmt.Errorf("key slot %.10s: %w", name, err)
 		}
 	}
@@ -153,12 +153,12 @@ func (m *metadata) check() error {
 	return d.check()
 }
 
-// check refuses a slot whose content an attacker could forge without the key that opens it. The argument is the expected
-// size of the volume key, in bytes.
-func (k keyslot) check(size int) error {
+// check refuses a slot whose content an attacker could forge without the key that opens it. It expects a volume key of
+// volumeKeySize bytes.
+func (k keyslot) check(volumeKeySize int) error {
 	switch {
-	case k.Type != "luks2" || k.KeySize != size:
-		return fmt.Errorf("it is of type %.20q with %d bytes, want luks2 with %d", k.Type, k.KeySize, size)
+	case k.Type != "luks2" || k.KeySize != volumeKeySize:
+		return fmt.Errorf("it is of type %.20q with %d bytes, want luks2 with %d", k.Type, k.KeySize, volumeKeySize)
 	case k.AF.Type != "luks1" || k.AF.Stripes != afStripes || k.AF.Hash != hash:
 		return errors.New("it has unexpected anti-forensic splitter settings")
 	case k.Area.Type != "raw" || k.Area.Encryption != cipher || k.Area.KeySize != cipherKeySize:
@@ -205,7 +205,7 @@ func checkSalt(text string) error {
 
 // slotNumber checks that a slot's name is a number from 0 to 31, and returns it in the form for cryptsetup's flags.
 func slotNumber(name string) (string, error) {
-	n, err := strconv.ParseUint(name, 10, 5)
+	n, err := strconv.ParseUint(name, 10, 5) // 5 bits hold 0 to 31
 	if err != nil {
 		return "", fmt.Errorf("%w: there is no key slot %.10q", ErrHeader, name)
 	}

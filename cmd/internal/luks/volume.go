@@ -34,7 +34,7 @@ func (v *Volume) UUID() (string, error) {
 		if _, err := v.header.memory.ReadAt(id, header+at); err != nil {
 			return "", err
 		}
-		if len(bytes.Trim(id, "0123456789abcdefABCDEF-")) == 0 {
+		if len(bytes.Trim(id, "0123456789abcdefABCDEF-")) == 0 { // the field contains only the characters of a UUID
 			return string(id), nil
 		}
 	}
@@ -52,6 +52,7 @@ func (v *Volume) Open(ctx context.Context, s Slot, key secret.Key, name string, 
 	if err != nil {
 		return err
 	}
+	// cryptsetup inherits the header as file 0, and the key as file 1.
 	args := []string{"open", "--type", "luks2", "--header", inheritedPath(0), "--key-slot", n, "--key-file", inheritedPath(1)}
 	if discard {
 		args = append(args, "--allow-discards")
@@ -101,7 +102,8 @@ func (h *Header) formatAndStore(ctx context.Context, b Binding, key secret.Key, 
 	}
 
 	b.Unfinished = true
-	if err := h.importToken(ctx, b, "0", ""); err != nil {
+	const firstSlot, newToken = "0", ""
+	if err := h.importToken(ctx, b, firstSlot, newToken); err != nil {
 		return err
 	}
 	// Write the metadata first, so that whatever a power loss leaves behind is marked as unfinished.
@@ -126,12 +128,14 @@ func (v *Volume) Add(ctx context.Context, key secret.Key, b Binding, newKey secr
 		return err
 	}
 	h := v.header
+	// cryptsetup inherits the header as file 0, key as file 1, and newKey as file 2.
 	args := append([]string{"luksAddKey", "--key-slot", free, "--key-file", inheritedPath(1)}, fastKDFArgs...)
 	args = append(args, inheritedPath(0), inheritedPath(2))
 	if err := (cryptsetup{}).withFile(h.memory).withKey(key).withKey(newKey).run(ctx, args...); err != nil {
 		return err
 	}
-	if err := h.importToken(ctx, b, free, ""); err != nil {
+	const newToken = ""
+	if err := h.importToken(ctx, b, free, newToken); err != nil {
 		return err
 	}
 	if err := h.testKey(ctx, newKey, free); err != nil {
@@ -154,7 +158,7 @@ func (v *Volume) Keep(ctx context.Context, kept Slot, key secret.Key) error {
 			return err
 		}
 	}
-	// A timer calls this daily, so avoid a needless write. A single slot does not prove that the disk is up to date: an
+	// A timer calls Keep daily, so avoid a needless write. A single slot does not prove that the disk is up to date: an
 	// interrupted run may have left one outdated copy of the metadata.
 	if len(v.Slots) == 1 && v.header.metadataIsStored() {
 		return nil
@@ -177,7 +181,7 @@ func (h *Header) removeSlot(ctx context.Context, s Slot) error {
 // findFreeSlot returns the number of an unused key slot.
 func (m *metadata) findFreeSlot() (string, error) {
 	for n := range 32 {
-		if name := strconv.Itoa(n); m.Keyslots[name].Type == "" {
+		if name := strconv.Itoa(n); m.Keyslots[name].Type == "" { // an empty type means that there is no such slot
 			return name, nil
 		}
 	}

@@ -157,17 +157,19 @@ func (d *directory) claim() error {
 		return err
 	}
 	defer top.Close()
-	var system unix.Statfs_t
+	var fsStat unix.Statfs_t
 	var stat unix.Stat_t
-	statfsErr := unix.Fstatfs(int(top.Fd()), &system)
+	statfsErr := unix.Fstatfs(int(top.Fd()), &fsStat)
 	statErr := unix.Fstat(int(top.Fd()), &stat)
-	if err := errors.Join(statfsErr, statErr, checkInMemory(name, &system)); err != nil {
+	if err := errors.Join(statfsErr, statErr, checkInMemory(name, &fsStat)); err != nil {
 		return err
 	}
 	if int(stat.Uid) != os.Geteuid() || stat.Mode&0o022 != 0 {
 		return writableByOthersError(name, &stat)
 	}
 
+	// Without ownDir, no agent has used this directory. Entries with the agent's names then belong to another program,
+	// and must not be removed.
 	if _, err := d.root.Lstat(ownDir); err != nil {
 		for _, entry := range []string{secretsDir, tlsLink} {
 			if _, err := d.root.Lstat(entry); err == nil {
@@ -242,7 +244,7 @@ func (d *directory) setContentAndAccess(f *os.File, content []byte) error {
 	return f.Chmod(d.fileMode)
 }
 
-// putSecret atomically creates or replaces a secret's file.
+// putSecret atomically creates or replaces a secret's file. It writes a temporary file in ownDir, and renames it.
 func (d *directory) putSecret(name string, value []byte) error {
 	name = path.Join(secretsDir, name)
 	if err := errors.Join(d.mkdir(path.Dir(name)), d.writeFile(ownDir+"/secret", value)); err != nil {
@@ -275,16 +277,16 @@ func (d *directory) hasPathConflict(name string) bool {
 // setTLS atomically replaces all files below tlsLink, or removes them if files is nil. The link alternates between two
 // folders. The previous files therefore remain until the next change, for a reader that has already followed the link.
 //
-// An inotify watch resolves the link only once, and then stays on that folder or file. So the files of both folders are never
-// replaced by new inodes, and all of them are touched at each change.
+// An inotify watch resolves the link only once, and then stays on that folder or file. To keep such watches working,
+// setTLS overwrites the files in place, which preserves their inodes, and touches the files of both folders at each change.
 func (d *directory) setTLS(files map[string][]byte) error {
-	const all = ownDir + "/tls"
+	const tlsDir = ownDir + "/tls"
 	if files == nil {
-		return errors.Join(d.root.RemoveAll(tlsLink), d.root.RemoveAll(all))
+		return errors.Join(d.root.RemoveAll(tlsLink), d.root.RemoveAll(tlsDir))
 	}
-	before := fmt.Sprint(all, "/", d.generation%2)
+	previous := fmt.Sprint(tlsDir, "/", d.generation%2)
 	d.generation++
-	next := fmt.Sprint(all, "/", d.generation%2)
+	next := fmt.Sprint(tlsDir, "/", d.generation%2)
 	if err := d.mkdir(next); err != nil {
 		return err
 	}
@@ -293,12 +295,12 @@ func (d *directory) setTLS(files map[string][]byte) error {
 			return err
 		}
 	}
-	if err := d.root.Symlink(next, all+"/link"); err != nil {
+	if err := d.root.Symlink(next, tlsDir+"/link"); err != nil {
 		return err
 	}
-	err := d.root.Rename(all+"/link", tlsLink)
+	err := d.root.Rename(tlsDir+"/link", tlsLink)
 	for name := range files {
-		err = errors.Join(err, d.touch(before+"/"+name), d.touch(next+"/"+name))
+		err = errors.Join(err, d.touch(previous+"/"+name), d.touch(next+"/"+name))
 	}
 	return err
 }

@@ -47,9 +47,9 @@ func (d *Door) Wanted() (bool, error) {
 		}
 		return false, nil
 	}
-	_, _, badPart := d.parseSelection()
-	_, badSignal := parsePrograms(d.signals)
-	return true, errors.Join(badPart, badSignal)
+	_, _, selectionErr := d.parseSelection()
+	_, signalErr := parsePrograms(d.signals)
+	return true, errors.Join(selectionErr, signalErr)
 }
 
 // selection lists names of secrets, and folders, which end with a slash. The empty string selects all secrets.
@@ -66,7 +66,7 @@ func (s selection) includes(name string) bool {
 // parseSelection parses --files-only. It returns whether the certificate is selected, and which secrets are.
 func (d *Door) parseSelection() (tls bool, secrets selection, err error) {
 	if len(d.only) == 0 {
-		return true, selection{""}, nil
+		return true, selection{""}, nil // the default is the certificate and all secrets
 	}
 	for _, part := range d.only {
 		top, name, _ := strings.Cut(part, "/")
@@ -76,7 +76,7 @@ func (d *Door) parseSelection() (tls bool, secrets selection, err error) {
 		case top != secretsDir:
 			return false, nil, fmt.Errorf("--files-only %s: write tls, secrets, secrets/NAME or secrets/FOLDER/", part)
 		default:
-			if err := api.CheckSecretName(strings.TrimSuffix(name, "/")); err != nil && name != "" {
+			if err := api.CheckSecretName(strings.TrimSuffix(name, "/")); err != nil && name != "" { // an empty name selects all secrets
 				return false, nil, fmt.Errorf("--files-only %s: %w", part, err)
 			}
 			secrets = append(secrets, name)
@@ -151,8 +151,8 @@ func (d *Door) writeInitialFiles(ctx context.Context, a *agent.Agent, dir *direc
 	return append(tasks, signals.run), nil
 }
 
-// followTLS rewrites the TLS files and calls notify whenever the certificate changes, until ctx ends. The third argument is the
-// certificate that is in the files at the start.
+// followTLS rewrites the TLS files and calls notify whenever the certificate changes, until ctx ends. The argument
+// written is the state that the files contain at the start.
 func (d *Door) followTLS(ctx context.Context, dir *directory, written renewal.State, notify func()) error {
 	for {
 		select {
@@ -162,14 +162,14 @@ func (d *Door) followTLS(ctx context.Context, dir *directory, written renewal.St
 		if ctx.Err() != nil {
 			return nil
 		}
-		now := d.certificates.Current()
-		if now.SVID != written.SVID {
-			if err := dir.setTLS(tlsFiles(now.SVID)); err != nil {
+		current := d.certificates.Current()
+		if current.SVID != written.SVID {
+			if err := dir.setTLS(tlsFiles(current.SVID)); err != nil {
 				return err
 			}
 			notify()
 		}
-		written = now
+		written = current
 	}
 }
 

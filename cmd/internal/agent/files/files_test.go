@@ -358,8 +358,8 @@ func TestWhatAStrangerTries(t *testing.T) {
 		"the pid file is a pipe that never ends":     {func(f string) error { return errors.Join(os.Remove(f), unix.Mkfifo(f, 0o600)) }, "regular file"},
 		"the pid file names all processes":           {func(f string) error { return os.WriteFile(f, []byte("-1\n"), 0) }, "does not begin with a process id"},
 	} {
-		p := &program{pidFile: t.TempDir() + "/pid"}
-		agenttest.Must(0, errors.Join(os.WriteFile(p.pidFile, fmt.Appendln(nil, os.Getpid()), 0o644), c.prepare(p.pidFile)))(t)
+		p := &program{pidFilePath: t.TempDir() + "/pid"}
+		agenttest.Must(0, errors.Join(os.WriteFile(p.pidFilePath, fmt.Appendln(nil, os.Getpid()), 0o644), c.prepare(p.pidFilePath)))(t)
 		p.refreshProcess()
 		refused(t, attempt, p.problem, c.text)
 	}

@@ -69,6 +69,7 @@ func (s *secretSyncer) syncInitially(ctx context.Context) error {
 			problems, err = s.syncOnce(ctx)
 		}
 	}
+	// A secret that was selected by its exact name must exist.
 	for _, name := range s.selected {
 		if err == nil && !isFolder(name) && s.files[name] == nil {
 			problems = append(problems, fmt.Errorf("the policy has no secret %s; for a folder, write --files-only secrets/%s/", name, name))
@@ -109,6 +110,7 @@ func (s *secretSyncer) keepInSync(ctx context.Context, notify func()) error {
 		case ctx.Err() != nil:
 			return nil
 		case errors.Is(err, agent.ErrRefused):
+			// The cluster refuses this guest. Remove all secrets, and sync again as soon as the guest is allowed.
 			if err := s.removeIf(func(string, *secretFile) bool { return true }); err != nil {
 				return err
 			}
@@ -128,16 +130,16 @@ func (s *secretSyncer) keepInSync(ctx context.Context, notify func()) error {
 	}
 }
 
-// logNewProblems logs the problems that the previous call did not have.
+// logNewProblems logs each problem that was not also passed to the previous call.
 func (s *secretSyncer) logNewProblems(problems []error) {
-	now := map[string]bool{}
+	current := map[string]bool{}
 	for _, p := range problems {
-		now[p.Error()] = true
+		current[p.Error()] = true
 		if !s.reported[p.Error()] {
 			s.agent.Log.Error("--files: secrets may be outdated or missing", "error", p)
 		}
 	}
-	s.reported = now
+	s.reported = current
 }
 
 // syncOnce lists the secrets, and reads only those that have changed. It returns two kinds of failure: each problem affects a
@@ -220,13 +222,14 @@ func (s *secretSyncer) updateFile(ctx context.Context, listed api.SecretInfo) (p
 		s.files[listed.Name] = f
 	}
 	rereadDue := f.requested == versionStamp{}
+	upToDate := stampOf(listed) == f.written
 	switch {
-	case stampOf(listed) == f.written && (!rereadDue || listed.Unconfirmed):
+	case upToDate && (!rereadDue || listed.Unconfirmed): // a due reread waits until the secret is confirmed
 		return nil, nil
 	case listed.Unconfirmed:
 		f.requested = versionStamp{} // read it again after the confirmation: the new epoch can make a refused version valid
 		return errors.New("a recovery has lost entries, so it may be outdated; the approvers must confirm it with 'claviger policy registers'"), nil
-	case stampOf(listed) == f.requested:
+	case stampOf(listed) == f.requested: // this version was read before, so the outcome is the same
 		return f.problem, nil
 	case s.dir.hasPathConflict(listed.Name):
 		return errors.New("one path cannot be a file and a folder, as for the secrets a and a/b; delete one of them, or choose with --files-only"), nil
@@ -252,6 +255,7 @@ func (s *secretSyncer) updateFile(ctx context.Context, listed api.SecretInfo) (p
 
 	f.requested = stampOf(listed)
 	f.problem = nil
+	// Compare the epochs first, and the versions only within the same epoch.
 	isRollback := cmp.Or(cmp.Compare(got.Epoch, f.epoch), cmp.Compare(got.Version, f.written.version)) < 0
 	if isRollback {
 		f.problem = fmt.Errorf("version %d was refused, because the file has version %d", got.Version, f.written.version)

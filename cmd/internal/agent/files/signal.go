@@ -36,9 +36,9 @@ var realUser = regexp.MustCompile(`(?m)^Uid:\s+(\d+)`)
 // That is the only check that needs the wall clock, which NTP can step forward. So the agent records which process has passed
 // the check, and a restarted agent trusts that record.
 type program struct {
-	signal     syscall.Signal
-	pidFile    string
-	recordFile string // holds that record; only the agent's user can write it
+	signal      syscall.Signal
+	pidFilePath string
+	recordFile  string // records which process has passed the age check; only the agent's user can write it
 
 	file      pidFile // as of the last check
 	process   *os.Process
@@ -46,15 +46,15 @@ type program struct {
 	lookupErr error         // why process is nil; valid until the pid file changes
 	problem   error         // lookupErr, or why the pid file cannot be read
 
-	pending  time.Duration // the time since boot of a change that has not been signalled yet, or 0
-	reported bool          // the failure to signal that change has been logged
+	pendingChangeAt time.Duration // the time since boot of a change that has not been signalled yet, or 0
+	reported        bool          // the failure to signal that change has been logged
 }
 
 // pidFile is the content and the identity of a pid file.
 type pidFile struct {
 	pid     int
 	owner   uint32
-	written int64
+	modTime int64 // in nanoseconds since the Unix epoch
 }
 
 func parsePrograms(flags []string) (programs []*program, err error) {
@@ -64,7 +64,7 @@ func parsePrograms(flags []string) (programs []*program, err error) {
 		if signal == 0 || file == "" {
 			return nil, fmt.Errorf("--files-signal %s: write the name of a signal and a pid file, as in HUP:/run/nginx.pid", flag)
 		}
-		programs = append(programs, &program{signal: signal, pidFile: file})
+		programs = append(programs, &program{signal: signal, pidFilePath: file})
 	}
 	return programs, nil
 }
@@ -88,27 +88,27 @@ func (s *signaller) signalRunningPrograms() {
 	for _, p := range s.programs {
 		p.refreshProcess()
 		if !errors.Is(p.problem, fs.ErrNotExist) {
-			p.pending = sinceBoot()
+			p.pendingChangeAt = sinceBoot()
 			s.sendPendingSignal(p)
-			p.pending = 0
+			p.pendingChangeAt = 0 // try only once: a program that starts later reads the new files
 		}
 	}
 }
 
 func (s *signaller) run(ctx context.Context) error {
-	for len(s.programs) > 0 {
-		var change time.Duration
+	for len(s.programs) > 0 { // without programs there is nothing to do; otherwise the loop runs until ctx ends
+		var changedAt time.Duration
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-s.changes:
-			change = sinceBoot()
+			changedAt = sinceBoot()
 		case <-time.After(checkInterval):
 		}
 		for _, p := range s.programs {
 			p.refreshProcess()
-			if change != 0 {
-				p.pending = change
+			if changedAt != 0 {
+				p.pendingChangeAt = changedAt
 				p.reported = false
 			}
 			s.sendPendingSignal(p)
@@ -120,17 +120,17 @@ func (s *signaller) run(ctx context.Context) error {
 // sendPendingSignal signals a program if a change is pending. If there is no process, the change stays pending, because a
 // starting program may have read the old files, but not yet written its pid file.
 func (s *signaller) sendPendingSignal(p *program) {
-	if p.pending == 0 {
+	if p.pendingChangeAt == 0 {
 		return
 	}
 	err := s.signalIfOutdated(p)
 	if err == nil {
-		p.pending = 0
+		p.pendingChangeAt = 0
 		return
 	}
 	if !p.reported {
 		p.reported = true
-		s.log.Warn("--files: files have changed, but a program could not be signalled", "pid_file", p.pidFile, "error", err)
+		s.log.Warn("--files: files have changed, but a program could not be signalled", "pid_file", p.pidFilePath, "error", err)
 	}
 }
 
@@ -139,7 +139,7 @@ func (s *signaller) signalIfOutdated(p *program) error {
 	if p.problem != nil {
 		return p.problem
 	}
-	if p.started > p.pending+forkTime {
+	if p.started > p.pendingChangeAt+forkTime {
 		return nil
 	}
 	if err := p.process.Signal(p.signal); err != nil {
@@ -151,7 +151,7 @@ func (s *signaller) signalIfOutdated(p *program) error {
 
 // refreshProcess reads the pid file, and looks the process up again if the file has changed.
 func (p *program) refreshProcess() {
-	file, err := readPIDFile(p.pidFile)
+	file, err := readPIDFile(p.pidFilePath)
 	if err != nil {
 		p.problem = err
 		return
@@ -184,12 +184,12 @@ func readPIDFile(name string) (pidFile, error) {
 		return pidFile{}, errors.New("the pid file must be a regular file with one name, which only its owner can write")
 	}
 	text, err := io.ReadAll(io.LimitReader(f, 64))
-	line, _, _ := strings.Cut(string(text), "\n") // PostgreSQL writes more lines
-	pid, parseErr := strconv.ParseUint(strings.TrimSpace(line), 10, 31)
+	line, _, _ := strings.Cut(string(text), "\n")                       // PostgreSQL writes more lines
+	pid, parseErr := strconv.ParseUint(strings.TrimSpace(line), 10, 31) // 31 bits, because a process ID is a positive int32
 	if err != nil || parseErr != nil || pid == 0 {
 		return pidFile{}, errors.New("the pid file does not begin with a process id")
 	}
-	return pidFile{pid: int(pid), owner: stat.Uid, written: info.ModTime().UnixNano()}, nil
+	return pidFile{pid: int(pid), owner: stat.Uid, modTime: info.ModTime().UnixNano()}, nil
 }
 
 // findProcess returns the process that wrote the pid file, and its start as time since boot.
@@ -217,7 +217,7 @@ func (p *program) verifyProcess(process *os.Process) (time.Duration, error) {
 		return 0, fmt.Errorf("process %d is not running, or the agent cannot see it: %v", file.pid, err)
 	}
 	// Without a pidfd, package os would signal by ID, which another process can reuse.
-	if err := process.WithHandle(func(uintptr) {}); err != nil {
+	if err := process.WithHandle(func(uintptr) {}); err != nil { // the empty callback only tests for a pidfd
 		return 0, fmt.Errorf("the agent cannot open a pidfd for %d: it is a thread, or Linux is older than 5.4", file.pid)
 	}
 	// The agent sends no signal that the file's owner could not send.
@@ -225,11 +225,12 @@ func (p *program) verifyProcess(process *os.Process) (time.Duration, error) {
 		return 0, fmt.Errorf("the pid file belongs to user %d, and process %d to user %s", file.owner, file.pid, user)
 	}
 
-	identity := fmt.Append(nil, p.pidFile, file, started)
+	// The process must be older than its pid file. Skip that check if the record shows that it has passed before.
+	identity := fmt.Append(nil, p.pidFilePath, file, started)
 	recorded, _ := os.ReadFile(p.recordFile)
 	if !bytes.Equal(recorded, identity) {
 		processAge := sinceBoot() - started
-		fileAge := wallClock() - time.Duration(file.written)
+		fileAge := wallClock() - time.Duration(file.modTime)
 		if processAge+timeSlack < fileAge {
 			return 0, fmt.Errorf("process %d started after the pid file was written, so it is another program", file.pid)
 		}

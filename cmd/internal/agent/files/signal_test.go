@@ -47,17 +47,17 @@ func TestSignalAtAChange(t *testing.T) {
 
 func TestNoSignalToAnotherProcess(t *testing.T) {
 	testtier.Long(t)
-	p := &program{signal: syscall.SIGUSR1, pidFile: t.TempDir() + "/pid"}
+	p := &program{signal: syscall.SIGUSR1, pidFilePath: t.TempDir() + "/pid"}
 	s := &signaller{programs: []*program{p}, log: slog.New(slog.DiscardHandler)}
-	other, earlier := child(t, p.pidFile), time.Now().Add(-time.Minute)
-	agenttest.Must(0, os.Chtimes(p.pidFile, earlier, earlier))(t)
+	other, earlier := child(t, p.pidFilePath), time.Now().Add(-time.Minute)
+	agenttest.Must(0, os.Chtimes(p.pidFilePath, earlier, earlier))(t)
 	s.signalRunningPrograms()
 	refused(t, "the id in an old pid file belongs to a new process", p.problem, "started after the pid file")
 	if other.Process.Kill(); endedBy(other) != syscall.SIGKILL {
 		t.Error("it got the signal")
 	}
 
-	held := child(t, p.pidFile)
+	held := child(t, p.pidFilePath)
 	p.refreshProcess()
 	held.Process.Kill()
 	endedBy(held)
@@ -70,8 +70,8 @@ func TestNoSignalToAnotherProcess(t *testing.T) {
 func TestNoSignalToTheIDOfAThread(t *testing.T) {
 	for _, thread := range agenttest.Must(os.ReadDir("/proc/self/task"))(t) {
 		if thread.Name() != fmt.Sprint(os.Getpid()) {
-			p := &program{pidFile: t.TempDir() + "/pid"}
-			agenttest.Must(0, os.WriteFile(p.pidFile, []byte(thread.Name()), 0o644))(t)
+			p := &program{pidFilePath: t.TempDir() + "/pid"}
+			agenttest.Must(0, os.WriteFile(p.pidFilePath, []byte(thread.Name()), 0o644))(t)
 			p.refreshProcess()
 			refused(t, "the pid file names a thread", p.problem, "cannot open a pidfd")
 			return
@@ -85,18 +85,18 @@ func TestSignalsOutlastAStepOfTheClock(t *testing.T) {
 	testtier.Long(t)
 	dir := t.TempDir()
 	running := child(t, dir+"/pid")
-	first := &program{pidFile: dir + "/pid", recordFile: dir + "/record"}
+	first := &program{pidFilePath: dir + "/pid", recordFile: dir + "/record"}
 	first.refreshProcess()
-	step := time.Unix(0, first.file.written).Add(-time.Minute)
-	agenttest.Must(0, os.Chtimes(first.pidFile, step, step))(t)
+	step := time.Unix(0, first.file.modTime).Add(-time.Minute)
+	agenttest.Must(0, os.Chtimes(first.pidFilePath, step, step))(t)
 	restart := func() *program {
-		p := &program{signal: syscall.SIGUSR1, pidFile: first.pidFile, recordFile: first.recordFile}
+		p := &program{signal: syscall.SIGUSR1, pidFilePath: first.pidFilePath, recordFile: first.recordFile}
 		(&signaller{programs: []*program{p}, log: slog.New(slog.DiscardHandler)}).signalRunningPrograms()
 		return p
 	}
 	refused(t, "the record is of another pid file", restart().problem, "started after the pid file")
 
-	record := strings.Replace(string(agenttest.Must(os.ReadFile(first.recordFile))(t)), fmt.Sprint(first.file.written), fmt.Sprint(step.UnixNano()), 1)
+	record := strings.Replace(string(agenttest.Must(os.ReadFile(first.recordFile))(t)), fmt.Sprint(first.file.modTime), fmt.Sprint(step.UnixNano()), 1)
 	agenttest.Must(0, os.WriteFile(first.recordFile, []byte(record), 0o600))(t)
 	if p := restart(); p.problem != nil || endedBy(running) != syscall.SIGUSR1 {
 		t.Errorf("the next agent gave no signal: %v", p.problem)

@@ -63,13 +63,13 @@ type Source struct {
 
 	agent *agent.Agent
 	// After Open, only the goroutine of run uses these fields.
-	due       time.Time           // when the next renewal is due
-	retryWait time.Duration       // the wait after the last failure
-	lifetime  time.Duration       // of the last certificate
-	keepUntil time.Time           // until then, the current certificate is preferred to a new one that is not valid
-	pending   *issued             // the next certificate, while it is not valid yet
-	bundle    []*x509.Certificate // the CAs that the cluster last returned
-	tag       string              // the agent's change tag for the CAs when they were read; the cluster changes it whenever they change
+	due        time.Time           // when the next renewal is due
+	retryWait  time.Duration       // the wait after the last failure
+	lifetime   time.Duration       // of the last certificate
+	keepUntil  time.Time           // until this time, a new certificate that is not valid does not replace the current one
+	pending    *issued             // the next certificate, while it is not valid yet
+	lastBundle []*x509.Certificate // the CAs that the cluster last returned
+	bundleTag  string              // the agent's change tag for the CAs when they were read; the cluster changes it whenever they change
 
 	mu      sync.Mutex
 	state   State
@@ -118,7 +118,7 @@ func (s *Source) run(ctx context.Context) {
 			s.due = time.Now().Add(statusInterval) // the agent's own polls detect when the guest is allowed again
 			continue
 		}
-		if time.Until(s.due) > 0 && agent.MustRead(s.tag, s.agent.Changes().Bundle, bundleDue) {
+		if time.Until(s.due) > 0 && agent.MustRead(s.bundleTag, s.agent.Changes().Bundle, bundleDue) {
 			s.checkBundle(ctx)
 			bundleDue = time.Now().Add(bundleInterval)
 		}
@@ -132,7 +132,7 @@ func (s *Source) run(ctx context.Context) {
 // issued the current certificate.
 func (s *Source) checkBundle(ctx context.Context) {
 	tag := s.agent.Changes().Bundle
-	s.tag = ""
+	s.bundleTag = "" // stays empty if the request fails, so that the CAs are read again
 	var bundle []*x509.Certificate
 	err := s.agent.Ask(ctx, func(ctx context.Context) (err error) {
 		bundle, err = s.Authority.Bundle(ctx)
@@ -146,12 +146,12 @@ func (s *Source) checkBundle(ctx context.Context) {
 	}
 	// Nodes drop an old CA at different times, so the bundle can keep differing from the certificate's. Renew only once for the same
 	// bundle, because renewals count against a quota.
-	if current := s.Current().SVID; current != nil && differs(current.Bundle) && differs(s.bundle) {
+	if current := s.Current().SVID; current != nil && differs(current.Bundle) && differs(s.lastBundle) {
 		s.due = time.Now()
 		s.pending = nil
 	}
-	s.bundle = bundle
-	s.tag = tag
+	s.lastBundle = bundle
+	s.bundleTag = tag
 }
 
 // renew obtains one certificate, and schedules the next attempt.
@@ -162,23 +162,26 @@ func (s *Source) renew(ctx context.Context) error {
 		return err
 	}
 
-	// If the current certificate is valid, the guest's wall clock agrees with the cluster, and can judge the new one.
+	// If the current certificate is valid by the guest's wall clock, that clock agrees with the cluster's, and can be used
+	// to check the validity period of the new certificate.
 	current := s.Current().SVID
 	clockTrusted := current != nil && validNow(current)
 	if clockTrusted && !validNow(got.SVID) && time.Until(s.keepUntil) > 0 {
 		return s.keepCurrent(ctx, got)
 	}
 
-	left := got.Lifetime
+	usableLifetime := got.Lifetime
 	if clockTrusted && validNow(got.SVID) {
-		// A certificate from a node whose clock is behind expires sooner. The lower bound limits the rate of renewals.
+		// A certificate from a node whose clock is behind expires sooner. Count on at least a twentieth of the nominal
+		// lifetime all the same, to limit the rate of renewals.
 		untilExpiry := got.Chain[0].NotAfter.Sub(got.asked)
-		left = max(min(left, untilExpiry), left/20)
+		usableLifetime = max(min(usableLifetime, untilExpiry), usableLifetime/20)
 	}
 	s.retryWait = 0
-	s.lifetime = left
-	s.due = got.asked.Add(withJitter(left / 2))
-	s.keepUntil = got.asked.Add(left - left/10)
+	s.lifetime = usableLifetime
+	// Renew after about half of the lifetime. A successor that is not valid may take over only in the last tenth.
+	s.due = got.asked.Add(withJitter(usableLifetime / 2))
+	s.keepUntil = got.asked.Add(usableLifetime - usableLifetime/10)
 	s.setState(got.SVID, nil, got.asked.Add(got.Lifetime))
 	s.agent.Log.Info("new certificate", "id", got.ID(), "serial", got.Chain[0].SerialNumber.Text(16), "lifetime", got.Lifetime.Round(time.Second))
 	return nil
@@ -238,13 +241,13 @@ func refusesNames(err error) bool {
 // scheduleRetry logs a failed renewal, and schedules the next attempt with exponential backoff. After a refusal, it also
 // withdraws the certificate.
 func (s *Source) scheduleRetry(ctx context.Context, err error) {
-	longest := maxRetryWait
+	maxWait := maxRetryWait
 	if (State{Err: err}).Refused() {
 		s.recordRefusal(err)
 	} else if s.Current().SVID != nil {
-		longest = min(longest, s.lifetime/20) // allows ten attempts in the second half of the lifetime
+		maxWait = min(maxWait, s.lifetime/20) // allows ten attempts in the second half of the lifetime
 	}
-	s.retryWait = max(minRetryWait, min(2*s.retryWait, longest))
+	s.retryWait = max(minRetryWait, min(2*s.retryWait, maxWait))
 	s.due = time.Now().Add(withJitter(s.retryWait))
 	if ctx.Err() == nil {
 		s.agent.Log.Warn("could not renew the certificate", "again_in", s.retryWait, "error", err)

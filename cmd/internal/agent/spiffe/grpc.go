@@ -78,7 +78,7 @@ func (c *call) sendMessage(message []byte) error {
 	control := http.NewResponseController(c.w)
 	_ = control.SetWriteDeadline(time.Now().Add(c.ioTimeout))
 	c.answered = true
-	prefix := binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message))) // not compressed, and the length
+	prefix := binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message))) // a zero byte for "not compressed", then the length
 	_, err := c.w.Write(append(prefix, message...))
 	return errors.Join(err, control.Flush(), control.SetWriteDeadline(time.Time{}))
 }

@@ -21,7 +21,7 @@ const (
 	maxUserConns         = 256 // open connections of one user
 	maxUnauthorizedConns = 8   // open connections of all unauthorized users together
 	unauthorizedTimeout  = 5 * time.Second
-	unauthorizedUser     = -1 // the user ID under which their connections are counted
+	unauthorizedUser     = -1 // the user ID under which the connections of unauthorized users are counted
 )
 
 // authListener authorizes each connection by the peer credentials that the kernel recorded when the peer connected. An

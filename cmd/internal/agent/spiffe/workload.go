@@ -59,21 +59,21 @@ func (api *workloadAPI) serve(c *call) *status {
 func (api *workloadAPI) streamUpdates(c *call, response func(*svid.SVID) []byte) *status {
 	var sent []byte
 	for {
-		now := api.certificates.Current()
-		if now.Refused() {
-			return &status{permissionDenied, now.Err.Error()}
+		state := api.certificates.Current()
+		if state.Refused() {
+			return &status{permissionDenied, state.Err.Error()}
 		}
-		if now.Err != nil {
-			return &status{unavailable, now.Err.Error()}
+		if state.Err != nil {
+			return &status{unavailable, state.Err.Error()}
 		}
-		if message := response(now.SVID); !bytes.Equal(message, sent) {
+		if message := response(state.SVID); !bytes.Equal(message, sent) {
 			sent = message
 			if err := c.sendMessage(message); err != nil {
 				return &status{unavailable, "the caller is not reading responses"}
 			}
 		}
 		select {
-		case <-now.Changed:
+		case <-state.Changed:
 		case <-c.r.Context().Done():
 			return &status{unavailable, "the call has ended"}
 		}
@@ -90,7 +90,8 @@ func x509SVIDResponse(s *svid.SVID) []byte {
 	)
 }
 
-// x509BundlesResponse encodes the message X509BundlesResponse. Its field 2 maps trust domains to their CAs.
+// x509BundlesResponse encodes the message X509BundlesResponse. Its field 2 maps trust domains to their CAs. Protobuf
+// encodes a map entry as a message with the key in field 1 and the value in field 2.
 func x509BundlesResponse(s *svid.SVID) []byte {
 	return protoField(2, protoField(1, trustDomain(s)), protoField(2, concatDER(s.Bundle)))
 }
@@ -101,6 +102,7 @@ func jwtBundlesResponse(s *svid.SVID) []byte {
 	return protoField(1, protoField(1, trustDomain(s)), protoField(2, []byte(`{"keys":[]}`)))
 }
 
+// trustDomain returns the SPIFFE ID of the trust domain, taken from the URI in the leaf certificate.
 func trustDomain(s *svid.SVID) []byte { return []byte("spiffe://" + s.Chain[0].URIs[0].Host) }
 
 func concatDER(list []*x509.Certificate) (der []byte) {

@@ -29,7 +29,7 @@ type Door struct {
 	anyAddress bool
 	keyFlags   []string
 
-	socket string // the path of a Unix socket; if it is empty, tcp is used
+	socket string // the path of a Unix socket; if it is empty, the agent listens on the address in the field tcp
 	tcp    netip.AddrPort
 	keys   map[string]keyKind
 }
@@ -109,7 +109,7 @@ func (d *Door) Open(_ context.Context, a *agent.Agent) (func(context.Context) er
 
 const tokenPrefix = "claviger."
 
-var tokenForm = regexp.MustCompile(`^` + regexp.QuoteMeta(tokenPrefix) + `[A-Z2-7]{26,}$`)
+var tokenForm = regexp.MustCompile(`^` + regexp.QuoteMeta(tokenPrefix) + `[A-Z2-7]{26,}$`) // the prefix, followed by the base32 of rand.Text
 
 // loadOrCreateToken returns the token in a file, or creates the file with a new token. It reuses the previous run's token,
 // because programs that keep running during a restart of the agent still use it.

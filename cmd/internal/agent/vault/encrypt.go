@@ -40,11 +40,13 @@ func (k *transitKey) readBinding(o *options) binding {
 
 // messageCipher derives the key of one message, and returns its cipher.
 func (k *transitKey) messageCipher(ctx context.Context, version uint64, salt []byte, b binding) (cipher.AEAD, error) {
-	key, err := agent.Key(ctx, k.agent, k.clusterName(), "aes-256", version, func(key secret.Key) (secret.Key, error) { return key, nil })
+	unchanged := func(key secret.Key) (secret.Key, error) { return key, nil }
+	key, err := agent.Key(ctx, k.agent, k.clusterName(), "aes-256", version, unchanged)
 	if err != nil {
 		return nil, err
 	}
-	messageKey, err := key.Expand(slices.Concat([]byte(messageLabel), salt, b.context), 32)
+	const messageKeySize = 32 // bytes, for AES-256
+	messageKey, err := key.Expand(slices.Concat([]byte(messageLabel), salt, b.context), messageKeySize)
 	if err != nil {
 		return nil, err
 	}
@@ -91,6 +93,7 @@ func (k *transitKey) decryptMessage(ctx context.Context, o *options, b binding) 
 	if err != nil {
 		return nil, err
 	}
+	// Append to an empty slice, because JSON would encode a nil plaintext as null.
 	plaintext, err := aead.Open([]byte{}, zeroNonce[:], sealed[saltSize:], b.associated)
 	if err != nil {
 		return nil, badRequest("cipher: message authentication failed: the ciphertext is damaged, or belongs to another key, context, policy or Vault")

@@ -70,7 +70,8 @@ type transitKey struct {
 // clusterName returns the name under which the cluster derives the key.
 func (k *transitKey) clusterName() string { return "transit/" + k.name }
 
-// Values for the last argument of Agent.Versions. A hold is the cluster's record of the oldest version that a key's data needs.
+// These constants tell Agent.Versions whether to place a hold, which is the cluster's record of the oldest version that
+// a key's data needs.
 const (
 	placeHold   = true
 	withoutHold = false
@@ -192,7 +193,8 @@ func (k *transitKey) createKey(ctx context.Context, o *options) (reply, error) {
 		return reply{}, badRequest("the key has the type %s, and derived is %t. The agent's flag --vault-key %s=TYPE sets that: %s, %s or %s,derived",
 			k.typ, k.derived, k.name, typeP256, typeEd25519, typeAES)
 	}
-	if _, err := k.versionForWriting(ctx, 0); err != nil {
+	const newest = 0
+	if _, err := k.versionForWriting(ctx, newest); err != nil {
 		return reply{}, err
 	}
 	return k.describeKey(ctx)

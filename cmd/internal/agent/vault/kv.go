@@ -45,9 +45,9 @@ func metadataOf(info *api.SecretInfo) versionMetadata {
 func (s *server) serveKV(r *http.Request, path string) (reply, error) {
 	kind, name, _ := strings.Cut(path, "/")
 	query := r.URL.Query()
-	list, badList := strconv.ParseBool(cmp.Or(query.Get("list"), "false"))
-	version, badVersion := strconv.ParseInt(cmp.Or(query.Get("version"), "0"), 10, 64)
-	list = list || r.Method == "LIST"
+	isList, listErr := strconv.ParseBool(cmp.Or(query.Get("list"), "false"))
+	version, versionErr := strconv.ParseInt(cmp.Or(query.Get("version"), "0"), 10, 64)
+	isList = isList || r.Method == "LIST"
 	for option := range query {
 		supported := option == "list" || (option == "version" && kind == "data")
 		if !supported {
@@ -58,16 +58,16 @@ func (s *server) serveKV(r *http.Request, path string) (reply, error) {
 	case r.Method != http.MethodGet && r.Method != "LIST":
 		return reply{}, httpErrorf(http.StatusForbidden, "permission denied: a guest only reads secrets. "+
 			"A writer of the policy changes them with 'claviger secret put' and 'claviger secret delete'")
-	case badList != nil:
+	case listErr != nil:
 		return reply{}, badRequest("list is neither true nor false")
-	case badVersion != nil:
+	case versionErr != nil:
 		return reply{}, badRequest("version is not a number")
-	case kind == "metadata" && list:
+	case kind == "metadata" && isList:
 		if name != "" && !strings.HasSuffix(name, "/") {
 			name += "/"
 		}
 		return s.resolveSecretPath(r.Context(), name, s.listFolder)
-	case (kind != "data" && kind != "metadata") || list:
+	case (kind != "data" && kind != "metadata") || isList:
 		return reply{}, badRequest("secret/ is KV version 2: read secret/data/NAME or secret/metadata/NAME, or list secret/metadata/")
 	}
 	return s.resolveSecretPath(r.Context(), name, func(ctx context.Context, name string) (reply, error) {
@@ -77,7 +77,7 @@ func (s *server) serveKV(r *http.Request, path string) (reply, error) {
 		case kind == "metadata":
 			return s.readMetadata(ctx, name)
 		}
-		return s.readSecret(ctx, name, uint64(max(version, 0)))
+		return s.readSecret(ctx, name, uint64(max(version, 0))) // a negative version, like 0, means the newest
 	})
 }
 
@@ -99,6 +99,7 @@ func (s *server) resolveSecretPath(ctx context.Context, path string, lookUp func
 	if err != nil {
 		return reply{}, err
 	}
+	// Try the path without the name of the guest's own policy first, and then the whole path.
 	if prefix == own {
 		if answer, err := lookUp(ctx, below); !errors.Is(err, agent.ErrNotFound) {
 			return answer, err
@@ -108,6 +109,7 @@ func (s *server) resolveSecretPath(ctx context.Context, path string, lookUp func
 		return answer, err
 	}
 
+	// Nothing was found, and the prefix is not the guest's own policy. Check whether it names another one.
 	other, err := s.agent.PolicyName(ctx, prefix)
 	if err != nil {
 		return reply{}, err
@@ -211,7 +213,7 @@ func (s *server) listFolder(ctx context.Context, folder string) (reply, error) {
 	var keys []string
 	for _, info := range all {
 		if below, ok := strings.CutPrefix(info.Name, folder); ok && !info.Deleted {
-			keys = append(keys, strings.SplitAfterN(below, "/", 2)[0])
+			keys = append(keys, strings.SplitAfterN(below, "/", 2)[0]) // a secret's name, or a subfolder's with its slash
 		}
 	}
 	if len(keys) == 0 {

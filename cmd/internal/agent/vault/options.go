@@ -15,8 +15,9 @@ import (
 const (
 	maxBody  = 4 << 20
 	maxBatch = 10_000
-	// maxBodyWithResults is the limit for requests that contain ciphertexts or signatures. It lets a client send back all results of
-	// a request of maxBody. Each item has grown by about 130 bytes, and some clients escape "/" and "+".
+	// maxBodyWithResults is the limit for requests that contain ciphertexts or signatures. It lets a client send back all
+	// results of a request of maxBody bytes. A result is about 130 bytes larger than its input, and some clients escape "/"
+	// and "+".
 	maxBodyWithResults = 6 << 20
 	// maxSharedBytes limits the total size of the options that are copied into the items of a batch. Each copied option counts
 	// as its size plus memberOverhead.
@@ -92,8 +93,8 @@ func (o *options) takeText(name string) (text string) {
 	raw := o.members[name]
 	delete(o.members, name)
 	switch {
-	case len(raw) == 0 || string(raw) == "null":
-	case raw[0] == '"' && !slices.Contains(raw, '\\'):
+	case len(raw) == 0 || string(raw) == "null": // absent: the text stays empty
+	case raw[0] == '"' && !slices.Contains(raw, '\\'): // a string without escapes needs only its quotes removed
 		text = string(raw[1 : len(raw)-1])
 	case raw[0] == '"':
 		_ = json.Unmarshal(raw, &text) // readOptions has validated the JSON
@@ -153,10 +154,10 @@ func (o *options) takeBatch() (items []*options) {
 	}
 	// The client hvac requires these arguments even for a batch, where they belong to no item.
 	o.ignore("batch_input", "plaintext", "ciphertext", "input", "signature")
-	shared := 0
+	bytesPerItem := 0
 	for name, raw := range o.members {
-		shared += len(name) + len(raw) + memberOverhead
-		if shared*len(list) > maxSharedBytes {
+		bytesPerItem += len(name) + len(raw) + memberOverhead
+		if bytesPerItem*len(list) > maxSharedBytes {
 			o.fail("the options outside batch_input are too large for this many items")
 			return nil
 		}
@@ -178,8 +179,8 @@ func (o *options) takeBatch() (items []*options) {
 // unsetValues are the values that clients send for an option that they do not use.
 var unsetValues = []string{`null`, `""`, `false`, `"false"`, `0`, `"0"`, `"0s"`, `[]`, `{}`}
 
-// finish returns the recorded error, or refuses an option that nothing has read. Vault ignores unknown options, with the result that
-// a misspelled "context" silently binds the ciphertext to nothing.
+// finish returns the recorded error, or refuses an option that nothing has read. Vault itself ignores unknown options, so
+// there a misspelled "context" silently binds the ciphertext to nothing.
 func (o *options) finish() error {
 	o.ignore("name", "mount_point", "requestOptions")      // node-vault sends all its arguments
 	o.ignore("reference", "partial_failure_response_code") // VaultSharp sends the same members in a request and in each item

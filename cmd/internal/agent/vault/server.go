@@ -61,7 +61,7 @@ type httpError struct {
 	failsBatch bool // the error fails a whole batch, and not just one item
 }
 
-func (r *httpError) Error() string { return r.text }
+func (e *httpError) Error() string { return e.text }
 
 func httpErrorf(status int, format string, args ...any) error {
 	return &httpError{status: status, text: fmt.Sprintf(format, args...)}
@@ -74,8 +74,8 @@ func badRequest(format string, args ...any) error {
 // statusOf returns the HTTP status for an error. It returns 404 only for a secret that does not exist, because clients then continue
 // without the secret.
 func statusOf(err error) int {
-	if r, ok := errors.AsType[*httpError](err); ok {
-		return r.status
+	if httpErr, ok := errors.AsType[*httpError](err); ok {
+		return httpErr.status
 	}
 	switch {
 	case errors.Is(err, agent.ErrNotFound):

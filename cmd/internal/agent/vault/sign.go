@@ -74,7 +74,7 @@ func newEd25519(key secret.Key) (*signer, error) {
 
 // message is what a request signs or verifies.
 type message struct {
-	input []byte // for ECDSA, its hash
+	input []byte // the input itself for Ed25519, and its hash for ECDSA
 	jws   bool   // the signature is r and s in base64url, not DER in base64
 }
 
@@ -143,6 +143,7 @@ func (s *signer) sign(m message) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	// A JWS signature is r followed by s, each padded to a fixed size.
 	return append(sigR.FillBytes(make([]byte, p256Size)), sigS.FillBytes(make([]byte, p256Size))...), nil
 }
 
@@ -190,6 +191,7 @@ func (k *transitKey) verify(ctx context.Context, o *options, pathHash string) (o
 	if err != nil {
 		o.fail("invalid signature: it is not base64")
 	}
+	// Only a P-256 signature that is not in the JWS format must be ASN.1.
 	if _, err := asn1.Unmarshal(signature, new(struct{ R, S *big.Int })); err != nil && k.typ == typeP256 && !m.jws {
 		o.fail("invalid signature: it is not ASN.1; see marshaling_algorithm")
 	}

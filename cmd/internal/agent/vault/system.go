@@ -84,7 +84,7 @@ func (s *server) serveStatus(r *http.Request, path string) (reply, error) {
 		option = "sealedcode"
 	}
 	if text := r.URL.Query().Get(option); text != "" {
-		status, _ = strconv.Atoi(text)
+		status, _ = strconv.Atoi(text) // a text that is no number gives 0, which is refused below
 		if status < 200 || status > 599 {
 			return reply{}, badRequest("%s is not an HTTP status", option)
 		}

@@ -19,7 +19,7 @@ type itemFailure struct {
 
 // serveTransit serves a path below transit/.
 func (s *server) serveTransit(w http.ResponseWriter, r *http.Request, path string) (reply, error) {
-	// The path is VERB/NAME or VERB/NAME/LAST, except for datakey/LAST/NAME.
+	// The path is VERB/NAME or VERB/NAME/LAST. Only datakey has the name at the end: datakey/LAST/NAME.
 	verb, rest, _ := strings.Cut(path, "/")
 	name, last, _ := strings.Cut(rest, "/")
 	if verb == "datakey" {
@@ -56,6 +56,7 @@ func (s *server) serveTransit(w http.ResponseWriter, r *http.Request, path strin
 	case verb == "datakey" && (last == "plaintext" || last == "wrapped"):
 		result, err := k.dataKey(ctx, o, last == "plaintext")
 		return dataReply(result), err
+		// For sign and verify, last optionally names the hash algorithm.
 	case verb == "sign":
 		return k.runForEachItem(ctx, o, itemFailure{http.StatusOK, object{"key_version": 0}},
 			func(k *transitKey, ctx context.Context, o *options) (object, error) { return k.sign(ctx, o, last) })
@@ -74,9 +75,10 @@ func (s *server) serveTransit(w http.ResponseWriter, r *http.Request, path strin
 
 // runForEachItem runs an operation once for a plain request, or for each item of a batch. An invalid item gets an error in its own
 // result. A problem with the cluster, a key that cannot sign, or an unknown option fails the whole request.
-func (k *transitKey) runForEachItem(ctx context.Context, o *options, bad itemFailure, run operation) (reply, error) {
-	partial := int(o.takeNumber("partial_failure_response_code"))
-	if partial != 0 && (partial < 200 || partial > 599) {
+func (k *transitKey) runForEachItem(ctx context.Context, o *options, onFailure itemFailure, run operation) (reply, error) {
+	// The client may choose the status for a batch in which only some items fail. Zero means no choice.
+	partialStatus := int(o.takeNumber("partial_failure_response_code"))
+	if partialStatus != 0 && (partialStatus < 200 || partialStatus > 599) {
 		o.fail("partial_failure_response_code is not an HTTP status")
 	}
 	items := o.takeBatch()
@@ -99,7 +101,7 @@ func (k *transitKey) runForEachItem(ctx context.Context, o *options, bad itemFai
 				return reply{}, err
 			}
 			result = object{"error": err.Error()}
-			maps.Copy(result, bad.members)
+			maps.Copy(result, onFailure.members)
 			failed++
 		}
 		result["reference"] = reference
@@ -107,9 +109,9 @@ func (k *transitKey) runForEachItem(ctx context.Context, o *options, bad itemFai
 	}
 	answer := dataReply(object{"batch_results": results})
 	if failed > 0 {
-		answer.status = bad.status
-		if partial != 0 && failed < len(items) {
-			answer.status = partial
+		answer.status = onFailure.status
+		if partialStatus != 0 && failed < len(items) {
+			answer.status = partialStatus
 		}
 	}
 	return answer, nil
