@@ -40,11 +40,11 @@ func Command(s *cli.Streams) *cobra.Command {
 }
 
 type appCallFlags struct {
-	cluster                  connect.Flags
-	url, constraint, version string
-	senderFile               string
-	resume                   bool
-	counter                  uint64
+	cluster                       connect.Flags
+	url, constraint, imageVersion string
+	senderFile                    string
+	resume                        bool
+	keyVersion                    uint64
 }
 
 func appCallCommand(s *cli.Streams) *cobra.Command {
@@ -89,10 +89,10 @@ automatically.`,
 		"`constraint` that the app's data is bound to: its Config.Policy; default, on the simulator, the policy "+policy.DevTeam+
 			"/APP if there is one, else the build called APP")
 	cli.OldSpelling(cmd.Flags(), "constraint", "policy")
-	cmd.Flags().StringVar(&f.version, "image-version", sim.App("").Version, "`version` of the simulated build: its Config.Version")
+	cmd.Flags().StringVar(&f.imageVersion, "image-version", sim.App("").Version, "`version` of the simulated build: its Config.Version")
 	cmd.Flags().StringVar(&f.senderFile, "as", "", "`file` with the sender's key and state, created if missing; default APP.sender")
 	cmd.Flags().BoolVar(&f.resume, "resume", false, "adopt the app's record of this sender's messages")
-	cmd.Flags().Uint64Var(&f.counter, "key-version", 0, "`version` of the app's key; default the newest. Use 1 for apps built before the SDK supported rotation")
+	cmd.Flags().Uint64Var(&f.keyVersion, "key-version", 0, "`version` of the app's key; default the newest. Use 1 for apps built before the SDK supported rotation")
 	cli.OldSpelling(cmd.Flags(), "counter", "key-version")
 	return cmd
 }
@@ -167,7 +167,7 @@ func (f *appCallFlags) callApp(ctx context.Context, s *cli.Streams, name, topic 
 func (f *appCallFlags) newClient(ctx context.Context, v *connect.View, name string, cfg *client.Config) (*client.Client, error) {
 	askKey := func(ctx context.Context) (*mail.Recipient, error) {
 		request := client.KeyRequest(name, f.constraint)
-		request.Version.Counter = f.counter
+		request.Version.Counter = f.keyVersion
 		key, err := v.Client.PublicKey(ctx, request)
 		if err != nil {
 			return nil, connect.Unreached(err)
@@ -188,7 +188,7 @@ func (f *appCallFlags) newClient(ctx context.Context, v *connect.View, name stri
 // followsRotation reports whether messages are encrypted for the newest version of a policy's key, which a rotation can
 // change.
 func (f *appCallFlags) followsRotation() bool {
-	return f.counter == 0 && strings.HasPrefix(f.constraint, "POLICY:")
+	return f.keyVersion == 0 && strings.HasPrefix(f.constraint, "POLICY:")
 }
 
 // guessConstraint sets f.constraint if the user has not given one, which is possible only on the simulator. It uses the
@@ -202,7 +202,7 @@ func (f *appCallFlags) guessConstraint(ctx context.Context, v *connect.View, nam
 		return cli.Usagef("--policy is missing: specify the app's Config.Policy")
 	}
 	image := sim.App(name)
-	if f.version == image.Version {
+	if f.imageVersion == image.Version {
 		p, err := v.Client.Policy(ctx, dev.DevPolicy(name))
 		if err == nil {
 			f.constraint = "POLICY:" + p.ID.String()
@@ -212,7 +212,7 @@ func (f *appCallFlags) guessConstraint(ctx context.Context, v *connect.View, nam
 			return err
 		}
 	}
-	image.Version = f.version
+	image.Version = f.imageVersion
 	f.constraint = image.Constraint()
 	return nil
 }
@@ -221,7 +221,7 @@ func (f *appCallFlags) guessConstraint(ctx context.Context, v *connect.View, nam
 // app's record of this sender. With --resume, it adopts that record for all its topics, even if it has state of its
 // own.
 func (f *appCallFlags) sendMessage(ctx context.Context, to *client.Client, topic string, body []byte) ([]byte, error) {
-	adoptRecord := to.Recall
+	adoptRecord := to.Recall // Recall has an effect only if the client has no state for the topic
 	topics := []string{topic}
 	if f.resume {
 		adoptRecord = func(ctx context.Context, topic string) error { return to.Resume(ctx, topic) }
@@ -247,7 +247,7 @@ func (f *appCallFlags) sendMessage(ctx context.Context, to *client.Client, topic
 	for {
 		message, err := to.Next(noWait)
 		if err != nil {
-			return answer, nil
+			return answer, nil // no message is waiting; the call itself has succeeded
 		}
 		if err := message.Done(); err != nil {
 			return answer, err

@@ -58,12 +58,12 @@ type report struct {
 	sharedRegister bool // one rollback register covers all projects
 }
 
-func newReport(file string, m *backup.Backup) *report {
-	v := &report{File: file, Of: m.What(), Constraint: m.Constraint, Moment: m.Moment, LeftOut: m.Left}
-	v.Stores, v.Bytes = m.Size()
-	if m.Database != nil {
-		v.Others = m.Database.Others
-		v.sharedRegister = m.App == ""
+func newReport(file string, b *backup.Backup) *report {
+	v := &report{File: file, Of: b.What(), Constraint: b.Constraint, Moment: b.Moment, LeftOut: b.Left}
+	v.Stores, v.Bytes = b.Size()
+	if b.Database != nil {
+		v.Others = b.Database.Others
+		v.sharedRegister = b.App == "" // a backup without an app's name is that of a function host
 	}
 	return v
 }
@@ -210,6 +210,7 @@ func createBackup(ctx context.Context, s *cli.Streams, dir, file, url string, ho
 		if err := host.verifyBackup(ctx, b, v); err != nil {
 			return fmt.Errorf("no backup was created: %w", err)
 		}
+		// Only a backup of files can be restored through a host. That of a database is restored to a database URL.
 		if b.Database == nil {
 			v.Next[0] += " --node NEW-HOST"
 		}
@@ -362,8 +363,8 @@ func restoreLocally(ctx context.Context, s *cli.Streams, b *backup.Backup, file,
 	if dir == "-" {
 		return durable.ErrDash
 	}
-	for _, left := range sweepRestores(filepath.Dir(dir)) {
-		fmt.Fprintf(s.Err, "%s belongs to another restore. If that was interrupted, delete it.\n", cli.OneLine(left))
+	for _, leftover := range sweepRestores(filepath.Dir(dir)) {
+		fmt.Fprintf(s.Err, "%s belongs to another restore. If that was interrupted, delete it.\n", cli.OneLine(leftover))
 	}
 	old, err := restoreDirectory(ctx, b, dir, replace)
 	if err != nil {
@@ -422,6 +423,7 @@ func inspectTarget(ctx context.Context, dir string, replace bool) (dirState, err
 	if err != nil {
 		return 0, err
 	}
+	// Take and release each store's lock, only to find out whether another process holds it.
 	for _, name := range names {
 		unlock, err := persist.Dir(dir).Lock(name + ".lock")
 		if errors.Is(err, persist.ErrLocked) {
@@ -458,7 +460,7 @@ const restoringPrefix = ".restoring-"
 
 // sweepRestores removes the temporary directories that interrupted restores have left in parent. It returns the ones
 // that remain, because they may still be in use or could not be removed.
-func sweepRestores(parent string) (left []string) {
+func sweepRestores(parent string) (remaining []string) {
 	entries, _ := os.ReadDir(parent) // the restore itself reports an unreadable directory
 	for _, e := range entries {
 		suffix, hasPrefix := strings.CutPrefix(e.Name(), restoringPrefix)
@@ -470,16 +472,16 @@ func sweepRestores(parent string) (left []string) {
 		info, err := e.Info()
 		abandoned := err == nil && time.Since(info.ModTime()) >= durable.Abandoned
 		if !abandoned {
-			left = append(left, name)
+			remaining = append(remaining, name)
 		} else if err := os.RemoveAll(name); err != nil {
-			left = append(left, name)
+			remaining = append(remaining, name)
 		}
 	}
-	return left
+	return remaining
 }
 
-// restoreDirectory restores a backup into dir. Existing data stays in place until the backup is completely unpacked.
-// Its directory is then renamed, and restoreDirectory returns the name under which it is kept.
+// restoreDirectory restores a backup into dir. A dir with data stays in place until the backup is completely
+// unpacked, and is then renamed. The result old is its new name, or "" if there was no data to keep.
 func restoreDirectory(ctx context.Context, b *backup.Backup, dir string, replace bool) (old string, err error) {
 	if target, err := filepath.EvalSymlinks(dir); err == nil { // replace the target of a symbolic link, not the link
 		dir = target

@@ -23,7 +23,7 @@ func (v *report) compareWithCluster(ctx context.Context, c *connect.View, m *bac
 		return err
 	}
 	v.Signed = new(true)
-	v.Recovered = c.Now.Epoch > 1
+	v.Recovered = c.Now.Epoch > 1 // a cluster begins in epoch 1, and each recovery begins a new one
 	if !v.Recovered || c.Now.Level < state.LevelRegisters {
 		return nil
 	}
@@ -47,7 +47,7 @@ func (v *report) countNewer() (newer int) {
 
 // describeChanges summarises how many stores have changed since the backup.
 func (v *report) describeChanges() string {
-	changed := len(v.Changed) - v.countNewer()
+	changed := len(v.Changed) - v.countNewer() // stores that are ahead of their registers are reported by restoreAdvice
 	switch {
 	case v.sharedRegister && changed > 0:
 		return "the hosts' shared store, which covers all projects"
@@ -62,11 +62,12 @@ func (v *report) describeChanges() string {
 // restoreAdvice returns sentences that say whether the backup can be restored, and which losses or approvals that involves.
 func (v *report) restoreAdvice() []string {
 	newer := v.countNewer()
+	hasLaterChanges := len(v.Changed) > newer // some store differs from its register without being ahead of it
 	var lines []string
 	switch {
 	case v.Doubt != "":
 		lines = []string{"Do not rely on it: make a new backup."}
-	case len(v.Changed) > newer:
+	case hasLaterChanges:
 		lines = []string{"It can be restored, but the loss of later changes must then be approved."}
 	default:
 		lines = []string{"It can be restored."}

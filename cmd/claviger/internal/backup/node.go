@@ -30,8 +30,8 @@ import (
 
 // nodeFlags holds the flags for reaching a function host through its management API.
 //
-// The commands do not attest the host. They need not, because a backup is encrypted, and they verify the enclave's
-// signature on it with the cluster.
+// The commands need not attest the host: a backup is encrypted, and the enclave's signature on it is verified with the
+// cluster.
 type nodeFlags struct {
 	address, keyFile, sim string
 }
@@ -69,7 +69,7 @@ func (f *nodeFlags) openHost(cmd *cobra.Command, s *cli.Streams, folder, localOn
 		address: f.address,
 		cluster: connect.Flags{Streams: s, Cluster: filepath.Join(folder, manageapi.ClusterFile), Sim: f.sim, Timeout: nodeTimeout},
 	}
-	if _, _, err := net.SplitHostPort(h.address); err != nil {
+	if _, _, err := net.SplitHostPort(h.address); err != nil { // the address has no port
 		h.address = net.JoinHostPort(strings.Trim(h.address, "[]"), strconv.Itoa(manageapi.ManagementPort))
 	}
 	if u, err := url.Parse("https://" + h.address); err != nil || u.Host != h.address || u.Hostname() == "" {
@@ -130,7 +130,7 @@ func (h *managedHost) verifyBackup(ctx context.Context, b *backup.Backup, v *rep
 	}
 	return h.cluster.Believe(ctx, func(ctx context.Context, c *connect.View) (err error) {
 		v.Changed, err = cluster.Compare(ctx, c, b.Manifest)
-		v.Signed = new(err == nil)
+		v.Signed = new(err == nil) // Compare also verifies the signature
 		return err
 	})
 }

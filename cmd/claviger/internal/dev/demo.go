@@ -114,8 +114,8 @@ func allowAWS(ctx context.Context, s *cli.Streams, d *simsite.Dev) error {
 	})
 }
 
-// devClusterFlags returns the flags that a command in this folder needs to reach d, each with a space in front. It needs
-// none, unless --dir, the environment or a cluster.json in this folder would lead it elsewhere.
+// devClusterFlags returns the flags that a command in this folder needs to reach d, each with a space in front. A command
+// needs flags only if --dir, the environment or a cluster.json in this folder would lead it elsewhere.
 func devClusterFlags(s *cli.Streams, d *simsite.Dev) string {
 	f := connect.Flags{Streams: s}
 	isDefaultDirectory := filepath.Dir(d.World) == connect.DevDirectory
@@ -123,7 +123,7 @@ func devClusterFlags(s *cli.Streams, d *simsite.Dev) string {
 		return ""
 	}
 	flags := " --sim " + remedy.Path(d.World)
-	f.Sim = d.World
+	f.Sim = d.World // find out whether --sim alone leads to d's cluster file
 	if f.ClusterFile() != d.Cluster {
 		flags += " --cluster " + remedy.Path(d.Cluster)
 	}

@@ -83,7 +83,7 @@ type newApp struct {
 	flags         connect.Flags
 	clusterFile   string // the path of the cluster file
 	source        string // the checkout of Claviger to build with, if there is one
-	version       string // otherwise, the version of Claviger's module, if it is known
+	version       string // the version of Claviger's module to build with if there is no checkout; empty if it is unknown
 	tidied        bool   // go.mod and go.sum are complete, so the user need not run 'go mod tidy'
 	clusterJSON   []byte // the content of the cluster file
 	policy        string // the constraint that the app's data is bound to; empty if there is no policy yet
@@ -175,9 +175,10 @@ func (a *newApp) printNextSteps(w io.Writer) {
 	fmt.Fprint(w, moveNote)
 }
 
-// simulatorHints tells the user how to point commands at the simulator's world file. At most one of the results is set:
-//   - exportLine is a shell command that names the file. It is set if commands in the app's folder cannot find the file.
-//   - moveNote is set if they can. It advises the user to run that shell command after moving the folder elsewhere.
+// simulatorHints returns text that tells the user how to point commands at the simulator's world file. At most one of the
+// results is set:
+//   - exportLine is a shell command that names the file, if commands in the app's folder cannot find it on their own.
+//   - moveNote advises running that shell command after moving the folder, if they can find the file for now.
 //
 // Both are empty if the cluster is not simulated.
 func (a *newApp) simulatorHints() (exportLine, moveNote string) {
@@ -220,7 +221,8 @@ func (a *newApp) printPolicySteps(w io.Writer, exportLine string) {
 	}
 }
 
-// findsWorld reports whether commands that run in dir find the given world file automatically.
+// findsWorld reports whether commands that run in dir find the given world file automatically. They do if the file is in
+// the directory of 'claviger dev', and dir is inside that directory's parent.
 func findsWorld(dir, world string) bool {
 	dev := filepath.Dir(world)
 	_, outside := files.Outside(filepath.Join(dev, ".."), dir)

@@ -120,7 +120,7 @@ func (g *newGuest) createPolicy(ctx context.Context, s *cli.Streams, v *connect.
 	if err != nil {
 		return err
 	}
-	if id != govern.Hash(text) {
+	if id != govern.Hash(text) { // a policy's ID is the hash of the statement that created it
 		return cli.Usagef("the policy %s already exists for a different workload: choose another name", g.Name)
 	}
 	g.Policy = "POLICY:" + id.String()

@@ -40,6 +40,7 @@ func ownSource() (checkout, version string) {
 		return "", info.Main.Version
 	}
 	if _, file, _, ok := runtime.Caller(0); ok && filepath.IsAbs(file) { // release builds have no absolute paths
+		// Look for go.mod in each directory from that of this source file up to, but not including, the root.
 		for dir := filepath.Dir(file); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 			if exists(filepath.Join(dir, "go.mod")) {
 				return dir, ""
@@ -115,9 +116,9 @@ func (a *newApp) runModTidy(ctx context.Context, s *cli.Streams) {
 	cmd := exec.CommandContext(ctx, "go", "mod", "tidy")
 	cmd.Dir = a.dir
 	cmd.Env = append(slices.Clone(s.Env), "GOWORK=off")
-	done := connect.Patiently(s, "'go mod tidy'", tidyTimeout)
+	stopNotice := connect.Patiently(s, "'go mod tidy'", tidyTimeout)
 	out, err := cmd.CombinedOutput()
-	done()
+	stopNotice()
 	a.tidied = err == nil
 	if err != nil {
 		output := strings.TrimSpace(string(out))

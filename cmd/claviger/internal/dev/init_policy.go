@@ -32,7 +32,8 @@ import (
 // devOperator is the file with the operator key of 'claviger dev'. It is in the same directory as the world file.
 const devOperator = "dev-operator.key"
 
-// DevPolicy returns the name of an app's policy on the cluster of 'claviger dev'.
+// DevPolicy returns the name of an app's policy on the cluster of 'claviger dev'. It cuts the app's name to api.MaxSlot
+// bytes.
 func DevPolicy(app string) string { return policy.DevTeam + "/" + app[:min(len(app), api.MaxSlot)] }
 
 // setUpPolicy gives the app a policy, so that later builds can read the data of this one. It uses --policy if that is
@@ -45,7 +46,7 @@ func (a *newApp) setUpPolicy(ctx context.Context, s *cli.Streams, pinned *cluste
 		a.policy = c.String()
 		return err
 	}
-	if !exists(filepath.Join(dir, devOperator)) {
+	if !exists(filepath.Join(dir, devOperator)) { // not the cluster of 'claviger dev'
 		return nil
 	}
 
@@ -153,7 +154,7 @@ func makeDevPolicy(ctx context.Context, v *connect.View, s *cli.Streams, operato
 	create := api.StatementRequest{Statement: string(text), Signatures: [][]byte{signature.Marshal()}}
 	reply, err := v.Client.Govern(ctx, create)
 	if _, refused := errors.AsType[*api.Problem](err); !refused {
-		return reply.Policy, err
+		return reply.Policy, err // success, or a failure other than a refusal by the cluster
 	}
 	// The team does not exist yet, or its member is an approver key that has been deleted. Set up the team, and try again.
 	if err := submitAsOperator(ctx, v, s, operator, devTeam(approver)); err != nil {
@@ -174,12 +175,13 @@ func submitAsOperator(ctx context.Context, v *connect.View, s *cli.Streams, keyF
 	if err != nil {
 		return err
 	}
-	now, err := v.Client.Cluster(ctx)
+	status, err := v.Client.Cluster(ctx)
 	if err != nil {
 		return err
 	}
-	sequence := max(now.AdminSequence, v.FromLeader(ctx).AdminSequence) + 1
-	raw, err := api.NewAdmin(now.ClusterID, now.Epoch, sequence, body)
+	// The node that has answered may lag behind the leader, so continue from the higher of their sequence numbers.
+	sequence := max(status.AdminSequence, v.FromLeader(ctx).AdminSequence) + 1
+	raw, err := api.NewAdmin(status.ClusterID, status.Epoch, sequence, body)
 	if err != nil {
 		return err
 	}

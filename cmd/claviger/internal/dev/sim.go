@@ -39,14 +39,14 @@ func SimCommand(s *cli.Streams) *cobra.Command {
 
 // simNode is the data for the configuration template of a key node or of the function host.
 type simNode struct {
-	Slot                     string
+	Slot                     string // the key node's letter; see simSlots
 	PeerPort, APIPort, Admin int
-	Join, Endpoints          []string
+	Join, Endpoints          []string // the peer addresses and the API addresses of the other key nodes
 	NodePolicy, Operator     string
 	FnAPI, FnAdmin           int
 	Machine                  string
 	AWS                      bool
-	Genesis                  bool
+	Genesis                  bool // this node creates the cluster
 }
 
 const (
@@ -110,7 +110,7 @@ func portsInUse(base int) (taken []int) {
 	return taken
 }
 
-// portList formats ports as a list that is separated by commas.
+// portList formats ports as in "7101, 7102". It starts from the output of fmt.Sprint, which is "[7101 7102]".
 func portList(ports []int) string {
 	return strings.Trim(strings.ReplaceAll(fmt.Sprint(ports), " ", ", "), "[]")
 }

@@ -30,7 +30,7 @@ type pcsFlags struct {
 	keyFile string
 	rootOut string
 	faults  []string
-	times   int
+	times   int // how often each fault is injected; -1 means always
 	recover bool
 }
 
@@ -188,7 +188,7 @@ func faultOf(kind, argument string, now time.Time) (pcsserver.Fault, bool) {
 		d, ok := duration(48 * time.Hour)
 		return pcsserver.AsOf(now.Add(-d)), ok
 	case "retry-after":
-		_, err := strconv.ParseUint(argument, 10, 31)
+		_, err := strconv.ParseUint(argument, 10, 31) // the argument must be a number of seconds
 		return pcsserver.RetryAfter(429, argument), err == nil
 	}
 
@@ -205,7 +205,7 @@ func faultOf(kind, argument string, now time.Time) (pcsserver.Fault, bool) {
 	case "wrong-signature":
 		return pcsserver.WrongSignature(), true
 	case "expired":
-		return pcsserver.AsOf(now.Add(-60 * 24 * time.Hour)), true
+		return pcsserver.AsOf(now.Add(-60 * 24 * time.Hour)), true // collateral that was issued 60 days ago has expired
 	case "redirect":
 		return pcsserver.Redirect("https://elsewhere.invalid/"), true
 	case "html":

@@ -89,7 +89,8 @@ func printQuote(s *cli.Streams, tee *sim.Enclave, quote []byte, name string) err
 	// On AMD, Azure and AWS, the image's own constraint is too weak for a new policy, so recommend a stronger one.
 	var recommended string
 	if q.SGX() == nil && q.TDX() == nil {
-		c, err := policy.Recommended(q, true)
+		const kernelHashes = true
+		c, err := policy.Recommended(q, kernelHashes)
 		if err != nil {
 			return err
 		}

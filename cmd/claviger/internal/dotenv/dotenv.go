@@ -86,7 +86,8 @@ func Parse(raw []byte) ([]Entry, error) {
 			lineOf[e.Name] = line
 			entries = append(entries, e)
 		}
-		line += strings.Count(rest[:len(rest)-len(after)], "\n")
+		consumed := rest[:len(rest)-len(after)]
+		line += strings.Count(consumed, "\n")
 		rest = after
 	}
 	return entries, nil
@@ -96,14 +97,14 @@ func Parse(raw []byte) ([]Entry, error) {
 // the entry's name is empty.
 func parseEntry(text string) (e Entry, rest string, err error) {
 	line, rest, _ := strings.Cut(text, "\n")
-	if isComment(line) {
+	if isBlankOrComment(line) {
 		return Entry{}, rest, nil
 	}
-	left, right, found := strings.Cut(line, "=")
+	beforeEquals, afterEquals, found := strings.Cut(line, "=")
 	if !found {
 		return Entry{}, "", errors.New("expected NAME=value; a value of several lines needs quotes")
 	}
-	name := strings.Trim(left, blanks)
+	name := strings.Trim(beforeEquals, blanks)
 	if after, found := strings.CutPrefix(name, "export"); found && startsWithAny(after, blanks) {
 		name = strings.TrimLeft(after, blanks)
 	}
@@ -111,7 +112,7 @@ func parseEntry(text string) (e Entry, rest string, err error) {
 		return Entry{}, "", errors.New(`a name begins with a letter or "_", and has only ASCII letters, digits, "_", "." and "-"`)
 	}
 
-	start := strings.TrimLeft(right, blanks)
+	start := strings.TrimLeft(afterEquals, blanks)
 	switch {
 	case startsWithAny(start, "\"'`"):
 		quoteOffset := len(line) - len(start) // the value may continue past this line
@@ -121,22 +122,25 @@ func parseEntry(text string) (e Entry, rest string, err error) {
 	case startsWithAny(start, "“”„‘’"):
 		return Entry{}, "", errors.New(`the value begins with a typographic quote; use " or '`)
 	}
-	value := strings.Trim(commentStart.Split(right, 2)[0], blanks)
-	return Entry{Name: name, Value: value, Notes: compatibilityNotes(value, 0)}, rest, nil
+	value := strings.Trim(commentStart.Split(afterEquals, 2)[0], blanks) // the text before a comment, if there is one
+	const noQuote = 0
+	return Entry{Name: name, Value: value, Notes: compatibilityNotes(value, noQuote)}, rest, nil
 }
 
 // parseQuoted parses a value whose opening quote is text[0]. It consumes the rest of the line that has the closing quote.
 func parseQuoted(text string) (e Entry, rest string, err error) {
 	quote := text[0]
-	inner, tail, rest, closed := cutQuoted(text, quote == '"')
+	backslashEscapes := quote == '"'
+	inner, tail, rest, closed := cutQuoted(text, backslashEscapes)
 	value := inner
 	if quote == '"' {
 		value = escapes.Replace(inner)
 	} else if quote == '\'' && strings.HasSuffix(inner, `\`) {
 		// The value seems to end in \'. That is either a backslash and the closing quote, or an escaped apostrophe.
-		if !isComment(tail) {
+		if !isBlankOrComment(tail) {
 			// The value cannot end here, so parse it again with escapes.
-			inner, tail, rest, closed = cutQuoted(text, true)
+			const withEscapes = true
+			inner, tail, rest, closed = cutQuoted(text, withEscapes)
 			value = singleEscapes.Replace(inner)
 		} else if canContinue(tail) {
 			return Entry{}, "", errors.New(`\' may be an apostrophe, or a backslash at the end of the value; use double quotes`)
@@ -145,7 +149,7 @@ func parseQuoted(text string) (e Entry, rest string, err error) {
 	switch {
 	case !closed:
 		return Entry{}, "", errors.New(`the value has no closing quote, or a backslash escapes it`)
-	case !isComment(tail):
+	case !isBlankOrComment(tail):
 		return Entry{}, "", errors.New("text follows the closing quote; a quote is missing, or the value needs another kind of quotes")
 	}
 	return Entry{Value: value, Notes: compatibilityNotes(inner, quote)}, rest, nil
@@ -153,8 +157,9 @@ func parseQuoted(text string) (e Entry, rest string, err error) {
 
 // canContinue reports whether tail would also be valid as the remainder of a single-quoted value.
 func canContinue(tail string) bool {
-	_, after, _, closed := cutQuoted("'"+tail, true)
-	return closed && isComment(after)
+	const withEscapes = true
+	_, after, _, closed := cutQuoted("'"+tail, withEscapes)
+	return closed && isBlankOrComment(after)
 }
 
 // cutQuoted splits text, which begins with a quote, at the closing quote. It returns the text between the quotes, the
@@ -166,7 +171,7 @@ func cutQuoted(text string, backslashEscapes bool) (inner, tail, rest string, cl
 			return text[1:end], tail, rest, true
 		}
 		if backslashEscapes && text[end] == '\\' {
-			end++
+			end++ // skip the escaped character
 		}
 	}
 	return "", "", "", false
@@ -192,8 +197,8 @@ func compatibilityNotes(written string, quote byte) (notes []string) {
 	return notes
 }
 
-// isComment reports whether a line is blank or a comment.
-func isComment(line string) bool {
+// isBlankOrComment reports whether a line is blank or a comment.
+func isBlankOrComment(line string) bool {
 	line = strings.TrimLeft(line, blanks)
 	return line == "" || line[0] == '#'
 }

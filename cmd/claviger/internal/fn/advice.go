@@ -56,11 +56,12 @@ var refusedOrigin = regexp.MustCompile("(https?://[^\\s,]+)(, to which \\S+ redi
 // flag that allows it. It returns "" if there is none, or if the cluster is not simulated, because on a real host the
 // operator must allow the origin.
 func (f *fnFlags) fetchAdvice(text string) string {
-	m := refusedOrigin.FindStringSubmatch(text)
-	if m == nil || !f.cluster.Simulated() {
+	match := refusedOrigin.FindStringSubmatch(text)
+	if match == nil || !f.cluster.Simulated() {
 		return ""
 	}
-	return fmt.Sprintf("On your own machine, start the function host with 'claviger dev --fetch %s'", shellWord(m[1]))
+	origin := match[1]
+	return fmt.Sprintf("On your own machine, start the function host with 'claviger dev --fetch %s'", shellWord(origin))
 }
 
 // adviseOnLogs prints the result of fetchAdvice if a function has caught the error for a blocked origin and logged it.
@@ -208,17 +209,17 @@ func parseMiBFlag(name, text string, maxMiB int) (int, error) {
 // warnOfMissingFunctions prints a warning for each function that the settings name but the code does not export.
 // Without it, a scheduled call of such a function would fail unnoticed.
 func (c *fnCode) warnOfMissingFunctions(s *cli.Streams, settings client.Settings) {
-	warn := func(key, function string) {
+	warnIfMissing := func(key, function string) {
 		if len(c.exports) > 0 && !s.JSON && !slices.Contains(c.exports, function) {
 			fmt.Fprintf(s.Err, "warning: %s: %s names the function %s, and the code exports %s\n", projectFile, key, function, strings.Join(c.exports, ", "))
 		}
 	}
 	for _, schedule := range settings.Schedules {
-		warn("schedules", schedule.Function)
+		warnIfMissing("schedules", schedule.Function)
 	}
 	for _, caller := range settings.Callers {
 		for _, function := range caller.Functions {
-			warn("callers", function)
+			warnIfMissing("callers", function)
 		}
 	}
 }

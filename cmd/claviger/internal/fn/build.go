@@ -121,6 +121,7 @@ func (f *fnFlags) loadCode(s *cli.Streams, p *fnProject) (*fnCode, error) {
 
 	name := cli.Below(f.dir, p.Bundle)
 	resolved, outside := files.Outside(f.dir, name)
+	// The name "-" stands for standard input, so there is no file name to check.
 	if outside && name != "-" && !codeFileName.MatchString(resolved) {
 		return nil, cli.Usagef(
 			"%s: bundle: %s is outside of the project's folder and is not named like a code file such as app.js: copy it into the project to deploy it",
@@ -138,6 +139,7 @@ func (f *fnFlags) loadCode(s *cli.Streams, p *fnProject) (*fnCode, error) {
 	if err != nil {
 		return nil, err
 	}
+	// A finished bundle is one that the runtime can load as it is. A worker is built in any case.
 	if finished, exports := bundle.Inspect(p.Bundle, code); finished && !p.isWorker() {
 		return &fnCode{code: code, name: name, exports: exports}, nil
 	}
@@ -227,7 +229,7 @@ func (c *fnCode) callableFunctions(ctx context.Context) []string {
 	defer e.Close(context.WithoutCancel(ctx))
 
 	// Fetch the Python interpreter first, so that a download does not count against the deadline of Load.
-	archive, archiveErr := c.python.interpreterArchive(ctx)
+	archive, archiveErr := c.python.interpreterArchive(ctx) // returns nil, nil if c.python is nil
 	p, err := e.Load(ctx, engine.Bundle{Code: c.code, Interpreter: func() ([]byte, error) { return archive, archiveErr }})
 	if err != nil {
 		return c.exports

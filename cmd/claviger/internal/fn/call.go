@@ -78,6 +78,7 @@ back, the call is refused before it runs.`,
 			if async {
 				id, err := c.Start(ctx, args[0], array)
 				printErr := printStarted(s, id, err)
+				// printErr is the error to report, but the outcome depends only on err, the error of Start.
 				return withOutcome(f.withAdvice(s, seen.withRollbackAdvice(printErr)), err)
 			}
 			result, err := c.Call(ctx, args[0], array)
@@ -245,17 +246,17 @@ func (e callFailure) Detail(f *cli.Failure) {
 // explainCallError prints the log of a failed call or deployment, and returns its error with source locations. An error
 // that does not come from the runtime is returned unchanged.
 func explainCallError(s *cli.Streams, err error, t *bundle.Trace) error {
-	refused, ok := errors.AsType[*client.CallError](err)
+	original, ok := errors.AsType[*client.CallError](err)
 	if !ok {
 		return err
 	}
-	failed := *refused
-	failed.Stack = t.Stack(failed.Stack)
-	failed.Logs = tracedLogs(t, failed.Logs)
+	traced := *original
+	traced.Stack = t.Stack(traced.Stack)
+	traced.Logs = tracedLogs(t, traced.Logs)
 	if !s.JSON {
-		printLogs(s.Err, failed.Logs, false)
+		printLogs(s.Err, traced.Logs, false)
 	}
-	return callFailure{&failed, cmp.Or(t.Place(refused.Stack), pythonLocation(refused.Stack))}
+	return callFailure{&traced, cmp.Or(t.Place(original.Stack), pythonLocation(original.Stack))}
 }
 
 // tracedLogs returns a copy of the log lines in which locations in the bundle are replaced by locations in the sources.
@@ -276,7 +277,7 @@ var unicodeEscape = regexp.MustCompile(`\\(u[0-9a-fA-F]{4})`)
 func printLogs(w io.Writer, lines []engine.LogLine, truncated bool) {
 	for _, l := range lines {
 		text := cli.Plain(unicodeEscape.ReplaceAllString(l.Text, `\u005c$1`))
-		indent := strings.Repeat(" ", len(l.Level)+2)
+		indent := strings.Repeat(" ", len(l.Level)+2) // as wide as the level and the ": " after it
 		fmt.Fprintf(w, "%s: %s\n", l.Level, strings.ReplaceAll(text, "\n", "\n"+indent))
 	}
 	if truncated {

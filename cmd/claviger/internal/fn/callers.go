@@ -41,7 +41,7 @@ func (c *fnCaller) parse(where string) (out client.Caller, err error) {
 		return out, nil
 	}
 	if day, err := time.Parse(time.DateOnly, until); err == nil {
-		out.Until = day.AddDate(0, 0, 1)
+		out.Until = day.AddDate(0, 0, 1) // the end of that day
 		return out, nil
 	}
 	out.Until, err = time.Parse(time.RFC3339, until)

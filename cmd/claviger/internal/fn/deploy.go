@@ -53,10 +53,10 @@ sends it to the function host. The code hash and the other values that callers p
 	return cmd
 }
 
-// The arguments of fnDeploy for a deployment without --sequence and --anew.
+// Values for the parameters sequence and anew of fnDeploy, in a deployment without --sequence and --anew.
 const (
-	nextSequence = 0
-	keepData     = false
+	nextSequence = 0     // zero selects the next sequence number
+	keepData     = false // not anew: fail if the project's data is on another host
 )
 
 // fnDeploy builds and deploys the project, and writes deployment.json. A sequence number of zero means the next one.
@@ -77,18 +77,18 @@ func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, 
 		return &cli.UsageError{Err: err}
 	}
 
-	// The previous deployment.json is optional, so the result is nil if the file is missing or unreadable. Only a file from a
+	// The previous deployment.json is optional: before is nil if the file is missing or unreadable. Only a file from a
 	// later release is an error, because it must not be overwritten.
-	name := filepath.Join(f.dir, deploymentFile)
-	before, err := loadDeployment(s, name)
+	path := filepath.Join(f.dir, deploymentFile)
+	before, err := loadDeployment(s, path)
 	if errors.Is(err, statefile.ErrLater) {
 		return err
 	}
-	if err := p.checkName(before, name); err != nil {
+	if err := p.checkName(before, path); err != nil {
 		return err
 	}
 	// Open the output before deploying, because callers need this file as soon as the new code is active.
-	out, err := files.OpenBelow(f.dir, name)
+	out, err := files.OpenBelow(f.dir, path)
 	if err != nil {
 		return err
 	}
@@ -103,6 +103,7 @@ func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, 
 		if !anew {
 			return withOutcome(f.withMigrationAdvice(p, err), err)
 		}
+		// Without --sequence, continue the numbering of the previous deployment, or begin at 1 if there is none.
 		if sequence == 0 && before != nil && before.ProjectID == id.String() {
 			sequence = before.Sequence + 1
 		}
@@ -115,7 +116,7 @@ func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, 
 	d := newDeployResult(p, c.Target, answer.Sequence, len(code))
 	d.recordSettings(settings, answer.Origins)
 	if before != nil && before.ProjectID == d.ProjectID {
-		d.rest = before.rest
+		d.rest = before.rest // keep the fields that this release does not know
 	}
 	if s.JSON && d.Note == "" { // without --json, loadCode has printed this warning
 		d.Note = f.staleBundleWarning(p)
@@ -128,7 +129,7 @@ func fnDeploy(ctx context.Context, s *cli.Streams, f *fnFlags, sequence uint64, 
 		return err
 	}
 	if saveErr != nil {
-		return withOutcome(fmt.Errorf("the code is deployed, but %s, which callers need, could not be written; save this output: %w", name, saveErr), nil)
+		return withOutcome(fmt.Errorf("the code is deployed, but %s, which callers need, could not be written; save this output: %w", path, saveErr), nil)
 	}
 	return nil
 }
@@ -183,7 +184,7 @@ func newDeployResult(p *fnProject, target client.Target, sequence uint64, codeSi
 		Outcome: client.OutcomeHappened,
 		size:    codeSize,
 	}
-	if target.KeyVersion > 1 {
+	if target.KeyVersion > 1 { // version 1 is the key before any rotation, and need not be recorded
 		d.KeyVersion = target.KeyVersion
 	}
 	if p.reread != nil && sequence == 1 { // an early release would have parsed the name differently; see checkName

@@ -20,12 +20,12 @@ import (
 type fetchFlags struct {
 	method, data  string
 	headers       []string
-	include, fail bool
+	include, fail bool // --include prints the status and headers; --fail turns a status of 400 or above into an error
 }
 
 func fnFetchCommand(s *cli.Streams) *cobra.Command {
 	var f fnFlags
-	var r fetchFlags
+	var request fetchFlags
 	var seen seenState
 	var keyFile string
 	cmd := &cobra.Command{
@@ -38,7 +38,7 @@ error. Redirects are not followed.`,
   claviger fn fetch --dir notes -i /milk`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req, err := r.newRequest(s, args[0], cmd.Flags().Changed("data"))
+			req, err := request.newRequest(s, args[0], cmd.Flags().Changed("data"))
 			if err != nil {
 				return err
 			}
@@ -61,18 +61,18 @@ error. Redirects are not followed.`,
 				logs = append(logs, engine.LogLine(line))
 			}
 			defer f.adviseOnLogs(s, logs)
-			return withOutcome(r.printResponse(s, response, tracedLogs(trace, logs)), nil)
+			return withOutcome(request.printResponse(s, response, tracedLogs(trace, logs)), nil)
 		},
 	}
 	f.registerFlags(s, cmd)
 	seen.registerFlag(cmd)
 	flags := cmd.Flags()
-	flags.StringVarP(&r.method, "request", "X", "", "the `method`; default GET, or POST with --data")
-	flags.StringVarP(&r.data, "data", "d", "", "the `body`; @FILE reads a file, and @- standard input. It is sent as a form unless you set Content-Type")
-	flags.StringArrayVarP(&r.headers, "header", "H", nil,
+	flags.StringVarP(&request.method, "request", "X", "", "the `method`; default GET, or POST with --data")
+	flags.StringVarP(&request.data, "data", "d", "", "the `body`; @FILE reads a file, and @- standard input. It is sent as a form unless you set Content-Type")
+	flags.StringArrayVarP(&request.headers, "header", "H", nil,
 		"a `header` such as 'Content-Type: application/json'; may be repeated. @FILE reads one from each line, which keeps secrets off the command line")
-	flags.BoolVarP(&r.include, "include", "i", false, "print the status and the headers before the body")
-	flags.BoolVarP(&r.fail, "fail", "f", false, "end with an error, and print no response, if the status is 400 or above")
+	flags.BoolVarP(&request.include, "include", "i", false, "print the status and the headers before the body")
+	flags.BoolVarP(&request.fail, "fail", "f", false, "end with an error, and print no response, if the status is 400 or above")
 	flags.StringVar(&keyFile, "key", "", "`file` with the key that the project's owner gave you, if its callers need one")
 	flags.BoolVar(&f.registered, "registered", false, "refuse a host that does not protect the project with a rollback register")
 	return cmd

@@ -180,7 +180,7 @@ func (f *fnFlags) loadSource(s *cli.Streams) (*fnProject, *fnCode, functions.Set
 		return nil, nil, settings, err
 	}
 	// A key "data" without a value gets only a warning, because earlier releases accept it.
-	if p.Data == "" && !s.JSON && config.Lines(name)["data"] != 0 {
+	if p.Data == "" && !s.JSON && config.Lines(name)["data"] != 0 { // the file has a line with that key
 		fmt.Fprintf(s.Err, "%s: data is empty, which means project: all later code of the project can read the data\n", cli.Plain(name))
 	}
 	code, err := f.loadCode(s, p)
@@ -230,7 +230,7 @@ func (f *fnFlags) newClient(ctx context.Context, host string, to functions.Targe
 	fetchedAt := time.Now()
 	askKey := func(ctx context.Context) (api.PublicKeyReply, error) {
 		if time.Since(fetchedAt) < time.Second {
-			fetchedAt = time.Time{}
+			fetchedAt = time.Time{} // so that only the first call can reuse the key
 			return key, nil
 		}
 		return f.runtimeKey(ctx, host, to.Runtime)

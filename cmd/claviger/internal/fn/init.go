@@ -47,8 +47,8 @@ other constraint, a host in a VM loses its projects' data at the provider's next
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			kinds := []bool{inGo, inPython, inRust, typescript, worker}
-			chosen := slices.DeleteFunc(kinds, func(set bool) bool { return !set })
-			if len(chosen) > 1 {
+			chosenKinds := slices.DeleteFunc(kinds, func(set bool) bool { return !set })
+			if len(chosenKinds) > 1 {
 				return cli.Usagef("give only one of --go, --python, --rust, --typescript and --worker")
 			}
 			c, err := userinput.ParseConstraint("--runtime", p.runtime)
@@ -77,7 +77,7 @@ other constraint, a host in a VM loses its projects' data at the provider's next
 				p.asWorker()
 			}
 			if inGo || inRust {
-				if err := p.asModule(inGo); err != nil {
+				if err := p.asModule(inGo); err != nil { // Go if inGo is set, and otherwise Rust
 					return err
 				}
 			}
@@ -157,6 +157,7 @@ func (p newProject) chooseOwner(s *cli.Streams, dir string) (public ed25519.Publ
 	if err != nil {
 		return nil, "", nil, fmt.Errorf("--owner: %w", err)
 	}
+	// If --owner is a relative path, project.yaml gets one too, but relative to the project's directory.
 	if relative, err := filepath.Rel(dir, path); err == nil && !filepath.IsAbs(p.owner) {
 		path = relative
 	}
@@ -176,7 +177,7 @@ func fnInit(s *cli.Streams, dir string, p newProject) error {
 	if !ProjectName.MatchString(name) {
 		return cli.Usagef("the directory name becomes the project's name, and %q is not valid: use up to 64 of a-z, 0-9 and '-'", name)
 	}
-	public, owner, keyFile, err := p.chooseOwner(s, full)
+	public, ownerSetting, keyFile, err := p.chooseOwner(s, full)
 	if err != nil {
 		return err
 	}
@@ -188,7 +189,7 @@ owner: %-25s # whoever has this key can deploy; keep it out of version control
 %-32s # who reads what is stored. project: all code that you deploy; code: only the version that stored it
 runtime: "%s"
 host: %s       # relays encrypted messages; not trusted
-`, name, p.codeSetting, owner, "data: "+p.data, p.runtime, p.host)
+`, name, p.codeSetting, ownerSetting, "data: "+p.data, p.runtime, p.host)
 	ignored := "owner.key\n*.key\n.env\n" + seenFile + "\n" + proxyTokenFile + "\nbuild/\nnode_modules/\n" + p.ignored
 	list := slices.Concat(
 		[]files.New{{Name: projectFile, Content: projectYAML}},
@@ -219,7 +220,8 @@ host: %s       # relays encrypted messages; not trusted
 	})
 }
 
-// printNextSteps prints the commands that build, test, deploy and call the new project. dir is already quoted for a shell.
+// printNextSteps prints the commands that build, test, deploy and call the new project. dir is already quoted for a shell,
+// and sim is the result of simFlag.
 func (p newProject) printNextSteps(w io.Writer, dir, sim string) {
 	if p.buildCommand != "" {
 		fmt.Fprintf(w, "  (cd %s && %s)\n", dir, p.buildCommand)

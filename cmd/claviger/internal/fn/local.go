@@ -58,13 +58,13 @@ func startLocal(ctx context.Context, runtime string, source *fnCode, settings fu
 		}
 	}
 
-	largest := settings.Limits
-	largest.Time = max(largest.Time, testTimeout)
-	largest.Bundle = functions.MostCode
+	maxLimits := settings.Limits
+	maxLimits.Time = max(maxLimits.Time, testTimeout)
+	maxLimits.Bundle = functions.MostCode
 	budget := engine.NewBudget(2 << 30)
 	r.engine, err = engine.New(ctx, engine.Config{
 		Mode:        engine.Compiler,
-		Limits:      largest.Engine(),
+		Limits:      maxLimits.Engine(),
 		Budget:      budget,
 		Concurrency: 4, // more than one, because a running test waits for the functions that it calls
 		Code:        engine.KeptCode(),
@@ -86,7 +86,7 @@ func startLocal(ctx context.Context, runtime string, source *fnCode, settings fu
 		OpenToAnyOwner:    true,
 		Budget:            budget,
 		MaxProjects:       1 << 16,
-		Largest:           largest,
+		Largest:           maxLimits,
 		Python:            []string{r.dir},
 		Egress:            egress.New(egress.Config{Permissions: egress.Permissions{Plain: allowed, Private: allowed}}),
 	})
@@ -132,7 +132,8 @@ func (r *localRuntime) deploy(ctx context.Context, project string, code []byte, 
 			Arguments:  settings.Limits.Arguments,
 		},
 	}
-	if _, err := c.DeployWith(ctx, r.owner, project, code, 1, settings); err != nil {
+	const firstSequence = 1
+	if _, err := c.DeployWith(ctx, r.owner, project, code, firstSequence, settings); err != nil {
 		return c, err
 	}
 	if len(r.secrets) == 0 {

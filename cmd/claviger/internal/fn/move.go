@@ -177,7 +177,7 @@ func (m *migration) loadSourceQuietly(s *cli.Streams) (*fnCode, client.Settings,
 // JavaScript, in Python and in the imports of a WebAssembly module.
 var (
 	namesCodeKey    = regexp.MustCompile(`getCodeKey|\bcode_key\b`)
-	namesKeyVersion = regexp.MustCompile(`getProjectKeyAt|project_key_at|project_key\(\s*[^)\s]`)
+	namesKeyVersion = regexp.MustCompile(`getProjectKeyAt|project_key_at|project_key\(\s*[^)\s]`) // the last alternative is project_key with an argument
 )
 
 // abortResult is the result of --back.
@@ -193,17 +193,17 @@ func (m *migration) newAbortResult() abortResult {
 	return abortResult{Project: m.project.Project, Runtime: m.deployment.Runtime, Host: redact.URL(m.fromHost)}
 }
 
-func (b abortResult) print(s *cli.Streams) error {
-	return s.Print(b, func(w io.Writer) {
-		if b.Warning != "" {
-			fmt.Fprintf(s.Err, "warning: %s\n", b.Warning)
+func (r abortResult) print(s *cli.Streams) error {
+	return s.Print(r, func(w io.Writer) {
+		if r.Warning != "" {
+			fmt.Fprintf(s.Err, "warning: %s\n", r.Warning)
 		}
-		if b.Kept != "" {
+		if r.Kept != "" {
 			fmt.Fprintf(w,
 				"Some entries were written again after the migration began. They keep their new values.\nThe earlier values are under keys that begin with %s\n",
-				b.Kept)
+				r.Kept)
 		}
 		fmt.Fprintf(w, "The data is where it was. Write that runtime and host into %s again, and deploy:\n  runtime: %q\n  host: %s\n",
-			projectFile, b.Runtime, b.Host)
+			projectFile, r.Runtime, r.Host)
 	})
 }

@@ -66,7 +66,7 @@ func (m *migration) migrateByRuntime(ctx context.Context, s *cli.Streams) error 
 		return moveRefusal(fmt.Sprintf(string(errFrozenForOther), cli.Plain(transfer.Old.Host)))
 	}
 
-	result := errAlreadyMigrated.Error()
+	result := errAlreadyMigrated.Error() // the result if nothing is left to arrive at the new host
 	if transfer.New.Role == client.RoleArriving {
 		if err := transfer.Finish(ctx); err != nil {
 			return err
@@ -125,6 +125,8 @@ func (m *migration) beginAndFreeze(ctx context.Context, s *cli.Streams, transfer
 	if err == nil {
 		return nil
 	}
+	// Once the new host expects the data, the old host may have frozen the project, unless the failed request certainly
+	// had no effect. Such an error must not claim that nothing has changed.
 	mayBeFrozen := transfer.New.Role == client.RoleArriving && client.OutcomeOf(err) != client.OutcomeNotHappened
 	if mayBeFrozen {
 		return err
@@ -162,15 +164,15 @@ func (m *migration) abortByRuntime(ctx context.Context, s *cli.Streams) error {
 		return errNeedsScript
 	}
 
-	frozen := transfer.Old // Back overwrites transfer.Old
+	oldCopy := transfer.Old // Back overwrites transfer.Old
 	if err := transfer.Back(ctx); err != nil {
 		return fmt.Errorf("%w\nNothing is lost: repeat the command", err)
 	}
 	result := m.newAbortResult()
-	if frozen.Role == client.RoleFrozen && transfer.New.Role != client.RoleDeleted {
+	if oldCopy.Role == client.RoleFrozen && transfer.New.Role != client.RoleDeleted {
 		result.Warning = fmt.Sprintf(
 			"%s may serve the project too, and may have newer data. This host lacks all that was stored there, and will run queued calls again",
-			cli.Plain(frozen.Host))
+			cli.Plain(oldCopy.Host))
 		if transfer.New.Role == client.RoleArrived {
 			result.Warning += ". If you need none of that data, remove it:\n  " + m.deleteCommand(m.project.Host, m.project.Runtime, transfer.New.Name)
 		}

@@ -45,7 +45,7 @@ func (m *scriptMigration) migrate(ctx context.Context, s *cli.Streams) error {
 	total, err := m.copyProject(ctx, s)
 	result := fmt.Sprintf("migrated %d entries", total)
 	if errors.Is(err, errAlreadyMigrated) {
-		result = err.Error()
+		result = err.Error() // not a failure: the error's text is the result
 	} else if err != nil {
 		return err
 	}
@@ -143,7 +143,7 @@ func (m *scriptMigration) checkNoExtraSecrets(ctx context.Context) error {
 		return fmt.Errorf("%s has the secrets %s, which the old host lacks; remove them with 'claviger fn secret delete'",
 			redact.URL(m.project.Host), strings.Join(extra, ", "))
 	}
-	return err
+	return err // nil, unless the request for the new host's secrets has failed
 }
 
 func (v *mover) secretNames(ctx context.Context) (names []string, err error) {
@@ -161,7 +161,7 @@ func (v *mover) secretNames(ctx context.Context) (names []string, err error) {
 // acknowledges the keys of the previous one. The sender hides acknowledged entries under a prefix, so that a later run
 // continues with the rest.
 func (m *scriptMigration) copyEntries(ctx context.Context) (total int, err error) {
-	arrived := []string{}
+	arrived := []string{} // the keys of the previous page; not nil, so that it is encoded as a JSON array
 	for {
 		page, err := callMover[[]pageEntry](ctx, m.sender, "page", m.record.ID, arrived, pageBytes)
 		if err != nil {
@@ -234,7 +234,7 @@ func (m *scriptMigration) abortAndRestore(ctx context.Context, s *cli.Streams) e
 	type restoreResult struct {
 		More bool   // hidden entries may remain
 		Part bool   // this host is the destination of an incomplete migration, so nothing was restored
-		Kept string // the key prefix of old values whose keys had been written again; empty if there are none
+		Kept string // where old values are kept, as a key prefix, if their keys have been written again; empty if there are none
 	}
 	state := restoreResult{More: true}
 	for state.More {

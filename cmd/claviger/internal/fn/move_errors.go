@@ -26,7 +26,8 @@ const (
 	nothingChanged = "This command has changed nothing"
 )
 
-// These refusals can occur both with and without the script.
+// These refusals are shared by the two ways to migrate: by the runtime itself (move_by_runtime.go), and by a script that
+// is deployed in place of the project's code (move_by_script.go).
 const (
 	errNoProject   moveRefusal = "the --from host does not have the project. This command has changed nothing"
 	errPartialCopy moveRefusal = "the --from host has only a part of the project: a migration to it did not complete\n" +

@@ -86,7 +86,7 @@ func (m *scriptMigration) beginOrResume(ctx context.Context, s *cli.Streams) (er
 		return m.resumeScript(ctx)
 	case isProjectMissing(err):
 		return errNoProject
-	case err == nil, runsOtherCode(err):
+	case err == nil, runsOtherCode(err): // no migration is recorded, or the host does not run the sender
 		return m.beginScript(ctx, s)
 	}
 	return err
@@ -130,7 +130,7 @@ func (m *scriptMigration) beginScript(ctx context.Context, s *cli.Streams) error
 		return notBegunError{err}
 	}
 
-	// Stop the project at the old host. The keeper stores the record, and then the sender replaces it.
+	// Stop the project at the old host. The keeper stores the record, and then the sender replaces the keeper.
 	if _, err := keeper.install(ctx, neverAnew); err != nil {
 		return err
 	}
@@ -143,7 +143,7 @@ func (m *scriptMigration) beginScript(ctx context.Context, s *cli.Streams) error
 
 // prepareReceiver installs the receiver at the new host. It fails if that host already has data of the project.
 func (m *scriptMigration) prepareReceiver(ctx context.Context, keeper *mover) (err error) {
-	sequence, err := keeper.tryDeploy(ctx, keeper.code, client.Settings{})
+	oldHostSequence, err := keeper.tryDeploy(ctx, keeper.code, client.Settings{})
 	if err != nil {
 		return notBegunError{err}
 	}
@@ -152,7 +152,7 @@ func (m *scriptMigration) prepareReceiver(ctx context.Context, keeper *mover) (e
 		return notBegunError{err}
 	}
 	// The keeper and the sender will use the next two sequence numbers, so the receiver gets the third.
-	m.record.Sequence, err = m.receiver.install(ctx, sequence+3)
+	m.record.Sequence, err = m.receiver.install(ctx, oldHostSequence+3)
 	if err != nil {
 		return notBegunError{err}
 	}
@@ -198,7 +198,7 @@ func (m *scriptMigration) resumeScript(ctx context.Context) (err error) {
 	}
 	receiverGone := isProjectMissing(err) || runsOtherCode(err)
 	if !receiverGone {
-		return err
+		return err // nil if the receiver has answered, so that the migration can continue
 	}
 	if !m.record.Ended {
 		return moveRefusal(fmt.Sprintf(string(errMovedElsewhere), cli.Plain(m.record.Host)))

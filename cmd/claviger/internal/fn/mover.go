@@ -69,11 +69,12 @@ func (v *mover) runRequest(ctx context.Context, host string, request func(contex
 	return nil
 }
 
-// neverAnew is the argument that makes install fail if the project's data is on another host.
+// neverAnew is the value of anewSequence that makes install fail if the project's data is on another host.
 const neverAnew = 0
 
 // install deploys the script in place of the project's code, and returns its sequence number. If the project's data is
-// on another host, install starts the project anew on this one, under anewSequence, unless that is neverAnew.
+// on another host, install starts the project anew on this host, under the number anewSequence. With neverAnew, it fails
+// instead.
 func (v *mover) install(ctx context.Context, anewSequence uint64) (sequence uint64, err error) {
 	owner := v.migration.owner
 	project := v.migration.project.Project
@@ -117,13 +118,13 @@ func (v *mover) checkDataIsShared(ctx context.Context) error {
 			_, err := probe.Call(ctx, "claviger_"+rand.Text(), []byte("[]"))
 			return err
 		})
-		refused, ok := errors.AsType[*client.CallError](err)
+		refused, isCallError := errors.AsType[*client.CallError](err)
 		switch {
 		case errors.Is(err, client.ErrOutdated): // the runtime is too old to bind data to code
 			return nil
-		case !ok || !runsOtherCode(err):
+		case !isCallError || !runsOtherCode(err): // the failure says nothing about the deployed code
 			return err
-		case refused.Code == client.CodeHashMismatch && probe.Target.Code == v.Target.Code:
+		case refused.Code == client.CodeHashMismatch && probe.Target.Code == v.Target.Code: // the first attempt, which pins the script's hash
 			probe.Target.Code = refused.InForce // try again with the hash of the deployed code
 		case refused.Code == client.CodePromise && strings.HasSuffix(refused.Message, "data: "+client.DataProject):
 			return nil
@@ -155,7 +156,7 @@ func isProjectMissing(err error) bool {
 }
 
 // runsOtherCode reports whether a call has failed because the host has the project with other code, or with code that
-// does not load.
+// does not load. Every refusal by the runtime counts as such, except the transient ones and that of a missing project.
 func runsOtherCode(err error) bool {
 	for _, transient := range []error{client.ErrBusy, client.ErrStorage, client.ErrRate, client.ErrStaleSession, engine.ErrDeadline} {
 		if errors.Is(err, transient) {

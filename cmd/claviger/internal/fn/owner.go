@@ -98,11 +98,11 @@ func fnListCommand(s *cli.Streams) *cobra.Command {
 				fmt.Fprintf(w, "%-24s sequence %-5d %.16s…  %8.1f KiB  %s%s\n",
 					cli.Plain(p.Name), p.Sequence, p.CodeHash, float64(p.DiskBytes)/(1<<10), when, state)
 			}
-			name := cli.Plain(cli.Below(o.dir, o.project.Owner))
+			ownerKeyFile := cli.Plain(cli.Below(o.dir, o.project.Owner))
 			if len(list.Projects) == 0 {
 				fmt.Fprintf(s.Err, "no projects of this owner at %s\n", cli.Plain(redact.URL(o.project.Host)))
 			}
-			fmt.Fprintf(s.Err, "projects owned by keys other than %s are not listed: use --dir with one of their projects\n", name)
+			fmt.Fprintf(s.Err, "projects owned by keys other than %s are not listed: use --dir with one of their projects\n", ownerKeyFile)
 			if list.Unread > 0 {
 				fmt.Fprintf(s.Err, "the runtime is still loading %d projects, which may include yours; try again later\n", list.Unread)
 			}
@@ -132,7 +132,7 @@ the address leads.`,
 			return err
 		}
 		if err != nil {
-			return withOutcome(err, err)
+			return withOutcome(err, err) // err is both the error to report and the source of the outcome
 		}
 		out := struct {
 			Project string         `json:"project"`
@@ -155,9 +155,9 @@ const runtimeFlag = "runtime"
 
 // deleteProject deletes the named copy of a project, or the copy that the host has if copyName is empty.
 //
-// After a migration, the old host's address may lead to the new host. So if --host differs from the host in
-// project.yaml, deleteProject refuses to delete a copy that is in service after a migration, unless the user names it. Such a
-// copy has either arrived there, or was thawed when its migration was aborted.
+// After a migration, the old host's address may lead to the new host. So if --host differs from the host in project.yaml,
+// and the user names no copy, deleteProject refuses to delete a copy that a migration has put in service: one that has
+// arrived at this host, or one that was thawed when its migration was aborted.
 func (o *ownerSession) deleteProject(ctx context.Context, project, copyName string) (client.Deleted, error) {
 	c := ownerClient(o.client)
 	if copyName == "" && o.project.Host != o.project.hostInFile {
@@ -168,6 +168,7 @@ func (o *ownerSession) deleteProject(ctx context.Context, project, copyName stri
 					"Check where that address leads. If you do mean this copy, add --copy %s", found.Sequence, nothingChanged, shellWord(found.Name))
 		}
 		copyName = found.Name
+		// An outdated runtime cannot describe its copy. The deletion then goes ahead without a copy's name.
 		if err != nil && !errors.Is(err, client.ErrOutdated) {
 			return client.Deleted{}, outcomeError{err, client.OutcomeNotHappened}
 		}

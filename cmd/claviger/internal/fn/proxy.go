@@ -53,10 +53,11 @@ The header Claviger-Outcome reports whether the call ran. A response with Clavig
 
 			restoreLog := s.QueueLog() // a slow reader of standard error must not block requests
 			defer restoreLog()
+			argumentsLimit := cmp.Or(p.client.Target.Arguments, client.MaxArgs) // the project's limit, or the default
 			err = proxy.Serve(cmd.Context(), l, proxy.Config{
 				Project: p,
 				Worker:  worker,
-				MaxBody: min(cmp.Or(p.client.Target.Arguments, client.MaxArgs), client.MostArgs),
+				MaxBody: min(argumentsLimit, client.MostArgs), // MostArgs is the highest limit that a project can request
 				Timeout: p.f.cluster.Timeout,
 				Log:     logqueue.Limit(slog.NewTextHandler(s.Err, nil)),
 			})
@@ -102,7 +103,7 @@ func (p *proxiedProject) open(ctx context.Context, keyFile string) error {
 	}
 	if base, ok := http.DefaultTransport.(*http.Transport); ok {
 		pool := base.Clone()
-		pool.MaxIdleConnsPerHost = pool.MaxIdleConns
+		pool.MaxIdleConnsPerHost = pool.MaxIdleConns // all connections lead to one host
 		p.client.HTTP.Transport = hostTransport{&p.f.cluster, pool}
 	}
 	return nil

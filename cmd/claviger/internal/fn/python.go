@@ -170,7 +170,7 @@ func pythonLocation(stack string) string {
 		return ""
 	}
 	innermost := frames[len(frames)-1]
-	return innermost[1] + ":" + innermost[2]
+	return innermost[1] + ":" + innermost[2] // the file and the line
 }
 
 // printTraceback prints a Python traceback, and adds the source line of each frame in the project. It indents every
@@ -189,6 +189,8 @@ func (c *pythonCode) printTraceback(w io.Writer, stack string) {
 	}
 }
 
+// sourceLine returns the trimmed line with the given number, counted from 1, of a source or test file. It returns "" if
+// there is no such line.
 func (c *pythonCode) sourceLine(file, number string) string {
 	lines := strings.Split(cmp.Or(string(c.Files[file]), string(c.tests[file])), "\n")
 	if n, _ := strconv.Atoi(number); n >= 1 && n <= len(lines) {

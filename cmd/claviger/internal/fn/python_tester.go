@@ -25,10 +25,10 @@ var (
 	// runnerFrames matches the traceback frames of the test runner and of the standard modules that it uses.
 	runnerFrames = regexp.MustCompile(`(?m)^  File "(\.claviger/|/lib/python[0-9.]+/(unittest/|asyncio/|contextlib\.py)).*\n`)
 
-	// A file was probably meant to hold tests if its name matches almostTestFile but not notOwnFile, and its content
+	// A file was probably meant to hold tests if its name matches almostTestFile but not packageOrAsset, and its content
 	// matches testDefinition.
 	almostTestFile = regexp.MustCompile(`(^|/)(test[^/]*|[^/]*_tests)\.py$`)
-	notOwnFile     = regexp.MustCompile(`^(packages|assets)/`)
+	packageOrAsset = regexp.MustCompile(`^(packages|assets)/`)
 	testDefinition = regexp.MustCompile(`(?m)^\s*(async )?def test_`)
 )
 
@@ -41,7 +41,7 @@ func (c *pythonCode) testFiles() ([]string, error) {
 	}
 	names := slices.Collect(maps.Keys(c.tests))
 	for name, source := range c.Files {
-		if almostTestFile.MatchString(name) && !notOwnFile.MatchString(name) && testDefinition.Match(source) {
+		if almostTestFile.MatchString(name) && !packageOrAsset.MatchString(name) && testDefinition.Match(source) {
 			names = append(names, name)
 		}
 	}
@@ -52,7 +52,7 @@ func (c *pythonCode) testFiles() ([]string, error) {
 // runPython runs the tests of one file.
 func (t *tester) runPython(ctx context.Context, s *cli.Streams, file string) ([]testResult, error) {
 	c := t.source.python
-	if _, ok := c.tests[file]; !ok {
+	if _, ok := c.tests[file]; !ok { // a misnamed test file; see testFiles
 		return []testResult{{File: file, Name: "*", Skipped: "the file is deployed as code; name it test_*.py or *_test.py"}}, nil
 	}
 

@@ -72,7 +72,7 @@ func writeScalar(out *bytes.Buffer, n *yaml.Node) error {
 			out.WriteString(strings.ToLower(n.Value))
 			return nil
 		}
-		if n.Value[0] != '"' && json.Valid([]byte(n.Value)) {
+		if n.Value[0] != '"' && json.Valid([]byte(n.Value)) { // the empty value is handled above
 			out.WriteString(n.Value)
 			return nil
 		}

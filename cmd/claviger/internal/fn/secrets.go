@@ -77,7 +77,7 @@ to code that you deploy later. A value can have up to 64 KiB and is stored byte 
 
 // readSecret reads the value of one secret from file, and returns it as a map with one entry.
 func readSecret(s *cli.Streams, name, file string) (map[string][]byte, error) {
-	if err := client.CheckSecret(name, nil); err != nil {
+	if err := client.CheckSecret(name, nil); err != nil { // check only the name
 		return nil, cli.Usagef("%s", trimSentinel(err))
 	}
 	value, err := s.ReadFile(file, client.MaxSecret)
@@ -91,7 +91,7 @@ func readSecret(s *cli.Streams, name, file string) (map[string][]byte, error) {
 	return values, nil
 }
 
-// readEnvFile returns the secrets in a .env file, and the parser's notes about them. It returns nothing if file is empty.
+// readEnvFile returns the secrets in a .env file, and the parser's notes about them. It returns nothing if file is "".
 func readEnvFile(s *cli.Streams, file string) (values map[string][]byte, notes []string, _ error) {
 	if file == "" {
 		return nil, nil, nil

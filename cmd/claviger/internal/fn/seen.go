@@ -15,9 +15,9 @@ import (
 	"github.com/claviger/claviger/enclave/functions/client"
 )
 
-// seenFile is stored beside deployment.json. It records the latest state of the project's data that calls from this
-// directory have seen, so that a later call can detect a rollback.
 const (
+	// seenFile is stored beside deployment.json. It records the latest state of the project's data that calls from this
+	// directory have seen, so that a later call can detect a rollback.
 	seenFile    = "seen.json"
 	maxSeenFile = 16 << 10 // bytes
 	acceptFlag  = "accept-older-state-unsafe"
@@ -86,7 +86,8 @@ func (m *seenState) writeIfChanged(c *client.Client) error {
 		return err
 	}
 	raw = append(raw, '\n')
-	if bytes.Equal(raw, m.content) || bytes.Contains(raw, []byte(`"states":[]`)) {
+	isEmpty := bytes.Contains(raw, []byte(`"states":[]`))
+	if bytes.Equal(raw, m.content) || isEmpty {
 		return nil
 	}
 	if err := files.ReplaceBelow(filepath.Dir(m.path), m.path, raw); err != nil {

@@ -14,13 +14,12 @@ import (
 	"github.com/claviger/claviger/enclave/functions/client"
 )
 
-// These patterns match file names: the sources of a WebAssembly module, the sources of a JavaScript bundle, all inputs
-// of a project's build, and tests.
+// These patterns match file names.
 var (
-	moduleSource = regexp.MustCompile(`\.(go|rs|c|cc|cpp|h|zig|wat)$|^(go\.mod|Cargo\.toml|build\.sh)$`)
-	scriptSource = regexp.MustCompile(`\.([cm]?[jt]s|[jt]sx)$`)
-	anySource    = regexp.MustCompile(`\.([cm]?[jt]s|[jt]sx|py|wasm)$|^(package.*\.json|project\.yaml)$`)
-	testSource   = regexp.MustCompile(`[._]test\.[a-z]+$|^test_`)
+	moduleSource = regexp.MustCompile(`\.(go|rs|c|cc|cpp|h|zig|wat)$|^(go\.mod|Cargo\.toml|build\.sh)$`)  // the sources of a WebAssembly module
+	scriptSource = regexp.MustCompile(`\.([cm]?[jt]s|[jt]sx)$`)                                           // the sources of a JavaScript bundle
+	anySource    = regexp.MustCompile(`\.([cm]?[jt]s|[jt]sx|py|wasm)$|^(package.*\.json|project\.yaml)$`) // all inputs of a project's build
+	testSource   = regexp.MustCompile(`[._]test\.[a-z]+$|^test_`)                                         // tests
 )
 
 // maxSearched is the maximum number of directory entries that newerSource examines.
@@ -59,7 +58,8 @@ func (f *fnFlags) newerSource(pattern *regexp.Regexp, outputFile string, grace t
 func (f *fnFlags) staleBundleWarning(p *fnProject) string {
 	name := cli.Below(f.dir, p.Bundle)
 	if isModuleFile(name) {
-		if newer := f.newerSource(moduleSource, name, 0); newer != "" {
+		const noGrace = 0
+		if newer := f.newerSource(moduleSource, name, noGrace); newer != "" {
 			return fmt.Sprintf("%s is newer than %s: build the module again. A project from 'claviger fn init' has build.sh for that", newer, name)
 		}
 		return ""

@@ -90,7 +90,7 @@ type functionFailure struct {
 // ServeHTTP implements http.Handler. It calls the function that the last element of the path names.
 func (t *tester) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	dir, name := path.Split(r.URL.Path)
-	if t.serverOrigin()+dir != t.url || r.Method != http.MethodPost {
+	if t.serverOrigin()+dir != t.url || r.Method != http.MethodPost { // dir must be the random path of t.url
 		http.NotFound(w, r)
 		return
 	}
@@ -142,10 +142,10 @@ func (t *tester) errorLocation(stack string) string {
 
 // testStack returns a test's stack without the frames of the test framework, and the location of the innermost
 // remaining frame.
-func testStack(t *bundle.Trace, stack string) (own, location string) {
+func testStack(t *bundle.Trace, stack string) (testFrames, location string) {
 	if pythonLocation(stack) != "" {
-		own = runnerFrames.ReplaceAllString(stack, "")
-		return own, pythonLocation(own)
+		testFrames = runnerFrames.ReplaceAllString(stack, "")
+		return testFrames, pythonLocation(testFrames)
 	}
 	var lines []string
 	for line := range strings.Lines(t.Stack(stack)) {
@@ -154,6 +154,7 @@ func testStack(t *bundle.Trace, stack string) (own, location string) {
 		}
 	}
 	if len(lines) > 0 {
+		// The first line is the innermost frame, with its location in parentheses.
 		if _, at, ok := strings.Cut(strings.TrimSpace(lines[0]), "("); ok {
 			location = strings.TrimSuffix(at, ")")
 		}

@@ -191,6 +191,8 @@ func fnTest(ctx context.Context, s *cli.Streams, f *fnFlags, logs bool) (err err
 	return nil
 }
 
+// printText prints the verdict of a test, and the log and error of one that has failed. With logs, it also prints the
+// log of a passing test. py is nil unless the project is in Python.
 func (r *testResult) printText(s *cli.Streams, logs bool, py *pythonCode) {
 	if r.Skipped != "" {
 		fmt.Fprintf(s.Out, "%-6s  %s  %s  %s\n", "SKIP", cli.Plain(r.File), cli.Plain(r.Name), cli.Plain(r.Skipped))

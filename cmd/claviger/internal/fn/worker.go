@@ -37,7 +37,7 @@ type fnEnvValue struct {
 
 // UnmarshalYAML implements yaml.Unmarshaler.
 func (v *fnEnvValue) UnmarshalYAML(n *yaml.Node) error {
-	v.namespace = n.Kind == yaml.ScalarNode && n.Style == 0 && n.Value == "kv"
+	v.namespace = n.Kind == yaml.ScalarNode && n.Style == 0 && n.Value == "kv" // style 0 means unquoted
 	if v.namespace {
 		return nil
 	}
@@ -53,7 +53,7 @@ func (v *fnEnvValue) UnmarshalYAML(n *yaml.Node) error {
 // number. It skips the keys of mappings, which are always strings.
 func checkNumbers(n *yaml.Node) error {
 	for i, part := range n.Content {
-		if n.Kind == yaml.MappingNode && i%2 == 0 {
+		if n.Kind == yaml.MappingNode && i%2 == 0 { // a mapping's content alternates between keys and values
 			continue
 		}
 		if err := checkNumbers(part); err != nil {
@@ -86,7 +86,7 @@ func (w *fnWorker) workerOptions(forTests bool) (*bundle.Worker, error) {
 	out := &bundle.Worker{Values: map[string]json.RawMessage{}, ForTests: forTests}
 	for _, name := range slices.Sorted(maps.Keys(w.Env)) {
 		switch v := w.Env[name]; {
-		case client.CheckSecret(name, nil) != nil:
+		case client.CheckSecret(name, nil) != nil: // the names follow the rules for secrets
 			return nil, cli.Usagef(`%s: env: %.40q is not a valid name: use ASCII letters, digits and "_", and begin with no digit`, projectFile, name)
 		case v.namespace:
 			out.Namespaces = append(out.Namespaces, name)

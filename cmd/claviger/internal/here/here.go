@@ -48,7 +48,7 @@ type findings struct {
 	Reported string   `json:"reported,omitempty"` // the caveat for an RTMR0 that --rtmr0 has added
 
 	Azure    *assurances      `json:"azure,omitempty"`
-	BySigner *broadConstraint `json:"by_signer,omitempty"` // on Azure's AMD machines
+	BySigner *broadConstraint `json:"by_signer,omitempty"` // pins the paravisor's signer instead of its measurement; only on Azure's AMD machines
 
 	FirmwareOnly *broadConstraint `json:"firmware_only_unsafe,omitempty"` // on an SEV-SNP guest that does not prove its kernel
 
@@ -346,7 +346,8 @@ Anyone who can start such a machine would get the keys, so use the following onl
 // addFirmwareOnlyConstraint records the unsafe constraint for an SEV-SNP guest whose measurement does not cover its
 // kernel. It starts from the constraint that the guest would have with kernel hashes, and replaces that requirement.
 func (v *findings) addFirmwareOnlyConstraint(q *attest.Quote) {
-	exact, err := policy.Recommended(q, true)
+	const kernelHashes = true
+	exact, err := policy.Recommended(q, kernelHashes)
 	if err != nil {
 		return
 	}
@@ -452,6 +453,8 @@ func (v *findings) printText(w io.Writer) {
 	}
 }
 
+// printText prints the title, the explanation of what the user trusts, and the constraint as lines for a policy. If
+// forNodes is set, it also prints the constraint for the node policy.
 func (c *broadConstraint) printText(w io.Writer, title string, forNodes bool) {
 	fmt.Fprintf(w, "\n%s%s\n", title, c.Trust)
 	if forNodes {

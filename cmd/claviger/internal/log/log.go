@@ -27,7 +27,7 @@ func Command(s *cli.Streams) *cobra.Command {
 
 func logVerifyCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
-	var log, witnesses string
+	var logLocation, witnesses string
 	cmd := &cobra.Command{
 		Use: "verify RECEIPT", Short: "Check the receipt of a key release offline, and show what it records",
 		Long: `Verifies a receipt offline: the pinned cluster signed the log head, the key release is included in that log, and the
@@ -44,11 +44,11 @@ requires cosignatures on that log, so that the operator of a fork cannot show yo
   claviger log verify - --cluster cluster.json --json <receipt.json`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return verifyReceipt(cmd.Context(), s, &cluster, args[0], log, witnesses)
+			return verifyReceipt(cmd.Context(), s, &cluster, args[0], logLocation, witnesses)
 		},
 	}
 	cluster.RegisterOffline(s, cmd.Flags())
-	cmd.Flags().StringVar(&log, "log", "", "`directory` or address of the published log")
+	cmd.Flags().StringVar(&logLocation, "log", "", "`directory` or address of the published log")
 	cmd.Flags().StringVar(&witnesses, "witnesses", "", "`file` with the log's witnesses and their quorum")
 	return cmd
 }
@@ -76,10 +76,10 @@ type verifiedReceipt struct {
 	Published   string    `json:"published,omitempty"` // the location of the published log that the receipt was checked against
 }
 
-// verifyReceipt verifies the receipt in the named file, and prints what it records. If log is set, it also checks the
-// receipt against the log that is published there.
-func verifyReceipt(ctx context.Context, s *cli.Streams, cluster *connect.Flags, name, log, witnesses string) error {
-	if log == "" && witnesses != "" {
+// verifyReceipt verifies the receipt in the named file, and prints what it records. If logLocation is set, it also checks
+// the receipt against the log that is published there.
+func verifyReceipt(ctx context.Context, s *cli.Streams, cluster *connect.Flags, name, logLocation, witnesses string) error {
+	if logLocation == "" && witnesses != "" {
 		return cli.Usagef("--witnesses requires --log, the published log that they cosign")
 	}
 	file, err := cluster.PinnedOffline()
@@ -98,8 +98,8 @@ func verifyReceipt(ctx context.Context, s *cli.Streams, cluster *connect.Flags, 
 	if err != nil {
 		return err
 	}
-	if log != "" {
-		w, err := newWatcher(s, file, log, witnesses)
+	if logLocation != "" {
+		w, err := newWatcher(s, file, logLocation, witnesses)
 		if err != nil {
 			return err
 		}
@@ -127,7 +127,7 @@ func verifyReceipt(ctx context.Context, s *cli.Streams, cluster *connect.Flags, 
 		TCBStatus:   record.Status,
 		NodePolicy:  record.NodePolicy,
 		Collateral:  record.Collateral,
-		Published:   log,
+		Published:   logLocation,
 	}
 	return s.Print(out, out.printText)
 }

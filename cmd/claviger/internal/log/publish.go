@@ -62,11 +62,11 @@ func (f *publishFlags) run(ctx context.Context, s *cli.Streams, dir string) erro
 		return err
 	}
 	return cli.Repeat(ctx, s, f.every, func() error {
-		nodes, done, err := f.connectNodes(ctx)
+		nodes, closeAll, err := f.connectNodes(ctx)
 		if err != nil {
 			return err
 		}
-		defer done()
+		defer closeAll()
 		log, err := p.Publish(ctx, nodes)
 		if err != nil {
 			return err
@@ -84,9 +84,9 @@ func (f *publishFlags) run(ctx context.Context, s *cli.Streams, dir string) erro
 }
 
 // connectNodes returns a client for each member of the cluster, and a function that closes them all.
-func (f *publishFlags) connectNodes(ctx context.Context) (nodes []tiles.Node, done func(), err error) {
+func (f *publishFlags) connectNodes(ctx context.Context) (nodes []tiles.Node, closeAll func(), err error) {
 	var clients []*client.Client
-	done = func() {
+	closeAll = func() {
 		for _, c := range clients {
 			c.Close()
 		}
@@ -107,9 +107,9 @@ func (f *publishFlags) connectNodes(ctx context.Context) (nodes []tiles.Node, do
 		return nil
 	})
 	if err != nil {
-		done()
+		closeAll()
 	}
-	return nodes, done, err
+	return nodes, closeAll, err
 }
 
 // timeoutNode implements tiles.Node with a timeout for each request.

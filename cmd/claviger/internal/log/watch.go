@@ -86,7 +86,7 @@ func (f *watchFlags) run(ctx context.Context, s *cli.Streams, log string) error 
 		if err != nil {
 			return err
 		}
-		if f.seen != "" && current.Note != last {
+		if f.seen != "" && current.Note != last { // current.Note is an api.LogHead, and its own field Note is the text to save
 			if err := files.Replace(f.seen, []byte(current.Note.Note)); err != nil {
 				return err
 			}

@@ -69,8 +69,8 @@ func listenTCP(address string) (socket, otherLoopback net.Listener, err error) {
 }
 
 // listenOtherLoopback binds the port of addr at the other address of localhost: ::1 for 127.0.0.1, and the reverse.
-// Otherwise another user could listen there, and would receive the token from callers that connect to "localhost". It
-// returns nil if addr is neither of the two addresses, or if the machine does not have the other one.
+// If that port stayed free, another user could listen there, and would receive the token from callers that connect to
+// "localhost". The listener is nil if addr is neither of the two addresses, or if the machine does not have the other one.
 func listenOtherLoopback(addr *net.TCPAddr) (net.Listener, error) {
 	var other string
 	switch addr.IP.String() {
@@ -89,7 +89,7 @@ func listenOtherLoopback(addr *net.TCPAddr) (net.Listener, error) {
 	// Either the port is taken or the address does not exist. Listening at an arbitrary port tells the two cases apart.
 	probe, probeErr := net.Listen("tcp", net.JoinHostPort(other, "0"))
 	if probeErr != nil {
-		return nil, nil
+		return nil, nil // the machine does not have the address
 	}
 	_ = probe.Close()
 	return nil, fmt.Errorf("callers of localhost could reach another program; choose another port with --listen: %w", err)
@@ -121,8 +121,8 @@ func listenUnix(path string) (net.Listener, error) {
 // tokenPrefix distinguishes a token file from the user's other files.
 const tokenPrefix = "claviger-proxy-"
 
-// writeToken writes the token file. It refuses to replace any file other than an earlier token file. It deletes that
-// file and creates a new one, because another user may own the old file or have it open.
+// writeToken writes the token file. It refuses to replace any file other than an earlier token file. Such a file is
+// deleted rather than overwritten, because another user may own it or have it open.
 func (l *Listener) writeToken() error {
 	if info, err := os.Lstat(l.tokenFile); err == nil {
 		if !info.Mode().IsRegular() || !strings.HasPrefix(l.storedToken(), tokenPrefix) {

@@ -62,7 +62,7 @@ func Serve(ctx context.Context, l *Listener, c Config) error {
 	defer beginShutdown()
 
 	h := newHandler(c, l.guard)
-	errs := make([]error, len(l.allSockets()))
+	serverErrs := make([]error, len(l.allSockets()))
 	var servers sync.WaitGroup
 	for i, socket := range l.allSockets() {
 		servers.Go(func() {
@@ -72,10 +72,10 @@ func Serve(ctx context.Context, l *Listener, c Config) error {
 				Log:     c.Log,
 				Quiet:   true,
 				Bounds:  httpserver.Bounds{Conns: maxConnections},
-				Memory:  32<<20 + 2*maxCalls*client.MostArgs,
+				Memory:  32<<20 + 2*maxCalls*client.MostArgs, // 32 MiB, plus twice the largest arguments for each concurrent call
 			}
 			if err := server.Serve(serverCtx, socket); !errors.Is(err, serverCtx.Err()) {
-				errs[i] = err
+				serverErrs[i] = err
 			}
 		})
 	}
@@ -84,7 +84,7 @@ func Serve(ctx context.Context, l *Listener, c Config) error {
 	err := l.removeToken()
 	stopServers()
 	servers.Wait()
-	return errors.Join(append(errs, err)...)
+	return errors.Join(append(serverErrs, err)...)
 }
 
 type handler struct {
@@ -147,7 +147,7 @@ func (h *handler) forwardCall(ctx context.Context, w http.ResponseWriter, r *htt
 	if !found || r.Method != http.MethodPost || r.URL.RawQuery != "" {
 		return badRequest("send POST /call/FUNCTION, without a query; for a worker, start the proxy with --worker")
 	}
-	args = bytes.TrimSpace(bytes.TrimPrefix(args, []byte("\ufeff")))
+	args = bytes.TrimSpace(bytes.TrimPrefix(args, []byte("\ufeff"))) // ignore a byte order mark
 	if !utf8.Valid(args) || !json.Valid(args) || args[0] != '[' {
 		return badRequest(`the body must be one JSON array of arguments in UTF-8, such as ["ada", 42] or []`)
 	}

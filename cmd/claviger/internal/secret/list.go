@@ -63,10 +63,10 @@ func OverviewOf(ctx context.Context, r *policy.Reader, name string) (*Overview, 
 	if err != nil {
 		return nil, err
 	}
-	o := &Overview{List: append([]api.SecretInfo{}, list.Secrets...)}
+	o := &Overview{List: append([]api.SecretInfo{}, list.Secrets...)} // never nil, so that it is encoded as a JSON array
 	for _, info := range o.List {
 		for i, fingerprint := range info.Writers {
-			info.Writers[i] = signerText(d, fingerprint)
+			info.Writers[i] = signerText(d, fingerprint) // info is a copy, but shares Writers with o.List
 		}
 	}
 	if list.Unconfirmed {

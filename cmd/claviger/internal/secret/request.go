@@ -125,13 +125,14 @@ func (r *request) checkAgainstCluster(ctx context.Context, v *connect.View, poli
 	if err != nil {
 		return err
 	}
+	currentVersion := next.Version - 1
 	switch {
 	case st.Policy != id:
 		return fmt.Errorf("the request names %s, but has the id of another policy; do not sign it", st.PolicyName)
 	case st.Epoch != next.Epoch:
 		return fmt.Errorf("the request is from epoch %d, but a recovery has begun epoch %d; make a new request", st.Epoch, next.Epoch)
-	case st.Version != next.Version && st.Version != next.Version-1:
-		return fmt.Errorf("the request is for version %d, and %s is at version %d; make a new request", st.Version, r.secretPath(), next.Version-1)
+	case st.Version != next.Version && st.Version != currentVersion: // the request itself may have written the current version
+		return fmt.Errorf("the request is for version %d, and %s is at version %d; make a new request", st.Version, r.secretPath(), currentVersion)
 	case !st.Open(v.Target.Now()):
 		return fmt.Errorf("the request's expiry date %s has passed or is too far away; make a new request", st.Expires)
 	}
@@ -152,6 +153,7 @@ func (r *request) missingApprovals() (uint64, error) {
 	if r.document.MayWrite(keys) == nil {
 		return 0, nil
 	}
+	// One writer would have been enough, so all the signers are approvers, and there are fewer than the threshold.
 	return r.document.Approvers.Threshold - uint64(len(keys)), nil
 }
 
@@ -269,6 +271,8 @@ type report struct {
 	document *govern.Document
 }
 
+// newReport describes the request. sameCluster holds the flags that make a suggested command use this cluster, missing
+// is the number of approvals that are still needed, and done means that the cluster has accepted the request.
 func (r *request) newReport(file, sameCluster string, missing uint64, done bool) *report {
 	st := r.statement
 	out := &report{

@@ -42,7 +42,7 @@ type value struct {
 func (f *valueFlags) readValue(s *cli.Streams) (*value, error) {
 	file := cmp.Or(f.envFile, f.file, "-")
 	if in, ok := s.In.(*os.File); ok && file == "-" {
-		if info, err := in.Stat(); err == nil && info.Mode()&fs.ModeCharDevice != 0 {
+		if info, err := in.Stat(); err == nil && info.Mode()&fs.ModeCharDevice != 0 { // probably a terminal
 			s.Notice("reading the value from standard input; Ctrl-D ends it")
 		}
 	}

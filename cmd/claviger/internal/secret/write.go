@@ -103,6 +103,7 @@ func (f *writeFlags) startRequest(ctx context.Context, p path, notes []string, d
 // with db/password. Such a conflict makes every 'claviger agent --files' fail at its next start.
 func (f *writeFlags) notePathConflict(ctx context.Context, p path, v *value) error {
 	const unchecked = "the name was not compared with those of the other secrets: "
+	// The first key signs the request for the list of secrets.
 	if len(f.keys) == 0 || !isRegular(f.keys[0]) { // a key in a pipe can be read only once, and the write needs it
 		v.notes = append(v.notes, unchecked+"that needs a --key in a file")
 		return nil
@@ -245,7 +246,8 @@ You cannot see the value. Ask the first signer what it is, and compare the state
 			if err != nil {
 				return err
 			}
-			return f.signAndSend(cmd.Context(), r, send || len(f.keys) > 0)
+			submit := send || len(f.keys) > 0 // with neither --send nor --key, the request is only shown
+			return f.signAndSend(cmd.Context(), r, submit)
 		},
 	}
 	f.registerFlags(s, cmd)

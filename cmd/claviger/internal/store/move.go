@@ -19,7 +19,7 @@ import (
 
 const (
 	maxURL           = 8 << 10     // the maximum length of a database URL, in bytes
-	maxLeft          = 1000        // the maximum number of unmigrated stores in the result; the host's log lists all
+	maxUnmigrated    = 1000        // the maximum number of unmigrated stores in the result; the host's log lists all
 	progressInterval = time.Second // the delay between progress lines, and between retries while the host is busy
 )
 
@@ -92,11 +92,11 @@ func databaseURL(s *cli.Streams, text string) (string, error) {
 // moveProgress collects the progress updates of a migration. It is also the result of the command.
 type moveProgress struct {
 	Moved int                `json:"moved"`          // the number of stores that this run has migrated
-	Left  []stores.LeftStore `json:"left,omitempty"` // the first maxLeft stores that could not be migrated
+	Left  []stores.LeftStore `json:"left,omitempty"` // the first maxUnmigrated stores that could not be migrated
 
-	last        stores.MoveNews // the latest update
-	leftCount   int             // the number of all stores that could not be migrated
-	lastPrinted time.Time       // when the last progress line was printed
+	last            stores.MoveNews // the latest update
+	unmigratedCount int             // the number of all stores that could not be migrated
+	lastPrinted     time.Time       // when the last progress line was printed
 }
 
 // processKind returns the word that messages use for the migrating process.
@@ -125,8 +125,8 @@ func (m *moveProgress) recordUpdate(progress io.Writer, news stores.MoveNews) {
 	m.last = news
 	m.Moved = news.Moved
 	if news.Left != nil {
-		m.leftCount++
-		if m.leftCount <= maxLeft {
+		m.unmigratedCount++
+		if m.unmigratedCount <= maxUnmigrated {
 			m.Left = append(m.Left, *news.Left)
 		}
 	}
@@ -142,7 +142,7 @@ func (m *moveProgress) printText(w io.Writer) {
 	for _, l := range m.Left {
 		rows.Add("NOT MIGRATED", "%s: %s", cli.OneLine(l.Name), cli.OneLine(l.Reason))
 	}
-	if m.last.Reason != "" || m.leftCount > 0 {
+	if m.last.Reason != "" || m.unmigratedCount > 0 {
 		return // the migration is incomplete
 	}
 	if m.last.App {
@@ -179,11 +179,11 @@ func migrateStores(ctx context.Context, s *cli.Streams, dir, url string, order *
 			err, dir)
 	case !m.last.Ended && ctx.Err() != nil:
 		return errors.New("interrupted. The host continues a migration that it has started: repeat the command to see the result")
-	case !m.last.Ended && (err == nil || m.last.Begun):
+	case !m.last.Ended && (err == nil || m.last.Begun): // the updates have stopped before the last one
 		return errors.New("the function host or app has stopped answering. Start it if it has ended, and repeat the command")
-	case !m.last.Ended:
+	case !m.last.Ended: // the request has failed before a migration began
 		return err
-	case !m.last.Begun:
+	case !m.last.Begun: // the process has given up before it began to migrate
 		return fmt.Errorf("nothing was changed at the %s: %s", processKind(&m.last), m.last.Reason)
 	}
 
@@ -193,8 +193,8 @@ func migrateStores(ctx context.Context, s *cli.Streams, dir, url string, order *
 	if m.last.Reason != "" {
 		return fmt.Errorf("the migration has stopped; fix this and repeat the command: %s", m.last.Reason)
 	}
-	if m.leftCount > 0 {
-		return fmt.Errorf("%s that are not in the database: %d. Fix the cause, and repeat the command", storeKind(&m.last), m.leftCount)
+	if m.unmigratedCount > 0 {
+		return fmt.Errorf("%s that are not in the database: %d. Fix the cause, and repeat the command", storeKind(&m.last), m.unmigratedCount)
 	}
 	return nil
 }

@@ -89,9 +89,9 @@ func (f *storeFlags) withStore(ctx context.Context, path string, do func(context
 	m, err := f.openStore(ctx, c, path, request)
 	if errors.Is(err, persist.ErrWrongKey) && f.cluster.IsDev() && !namesGeneration(request.Version) {
 		// Up to release 0.8.0, each start of 'claviger dev' added a root generation, so try the keys of the earlier
-		// ones. If the cluster does not answer, now.Generation is zero, and the original error is returned.
-		now, _ := c.Cluster(ctx)
-		for generation := uint64(1); generation < now.Generation && errors.Is(err, persist.ErrWrongKey); generation++ {
+		// ones. If the cluster does not answer, status.Generation is zero, and the original error is returned.
+		status, _ := c.Cluster(ctx)
+		for generation := uint64(1); generation < status.Generation && errors.Is(err, persist.ErrWrongKey); generation++ {
 			request.Version.Generation = generation
 			m, err = f.openStore(ctx, c, path, request)
 		}
@@ -148,7 +148,7 @@ func (f *storeFlags) openStore(ctx context.Context, c *client.Client, path strin
 		}
 		o.Files = nil
 		o.Table = table
-		o.Name = path
+		o.Name = path // in a database, the argument is the store's name
 	}
 
 	m, err := persist.Open(ctx, o)
@@ -218,7 +218,7 @@ func printStats(s *cli.Streams, st persist.Stats) error {
 func formatBytes(n int64) string {
 	const prefixes = "KMGT"
 	size := float64(n)
-	exponent := 0
+	exponent := 0 // the unit is 1024 to this power; prefixes begins with the exponent 1
 	for size >= 1024 && exponent < len(prefixes) {
 		size /= 1024
 		exponent++
