@@ -35,31 +35,30 @@ func newEndpoints(configured []string) *endpoints {
 	}
 }
 
-// orderForCall returns the preferred endpoint, and then the others by their rank.
-// Endpoints that gave no answer last time come last. Otherwise calls with a short deadline would all time out at
-// the same silent endpoint.
+// orderForCall returns the preferred endpoint, and then the others by their rank. Endpoints that gave no answer last time
+// come at the end, so that calls with a short deadline do not all time out at the same silent endpoint.
 //
 // Configured endpoints that gave no answer and are not members have probably been replaced. They are returned separately,
 // as spares.
 func (e *endpoints) orderForCall() (list, spare []string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	var last []string
+	var unanswered []string
 	if e.preferred != "" {
 		list = append(list, e.preferred)
 	}
 	for _, a := range e.ranked() {
 		switch {
-		case a == e.preferred:
+		case a == e.preferred: // already in the list
 		case !e.silent[a]:
 			list = append(list, a)
 		case len(e.members) == 0 || slices.Contains(e.members, a):
-			last = append(last, a)
+			unanswered = append(unanswered, a)
 		default:
 			spare = append(spare, a)
 		}
 	}
-	return append(list, last...), spare
+	return append(list, unanswered...), spare
 }
 
 // majoritySize returns the size of a majority of the members. While no members are known, it counts the configured endpoints
@@ -67,7 +66,8 @@ func (e *endpoints) orderForCall() (list, spare []string) {
 func (e *endpoints) majoritySize() int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return cmp.Or(e.slots, len(e.members), len(e.configured))/2 + 1
+	nodes := cmp.Or(e.slots, len(e.members), len(e.configured)) // the first count that is known
+	return nodes/2 + 1
 }
 
 // putFirst makes later calls begin with an endpoint that has answered.
@@ -78,7 +78,7 @@ func (e *endpoints) putFirst(address string) {
 	delete(e.silent, address)
 }
 
-// noteSuccess is like putFirst, but does not replace a preferred endpoint. Otherwise a call that was in progress during a
+// noteSuccess is like putFirst, but does not replace a preferred endpoint. If it did, a call that was in progress during a
 // failback (the return to an endpoint of better rank) would undo the failback.
 func (e *endpoints) noteSuccess(address string) {
 	e.mu.Lock()

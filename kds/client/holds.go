@@ -29,15 +29,15 @@ func (c *Client) Hold(ctx context.Context, req api.HoldRequest) (api.HoldReply, 
 		return api.HoldReply{}, err
 	}
 	var reply api.HoldReply
-	// The result old is set only if the cluster is too old to have holds.
-	old, err := c.runHoldsCall(ctx, req.Constraint, call{http.MethodPost, "/v1/holds", req, &reply, func(epoch uint64) error {
+	// fallback is set only if the cluster is too old to have holds.
+	fallback, err := c.runHoldsCall(ctx, req.Constraint, call{http.MethodPost, "/v1/holds", req, &reply, func(epoch uint64) error {
 		return errors.Join(c.checkLiveVersions(reply.ClusterID, reply.Epoch, epoch, reply.Live), reply.Hold.Check())
 	}})
 	switch {
 	case err != nil:
 		return api.HoldReply{}, err
-	case old != nil:
-		return api.HoldReply{ClusterID: old.ClusterID, Epoch: old.Epoch, Live: old.Live, Outcome: api.HoldUnsupported}, nil
+	case fallback != nil:
+		return api.HoldReply{ClusterID: fallback.ClusterID, Epoch: fallback.Epoch, Live: fallback.Live, Outcome: api.HoldUnsupported}, nil
 	}
 	return reply, nil
 }
@@ -48,14 +48,14 @@ func (c *Client) Versions(ctx context.Context, req api.VersionsRequest) (api.Ver
 		return api.VersionsReply{}, err
 	}
 	var reply api.VersionsReply
-	old, err := c.runHoldsCall(ctx, req.Constraint, call{http.MethodPost, "/v1/keys/versions", req, &reply, func(epoch uint64) error {
+	fallback, err := c.runHoldsCall(ctx, req.Constraint, call{http.MethodPost, "/v1/keys/versions", req, &reply, func(epoch uint64) error {
 		return c.checkLiveVersions(reply.ClusterID, reply.Epoch, epoch, reply.Live)
 	}})
 	switch {
 	case err != nil:
 		return api.VersionsReply{}, err
-	case old != nil:
-		return *old, nil
+	case fallback != nil:
+		return *fallback, nil
 	}
 	return reply, nil
 }
@@ -82,10 +82,11 @@ func (c *Client) runHoldsCall(ctx context.Context, constraint string, cl call) (
 		if !errors.Is(callErr, errNotFound) || try == maxHoldsAttempts {
 			return nil, callErr
 		}
-		old, revision, err := c.versionsWithoutHolds(ctx, constraint)
+		fallback, revision, err := c.versionsWithoutHolds(ctx, constraint)
 		if err != nil || revision < revisionHolds {
-			return old, err
+			return fallback, err
 		}
+		// An updated node has answered, so try the call again.
 	}
 }
 

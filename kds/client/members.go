@@ -80,8 +80,8 @@ func (c *Client) trackMembers(ctx context.Context, cl call) {
 	poller.mu.Unlock()
 	if cluster, ok := cl.reply.(*api.Cluster); ok {
 		c.noteMembers(cluster)
-	} else if named := membersIn(cl.reply); named != "" {
-		addresses := strings.Split(named, " ") // one for each slot, which is a node's stable name in the cluster
+	} else if listed := membersIn(cl.reply); listed != "" {
+		addresses := strings.Split(listed, " ") // one for each slot, which is a node's stable name in the cluster
 		c.storeMembers(addresses, len(addresses), time.Now())
 	} else if first && c.cfg.MembersFile != "" { // ask now, because the process may end before the first poll
 		ctx, cancel := context.WithTimeout(ctx, firstPollTimeout)
@@ -132,15 +132,16 @@ func (c *Client) noteMembers(cluster *api.Cluster) {
 		addresses = append(addresses, m.APIAddr)
 		slots[m.Slot] = true
 	}
-	c.storeMembers(addresses, len(slots), time.Time{})
+	var notListed time.Time // only the replies of membersIn let the next poll skip its request
+	c.storeMembers(addresses, len(slots), notListed)
 }
 
 func hasLeader(cluster *api.Cluster) bool {
 	return !cluster.Ended && slices.ContainsFunc(cluster.Members, func(m api.Member) bool { return m.Leader })
 }
 
-// storeMembers makes the client use these addresses, and writes them to Config.MembersFile. A recent listedAt lets the next poll
-// skip its request.
+// storeMembers makes the client use these addresses, and writes them to Config.MembersFile. slots is the number of nodes that
+// they belong to. A recent listedAt lets the next poll skip its request.
 func (c *Client) storeMembers(addresses []string, slots int, listedAt time.Time) {
 	addresses = addressbook.Clean(addresses)
 	if len(addresses) == 0 {

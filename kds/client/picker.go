@@ -15,7 +15,7 @@ import (
 // endpointPicker decides which endpoint one call asks next. It goes in rounds over the endpoints that may still answer, with a pause
 // between rounds. A leader that a node has named comes first.
 type endpointPicker struct {
-	all          []string
+	all          []string // the regular endpoints, without the spares
 	spare        []string // endpoints that are probably gone; see endpoints.orderForCall
 	nodeAnswered bool     // whether a node has answered in this round
 	sparesTried  bool     // whether the spares were tried in this round
@@ -154,17 +154,17 @@ func (t *endpointPicker) noteFailure(endpoint string, err error) {
 		t.excluded[endpoint] = true
 		return
 	}
-	p, ok := errors.AsType[*api.Problem](err)
-	t.nodeAnswered = t.nodeAnswered || ok
-	hasHint := ok && p.Code == api.CodeNotLeader && p.Leader != nil
+	p, isProblem := errors.AsType[*api.Problem](err)
+	t.nodeAnswered = t.nodeAnswered || isProblem
+	hasHint := isProblem && p.Code == api.CodeNotLeader && p.Leader != nil
 	if !hasHint || t.hops >= maxHops {
 		return
 	}
 	// A hint is only an address. The client verifies the node there like any other node.
-	to := p.Leader.APIAddr
-	askable := !t.excluded[to] && !slices.Contains(t.running, to)
-	if to != endpoint && addressbook.Valid(to) && askable {
-		t.leaderHint = to
+	leaderAddr := p.Leader.APIAddr
+	askable := !t.excluded[leaderAddr] && !slices.Contains(t.running, leaderAddr)
+	if leaderAddr != endpoint && addressbook.Valid(leaderAddr) && askable {
+		t.leaderHint = leaderAddr
 	}
 }
 

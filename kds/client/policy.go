@@ -21,7 +21,7 @@ func (c *Client) Govern(ctx context.Context, req api.StatementRequest) (api.Stat
 	}
 	var reply api.StatementReply
 	err := c.runCall(ctx, call{http.MethodPost, pathPolicies, req, &reply, func(uint64) error {
-		consistent := reply.Done == (reply.Missing == 0)
+		consistent := reply.Done == (reply.Missing == 0) // a statement is done exactly when no signature is missing
 		if reply.ClusterID != c.cfg.ClusterID || reply.Policy.IsZero() || !consistent {
 			return fmt.Errorf("the response is for policy %s of cluster %s", reply.Policy, reply.ClusterID)
 		}
@@ -51,7 +51,7 @@ func (c *Client) Policy(ctx context.Context, which string) (api.Policy, error) {
 		switch {
 		case reply.ClusterID != c.cfg.ClusterID || reply.Epoch < epoch:
 			return fmt.Errorf("it belongs to cluster %s, epoch %d", reply.ClusterID, reply.Epoch)
-		case id.IsZero() && reply.Name != which, !id.IsZero() && reply.ID != id:
+		case id.IsZero() && reply.Name != which, !id.IsZero() && reply.ID != id: // the first test is for a request by name, the second for one by id
 			return fmt.Errorf("it is policy %s, %q", reply.ID, reply.Name)
 		}
 		_, err := govern.Trace(&reply) // verifies the statements

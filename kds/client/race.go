@@ -34,13 +34,14 @@ func (cl call) oneAtATime() bool {
 }
 
 // raceEndpoints asks the endpoints that picker chooses, until one gives a final answer. It passes the error of each failed
-// attempt to the callback. A slow attempt continues while the next one starts, because it may only be waiting for a slow
+// attempt to onFailure. A slow attempt continues while the next one starts, because it may only be waiting for a slow
 // quote. The caller cancels ctx afterwards.
 //
 // If a call must go to one node at a time, the endpoints first get a probe that changes nothing. The node that answers first gets
 // the call.
-func (c *Client) raceEndpoints(ctx context.Context, cl call, picker *endpointPicker, failed func(error)) error {
-	probing := cl.oneAtATime() && len(picker.all)+len(picker.spare) > 1
+func (c *Client) raceEndpoints(ctx context.Context, cl call, picker *endpointPicker, onFailure func(error)) error {
+	endpointCount := len(picker.all) + len(picker.spare)
+	probing := cl.oneAtATime() && endpointCount > 1
 	answers := make(chan rawAnswer)
 	finished := make(chan struct{})
 	defer close(finished)
@@ -85,14 +86,14 @@ func (c *Client) raceEndpoints(ctx context.Context, cl call, picker *endpointPic
 			if probing && a.err == nil {
 				a = c.fetchAnswer(ctx, a.endpoint, cl)
 			}
-			if done, err := c.handleAnswer(ctx, cl, picker, a, failed); done {
+			if done, err := c.handleAnswer(ctx, cl, picker, a, onFailure); done {
 				return err
 			}
 		}
 	}
 }
 
-// probeEndpoint sends a request that changes nothing. The result has no error if a node has answered.
+// probeEndpoint sends a request that changes nothing. The result never has a body, and has no error if a node has answered.
 func (c *Client) probeEndpoint(ctx context.Context, endpoint string) rawAnswer {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.AttemptTimeout)
 	defer cancel()
@@ -100,8 +101,9 @@ func (c *Client) probeEndpoint(ctx context.Context, endpoint string) rawAnswer {
 	return noAnswer(endpoint, err)
 }
 
-// handleAnswer reports whether the answer of one attempt ends the call.
-func (c *Client) handleAnswer(ctx context.Context, cl call, picker *endpointPicker, a rawAnswer, failed func(error)) (done bool, err error) {
+// handleAnswer decodes the answer of one attempt, and records its outcome in picker and in the order of the endpoints. If the
+// answer ends the call, done is true, and err is the result of the call.
+func (c *Client) handleAnswer(ctx context.Context, cl call, picker *endpointPicker, a rawAnswer, onFailure func(error)) (done bool, err error) {
 	overtaken := picker.noteAnswered(a.endpoint)
 	err = a.decodeAndCheck(ctx, cl)
 	if err == nil {
@@ -109,7 +111,7 @@ func (c *Client) handleAnswer(ctx context.Context, cl call, picker *endpointPick
 			c.endpoints.putLast(slow)
 		}
 		if len(picker.running) > 0 {
-			failed(errOvertaken)
+			onFailure(errOvertaken)
 		}
 		c.endpoints.noteSuccess(a.endpoint)
 		return true, nil
@@ -123,7 +125,7 @@ func (c *Client) handleAnswer(ctx context.Context, cl call, picker *endpointPick
 			return true, agreed
 		}
 	}
-	failed(err)
+	onFailure(err)
 	c.endpoints.putLast(a.endpoint)
 	if ctx.Err() != nil && class != needsMajority {
 		picker.noteInterrupted(a.endpoint, err)

@@ -44,7 +44,7 @@ func (c *Client) encodeForNode(ctx context.Context, endpoint string, request any
 				endpoint, ErrOutdated, e.nodeRevision, e.neededRevision)
 		}
 	}
-	e.body, err = api.MarshalFor(request, max(e.nodeRevision, 1))
+	e.body, err = api.MarshalFor(request, max(e.nodeRevision, 1)) // a body that is the same for all nodes has the form of revision 1
 	return e, err
 }
 

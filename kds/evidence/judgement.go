@@ -13,8 +13,8 @@ import (
 type judgement struct {
 	verified    *attest.Verified
 	inputs      judgementInputs
-	bundle      sliceAddress
-	from, until time.Time // the result is valid in this period, inclusive; no relevant validity period begins or ends inside it
+	bundle      sliceAddress // of the bundle that came with the evidence
+	from, until time.Time    // the result is valid in this period, inclusive; no relevant validity period begins or ends inside it
 }
 
 // judgementInputs are the inputs of a judgement, except the quote, the time and the remembered revocations. Each collateral
@@ -27,7 +27,8 @@ type judgementInputs struct {
 	grace                 time.Duration
 }
 
-// currentInputs returns the inputs as they are now. The array holds the two results of Judge.setsFromSource.
+// currentInputs returns the inputs as they are now. own holds the two results of Judge.setsFromSource: the pending set, and the
+// source's answer.
 func (h *verification) currentInputs(own [2]*candidate, offered [32]byte) judgementInputs {
 	return judgementInputs{
 		version:      h.replicated.Version,
@@ -60,8 +61,8 @@ func addressOf(bundle []byte) sliceAddress {
 	return sliceAddress{weak.Make(&bundle[0]), len(bundle)}
 }
 
-// cacheJudgement caches the result, if the quote was verified with the replicated set. Otherwise this request replicates
-// the newer set that it has used, and the next request verifies again.
+// cacheJudgement caches the result, if the quote was verified with the replicated set. A result that is based on a newer set
+// is not cached: this request replicates that set, and the next request verifies again.
 func (h *verification) cacheJudgement(own [2]*candidate, offered *candidate, bundle []byte) {
 	if h.version == 0 || h.errUnsupported != nil || h.setNotYetValid {
 		return
@@ -88,7 +89,7 @@ func (h *verification) cacheJudgement(own [2]*candidate, offered *candidate, bun
 // reuseJudgement returns the last judgement of the same evidence, if it is still valid. It returns nil if there is any reason to
 // verify again.
 func (j *Judge) reuseJudgement(quote, bundle []byte, now time.Time) *Assessment {
-	facts, ofChannel := j.memory.findQuote(quote)
+	facts, keptForChannel := j.memory.findQuote(quote)
 	if facts == nil {
 		return nil
 	}
@@ -113,16 +114,16 @@ func (j *Judge) reuseJudgement(quote, bundle []byte, now time.Time) *Assessment 
 	if h.currentInputs(own, last.inputs.offered) != last.inputs {
 		return nil
 	}
-	if here := addressOf(bundle); here != last.bundle { // another channel, or another bundle
+	if address := addressOf(bundle); address != last.bundle { // another channel, or another bundle
 		offered, err := j.parseOfferedBundle(bundle)
 		if err != nil || offered.hashOrZero() != last.inputs.offered {
 			return nil
 		}
 		moved := *last
-		moved.bundle = here
+		moved.bundle = address
 		facts.lastJudgement.Store(&moved)
 	}
-	if !ofChannel {
+	if !keptForChannel {
 		j.memory.channels.keepFacts(quote, facts)
 	}
 	h.rawQuote = quote

@@ -41,6 +41,9 @@ func (j *Judge) setsFromSource(ctx context.Context, h *verification, quote []byt
 
 // shouldAskSource reports whether a query is due. If no set is known, a query is always due. That is so even right after a failure,
 // because another request's evidence may have caused the failure. So a Source must limit its own retries while its server is down.
+//
+// In all other cases, a minimum time passes between two queries. After it, every demand except ForChannel causes a query.
+// ForChannel causes one only when a refresh is due.
 func shouldAskSource(h *verification, pending pendingSet, answer sourceAnswer, d Demand) bool {
 	if h.replicated.Version == 0 && answer.candidate == nil {
 		return true

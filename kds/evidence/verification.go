@@ -66,7 +66,7 @@ func (j *Judge) newVerification(facts *quoteFacts, now time.Time) *verification 
 	return h
 }
 
-// parseQuoteCached parses a quote, and checks no signature. The second result is nil unless the quote was in the cache.
+// parseQuoteCached parses a quote, and checks no signature. The result known is nil unless the quote was in the cache.
 func (j *Judge) parseQuoteCached(raw []byte) (q *attest.Quote, known *quoteFacts, err error) {
 	if facts, ok := j.memory.quotes.Get(cache.Content{raw}); ok {
 		return facts.quote, facts, nil
@@ -75,7 +75,8 @@ func (j *Judge) parseQuoteCached(raw []byte) (q *attest.Quote, known *quoteFacts
 	return q, nil, err
 }
 
-// verifyPlatform verifies that the platform of a quote is under the root of trust at the given time.
+// verifyPlatform verifies that the platform of a quote is under the root of trust at the given time. known is the quote's entry
+// in the cache, or nil. For a cached quote, only the certificate chain is verified again.
 func (j *Judge) verifyPlatform(q *attest.Quote, known *quoteFacts, raw []byte, now time.Time) (*quoteFacts, error) {
 	if known != nil {
 		return known, j.verifier.VerifyChain(q, now)
@@ -134,7 +135,7 @@ func (h *verification) adoptIfNewer(c *candidate) error {
 		return nil
 	}
 	h.verified = v
-	h.version = 0
+	h.version = 0 // the adopted set is not replicated yet
 	h.toReplicate = put
 	h.meta = put.Meta
 	if !c.fromEvidence {
@@ -150,10 +151,10 @@ func (h *verification) noteFailure(why error) {
 	}
 }
 
-// raisesEvaluationEarly reports whether a set came with the evidence and raises an evaluation number. If this node has a source,
-// only the source may raise these numbers, because they can never be lowered. Otherwise one app could send an evaluation that Intel
-// has published early. That would block the source's sets for months, and so block all keys. A revocation in such a set still
-// counts.
+// raisesEvaluationEarly reports whether a set came with the evidence and raises a TCB or QE evaluation number. If this node has a
+// source, only the source may raise these numbers, because they can never be lowered. Without this rule, one app could send an
+// evaluation that Intel has published early. That would block the source's sets for months, and so block all keys. A revocation
+// in such a set still counts.
 func (h *verification) raisesEvaluationEarly(c *candidate, m state.CollateralMeta) bool {
 	if !c.fromEvidence || h.judge.source == nil || h.verified == nil {
 		return false

@@ -15,15 +15,15 @@ import (
 const archiveRetryPause = time.Second
 
 // archiveMaker creates the archive (the encrypted copy of the Raft log on disk) of this boot, that is, of this run of the
-// node. A joiner creates its archive just before a leader admits it. If it did so earlier, each refused boot would leave an
-// empty archive behind. If it did so later, a boot with a broken disk could take the node's place in the cluster from the
-// older boot.
+// node. A joiner creates its archive just before a leader admits it. If the archive were created earlier, each refused boot
+// would leave an empty one behind. If it were created later, a boot with a broken disk could take the node's place in the
+// cluster from the older boot.
 type archiveMaker struct {
 	cfg *Config
 	id  raftstore.ServerID
 	log *slog.Logger
 
-	newest atomic.Pointer[file.Archive] // nil with Config.Archive
+	newest atomic.Pointer[file.Archive] // the archive file that was created last; nil if Config.Archive is set
 
 	mu       sync.Mutex
 	dirsUsed int

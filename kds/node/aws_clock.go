@@ -86,10 +86,10 @@ func (c *correctedClock) updateOffset(document []byte, asked, answered time.Time
 // keepCorrected requests attestation documents at intervals, because an idle node would otherwise request none for a long time. They
 // serve only to correct the clock, and are never sent anywhere.
 func (c *correctedClock) keepCorrected(ctx context.Context, quotes *quoteQueue) {
-	last := time.Now()
+	lastCompared := time.Now()
 	for c.onAWS.Load() && pause.For(ctx, compareCorrectedClockEvery) == nil {
-		if c.offset.Load() != 0 || time.Since(last) >= compareClockEvery {
-			last = time.Now()
+		if c.offset.Load() != 0 || time.Since(lastCompared) >= compareClockEvery {
+			lastCompared = time.Now()
 			_, _ = quotes.makeQuote(ctx, forClients, [enclave.ReportDataSize]byte{}) // after a failure, the last offset stays
 		}
 	}

@@ -67,8 +67,8 @@ func (n *Node) startMember(m *membership) {
 		Verify:    n.gate.verifyInbound,
 		OnRefused: n.noteRefusedConnection,
 	})
-	// The node waits for this goroutine when it stops. Only the first call of l.Close blocks until the address is free, and
-	// that call may be this one.
+	// The node waits for this goroutine when it stops. That matters because only the first call of l.Close blocks until the
+	// address is free, and the call below may be the first.
 	work.Go(func() {
 		<-ctx.Done()
 		l.Close()

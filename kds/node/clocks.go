@@ -57,12 +57,12 @@ func (c *peerClocks) recordClock(id raftstore.ServerID, reported time.Time) {
 
 // mostAreBehind reports whether the clocks of at least half of the members are more than clockMargin behind the given time.
 // Each slot (a node's stable name) counts once, with the clock of its newest process, and an unknown clock counts as
-// agreeing. Otherwise one host could make all other nodes doubt their clocks, and withhold their refusals.
-func (c *peerClocks) mostAreBehind(now time.Time, slots []state.Member) bool {
+// agreeing. These rules keep one host from making all other nodes doubt their clocks, and so withhold their refusals.
+func (c *peerClocks) mostAreBehind(now time.Time, members []state.Member) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var behind, agreeing int
-	for _, m := range slots {
+	for _, m := range members {
 		if t, ok := c.lastReported[m.ServerID]; ok && now.Sub(t.estimateNow()) > clockMargin {
 			behind++
 		} else if m.Admitted > 0 { // skip a slot that no node has joined since a recovery, because it may stay empty
@@ -75,8 +75,8 @@ func (c *peerClocks) mostAreBehind(now time.Time, slots []state.Member) bool {
 // checkClock returns errClockAhead if this node's clock is ahead of the other members' clocks. A follower talks only to the
 // leader, and a handshake may be old. So the node asks all members for their time before it returns the error.
 func (p *peers) checkClock(ctx context.Context, now func() time.Time) error {
-	slots := p.replica.view().Members
-	if !p.clocks.mostAreBehind(now(), slots) {
+	members := p.replica.view().Members
+	if !p.clocks.mostAreBehind(now(), members) {
 		return nil
 	}
 	_, _, _ = p.clocks.asking.Do("", func() (any, error) {
@@ -88,7 +88,7 @@ func (p *peers) checkClock(ctx context.Context, now func() time.Time) error {
 		}
 		return nil, nil
 	})
-	if p.clocks.mostAreBehind(now(), slots) {
+	if p.clocks.mostAreBehind(now(), members) {
 		return errClockAhead
 	}
 	return nil

@@ -76,7 +76,7 @@ func (f *clusterMetrics) Collect(out chan<- prometheus.Metric) {
 	gauge(forecastMachinesDesc, float64(machines))
 	gauge(forecastRefusedDesc, float64(refused))
 	if from.IsZero() {
-		from = time.Unix(0, 0)
+		from = time.Unix(0, 0) // exported as 0
 	}
 	gauge(forecastTimeDesc, float64(from.Unix()))
 
@@ -98,7 +98,7 @@ func (f *clusterMetrics) Collect(out chan<- prometheus.Metric) {
 	if s == nil {
 		return
 	}
-	if answering := s.Answering(memberSilence); answering != nil {
+	if answering := s.Answering(memberSilence); answering != nil { // nil unless this node is the leader
 		for _, m := range machine.View().Members {
 			answers := 0.0
 			if m.ServerID == f.replica.id || answering[m.ServerID] {

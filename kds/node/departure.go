@@ -105,8 +105,8 @@ func (d *departure) logIfMajorityLost(ctx context.Context) bool {
 }
 
 // askPeersIfRemoved asks the present and former members whether this boot was removed. It returns the reason, or nil if no
-// peer confirms a removal. A peer confirms it by refusing with a special code. The peer does that only if it has applied the
-// entry that excluded this boot, and its configuration no longer has the boot. After that entry, promoteToVoter gives this
+// peer confirms a removal. A peer confirms a removal by refusing with a special code. It sends that code only if it has applied
+// the entry that excluded this boot, and its configuration no longer has the boot. After that entry, promoteToVoter gives this
 // boot no vote. So the answer of one peer is final.
 func (d *departure) askPeersIfRemoved(ctx context.Context) error {
 	known := map[raftstore.ServerID]string{}

@@ -79,8 +79,8 @@ func (d *dataDisk) refusesEntry(entry []byte) bool {
 	return true
 }
 
-// awaitSpace is called when the archive finds the disk full, and reports whether the write should be tried again. When the
-// reserve is used up, the write waits, and the store treats the disk as hanging.
+// awaitSpace is called when the archive finds the disk full. It frees space from the reserve, and returns whether the write
+// should be tried again. When the reserve is used up, it pauses instead, and the store treats the disk as hanging.
 func (d *dataDisk) awaitSpace(bytes int) bool {
 	if d.reserve.Spend(bytes) {
 		return true

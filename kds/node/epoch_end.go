@@ -67,7 +67,8 @@ func (e *epochEnd) writeFinalUntilDone() {
 	}
 }
 
-// takeFinalCheckpoint reads the applied index, the hash chain and the state, all as of the same moment.
+// takeFinalCheckpoint reads the applied index, the hash chain and the state, all as of the same moment. It reads the chain and
+// the state twice, and starts over if either has changed.
 func (e *epochEnd) takeFinalCheckpoint() (api.FinalCheckpoint, error) {
 	store := e.replica.store.Load()
 	m := e.replica.member.Load()
@@ -76,20 +77,20 @@ func (e *epochEnd) takeFinalCheckpoint() (api.FinalCheckpoint, error) {
 	}
 	deadline := time.Now().Add(finalCheckpointTimeout)
 	for ; time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-		at, chain := store.Chain()
+		chainIndex, chain := store.Chain()
 		raw, err := replay.Snapshot(e.replica.machine)
 		if err != nil {
 			return api.FinalCheckpoint{}, err
 		}
 		v := e.replica.view()
-		again, err := replay.Snapshot(e.replica.machine)
+		rawAfter, err := replay.Snapshot(e.replica.machine)
 		if err != nil {
 			return api.FinalCheckpoint{}, err
 		}
 		// The chain is updated after the state machine. The two match if the chain has reached the state's last entry, and
 		// neither has changed meanwhile.
 		_, chainAfter := store.Chain()
-		if chainAfter != chain || v.Applied > at || !bytes.Equal(raw, again) {
+		if chainAfter != chain || v.Applied > chainIndex || !bytes.Equal(raw, rawAfter) {
 			continue
 		}
 		return api.FinalCheckpoint{

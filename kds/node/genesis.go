@@ -83,8 +83,8 @@ func (g *Genesis) Check(root attest.Root) error {
 	return err
 }
 
-// collectGenesisApprovals gets the operators' signatures over this enclave's statement. It also returns the log entries that
-// activate the statement's join key and allow AWS.
+// collectGenesisApprovals gets the operators' signatures over this enclave's statement. It returns that statement, the log
+// entries that activate the statement's join key and allow AWS, and this enclave's evidence.
 func (n *Node) collectGenesisApprovals(ctx context.Context, rawManifest []byte, s *kds.Secrets) (*Statement, []state.Entry, ratls.Evidence, error) {
 	st := &Statement{Manifest: rawManifest, IdentityKey: s.Identity().Public(), Moves: n.cfg.Genesis.Moves, AWS: n.cfg.Genesis.AWS}
 	m, err := api.ParseManifest(rawManifest)
@@ -165,7 +165,8 @@ func (n *Node) admitFirstBoot(ctx context.Context, m *membership, ev ratls.Evide
 			return err
 		}
 	}
-	// The stricter ForRoots is not needed. The operators have checked this evidence, and this node already has the root secrets.
+	// The stricter purpose evidence.ForRoots is not needed. The operators have checked this evidence, and this node already has the
+	// root secrets.
 	a, err := n.gate.judge.Assess(ctx, ev.Quote, ev.Collateral, evidence.ForChannel)
 	if err != nil {
 		return err

@@ -88,7 +88,8 @@ func (f *GenesisFiles) Approve(ctx context.Context, s *Statement) ([]Approval, e
 	return collected, nil
 }
 
-// reportWaiting passes the reason to Waiting if it differs from the last one, and returns it. A missing file is not reported.
+// reportWaiting passes reason to Waiting if it differs from the last one. A missing file is not reported. In every case,
+// reportWaiting returns reason.
 func (f *GenesisFiles) reportWaiting(reason error, lastReported *string) error {
 	if f.Waiting != nil && !errors.Is(reason, fs.ErrNotExist) && reason.Error() != *lastReported {
 		*lastReported = reason.Error()

@@ -54,18 +54,18 @@ func (s *Statement) Messages() ([][]byte, error) {
 
 // validApprovals returns the valid signatures of all messages. It also returns the number of signers of the message with the
 // fewest signers.
-func (s *Statement) validApprovals(operators *api.Operators, lists ...[]Approval) (valid []Approval, fewest int, err error) {
+func (s *Statement) validApprovals(operators *api.Operators, lists ...[]Approval) (valid []Approval, fewestSigners int, err error) {
 	messages, err := s.Messages()
 	if err != nil {
 		return nil, 0, err
 	}
-	fewest = len(operators.Keys)
+	fewestSigners = len(operators.Keys)
 	for _, message := range messages {
 		signed := operators.Collect(message, lists...)
 		valid = append(valid, signed...)
-		fewest = min(fewest, len(signed))
+		fewestSigners = min(fewestSigners, len(signed))
 	}
-	return valid, fewest, nil
+	return valid, fewestSigners, nil
 }
 
 // firstStatements returns the entries that activate the join key and allow AWS. They have the same form as later statements of the
@@ -75,7 +75,7 @@ func (s *Statement) firstStatements(operators *api.Operators, approvals []Approv
 	if err != nil {
 		return nil, err
 	}
-	for _, statement := range messages[1:] {
+	for _, statement := range messages[1:] { // the first message is the genesis statement itself
 		entries = append(entries, &state.Operate{Statement: statement, Approvals: operators.Collect(statement, approvals)})
 	}
 	return entries, nil

@@ -18,6 +18,7 @@ type ShareFile struct {
 	Data      []byte // an age file in ASCII armour
 }
 
+// checkRecipients checks that the fields Recipients, ShareFiles and Shares fit together.
 func (g *Genesis) checkRecipients() error {
 	switch {
 	case len(g.Recipients) == 0 && g.ShareFiles == nil:

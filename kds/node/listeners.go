@@ -68,9 +68,9 @@ func (l *listeners) bindAPI(c *Config) (err error) {
 	return nil
 }
 
-// bindAPIWhenFree binds the API port, which the caller may have used until Config.BeforeAPI returned. It waits while the
-// port is in use. A socket can outlive the call that closes it, for example if another goroutine is closing it too. The
-// node already votes, so its exit could cost the cluster its quorum.
+// bindAPIWhenFree binds the API port, which the caller may have used until Config.BeforeAPI returned. The port may still be in
+// use, because a socket can outlive the call that closes it, for example if another goroutine is closing it too.
+// bindAPIWhenFree then waits instead of failing: the node already votes, so its exit could cost the cluster its quorum.
 func (l *listeners) bindAPIWhenFree(ctx context.Context, c *Config, log *slog.Logger) error {
 	for wait := 10 * time.Millisecond; ; wait = min(2*wait, 10*time.Second) {
 		err := l.bindAPI(c)

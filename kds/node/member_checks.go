@@ -88,8 +88,8 @@ func (s *memberChecks) awaitsRemoval(peer raftstore.ServerID) bool {
 }
 
 // neededForMajority reports whether peer is a voter, and the fit voters are not a majority without it. This node counts
-// itself. Another voter counts only while a channel to it is open. Otherwise a dead voter could cause the refusal of a live
-// voter.
+// itself as fit. Another voter counts only while a channel to it is open, so that a dead voter cannot cause the refusal of a
+// live one.
 func (s *memberChecks) neededForMajority(peer raftstore.ServerID) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -134,7 +134,7 @@ func (s *memberChecks) checksOfOthers() map[raftstore.ServerID]memberCheck {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	maps.DeleteFunc(s.byServer, func(id raftstore.ServerID, _ memberCheck) bool { return !inCluster[id] })
-	list := maps.Clone(s.byServer)
-	delete(list, s.replica.id)
-	return list
+	others := maps.Clone(s.byServer)
+	delete(others, s.replica.id)
+	return others
 }

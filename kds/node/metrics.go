@@ -53,7 +53,7 @@ func newMetrics(r prometheus.Registerer) *metrics {
 	}
 }
 
-// newCollateralMetric exports the time until this node's own collateral expires.
+// newCollateralMetric exports the time until this node's own collateral expires, and whether the vendor renews it daily.
 func newCollateralMetric(r prometheus.Registerer, kind enclave.Kind, left func() time.Duration) {
 	daily := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "claviger_node_collateral_daily",

@@ -47,8 +47,9 @@ func (m *machineMoves) askForMoveSignature(c *ratls.Conn, req joinRequest, platf
 	return m.askForJoinKeySignature(c, req)
 }
 
-// checkAddress keeps a replaced machine, which still has the join key, from taking its slot back. A node that was only
-// rescheduled keeps its address. The first boot after a recovery is not checked, because a recovery replaces the join key.
+// checkAddress keeps a replaced machine, which still has the join key, from taking its slot back. It checks only a joiner whose
+// address differs from the holder's, because a node that was merely rescheduled keeps its address. It skips a holder that was
+// never admitted, which is the first boot after a recovery, because a recovery replaces the join key.
 func (m *machineMoves) checkAddress(req joinRequest) error {
 	changesAddress := slices.ContainsFunc(m.replica.view().Members, func(holder state.Member) bool {
 		return holder.Slot == req.Slot && holder.Admitted != 0 && holder.APIAddr != req.APIAddr
@@ -134,7 +135,8 @@ func (m *machineMoves) beginMove(ctx context.Context, slot string, signature []b
 
 func (m *machineMoves) endMove() { m.moveLock.unlock() }
 
-// unfinishedMove returns the boot of the last machine move if it has no vote yet. Another leader may have admitted it.
+// unfinishedMove returns the boot of the last machine move, and true if that boot still holds its slot but has no vote yet.
+// Another leader may have admitted that boot.
 func (m *machineMoves) unfinishedMove(view state.View) (state.Member, bool) {
 	if len(view.Moves.Recent) == 0 {
 		return state.Member{}, false

@@ -110,7 +110,7 @@ type pendingRemoval struct {
 }
 
 // checkRemoval refuses a removal after which the cluster could not commit, or would have too few holders of its root
-// secrets. The third argument lists all servers that must leave.
+// secrets. due lists all servers that must leave.
 //
 // It probes the remaining voters on authenticated channels. Raft uses a new configuration as soon as it is in the log. So
 // the cluster would stop if the remaining voters could not commit the change.
@@ -135,9 +135,9 @@ func (p *peers) checkRemoval(ctx context.Context, members []raftstore.Member, du
 			stay = append(stay, m)
 		}
 	}
-	need := voters/2 + 1
+	need := voters/2 + 1 // a majority of the current voters
 	if removal.lostSlot {
-		need = (voters-1)/2 + 1
+		need = (voters-1)/2 + 1 // a majority of the voters after the removal
 	}
 	if p.countAnswering(ctx, stay) < need {
 		return errMinority

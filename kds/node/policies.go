@@ -72,7 +72,8 @@ func (p *nodePolicies) policyForPeer(m *api.Manifest, st *api.NodeStatement) (ap
 }
 
 // isOvertaken reports whether a signed policy can no longer come into force. That is the case if it differs from the state's
-// policy, and either its epoch is over or its sequence number is already used.
+// policy, and either its epoch is over or its sequence number is already used. While the state is still empty, no policy is
+// overtaken.
 func (p *nodePolicies) isOvertaken(signed api.NodePolicy) bool {
 	v := p.replica.view()
 	stillPossible := v.ClusterID.IsZero() || signed.Epoch > v.Epoch || (signed.Epoch == v.Epoch && signed.Sequence > v.Sequence)
@@ -85,7 +86,7 @@ func (p *nodePolicies) isOvertaken(signed api.NodePolicy) bool {
 // adoptFromState adopts the node policy of the replicated state, under the conditions of adoptIfNewer.
 func (p *nodePolicies) adoptFromState(view state.View) {
 	m := p.replica.member.Load()
-	if m == nil || (len(view.NodePolicySigned) == 0 && p.inForce.Load() == nil) {
+	if m == nil || (len(view.NodePolicySigned) == 0 && p.inForce.Load() == nil) { // not a member yet, or no signed policy is known
 		return
 	}
 	policy, err := api.ParseNodePolicy(m.manifest, m.clusterID, view.NodePolicySigned)
@@ -96,8 +97,9 @@ func (p *nodePolicies) adoptFromState(view state.View) {
 	p.adoptIfNewer(policy, view.NodePolicySigned)
 }
 
-// adoptIfNewer adopts a signed policy if it is newer, or if the present policy is overtaken. The node attaches the new
-// policy to its evidence from then on. If a peer sent the policy, the caller must first check that the peer satisfies it.
+// adoptIfNewer adopts a signed policy if it is newer, or if the present policy is overtaken. It ignores a policy that is
+// overtaken itself. The node attaches the new policy to its evidence from then on. If a peer sent the policy, the caller must
+// first check that the peer satisfies it.
 func (p *nodePolicies) adoptIfNewer(policy api.NodePolicy, signed []byte) {
 	for {
 		old := p.inForce.Load()
@@ -108,7 +110,7 @@ func (p *nodePolicies) adoptIfNewer(policy api.NodePolicy, signed []byte) {
 			return
 		}
 		if !p.inForce.CompareAndSwap(old, &policyInForce{NodePolicy: policy, signed: signed, adoptedAt: time.Now()}) {
-			continue
+			continue // another goroutine has adopted a policy meanwhile
 		}
 		p.log.Info("node policy in force", "version", policy.Version, "constraints", len(policy.Constraints))
 		p.attachToEvidence()

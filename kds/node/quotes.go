@@ -75,11 +75,11 @@ func (q *quoteQueue) awaitTurn(ctx context.Context, priority quotePriority) erro
 		q.mu.Unlock()
 		return nil
 	}
-	ahead := 1 // the quote that is being made
-	for _, others := range q.queue[:priority+1] {
-		ahead += len(others)
+	ahead := 1                                      // the quote that is being made
+	for _, requests := range q.queue[:priority+1] { // the same and all higher priorities
+		ahead += len(requests)
 	}
-	expectedWait := time.Duration(ahead+1) * q.recentDuration
+	expectedWait := time.Duration(ahead+1) * q.recentDuration // includes the time for this request's own quote
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < expectedWait {
 		q.mu.Unlock()
 		q.refused.Inc()
@@ -108,19 +108,19 @@ func (q *quoteQueue) awaitTurn(ctx context.Context, priority quotePriority) erro
 	return ctx.Err()
 }
 
-// passTurn wakes the next request. The argument is how long the quote took, or 0 if no quote was made.
+// passTurn wakes the next request. took is how long the quote took, or 0 if no quote was made.
 func (q *quoteQueue) passTurn(took time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.recentDuration == 0 {
 		q.recentDuration = took
 	} else if took > 0 {
-		q.recentDuration = (3*q.recentDuration + took) / 4
+		q.recentDuration = (3*q.recentDuration + took) / 4 // the newest duration has a weight of one quarter
 	}
-	for priority, others := range q.queue {
-		if len(others) > 0 {
-			close(others[0])
-			q.queue[priority] = others[1:]
+	for priority, requests := range q.queue {
+		if len(requests) > 0 {
+			close(requests[0])
+			q.queue[priority] = requests[1:]
 			return
 		}
 	}

@@ -63,7 +63,7 @@ func (r *recentDecisions) add(d decision, req *api.KeyRequest, p *api.Problem) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	d.Time = time.Now().UTC()
-	excess := max(0, len(*list)-maxRecent+1)
+	excess := max(0, len(*list)-maxRecent+1) // the oldest entries make room for d
 	*list = append((*list)[excess:], d)
 }
 
@@ -82,6 +82,7 @@ func (r *recentDecisions) withRecentRoute(admin http.Handler) http.Handler {
 			return
 		}
 		r.mu.Lock()
+		// The copies are encoded after mu is released. They are not nil, so an empty list appears as [].
 		answer := map[string]any{
 			"slot":     r.slot,
 			"releases": append([]decision{}, r.releases...),

@@ -28,7 +28,7 @@ type reconciler struct {
 	log        *slog.Logger
 
 	cannotJudge   func() error  // returns an error if this node's own clock or collateral is unreliable
-	handedOverAt  time.Time     // when this node last gave up leadership for that reason
+	handedOverAt  time.Time     // when this node last gave up leadership because cannotJudge returned an error
 	handOverPause time.Duration // minimum time between two leadership transfers; it grows, because this node may be elected again at once
 }
 
@@ -46,6 +46,7 @@ func (r *reconciler) handOverIfCannotJudge(ctx context.Context) bool {
 	if err := r.replica.store.Load().TransferLeadership(ctx); err != nil {
 		return false
 	}
+	// The pause doubles with each transfer, from half a second up to its limit. It starts over after a long time without one.
 	if time.Since(r.handedOverAt) > 10*longestHandOverPause {
 		r.handOverPause = 0
 	}
@@ -135,8 +136,9 @@ func (r *reconciler) hasWork() bool {
 	return r.levelDue(view, members) != 0 || rootsDue(view) || len(r.removalsDue(view, members)) > 0
 }
 
-// nextRemoval picks a pending removal that is safe now. Servers without a slot come first. Expelled servers come second, because
-// their removal may be blocked for a long time. This node comes last, so that the next leader has less to do.
+// nextRemoval picks a pending removal that is safe now. Servers that have lost their slot come first. Expelled servers, whose code
+// the node policy no longer accepts, come second, because their removal may be blocked for a long time. This node comes last, so
+// that the next leader has less to do.
 func (r *reconciler) nextRemoval(ctx context.Context, members []raftstore.Member, due []pendingRemoval) (pendingRemoval, error) {
 	rank := func(l pendingRemoval) int {
 		switch {
@@ -200,7 +202,7 @@ func (r *reconciler) handOverBeforeLeaving(ctx context.Context, members []raftst
 			expelled = append(expelled, m)
 		}
 	}
-	err := errMinority
+	err := errMinority // returned if no possible successor answers
 	for _, m := range slices.Concat(stay, expelled) {
 		if r.peers.countAnswering(ctx, []raftstore.Member{m}) == 0 {
 			continue

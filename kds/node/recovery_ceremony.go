@@ -43,8 +43,8 @@ func (p *recoveryCeremony) makeRequest(ctx context.Context) error {
 	return nil
 }
 
-// collectShares asks until it gets shares that are sealed to this enclave. The error argument says why the previous answer
-// was refused, and is nil at first.
+// collectShares asks until it gets shares that are sealed to this enclave. refused says why the previous answer was refused,
+// and is nil at first.
 func (p *recoveryCeremony) collectShares(ctx context.Context, refused error) ([]kds.Share, error) {
 	if p.request == nil {
 		if err := p.makeRequest(ctx); err != nil {
@@ -118,8 +118,9 @@ func (p *recoveryCeremony) makeReport(ctx context.Context, f *recovery.Findings)
 	return r, err
 }
 
-// archiveReportOf describes one old server's log for the report. The second argument holds the manifest's operators.
-func archiveReportOf(h *recovery.History, operators *api.Operators) ArchiveReport {
+// archiveReportOf describes one old server's log for the report. It lists the log's operators only if they differ from
+// manifestOperators.
+func archiveReportOf(h *recovery.History, manifestOperators *api.Operators) ArchiveReport {
 	if h.Problem != "" {
 		return ArchiveReport{Path: h.Path, Kind: h.Kind, Problem: h.Problem, Epoch: h.Epoch}
 	}
@@ -153,7 +154,7 @@ func archiveReportOf(h *recovery.History, operators *api.Operators) ArchiveRepor
 		Admit:       h.Admit,
 		AWS:         v.AWS,
 	}
-	if o := v.Operators; !operators.Equal(&o) {
+	if o := v.Operators; !manifestOperators.Equal(&o) {
 		r.Operators = &ReportedOperators{Threshold: o.Threshold}
 		for _, k := range o.Keys {
 			r.Operators.Keys = append(r.Operators.Keys, api.ID(k))

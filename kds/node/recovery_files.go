@@ -95,8 +95,8 @@ func writeAndAwait[T any](ctx context.Context, f *RecoveryFiles, writeName strin
 
 var errFileUnchanged = errors.New("the file has not been written since it was refused")
 
-// readIfChanged decodes the named file, unless this version of the file was read before. It reports a malformed file once for
-// each time that it is written.
+// readIfChanged decodes the named file into answer. It returns errFileUnchanged if this version of the file was read before. It
+// calls report for a malformed file, once for each time that the file is written.
 func (f *RecoveryFiles) readIfChanged(name string, answer any, report func(error)) error {
 	path := filepath.Join(f.dir, name)
 	info, err := os.Stat(path)

@@ -29,7 +29,7 @@ type recoveryKeyRenewer struct {
 	log     *slog.Logger
 
 	writing sync.Mutex                     // wrapping is randomised, so a file and its hash must change together
-	written atomic.Pointer[[]file.Written] // for the recovery key in force
+	written atomic.Pointer[[]file.Written] // the files on this disk for the recovery key in force
 }
 
 // SharesDir returns the directory, below DataDir, for the shares of a new recovery key. The argument is the sequence number
@@ -37,20 +37,20 @@ type recoveryKeyRenewer struct {
 func SharesDir(sequence uint64) string { return fmt.Sprintf("shares-%d", sequence) }
 
 func (s *recoveryKeyRenewer) run(ctx context.Context) {
-	var written uint64 // the sequence number of the key whose shares are on this disk
+	var writtenSequence uint64 // the sequence number of the key whose shares are on this disk
 	lastWarning := ""
 	for pause.For(ctx, s.tune.reconcileEvery) == nil {
 		sequence, recipients, files := s.replica.machine.Shares()
 		var err error
 		switch {
-		case sequence == written:
+		case sequence == writtenSequence:
 			continue
-		case len(files) > 0:
+		case len(files) > 0: // the new key exists, and files are its encrypted shares
 			err = s.writeRenewed(sequence, files)
 			if err == nil {
-				written = sequence
+				writtenSequence = sequence
 			}
-		case s.replica.isLeader():
+		case s.replica.isLeader(): // the new key does not exist yet
 			err = s.proposeNewKey(ctx, sequence, recipients)
 		}
 		if err != nil && ctx.Err() == nil && err.Error() != lastWarning {
@@ -63,7 +63,8 @@ func (s *recoveryKeyRenewer) run(ctx context.Context) {
 // proposeNewKey makes a recovery key, and replicates the public key with the encrypted shares.
 func (s *recoveryKeyRenewer) proposeNewKey(ctx context.Context, sequence uint64, recipients []string) error {
 	view := s.replica.view()
-	// HandedOver returns the operators whom that statement appointed. The operators may have changed again since.
+	// HandedOver returns the operators whom the statement with this sequence number appointed. The operators may have changed
+	// again since.
 	operators, err := api.HandedOver(view.NodePolicySigned, sequence)
 	if err != nil {
 		return err
@@ -119,6 +120,7 @@ func (s *recoveryKeyRenewer) writeSharesAndRoots(sequence uint64, files [][]byte
 		return err
 	}
 	for i, share := range files {
+		// The name has the share's number, and the first bytes of its operator's key.
 		name := fmt.Sprintf("share-%d-%x.age", i+1, operators.Keys[i][:4])
 		if err := durable.Replace(filepath.Join(dir, name), share, 0o600); err != nil {
 			return err

@@ -83,6 +83,8 @@ func (n *Node) stopWhenRemoved(ctx context.Context) {
 	}
 }
 
+// waitUntilStop blocks until ctx ends or the node is cancelled. It cancels the node itself once the node is no longer in the
+// Raft configuration. If the store stops, keepRootsUntilStopped takes over.
 func (n *Node) waitUntilStop(ctx context.Context) {
 	s := n.replica.store.Load()
 	lost := n.departure.slotLost

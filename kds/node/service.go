@@ -49,7 +49,8 @@ type httpServer interface {
 }
 
 // startServer runs srv until the node stops or the drain channel is closed. Requests in progress then have stopGrace to
-// finish. After Close or a failure, they get no time. At the end it closes the done channel. Both channels may be nil.
+// finish, but get no time after Node.Close or a failure of the node. The done channel is closed once the server has stopped.
+// Both channels may be nil.
 func (s *httpServers) startServer(what string, srv httpServer, l net.Listener, drain <-chan struct{}, done chan<- struct{}) {
 	ctx := s.life.ctx
 	s.running.Go(func() {
@@ -66,7 +67,7 @@ func (s *httpServers) startServer(what string, srv httpServer, l net.Listener, d
 		case <-drain:
 		}
 		grace := stopGrace
-		if cause := context.Cause(ctx); cause != nil && !errors.Is(cause, context.Canceled) {
+		if cause := context.Cause(ctx); cause != nil && !errors.Is(cause, context.Canceled) { // Node.Close, or a failure
 			grace = 0
 		}
 		_ = httpserver.End(srv, grace) // its errors only mean that the listener is closed already

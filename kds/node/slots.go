@@ -46,7 +46,7 @@ func (s *slots) checkAndFindHolder(slot string, joiner, platform [32]byte) (stat
 // checkClaim decides whether the joiner gets the slot now.
 func (s *slots) checkClaim(ctx context.Context, slot string, joiner, platform [32]byte) error {
 	holder, err := s.checkAndFindHolder(slot, joiner, platform)
-	if err != nil || holder.Slot == "" || holder.ServerID == joiner {
+	if err != nil || holder.Slot == "" || holder.ServerID == joiner { // refused; or the slot is free, or the joiner holds it already
 		return err
 	}
 	if err := s.checkBootRate(holder); err != nil {
@@ -68,6 +68,7 @@ func (s *slots) checkTicket(slot string, joiner, platform [32]byte) error {
 		return nil
 	case errors.Is(err, state.ErrTicket): // not final: the caller tries the join key, or lets the boot wait for a ticket
 		return &state.Rejected{Err: err}
+	// After the next case, only a boot that was superseded or removed is left.
 	case !errors.Is(err, state.ErrSuperseded) && !errors.Is(err, state.ErrRemoved):
 		return &frame.Refusal{Text: err.Error()}
 	case s.replica.inConfiguration(joiner): // the boot must not give up, because its copy of the root secrets may be needed

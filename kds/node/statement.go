@@ -51,9 +51,8 @@ type Statement struct {
 // Approval is one operator's signature of one of Messages.
 type Approval = api.Approval
 
-// encodeSignedFields returns the bytes that the quote and the signatures cover: label, manifest hash, identity key, and any
-// recipients of shares. The recipients must be signed. Otherwise a host could replace them with its own key, and get the
-// shares.
+// encodeSignedFields returns the bytes that the quote and the signatures cover; Message describes them. The recipients must be
+// signed. Otherwise a host could replace them with its own key, and get the shares.
 func (s *Statement) encodeSignedFields() ([]byte, error) {
 	if _, err := api.ClusterID(s.Manifest, s.IdentityKey); err != nil {
 		return nil, err

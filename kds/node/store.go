@@ -94,7 +94,7 @@ func replicationOf(store *raftstore.Store) kds.Peers {
 	}
 	p.Last = store.CommitIndex()
 	if store.IsLeader() {
-		p.Progress = map[api.ID]uint64{}
+		p.Progress = map[api.ID]uint64{} // only the leader reports progress
 	}
 	for id, index := range store.Progress() {
 		if p.Progress != nil {

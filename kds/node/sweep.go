@@ -30,6 +30,7 @@ type sweeper struct {
 func (s *sweeper) run(ctx context.Context) {
 	for {
 		every := s.tune.sweepEvery
+		// Shorten the interval at random by up to a quarter. Adding 1 keeps the argument of rand.N positive.
 		timer := time.NewTimer(every - rand.N(every/4+1))
 		select {
 		case <-ctx.Done():

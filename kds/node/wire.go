@@ -30,7 +30,7 @@ var ErrJoin = frame.ErrProtocol
 // Before the grant the member may connect to the joiner's peer address: see checkJoinerReachable.
 const (
 	kindRequest  frame.Kind = 1
-	kindRedirect frame.Kind = 2
+	kindRedirect frame.Kind = 2 // 3 is frame.Refused
 	kindGrant    frame.Kind = 4
 	kindAck      frame.Kind = 5
 	kindTarget   frame.Kind = 6

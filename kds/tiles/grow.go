@@ -153,9 +153,11 @@ func (p *Place) writeFile(name string, data []byte) error {
 	return durable.Replace(name, data, 0o644)
 }
 
-// partialTileDirs returns the directories of the partial tiles at the end of a log of this size.
+// partialTileDirs returns the directories of the partial tiles at the end of a log of this size, one for each level. Such a
+// directory has the path of the full tile, with the suffix ".p".
 func partialTileDirs(dir string, size int64) (names []string) {
 	for level := leafTileLevel; ; level++ {
+		// A tile of leaves covers TileWidth leaves, and so does a tile of level 0. Each higher level covers TileWidth times more.
 		leavesPerTile := int64(1) << (torchwood.TileHeight * (max(level, 0) + 1))
 		if level > 0 && leavesPerTile/torchwood.TileWidth > size { // the tree does not reach this level
 			return names
@@ -183,6 +185,7 @@ func (p *Place) removeOldPartials(dir string, cleanedSize, previousSize, current
 }
 
 func (p *Place) removePartialsExcept(dir string, needed []string) error {
+	// The partial tiles are in the directories with the suffix ".p".
 	return filepath.WalkDir(filepath.Join(p.name, dir), func(name string, d fs.DirEntry, err error) error {
 		if err != nil || !d.IsDir() || filepath.Ext(name) != ".p" {
 			return err

@@ -22,7 +22,7 @@ var (
 // because a node may have wrong leaves, from a history that a recovery has discarded.
 func (p *Publisher) appendFromAnyNode(ctx context.Context, place *Place, dir string, from tlog.Tree, to api.SignedHead, nodes []Node) (err error) {
 	for i := range nodes {
-		order := append(slices.Clone(nodes[i:]), nodes[:i]...)
+		order := append(slices.Clone(nodes[i:]), nodes[:i]...) // rotated, so that node i comes first
 		err = p.appendLeaves(ctx, place, dir, from, to, order)
 		if err == nil || ctx.Err() != nil {
 			return err
@@ -49,7 +49,8 @@ func (p *Publisher) appendLeaves(ctx context.Context, place *Place, dir string, 
 		if err != nil {
 			return err
 		}
-		for _, leaf := range leaves[:min(int64(len(leaves)), to.N-log.size())] {
+		remaining := to.N - log.size()
+		for _, leaf := range leaves[:min(int64(len(leaves)), remaining)] {
 			if err := log.addLeaf(leaf); err != nil {
 				return err
 			}
@@ -79,7 +80,7 @@ func leavesAt(ctx context.Context, from int64, nodes []Node, earlierLogs []earli
 		case len(leaves) == 0 || first < uint64(from): // nothing usable
 		case first == uint64(from):
 			return leaves[:min(uint64(len(leaves)), limit)], nil
-		default:
+		default: // this node's leaves begin at a higher index
 			limit = min(limit, first-uint64(from))
 		}
 	}
@@ -119,6 +120,7 @@ func (p *Place) earlierLogs(epoch uint64) (out []earlierLog) {
 		if err != nil {
 			continue
 		}
+		// A checkpoint begins with two lines: the origin, and the size of the log.
 		var origin string
 		var size int64
 		if _, err := fmt.Sscanf(note.Note, "%s\n%d\n", &origin, &size); err == nil && size > 0 {
@@ -132,7 +134,7 @@ func (p *Place) earlierLogs(epoch uint64) (out []earlierLog) {
 // readLeaves reads tiles until it has the wanted number of leaves. It reads many, because leavesAt asks every node before each call.
 func (s earlierLog) readLeaves(ctx context.Context, from int64, wanted int) (leaves [][32]byte) {
 	for from < s.size && len(leaves) < wanted {
-		index, skip := from/tileWidth, from%tileWidth
+		index, skip := from/tileWidth, from%tileWidth // the tile that has leaf from, and its position in that tile
 		width := min(tileWidth, s.size-index*tileWidth)
 		tile, err := s.place.readLeafTile(ctx, s.dir, index, int(width))
 		if err != nil {

@@ -124,11 +124,11 @@ func (p *Place) readLatestEpoch(ctx context.Context) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	form := epochForm.FindStringSubmatch(strings.TrimSpace(string(raw)))
-	if form == nil {
+	match := epochForm.FindStringSubmatch(strings.TrimSpace(string(raw)))
+	if match == nil {
 		return 0, fmt.Errorf("%s/%s: %.30q names no epoch", p.displayName(), latestFile, raw)
 	}
-	return strconv.ParseUint(form[1], 10, 64)
+	return strconv.ParseUint(match[1], 10, 64)
 }
 
 // readHead returns the published head of an epoch, unverified.
@@ -144,7 +144,7 @@ type tileReader struct {
 	dir   string
 
 	mu      sync.Mutex
-	checked map[tlog.Tile][]byte
+	checked map[tlog.Tile][]byte // the tiles that package tlog has verified
 }
 
 // hashReader reads the hashes of the log in dir, and checks them against a head that the caller trusts. It is safe for concurrent
@@ -187,8 +187,7 @@ func (t *tileReader) ReadTiles(tiles []tlog.Tile) ([][]byte, error) {
 	return out, nil
 }
 
-// readTile returns the beginning of a tile, with the given size in bytes. If a partial tile is gone, it reads the full tile
-// that has replaced it.
+// readTile returns the first size bytes of a tile. If a partial tile is gone, it reads the full tile that has replaced it.
 func (p *Place) readTile(ctx context.Context, dir string, t tlog.Tile, size int) ([]byte, error) {
 	raw, err := p.readFile(ctx, dir+"/"+torchwood.TilePath(t), maxTileSize)
 	if errors.Is(err, fs.ErrNotExist) && t.W < torchwood.TileWidth {

@@ -70,24 +70,24 @@ func (w *Watcher) Look(ctx context.Context, seen api.LogHead) (*Sight, error) {
 	if epoch < last.Epoch {
 		return nil, fmt.Errorf("%w: to epoch %d, after epoch %d", ErrBack, epoch, last.Epoch)
 	}
-	now, log, err := w.openWitnessedLog(ctx, epoch)
+	current, log, err := w.openWitnessedLog(ctx, epoch)
 	if err != nil {
 		return nil, err
 	}
-	out := &Sight{Note: now.note, Epoch: now.Epoch, Size: now.N, Root: api.ID(now.Hash), New: now.N}
+	out := &Sight{Note: current.note, Epoch: current.Epoch, Size: current.N, Root: api.ID(current.Hash), New: current.N}
 	switch {
 	case last.Epoch == 0: // the first Look has nothing to compare with
 	case last.Epoch < epoch:
-		out.Recovered, err = w.compareEpochs(ctx, last, epochLog{now, log})
+		out.Recovered, err = w.compareEpochs(ctx, last, epochLog{current, log})
 		if err != nil {
 			return nil, err
 		}
-		out.New = now.N - min(out.Recovered.Kept, last.N)
+		out.New = current.N - min(out.Recovered.Kept, last.N)
 	default:
-		if err := checkExtends(log, now, last); err != nil {
+		if err := checkExtends(log, current, last); err != nil {
 			return nil, err
 		}
-		out.New = now.N - last.N
+		out.New = current.N - last.N
 	}
 	return out, nil
 }
@@ -99,22 +99,23 @@ type epochLog struct {
 }
 
 // compareEpochs compares the log of a new epoch with all logs that were published since the last Look.
-func (w *Watcher) compareEpochs(ctx context.Context, last verifiedHead, now epochLog) (*Recovered, error) {
-	before, old, err := w.openLog(ctx, last.Epoch) // it may have grown after the last Look
+func (w *Watcher) compareEpochs(ctx context.Context, last verifiedHead, current epochLog) (*Recovered, error) {
+	oldHead, oldHashes, err := w.openLog(ctx, last.Epoch) // it may have grown after the last Look
 	if err != nil {
 		return nil, err
 	}
-	if err := checkExtends(old, before, last); err != nil {
+	if err := checkExtends(oldHashes, oldHead, last); err != nil {
 		return nil, err
 	}
-	kept, err := commonPrefixLength(old, now.hashes, min(before.N, now.N))
+	kept, err := commonPrefixLength(oldHashes, current.hashes, min(oldHead.N, current.N))
 	if err != nil {
 		return nil, err
 	}
-	r := &Recovered{From: last.Epoch, Kept: kept, Lost: before.N - kept}
+	r := &Recovered{From: last.Epoch, Kept: kept, Lost: oldHead.N - kept}
 
-	counted := []epochLog{now, {before, old}}
-	for epoch := last.Epoch + 1; epoch < now.Epoch && ctx.Err() == nil; epoch++ { // bounded, because the cluster has signed both epochs
+	// Count the lost leaves of the epochs in between. Their logs share prefixes, and each leaf must be counted only once.
+	counted := []epochLog{current, {oldHead, oldHashes}}
+	for epoch := last.Epoch + 1; epoch < current.Epoch && ctx.Err() == nil; epoch++ { // bounded, because the cluster has signed both epochs
 		between, hashes, err := w.openLog(ctx, epoch)
 		if errors.Is(err, fs.ErrNotExist) { // no publisher has seen that epoch
 			continue
@@ -140,23 +141,23 @@ func (w *Watcher) compareEpochs(ctx context.Context, last verifiedHead, now epoc
 }
 
 // checkExtends refuses a head whose log does not extend the log of the last Look.
-func checkExtends(log tlog.HashReader, now, last verifiedHead) error {
-	if last.N > now.N {
-		return fmt.Errorf("%w: to %d leaves, after %d", ErrBack, now.N, last.N)
+func checkExtends(log tlog.HashReader, current, last verifiedHead) error {
+	if last.N > current.N {
+		return fmt.Errorf("%w: to %d leaves, after %d", ErrBack, current.N, last.N)
 	}
-	return checkSameLog(log, now, last)
+	return checkSameLog(log, current, last)
 }
 
 // openWitnessedLog is like openLog, and demands that enough witnesses have signed the head.
 func (w *Watcher) openWitnessedLog(ctx context.Context, epoch uint64) (verifiedHead, tlog.HashReader, error) {
-	now, log, err := w.openLog(ctx, epoch)
+	head, log, err := w.openLog(ctx, epoch)
 	if err != nil {
-		return now, log, err
+		return head, log, err
 	}
-	if w.Witnesses != nil && !w.Witnesses.Satisfied([]byte(now.note.Note)) {
-		return now, log, fmt.Errorf("%w have signed the checkpoint of %d leaves", ErrWitnesses, now.N)
+	if w.Witnesses != nil && !w.Witnesses.Satisfied([]byte(head.note.Note)) {
+		return head, log, fmt.Errorf("%w have signed the checkpoint of %d leaves", ErrWitnesses, head.N)
 	}
-	return now, log, nil
+	return head, log, nil
 }
 
 // openLog returns the published log of an epoch, under its verified head.
@@ -182,6 +183,7 @@ func commonPrefixLength(one, other tlog.HashReader, limit int64) (int64, error) 
 		if failed != nil {
 			return true
 		}
+		// The trees of the first n+1 leaves end with leaf n.
 		a, errA := tlog.TreeHash(int64(n)+1, one)
 		b, errB := tlog.TreeHash(int64(n)+1, other)
 		failed = errors.Join(errA, errB)
@@ -194,15 +196,15 @@ func commonPrefixLength(one, other tlog.HashReader, limit int64) (int64, error) 
 // ErrUnpublished means that the published log does not reach the receipt yet. ErrWitnesses means that too few witnesses have signed
 // the log.
 func (w *Watcher) Check(ctx context.Context, r *api.Receipt) error {
-	now, log, err := w.openWitnessedLog(ctx, r.Epoch)
+	head, log, err := w.openWitnessedLog(ctx, r.Epoch)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: nothing of epoch %d", ErrUnpublished, r.Epoch)
 	}
 	if err != nil {
 		return err
 	}
-	if r.TreeSize > uint64(now.N) {
-		return fmt.Errorf("%w: its checkpoint has %d leaves, and the published log has %d", ErrUnpublished, r.TreeSize, now.N)
+	if r.TreeSize > uint64(head.N) {
+		return fmt.Errorf("%w: its checkpoint has %d leaves, and the published log has %d", ErrUnpublished, r.TreeSize, head.N)
 	}
 	root, err := tlog.TreeHash(int64(r.TreeSize), log)
 	if err != nil {

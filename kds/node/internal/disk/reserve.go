@@ -43,14 +43,14 @@ func (r *Reserve) Refill() {
 	free, total := measureSpace(r.Dir)
 	r.Free.Store(free)
 	r.Total.Store(total)
-	target := min(r.Size, cmp.Or(total/8, r.Size))
+	target := min(r.Size, cmp.Or(total/8, r.Size)) // total is 0 if the size of the disk is unknown; Size then applies alone
 	missing := max(0, target-r.Held.Load())
 	full := total > 0 && free < missing+minFree
 	if !full && missing > 0 {
 		err := r.growFile(missing)
 		full = durable.IsFull(err)
 		if err != nil && !full {
-			r.Size = 0
+			r.Size = 0 // do not try again
 			r.Log.Warn("this node cannot reserve disk space for its archive", "reason", err)
 		}
 	}
@@ -85,7 +85,7 @@ func (r *Reserve) growFile(bytes int64) (err error) {
 		err = writeFiller(r.file, held, bytes)
 	}
 	if err != nil {
-		_ = r.file.Truncate(held) // otherwise the next attempt uses these blocks
+		_ = r.file.Truncate(held) // gives back the blocks of the failed attempt; if that fails, the next attempt uses them
 		return err
 	}
 	r.Held.Add(bytes)
@@ -105,8 +105,8 @@ func writeFiller(file *os.File, offset, bytes int64) error {
 	return nil
 }
 
-// Spend frees space for one write, and reports whether the reserve had any. It frees no more than that, because the program that has
-// filled the disk would use up the rest.
+// Spend marks the disk as full, frees space for one write, and reports whether the reserve had any. It frees no more than that,
+// because the program that has filled the disk would use up the rest.
 func (r *Reserve) Spend(bytes int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -153,21 +153,22 @@ type archiveRoot struct {
 // findArchiveKey returns the key of an archive, and sets the epoch and root of h. A root that was made for an epoch encrypts
 // the archives of that epoch. The first root encrypts the archives of all other epochs.
 func (i *inspector) findArchiveKey(ctx context.Context, dir string, h *History, id raftstore.ServerID) (secret.Key, error) {
-	var tried []archiveRoot
+	var tried []archiveRoot // several sets may contain the same root
 	failed := errDoesNotOpen
 	var markedEpoch uint64 // the epoch in the first record's mark, if the root of that epoch is missing
-	for _, s := range i.roots {
-		ids := s.GenerationIDs()
-		for at, epoch := range slices.Backward(s.RootEpochs()) {
-			candidate := archiveRoot{root: ids[at], first: epoch, last: epoch}
-			if at == 0 {
+	for _, set := range i.roots {
+		ids := set.GenerationIDs()
+		for index, epoch := range slices.Backward(set.RootEpochs()) {
+			candidate := archiveRoot{root: ids[index], first: epoch, last: epoch}
+			if index == 0 { // the first root
 				candidate.first, candidate.last = 1, maxEpochs
 			}
 			if candidate.first == 0 || slices.Contains(tried, candidate) { // with epoch 0, the root encrypts no archive
 				continue
 			}
 			tried = append(tried, candidate)
-			key, err := s.ArchiveKeyOf(uint64(at+1), id)
+			generation := uint64(index + 1) // generations count from 1
+			key, err := set.ArchiveKeyOf(generation, id)
 			if err != nil {
 				return secret.Key{}, err
 			}

@@ -10,7 +10,7 @@ import (
 // comparison relates a history (the log of one old server) to the newest one.
 type comparison struct {
 	relation   history.Relation
-	divergesAt uint64
+	divergesAt uint64 // the index of the first entry that differs
 }
 
 func usableHistories(list []*History) (usable []*History) {
@@ -34,7 +34,7 @@ func compareHistories(all []*History) (newest *History) {
 		h.Verdict = ""
 	}
 	c := history.Compare(logs)
-	if c.Newest < 0 {
+	if c.Newest < 0 { // no history is usable
 		return nil
 	}
 	newest = list[c.Newest]
@@ -81,8 +81,8 @@ func (h *History) describeComparison(newest *History) string {
 // describeLoss describes the entries that are lost if the new epoch continues h. The result is empty if this enclave sees no
 // loss.
 //
-// An unusable history of h's epoch is ignored, like a missing disk. But it counts as a loss if its log ends later than h's
-// log. Such a log may be genuine: it may need another build, or may have lost its beginning.
+// An unusable history of h's epoch is ignored, like a missing disk, unless its log ends later than h's log. That counts as a
+// loss, because such a log may be genuine: it may need another build, or may have lost its beginning.
 func (h *History) describeLoss(newest *History, all []*History) string {
 	if h != newest && h.comparison.relation != history.Equal {
 		return fmt.Sprintf("the history of server %.16s is not the newest (%s): that of server %.16s is", h.Server, h.Verdict, newest.Server)

@@ -23,6 +23,7 @@ const levelEpochRoots = state.LevelSecrets
 // epochOfRoots returns the last epoch that has a root of its own in s, or 0.
 func epochOfRoots(s *kds.Secrets) uint64 { return slices.Max(s.RootEpochs()) }
 
+// newestRoot returns the id of the newest root in s. Generations count from 1.
 func newestRoot(s *kds.Secrets) api.ID { return s.GenerationIDs()[s.Generation()-1] }
 
 // nextSecrets adds the root of the new epoch.
@@ -47,22 +48,23 @@ func MarkKey(s *kds.Secrets, server raftstore.ServerID) (secret.Key, error) {
 // replaced it.
 func (rs rootSets) checkArchiveRoot(root api.ID, epoch uint64) error {
 	for _, s := range rs {
-		at := slices.Index(s.GenerationIDs(), [32]byte(root))
-		if at < 0 {
+		index := slices.Index(s.GenerationIDs(), [32]byte(root))
+		if index < 0 {
 			continue
 		}
-		for _, since := range s.RootEpochs()[at+1:] {
-			if since != 0 && since <= epoch {
+		// Look at the epochs of all newer roots. Epoch 0 means that a root encrypts no archive, and so has replaced none.
+		for _, replacedIn := range s.RootEpochs()[index+1:] {
+			if replacedIn != 0 && replacedIn <= epoch {
 				return fmt.Errorf("it is encrypted under root %d, which was replaced in epoch %d: former operators may have forged it. "+
-					"If an earlier release has really opened epoch %d, start again without %s", at+1, since, epoch, wrapped.FileOf(s))
+					"If an earlier release has really opened epoch %d, start again without %s", index+1, replacedIn, epoch, wrapped.FileOf(s))
 			}
 		}
 	}
 	return nil
 }
 
-// checkMayGetNewestRoot refuses a history that must not get the newest root of s. A survivor (an old server that still
-// runs) proves its root only when it stops: see checkHandover.
+// checkMayGetNewestRoot refuses a history that must not get the newest root of s. The history of a survivor (an old server that
+// still runs) is not encrypted, so a survivor proves its root only when it stops: see checkHandover.
 func checkMayGetNewestRoot(s *kds.Secrets, h *History) error {
 	epoch := epochOfRoots(s)
 	operators := h.Outcome.Machine.View().Operators

@@ -57,7 +57,7 @@ func (r *recovery) collectFindings(ctx context.Context) (*Findings, error) {
 		view := h.Outcome.Machine.View()
 		policyErr := nodepolicy.Check(view.NodePolicyText, verified, r.Node.Now())
 		if errors.Is(policyErr, nodepolicy.ErrCode) { // the operators must also sign a node policy that allows this build
-			h.Admit = view.Sequence + 1
+			h.Admit = view.Sequence + 1 // the sequence number of that change
 		}
 		h.Final = r.proofs.finalOf(h.Server) != nil
 		h.Generation = r.roots.generationFor(h)

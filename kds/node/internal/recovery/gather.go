@@ -36,7 +36,7 @@ func (r *recovery) gatherHistories(ctx context.Context) {
 	}
 	for _, h := range r.archives {
 		if h.Problem == "" && r.survivors.byServerID(h.Server) != nil {
-			shadow := *h
+			shadow := *h // a copy, so that the entry in r.archives stays usable
 			shadow.markUnusable(errors.New("its server is running, and this report uses its in-memory state"))
 			h = &shadow
 		}
@@ -71,8 +71,8 @@ func (r *recovery) distrustExpelledSurvivors() {
 			r.Node.Learn(p, signed) // adopts the policy if it is the newest so far
 		}
 	}
-	// Use the archives' policies only if this enclave has the root secrets. Otherwise a policy could expel the survivor
-	// that holds their only copy.
+	// Use the archives' policies only if this enclave has the root secrets. Without this condition, a policy could expel the
+	// survivor that holds the only copy of those secrets.
 	if r.openedWithRoots {
 		for _, h := range r.archives {
 			learn(h)

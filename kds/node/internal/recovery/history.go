@@ -111,7 +111,8 @@ func slotOf(members []state.Member, id api.ID) (slot string, incarnation uint64)
 			return m.Slot, m.Incarnation
 		}
 		if k := slices.Index(m.Former, [32]byte(id)); k >= 0 {
-			return m.Slot, m.Incarnation - uint64(len(m.Former)-k)
+			newerBoots := uint64(len(m.Former) - k) // Former lists the oldest boot first
+			return m.Slot, m.Incarnation - newerBoots
 		}
 	}
 	return "", 0

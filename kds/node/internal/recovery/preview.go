@@ -13,16 +13,17 @@ import (
 	"github.com/claviger/claviger/raftstore/history"
 )
 
-// previewArchives asks a survivor (an old server that still runs) to decrypt the archives of its epoch while this enclave
-// has no roots (root secrets). So the operators see the archives before they sign. It reports whether a survivor has done
-// so. The archives are decrypted and checked again when this enclave has the roots.
+// previewArchives lets the operators see the archives before they sign, even though this enclave has no roots (root secrets)
+// yet. It asks the survivors (old servers that still run), those of the newest epoch first, to decrypt the archives of their
+// epoch. It returns true once a survivor has done so. The archives are decrypted and checked again when this enclave has the
+// roots.
 func (r *recovery) previewArchives(ctx context.Context) bool {
 	if len(r.Archives) == 0 {
 		return false
 	}
-	list := slices.DeleteFunc(slices.Clone(r.survivors.List), func(v *Survivor) bool { return !v.hasUsableHistory() })
-	slices.SortStableFunc(list, func(a, b *Survivor) int { return cmp.Compare(b.History.Epoch, a.History.Epoch) })
-	for _, v := range list {
+	candidates := slices.DeleteFunc(slices.Clone(r.survivors.List), func(v *Survivor) bool { return !v.hasUsableHistory() })
+	slices.SortStableFunc(candidates, func(a, b *Survivor) int { return cmp.Compare(b.History.Epoch, a.History.Epoch) })
+	for _, v := range candidates {
 		err := r.previewAt(ctx, v)
 		if err == nil {
 			r.previewedBy = v

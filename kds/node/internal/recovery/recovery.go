@@ -39,8 +39,8 @@ type Config struct {
 
 	// Shares returns shares of the recovery key. If it is nil, a survivor (an old server that still runs) must hand over
 	// the roots (the root secrets). Approve receives the findings, and returns the statement that the operators have
-	// signed. Both may wait for people until ctx ends. If the recovery refuses an answer, it calls the function again with
-	// the reason. The function gives up by returning an error.
+	// signed. Both may wait for people until ctx ends. If the recovery refuses an answer, it calls the same function again with
+	// the reason in refused. That function gives up by returning an error.
 	Shares  func(ctx context.Context, refused error) ([]kds.Share, error)
 	Approve func(ctx context.Context, f *Findings, refused error) (*Approvals, error)
 }
@@ -107,7 +107,7 @@ func Rehearse(ctx context.Context, c Config) (generations uint64, err error) {
 	if err := r.unwrapRoots(ctx); err != nil {
 		return 0, err
 	}
-	return r.roots[0].Generation(), nil
+	return r.roots[0].Generation(), nil // the first set has the most generations
 }
 
 // Run recovers the cluster:

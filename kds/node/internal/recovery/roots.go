@@ -138,11 +138,12 @@ func (rs rootSets) logAbandonedRoots(log *slog.Logger, source state.View, carrie
 	}
 }
 
-// checkRootsFit checks that s has all roots that the history has committed to. Extra roots are allowed. They belong to a
-// discarded epoch, and their generation numbers are not used again.
+// checkRootsFit checks that s has all roots that the history has committed to. v is the state of that history. Extra roots are
+// allowed. They belong to a discarded epoch, and their generation numbers are not used again.
 func checkRootsFit(s *kds.Secrets, v state.View) error {
+	// A refusal names the file to copy. Its exact name is known only if the history has the id of its newest root.
 	file := wrapped.Pattern
-	if n := uint64(len(v.GenerationIDs)); n > 0 && n == v.Generation { // otherwise the history's newest root has no id yet
+	if n := uint64(len(v.GenerationIDs)); n > 0 && n == v.Generation {
 		file = wrapped.File(n, v.GenerationIDs[n-1])
 	}
 	refuse := func(why error) error {

@@ -73,11 +73,11 @@ func (o *Outcome) Has(id raftstore.ServerID) bool {
 	return slices.ContainsFunc(o.Servers, func(m raftstore.Member) bool { return m.ID == id })
 }
 
-// ChainAt returns the running hash after the entry at index. The second result is false for an index before the snapshot.
+// ChainAt returns the running hash after the entry at index. known is false for an index before the snapshot.
 func (o *Outcome) ChainAt(index uint64) (hash [32]byte, known bool) {
 	i, exact := slices.BinarySearchFunc(o.runningHashes, index, func(p chainPoint, i uint64) int { return cmp.Compare(p.index, i) })
 	if !exact {
-		i--
+		i-- // only commands change the hash, so the point before index applies
 	}
 	if i < 0 {
 		return [32]byte{}, false

@@ -151,7 +151,7 @@ func splitIntoBatches(sealed iter.Seq2[[]byte, error], server raftstore.ServerID
 	return func(yield func(sealedBatch, error) bool) {
 		batch := sealedBatch{Server: server, First: true}
 		size := 0
-		flush := func() bool {
+		flush := func() bool { // returns false if the consumer has stopped
 			full := batch
 			batch = sealedBatch{Server: server}
 			size = 0

@@ -95,8 +95,8 @@ func receiveRecords(c net.Conn) iter.Seq2[raftstore.Record, error] {
 	}
 }
 
-// receiveBatch returns the next records, or no records at the end of the log. The argument is the number of records
-// received so far, which must match the total in the end message.
+// receiveBatch returns the next records, or no records at the end of the log. count is the number of records received so far,
+// which must match the total in the end message.
 func receiveBatch(c net.Conn, count uint64) ([]raftstore.Record, error) {
 	k, body, err := frame.ReceiveUpTo(c, maxRecordsMessage, frame.Step)
 	if err != nil {

@@ -58,7 +58,7 @@ type Request struct {
 // itself.
 type logHeader struct {
 	_       struct{} `cbor:",toarray"`
-	Stopped bool     // its store has been stopped permanently
+	Stopped bool     // the survivor's store has been stopped permanently
 }
 
 // Stopped proves that a survivor has stopped. It arrives on a channel that is authenticated with the survivor's key. The
