@@ -43,8 +43,8 @@ type App struct {
 	place    *platform.Place // the platform that the app runs on
 	listener net.Listener    // nil without a web host
 
-	// buildConstraint is the constraint that only this build satisfies. If the app must not use any data under that constraint,
-	// this field has the same value as Policy instead.
+	// buildConstraint is the constraint that only this build satisfies. If the app must not use any data that is bound to the
+	// build, buildConstraint is set to Policy instead.
 	buildConstraint string
 	policyKeys      *workloadkeys.Keys
 	rotation        *stores.Rotation
@@ -169,5 +169,5 @@ func (a *App) close() error {
 // build. It returns any other error, including nil, unchanged.
 func (a *App) addAdmissionHint(ctx context.Context, constraint string, err error) error {
 	ownConstraint := func() (string, error) { return holder.Constraint(ctx, a.place) }
-	return stores.Admission(err, constraint, ownConstraint, cmp.Or(a.place.Approver, "KEY"))
+	return stores.Admission(err, constraint, ownConstraint, cmp.Or(a.place.Approver, "KEY")) // "KEY" is a placeholder in the command
 }

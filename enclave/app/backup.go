@@ -15,8 +15,8 @@ import (
 )
 
 // addAdminRoutes adds the routes for backups and store migration to a handler. Only people who can read the data directory may use
-// these routes. If the app has no web host, a new server on loopback serves them. The returned function blocks until that server
-// has stopped. Call it after ctx ends.
+// these routes. If the app has no web host, a new server on loopback serves them. The result wait blocks until that server has
+// stopped, so call wait only after ctx has ended.
 func (a *App) addAdminRoutes(ctx context.Context, handler http.Handler) (extended http.Handler, wait func(), err error) {
 	hasWebHost := a.listener != nil
 	listener := a.listener
@@ -91,10 +91,10 @@ func (a *App) fillBackup(ctx context.Context, w *backup.Writer, requested []stri
 		return err
 	}
 	for _, storeName := range requested {
-		name, ok := a.storeNames.mapOfStore(storeName)
+		name, isMap := a.storeNames.mapOfStore(storeName)
 		exists, err := persist.Exists(persist.Dir(a.dataDir), storeName)
 		missing := err == nil && !exists // opening a missing map would create it
-		if !ok || missing || a.storeNames.takenByOtherApp(ctx, storeName) {
+		if !isMap || missing || a.storeNames.takenByOtherApp(ctx, storeName) {
 			continue
 		}
 		if _, err := a.maps.openAndMigrate(ctx, name); err != nil {
@@ -166,7 +166,8 @@ func (a *App) backupTable(ctx context.Context, w *backup.Writer) error {
 		}
 		name, _ := a.storeNames.mapOfStore(storeName)
 		if a.buildConstraint != a.Policy && !a.storeNames.takenByOtherApp(ctx, storeName) {
-			// Opening hands a map of this build over to the policy. If that fails, copying the map reports an error.
+			// Opening the map hands it over to the policy if it still belongs to this build. The error can be ignored here,
+			// because copying the map then fails too.
 			_, _ = a.maps.openAndMigrate(ctx, name)
 		}
 		return stores.Keys{Source: a.policyKeys, Name: a.storeNames.registerOfStore(storeName)}

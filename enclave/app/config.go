@@ -64,7 +64,7 @@ type Config struct {
 	// Routes adds plain HTTP routes to the web host. The host and the network can read and change this traffic.
 	Routes func(a *App, mux *http.ServeMux)
 	// Start runs after the app has received its keys, and before it serves. Put longer work into a goroutine that ends with ctx.
-	// Stop is called when ctx ends.
+	// When ctx ends, the app calls Stop.
 	Start func(ctx context.Context, a *App) error
 	// Stop runs after the last letter has been answered, and before the stores are closed.
 	Stop func(a *App) error

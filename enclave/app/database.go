@@ -109,14 +109,14 @@ func (ms *mapSet) checkDatabaseWrites(ctx context.Context) error {
 	if t, ok := ms.database().(interface{ RecentlyFull() bool }); ok && t.RecentlyFull() {
 		return persist.ErrNoRoom
 	}
-	return ms.database().Remove(ctx, ms.app.cfg.Name+".ready")
+	return ms.database().Remove(ctx, ms.app.cfg.Name+".ready") // the name of a map's store never contains a dot
 }
 
 // switchToDatabase makes the app use a database, also after a restart. It fails if the app has called App.Files.
 func (ms *mapSet) switchToDatabase(table *postgres.Table, url string) error {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	if ms.stores == nil {
+	if ms.stores == nil { // closeStores has run
 		return errors.New("the app is shutting down")
 	}
 	if ms.usesFiles {

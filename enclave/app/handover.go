@@ -43,7 +43,7 @@ func (a *App) distrustBuildUnlessHandedOver(ctx context.Context) error {
 		return fmt.Errorf("app: asking the cluster whether this build's data was handed over to the policy: %w", err)
 	}
 	if heir != a.Policy {
-		a.buildConstraint = a.Policy
+		a.buildConstraint = a.Policy // from now on, the app sees only the policy's data
 	}
 	return nil
 }

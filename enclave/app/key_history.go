@@ -21,9 +21,9 @@ import (
 // file, a "name" is the name of a key of App.Key or App.Seal, and a name "moves" when it changes its key version.
 //
 // When a name moves, keyHistory records the current version of each map's rollback register. An accepted state of a map contains the
-// register version at which it was written. Together they give the key version that this state needs. The cluster stores the records,
-// in further registers, and the map's register authenticates the state. So a disk snapshot works as well as a backup. See
-// key_restore.go for how the records are used.
+// register version at which it was written. Comparing that number with the records gives the key version that the state needs.
+// The cluster stores the records in further registers, and the map's register authenticates the state. So a disk snapshot works as well
+// as a backup. See key_restore.go for how the records are used.
 type keyHistory struct {
 	app *App
 
@@ -53,7 +53,7 @@ func (h *keyHistory) recordMove(ctx context.Context, name string, oldVersion, ne
 		return h.recordVersionChange(ctx, name, oldVersion)
 	}
 	if oldVersion != 0 || newVersion <= 1 || h.app.cfg.NoFreshnessUnsafe {
-		return nil
+		return nil // the name has not moved, or it starts at the first version, or the app uses no registers
 	}
 	// Mark that a name has started at this version. If that fails, a later acceptance may set the name further back than needed.
 	if r, err := h.firstVersionRegister(newVersion); err == nil {
@@ -114,7 +114,8 @@ func (h *keyHistory) recordVersionChange(ctx context.Context, name string, oldVe
 		if err != nil {
 			return err
 		}
-		// Only a new history is skipped. An existing one must record every change, or it would give a wrong version.
+		// When the quota is used up, only histories that are still empty are skipped. An existing one must record every change, or it
+		// would give a wrong version.
 		if len(earlier) == 0 {
 			usedRegisters++
 			if usedRegisters > maxRegisters {

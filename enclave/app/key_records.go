@@ -15,9 +15,9 @@ import (
 // which also protects that version from retirement. The app has the name's record, in its keyMap. This file keeps the two in
 // agreement.
 
-// withRecord calls fn with what the cluster knows about a key name (the Name), and with the app's record of it (in the Workload).
-// It then stores the record if fn has changed it. The Name is nil if the key belongs to this build alone. If another caller has
-// changed the record meanwhile, fn runs again.
+// withRecord calls fn with the two views of a key name: the workloadkeys.Name is what the cluster knows, and the
+// workloadkeys.Workload contains the app's record. The Name is nil if the key belongs to this build alone. If fn changes the
+// record, withRecord stores it. If another caller has changed the record meanwhile, fn runs again.
 func (k *appKeys) withRecord(ctx context.Context, name, purpose string, fn func(*workloadkeys.Name, *workloadkeys.Workload) error) error {
 	for {
 		w, err := k.records.readWorkload(ctx, name)
@@ -112,6 +112,7 @@ func (k *appKeys) syncRecords(ctx context.Context) error {
 		}
 	}
 
+	// Once the holds are confirmed, note the root generation since which the records are complete.
 	if _, complete := before[completeSinceName]; !complete && !baseView.Unconfirmed {
 		next[completeSinceName] = workloadkeys.Record{Version: api.Version{Generation: baseView.Live.Generation}}
 	}

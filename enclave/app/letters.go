@@ -88,13 +88,13 @@ func (a *App) newLetterKey(_ context.Context, _ uint64, key secret.Key) (k lette
 }
 
 // listIdentities implements mailbox.Config.Versions.
-func (r letterKeys) listIdentities(ctx context.Context, refresh bool) (list []*mail.Identity, err error) {
+func (keys letterKeys) listIdentities(ctx context.Context, refresh bool) (list []*mail.Identity, err error) {
 	if refresh {
-		if err := r.Refresh(ctx); err != nil {
+		if err := keys.Refresh(ctx); err != nil {
 			return nil, err
 		}
 	}
-	for _, k := range r.All() {
+	for _, k := range keys.All() {
 		list = append(list, k.identity)
 	}
 	return list, nil

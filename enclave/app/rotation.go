@@ -47,8 +47,8 @@ func (a *App) followRotations(ctx context.Context) (stop func()) {
 // protects that version from retirement.
 func (a *App) holderName() string { return "app/" + a.cfg.Name }
 
-// awaitFirstMap waits until this instance sees a map. It returns false if ctx ends first. All instances of an app share one holder name.
-// Without this wait, an instance that started without its disk would report that all maps use the newest key version.
+// awaitFirstMap waits until this instance sees a map. It returns false if ctx ends first. The wait is needed because all instances of an
+// app share one holder name: an instance that started without its disk would otherwise report that all maps use the newest key version.
 func (a *App) awaitFirstMap(ctx context.Context) bool {
 	if names, err := a.maps.listAllStores(ctx); err != nil || len(names) > 0 {
 		return true

@@ -109,7 +109,7 @@ func (f *usedKeysFile) readOrWarn(ctx context.Context, clusterList []api.PolicyH
 func (f *usedKeysFile) addKey(ctx context.Context, key usedKey) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.full { // the caller has already logged that once, and readOrWarn warns again at the handover
+	if f.full { // the first failure was logged by the caller, and readOrWarn warns again at the handover
 		return nil
 	}
 	used, err := f.readKeys(ctx)

@@ -65,8 +65,8 @@ func (a *App) awaitAnswer(ctx context.Context, peerName, peerAddress string, try
 	}
 }
 
-// awaitEnabled returns the result of the given function. If that function needs a disabled key version while the app starts, an error
-// would end the app. So awaitEnabled then waits for the approvers to enable the version, and retries.
+// awaitEnabled returns the result of get. If get needs a disabled key version while the app is starting, an error would end the app.
+// So awaitEnabled then waits for the approvers to enable the version, and retries.
 func awaitEnabled[T any](ctx context.Context, a *App, get func() (T, error)) (T, error) {
 	for {
 		before := a.policyKeys.Live()
@@ -105,11 +105,11 @@ func (a *App) awaitCluster(ctx context.Context, file *clusterfile.File) error {
 
 // explainClusterError adds a remedy to a permanent error.
 func (a *App) explainClusterError(err error, endpoints string, cluster api.ID) error {
-	_, problem := errors.AsType[*api.Problem](err)
+	_, isProblem := errors.AsType[*api.Problem](err)
 	_, refused := errors.AsType[*ratls.RefusedError](err)
 	_, denied := errors.AsType[*policy.Denied](err)
 	switch {
-	case problem || refused:
+	case isProblem || refused:
 		return fmt.Errorf("app: the cluster refuses this app: %w", err)
 	case denied:
 		return fmt.Errorf(

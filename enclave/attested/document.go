@@ -139,8 +139,8 @@ func (e *Expect) findCollateral(d *document) (*attest.Collateral, error) {
 	return collateral, nil
 }
 
-// parseDocument decodes the JSON of a document. It ignores unknown fields, which later versions may add, because the quote does
-// not cover them.
+// parseDocument decodes the JSON of a document. It ignores unknown fields, which later versions may add. That is safe,
+// because the quote does not cover them.
 func parseDocument(raw []byte) (*document, error) {
 	if len(raw) > MaxDocument {
 		return nil, fmt.Errorf("%w: %d bytes exceed the limit of %d", ErrDocument, len(raw), MaxDocument)

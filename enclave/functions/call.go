@@ -39,8 +39,8 @@ func (h *Host) call(ctx context.Context, id wire.ProjectID, function string, cod
 	}
 
 	// 2. Acquire the project. Each call in flight holds a permit. A project may use as many permits as are left for other
-	// projects, and at most half of all. A project id that does not exist must not displace an open project, so it is not
-	// acquired.
+	// projects, and at most half of all, but always at least one. A project id that does not exist must not displace an open
+	// project, so it is not acquired.
 	known, err := h.pool.Known(ctx, id)
 	if err != nil {
 		return nil, fmt.Errorf("functions: looking for the project: %w", err)

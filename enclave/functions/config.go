@@ -86,8 +86,8 @@ type Config struct {
 	MaxProjects int
 	// MaxOpen bounds how many projects are open at once. The least recently used ones are closed. Default: 64.
 	MaxOpen int
-	// MaxCalls bounds the calls in flight. Further calls are refused as busy. One project may have as many calls as are left
-	// for other projects, and at most half of MaxCalls. Default: 64.
+	// MaxCalls bounds the calls in flight. Further calls are refused as busy. A project may not occupy more of these slots
+	// than remain free for other projects, so it gets at most half of MaxCalls. Default: 64.
 	MaxCalls int
 	// Egress is the HTTP client for functions that call fetch. A project can reach only the origins in its own list. Default: none.
 	Egress *egress.Client
@@ -142,6 +142,7 @@ func (c *Config) withDefaults() (Config, error) {
 	if d.Budget == nil {
 		d.Budget = engine.NewBudget(512 << 20)
 	}
+	// The budget must fit one open store with its entries, and twice the size of the largest program.
 	needed := min(project.MostPages, d.ProjectBytes) + project.StoreBytes + 2*d.Runner.Largest()
 	if d.Budget.Limit() < needed {
 		return d, fmt.Errorf("%w: a Budget of %d bytes is too small for one project, which needs %d", ErrConfig, d.Budget.Limit(), needed)

@@ -78,7 +78,8 @@ func (f *frameRequest) tryRelay(ctx context.Context, id wire.ProjectID) (bool, e
 	if projectSite, _ := f.host.pool.SiteOf(id); !projectSite.Elsewhere(ctx, id) {
 		return false, nil
 	}
-	// Reserve memory for the JSON document, as far as it exceeds the connection's own allowance (httpserver.Own).
+	// Reserve memory for the JSON document, as far as it exceeds the connection's own allowance (httpserver.Own). Twice the size
+	// of the call leaves room for its Base64 encoding.
 	extra := max(0, 2*int64(len(f.sealed))-httpserver.Own)
 	if !f.host.bodies.Reserve(extra) {
 		return false, errBodyBudget

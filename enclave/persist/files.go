@@ -113,8 +113,8 @@ func (d dirFiles) lockExclusive(name string) (func() error, error) {
 	if err != nil {
 		return nil, err
 	}
-	const shared = false
-	if err := lockFile(f, shared); err != nil {
+	const notShared = false
+	if err := lockFile(f, notShared); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	return f.Close, nil

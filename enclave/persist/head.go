@@ -85,16 +85,18 @@ func (h *head) decode(b []byte) error {
 		return errHeadFormat
 	}
 	h.registered = binary.BigEndian.Uint64(b)
-	copy(h.prev[:], b[8:])
-	h.root = tree.ReadRef(b[40:])
-	b = b[40+tree.RefSize:]
+	const prevOffset, rootOffset = 8, 8 + 32
+	copy(h.prev[:], b[prevOffset:])
+	h.root = tree.ReadRef(b[rootOffset:])
+	b = b[rootOffset+tree.RefSize:]
 	for i, n := range []*uint64{&h.entries, &h.bytes, &h.alloc.used, &h.alloc.end} {
 		*n = binary.BigEndian.Uint64(b[8*i:])
 	}
-	b = b[32:]
+	b = b[32:] // the four counters
 	h.alloc.bitmap = tree.ReadRef(b)
 	h.alloc.pagesSynced = b[tree.RefSize] == 1
 	b = b[tree.RefSize+1:]
+	// Each variable-length field begins with its length, in 2 bytes.
 	for _, list := range []*[]byte{&h.receipt, &h.alloc.changes, &h.alloc.unsyncedRuns} {
 		if len(b) < 2 || int(binary.BigEndian.Uint16(b)) > len(b)-2 {
 			return errHeadFormat
@@ -103,7 +105,7 @@ func (h *head) decode(b []byte) error {
 		*list = b[2:n:n]
 		b = b[n:]
 	}
-	for _, c := range b {
+	for _, c := range b { // the rest is padding
 		if c != 0 {
 			return errHeadFormat
 		}

@@ -30,7 +30,7 @@ func (m *Map) openV1(ctx context.Context, opts *Options, files [2]File) error {
 
 	var in [2]v1.File
 	for i, f := range files {
-		if f != nil {
+		if f != nil { // a missing file stays nil
 			in[i] = f
 		}
 	}

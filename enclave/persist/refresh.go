@@ -16,7 +16,7 @@ const (
 	maxConcurrentRefreshes = 2
 )
 
-// Values for the argument that says whether the transaction that needs a refresh may write.
+// These are the values of the parameter writes, which says whether the transaction may write.
 const (
 	forReader = false
 	forWriter = true
@@ -100,12 +100,12 @@ func (m *Map) refreshBatch(ctx context.Context, writes []bool) ([]struct{}, erro
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	// A concurrent refresh may already have found a later version.
-	renumbered := v.version == m.current.version && v.registered > m.current.registered
+	renumbered := v.version == m.current.version && v.registered > m.current.registered // the same state has a higher number in the register now
 	if v.version > m.current.version || renumbered {
 		m.current = v
 	}
 	m.refreshedAt.n = max(m.refreshedAt.n, began.n)
-	return make([]struct{}, len(writes)), nil
+	return make([]struct{}, len(writes)), nil // one empty result for each transaction
 }
 
 // Confirm asks the register whether the open store is still the newest. A store in files does not check this for
@@ -132,7 +132,7 @@ func (m *Map) Confirm(ctx context.Context) error {
 
 	// The mismatch may come from a concurrent commit of this Map, so check again under the write lock.
 	select {
-	case <-m.writeLock:
+	case <-m.writeLock: // writeLock is taken by receiving its token
 		defer func() { m.writeLock <- struct{}{} }()
 	case <-ctx.Done():
 		return ctx.Err()

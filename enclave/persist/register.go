@@ -22,9 +22,9 @@ type Register interface {
 }
 
 // Prover is a Register that issues signed receipts, and that can fall behind when its cluster is recovered from an
-// earlier state. It is then unconfirmed: Read returns the possibly outdated value together with ErrUnconfirmed, and
-// Swap returns that error and changes nothing. A newer receipt confirms it. So does a statement by its signers, the
-// people who may override its value.
+// earlier state. The register is then unconfirmed: Read returns the possibly outdated value together with
+// ErrUnconfirmed, and Swap returns that error and changes nothing. The register is confirmed again by a newer receipt, or
+// by a statement of its signers, the people who may override its value.
 type Prover interface {
 	Register
 	// Receipt returns the signed receipt for the newest version that this Prover has read or swapped in, or nil. It has at
@@ -106,9 +106,11 @@ const (
 
 // compareToRegister classifies v against the register's value.
 //
-// If the digests match, it also modifies v: it sets v.registered to regVersion. The two numbers differ after signers have
-// accepted an earlier state. A pending version must have the right number as well as the right predecessor, so that the
-// former successors of an accepted state are not mistaken for its next version.
+// If the digests match, it also modifies v: it sets v.registered to regVersion, and keeps the original number in
+// v.writtenAs. The two numbers differ after signers have accepted an earlier state.
+//
+// A pending version must have the right number as well as the right predecessor, so that the former successors of an
+// accepted state are not mistaken for its next version.
 func (v *version) compareToRegister(regVersion uint64, regDigest [32]byte) freshness {
 	switch {
 	case v.digest == regDigest:
@@ -119,9 +121,9 @@ func (v *version) compareToRegister(regVersion uint64, regDigest [32]byte) fresh
 		return versionCurrent
 	case v.registered == 0 && regVersion == 0 && regDigest == [32]byte{}:
 		return versionUnregistered
-	case v.registered == 0:
+	case v.registered == 0: // v was written without a register, but the register is in use now
 		return versionStale
-	case v.registered == regVersion+1 && (regVersion == 0 || v.prev == regDigest):
+	case v.registered == regVersion+1 && (regVersion == 0 || v.prev == regDigest): // an unused register has no digest to compare
 		return versionPending
 	case v.registered > regVersion+1:
 		return versionAhead
@@ -140,8 +142,8 @@ func newRollbackError(v *version, regVersion uint64) error {
 	return &rollbackError{version: v.registered, register: regVersion, digest: v.digest}
 }
 
-// StoreIsNewer reports whether the store is ahead of its register; see versionAhead. Package internal/lifecycle/stores
-// detects this method with errors.As.
+// StoreIsNewer reports whether the store is ahead of its register by more than the one version that may be pending; see
+// versionAhead. Package internal/lifecycle/stores detects this method with errors.As.
 func (e *rollbackError) StoreIsNewer() bool { return e.version > e.register+1 }
 
 func (e *rollbackError) Error() string {

@@ -46,7 +46,7 @@ func (m *Map) Rekey(ctx context.Context) error {
 // rekeyPass is one pass through a store's entries, in ascending order. Every commit uses the newest encryption key, so no
 // page with an older key can appear in the part that the pass has finished.
 type rekeyPass struct {
-	targetKey keyID  // the key that the pass writes with
+	targetKey keyID  // the encryption key that the pass writes with
 	from      []byte // the entry at which the next step begins
 	ended     bool   // no page with an older key is left
 	budget    int    // number of pages that the next step visits
@@ -65,7 +65,7 @@ func (p *rekeyPass) readAhead(ctx context.Context, m *Map) {
 	}
 }
 
-// runStep runs one transaction, and reports whether nothing was left to re-encrypt.
+// runStep runs one transaction of the pass. done is true if it found nothing left to re-encrypt.
 func (p *rekeyPass) runStep(ctx context.Context, m *Map) (done bool, err error) {
 	tx, err := m.Begin(ctx)
 	if err != nil {

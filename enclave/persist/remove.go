@@ -52,8 +52,8 @@ func Remove(files Files, name string) error {
 	return errors.Join(removeFiles(files, r, name), unlock())
 }
 
-// removeFiles removes a store's temporary file, and then its two files. It removes the smaller of those first, because an
-// empty file without the other would look like a damaged store.
+// removeFiles removes a store's temporary file, and then its two data files. It removes the smaller data file first, because
+// after a crash an empty file without the other would look like a damaged store.
 func removeFiles(files Files, r Remover, name string) error {
 	if err := r.Remove(name + tempSuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err

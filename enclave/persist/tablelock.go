@@ -27,9 +27,9 @@ func (p *tableBackend) hasTableLock() bool {
 	return ok
 }
 
-// acquireTableLock takes over the table lock if this host has retained it. Otherwise it waits for the lock, but only if
-// forceLock is set or the store is contended. It returns the function that releases the lock, or nil if it took none. The
-// caller holds m.writeLock.
+// acquireTableLock takes over the table lock if this host has retained it. If no lock is retained, it waits for the lock, but
+// only if forceLock is set or the store is contended. It returns the function that releases the lock, or nil if it took none.
+// The caller holds m.writeLock.
 func (m *Map) acquireTableLock(ctx context.Context, forceLock bool) (done func(), err error) {
 	if done := m.retained.takeOver(); done != nil {
 		return done, nil
@@ -56,7 +56,7 @@ func (tx *Tx) retainTableLock(d time.Duration) {
 	}
 	m := tx.m
 	releaseOnExpiry := func() {
-		<-m.writeLock
+		<-m.writeLock // receiving the token takes the write lock
 		m.retained.releaseIfExpired()
 		m.writeLock <- struct{}{}
 	}
@@ -69,24 +69,24 @@ func (tx *Tx) retainTableLock(d time.Duration) {
 }
 
 // takeOver passes the retained lock to the caller, who must call done to release it. It returns nil if no lock is retained.
-func (k *retainedLock) takeOver() (done func()) {
-	done = k.unlock
+func (l *retainedLock) takeOver() (done func()) {
+	done = l.unlock
 	if done != nil {
-		k.timer.Stop()
-		k.unlock = nil
+		l.timer.Stop()
+		l.unlock = nil
 	}
 	return done
 }
 
-func (k *retainedLock) release() {
-	if done := k.takeOver(); done != nil {
+func (l *retainedLock) release() {
+	if done := l.takeOver(); done != nil {
 		done()
 	}
 }
 
-func (k *retainedLock) releaseIfExpired() {
-	if !time.Now().Before(k.until) {
-		k.release()
+func (l *retainedLock) releaseIfExpired() {
+	if !time.Now().Before(l.until) {
+		l.release()
 	}
 }
 
@@ -104,8 +104,8 @@ func finishedCommit(began time.Time) lastCommit {
 // leavesNoGap reports whether the next commit follows so soon that another host cannot commit in between.
 func (c lastCommit) leavesNoGap(next time.Time) bool { return next.Sub(c.ended) < c.took }
 
-// yieldToOtherHosts lets other hosts commit. A host that lost a race retains the table lock for its retry, so waiting
-// for the lock is enough. Without a lock, it pauses for the duration of two commits.
+// yieldToOtherHosts lets other hosts commit. It waits for the table lock and releases it at once. That is enough, because a
+// host that lost a race retains the lock for its retry. If the Table has no lock, it pauses for the duration of two commits.
 func (p *tableBackend) yieldToOtherHosts(last lastCommit) {
 	q, ok := p.table.(Queue)
 	if !ok || !p.hasTableLock() {

@@ -90,7 +90,8 @@ func (s *Sealer) Close() error {
 // Seal encrypts plaintext with the newest key of the first constraint. The additional data, which may be nil, is not stored in the blob,
 // and Unseal needs the same value. Use it to bind a blob to its context, such as a file name or a row's id.
 //
-// Under a policy, only a rotation changes the key of new blobs. Under any other constraint, a recovery of the cluster does.
+// Under a policy, the key of new blobs changes only when the policy's keys are rotated. Under any other constraint, it changes when
+// the cluster is recovered.
 func (s *Sealer) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error) {
 	header, box, err := s.startBlob(ctx, additionalData)
 	if err != nil {
@@ -104,7 +105,8 @@ func (s *Sealer) Seal(ctx context.Context, plaintext, additionalData []byte) ([]
 
 // startBlob returns the header of a new blob, and the cipher for its chunks.
 func (s *Sealer) startBlob(ctx context.Context, additionalData []byte) ([]byte, *stream.Box, error) {
-	key, origin, err := s.keys.get(ctx, s.keyRequest(s.constraints[0], api.Version{}))
+	var newest api.Version // the zero version requests the newest key
+	key, origin, err := s.keys.get(ctx, s.keyRequest(s.constraints[0], newest))
 	if err != nil {
 		return nil, nil, fmt.Errorf("seal: a key of %.150s: %w", s.constraints[0], err)
 	}
@@ -126,7 +128,7 @@ func (s *Sealer) Unseal(ctx context.Context, sealed, additionalData []byte) ([]b
 	if err != nil {
 		return nil, err
 	}
-	body := sealed[len(sealed)-rest.Len():]
+	body := sealed[len(sealed)-rest.Len():] // what follows the header
 	out, err := box.OpenAll(make([]byte, 0, max(0, len(body)-stream.Overhead)), body)
 	if err != nil {
 		return nil, h.wrapStreamError(err)

@@ -52,7 +52,7 @@ func (w *Writer) Table(ctx context.Context, t *Table) ([]persist.CopiedStore, er
 		case s.Err != nil:
 			w.LeaveOut(s.Name, s.Err)
 		default:
-			if s.Registered > 0 {
+			if s.Registered > 0 { // a store without a rollback register is copied too, but has no state to accept
 				w.Stores = append(w.Stores, Store{Name: s.Name, Register: t.RegisterOf(s.Name), Version: s.Registered, State: s.Digest})
 			}
 			d.Stores++
@@ -108,8 +108,9 @@ func (m *Manifest) mayOwnStore(store string) bool {
 
 const keyMapInfix = "-key-records-"
 
-// KeyMapName returns the name of the store that holds an app's key records. The part after the app's name is longer
-// than the name of an app's map may be, so earlier releases ignore the store.
+// KeyMapName returns the name of the store that holds an app's key records: the app's name, keyMapInfix, and 27 bytes
+// of the name's hash in hexadecimal. The part after the app's name is longer than the name of an app's map may be, so
+// earlier releases ignore the store.
 func KeyMapName(app string) string {
 	name := fmt.Sprintf("%s%s%.27x", app, keyMapInfix, sha256.Sum256([]byte(app)))
 	return fmt.Sprintf("%.128s", name) // the limit for a store's name
@@ -152,7 +153,7 @@ func (m *Manifest) conflictsWith(store string, sortedOthers []string) bool {
 	if strings.Contains(store, ".") && store != manifestStoreName(m.App) { // the restored manifest of another app
 		return false
 	}
-	// The name of a key map identifies its app exactly.
+	// The name of a key map identifies its app exactly. If store is a key map, app is the name of that app.
 	app := store[:max(strings.LastIndex(store, keyMapInfix), 0)]
 	if m.App != "" && store == KeyMapName(app) {
 		return app == m.App
@@ -169,8 +170,8 @@ const (
 	placeholderFileName = "BACKUP" // shown instead of a file name that does not match safeFileName
 )
 
-// manifestStoreName returns the name of the store that holds a restored manifest. It contains a dot, which the name of an
-// ordinary store cannot.
+// manifestStoreName returns the name of the store that holds a restored manifest: the app's name and a dot, if there is
+// an app, and then ListName. It always contains a dot, which the name of an ordinary store cannot.
 func manifestStoreName(app string) string { return strings.TrimPrefix(app+"."+ListName, ".") }
 
 // safeFileName matches the file names that are safe to include in a shell command which an operator will copy.
@@ -183,12 +184,13 @@ func manifestPageID(n int) (id persist.PageID) {
 
 // asCommit returns the head and the pages of the store that holds the manifest in a restored database.
 func (m *Manifest) asCommit(file string) (*persist.Commit, error) {
-	size, err := m.encodedSize("")
+	const noSeparator = ""
+	size, err := m.encodedSize(noSeparator)
 	if err != nil {
 		return nil, err
 	}
 	raw := bytes.NewBuffer(make([]byte, 0, size))
-	if err := m.encode(raw, ""); err != nil {
+	if err := m.encode(raw, noSeparator); err != nil {
 		return nil, err
 	}
 	c := new(persist.Commit)
@@ -207,10 +209,11 @@ func readRestoredManifest(ctx context.Context, table persist.Table, name string)
 	if err != nil || h.Version == 0 {
 		return nil, "", err
 	}
-	if len(h.Sealed) < 4 || binary.BigEndian.Uint32(h.Sealed) > MaxManifest/manifestPageSize {
+	const pageCountSize = 4 // bytes at the start of the head
+	if len(h.Sealed) < pageCountSize || binary.BigEndian.Uint32(h.Sealed) > MaxManifest/manifestPageSize {
 		return nil, "", fmt.Errorf("%w: its manifest", ErrDamaged)
 	}
-	file = string(h.Sealed[4:])
+	file = string(h.Sealed[pageCountSize:])
 	if !safeFileName.MatchString(file) {
 		file = placeholderFileName
 	}
@@ -277,9 +280,9 @@ func AwaitTable(ctx context.Context, table persist.Table, h *Home, onWait func(e
 	return table.Remove(ctx, name)
 }
 
-// unchangedSinceRestore returns those of the stores that still have the state from the backup. Any other store was
-// accepted, and a faster process has already written to it, which is why its register differs from the backup. Asking
-// the signers to accept the backup again would lose those writes.
+// unchangedSinceRestore returns those of the stores that still have the state from the backup. A store with another
+// state has been accepted already: a faster process has written to it since, which is why its register differs from the
+// backup. Asking the signers to accept the backup again would lose those writes.
 func unchangedSinceRestore(ctx context.Context, table persist.Table, stores []Store) (unchanged []Store, err error) {
 	for _, s := range stores {
 		h, err := table.Head(ctx, s.Name, 0)

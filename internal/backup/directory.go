@@ -147,9 +147,9 @@ func foreignMemberError(name string) error {
 	return fmt.Errorf("%w: archive entry %.80q was written by another program", ErrDamaged, name)
 }
 
-// applyZip64Extra reads the numbers that do not fit into 32 bits from the ZIP64 extra field (section 4.5.3). Each
-// number that has the placeholder value 0xffffffff is replaced by the field's next value, so numbers must be in the
-// field's order.
+// applyZip64Extra reads the values that do not fit into 32 bits from the ZIP64 extra field (section 4.5.3). Each element
+// of numbers that points to the placeholder 0xffffffff receives the field's next value, so the caller must pass the
+// pointers in the order in which the field stores the values.
 func applyZip64Extra(extra []byte, numbers ...*uint64) {
 	const (
 		fieldHeaderSize = 4 // tag and size

@@ -94,7 +94,7 @@ func (b *Backup) openManifest() (io.Reader, error) {
 
 // eachEntry reads the manifest's stores and files from the backup one at a time, and passes them to the callbacks,
 // which may be nil. Every call validates the entries again, because the file may have changed since the last one.
-func (b *Backup) eachEntry(store func(*Store) error, file func(*File) error) (*entryCheck, error) {
+func (b *Backup) eachEntry(visitStore func(*Store) error, visitFile func(*File) error) (*entryCheck, error) {
 	r, err := b.openManifest()
 	if err != nil {
 		return nil, err
@@ -102,9 +102,9 @@ func (b *Backup) eachEntry(store func(*Store) error, file func(*File) error) (*e
 	check := newEntryCheck(b.Manifest)
 	_, err = streamManifest(r, func(list string, entry []byte) error {
 		if list == "files" {
-			return checkAndVisitEntry(entry, check.checkFile, file)
+			return checkAndVisitEntry(entry, check.checkFile, visitFile)
 		}
-		return checkAndVisitEntry(entry, check.checkStore, store)
+		return checkAndVisitEntry(entry, check.checkStore, visitStore)
 	})
 	return check, err
 }

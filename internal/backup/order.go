@@ -58,15 +58,15 @@ func orderCipher(secret, path string) cipher.AEAD {
 }
 
 // lineAssociatedData binds a line of the response to its line number, and to the hash of the encrypted order.
-func lineAssociatedData(order [sha256.Size]byte, line uint64) []byte {
-	return binary.BigEndian.AppendUint64(order[:], line)
+func lineAssociatedData(orderID [sha256.Size]byte, line uint64) []byte {
+	return binary.BigEndian.AppendUint64(orderID[:], line)
 }
 
 // WithOrders returns a handler that accepts orders at path, and passes all other requests to h. dir is the Door's data
 // directory.
 //
-// The handler calls runOrder at most once for each order, and never during a backup or another order. Each call of the
-// callback respond sends one line to the client, as long as the client is still listening.
+// The handler calls runOrder at most once for each order, and never during a backup or another order. Each time runOrder
+// calls respond, one line is sent to the client, as long as the client is still listening.
 func WithOrders[Order, Line any](
 	d *Door, dir, path string, runOrder func(order *Order, respond func(Line)), h http.Handler,
 ) (http.Handler, error) {
@@ -75,7 +75,7 @@ func WithOrders[Order, Line any](
 		return nil, err
 	}
 	key := orderCipher(secret, path)
-	var seen sync.Map // see receiveOrder
+	var seen sync.Map // the ids of the orders received so far, to detect replays
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != path || r.Method != http.MethodPost {
 			h.ServeHTTP(w, r)
@@ -161,7 +161,7 @@ func Give[Order, Line any](ctx context.Context, dir, url, path string, order *Or
 		return fmt.Errorf("the command has %d bytes, and the limit is %d", len(sealed), maxOrder)
 	}
 
-	a.URL = strings.TrimSuffix(a.URL, Path) + path
+	a.URL = strings.TrimSuffix(a.URL, Path) + path // a.URL is the address for backups, which ends with Path
 	req, err := gateway.NewRequest(ctx, http.MethodPost, a.URL, bytes.NewReader(sealed))
 	if err != nil {
 		return err

@@ -28,6 +28,7 @@ func IsRestoredName(name string) bool {
 		return true
 	}
 	store, extension, _ := strings.Cut(name, ".")
+	// The data of a store is in two files, with the extensions "a" and "b".
 	return storeNamePattern.MatchString(store) && (extension == "a" || extension == "b")
 }
 

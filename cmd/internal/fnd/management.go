@@ -63,8 +63,8 @@ func (h *managedHost) hasData() bool {
 	return h.running.Load() != nil || slices.ContainsFunc([]string{uploadDir, restoredDir, manageapi.DataDir}, h.folder.Has)
 }
 
-// postClaim makes the caller's key the setup key, which is the first admin key, of a host that has no data and no
-// configuration.
+// postClaim handles a claim: it makes the caller's key the setup key, which is the first admin key. Only a host that has no
+// data and no configuration can be claimed. The JSON response to a successful claim is true.
 func (h *managedHost) postClaim(w http.ResponseWriter, r *http.Request) (any, error) {
 	var o manageapi.Order
 	if err := manage.ReadJSON(w, r, 1<<10, &o); err != nil {
@@ -77,7 +77,7 @@ func (h *managedHost) postClaim(w http.ResponseWriter, r *http.Request) (any, er
 	switch {
 	case key == "" || o.Start != manageapi.Waiting || hasPayload: // a mere claim asks the host to keep waiting
 		return nil, errors.New("this is a function host, where a setup request can only register the caller's key as the setup key")
-	case h.settings.RoleOf(key) == manageapi.Admin:
+	case h.settings.RoleOf(key) == manageapi.Admin: // the key is an admin key already
 		return true, nil
 	case !h.Claimable():
 		return nil, errors.New("this function host already has data or a configuration, and does not accept your key. " + manage.ReplaceKeyAdvice)
@@ -142,6 +142,7 @@ func mayNameFile(pair string) bool {
 	if !plainParameter.MatchString(key) {
 		return true
 	}
+	// fileParameter is made for whole URLs, so the pair needs a separator before it.
 	return fileParameter.MatchString("?"+pair) && pair != "sslrootcert=system"
 }
 

@@ -99,8 +99,8 @@ func (h *managedHost) receiveUpload(parts *multipart.Reader) error {
 	return nil
 }
 
-// installRestored replaces the data directory with a complete upload, unless it contains projects. It keeps the old directory
-// under another name.
+// installRestored replaces the data directory with a complete upload, unless the data directory contains projects. It keeps the
+// old directory under another name.
 func (h *managedHost) installRestored(c *Config) error {
 	h.restoring.Lock()
 	defer h.restoring.Unlock()

@@ -56,7 +56,7 @@ func (c *Client) deploy(
 	m := wire.DeployMessage{Deployment: d, Code: code}
 	if order != nil {
 		order.Project = project
-		order.After = sequence
+		order.After = sequence // in this kind of order, After holds the deployment's sequence number
 		m.Anew, err = signOrder(owner, c.Target.Runtime, runtime.session, *order)
 		if err != nil {
 			return Deployed{}, wire.NotSent(err)

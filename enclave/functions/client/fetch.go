@@ -100,7 +100,7 @@ func workerArguments(req *http.Request, limit int64) (_ []byte, err error) {
 	if len(m.Body) > 0 {
 		m.Headers = append(m.Headers, [2]string{"Content-Length", strconv.Itoa(len(m.Body))})
 	}
-	return json.Marshal([]workerMessage{m})
+	return json.Marshal([]workerMessage{m}) // the message is the call's only argument
 }
 
 // hasValidHead reports whether the status text and the headers are safe to write into HTTP header lines, which the callers of

@@ -64,7 +64,8 @@ func (c *Client) refreshKey(ctx context.Context, cutoff time.Time) error {
 	defer cancel()
 	began := time.Now()
 	reply, err := c.AskKey(limited)
-	// A failed attempt also counts, unless this caller has given up. That must not keep other callers from asking.
+	// A failed attempt also counts as a fetch. The exception is an attempt that this caller has cancelled, which must not keep
+	// other callers from asking.
 	if ctx.Err() == nil {
 		state.keyCache.fetchedAt = began
 	}

@@ -46,8 +46,8 @@ func (c *Client) Adopt(ctx context.Context, owner crypto.Signer, project string,
 // sendOrder signs and sends one order (a command of the project's owner), and decodes its result. It retries a read-only order
 // once if the session was stale.
 //
-// It never retries any other order, because one process may have refused the first delivery while another one runs it, now or
-// later. Such an order gets a fresh session instead, so that an honest host has no reason to refuse it.
+// It never retries an order that changes something, because one process may have refused the first delivery while another one
+// runs it, now or later. Such an order gets a fresh session from the start, so that an honest host has no reason to refuse it.
 func sendOrder[T any](ctx context.Context, c *Client, owner crypto.Signer, m wire.OrderMessage) (result T, err error) {
 	newSession := !m.ReadOnly()
 	raw, err := c.sendOrderOnce(ctx, owner, m, newSession)

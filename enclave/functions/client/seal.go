@@ -18,11 +18,12 @@ type Result struct {
 }
 
 // SealCall encrypts a call of one function with its arguments, a JSON array, under a fresh invocation id. The call runs at
-// most once, even if it is sent twice. Every runtime either understands it, or answers that it is too old for Target.Promise.
+// most once, even if it is sent twice. Every runtime either understands the call, or answers that the runtime is too old for
+// Target.Promise.
 //
 // The call is for Target.Code only. It accepts the project's data in any state, because only a Client detects a rollback.
 func SealCall(t Target, session Session, function string, args []byte) (sealed []byte, reply *CallOpener, err error) {
-	needs, _ := revision.Of(t.withRequirements(wire.CallMessage{}))
+	needs, _ := revision.Of(t.withRequirements(wire.CallMessage{})) // the lowest protocol revision that can express the call
 	m := wire.CallMessage{Session: session, Invocation: wire.NewInvocation(), Args: args}
 	return sealCall(t, function, m, needs, nil)
 }
@@ -85,10 +86,10 @@ func resultOf(m *wire.ReplyMessage, kind wire.RequestKind) (Result, error) {
 	return Result{Value: m.Value, Logs: wire.UnpackLogs(m.Logs), LogsTruncated: m.Truncated}, nil
 }
 
-// SealDeployment encrypts a signed deployment and its code to a runtime. Every runtime either understands it, or answers that
-// it is too old for the settings.
+// SealDeployment encrypts a signed deployment and its code to a runtime. Every runtime either understands the deployment, or
+// answers that the runtime is too old for the settings.
 func SealDeployment(runtimeKey []byte, d Deployment, code []byte) (sealed []byte, reply *DeployOpener, err error) {
-	needs, _ := revision.Of(d)
+	needs, _ := revision.Of(d) // the lowest protocol revision that can express the deployment
 	return sealDeployment(runtimeKey, wire.DeployMessage{Deployment: d, Code: code}, needs)
 }
 

@@ -77,8 +77,8 @@ func (p *Permissions) checkAddress(a netip.Addr, to origin, listedExactly bool) 
 	if isPublic(a) {
 		return a, nil
 	}
-	// The second result of Find says that the operator lists the origin without a wildcard too.
-	if _, private := allowlist.Find(p.Private, to); private && listedExactly && isPlausibleFor(a, to.Host) {
+	// The second result of Find says that the operator lists the origin without a wildcard, as the project must too.
+	if _, operatorListsExactly := allowlist.Find(p.Private, to); operatorListsExactly && listedExactly && isPlausibleFor(a, to.Host) {
 		return a, nil
 	}
 	return a, errPrivate

@@ -20,6 +20,7 @@ type boundedReader struct {
 }
 
 func (b *boundedReader) Read(p []byte) (int, error) {
+	// Read at most one byte beyond the limit, which shows whether the body is too large.
 	if int64(len(p)) > b.remaining+1 {
 		p = p[:b.remaining+1]
 	}

@@ -49,9 +49,9 @@ func (p *Project) dialTLS(ctx context.Context, network, address string) (net.Con
 
 // dialContext returns the context for connecting to the server. It ends after dialTimeout, or together with the request, so
 // that an abandoned request leaves no connection attempt behind.
-func (h dialTarget) dialContext(ctx context.Context) (context.Context, context.CancelFunc) {
+func (t dialTarget) dialContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	stop := context.AfterFunc(h.ctx, cancel)
+	stop := context.AfterFunc(t.ctx, cancel)
 	return ctx, func() {
 		stop()
 		cancel()
@@ -79,7 +79,7 @@ func (p *Project) dial(ctx context.Context, network, _ string) (net.Conn, error)
 	return nil, err // the error of the last address
 }
 
-// dialAddress connects to one address. Unless it is the last one, the attempt gets only a part of the time.
+// dialAddress connects to one address. Unless the address is the last one to try, the attempt ends after perAddressTimeout.
 func (c *Client) dialAddress(ctx context.Context, network string, to netip.AddrPort, last bool) (net.Conn, error) {
 	if !last {
 		var cancel context.CancelFunc

@@ -63,7 +63,7 @@ func (a *readAheadBody) Read(p []byte) (int, error) {
 		return 0, a.err
 	}
 	n := copy(p, a.buffered)
-	remaining := copy(a.buffered, a.buffered[n:])
+	remaining := copy(a.buffered, a.buffered[n:]) // move the unread bytes to the front
 	a.buffered = a.buffered[:remaining]
 	a.changed.Broadcast()
 	return n, nil

@@ -53,20 +53,20 @@ func (s *Shares[K]) WaitUrgently(ctx context.Context, owner K) error {
 	return s.wait(ctx, &waiter[K]{owner: owner, urgent: true, granted: make(chan struct{})})
 }
 
-func (s *Shares[K]) wait(ctx context.Context, c *waiter[K]) error {
+func (s *Shares[K]) wait(ctx context.Context, w *waiter[K]) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	s.mu.Lock()
-	if s.tryAcquire(c) {
+	if s.tryAcquire(w) {
 		s.mu.Unlock()
 		return nil
 	}
-	s.waiting = append(s.waiting, c)
+	s.waiting = append(s.waiting, w)
 	s.mu.Unlock()
 
 	select {
-	case <-c.granted:
+	case <-w.granted:
 	case <-ctx.Done():
 	}
 	if ctx.Err() == nil {
@@ -74,13 +74,13 @@ func (s *Shares[K]) wait(ctx context.Context, c *waiter[K]) error {
 	}
 
 	s.mu.Lock()
-	i := slices.Index(s.waiting, c)
+	i := slices.Index(s.waiting, w)
 	if i >= 0 {
 		s.waiting = slices.Delete(s.waiting, i, i+1)
 	}
 	s.mu.Unlock()
 	if i < 0 { // the slot was granted just as ctx ended
-		s.Leave(c.owner)
+		s.Leave(w.owner)
 	}
 	return ctx.Err()
 }
@@ -93,16 +93,16 @@ func (s *Shares[K]) Held(owner K) int {
 }
 
 // tryAcquire gives the waiter a slot if its owner may have one, and reports whether it did. The caller holds s.mu.
-func (s *Shares[K]) tryAcquire(c *waiter[K]) bool {
+func (s *Shares[K]) tryAcquire(w *waiter[K]) bool {
 	switch {
-	case s.held[c.owner] < s.free:
+	case s.held[w.owner] < s.free:
 		s.free--
-	case c.urgent && s.reservedFree:
+	case w.urgent && s.reservedFree:
 		s.reservedFree = false
 	default:
 		return false
 	}
-	s.held[c.owner]++
+	s.held[w.owner]++
 	return true
 }
 
@@ -134,11 +134,11 @@ func (s *Shares[K]) Leave(owner K) {
 func (s *Shares[K]) moveToBack(owner K) {
 	var own []*waiter[K]
 	others := s.waiting[:0]
-	for _, c := range s.waiting {
-		if c.owner == owner {
-			own = append(own, c)
+	for _, w := range s.waiting {
+		if w.owner == owner {
+			own = append(own, w)
 		} else {
-			others = append(others, c)
+			others = append(others, w)
 		}
 	}
 	s.waiting = append(others, own...)
@@ -148,12 +148,12 @@ func (s *Shares[K]) moveToBack(owner K) {
 // Otherwise it is the first waiter among those whose owners hold the fewest slots. The caller holds s.mu.
 func (s *Shares[K]) grantNext() bool {
 	best := -1
-	for i, c := range s.waiting {
-		if c.urgent && s.reservedFree {
+	for i, w := range s.waiting {
+		if w.urgent && s.reservedFree {
 			best = i
 			break
 		}
-		if best < 0 || s.held[c.owner] < s.held[s.waiting[best].owner] {
+		if best < 0 || s.held[w.owner] < s.held[s.waiting[best].owner] {
 			best = i
 		}
 	}

@@ -74,11 +74,11 @@ func (r *Reader) openNextChunk() (last bool, err error) {
 // as data arrives, so that idle senders use little memory.
 func (r *Reader) readSealedChunk() (sealed []byte, last bool, err error) {
 	const sealedSize = ChunkSize + Overhead
-	r.buf[0] = r.peekedByte
+	r.buf[0] = r.peekedByte // overwritten by the first read if no byte was peeked
 	n := r.peeked
 	for n <= sealedSize {
 		if n == len(r.buf) {
-			growth := min(len(r.buf), sealedSize+1-len(r.buf))
+			growth := min(len(r.buf), sealedSize+1-len(r.buf)) // double the buffer, up to a chunk and one byte
 			r.buf = append(r.buf, make([]byte, growth)...)
 		}
 		k, err := r.in.Read(r.buf[n:])
@@ -110,6 +110,6 @@ func (r *Reader) removePadding() ([]byte, error) {
 			return nil, ErrPadding
 		}
 	}
-	r.contentsEnded = length < ChunkSize-lengthSize
+	r.contentsEnded = length < ChunkSize-lengthSize // the chunk has room for more contents
 	return body[:length], nil
 }

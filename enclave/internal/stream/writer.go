@@ -78,7 +78,7 @@ func (w *Writer) Close() error {
 		remaining -= ChunkSize
 	}
 
-	w.writeChunk(max(int(remaining), w.prefixSize), true)
+	w.writeChunk(max(int(remaining), w.prefixSize), true) // a padded chunk needs at least its length field
 	if w.err != nil {
 		return w.err
 	}
@@ -92,7 +92,7 @@ func (w *Writer) writeChunk(size int, last bool) {
 	if w.prefixSize > 0 {
 		binary.BigEndian.PutUint32(w.buf, uint32(used-w.prefixSize))
 	}
-	if size+Overhead > cap(w.buf) {
+	if size+Overhead > cap(w.buf) { // make room to encrypt in place
 		w.buf = append(make([]byte, 0, size+Overhead), w.buf...)
 	}
 	w.buf = w.buf[:size]

@@ -52,8 +52,8 @@ const (
 // classifyError classifies the error of an attempt. connBroken says that the connection was lost, or could not be established.
 func classifyError(err error, connBroken bool) errorClass {
 	if server, ok := errors.AsType[*pgconn.PgError](err); ok {
-		if v, refused := classifyLoginError(server); refused {
-			return v
+		if class, refused := classifyLoginError(server); refused {
+			return class
 		}
 		return classifySQLState(server.Code)
 	}
@@ -76,9 +76,9 @@ func classifyError(err error, connBroken bool) errorClass {
 
 // classifyLoginError classifies an error with which the server refuses a connection, and reports whether it is one. Such
 // errors have the severity FATAL. In response to a statement, the same codes indicate a problem with the schema.
-func classifyLoginError(server *pgconn.PgError) (v errorClass, refused bool) {
+func classifyLoginError(server *pgconn.PgError) (class errorClass, refused bool) {
 	if cmp.Or(server.SeverityUnlocalized, server.Severity) != "FATAL" {
-		return v, false
+		return class, false
 	}
 	switch server.Code {
 	case "42704", "42602", "42601", "22023", "55P02":
@@ -87,7 +87,7 @@ func classifyLoginError(server *pgconn.PgError) (v errorClass, refused bool) {
 	case "42501": // insufficient_privilege
 		return errorClass{errLogin, noRetry}, true
 	}
-	return v, false
+	return class, false
 }
 
 // classifySQLState classifies an error by its code; see https://www.postgresql.org/docs/current/errcodes-appendix.html.
@@ -153,9 +153,9 @@ func serverAborted(err error) bool {
 }
 
 // wrap prefixes cause with the class's sentinel, unless there is none or cause already matches it.
-func (v errorClass) wrap(cause error) error {
-	if v.sentinel == nil || errors.Is(cause, v.sentinel) {
+func (c errorClass) wrap(cause error) error {
+	if c.sentinel == nil || errors.Is(cause, c.sentinel) {
 		return cause
 	}
-	return fmt.Errorf("%w: %w", v.sentinel, cause)
+	return fmt.Errorf("%w: %w", c.sentinel, cause)
 }

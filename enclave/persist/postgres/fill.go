@@ -22,21 +22,21 @@ const storesPerQuery = 1024
 func (t *Table) Fill(
 	ctx context.Context, isConflict func(store string) bool, readBackup func(put func([]persist.StoreCommit) error) error,
 ) error {
-	l, err := t.beginLong(ctx, beginReadCommitted)
+	tx, err := t.beginLong(ctx, beginReadCommitted)
 	if err != nil {
 		return err
 	}
-	defer l.Close()
-	if err := l.checkCanFill(ctx, isConflict); err != nil {
+	defer tx.Close()
+	if err := tx.checkCanFill(ctx, isConflict); err != nil {
 		return err
 	}
-	if err := readBackup(func(part []persist.StoreCommit) error { return l.insertBatch(ctx, part) }); err != nil {
+	if err := readBackup(func(part []persist.StoreCommit) error { return tx.insertBatch(ctx, part) }); err != nil {
 		return err
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, t.timeout)
 	defer cancel()
-	err = t.commitTx(ctx, l.c, func(b *pgx.Batch) {
+	err = t.commitTx(ctx, tx.c, func(b *pgx.Batch) {
 		// A store that got no head is incomplete. Mark it as removed, so that a later sweep deletes its pages.
 		b.Queue(inSchema(t.sql.schema,
 			`with gone as (delete from SCHEMA.store where version = 0 returning id) insert into SCHEMA.removed select id from gone`))
@@ -44,7 +44,7 @@ func (t *Table) Fill(
 	if isOutcomeUnknown(err) {
 		return fmt.Errorf("%w: %w", ErrUnknown, err)
 	}
-	return l.wrapError(err)
+	return tx.wrapError(err)
 }
 
 // checkCanFill acquires the schema's restore lock for this transaction. It fails if another restore holds the lock, or if
@@ -52,7 +52,8 @@ func (t *Table) Fill(
 func (l *longTx) checkCanFill(ctx context.Context, isConflict func(store string) bool) error {
 	const tryLock = `select pg_try_advisory_xact_lock(hashtextextended('claviger/fill/' || $1::text, 0))`
 	locked := false
-	if err := l.queryRows(ctx, tryLock, []any{l.t.sql.schema}, 1, []any{&locked}, func() {}); err != nil {
+	const maxRows = 1
+	if err := l.queryRows(ctx, tryLock, []any{l.t.sql.schema}, maxRows, []any{&locked}, func() {}); err != nil {
 		return err
 	}
 	if !locked {

@@ -29,7 +29,7 @@ func (t *Table) runWithRetry(ctx context.Context, fn func(context.Context, *pgx.
 	callCtx, cancel := context.WithTimeout(ctx, t.timeout)
 	defer cancel()
 	delay := firstPause
-	var informative error // see isMoreInformative
+	var informative error // the most informative error so far; see isMoreInformative
 	for attempt := 1; ; attempt++ {
 		broken, err := t.runOnce(callCtx, fn)
 		if err == nil {

@@ -88,12 +88,12 @@ func statementsFor(schema string) statements {
 		// it.
 		durabilityBarrier: qualify(`select from SCHEMA.migration for key share`),
 
-		// The advisory lock allows only one host to sweep at a time. Any other host gets no rows. It also locks none,
-		// which would hide them from the sweeping host.
+		// The advisory lock allows only one host to sweep at a time. Any other host gets no rows, and so locks none. That
+		// matters, because the sweeping host skips locked rows.
 		dueUnused: qualify(`with turn as materialized (select pg_try_advisory_xact_lock(hashtextextended('claviger/unused/' || $3::text, 0)) as mine)
 			select store, version, part, pages from SCHEMA.unused where (select mine from turn) and since < now() - $1::text::interval
 			order by since limit $2 for update of unused skip locked`),
-		// As in the statement pages, each page is looked up by its full primary key.
+		// As in statements.pages, each page is looked up by its full primary key. ctid is the physical address of a row.
 		dropPages: qualify(`delete from SCHEMA.page where ctid = any(array(
 			select (select p.ctid from SCHEMA.page p where p.store = $1 and p.id = asked.id) from unnest($2::uuid[]) asked (id)))`),
 		dropUnused: qualify(`delete from SCHEMA.unused where store = $1 and version = $2 and part = $3`),

@@ -33,14 +33,14 @@ func (t *Table) HasTurns() bool { return !t.behindPooler.Load() }
 // connection holds. If it cannot get the lock, it returns without it. That is safe: at worst, the writer loses the race for
 // a version and retries.
 func (t *Table) Turn(ctx context.Context, store string) (done func(), err error) {
-	lockCtx, cancel := context.WithTimeout(ctx, lockWaitTimeout+t.timeout/attemptsPerTimeout)
+	lockCtx, cancel := context.WithTimeout(ctx, lockWaitTimeout+t.timeout/attemptsPerTimeout) // the wait for the lock, plus the time for one request
 	defer cancel()
 	// If opening a connection takes longer than this, the pool still completes it, and the next writer can use it.
 	acquireCtx, cancel := context.WithTimeout(lockCtx, lockConnTimeout)
 	defer cancel()
 	c, err := t.lockPoolFor(store).Acquire(acquireCtx)
 	if err != nil {
-		return func() {}, ctx.Err()
+		return func() {}, ctx.Err() // continue without the lock; this is an error only if ctx has ended
 	}
 
 	direct, err := t.lockIfDirect(lockCtx, c.Conn(), store)

@@ -114,7 +114,7 @@ const maxCalls = 1000
 
 // addCall remembers a letter that Call has sent. If the list is full, it drops the oldest entry.
 func (s *state) addCall(letter id) {
-	excess := max(0, len(s.Calls)+1-maxCalls)
+	excess := max(0, len(s.Calls)+1-maxCalls) // the entries to drop, so that one more fits
 	s.Calls = append(s.Calls[excess:], letter)
 }
 

@@ -44,7 +44,7 @@ func Watch(ctx context.Context, check func(context.Context) *readiness.Lack, rep
 			failed++
 		}
 		if failed >= failuresForOutage {
-			report(failure)
+			report(failure) // failure is nil if this check has ended the outage
 		}
 		if failure == nil {
 			failed = 0

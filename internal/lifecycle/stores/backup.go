@@ -17,9 +17,8 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// WriteBackup writes a signed backup. The manifest m names the backup's owner, and the callback in the last argument copies the
-// stores. WriteBackup records in the cluster which key version the backup needs, so that the approvers get a warning before they
-// retire that version.
+// WriteBackup writes a signed backup. The manifest m names the backup's owner, and fill copies the stores. WriteBackup records in
+// the cluster which key version the backup needs, so that the approvers get a warning before they retire that version.
 func WriteBackup(
 	ctx context.Context, to io.Writer, m backup.Manifest, keys workloadkeys.Source, log *slog.Logger, fill func(*backup.Writer) error,
 ) error {
@@ -60,9 +59,8 @@ func WriteBackup(
 }
 
 // CopyFiles copies file-based stores into the backup, all as of the same point in time, and returns the names of the copied
-// stores. It fixes that point first, and then gets the names of the stores from the first callback. The second callback must open a
-// store if it is closed, and return the name of the store's rollback register. If a store does not open, the backup omits it and
-// records the reason.
+// stores. It fixes that point first, and then calls list for the names of the stores. The callback open must open a store if it is
+// closed, and return the name of the store's rollback register. If a store does not open, the backup omits it and records the reason.
 func CopyFiles(ctx context.Context, w *backup.Writer, group *persist.Group, files persist.Files, list func() []string,
 	open func(store string) (register string, err error)) (copied []string, err error) {
 	moment, err := group.Moment()

@@ -44,8 +44,8 @@ func Command(build, register, policy string) string {
 }
 
 // Admission adds a remedy to the cluster's refusal of a workload: the command that creates the missing policy, or the one that
-// allows this build. It returns any other error unchanged. The function ownConstraint returns the build's constraint. The last
-// argument is the approver's key file, which the command passes with --key.
+// allows this build. It returns any other error unchanged. The function ownConstraint returns the build's constraint. approver
+// is the approver's key file, which the command passes with --key.
 func Admission(err error, constraint string, ownConstraint func() (string, error), approver string) error {
 	problem, refused := errors.AsType[*api.Problem](err)
 	id, isPolicy := strings.CutPrefix(constraint, policyPrefix)
@@ -63,7 +63,7 @@ func Admission(err error, constraint string, ownConstraint func() (string, error
 			err, remedy.Path(approver))
 	case api.CodePolicyDenied:
 		if build, ownErr := ownConstraint(); ownErr == nil {
-			code, _, _ := strings.Cut(build, " SEC:")
+			code, _, _ := strings.Cut(build, " SEC:") // the constraint up to its SEC clause
 			return fmt.Errorf(
 				"%w; if this build is missing from the policy, its approvers can allow it: claviger policy allow %s %s --key %s%s",
 				err, id, code, remedy.Path(approver), Weakness(build))
@@ -75,7 +75,7 @@ func Admission(err error, constraint string, ownConstraint func() (string, error
 // WarnWithoutPolicy logs a warning at startup that only the running build can open the data. The warning explains how to hand the
 // data over to a policy, and ends these instructions with lastStep.
 func WarnWithoutPolicy(log *slog.Logger, build, register, name, lastStep string) {
-	code, _, _ := strings.Cut(build, " SEC:")
+	code, _, _ := strings.Cut(build, " SEC:") // the constraint up to its SEC clause
 	message := "only this exact build can decrypt the data. A new build loses access, and in a confidential VM so does this build after a firmware " +
 		"update by the provider. Create a policy that allows this build, have the cluster's operators run the command in this log entry, " +
 		lastStep + Weakness(build)

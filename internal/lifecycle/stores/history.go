@@ -28,7 +28,7 @@ const (
 
 // Read returns all changes, the oldest first.
 func (h History) Read(ctx context.Context) (changes []Change, err error) {
-	// The first page that is not full is the last one.
+	// Continue as long as all pages so far were full. The first page that is not full is the last one.
 	for page := 0; len(changes) == page*changesInPage; page++ {
 		r, err := h(page)
 		if err != nil {

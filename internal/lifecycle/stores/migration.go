@@ -70,8 +70,8 @@ func (mv *Move) removePartialCopy(ctx context.Context, m *persist.Map) error {
 	if err := mv.checkNotNewer(ctx); err != nil {
 		return err
 	}
-	// Another process may be copying the store now. After this commit, that process cannot finish. If it has already finished, the
-	// commit fails.
+	// Another process may be copying the store now. Commit a new state, so that this other process cannot finish. If it has already
+	// finished, the commit fails instead.
 	if err := CommitUnchanged(ctx, m); err != nil {
 		return err
 	}
@@ -116,6 +116,7 @@ func (mv *Move) wasHandedOver(ctx context.Context) bool {
 // CommitUnchanged gives a store a new state with the same contents.
 func CommitUnchanged(ctx context.Context, m *persist.Map) error {
 	scratchKey := []byte("claviger/moving/" + rand.Text())
+	// Make a change without a net effect: add a scratch entry and delete it again.
 	return m.Update(ctx, func(tx *persist.Tx) error {
 		if err := tx.Put(scratchKey, nil); !errors.Is(err, persist.ErrTooLarge) {
 			return errors.Join(err, tx.Delete(scratchKey))
@@ -147,7 +148,7 @@ func WentOn(err error) bool {
 
 // SetAside renames the file of a store, so that the store is no longer found there, and returns the new name.
 func SetAside(files persist.Files, store, prefix string) (string, error) {
-	file := store + ".a"
+	file := store + ".a" // the current format keeps the whole store in this file
 	err := files.Rename(file, prefix+file)
 	if errors.Is(err, fs.ErrNotExist) { // another process with the same directory has already renamed it
 		err = nil

@@ -46,8 +46,8 @@ type LeftStore struct {
 }
 
 // ServeMoves extends the handler h with the endpoint for 'claviger store move', which is open to people who can read the data
-// directory. The callback in the last argument does the migration. It must keep the progress report up to date, and may send that
-// report at any time. A migration continues even if the command is interrupted.
+// directory. The callback move does the migration. It must keep progress up to date, and may pass that report to send at any
+// time. A migration continues even if the command is interrupted.
 func ServeMoves(
 	door *backup.Door, dataDir string, log *slog.Logger, h http.Handler,
 	move func(o *MoveOrder, progress *MoveNews, send func(MoveNews)) error,

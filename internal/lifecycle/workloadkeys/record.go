@@ -122,7 +122,7 @@ func (w *Workload) Key(ctx context.Context, n *Name, purpose string, v api.Versi
 	w.Record.Keys = slices.Clone(w.Record.Keys)
 	if index < 0 {
 		w.Record.Keys = append(w.Record.Keys, got)
-	} else if !root.IsZero() {
+	} else if !root.IsZero() { // the record may not have known the root yet
 		w.Record.Keys[index] = got
 	}
 	return key, nil

@@ -86,6 +86,7 @@ func (r *Ring[T]) Follow(ctx context.Context) error {
 	}
 	for version := next.span.Newest; version >= next.span.OldestEnabled(); version-- {
 		if version >= old.span.OldestEnabled() && version <= old.span.Newest {
+			// The Ring already has this version. Its index is its distance from the newest one.
 			next.newestFirst = append(next.newestFirst, old.newestFirst[old.span.Newest-version])
 			continue
 		}

@@ -20,8 +20,8 @@ type Shared struct {
 	Record        Record // from this host's store; the methods update it
 }
 
-// Derive returns the name's counter and its key. If withKey is false, it requests the key only to compare it with a check value that
-// another host has published; see Publish. The caller destroys the key.
+// Derive returns the name's counter and its key. withKey says whether the caller needs the key. If it does not, Derive requests the
+// key only if another host has published a check value to compare it with; see Publish. The caller destroys the key.
 func (s *Shared) Derive(ctx context.Context, withKey bool) (counter uint64, key secret.Key, err error) {
 	k, ofCluster := s.Source.(*Keys)
 	if !ofCluster { // other sources have no holds
@@ -105,7 +105,7 @@ func (s *Shared) publishCheckValue(ctx context.Context, n *Name, check string, c
 		// Repeats marks the write as no deliberate change of the version. Such a write also works while the holds are unconfirmed.
 		req := api.HoldRequest{Set: &hold, KeyCheck: check, Repeats: true}
 		if !n.lastReply.Unconfirmed {
-			req.If = new(n.lastReply.Hold)
+			req.If = new(n.lastReply.Hold) // write only if the hold has not changed
 		}
 		if err := n.requestHold(ctx, req); err != nil {
 			return err

@@ -54,6 +54,7 @@ func (w keyWrapper) unwrapKeys(ctx context.Context, h *handedKeys, p handover.Pu
 		return nil, err
 	}
 	plain, err := aead.Open(nil, nil, p.Sealed, h.From[:])
+	// The plaintext consists of one key for each generation, all of the same length.
 	wellFormed := err == nil && h.Generations != 0 && uint64(len(plain))%h.Generations == 0
 	if !wellFormed || !h.wasOffered(p.Name, plain) {
 		return nil, errors.New("the keys that were handed over cannot be decrypted, or a build has replaced them: run the handover again in the old image")
@@ -62,7 +63,7 @@ func (w keyWrapper) unwrapKeys(ctx context.Context, h *handedKeys, p handover.Pu
 }
 
 // wrapKeys encrypts the keys of each purpose with the policy's newest version. It returns the hold (the cluster's entry for the name)
-// that carries them, and their hashes for the approvers to sign. It gets each plaintext from the callback, and clears it after use.
+// that carries them, and their hashes for the approvers to sign. It calls plain for each plaintext, and clears the result after use.
 func (w keyWrapper) wrapKeys(
 	ctx context.Context, keys handover.Keys, plain func(handover.Purpose) ([]byte, error),
 ) (_ *api.Hold, hashes string, _ error) {

@@ -55,11 +55,11 @@ func SignDeploymentWith(owner crypto.Signer, project, runtime string, code []byt
 		return Deployment{}, fmt.Errorf("%w: the owner's key is not Ed25519", ErrFormat)
 	}
 	settings.webAssembly = engineapi.IsModule(code)
-	signed, err := settings.Encode()
+	encodedSettings, err := settings.Encode()
 	if err != nil {
 		return Deployment{}, err
 	}
-	d := Deployment{Project: project, Owner: pub, Runtime: runtime, CodeHash: HashCode(code), Sequence: sequence, Settings: signed}
+	d := Deployment{Project: project, Owner: pub, Runtime: runtime, CodeHash: HashCode(code), Sequence: sequence, Settings: encodedSettings}
 	if err := d.checkSizes(code, settings.Limits); err != nil {
 		return Deployment{}, err
 	}

@@ -58,6 +58,7 @@ func HashCode(code []byte) CodeHash {
 	if !isModule {
 		return sha256.Sum256(framing.Fields(label, code))
 	}
+	// Compute the same framing as above without holding the module in memory: the label, the module's length, and the module.
 	h := sha256.New()
 	h.Write(binary.BigEndian.AppendUint32(framing.Fields(label), uint32(size)))
 	copyModule(h, code)

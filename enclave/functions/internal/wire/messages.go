@@ -83,9 +83,10 @@ type ReplyMessage struct {
 
 // Size estimates the reply's size in bytes.
 func (m *ReplyMessage) Size() int {
-	n := 1<<10 + len(m.Value) + len(m.Name) + len(m.Message) + len(m.Stack)
+	const replyOverhead, lineOverhead = 1 << 10, 8 // allowances for the other fields, and for the encoding
+	n := replyOverhead + len(m.Value) + len(m.Name) + len(m.Message) + len(m.Stack)
 	for _, l := range m.Logs {
-		n += len(l.Level) + len(l.Text) + 8
+		n += len(l.Level) + len(l.Text) + lineOverhead
 	}
 	return n
 }

@@ -126,13 +126,13 @@ func SignOrder(owner crypto.Signer, runtime string, session Session, m OrderMess
 func (m *OrderMessage) Needs() uint64 {
 	switch m.Do {
 	case OrderAdopt:
-		return 5
+		return 5 // the revision that added OrderMessage.Key
 	case OrderHistory, OrderInherit:
 		return SinceStates
 	case OrderSecrets, OrderPutSecrets, OrderDeleteSecrets:
 		return SinceSecrets
 	}
-	return 4
+	return 4 // the revision that added orders
 }
 
 // LogEntry is a call in the owner's log.

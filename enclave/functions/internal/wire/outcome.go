@@ -101,7 +101,8 @@ func RefusalOf(m *ReplyMessage, kind RequestKind) error {
 }
 
 // Is matches ErrUnknown if the outcome is unknown, and ErrRefused if this delivery of the request has stored nothing. An
-// error can match both.
+// error can match both: for example, a failed call may have sent HTTP requests (Fetched), and the host can deliver a
+// refused deployment again.
 func (e *CallError) Is(target error) bool {
 	final := outcomes[e.Code].call == OutcomeNotHappened
 	switch target {

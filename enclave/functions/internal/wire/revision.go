@@ -28,7 +28,7 @@ const Speaks = 11
 type Request interface{ Revision() uint64 }
 
 // Revision implements Request.
-func (m CallMessage) Revision() uint64 { return max(1, m.Reader) }
+func (m CallMessage) Revision() uint64 { return max(1, m.Reader) } // senders of revision 1 leave Reader zero
 
 // Revision implements Request.
 func (m DeployMessage) Revision() uint64 { return max(1, m.Reader) }

@@ -119,8 +119,9 @@ func rewriteSundays(field string) string {
 	return strings.Join(days, ",")
 }
 
-// withStarBit sets the library's star bit in a parsed day field if the field begins with a wildcard, and clears it
-// otherwise. If either day field has the bit, a date must match both fields. Otherwise one of them is enough.
+// withStarBit returns a parsed day field with the library's star bit set if the field's text begins with a wildcard, and
+// cleared if it does not. The bit decides how the two day fields combine: if either has it, a date must match both fields,
+// and if neither has it, a match of one field is enough.
 func withStarBit(bits uint64, field string) uint64 {
 	const star = 1 << 63
 	if strings.HasPrefix(field, "*") || strings.HasPrefix(field, "?") {
@@ -143,7 +144,7 @@ func (s longRangeSchedule) Next(after time.Time) (at time.Time) {
 
 func (s *Schedule) check() error {
 	switch {
-	case (s.Every == 0) == (s.Cron == ""):
+	case (s.Every == 0) == (s.Cron == ""): // neither or both are set
 		return fmt.Errorf("%w: a schedule needs either an interval or a cron expression", ErrFormat)
 	case s.Every != 0 && (s.Every < minInterval || s.Every%time.Second != 0):
 		return fmt.Errorf("%w: a schedule's interval must be at least %v, in whole seconds", ErrFormat, minInterval)

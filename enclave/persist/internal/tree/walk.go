@@ -92,7 +92,7 @@ func (m *mover) moveSubtree(ctx context.Context, c *child, fromKey []byte) {
 		m.err = cmp.Or(m.err, err)
 		return
 	}
-	if c.node == nil && m.shouldMove(&c.ref) {
+	if c.node == nil && m.shouldMove(&c.ref) { // c.node is nil while the node is unchanged
 		n = m.t.makeWritable(c, n)
 	}
 	if n.leaf {
@@ -100,15 +100,15 @@ func (m *mover) moveSubtree(ctx context.Context, c *child, fromKey []byte) {
 		return
 	}
 	for at := n.childIndex(fromKey); at < len(n.children) && m.next == nil; at++ {
-		subtree := n.children[at]
+		subtree := n.children[at] // a copy, because n may not be writable yet
 		m.moveSubtree(ctx, &subtree, fromKey)
-		fromKey = nil
-		if subtree.node != n.children[at].node {
+		fromKey = nil                            // later children are visited from their start
+		if subtree.node != n.children[at].node { // the recursive call has made the child writable
 			n = m.t.makeWritable(c, n)
 			n.children[at] = subtree
 		}
 		if m.next == nil && m.budget <= 0 && at < len(n.keys) {
-			m.next = slices.Clone(n.keys[at])
+			m.next = slices.Clone(n.keys[at]) // the first key of the next child
 		}
 	}
 }
@@ -117,23 +117,24 @@ func (m *mover) moveSubtree(ctx context.Context, c *child, fromKey []byte) {
 func (m *mover) moveValues(ctx context.Context, c *child, n *node, fromKey []byte) {
 	first, _ := n.findKey(fromKey)
 	for i := first; i < len(n.vals); i++ {
-		if i > first && m.budget <= 0 {
+		if i > first && m.budget <= 0 { // always handle one value, so that Move makes progress
 			m.next = slices.Clone(n.keys[i])
 			return
 		}
-		f := n.vals[i].overflow
-		if f == nil || f.data != nil || !m.shouldMove(&f.ref) {
+		stored := n.vals[i].overflow
+		// Skip a value that is inline, that is already waiting to be written, or that is not selected.
+		if stored == nil || stored.data != nil || !m.shouldMove(&stored.ref) {
 			continue
 		}
-		m.budget -= int(f.ref.Pages)
+		m.budget -= int(stored.ref.Pages)
 		data, err := Value{m.t, &n.vals[i]}.Bytes(ctx)
 		if err != nil {
 			m.err = cmp.Or(m.err, err)
 			continue
 		}
 		n = m.t.makeWritable(c, n)
-		m.t.freed = append(m.t.freed, f.ref)
-		n.vals[i].overflow = &overflow{size: f.size, data: data}
+		m.t.freed = append(m.t.freed, stored.ref)
+		n.vals[i].overflow = &overflow{size: stored.size, data: data}
 		m.t.held += len(data)
 	}
 }
