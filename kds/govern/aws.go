@@ -82,7 +82,7 @@ func (a *Alternative) awsTokens() (tokens []string) {
 // instead of the document's field names.
 func (a *Alternative) checkAWS() error {
 	for _, r := range a.awsRegisters() {
-		if *r.value == "" && r.name != "PCR3" {
+		if *r.value == "" && r.name != "PCR3" { // only the IAM role, PCR3, is optional
 			return fmt.Errorf("%s is missing, and without it the owner of the account could run other code", strings.ToLower(r.name))
 		}
 	}

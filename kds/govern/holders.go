@@ -47,7 +47,7 @@ func (s *Statement) NeedsDisabling() bool {
 func (s *Statement) checkHolders() error {
 	moved := strings.Fields(s.Holders)
 	isMove := s.Kind == MoveHolders
-	hasMoveFields := s.Holders != "" || (s.Generation != 0 && s.Kind != RotateKeys)
+	hasMoveFields := s.Holders != "" || (s.Generation != 0 && s.Kind != RotateKeys) // a rotation may also set Generation
 	switch {
 	case s.Kind != RetireKeys && s.GivesUpHolders():
 		return errors.New("only a retirement can abandon holders")

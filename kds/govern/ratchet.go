@@ -30,7 +30,7 @@ func compareFloors(a, b Floor) int {
 }
 
 // signerFloor returns the floor of an alternative that names a signer. For other alternatives it returns false. For
-// SEV-SNP guests, Floor.Signer is the first half of the digest of the ID key.
+// SEV-SNP guests, Floor.Signer is the first signerDigits hex digits of the digest of the ID key.
 func (a *Alternative) signerFloor() (f Floor, namesSigner bool) {
 	const signerDigits = 64 // the length of MRSIGNER in hex
 	if x := a.SNP; x != nil && len(x.IDKey) > signerDigits {

@@ -35,7 +35,8 @@ func Trace(p *api.Policy) ([]Event, error) {
 		}
 		if n := len(events); n > 0 {
 			before := events[n-1]
-			if s.Number <= before.Number || (s.Number == before.Number+1 && e.After != before.Hash) {
+			isNext := s.Number == before.Number+1 // no statement is missing in between
+			if s.Number <= before.Number || (isNext && e.After != before.Hash) {
 				return nil, fmt.Errorf("%w: number %d does not follow number %d", ErrTrace, s.Number, before.Number)
 			}
 			if s.Number > before.Number+1 {

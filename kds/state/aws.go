@@ -24,8 +24,8 @@ const (
 // are in progress.
 const awsRefreshSeconds = secondsPerDay
 
-// Replaces reports whether the entry would replace the stored set of collateral, whose metadata is passed in. The metadata
-// is zero if no set is stored.
+// Replaces reports whether the entry would replace the stored set of collateral, whose metadata is old. If no set is
+// stored, old is zero. The entry must be newer, and for AWS it must be newer by at least awsRefreshSeconds.
 func (e *PutCollateral) Replaces(old CollateralMeta) bool {
 	return e.Meta.Newer(old) && (e.Key.TEE != teeNitro || e.Meta.LatestIssue-old.LatestIssue >= awsRefreshSeconds)
 }

@@ -37,6 +37,7 @@ func (f frontier) withLeaves(leaves [][32]byte) frontier {
 	if len(leaves) == 0 {
 		return f
 	}
+	// The capacity leaves room for the peaks that the new leaves can add.
 	peaks := make([][32]byte, 0, len(f.peaks)+bits.Len(uint(len(leaves))))
 	peaks = append(peaks, f.peaks...)
 	for _, leaf := range leaves {
@@ -67,8 +68,8 @@ func (f frontier) root() [32]byte {
 	return node
 }
 
-// rootAtSize returns the head that the tree had at an earlier size. That works only if the first peaks cover exactly that many
-// leaves.
+// rootAtSize returns the head that the tree had at an earlier size, and whether that head is known. It is known only if
+// the first peaks cover exactly that many leaves.
 func (f frontier) rootAtSize(size uint64) ([32]byte, bool) {
 	for n := 1; n <= len(f.peaks); n++ {
 		if f.leavesUnderPeaks(n) == size {

@@ -33,6 +33,7 @@ func NewHeads() *Heads { return &Heads{Machine: New()} }
 func (h *Heads) Apply(index uint64, entry []byte) any {
 	result := h.Machine.Apply(index, entry)
 	if batch, ok := result.(ReleasedTogether); ok {
+		// A batch adds several leaves at once, so compute the root after each of them.
 		log := batch.logBefore
 		for i := range batch.leaves {
 			log = log.withLeaves(batch.leaves[i : i+1])
@@ -40,7 +41,7 @@ func (h *Heads) Apply(index uint64, entry []byte) any {
 		}
 	}
 	switch log := h.releaseLog(); log.size {
-	case h.lastLogSize(): // no new leaf
+	case h.lastLogSize(): // no new leaf, or a batch whose roots were added above
 	case h.lastLogSize() + 1:
 		h.rootsAfterStart = append(h.rootsAfterStart, log.root())
 	default: // a recovery brought a whole log
@@ -94,7 +95,8 @@ func (h *Heads) Check(size uint64, root [32]byte) error {
 // rootAtSize returns the root that the log had at a size up to lastLogSize. It may be unknown for a size before startLog.
 func (h *Heads) rootAtSize(size uint64) (root [32]byte, known bool) {
 	if size > h.startLog.size {
-		return h.rootsAfterStart[size-h.startLog.size-1], true
+		index := size - h.startLog.size - 1 // element 0 is for the size startLog.size + 1
+		return h.rootsAfterStart[index], true
 	}
 	return h.startLog.rootAtSize(size)
 }

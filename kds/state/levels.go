@@ -47,7 +47,7 @@ const (
 	// LevelKeptRoom reserves some capacity for policies and registers, so that one team cannot use all of it.
 	LevelKeptRoom = 7
 
-	// LevelMakers lets members and workloads run on AMD machines and on Azure.
+	// LevelMakers adds further hardware vendors: it lets members and workloads run on AMD machines and on Azure.
 	LevelMakers = 8
 
 	// LevelBatches lets key releases that arrive together share one entry.

@@ -65,8 +65,8 @@ func (d *data) storeShares(e *ShareOut) (any, error) {
 // ErrShares rejects shares that nobody has asked for, or that are already stored.
 var ErrShares = errors.New("state: no statement of the operators waits for these shares")
 
-// checkRestored refuses shares from a snapshot that Apply cannot produce. It is given the sequence number of the last admin
-// statement.
+// checkRestored refuses shares from a snapshot that Apply cannot produce. sequence is the sequence number of the
+// operators' last statement.
 func (s *shares) checkRestored(sequence uint64) error {
 	withoutStatement := s.Due == 0 && (len(s.Recipients) > 0 || len(s.Files) > 0)
 	wrongFileCount := len(s.Files) > 0 && len(s.Files) != len(s.Recipients)

@@ -11,10 +11,10 @@ import (
 // boolSize is the size of an encoded boolean in bytes.
 const boolSize = 1
 
-// snapshotReader reads a snapshot in pieces. Otherwise the state would be in memory twice.
+// snapshotReader reads a snapshot in pieces, because reading all of it at once would put the state into memory twice.
 type snapshotReader struct {
 	r         io.Reader
-	bytesLeft int    // until the size limit
+	bytesLeft int    // how many more bytes may be read before the snapshot exceeds its size limit
 	buf       []byte // bytes that have been read but not consumed
 	atEOF     bool
 }
@@ -23,6 +23,7 @@ type snapshotReader struct {
 func (s *snapshotReader) fillBuffer(n int) error {
 	const piece = 128 << 10
 	for len(s.buf) < n && !s.atEOF {
+		// Copy the unconsumed bytes to a new buffer, and read into its spare capacity.
 		grown := make([]byte, len(s.buf), len(s.buf)+max(n-len(s.buf), piece))
 		copy(grown, s.buf)
 		got, err := io.ReadFull(s.r, grown[len(grown):cap(grown)])

@@ -23,12 +23,12 @@ type deadline struct {
 
 	mu          sync.Mutex // guards the fields below
 	exemptWaits int        // number of waits in progress that the Host has exempted
-	idle        bool       // the script is blocked in a host call; otherwise it may be computing while a request waits
+	idle        bool       // the script is blocked in a host call; while false, it may be computing even during an exempt wait
 	resume      func()     // restarts the countdowns; non-nil while an exempt wait has stopped them
 }
 
 // withDeadline returns a context that is cancelled when the deadline expires. The caller must call cancel.
-func withDeadline(ctx context.Context, limit time.Duration) (ended context.Context, d *deadline, cancel context.CancelFunc) {
+func withDeadline(ctx context.Context, limit time.Duration) (limited context.Context, d *deadline, cancel context.CancelFunc) {
 	ctx, end := context.WithCancel(ctx)
 	now := time.Now()
 	d = &deadline{
@@ -88,8 +88,8 @@ type countdown struct {
 	mu        sync.Mutex
 	timer     *time.Timer
 	expiresAt time.Time     // valid while the timer runs
-	left      time.Duration // valid while the timer is stopped
-	stops     int
+	remaining time.Duration // valid while the timer is stopped
+	stops     int           // calls of stop that no call of start has matched yet
 }
 
 func (c *countdown) expired() bool {
@@ -98,7 +98,7 @@ func (c *countdown) expired() bool {
 	if c.stops == 0 {
 		return time.Until(c.expiresAt) <= 0
 	}
-	return c.stops > 0 && c.left <= 0
+	return c.stops > 0 && c.remaining <= 0
 }
 
 func (c *countdown) stop() {
@@ -108,8 +108,8 @@ func (c *countdown) stop() {
 	if c.stops != 1 {
 		return
 	}
-	c.left = time.Until(c.expiresAt)
-	if c.left > 0 {
+	c.remaining = time.Until(c.expiresAt)
+	if c.remaining > 0 {
 		c.timer.Stop()
 	}
 }
@@ -119,7 +119,7 @@ func (c *countdown) start() {
 	defer c.mu.Unlock()
 	c.stops--
 	if c.stops == 0 {
-		c.expiresAt = time.Now().Add(c.left)
-		c.timer.Reset(c.left)
+		c.expiresAt = time.Now().Add(c.remaining)
+		c.timer.Reset(c.remaining)
 	}
 }

@@ -86,9 +86,10 @@
 // No more calls run at once than there are processors. A call is short while it has used less than 2 ms, unless its
 // program has recently demanded half of a processor. Short calls have priority, and one spare processor is reserved for
 // them. A long call may borrow it when no other program has made a short call for 20 ms, so a single busy program can
-// use all processors. The borrower polls the network every 0.3 ms, and returns the processor at its next refuel once it
-// is needed. Among long calls, the program with the lowest demand goes first. If no long call has run for 20 ms, one of
-// them gets 5 ms, however many short calls are waiting.
+// use all processors. The borrower polls the network every 0.3 ms. Once the processor is needed, the borrower returns
+// it at its next refuel, which is the regular call of the host described under Limits. Among long calls, the program
+// with the lowest demand goes first. If no long call has run for 20 ms, one of them gets 5 ms, however many short calls
+// are waiting.
 //
 // Calls that need much memory or recurse deeply queue for a limited number of slots ([Config.Large]). Other calls run
 // alongside them, with memory from the [Budget].

@@ -7,7 +7,7 @@ import "context"
 // mappingCache is a stub. On this system, the linear memory of instances is on Go's heap; see linear_unix.go.
 type mappingCache struct{ maxIdle int }
 
-func (s *mappingCache) close() {}
+func (c *mappingCache) close() {}
 
 // usesMappings reports whether linear memory is mapped outside Go's heap, which it never is on this system.
 func (e *Engine) usesMappings() bool { return false }

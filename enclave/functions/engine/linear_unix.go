@@ -48,54 +48,54 @@ func (e *Engine) withAllocator(ctx context.Context) context.Context {
 }
 
 // allocate returns a cached mapping, or a new one of maxSize bytes. If mmap fails, it falls back to Go's heap.
-func (s *mappingCache) allocate(_, maxSize uint64) experimental.LinearMemory {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if n := len(s.idle); n > 0 {
-		last := s.idle[n-1]
-		s.idle = s.idle[:n-1]
+func (c *mappingCache) allocate(_, maxSize uint64) experimental.LinearMemory {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if n := len(c.idle); n > 0 {
+		last := c.idle[n-1]
+		c.idle = c.idle[:n-1]
 		return last
 	}
 	all, err := syscall.Mmap(-1, 0, int(maxSize), syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_ANON|syscall.MAP_PRIVATE)
 	if err != nil {
 		return &heapMemory{}
 	}
-	return &mapping{cache: s, all: all}
+	return &mapping{cache: c, all: all}
 }
 
 // Reallocate implements experimental.LinearMemory.
-func (s *mapping) Reallocate(size uint64) []byte {
-	if size > uint64(len(s.all)) {
+func (m *mapping) Reallocate(size uint64) []byte {
+	if size > uint64(len(m.all)) {
 		return nil
 	}
-	s.used = max(s.used, int(size))
-	return s.all[:size]
+	m.used = max(m.used, int(size))
+	return m.all[:size]
 }
 
 // Free implements experimental.LinearMemory. It either wipes and caches the mapping, or unmaps it.
-func (s *mapping) Free() {
-	if s.used <= maxCachedMapping {
-		clear(s.all[:s.used])
-		s.used = 0
-		s.cache.mu.Lock()
-		defer s.cache.mu.Unlock()
-		if len(s.cache.idle) < s.cache.maxIdle {
-			s.cache.idle = append(s.cache.idle, s)
+func (m *mapping) Free() {
+	if m.used <= maxCachedMapping {
+		clear(m.all[:m.used])
+		m.used = 0
+		m.cache.mu.Lock()
+		defer m.cache.mu.Unlock()
+		if len(m.cache.idle) < m.cache.maxIdle {
+			m.cache.idle = append(m.cache.idle, m)
 			return
 		}
 	}
-	_ = syscall.Munmap(s.all) // Munmap needs the whole slice that Mmap returned
+	_ = syscall.Munmap(m.all) // Munmap needs the whole slice that Mmap returned
 }
 
 // close unmaps the cached mappings, and stops caching.
-func (s *mappingCache) close() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, k := range s.idle {
-		_ = syscall.Munmap(k.all)
+func (c *mappingCache) close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, m := range c.idle {
+		_ = syscall.Munmap(m.all)
 	}
-	s.idle = nil
-	s.maxIdle = 0
+	c.idle = nil
+	c.maxIdle = 0
 }
 
 // heapMemory is linear memory on Go's heap. It is the fallback if mmap fails.

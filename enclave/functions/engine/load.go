@@ -101,6 +101,7 @@ func (st *callState) executeBundle(ctx context.Context, env *environment, f valu
 		if _, err := st.awaitPromise(ctx, env, v); err != nil {
 			return nil, err
 		}
+		// The low 32 bits of a QuickJS value hold its pointer, here to the module.
 		exports, err = st.in.call(ctx, fnModuleNamespace, uint64(env.context), uint64(uint32(f)))
 	} else {
 		// Evaluate the name in the global scope, which finds it whether it was declared with var, let or const, or
@@ -134,7 +135,8 @@ func (st *callState) registerExports(ctx context.Context, env *environment, expo
 	if err != nil {
 		return nil, err
 	}
-	text, err := st.in.copyString(ctx, env, list, 1<<20)
+	const maxListBytes = 1 << 20
+	text, err := st.in.copyString(ctx, env, list, maxListBytes)
 	if err != nil {
 		return nil, err
 	}

@@ -109,19 +109,21 @@ func (e *Engine) holdModule(ctx context.Context, b Bundle) (m *module, release f
 		if err := e.awaitCompiler(ctx, b.Owner); err != nil {
 			return nil, nil, err
 		}
-		// Keep the slot until after the reservation below. Otherwise the next compilation could take the memory.
+		// The deferred call keeps the slot until after the reservation below, so that the next compilation cannot take the
+		// memory first.
 		defer e.modules.compiler.Leave(b.Owner)
 		m, release = e.modules.holdCached(hash) // another load may have compiled the module during the wait
 	}
 	if m == nil {
-		const hostProvided = false
-		m, err = e.newModule(context.WithoutCancel(ctx), b, hostProvided)
+		const notHostProvided = false // the module comes from a tenant
+		m, err = e.newModule(context.WithoutCancel(ctx), b, notHostProvided)
 		if err != nil {
 			return nil, nil, err
 		}
 		release = e.modules.add(hash, m)
 	}
-	if err := b.reserveBytes(m.size, 0); err != nil {
+	const noCompilingBytes = 0 // the module is already compiled
+	if err := b.reserveBytes(m.size, noCompilingBytes); err != nil {
 		release()
 		return nil, nil, err
 	}

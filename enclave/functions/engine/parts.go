@@ -47,11 +47,11 @@ var partOf = func() map[string]string {
 func partsIn(code []byte) []string {
 	found := map[string]bool{}
 	for i := 0; i < len(code); i++ {
-		if !isNamePart(code[i]) {
+		if !isIdentifierByte(code[i]) {
 			continue
 		}
 		start := i
-		for i < len(code) && isNamePart(code[i]) {
+		for i < len(code) && isIdentifierByte(code[i]) {
 			i++
 		}
 		if part, ok := partOf[string(code[start:i])]; ok {
@@ -61,8 +61,8 @@ func partsIn(code []byte) []string {
 	return slices.Sorted(maps.Keys(found))
 }
 
-// isNamePart reports whether c is an ASCII character that can occur in a JavaScript identifier.
-func isNamePart(c byte) bool {
+// isIdentifierByte reports whether c is an ASCII character that can occur in a JavaScript identifier.
+func isIdentifierByte(c byte) bool {
 	isLetter := ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z')
 	isDigit := '0' <= c && c <= '9'
 	return isLetter || isDigit || c == '_' || c == '$'
@@ -76,7 +76,7 @@ func (st *callState) buildParts(ctx context.Context, env *environment, parts []s
 	}
 	var code strings.Builder
 	for _, name := range parts {
-		code.WriteString("void " + partGlobals[name][0] + ";")
+		code.WriteString("void " + partGlobals[name][0] + ";") // read the part's first global; partsIn returns only parts that have one
 	}
 	_, err := st.in.eval(ctx, env, []byte(code.String()), "prelude", evalGlobal)
 	return err
@@ -85,7 +85,8 @@ func (st *callState) buildParts(ctx context.Context, env *environment, parts []s
 // compilePart implements opPart. It compiles the part whose name is argument 1, and returns it as a function.
 // Evaluating the source only creates that function and runs no script code, so it is safe inside a host call.
 func (c *hostCall) compilePart() value {
-	name := string(c.textArg(1, 32))
+	const maxNameBytes = 32
+	name := string(c.textArg(1, maxNameBytes))
 	if _, ok := partGlobals[name]; c.badArgs || !ok {
 		return c.refuse(refuseInvalid)
 	}
@@ -95,6 +96,7 @@ func (c *hostCall) compilePart() value {
 	}
 	source := "(function (lib) { 'use strict';\n" + string(file) + "})"
 	const fileName = "prelude\x00"
+	// One allocation holds the file name and then the source, each terminated by a zero byte.
 	p := uint32(c.in.reenter(c.ctx, fnMalloc, uint64(len(fileName)+len(source)+1)))
 	if p == 0 {
 		return c.refuse(refuseLarge)
@@ -102,7 +104,8 @@ func (c *hostCall) compilePart() value {
 	if !c.in.mem.Write(p, []byte(fileName+source+"\x00")) {
 		c.st.halt(ErrTrap)
 	}
-	v := c.in.reenter(c.ctx, fnEval, c.js, uint64(p)+uint64(len(fileName)), uint64(len(source)), uint64(p), evalGlobal)
+	sourceAt := uint64(p) + uint64(len(fileName))
+	v := c.in.reenter(c.ctx, fnEval, c.js, sourceAt, uint64(len(source)), uint64(p), evalGlobal)
 	c.in.reenter(c.ctx, fnFree, uint64(p))
 	return v
 }

@@ -98,17 +98,18 @@ func (p *pool) evictOldest(ctx context.Context) bool {
 }
 
 // reserveForCall reserves n bytes of the budget for a call, and reports whether it succeeded. It keeps half of the budget
-// free as headroom for the Engine's user, which reserves snapshots from the same budget. Idle modules may occupy half of
-// that headroom, so that calls rarely evict a compiled module. The function evicts the oldest idle items, but only if
-// evicting can free enough.
+// free as headroom for the code that uses the Engine, which reserves snapshots from the same budget. Idle modules may
+// occupy half of that headroom, so that calls rarely evict a compiled module. The function evicts the oldest idle items,
+// but only if evicting can free enough.
 func (p *pool) reserveForCall(ctx context.Context, n int64) bool {
 	headroom := p.budget.Limit() / 2
 	for {
 		all, modules := p.idleBytes()
-		if p.budget.hasFree(n + headroom - min(modules, headroom/2)) {
+		headroomToKeepFree := headroom - min(modules, headroom/2)
+		if p.budget.hasFree(n + headroomToKeepFree) {
 			return p.budget.Reserve(n)
 		}
-		evictionCanHelp := p.budget.hasFree(n + headroom - all)
+		evictionCanHelp := p.budget.hasFree(n + headroom - all) // evicting everything would free all idle bytes
 		if !evictionCanHelp || !p.evictOldest(ctx) {
 			return false
 		}

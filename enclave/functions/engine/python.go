@@ -78,8 +78,8 @@ func (e *Engine) loadPython(ctx context.Context, b Bundle) (*Program, error) {
 	return p, nil
 }
 
-// loadInterpreter returns the compiled interpreter with the given hash. If it is not cached, loadInterpreter gets its
-// archive from the callback, and then verifies and compiles it.
+// loadInterpreter returns the compiled interpreter with the given hash. If the interpreter is not cached, loadInterpreter
+// calls read for its archive, and then verifies and compiles the archive.
 func (e *Engine) loadInterpreter(ctx context.Context, hash python.Hash, read func() ([]byte, error)) (*interpreter, error) {
 	if in, ok := e.pythons.byHash.Load(hash); ok {
 		return in.(*interpreter), nil
@@ -142,8 +142,9 @@ func (c pythonProgram) run(ctx context.Context, p *Program, st *callState, funct
 	return out, pythonError(err)
 }
 
-// pythonError sets the cause of an exception that reports an exceeded limit. If a function raises such an exception
-// itself, the caller gets the same error.
+// pythonError returns err. If err is a Python exception that reports an exceeded limit or a deadlock, pythonError first
+// sets its cause to the matching engine error. It makes no difference whether the interpreter or the function's own code
+// raised the exception.
 func pythonError(err error) error {
 	if script, ok := err.(*ScriptError); ok {
 		switch script.Name {

@@ -30,7 +30,8 @@ func tooLarge(subject string, n, limit int, setting string) error {
 }
 
 // withLimit adds the value of the limit and a remedy to a bare ErrMemory, ErrDeadline or ErrStack, also if it is the
-// cause of a ScriptError. It returns other errors unchanged.
+// cause of a ScriptError. It returns other errors unchanged. loading says that the error occurred while the bundle was
+// being evaluated, and not during a call.
 func withLimit(l Limits, err error, deadline time.Duration, loading bool) error {
 	if script, ok := err.(*ScriptError); ok {
 		script.cause = withLimit(l, script.cause, deadline, loading)

@@ -63,7 +63,7 @@ func (r *rejections) removePromise(promise value) (rejection, bool) {
 			return entry, true
 		}
 	}
-	if r.untracked > 0 { // it may be 0, because a promise from the snapshot was never counted
+	if r.untracked > 0 { // the count can be 0 here, because a promise from the snapshot was never counted
 		r.untracked--
 	}
 	return rejection{}, false
@@ -102,7 +102,7 @@ func (st *callState) logRejections(ctx context.Context, env *environment) error 
 	st.rejected = rejections{}
 	for i, r := range unhandled.tracked {
 		if i == maxReported {
-			unhandled.untracked += len(unhandled.tracked) - i
+			unhandled.untracked += len(unhandled.tracked) - i // count the entries from here on with those that have no description
 		}
 		if i < maxReported {
 			err := st.describeThrown(ctx, env, r.reason)

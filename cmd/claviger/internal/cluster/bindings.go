@@ -18,7 +18,8 @@ import (
 	"github.com/claviger/claviger/kds/derive"
 )
 
-// maxBindingLine is the size of one line that the limit for the file of --drop-unsafe assumes, in bytes.
+// maxBindingLine is the number of bytes allowed for each binding in the file of --drop-unsafe. Only the file's total size
+// is checked.
 const maxBindingLine = 256
 
 // bindingsFlags are the flags of 'cluster bindings'. A binding is a constraint that has rollback registers.
@@ -115,7 +116,7 @@ func (f *bindingsFlags) dropListed(cmd *cobra.Command, s *cli.Streams, list []ap
 	}
 
 	var drop api.BindingsDrop
-	var registers, production uint64
+	var registers, nonDebug uint64
 	for i, line := range strings.Split(string(text), "\n") {
 		words := strings.Fields(line)
 		if len(words) == 0 || strings.HasPrefix(words[0], "#") {
@@ -130,7 +131,7 @@ func (f *bindingsFlags) dropListed(cmd *cobra.Command, s *cli.Streams, list []ap
 		drop.IDs = append(drop.IDs, id)
 		registers += b.Registers
 		if !b.Debug {
-			production++
+			nonDebug++
 		}
 	}
 	slices.SortFunc(drop.IDs, func(a, b api.ID) int { return bytes.Compare(a[:], b[:]) })
@@ -139,7 +140,7 @@ func (f *bindingsFlags) dropListed(cmd *cobra.Command, s *cli.Streams, list []ap
 	}
 	return f.run(cmd, s, func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error) {
 		return &drop, []string{
-			fmt.Sprintf("removes ALL %d registers of %d constraints permanently; %d of them are not for debug enclaves", registers, len(drop.IDs), production),
+			fmt.Sprintf("removes ALL %d registers of %d constraints permanently; %d of them are not for debug enclaves", registers, len(drop.IDs), nonDebug),
 			"their stores and backups can never be opened again, and they cannot create new ones",
 		}, nil
 	})

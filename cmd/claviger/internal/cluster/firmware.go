@@ -31,16 +31,16 @@ Google rolls out the firmware, so that restarted nodes are not refused.
 				return err
 			}
 			return f.run(cmd, s, func(c api.Cluster, m *api.Manifest) (api.AdminBody, []string, error) {
-				now, err := c.Policy(m)
+				current, err := c.Policy(m)
 				if err != nil {
 					return nil, nil, err
 				}
-				added, about, err := next.Extend(s, args[0], target.World, firmwareEntries(now.Constraints))
+				added, about, err := next.Extend(s, args[0], target.World, firmwareEntries(current.Constraints))
 				if err != nil {
 					return nil, nil, err
 				}
-				body, says, err := f.addFirmware(c, m, added)
-				return body, append(about, says...), err
+				body, summary, err := f.addFirmware(c, m, added)
+				return body, append(about, summary...), err
 			})
 		},
 	}
@@ -62,7 +62,7 @@ func (f *policyFlags) addFirmware(c api.Cluster, m *api.Manifest, added []firmwa
 // checkFirmware warns about each firmware in the node policy on which a new build would not be allowed. It returns an
 // error if --then-remove would drop such a firmware from the policy. A node that restarted on that firmware could not
 // rejoin, and the operators would not notice until the provider rolled it out.
-func (f *policyFlags) checkFirmware(old, next []string) (says []string, err error) {
+func (f *policyFlags) checkFirmware(old, next []string) (warnings []string, err error) {
 	var missingAdds []string
 	then, hasThenRemove := f.then.(*api.NodePolicyChange)
 	for _, e := range firmware.Lacking(firmwareEntries(old), firmwareEntries(next)) {
@@ -70,7 +70,7 @@ func (f *policyFlags) checkFirmware(old, next []string) (says []string, err erro
 		if isDroppedLater {
 			missingAdds = append(missingAdds, fmt.Sprintf("--add %q", firmwareConstraint(e)))
 		}
-		says = append(says, fmt.Sprintf("ATTENTION: the new build is refused on firmware %.16s…; if a machine can still get that firmware, also --add %q",
+		warnings = append(warnings, fmt.Sprintf("ATTENTION: the new build is refused on firmware %.16s…; if a machine can still get that firmware, also --add %q",
 			e.Firmware, firmwareConstraint(e)))
 	}
 	if len(missingAdds) > 0 {
@@ -79,7 +79,7 @@ func (f *policyFlags) checkFirmware(old, next []string) (says []string, err erro
 				"Also give %s. If no machine will run that firmware, use --remove instead of --then-remove for its constraints",
 			strings.Join(missingAdds, " "))
 	}
-	return says, nil
+	return warnings, nil
 }
 
 // firmwareConstraint returns the constraint that allows the build of e on its firmware.

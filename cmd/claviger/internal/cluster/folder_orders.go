@@ -130,7 +130,8 @@ func (t *clusterFolder) sendAttachments(ctx context.Context, n *folderNode) erro
 	if err != nil {
 		return err
 	}
-	if len(stage.Files)+len(stage.Collateral) == 0 {
+	nothingToSend := len(stage.Files) == 0 && len(stage.Collateral) == 0
+	if nothingToSend {
 		return nil
 	}
 

@@ -41,8 +41,8 @@ func parseNodes(addresses []string) (nodes []newNode, err error) {
 		if err != nil {
 			return nil, err
 		}
-		for _, above := range []int{0, apiAbove, adminAbove} {
-			at := hostPort(host, port+above)
+		for _, offset := range []int{0, apiAbove, adminAbove} {
+			at := hostPort(host, port+offset)
 			if taken[at] {
 				return nil, cli.Usagef("--node %s: an earlier node uses %s; give each node its own host or its own ports", address, at)
 			}
@@ -65,9 +65,9 @@ func parseNodeAddress(address string) (host string, port int, err error) {
 func hostPort(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
 
 // folderFiles returns the files of the new cluster folder. It generates the setup key.
-func (c *bootstrapPlan) folderFiles() []files.New {
+func (plan *bootstrapPlan) folderFiles() []files.New {
 	public, setupKey := NewKey()
-	spec := c.buildSpec(public)
+	spec := plan.buildSpec(public)
 	list := []files.New{
 		{Name: files.Ignore, Content: clusterspec.GitIgnore},
 		{Name: setupKeyFile, Content: setupKey, Secret: true},
@@ -80,38 +80,38 @@ func (c *bootstrapPlan) folderFiles() []files.New {
 			files.New{Name: slot + "/" + clusterspec.SumFile, Content: clusterspec.Sum(config)},
 			files.New{Name: slot + "/" + manageapi.SetupKeyFile, Content: public + "\n"},
 		)
-		if c.Moves != nil {
-			list = append(list, files.New{Name: slot + "/" + manageapi.JoinKeyFile, Content: c.joinKey, Secret: true})
+		if plan.Moves != nil {
+			list = append(list, files.New{Name: slot + "/" + manageapi.JoinKeyFile, Content: plan.joinKey, Secret: true})
 		}
 	}
 	return append(list, files.New{Name: clusterspec.File, Content: string(spec.Marshal())})
 }
 
 // buildSpec returns the cluster.yaml of the new cluster, with setupKey as its only management key.
-func (c *bootstrapPlan) buildSpec(setupKey string) *clusterspec.Spec {
-	genesis := &kdsd.Genesis{Name: c.Name, NodePolicy: c.NodePolicy, OpenSlots: c.OpenSlots, AWS: c.AWS}
-	genesis.Operators.Threshold = c.Threshold
-	genesis.Operators.Keys = c.Operators
-	genesis.Operators.Recipients = c.Recipients
-	for _, n := range c.Nodes[1:] {
+func (plan *bootstrapPlan) buildSpec(setupKey string) *clusterspec.Spec {
+	genesis := &kdsd.Genesis{Name: plan.Name, NodePolicy: plan.NodePolicy, OpenSlots: plan.OpenSlots, AWS: plan.AWS}
+	genesis.Operators.Threshold = plan.Threshold
+	genesis.Operators.Keys = plan.Operators
+	genesis.Operators.Recipients = plan.Recipients
+	for _, n := range plan.Nodes[1:] { // all but the first node, which bootstraps the cluster
 		genesis.Endpoints = append(genesis.Endpoints, n.API)
 	}
 
 	spec := &clusterspec.Spec{
 		Nodes:   map[string]string{},
-		Image:   c.image,
+		Image:   plan.image,
 		Access:  map[string]clusterspec.Grant{"setup": {Key: setupKey, Role: string(manageapi.Admin)}},
 		Genesis: genesis,
 	}
-	for _, n := range c.Nodes {
+	for _, n := range plan.Nodes {
 		spec.Nodes[n.Slot] = n.Peer
 	}
-	if c.Moves != nil {
-		spec.Moves = c.Moves.Allow
-		genesis.Moves = &kdsd.GenesisMoves{By: c.Moves.Key.String(), Allow: c.Moves.Allow}
+	if plan.Moves != nil {
+		spec.Moves = plan.Moves.Allow
+		genesis.Moves = &kdsd.GenesisMoves{By: plan.Moves.Key.String(), Allow: plan.Moves.Allow}
 	}
-	if c.World != "" {
-		spec.Sim = map[string]string{"world": c.World, "kind": c.kind}
+	if plan.World != "" {
+		spec.Sim = map[string]string{"world": plan.World, "kind": plan.kind}
 	}
 	return spec
 }

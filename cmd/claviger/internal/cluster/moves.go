@@ -56,8 +56,8 @@ Each statement replaces the previous key and count. --withdraw, a change of oper
 				}
 			}
 			return f.run(cmd, s, func(c api.Cluster, m *api.Manifest) (api.AdminBody, []string, error) {
-				says, err := describeMovesChange(c, m, allowance)
-				return &allowance, says, err
+				summary, err := describeMovesChange(c, m, allowance)
+				return &allowance, summary, err
 			})
 		},
 	}
@@ -84,26 +84,26 @@ func parseAllowance(keyFlag, key, allowFlag string, allow uint64) (api.MovesAllo
 var errOperatorAsJoinKey = cli.Usagef("the join key is an operator's key. Hosts can read a join key, so make a new one with 'claviger cluster operator-key'")
 
 // describeMovesChange checks a new allowance against the cluster's state, and describes its effect.
-func describeMovesChange(c api.Cluster, m *api.Manifest, a api.MovesAllowance) (says []string, err error) {
-	now, err := c.Mandate(m) // the operators and the node policy in force
+func describeMovesChange(c api.Cluster, m *api.Manifest, a api.MovesAllowance) (summary []string, err error) {
+	mandate, err := c.Mandate(m) // the operators and the node policy in force
 	switch {
 	case err != nil:
 		return nil, err
-	case !a.Key.IsZero() && now.Operators.Has(a.Key[:]):
+	case !a.Key.IsZero() && mandate.Operators.Has(a.Key[:]):
 		return nil, errOperatorAsJoinKey
 	case a.Key.IsZero() && c.Moves.Key.IsZero():
 		return nil, cli.Usagef("--withdraw: the cluster has no join key")
 	case a.Key.IsZero():
 		return []string{fmt.Sprintf("join key %s is withdrawn", c.Moves.Key), "a node on another machine needs a ticket again"}, nil
 	}
-	says = []string{
+	summary = []string{
 		fmt.Sprintf("nodes with join key %s", a.Key),
 		fmt.Sprintf("may take the slots of unreachable nodes on any machine that satisfies the node policy, %d times in total", a.Allow),
 	}
 	if !c.Moves.Key.IsZero() {
-		says = append(says, fmt.Sprintf("this replaces join key %s, which has %d moves left", c.Moves.Key, c.Moves.Left))
+		summary = append(summary, fmt.Sprintf("this replaces join key %s, which has %d moves left", c.Moves.Key, c.Moves.Left))
 	}
-	return says, nil
+	return summary, nil
 }
 
 func (f *movesFlags) showMoves(cmd *cobra.Command, s *cli.Streams) error {
@@ -123,7 +123,8 @@ func (f *movesFlags) showMoves(cmd *cobra.Command, s *cli.Streams) error {
 			table := cli.Rows{W: w}
 			clusterstatus.WriteJoinKey(table, moves)
 			for i, r := range moves.Recent {
-				number := moves.Count - uint64(len(moves.Recent)-1-i)
+				laterMoves := uint64(len(moves.Recent) - 1 - i) // the last record is move number moves.Count
+				number := moves.Count - laterMoves
 				table.Add(fmt.Sprint("move ", number), "slot %s, incarnation %d, from platform %.16s… to %s", r.Slot, r.Incarnation, r.From, r.To)
 			}
 		})

@@ -25,8 +25,8 @@ func archiveOf(name string) string {
 
 // filesToKeep selects the files that are still needed after a bootstrap or recovery has ended: shares, wrapped roots, final
 // checkpoints, and the files of the newest maxArchives archives. It also returns the number of archives that it has omitted.
-// The preferred archives count as the newest, because copying a folder changes the modification times of its files. As a
-// side effect, it sorts its first argument.
+// The archives in preferred count as the newest, because copying a folder changes the modification times of its files. As a
+// side effect, filesToKeep sorts the slice files.
 func filesToKeep(files, preferred []manageapi.Entry, maxArchives int) (list []manageapi.Entry, omitted int) {
 	slices.SortStableFunc(files, func(a, b manageapi.Entry) int { return b.Modified.Compare(a.Modified) })
 
@@ -46,7 +46,7 @@ func filesToKeep(files, preferred []manageapi.Entry, maxArchives int) (list []ma
 			list = append(list, e)
 		}
 	}
-	archives := len(rank) - 1
+	archives := len(rank) - 1 // the entry for "" is not an archive
 	return list, max(0, archives-maxArchives)
 }
 

@@ -72,12 +72,12 @@ func (f *pruneFlags) run(ctx context.Context, s *cli.Streams, dir string) error 
 		return cli.Usagef("there is no archive in %s: specify the data directory of a node, or of claviger-archive", dir)
 	}
 	return f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		now, err := requireSettled(v.FromLeader(ctx))
+		current, err := requireSettled(v.FromLeader(ctx))
 		if err != nil {
 			return err
 		}
-		p := &pruneResult{Directory: dir, Epoch: now.Epoch, Archives: archives}
-		if err := p.classifyArchives(now.Members, time.Now().Add(-f.idle)); err != nil {
+		p := &pruneResult{Directory: dir, Epoch: current.Epoch, Archives: archives}
+		if err := p.classifyArchives(current.Members, time.Now().Add(-f.idle)); err != nil {
 			return err
 		}
 		if f.remove {
@@ -125,12 +125,12 @@ func (p *pruneResult) write(w io.Writer) {
 		}
 		fmt.Fprintf(w, "%-64s %10.1f MiB  written %s  %s\n", a.Name, float64(a.Bytes)/(1<<20), a.Written.UTC().Format(time.RFC3339), status)
 	}
-	done := "give --delete"
+	outcome := "give --delete"
 	switch {
 	case p.Ended == 0:
-		done = "nothing to delete"
+		outcome = "nothing to delete"
 	case p.Deleted:
-		done = "deleted"
+		outcome = "deleted"
 	}
-	fmt.Fprintf(w, "\n%d of %d archives are from earlier boots, %.1f MiB: %s\n", p.Ended, len(p.Archives), float64(p.Bytes)/(1<<20), done)
+	fmt.Fprintf(w, "\n%d of %d archives are from earlier boots, %.1f MiB: %s\n", p.Ended, len(p.Archives), float64(p.Bytes)/(1<<20), outcome)
 }

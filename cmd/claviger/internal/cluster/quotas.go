@@ -12,7 +12,7 @@ import (
 
 func clusterQuotasCommand(s *cli.Streams) *cobra.Command {
 	var f statementFlags
-	var set api.ReleaseQuotas
+	var given api.ReleaseQuotas
 	cmd := &cobra.Command{
 		Use: "quotas", Short: "Set the daily quotas for key releases, as an operator",
 		Long: `The transparency log records every key release. Quotas prevent outsiders with genuine enclaves from filling it. A quota is the number
@@ -24,7 +24,7 @@ you omit are unchanged. 'claviger cluster status' warns when the shared quota is
   claviger cluster quotas --machine 50000 --cluster cluster.json --key operator.key`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			quotaOfFlag := map[string]uint64{"machine": set.Machine, "binding": set.Binding, "constraints": set.Constraints}
+			quotaOfFlag := map[string]uint64{"machine": given.Machine, "binding": given.Binding, "constraints": given.Constraints}
 			anyGiven := false
 			for name, keys := range quotaOfFlag {
 				if !cmd.Flags().Changed(name) {
@@ -38,8 +38,8 @@ you omit are unchanged. 'claviger cluster status' warns when the shared quota is
 			if !anyGiven {
 				return cli.Usagef("specify a quota with --machine, --binding or --constraints")
 			}
-			return f.run(cmd, s, func(now api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
-				quotas, err := buildQuotas(now, set)
+			return f.run(cmd, s, func(cluster api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
+				quotas, err := buildQuotas(cluster, given)
 				if err != nil {
 					return nil, nil, err
 				}
@@ -52,18 +52,18 @@ you omit are unchanged. 'claviger cluster status' warns when the shared quota is
 		},
 	}
 	flags := cmd.Flags()
-	flags.Uint64Var(&set.Machine, "machine", 0, "`keys` for one machine: for all its constraints together, and again for each policy")
-	flags.Uint64Var(&set.Binding, "binding", 0, "`keys` for one constraint or policy, on all machines")
-	flags.Uint64Var(&set.Constraints, "constraints", 0, "`keys` for all constraints together")
+	flags.Uint64Var(&given.Machine, "machine", 0, "`keys` for one machine: for all its constraints together, and again for each policy")
+	flags.Uint64Var(&given.Binding, "binding", 0, "`keys` for one constraint or policy, on all machines")
+	flags.Uint64Var(&given.Constraints, "constraints", 0, "`keys` for all constraints together")
 	f.register(s, flags)
 	return cmd
 }
 
 // buildQuotas returns the cluster's quotas after the change, and checks them.
-func buildQuotas(now api.Cluster, set api.ReleaseQuotas) (api.ReleaseQuotas, error) {
-	quotas := changedQuotas(now.ReleaseQuotas, set)
+func buildQuotas(cluster api.Cluster, given api.ReleaseQuotas) (api.ReleaseQuotas, error) {
+	quotas := changedQuotas(cluster.ReleaseQuotas, given)
 	// Check the level first. A cluster below it reports no quotas, so the omitted ones would be refused for being zero.
-	if err := checkFeatureLevel(now, &quotas); err != nil {
+	if err := checkFeatureLevel(cluster, &quotas); err != nil {
 		return api.ReleaseQuotas{}, err
 	}
 	if err := quotas.Check(); err != nil {
@@ -73,10 +73,10 @@ func buildQuotas(now api.Cluster, set api.ReleaseQuotas) (api.ReleaseQuotas, err
 }
 
 // changedQuotas returns the current quotas, with each one replaced by its new value unless that is zero.
-func changedQuotas(now, set api.ReleaseQuotas) api.ReleaseQuotas {
+func changedQuotas(current, given api.ReleaseQuotas) api.ReleaseQuotas {
 	return api.ReleaseQuotas{
-		Machine:     cmp.Or(set.Machine, now.Machine),
-		Binding:     cmp.Or(set.Binding, now.Binding),
-		Constraints: cmp.Or(set.Constraints, now.Constraints),
+		Machine:     cmp.Or(given.Machine, current.Machine),
+		Binding:     cmp.Or(given.Binding, current.Binding),
+		Constraints: cmp.Or(given.Constraints, current.Constraints),
 	}
 }

@@ -52,16 +52,16 @@ func describeEarlierAbandoned(report *node.RecoveryReport, st *api.RecoveryState
 		}
 	}
 	slices.Sort(known)
-	var lacking []string
+	var missing []string
 	for _, epoch := range slices.Compact(known) {
 		if epoch > st.Source.Epoch && epoch < lastEpoch && !holdsRootOf(report, st, epoch) {
-			lacking = append(lacking, fmt.Sprint(epoch))
+			missing = append(missing, fmt.Sprint(epoch))
 		}
 	}
-	if len(lacking) == 0 {
+	if len(missing) == 0 {
 		return ""
 	}
-	return ".\nWARNING: --abandon-root also gives up the roots of these earlier epochs: " + strings.Join(lacking, ", ") +
+	return ".\nWARNING: --abandon-root also gives up the roots of these earlier epochs: " + strings.Join(missing, ", ") +
 		". If one of them was opened, bring its file instead"
 }
 
@@ -87,9 +87,10 @@ func (f *recoverApproveFlags) lastKnownEpoch(s *cli.Streams, verified *verifiedR
 	return last, nil
 }
 
-// holdsRootOf reports whether the new epoch inherits the root of an epoch that is later than its source. Two things must
-// be true. The enclave has more root generations than the source's history knows. And the report shows a readable archive
-// or a file of wrapped roots from that epoch or a later one.
+// holdsRootOf reports whether the epoch that the recovery opens inherits the root of the given epoch, which is later than
+// the source's. Two things must be true. The enclave has more root generations (source.Generation) than the source's
+// history knows (source.IDs). And the report shows a readable archive or a file of wrapped roots from the given epoch or a
+// later one.
 func holdsRootOf(report *node.RecoveryReport, st *api.RecoveryStatement, epoch uint64) bool {
 	source := report.Archive(st.Source.ServerID)
 	if source.Generation <= uint64(len(source.IDs)) {

@@ -44,7 +44,8 @@ func (r *recoveryRun) endRehearsal(ctx context.Context, file *clusterfile.File) 
 	}
 
 	constraints, policyErr := r.nodePolicy()
-	verifier, now, verifierErr := r.newVerifier(r.streams, r.target.config.Sim != nil)
+	isSimulated := r.target.config.Sim != nil
+	verifier, now, verifierErr := r.newVerifier(r.streams, isSimulated)
 	// The enclave holds the root secrets, so try to stop it even if its report cannot be verified.
 	stopErr := r.sendOrder(ctx, r.target, manageapi.Waiting, nil)
 	if err := errors.Join(policyErr, verifierErr, stopErr); err != nil {
@@ -83,8 +84,8 @@ func (r *recoveryRun) checkEnclaveGotShares(enclave api.ID) error {
 }
 
 // checkArchivesIntact looks for archives that are unreadable or truncated. In a rehearsal of a snapshot, such an archive
-// is an error. Otherwise it only causes a notice, because it may have been copied from a node that lost power in the
-// middle of a write.
+// is an error. In any other rehearsal it only causes a notice, because the archive may have been copied from a node that
+// lost power in the middle of a write.
 func (r *recoveryRun) checkArchivesIntact(archives []node.ArchiveReport) error {
 	for _, a := range archives {
 		if a.Problem == "" && a.Torn == "" {

@@ -74,7 +74,7 @@ func subtractReports(count *api.RegisterCount, holders []string) Unopened {
 	u := Unopened{Pending: true, Stores: count.Unconfirmed, Workloads: slices.Sorted(maps.Keys(reports)), governed: true}
 	for _, workload := range u.Workloads {
 		report := reports[workload]
-		u.Stores -= min(u.Stores, report.Unchanged)
+		u.Stores -= min(u.Stores, report.Unchanged) // never below zero
 		if report.Failed > 0 {
 			u.failing = append(u.failing, fmt.Sprintf("%s could not open %d of its stores: read its log before you confirm",
 				cli.OneLine(workload), report.Failed))

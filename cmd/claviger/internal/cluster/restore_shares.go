@@ -63,7 +63,7 @@ func (r *restorer) confirmNodePolicy(ctx context.Context, view *requestView) err
 }
 
 // gatherShares writes the file that the enclave waits for, if the folder has enough shares of one recovery key for this
-// enclave. Otherwise it ends the run, and asks for the next operator.
+// enclave. If there are too few, it ends the run, and asks for the next operator.
 func (r *restorer) gatherShares(enclave api.ID) error {
 	names, err := fs.Glob(os.DirFS(string(r.documents)), returnedSharePattern)
 	if err != nil {

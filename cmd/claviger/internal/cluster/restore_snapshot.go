@@ -43,11 +43,11 @@ func (r *restorer) readSnapshot(parent, clusterID string) (unpacked string, err 
 	if err != nil {
 		return "", err
 	}
-	theirs, err := clusterfile.Read(filepath.Join(unpacked, manageapi.ClusterFile))
+	snapshotFile, err := clusterfile.Read(filepath.Join(unpacked, manageapi.ClusterFile))
 	if err != nil {
 		return "", fmt.Errorf("%s: %w: %w", r.snapshotName, snapshot.ErrDamaged, err)
 	}
-	if err := (&recoverFlags{clusterID: clusterID}).checkCluster(r.snapshotName, theirs.ClusterID); err != nil {
+	if err := (&recoverFlags{clusterID: clusterID}).checkCluster(r.snapshotName, snapshotFile.ClusterID); err != nil {
 		return "", err
 	}
 	if r.sha256 == "" {
@@ -126,7 +126,7 @@ func (r *restorer) shareFolders() []string {
 	if len(r.snapshotSources) == 0 {
 		return []string{r.dir}
 	}
-	unpacked := filepath.Dir(string(r.snapshotSources[0].folder))
+	unpacked := filepath.Dir(string(r.snapshotSources[0].folder)) // all sources are subfolders of the unpacked snapshot
 	if r.rehearse && len(snapshot.ShareFiles(unpacked)) > 0 {
 		return []string{unpacked} // only the snapshot's own shares are certain to match its wrapped roots
 	}

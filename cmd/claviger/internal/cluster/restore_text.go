@@ -61,7 +61,8 @@ func isSnapshotCopy(a *node.ArchiveReport) bool {
 	return strings.Contains(a.Path, manageapi.CopiesDir+"/"+snapshotCopies)
 }
 
-// snapshotHistory considers the servers whose archives are in the snapshot, and returns the longest of their histories, or nil.
+// snapshotHistory returns the longest history among the servers whose archives are in the snapshot, or nil if none of them
+// has a usable history.
 func snapshotHistory(report *node.RecoveryReport) *node.ArchiveReport {
 	var longest *node.ArchiveReport
 	for _, copied := range report.Archives {

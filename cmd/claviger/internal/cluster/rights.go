@@ -38,22 +38,23 @@ removed domain receives no certificates until its approvers remove that name.` +
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			setsQuota := cmd.Flags().Changed("secrets-kib")
-			changes := setsQuota || len(f.add)+len(f.remove) > 0
-			if !changes && f.hasSigningFlags() {
+			changesDomains := len(f.add) > 0 || len(f.remove) > 0
+			hasChanges := setsQuota || changesDomains
+			if !hasChanges && f.hasSigningFlags() {
 				return cli.Usagef("there is nothing to sign without --secrets-kib, --domain or --remove-domain")
 			}
-			var now api.TeamUse
+			var current api.TeamUse
 			err := f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
-				now, err = v.Client.Team(ctx, args[0])
+				current, err = v.Client.Team(ctx, args[0])
 				return connect.Unreached(err)
 			})
 			if err != nil {
 				return err
 			}
-			if !changes {
-				return s.Print(now, func(w io.Writer) { writeRights(w, now) })
+			if !hasChanges {
+				return s.Print(current, func(w io.Writer) { writeRights(w, current) })
 			}
-			next, err := f.applyChanges(now.Rights, setsQuota)
+			next, err := f.applyChanges(current.Rights, setsQuota)
 			if err != nil {
 				return err
 			}
@@ -134,8 +135,8 @@ collateral. Offline sites need a longer lead. Hosts that advance a quorum's cloc
 				return cli.Usagef("--hours: %w", err)
 			}
 			return f.run(cmd, s, func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error) {
-				says := []string{fmt.Sprintf("certificates may begin up to %d hours after the newest collateral", lead.Hours)}
-				return &lead, says, nil
+				summary := []string{fmt.Sprintf("certificates may begin up to %d hours after the newest collateral", lead.Hours)}
+				return &lead, summary, nil
 			})
 		},
 	}

@@ -14,8 +14,8 @@ import (
 )
 
 // confirmGenesis shows the first node's genesis statement, and signs it with keys if the operator agrees. It fetches the
-// statement only once, so that an attacker cannot swap it between the review and the signature. It reports whether the
-// node still waits for further operators.
+// statement only once, so that an attacker cannot swap it between the review and the signature. The result waits says
+// whether the node still waits for further operators.
 func (t *clusterFolder) confirmGenesis(ctx context.Context, keys []string) (waits bool, err error) {
 	var st node.Statement
 	n := t.firstNode

@@ -39,12 +39,12 @@ var hostName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]{0,200}$`)
 // SplitAddress splits HOST or HOST:PORT. It returns an empty host if the address is malformed, or if other machines
 // could not connect to it.
 func SplitAddress(address string, defaultPort int) (host string, port int) {
-	host, text, err := net.SplitHostPort(address)
+	host, portText, err := net.SplitHostPort(address)
 	if err != nil {
 		host = strings.Trim(address, "[]")
-		text = strconv.Itoa(defaultPort)
+		portText = strconv.Itoa(defaultPort)
 	}
-	port, err = strconv.Atoi(text)
+	port, err = strconv.Atoi(portText)
 	if err != nil || port < 1 || port > math.MaxUint16-AdminAbove {
 		return "", 0
 	}
@@ -107,6 +107,7 @@ func (m Machine) API() string { return m.addressOn(m.Host, APIAbove) }
 // Management returns the address of the management API.
 func (m Machine) Management() string {
 	if m.Functions {
+		// The offset is the distance between a function host's default ports for management and for its API.
 		return m.addressOn(m.Host, manageapi.ManagementPort-functionsPort)
 	}
 	return m.addressOn(m.Host, manageapi.ManagementAbove)

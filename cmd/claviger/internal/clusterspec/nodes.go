@@ -63,10 +63,10 @@ func AnnounceCopies(s *cli.Streams, copies []string) {
 
 // applyGenerated gives a node the configuration that cluster.yaml generates for it. There are two exceptions. An existing
 // file with the same settings keeps its text, so that machines and version control see no change. And a file that was edited
-// by hand to have other settings takes precedence. The genesis sections are compared only if withGenesis is set.
-func (n *Node) applyGenerated(generated []byte, withGenesis bool) {
+// by hand to have other settings takes precedence. The genesis sections are compared only if compareGenesis is set.
+func (n *Node) applyGenerated(generated []byte, compareGenesis bool) {
 	n.Listed = true
-	if sameSettings(n.Config, generated, withGenesis) {
+	if sameSettings(n.Config, generated, compareGenesis) {
 		n.Manual = false
 	} else if !n.Manual {
 		n.Config = generated
@@ -102,8 +102,8 @@ func readNodeFiles(dir string) (bySlot map[string]Node, copies []string, err err
 	return bySlot, copies, nil
 }
 
-// isFolderOfSlot reports whether dir has a folder that is named after a slot and belongs to it. The last argument is the
-// content of that folder's node.yaml, or nil if it has none.
+// isFolderOfSlot reports whether dir has a folder that is named after slot and belongs to that slot. config is the content
+// of that folder's node.yaml, or nil if it has none.
 func isFolderOfSlot(dir, slot string, config []byte) bool {
 	if config == nil {
 		return manageapi.Folder(dir).Has(slot + "/" + SumFile)

@@ -30,7 +30,7 @@ const (
 )
 
 // RunsWith reports whether a daemon runs with the settings in the given configuration, so that it need not restart for that
-// file. The map is manageapi.Status.Started, which has the hashes of what the daemon started with. If nothing shows which
+// file. started is manageapi.Status.Started, which has the hashes of what the daemon started with. If nothing shows which
 // settings the daemon has, RunsWith reports false.
 func RunsWith(dir string, m Machine, started map[string]api.ID, config []byte) bool {
 	startedFile := started[manageapi.ConfigFile]
@@ -107,6 +107,6 @@ func (s *Spec) recordSettings(dir string, nodes []Node) error {
 			lines = appendConfigLine(lines, s.FunctionsConfig(m), forFunctionHost)
 		}
 	}
-	lines = lines[max(0, len(lines)-maxSettingsLines):]
+	lines = lines[max(0, len(lines)-maxSettingsLines):] // keep the last maxSettingsLines lines
 	return Write(dir, settingsFile, []byte(strings.Join(lines, "\n")+"\n"))
 }

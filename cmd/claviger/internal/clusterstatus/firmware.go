@@ -16,11 +16,11 @@ import (
 )
 
 // FirmwareRisk describes which keys and policies a provider's firmware update would affect, judging by the keys that the
-// members have released.
+// members have released to workloads.
 type FirmwareRisk struct {
 	// Each count is the highest that any single member reports. After ListFirmware, the counts cover all members together.
 	api.FirmwareReport
-	Uncounted []string          `json:"uncounted,omitempty"` // slots that do not answer, or are of an older release
+	Uncounted []string          `json:"uncounted,omitempty"` // slots of members that do not answer, or run an older build
 	Uses      []api.FirmwareUse `json:"uses,omitempty"`      // set by ListFirmware, which needs an operator's key
 	Unlisted  string            `json:"unlisted,omitempty"`  // why Uses is incomplete
 
@@ -145,7 +145,7 @@ func (r *FirmwareRisk) write(table cli.Rows) {
 	}
 	if r.Unlisted != "" {
 		table.Add("", "NAMES ARE MISSING: %s", r.Unlisted)
-	} else if r.Uses == nil && r.Keys+r.Policies > 0 {
+	} else if r.Uses == nil && r.Keys+r.Policies > 0 { // something is counted, but no names are listed
 		table.Add("", "--key with an operator's key shows their names")
 	}
 }

@@ -60,8 +60,8 @@ func AwaitVoters(ctx context.Context, f *connect.Flags, voters int) error {
 	}
 }
 
-// checkVoters makes one attempt for AwaitVoters. If the cluster is not ready yet, the first result says why, and what to do if
-// that does not change. The second result is set for a failure that waiting cannot fix.
+// checkVoters makes one attempt for AwaitVoters. If the cluster is not ready yet, missing says why, and what to do if that
+// does not change. err is set for a failure that waiting cannot fix.
 func checkVoters(ctx context.Context, f *connect.Flags, voters int) (missing, err error) {
 	t, openErr := f.Open()
 	if errors.Is(openErr, connect.ErrDevStopped) {
@@ -76,7 +76,7 @@ func checkVoters(ctx context.Context, f *connect.Flags, voters int) (missing, er
 			f.ClusterFile())
 		return missing, nil
 	}
-	if openErr != nil { // the cluster file may have been created since the first attempt
+	if openErr != nil { // the cluster file exists now, but may have been created after f.Open failed
 		t, err = f.Open()
 		if err != nil {
 			return nil, err
@@ -95,7 +95,7 @@ func checkVoters(ctx context.Context, f *connect.Flags, voters int) (missing, er
 func missingVoters(ctx context.Context, v *connect.View, wanted int) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	now, err := v.Client.Cluster(ctx)
+	cluster, err := v.Client.Cluster(ctx)
 	if err != nil {
 		if v.Target.World != nil {
 			return fmt.Errorf("%w\nIf all nodes of this simulated cluster were stopped, it is gone: 'claviger sim init --again DIR' makes a new world",
@@ -105,7 +105,7 @@ func missingVoters(ctx context.Context, v *connect.View, wanted int) error {
 	}
 
 	voters := 0
-	for _, m := range now.Members {
+	for _, m := range cluster.Members {
 		if m.Voter {
 			voters++
 		}
@@ -113,14 +113,14 @@ func missingVoters(ctx context.Context, v *connect.View, wanted int) error {
 	if voters < wanted {
 		return fmt.Errorf("%d of %d nodes vote; the logs of the others say what they wait for", voters, wanted)
 	}
-	if !slices.ContainsFunc(now.Members, isLeader) {
+	if !slices.ContainsFunc(cluster.Members, isLeader) {
 		return errors.New("there is no leader yet")
 	}
 
 	var silent []string
-	for i, h := range queryHealth(ctx, v, now.Members) {
-		if now.Members[i].Voter && !h.Counts() { // Counts means that the member is working
-			silent = append(silent, fmt.Sprintf("%s at %s", h.Slot, now.Members[i].APIAddr))
+	for i, h := range queryHealth(ctx, v, cluster.Members) {
+		if cluster.Members[i].Voter && !h.Counts() { // Counts means that the member is working
+			silent = append(silent, fmt.Sprintf("%s at %s", h.Slot, cluster.Members[i].APIAddr))
 		}
 	}
 	if answering := voters - len(silent); answering < wanted {

@@ -11,7 +11,7 @@ const (
 )
 
 // edgeCount returns the number of edges in a function's control flow graph. That includes the edges of the fuel checks
-// (charges) that this package's instrumentation pass inserts.
+// (charges) that this package's instrumentation pass inserts. Each loop and each charge counts as two edges.
 func (b body) edgeCount() float64 { return float64(b.blocks + b.branches + 2*(b.loops+b.charges)) }
 
 // maxMerges returns an upper bound on the copies that the compiler inserts where control flow merges. Each variable may
@@ -121,8 +121,10 @@ func heightChange(in *instruction) int {
 	return 0
 }
 
+// isStore reports whether op is one of the store instructions, from i32.store to i64.store32.
 func isStore(op byte) bool { return op >= 0x36 && op <= 0x3e }
 
+// isLoadOrStore reports whether op is one of the memory instructions from i32.load to i64.store32.
 func isLoadOrStore(op byte) bool { return op >= opI32Load && op <= 0x3e }
 
 // isBinaryOperator reports whether op is a numeric instruction that pops two values and pushes one.

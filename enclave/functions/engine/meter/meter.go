@@ -111,9 +111,9 @@ func (m *parsedModule) addTableEntries(tableLength uint32) {
 	}
 	m.out[secElement] = extendVector(m.out[secElement], segment)
 
-	table := []byte{1, typeFuncRef, 1} // one table of functions, with a maximum size
-	table = appendU32(table, tableLength+added)
-	m.out[secTable] = appendU32(table, tableLength+added)
+	table := []byte{1, typeFuncRef, 1}                    // one table of functions, with a maximum size
+	table = appendU32(table, tableLength+added)           // the minimum size
+	m.out[secTable] = appendU32(table, tableLength+added) // the maximum size
 }
 
 // checkEngine refuses a JavaScript engine with state that a snapshot would miss. It returns the length of the function
@@ -122,7 +122,7 @@ func (m *parsedModule) checkEngine() (slots uint32, err error) {
 	if m.SingleUse || m.Start || m.raw[secDataCount] != nil {
 		return 0, refuse("it has a start function, passive segments, or code that changes a table")
 	}
-	if !slices.Equal(m.mutable, []uint32{0}) { // LLVM puts the stack pointer there
+	if !slices.Equal(m.mutable, []uint32{0}) { // global 0 is where LLVM puts the stack pointer
 		return 0, refuse("global 0 is not the only mutable one")
 	}
 	r := &reader{b: m.out[secTable]}
@@ -139,7 +139,8 @@ func (m *parsedModule) applyCorrections(corrections []Correction) error {
 	found := make([]int, len(corrections))
 	r := &reader{b: m.raw[secCode]}
 	n := r.u32()
-	out := appendU32(make([]byte, 0, len(r.b)+1<<10), n)
+	const roomForPatches = 1 << 10 // bytes
+	out := appendU32(make([]byte, 0, len(r.b)+roomForPatches), n)
 	for i := uint32(0); i < n && r.err == nil; i++ {
 		body := r.readBytes(int(r.u32()))
 		for i, c := range corrections {

@@ -43,7 +43,7 @@ func (r *reader) byte() byte {
 // u32 reads an unsigned LEB128 of at most 32 bits.
 func (r *reader) u32() uint32 {
 	var v uint64
-	for shift := 0; shift < 35; shift += 7 {
+	for shift := 0; shift < 35; shift += 7 { // at most five bytes of 7 bits each
 		c := r.byte()
 		v |= uint64(c&0x7f) << shift
 		if c&0x80 == 0 {
@@ -100,7 +100,8 @@ func appendS64(b []byte, v int64) []byte {
 	for {
 		c := byte(v & 0x7f)
 		v >>= 7
-		if (v == 0 && c&0x40 == 0) || (v == -1 && c&0x40 != 0) {
+		signBitSet := c&0x40 != 0
+		if (v == 0 && !signBitSet) || (v == -1 && signBitSet) { // the remaining bits only repeat the sign
 			return append(b, c)
 		}
 		b = append(b, c|0x80)

@@ -214,7 +214,7 @@ func cryptCBC(r *Request, block cipher.Block, data, iv []byte) ([]byte, error) {
 }
 
 func cryptOAEP(r *Request, der, data, label []byte) ([]byte, error) {
-	newHash, _, err := r.newHash()
+	newHash, _, err := r.hashConstructor()
 	if err != nil {
 		return nil, err
 	}
@@ -245,7 +245,7 @@ func deriveBits(r *Request, key, info, saltOrPeerKey []byte) ([]byte, error) {
 	case "ECDH", "X25519":
 		return agreeOnSecret(r, key, saltOrPeerKey)
 	}
-	newHash, _, err := r.newHash()
+	newHash, _, err := r.hashConstructor()
 	if err != nil {
 		return nil, err
 	}

@@ -72,7 +72,7 @@ func (r *Request) unsupportedError() error {
 	return fmt.Errorf("%w: %.40s cannot %.20s", ErrUnsupported, r.Algorithm, r.Do)
 }
 
-func (r *Request) newHash() (func() hash.Hash, crypto.Hash, error) {
+func (r *Request) hashConstructor() (func() hash.Hash, crypto.Hash, error) {
 	switch r.Hash {
 	case 1:
 		return r.withPauses(sha1.New), crypto.SHA1, nil
@@ -88,7 +88,7 @@ func (r *Request) newHash() (func() hash.Hash, crypto.Hash, error) {
 
 // hashData hashes data with the request's hash function.
 func (r *Request) hashData(data []byte) ([]byte, crypto.Hash, error) {
-	newHash, id, err := r.newHash()
+	newHash, id, err := r.hashConstructor()
 	if err != nil {
 		return nil, 0, err
 	}

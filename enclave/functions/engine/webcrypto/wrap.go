@@ -44,11 +44,11 @@ func wrapKey(block cipher.Block, key []byte) ([]byte, error) {
 	n := len(words) / 8
 	var b [aes.BlockSize]byte
 	for step := range 6 * n {
-		word := words[8*(step%n):][:8]
+		word := words[8*(step%n):][:8] // the word with the index step%n
 		copy(b[:8], integrity)
 		copy(b[8:], word)
 		block.Encrypt(b[:], b[:])
-		binary.BigEndian.PutUint64(integrity, binary.BigEndian.Uint64(b[:8])^uint64(step+1))
+		binary.BigEndian.PutUint64(integrity, binary.BigEndian.Uint64(b[:8])^uint64(step+1)) // the RFC counts the steps from 1
 		copy(word, b[8:])
 	}
 	return out, nil
@@ -56,6 +56,7 @@ func wrapKey(block cipher.Block, key []byte) ([]byte, error) {
 
 // unwrapKey implements §2.2.2 of RFC 3394. It undoes the steps of wrapKey in reverse order.
 func unwrapKey(block cipher.Block, wrapped []byte) ([]byte, error) {
+	// A wrapped key begins with an integrity value of 8 bytes.
 	if len(wrapped) < 8 {
 		return nil, fmt.Errorf("%w: a wrapped key must have at least %d bytes, but this one has %d", ErrOperation, minWrapped+8, len(wrapped))
 	}

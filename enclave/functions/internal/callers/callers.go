@@ -38,8 +38,8 @@ func New(list []wire.Caller) List {
 }
 
 // Limited reports whether any caller has a rate limit or a concurrency limit.
-func (c List) Limited() bool {
-	for _, u := range c {
+func (l List) Limited() bool {
+	for _, u := range l {
 		if u.caller.PerMinute > 0 || u.caller.AtOnce > 0 {
 			return true
 		}
@@ -49,11 +49,11 @@ func (c List) Limited() bool {
 
 // Find returns the caller that has the given key, or a refusal if the key does not allow calling the named function at this
 // time. If the list is empty, anyone may call, and both results are nil.
-func (c List) Find(key []byte, function string, now time.Time) (*Use, *wire.CallError) {
-	if len(c) == 0 {
+func (l List) Find(key []byte, function string, now time.Time) (*Use, *wire.CallError) {
+	if len(l) == 0 {
 		return nil, nil
 	}
-	switch u := c[wire.HashCallerKey(key)]; {
+	switch u := l[wire.HashCallerKey(key)]; {
 	case len(key) == 0:
 		return nil, wire.Refuse(wire.CodeCaller, "the project requires a caller key; ask its owner for one")
 	case u == nil:

@@ -73,23 +73,23 @@ func (t *Table) Stores(ctx context.Context) ([]string, error) {
 
 // Backup implements Catalog. It omits images, because hosts can recreate them.
 func (t *Table) Backup(ctx context.Context, w *backup.Writer, _ func(wire.ProjectID) (wire.ProjectID, error)) error {
-	var c inventory
+	var inv inventory
 	copied, err := w.Table(ctx, &backup.Table{
 		TableCopy: persist.TableCopy{
 			Table:         t.table,
 			Common:        t.Store,
-			Expected:      c.readStores,
+			Expected:      inv.readStores,
 			AdoptRegister: true,
 			Register: func(store string) (persist.Register, error) {
-				return t.Options(wire.ProjectID{}, c.keyIDOf(store), nil).Register, nil
+				return t.Options(wire.ProjectID{}, inv.keyIDOf(store), nil).Register, nil
 			},
-			Keys: func(store string) persist.KeyVersions { return t.cfg.StoreKeys(c.keyIDOf(store)) },
+			Keys: func(store string) persist.KeyVersions { return t.cfg.StoreKeys(inv.keyIDOf(store)) },
 			Owns: func(store string) bool {
 				_, ok := ProjectOf(store)
 				return ok
 			},
 		},
-		RegisterOf: func(store string) string { return storeKeyName(c.keyIDOf(store)) },
+		RegisterOf: func(store string) string { return storeKeyName(inv.keyIDOf(store)) },
 	})
 	if err != nil {
 		return err
@@ -97,15 +97,15 @@ func (t *Table) Backup(ctx context.Context, w *backup.Writer, _ func(wire.Projec
 
 	// Report the projects that are missing because they are still in the files of another host.
 	for _, s := range copied {
-		delete(c.pending, s.Name)
+		delete(inv.pending, s.Name)
 	}
-	for _, name := range slices.Sorted(maps.Keys(c.pending)) {
+	for _, name := range slices.Sorted(maps.Keys(inv.pending)) {
 		id, _ := ProjectOf(name)
 		if t.mayBeInFiles(id) { // the caller reports the projects in this host's own files
 			continue
 		}
 		w.LeaveOut(name, fmt.Errorf("it is still in the files of the host at %.200s: let that host migrate it into the database, and make another backup",
-			c.pending[name]))
+			inv.pending[name]))
 	}
 	return nil
 }
@@ -119,7 +119,7 @@ type inventory struct {
 // readStores fills the inventory, and returns the store names of all projects that have an entry. A project gets an
 // empty entry before its store is created, and that entry remains if the cluster refuses the new store. So an empty
 // entry counts only if persist.Heads has recorded a version of the store.
-func (c *inventory) readStores(tx *persist.Tx) (names []string, err error) {
+func (inv *inventory) readStores(tx *persist.Tx) (names []string, err error) {
 	idOf := func(key []byte, prefix string) wire.ProjectID {
 		id, ok := projectIDInKey(key, prefix)
 		if !ok {
@@ -127,19 +127,19 @@ func (c *inventory) readStores(tx *persist.Tx) (names []string, err error) {
 		}
 		return id
 	}
-	c.branches = map[wire.ProjectID][]byte{}
-	c.pending = map[string]string{}
+	inv.branches = map[wire.ProjectID][]byte{}
+	inv.pending = map[string]string{}
 	for key, branch := range tx.Prefix([]byte(prefixBranch)) {
-		c.branches[idOf(key, prefixBranch)] = branch
+		inv.branches[idOf(key, prefixBranch)] = branch
 	}
 	for key, host := range tx.Prefix([]byte(prefixPending)) {
-		c.pending[StoreName(idOf(key, prefixPending))] = string(host)
+		inv.pending[StoreName(idOf(key, prefixPending))] = string(host)
 	}
 
 	empty, marshalErr := wire.Codec.Marshal(&Entry{})
 	for key, entry := range tx.Prefix([]byte(prefixEntry)) {
 		store := StoreName(idOf(key, prefixEntry))
-		if !bytes.Equal(entry, empty) || records.Any(tx, string(projectKey(prefixHead, c.keyIDOf(store)))) {
+		if !bytes.Equal(entry, empty) || records.Any(tx, string(projectKey(prefixHead, inv.keyIDOf(store)))) {
 			names = append(names, store)
 		}
 	}
@@ -147,9 +147,9 @@ func (c *inventory) readStores(tx *persist.Tx) (names []string, err error) {
 }
 
 // keyIDOf returns the key id of the store with the given name.
-func (c *inventory) keyIDOf(store string) wire.ProjectID {
+func (inv *inventory) keyIDOf(store string) wire.ProjectID {
 	if id, ok := ProjectOf(store); ok {
-		return BranchOf(id, c.branches[id])
+		return BranchOf(id, inv.branches[id])
 	}
 	return HostsID
 }

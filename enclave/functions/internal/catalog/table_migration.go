@@ -67,7 +67,8 @@ func (t *Table) migrateStore(ctx context.Context, files *Files, id, keyID wire.P
 	if errors.Is(err, stores.ErrNameTaken) { // two hosts have had the project, each in its own branch
 		return t.checkNothingLost(ctx, files, id)
 	}
-	if err != nil || keyID == id {
+	hasBranch := keyID != id // without a branch, the key id is the project's id
+	if err != nil || !hasBranch {
 		return err
 	}
 	return t.copyBranch(ctx, id)
@@ -106,13 +107,13 @@ func readDeployment(ctx context.Context, o persist.Options) (wire.Deployment, er
 	return d, errors.Join(err, store.Close())
 }
 
-// checkNothingLost checks that the store in the Table can stand in for the one in the files, and returns ErrElsewhere
-// if not. It can if the files have a deployment with "data: none", and the Table has the same or a later deployment.
-// Many hosts may have such a project.
+// checkNothingLost returns ErrElsewhere unless the store in the Table can stand in for the one in the files. That is the
+// case if the files have a deployment with "data: none", and the Table has the same or a later deployment. Many hosts may
+// have such a project.
 func (t *Table) checkNothingLost(ctx context.Context, files *Files, id wire.ProjectID) error {
 	local, err := files.Deployment(ctx, id)
-	// stores.WentOn means that the rollback register has moved past this copy of the store. After any other error a retry
-	// may succeed, because the files could be opened a moment ago.
+	// stores.WentOn means that the rollback register has moved past this copy of the store, which leads to ErrElsewhere
+	// below. Any other error is returned, because a retry may succeed: the files were opened successfully a moment ago.
 	if err != nil && !stores.WentOn(err) {
 		return err
 	}
@@ -143,9 +144,9 @@ func (t *Table) checkNothingLost(ctx context.Context, files *Files, id wire.Proj
 	return nil
 }
 
-// addEntryIfMissing gives a migrated project a catalog entry. It must run before the project's files are renamed.
-// Otherwise a crash could leave a project that no catalog lists, and whose schedules no host runs. The entry always
-// claims that there is work, and is corrected when the store is next opened.
+// addEntryIfMissing gives a migrated project a catalog entry. It must run before the project's files are renamed, or
+// else a crash could leave a project that no catalog lists, and whose schedules no host runs. The entry always claims
+// that there is work, and is corrected when the store is next opened.
 func (t *Table) addEntryIfMissing(ctx context.Context, id wire.ProjectID, e *Entry) error {
 	e.Works = true
 	e.Plan = Plan{}

@@ -52,7 +52,7 @@ func ReadNews(tx *persist.Tx, knownCounters []byte) (n News, err error) {
 		}
 		n.Parts[part] = WorkPart{}
 		for key, raw := range tx.Prefix(append([]byte(prefixWork), byte(part))) {
-			if id, ok := projectIDInKey(key, prefixWork); ok && len(raw) == 8 {
+			if id, ok := projectIDInKey(key, prefixWork); ok && len(raw) == 8 { // the sequence number has 8 bytes
 				n.Parts[part][id] = binary.BigEndian.Uint64(raw)
 			}
 		}
@@ -78,7 +78,8 @@ func updateWorkIndex(tx *persist.Tx, id wire.ProjectID, e *Entry) error {
 		next = binary.BigEndian.AppendUint64(nil, e.Sequence)
 	}
 	before, listed, err := tx.Get(key)
-	if err != nil || (listed == e.Works && bytes.Equal(before, next)) {
+	unchanged := listed == e.Works && bytes.Equal(before, next)
+	if err != nil || unchanged {
 		return err
 	}
 	if e.Works {
@@ -91,7 +92,7 @@ func updateWorkIndex(tx *persist.Tx, id wire.ProjectID, e *Entry) error {
 	if len(counters) != countersSize {
 		counters = make([]byte, countersSize)
 	}
-	counter := counters[counterSize*int(id[0]):]
+	counter := counters[counterSize*int(id[0]):] // the first byte of the id selects the partition
 	binary.BigEndian.PutUint32(counter, binary.BigEndian.Uint32(counter)+1)
 	return errors.Join(err, countersErr, tx.Put([]byte(keyCounters), counters))
 }

@@ -80,9 +80,9 @@ func OnOwnStack(ctx context.Context, f func() (small bool)) {
 	}
 	c := s.takeCoroutine()
 	c.task = f
-	_, kept := c.resume()
+	_, alive := c.resume()
 	c.task = nil
-	if kept {
+	if alive {
 		s.keepOrStop(c)
 	}
 }
@@ -98,7 +98,8 @@ func newCoroutine() *coroutine {
 	c := &coroutine{}
 	c.resume, c.stop = iter.Pull(func(yield func(struct{}) bool) {
 		for {
-			growStack(false)
+			const dontTouchFrame = false
+			growStack(dontTouchFrame)
 			if !c.task() || !yield(struct{}{}) {
 				return
 			}
@@ -107,7 +108,7 @@ func newCoroutine() *coroutine {
 	return c
 }
 
-// growStack makes Go grow the stack in one step, while the stack is still empty. Otherwise it would double several
+// growStack makes Go grow the stack in one step, while the stack is still empty. Without it, the stack would double several
 // times during each call, and each time Go would look up every frame in the large tables of the translated functions.
 // Callers pass false. The function's large frame is then reserved but never used, so no time is spent clearing it.
 //

@@ -74,6 +74,7 @@ func openMark(aead cipher.AEAD, id wire.ProjectID, mark []byte) (s State, ok boo
 	if len(mark) != MarkSize {
 		return s, false
 	}
+	// Open appends the plaintext to s[:0], so it decrypts directly into s.
 	_, err := aead.Open(s[:0], mark[:chacha20poly1305.NonceSizeX], mark[chacha20poly1305.NonceSizeX:], id[:])
 	return s, err == nil
 }

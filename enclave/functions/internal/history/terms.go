@@ -101,7 +101,8 @@ func (t *Terms) Advance(ctx context.Context, project wire.ProjectID, tx *persist
 	if own.id == (randomID{}) {
 		own.id = wire.NewInvocation()
 	}
-	next, err := r.writeNextState(own.id, max(r.newest.version(), own.lastAttempted)+1)
+	nextVersion := max(r.newest.version(), own.lastAttempted) + 1
+	next, err := r.writeNextState(own.id, nextVersion)
 	if err != nil {
 		return next, err
 	}
@@ -112,15 +113,15 @@ func (t *Terms) Advance(ctx context.Context, project wire.ProjectID, tx *persist
 	return next, nil
 }
 
-// confirmRollback is called when tx does not see a state that this process knows. It returns ErrPutBack if the reason is a
-// rollback. The other explanation is that the store has committed a later version since tx began. In that case it returns
-// nil, because the commit of tx will fail anyway.
+// confirmRollback is called when tx does not see a state that this process knows. There are two possible reasons. If the
+// store has committed a later version since tx began, confirmRollback returns nil, because the commit of tx will fail
+// anyway. If it has not, the store was rolled back, and confirmRollback returns ErrPutBack.
 func confirmRollback(ctx context.Context, tx *persist.Tx) error {
 	// Until tx is confirmed, its version includes commits that may still fail.
 	if err := tx.Confirm(ctx); err != nil {
 		return err
 	}
-	if now, err := tx.Map().Stats(); err != nil || now.Version > tx.Version() {
+	if latest, err := tx.Map().Stats(); err != nil || latest.Version > tx.Version() {
 		return err
 	}
 	return ErrPutBack

@@ -18,8 +18,8 @@ import (
 )
 
 // A function is rerun if other calls have changed the data that it read. Its last run holds the write lock until the
-// end, so that this cannot happen again. The last run follows after maxRuns runs, or already after maxSlowRuns runs if
-// those have taken slowRunsTime together.
+// end, so that no other call can change the data again. A run is the last one if maxRuns runs have preceded it, or if at
+// least maxSlowRuns runs have preceded it and slowRunsTime has passed since the start.
 const (
 	maxRuns      = 20
 	maxSlowRuns  = 2
@@ -63,7 +63,7 @@ func (e *execution) beginWait(ctx context.Context) (end func()) {
 func (e *execution) run(ctx context.Context) *wire.ReplyMessage {
 	start := time.Now()
 	for runs := 0; ; runs++ {
-		e.running.Waits.Store(runs == 0)
+		e.running.Waits.Store(runs == 0) // only the wait before the first run is reported as waiting
 		endWait := e.beginWait(ctx)
 		err := e.project.pool.callSlots.Wait(ctx, e.project)
 		endWait()
@@ -77,7 +77,7 @@ func (e *execution) run(ctx context.Context) *wire.ReplyMessage {
 		if !again || ctx.Err() != nil {
 			return reply
 		}
-		e.arrived = persist.Instant{}
+		e.arrived = persist.Instant{} // the rerun must see all commits
 	}
 }
 

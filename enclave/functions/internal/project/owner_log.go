@@ -36,16 +36,16 @@ func logEntry(function string, code wire.CodeHash, reply *wire.ReplyMessage, now
 		Stack:        reply.Stack,
 		Truncated:    reply.Truncated,
 	}
-	left := maxEntryText
+	remaining := maxEntryText
 	for _, text := range []*string{&e.Name, &e.Message, &e.Stack} {
 		if len(*text) > maxEntryText/4 {
 			*text = strings.ToValidUTF8((*text)[:maxEntryText/4], "")
 		}
-		left -= len(*text)
+		remaining -= len(*text)
 	}
 	for _, l := range wire.UnpackLogs(reply.Logs) {
-		left -= len(l.Text) + len(l.Level)
-		if left < 0 {
+		remaining -= len(l.Text) + len(l.Level)
+		if remaining < 0 {
 			e.Truncated = true
 			break
 		}
@@ -79,7 +79,7 @@ func (l *ownerLog) add(e wire.LogEntry) {
 			total += len(line.Level) + len(line.Text)
 		}
 		if total > maxUnwritten {
-			l.unwritten = slices.Clone(l.unwritten[i+1:])
+			l.unwritten = slices.Clone(l.unwritten[i+1:]) // keep only the entries that are newer than entry i
 			break
 		}
 	}

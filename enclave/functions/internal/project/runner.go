@@ -87,7 +87,7 @@ func logsOf(lines []engine.LogLine) (logs []wire.LogMessage) {
 // engineLimits converts a project's limits to those that the Runner enforces. If the operator has not configured any
 // largest limits, unset limits stay zero, so that the Runner's own defaults apply.
 func engineLimits(l, largest wire.Limits) engine.Limits {
-	snapshot := int(l.Snapshot)
+	snapshot := int(l.Snapshot) // read before WithDefaults, so that an unset snapshot limit always stays zero
 	if largest != (wire.Limits{}) {
 		l = wire.WithDefaults(l)
 	}

@@ -66,6 +66,7 @@ func (o order) putSecrets(ctx context.Context) (any, error) {
 		if settings, _ := wire.ParseSettings(before.deployment.Settings); settings.Data == wire.DataNone {
 			return refuseSecretsWithoutData()
 		}
+		// KeyEnv matches the deployment only if it was made with support for env, through which functions read secrets.
 		envSequence, _, err := tx.Get([]byte(records.KeyEnv))
 		if err != nil {
 			return err

@@ -105,8 +105,8 @@ func (k *userKeys) pinIfUsed(ctx context.Context, locate func(*persist.Tx, *keyS
 	if err != nil || !used {
 		return err
 	}
-	const withKey = false
-	_, err = source.pinVersion(ctx, k.store, withKey)
+	const withoutKey = false // only the version is needed
+	_, err = source.pinVersion(ctx, k.store, withoutKey)
 	return err
 }
 

@@ -82,7 +82,8 @@ func (s *step) apply(tx *persist.Tx) (r stepResult, err error) {
 func (s *step) storedSize() int {
 	n := len(s.key) + len(s.value)
 	if !s.expires.IsZero() { // an expiry takes two more entries
-		n += 2 * (len(s.key) + 32 + entryBytes)
+		const expiryBytes = 32 // an allowance for the prefix, the time and the value's hash in each of them
+		n += 2 * (len(s.key) + expiryBytes + entryBytes)
 	}
 	return n
 }

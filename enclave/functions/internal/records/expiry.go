@@ -14,8 +14,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// An entry that expires has two additional entries. A software release that does not support expiry reads the entry like
-// any other, and keeps it.
+// An entry that expires has the two additional entries below. A software release that does not support expiry reads the
+// expiring entry like any other, and keeps it.
 //
 //	x/<key>         the expiry time in Unix milliseconds, followed by a truncated hash of the value
 //	e/<time><key>   no value; this index sorts the entries by their expiry time
@@ -97,8 +97,8 @@ func clearExpiry(tx *persist.Tx, key []byte) error {
 func dueKeys(tx *persist.Tx, now time.Time) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		for key := range tx.Keys([]byte(PrefixDue)) {
-			when := key[len(PrefixDue):]
-			if len(when) <= timeSize || bytes.Compare(when[:timeSize], encodeTime(now)) > 0 {
+			timeAndKey := key[len(PrefixDue):]
+			if len(timeAndKey) <= timeSize || bytes.Compare(timeAndKey[:timeSize], encodeTime(now)) > 0 {
 				return
 			}
 			if !yield(key) {

@@ -32,17 +32,17 @@ type Secrets struct {
 
 // Find returns the value of a secret.
 func (s *Secrets) Find(name string) (value []byte, found bool) {
-	i, found := slices.BinarySearchFunc(s.List, name, func(s wire.Secret, name string) int { return strings.Compare(s.Name, name) })
+	index, found := slices.BinarySearchFunc(s.List, name, func(s wire.Secret, name string) int { return strings.Compare(s.Name, name) })
 	if !found {
 		return nil, false
 	}
-	return s.List[i].Value, true
+	return s.List[index].Value, true
 }
 
 // SecretChanges returns how often the secrets have changed.
 func SecretChanges(tx *persist.Tx) (uint64, error) {
 	raw, _, err := tx.Get([]byte(keySecretChanges))
-	if len(raw) != 8 {
+	if len(raw) != 8 { // no counter has been stored yet, or it could not be read
 		return 0, err
 	}
 	return binary.BigEndian.Uint64(raw), err

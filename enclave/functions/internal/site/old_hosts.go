@@ -50,6 +50,7 @@ func (m *member) noteCallNumber(number uint64) (repeated bool) {
 	if m.recentCalls == nil {
 		m.recentCalls = new([recentCallsWindow]uint64)
 	}
+	// Each slot of the ring keeps the highest number that has fallen into it.
 	before := m.recentCalls[number%recentCallsWindow]
 	m.recentCalls[number%recentCallsWindow] = max(before, number)
 	return before >= number
@@ -57,24 +58,24 @@ func (m *member) noteCallNumber(number uint64) (repeated bool) {
 
 // countForOldHost answers the questions by which an old host reports the start (askBegin) or the end (askEnd) of a call.
 func (s *Shared) countForOldHost(ctx context.Context, q *question) *wire.CallError {
-	var by *member
+	var asker *member
 	if q.By != (processID{}) {
-		by, _ = s.findMember(ctx, q.By)
-		if by == nil {
+		asker, _ = s.findMember(ctx, q.By)
+		if asker == nil {
 			return wire.Refuse(wire.CodeBusy, "the function host that enforces the caller's limits does not know this host; try again")
 		}
 	}
 
-	o := &s.counts
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.callers == nil || len(o.callers) >= maxCountedCallers {
-		o.callers = map[[32]byte]*oldHostCount{}
+	counts := &s.counts
+	counts.mu.Lock()
+	defer counts.mu.Unlock()
+	if counts.callers == nil || len(counts.callers) >= maxCountedCallers {
+		counts.callers = map[[32]byte]*oldHostCount{}
 	}
-	c := o.callers[q.Caller]
+	c := counts.callers[q.Caller]
 	if c == nil {
 		c = &oldHostCount{inFlight: map[wire.Invocation]oldHostCall{}}
-		o.callers[q.Caller] = c
+		counts.callers[q.Caller] = c
 	}
 	if c.calls == nil || c.calls.Burst() != q.PerMinute {
 		c.calls = rate.NewLimiter(rate.Limit(float64(q.PerMinute)/60), q.PerMinute)
@@ -84,7 +85,7 @@ func (s *Shared) countForOldHost(ctx context.Context, q *question) *wire.CallErr
 	})
 
 	_, inFlight := c.inFlight[q.Invocation]
-	repeated := by.noteCallNumber(q.Number)
+	repeated := asker.noteCallNumber(q.Number)
 	switch {
 	case q.Do == askEnd:
 		delete(c.inFlight, q.Invocation)
@@ -97,7 +98,7 @@ func (s *Shared) countForOldHost(ctx context.Context, q *question) *wire.CallErr
 	case q.PerMinute > 0 && !c.calls.Allow():
 		return wire.Refuse(wire.CodeRate, "the caller has reached its key's limit of %d calls a minute; try again", q.PerMinute)
 	case q.AtOnce > 0:
-		c.inFlight[q.Invocation] = oldHostCall{by, time.Now()}
+		c.inFlight[q.Invocation] = oldHostCall{asker, time.Now()}
 	}
 	return nil
 }

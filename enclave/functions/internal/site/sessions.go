@@ -58,7 +58,8 @@ func NewSessions(keys *keyring.Ring, limit int) *Sessions {
 	return s
 }
 
-// startNext starts a new session, and forgets the previous one. The caller holds s.mu.
+// startNext starts a new session. The current session becomes the previous one, and the one before is forgotten. The
+// caller holds s.mu.
 func (s *Sessions) startNext() {
 	key := s.keys.Newest()
 	s.started++
@@ -77,6 +78,7 @@ func decryptSessionID(key *keyring.Key, id wire.Session) (name sessionName, ok b
 	key.Sessions.Decrypt(id[:], id[:])
 	n := copy(name.process[:], id[:])
 	name.number = binary.BigEndian.Uint32(id[n:])
+	// The last four bytes decrypt to zero only with the right key (see startNext).
 	return name, binary.BigEndian.Uint32(id[wire.IDSize-4:]) == 0
 }
 
@@ -92,9 +94,9 @@ func (s *Sessions) identifyIssuer(ctx context.Context, id wire.Session) (name se
 			}
 		}
 		s.mu.Lock()
-		mine := id == s.current.id || id == s.previous.id
+		issuedHere := id == s.current.id || id == s.previous.id
 		s.mu.Unlock()
-		if refreshed || mine {
+		if refreshed || issuedHere {
 			return name, false, err
 		}
 		err = s.keys.CatchUp(ctx) // another host may have noticed a rotation first

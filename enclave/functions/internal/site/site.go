@@ -28,8 +28,8 @@ type Site interface {
 
 	// Elsewhere reports whether Relay would currently forward a request for the project to another host.
 	Elsewhere(ctx context.Context, id wire.ProjectID) bool
-	// Relay forwards a request to the project's owner, and passes the owner's response to the callback. If it returns false
-	// and no error, this process must serve the request itself. After an error, this process must not serve it.
+	// Relay forwards a request to the project's owner, and passes the owner's response to answer. If it returns false and no
+	// error, this process must serve the request itself. After an error, this process must not serve it.
 	Relay(r *http.Request, id wire.ProjectID, body []byte, answer func(*http.Response)) (relayed bool, err error)
 	// Session returns a session for new requests. If a project is given, the session is one of that project's owner. It also
 	// returns the highest protocol revision that both this process and the session's issuer support.
@@ -68,7 +68,7 @@ func (s *Single) Self() []byte { return s.Sessions.self[:] }
 // Owns implements Site.
 func (*Single) Owns(wire.ProjectID) bool { return true }
 
-// Alive implements Site.
+// Alive implements Site. A single host receives no heartbeats, so the result is always false.
 func (*Single) Alive([]byte) bool { return false }
 
 // Elsewhere implements Site.

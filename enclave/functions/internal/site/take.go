@@ -23,8 +23,8 @@ func (s *Shared) Session(ctx context.Context, project *wire.ProjectID) (wire.Ses
 			issuer = s.ownerOf(ctx, *project)
 		}
 		if issuer == nil && errors.Is(s.Ready(), ErrLeaving) {
-			const withSelf = false
-			issuer = s.members.highestRanked(nil, withSelf, answeringMember)
+			const withoutSelf = false
+			issuer = s.members.highestRanked(nil, withoutSelf, answeringMember)
 		}
 		if issuer == nil {
 			break
@@ -37,7 +37,8 @@ func (s *Shared) Session(ctx context.Context, project *wire.ProjectID) (wire.Ses
 }
 
 // Take implements Site: it accepts an invocation at most once. Only the process that has issued a session knows its
-// invocations, so other hosts ask that process.
+// invocations, so other hosts ask that process. The boolean result says whether the session is known to come from a
+// process of this runtime.
 //
 // Released clients send some requests again when their session is refused, and those requests are called final. The first
 // copy must then never run, even if the issuer is alive and merely unreachable. So a host that refuses a final request first
@@ -60,7 +61,7 @@ func (s *Shared) Take(ctx context.Context, session wire.Session, invocation wire
 	if err == nil && !s.members.isUnreachable(issuer) {
 		got, err := issuer.questions.Call(ctx, question{Do: askUse, Session: session, Invocation: invocation, Final: final})
 		if err == nil {
-			return got[0].refusal(), true
+			return got[0].refusal(), true // one question was asked, so there is one answer
 		}
 		if ctx.Err() == nil {
 			s.members.setReachability(issuer, unreachable, err)
@@ -83,24 +84,24 @@ func (s *Shared) takeLocally(ctx context.Context, session wire.Session, invocati
 		return refused
 	}
 
-	// A final request needs a session under the newest key version. Another host may already have retired an older version. It
-	// then cannot identify the session's issuer, and would refuse the session without marking it as ended.
+	// A final request needs a session under the newest key version. Another host may already have retired an older version.
+	// That host then cannot identify the session's issuer, and would refuse the session without marking it as ended.
 	name, underNewestKey := decryptSessionID(s.sessions.keys.Newest(), session)
 	if !underNewestKey {
 		return wire.StaleSession()
 	}
-	var mine memberRecord
+	var ownRecord memberRecord
 	listed, err := records.Read(ctx, s.Store, func(tx *persist.Tx) (listed bool, err error) {
-		mine, listed, err = records.Get[memberRecord](tx, memberKey(s.sessions.self))
+		ownRecord, listed, err = records.Get[memberRecord](tx, memberKey(s.sessions.self))
 		return listed, err
 	})
 	if err != nil || !listed { // a process that was removed from the list rejoins with its next heartbeat
 		return wire.Refuse(wire.CodeBusy, "this function host cannot reach the other hosts; try again")
 	}
-	if name.number > mine.Ended {
+	if name.number > ownRecord.Ended {
 		return nil
 	}
-	s.sessions.renewIfEnded(mine.Ended)
+	s.sessions.renewIfEnded(ownRecord.Ended)
 	return wire.StaleSession()
 }
 

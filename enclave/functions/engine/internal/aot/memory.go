@@ -74,7 +74,7 @@ func (m *Memory) bytes() []byte {
 func (m *Memory) Read(at, size uint32) ([]byte, bool) {
 	part, ok := m.unmarked.Read(at, size)
 	m.written.Add(uint64(at), uint64(len(part)))
-	return part[:len(part):len(part)], ok
+	return part[:len(part):len(part)], ok // limit the capacity, so that append cannot write beyond the marked range
 }
 
 // Grow implements api.Memory. It marks the new pages, so that Reset does not depend on their initial content.
