@@ -146,8 +146,9 @@ func (w *peerWatcher) notifyGivenBack() {
 func (w *peerWatcher) stopIfIdle() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.started = w.hasClaimWork() || w.box.postWaiters.hasWaiters() || w.box.queue.arrived.hasWaiters()
-	return !w.started
+	isNeeded := w.hasClaimWork() || w.box.postWaiters.hasWaiters() || w.box.queue.arrived.hasWaiters()
+	w.started = isNeeded
+	return !isNeeded
 }
 
 // hasClaimWork reports whether this Box has claims to renew or to delete, or is blocked by the claim of a peer.
@@ -287,7 +288,8 @@ func (w *peerWatcher) acquireClaim(ctx context.Context, l *Letter) (mine bool, e
 		mine = true
 		return errors.Join(putRecord(tx, b.claimKey(l), &claim{w.self[:], l.arrival}), w.writeHeartbeat(tx))
 	})
-	l.claimed = true // releaseClaim must check the claim; this matters only if Next goes on to return l
+	// From now on releaseClaim must check the claim. If the claim has failed, Next does not return l, so the flag is not read.
+	l.claimed = true
 	return mine && err == nil, err
 }
 

@@ -150,9 +150,9 @@ func (s *survivorServer) reachesQuorum(ctx context.Context) bool {
 	}
 }
 
-// replayOwnLog replays this server's whole log, and describes the result as a source. The replay includes entries that may not
-// be committed, because a dead leader may have committed and acknowledged such an entry with this server's help. The log's last
-// configuration must name this server.
+// replayOwnLog replays this server's whole log, and returns the server's id and the position at which its log ends.
+// The replay includes entries that may not be committed, because a dead leader may have committed and acknowledged such
+// an entry with this server's help. The log's last configuration must name this server.
 func (s *survivorServer) replayOwnLog() (api.RecoverySource, error) {
 	m := s.replica.member.Load()
 	records := s.replica.store.Load().Export()
@@ -185,7 +185,7 @@ func (s *survivorServer) replayOwnLog() (api.RecoverySource, error) {
 //     a higher epoch, list this server as stopped, and name the peer's key as the enclave.
 //  2. If another statement has already stopped this server, that statement must have a lower epoch.
 //  3. This server must not reach a majority, and must be usable as a source.
-//  4. If this server is the source, the signed source must match its present log. Otherwise nothing is stopped.
+//  4. If this server is the source, its log must end at the position that the operators signed. Otherwise nothing is stopped.
 //  5. The peer's evidence is verified again, against the state's policy and the newest known policy.
 //  6. The fence is raised and the store stops permanently.
 //  7. The log is replayed again. If the source has acknowledged an entry meanwhile, the statement misses that entry. The
@@ -224,7 +224,9 @@ func (s *survivorServer) stopAndHandOver(ctx context.Context, c *ratls.Conn, req
 		return &frame.Refusal{Text: "this server has acknowledged new entries since the operators inspected it, and is now stopped: " +
 			"check the recovering enclave's new report, and sign a statement for a higher epoch"}
 	}
-	if isSource || req.Version == survivor.VersionArchives { // a request of that version asks for the roots
+	// A request's version is also its kind. Together with a statement, VersionArchives asks for the roots.
+	asksForRoots := req.Version == survivor.VersionArchives
+	if isSource || asksForRoots {
 		answer.Secrets, err = s.replica.secrets.Reveal()
 		if err != nil {
 			return err

@@ -123,7 +123,7 @@ func (st *callState) suspend() (wake func() error) {
 	}
 
 	// A large call gives up the slot that covers its memory, so that memory must come from the budget. A small call has
-	// its reservation already.
+	// its reservation already, so it asks for 0 bytes.
 	pool := &st.in.engine.pool
 	budget := pool.budget
 	var bytes int64
@@ -132,8 +132,8 @@ func (st *callState) suspend() (wake func() error) {
 	}
 	var reserved bool
 	if st.grew && st.in.guest != nil {
-		// A WebAssembly module that has grown may reserve its memory only if half of the budget stays free, which
-		// reserveForCall ensures. The module's large slot goes to another call, which then grows outside the budget.
+		// The large slot of a WebAssembly module that has grown goes to another call, which then grows outside the budget.
+		// So the module may reserve its memory only if half of the budget stays free, which reserveForCall ensures.
 		reserved = pool.reserveForCall(st.ctx, bytes)
 	} else {
 		reserved = budget.Reserve(bytes)

@@ -212,8 +212,8 @@ const reportLogLines = 100
 // fetchLog reads the end of the node's log from its management API. If that is not possible, it uses the few lines in the
 // status from the setup endpoint.
 func (n *nodeReport) fetchLog(ctx context.Context, setupKey []tls.Certificate) {
-	if n.Door != nil {
-		n.Log = n.Door.Log
+	if setupStatus := n.Door; setupStatus != nil {
+		n.Log = setupStatus.Log
 	}
 	if len(setupKey) == 0 {
 		return
@@ -300,11 +300,13 @@ func (r *siteReport) noteFailure(subject string, err error) {
 func (r *siteReport) addCluster(ctx context.Context, v *connect.View) error {
 	r.Cluster = clusterstatus.Status(ctx, v)
 	for i, h := range r.Cluster.Health {
-		if !h.Counts() || !r.Cluster.Members[i].Voter { // Counts means that the member is working
+		isWorking := h.Counts()
+		if !isWorking || !r.Cluster.Members[i].Voter {
 			r.noteFailure("cluster", fmt.Errorf("the member %s does not answer, or does not vote", h.Slot))
 		}
 	}
-	if r.Cluster.Majority != nil { // it is set only if there is no leader
+	hasNoLeader := r.Cluster.Majority != nil // the status describes the majority only in that case
+	if hasNoLeader {
 		return errors.New("there is no leader, so no keys are released")
 	}
 	return nil

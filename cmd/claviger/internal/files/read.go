@@ -26,19 +26,23 @@ var (
 )
 
 // Decode calls f.As. If the file is recognizably of another kind, it returns an error that names that kind.
-func (f Form[T]) Decode(raw []byte) (none T, _ error) {
+func (f Form[T]) Decode(raw []byte) (T, error) {
 	v, err := f.As(raw)
 	wantsQuote := f.kind == WholeQuote
 
 	// A wrong file may have the right encoding, so identify the decoded bytes if there are any. The exception is a bare
 	// SEV-SNP report, which f.As may have cut to the size of a quote.
 	content := raw
-	if err == nil && (!wantsQuote || KindOf(raw) != SNPReport) {
-		content, _ = any(v).([]byte)
+	if err == nil {
+		isBareReport := wantsQuote && KindOf(raw) == SNPReport
+		if !isBareReport {
+			content, _ = any(v).([]byte) // nil for a bundle, which is not decoded into bytes
+		}
 	}
 	if wrong := Expect(content, f.kind); wrong != nil {
 		isAWSEvidence := wantsQuote && KindOf(content) == AWSDocument // it may stand in for a quote
 		if !isAWSEvidence {
+			var none T
 			return none, wrong
 		}
 	}

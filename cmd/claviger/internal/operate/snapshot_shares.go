@@ -18,6 +18,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// errNoShares ends the message about a snapshot that has too few shares.
 var errNoShares = errors.New("a restore from it needs the operators' own copies of their shares")
 
 // renewalTimeout is how long a snapshot waits for a node to write the shares of a new recovery key.
@@ -37,7 +38,7 @@ func awaitNewShares(ctx context.Context, m *machine, view *clusterstatus.View) e
 			return err
 		}
 		if !slices.ContainsFunc(list.Files, isNewShare) {
-			return errNoRoots
+			return errNoRoots // its text covers this case: the node is still making the new recovery key
 		}
 		return nil
 	})
