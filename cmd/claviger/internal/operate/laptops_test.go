@@ -4,6 +4,7 @@ package operate
 
 import (
 	"archive/zip"
+	"crypto/sha256"
 	"os"
 	"os/exec"
 	"path"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // git runs git in a folder of the lab, with the conversion of line ends that is usual on Windows.
@@ -82,8 +84,14 @@ func TestTwoOperatorsWorkThroughGit(t *testing.T) {
 	l.says(0, "", "cluster snapshot @production @alice.zip")
 	l.says(0, `"shares":2,"quorum":true`, "cluster snapshot @laptop @bob.zip --json")
 	l.mergeClones()
-	if records, err := snapshot.ReadRecords(l.path("production")); err != nil || len(records) != 4 {
-		t.Errorf("%v, %v", records, err)
+	records, err := snapshot.ReadRecords(l.path("production"))
+	must(t, err)
+	// Two snapshots of an unchanged cluster can have the same bytes, so the number of records varies.
+	for _, file := range []string{"alice.zip", "bob.zip"} {
+		sum := api.ID(sha256.Sum256([]byte(l.read(file))))
+		if !slices.ContainsFunc(records, func(r snapshot.Record) bool { return r.SHA256 == sum }) {
+			t.Errorf("after the merge, %s is not among the records %v", file, records)
+		}
 	}
 
 	// Bob completes the replacement of a join key that he does not have, and his copy of the old one is removed.
