@@ -30,8 +30,10 @@ func TestNobodySignsSmuggledTokens(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		streams := &cli.Streams{Out: new(bytes.Buffer)}
 		f := StepFlags{out: filepath.Join(t.TempDir(), "change.json")}
-		if err := f.signAndSubmit(t.Context(), &cli.Streams{Out: new(bytes.Buffer)}, newSubmission(text, st, st.Document.Describe())); !errors.Is(err, want) {
+		f.cluster.Streams = streams
+		if err := f.signAndSubmit(t.Context(), streams, newSubmission(text, st, st.Document.Describe())); !errors.Is(err, want) {
 			t.Errorf("%s: %v", age, err)
 		}
 		if _, err := os.Stat(f.out); (err == nil) != (want == nil) {
