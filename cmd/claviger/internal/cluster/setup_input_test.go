@@ -204,7 +204,7 @@ func TestDoorRefusesBadInput(t *testing.T) {
 	wantRefusal(t, owner.callJSON(ctx, manageapi.ReleasePath, true, new(bool)), "no cluster to serve")
 	for _, changed := range []string{
 		strings.Replace(config, "data: data", "data: ../elsewhere", 1), strings.Replace(config, "join_key: join.key", "join_key: setup.pub", 1),
-		config + "recovery: {archives: [data/../..]}\n", strings.Replace(config, a.door(), "127.0.0.1:1", 1),
+		config + "recovery: {archives: [data/../..]}\n", strings.ReplaceAll(config, a.door(), "127.0.0.1:1"),
 	} {
 		wantRefusal(t, order(owner, manageapi.Order{Start: manageapi.Joining, Config: []byte(changed)}), "over the network must have")
 	}
