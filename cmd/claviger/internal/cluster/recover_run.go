@@ -432,7 +432,7 @@ func (r *recoveryRun) nextCommandHint(signsNext bool) string {
 	}
 
 	text := "\n\nAdd --cluster-id and --node-policy from your own cluster folder. Do not take them from " + remedy.Path(r.dir) +
-		": whoever stores the snapshot can change those files."
+		": anyone with write access to the snapshot can change those files."
 	if !signsNext {
 		return text
 	}
