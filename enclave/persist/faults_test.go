@@ -211,3 +211,27 @@ func TestFailedCreateClosesItsFiles(t *testing.T) {
 		t.Errorf("%d files are still open", files.open)
 	}
 }
+
+// TestOpenIgnoresNoFailedRead fails each read of Open in turn. One of them is that of the close marker, which may be the only
+// proof that the file has lost its newest version.
+func TestOpenIgnoresNoFailedRead(t *testing.T) {
+	t.Parallel()
+	files := persisttest.NewFiles()
+	m := mustCreate(t, unsafeOptions(t, files))
+	mustPut(t, m, "a", "1")
+	m.Close()
+
+	counting := &badReads{Files: files}
+	m = mustOpen(t, unsafeOptions(t, counting))
+	reads := counting.last
+	m.Close()
+	if reads < 3 {
+		t.Fatalf("Open read %d times, but it needs the header, a head and the marker", reads)
+	}
+	for failing := 1; failing <= reads; failing++ {
+		_, err := persist.Open(t.Context(), unsafeOptions(t, &badReads{Files: files, left: failing}))
+		if !errors.Is(err, errRead) {
+			t.Fatalf("read %d of %d failed, and Open returned %v", failing, reads, err)
+		}
+	}
+}

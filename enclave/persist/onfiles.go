@@ -547,21 +547,26 @@ func (p *fileBackend) writeCloseMarker(v *version) {
 	_ = p.writeAt(raw, closeMarkerPage)
 }
 
-// readCloseMarker returns the file's close marker, or the zero value if it is missing, unreadable or not authentic.
-func (p *fileBackend) readCloseMarker(seal *sealer) closeMarker {
+// readCloseMarker returns the file's close marker, or the zero value if it is missing or not authentic. A failed read is
+// an error, because the marker may prove that the file has lost an acknowledged version.
+func (p *fileBackend) readCloseMarker(seal *sealer) (closeMarker, error) {
 	raw := make([]byte, pageSize)
-	if err := p.readAt(raw, closeMarkerPage); err != nil {
-		return closeMarker{}
+	err := p.readAt(raw, closeMarkerPage)
+	if errors.Is(err, ErrCorrupt) { // the file ends before the marker
+		return closeMarker{}, nil
+	}
+	if err != nil {
+		return closeMarker{}, err
 	}
 	version, plain, err := seal.openRecord(closeMarkerLabel, raw)
 	const receiptOffset = 32 + 4 + 4 // digest, size of the empty framing label, size of the receipt
 	if err != nil || len(plain) < receiptOffset {
-		return closeMarker{}
+		return closeMarker{}, nil
 	}
 	rest := plain[receiptOffset:]
 	// The size of the receipt is in the four bytes before it. rest also includes the record's padding.
 	receiptSize := min(int(binary.BigEndian.Uint32(plain[receiptOffset-4:])), len(rest))
-	return closeMarker{version: version, digest: [32]byte(plain), receipt: rest[:receiptSize]}
+	return closeMarker{version: version, digest: [32]byte(plain), receipt: rest[:receiptSize]}, nil
 }
 
 func (p *fileBackend) close() error {

@@ -172,7 +172,10 @@ func (m *Map) openPages(ctx context.Context, opts *Options, f File, header []byt
 	// A clean Close wrote the marker under the key of the newest head: that of the lost version if there is one, or else that
 	// of v. A marker that names a version later than v proves that the later version was complete, so a crash cannot explain
 	// its damage.
-	marker := m.files.readCloseMarker(cmp.Or(lost, v).seal)
+	marker, err := m.files.readCloseMarker(cmp.Or(lost, v).seal)
+	if err != nil {
+		return err
+	}
 	if marker.version > v.version {
 		return fmt.Errorf("%w: its newest version does not authenticate", ErrCorrupt)
 	}
