@@ -52,10 +52,10 @@ func withKey(ctx context.Context, keys KeyVersions, version uint64, fn func(secr
 	if err != nil {
 		return failure(err)
 	}
+	defer key.Destroy()
 	if key.Len() < minKeySize {
 		return failure(fmt.Errorf("%w: a key needs at least 32 bytes", ErrOptions))
 	}
-	defer key.Destroy()
 	return fn(key, version)
 }
 

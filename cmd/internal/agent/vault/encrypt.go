@@ -153,8 +153,10 @@ func (k *transitKey) dataKey(ctx context.Context, o *options, withPlaintext bool
 	key := make([]byte, bits/8)
 	rand.Read(key)
 	result, err := k.encryptMessage(ctx, version, key, b)
-	if err == nil && withPlaintext {
-		result["plaintext"] = key
+	if err != nil || !withPlaintext {
+		clear(key)
+		return result, err
 	}
-	return result, err
+	result["plaintext"] = key
+	return result, nil
 }
