@@ -24,6 +24,7 @@ export async function pay(url, order) {
 
 // "busy" says that nothing has happened, so a call that has sent a request never ends with it.
 func TestBusyMeansThatNothingWasSent(t *testing.T) {
+	testtier.Long(t) // the server may wait for a second
 	runner, err := realRunner()
 	if err != nil {
 		t.Fatal(err)

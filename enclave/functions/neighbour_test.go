@@ -147,6 +147,7 @@ func TestHostileNeighbours(t *testing.T) {
 
 // Calls of one owner that wait for a server hold up no project of another owner. The hosts are cut apart, so that both write.
 func TestFetchingCallsDoNotBlockOtherOwners(t *testing.T) {
+	testtier.Long(t) // PostgreSQL needs the real clock
 	url, schema := postgrestest.Schema(t)
 	connect := func(c *Config) {
 		table, err := postgres.Open(t.Context(), postgres.Config{URL: url, Schema: schema})

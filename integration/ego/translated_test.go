@@ -105,7 +105,8 @@ func TestTranslatedHostileCode(t *testing.T) {
 		export function division() { return [1 / 0 > 0, (-2147483648) % -1, (-(2n ** 63n) / -1n) > 0n] }
 		export function divisionByZero() { return 1n / 0n }
 		export function endless() { kv.delete("collect"); for (;;); }`
-	g := startScript(t, executable(t, "egoguest"), true, true, "--deadline", "5s", source)
+	// These calls must end for a reason other than their deadline, however slow the machine is.
+	g := startScript(t, executable(t, "egoguest"), true, true, source)
 	for function, want := range map[string]string{
 		"recursion": "call stack", "parser": "recurs", "memory": "memory", "division": "[true,0,true]", "divisionByZero": "RangeError",
 	} {
@@ -113,12 +114,17 @@ func TestTranslatedHostileCode(t *testing.T) {
 			t.Errorf("%s: %s, want %q", function, got, want)
 		}
 	}
+	if got := g.call("deep"); got != "1500" {
+		t.Errorf("after the hostile calls: %s", got)
+	}
+
+	g = startScript(t, executable(t, "egoguest"), true, true, "--deadline", "5s", source)
 	// The collector stops all goroutines, so it ends first only if the loop gives way.
 	if first, second := g.call("endless"), g.line(); first != "collected" || !strings.Contains(second, "time") {
 		t.Errorf("an endless loop: %s, then %s", first, second)
 	}
 	if got := g.call("deep"); got != "1500" {
-		t.Errorf("after the hostile calls: %s", got)
+		t.Errorf("after the endless loop: %s", got)
 	}
 }
 

@@ -181,6 +181,10 @@ func (l *lostSite) settledBut(out *running) {
 // as stopped with that proof, and nothing is accepted in words.
 func TestPlannedStop(t *testing.T) {
 	t.Parallel()
+	inFakeTime(t, testPlannedStop)
+}
+
+func testPlannedStop(t *testing.T) {
 	l := newLostSite(t)
 	l.found("a", "b", "c")
 	c := l.client(l.endpoints()...)

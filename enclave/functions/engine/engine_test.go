@@ -188,13 +188,14 @@ func TestLoadErrors(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			e := engineFor(t) // its start must not use up the deadline
 			ctx := t.Context()
 			if errors.Is(tc.want, ErrDeadline) {
 				var cancel context.CancelFunc
 				ctx, cancel = context.WithTimeout(ctx, 500*time.Millisecond)
 				defer cancel()
 			}
-			p, err := engineFor(t).Load(ctx, Bundle{Code: []byte(tc.code)})
+			p, err := e.Load(ctx, Bundle{Code: []byte(tc.code)})
 			if p != nil || err == nil {
 				t.Fatal("loaded")
 			}

@@ -13,6 +13,7 @@ import (
 // TestHostileFunctions runs what a tenant may do to get out, stay in or starve the others. Each must end with its typed
 // error (or, where the language allows it, a value), and afterwards the same program must serve a good call.
 func TestHostileFunctions(t *testing.T) {
+	testtier.Long(t) // only the real clock can end a busy loop
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		body string

@@ -265,14 +265,18 @@ func TestEndlessServer(t *testing.T) {
 			}
 		}
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	o.Timeout = time.Hour // only the caller may end this stream
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	n, last := 0, error(nil)
 	for _, err := range remote.Records(ctx, "server", first(raftstore.ServerID{1}), o) {
 		last = err
 		n++
+		if n == 10 {
+			cancel()
+		}
 	}
-	if n < 10 || last == nil {
+	if n <= 10 || last == nil {
 		t.Fatalf("%d records, then %v", n, last)
 	}
 }

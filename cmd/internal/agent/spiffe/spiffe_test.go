@@ -202,6 +202,7 @@ func TestSlowCallers(t *testing.T) {
 }
 
 func TestWhatAStrangerTries(t *testing.T) {
+	testtier.Long(t) // it compares the real time with the agent's timeout
 	const group = 4242
 	w := newWorld(t)
 	running := agenttest.Must(w.open("--spiffe-group", fmt.Sprint(group)))(t)
