@@ -121,18 +121,18 @@ func (a *App) bindKeys(ctx context.Context) (err error) {
 		return err
 	}
 	a.buildConstraint, err = holder.Constraint(ctx, a.place)
-	if a.cfg.Policy != "" && errors.Is(err, policy.ErrUnknownKernel) {
+	if a.hasConfiguredPolicy() && errors.Is(err, policy.ErrUnknownKernel) {
 		// An SEV-SNP guest cannot identify its own build. So all its data belongs to the policy.
 		a.buildConstraint = a.cfg.Policy
 	} else if err != nil {
 		return err
 	}
 
-	a.Policy = a.cfg.Policy
-	if a.Policy == "" {
-		a.Policy, err = a.findDataOwner(ctx)
-	} else {
+	if a.hasConfiguredPolicy() {
+		a.Policy = a.cfg.Policy
 		err = a.distrustBuildUnlessHandedOver(ctx)
+	} else {
+		a.Policy, err = a.findDataOwner(ctx)
 	}
 	if err != nil {
 		return err
@@ -147,6 +147,16 @@ func (a *App) bindKeys(ctx context.Context) (err error) {
 	}
 	return nil
 }
+
+// hasConfiguredPolicy reports whether the app's own code says who gets its keys, in Config.Policy or with SealToSigner. Otherwise
+// App.Policy is the build's own constraint, until operators hand the build's data over to a policy.
+func (a *App) hasConfiguredPolicy() bool { return a.cfg.Policy != "" }
+
+// isHandedOver reports whether operators have handed this build's data over to App.Policy. Data may then exist under both constraints.
+func (a *App) isHandedOver() bool { return a.buildConstraint != a.Policy }
+
+// hasApprovers reports whether App.Policy has the form POLICY:<id>, by configuration or by a handover. Only then can keys rotate.
+func (a *App) hasApprovers() bool { return a.policyKeys.Governed() }
 
 // close releases the app's resources. It also works if the App is only partly open.
 func (a *App) close() error {

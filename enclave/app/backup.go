@@ -165,24 +165,26 @@ func (a *App) backupTable(ctx context.Context, w *backup.Writer) error {
 			return a.keys.records.storeKeys()
 		}
 		name, _ := a.storeNames.mapOfStore(storeName)
-		if a.buildConstraint != a.Policy && !a.storeNames.takenByOtherApp(ctx, storeName) {
+		if a.isHandedOver() && !a.storeNames.takenByOtherApp(ctx, storeName) {
 			// Opening the map hands it over to the policy if it still belongs to this build. The error can be ignored here,
 			// because copying the map then fails too.
 			_, _ = a.maps.openAndMigrate(ctx, name)
 		}
 		return stores.Keys{Source: a.policyKeys, Name: a.storeNames.registerOfStore(storeName)}
 	}
-	t.Foreign = func(s persist.CopiedStore) bool {
-		if s.Name == records {
-			// If the app ignores its key records, the backup is complete without them.
-			m, err := a.keys.records.openIfNeeded(ctx, onlyIfExists)
-			return m == nil && err == nil
-		}
-		if a.storeNames.takenByOtherApp(ctx, s.Name) {
-			return true
-		}
-		return errors.Is(s.Err, persist.ErrWrongKey) && a.storeNames.isForeignStore(ctx, s.Name)
-	}
+	t.Foreign = func(s persist.CopiedStore) bool { return a.isBackupCompleteWithout(ctx, s) }
 	_, err := w.Table(ctx, &t)
 	return err
+}
+
+// isBackupCompleteWithout reports whether a store in the database belongs to another app, or has key records that this app ignores.
+func (a *App) isBackupCompleteWithout(ctx context.Context, s persist.CopiedStore) bool {
+	if s.Name == a.keys.records.storeName() {
+		m, err := a.keys.records.openIfNeeded(ctx, onlyIfExists)
+		return m == nil && err == nil
+	}
+	if a.storeNames.takenByOtherApp(ctx, s.Name) {
+		return true
+	}
+	return errors.Is(s.Err, persist.ErrWrongKey) && a.storeNames.isForeignStore(ctx, s.Name)
 }

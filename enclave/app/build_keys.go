@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
@@ -23,19 +24,19 @@ const levelWithOffers = 15
 // buildKeys are the keys that are bound to exactly this build. The build records each key that it uses, and once it has a policy, it
 // offers all of them to that policy. Later builds need the same keys, because this build cannot be changed to re-encrypt its data.
 type buildKeys struct {
-	app  *App
-	keys *workloadkeys.Keys
-	file usedKeysFile
+	app         *App
+	keys        *workloadkeys.Keys
+	file        usedKeysFile
+	clusterFull atomic.Bool // the cluster's quota for this build's records is used up
 
 	mu             sync.Mutex
 	purposesByName map[string][]string // the purposes that are recorded or offered
-	clusterFull    bool                // the cluster's quota for this build's records is used up
 }
 
 // mayHaveData reports whether data may be encrypted under this build's own key with the given name. Without Config.Policy it is
 // true for every name, because a used key can be missing from the lists.
 func (b *buildKeys) mayHaveData(name string) bool {
-	return b.app.cfg.Policy == "" || len(b.purposesOf(name)) > 0
+	return !b.app.hasConfiguredPolicy() || len(b.purposesOf(name)) > 0
 }
 
 func (b *buildKeys) purposesOf(name string) []string {
@@ -44,76 +45,91 @@ func (b *buildKeys) purposesOf(name string) []string {
 	return b.purposesByName[name]
 }
 
-// keepsOwnKey reports whether the build must still use its own key, because the policy has not inherited that key yet. The argument
-// policyName describes the policy's key of the same name, and purpose is empty if the caller needs no key.
-func (b *buildKeys) keepsOwnKey(name, purpose string, policyName *workloadkeys.Name) bool {
-	notInherited := func(purpose string) bool { return !policyName.Inherits(b.app.buildConstraint, purpose) }
-	if slices.ContainsFunc(b.purposesOf(name), notInherited) {
-		return true
+func (b *buildKeys) hasPurpose(name, purpose string) bool {
+	return slices.Contains(b.purposesOf(name), purpose)
+}
+
+func (b *buildKeys) addPurpose(name, purpose string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.purposesByName[name] = append(b.purposesByName[name], purpose)
+}
+
+// keepsOwnKey reports whether the build must still use its own key, because the policy's key of the same name has not inherited it
+// yet. The purpose is empty if the caller needs no key.
+func (b *buildKeys) keepsOwnKey(name, purpose string, policyKey *workloadkeys.Name) bool {
+	build := b.app.buildConstraint
+	for _, usedPurpose := range b.purposesOf(name) {
+		if !policyKey.Inherits(build, usedPurpose) {
+			return true
+		}
 	}
-	if !b.mayHaveData(name) {
+
+	// The policy has inherited every use that is on record. But the build may have used the key without a record.
+	switch {
+	case !b.mayHaveData(name):
+		return false
+	case policyKey.Version().Counter == 0: // the policy has no key of this name yet
+		return true
+	case policyKey.HandedOver() && purpose != "": // each purpose is handed over separately
+		return !policyKey.Inherits(build, purpose)
+	default:
 		return false
 	}
-	if policyName.Version().Counter == 0 {
-		return true // the policy has no key of this name yet
-	}
-	// If the policy's key comes from a handover, the build keeps its own key for a purpose that it has not handed over.
-	return policyName.HandedOver() && purpose != "" && notInherited(purpose)
 }
 
 func (b *buildKeys) getKey(ctx context.Context, name, purpose string, version uint64) (secret.Key, error) {
 	key, err := b.keys.At(ctx, b.app.keyName(name), purpose, version)
-	if err == nil {
-		b.recordUse(ctx, name, purpose)
+	if err != nil {
+		return secret.Key{}, err
 	}
-	return key, err
+	b.recordUse(ctx, name, purpose)
+	return key, nil
 }
 
 // recordUse records a key in the cluster and in a local file, and offers it if the build has a policy. A failure is only logged,
-// because this build works without the record and the offer. The next call then tries again.
+// because this build works without the record and the offer. The next call tries again, unless this one has reached addPurpose.
 func (b *buildKeys) recordUse(ctx context.Context, name, purpose string) {
 	a := b.app
-	b.mu.Lock()
-	done := slices.Contains(b.purposesByName[name], purpose)
-	clusterFull := b.clusterFull
-	b.mu.Unlock()
-	if done {
+	if b.hasPurpose(name, purpose) {
 		return
 	}
-
-	var err error
-	if !clusterFull {
-		err = b.recordInCluster(ctx, name, purpose)
-		clusterFull = errors.Is(err, workloadkeys.ErrNoRoom)
-	}
-	if fileErr := b.file.addKey(ctx, usedKey{name, purpose}); fileErr != nil {
+	clusterErr := b.recordInCluster(ctx, name, purpose)
+	if err := b.file.addKey(ctx, usedKey{name, purpose}); err != nil {
 		a.Log.Warn("a key could not be added to this build's key list. After a handover to a policy, make this build use each of its keys once",
-			"key", name, "file", b.file.path(), "error", fileErr)
+			"key", name, "file", b.file.path(), "error", err)
 	}
 
-	// From here on, err decides whether the key counts as done. With a policy, only the offer matters for that.
-	switch {
-	case a.policyKeys.Governed():
-		err = b.offerKey(ctx, name, purpose)
-	case clusterFull:
-		err = nil // the file is enough; if it is lost, the handover logs a warning
-	case err != nil:
+	if a.hasApprovers() {
+		// The records only serve to make this offer, so clusterErr does not matter. offerKey logs a failed handover.
+		if err := b.offerKey(ctx, name, purpose); err == nil {
+			b.addPurpose(name, purpose)
+		}
+		return
+	}
+	if clusterErr != nil {
 		a.Log.Warn("the cluster did not record a key of this build. After a handover to a policy, make this build use each of its keys once",
-			"key", name, "error", err)
+			"key", name, "error", clusterErr)
+		return
 	}
-
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if clusterFull {
-		b.clusterFull = true
-	}
-	if err == nil {
-		b.purposesByName[name] = append(b.purposesByName[name], purpose)
-	}
+	b.addPurpose(name, purpose)
 }
 
-// recordInCluster creates the hold that records the use of a key.
+// recordInCluster adds a key to the cluster's list. A full list is no error, because the local file is enough. If that file is lost,
+// the handover logs a warning.
 func (b *buildKeys) recordInCluster(ctx context.Context, name, purpose string) error {
+	if b.clusterFull.Load() {
+		return nil
+	}
+	err := b.createUsedKeyHold(ctx, name, purpose)
+	if errors.Is(err, workloadkeys.ErrNoRoom) {
+		b.clusterFull.Store(true)
+		return nil
+	}
+	return err
+}
+
+func (b *buildKeys) createUsedKeyHold(ctx context.Context, name, purpose string) error {
 	record, err := b.keys.Name(ctx, b.app.keyName(usedKeyPrefix+purpose+":"+name))
 	if err != nil {
 		return err
@@ -124,8 +140,7 @@ func (b *buildKeys) recordInCluster(ctx context.Context, name, purpose string) e
 
 // offerAll offers all recorded keys of the build to the policy.
 func (b *buildKeys) offerAll(ctx context.Context) error {
-	a := b.app
-	if a.buildConstraint == a.Policy {
+	if !b.app.isHandedOver() {
 		return nil
 	}
 	used, err := b.listUsedKeys(ctx)
@@ -133,10 +148,10 @@ func (b *buildKeys) offerAll(ctx context.Context) error {
 		return err
 	}
 	for _, key := range used {
-		if slices.Contains(b.purposesByName[key.Name], key.Purpose) {
+		if b.hasPurpose(key.Name, key.Purpose) {
 			continue
 		}
-		b.purposesByName[key.Name] = append(b.purposesByName[key.Name], key.Purpose)
+		b.addPurpose(key.Name, key.Purpose)
 		if err := b.offerKey(ctx, key.Name, key.Purpose); err != nil && !errors.Is(err, workloadkeys.ErrTaken) {
 			return err
 		}
@@ -149,7 +164,7 @@ func (b *buildKeys) listUsedKeys(ctx context.Context) ([]usedKey, error) {
 	a := b.app
 	records, err := b.keys.List(ctx, workloadkeys.Program, a.keyName(usedKeyPrefix))
 	switch {
-	case err != nil && a.cfg.Policy != "":
+	case err != nil && a.hasConfiguredPolicy():
 		// Ignore the error, because a build with Config.Policy normally has no keys of its own to offer.
 		return nil, nil
 	case errors.Is(err, workloadkeys.ErrNoHolds):
@@ -161,7 +176,7 @@ func (b *buildKeys) listUsedKeys(ctx context.Context) ([]usedKey, error) {
 	}
 
 	var used []usedKey
-	if a.cfg.Policy == "" {
+	if !a.hasConfiguredPolicy() {
 		used = b.file.readOrWarn(ctx, records)
 	}
 	for _, r := range records {

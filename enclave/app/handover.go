@@ -82,7 +82,7 @@ const handoverDir = "arriving"
 // the error from opening the map with the policy's key. handOverMap returns that error if the map does not belong to this build either.
 func (a *App) handOverMap(ctx context.Context, name string, openErr error) error {
 	// ErrLostRotation means that the map uses a rotated key. The map then belongs to the policy, because a build's key never rotates.
-	if a.buildConstraint == a.Policy || errors.Is(openErr, persist.ErrLostRotation) {
+	if !a.isHandedOver() || errors.Is(openErr, persist.ErrLostRotation) {
 		return openErr
 	}
 	handover, err := a.planHandover(name)
@@ -90,7 +90,8 @@ func (a *App) handOverMap(ctx context.Context, name string, openErr error) error
 		return err
 	}
 
-	switch err := handover.Move(ctx); {
+	err = handover.Move(ctx)
+	switch {
 	case errors.Is(err, stores.ErrOutdated):
 		return fmt.Errorf("%w: restore a newer copy of the directory, or delete %s.a to start without its data", err, handover.To.Name)
 	case errors.Is(err, persist.ErrWrongKey):

@@ -30,8 +30,8 @@ type keyHistory struct {
 	// applied contains, by map name, the register version of the last acceptance that was applied. It is guarded by mapSet.acceptanceLock.
 	applied map[string]uint64
 
-	rolledBack  sync.Map    // the names of the maps that did not open because they are outdated
-	returnedKey atomic.Bool // App.Key has returned a key of the policy
+	rolledBack sync.Map    // the names of the maps that did not open because they are outdated
+	appHasKey  atomic.Bool // App.Key has returned a key of the policy
 }
 
 // historyOf returns the recorded moves of a name, relative to the register of one map.
@@ -49,17 +49,25 @@ func (h *keyHistory) firstVersionRegister(version uint64) (persist.Register, err
 
 // recordMove records that a name changes its version. For a new name, oldVersion is 0.
 func (h *keyHistory) recordMove(ctx context.Context, name string, oldVersion, newVersion uint64) error {
-	if oldVersion != 0 && oldVersion != newVersion {
-		return h.recordVersionChange(ctx, name, oldVersion)
+	if oldVersion == 0 {
+		h.recordFirstVersion(ctx, newVersion)
+		return nil
 	}
-	if oldVersion != 0 || newVersion <= 1 || h.app.cfg.NoFreshnessUnsafe {
-		return nil // the name has not moved, or it starts at the first version, or the app uses no registers
+	if oldVersion == newVersion {
+		return nil
 	}
-	// Mark that a name has started at this version. If that fails, a later acceptance may set the name further back than needed.
-	if r, err := h.firstVersionRegister(newVersion); err == nil {
+	return h.recordVersionChange(ctx, name, oldVersion)
+}
+
+// recordFirstVersion marks that a name has started at a version above 1. If that fails, a later acceptance may set the name further
+// back than needed.
+func (h *keyHistory) recordFirstVersion(ctx context.Context, version uint64) {
+	if version <= 1 || h.app.cfg.NoFreshnessUnsafe {
+		return
+	}
+	if r, err := h.firstVersionRegister(version); err == nil {
 		_ = r.Swap(ctx, 1, [32]byte{1}) // only the register's version matters, and the digest is arbitrary
 	}
-	return nil
 }
 
 // forEachRegisteredMap calls a function for each map that has a rollback register, with the version of that register.
@@ -68,8 +76,8 @@ func (h *keyHistory) forEachRegisteredMap(ctx context.Context, visit func(mapNam
 	if a.cfg.NoFreshnessUnsafe {
 		return nil
 	}
-	all, err := a.maps.listAllStores(ctx)
-	if err != nil && !errors.Is(err, errCannotList) {
+	all, err := a.maps.listKnownStores(ctx)
+	if err != nil {
 		return err
 	}
 	names := []string{ownMapName} // always include the app's own map, which this instance may not see
@@ -85,11 +93,14 @@ func (h *keyHistory) forEachRegisteredMap(ctx context.Context, visit func(mapNam
 			return err
 		}
 		registerVersion, _, err := r.Read(ctx)
-		if err != nil && !errors.Is(err, persist.ErrRemoved) {
+		if errors.Is(err, persist.ErrRemoved) {
+			continue
+		}
+		if err != nil {
 			return err
 		}
-		if err != nil || registerVersion == 0 {
-			continue // the register was removed, or never written
+		if registerVersion == 0 { // never written
+			continue
 		}
 		if err := visit(name, registerVersion); err != nil && !errors.Is(err, persist.ErrRemoved) {
 			return err
@@ -146,8 +157,8 @@ func (h *keyHistory) recordVersionChange(ctx context.Context, name string, oldVe
 
 // recordApproversChange records a version change by 'claviger key moved', before the app uses the new version. All data that was written
 // before this record counts as encrypted under the old version.
-func (h *keyHistory) recordApproversChange(ctx context.Context, name string, n *workloadkeys.Name) error {
-	return n.FollowApprovers(ctx, func(from uint64) error { return h.recordVersionChange(ctx, name, from) })
+func (h *keyHistory) recordApproversChange(ctx context.Context, name string, keyState *workloadkeys.Name) error {
+	return keyState.FollowApprovers(ctx, func(from uint64) error { return h.recordVersionChange(ctx, name, from) })
 }
 
 // recordApproversChanges calls recordApproversChange for each listed name that the approvers have moved. The list is from
@@ -157,11 +168,11 @@ func (h *keyHistory) recordApproversChanges(ctx context.Context, held []api.Poli
 		if holder.MovedFrom == 0 {
 			continue
 		}
-		n, err := h.app.policyKeys.Name(ctx, h.app.keyName(holder.Name))
+		keyState, err := h.app.policyKeys.Name(ctx, h.app.keyName(holder.Name))
 		if err != nil {
 			return err
 		}
-		if err := h.recordApproversChange(ctx, holder.Name, n); err != nil {
+		if err := h.recordApproversChange(ctx, holder.Name, keyState); err != nil {
 			return err
 		}
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // The version of each key name is noted in two places, which can be rolled back separately. The cluster has the name's hold,
-// which also protects that version from retirement. The app has the name's record, in its keyMap. This file keeps the two in
+// which also protects that version from retirement. The app has the name's record, in its keyRecordStore. This file keeps the two in
 // agreement.
 
 // withRecord calls fn with the two views of a key name: the workloadkeys.Name is what the cluster knows, and the
@@ -20,37 +20,37 @@ import (
 // record, withRecord stores it. If another caller has changed the record meanwhile, fn runs again.
 func (k *appKeys) withRecord(ctx context.Context, name, purpose string, fn func(*workloadkeys.Name, *workloadkeys.Workload) error) error {
 	for {
-		w, err := k.records.readWorkload(ctx, name)
+		workload, err := k.records.readWorkload(ctx, name)
 		if err != nil {
 			return err
 		}
-		n, err := k.lookUpName(ctx, name, purpose)
+		keyState, err := k.lookUpKeyState(ctx, name, purpose)
 		if err != nil {
 			return err
 		}
-		before := w.Record
-		if err := fn(n, w); err != nil {
+		before := workload.Record
+		if err := fn(keyState, workload); err != nil {
 			return fmt.Errorf("app: key %s: %w", strings.TrimPrefix(name, keyPrefix), k.app.addAdmissionHint(ctx, k.app.Policy, err))
 		}
-		if w.Record.Equal(&before) {
+		if workload.Record.Equal(&before) {
 			return nil
 		}
-		if err := k.records.compareAndSwap(ctx, name, before, w.Record); !errors.Is(err, errRecordChanged) {
+		if err := k.records.compareAndSwap(ctx, name, before, workload.Record); !errors.Is(err, errRecordChanged) {
 			return err
 		}
 	}
 }
 
 // selectVersion returns the key version of a name. A new name gets its version here.
-func (k *appKeys) selectVersion(ctx context.Context, name string, n *workloadkeys.Name, w *workloadkeys.Workload) (uint64, error) {
-	if n == nil || !n.Recorded() {
+func (k *appKeys) selectVersion(ctx context.Context, name string, keyState *workloadkeys.Name, workload *workloadkeys.Workload) (uint64, error) {
+	if keyState == nil || !keyState.Recorded() {
 		return 1, nil // if the cluster keeps no holds, the version is always 1, as it was in releases up to 0.7.0
 	}
 
-	before := w.Record
-	oldCounter := n.Version().Counter
-	v, err := w.Select(ctx, n)
-	if newCounter := n.Version().Counter; newCounter != oldCounter {
+	before := workload.Record
+	oldCounter := keyState.Version().Counter
+	v, err := workload.Select(ctx, keyState)
+	if newCounter := keyState.Version().Counter; newCounter != oldCounter {
 		recordErr := k.history.recordMove(ctx, name, oldCounter, newCounter)
 		if !errors.Is(recordErr, persist.ErrUnconfirmed) {
 			err = errors.Join(err, recordErr)
@@ -59,7 +59,7 @@ func (k *appKeys) selectVersion(ctx context.Context, name string, n *workloadkey
 
 	// People may be about to accept a restored copy of a map. Keep the old record, which says what version that copy needs.
 	if before.Version.Counter > 0 && k.history.awaitsAcceptance() {
-		w.Record = before
+		workload.Record = before
 	}
 	return v.Counter, err
 }
@@ -68,7 +68,7 @@ func (k *appKeys) selectVersion(ctx context.Context, name string, n *workloadkey
 // and version changes that earlier releases did not record, restores lost holds, and reports each conflict to the approvers.
 func (k *appKeys) syncRecords(ctx context.Context) error {
 	a := k.app
-	if !a.policyKeys.Governed() || k.history.awaitsAcceptance() {
+	if !a.hasApprovers() || k.history.awaitsAcceptance() {
 		return nil
 	}
 	m, err := k.records.openIfNeeded(ctx, onlyIfExists)
@@ -90,15 +90,7 @@ func (k *appKeys) syncRecords(ctx context.Context) error {
 		return nil
 	}
 
-	// Update the records whose holds can be used as they are.
-	next := map[string]workloadkeys.Record{}
-	for name, hold := range holds {
-		w := workloadkeys.Workload{Record: before[name], Authentic: true}
-		if _, action, err := workloadkeys.Choose(&w, hold); err == nil && action == workloadkeys.UseHold {
-			w.Follow(hold)
-			next[name] = w.Record
-		}
-	}
+	next := followUsableHolds(before, holds)
 
 	// For each other record that disagrees with its hold, select the version. That restores the hold or reports the conflict.
 	for name, r := range before {
@@ -121,6 +113,19 @@ func (k *appKeys) syncRecords(ctx context.Context) error {
 		return err
 	}
 	return replaceRecords(ctx, m, before, next)
+}
+
+// followUsableHolds returns the updated record of each name whose hold can be used as it is.
+func followUsableHolds(before map[string]workloadkeys.Record, holds map[string]*workloadkeys.HoldView) map[string]workloadkeys.Record {
+	next := map[string]workloadkeys.Record{}
+	for name, hold := range holds {
+		workload := workloadkeys.Workload{Record: before[name], Authentic: true}
+		if _, action, err := workloadkeys.Choose(&workload, hold); err == nil && action == workloadkeys.UseHold {
+			workload.Follow(hold)
+			next[name] = workload.Record
+		}
+	}
+	return next
 }
 
 // viewHolds returns the holds of the names of App.Key. It also returns the view of a name without a hold, which has only the fields

@@ -117,7 +117,7 @@ func (h *keyHistory) applyAcceptance(ctx context.Context, mapName string, m *per
 		return err
 	}
 	wasAccepted := stats.AcceptedFrom != 0
-	if !wasAccepted || !h.app.policyKeys.Governed() {
+	if !wasAccepted || !h.app.hasApprovers() {
 		return nil
 	}
 
@@ -166,7 +166,7 @@ func (h *keyHistory) restoreNames(ctx context.Context, acceptedMap string, stats
 		}
 	}
 	// Even after an error, the app must end if it may be using a key whose version has changed.
-	if changedKey != "" && h.returnedKey.Load() {
+	if changedKey != "" && h.appHasKey.Load() {
 		err = fmt.Errorf("an accepted copy of the data needs a different version of %s than this process may be using", changedKey)
 		h.app.end(&mapStoppedError{acceptedMap, err})
 	}
@@ -231,22 +231,22 @@ func isPermanentlyUnreadable(err error) bool {
 // App.Key, and returns the error survey.undecided instead.
 func (h *keyHistory) restoreName(ctx context.Context, name, acceptedMap string, survey mapSurvey) (differs bool, _ error) {
 	a := h.app
-	w, err := a.keys.records.readWorkload(ctx, name)
+	workload, err := a.keys.records.readWorkload(ctx, name)
 	if err != nil {
 		return false, err
 	}
-	n, err := a.policyKeys.Name(ctx, a.keyName(name))
+	keyState, err := a.policyKeys.Name(ctx, a.keyName(name))
 	if err != nil {
 		return false, err
 	}
-	before := w.Record
-	current := n.Version().Counter
+	before := workload.Record
+	current := keyState.Version().Counter
 
 	states, alreadyApplied, err := h.statesOfMaps(ctx, name, acceptedMap, survey, current)
 	if err != nil || alreadyApplied {
 		return false, err
 	}
-	version, agreed := workloadkeys.ChooseAfterRestore(&w.Record, n.View(), states)
+	version, agreed := workloadkeys.ChooseAfterRestore(&workload.Record, keyState.View(), states)
 
 	// Names without keyPrefix belong to App.Seal. Each blob names its own version, so their hold only has to cover the oldest one.
 	isAppKey := strings.HasPrefix(name, keyPrefix)
@@ -258,26 +258,29 @@ func (h *keyHistory) restoreName(ctx context.Context, name, acceptedMap string, 
 	case isAppKey && survey.undecided != nil:
 		return false, survey.undecided
 	case agreed || !isAppKey:
-		err = h.resetName(ctx, name, n, version)
-		w.Follow(n.View())
+		err = h.resetName(ctx, name, keyState, version)
+		workload.Follow(keyState.View())
 		a.Log.Warn("restored data was accepted, so a key is reset to the version which that data uses", "key", name, "version", version, "was", current)
 	default:
-		err = w.Record.Dispute(ctx, n, version)
+		err = workload.Record.Dispute(ctx, keyState, version)
 		a.Log.Error("after a restore, the maps may need different versions of a key. App.Key fails until the approvers choose one with 'claviger repair'",
 			"key", name, "version", current, "other", version)
 	}
-	if err != nil || !isAppKey { // only the names of App.Key have a key record to save
+	if err != nil {
 		return true, err
 	}
-	return true, a.keys.records.compareAndSwap(ctx, name, before, w.Record)
+	if !isAppKey { // only the names of App.Key have a key record to save
+		return true, nil
+	}
+	return true, a.keys.records.compareAndSwap(ctx, name, before, workload.Record)
 }
 
 // resetName records the name's current version in its history, and then sets the name to the given version.
-func (h *keyHistory) resetName(ctx context.Context, name string, n *workloadkeys.Name, version uint64) error {
-	if err := h.recordVersionChange(ctx, name, n.Version().Counter); err != nil {
+func (h *keyHistory) resetName(ctx context.Context, name string, keyState *workloadkeys.Name, version uint64) error {
+	if err := h.recordVersionChange(ctx, name, keyState.Version().Counter); err != nil {
 		return err
 	}
-	return n.SetBack(ctx, version)
+	return keyState.SetBack(ctx, version)
 }
 
 // statesOfMaps calls stateOfMap for each map in the survey. If the name has moved since people accepted acceptedMap, another

@@ -23,17 +23,16 @@ import (
 //
 // Purposes are aes-256, x25519, ed25519, p256, age and raw/1 to raw/64. The caller destroys the key.
 func (a *App) Key(ctx context.Context, name, purpose string) (secret.Key, error) {
-	const currentVersion = 0
 	return a.keys.getKey(ctx, keyPrefix+name, purpose, currentVersion)
 }
 
 // KeyVersions returns the version that [App.Key] uses for a name, and the newest version. They differ after a rotation of the policy's keys.
 func (a *App) KeyVersions(ctx context.Context, name string) (current, newest uint64, err error) {
-	err = a.keys.withRecord(ctx, keyPrefix+name, "", func(n *workloadkeys.Name, w *workloadkeys.Workload) (err error) {
-		current, err = a.keys.selectVersion(ctx, keyPrefix+name, n, w)
-		newest = 1 // a key that belongs to this build alone (n is nil) has only this version
-		if n != nil {
-			newest = n.Live().Counter
+	err = a.keys.withRecord(ctx, keyPrefix+name, "", func(keyState *workloadkeys.Name, workload *workloadkeys.Workload) (err error) {
+		current, err = a.keys.selectVersion(ctx, keyPrefix+name, keyState, workload)
+		newest = 1 // a key that belongs to this build alone (keyState is nil) has only this version
+		if keyState != nil {
+			newest = keyState.Live().Counter
 		}
 		return err
 	})
@@ -55,12 +54,12 @@ func (a *App) KeyAt(ctx context.Context, name, purpose string, version uint64) (
 // MoveKey declares that no data needs an earlier version of the key with this name. From then on, [App.Key] returns this version on all
 // instances, and approvers can retire the earlier ones. Call it after all data is re-encrypted and committed.
 func (a *App) MoveKey(ctx context.Context, name string, version uint64) error {
-	return a.keys.withRecord(ctx, keyPrefix+name, "", func(n *workloadkeys.Name, w *workloadkeys.Workload) error {
-		if err := a.keys.moveToVersion(ctx, keyPrefix+name, n, version); err != nil {
+	return a.keys.withRecord(ctx, keyPrefix+name, "", func(keyState *workloadkeys.Name, workload *workloadkeys.Workload) error {
+		if err := a.keys.moveToVersion(ctx, keyPrefix+name, keyState, version); err != nil {
 			return err
 		}
-		if n != nil {
-			w.Follow(n.View())
+		if keyState != nil {
+			workload.Follow(keyState.View())
 		}
 		return nil
 	})
@@ -73,12 +72,15 @@ const (
 	handedSealName = "seal/handed" // the key of blobs from before a handover
 )
 
+// currentVersion asks getKey for the version that a name has now.
+const currentVersion = 0
+
 // appKeys are the keys that the app's own code encrypts with. The methods take key names without the app's name.
 type appKeys struct {
 	app       *App
 	buildKeys buildKeys
 	history   keyHistory
-	records   keyMap
+	records   keyRecordStore
 }
 
 func (a *App) newAppKeys() *appKeys {
@@ -91,43 +93,43 @@ func (a *App) newAppKeys() *appKeys {
 			purposesByName: map[string][]string{},
 		},
 		history: keyHistory{app: a, applied: map[string]uint64{}},
-		records: keyMap{app: a},
+		records: keyRecordStore{app: a},
 	}
 }
 
 // keyName returns a key's full name in the cluster.
 func (a *App) keyName(name string) string { return a.cfg.Name + "/" + name }
 
-// lookUpName returns what the cluster knows about a key name of the policy, or nil if the key belongs to this build alone. The
+// lookUpKeyState returns what the cluster knows about a key name of the policy, or nil if the key belongs to this build alone. The
 // purpose is empty if the caller needs no key.
-func (k *appKeys) lookUpName(ctx context.Context, name, purpose string) (*workloadkeys.Name, error) {
+func (k *appKeys) lookUpKeyState(ctx context.Context, name, purpose string) (*workloadkeys.Name, error) {
 	a := k.app
-	if !a.policyKeys.Governed() {
+	if !a.hasApprovers() {
 		return nil, nil
 	}
-	policyName, err := a.policyKeys.Name(ctx, a.keyName(name))
+	keyState, err := a.policyKeys.Name(ctx, a.keyName(name))
 	if err != nil {
 		return nil, a.addAdmissionHint(ctx, a.Policy, err)
 	}
-	if err := k.history.recordApproversChange(ctx, name, policyName); err != nil {
+	if err := k.history.recordApproversChange(ctx, name, keyState); err != nil {
 		return nil, a.addAdmissionHint(ctx, a.Policy, err)
 	}
-	if k.buildKeys.keepsOwnKey(name, purpose, policyName) {
+	if k.buildKeys.keepsOwnKey(name, purpose, keyState) {
 		return nil, nil
 	}
-	return policyName, nil
+	return keyState, nil
 }
 
-// getKey returns one version of a key, after it has recorded the key. Version 0 means the current version of the name.
+// getKey returns one version of a key, after it has recorded the key.
 func (k *appKeys) getKey(ctx context.Context, name, purpose string, version uint64) (secret.Key, error) {
 	return awaitEnabled(ctx, k.app, func() (key secret.Key, _ error) {
-		err := k.withRecord(ctx, name, purpose, func(n *workloadkeys.Name, w *workloadkeys.Workload) (err error) {
+		err := k.withRecord(ctx, name, purpose, func(keyState *workloadkeys.Name, workload *workloadkeys.Workload) (err error) {
 			key.Destroy() // withRecord may call this function again
-			if n == nil {
+			if keyState == nil {
 				// The key belongs to this build alone, so its current version is always 1.
 				key, err = k.buildKeys.getKey(ctx, name, purpose, max(version, 1))
 			} else {
-				key, err = k.getPolicyKey(ctx, name, purpose, version, n, w)
+				key, err = k.getPolicyKey(ctx, name, purpose, version, keyState, workload)
 			}
 			return err
 		})
@@ -141,59 +143,63 @@ func (k *appKeys) getKey(ctx context.Context, name, purpose string, version uint
 
 // getPolicyKey is the part of getKey for a key that belongs to the policy.
 func (k *appKeys) getPolicyKey(
-	ctx context.Context, name, purpose string, version uint64, n *workloadkeys.Name, w *workloadkeys.Workload,
+	ctx context.Context, name, purpose string, version uint64, keyState *workloadkeys.Name, workload *workloadkeys.Workload,
 ) (secret.Key, error) {
-	current, err := k.selectVersion(ctx, name, n, w)
+	current, err := k.selectVersion(ctx, name, keyState, workload)
 	// A caller that names the version gets it even while the current version is undecided. That lets the caller re-encrypt its data,
 	// and end the conflict with MoveKey.
 	undecided := errors.Is(err, workloadkeys.ErrConflict) || errors.Is(err, workloadkeys.ErrAmbiguous)
-	if err != nil && (version == 0 || !undecided) {
+	bypassesConflict := undecided && version != currentVersion
+	if err != nil && !bypassesConflict {
 		return secret.Key{}, err
 	}
-	if version == 0 {
-		k.history.returnedKey.Store(true)
+	if version == currentVersion {
+		k.history.appHasKey.Store(true)
 	}
 
 	// The cluster keeps a hold for the name, which protects the current version and later ones from retirement. An earlier version
 	// needs a hold of its own, which Name.Need creates, unless a move has declared that no data needs that version (MovedPast).
 	v := inFirstGeneration(cmp.Or(version, current))
-	needsOwnHold := undecided || (v.Counter < current && !n.MovedPast(v))
-	if needsOwnHold && v.Counter > n.Live().Retired {
-		if err := n.Need(ctx, v); err != nil {
+	needsOwnHold := undecided || (v.Counter < current && !keyState.MovedPast(v))
+	if needsOwnHold && v.Counter > keyState.Live().Retired {
+		if err := keyState.Need(ctx, v); err != nil {
 			return secret.Key{}, err
 		}
 	}
-	return w.Key(ctx, n, purpose, v)
+	return workload.Key(ctx, keyState, purpose, v)
 }
 
 func inFirstGeneration(counter uint64) api.Version {
 	return api.Version{Generation: api.FirstGeneration, Counter: counter}
 }
 
-// checkVersion fails if the name cannot move to this version. If n is nil, the key belongs to this build, and has only version 1.
-func checkVersion(n *workloadkeys.Name, version uint64) error {
+// checkVersion fails if the name cannot move to this version. If keyState is nil, the key belongs to this build, and has only version 1.
+func checkVersion(keyState *workloadkeys.Name, version uint64) error {
 	oldest, newest := uint64(1), uint64(1)
-	if n != nil {
-		oldest = n.Live().Retired + 1
-		newest = n.Live().Counter
+	if keyState != nil {
+		oldest = keyState.Live().Retired + 1
+		newest = keyState.Live().Counter
 	}
 	isLive := oldest <= version && version <= newest
-	isHandedOverKey := version == 1 && n != nil && n.HandedOver()
+	isHandedOverKey := version == 1 && keyState != nil && keyState.HandedOver()
 	if !isLive && !isHandedOverKey {
 		return fmt.Errorf("%w: the available key versions are %d to %d, not %d", ErrConfig, oldest, newest, version)
 	}
 	return nil
 }
 
-// moveToVersion moves a name to a version, after recording the move in the key history. If n is nil, it only checks the version.
-func (k *appKeys) moveToVersion(ctx context.Context, name string, n *workloadkeys.Name, version uint64) error {
-	if err := checkVersion(n, version); err != nil || n == nil {
+// moveToVersion moves a name to a version, after recording the move in the key history. If keyState is nil, it only checks the version.
+func (k *appKeys) moveToVersion(ctx context.Context, name string, keyState *workloadkeys.Name, version uint64) error {
+	if err := checkVersion(keyState, version); err != nil {
 		return err
 	}
-	if err := k.history.recordMove(ctx, name, n.Version().Counter, version); err != nil {
+	if keyState == nil {
+		return nil
+	}
+	if err := k.history.recordMove(ctx, name, keyState.Version().Counter, version); err != nil {
 		return err
 	}
-	return n.Moved(ctx, inFirstGeneration(version))
+	return keyState.Moved(ctx, inFirstGeneration(version))
 }
 
 // listHolds returns the holds of all key names, with the app's name removed from each.
@@ -225,13 +231,13 @@ func (k *appKeys) versionsForBackup(ctx context.Context) (*backup.AppKeys, error
 	if err := k.history.recordApproversChanges(ctx, held); err != nil {
 		return nil, err
 	}
-	numbered, err := k.app.policyKeys.List(ctx, api.HolderNamed, k.app.keyName(keyPrefix)) // the holds that KeyAt has made
+	keyAtHolds, err := k.app.policyKeys.List(ctx, api.HolderNamed, k.app.keyName(keyPrefix))
 	if err != nil {
 		return nil, err
 	}
 
 	needs := &backup.AppKeys{Oldest: live.Newest}
-	for _, h := range append(held, numbered...) {
+	for _, h := range append(held, keyAtHolds...) {
 		if h.Counter < live.Oldest {
 			continue // the version is already retired
 		}

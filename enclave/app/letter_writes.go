@@ -2,8 +2,10 @@ package app
 
 import (
 	"context"
+	"errors"
 	"io"
 
+	"github.com/claviger/claviger/enclave/files"
 	"github.com/claviger/claviger/enclave/mailbox"
 )
 
@@ -62,4 +64,51 @@ func (a *App) runAndSync(inLetterTx bool, handler func() error) error {
 		return nil
 	}
 	return a.maps.syncFiles(inLetterTx)
+}
+
+// countChangesOutsideLetter counts the changes in stores that a letter's transaction does not undo.
+func (ms *mapSet) countChangesOutsideLetter() (n uint64) {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	for name, s := range ms.stores {
+		if s.fileSystem != nil {
+			n += s.fileSystem.Changes()
+		}
+		if name == ownMapName || s.openMap == nil {
+			continue // the app's own map is part of the letter's transaction
+		}
+		if s.fileSystem != nil && !s.givenToApp {
+			// Only the file system writes to this map, and its own commits do not count as changes.
+			continue
+		}
+		n += s.openMap.Commits()
+	}
+	return n
+}
+
+// syncFiles makes files durable. During a letter's transaction it skips the files in the app's own map, because that map is busy.
+func (ms *mapSet) syncFiles(inLetterTx bool) error {
+	var fileSystems []*files.FS
+	ms.mu.Lock()
+	for name, s := range ms.stores {
+		isBusy := inLetterTx && name == ownMapName
+		if s.fileSystem != nil && !isBusy {
+			fileSystems = append(fileSystems, s.fileSystem)
+		}
+	}
+	ms.mu.Unlock()
+	var errs []error
+	for _, fsys := range fileSystems {
+		errs = append(errs, fsys.Sync())
+	}
+	return errors.Join(errs...)
+}
+
+// announceLetterTx tells the file system in the app's own map that a letter's transaction is running. That prevents a deadlock: a
+// handler that syncs these files without files.FS.In waits for the map, which the handler's own transaction keeps busy. Because of the
+// announcement, that wait ends with an error after a while.
+func (ms *mapSet) announceLetterTx(tx *Tx) {
+	if _, fsys := ms.ownMapParts(); fsys != nil {
+		_, _ = fsys.In(tx) // only joining the transaction matters here; a handler that uses the files gets any error itself
+	}
 }

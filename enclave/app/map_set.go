@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 
@@ -163,7 +161,7 @@ func (ms *mapSet) openOnce(ctx context.Context, s *store, name string) (*persist
 	if m, _ := ms.openedParts(s); m != nil {
 		return m, nil
 	}
-	m, err := ms.openMap(ctx, name)
+	m, err := ms.openAndPrepare(ctx, name)
 	if err != nil {
 		return nil, err
 	}
@@ -224,8 +222,8 @@ func (ms *mapSet) closeStores() (errs []error) {
 	return errs
 }
 
-// openMap opens or creates a map, and prepares it for the app's use. The caller holds the store's openLock.
-func (ms *mapSet) openMap(ctx context.Context, name string) (*persist.Map, error) {
+// openAndPrepare opens or creates a map, and prepares it for the app's use. The caller holds the store's openLock.
+func (ms *mapSet) openAndPrepare(ctx context.Context, name string) (*persist.Map, error) {
 	a := ms.app
 	if err := a.storeNames.chooseStoreName(ctx, name); err != nil {
 		return nil, fmt.Errorf("app: looking for map %q: %w", name, err)
@@ -238,7 +236,7 @@ func (ms *mapSet) openMap(ctx context.Context, name string) (*persist.Map, error
 	a.holdBeforeFirstMap(ctx)
 	// If some of the policy's key versions are disabled, hand the map over to the policy before opening it. Otherwise a map that
 	// still belongs to this build would request the disabled keys.
-	if a.cfg.Policy == "" && a.policyKeys.Live().Disabled > 0 {
+	if !a.hasConfiguredPolicy() && a.policyKeys.Live().Disabled > 0 {
 		// There is no error from opening the map to pass on yet. If the handover fails, opening the map below reports that.
 		_ = a.handOverMap(ctx, name, nil)
 	}
@@ -347,19 +345,6 @@ func (ms *mapSet) openAndMigrate(ctx context.Context, name string) (*persist.Map
 	return m, nil
 }
 
-// listOpenStores returns the store names of the open maps, sorted.
-func (ms *mapSet) listOpenStores() (names []string) {
-	ms.mu.Lock()
-	defer ms.mu.Unlock()
-	for name, s := range ms.stores {
-		if s.openMap != nil {
-			names = append(names, ms.app.storeNames.storeOf(name))
-		}
-	}
-	slices.Sort(names)
-	return names
-}
-
 // openOrCreate is persist.OpenOrCreate, with advice in the error for a map whose data is missing or outdated.
 func (ms *mapSet) openOrCreate(ctx context.Context, o persist.Options) (*persist.Map, error) {
 	m, err := persist.OpenOrCreate(ctx, o)
@@ -422,87 +407,11 @@ func storeExists(ctx context.Context, o persist.Options) (bool, error) {
 	return h.Version > 0, err // a store that does not exist has version 0
 }
 
-// countChangesOutsideLetter counts the changes in stores that a letter's transaction does not undo.
-func (ms *mapSet) countChangesOutsideLetter() (n uint64) {
-	ms.mu.Lock()
-	defer ms.mu.Unlock()
-	for name, s := range ms.stores {
-		if s.fileSystem != nil {
-			n += s.fileSystem.Changes()
-		}
-		if name == ownMapName || s.openMap == nil {
-			continue // the app's own map is part of the letter's transaction
-		}
-		if s.fileSystem != nil && !s.givenToApp {
-			// Only the file system writes to this map, and its own commits do not count as changes.
-			continue
-		}
-		n += s.openMap.Commits()
-	}
-	return n
-}
-
-// syncFiles makes files durable. During a letter's transaction it skips the files in the app's own map, because that map is busy.
-func (ms *mapSet) syncFiles(inLetterTx bool) error {
-	var fileSystems []*files.FS
-	ms.mu.Lock()
-	for name, s := range ms.stores {
-		if s.fileSystem != nil && (name != ownMapName || !inLetterTx) {
-			fileSystems = append(fileSystems, s.fileSystem)
-		}
-	}
-	ms.mu.Unlock()
-	var errs []error
-	for _, fsys := range fileSystems {
-		errs = append(errs, fsys.Sync())
-	}
-	return errors.Join(errs...)
-}
-
-// announceLetterTx tells the file system in the app's own map that a letter's transaction is running. That prevents a deadlock: a
-// handler that syncs these files without files.FS.In waits for the map, which the handler's own transaction keeps busy. Because of the
-// announcement, that wait ends with an error after a while.
-func (ms *mapSet) announceLetterTx(tx *Tx) {
-	if _, fsys := ms.ownMapParts(); fsys != nil {
-		_, _ = fsys.In(tx) // only joining the transaction matters here; a handler that uses the files gets any error itself
-	}
-}
-
 // isInUse reports whether the app has a database or has asked for a map.
 func (ms *mapSet) isInUse() bool {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	return ms.table != nil || len(ms.stores) > 0
-}
-
-var errCannotList = errors.New("app: Config.Table cannot list its stores, because it does not implement persist.Snapshotter")
-
-// listAllStores returns the stores that may belong to the app. It includes the open stores, the stores in the data directory, and the stores
-// in the database. Together with an error, it returns the stores that it has found.
-func (ms *mapSet) listAllStores(ctx context.Context) ([]string, error) {
-	names, err := ms.listSavedStores(ctx)
-	found := map[string]bool{}
-	for _, storeName := range append(names, ms.listOpenStores()...) {
-		if _, ok := ms.app.storeNames.mapOfStore(storeName); ok {
-			found[storeName] = true
-		}
-	}
-	return slices.Sorted(maps.Keys(found)), err
-}
-
-// listSavedStores returns the stores in the data directory, and the stores in the database whose names begin with the app's name.
-func (ms *mapSet) listSavedStores(ctx context.Context) ([]string, error) {
-	inFiles, err := stores.InDirectory(ms.app.dataDir)
-	database := ms.database()
-	if err != nil || database == nil {
-		return inFiles, err
-	}
-	table, ok := database.(persist.Snapshotter)
-	if !ok {
-		return inFiles, errCannotList
-	}
-	inDatabase, err := stores.InTable(ctx, table, ms.app.cfg.Name)
-	return append(inFiles, inDatabase...), err
 }
 
 // rekeyStore re-encrypts one store with the newest key version. It skips the stores of other apps.

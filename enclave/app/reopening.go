@@ -2,7 +2,6 @@ package app
 
 import (
 	"context"
-	"errors"
 	"sync"
 
 	"github.com/claviger/claviger/internal/lifecycle/stores"
@@ -37,16 +36,6 @@ func (a *App) followRecoveries(ctx context.Context) (stop func(), err error) {
 		cancel()
 		running.Wait()
 	}, nil
-}
-
-// listKnownStores is like listAllStores, but does not fail if Config.Table cannot list its stores. The closed maps in that table are then
-// missing from the result.
-func (ms *mapSet) listKnownStores(ctx context.Context) ([]string, error) {
-	all, err := ms.listAllStores(ctx)
-	if err != nil && !errors.Is(err, errCannotList) {
-		return nil, err
-	}
-	return all, nil
 }
 
 // presentReceipt opens a map, and makes it present the cluster's receipt for its last write. That brings an unconfirmed register up

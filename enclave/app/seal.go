@@ -20,7 +20,6 @@ func (a *App) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byt
 	if err := a.blobKeys.renewLease(ctx); err != nil {
 		return nil, err
 	}
-	const noBlobToOpen = ""
 	s, err := a.blobKeys.sealerFor(ctx, noBlobToOpen)
 	if err != nil {
 		return nil, err
@@ -44,27 +43,27 @@ func (a *App) Unseal(ctx context.Context, sealed, additionalData []byte) ([]byte
 // version of a blob as its counter. Other instances can seal under an earlier version for one second after a rotation, so MoveSealed waits
 // that long.
 func (a *App) MoveSealed(ctx context.Context, version uint64) error {
-	if !a.policyKeys.Governed() {
+	if !a.hasApprovers() {
 		return checkVersion(nil, version) // a key that belongs to this build alone cannot move, so only check the version
 	}
 	for _, name := range []string{sealName, handedSealName} {
-		n, err := a.policyKeys.Name(ctx, a.keyName(name))
+		keyState, err := a.policyKeys.Name(ctx, a.keyName(name))
 		if err != nil {
 			return err
 		}
-		if name == handedSealName && n.Version().Counter == 0 {
+		if name == handedSealName && keyState.Version().Counter == 0 {
 			return nil // no build has handed over a key for blobs
 		}
-		if err := a.keys.history.recordApproversChange(ctx, name, n); err != nil {
+		if err := a.keys.history.recordApproversChange(ctx, name, keyState); err != nil {
 			return err
 		}
-		if name == sealName && version > 1 && n.Version().Counter < version {
+		if name == sealName && version > 1 && keyState.Version().Counter < version {
 			// Wait until the leases of the other instances have expired.
 			if pause.For(ctx, sealVersionLease) != nil {
 				return context.Cause(ctx)
 			}
 		}
-		if err := a.keys.moveToVersion(ctx, name, n, version); err != nil {
+		if err := a.keys.moveToVersion(ctx, name, keyState, version); err != nil {
 			return err
 		}
 	}
@@ -102,8 +101,10 @@ func (b *blobKeys) renewLease(ctx context.Context) error {
 	return nil
 }
 
+const noBlobToOpen = ""
+
 // sealerFor returns the Sealer for the newest version. To open a blob, the caller passes the constraint from the blob's header; to
-// seal, it passes "". If that constraint has handed its key over to the policy, the Sealer also opens the blobs of that constraint.
+// seal, it passes noBlobToOpen. If that constraint has handed its key over to the policy, the Sealer also opens the blobs of that constraint.
 func (b *blobKeys) sealerFor(ctx context.Context, constraint string) (*seal.Sealer, error) {
 	a := b.app
 	before := b.current.Load()
@@ -111,7 +112,8 @@ func (b *blobKeys) sealerFor(ctx context.Context, constraint string) (*seal.Seal
 	if before != nil {
 		next.formerConstraint = before.formerConstraint
 	}
-	if constraint != "" && constraint != a.Policy && constraint != next.formerConstraint {
+	isKnown := constraint == a.Policy || constraint == next.formerConstraint
+	if constraint != noBlobToOpen && !isKnown {
 		inherited, err := b.inheritsFrom(ctx, constraint)
 		if err != nil {
 			return nil, err
@@ -143,21 +145,21 @@ func (b *blobKeys) sealerFor(ctx context.Context, constraint string) (*seal.Seal
 // recordHold creates a hold for the app's blobs. That is a record in the cluster which protects their key versions from retirement.
 func (b *blobKeys) recordHold(ctx context.Context) error {
 	a := b.app
-	if !a.policyKeys.Governed() {
+	if !a.hasApprovers() {
 		a.keys.buildKeys.recordUse(ctx, sealName, seal.Purpose)
 		return nil
 	}
-	n, err := a.policyKeys.Name(ctx, a.keyName(sealName))
+	keyState, err := a.policyKeys.Name(ctx, a.keyName(sealName))
 	if err != nil {
 		return a.addAdmissionHint(ctx, a.Policy, err)
 	}
-	if !n.Recorded() { // the cluster is too old to keep holds
+	if !keyState.Recorded() { // the cluster is too old to keep holds
 		return nil
 	}
 
-	isNew := n.Version().Counter == 0
+	isNew := keyState.Version().Counter == 0
 	const clusterChoosesFirstVersion = 0
-	version, err := workloadkeys.SelectForWriting(ctx, n, clusterChoosesFirstVersion)
+	version, err := workloadkeys.SelectForWriting(ctx, keyState, clusterChoosesFirstVersion)
 	if err != nil {
 		return a.addAdmissionHint(ctx, a.Policy, err)
 	}
@@ -173,21 +175,21 @@ func (b *blobKeys) recordHold(ctx context.Context) error {
 // waits for the approvers.
 func (b *blobKeys) inheritsFrom(ctx context.Context, constraint string) (bool, error) {
 	a := b.app
-	if !a.policyKeys.Governed() {
+	if !a.hasApprovers() {
 		return false, nil
 	}
 	if constraint == a.buildConstraint && a.keys.buildKeys.mayHaveData(sealName) {
 		a.keys.buildKeys.recordUse(ctx, sealName, seal.Purpose)
 		return true, nil
 	}
-	n, err := a.policyKeys.Name(ctx, a.keyName(handedSealName))
+	keyState, err := a.policyKeys.Name(ctx, a.keyName(handedSealName))
 	if err != nil {
 		return false, a.addAdmissionHint(ctx, a.Policy, err)
 	}
-	if n.Inherits(constraint, seal.Purpose) {
+	if keyState.Inherits(constraint, seal.Purpose) {
 		return true, nil
 	}
-	return false, n.Waiting() // nil unless the handover waits for the approvers
+	return false, keyState.Waiting() // nil unless the handover waits for the approvers
 }
 
 // Key implements seal.Keys.
@@ -201,14 +203,14 @@ func (b *blobKeys) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api
 	}
 
 	// The blob is from another build, so its key must have been handed over.
-	n, err := a.policyKeys.Name(ctx, a.keyName(handedSealName))
+	keyState, err := a.policyKeys.Name(ctx, a.keyName(handedSealName))
 	if err != nil {
 		return secret.Key{}, api.KeyReply{}, err
 	}
-	if !n.Inherits(req.Constraint, req.Purpose) || req.Version.Counter != 1 {
+	if !keyState.Inherits(req.Constraint, req.Purpose) || req.Version.Counter != 1 {
 		return secret.Key{}, api.KeyReply{}, seal.ErrForeign
 	}
-	key, err := n.Key(ctx, req.Purpose, req.Version)
+	key, err := keyState.Key(ctx, req.Purpose, req.Version)
 	return key, api.KeyReply{ClusterID: a.place.Cluster.ClusterID, Version: req.Version}, err
 }
 
@@ -222,11 +224,11 @@ func (b *blobKeys) protectVersion(ctx context.Context, req *api.KeyRequest) {
 	if req.Constraint != b.app.Policy || !isOldButEnabled {
 		return
 	}
-	n, err := keys.Name(ctx, req.Name)
+	keyState, err := keys.Name(ctx, req.Name)
 	if err != nil {
 		return
 	}
-	if v.Counter < n.Version().Counter && !n.MovedPast(v) {
-		_ = n.Need(ctx, v) // adds the hold
+	if v.Counter < keyState.Version().Counter && !keyState.MovedPast(v) {
+		_ = keyState.Need(ctx, v) // adds the hold
 	}
 }

@@ -17,7 +17,9 @@ func cleanSetting(value string) string {
 		return value
 	}
 	value = strings.TrimSpace(value)
-	if n := len(value); n > 1 && value[0] == value[n-1] && strings.IndexByte(`"'`, value[0]) >= 0 {
+	n := len(value)
+	isQuoted := n > 1 && (value[0] == '"' || value[0] == '\'') && value[n-1] == value[0]
+	if isQuoted {
 		return value[1 : n-1]
 	}
 	return value

@@ -56,7 +56,7 @@ func (sm *storeMigration) planMigration(name string) (*stores.Move, error) {
 		return a.keys.history.applyAcceptance(ctx, name, m)
 	}
 	mv := &stores.Move{From: o, To: a.maps.withDatabase(o), Check: check}
-	if a.buildConstraint != a.Policy {
+	if a.isHandedOver() {
 		former, err := a.maps.fileOptions(name, a.keys.buildKeys.keys)
 		if err != nil {
 			return nil, err

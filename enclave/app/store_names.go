@@ -64,7 +64,8 @@ func (n *storeNames) mapOfStore(storeName string) (mapName string, ok bool) {
 	}
 	mapName, ok = strings.CutPrefix(storeName, n.app.cfg.Name+"-")
 	mapName, isFallback := strings.CutSuffix(mapName, n.fallbackSuffix())
-	return mapName, ok && (validName(mapName) || (isFallback && mapName == "")) // the fallback name of the app's own map has an empty map name
+	isOwnMapFallback := isFallback && mapName == ownMapName
+	return mapName, ok && (validName(mapName) || isOwnMapFallback)
 }
 
 // registerOfMap returns the name of a map's register, which is also the name of its key.
@@ -91,9 +92,10 @@ func (n *storeNames) findStoreName(ctx context.Context, mapName string) (string,
 	if err != nil {
 		return plain, err
 	}
-	// A note counts only if it names another app that could have a store with this name: the name must be OWNER or begin with "OWNER-".
+	// A note counts only if it names another app that could have a store with this name.
 	namesOtherApp := validName(owner) && owner != n.app.cfg.Name
-	if !namesOtherApp || !strings.HasPrefix(plain+"-", owner+"-") {
+	couldOwnStore := plain == owner || strings.HasPrefix(plain, owner+"-")
+	if !namesOtherApp || !couldOwnStore {
 		return plain, nil
 	}
 	// The note may be forged, so ignore it if this app has already used the map.
@@ -230,8 +232,10 @@ func (n *storeNames) isForeignStore(ctx context.Context, storeName string) bool 
 	if _, owner, err := n.findStore(ctx, storeName); err != nil || owner == n.app.cfg.Name {
 		return false
 	}
+	if n.app.cfg.NoFreshnessUnsafe {
+		return false // without registers, the cluster knows no map, so an unknown map proves nothing
+	}
 	mapName, _ := n.mapOfStore(storeName)
-	// Without registers, no map is ever known to the cluster, so an unknown map proves nothing.
 	known, err := n.clusterKnowsMap(ctx, mapName)
-	return !n.app.cfg.NoFreshnessUnsafe && err == nil && !known
+	return err == nil && !known
 }

@@ -96,8 +96,8 @@ func (f *usedKeysFile) readOrWarn(ctx context.Context, clusterList []api.PolicyH
 	// The local list is empty or unreadable, so only the cluster's list is left, and a recovery may have lost some of it. The
 	// cluster reports such a loss in its reply about a key name, so look one up.
 	keyInfo, lookupErr := f.app.policyKeys.Name(ctx, f.app.keyName(sealName))
-	noLossReported := lookupErr == nil && keyInfo.Confirmed() == nil // Confirmed returns an error after a possible loss
-	if readErr != nil || !noLossReported {
+	mayHaveLostKeys := lookupErr != nil || keyInfo.Confirmed() != nil // Confirmed returns an error after a possible loss
+	if readErr != nil || mayHaveLostKeys {
 		f.app.Log.Warn(
 			"this build's key list may be incomplete. If a recovery has lost entries, make the build use each of its keys once, so that it offers them to the policy",
 			"file", f.path(), "error", cmp.Or(readErr, fs.ErrNotExist))

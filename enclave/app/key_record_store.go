@@ -16,12 +16,12 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// keyMap stores a key record (workloadkeys.Record) for each name of App.Key. The record says which keys the app has received under
+// keyRecordStore stores a key record (workloadkeys.Record) for each name of App.Key. The record says which keys the app has received under
 // that name. The records are in a separate store beside the app's maps. They cannot be in one of those maps, because the app may ask
 // for a key inside a transaction. While the app has no map, the records stay in memory.
 //
 // The store has no rollback register. Records matter when the cluster is rolled back, and a register would be rolled back with it.
-type keyMap struct {
+type keyRecordStore struct {
 	app *App
 
 	mu       sync.Mutex
@@ -40,16 +40,16 @@ const maxRecordsPerCommit = 256
 // errRecordChanged means that another call or instance has written a record first.
 var errRecordChanged = errors.New("app: the key record was changed concurrently")
 
-func (km *keyMap) storeName() string { return backup.KeyMapName(km.app.cfg.Name) }
+func (rs *keyRecordStore) storeName() string { return backup.KeyMapName(rs.app.cfg.Name) }
 
-func (km *keyMap) storeKeys() stores.Keys {
-	return stores.Keys{Source: km.app.policyKeys, Name: km.app.storeNames.registerOfMap("key.records")}
+func (rs *keyRecordStore) storeKeys() stores.Keys {
+	return stores.Keys{Source: rs.app.policyKeys, Name: rs.app.storeNames.registerOfMap("key.records")}
 }
 
 // appHasMaps reports whether the app has asked for a map. Until then the store must not be created, because no rotation would
 // re-encrypt it, and nothing would protect its key version from retirement.
-func (km *keyMap) appHasMaps() (has bool) {
-	ms := &km.app.maps
+func (rs *keyRecordStore) appHasMaps() (has bool) {
+	ms := &rs.app.maps
 	ms.updateUnlessClosed(func() { has = len(ms.stores) > 0 })
 	return has
 }
@@ -62,31 +62,32 @@ const (
 
 // openIfNeeded returns the open store, or nil if there is none. With createIfMissing, it creates a missing store, provided that the
 // app has maps. If the app has a database, it migrates the records there.
-func (km *keyMap) openIfNeeded(ctx context.Context, create bool) (*persist.Map, error) {
-	a := km.app
-	km.mu.Lock()
-	defer km.mu.Unlock()
+func (rs *keyRecordStore) openIfNeeded(ctx context.Context, create bool) (*persist.Map, error) {
+	a := rs.app
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
 
-	if km.store != nil {
-		_, statsErr := km.store.Stats() // fails if the store has stopped
-		// Keep the store if it works and is in the right place: in the database (Shared) if the app has one, and in files if not.
-		if statsErr == nil && km.store.Shared() == (a.maps.database() != nil) {
-			return km.store, nil
+	if rs.store != nil {
+		_, statsErr := rs.store.Stats() // fails if the store has stopped
+		inDatabase := rs.store.Shared()
+		belongsInDatabase := a.maps.database() != nil
+		if statsErr == nil && inDatabase == belongsInDatabase {
+			return rs.store, nil
 		}
-		_ = km.store.Close() // it is opened again below
-		km.store = nil
+		_ = rs.store.Close() // it is opened again below
+		rs.store = nil
 	}
-	if km.disabled || !a.policyKeys.Governed() {
+	if rs.disabled || !a.hasApprovers() {
 		return nil, nil
 	}
 
-	hasRecordsToStore := create || len(km.inMemory) > 0
-	err := km.openStore(ctx, hasRecordsToStore && km.appHasMaps())
+	hasRecordsToStore := create || len(rs.inMemory) > 0
+	err := rs.openStore(ctx, hasRecordsToStore && rs.appHasMaps())
 	if err == nil {
-		return km.store, nil
+		return rs.store, nil
 	}
-	if km.warnIfStoreKeyUnavailable(ctx, err) {
-		km.disabled = true
+	if rs.warnIfStoreKeyUnavailable(ctx, err) {
+		rs.disabled = true
 		return nil, nil
 	}
 
@@ -94,41 +95,41 @@ func (km *keyMap) openIfNeeded(ctx context.Context, create bool) (*persist.Map, 
 	if errors.Is(err, persist.ErrCorrupt) || (errors.Is(err, persist.ErrWrongKey) && !keyMayReturn) {
 		err = fmt.Errorf("%w. After a recovery, run 'claviger repair'. Otherwise restore this store, or remove it to rely on the cluster alone", err)
 	}
-	return nil, fmt.Errorf("app: the key records in %s: %w", km.storeName(), a.addAdmissionHint(ctx, a.Policy, err))
+	return nil, fmt.Errorf("app: the key records in %s: %w", rs.storeName(), a.addAdmissionHint(ctx, a.Policy, err))
 }
 
 // warnIfStoreKeyUnavailable reports whether the error from opening the store means that the app has to go on without key records. In
 // that case it logs a warning.
-func (km *keyMap) warnIfStoreKeyUnavailable(ctx context.Context, openErr error) bool {
-	a := km.app
+func (rs *keyRecordStore) warnIfStoreKeyUnavailable(ctx context.Context, openErr error) bool {
+	a := rs.app
 	if errors.Is(openErr, &api.Problem{Code: api.CodePolicyDenied}) {
 		// Test with another request whether the policy allows this build at all. If it does, the policy restricts the build to a list of
 		// keys that lacks the store's key.
 		if _, err := a.policyKeys.Name(ctx, a.keyName(completeSinceName)); err == nil {
-			a.Log.Warn("the app keeps no key records, because its policy does not allow their key", "key", km.storeKeys().Name)
+			a.Log.Warn("the app keeps no key records, because its policy does not allow their key", "key", rs.storeKeys().Name)
 			return true
 		}
 	}
 	if errors.Is(openErr, persist.ErrRetired) {
 		// Release 0.9.0 rotates the maps without this store. After a recovery, the same error can also mean a lost rotation, so it
 		// is tolerated only in a cluster that was never recovered.
-		n, err := a.policyKeys.Name(ctx, a.keyName(completeSinceName))
-		if err == nil && n.Live().Generation == api.FirstGeneration {
+		keyState, err := a.policyKeys.Name(ctx, a.keyName(completeSinceName))
+		if err == nil && keyState.Live().Generation == api.FirstGeneration {
 			a.Log.Warn("the app keeps no key records, because the key version of their store is retired. Remove that store, and restart the app",
-				"store", km.storeName())
+				"store", rs.storeName())
 			return true
 		}
 	}
 	return false
 }
 
-// openStore opens the store and sets km.store. It does nothing if the store neither exists nor is to be created. The caller holds km.mu.
-func (km *keyMap) openStore(ctx context.Context, create bool) error {
-	a := km.app
+// openStore opens the store and sets rs.store. It does nothing if the store neither exists nor is to be created. The caller holds rs.mu.
+func (rs *keyRecordStore) openStore(ctx context.Context, create bool) error {
+	a := rs.app
 	inFiles := persist.Options{
 		Files:             persist.Dir(a.dataDir),
-		Name:              km.storeName(),
-		Keys:              km.storeKeys(),
+		Name:              rs.storeName(),
+		Keys:              rs.storeKeys(),
 		Cache:             a.maps.cache,
 		Group:             &a.maps.backupGroup,
 		NoFreshnessUnsafe: true,
@@ -156,28 +157,28 @@ func (km *keyMap) openStore(ctx context.Context, create bool) error {
 	if err != nil {
 		return err
 	}
-	importErr := km.importRecords(ctx, m, inFiles, mustMigrate)
+	importErr := rs.importRecords(ctx, m, inFiles, mustMigrate)
 	stats, statsErr := m.Stats()
 	if err := errors.Join(importErr, statsErr); err != nil {
 		return errors.Join(err, m.Close())
 	}
 
 	a.rotation.Opened(o.Name, stores.Needs(&stats))
-	km.store = m
-	km.inMemory = nil
+	rs.store = m
+	rs.inMemory = nil
 	return nil
 }
 
 // importRecords fills a newly opened store m. If mustMigrate is set, it first adds the records from the old store in files. Then it
 // adds the records that are in memory.
-func (km *keyMap) importRecords(ctx context.Context, m *persist.Map, inFiles persist.Options, mustMigrate bool) error {
+func (rs *keyRecordStore) importRecords(ctx context.Context, m *persist.Map, inFiles persist.Options, mustMigrate bool) error {
 	if mustMigrate {
 		if err := migrateRecords(ctx, inFiles, m); err != nil {
 			return err
 		}
 	}
 	// With nil as the expected records, only names that have no record in m yet are added.
-	return replaceRecords(ctx, m, nil, km.inMemory)
+	return replaceRecords(ctx, m, nil, rs.inMemory)
 }
 
 // migrateRecords copies the records from their file into the database.
@@ -259,30 +260,30 @@ func replaceRecords(ctx context.Context, m *persist.Map, expected, next map[stri
 }
 
 // readWorkload returns what the app has recorded about a name.
-func (km *keyMap) readWorkload(ctx context.Context, name string) (*workloadkeys.Workload, error) {
-	w := &workloadkeys.Workload{Authentic: true}
-	m, err := km.openIfNeeded(ctx, onlyIfExists)
+func (rs *keyRecordStore) readWorkload(ctx context.Context, name string) (*workloadkeys.Workload, error) {
+	workload := &workloadkeys.Workload{Authentic: true}
+	m, err := rs.openIfNeeded(ctx, onlyIfExists)
 	if m == nil {
-		km.mu.Lock()
-		defer km.mu.Unlock()
-		w.Record = km.inMemory[name]
-		return w, err
+		rs.mu.Lock()
+		defer rs.mu.Unlock()
+		workload.Record = rs.inMemory[name]
+		return workload, err
 	}
 	err = m.View(ctx, func(tx *persist.Tx) error {
 		since, err := getRecord(tx, completeSinceName)
-		w.RecordsSince = since.Version.Generation
+		workload.RecordsSince = since.Version.Generation
 		if err != nil {
 			return err
 		}
-		w.Record, err = getRecord(tx, name)
+		workload.Record, err = getRecord(tx, name)
 		return err
 	})
-	return w, err
+	return workload, err
 }
 
 // compareAndSwap replaces the expected record with the next one, or returns errRecordChanged.
-func (km *keyMap) compareAndSwap(ctx context.Context, name string, expected, next workloadkeys.Record) error {
-	m, err := km.openIfNeeded(ctx, createIfMissing)
+func (rs *keyRecordStore) compareAndSwap(ctx context.Context, name string, expected, next workloadkeys.Record) error {
+	m, err := rs.openIfNeeded(ctx, createIfMissing)
 	if err != nil {
 		return err
 	}
@@ -290,44 +291,45 @@ func (km *keyMap) compareAndSwap(ctx context.Context, name string, expected, nex
 		return m.Update(ctx, func(tx *persist.Tx) error { return swapRecord(tx, name, expected, next) })
 	}
 
-	km.mu.Lock()
-	defer km.mu.Unlock()
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
 	// If another call has opened the store meanwhile, inMemory is no longer in use, so that also counts as a concurrent change.
-	if stored := km.inMemory[name]; km.store != nil || !stored.Equal(&expected) {
+	stored := rs.inMemory[name]
+	if rs.store != nil || !stored.Equal(&expected) {
 		return errRecordChanged
 	}
-	if km.inMemory == nil {
-		km.inMemory = map[string]workloadkeys.Record{}
+	if rs.inMemory == nil {
+		rs.inMemory = map[string]workloadkeys.Record{}
 	}
-	km.inMemory[name] = next
+	rs.inMemory[name] = next
 	return nil
 }
 
 // flushInMemory stores the records of the keys that the app has received before it had a map.
-func (km *keyMap) flushInMemory(ctx context.Context) (err error) {
-	km.mu.Lock()
-	waiting := len(km.inMemory) > 0
-	km.mu.Unlock()
+func (rs *keyRecordStore) flushInMemory(ctx context.Context) (err error) {
+	rs.mu.Lock()
+	waiting := len(rs.inMemory) > 0
+	rs.mu.Unlock()
 	if waiting {
-		_, err = km.openIfNeeded(ctx, createIfMissing)
+		_, err = rs.openIfNeeded(ctx, createIfMissing)
 	}
 	return err
 }
 
 // appendStoreName appends the store's name to a list of stores, if the store exists or fails to open. It opens the store to find out.
-func (km *keyMap) appendStoreName(ctx context.Context, list []string) []string {
-	if m, err := km.openIfNeeded(ctx, onlyIfExists); m != nil || err != nil {
-		return append(list, km.storeName())
+func (rs *keyRecordStore) appendStoreName(ctx context.Context, list []string) []string {
+	if m, err := rs.openIfNeeded(ctx, onlyIfExists); m != nil || err != nil {
+		return append(list, rs.storeName())
 	}
 	return list
 }
 
-func (km *keyMap) close() error {
-	km.mu.Lock()
-	defer km.mu.Unlock()
-	m := km.store
-	km.store = nil
-	km.disabled = true
+func (rs *keyRecordStore) close() error {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	m := rs.store
+	rs.store = nil
+	rs.disabled = true
 	if m == nil {
 		return nil
 	}
