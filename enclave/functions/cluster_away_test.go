@@ -49,19 +49,19 @@ func TestCallsWhileTheClusterIsAway(t *testing.T) {
 		call(t, c, "add", "count")
 		time.Sleep(2 * time.Second) // a write right after another one asks the cluster only with its commit
 		on.Store(true)
-		for _, most := range []time.Duration{catalog.LookTime, 0} {
+		for _, most := range []time.Duration{catalog.LookupTimeout, 0} {
 			begin := time.Now()
 			_, err := c.Call(t.Context(), "add", args("count"))
 			if took := time.Since(begin); !errors.Is(err, ErrBusy) || errors.Is(err, ErrUnknown) || took > most {
 				t.Errorf("after %v: %v, want ErrBusy within %v", took, err, most)
 			}
-			time.Sleep(site.Pulse + catalog.StoreTime)
+			time.Sleep(site.Pulse + catalog.StoreTimeout)
 		}
 		if err := s.host0().Ready(); !errors.Is(err, persist.ErrRegister) {
 			t.Errorf("the host is ready, or does not know what it lacks: %v", err)
 		}
 		on.Store(false)
-		time.Sleep(site.Pulse + catalog.StoreTime)
+		time.Sleep(site.Pulse + catalog.StoreTimeout)
 		if got := call(t, c, "get", "count"); got != `"x"` {
 			t.Errorf("refused calls have happened: %s", got)
 		}

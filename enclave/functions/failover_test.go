@@ -72,13 +72,13 @@ func TestInventedProjectWhileTheClusterIsAway(t *testing.T) {
 		})
 		c := s.client("invented", "v1")
 		on.Store(true)
-		for _, most := range []time.Duration{catalog.LookTime, 0} {
+		for _, most := range []time.Duration{catalog.LookupTimeout, 0} {
 			begin := time.Now()
 			_, err := c.Call(t.Context(), "get", args("a"))
 			if took := time.Since(begin); !errors.Is(err, ErrBusy) || took > most {
 				t.Errorf("after %v: %v, want ErrBusy within %v", took, err, most)
 			}
-			time.Sleep(site.Pulse + catalog.StoreTime)
+			time.Sleep(site.Pulse + catalog.StoreTimeout)
 		}
 	})
 }

@@ -110,7 +110,7 @@ func (r *handoverRun) moveFiles(ctx context.Context, entries *catalog.EntryFiles
 		if entries.Read(id) != nil {
 			continue // the new runtime has already opened this project
 		}
-		keyID, keyIDErr := catalog.NamedInFiles(r.Files, id)
+		keyID, keyIDErr := catalog.KeyIDInFiles(r.Files, id)
 		if err := cmp.Or(existsErr, keyIDErr); err != nil {
 			r.recordOutcome(ctx, id, err)
 			continue
@@ -194,7 +194,7 @@ func (r *handoverRun) completeCopy(ctx context.Context, to *persist.Map, id, key
 	}
 	settings, _ := wire.ParseSettings(in.deployment.Settings)
 	if settings.Data == DataNone {
-		if err := lastdeploy.Pass(ctx, r.from.Register, r.to.Register, id, in.receipt); err != nil {
+		if err := lastdeploy.Pass(ctx, r.from.ClusterRegister, r.to.ClusterRegister, id, in.receipt); err != nil {
 			return err
 		}
 	}
@@ -299,7 +299,7 @@ func (r *handoverRun) moveAllFromTable(ctx context.Context, table *catalog.Table
 
 // moveFromTable hands over one project from the Table into files, and then removes it from the Table.
 func (r *handoverRun) moveFromTable(ctx context.Context, table *catalog.Table, disk *catalog.Disk, id wire.ProjectID) error {
-	branch, err := table.Branch(ctx, id)
+	branch, err := table.ReadBranch(ctx, id)
 	if err != nil {
 		return err
 	}

@@ -31,7 +31,7 @@ func (w *world) openBehind(name string, files persist.Files) *persist.Map {
 	w.t.Helper()
 	id := wire.ProjectID(w.project(name))
 	at, _ := w.host.pool.SiteOf(id)
-	named, err := at.Locate(w.t.Context(), id, catalog.Existing)
+	named, err := at.Locate(w.t.Context(), id, catalog.MustExist)
 	if err != nil {
 		w.t.Fatal(err)
 	}

@@ -53,7 +53,7 @@ func (h *Host) startRotation(holderName func() (string, error)) {
 	if workloadkeys.Rotates(h.local.Keys) {
 		runUntilStopped(r.Run)
 	}
-	if unused := h.local.Register(unusedRegisterID); unused != nil {
+	if unused := h.local.ClusterRegister(unusedRegisterID); unused != nil {
 		reopening := &stores.Reopening{
 			Keys:   h.local.Keys,
 			Unused: unused,
@@ -146,7 +146,7 @@ func (h *Host) watchKeys() {
 
 // updateInvocationKeys fetches the live versions of the invocation key, and updates the catalog's file of old keys.
 func (h *Host) updateInvocationKeys(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, catalog.StoreTime)
+	ctx, cancel := context.WithTimeout(ctx, catalog.StoreTimeout)
 	defer cancel()
 	if err := h.keys.Follow(ctx); err != nil {
 		return err

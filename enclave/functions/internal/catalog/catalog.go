@@ -66,9 +66,9 @@ type Mode int
 
 // Modes of Locate.
 const (
-	Existing Mode = iota // Locate returns persist.ErrNotFound
-	Create               // the caller is going to create the store
-	Branch               // the caller is going to create the store as a branch, because another site has the project
+	MustExist    Mode = iota // Locate returns persist.ErrNotFound
+	CreateStore              // the caller is going to create the store
+	CreateBranch             // the caller is going to create the store as a branch, because another site has the project
 )
 
 // Config is the configuration of Files and Table.
@@ -88,8 +88,8 @@ type Config struct {
 // ProjectBytes, because old and new pages coexist for a while.
 func (c *Config) maxFileBytes() int64 { return 4*c.ProjectBytes + 32<<20 }
 
-// Register returns the rollback register for a key id, or nil if the host uses no registers.
-func (c *Config) Register(keyID wire.ProjectID) persist.Register {
+// ClusterRegister returns the rollback register for a key id, or nil if the host uses no registers.
+func (c *Config) ClusterRegister(keyID wire.ProjectID) persist.Register {
 	if c.Registers == nil {
 		return nil
 	}
@@ -115,7 +115,7 @@ func (c *Config) StoreKeys(keyID wire.ProjectID) stores.Keys {
 // StoreOptions returns the options for a store that has its own rollback register. The caller must still set the store's
 // location, which is either Files or Table.
 func (c *Config) StoreOptions(store string, keyID wire.ProjectID) persist.Options {
-	r := c.Register(keyID)
+	r := c.ClusterRegister(keyID)
 	return persist.Options{
 		Name:              store,
 		Keys:              c.StoreKeys(keyID),

@@ -130,7 +130,7 @@ func (d *Disk) Admit(id wire.ProjectID) (*QuotaFiles, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.known[id] != nil {
-		return &QuotaFiles{d.files, d, id, d.known[id]}, nil
+		return &QuotaFiles{Files: d.files, disk: d, id: id, usage: d.known[id]}, nil
 	}
 	if len(d.known) >= d.maxProjects || d.listed >= MaxListed {
 		return nil, fmt.Errorf("%w: %d", ErrProjects, d.maxProjects)
@@ -147,7 +147,7 @@ func (d *Disk) Admit(id wire.ProjectID) (*QuotaFiles, error) {
 	}
 	d.known[id] = &usage{n}
 	d.used += n
-	return &QuotaFiles{d.files, d, id, d.known[id]}, nil
+	return &QuotaFiles{Files: d.files, disk: d, id: id, usage: d.known[id]}, nil
 }
 
 // openList opens ListFile, and creates it if it does not exist.

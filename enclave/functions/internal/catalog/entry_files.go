@@ -59,7 +59,9 @@ func (c *EntryFiles) Read(id wire.ProjectID) *Entry {
 			retired = append(retired, &keyring.Key{Entries: aead})
 		}
 	}
-	if e, _ := openSealed[Entry](retired, sealed, id[:]); len(e.Past) > 0 && len(e.Owner) == 0 {
+	e, _ := openSealed[Entry](retired, sealed, id[:])
+	isDeleted := len(e.Past) > 0 && len(e.Owner) == 0
+	if isDeleted {
 		return &Entry{Past: e.Past}
 	}
 	return nil
@@ -77,12 +79,15 @@ func (c *EntryFiles) Reseal(id wire.ProjectID) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	sealed, err := c.readSealed(EntryFile(id))
+	if err != nil {
+		return err
+	}
 	live := c.keys.All() // newest first
 	newest := live[0]
 	if e, key := openSealed[Entry](live, sealed, id[:]); key != nil && key != newest {
 		return c.writeSealed(EntryFile(id), newest, e, id[:])
 	}
-	return err
+	return nil
 }
 
 // KeepOldKeys brings OldKeysFile up to date with the live key versions, and returns the old keys.

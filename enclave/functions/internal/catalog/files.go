@@ -136,7 +136,7 @@ func (f *Files) CheckRoom(_ context.Context, id wire.ProjectID) error {
 }
 
 // Locate implements Catalog. A branch is a copy of a project that was started afresh at this site; see BranchOf. Only the
-// mode Branch creates a store in a branch. If the mode Create reused a recorded branch, the untrusted host could deliver an
+// mode CreateBranch creates a store in a branch. If the mode CreateStore reused a recorded branch, the untrusted host could deliver an
 // old deployment to the empty store of that branch.
 func (f *Files) Locate(ctx context.Context, id wire.ProjectID, mode Mode) (wire.ProjectID, error) {
 	exists, err := f.Known(ctx, id)
@@ -144,26 +144,29 @@ func (f *Files) Locate(ctx context.Context, id wire.ProjectID, mode Mode) (wire.
 	case err != nil:
 		return id, err
 	case exists:
-		return NamedInFiles(f.Config.Files, id)
-	case mode == Existing:
+		return KeyIDInFiles(f.Config.Files, id)
+	case mode == MustExist:
 		return id, persist.ErrNotFound
-	case mode == Branch:
+	case mode == CreateBranch:
 		branch := newBranch()
 		return BranchOf(id, branch), replaceFile(f.Config.Files, BranchFile(id), branch)
 	}
-	// The mode is Create, and the project has no store.
+	// The mode is CreateStore, and the project has no store.
 	branch, err := readFile(f.Config.Files, BranchFile(id), branchSize)
-	if branch != nil { // the branch was recorded for a store that is gone, or was never created
-		err = ErrElsewhere
+	if err != nil {
+		return id, err
 	}
-	return id, err
+	if branch != nil { // the branch was recorded for a store that is gone, or was never created
+		return id, ErrElsewhere
+	}
+	return id, nil
 }
 
 // BranchFile returns the name of the file that holds a project's branch.
 func BranchFile(id wire.ProjectID) string { return StoreName(id) + ".branch" }
 
-// NamedInFiles returns the key id of a store that exists in the files.
-func NamedInFiles(files persist.Files, id wire.ProjectID) (wire.ProjectID, error) {
+// KeyIDInFiles returns the key id of a store that exists in the files.
+func KeyIDInFiles(files persist.Files, id wire.ProjectID) (wire.ProjectID, error) {
 	branch, err := readFile(files, BranchFile(id), branchSize)
 	if branch != nil && len(branch) != branchSize {
 		err = fmt.Errorf("%w: %s has %d bytes", wire.ErrFormat, BranchFile(id), len(branch))
@@ -202,9 +205,12 @@ func (f *Files) Images() *Images { return nil }
 // Foreign reports whether a project's files belong to another runtime. It assumes so if this runtime has never used the
 // project's rollback register. On a host without registers it always returns true.
 func (f *Files) Foreign(ctx context.Context, id wire.ProjectID) bool {
-	keyID, err := NamedInFiles(f.Config.Files, id)
-	r := f.Register(keyID)
-	return r == nil || (err == nil && stores.Unused(ctx, r))
+	keyID, err := KeyIDInFiles(f.Config.Files, id)
+	r := f.ClusterRegister(keyID)
+	if r == nil {
+		return true
+	}
+	return err == nil && stores.Unused(ctx, r)
 }
 
 // Remove removes the files of a closed project. Only its catalog entry remains, which keeps historyEnd, the end of the

@@ -17,8 +17,8 @@ import (
 
 // Limits and format of images. An image is the memory of a program after its code has been evaluated.
 const (
-	MaxImage  = 80 << 20         // bytes of one image
-	ImageTime = 10 * time.Second // the timeout of one operation on an image
+	MaxImage     = 80 << 20         // bytes of one image
+	ImageTimeout = 10 * time.Second // the timeout of one operation on an image
 
 	prefixImage         = "i/"      // + project id + first half of the image id → imageRecord
 	imagePageSize       = 512 << 10 // bytes
@@ -71,7 +71,7 @@ func imagePages(first persist.PageID, n int) []persist.PageID {
 
 // Get returns an encrypted image, or nil if it is missing or cannot be read.
 func (s *Images) Get(ctx context.Context, key ImageKey) []byte {
-	ctx, cancel := context.WithTimeout(ctx, ImageTime)
+	ctx, cancel := context.WithTimeout(ctx, ImageTimeout)
 	defer cancel()
 	const newestVersion = 0
 	head, err := s.table.Head(ctx, key.Store(), newestVersion)
@@ -92,7 +92,7 @@ func (s *Images) Get(ctx context.Context, key ImageKey) []byte {
 // Used records that an image was used, unless a use was already recorded within imageUsedStep. It ignores errors, because
 // they only cause the image to be evicted earlier.
 func (s *Images) Used(ctx context.Context, key ImageKey) {
-	ctx, cancel := context.WithTimeout(ctx, ImageTime)
+	ctx, cancel := context.WithTimeout(ctx, ImageTimeout)
 	defer cancel()
 	_ = s.hostsStore.Update(ctx, func(tx *persist.Tx) error {
 		r, found, err := records.Get[imageRecord](tx, []byte(key))
@@ -110,7 +110,7 @@ func (s *Images) Used(ctx context.Context, key ImageKey) {
 // Put stores an image, after evicting others if necessary. It writes the image's record first, because an image without a
 // record would never be evicted.
 func (s *Images) Put(ctx context.Context, key ImageKey, sealed []byte) error {
-	ctx, cancel := context.WithTimeout(ctx, ImageTime)
+	ctx, cancel := context.WithTimeout(ctx, ImageTimeout)
 	defer cancel()
 	if err := s.evictFor(ctx, key, int64(len(sealed))); err != nil {
 		return err
@@ -157,7 +157,8 @@ func (s *Images) evictFor(ctx context.Context, key ImageKey, size int64) error {
 	for _, k := range newestFirst {
 		sameProject := k.projectPrefix() == key.projectPrefix()
 		tooMany := kept == maxImages || (sameProject && keptOfProject == maxImagesPerProject)
-		if tooMany || keptBytes+all[k].Bytes > s.cfg.DiskBytes/imagesQuotaDivisor {
+		tooLarge := keptBytes+all[k].Bytes > s.cfg.DiskBytes/imagesQuotaDivisor
+		if tooMany || tooLarge {
 			evicted = append(evicted, k)
 			continue
 		}

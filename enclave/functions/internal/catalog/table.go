@@ -35,10 +35,10 @@ const (
 	prefixPending = "coming/" // + id of a project that is still in a host's local files → that host's address
 	keyTotals     = "n"       // → Totals
 
-	// StoreTime is the timeout of one transaction on the hosts' store.
-	StoreTime = 10 * time.Second
-	// LookTime is how long a call waits for the database and the cluster before its function runs.
-	LookTime = 15 * time.Second
+	// StoreTimeout is the timeout of one transaction on the hosts' store.
+	StoreTimeout = 10 * time.Second
+	// LookupTimeout is how long a call waits for the database and the cluster before its function runs.
+	LookupTimeout = 15 * time.Second
 )
 
 // HostsID is the key id of the hosts' store.
@@ -83,7 +83,9 @@ func openHostsStore(ctx context.Context, cfg *Config, o persist.Options, create 
 		open = persist.OpenOrCreate
 	}
 	store, err := open(ctx, o)
-	if errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrRetired) && !errors.Is(err, persist.ErrLostRotation) {
+	// These two errors accompany ErrWrongKey, and already name a cause. The advice about another runtime would mislead.
+	causeIsKnown := errors.Is(err, persist.ErrRetired) || errors.Is(err, persist.ErrLostRotation)
+	if errors.Is(err, persist.ErrWrongKey) && !causeIsKnown {
 		return nil, fmt.Errorf("%w: the database belongs to hosts with another runtime; configure the same runtime, or use another database%s",
 			err, cfg.OrLostRotation())
 	}
@@ -99,8 +101,12 @@ func openHostsStore(ctx context.Context, cfg *Config, o persist.Options, create 
 // CheckRegister closes the store and returns an error if the store has a rollback register, but was opened without it
 // (r is nil). If such a store stayed open, its next commit would create a version that no register confirms.
 func CheckRegister(store *persist.Map, r persist.Register) error {
-	if stats, err := store.Stats(); err != nil || (r == nil && stats.Registered > 0) {
-		return errors.Join(cmp.Or(err, stores.ErrRegisterGone), store.Close())
+	stats, err := store.Stats()
+	if err != nil {
+		return errors.Join(err, store.Close())
+	}
+	if r == nil && stats.Registered > 0 {
+		return errors.Join(stores.ErrRegisterGone, store.Close())
 	}
 	return nil
 }
@@ -126,7 +132,7 @@ func readEntry(tx *persist.Tx, id wire.ProjectID) (e *Entry, exists bool) {
 
 // Read implements Catalog.
 func (t *Table) Read(id wire.ProjectID) *Entry {
-	ctx, cancel := context.WithTimeout(context.Background(), StoreTime)
+	ctx, cancel := context.WithTimeout(context.Background(), StoreTimeout)
 	defer cancel()
 	return t.ReadAll(ctx, []wire.ProjectID{id})[0]
 }
@@ -145,7 +151,7 @@ func (t *Table) ReadAll(ctx context.Context, ids []wire.ProjectID) []*Entry {
 
 // Write implements Catalog.
 func (t *Table) Write(id wire.ProjectID, e *Entry) error {
-	ctx, cancel := context.WithTimeout(context.Background(), StoreTime)
+	ctx, cancel := context.WithTimeout(context.Background(), StoreTimeout)
 	defer cancel()
 	return t.Store.Update(ctx, func(tx *persist.Tx) error {
 		return errors.Join(updateWorkIndex(tx, id, e), putEntry(tx, id, e))
@@ -206,21 +212,26 @@ func (t *Table) Find(ctx context.Context, prefixes []string, limit int) (ids []w
 	}
 	_ = t.Store.View(ctx, func(tx *persist.Tx) error {
 		for _, prefix := range prefixes {
-			// Scan by the whole bytes of the hexadecimal prefix, so round its length down to an even number. An odd last digit is
-			// compared below.
-			wholeBytes, _ := hex.DecodeString(prefix[:len(prefix)&^1])
-			maxLen := len(ids) + limit // the limit applies to each prefix separately
-			for key := range tx.Keys(append([]byte(prefixEntry), wholeBytes...)) {
-				if id, ok := projectIDInKey(key, prefixEntry); ok && strings.HasPrefix(id.String(), prefix) {
-					ids = append(ids, id)
-				}
-				if len(ids) == maxLen {
-					break
-				}
-			}
+			ids = append(ids, findByPrefix(tx, prefix, limit)...)
 		}
 		return nil
 	})
+	return ids
+}
+
+// findByPrefix returns up to limit projects whose hexadecimal id starts with hexPrefix.
+func findByPrefix(tx *persist.Tx, hexPrefix string, limit int) (ids []wire.ProjectID) {
+	// The keys are binary, so the scan can use only whole bytes. An odd last digit is compared in the loop.
+	evenLength := len(hexPrefix) - len(hexPrefix)%2
+	wholeBytes, _ := hex.DecodeString(hexPrefix[:evenLength])
+	for key := range tx.Keys(append([]byte(prefixEntry), wholeBytes...)) {
+		if id, ok := projectIDInKey(key, prefixEntry); ok && strings.HasPrefix(id.String(), hexPrefix) {
+			ids = append(ids, id)
+		}
+		if len(ids) == limit {
+			break
+		}
+	}
 	return ids
 }
 
@@ -240,9 +251,15 @@ func (t *Table) Known(ctx context.Context, id wire.ProjectID) (bool, error) {
 func (t *Table) storeExists(ctx context.Context, id wire.ProjectID) (bool, error) {
 	const newestVersion = 0
 	head, err := t.table.Head(ctx, StoreName(id), newestVersion) // head.Version is 0 if there is no store
+	if err != nil {
+		return false, err
+	}
+	if head.Version > 0 {
+		return true, nil
+	}
 	replicatedTable, isReplicated := t.table.(persist.Replicated)
-	if err != nil || head.Version > 0 || !isReplicated {
-		return head.Version > 0, err
+	if !isReplicated {
+		return false, nil
 	}
 
 	// The store seems to be missing, but the database could be a former primary that a failover has replaced, and that is missing
@@ -251,7 +268,7 @@ func (t *Table) storeExists(ctx context.Context, id wire.ProjectID) (bool, error
 	if t.Away != nil && t.Away() != nil {
 		return false, wire.ErrUnreached
 	}
-	ctx, cancel := context.WithTimeout(ctx, LookTime)
+	ctx, cancel := context.WithTimeout(ctx, LookupTimeout)
 	defer cancel()
 	listed, err := records.Read(ctx, t.Store, func(tx *persist.Tx) (bool, error) { return tx.Has(projectKey(prefixEntry, id)) })
 	if err != nil || !listed {
@@ -261,8 +278,8 @@ func (t *Table) storeExists(ctx context.Context, id wire.ProjectID) (bool, error
 	return head.Version > 0, err
 }
 
-// Branch returns the branch of a project, or nil.
-func (t *Table) Branch(ctx context.Context, id wire.ProjectID) ([]byte, error) {
+// ReadBranch returns the branch of a project, or nil.
+func (t *Table) ReadBranch(ctx context.Context, id wire.ProjectID) ([]byte, error) {
 	return records.Read(ctx, t.Store, func(tx *persist.Tx) (branch []byte, err error) {
 		branch, _, err = tx.Get(projectKey(prefixBranch, id))
 		return branch, err
@@ -275,26 +292,40 @@ func (t *Table) Locate(ctx context.Context, id wire.ProjectID, mode Mode) (wire.
 	if err != nil {
 		return id, err
 	}
-	if !exists && mode == Existing {
+	if !exists && mode == MustExist {
 		return id, persist.ErrNotFound
 	}
-	branch, err := t.Branch(ctx, id)
-	if err != nil || exists {
-		return BranchOf(id, branch), err
+	branch, err := t.ReadBranch(ctx, id)
+	if err != nil {
+		return id, err
+	}
+	if exists {
+		return BranchOf(id, branch), nil
 	}
 
-	if mode == Create && branch != nil { // the branch was recorded for a store that is gone, or was never created
-		return id, ErrElsewhere
+	branch, err = t.branchForNewStore(ctx, id, mode, branch)
+	if err != nil {
+		return id, err
 	}
-	// Create a new branch if there is none, or if the recorded one may already have had a store. A recorded branch that is
-	// still unused is kept, because another host may be creating its store right now.
-	if mode == Branch && (branch == nil || t.mayBeUsed(ctx, BranchOf(id, branch))) {
-		branch, err = t.replaceBranch(ctx, id, branch)
-		if err != nil {
-			return id, err
-		}
+	if err := t.countNewProject(ctx, id); err != nil {
+		return id, err
 	}
-	return BranchOf(id, branch), t.countNewProject(ctx, id)
+	return BranchOf(id, branch), nil
+}
+
+// branchForNewStore returns the branch in which a project's store is to be created, or nil for none. The catalog may already
+// have a recorded branch, whose store is gone or has not been created.
+func (t *Table) branchForNewStore(ctx context.Context, id wire.ProjectID, mode Mode, recorded []byte) ([]byte, error) {
+	switch {
+	case mode == CreateStore && recorded != nil:
+		return nil, ErrElsewhere
+	case mode == CreateStore:
+		return nil, nil
+	case recorded == nil || t.mayHaveHadStore(ctx, BranchOf(id, recorded)):
+		return t.replaceBranch(ctx, id, recorded)
+	default:
+		return recorded, nil // keep an unused branch, because another host may be creating its store right now
+	}
 }
 
 // replaceBranch replaces the project's previous branch with a new one, and returns the new branch. If another host has
@@ -311,9 +342,9 @@ func (t *Table) replaceBranch(ctx context.Context, id wire.ProjectID, previous [
 	return branch, err
 }
 
-// mayBeUsed reports whether a store with this key id may have been created, according to its rollback register.
-func (t *Table) mayBeUsed(ctx context.Context, keyID wire.ProjectID) bool {
-	r := t.cfg.Register(keyID)
+// mayHaveHadStore reports whether a store with this key id may have been created, according to its rollback register.
+func (t *Table) mayHaveHadStore(ctx context.Context, keyID wire.ProjectID) bool {
+	r := t.cfg.ClusterRegister(keyID)
 	if r == nil {
 		return false
 	}
@@ -326,16 +357,24 @@ func (t *Table) Options(id, keyID wire.ProjectID, _ persist.Files) persist.Optio
 	o := t.cfg.StoreOptions(StoreName(id), keyID)
 	o.Table = t.table
 	if o.Register != nil && t.Heads != nil {
-		o.Register = t.Heads.Register(string(keyID[:]), o.Register, func(newest [32]byte) persist.Register {
-			return t.cfg.Register(acceptedID(keyID, newest))
-		})
+		o.Register = t.registerInHostsStore(keyID, o.Register)
 	}
 	return o
 }
 
-// acceptedID returns the id of the register that is used after a rollback of a project's store. In it, signers can accept an
+// registerInHostsStore returns a rollback register that keeps a store's newest version in the hosts' store. It takes over from
+// clusterRegister, which is the store's own register in the cluster.
+func (t *Table) registerInHostsStore(keyID wire.ProjectID, clusterRegister persist.Register) persist.Register {
+	// Signers cannot write to the hosts' store, so they accept a rollback in a separate register in the cluster.
+	acceptanceRegisterFor := func(newest [32]byte) persist.Register {
+		return t.cfg.ClusterRegister(acceptanceRegisterID(keyID, newest))
+	}
+	return t.Heads.Register(string(keyID[:]), clusterRegister, acceptanceRegisterFor)
+}
+
+// acceptanceRegisterID returns the id of the register that is used after a rollback of a project's store. In it, signers can accept an
 // older state in place of the lost version that newest identifies. Each such version has its own register.
-func acceptedID(keyID wire.ProjectID, newest [32]byte) wire.ProjectID {
+func acceptanceRegisterID(keyID wire.ProjectID, newest [32]byte) wire.ProjectID {
 	return sha256.Sum256(framing.Fields("claviger/functions/accepted/v1", keyID[:], newest[:]))
 }
 

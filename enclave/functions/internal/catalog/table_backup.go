@@ -139,11 +139,15 @@ func (inv *inventory) readStores(tx *persist.Tx) (names []string, err error) {
 	empty, marshalErr := wire.Codec.Marshal(&Entry{})
 	for key, entry := range tx.Prefix([]byte(prefixEntry)) {
 		store := StoreName(idOf(key, prefixEntry))
-		if !bytes.Equal(entry, empty) || records.Any(tx, string(projectKey(prefixHead, inv.keyIDOf(store)))) {
+		if !bytes.Equal(entry, empty) || inv.hasRecordedVersion(tx, store) {
 			names = append(names, store)
 		}
 	}
 	return names, errors.Join(err, marshalErr, tx.Err())
+}
+
+func (inv *inventory) hasRecordedVersion(tx *persist.Tx, store string) bool {
+	return records.Any(tx, string(projectKey(prefixHead, inv.keyIDOf(store))))
 }
 
 // keyIDOf returns the key id of the store with the given name.

@@ -67,9 +67,11 @@ func (t *Table) migrateStore(ctx context.Context, files *Files, id, keyID wire.P
 	if errors.Is(err, stores.ErrNameTaken) { // two hosts have had the project, each in its own branch
 		return t.checkNothingLost(ctx, files, id)
 	}
-	hasBranch := keyID != id // without a branch, the key id is the project's id
-	if err != nil || !hasBranch {
+	if err != nil {
 		return err
+	}
+	if keyID == id { // the project has no branch
+		return nil
 	}
 	return t.copyBranch(ctx, id)
 }
@@ -77,7 +79,7 @@ func (t *Table) migrateStore(ctx context.Context, files *Files, id, keyID wire.P
 // standaloneOptions returns the options and the key id for opening a project's store directly in the files, bypassing the
 // quotas and the group for backups. The store must have a rollback register.
 func (f *Files) standaloneOptions(id wire.ProjectID) (o persist.Options, keyID wire.ProjectID, err error) {
-	keyID, err = NamedInFiles(f.Config.Files, id)
+	keyID, err = KeyIDInFiles(f.Config.Files, id)
 	o = f.StoreOptions(StoreName(id), keyID)
 	o.Files = f.Config.Files
 	if err != nil {
@@ -112,17 +114,18 @@ func readDeployment(ctx context.Context, o persist.Options) (wire.Deployment, er
 // have such a project.
 func (t *Table) checkNothingLost(ctx context.Context, files *Files, id wire.ProjectID) error {
 	local, err := files.Deployment(ctx, id)
-	// stores.WentOn means that the rollback register has moved past this copy of the store, which leads to ErrElsewhere
-	// below. Any other error is returned, because a retry may succeed: the files were opened successfully a moment ago.
-	if err != nil && !stores.WentOn(err) {
-		return err
+	if stores.WentOn(err) { // the rollback register has moved past this copy of the store
+		return ErrElsewhere
+	}
+	if err != nil {
+		return err // a retry may succeed, because the files were opened a moment ago
 	}
 	settings, _ := wire.ParseSettings(local.Settings)
-	if err != nil || settings.Data != wire.DataNone {
+	if settings.Data != wire.DataNone {
 		return ErrElsewhere
 	}
 
-	branch, err := t.Branch(ctx, id)
+	branch, err := t.ReadBranch(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -138,10 +141,10 @@ func (t *Table) checkNothingLost(ctx context.Context, files *Files, id wire.Proj
 	}
 
 	sameDeployment := inTable.CodeHash == local.CodeHash && bytes.Equal(inTable.Settings, local.Settings)
-	if inTable.Sequence <= local.Sequence && !sameDeployment {
-		return ErrElsewhere
+	if sameDeployment || inTable.Sequence > local.Sequence {
+		return nil
 	}
-	return nil
+	return ErrElsewhere
 }
 
 // addEntryIfMissing gives a migrated project a catalog entry. It must run before the project's files are renamed, or

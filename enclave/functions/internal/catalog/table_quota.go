@@ -63,7 +63,7 @@ func (t *Table) checkProjectLimit(tx *persist.Tx, id wire.ProjectID) (counted bo
 // Grant is a host's cached view of the quota usage of one open store.
 type Grant struct {
 	Bytes   atomic.Int64 // the size that the project's entry has reserved in the Table
-	counted atomic.Int64 // the written bytes that countWritten has already charged
+	counted atomic.Int64 // the written bytes that chargeWritten has already charged
 }
 
 // Fits implements Catalog. A project reserves its size rounded up to a power of two. So a host has to update the shared
@@ -72,7 +72,8 @@ type Grant struct {
 // transaction.
 func (t *Table) Fits(ctx context.Context, id wire.ProjectID, grant *Grant, tx *persist.Tx) error {
 	store := tx.Map()
-	if !t.countWritten(id, grant, store) {
+	withinRate := t.chargeWritten(id, grant, store)
+	if !withinRate {
 		return ErrWriteRate
 	}
 
@@ -110,7 +111,9 @@ func (t *Table) reserveBytes(ctx context.Context, id wire.ProjectID, size int64,
 		if err != nil {
 			return err
 		}
-		if grows && size > granted && totals.Bytes+size-granted > t.cfg.TableBytes {
+		extra := size - granted
+		exceedsQuota := extra > 0 && totals.Bytes+extra > t.cfg.TableBytes
+		if grows && exceedsQuota {
 			return ErrTableFull
 		}
 		granted = size
@@ -125,12 +128,12 @@ func (t *Table) reserveBytes(ctx context.Context, id wire.ProjectID, size int64,
 
 // Closed implements Catalog.
 func (t *Table) Closed(id wire.ProjectID, grant *Grant, store *persist.Map) {
-	t.countWritten(id, grant, store)
+	t.chargeWritten(id, grant, store)
 }
 
-// countWritten charges the bytes that a store has written since the previous call against the project's write rate. It
+// chargeWritten charges the bytes that a store has written since the previous call against the project's write rate. It
 // returns true if the project may write more, and false if the project has exceeded the rate.
-func (t *Table) countWritten(id wire.ProjectID, grant *Grant, store *persist.Map) bool {
+func (t *Table) chargeWritten(id wire.ProjectID, grant *Grant, store *persist.Map) bool {
 	chargeable := store.Written() - freeBytesPerCommit*int64(store.Commits())
 	alreadyCharged := grant.counted.Swap(chargeable)
 	// The budget is the quota of all projects together (TableBytes, or DiskBytes if that is zero), but at least the disk

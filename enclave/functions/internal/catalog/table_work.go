@@ -87,14 +87,18 @@ func updateWorkIndex(tx *persist.Tx, id wire.ProjectID, e *Entry) error {
 	} else {
 		err = tx.Delete(key)
 	}
+	return errors.Join(err, incrementCounter(tx, id))
+}
 
-	counters, _, countersErr := tx.Get([]byte(keyCounters))
+// incrementCounter increments the change counter of a project's partition.
+func incrementCounter(tx *persist.Tx, id wire.ProjectID) error {
+	counters, _, err := tx.Get([]byte(keyCounters))
 	if len(counters) != countersSize {
 		counters = make([]byte, countersSize)
 	}
 	counter := counters[counterSize*int(id[0]):] // the first byte of the id selects the partition
 	binary.BigEndian.PutUint32(counter, binary.BigEndian.Uint32(counter)+1)
-	return errors.Join(err, countersErr, tx.Put([]byte(keyCounters), counters))
+	return errors.Join(err, tx.Put([]byte(keyCounters), counters))
 }
 
 // Attended implements Catalog: it reports whether other hosts would run the project's jobs if this host stopped now. It reads

@@ -48,7 +48,7 @@ func (p *Project) Call(ctx context.Context, r *Request) *wire.ReplyMessage {
 
 // optimisticWindow is how long after a confirmed transaction calls may run optimistically, that is, without first checking
 // that this host has the newest state. The window must not be longer: once a little more time has passed, a transaction
-// checks for a newer state by itself, and that check is not bounded by the timeout catalog.LookTime.
+// checks for a newer state by itself, and that check is not bounded by the timeout catalog.LookupTimeout.
 const optimisticWindow = 900 * time.Millisecond
 
 // mayRunOptimistically reports whether the call can assume that this host has the newest state. With a shared database,

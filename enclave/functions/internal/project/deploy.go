@@ -196,7 +196,7 @@ func (d *pendingDeployment) openOrCreateStore(ctx context.Context) error {
 	// A branch is a separate store for a project that another site already has. First try without a branch, even if the owner
 	// has asked to start afresh: if a project that no site has yet were created as a branch, other sites would not notice that
 	// it exists.
-	err = p.openAndLoad(ctx, catalog.Create)
+	err = p.openAndLoad(ctx, catalog.CreateStore)
 	if !errors.Is(err, catalog.ErrElsewhere) {
 		return err
 	}
@@ -207,7 +207,7 @@ func (d *pendingDeployment) openOrCreateStore(ctx context.Context) error {
 	if !d.startAfresh && !knownToBeNewest {
 		return err
 	}
-	return p.openAndLoad(ctx, catalog.Branch)
+	return p.openAndLoad(ctx, catalog.CreateBranch)
 }
 
 // writeRecords stores the deployment if it is a valid successor of the previous one. The result beside says whether the flag

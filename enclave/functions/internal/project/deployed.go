@@ -150,7 +150,7 @@ func (d *deployed) takeOverData(ctx context.Context) (err error) {
 	d.dataTakenOver = true
 
 	if d.keys.pinned {
-		ctx, cancel := context.WithTimeout(ctx, catalog.LookTime)
+		ctx, cancel := context.WithTimeout(ctx, catalog.LookupTimeout)
 		defer cancel()
 		d.store.project.warnOnError("pinning the keys of a stateless project failed", d.keys.pinUsedKeys(ctx))
 	}
@@ -217,7 +217,7 @@ func (d *deployed) checkStillNewest(ctx context.Context) error {
 	}
 
 	// The answer is cached for all calls, so the cancellation of this call must not abort the check.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), catalog.LookTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), catalog.LookupTimeout)
 	defer cancel()
 	receipt, _ := records.Read(ctx, d.store.Map, records.Receipt) // a failed store must not block calls that need no store
 	const compareOnly = false                                     // do not announce the deployment as the newest

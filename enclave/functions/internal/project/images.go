@@ -58,7 +58,7 @@ func (c *imageCache) newestCipher() (cipher.AEAD, error) {
 		if cached := c.cipher.Load(); cached != nil && cached.version == newest {
 			return cached.AEAD, nil
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), catalog.ImageTime)
+		ctx, cancel := context.WithTimeout(context.Background(), catalog.ImageTimeout)
 		key, err := c.Key(ctx, newest)
 		cancel()
 		key.Destroy()

@@ -205,12 +205,12 @@ func (m mover) copyToTable(ctx context.Context, loadCode bool) error {
 		return err
 	}
 	if loadCode {
-		if err := p.openAndLoad(ctx, catalog.Existing); err == nil {
+		if err := p.openAndLoad(ctx, catalog.MustExist); err == nil {
 			return nil
 		}
 	}
 	// If the store does not open now, the entry that Receive has written makes the worker try again.
-	if _, err := p.openStore(ctx, catalog.Existing); err == nil {
+	if _, err := p.openStore(ctx, catalog.MustExist); err == nil {
 		defer p.closeUnloaded()
 		p.updateCatalog(ctx, time.Time{})
 	}

@@ -68,7 +68,7 @@ func (p *Project) setCurrent(d *deployed) {
 }
 
 // openAndLoad opens the store and loads its code, unless the store is already open. A deployment passes a mode other than
-// catalog.Existing. In that case it is not an error if the old code fails to load or is outdated, because that code is
+// catalog.MustExist. In that case it is not an error if the old code fails to load or is outdated, because that code is
 // about to be replaced. The caller holds p.mu.
 func (p *Project) openAndLoad(ctx context.Context, mode catalog.Mode) error {
 	if p.store != nil {
@@ -79,7 +79,7 @@ func (p *Project) openAndLoad(ctx context.Context, mode catalog.Mode) error {
 		return err
 	}
 	err = p.loadCode(ctx, installed)
-	tolerated := mode != catalog.Existing && (errors.Is(err, errLoad) || errors.Is(err, lastdeploy.ErrBehind))
+	tolerated := mode != catalog.MustExist && (errors.Is(err, errLoad) || errors.Is(err, lastdeploy.ErrBehind))
 	if err != nil && !tolerated {
 		p.closeUnloaded()
 		return err
@@ -103,7 +103,7 @@ func (p *Project) openStore(ctx context.Context, mode catalog.Mode) (installed r
 func (p *Project) withStore(ctx context.Context, f func() error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if _, err := p.openStore(ctx, catalog.Existing); err != nil {
+	if _, err := p.openStore(ctx, catalog.MustExist); err != nil {
 		return err
 	}
 	err := f()
@@ -172,7 +172,7 @@ func (p *Project) reloadCode(ctx context.Context) error {
 }
 
 func (p *Project) deploymentRegister() lastdeploy.Register {
-	return lastdeploy.Of(p.pool.Local.Register, p.id)
+	return lastdeploy.Of(p.pool.Local.ClusterRegister, p.id)
 }
 
 // loadedState returns the open store and the loaded code. Either may be nil.
@@ -197,7 +197,7 @@ func (p *Project) syncWithStore(ctx context.Context) error {
 	readCtx := ctx
 	if p.site.Shared() {
 		var cancel context.CancelFunc
-		readCtx, cancel = context.WithTimeout(ctx, catalog.LookTime)
+		readCtx, cancel = context.WithTimeout(ctx, catalog.LookupTimeout)
 		defer cancel()
 	}
 	same, err := records.Read(readCtx, store.Map, current.matchesStore)
@@ -223,7 +223,7 @@ func (p *Project) acquireCurrent(ctx context.Context) (*deployed, error) {
 	defer p.mu.Unlock()
 	var err error
 	if p.store == nil {
-		err = p.openAndLoad(ctx, catalog.Existing)
+		err = p.openAndLoad(ctx, catalog.MustExist)
 	} else if p.current == nil { // another call may have failed to load the code
 		err = p.reloadCode(ctx)
 	}

@@ -99,11 +99,11 @@ func openStorage(ctx context.Context, p *Project, mode catalog.Mode) (_ *storage
 
 func openMap(ctx context.Context, p *Project, o persist.Options, mode catalog.Mode) (*persist.Map, error) {
 	open := persist.OpenOrCreate
-	if mode == catalog.Existing {
+	if mode == catalog.MustExist {
 		open = persist.Open
 	}
 	m, err := open(ctx, o)
-	if mode != catalog.Existing && (stores.WentOn(err) || errors.Is(err, persist.ErrExists)) {
+	if mode != catalog.MustExist && (stores.WentOn(err) || errors.Is(err, persist.ErrExists)) {
 		// The rollback register shows that the project's store has been written before. If this site does not have that store,
 		// another site must have it.
 		if known, err := p.site.Known(ctx, p.id); err == nil && !known {

@@ -137,7 +137,7 @@ func (s *Shared) Stop() { s.members.stop() }
 // Close implements Site.
 func (s *Shared) Close() error {
 	s.Stop()
-	ctx, cancel := context.WithTimeout(context.Background(), catalog.StoreTime)
+	ctx, cancel := context.WithTimeout(context.Background(), catalog.StoreTimeout)
 	defer cancel()
 	if err := s.Store.Update(ctx, func(tx *persist.Tx) error { return tx.Delete(memberKey(s.sessions.self)) }); err != nil {
 		s.log.Warn("this host could not deregister; the other hosts will detect its absence shortly", "error", err)
@@ -170,7 +170,7 @@ func (s *Shared) readRoster(tx *persist.Tx) (r roster, err error) {
 
 // sendHeartbeat writes this process's heartbeat to the hosts' store, and reads the roster in the same transaction.
 func (s *Shared) sendHeartbeat(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, catalog.StoreTime)
+	ctx, cancel := context.WithTimeout(ctx, catalog.StoreTimeout)
 	defer cancel()
 	s.mu.Lock()
 	joined := s.joined
@@ -256,7 +256,7 @@ func (s *Shared) findMember(ctx context.Context, id processID) (*member, error) 
 	if m := s.members.get(id); m != nil {
 		return m, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, catalog.StoreTime)
+	ctx, cancel := context.WithTimeout(ctx, catalog.StoreTimeout)
 	defer cancel()
 	err := s.Refresh(ctx)
 	return s.members.get(id), err
