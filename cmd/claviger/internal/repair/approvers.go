@@ -32,9 +32,9 @@ type approver struct {
 	waived bool   // by --without-journal
 }
 
-// readMark is the prefix of a line in the --out file that names an approver whose journal was read. The approver's fingerprint
+// journalMark is the prefix of a line in the --out file that names an approver whose journal was read. The approver's fingerprint
 // follows it.
-const readMark = "read the journal of "
+const journalMark = "read the journal of "
 
 func newCoverage(approvers *govern.Approvers) (*coverage, error) {
 	cover := &coverage{needed: len(approvers.Keys) - int(approvers.Threshold) + 1}
@@ -61,10 +61,10 @@ func (c *command) measureCoverage(approvers *govern.Approvers) (err error) {
 	if err != nil {
 		return err
 	}
-	for _, file := range c.files {
-		// A journal next to a --key belongs to that key, so it never counts as forwarded.
-		if !c.coverage.addForwarded(file, c.now.Epoch) {
-			c.addToCoverage(file)
+	for _, file := range c.journalFiles {
+		forwarded := c.coverage.addForwarded(file, c.clusterState.Epoch)
+		if !forwarded {
+			c.markOwnerAsRead(file)
 		}
 	}
 	for _, name := range c.withoutJournals {
@@ -75,10 +75,10 @@ func (c *command) measureCoverage(approvers *govern.Approvers) (err error) {
 	return nil
 }
 
-// addToCoverage marks the journal of a file's owner as read. It counts only a journal with entries from before the recovery,
+// markOwnerAsRead marks the journal of a file's owner as read. It counts only a journal with entries from before the recovery,
 // because the first round of a repair creates a new journal where one is missing.
-func (c *command) addToCoverage(file *journalFile) {
-	predatesRecovery := slices.ContainsFunc(file.entries, func(e journal.Entry) bool { return e.Epoch > 0 && e.Epoch < c.now.Epoch })
+func (c *command) markOwnerAsRead(file *journalFile) {
+	predatesRecovery := slices.ContainsFunc(file.entries, func(e journal.Entry) bool { return e.Epoch > 0 && e.Epoch < c.clusterState.Epoch })
 	if !predatesRecovery {
 		if file.key != "" && c.report.Unconfirmed {
 			c.s.Notice(fmt.Sprintf("warning: the journal of the key %s has nothing from before the recovery, so statements that it has signed may stay lost. "+
@@ -103,7 +103,7 @@ func (c *command) ownerOf(file *journalFile) (wire []byte) {
 			return wire
 		}
 	}
-	candidates := c.coverage.signersOfAll(file.entries, c.now.Epoch)
+	candidates := c.coverage.signersOfAll(file.entries, c.clusterState.Epoch)
 	if len(candidates) > 1 {
 		// These approvers have always signed together in one command, so only the file name can tell them apart.
 		candidates = slices.DeleteFunc(candidates, func(a approver) bool { return a.name != filepath.Base(keyFile) })
@@ -174,20 +174,20 @@ func (cover *coverage) addForwarded(file *journalFile, epoch uint64) (forwarded 
 		}
 		forwarded = true
 		for i, a := range cover.approvers {
-			if e.Epoch == epoch && slices.Contains(e.Says, readMark+a.key.Fingerprint()) {
+			if e.Epoch == epoch && slices.Contains(e.Says, journalMark+a.key.Fingerprint()) {
 				cover.approvers[i].read = true
 			}
 		}
 	}
-	return forwarded && file.key == ""
+	return forwarded && file.key == "" // a journal next to a --key belongs to that key
 }
 
-// readMarks returns the lines for the --out file that list the journals read. Waivers are not passed on, because each approver
+// journalMarks returns the lines for the --out file that list the journals read. Waivers are not passed on, because each approver
 // must decide on --without-journal independently.
-func (cover *coverage) readMarks() (lines []string) {
+func (cover *coverage) journalMarks() (lines []string) {
 	for _, a := range cover.approvers {
 		if a.read {
-			lines = append(lines, readMark+a.key.Fingerprint())
+			lines = append(lines, journalMark+a.key.Fingerprint())
 		}
 	}
 	return lines

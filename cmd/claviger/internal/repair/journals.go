@@ -23,11 +23,11 @@ type journalFile struct {
 // against the timeout and look like a slow cluster.
 func (c *command) readJournals() error {
 	c.findJournals()
-	if len(c.files) == 0 {
+	if len(c.journalFiles) == 0 {
 		return errors.New("found no journal: signing commands write it to KEY.journal, next to the key.\n" +
 			"Check --key, or specify another signer's journal with --journal")
 	}
-	for _, file := range c.files {
+	for _, file := range c.journalFiles {
 		entries, damage, err := journal.Read(c.s, file.path)
 		if err != nil {
 			return err
@@ -48,14 +48,14 @@ func (c *command) findJournals() {
 				"If you have used it on another machine, copy its journal from there", remedy.Path(key)))
 			continue
 		}
-		c.files = append(c.files, &journalFile{path: paths[0], key: key})
+		c.journalFiles = append(c.journalFiles, &journalFile{path: paths[0], key: key})
 	}
 	others := slices.Concat(c.journals, c.with)
 	if len(c.keys) == 0 && len(others) == 0 {
 		others = journalsIn(".", filepath.Join(c.s.Getenv("HOME"), ".ssh"))
 	}
 	for _, path := range others {
-		c.files = append(c.files, &journalFile{path: path})
+		c.journalFiles = append(c.journalFiles, &journalFile{path: path})
 	}
 }
 
@@ -98,24 +98,24 @@ func journalsOfEntry(folder string, entry fs.DirEntry) []string {
 
 // selectEntries drops the entries of other clusters, and collects the rest in c.entries.
 func (c *command) selectEntries() error {
-	for _, file := range c.files {
-		file.entries = slices.DeleteFunc(file.entries, func(e journal.Entry) bool { return e.Cluster != c.now.ClusterID })
+	for _, file := range c.journalFiles {
+		file.entries = slices.DeleteFunc(file.entries, func(e journal.Entry) bool { return e.Cluster != c.clusterState.ClusterID })
 		named := slices.Contains(c.journals, file.path) || slices.Contains(c.with, file.path)
 		if len(file.entries) > 0 {
 			c.report.Journals = append(c.report.Journals, file.path)
-		} else if named || len(c.files) == 1 {
+		} else if named || len(c.journalFiles) == 1 {
 			return fmt.Errorf("%s has no entry of cluster %.16s: it is empty, or from another cluster.\nCheck --cluster, or specify another journal",
-				file.path, c.now.ClusterID)
+				file.path, c.clusterState.ClusterID)
 		}
 		c.addEntries(file)
 	}
 	for _, e := range c.entries {
-		if e.Epoch > c.now.Epoch {
-			return fmt.Errorf("%s has seen epoch %d, and this node is in epoch %d.\nConnect to the recovered cluster", e.Origin, e.Epoch, c.now.Epoch)
+		if e.Epoch > c.clusterState.Epoch {
+			return fmt.Errorf("%s has seen epoch %d, and this node is in epoch %d.\nConnect to the recovered cluster", e.Origin, e.Epoch, c.clusterState.Epoch)
 		}
 	}
 	if len(c.entries) == 0 {
-		return fmt.Errorf("no journal has an entry of cluster %.16s.\nCheck --cluster, or specify a journal with --journal", c.now.ClusterID)
+		return fmt.Errorf("no journal has an entry of cluster %.16s.\nCheck --cluster, or specify a journal with --journal", c.clusterState.ClusterID)
 	}
 	return nil
 }
@@ -136,11 +136,14 @@ func (c *command) addEntries(file *journalFile) {
 		if notRefused[signedText(e)] {
 			e.Refused = false
 		}
-		if e.Skip.IsZero() || maySkip {
-			c.entries = append(c.entries, e)
+		if isSkipEntry(e) && !maySkip {
+			continue
 		}
+		c.entries = append(c.entries, e)
 	}
 }
+
+func isSkipEntry(e journal.Entry) bool { return !e.Skip.IsZero() }
 
 // signedText returns the policy statement or the secret statement of an entry. An entry has at most one of them.
 func signedText(e journal.Entry) string { return e.Statement + e.Secret }

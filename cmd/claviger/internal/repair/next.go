@@ -86,8 +86,8 @@ func (c *command) hasDecided() bool {
 	return len(c.repeat) > 0 || len(c.skip) > 0 || len(c.moves) > 0 || len(c.withoutJournals) > 0
 }
 
-// handOffAdvice explains how the next approver continues with the --out file. missing is the number of approvers still needed.
-func (c *command) handOffAdvice(missing int) string {
+// handOffAdvice explains how the next approver continues with the --out file.
+func (c *command) handOffAdvice(approversNeeded int) string {
 	if c.hasDecided() {
 		return fmt.Sprintf("The next one runs the same command with their --key and --with %s, if they agree with your answers.", remedy.Path(c.out))
 	}
@@ -99,7 +99,7 @@ func (c *command) handOffAdvice(missing int) string {
 		flags = append(flags, "--all-started")
 	}
 	flags = append(flags, "--key", keyPlaceholder, "--with", c.out)
-	if missing > 1 {
+	if approversNeeded > 1 {
 		flags = append(flags, "--out", c.out)
 	}
 	return fmt.Sprintf("Give %s to the next one, who runs:%s", remedy.Path(c.out), c.repairCommand(flags...))
@@ -113,12 +113,13 @@ func (c *command) setNextAction(sawHolders bool) {
 	for done < len(r.Steps) && r.Steps[done].Done {
 		done++
 	}
+	stepsRemain := done < len(r.Steps)
 
 	switch {
-	case done < len(r.Steps) && !c.shouldSign():
+	case stepsRemain && !c.shouldSign():
 		r.Next = "Nothing was signed, so nothing has changed. To sign these steps, run the command with --key and the same journals, and without --dry-run."
 		return
-	case done < len(r.Steps):
+	case stepsRemain:
 		r.Next = "More approvers must sign. " + c.handOffAdvice(r.Steps[done].Missing)
 	case r.Unconfirmed:
 		r.Next = c.adviceBeforeConfirmation()
@@ -138,25 +139,34 @@ func (c *command) setNextAction(sawHolders bool) {
 	}
 }
 
+// adviceBeforeConfirmation says how to get to --confirm, once every planned step has been applied.
 func (c *command) adviceBeforeConfirmation() string {
-	missing := c.coverage.journalsStillNeeded()
-	if missing > 0 && c.report.File != "" {
-		return "Other approvers' journals may have more lost statements. " + c.handOffAdvice(missing)
+	journalsNeeded := c.coverage.journalsStillNeeded()
+	wroteOutFile := c.report.File != ""
+	if journalsNeeded > 0 && wroteOutFile {
+		approversNeeded := journalsNeeded // each approver who gets the file adds one journal
+		return "Other approvers' journals may have more lost statements. " + c.handOffAdvice(approversNeeded)
 	}
 	text := "Start the workloads, so that every store updates its rollback register."
-	if len(c.report.Tasks) > 0 || c.report.blocksConfirmation() {
+	hasOpenItems := len(c.report.Tasks) > 0 || c.report.hasOpenQuestions()
+	if hasOpenItems {
 		text = "Resolve the items above. " + text
 	}
-	if missing > 0 && len(c.keys) >= c.threshold {
+
+	signsAlone := len(c.keys) >= c.threshold // so no other approver will add a journal
+	if journalsNeeded > 0 && signsAlone {
 		return text + fmt.Sprintf("\nThen run the command with --confirm. That needs --journal FILE for %d more of the approvers %s, "+
-			"or --without-journal NAME for one who has no journal.", missing, strings.Join(c.coverage.unreadApprovers(), ", "))
+			"or --without-journal NAME for one who has no journal.", journalsNeeded, strings.Join(c.coverage.unreadApprovers(), ", "))
 	}
-	if slices.ContainsFunc(c.report.Tasks, blocksSteps) || c.report.hasOpenQuestions() {
+	moreStepsMayFollow := slices.ContainsFunc(c.report.Tasks, mayLeadToSteps) || c.report.hasOpenQuestions()
+	if moreStepsMayFollow {
 		return text + "\nThen run the command again, with --confirm once no step is left."
 	}
 	return text + "\nAfter that, confirm the policy:" + c.roundCommand("--confirm")
 }
 
-// blocksSteps reports whether more steps may follow once a task is done. That is not the case for mere advice, which
-// has no ID, or for a lost secret.
-func blocksSteps(t plan.Task) bool { return !t.ID.IsZero() && t.Kind != "secret" }
+// mayLeadToSteps reports whether more steps may follow once a task is done.
+func mayLeadToSteps(t plan.Task) bool { return isRequired(t) && t.Kind != "secret" }
+
+// isRequired reports whether a task must be done or skipped before the confirmation. A task without an ID is only advice.
+func isRequired(t plan.Task) bool { return !t.ID.IsZero() }

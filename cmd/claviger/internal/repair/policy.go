@@ -156,10 +156,15 @@ func (c *command) readProgress(ctx context.Context, v *connect.View) error {
 	if err != nil {
 		return err
 	}
-	// c.loss.To is nonzero while the cluster reports a loss. Nodes of release 0.9.0 report none, and readClusterState
-	// sets AwaitsAllStarted instead. In that case, the flag stays set until this run has applied --all-started.
+	// Without a reported loss, the flag keeps its value until this run has applied --all-started. That is for nodes of release
+	// 0.9.0, which report no loss: readClusterState sets the flag for them.
+	reportsLoss := c.loss.To > 0
 	ended := slices.ContainsFunc(c.report.Steps, func(s stepReport) bool { return s.Done && s.endsRepair })
-	c.report.AwaitsAllStarted = c.loss.To > 0 || (c.report.AwaitsAllStarted && !ended)
+	if reportsLoss {
+		c.report.AwaitsAllStarted = true
+	} else if ended {
+		c.report.AwaitsAllStarted = false
+	}
 	return nil
 }
 
@@ -270,8 +275,8 @@ func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.S
 		c.report.Steps[i].Missing = step.Missing()
 		needsMoreSignatures = needsMoreSignatures || step.Missing() > 0
 		if len(step.Signatures) > 0 {
-			at := journal.At(&c.now, c.cluster.Now())
-			signed = append(signed, at.Signed(&c.now, h.Policy, string(step.Text), signaturesOf(step)))
+			at := journal.At(&c.clusterState, c.cluster.Now())
+			signed = append(signed, at.Signed(&c.clusterState, h.Policy, string(step.Text), signaturesOf(step)))
 		}
 	}
 
@@ -283,7 +288,8 @@ func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.S
 	}
 	// Check that enough journals were read only when the confirmation is fully signed, because each earlier signer adds a
 	// journal to the --out file.
-	if slices.ContainsFunc(steps, func(s plan.Step) bool { return s.Kind == govern.ConfirmRegisters && s.Missing() == 0 }) {
+	isSignedConfirmation := func(s plan.Step) bool { return s.Kind == govern.ConfirmRegisters && s.Missing() == 0 }
+	if slices.ContainsFunc(steps, isSignedConfirmation) {
 		if err := c.coverage.checkConfirmation(); err != nil {
 			return err
 		}
@@ -330,15 +336,16 @@ func (c *command) writeForNextApprover(id api.ID, signed []journal.Entry) error 
 	for _, e := range c.entries {
 		line := string(journal.Encode(e))
 		// Leave out the unapplied statements of this epoch, because their signatures could still be submitted.
-		isEvidence := e.Secret != "" || (e.Statement != "" && (e.Done || e.Epoch < c.now.Epoch))
+		isSpent := e.Done || e.Epoch < c.clusterState.Epoch
+		isEvidence := e.Secret != "" || (e.Statement != "" && isSpent)
 		if e.Policy == id && isEvidence && !seen[line] {
 			evidence = append(evidence, e)
 			seen[line] = true
 		}
 	}
-	coverageEntry := journal.At(&c.now, c.cluster.Now())
+	coverageEntry := journal.At(&c.clusterState, c.cluster.Now())
 	coverageEntry.Policy = id
-	coverageEntry.Says = c.coverage.readMarks()
+	coverageEntry.Says = c.coverage.journalMarks()
 	return files.Replace(c.out, journal.Encode(slices.Concat(evidence, []journal.Entry{coverageEntry}, signed)...))
 }
 
@@ -346,7 +353,7 @@ func (c *command) writeForNextApprover(id api.ID, signed []journal.Entry) error 
 // after it is fully signed too, because the first document may allow a build that was revoked later.
 func (c *command) submitSteps(ctx context.Context, steps []plan.Step) error {
 	return c.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		at := journal.At(&c.now, v.Target.Now())
+		at := journal.At(&c.clusterState, v.Target.Now())
 		var failed error
 		for i, step := range steps {
 			// A creation is always steps[0], so steps[1] is the step after it.

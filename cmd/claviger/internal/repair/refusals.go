@@ -51,11 +51,12 @@ func (c *command) adviseOnConflict(task *plan.Task, p *api.Policy, w *api.Wanted
 	name := task.Name
 	task.Kind = "conflict"
 	task.Name = api.HolderProgram + ":" + name
-	pinned := c.pinnedVersion(name) // its Counter is 0 if the cluster has pinned no version
+	pinned := c.pinnedVersion(name)
+	isPinned := pinned.Counter != 0
 	choose := fmt.Sprintf("try the versions on a copy of the data, and choose the one that opens it with --move %s=VERSION", task.Name)
 
 	if candidates, ambiguous := c.candidatesOf(p, w, pinned); ambiguous {
-		if !c.report.AwaitsAllStarted || pinned.Counter > 0 {
+		if !c.report.AwaitsAllStarted || isPinned {
 			return false // the name has received a version since the report
 		}
 		if !slices.Contains(c.ambiguous, task.Name) {
@@ -67,15 +68,14 @@ func (c *command) adviseOnConflict(task *plan.Task, p *api.Policy, w *api.Wanted
 	}
 
 	task.Says = append(task.Says, policy.WantedText(w))
-	if pinned.Counter > 0 {
+	if isPinned {
 		task.Says = append(task.Says, "the cluster has version "+workloadkeys.VersionText(pinned))
 	}
 	if pinned.Counter == w.Counter && w.Counter > 1 {
 		task.Says = append(task.Says, "a restored map may need an older version, unless all the data is from one backup; retire nothing until the data opens")
 	}
-	// Suggest no command if the cluster has pinned a version, the workload has no key record (its report names no root),
-	// or another report disagrees.
-	if pinned.Counter > 0 || w.Root.IsZero() || c.isContradicted(name, w) {
+	hasKeyRecord := !w.Root.IsZero() // only a key record names a root
+	if isPinned || !hasKeyRecord || c.isContradicted(name, w) {
 		task.Says = append(task.Says, unverifiedReportNote, choose)
 		return true
 	}
@@ -127,7 +127,7 @@ func (c *command) isContradicted(name string, w *api.Wanted) bool {
 // whether the task is still open. It suggests a command only for the next version, and only if the report names its root.
 func (c *command) adviseOnRotation(task *plan.Task, p *api.Policy, repaired *plan.Plan, w *api.Wanted) (open bool) {
 	task.Says = append(task.Says, policy.WantedText(w))
-	hasRoot := w.Generation <= c.now.Generation && (w.Root.IsZero() || slices.Contains(c.now.GenerationIDs, w.Root))
+	hasRoot := w.Generation <= c.clusterState.Generation && (w.Root.IsZero() || slices.Contains(c.clusterState.GenerationIDs, w.Root))
 	if !hasRoot {
 		task.Says = append(task.Says, "the cluster lacks this root: recover again with the roots-*.wrapped that has it")
 		return true

@@ -33,16 +33,16 @@ type command struct {
 	confirm, dryRun, ignoreDamaged bool
 	allStarted, handoverUnsafe     bool
 
-	files     []*journalFile
-	coverage  *coverage
-	threshold int             // the approval threshold of the repaired policy
-	loss      api.Loss        // zero once --all-started was signed
-	ambiguous []string        // programs whose key version the cluster can only guess, as program:NAME
-	answered  bool            // the user has answered a question at the terminal
-	now       api.Cluster     // the cluster's current state
-	entries   []journal.Entry // the journals' entries about this cluster
-	options   plan.Options
-	report    report
+	journalFiles []*journalFile
+	coverage     *coverage
+	threshold    int             // the approval threshold of the repaired policy
+	loss         api.Loss        // zero once --all-started was signed
+	ambiguous    []string        // programs whose key version the cluster can only guess, as program:NAME
+	answered     bool            // the user has answered a question at the terminal
+	clusterState api.Cluster     // at the start of this run
+	entries      []journal.Entry // the journals' entries about this cluster
+	options      plan.Options
+	report       report
 }
 
 // Command returns 'claviger repair'.
@@ -134,7 +134,7 @@ func (c *command) run(ctx context.Context, args []string) error {
 
 	var history *plan.History
 	err := c.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
-		c.now = v.FromLeader(ctx)
+		c.clusterState = v.FromLeader(ctx)
 		if err := c.selectEntries(); err != nil {
 			return err
 		}
@@ -199,10 +199,13 @@ func (c *command) findStatement(prefix string) (id api.ID, found bool) {
 
 // recordSkips writes new skips to the signer's journals, so that later runs do not ask about them again.
 func (c *command) recordSkips() {
-	known := plan.Skipped(c.entries)
-	for id, skips := range c.options.Skip {
-		if skips && !known[id] && c.shouldSign() {
-			journal.Append(c.s, journal.Paths(c.keys...), journal.Entry{Cluster: c.now.ClusterID, Skip: id})
+	if !c.shouldSign() {
+		return
+	}
+	recorded := plan.Skipped(c.entries)
+	for id, skipped := range c.options.Skip {
+		if skipped && !recorded[id] {
+			journal.Append(c.s, journal.Paths(c.keys...), journal.Entry{Cluster: c.clusterState.ClusterID, Skip: id})
 		}
 	}
 }
@@ -211,7 +214,7 @@ func (c *command) recordSkips() {
 // through the cluster, because another policy may have taken that name since the loss.
 func (c *command) findHistory(ctx context.Context, v *connect.View, which string) (*plan.History, error) {
 	// Ignore the skips at first, so that a skipped policy can still be named. They only decide between several matches.
-	withoutSkips := slices.DeleteFunc(slices.Clone(c.entries), func(e journal.Entry) bool { return !e.Skip.IsZero() })
+	withoutSkips := slices.DeleteFunc(slices.Clone(c.entries), isSkipEntry)
 	var ids []api.ID
 	for id, name := range plan.Names(withoutSkips) {
 		if name == which || id.String() == strings.TrimPrefix(which, "POLICY:") {
@@ -232,16 +235,16 @@ func (c *command) findHistory(ctx context.Context, v *connect.View, which string
 	if err != nil {
 		return nil, err
 	}
-	return plan.NewHistory(&c.now, ids[0], p, c.entries)
+	return plan.NewHistory(&c.clusterState, ids[0], p, c.entries)
 }
 
 // surveyCluster is the mode without a POLICY. It lists the operators' lost statements, and the policies that need a repair.
 func (c *command) surveyCluster(ctx context.Context, v *connect.View) error {
-	mandate, err := c.now.Mandate(v.Manifest)
+	mandate, err := c.clusterState.Mandate(v.Manifest)
 	if err != nil {
 		return err
 	}
-	tasks, damage := plan.LostOperatorStatements(&c.now, &mandate.Operators, c.entries)
+	tasks, damage := plan.LostOperatorStatements(&c.clusterState, &mandate.Operators, c.entries)
 	c.addTasks(tasks...)
 
 	names := plan.Names(c.entries)
@@ -273,7 +276,8 @@ func (c *command) surveyCluster(ctx context.Context, v *connect.View) error {
 func (c *command) surveyPolicy(ctx context.Context, v *connect.View, h *plan.History) error {
 	state := "lacks statements"
 	p := h.Plan(c.options)
-	if len(p.Steps) == 0 && len(p.Questions) == 0 && len(p.Tasks) == 0 {
+	lacksNothing := len(p.Steps) == 0 && len(p.Questions) == 0 && len(p.Tasks) == 0
+	if lacksNothing {
 		if !h.Exists {
 			return nil
 		}

@@ -178,10 +178,9 @@ func writeItem(w io.Writer, label, title string, id api.ID, says []string) {
 
 func (r *report) writeResult(w io.Writer) { fmt.Fprintf(w, "\n%s\n", r.Next) }
 
-// blocksConfirmation reports whether an open task or question prevents the confirmation. A task without an ID is only
-// advice, and does not prevent it.
+// blocksConfirmation reports whether an open task or question prevents the confirmation.
 func (r *report) blocksConfirmation() bool {
-	return r.hasOpenQuestions() || slices.ContainsFunc(r.Tasks, func(t plan.Task) bool { return !t.ID.IsZero() })
+	return r.hasOpenQuestions() || slices.ContainsFunc(r.Tasks, isRequired)
 }
 
 // hasOpenQuestions reports whether a question is unanswered. A retirement does not count, because it can follow the confirmation.
