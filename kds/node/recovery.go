@@ -191,7 +191,7 @@ func (n *Node) beginRecoveredEpoch(ctx context.Context, manifest []byte, e *reco
 	if err := n.beginEpochLog(ctx, m, e.Evidence, e.Entries...); err != nil {
 		return fmt.Errorf("node: recovery: epoch %d was begun and could not be finished; start again, with a later epoch: %w", statement.Epoch, err)
 	}
-	for _, entry := range e.Then { // the entries that follow this boot's admission: a node policy that allows this build
+	for _, entry := range e.AfterAdmission { // a node policy that allows this build
 		if _, err := n.replica.propose(ctx, entry); err != nil {
 			return fmt.Errorf("node: recovery: epoch %d was begun, but this build could not be added to the node policy; start again, with a later epoch: %w",
 				statement.Epoch, err)
@@ -262,8 +262,8 @@ func (r recoveringBoot) Dial(ctx context.Context, addr string, key *[32]byte) (*
 	return ratls.Client(ctx, raw, channel)
 }
 
-// Final reports whether another attempt is useless after this error.
-func (recoveringBoot) Final(err error) bool { return isFinalRefusal(err) }
+// IsPermanent reports whether another attempt is useless after this error.
+func (recoveringBoot) IsPermanent(err error) bool { return isFinalRefusal(err) }
 
 func (r recoveringBoot) Evidence(ctx context.Context) (ratls.Evidence, *attest.Verified, error) {
 	return r.ownEvidence(ctx)

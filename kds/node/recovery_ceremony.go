@@ -131,12 +131,12 @@ func archiveReportOf(h *recovery.History, manifestOperators *api.Operators) Arch
 		Kind:        h.Kind,
 		Epoch:       h.Epoch,
 		ServerID:    h.Server,
-		Begin:       h.Begin,
-		Sequence:    h.Sequence,
-		Head:        h.Head,
-		Torn:        h.Torn,
-		Index:       h.End.Index,
-		Term:        h.End.Term,
+		Begin:       h.FirstRecord,
+		Sequence:    h.LastRecord,
+		Head:        h.LastRecordHash,
+		Torn:        h.ReadProblem,
+		Index:       h.LastEntry.Index,
+		Term:        h.LastEntry.Term,
 		Applied:     s.Applied,
 		AppliedTerm: s.Term,
 		Chain:       s.Chain,
@@ -147,11 +147,11 @@ func archiveReportOf(h *recovery.History, manifestOperators *api.Operators) Arch
 		Constraints: v.NodePolicyText,
 		Generation:  h.Generation,
 		Ended:       v.Ended,
-		Final:       h.Final,
+		Final:       h.HasFinalCheckpoint,
 		Verdict:     h.Verdict,
 		Refused:     h.Refused,
-		Leaves:      h.Leaves,
-		Admit:       h.Admit,
+		Leaves:      h.Loss,
+		Admit:       h.NodePolicySequence,
 		AWS:         v.AWS,
 	}
 	if o := v.Operators; !manifestOperators.Equal(&o) {
@@ -163,7 +163,7 @@ func archiveReportOf(h *recovery.History, manifestOperators *api.Operators) Arch
 	if v.Moves.Left > 0 {
 		r.JoinKey = &api.MovesAllowance{Key: v.Moves.Key, Allow: v.Moves.Left}
 	}
-	r.Slot, r.Incarnation = h.Place()
+	r.Slot, r.Incarnation = h.OwnSlot()
 	for _, id := range v.GenerationIDs {
 		r.IDs = append(r.IDs, id)
 	}

@@ -73,7 +73,7 @@ func resumeEpoch(ctx context.Context, n *Node, manifest *api.Manifest) error {
 	if err != nil {
 		return err
 	}
-	if err := raftstore.ResumeUnsafe(n.replica.store.Load(), h.End.Index, h.End.Term, h.Outcome.Source.Chain, snapshot); err != nil {
+	if err := raftstore.ResumeUnsafe(n.replica.store.Load(), h.LastEntry.Index, h.LastEntry.Term, h.Outcome.Source.Chain, snapshot); err != nil {
 		return err
 	}
 	return n.admitFirstBoot(ctx, m, evidence)

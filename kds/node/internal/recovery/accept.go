@@ -108,7 +108,7 @@ func (r *recovery) checkStatement(ctx context.Context, accepted *acceptedStateme
 	if askedToStop && accepted.secrets == nil {
 		return fmt.Errorf("%w: the roots of that history have not been restored", ErrRefused)
 	}
-	if err := r.roots.checkHeldFor(h); err != nil {
+	if err := r.roots.checkHasRootsOf(h); err != nil {
 		return err
 	}
 	if askedToStop {
@@ -121,7 +121,7 @@ func (r *recovery) checkStatement(ctx context.Context, accepted *acceptedStateme
 	}
 
 	// Read the receipts again, because a new receipt may have arrived since the report.
-	if err := r.readReceipts(); err != nil {
+	if err := r.refreshProofs(); err != nil {
 		return err
 	}
 	loss := h.describeLoss(r.newest, r.histories)
@@ -130,7 +130,8 @@ func (r *recovery) checkStatement(ctx context.Context, accepted *acceptedStateme
 	}
 	// The operators have accepted only the loss that they were shown, which the first run has stored in accepted.loss. Archives
 	// that could not be decrypted then may be readable now, and show a further loss.
-	if askedToStop && loss != "" && loss != accepted.loss {
+	isNewLoss := loss != "" && loss != accepted.loss
+	if askedToStop && isNewLoss {
 		return fmt.Errorf("%w: more data would be lost than was known when this was signed: %s; check the new report, and sign a statement for a higher epoch",
 			ErrRefused, loss)
 	}
@@ -333,12 +334,12 @@ func (r *recovery) buildEpoch(accepted *acceptedStatement) (*Epoch, error) {
 		afterAdmission = []state.Entry{&state.Operate{Statement: p.Statement, Approvals: p.Approvals}}
 	}
 	return &Epoch{
-		Statement:   accepted.statement,
-		Secrets:     secrets,
-		RecoveryKey: accepted.sourceView.RecoveryKey,
-		Incarnation: accepted.incarnation,
-		Evidence:    accepted.evidence,
-		Entries:     entries,
-		Then:        afterAdmission, // the entries that follow the admission of this boot
+		Statement:      accepted.statement,
+		Secrets:        secrets,
+		RecoveryKey:    accepted.sourceView.RecoveryKey,
+		Incarnation:    accepted.incarnation,
+		Evidence:       accepted.evidence,
+		Entries:        entries,
+		AfterAdmission: afterAdmission,
 	}, nil
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node/internal/frame"
 	"github.com/claviger/claviger/raftstore"
@@ -66,7 +67,7 @@ func (r *recovery) inspectAll(ctx context.Context, openAtSurvivor openFunc) {
 		if h.Problem == "" && old != nil {
 			// A server belongs to one epoch. If two archives belong to the same server, the longer archive counts. The order
 			// in which the host lists them does not matter.
-			if h.Sequence > old.Sequence {
+			if h.LastRecord > old.LastRecord {
 				*old, *h = *h, *old // now h is the shorter one
 			}
 			h.markUnusable(errShorterCopy)
@@ -146,52 +147,63 @@ func untilCancelled(ctx context.Context, records iter.Seq2[[]byte, error]) iter.
 
 // archiveRoot is a root, with the range of epochs whose archives it may encrypt.
 type archiveRoot struct {
-	root        api.ID
-	first, last uint64
+	id                    api.ID
+	firstEpoch, lastEpoch uint64
+	set                   *kds.Secrets // a set that contains the root
+	generation            uint64       // of the root in that set
 }
 
-// findArchiveKey returns the key of an archive, and sets the epoch and root of h. A root that was made for an epoch encrypts
-// the archives of that epoch. The first root encrypts the archives of all other epochs.
-func (i *inspector) findArchiveKey(ctx context.Context, dir string, h *History, id raftstore.ServerID) (secret.Key, error) {
-	var tried []archiveRoot // several sets may contain the same root
-	failed := errDoesNotOpen
-	var markedEpoch uint64 // the epoch in the first record's mark, if the root of that epoch is missing
-	for _, set := range i.roots {
+func (a archiveRoot) isSameAs(b archiveRoot) bool {
+	return a.id == b.id && a.firstEpoch == b.firstEpoch && a.lastEpoch == b.lastEpoch
+}
+
+// listArchiveRoots returns the roots that may encrypt an archive, with the newest of each set first. A root that was made for an
+// epoch encrypts the archives of that epoch. The first root encrypts the archives of all other epochs.
+func (rs rootSets) listArchiveRoots() (list []archiveRoot) {
+	for _, set := range rs {
 		ids := set.GenerationIDs()
 		for index, epoch := range slices.Backward(set.RootEpochs()) {
-			candidate := archiveRoot{root: ids[index], first: epoch, last: epoch}
-			if index == 0 { // the first root
-				candidate.first, candidate.last = 1, maxEpochs
+			root := archiveRoot{id: ids[index], firstEpoch: epoch, lastEpoch: epoch, set: set, generation: uint64(index + 1)}
+			if root.generation == 1 {
+				root.firstEpoch, root.lastEpoch = 1, maxEpochs
 			}
-			if candidate.first == 0 || slices.Contains(tried, candidate) { // with epoch 0, the root encrypts no archive
-				continue
-			}
-			tried = append(tried, candidate)
-			generation := uint64(index + 1) // generations count from 1
-			key, err := set.ArchiveKeyOf(generation, id)
-			if err != nil {
-				return secret.Key{}, err
-			}
-			h.Epoch, err = i.findEpoch(ctx, dir, key, id, candidate)
-			if err == nil {
-				h.encryptedUnder = candidate.root
-				return key, nil
-			}
-			key.Destroy()
-			switch {
-			case errors.Is(err, errLaterRoot): // another set may have that root
-				failed = err
-				markedEpoch = h.Epoch
-			case !errors.Is(err, errDoesNotOpen):
-				return secret.Key{}, err
+			encryptsArchives := root.firstEpoch != 0
+			if encryptsArchives && !slices.ContainsFunc(list, root.isSameAs) { // several sets may contain the same root
+				list = append(list, root)
 			}
 		}
 	}
-	h.Epoch = markedEpoch
-	if markedEpoch != 0 {
-		h.Server = api.ID(id)
+	return list
+}
+
+// findArchiveKey returns the key of an archive, and sets the epoch and root of h.
+func (i *inspector) findArchiveKey(ctx context.Context, dir string, h *History, id raftstore.ServerID) (secret.Key, error) {
+	var markedEpoch uint64 // the epoch in the first record's mark, if the root of that epoch is missing
+	for _, candidate := range i.roots.listArchiveRoots() {
+		key, err := candidate.set.ArchiveKeyOf(candidate.generation, id)
+		if err != nil {
+			return secret.Key{}, err
+		}
+		h.Epoch, err = i.findEpoch(ctx, dir, key, id, candidate)
+		if err == nil {
+			h.encryptedUnder = candidate.id
+			return key, nil
+		}
+		key.Destroy()
+		switch {
+		case errors.Is(err, errLaterRoot): // another set may have that root
+			markedEpoch = h.Epoch
+		case !errors.Is(err, errDoesNotOpen):
+			return secret.Key{}, err
+		}
 	}
-	return secret.Key{}, failed
+
+	h.Epoch = markedEpoch
+	if markedEpoch == 0 {
+		return secret.Key{}, errDoesNotOpen
+	}
+	h.Server = api.ID(id)
+	return secret.Key{}, errLaterRoot
 }
 
 // findEpoch returns the epoch with which the first record decrypts. A record that is encrypted under a later root carries a
@@ -202,7 +214,7 @@ func (i *inspector) findEpoch(ctx context.Context, dir string, key secret.Key, i
 		if err != nil {
 			return 0, err
 		}
-		for epoch := candidate.first; epoch <= candidate.last; epoch++ {
+		for epoch := candidate.firstEpoch; epoch <= candidate.lastEpoch; epoch++ {
 			if ctx.Err() != nil { // a record that the host has forged makes this loop try every epoch
 				return 0, ctx.Err()
 			}

@@ -32,10 +32,10 @@ func TestTheSearchForAnEpochEnds(t *testing.T) {
 			yield(make([]byte, file.MaxRecord), nil)
 		}
 	}}
-	if _, err := i.findEpoch(ctx, "", key, [32]byte{2}, archiveRoot{first: 1, last: maxEpochs}); !errors.Is(err, context.Canceled) {
+	if _, err := i.findEpoch(ctx, "", key, [32]byte{2}, archiveRoot{firstEpoch: 1, lastEpoch: maxEpochs}); !errors.Is(err, context.Canceled) {
 		t.Errorf("a search that nobody waits for: %v", err)
 	}
-	if epoch, err := i.findEpoch(t.Context(), "", key, [32]byte{2}, archiveRoot{first: 1, last: maxEpochs}); err == nil || epoch != 0 {
+	if epoch, err := i.findEpoch(t.Context(), "", key, [32]byte{2}, archiveRoot{firstEpoch: 1, lastEpoch: maxEpochs}); err == nil || epoch != 0 {
 		t.Errorf("garbage is of epoch %d", epoch)
 	}
 }

@@ -45,27 +45,30 @@ func compareHistories(all []*History) (newest *History) {
 			older.forkedFrom = newer.Server
 			newer.forkedFrom = older.Server
 		}
-		if older != newest && newer != newest {
-			continue
-		}
-		for _, h := range []*History{older, newer} {
-			if h != newest {
-				h.comparison = comparison{relation: p.Relation, divergesAt: p.Part}
-				h.Verdict = h.describeComparison(newest)
-			}
+		result := comparison{relation: p.Relation, divergesAt: p.Part}
+		switch newest {
+		case newer:
+			older.setComparison(result, newest)
+		case older:
+			newer.setComparison(result, newest)
 		}
 	}
 	return newest
 }
 
+func (h *History) setComparison(c comparison, newest *History) {
+	h.comparison = c
+	h.Verdict = h.describeComparison(newest)
+}
+
 func (h *History) describeComparison(newest *History) string {
 	c := h.comparison
-	last := h.End.Index
+	last := h.LastEntry.Index
 	switch c.relation {
 	case history.Equal:
 		return "equal to the newest"
 	case history.Behind:
-		return fmt.Sprintf("behind by %d entries: an outdated copy, or the node lagged", newest.End.Index-last)
+		return fmt.Sprintf("behind by %d entries: an outdated copy, or the node lagged", newest.LastEntry.Index-last)
 	case history.Diverged:
 		return fmt.Sprintf("diverged after %d: entries %d to %d are from a deposed leader", c.divergesAt-1, c.divergesAt, last)
 	case history.Forked:
@@ -97,9 +100,9 @@ func (h *History) describeLoss(newest *History, all []*History) string {
 		}
 	}
 	for _, other := range all {
-		if other.Epoch == h.Epoch && h.End.isBehind(other.unreplayedEnd) {
+		if other.Epoch == h.Epoch && h.LastEntry.isBehind(other.lastUnreplayed) {
 			return fmt.Sprintf("the log of server %.16s extends to entry %d of term %d, and cannot be used: %s: %s",
-				other.Server, other.unreplayedEnd.Index, other.unreplayedEnd.Term, other.Path, other.Problem)
+				other.Server, other.lastUnreplayed.Index, other.lastUnreplayed.Term, other.Path, other.Problem)
 		}
 		if other.Problem != "" && other.Epoch > h.Epoch {
 			return fmt.Sprintf("epoch %d has been opened after that of server %.16s, and nothing of it can be used: %s: %s",

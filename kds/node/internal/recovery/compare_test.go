@@ -56,7 +56,7 @@ func TestForkThatAnotherHistoryShows(t *testing.T) {
 	} {
 		list := []*History{historyOf(t, "one", 1, 15, 50, 45), historyOf(t, "one", 1, 1, 20, 0), c.forked}
 		for i, a := range list {
-			a.Server, a.End.Index = api.ID{byte(i + 1)}, 50
+			a.Server, a.LastEntry.Index = api.ID{byte(i + 1)}, 50
 		}
 		newest := compareHistories(list)
 		if newest != list[0] || list[1].comparison.relation != history.Behind || list[2].comparison.relation != history.Unknown {
@@ -75,15 +75,15 @@ func TestForkThatAnotherHistoryShows(t *testing.T) {
 // What cannot be used is no loss, unless it shows that more was written than the source has.
 func TestUnusableHistoryIsALossOnlyIfItIsNewer(t *testing.T) {
 	t.Parallel()
-	source := &History{Server: api.ID{1}, Epoch: 2, End: End{Index: 5, Term: 3}}
+	source := &History{Server: api.ID{1}, Epoch: 2, LastEntry: LogPosition{Index: 5, Term: 3}}
 	for name, x := range map[string]struct {
 		other History
 		lost  bool
 	}{
 		"a torn disk":                   {History{Problem: "torn", Epoch: 2}, false},
-		"a log that goes on":            {History{Problem: "unread", Epoch: 2, unreplayedEnd: End{Index: 6, Term: 3}}, true},
-		"a log that ends as it does":    {History{Problem: "unread", Epoch: 2, unreplayedEnd: End{Index: 5, Term: 3}}, false},
-		"a longer log, an epoch before": {History{Problem: "unread", Epoch: 1, unreplayedEnd: End{Index: 9, Term: 9}}, false},
+		"a log that goes on":            {History{Problem: "unread", Epoch: 2, lastUnreplayed: LogPosition{Index: 6, Term: 3}}, true},
+		"a log that ends as it does":    {History{Problem: "unread", Epoch: 2, lastUnreplayed: LogPosition{Index: 5, Term: 3}}, false},
+		"a longer log, an epoch before": {History{Problem: "unread", Epoch: 1, lastUnreplayed: LogPosition{Index: 9, Term: 9}}, false},
 		"a later epoch":                 {History{Problem: "cut", Epoch: 3}, true},
 	} {
 		if loss := source.describeLoss(source, []*History{source, &x.other}); (loss != "") != x.lost {

@@ -45,7 +45,7 @@ const noSlot = "none"
 func (r *recovery) collectFindings(ctx context.Context) (*Findings, error) {
 	r.survivors.VisitAll(ctx)
 	r.gatherHistories(ctx)
-	if err := errors.Join(ctx.Err(), r.readReceipts()); err != nil {
+	if err := errors.Join(ctx.Err(), r.refreshProofs()); err != nil {
 		return nil, err
 	}
 	_, verified, err := r.Node.Evidence(ctx)
@@ -57,11 +57,11 @@ func (r *recovery) collectFindings(ctx context.Context) (*Findings, error) {
 		view := h.Outcome.Machine.View()
 		policyErr := nodepolicy.Check(view.NodePolicyText, verified, r.Node.Now())
 		if errors.Is(policyErr, nodepolicy.ErrCode) { // the operators must also sign a node policy that allows this build
-			h.Admit = view.Sequence + 1 // the sequence number of that change
+			h.NodePolicySequence = view.Sequence + 1
 		}
-		h.Final = r.proofs.finalOf(h.Server) != nil
+		h.HasFinalCheckpoint = r.proofs.finalOf(h.Server) != nil
 		h.Generation = r.roots.generationFor(h)
-		h.Leaves = frame.Printable(h.describeLoss(r.newest, r.histories)) // what a recovery from h leaves behind
+		h.Loss = frame.Printable(h.describeLoss(r.newest, r.histories))
 		h.Refused = ""
 		if err := r.checkMayBeSource(h); err != nil {
 			h.Refused = frame.Printable(strings.TrimPrefix(err.Error(), ErrRefused.Error()+": "))
@@ -80,7 +80,7 @@ func (r *recovery) checkMayBeSource(h *History) error {
 	if err := r.proofs.checkHistory(h, r.IdentityKey, r.ClusterID); err != nil {
 		return err
 	}
-	if err := r.roots.checkHeldFor(h); err != nil {
+	if err := r.roots.checkHasRootsOf(h); err != nil {
 		return err
 	}
 	if version := h.Outcome.Source.NodePolicy; version < r.MinNodePolicy {
@@ -123,7 +123,7 @@ func (r *recovery) knownServers() []Server {
 			}
 			continue
 		}
-		slot, _ := h.Place() // the server's slot (stable name), according to its own history
+		slot, _ := h.OwnSlot()
 		add(slot, h.Server, h.Epoch)
 		for _, m := range h.members {
 			add(m.Slot, m.ServerID, h.Epoch)

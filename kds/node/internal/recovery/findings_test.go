@@ -47,7 +47,7 @@ func TestFindings(t *testing.T) {
 	if h := f.Histories[2]; !strings.Contains(h.Problem, "its server is running") || shadow.Problem != "" {
 		t.Errorf("the disk of the one that lives: %+v", h)
 	}
-	if h := f.Histories[1]; h.Generation != 1 || h.Final || h.Refused != "" || !strings.Contains(h.Leaves, "is not the newest") || f.Histories[0].Leaves != "" {
+	if h := f.Histories[1]; h.Generation != 1 || h.HasFinalCheckpoint || h.Refused != "" || !strings.Contains(h.Loss, "is not the newest") || f.Histories[0].Loss != "" {
 		t.Errorf("the disk that is behind: %+v", h)
 	}
 	for _, got := range f.Servers {
@@ -95,8 +95,8 @@ func TestExpelledSurvivor(t *testing.T) {
 
 func TestEndsAreOrderedAsElectionsDo(t *testing.T) {
 	t.Parallel()
-	e := End{Index: 5, Term: 5}
-	for other, behind := range map[End]bool{{5, 5}: false, {6, 5}: true, {4, 5}: false, {1, 6}: true, {9, 4}: false} {
+	e := LogPosition{Index: 5, Term: 5}
+	for other, behind := range map[LogPosition]bool{{5, 5}: false, {6, 5}: true, {4, 5}: false, {1, 6}: true, {9, 4}: false} {
 		if e.isBehind(other) != behind {
 			t.Errorf("%+v behind %+v: %t", e, other, !behind)
 		}

@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// readReceipts reads receipts and final checkpoints again, because files may have come or gone.
-func (r *recovery) readReceipts() error {
+// refreshProofs reads receipts and final checkpoints again, because files may have come or gone.
+func (r *recovery) refreshProofs() error {
 	current, err := readProofs(r.Receipts, r.Finals, r.IdentityKey, r.ClusterID)
 	if err != nil {
 		return err

@@ -19,81 +19,91 @@ const (
 	KindStopped = "stopped" // the memory of a server that has stopped permanently; this kind proves the stop
 )
 
-// History is the log of one old server, from its disk or its memory.
+// History is the Raft log of one old server, from its disk or its memory.
+//
+// The log consists of entries, which Raft replicates, so servers can be compared by them. A server stores and sends its log as a
+// chain of records, which also contain its votes and snapshots. Each server numbers its own records, so these numbers can only
+// compare two copies from the same server.
 type History struct {
 	Path    string // as the host named it
 	Kind    string
-	Problem string // why it is unusable; then only Path, Kind, Epoch, Server and unreplayedEnd are set
+	Problem string // why it is unusable; see markUnusable for the fields that are set then
 
 	Epoch          uint64 // the epoch with which a record decrypted; otherwise 0
 	Server         api.ID // zero if no record could be decrypted
 	encryptedUnder api.ID // id of the root secret with which this enclave decrypted the archive; otherwise zero
-	unreplayedEnd  End    // the end of a log that this build can decrypt but not replay; otherwise zero
 
-	Outcome         *replay.Outcome
-	members         []state.Member // slots of the state
-	Begin, Sequence uint64         // numbers of the first and the last record
-	Head            api.ID         // hash of the last record
-	Torn            string         // why the archive could not be read to its end; otherwise empty
-	End             End
-	log             *history.History // nil once it has been compared
+	// The records that were read.
+	FirstRecord    uint64
+	LastRecord     uint64
+	LastRecordHash api.ID
+	ReadProblem    string // why reading stopped early; the records up to there are still usable
 
-	// Results of the comparison with the other histories.
+	// The entries in those records, and the state that results from replaying them.
+	log            *history.History // nil once it has been compared
+	LastEntry      LogPosition
+	lastUnreplayed LogPosition // set instead of LastEntry if this build can decrypt the log but not replay it
+	Outcome        *replay.Outcome
+	members        []state.Member // slots of the state
+
+	// The comparison with the other histories.
 	comparison comparison // with the newest
-	forkedFrom api.ID     // the server of a history with other committed entries; else zero
 	Verdict    string     // the comparison as text
-	Generation uint64     // the newest root generation that this enclave or the survivor holds for this history, or 0
-	Final      bool       // this server's signed final checkpoint has been shown
-	Refused    string     // why it cannot be the source, which is the history that the new epoch continues
-	Leaves     string     // describes the entries that this history leaves behind (loses) if it is the source
-	Admit      uint64     // sequence number for a statement that allows this build; 0 if the history's policy already allows it
+	forkedFrom api.ID     // the server of a history with other committed entries; else zero
+
+	// What the operators must know before they choose it as the source, which is the history that the new epoch continues.
+	Refused            string // why it cannot be the source
+	Loss               string // describes the entries that would be lost
+	Generation         uint64 // the newest root generation that this enclave or the survivor holds for this history, or 0
+	HasFinalCheckpoint bool   // its server's signed final checkpoint has been shown
+	NodePolicySequence uint64 // sequence number for a statement that allows this build; 0 if its node policy already allows it
 }
 
-// End is the last entry of a log. Logs are compared by it, as in an election.
-type End struct{ Index, Term uint64 }
+// LogPosition identifies an entry. Logs are compared by the positions of their last entries, as in an election.
+type LogPosition struct{ Index, Term uint64 }
 
-func (e End) isBehind(other End) bool {
-	return e.Term < other.Term || (e.Term == other.Term && e.Index < other.Index)
+func (p LogPosition) isBehind(other LogPosition) bool {
+	return p.Term < other.Term || (p.Term == other.Term && p.Index < other.Index)
 }
 
 // markUnusable keeps only the facts that the history still proves: its epoch, its server, and the end of its log.
 func (h *History) markUnusable(why error) {
 	*h = History{
-		Path:          h.Path,
-		Kind:          h.Kind,
-		Problem:       frame.Printable(why.Error()),
-		Epoch:         h.Epoch,
-		Server:        h.Server,
-		unreplayedEnd: h.unreplayedEnd,
+		Path:           h.Path,
+		Kind:           h.Kind,
+		Problem:        frame.Printable(why.Error()),
+		Epoch:          h.Epoch,
+		Server:         h.Server,
+		lastUnreplayed: h.lastUnreplayed,
 	}
 }
 
 // replayLog rebuilds the state from the log.
 func (h *History) replayLog(clusterID api.ID) error {
 	index, term := h.log.Last()
-	end := End{index, term}
+	end := LogPosition{index, term}
 	o, err := replay.Of(h.log, clusterID)
 	if errors.Is(err, replay.ErrUnread) {
-		h.unreplayedEnd = end
+		h.lastUnreplayed = end
 	}
 	if err != nil {
 		return err
 	}
 	h.Outcome = o
 	h.members = o.Machine.View().Members
-	h.End = end
-	h.Begin = h.log.Begin
-	h.Sequence = h.log.Sequence
-	h.Head = h.log.Head
+	h.LastEntry = end
+	h.FirstRecord = h.log.Begin
+	h.LastRecord = h.log.Sequence
+	h.LastRecordHash = h.log.Head
 	if h.log.Torn != nil {
-		h.Torn = frame.Printable(h.log.Torn.Error())
+		h.ReadProblem = frame.Printable(h.log.Torn.Error())
 	}
 	return nil
 }
 
-// Place returns the server's slot (its node's stable name) and incarnation (the number of its boot in that slot), according
+// OwnSlot returns the server's slot (its node's stable name) and incarnation (the number of its boot in that slot), according
 // to its own history. The slot is empty if the history does not list the server.
-func (h *History) Place() (slot string, incarnation uint64) {
+func (h *History) OwnSlot() (slot string, incarnation uint64) {
 	return slotOf(h.members, h.Server)
 }
 

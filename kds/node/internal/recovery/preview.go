@@ -70,7 +70,7 @@ func (r *recovery) previewAt(ctx context.Context, v *Survivor) error {
 		// Give up if an archive is newer than the survivor's log and has other operators. The survivor would refuse a
 		// statement with that archive as the source. And with the survivor as the source, entries would be lost.
 		archiveOperators := h.Outcome.Machine.View().Operators
-		if v.History.End.isBehind(h.End) && !operators.Equal(&archiveOperators) {
+		if v.History.LastEntry.isBehind(h.LastEntry) && !operators.Equal(&archiveOperators) {
 			return errors.New("a newer archive has operators that it does not know, so it must hand over the roots first")
 		}
 	}

@@ -57,16 +57,16 @@ func (p *proofs) mergeEarlierProofs(before *proofs) error {
 		return nil
 	}
 	for _, old := range before.receipts {
-		same := func(s receiptFile) bool {
-			sameHead := s.receipt.TreeSize == old.receipt.TreeSize && s.receipt.RootHash == old.receipt.RootHash
-			return s.err == nil && sameHead && s.receipt.Epoch == old.receipt.Epoch
+		same := func(file receiptFile) bool {
+			sameHead := file.receipt.TreeSize == old.receipt.TreeSize && file.receipt.RootHash == old.receipt.RootHash
+			return file.err == nil && sameHead && file.receipt.Epoch == old.receipt.Epoch
 		}
 		if old.err == nil && !slices.ContainsFunc(p.receipts, same) {
 			p.receipts = append(p.receipts, old)
 		}
 	}
 	for _, old := range before.finals {
-		same := func(s finalFile) bool { return s.err == nil && s.final.Checkpoint == old.final.Checkpoint }
+		same := func(file finalFile) bool { return file.err == nil && file.final.Checkpoint == old.final.Checkpoint }
 		if old.err == nil && !slices.ContainsFunc(p.finals, same) {
 			p.finals = append(p.finals, old)
 		}
@@ -88,14 +88,14 @@ func readProofs(receipts, finals []string, identity ed25519.PublicKey, id api.ID
 		return nil, fmt.Errorf("%w: %w", ErrRefused, errTooManyProofs)
 	}
 	for _, path := range receipts {
-		s := receiptFile{path: path}
-		s.err = s.readAndVerify(identity, id)
-		p.receipts = append(p.receipts, s)
+		file := receiptFile{path: path}
+		file.err = file.readAndVerify(identity, id)
+		p.receipts = append(p.receipts, file)
 	}
 	for _, path := range finals {
-		s := finalFile{path: path}
-		s.err = s.readAndVerify(identity, id)
-		p.finals = append(p.finals, s)
+		file := finalFile{path: path}
+		file.err = file.readAndVerify(identity, id)
+		p.finals = append(p.finals, file)
 	}
 	return p, nil
 }
@@ -161,20 +161,20 @@ func (p *proofs) finalOf(id api.ID) *api.FinalCheckpoint {
 // checkHistory refuses a history that is missing the entries of any proof. kds.HoldReceipt and kds.HoldFinal compare one
 // proof with the history's transparency log.
 func (p *proofs) checkHistory(h *History, identity ed25519.PublicKey, id api.ID) error {
-	for _, s := range p.receipts {
-		if s.err != nil {
+	for _, file := range p.receipts {
+		if file.err != nil {
 			continue
 		}
-		if _, err := kds.HoldReceipt(h.Outcome.Machine, &s.receipt, identity, id); ignoreUnseen(err) != nil {
-			return fmt.Errorf("%w: %w: receipt %s: %w", ErrRefused, ErrBelow, s.path, err)
+		if _, err := kds.HoldReceipt(h.Outcome.Machine, &file.receipt, identity, id); ignoreUnseen(err) != nil {
+			return fmt.Errorf("%w: %w: receipt %s: %w", ErrRefused, ErrBelow, file.path, err)
 		}
 	}
-	for _, s := range p.finals {
-		if s.err != nil {
+	for _, file := range p.finals {
+		if file.err != nil {
 			continue
 		}
-		if err := h.checkFinal(&s.final, identity, id); err != nil {
-			return fmt.Errorf("%w: %w: final checkpoint %s: %w", ErrRefused, ErrBelow, s.path, err)
+		if err := h.checkFinal(&file.final, identity, id); err != nil {
+			return fmt.Errorf("%w: %w: final checkpoint %s: %w", ErrRefused, ErrBelow, file.path, err)
 		}
 	}
 	return nil
@@ -219,18 +219,18 @@ type Proof struct {
 }
 
 func (p *proofs) describeProofs() (receipts, finals []Proof) {
-	for _, s := range p.receipts {
-		r := Proof{Path: frame.Printable(s.path), Epoch: s.receipt.Epoch, LogSize: s.receipt.TreeSize}
-		if s.err != nil {
-			r = Proof{Path: frame.Printable(s.path), Problem: frame.Printable(s.err.Error())}
+	for _, file := range p.receipts {
+		r := Proof{Path: frame.Printable(file.path), Epoch: file.receipt.Epoch, LogSize: file.receipt.TreeSize}
+		if file.err != nil {
+			r = Proof{Path: frame.Printable(file.path), Problem: frame.Printable(file.err.Error())}
 		}
 		receipts = append(receipts, r)
 	}
-	for _, s := range p.finals {
-		c := s.final.Checkpoint
-		r := Proof{Path: frame.Printable(s.path), Epoch: c.Epoch, ServerID: c.ServerID, Applied: c.Applied, LogSize: c.LogSize}
-		if s.err != nil {
-			r = Proof{Path: frame.Printable(s.path), Problem: frame.Printable(s.err.Error())}
+	for _, file := range p.finals {
+		c := file.final.Checkpoint
+		r := Proof{Path: frame.Printable(file.path), Epoch: c.Epoch, ServerID: c.ServerID, Applied: c.Applied, LogSize: c.LogSize}
+		if file.err != nil {
+			r = Proof{Path: frame.Printable(file.path), Problem: frame.Printable(file.err.Error())}
 		}
 		finals = append(finals, r)
 	}

@@ -160,7 +160,7 @@ func TestProofsAreKept(t *testing.T) {
 	r.Receipts, r.Finals = []string{dir}, []string{dir}
 	count := func(receipts, finals int) {
 		t.Helper()
-		if err := r.readReceipts(); err != nil {
+		if err := r.refreshProofs(); err != nil {
 			t.Fatal(err)
 		}
 		good := func(list []Proof) int {
@@ -183,7 +183,7 @@ func TestProofsAreKept(t *testing.T) {
 			t.Errorf("the checkpoint is of server c: %+v", s)
 		}
 	}
-	if !f.Histories[0].Final {
+	if !f.Histories[0].HasFinalCheckpoint {
 		t.Error("nor is it told of its history")
 	}
 	count(1, 1)
@@ -193,7 +193,7 @@ func TestProofsAreKept(t *testing.T) {
 		}
 	}
 	count(1, 1)
-	if r.Receipts = slices.Repeat([]string{"none"}, MaxProofFiles+1); r.readReceipts() != nil { // one name, however often
+	if r.Receipts = slices.Repeat([]string{"none"}, MaxProofFiles+1); r.refreshProofs() != nil { // one name, however often
 		t.Error("a name that is repeated counts as many")
 	}
 	for i := range r.Receipts {
@@ -201,11 +201,11 @@ func TestProofsAreKept(t *testing.T) {
 	}
 	r.Finals = r.Receipts[1:]
 	many := r.Receipts
-	if r.Receipts = many[1:]; r.readReceipts() != nil {
+	if r.Receipts = many[1:]; r.refreshProofs() != nil {
 		t.Error("as many as may be are too many")
 	}
 	r.Receipts = many
-	if err := r.readReceipts(); !errors.Is(err, ErrRefused) {
+	if err := r.refreshProofs(); !errors.Is(err, ErrRefused) {
 		t.Errorf("too many: %v", err)
 	}
 }

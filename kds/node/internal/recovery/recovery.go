@@ -50,8 +50,8 @@ type Node interface {
 	// Dial opens recover/1 to an old server. If key is set, the server must authenticate with that key. The server is
 	// verified like every member that hands over roots.
 	Dial(ctx context.Context, addr string, key *[32]byte) (*ratls.Conn, error)
-	// Final reports whether another attempt with an old server is useless.
-	Final(err error) bool
+	// IsPermanent reports whether another attempt with an old server is useless.
+	IsPermanent(err error) bool
 	// Evidence makes fresh evidence of this boot, and verifies it with the newest collateral.
 	Evidence(ctx context.Context) (ratls.Evidence, *attest.Verified, error)
 	// Now is the time at which evidence is verified.
@@ -67,7 +67,7 @@ type Approvals struct {
 	Statement []byte         `json:"statement"` // api.RecoveryStatement, canonical CBOR
 	Approvals []api.Approval `json:"approvals"`
 	// NodePolicy allows the recovering build if the source's policy does not name it. It is a change of the policy in the
-	// new epoch, with History.Admit as its sequence number. It comes into force before anything is served.
+	// new epoch, with History.NodePolicySequence as its sequence number. It comes into force before anything is served.
 	NodePolicy *api.AdminRequest `json:"node_policy,omitempty"`
 	// Terms define how the other nodes rejoin. Terms.Statement is an encoded api.RecoveryTerms, and the field Statement
 	// above must commit to it.
@@ -76,13 +76,13 @@ type Approvals struct {
 
 // Epoch is the new epoch that the operators have approved, ready to begin.
 type Epoch struct {
-	Statement   *api.RecoveryStatement
-	Secrets     *kds.Secrets // with the new generation
-	RecoveryKey []byte       // the secrets are wrapped to it; empty if the cluster has none
-	Incarnation uint64       // of this boot in its slot
-	Evidence    ratls.Evidence
-	Entries     []state.Entry // the first entries of its log
-	Then        []state.Entry // the entries after the admission of this boot
+	Statement      *api.RecoveryStatement
+	Secrets        *kds.Secrets // with the new generation
+	RecoveryKey    []byte       // the secrets are wrapped to it; empty if the cluster has none
+	Incarnation    uint64       // of this boot in its slot
+	Evidence       ratls.Evidence
+	Entries        []state.Entry // the first entries of its log
+	AfterAdmission []state.Entry // the entries after the admission of this boot
 }
 
 // recovery is one recovery under way.

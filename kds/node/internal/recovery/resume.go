@@ -19,8 +19,11 @@ func Resumable(ctx context.Context, c Config, manifest *api.Manifest) (*History,
 		return nil, nil, err
 	}
 	r.gatherHistories(ctx)
-	if err := errors.Join(ctx.Err(), r.readReceipts()); err != nil || r.newest == nil {
+	if err := errors.Join(ctx.Err(), r.refreshProofs()); err != nil {
 		return nil, nil, err
+	}
+	if r.newest == nil {
+		return nil, nil, nil
 	}
 	h := r.newest
 	view := h.Outcome.Machine.View()
@@ -29,7 +32,9 @@ func Resumable(ctx context.Context, c Config, manifest *api.Manifest) (*History,
 	if !opened || view.Ended {
 		return nil, nil, nil
 	}
-	if h.describeLoss(h, r.histories) != "" || r.roots.generationFor(h) != view.Generation {
+	losesEntries := h.describeLoss(h, r.histories) != ""
+	hasOtherRoots := r.roots.generationFor(h) != view.Generation
+	if losesEntries || hasOtherRoots {
 		return nil, nil, nil
 	}
 	return h, r.roots.secretsFor(h), nil

@@ -99,9 +99,9 @@ func (rs rootSets) secretsFor(h *History) *kds.Secrets {
 	return nil
 }
 
-// checkHeldFor refuses a history whose roots are not in rs. It returns nil while rs is empty. A survivor (an old server
+// checkHasRootsOf refuses a history whose roots are not in rs. It returns nil while rs is empty. A survivor (an old server
 // that still runs) must then hand over the roots, and they are checked at that time.
-func (rs rootSets) checkHeldFor(h *History) error {
+func (rs rootSets) checkHasRootsOf(h *History) error {
 	if len(rs) == 0 || rs.secretsFor(h) != nil {
 		return nil
 	}

@@ -179,14 +179,14 @@ func TestRoots(t *testing.T) {
 		t.Errorf("%d sets are held, the newest first %t", len(rs), rs[2] == w.secrets)
 	}
 	h := w.left(a, 1, 1, 1)
-	if rs.checkHeldFor(h) != nil || rs.secretsFor(h) != one || rs.generationFor(h) != 2 {
-		t.Errorf("the newest that fit: generation %d, %v", rs.generationFor(h), rs.checkHeldFor(h))
+	if rs.checkHasRootsOf(h) != nil || rs.secretsFor(h) != one || rs.generationFor(h) != 2 {
+		t.Errorf("the newest that fit: generation %d, %v", rs.generationFor(h), rs.checkHasRootsOf(h))
 	}
-	if none := (rootSets{}); none.checkHeldFor(h) != nil || none.secretsFor(h) != nil || none.generationFor(h) != 1 {
+	if none := (rootSets{}); none.checkHasRootsOf(h) != nil || none.secretsFor(h) != nil || none.generationFor(h) != 1 {
 		t.Error("before any are held, the survivor has them")
 	}
 	strange := rootSets{newWorld(t).secrets}
-	if err := strange.checkHeldFor(h); !errors.Is(err, ErrRefused) || strange.secretsFor(h) != nil || strange.generationFor(h) != 0 {
+	if err := strange.checkHasRootsOf(h); !errors.Is(err, ErrRefused) || strange.secretsFor(h) != nil || strange.generationFor(h) != 0 {
 		t.Errorf("another cluster's: %v", err)
 	}
 	var said strings.Builder

@@ -154,8 +154,11 @@ func (s *Survivors) stopForRoots(ctx context.Context, v *Survivor, approvals *Ap
 func (s *Survivors) stopWithRetries(ctx context.Context, v *Survivor, version uint64, approvals *Approvals) (*kds.Secrets, error) {
 	for try := 1; ; try++ {
 		secrets, err := s.askToStop(ctx, v, version, approvals)
-		if err == nil || try == maxStopAttempts || errors.Is(err, ErrMoved) || s.cfg.Node.Final(err) { // Final reports that a retry is useless
-			return secrets, err
+		if err == nil {
+			return secrets, nil
+		}
+		if try == maxStopAttempts || errors.Is(err, ErrMoved) || s.cfg.Node.IsPermanent(err) {
+			return nil, err
 		}
 		s.cfg.Log.Info("a survivor has not answered the operators' statement; asking again", "address", v.Addr, "reason", err)
 		if pause.For(ctx, stopPause) != nil {

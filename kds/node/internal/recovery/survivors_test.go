@@ -72,7 +72,7 @@ func (s *alive) answer(c net.Conn) {
 	}
 	s.asked++
 	if len(req.Statement) == 0 {
-		_ = survivor.Show(c, s.stopped, s.w.records(s.log.End.Term, s.w.entries(s.log.Epoch, int(s.log.Outcome.Source.LogSize)-1)))
+		_ = survivor.Show(c, s.stopped, s.w.records(s.log.LastEntry.Term, s.w.entries(s.log.Epoch, int(s.log.Outcome.Source.LogSize)-1)))
 		return
 	}
 	s.stopped = true
@@ -181,7 +181,7 @@ func TestStop(t *testing.T) {
 // final gives up at once.
 type final struct{ Node }
 
-func (final) Final(error) bool { return true }
+func (final) IsPermanent(error) bool { return true }
 
 // A connection that is lost is made again, a few times; what another attempt cannot cure is told.
 func TestStopIsAskedForAgain(t *testing.T) {

@@ -163,9 +163,9 @@ var (
 func (n *boot) Dial(_ context.Context, addr string, key *[32]byte) (*ratls.Conn, error) {
 	return n.dial(addr, key)
 }
-func (n *boot) Final(err error) bool   { return errors.Is(err, errFinal) }
-func (n *boot) Policy() api.NodePolicy { return n.policy }
-func (n *boot) Now() time.Time         { return n.w.sim.Now() }
+func (n *boot) IsPermanent(err error) bool { return errors.Is(err, errFinal) }
+func (n *boot) Policy() api.NodePolicy     { return n.policy }
+func (n *boot) Now() time.Time             { return n.w.sim.Now() }
 func (n *boot) Learn(p api.NodePolicy, signed []byte) {
 	if p.Newer(n.policy) {
 		n.policy = p
