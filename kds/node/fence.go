@@ -31,6 +31,9 @@ func (f *recoveryFence) isRaised() bool { return isClosed(f.raised) }
 
 // checkStatement refuses a second statement unless its epoch is higher, because two enclaves must not open the same epoch.
 // The same statement may come again after a lost connection.
+//
+// The caller holds survivorServer.requestLock from this check until it has called raise. Otherwise two statements for the same
+// epoch could both pass.
 func (f *recoveryFence) checkStatement(statement []byte, epoch uint64) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -41,7 +44,8 @@ func (f *recoveryFence) checkStatement(statement []byte, epoch uint64) error {
 		"this server was stopped for epoch %d by another statement of the operators; sign one for epoch %d or higher", f.epoch, f.epoch+1)}
 }
 
-// raise raises the fence, and reports whether this is the first call. A fence is never lowered.
+// raise raises the fence, and reports whether this is the first call. A fence is never lowered. The statement must have
+// passed checkStatement, and the caller still holds survivorServer.requestLock.
 func (f *recoveryFence) raise(statement []byte, epoch uint64) (first bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -20,11 +20,11 @@ import (
 //  2. The manifest commits to the root of trust, the node policy and the operators.
 //  3. This enclave makes a quote over the manifest and the identity key. The operators verify the quote, and sign both. A
 //     host can bootstrap a cluster too. Only the signatures show that a cluster belongs to the operators.
-//  4. The store begins with the entries Genesis and Admit, and the operators' statements about a join key and AWS.
+//  4. The store begins with the entries Genesis and Admit, and the entries that activate a join key and allow AWS.
 //
 // Nothing is served before the last step. A join key lets nodes move to other machines without the operators.
 func (n *Node) bootstrapCluster(ctx context.Context) error {
-	raw, err := newManifest(n.cfg.Genesis, n.cfg.Root)
+	rawManifest, err := newManifest(n.cfg.Genesis, n.cfg.Root)
 	if err != nil {
 		return err
 	}
@@ -32,7 +32,7 @@ func (n *Node) bootstrapCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	approved, statements, ev, err := n.collectGenesisApprovals(ctx, raw, s)
+	approved, settingEntries, ev, err := n.collectGenesisApprovals(ctx, rawManifest, s)
 	if err != nil {
 		return err
 	}
@@ -40,17 +40,17 @@ func (n *Node) bootstrapCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	id, err := api.ClusterID(raw, s.Identity().Public())
+	id, err := api.ClusterID(rawManifest, s.Identity().Public())
 	if err != nil {
 		return err
 	}
 	self := api.Membership{ClusterID: id, Epoch: 1, Slot: n.cfg.Slot, Incarnation: 1, ServerID: n.replica.id}
-	m, err := n.becomeFirstMember(s, raw, self)
+	m, err := n.becomeFirstMember(s, rawManifest, self)
 	if err != nil {
 		return err
 	}
 
-	first := &state.Genesis{
+	genesisEntry := &state.Genesis{
 		Level:       n.replica.level,
 		Manifest:    m.rawManifest,
 		IdentityKey: m.identityKey,
@@ -58,10 +58,10 @@ func (n *Node) bootstrapCluster(ctx context.Context) error {
 		Generation:  1,
 		RecoveryKey: recoveryKey,
 	}
-	if err := n.beginEpochLog(ctx, m, ev, first); err != nil {
+	if err := n.beginEpochLog(ctx, m, ev, genesisEntry); err != nil {
 		return fmt.Errorf("node: genesis: %w", err)
 	}
-	for _, e := range statements {
+	for _, e := range settingEntries {
 		if _, err := n.replica.propose(ctx, e); err != nil {
 			return fmt.Errorf("node: genesis: the operators' first statements: %w", err)
 		}
@@ -83,16 +83,16 @@ func (g *Genesis) Check(root attest.Root) error {
 	return err
 }
 
-// collectGenesisApprovals gets the operators' signatures over this enclave's statement. It returns that statement, the log
+// collectGenesisApprovals gets the operators' signatures over the genesis statement. It returns that statement, the log
 // entries that activate the statement's join key and allow AWS, and this enclave's evidence.
 func (n *Node) collectGenesisApprovals(ctx context.Context, rawManifest []byte, s *kds.Secrets) (*Statement, []state.Entry, ratls.Evidence, error) {
-	st := &Statement{Manifest: rawManifest, IdentityKey: s.Identity().Public(), Moves: n.cfg.Genesis.Moves, AWS: n.cfg.Genesis.AWS}
+	statement := &Statement{Manifest: rawManifest, IdentityKey: s.Identity().Public(), Moves: n.cfg.Genesis.Moves, AWS: n.cfg.Genesis.AWS}
 	m, err := api.ParseManifest(rawManifest)
 	if err != nil {
 		return nil, nil, ratls.Evidence{}, err
 	}
-	st.Recipients = n.cfg.Genesis.recipientsInManifestOrder(m)
-	reportData, err := st.ReportData()
+	statement.Recipients = n.cfg.Genesis.recipientsInManifestOrder(m)
+	reportData, err := statement.ReportData()
 	if err != nil {
 		return nil, nil, ratls.Evidence{}, err
 	}
@@ -100,36 +100,36 @@ func (n *Node) collectGenesisApprovals(ctx context.Context, rawManifest []byte, 
 	if err != nil {
 		return nil, nil, ratls.Evidence{}, err
 	}
-	st.Quote = ev.Quote
-	st.Collateral = ev.Collateral
+	statement.Quote = ev.Quote
+	statement.Collateral = ev.Collateral
 
 	// The node verifies itself first. If its own policy refused it, it could never join again.
-	if _, err := st.Verify(n.gate.judge.Verifier(), n.gate.judge.Now()); err != nil {
+	if _, err := statement.Verify(n.gate.judge.Verifier(), n.gate.judge.Now()); err != nil {
 		return nil, nil, ratls.Evidence{}, err
 	}
 	// Approve receives a copy, so it cannot change the values that the quote covers and the node uses.
-	shown := *st
-	shown.Recipients = slices.Clone(st.Recipients)
-	if st.Moves != nil {
-		shown.Moves = new(*st.Moves)
+	shown := *statement
+	shown.Recipients = slices.Clone(statement.Recipients)
+	if statement.Moves != nil {
+		shown.Moves = new(*statement.Moves)
 	}
 	approvals, err := n.cfg.Genesis.Approve(ctx, &shown)
 	if err != nil {
 		return nil, nil, ratls.Evidence{}, fmt.Errorf("%w: %w", ErrApproval, err)
 	}
-	if err := st.checkApprovals(m.Operators, approvals); err != nil {
+	if err := statement.checkApprovals(m.Operators, approvals); err != nil {
 		return nil, nil, ratls.Evidence{}, err
 	}
-	statements, err := st.firstStatements(&m.Operators, approvals)
-	return st, statements, ev, err
+	settingEntries, err := statement.settingEntries(&m.Operators, approvals)
+	return statement, settingEntries, ev, err
 }
 
 func (n *Node) becomeFirstMember(s *kds.Secrets, manifest []byte, self api.Membership) (*membership, error) {
-	statement, err := signMembership(s, manifest, self)
+	signedMembership, err := signMembership(s, manifest, self)
 	if err != nil {
 		return nil, err
 	}
-	m, err := parseMembership(statement, self.ClusterID, self.Epoch, n.replica.id)
+	m, err := parseMembership(signedMembership, self.ClusterID, self.Epoch, n.replica.id)
 	if err != nil {
 		return nil, err
 	}

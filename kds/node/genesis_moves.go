@@ -68,9 +68,9 @@ func (s *Statement) validApprovals(operators *api.Operators, lists ...[]Approval
 	return valid, fewestSigners, nil
 }
 
-// firstStatements returns the entries that activate the join key and allow AWS. They have the same form as later statements of the
+// settingEntries returns the entries that activate the join key and allow AWS. They have the same form as later statements of the
 // operators.
-func (s *Statement) firstStatements(operators *api.Operators, approvals []Approval) (entries []state.Entry, err error) {
+func (s *Statement) settingEntries(operators *api.Operators, approvals []Approval) (entries []state.Entry, err error) {
 	messages, err := s.Messages()
 	if err != nil {
 		return nil, err
