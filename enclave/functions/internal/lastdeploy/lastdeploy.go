@@ -48,9 +48,9 @@ func (d digest) sameCode(other digest) bool {
 	return [24]byte(d[8:]) == [24]byte(other[8:]) // the 24-byte hashes after the sequence numbers
 }
 
-// supersedes reports whether d is the same deployment as other, the deletion of other, or a later deployment. A register that
+// isSameOrLater reports whether d is the same deployment as other, the deletion of other, or a later deployment. A register that
 // holds such a digest need not be updated to other.
-func (d digest) supersedes(other digest) bool {
+func (d digest) isSameOrLater(other digest) bool {
 	return d == other || d == deletedAt(other.sequence()) || d.sequence() > other.sequence()
 }
 
@@ -117,11 +117,11 @@ func (r Register) Check(ctx context.Context, d *wire.Deployment, receipt []byte,
 			return s, nil
 		}
 
-		upToDate := version > 0 && current.sequence() >= d.Sequence // the register has d's sequence number or a higher one
-		if upToDate && !current.sameCode(mine) {
+		sequenceTaken := version > 0 && current.sequence() >= d.Sequence // the register has d's sequence number or a higher one
+		if sequenceTaken && !current.sameCode(mine) {
 			return s, ErrBehind
 		}
-		if upToDate || !announce {
+		if sequenceTaken || !announce {
 			if prover, ok := r.register.(persist.Prover); ok {
 				s.Receipt = prover.Receipt()
 			}
@@ -178,7 +178,7 @@ func Pass(ctx context.Context, from, to func(wire.ProjectID) persist.Register, i
 		if err != nil {
 			return err
 		}
-		if version > 0 && current.supersedes(newest) {
+		if version > 0 && current.isSameOrLater(newest) {
 			return nil
 		}
 		if err := target.register.Swap(ctx, version+1, newest); err != nil && !errors.Is(err, persist.ErrConflict) {
