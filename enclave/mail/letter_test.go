@@ -445,3 +445,16 @@ func BenchmarkLetters(b *testing.B) {
 		b.Run(fmt.Sprintf("ratio/%d", size), func(b *testing.B) { ratiotest.Compare(b, "letter", plain, letter) })
 	}
 }
+
+func TestZeroMovingMaximumRemembers100Letters(t *testing.T) {
+	var m MovingMaximum
+	m.Size(5000)
+	for i := range 99 {
+		if got := m.Size(3000); got != 5000 {
+			t.Fatalf("letter %d is padded to %d, want 5000", i+2, got)
+		}
+	}
+	if got := m.Size(10); got != 3000 {
+		t.Errorf("letter 101 is padded to %d, want the next largest size, 3000", got)
+	}
+}

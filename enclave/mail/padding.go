@@ -40,13 +40,20 @@ func roundUp(n, step int64) int64 {
 	return (n + step - 1) / step * step
 }
 
-// MovingMaximum pads each letter to the size of the largest recent letter. An observer learns only when a letter is larger
-// than all recent ones. Share one MovingMaximum among the letters that must be indistinguishable.
+// MovingMaximum pads each letter to the size of the largest recent letter. Share one MovingMaximum among the letters whose
+// sizes it should hide. The zero value remembers 100 letters.
+//
+// An observer learns the exact size of the largest recent letter, if it exceeds 1 KiB. When that letter is forgotten, the observer
+// learns the size of the next largest. So letters that keep growing or shrinking are not hidden, and whoever can cause many small
+// letters can expose the size of the next one. Use [Fixed] if letters must be indistinguishable.
 type MovingMaximum struct {
 	mu     sync.Mutex
 	recent []int64 // a ring buffer of unpadded sizes
 	next   int     // index of the next entry to overwrite
 }
+
+// defaultRecentLetters is the number of letters that a zero MovingMaximum remembers.
+const defaultRecentLetters = 100
 
 // NewMovingMaximum returns a padding that remembers the given number of letters, and at least one. It pads to at least 1 KiB.
 func NewMovingMaximum(letters int) *MovingMaximum {
@@ -57,6 +64,9 @@ func NewMovingMaximum(letters int) *MovingMaximum {
 func (m *MovingMaximum) Size(n int64) int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if m.recent == nil {
+		m.recent = make([]int64, defaultRecentLetters)
+	}
 	m.recent[m.next] = n
 	m.next = (m.next + 1) % len(m.recent)
 	largest := int64(minBucket)
