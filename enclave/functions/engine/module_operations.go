@@ -3,8 +3,6 @@ package engine
 import (
 	"cmp"
 	"encoding/json"
-	"errors"
-	"io"
 	"math"
 	"strconv"
 	"strings"
@@ -177,7 +175,7 @@ func (g *guest) performOperation(op int32, args ...any) (number uint32, data []b
 	st := g.st
 	o := &operands{args: append([]any{op}, args...)}
 	// Check this before the operation runs, because opResult clears st.completed.
-	fetchFailed := op == opResult && st.completed.err != nil && !errors.Is(st.completed.err, io.EOF)
+	fetchFailed := op == opResult && st.completed.err != nil && !st.completed.isEndOfBody()
 	c := &hostCall{st: st, ctx: g.ctx, in: st.in, operands: o, argc: uint32(len(o.args))}
 	v := c.performOperation()
 	switch {

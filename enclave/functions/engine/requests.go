@@ -49,6 +49,10 @@ type completion struct {
 	err      error
 }
 
+// isEndOfBody reports whether a read has reached the regular end of its body. A reader signals that with io.EOF itself. An error
+// that wraps io.EOF, or an io.EOF from a request, means that a connection broke.
+func (c *completion) isEndOfBody() bool { return c.bodyID != 0 && c.err == io.EOF }
+
 // ensureRequests returns the call's requestSet, and creates it on first use.
 func (st *callState) ensureRequests() *requestSet {
 	if st.requests == nil {
@@ -332,7 +336,7 @@ func (c *hostCall) fetchResult() value {
 			Header:     r.Header,
 			Body:       r.Body != nil,
 		})
-	case errors.Is(result.err, io.EOF):
+	case result.isEndOfBody():
 		requests.closeBody(result.bodyID)
 		return jsUndefined
 	case result.err == nil:

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"testing"
@@ -89,3 +90,22 @@ func TestPanickingRequest(t *testing.T) {
 type panickingBody struct{}
 
 func (panickingBody) Read([]byte) (int, error) { panic("secret") }
+
+func TestBrokenConnectionIsNotTheEndOfABody(t *testing.T) {
+	t.Parallel()
+	p := load(t, `export const f = async () => (await fetch("https://a")).text()`)
+	broken := fmt.Errorf("the connection broke: %w", io.EOF)
+	for name, host := range map[string]*webHost{
+		"a request with io.EOF":   newWeb(func(context.Context, *FetchRequest) (*FetchResponse, error) { return nil, io.EOF }),
+		"a request that wraps it": newWeb(func(context.Context, *FetchRequest) (*FetchResponse, error) { return nil, broken }),
+		"a read that wraps it": newWeb(func(context.Context, *FetchRequest) (*FetchResponse, error) {
+			truncated := io.MultiReader(strings.NewReader("half"), iotest.ErrReader(broken))
+			return &FetchResponse{Status: 200, Body: newBody(truncated)}, nil
+		}),
+	} {
+		_, err := p.Call(t.Context(), "f", []byte("[]"), host)
+		if !errors.Is(err, ErrHost) || !errors.Is(err, io.EOF) {
+			t.Errorf("%s: %v, want the host's error", name, err)
+		}
+	}
+}
