@@ -29,6 +29,10 @@ func InDirectory(dir string) (stores []string, err error) {
 // listPageSize is the number of names that InTable requests at a time.
 const listPageSize = 512
 
+// maxSkippedNames bounds the names before the prefix that InTable reads. The database is not trusted, and could invent such
+// names for ever. A backup accepts the same number of names in a whole database.
+const maxSkippedNames = 1 << 21
+
 // InTable returns the names of a database's stores that begin with prefix, which must not be empty.
 func InTable(ctx context.Context, table persist.Snapshotter, prefix string) (stores []string, err error) {
 	snapshot, err := table.Snapshot(ctx)
@@ -39,6 +43,7 @@ func InTable(ctx context.Context, table persist.Snapshotter, prefix string) (sto
 
 	// The listing starts after the given name. Without its last byte, prefix sorts before every name that begins with it.
 	after := prefix[:len(prefix)-1]
+	skipped := 0
 	for len(stores) <= backup.MaxStores {
 		names, err := snapshot.Stores(ctx, after, listPageSize)
 		if err != nil || len(names) == 0 {
@@ -52,6 +57,10 @@ func InTable(ctx context.Context, table persist.Snapshotter, prefix string) (sto
 				stores = append(stores, name)
 			case name > prefix: // the listing has passed all names with the prefix
 				return stores, nil
+			case skipped == maxSkippedNames:
+				return nil, fmt.Errorf("%w: the database lists more than %d stores of other apps", persist.ErrTooLarge, maxSkippedNames)
+			default:
+				skipped++
 			}
 			after = name
 		}
