@@ -311,3 +311,32 @@ func TestAppInAnSNPGuest(t *testing.T) {
 	cfg.Policy = image.Constraint()
 	m.Start(cfg).Stop()
 }
+
+// One build can run with and without Config.Policy, for example if it reads the policy from a signed file.
+func TestHandedOverBuildWithAPolicyNeedsItsKeyList(t *testing.T) {
+	t.Parallel()
+	site := apptest.New(t)
+	machine := site.Machine("m")
+	cfg := app.Config{Name: "vault"}
+	running := machine.Start(cfg)
+	before, err := running.App.Key(t.Context(), "db", "aes-256")
+	if err != nil {
+		t.Fatal(err)
+	}
+	running.Stop()
+
+	heir := site.Policy(cfg)
+	heir.Inherit(cfg)
+	cfg.Policy = heir.Constraint()
+	running = machine.Start(cfg)
+	after, err := running.App.Key(t.Context(), "db", "aes-256")
+	if err != nil || !after.Equal(before) {
+		t.Fatalf("the build does not get its key after the handover: %v", err)
+	}
+
+	cancelled, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := app.OfferBuildKeys(cancelled, running.App); !errors.Is(err, context.Canceled) {
+		t.Errorf("a failed listing of the build's keys gave %v", err)
+	}
+}

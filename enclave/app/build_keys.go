@@ -164,15 +164,12 @@ func (b *buildKeys) listUsedKeys(ctx context.Context) ([]usedKey, error) {
 	a := b.app
 	records, err := b.keys.List(ctx, workloadkeys.Program, a.keyName(usedKeyPrefix))
 	switch {
-	case err != nil && a.hasConfiguredPolicy():
-		// Ignore the error, because a build with Config.Policy normally has no keys of its own to offer.
-		return nil, nil
 	case errors.Is(err, workloadkeys.ErrNoHolds):
 		a.Log.Warn(
 			"the cluster's nodes are too old to list this build's keys, so later builds get only the App.Key and App.Seal keys that it uses from now on: update the nodes, and restart this build")
 		return nil, nil
 	case err != nil:
-		return nil, err
+		return nil, err // without the list, App.Key could return the policy's key for data under the build's own key
 	}
 
 	var used []usedKey
