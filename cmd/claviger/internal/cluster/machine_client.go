@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/httpserver"
@@ -217,7 +218,7 @@ func (c *machineClient) awaitStatus(
 					"%w\nCheck the firewall and the machine's serial console. A node's address names its peer port, and this port is %d above it",
 					reason, apiAbove)
 			}
-			return nil, fmt.Errorf("after %s: %w", timeout, reason)
+			return nil, fmt.Errorf("%s: %w", clusterstatus.DescribeEndOfWait(ctx, timeout), reason)
 		case <-time.After(pollInterval):
 		}
 	}

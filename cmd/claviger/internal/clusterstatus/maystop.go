@@ -142,7 +142,7 @@ func awaitMayStop(ctx context.Context, f *connect.Flags, slot string, maxUnavail
 		}
 		lastReason = reason
 		if pause.For(ctx, mayStopPollInterval) != nil {
-			return fmt.Errorf("after %s, do not stop %s: %s", f.Timeout, slot, reason)
+			return fmt.Errorf("%s, do not stop %s: %s", DescribeEndOfWait(ctx, f.Timeout), slot, reason)
 		}
 	}
 }

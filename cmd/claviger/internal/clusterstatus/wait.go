@@ -55,9 +55,17 @@ func AwaitVoters(ctx context.Context, f *connect.Flags, voters int) error {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return fmt.Errorf("after %s: %w", f.Timeout, missing)
+			return fmt.Errorf("%s: %w", DescribeEndOfWait(ctx, f.Timeout), missing)
 		}
 	}
+}
+
+// DescribeEndOfWait begins the error message of a wait whose context has ended, with "interrupted" or a text such as "after 30s".
+func DescribeEndOfWait(ctx context.Context, timeout time.Duration) string {
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return "interrupted"
+	}
+	return "after " + timeout.String()
 }
 
 // checkVoters makes one attempt for AwaitVoters. If the cluster is not ready yet, missing says why, and what to do if that
