@@ -351,3 +351,14 @@ func TestErrorsCutBetweenCharacters(t *testing.T) {
 		t.Errorf("%v", err)
 	}
 }
+
+func TestPeriodErrorNamesBothLimits(t *testing.T) {
+	if _, err := parsePeriod("P100Y36525D"); err != nil {
+		t.Errorf("the longest period: %v", err)
+	}
+	for text, limit := range map[string]string{"P100Y1M": "1200 months", "P1W36519D": "36525 days"} {
+		if _, err := parsePeriod(text); err == nil || !strings.Contains(err.Error(), limit) {
+			t.Errorf("%s: %v, want the limit of %s", text, err, limit)
+		}
+	}
+}

@@ -48,7 +48,8 @@ func parsePeriod(text string) (period, error) {
 		rest = rest[digitCount+1:]
 	}
 	if p == (period{}) || p.months > maxPeriodMonths || p.days > maxPeriodDays {
-		return period{}, fmt.Errorf("a period must be longer than zero and at most 100 years")
+		return period{}, fmt.Errorf("a period must be longer than zero, with at most %d months in Y and M, and at most %d days in W and D",
+			maxPeriodMonths, maxPeriodDays)
 	}
 	return p, nil
 }
