@@ -27,6 +27,19 @@ func (s *testSite) byCommitRank() []*world {
 	return slices.SortedFunc(slices.Values(s.hosts), func(a, b *world) int { return bytes.Compare(rank(b), rank(a)) })
 }
 
+// evenlyOwnedProjects returns names of projects of which each host owns the same number. Owners depend on random process ids,
+// and a host that owns many busy projects queues their commits, because it forwards only a few messages at a time.
+func (s *testSite) evenlyOwnedProjects(count int) (names []string) {
+	time.Sleep(site.Pulse + time.Second) // until the hosts know each other
+	for i := 0; len(names) < count; i++ {
+		name := fmt.Sprint("p", i)
+		if s.ownerIndex(name) == len(names)%len(s.hosts) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
 // Writers wait as long with many hosts as with one. Only the cluster takes time here.
 func TestWriteLatencyDoesNotGrowWithHosts(t *testing.T) {
 	const projects, rounds = 16, 10
@@ -35,14 +48,13 @@ func TestWriteLatencyDoesNotGrowWithHosts(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			s, registers := newCountedSite(t, hosts)
 			var clients []*Client
-			for i := range projects {
-				c := s.deploys(fmt.Sprint("p", i), "v1", Settings{})
+			for _, name := range s.evenlyOwnedProjects(projects) {
+				c := s.deploys(name, "v1", Settings{})
 				for range hosts { // a project opens under a mutex, where fake time stands still
 					call(t, c, "add", "count")
 				}
 				clients = append(clients, c)
 			}
-			time.Sleep(site.Pulse + time.Second) // until they know each other
 			registers.takes.Store(int64(10 * time.Millisecond))
 			start := time.Now()
 			var all sync.WaitGroup
