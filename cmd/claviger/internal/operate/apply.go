@@ -143,10 +143,12 @@ func (a *applier) run(ctx context.Context) error {
 	machines := a.probeAll(ctx, a.spec.Machines())
 	a.rolesAtStart = map[clusterspec.Machine]map[string]manageapi.Role{}
 	for _, m := range machines {
-		a.rolesAtStart[m.Machine] = rolesOf(m.status)
+		if m.authorized {
+			a.rolesAtStart[m.Machine] = rolesOf(m.status)
+		}
 	}
 	revocations := a.planRevocations(machines)
-	if len(revocations) == 0 {
+	if len(revocations) == 0 && !a.hasFile(incompleteRevocationFile) {
 		return a.converge(ctx)
 	}
 	if a.dryRun {
@@ -168,7 +170,10 @@ func (a *applier) run(ctx context.Context) error {
 	// it has compared the keys of all machines, so the revocation is complete.
 	a.printProgress("%v", incomplete)
 	err := a.converge(ctx)
-	if err == nil || ctx.Err() != nil {
+	if err == nil {
+		return manageapi.Folder(a.Dir).Remove(incompleteRevocationFile)
+	}
+	if ctx.Err() != nil {
 		return err
 	}
 	incomplete = a.checkRevoked(ctx)

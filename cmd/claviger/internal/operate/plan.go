@@ -203,13 +203,9 @@ func (p *plan) planFiles(withCollateral bool) error {
 // describeAccess lists each management key whose role will change. If the operators see a key that they do not know,
 // somebody else has managed the machine.
 func describeAccess(status manageapi.Status, wanted manageapi.Access) (text string) {
-	roles := map[string]manageapi.Role{}
-	for _, g := range status.Access {
-		roles[g.Key.String()] = g.Role
-	}
-	roles[status.SetupKey] = manageapi.Admin
+	roles := rolesOf(status)
 	for _, key := range slices.Sorted(maps.Keys(roles)) {
-		if key != "" && wanted.RoleOf(key) == "" {
+		if wanted.RoleOf(key) == "" {
 			text += fmt.Sprintf("\nrevoke the %s key %+.16q, which %s does not list", roles[key], key, clusterspec.File)
 		}
 	}

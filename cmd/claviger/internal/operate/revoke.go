@@ -18,6 +18,12 @@ import (
 // probeTimeout is short, so that one machine that hangs does not delay a revocation on the others for long.
 const probeTimeout = 10 * time.Second
 
+// incompleteRevocationFile exists while a machine has not confirmed a revocation. Later runs need it, because the machines that
+// answer no longer show that a key was revoked.
+const incompleteRevocationFile = pendingDir + "/incomplete-revocation.txt"
+
+const incompleteRevocationText = "A machine may still accept a revoked management key. 'claviger cluster apply' deletes this file when none does.\n"
+
 // probedMachine is a machine whose management API was asked for its status, without attestation. Probing needs neither the
 // quorum nor valid collateral. Because the machine is not attested, it may receive only files that are not secret.
 type probedMachine struct {
@@ -157,6 +163,9 @@ func (a *applier) sendPublic(ctx context.Context, m probedMachine, stage managea
 // executeIndependently shows a plan whose steps do not depend on each other. If the operator confirms it, it runs every step,
 // and prints the failures.
 func (a *applier) executeIndependently(ctx context.Context, steps []step) error {
+	if len(steps) == 0 {
+		return nil
+	}
 	a.showPlan(steps)
 	if err := a.confirm(ctx, "apply this plan"); err != nil {
 		return err
@@ -170,7 +179,8 @@ func (a *applier) executeIndependently(ctx context.Context, steps []step) error 
 	return ctx.Err()
 }
 
-// checkRevoked asks all machines again, and names each one that may still accept a revoked key.
+// checkRevoked asks all machines again, and names each one that may still accept a revoked key. It records in the folder
+// whether there is such a machine.
 func (a *applier) checkRevoked(ctx context.Context) error {
 	var missed []error
 	for _, m := range a.probeAll(ctx, a.spec.Machines()) {
@@ -182,10 +192,11 @@ func (a *applier) checkRevoked(ctx context.Context) error {
 	}
 	if len(missed) == 0 {
 		a.printProgress("All machines of %s have revoked the keys.", clusterspec.File)
-		return nil
+		return manageapi.Folder(a.Dir).Remove(incompleteRevocationFile)
 	}
-	return fmt.Errorf("THE REVOCATION IS INCOMPLETE. These machines have not confirmed it, and may still accept the revoked keys:\n%w\n"+
+	incomplete := fmt.Errorf("THE REVOCATION IS INCOMPLETE. These machines have not confirmed it, and may still accept the revoked keys:\n%w\n"+
 		"Repeat this command as soon as they answer, or replace them in %s and destroy them", errors.Join(missed...), clusterspec.File)
+	return errors.Join(incomplete, clusterspec.Write(a.Dir, incompleteRevocationFile, []byte(incompleteRevocationText)))
 }
 
 // checkNoneRevoked fails if a key of this folder was revoked on a machine after this run began. A revocation does not wait for
@@ -195,9 +206,27 @@ func (a *applier) checkNoneRevoked(m clusterspec.Machine, status manageapi.Statu
 	for key, before := range a.rolesAtStart[m] {
 		wasRevoked := !current[key].Includes(before)
 		if wasRevoked && !current[key].Includes(a.access.RoleOf(key)) { // and this run would grant it again
-			return fmt.Errorf("somebody has revoked the key %+.16q during this run, but your %s still lists it. Get the current folder from the other operators",
-				key, clusterspec.File)
+			return fmt.Errorf("somebody has revoked the key %+.16q on %s during this run, but your %s still lists it. Get the current folder from the other operators",
+				key, m.Name, clusterspec.File)
 		}
 	}
 	return nil
+}
+
+// checkNoneRevokedAnywhere applies checkNoneRevoked to every machine that answered when this run began. A machine that was
+// silent or new at that time cannot show a revocation itself, so the others must be asked before it gets any keys.
+//
+// replaceKeys does not use this check, because one lying machine could then block a revocation on all others.
+func (a *applier) checkNoneRevokedAnywhere(ctx context.Context) error {
+	for _, m := range a.probeAll(ctx, slices.Collect(maps.Keys(a.rolesAtStart))) {
+		listsItsKeys := m.authorized && m.problem == nil
+		refusesOurKey := errors.Is(m.problem, cluster.ErrForeign) // its status then lists no keys, so all count as revoked
+		if !listsItsKeys && !refusesOurKey {
+			continue
+		}
+		if err := a.checkNoneRevoked(m.Machine, m.status); err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
 }

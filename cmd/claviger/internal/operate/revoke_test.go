@@ -3,6 +3,7 @@
 package operate
 
 import (
+	"errors"
 	"io"
 	"os"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -46,6 +48,11 @@ func TestKeysAreRevokedWithoutLeaseOrQuorum(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "during this run") || strings.Contains(l.vms["a"].read("access"), stolen) {
 		t.Errorf("the colleague's run has granted the key again: %v", err)
 	}
+	delete(colleague.rolesAtStart, colleague.spec.KeyNodes()[1]) // as if node b had been silent when the run began
+	err = colleague.deliverTo(t.Context(), colleague.spec.KeyNodes()[1], colleague.spec.Genesis.NodePolicy, api.ID{})
+	if err == nil || !strings.Contains(err.Error(), "on a during this run") || strings.Contains(l.vms["b"].read("access"), stolen) {
+		t.Errorf("the colleague's run has granted the key to a machine that was silent: %v", err)
+	}
 	colleague.lease.release(t.Context())
 
 	l.edit(func(s *clusterspec.Spec) { s.Genesis.Operators.Threshold = 1 })
@@ -63,6 +70,51 @@ func TestKeysAreRevokedWithoutLeaseOrQuorum(t *testing.T) {
 	}
 	l.says(1, "lacks the role admin", "cluster logs @production a")
 	l.find(l.vms["a"].read("time-servers"), `(:1123)`)
+}
+
+func TestRepeatedRunRemembersAnIncompleteRevocation(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	host := l.newFunctionHost("fn")
+	image := simworld.RuntimeImage
+	image.Version = l.image
+	l.edit(func(s *clusterspec.Spec) {
+		s.Functions.Hosts = map[string]string{"fn": host.at(0)}
+		s.Functions.Image.Constraints = []string{image.Constraint()}
+		s.Functions.Settings = clusterspec.Settings{"engine": "interpreter"}
+		s.Access["carol"] = clusterspec.Grant{Key: l.newKey("carol.key"), Role: "admin"}
+	})
+	l.says(0, "grant admin to carol", apply)
+
+	host.stop()
+	l.edit(func(s *clusterspec.Spec) { delete(s.Access, "carol") })
+	for range 2 { // a run that only waits for signatures would exit with 0
+		l.says(1, "THE REVOCATION IS INCOMPLETE", apply+" --new-join-key")
+	}
+	host.boot()
+	l.says(0, "All machines of cluster.yaml have revoked", apply)
+	if manageapi.Folder(l.path("production")).Has(incompleteRevocationFile) {
+		t.Error("the folder still calls the revocation incomplete")
+	}
+}
+
+// Only the management API shows whether a node was admitted. Here it is out of reach, while the setup endpoint takes orders.
+func TestNodeWithUnknownStatusGetsNoOrder(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	l.unmanagedImage = l.image
+	b := l.newVM("b").boot()
+	l.edit(func(s *clusterspec.Spec) { s.Nodes["b"] = b.at(0) })
+	p := &plan{applier: l.openApplier()}
+	must(t, p.refreshView(t.Context()))
+
+	p.Timeout = time.Second
+	err := p.orderStart(t.Context(), &machine{Machine: p.spec.KeyNodes()[1], key: p.keys[0]})
+	if !errors.Is(err, cluster.ErrSilent) || manageapi.Folder(b.disk).Has("node.yaml") {
+		t.Errorf("the node got an order, or the error names another cause: %v", err)
+	}
 }
 
 func TestGuessedClusterYAMLErasesNoTimeServers(t *testing.T) {

@@ -23,6 +23,11 @@ func (a *applier) deliverTo(ctx context.Context, to clusterspec.Machine, nodePol
 	if err := a.checkNoneRevoked(m.Machine, m.Status); err != nil {
 		return err
 	}
+	if len(a.rolesAtStart[to]) == 0 {
+		if err := a.checkNoneRevokedAnywhere(ctx); err != nil {
+			return err
+		}
+	}
 	// If the new list of management keys must be reached in two steps (see interimAccess), send the interim list first,
 	// and then connect and verify the machine again.
 	if access := a.interimAccess(m); access != nil {
@@ -59,6 +64,9 @@ func (p *plan) startMachine(ctx context.Context, m *machine) error {
 		// The machine has a new disk. The keys that it accepted earlier were lost with the old disk, and not revoked.
 		delete(p.rolesAtStart, m.Machine)
 	}
+	if err := p.checkNoneRevokedAnywhere(ctx); err != nil { // an order makes our key an admin key of the machine
+		return err
+	}
 	if err := p.orderStart(ctx, m); err != nil {
 		return err
 	}
@@ -78,8 +86,16 @@ func (p *plan) orderStart(ctx context.Context, m *machine) error {
 	if m.Functions {
 		return m.remote.Call(ctx, manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting, TakeOver: p.TakeOver}, new(bool))
 	}
-	status := p.probeMachine(ctx, m.Machine).status                              // the plan may be old
-	if status.State == manageapi.Joining && status.Cluster == p.view.ClusterID { // already admitted
+	// The plan may be old, and only a current status shows that the node has not been admitted.
+	err := p.pollUntilTimeout(ctx, func() error {
+		m = p.inspectMachine(ctx, m.Machine, manageapi.Admin)
+		return m.problem
+	})
+	if err != nil {
+		return err
+	}
+	isAdmitted := m.Status.State == manageapi.Joining && m.Status.Cluster == p.view.ClusterID
+	if isAdmitted {
 		return nil
 	}
 	return p.StartNode(ctx, m.key, m.Name)
