@@ -250,7 +250,8 @@ func (a *applier) finish(ctx context.Context, p *plan, problems error) error {
 		return err
 	}
 	if name := automaticSnapshotName(p.view); !a.hasFile(name) {
-		taken, err := a.takeSnapshot(ctx, a.path(name))
+		// This snapshot needs a quorum, because it is taken only once.
+		taken, err := a.writeSnapshot(ctx, a.path(name), snapshotOptions{needsQuorum: true, allowMissingShares: true})
 		switch {
 		case errors.Is(err, errNoRoots):
 			a.Streams.Notice(err.Error())

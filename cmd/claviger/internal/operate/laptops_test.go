@@ -121,6 +121,7 @@ func TestTwoOperatorsWorkThroughGit(t *testing.T) {
 	must(t, os.RemoveAll(l.vms["a"].disk+"/data/shares"))
 	must(t, os.RemoveAll(l.path("laptop/collected")))
 	l.says(1, "has 0 of the 2 recovery shares", "cluster snapshot @laptop @bare.zip")
+	l.says(0, "WARNING: the snapshot has 0 of the 2", "cluster snapshot @laptop @accepted.zip --allow-missing-shares")
 
 	// Dana replaces Bob. Neither his share nor the join key that he has proposed lives on.
 	l.says(0, "1 of 2", onLaptop(apply)+" --new-join-key --key @bob.key")
@@ -147,7 +148,7 @@ func TestSnapshotOfTheLastSurvivorIsRestoredFromTwoClones(t *testing.T) {
 	key := l.deriveKey()
 	l.cloneFolder()
 	l.vms["b"].stop()
-	l.says(1, "may lack the latest changes", "cluster snapshot @laptop @last.zip")
+	l.says(1, "may lack the latest changes", "cluster snapshot @laptop @last.zip --allow-missing-shares")
 	l.replaceMachines("a", "b")
 	l.mergeClones()
 

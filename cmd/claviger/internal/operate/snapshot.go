@@ -37,6 +37,11 @@ type snapshotResult struct {
 	Quorum    bool     `json:"quorum"` // a quorum of the copies is confirmed to be up to date
 }
 
+type snapshotOptions struct {
+	needsQuorum        bool // write no file without a quorum
+	allowMissingShares bool // too few shares cause only a warning
+}
+
 var errNoRoots = errors.New("it has no wrapped root secrets. Either the cluster has no recovery key, or it is still making a new one")
 
 var errDamagedDisk = errors.New("its disk differs from what it has written. Restart the node, and replace the disk if that happens again")
@@ -49,6 +54,7 @@ const copyAttempts = 4
 
 func snapshotCommand(streams *cli.Streams) *cobra.Command {
 	var s site
+	var options snapshotOptions
 	cmd := &cobra.Command{
 		Use: "snapshot DIR FILE", Short: "Back up a running cluster into one file",
 		Long: `Copies the encrypted archive and the wrapped root secrets from each node, and compares them with hashes from the attested node's memory.
@@ -71,10 +77,12 @@ The command records the snapshot's SHA-256 in DIR, where 'claviger cluster resto
 			if err := s.openFolder(args[0]); err != nil {
 				return err
 			}
-			const quorumOptional = false // as the needsQuorum argument
-			r, err := s.writeSnapshot(cmd.Context(), args[1], quorumOptional)
+			r, err := s.writeSnapshot(cmd.Context(), args[1], options)
 			if r == nil {
 				return err
+			}
+			if errors.Is(err, errNoShares) {
+				err = fmt.Errorf("%w\nIf the operators keep their shares elsewhere, add --allow-missing-shares", err)
 			}
 			return errors.Join(err, streams.Print(r, func(w io.Writer) {
 				fmt.Fprintf(w, "Wrote %s, with verified copies of epoch %d from the nodes %s.\nSHA-256 %s\n",
@@ -83,6 +91,7 @@ The command records the snapshot's SHA-256 in DIR, where 'claviger cluster resto
 		},
 	}
 	s.registerFlags(streams, cmd)
+	cmd.Flags().BoolVar(&options.allowMissingShares, "allow-missing-shares", false, "only warn about missing recovery shares, because the operators keep them elsewhere")
 	return cmd
 }
 
@@ -94,21 +103,9 @@ func automaticSnapshotName(view *clusterstatus.View) string {
 	return fmt.Sprintf(clusterspec.SnapshotsDir+"/epoch-%d-policy-%d-%.4x.zip", view.Epoch, view.NodePolicy, hash)
 }
 
-// takeSnapshot writes the automatic snapshot at the end of apply. It needs a quorum, because apply takes that snapshot only once.
-// Missing shares are no reason to fail, because the operators may have chosen to keep them elsewhere.
-func (s *site) takeSnapshot(ctx context.Context, name string) (*snapshotResult, error) {
-	const needsQuorum = true
-	r, err := s.writeSnapshot(ctx, name, needsQuorum)
-	if errors.Is(err, errNoShares) && !errors.Is(err, errDamagedDisk) {
-		s.Streams.Notice("WARNING: " + err.Error())
-		return r, nil
-	}
-	return r, err
-}
-
 // writeSnapshot writes a snapshot to a new file. The result is nil unless the file was written. A non-nil result comes with an
 // error if the snapshot lacks a quorum or shares, or if a node's disk is damaged.
-func (s *site) writeSnapshot(ctx context.Context, file string, needsQuorum bool) (*snapshotResult, error) {
+func (s *site) writeSnapshot(ctx context.Context, file string, options snapshotOptions) (*snapshotResult, error) {
 	nodes, err := s.inspectAll(ctx, s.spec.KeyNodes(), manageapi.Backup)
 	if err != nil {
 		return nil, err
@@ -134,7 +131,7 @@ func (s *site) writeSnapshot(ctx context.Context, file string, needsQuorum bool)
 	r.Quorum = 2*confirmed > len(view.Members)
 	problems := problemsOf(nodes)
 	tooFew := fmt.Sprintf("%d of %d nodes gave a verified copy that is known to be up to date", confirmed, len(view.Members))
-	if len(r.Nodes) == 0 || (needsQuorum && !r.Quorum) || ctx.Err() != nil {
+	if len(r.Nodes) == 0 || (options.needsQuorum && !r.Quorum) || ctx.Err() != nil {
 		return nil, errors.Join(errors.New("no snapshot was written, because "+tooFew), problems, ctx.Err())
 	}
 
@@ -145,6 +142,10 @@ func (s *site) writeSnapshot(ctx context.Context, file string, needsQuorum bool)
 	}
 	if err := s.packSnapshot(draft, view, r); err != nil {
 		return nil, err
+	}
+	if sharesErr != nil && options.allowMissingShares {
+		s.Streams.Notice("WARNING: " + sharesErr.Error())
+		sharesErr = nil
 	}
 	switch {
 	case !r.Quorum:

@@ -93,7 +93,7 @@ func (s *site) addShares(ctx context.Context, draft string, nodes []*machine, ma
 	}
 	if uint64(count) < manifest.Operators.Threshold {
 		return count, fmt.Errorf("the snapshot has %d of the %d recovery shares that a restore needs, so %w. "+
-			"Git ignores the shares, and no node has them. Copy %s from the operator who bootstrapped the cluster, and take another snapshot",
+			"Git ignores the shares, and no node has them. Copy %s from the operator who signed the bootstrap last, and take another snapshot",
 			count, manifest.Operators.Threshold, errNoShares, s.path(clusterspec.CollectedDir+"/"+manageapi.DataDir+"/shares"))
 	}
 	return count, nil
