@@ -2,11 +2,13 @@ package clusterspec
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"slices"
 
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/durable"
@@ -24,7 +26,7 @@ type SavedPolicy struct {
 }
 
 // ReadPolicy reads a PolicyFile, and verifies the operators' signatures in it, starting from the manifest. It also returns the
-// epoch in which the policy was seen. If git has merged several versions of the file, it returns the latest.
+// epoch in which the policy was seen. If git has merged several versions of the file, chooseLatest decides.
 func ReadPolicy(name string, manifest []byte) (policy api.NodePolicy, epoch uint64, err error) {
 	raw, err := durable.Read(name, manageapi.MaxMessage)
 	if err != nil {
@@ -34,18 +36,45 @@ func ReadPolicy(name string, manifest []byte) (policy api.NodePolicy, epoch uint
 	if err != nil {
 		return policy, 0, fmt.Errorf("%s: %w", name, err)
 	}
-	for i, version := range MergedVersions(text) { // two clones may have seen different policies
-		seen, seenEpoch, err := parseSavedPolicy(name, version, manifest)
+	var versions []seenPolicy
+	for _, version := range MergedVersions(text) { // two clones may have seen different policies
+		var seen seenPolicy
+		seen.policy, seen.epoch, err = parseSavedPolicy(name, version, manifest)
 		if err != nil {
-			return api.NodePolicy{}, 0, err
+			return policy, 0, err
 		}
-		isLater := seenEpoch > epoch || (seenEpoch == epoch && seen.Version > policy.Version)
-		if i == 0 || isLater {
-			policy = seen
-			epoch = seenEpoch
+		versions = append(versions, seen)
+	}
+	latest, err := chooseLatest(versions)
+	if err != nil {
+		return policy, 0, fmt.Errorf("%s: %w", name, err)
+	}
+	return latest.policy, latest.epoch, nil
+}
+
+// seenPolicy is a node policy, with the epoch in which it was seen in force.
+type seenPolicy struct {
+	policy api.NodePolicy
+	epoch  uint64
+}
+
+// chooseLatest resolves a merge of PolicyFile. A recovery can fall back to an earlier policy, so a later epoch may allow a
+// build that the other clone has seen revoked. Only the operators can tell that from an upgrade, so it is an error.
+func chooseLatest(versions []seenPolicy) (seenPolicy, error) {
+	latest := slices.MaxFunc(versions, func(a, b seenPolicy) int {
+		return cmp.Or(cmp.Compare(a.epoch, b.epoch), cmp.Compare(a.policy.Version, b.policy.Version))
+	})
+	for _, other := range versions {
+		for _, line := range latest.policy.Constraints {
+			if other.epoch < latest.epoch && !slices.Contains(other.policy.Constraints, line) {
+				return seenPolicy{}, fmt.Errorf("git has merged the node policies of epochs %d and %d, and a recovery may have lost the revocation of this build: %q.\n"+
+					"If the operators have revoked it, make sure that %s does not allow it, so that the next apply revokes it again. "+
+					"Then delete the line of epoch %[1]d from this file. If the cluster is down, first read docs/reference/recovery.md",
+					other.epoch, latest.epoch, line, File)
+			}
 		}
 	}
-	return policy, epoch, nil
+	return latest, nil
 }
 
 func parseSavedPolicy(name string, raw, manifest []byte) (policy api.NodePolicy, epoch uint64, err error) {
