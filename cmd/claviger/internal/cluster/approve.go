@@ -18,6 +18,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
@@ -169,6 +170,9 @@ func (f *approveFlags) run(ctx context.Context, s *cli.Streams) error {
 	view.Evidence = verifyGenesis(&st, m, trust, now)
 	hasApprovals := len(f.keys) > 0 || len(f.with) > 0
 	if view.Evidence.OK && hasApprovals {
+		if len(f.keys) > 0 && !s.JSON {
+			connect.AnnounceCluster(s, m.Name, id, f.statement)
+		}
 		approvals, err := f.collectApprovals(s, &st, m, trust, now, view)
 		if err != nil {
 			return err

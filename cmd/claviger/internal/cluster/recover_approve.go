@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -35,11 +36,11 @@ type recoverApproveFlags struct {
 	acceptLostServers        bool // accept that lost servers may still be serving
 	acceptLostEntries        bool // accept the loss of entries that the source does not have
 	keys, with, journals     []string
-	ended                    []string // enclaves that the operator approved earlier, and that no longer run
-	abandonRoot              uint64   // the epoch whose root secret may be given up
+	ended                    []string   // enclaves that the operator approved earlier, and that no longer run
+	abandonRoot              uint64     // the epoch whose root secret may be given up
+	signers                  ownerFlags // only 'recover approve' sets it
 
-	// 'cluster restore' sets these from the cluster folder.
-	folderEpoch   uint64   // the last epoch that the folder has recorded
+	// 'cluster restore' sets this from the cluster folder.
 	currentPolicy []string // replaces the source's node policy, if that does not allow the recovering build
 }
 
@@ -73,7 +74,8 @@ Keep the file KEY.epochs with your key. It records the epoch and enclave that yo
 signing an epoch twice. To sign for a second enclave, either continue from the first one's data or declare it --ended.
 
 Every recovery makes a root secret. If you have signed for or seen a later epoch than the source's, and the enclave lacks
-that epoch's wrapped roots, the command refuses until you provide them or name the epoch with --abandon-root.`,
+that epoch's wrapped roots, the command refuses until you provide them or name the epoch with --abandon-root.
+It also refuses a history that allows a node build which --node-policy or your journal shows as revoked.`,
 		Example: `  claviger cluster recover approve --report recovery-report.json --cluster-id 4fe6… --source a --destroyed all
   claviger cluster recover approve --report recovery-report.json --cluster-id 4fe6… --source a --destroyed all --statement 9b1c… --key alice.key --out alice.json
   claviger cluster recover approve --report recovery-report.json --cluster-id 4fe6… --source a --destroyed all --statement 9b1c… --key bob.key --with alice.json`,
@@ -99,6 +101,7 @@ that epoch's wrapped roots, the command refuses until you provide them or name t
 	flags.StringArrayVar(&f.journals, "journal", nil,
 		"`file` of an operator's or approver's journal, which may reveal that the source is outdated; may be repeated")
 	flags.StringVar(&f.out, "out", "", "`file` to write the approvals to")
+	f.signers.registerIgnoreJournal(flags)
 	f.rejoinTerms.register(flags)
 	f.register(flags)
 	return cmd
@@ -156,6 +159,13 @@ func (f *recoverApproveFlags) run(s *cli.Streams) error {
 	}
 	if err := f.checkAbandonedRoot(s, verified, view.Statement); err != nil {
 		return err
+	}
+	f.signers.operatorKeys = f.keys
+	if err := f.checkRevokedBuilds(s, &f.signers, verified, view); err != nil {
+		return err
+	}
+	if len(f.keys) > 0 && !s.JSON {
+		connect.AnnounceCluster(s, verified.manifest.Name, verified.id, f.report)
 	}
 	if err := f.signAndWrite(s, verified, raw, view); err != nil {
 		return err

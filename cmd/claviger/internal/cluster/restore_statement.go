@@ -23,12 +23,11 @@ const pendingApprovalsFile = "pending-approvals.json"
 // restoreStatement is a recovery statement that 'cluster restore' has derived from a verified report.
 type restoreStatement struct {
 	recoverApproveFlags
-	verified     *verifiedReport
-	view         *statementView
-	raw          []byte              // the encoded statement
-	history      *node.ArchiveReport // the source archive, which the new epoch continues
-	lossReason   string              // why entries are assumed to be lost; empty if none are
-	folderPolicy api.NodePolicy      // the node policy that the cluster folder has saved; zero if it has none
+	verified   *verifiedReport
+	view       *statementView
+	raw        []byte              // the encoded statement
+	history    *node.ArchiveReport // the source archive, which the new epoch continues
+	lossReason string              // why entries are assumed to be lost; empty if none are
 }
 
 // signStatement shows the statement, and adds this operator's signatures to those in the folder. Once the folder has enough
@@ -39,7 +38,7 @@ func (r *restorer) signStatement(ctx context.Context) error {
 		return err
 	}
 	r.showStatement(st)
-	if err := r.checkRevokedBuilds(st); err != nil {
+	if err := st.checkRevokedBuilds(r.streams, &r.ownerFlags, st.verified, st.view); err != nil {
 		return err
 	}
 	if err := st.checkAbandonedRoot(r.streams, st.verified, st.view.Statement); err != nil {
@@ -97,69 +96,10 @@ func (r *restorer) deriveStatement(ctx context.Context) (*restoreStatement, erro
 	if r.spec.Moves > 0 && r.record.JoinKey != "" {
 		st.rejoinTerms = termsFlags{movesBy: r.record.JoinKey, movesAllow: r.spec.Moves}
 	}
-	if st.folderIsLater() { // for example, the history predates an upgrade of the nodes
+	if st.folderIsLater(st.history) { // for example, the history predates an upgrade of the nodes
 		st.currentPolicy = st.folderPolicy.Constraints
 	}
 	return st, r.chooseEpoch(st, pending)
-}
-
-// folderIsLater reports whether the cluster folder has saved a later node policy than the source's. It compares the epochs
-// too, because version numbers are comparable only within one history.
-func (st *restoreStatement) folderIsLater() bool {
-	hasPolicy := len(st.folderPolicy.Constraints) > 0
-	return hasPolicy && (st.folderEpoch > st.history.Epoch || st.folderPolicy.Version > st.history.NodePolicy)
-}
-
-// checkRevokedBuilds refuses a history from the middle of an upgrade, whose node policy allows both the recovering build
-// and a build that was revoked later. The revoked build could join the new epoch before the operators revoke it again.
-//
-// The statement cannot prevent that by replacing the policy. A policy change needs a sequence number, and the report
-// provides one only if the history's policy does not allow the recovering build.
-func (r *restorer) checkRevokedBuilds(st *restoreStatement) error {
-	revoked, err := r.revokedBuilds(st)
-	if err != nil || len(revoked) == 0 {
-		return err
-	}
-	problem := fmt.Sprintf("this history allows a node build that you have revoked since: %q.\n"+
-		"Whoever hosts the machines could start that build in the new epoch, and it would get the root secrets", revoked)
-	if r.ignoreJournal {
-		r.streams.Notice("WARNING: " + problem + ". Revoke it again at once after the restore")
-		return nil
-	}
-	return fmt.Errorf("nothing was signed: %s.\n"+
-		"Start anew with --again and a snapshot from after the revocation.\n"+
-		"If there is none, and you still trust that build, for example because the upgrade was never completed, add --%s", problem, ignoreJournalFlag)
-}
-
-// revokedBuilds returns the constraints that the new epoch would allow, although the operators have removed them.
-func (r *restorer) revokedBuilds(st *restoreStatement) ([]string, error) {
-	allowed := st.history.Constraints
-	if st.view.Admits != nil {
-		allowed = st.view.Admits.Constraints
-	}
-
-	// Consult the journals too, because the folder may be outdated, or may have been recreated from the snapshot.
-	signers, err := r.readJournals(r.streams)
-	if err != nil {
-		return nil, err
-	}
-	var removed []string // the constraints that the journals record as revoked
-	for _, signed := range signers {
-		last := signed.LastNodePolicy(r.file.ClusterID, r.manifest)
-		// Skip a journal that is behind the folder, whose newer policy may allow such a build again.
-		if last != nil && !st.folderPolicy.Newer(last.NodePolicy) {
-			removed = append(removed, last.Revoked...)
-		}
-	}
-
-	var revoked []string
-	for _, line := range allowed {
-		folderLacksIt := st.folderIsLater() && !slices.Contains(st.folderPolicy.Constraints, line)
-		if folderLacksIt || slices.Contains(removed, line) {
-			revoked = append(revoked, line)
-		}
-	}
-	return revoked, nil
 }
 
 // verifyReport fetches the report, and verifies it against the folder and the operators' journals.

@@ -3,7 +3,9 @@ package connect
 import (
 	"fmt"
 
+	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // AnnounceSigning prints which cluster a command is about to sign for, so that the user sees it before a passphrase prompt or
@@ -20,8 +22,13 @@ func (f *Flags) AnnounceSigning(t *Target) error {
 	if err != nil {
 		return err
 	}
-	f.Streams.Notice(fmt.Sprintf("signing for cluster %q, id %s (%s)", m.Name, t.File.ClusterID, source))
+	AnnounceCluster(f.Streams, m.Name, t.File.ClusterID, source)
 	return nil
+}
+
+// AnnounceCluster prints the line of AnnounceSigning. source says where the command has found the cluster.
+func AnnounceCluster(s *cli.Streams, name string, id api.ID, source string) {
+	s.Notice(fmt.Sprintf("signing for cluster %q, id %s (%s)", name, id, source))
 }
 
 // OpenAndAnnounceSigning is AnnounceSigning for a command that has no open target when it signs.

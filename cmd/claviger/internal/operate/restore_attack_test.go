@@ -182,6 +182,18 @@ func TestHistoryFromAnUpgradeRevivesNoRevokedBuild(t *testing.T) {
 	l.replaceMachines("a")
 	const refusal = "allows a node build that you have revoked"
 	l.find(l.says(1, refusal, restoreOf("old.zip")+asAlice+asBob), `(nothing was signed)`)
+
+	// The single step refuses it too, whether the journal or the folder knows of the revocation.
+	approve := "cluster recover approve --report @production/recovery/recovery-report.json --destroyed all --no-moves --accept-lost-entries" +
+		" --out @approval.json --cluster-id " + l.clusterID()
+	approve += l.find(l.says(0, "", approve), `( --statement \w+)`)
+	l.says(1, refusal, approve+" --key @alice.key")
+	l.write("without-journal.key", l.read("alice.key"))
+	approve += " --key @without-journal.key --node-policy @production/node-policy.json"
+	l.says(1, refusal, approve)
+	l.says(0, `signing for cluster "production", id `+l.clusterID(), approve+" --ignore-journal-unsafe")
+	must(t, os.Remove(l.path("without-journal.key.journal")))
+
 	l.says(0, "WARNING: this history", restoreOf("old.zip")+asAlice+" --ignore-journal-unsafe")
 
 	// Without the folder, the journals know of the revocation.
