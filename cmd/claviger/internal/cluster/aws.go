@@ -29,7 +29,7 @@ and Nitro Enclaves. Allowing AWS does not expose existing keys: a workload must 
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if allow == refuse {
-				return cli.Usagef("specify either --allow or --refuse; 'claviger cluster status' shows the current setting")
+				return cli.Usagef("specify either --allow or --refuse; 'claviger cluster status%s' shows the current setting", f.cluster.SameCluster())
 			}
 			return f.run(cmd, s, func(now api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
 				says := clusterstatus.AWSAllowedNotice

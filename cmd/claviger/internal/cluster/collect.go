@@ -60,7 +60,8 @@ Existing files in DIR are never replaced. Rehearse a recovery to verify that the
 func (t *clusterFolder) awaitRestart(ctx context.Context, n *folderNode) (*manageapi.Status, error) {
 	status, err := n.awaitStatus(ctx, t.timeout, failIfServing, anyStatus)
 	if errors.Is(err, errServing) {
-		t.streams.Notice(fmt.Sprintf("node %s is serving. Check 'claviger cluster may-stop', then restart its machine; this command waits", n.config.Slot))
+		t.streams.Notice(fmt.Sprintf("node %s is serving. Check 'claviger cluster may-stop %[1]s%s', then restart its machine; this command waits",
+			n.config.Slot, t.sameCluster()))
 		return n.awaitStatus(ctx, t.timeout, waitForRestart, anyStatus)
 	}
 	return status, err

@@ -29,7 +29,7 @@ type operatorsFlags struct {
 // managementKeyNotice is printed after a statement that removes an operator. The statement cannot revoke that operator's
 // management keys, because each machine keeps its own list of them, which the cluster does not know.
 const managementKeyNotice = "this statement revokes no management key. Remove each key that a leaving operator has, such as setup.key, " +
-	"from access in cluster.yaml, and run 'claviger cluster apply'. See docs/how-to/operators.md"
+	"from access in cluster.yaml, and run 'claviger cluster apply DIR'. See docs/how-to/operators.md"
 
 func clusterOperatorsCommand(s *cli.Streams) *cobra.Command {
 	var f operatorsFlags

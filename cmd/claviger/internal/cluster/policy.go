@@ -76,7 +76,7 @@ func (f *policyFlags) buildChange(c api.Cluster, m *api.Manifest) (api.AdminBody
 		return nil, nil, err
 	}
 	if state.NamesAWS(list) && !c.AWS {
-		return nil, nil, errors.New("this cluster does not accept AWS evidence; first run 'claviger cluster aws --allow'")
+		return nil, nil, fmt.Errorf("this cluster does not accept AWS evidence; first run 'claviger cluster aws --allow%s'", f.cluster.SameCluster())
 	}
 	slices.Sort(list)
 

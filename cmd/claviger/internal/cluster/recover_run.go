@@ -490,6 +490,6 @@ func (r *recoveryRun) finishRecovery(ctx context.Context, file *clusterfile.File
 		return err
 	}
 	text := "RECOVERED: a new epoch is open. Nodes in setup mode join automatically.\n" +
-		"Run 'claviger cluster apply " + remedy.Path(r.dir) + "', which starts empty nodes, restarts the survivors and takes a snapshot. Back up that snapshot now.\nEarlier backups lack the new root secret, which later key versions need."
+		"Run '" + r.folderCommand("apply") + "', which starts empty nodes, restarts the survivors and takes a snapshot. Back up that snapshot now.\nEarlier backups lack the new root secret, which later key versions need."
 	return r.printProgress(progress{State: "recovered", ClusterID: file.ClusterID, Files: r.target.keyFilePaths(list), text: text})
 }

@@ -151,7 +151,7 @@ func (r *restorer) openFolder(s *cli.Streams, dir string) (err error) {
 		if err := clusterspec.CheckNotMisnamed(dir); err != nil {
 			return err
 		}
-		return cli.Usagef("%s has no %s. For a folder of release 0.9.0, use 'claviger cluster recover run'", dir, clusterspec.File)
+		return cli.Usagef("%s has no %s. For a folder of release 0.9.0, use '%s'", dir, clusterspec.File, r.folderCommand("recover run"))
 	}
 
 	r.file, err = clusterfile.Read(r.clusterFile())
@@ -328,7 +328,9 @@ func (r *restorer) awaitOperators(state, text string) error {
 	}
 	addFlag("--cluster-id", r.clusterID)
 	addFlag("--sha256", r.sha256)
-	addFlag("--management-key", r.keyFile)
+	if r.keyFile != "" {
+		addFlag("--management-key", ManagementKeyPlaceholder)
+	}
 	addFlag("--sim", r.sim)
 	for _, line := range r.constraints {
 		words = append(words, "--constraint", remedy.Word(line))

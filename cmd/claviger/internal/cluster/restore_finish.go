@@ -159,7 +159,7 @@ func (r *restorer) awaitRejoining(ctx context.Context) {
 }
 
 func (r *restorer) writeNextSteps(w io.Writer, statement *api.RecoveryStatement) {
-	cluster := "--cluster " + remedy.Path(r.clusterFile())
+	cluster := r.sameCluster()
 	fmt.Fprintf(w, "\nRESTORED: the cluster is in epoch %d. Copy the new snapshot to a safe place, because earlier ones lack this epoch's root secret.\n",
 		statement.Epoch)
 	if statement.AcceptsEntries() {
@@ -168,11 +168,11 @@ func (r *restorer) writeNextSteps(w io.Writer, statement *api.RecoveryStatement)
 			command += " --journal " + remedy.Path(name)
 		}
 		fmt.Fprintf(w, "\nThe cluster may have forgotten policies, revocations and rotations, and it withholds secrets until they are repaired.\n"+
-			"See what is missing, with a --journal for each operator:\n\n  %s %s\n", command, cluster)
+			"See what is missing, with a --journal for each operator:\n\n  %s%s\n", command, cluster)
 	}
 	if haveSharesChanged(r.dir) {
 		fmt.Fprintf(w, "\nThe recovery shares have been replaced before, and the former ones still reveal the earlier root secrets. After you have stored\n"+
-			"the snapshot and finished any repair, the approvers of each policy move it to the new root:\n\n  claviger key rotate POLICY --generation %d %s\n",
+			"the snapshot and finished any repair, the approvers of each policy move it to the new root:\n\n  claviger key rotate POLICY --generation %d%s\n",
 			statement.Generation, cluster)
 	}
 }

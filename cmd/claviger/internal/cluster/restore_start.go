@@ -15,7 +15,6 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
-	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -140,8 +139,8 @@ func (r *restorer) checkQuorumIsLost(ctx context.Context) (epochIsOpen bool, err
 		return false, ctx.Err()
 	}
 	return false, fmt.Errorf(
-		"the cluster has a quorum in epoch %d, so nothing was changed. To replace or start nodes, run 'claviger cluster apply %s'. To test a snapshot, add --rehearse",
-		view.Epoch, remedy.Path(r.dir))
+		"the cluster has a quorum in epoch %d, so nothing was changed. To replace or start nodes, run '%s'. To test a snapshot, add --rehearse",
+		view.Epoch, r.folderCommand("apply"))
 }
 
 // hasQuorum reports whether the epoch is still open, and has a leader or enough voters to elect one.

@@ -24,7 +24,6 @@ import (
 	"github.com/claviger/claviger/cmd/internal/kdsd"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
-	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -147,8 +146,8 @@ func (t *clusterFolder) setUp(ctx context.Context, keys []string) error {
 		return err
 	}
 
-	text := fmt.Sprintf("Cluster %s runs, and %d nodes vote. See its members:\n\n  claviger cluster status --cluster %s",
-		file.ClusterID, len(t.nodes), remedy.Path(t.clusterFile()))
+	text := fmt.Sprintf("Cluster %s runs, and %d nodes vote. See its members:\n\n  claviger cluster status%s",
+		file.ClusterID, len(t.nodes), t.sameCluster())
 	return t.printProgress(progress{State: "running", ClusterID: file.ClusterID, Files: collected, text: text})
 }
 
@@ -342,7 +341,8 @@ func (t *clusterFolder) startJoining(ctx context.Context, n *folderNode, file *c
 		return fmt.Errorf("the bootstrap was interrupted before the cluster started serving. Move %s away, and repeat this command to bootstrap a new one",
 			t.clusterFile())
 	case s.State == manageapi.Recovering || s.State == manageapi.Rehearsing:
-		return fmt.Errorf("it is %s. Continue with 'claviger cluster recover run', or restart its machine", s.State)
+		return fmt.Errorf("it is %s. Continue with '%s' or '%s', whichever has started that, or restart its machine",
+			s.State, t.folderCommand("restore"), t.folderCommand("recover run"))
 	}
 	if err := n.addPeers(t.nodes); err != nil {
 		return err

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -48,8 +47,9 @@ func (t *clusterFolder) confirmGenesis(ctx context.Context, keys []string) (wait
 	}
 	const question = "Check the operators' keys and each line of the node policy, including its firmware. A bootstrap cannot be changed later.\nType yes to sign"
 	if !t.confirmed && !AskForYes(ctx, s, question) {
-		return false, errors.New(
-			"nothing was signed, because the answer was not \"yes\". The node still waits: repeat this command, or use 'claviger cluster approve --node'")
+		return false, fmt.Errorf(
+			"nothing was signed, because the answer was not \"yes\". The node still waits: repeat this command, or use 'claviger cluster approve --node %s'",
+			n.nodeAddress())
 	}
 
 	approvals, err := (&approveFlags{keys: keys}).collectApprovals(s, &st, m, trust, now, view)

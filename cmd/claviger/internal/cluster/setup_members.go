@@ -251,7 +251,7 @@ func (t *clusterFolder) checkMember(ctx context.Context, n *folderNode, clusterS
 	}
 	member, _ := clusterstatus.MemberInSlot(clusterState, n.config.Slot) // a missing member has a zero id
 	if member.ServerID != attested.Status.ServerID {
-		return fmt.Errorf("this slot is held by a machine other than %s; see 'claviger cluster status'", n.address)
+		return fmt.Errorf("this slot is held by a machine other than %s; see 'claviger cluster status%s'", n.address, t.sameCluster())
 	}
 	t.warnOfDrift(n, &attested.Status)
 	return nil
@@ -264,8 +264,8 @@ func (t *clusterFolder) warnOfDrift(n *folderNode, status *manageapi.Status) {
 		return g.Role != manageapi.Metrics && g.Key.String() != status.SetupKey
 	})
 	if hasOtherSetupKey || grantsOtherKeys {
-		t.streams.Notice(fmt.Sprintf("node %s also accepts other management keys; 'claviger cluster apply --dry-run' names those that cluster.yaml lacks",
-			n.config.Slot))
+		t.streams.Notice(fmt.Sprintf("node %s also accepts other management keys; '%s --dry-run' names those that cluster.yaml lacks",
+			n.config.Slot, t.folderCommand("apply")))
 	}
 	var isCurrent bool
 	if n.source.Manual {
@@ -277,8 +277,8 @@ func (t *clusterFolder) warnOfDrift(n *folderNode, status *manageapi.Status) {
 	}
 	if !isCurrent {
 		t.streams.Notice(fmt.Sprintf(
-			"node %s keeps running with another configuration than %s; 'claviger cluster apply' delivers settings and restarts the node",
-			n.config.Slot, filepath.Join(string(n.folder), nodeFile)))
+			"node %s keeps running with another configuration than %s; '%s' delivers settings and restarts the node",
+			n.config.Slot, filepath.Join(string(n.folder), nodeFile), t.folderCommand("apply")))
 	}
 }
 

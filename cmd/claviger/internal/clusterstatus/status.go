@@ -257,7 +257,8 @@ func (h *MemberHealth) write(table cli.Rows, now time.Time) {
 		table.Add("", "          FOLLOWS NO LEADER: its disk is full or broken, or its archive server is unreachable")
 	case h.Alone:
 		table.Add("",
-			"          FOLLOWS NO LEADER: its disk is full or broken, or the other nodes cannot reach it. See 'claviger cluster logs', or /readyz on its admin address")
+			"          FOLLOWS NO LEADER: its disk is full or broken, or the other nodes cannot reach it. See 'claviger cluster logs DIR %s', or /readyz on its admin address",
+			h.Slot)
 	case h.Stuck:
 		table.Add("", "          NOT REPLICATING: its disk or its archive server hangs, or is very slow")
 	case h.Collateral != nil && h.Collateral.Sub(now) < collateralWarningPeriod:

@@ -14,7 +14,6 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
-	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -78,9 +77,7 @@ For a folder of an earlier software release, the first run writes cluster.yaml.`
 			defer a.lease.release(cmd.Context())
 			err := a.run(cmd.Context())
 			if errors.Is(err, errNeedsSignatures) {
-				return a.printResult("approvals",
-					"Waiting for signatures. The next operator runs, with this folder:\n\n  claviger cluster apply %s --key KEY%s",
-					remedy.Path(a.Dir), a.flagsOfNextOperator(cmd))
+				return a.printResult("approvals", "Waiting for signatures. The next operator runs, with this folder:\n\n  %s", a.commandOfNextOperator())
 			}
 			return err
 		},
@@ -209,7 +206,7 @@ func (a *applier) converge(ctx context.Context) error {
 			return errors.Join(a.printResult("planned", "Dry run: %d steps are planned, and nothing was changed.", len(p.steps)), problems)
 		}
 		if len(p.steps) == 0 {
-			return a.finish(ctx, p, problems)
+			return a.finish(ctx, p, a.withNextSteps(problems))
 		}
 		if problems != nil {
 			a.Streams.Notice(problems.Error())
@@ -224,7 +221,7 @@ func (a *applier) converge(ctx context.Context) error {
 			return err
 		}
 	}
-	return errors.New("the machines keep changing, or do not keep their files. Read 'claviger cluster logs', and repeat this command")
+	return a.withNextSteps(errors.New("the machines keep changing, or do not keep their files"))
 }
 
 func (a *applier) executePlan(ctx context.Context, p *plan) error {
@@ -237,7 +234,7 @@ func (a *applier) executePlan(ctx context.Context, p *plan) error {
 	for i, s := range p.steps {
 		a.printProgress("[%d/%d] %s", i+1, len(p.steps), s.title())
 		if err := s.run(ctx); err != nil {
-			return fmt.Errorf("%s: %w\nNo later step has run. Correct the cause, and repeat this command", s.title(), err)
+			return a.withNextSteps(fmt.Errorf("%s: %w\nNo later step has run", s.title(), err))
 		}
 	}
 	return nil

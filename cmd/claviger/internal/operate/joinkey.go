@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -56,8 +57,8 @@ func (d *desiredState) readJoinKeyProposal() (proposal joinKeyProposal, err erro
 		return proposal, err
 	}
 	if json.Unmarshal(raw, &proposal) != nil || proposal.PublicKey.IsZero() {
-		return joinKeyProposal{}, fmt.Errorf("%s is damaged, or two operators have each made a new join key. Delete it, and repeat this command with --new-join-key",
-			d.path(joinKeyProposalFile))
+		return joinKeyProposal{}, fmt.Errorf("%s is damaged, or two operators have each made a new join key. Delete it, and run '%s --new-join-key'",
+			d.path(joinKeyProposalFile), d.folderCommand("apply"))
 	}
 	return proposal, nil
 }
@@ -211,8 +212,8 @@ func (d *desiredState) checkJoinKey(view *clusterstatus.View) error {
 	case view.Moves.Left == 0:
 		return errors.New("the cluster has no usable join key, so a node on another machine may need signatures. Make one with --new-join-key")
 	case d.awaitsJoinKeyOwner(view):
-		return errors.New("the new join key is in force, but the nodes do not have it yet, because git ignores it. " +
-			"Pass this folder on to the operator who made the key, whose next 'claviger cluster apply' sends it")
+		return fmt.Errorf("the new join key is in force, but the nodes do not have it yet, because git ignores it. "+
+			"Pass this folder on to the operator who made the key, whose next 'claviger cluster apply %s' sends it", remedy.Path(d.Dir))
 	case !d.hasJoinKey(view.Moves.Key):
 		return fmt.Errorf("this folder lacks the join key, which git ignores, so a machine that you add may need signatures. Copy %s from the operator who made it",
 			d.path(d.spec.Slots()[0]+"/"+manageapi.JoinKeyFile))

@@ -98,7 +98,8 @@ func explainNoLog(ctx context.Context, s *site, m *machine, connectErr error) er
 	if err != nil || status.Claimed {
 		return connectErr
 	}
-	return fmt.Errorf("%s has no management key yet, so it serves its log to nobody. 'claviger cluster apply' gives it one. Until then, read its serial console", m)
+	return fmt.Errorf("%s has no management key yet, so it serves its log to nobody. '%s' gives it one. Until then, read its serial console",
+		m, s.folderCommand("apply"))
 }
 
 // printLines prints the last tail lines of text.

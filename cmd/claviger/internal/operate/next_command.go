@@ -1,19 +1,38 @@
 package operate
 
 import (
-	"github.com/spf13/cobra"
+	"fmt"
 
-	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 )
 
-// flagsOfNextOperator returns the flags that this run has needed to reach the machines, each with a space in front. The
-// management key is a placeholder, because each operator has their own.
-func (s *site) flagsOfNextOperator(cmd *cobra.Command) (flags string) {
-	if cmd.Flags().Changed("management-key") {
-		flags += " --management-key MANAGEMENT-KEY"
+// ownKeyFile returns the file of --management-key, or "" if the run uses the folder's key.
+func (s *site) ownKeyFile() string {
+	if s.keyFiles[0] == s.path(clusterspec.SetupKeyFile) {
+		return ""
 	}
-	if s.Sim != "" {
-		flags += " --sim " + remedy.Path(s.Sim)
+	return s.keyFiles[0]
+}
+
+func (s *site) folderCommand(name string, args ...string) string {
+	return cluster.FolderCommand(name, s.Dir, s.ownKeyFile(), s.Sim, args...)
+}
+
+// commandOfNextOperator has placeholders for the keys, because each operator has their own.
+func (s *site) commandOfNextOperator() string {
+	keyFile := ""
+	if s.ownKeyFile() != "" {
+		keyFile = cluster.ManagementKeyPlaceholder
 	}
-	return flags
+	return cluster.FolderCommand("apply", s.Dir, keyFile, s.Sim, "--key KEY")
+}
+
+// withNextSteps adds the commands that help to find the cause of a failure. It returns nil if err is nil.
+func (s *site) withNextSteps(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%w\nCorrect the cause, and repeat this command. To investigate, run '%s' and '%s'",
+		err, "claviger cluster status"+s.connectFlags().SameCluster(), s.folderCommand("logs", "MACHINE"))
 }

@@ -41,7 +41,7 @@ func (p *plan) checkOutcome(ctx context.Context) error {
 func checkNoFormerVoter(view *clusterstatus.View) error {
 	for _, voter := range view.Voters {
 		if !slices.ContainsFunc(view.Members, func(m api.Member) bool { return m.ServerID == voter }) {
-			return fmt.Errorf("the server %.16s… has lost its slot, but still votes. See 'claviger cluster status', and then repeat this command", voter)
+			return fmt.Errorf("the server %.16s… has lost its slot, but still votes", voter)
 		}
 	}
 	return nil
@@ -58,7 +58,7 @@ func (p *plan) checkPolicyInForce(view *clusterstatus.View) error {
 				"Remove that build from %s, and apply. To keep it, add it again after the revocation", clusterspec.File, line, clusterspec.File)
 		}
 	}
-	return errors.New("the cluster has not revoked the old image yet. See 'claviger cluster status', and then repeat this command")
+	return errors.New("the cluster has not revoked the old image yet")
 }
 
 // checkReady fails if a machine runs, but is not ready. Without this check, a run could time out waiting for a machine, and
@@ -72,7 +72,7 @@ func (p *plan) checkReady(ctx context.Context) (all error) {
 	}
 	for _, m := range machines {
 		if err := m.checkServing(ctx); err != nil {
-			all = errors.Join(all, fmt.Errorf("%s is not ready: %w\nSee 'claviger cluster logs', and then repeat this command", m, err))
+			all = errors.Join(all, fmt.Errorf("%s is not ready: %w", m, err))
 		}
 	}
 	return all
@@ -105,5 +105,5 @@ func (p *plan) checkOperators() error {
 		return nil
 	}
 	return fmt.Errorf("genesis.operators in %s does not list the cluster's operators, and editing it changes nothing after the bootstrap.\n"+
-		"Change the operators with 'claviger cluster operators', or undo the edit", clusterspec.File)
+		"Change the operators with 'claviger cluster operators%s', or undo the edit", clusterspec.File, p.connectFlags().SameCluster())
 }

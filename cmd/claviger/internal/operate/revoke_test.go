@@ -56,7 +56,11 @@ func TestKeysAreRevokedWithoutLeaseOrQuorum(t *testing.T) {
 	colleague.lease.release(t.Context())
 
 	l.edit(func(s *clusterspec.Spec) { s.Genesis.Operators.Threshold = 1 })
-	l.says(1, "editing it changes nothing", apply)
+	advice := l.says(1, "editing it changes nothing", apply)
+	for _, name := range []string{"operators", "status", "logs"} { // the printed commands work as they are
+		printed := l.find(advice, `'claviger (cluster `+name+`[^']*)'`)
+		l.says(0, "", strings.Replace(printed, "MACHINE", "a --tail 1", 1))
+	}
 
 	l.vms["b"].stop()
 	l.edit(func(s *clusterspec.Spec) {

@@ -170,7 +170,7 @@ func (m *machine) checkMember(view *clusterstatus.View) error {
 	case m.Status.Cluster != view.ClusterID:
 		return fmt.Errorf("it serves another cluster, %.16s…. Check its address", m.Status.Cluster)
 	case m.Status.ServerID != memberOf(view, m.Name).ServerID:
-		return fmt.Errorf("it does not hold the slot %s. Compare its address with 'claviger cluster status'", m.Name)
+		return fmt.Errorf("it does not hold the slot %s. Compare its address with the cluster's status", m.Name)
 	}
 	return nil
 }

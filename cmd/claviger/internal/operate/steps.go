@@ -107,7 +107,7 @@ func (m *machine) checkServing(ctx context.Context) error {
 		return m.problem
 	}
 	if !m.isServing() {
-		return fmt.Errorf("%s is %+.20q, and reports %+.1000q; see 'claviger cluster logs'", m, m.Status.State, m.Status.Problem)
+		return fmt.Errorf("%s is %+.20q, and reports %+.1000q", m, m.Status.State, m.Status.Problem)
 	}
 	return m.remote.Read(ctx, "/readyz", 0, 0, func(io.Reader) error { return nil })
 }
@@ -303,6 +303,6 @@ func (p *plan) awaitRevocation(ctx context.Context) error {
 		if len(p.view.NextNodePolicy) == 0 {
 			return nil
 		}
-		return errors.New("a member still needs the old image; see 'claviger cluster status'")
+		return errors.New("a member still needs the old image")
 	})
 }

@@ -89,7 +89,7 @@ func (p *plan) checkVoters(view *clusterstatus.View) error {
 	if len(reasons) == 0 {
 		return nil
 	}
-	return fmt.Errorf("only %d of %d nodes vote and answer:\n%w\nSee 'claviger cluster status' and 'claviger cluster logs', and then repeat this command",
+	return fmt.Errorf("only %d of %d nodes vote and answer:\n%w",
 		len(p.nodes)-len(reasons), len(p.nodes), errors.Join(reasons...))
 }
 
