@@ -74,6 +74,7 @@ func TestFirstRunOnAWS(t *testing.T) {
 	u, nodes := newAWSUser(t)
 	defer func() { t.Logf("\n%s", &u.transcript) }()
 	untilKey, afterKey := awsCommands(t)
+	u.write("deploy/aws/terraform.tfvars", []byte(earlierVariable))
 	var printed string
 	for _, command := range slices.Concat(untilKey, afterKey) {
 		command = strings.ReplaceAll(command, awsNodes, nodes)
@@ -107,9 +108,16 @@ func TestFirstRunOnAWS(t *testing.T) {
 	checkSavedVariables(u)
 }
 
+// earlierVariable is a setting that the reader has saved before, without a line end.
+const earlierVariable = "data_gib=20"
+
 // checkSavedVariables checks that the page has saved each variable that it passes to tofu, because the hooks pass none.
 func checkSavedVariables(u *newUser) {
-	saved := strings.Fields(string(u.read("deploy/aws/terraform.tfvars")))
+	added, isKept := strings.CutPrefix(string(u.read("deploy/aws/terraform.tfvars")), earlierVariable+"\n")
+	if !isKept {
+		u.t.Errorf("the page has damaged the reader's own settings: %q", added)
+	}
+	saved := strings.Fields(added)
 	passed := regexp.MustCompile(`-var '?(\w+)=([^'\s]+)`).FindAllStringSubmatch(shellOf(readPage(u.t, awsPage)), -1)
 	if len(passed) != len(saved) {
 		u.t.Errorf("the page passes %q, and saves %q", passed, saved)
