@@ -181,8 +181,9 @@ func TestClusterApprove(t *testing.T) {
 	if _, err := os.Stat(c.path(node.ApprovalsFile)); err == nil {
 		t.Fatal("approvals were written")
 	}
-	shown, _ = c.approve(0, "--key", c.path("op0.key"), "--out", c.path("one.json"))
+	shown, errs = c.approve(0, "--key", c.path("op0.key"), "--out", c.path("one.json"))
 	c.wants(shown, "Wrote 1 of 2 approvals")
+	c.wants(errs, `signing for cluster "ceremony", id `+c.clusterID())
 	shown, _ = c.approve(0, "--json", "--key", c.path("op2.key"), "--with", c.path("one.json"))
 	var view struct {
 		ClusterID string `json:"cluster_id"`

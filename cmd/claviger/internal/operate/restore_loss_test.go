@@ -4,6 +4,7 @@ package operate
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -73,4 +74,30 @@ func TestSnapshotRevealsOutdatedDisks(t *testing.T) {
 	rollBack()
 	out := l.says(0, "from the snapshot", restoreOf("monday.zip")+asAlice+" --share-key @bob-share.key")
 	l.find(out, `(LOSS .* disks are older)`)
+}
+
+func TestRestoreEndsAProposedJoinKeyAndKeepsTheRecords(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	l.says(0, "1 of 2", apply+" --new-join-key --key @alice.key")
+	proposed := l.read("production/" + pendingJoinKey)
+	settings := l.read("production/settings-hashes.txt")
+	a := l.vms["a"]
+	segments, _ := filepath.Glob(a.disk + "/data/*/*.records")
+
+	a.boot()
+	l.says(0, "RESTORED", restoreOf("")+asAlice+asBob)
+	l.wantRestarts("")
+	l.wantJoinKeyInForce("a")
+	if pending, _ := filepath.Glob(l.path("production/pending/*")); len(pending) > 0 || a.read("join.key") == proposed {
+		t.Errorf("the join key that was proposed in the old epoch lives on: %q", pending)
+	}
+	if !strings.HasPrefix(l.read("production/settings-hashes.txt"), settings) {
+		t.Error("the folder has forgotten which settings its earlier files had")
+	}
+	l.eventually("the node to keep its archive of the old epoch", func() bool {
+		record, _ := os.ReadFile(a.disk + "/data/kept-archives.json")
+		return strings.Contains(string(record), filepath.Base(filepath.Dir(segments[0])))
+	})
 }
