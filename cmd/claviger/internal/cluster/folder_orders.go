@@ -140,8 +140,13 @@ func (t *clusterFolder) sendAttachments(ctx context.Context, n *folderNode) erro
 	if err := n.callJSON(ctx, manageapi.OrderPath, claim, new(bool)); err != nil {
 		return err
 	}
-	// Both ports use the same TLS key, so the attestation of the setup endpoint also covers the management API.
+	return t.managementOf(n).Stage(ctx, stage)
+}
+
+// managementOf returns a client for the management API of an attested node. Both ports use the same TLS key, so the attestation
+// of the setup endpoint also covers that API.
+func (t *clusterFolder) managementOf(n *folderNode) Remote {
 	management := newManagementClient(n.address, t.key)
 	management.c.pinned.Store(n.pinned.Load())
-	return management.Stage(ctx, stage)
+	return management
 }

@@ -303,8 +303,9 @@ func (r *recoveryRun) copyAnyDisk(ctx context.Context, n *folderNode) (diskCopy,
 	return r.copyDisk(ctx, n, r.archivesPerNode())
 }
 
-// uploadAll uploads the receipts, archives, wrapped roots and final checkpoints to the target.
+// uploadAll sends the management keys, and uploads the receipts, archives, wrapped roots and final checkpoints to the target.
 func (r *recoveryRun) uploadAll(ctx context.Context, disks map[*folderNode]diskCopy, start manageapi.State) error {
+	r.admitOtherOperators(ctx, disks)
 	// Stop the target again. It may have started to join in the meantime, and a healthy cluster would admit it.
 	stopErr := r.sendOrder(ctx, r.target, manageapi.Waiting, nil)
 	receiptsErr := r.uploadReceipts(ctx)

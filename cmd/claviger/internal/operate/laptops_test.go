@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
@@ -165,4 +166,25 @@ func TestSnapshotOfTheLastSurvivorIsRestoredFromTwoClones(t *testing.T) {
 	l.mergeClones()
 	l.wantKey(key)
 	l.says(0, "matches cluster.yaml", onLaptop(apply))
+}
+
+func TestOperatorsWithTheirOwnManagementKeysRestoreOnNewMachines(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a", "b")
+	l.edit(func(s *clusterspec.Spec) {
+		s.Access["bob"] = clusterspec.Grant{Key: l.newKey("bob-admin.key"), Role: "admin"}
+	})
+	l.says(0, "grant admin to bob", apply)
+	l.says(0, "", "cluster snapshot @production @monday.zip")
+	const bob = asBob + " --management-key @bob-admin.key"
+
+	rehearse := restoreOf("monday.zip") + " --rehearse --on " + l.newVM("spare").boot().at(0)
+	l.says(0, "1 of 2 shares", rehearse+asAlice)
+	l.says(0, "REHEARSED", rehearse+bob)
+
+	// Bob claims both machines, and Alice finishes.
+	l.replaceMachines("a", "b")
+	l.says(0, "--management-key MANAGEMENT-KEY", restoreOf("monday.zip")+bob)
+	l.says(0, "RESTORED", restoreOf("monday.zip")+asAlice+" --key @bob.key")
 }

@@ -1,0 +1,55 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+)
+
+// admitOtherOperators sends the management keys of cluster.yaml to the new machines of a recovery. Such a machine knows only
+// the key that has claimed it, so an operator with a key of their own could not continue. A failure is only a warning, because
+// a recovery must not depend on the management port.
+func (r *recoveryRun) admitOtherOperators(ctx context.Context, disks map[*folderNode]diskCopy) {
+	machines := []*folderNode{r.target}
+	for _, n := range r.nodes {
+		if _, isWaiting := disks[n]; isWaiting && n != r.target {
+			machines = append(machines, n)
+		}
+	}
+	for _, n := range machines {
+		if err := r.sendAccess(ctx, n); err != nil {
+			r.streams.Notice(fmt.Sprintf("warning: node %s may accept only your management key, so the next operator may need a copy of it: %v",
+				n.config.Slot, err))
+		}
+	}
+}
+
+// sendAccess sends the management keys to an attested machine, if cluster.yaml lists another admin. A node that has a list keeps
+// it, because the folder may be older than a revocation. 'cluster apply' shows the difference before it changes that list.
+func (r *recoveryRun) sendAccess(ctx context.Context, n *folderNode) error {
+	if r.spec == nil {
+		return nil
+	}
+	access, err := r.spec.Grants()
+	if err != nil {
+		return err
+	}
+	ownKey := fmt.Sprintf("%x", r.key.Leaf.PublicKey)
+	isOtherAdmin := func(g manageapi.Grant) bool { return g.Role == manageapi.Admin && g.Key.String() != ownKey }
+	if !slices.ContainsFunc(access, isOtherAdmin) {
+		return nil
+	}
+
+	management := r.managementOf(n)
+	status, err := management.Probe(ctx)
+	if err != nil {
+		return err
+	}
+	isSpare := !slices.ContainsFunc(r.nodes, func(member *folderNode) bool { return member.address == n.address })
+	if len(status.Access) > 0 && !isSpare { // apply never updates the list of a spare machine
+		return nil
+	}
+	return management.Stage(ctx, manageapi.Stage{Files: map[string][]byte{manageapi.AccessFile: access.Marshal()}})
+}
