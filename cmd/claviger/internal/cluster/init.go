@@ -18,6 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
@@ -341,8 +342,13 @@ func (plan *bootstrapPlan) writeNextSteps(w io.Writer) {
 	if plan.image.IsZero() {
 		command = "setup" // 'cluster apply' refuses to bootstrap without a pinned image
 	}
-	fmt.Fprintf(w, "\nGive each operator a copy of %s. For nodes that run with --setup, continue with:\n\n  claviger cluster %s %s%s\n",
-		remedy.Path(filepath.Join(plan.Dir, setupKeyFile)), command, remedy.Path(plan.Dir), simFlag)
+	secrets := remedy.Path(filepath.Join(plan.Dir, setupKeyFile))
+	joinKey := filepath.Join(plan.Dir, plan.Nodes[0].Slot, manageapi.JoinKeyFile)
+	if isRegularFile(joinKey) {
+		secrets += " and " + remedy.Path(joinKey)
+	}
+	fmt.Fprintf(w, "\nGive each operator a copy of %s, which git ignores. For nodes that run with --setup, continue with:\n\n  claviger cluster %s %s%s\n",
+		secrets, command, remedy.Path(plan.Dir), simFlag)
 	if plan.overNetwork {
 		return
 	}

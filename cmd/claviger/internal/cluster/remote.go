@@ -34,8 +34,8 @@ const (
 )
 
 // ErrForeign describes a machine that rejects the operator's management key.
-var ErrForeign = errors.New("it does not accept your management key.\nIf another operator has that key, " +
-	"ask them to add yours to cluster.yaml. Otherwise add a new machine, remove this one, and keep its disk until then")
+var ErrForeign = errors.New("it does not accept your management key.\nIf you have a newer one, specify it with --management-key. " +
+	"If another operator has a key that works, ask them to add yours to cluster.yaml. Otherwise add a new machine, remove this one, and keep its disk until then")
 
 // Site gives other packages access to a cluster folder and its machines.
 type Site struct {

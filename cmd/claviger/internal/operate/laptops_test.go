@@ -188,3 +188,15 @@ func TestOperatorsWithTheirOwnManagementKeysRestoreOnNewMachines(t *testing.T) {
 	l.says(0, "--management-key MANAGEMENT-KEY", restoreOf("monday.zip")+bob)
 	l.says(0, "RESTORED", restoreOf("monday.zip")+asAlice+" --key @bob.key")
 }
+
+func TestCloneWithoutTheJoinKeySaysWhyANodeNeedsSignatures(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newLab(t)
+	l.says(0, l.path("production/a/join.key"), l.initLine("a", "b")+" --expected @registers.json")
+	l.says(0, "Waiting for signatures", apply+" --key @alice.key")
+	l.cloneFolder()
+	l.says(0, "this folder lacks the join key", onLaptop(apply)+" --key @bob.key")
+	l.write("laptop/a/join.key", l.read("production/a/join.key"))
+	l.says(0, "2 nodes vote", onLaptop(apply))
+}

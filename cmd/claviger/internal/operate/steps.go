@@ -136,6 +136,9 @@ func (p *plan) awaitReady(ctx context.Context, described clusterspec.Machine) er
 		if err != nil || ticket == nil {
 			return err
 		}
+		if err := p.checkJoinKey(p.view); err != nil { // this may be why the node needs a ticket
+			p.Streams.Notice(err.Error())
+		}
 		err = p.signStatement(ctx, "join", "--slot", ticket.Slot, "--server", ticket.ServerID.String(), "--platform", ticket.PlatformID.String())
 		if err != nil {
 			return err
