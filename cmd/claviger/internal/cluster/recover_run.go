@@ -303,8 +303,9 @@ func (r *recoveryRun) copyAnyDisk(ctx context.Context, n *folderNode) (diskCopy,
 	return r.copyDisk(ctx, n, r.archivesPerNode())
 }
 
-// uploadAll uploads the receipts, archives, wrapped roots and final checkpoints to the target.
+// uploadAll sends the management keys, and uploads the receipts, archives, wrapped roots and final checkpoints to the target.
 func (r *recoveryRun) uploadAll(ctx context.Context, disks map[*folderNode]diskCopy, start manageapi.State) error {
+	r.admitOtherOperators(ctx, disks)
 	// Stop the target again. It may have started to join in the meantime, and a healthy cluster would admit it.
 	stopErr := r.sendOrder(ctx, r.target, manageapi.Waiting, nil)
 	receiptsErr := r.uploadReceipts(ctx)
@@ -490,6 +491,6 @@ func (r *recoveryRun) finishRecovery(ctx context.Context, file *clusterfile.File
 		return err
 	}
 	text := "RECOVERED: a new epoch is open. Nodes in setup mode join automatically.\n" +
-		"Run 'claviger cluster apply " + remedy.Path(r.dir) + "', which starts empty nodes, restarts the survivors and takes a snapshot. Back up that snapshot now.\nEarlier backups lack the new root secret, which later key versions need."
+		"Run '" + r.folderCommand("apply") + "', which starts empty nodes, restarts the survivors and takes a snapshot. Back up that snapshot now.\nEarlier backups lack the new root secret, which later key versions need."
 	return r.printProgress(progress{State: "recovered", ClusterID: file.ClusterID, Files: r.target.keyFilePaths(list), text: text})
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
@@ -121,6 +122,7 @@ func TestTwoOperatorsWorkThroughGit(t *testing.T) {
 	must(t, os.RemoveAll(l.vms["a"].disk+"/data/shares"))
 	must(t, os.RemoveAll(l.path("laptop/collected")))
 	l.says(1, "has 0 of the 2 recovery shares", "cluster snapshot @laptop @bare.zip")
+	l.says(0, "WARNING: the snapshot has 0 of the 2", "cluster snapshot @laptop @accepted.zip --allow-missing-shares")
 
 	// Dana replaces Bob. Neither his share nor the join key that he has proposed lives on.
 	l.says(0, "1 of 2", onLaptop(apply)+" --new-join-key --key @bob.key")
@@ -147,7 +149,7 @@ func TestSnapshotOfTheLastSurvivorIsRestoredFromTwoClones(t *testing.T) {
 	key := l.deriveKey()
 	l.cloneFolder()
 	l.vms["b"].stop()
-	l.says(1, "may lack the latest changes", "cluster snapshot @laptop @last.zip")
+	l.says(1, "may lack the latest changes", "cluster snapshot @laptop @last.zip --allow-missing-shares")
 	l.replaceMachines("a", "b")
 	l.mergeClones()
 
@@ -164,4 +166,37 @@ func TestSnapshotOfTheLastSurvivorIsRestoredFromTwoClones(t *testing.T) {
 	l.mergeClones()
 	l.wantKey(key)
 	l.says(0, "matches cluster.yaml", onLaptop(apply))
+}
+
+func TestOperatorsWithTheirOwnManagementKeysRestoreOnNewMachines(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a", "b")
+	l.edit(func(s *clusterspec.Spec) {
+		s.Access["bob"] = clusterspec.Grant{Key: l.newKey("bob-admin.key"), Role: "admin"}
+	})
+	l.says(0, "grant admin to bob", apply)
+	l.says(0, "", "cluster snapshot @production @monday.zip")
+	const bob = asBob + " --management-key @bob-admin.key"
+
+	rehearse := restoreOf("monday.zip") + " --rehearse --on " + l.newVM("spare").boot().at(0)
+	l.says(0, "1 of 2 shares", rehearse+asAlice)
+	l.says(0, "REHEARSED", rehearse+bob)
+
+	// Bob claims both machines, and Alice finishes.
+	l.replaceMachines("a", "b")
+	l.says(0, "--management-key MANAGEMENT-KEY", restoreOf("monday.zip")+bob)
+	l.says(0, "RESTORED", restoreOf("monday.zip")+asAlice+" --key @bob.key")
+}
+
+func TestCloneWithoutTheJoinKeySaysWhyANodeNeedsSignatures(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newLab(t)
+	l.says(0, l.path("production/a/join.key"), l.initLine("a", "b")+" --expected @registers.json")
+	l.says(0, "Waiting for signatures", apply+" --key @alice.key")
+	l.cloneFolder()
+	l.says(0, "this folder lacks the join key", onLaptop(apply)+" --key @bob.key")
+	l.write("laptop/a/join.key", l.read("production/a/join.key"))
+	l.says(0, "2 nodes vote", onLaptop(apply))
 }
