@@ -59,6 +59,8 @@ type Config struct {
 	// Offline is how long the agent serves from its cache after the cluster last confirmed that this build is allowed.
 	Offline time.Duration
 	Log     *slog.Logger
+	// Audit records the requests of all endpoints. It may be nil.
+	Audit *AuditFile
 }
 
 // Agent fetches and caches keys and secrets for the endpoints of one guest. It is safe for concurrent use.
@@ -92,6 +94,9 @@ func New(ctx context.Context, cfg Config) (*Agent, error) {
 	reply, err := cfg.Cluster.Poll(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if cfg.Audit != nil {
+		cfg.Cluster = auditedCluster{Cluster: cfg.Cluster, file: cfg.Audit}
 	}
 	a := &Agent{Config: cfg}
 	a.lastPoll.Store(&reply)

@@ -169,6 +169,7 @@ func getOrFetch[V any](ctx context.Context, a *Agent, key cacheKey, ttl time.Dur
 	select {
 	case r := <-result:
 		if r.Err == nil {
+			traceFetch(ctx)
 			return r.Val.(V), nil
 		}
 		if !canUseStale || !isTransient(r.Err) {

@@ -134,7 +134,7 @@ func Key[V any](ctx context.Context, a *Agent, name, purpose string, version uin
 		which.strict = true
 		ttl = 0
 	}
-	return getOrFetch(ctx, a, which, ttl, func(ctx context.Context) (V, int, error) {
+	value, err := getOrFetch(ctx, a, which, ttl, func(ctx context.Context) (V, int, error) {
 		key, err := a.Cluster.At(ctx, name, purpose, version)
 		if err != nil {
 			return none, 0, err
@@ -142,4 +142,9 @@ func Key[V any](ctx context.Context, a *Agent, name, purpose string, version uin
 		prepared, err := prepare(key)
 		return prepared, keyBytes, err
 	})
+	if err != nil {
+		return none, err
+	}
+	TraceVersion(ctx, version)
+	return value, nil
 }

@@ -21,6 +21,7 @@ import (
 func AgentCommand(s *cli.Streams, source func() Source) *cobra.Command {
 	var f flags
 	var offline time.Duration
+	var auditFile string
 	endpoints := agentEndpoints()
 	cmd := &cobra.Command{
 		Use: "agent", Short: "Serve secrets, keys and certificates to programs in any language",
@@ -51,14 +52,19 @@ delay a revocation by that long. Certificates stay valid until they expire, and 
 			if err != nil {
 				return err
 			}
+			audit, err := openAuditFile(auditFile, log)
+			if err != nil {
+				return err
+			}
 			return f.withSession(cmd.Context(), func(ctx context.Context, sess *session) error {
-				return runAgent(ctx, sess, enabled, offline, log, s.Getenv("NOTIFY_SOCKET"))
+				return runAgent(ctx, sess, enabled, offline, audit, log, s.Getenv("NOTIFY_SOCKET"))
 			})
 		},
 	}
 	f.register(s, source(), cmd, startTimeout)
 	f.sandbox.registerFlags(cmd)
 	cmd.Flags().DurationVar(&offline, "offline", agent.DefaultOffline, "how long to serve from the cache while the cluster is unreachable")
+	cmd.Flags().StringVar(&auditFile, "audit-file", "", "append a JSON line for each request to this `file`, and refuse requests that cannot be recorded")
 	for _, endpoint := range endpoints {
 		endpoint.Register(cmd.Flags())
 	}
@@ -66,7 +72,9 @@ delay a revocation by that long. Certificates stay valid until they expire, and 
 }
 
 // runAgent waits until the cluster allows this guest, and then serves the endpoints until ctx ends.
-func runAgent(ctx context.Context, sess *session, endpoints []agent.Door, offline time.Duration, log *slog.Logger, notifySocket string) error {
+func runAgent(ctx context.Context, sess *session, endpoints []agent.Door, offline time.Duration,
+	audit *agent.AuditFile, log *slog.Logger, notifySocket string,
+) error {
 	sess.warn = func(text string) { log.Warn(text) }
 	if !sess.keys.Governed() {
 		log.Warn("this guest has no policy: it has no secrets, and a new image or new firmware gets other keys")
@@ -80,6 +88,7 @@ func runAgent(ctx context.Context, sess *session, endpoints []agent.Door, offlin
 			Policy:  sess.policy,
 			Offline: offline,
 			Log:     log,
+			Audit:   audit,
 		})
 		return err
 	})

@@ -77,7 +77,7 @@ func (d *Door) Open(ctx context.Context, a *agent.Agent) (func(context.Context) 
 		return nil, errors.Join(fmt.Errorf("--spiffe: %w", err), socket.Close())
 	}
 	server := &http.Server{
-		Handler:   &workloadAPI{certificates: d.certificates, ioTimeout: d.ioTimeout},
+		Handler:   &workloadAPI{certificates: d.certificates, ioTimeout: d.ioTimeout, audit: a.Audit},
 		Protocols: new(http.Protocols),
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams:          maxStreams,

@@ -40,6 +40,7 @@ type authListener struct {
 // caller is an accepted connection with the result of its authorization. Each request's context holds it under callerKey.
 type caller struct {
 	net.Conn
+	process agent.Process
 	allowed bool
 	release func() // frees the connection's place in the limit
 }
@@ -94,6 +95,7 @@ func (l *authListener) admitConnection(conn *net.UnixConn) *caller {
 	}
 	l.open[user]++
 	c := &caller{Conn: conn, allowed: allowed, release: sync.OnceFunc(func() { l.releaseConnection(user) })}
+	c.process = agent.Process{UID: peer.Uid, PID: peer.Pid}
 	if !allowed {
 		time.AfterFunc(unauthorizedTimeout, func() { c.Close() })
 	}

@@ -8,8 +8,10 @@ import (
 	"encoding/binary"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/cmd/internal/agent/renewal"
 	"github.com/claviger/claviger/cmd/internal/agent/svid"
 )
@@ -18,16 +20,35 @@ import (
 type workloadAPI struct {
 	certificates *renewal.Source
 	ioTimeout    time.Duration
+	audit        *agent.AuditFile
 }
 
 func (api *workloadAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !isGRPC(r) {
+		_ = api.recordResponse(r, "the request is not gRPC") // it is refused in any case
 		http.Error(w, "this socket serves SPIFFE's Workload API, by gRPC", http.StatusUnsupportedMediaType)
 		return
 	}
 	w.Header().Set("Content-Type", "application/grpc")
 	c := &call{w: w, r: r, ioTimeout: api.ioTimeout}
-	c.writeStatus(api.serve(c))
+	result := api.serve(c)
+	if !c.answered && result != notRecorded {
+		_ = api.recordResponse(r, result.message) // it is refused in any case
+	}
+	c.writeStatus(result)
+}
+
+var notRecorded = &status{unavailable, agent.ErrNotRecorded.Error()}
+
+// recordResponse writes a line to the audit file: for a refusal, or for one message of a stream if refusal is empty.
+func (api *workloadAPI) recordResponse(r *http.Request, refusal string) error {
+	return api.audit.Record(agent.AuditLine{Type: "response", Error: refusal, Request: agent.AuditRequest{
+		ID:        agent.RequestID(r.Context()),
+		Operation: "read",
+		MountType: "spiffe",
+		Path:      agent.AuditPath(strings.TrimPrefix(r.URL.Path, "/")),
+		Caller:    &r.Context().Value(callerKey{}).(*caller).process,
+	}})
 }
 
 func (api *workloadAPI) serve(c *call) *status {
@@ -68,6 +89,9 @@ func (api *workloadAPI) streamUpdates(c *call, response func(*svid.SVID) []byte)
 		}
 		if message := response(state.SVID); !bytes.Equal(message, sent) {
 			sent = message
+			if api.recordResponse(c.r, "") != nil {
+				return notRecorded
+			}
 			if err := c.sendMessage(message); err != nil {
 				return &status{unavailable, "the caller is not reading responses"}
 			}

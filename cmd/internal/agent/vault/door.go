@@ -84,10 +84,14 @@ func (d *Door) parseAddress() (err error) {
 }
 
 func (d *Door) listen() (net.Listener, error) {
-	if d.socket != "" {
-		return agent.ListenUnix(d.socket, 0o666) // as with a TCP port, the token controls access
+	if d.socket == "" {
+		return tcp.Listen(d.tcp.String())
 	}
-	return tcp.Listen(d.tcp.String())
+	l, err := agent.ListenUnix(d.socket, 0o666) // as with a TCP port, the token controls access
+	if err != nil {
+		return nil, err
+	}
+	return callerListener{l}, nil
 }
 
 // Open implements agent.Door.
@@ -101,7 +105,8 @@ func (d *Door) Open(_ context.Context, a *agent.Agent) (func(context.Context) er
 		return nil, errors.Join(fmt.Errorf("--vault-token-file: %w", err), l.Close())
 	}
 	a.Log.Info("serving Vault's API", "address", l.Addr().String(), "token_file", d.tokenFile)
-	handler := httpserver.RefuseRebinding(&server{agent: a, token: []byte(token), keys: d.keys})
+	s := &server{agent: a, token: []byte(token), keys: d.keys}
+	handler := s.withAudit(httpserver.RefuseRebinding(s))
 	return func(ctx context.Context) error {
 		return httpserver.Server{Handler: handler, Log: a.Log, Quiet: true}.Serve(ctx, l)
 	}, nil
@@ -122,7 +127,7 @@ func loadOrCreateToken(name string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if !info.Mode().IsRegular() || !isPrivateFile(info) {
+	if !info.Mode().IsRegular() || !agent.IsPrivateFile(info) {
 		return "", fmt.Errorf("%s is not a regular file owned by this user, or is accessible to all users: remove it, and the agent writes a new token", name)
 	}
 	token, err := durable.ReadStart(name, 256)

@@ -136,6 +136,7 @@ func (s *server) readSecret(ctx context.Context, name string, version uint64) (r
 	case version != 0 && version < secret.Version:
 		return reply{}, badRequest("the cluster keeps only the newest version of a secret, which is %d", secret.Version)
 	}
+	agent.TraceVersion(ctx, secret.Version)
 	return dataReply(secretData{Data: fieldsOf(secret.Value), Metadata: metadataOf(&secret.SecretInfo)}), nil
 }
 

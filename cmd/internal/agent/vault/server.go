@@ -1,7 +1,6 @@
 package vault
 
 import (
-	"crypto/rand"
 	"crypto/subtle"
 	"encoding/json"
 	"errors"
@@ -47,12 +46,6 @@ type envelope struct {
 func dataReply(v any) reply { return reply{status: http.StatusOK, body: &envelope{Data: v}} }
 
 var mountTypes = map[string]string{"secret": "kv", "transit": "transit", "auth": "token"}
-
-func newUUID() string {
-	var id [16]byte
-	rand.Read(id[:])
-	return fmt.Sprintf("%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:])
-}
 
 // httpError is an error with an HTTP status. Its text never contains a value from a request's body.
 type httpError struct {
@@ -105,7 +98,7 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if e, ok := answer.body.(*envelope); ok {
 		mount, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/v1/"), "/")
-		e.RequestID = newUUID()
+		e.RequestID = agent.RequestID(r.Context())
 		e.MountType = mountTypes[mount]
 	}
 	body, err := json.Marshal(answer.body)

@@ -142,7 +142,7 @@ func (w *world) want(status int, text, request string, header ...string) map[str
 	for pair := range slices.Chunk(header, 2) {
 		r.Header.Set(pair[0], pair[1])
 	}
-	w.server.ServeHTTP(got, r)
+	w.server.withAudit(w.server).ServeHTTP(got, r)
 	var reply struct{ Data map[string]any }
 	if err := json.Unmarshal(got.Body.Bytes(), &reply); err != nil || got.Code != status || !strings.Contains(got.Body.String(), text) {
 		w.t.Errorf("%.200s: %d %.300s, want %d with %s", request, got.Code, got.Body, status, text)
