@@ -27,6 +27,8 @@ const (
 	pathAdmin   = "/v1/admin/statements"
 )
 
+var errAnyMember = fmt.Errorf("%w: a client that accepts any member can only read the cluster's status and submit statements", ErrConfig)
+
 // call holds one request, and the check for its reply. The check function gets the epoch of the answering node, and must refuse
 // a reply with a lower epoch.
 type call struct {
@@ -126,7 +128,7 @@ func (c *Client) askEndpoints(ctx context.Context, cl call, onFailure func(error
 		return ErrClosed
 	}
 	if c.cfg.AnyMember && cl.path != pathCluster && cl.path != pathAdmin {
-		return fmt.Errorf("%w: a client that accepts any member can only read the cluster's status and submit statements", ErrConfig)
+		return errAnyMember
 	}
 	c.renewPoolIfOld()
 	picker := newEndpointPicker(c.endpoints.orderForCall())

@@ -45,6 +45,10 @@ const (
 	// does not change the policy, so the next statement does not name it in After.
 	ConfirmRegisters Kind = "confirm-registers"
 	Read             Kind = "read" // lets its one signer read a policy's usage, or a team's policies; never carried out
+
+	// ReadAudit lets whoever holds it read the audit trail of one policy, and nothing else. One approver signs it, for at most
+	// MaxOpen. It is never carried out.
+	ReadAudit Kind = "read-audit"
 )
 
 // ErrStatement means that a text is not a valid statement in this version of the format.
@@ -180,7 +184,7 @@ func (s *Statement) check() error {
 	if err := s.checkHolders(); err != nil {
 		return statementError(err.Error())
 	}
-	if s.Kind == Read {
+	if s.Kind == Read || s.Kind == ReadAudit {
 		return s.checkRead()
 	}
 	if err := s.checkFieldsMatchKind(); err != nil {
@@ -199,12 +203,12 @@ func (s *Statement) check() error {
 	return s.checkPolicyAndTime()
 }
 
-// checkRead checks a statement of the kind Read, which names either a policy or a team.
+// checkRead checks a statement of the kind Read or ReadAudit. It names a policy, but a Read may name a team instead.
 func (s *Statement) checkRead() error {
 	if s.Document != nil || s.Counter != 0 || !s.Proposal.IsZero() || !s.After.IsZero() {
 		return statementError("a read statement cannot contain changes")
 	}
-	namesTeam := s.Policy.IsZero() && api.ValidSlot(s.Name)
+	namesTeam := s.Kind == Read && s.Policy.IsZero() && api.ValidSlot(s.Name)
 	if namesTeam {
 		return s.checkTime()
 	}

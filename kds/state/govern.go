@@ -216,7 +216,7 @@ func (d *data) applyPolicyStatement(e *Govern, states []byte) (any, error) {
 
 // checkStatementAcceptable makes the checks that need neither the policy nor the signatures.
 func (d *data) checkStatementAcceptable(e *Govern, s *govern.Statement, states []byte) error {
-	if s.Kind == govern.Read {
+	if s.Kind == govern.Read || s.Kind == govern.ReadAudit {
 		return fmt.Errorf("%w: there is nothing to apply", ErrStatement)
 	}
 	if s.Document != nil {
