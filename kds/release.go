@@ -305,10 +305,15 @@ func (s *Service) recordRelease(ctx context.Context, g *grant, request releaseRe
 	return nil
 }
 
-// recordedMeasurement identifies the code in a record. It is MRTD for TDX, and attest.Claims.Code for other TEEs.
+// recordedMeasurement identifies the build in a record, in the format that api.Record.Build reads. It adds two registers that
+// attest.Claims.Code lacks: PCR2 measures the UEFI drivers on Azure, and MRCONFIGID tells pods with one guest image apart.
 func recordedMeasurement(c *attest.Claims) []byte {
-	if c.TEE == attest.TDX {
-		return c.TDX.MRTD[:]
+	if c.Azure != nil {
+		drivers := c.Azure.PCRs[2]
+		return append(c.Code(), drivers[:]...)
+	}
+	if c.TEE == attest.TDX && c.TDX.MRConfigID != [48]byte{} {
+		return append(c.Code(), c.TDX.MRConfigID[:]...)
 	}
 	return c.Code()
 }

@@ -1,11 +1,8 @@
 package kds
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"crypto/sha512"
 	"encoding/hex"
 	"errors"
 	"slices"
@@ -216,41 +213,8 @@ func parseDocument(raw []byte, p *state.Policy, level uint64) (*govern.Rules, er
 
 // buildOf splits a value of attest.Claims.Code into its measurements. For a TD, the value may end after MRTD.
 func buildOf(tee string, code []byte) api.Build {
-	// The code begins with the main measurement. That has 48 bytes for TDX and SNP. For SGX it is shorter, and is the whole code.
-	const registerSize = len(attest.TDXClaims{}.MRTD)
-	firstSize := min(registerSize, len(code))
-	b := api.Build{TEE: tee, Measurement: hex.EncodeToString(code[:firstSize])}
-	rest := code[firstSize:]
-	switch attest.TEE(tee) {
-	case attest.TDX:
-		for register := range slices.Chunk(rest, registerSize) {
-			b.RTMR = append(b.RTMR, hex.EncodeToString(register))
-		}
-	case attest.SNP:
-		if !bytes.Equal(rest, make([]byte, len(rest))) { // host data that is all zero is left out
-			b.HostData = hex.EncodeToString(rest)
-		}
-	case attest.AzureSNP, attest.AzureTDX:
-		b.PCRs = make(map[int]string)
-		for i, n := range attest.AzurePCRs() {
-			b.PCRs[n] = hex.EncodeToString(rest[i*sha256.Size : (i+1)*sha256.Size])
-		}
-	case attest.NitroTPM:
-		b.PCRs = splitRegisters(code, attest.NitroTPMPCRs())
-		b.Measurement = b.PCRs[4] // PCR 4 measures the boot image
-	case attest.Nitro:
-		b.PCRs = splitRegisters(code, attest.NitroPCRs())
-	}
-	return b
-}
-
-// splitRegisters splits concatenated SHA-384 PCRs, and returns them keyed by the given PCR numbers.
-func splitRegisters(code []byte, numbers []int) map[int]string {
-	pcrs := make(map[int]string)
-	for i, n := range numbers {
-		pcrs[n] = hex.EncodeToString(code[i*sha512.Size384 : (i+1)*sha512.Size384])
-	}
-	return pcrs
+	record := api.Record{TEE: tee, Measurement: code}
+	return record.Build()
 }
 
 // compareVerdicts checks recorded evidence twice, against the current rules and against the draft.

@@ -154,6 +154,9 @@ type Build struct {
 
 	HostData string         `json:"host_data,omitempty" since:"7"` // HOST_DATA of an SEV-SNP guest, in hex; absent if it is zero
 	PCRs     map[int]string `json:"pcrs,omitempty" since:"7"`      // PCRs on Azure and AWS, in hex; on Azure, Measurement measures the paravisor
+
+	// ConfigID is a TD's MRCONFIGID in hex, which tells pods apart. Only records and refusals have it, and only if it is not zero.
+	ConfigID string `json:"mrconfigid,omitempty" since:"16"`
 }
 
 // wellFormed reports whether all fields are safe to print.
@@ -163,7 +166,7 @@ func (b *Build) wellFormed() bool {
 			return false
 		}
 	}
-	return emptyOrValidNames(b.TEE, b.Measurement, b.HostData) && emptyOrValidNames(b.RTMR...)
+	return emptyOrValidNames(b.TEE, b.Measurement, b.HostData, b.ConfigID) && emptyOrValidNames(b.RTMR...)
 }
 
 // PolicyWitness is a kind of evidence that got keys, with the policy's current verdict on it. Its PCRs also include those

@@ -30,7 +30,7 @@ type Record struct {
 	Collateral  uint64 // version of the replicated collateral that was used
 	NodePolicy  uint64 // version of the node policy in force
 	TEE         string // as in Build
-	Measurement []byte // MRENCLAVE (32 bytes) or MRTD (48 bytes); for other TEEs, attest.Claims.Code
+	Measurement []byte // identifies the build; see Record.Build
 	Platform    [32]byte
 	Status      string // TCB status, Intel's spelling
 	Time        int64  // time of the decision, in Unix seconds
