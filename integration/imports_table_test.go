@@ -36,7 +36,7 @@ var ground = []string{
 
 // groups are the commands of claviger.
 var groups = []string{
-	"cmd/claviger/internal/app", "cmd/claviger/internal/attest", "cmd/claviger/internal/backup",
+	"cmd/claviger/internal/app", "cmd/claviger/internal/attest", "cmd/claviger/internal/audit", "cmd/claviger/internal/backup",
 	"cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral", "cmd/claviger/internal/console",
 	"cmd/claviger/internal/dev", "cmd/claviger/internal/evidence", "cmd/claviger/internal/firmware",
 	"cmd/claviger/internal/fn", "cmd/claviger/internal/guest", "cmd/claviger/internal/here",
@@ -454,7 +454,8 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/attest":   group(),
 	"cmd/claviger/internal/evidence": group(),
 	"cmd/claviger/internal/here":     group("cmd/claviger/internal/policy"),
-	"cmd/claviger/internal/log":      group(),
+	"cmd/claviger/internal/log":      group("cmd/claviger/internal/clusterstatus"),
+	"cmd/claviger/internal/audit":    group("cmd/claviger/internal/log", "cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/measure":  group("cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/fn": group(
 		"cmd/claviger/internal/dotenv", "cmd/claviger/internal/proxy", "cmd/internal/simsite",

@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/app"
 	"github.com/claviger/claviger/cmd/claviger/internal/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/audit"
 	"github.com/claviger/claviger/cmd/claviger/internal/backup"
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
@@ -68,7 +69,7 @@ Exit codes: 0 success, 1 refused or failed, 2 usage error.`,
 	}
 	addCommands("For developers of apps and functions:",
 		dev.DemoCommand(s), devCommand(s), dev.InitCommand(s), dev.SimCommand(s),
-		app.Command(s), fn.Command(s), key.Command(s), policy.Command(s), repair.Command(s))
+		app.Command(s), fn.Command(s), key.Command(s), policy.Command(s), audit.Command(s), repair.Command(s))
 	addCommands("For guests, which are confidential VMs with existing services:",
 		append(guest.Commands(s), secret.Command(s), secret.CertificateCommand(s))...)
 	addCommands("For operators of a cluster and of function hosts:",

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"os"
 	"sync"
 )
 
@@ -21,6 +22,23 @@ func (r *resultWriter) Write(b []byte) (int, error) {
 		r.err = fmt.Errorf("the result could not be written to standard output: %w", err)
 	}
 	return n, err
+}
+
+// SyncOutput waits until the output so far is on disk, if standard output is a regular file.
+func (s *Streams) SyncOutput() error {
+	out := s.Out
+	if result, ok := out.(*resultWriter); ok {
+		out = result.w
+	}
+	file, ok := out.(*os.File)
+	if !ok {
+		return nil
+	}
+	info, err := file.Stat()
+	if err != nil || !info.Mode().IsRegular() {
+		return err
+	}
+	return file.Sync()
 }
 
 // lockedWriter serializes writes to standard error. A command may write there from several goroutines, for example when a timer

@@ -27,6 +27,9 @@ func BuildText(b api.Build) string {
 	if len(b.RTMR) > 2 {
 		parts = append(parts, fmt.Sprintf("RTMR1 %.16s…", b.RTMR[1]), fmt.Sprintf("RTMR2 %.16s…", b.RTMR[2]))
 	}
+	if b.ConfigID != "" {
+		parts = append(parts, fmt.Sprintf("MRCONFIGID %.16s…", b.ConfigID))
+	}
 	if b.HostData != "" {
 		parts = append(parts, fmt.Sprintf("HOST_DATA %.16s…", b.HostData))
 	}

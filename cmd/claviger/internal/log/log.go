@@ -9,6 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -69,6 +71,7 @@ type verifiedReceipt struct {
 	Counter     uint64    `json:"counter"`
 	TEE         string    `json:"tee"`
 	Measurement string    `json:"measurement"`
+	Build       api.Build `json:"build"`
 	Platform    api.ID    `json:"platform"`
 	TCBStatus   string    `json:"tcb_status"`
 	NodePolicy  uint64    `json:"node_policy"`
@@ -99,7 +102,7 @@ func verifyReceipt(ctx context.Context, s *cli.Streams, cluster *connect.Flags, 
 		return err
 	}
 	if logLocation != "" {
-		w, err := newWatcher(s, file, logLocation, witnesses)
+		w, err := NewWatcher(s, file, logLocation, witnesses)
 		if err != nil {
 			return err
 		}
@@ -122,7 +125,8 @@ func verifyReceipt(ctx context.Context, s *cli.Streams, cluster *connect.Flags, 
 		Generation:  record.Generation,
 		Counter:     record.Counter,
 		TEE:         record.TEE,
-		Measurement: fmt.Sprintf("%x", record.Measurement),
+		Measurement: measurementOf(record),
+		Build:       record.Build(),
 		Platform:    record.Platform,
 		TCBStatus:   record.Status,
 		NodePolicy:  record.NodePolicy,
@@ -130,6 +134,18 @@ func verifyReceipt(ctx context.Context, s *cli.Streams, cluster *connect.Flags, 
 		Published:   logLocation,
 	}
 	return s.Print(out, out.printText)
+}
+
+// measurementOf returns the registers that records had up to version 0.10.0, because scripts compare the field "measurement".
+func measurementOf(record *api.Record) string {
+	const azureSize = 240 // bytes, without PCR2
+	switch attest.TEE(record.TEE) {
+	case attest.TDX:
+		return record.Build().Measurement
+	case attest.AzureSNP, attest.AzureTDX:
+		return fmt.Sprintf("%.*x", azureSize, record.Measurement)
+	}
+	return fmt.Sprintf("%x", record.Measurement)
 }
 
 func (r verifiedReceipt) printText(w io.Writer) {
@@ -149,5 +165,8 @@ func (r verifiedReceipt) printText(w io.Writer) {
 	}
 	table.Add("bound to", "%s", r.Constraint)
 	table.Add("released to", "%s enclave %s", r.TEE, r.Measurement)
+	if attest.TEE(r.TEE) != attest.SGX {
+		table.Add("build", "%s", clusterstatus.BuildText(r.Build))
+	}
 	table.Add("on platform", "%s, TCB %s", r.Platform, r.TCBStatus)
 }

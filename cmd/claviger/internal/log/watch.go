@@ -51,9 +51,9 @@ type watchFlags struct {
 	every           time.Duration
 }
 
-// newWatcher returns a watcher for the log that is published in a directory or at a URL. If a file with a witness policy is
+// NewWatcher returns a watcher for the log that is published in a directory or at a URL. If a file with a witness policy is
 // named, the watcher accepts only log heads that those witnesses have cosigned.
-func newWatcher(s *cli.Streams, file *clusterfile.File, log, witnesses string) (*tiles.Watcher, error) {
+func NewWatcher(s *cli.Streams, file *clusterfile.File, log, witnesses string) (*tiles.Watcher, error) {
 	place, err := tiles.At(log, &http.Client{Timeout: webTimeout})
 	if err != nil {
 		return nil, &cli.UsageError{Err: err}
@@ -67,7 +67,7 @@ func (f *watchFlags) run(ctx context.Context, s *cli.Streams, log string) error 
 	if err != nil {
 		return err
 	}
-	w, err := newWatcher(s, file, log, f.witnesses)
+	w, err := NewWatcher(s, file, log, f.witnesses)
 	if err != nil {
 		return err
 	}

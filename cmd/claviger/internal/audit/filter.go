@@ -1,0 +1,85 @@
+package audit
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/userinput"
+)
+
+// filter applies --since and --name. It hides a gap only if the gap ended before --since.
+type filter struct {
+	since time.Time
+	name  string
+
+	reached  bool   // a release at or after since has been seen
+	heldGaps []line // gaps before that, whose end is not known yet
+}
+
+// parseSince parses a time or an age. It returns zero for an empty text.
+func parseSince(text string, now time.Time) (time.Time, error) {
+	if text == "" {
+		return time.Time{}, nil
+	}
+	if age, err := time.ParseDuration(text); err == nil {
+		return now.Add(-age.Abs()).Truncate(time.Second), nil
+	}
+	number, inDays := strings.CutSuffix(text, "d")
+	if days, err := strconv.ParseUint(number, 10, 16); err == nil && inDays {
+		return now.UTC().AddDate(0, 0, -int(days)).Truncate(time.Second), nil
+	}
+	since, err := userinput.ParseInstant(text)
+	if err != nil {
+		return since, cli.Usagef("--since: %w. An age such as 24h or 7d works too", err)
+	}
+	if since.After(now) { // the empty result would look like an all-clear
+		return since, cli.Usagef("--since %s is in the future: it is now %s", text, now.UTC().Format(time.RFC3339))
+	}
+	return since.Truncate(time.Second), nil // records have whole seconds
+}
+
+// selectFromTrail filters the next lines of the trail. After the first release that is recent enough, it ignores times: the
+// trail is in the order of its commits, so an earlier time only means that a node's clock is behind.
+func (f *filter) selectFromTrail(lines []line, more bool) (selected []line) {
+	for _, l := range lines {
+		switch {
+		case f.reached || f.since.IsZero():
+			selected = append(selected, l)
+		case l.Outcome == gap:
+			f.heldGaps = append(f.heldGaps, l)
+		case l.Time.Before(f.since):
+			f.heldGaps = nil
+		default:
+			selected = append(f.stopSkipping(), l)
+		}
+	}
+	if !more { // whatever follows has not happened yet
+		selected = append(selected, f.stopSkipping()...)
+	}
+	return selected
+}
+
+func (f *filter) stopSkipping() (gaps []line) {
+	gaps = f.heldGaps
+	f.heldGaps = nil
+	f.reached = true
+	return gaps
+}
+
+func (f *filter) selectRefusals(lines []line) []line {
+	return slices.DeleteFunc(lines, func(l line) bool {
+		if l.Outcome == gap {
+			return !l.Until.IsZero() && l.Until.Before(f.since)
+		}
+		return l.Time.Before(f.since)
+	})
+}
+
+// matchesName also accepts a secret's long name, as 'claviger secret put' takes it. Refusals without a name match, because
+// a workload that is refused often gives up before it names what it wanted.
+func (f *filter) matchesName(l line) bool {
+	return f.name == "" || l.Name == "" || f.name == l.Name || f.name == l.Policy+"/"+l.Name
+}

@@ -1,0 +1,101 @@
+package audit
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// rowFormat has fixed widths, so that rows can be printed as they arrive. Names come last, because workloads choose them.
+const rowFormat = "%-20s  %-8s  %-16s  %-16.16s  %s"
+
+// maxKnownBuilds bounds the memory of a table that follows a flood of refusals. Beyond it, builds are described again.
+const maxKnownBuilds = 1 << 16
+
+// table prints lines for people. A row has only the id of its build, which is described once below the rows.
+type table struct {
+	hasHeading  bool
+	knownBuilds map[string]bool
+	newBuilds   []api.Build // not described yet
+}
+
+func (t *table) printLine(w io.Writer, l line) error {
+	text := cli.OneLine(formatRow(l))
+	if !t.hasHeading {
+		t.hasHeading = true
+		text = fmt.Sprintf(rowFormat, "TIME", "OUTCOME", "BUILD", "MACHINE", "REQUEST") + "\n" + text
+	}
+	if t.knownBuilds == nil || len(t.knownBuilds) > maxKnownBuilds {
+		t.knownBuilds = map[string]bool{}
+	}
+	if l.Outcome != gap && !t.knownBuilds[l.BuildID] {
+		t.knownBuilds[l.BuildID] = true
+		t.newBuilds = append(t.newBuilds, l.Build)
+	}
+	_, err := fmt.Fprintln(w, text)
+	return err
+}
+
+func formatRow(l line) string {
+	if l.Outcome == gap {
+		return fmt.Sprintf("%-20s  %-8s  %s", "-", "GAP", l.Detail)
+	}
+	request := describeRequest(l)
+	if l.TCB != "" && l.TCB != "UpToDate" {
+		request += ", TCB " + l.TCB
+	}
+	if l.Outcome == refused {
+		request += ": " + describeRefusal(l)
+	}
+	return fmt.Sprintf(rowFormat, l.Time.Format(time.RFC3339), l.Outcome, l.BuildID, l.Machine, request)
+}
+
+func describeRequest(l line) string {
+	switch {
+	case l.Kind == "hold" && l.Name == "":
+		return "poll"
+	case l.Name == "":
+		return l.Kind
+	case l.Kind == "certificate":
+		return fmt.Sprintf("certificate for the public key %.16s…", l.Name)
+	case l.Outcome == refused:
+		return fmt.Sprintf("%s %q", l.Kind, l.Name)
+	case l.Kind == "secret":
+		return fmt.Sprintf("secret %q, version %d", l.Name, l.Version)
+	case l.Generation > api.FirstGeneration:
+		return fmt.Sprintf("key %q for %s, version %d.%d", l.Name, l.Purpose, l.Generation, l.Version)
+	}
+	return fmt.Sprintf("key %q for %s, version %d", l.Name, l.Purpose, l.Version)
+}
+
+func describeRefusal(l line) string {
+	text := string(l.Code)
+	if len(l.Clauses) > 0 {
+		text += " (" + strings.Join(l.Clauses, ", ") + ")"
+	}
+	text += " at node " + l.Node
+	if l.Count > 1 {
+		text += fmt.Sprintf(", %d times, first seen at %s", l.Count, l.FirstTime.Format(time.RFC3339))
+	}
+	return text
+}
+
+// printNewBuilds describes the builds that have appeared since the last call.
+func (t *table) printNewBuilds(w io.Writer, describeStanding func(api.Build) string) error {
+	var text strings.Builder
+	for _, b := range t.newBuilds {
+		fmt.Fprintf(&text, "\nBuild %s (%s) %s.\n", buildID(b), cli.OneLine(b.TEE), describeStanding(b))
+		for _, r := range registersOf(b) {
+			if !isZero(r.value) {
+				cli.Rows{W: &text}.Add("  "+r.name, "%s", r.value)
+			}
+		}
+	}
+	t.newBuilds = nil
+	_, err := io.WriteString(w, text.String())
+	return err
+}
