@@ -23,6 +23,9 @@ type Group[Q, A any] struct {
 	// Patience is how long calls may stay queued while no new batch starts. After that time the group adds a slot,
 	// because the running batches may be stuck on a peer that is gone. Zero means that the group never adds a slot.
 	Patience time.Duration
+	// Size, if set, returns the size of a request. A call then joins a batch only if their sizes add up to at most MaxSize.
+	Size    func(Q) int
+	MaxSize int
 
 	mu         sync.Mutex // guards the fields below, and every call and batch
 	waiting    []*call[Q, A]
@@ -166,8 +169,11 @@ func (g *Group[Q, A]) takeNextBatch(b *batch, extraSlotsAtStart uint64) (calls [
 	}
 	g.started++
 	b.extraSlotsAtStart = g.extraSlots
+	size := 0
 	for _, c := range g.waiting {
-		if len(requests)+len(c.requests) > g.Most {
+		size += g.sizeOf(c.requests)
+		tooLarge := len(calls) > 0 && size > g.MaxSize
+		if tooLarge || len(requests)+len(c.requests) > g.Most {
 			break
 		}
 		c.batch = b
@@ -177,6 +183,16 @@ func (g *Group[Q, A]) takeNextBatch(b *batch, extraSlotsAtStart uint64) (calls [
 	b.waiters = len(calls)
 	g.waiting = slices.Delete(g.waiting, 0, len(calls))
 	return calls, requests
+}
+
+func (g *Group[Q, A]) sizeOf(requests []Q) (size int) {
+	if g.Size == nil {
+		return 0
+	}
+	for _, request := range requests {
+		size += g.Size(request)
+	}
+	return size
 }
 
 // abandonCall drops a call whose caller has given up. It cancels the call's batch if no other caller waits for it.

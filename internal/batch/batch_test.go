@@ -253,3 +253,26 @@ func TestErrorsReachAllCallers(t *testing.T) {
 		t.Errorf("no question: %d, %v", got, err)
 	}
 }
+
+// A batch ends before the call that would exceed MaxSize. A call that exceeds it alone still runs.
+func TestBatchesAreCutBySize(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var sizes []int
+		g := double(&sizes)
+		g.Size = func(request int) int { return request }
+		g.MaxSize = 10
+		var callers sync.WaitGroup
+		for _, request := range []int{1, 4, 6, 1, 11, 2, 3} {
+			callers.Go(func() {
+				if _, err := g.Call(t.Context(), request); err != nil {
+					t.Error(err)
+				}
+			})
+			synctest.Wait()
+		}
+		callers.Wait()
+		if !slices.Equal(sizes, []int{1, 2, 1, 1, 2}) {
+			t.Errorf("batches of %v requests", sizes)
+		}
+	})
+}
