@@ -43,7 +43,7 @@ func TestReadStatementExpiresAfterADay(t *testing.T) {
 	for days, good := range map[int]bool{-1: false, 0: true, 1: true, 2: false} {
 		st := &govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: w.id, Epoch: 1, Name: "acme", Expires: w.clock.AddDate(0, 0, days).Format(time.DateOnly)}
 		text := must[[]byte](t)(st.Marshal())
-		_, _, err := w.service.verifyReadStatement(w.machine.View(), string(text), governtest.Signatures(text, alice)[0])
+		_, _, err := w.service.verifyReadStatement(w.machine.View(), string(text), governtest.Signatures(text, alice)[0], govern.Read)
 		if (err == nil) != good {
 			t.Errorf("it expires in %d days: %v", days, err)
 		}

@@ -78,7 +78,7 @@ func (c *condition) checkEvidence(v *attest.Verified, now time.Time) error {
 func (c *condition) checkSender(ctx context.Context, a *evidence.Assessment) error {
 	v := a.Verified()
 	if err := c.checkEvidence(v, a.Now()); err != nil {
-		return err
+		return c.withSender(err, a, nil)
 	}
 	if c.policy == nil {
 		return nil

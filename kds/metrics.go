@@ -11,6 +11,7 @@ type metrics struct {
 	requests *prometheus.CounterVec
 	steps    prometheus.Histogram
 	firmware *firmwareMetrics
+	audit    *auditMetrics
 
 	stepsOverQuota prometheus.Counter
 }
@@ -48,7 +49,11 @@ func newMetrics(r prometheus.Registerer) (*metrics, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &metrics{requests: requests, steps: steps, firmware: firmware, stepsOverQuota: stepsOverQuota}, nil
+	audit, err := registerOrReuse(r, &auditMetrics{})
+	if err != nil {
+		return nil, err
+	}
+	return &metrics{requests: requests, steps: steps, firmware: firmware, audit: audit, stepsOverQuota: stepsOverQuota}, nil
 }
 
 // registerOrReuse registers a collector, or returns the collector that is already registered. That case occurs because a node makes

@@ -17,15 +17,20 @@ import (
 
 // authorizePolicyRead checks that an approver has signed the request, and returns the policy.
 func (s *Service) authorizePolicyRead(view state.View, req api.UsageRequest) (*state.Policy, error) {
-	st, key, err := s.verifyReadStatement(view, req.Statement, req.Signature)
+	st, key, err := s.verifyReadStatement(view, req.Statement, req.Signature, govern.Read)
 	if err != nil {
 		return nil, err
 	}
+	return s.policyForApprover(st, key, req.Policy)
+}
+
+// policyForApprover returns the policy that a verified read statement is about, if key belongs to one of its approvers.
+func (s *Service) policyForApprover(st *govern.Statement, key govern.Key, requested api.ID) (*state.Policy, error) {
 	// A statement names either one policy, or a whole team. In the second case, the request names the policy.
 	forTeam := st.Policy.IsZero()
 	id := st.Policy
 	if forTeam {
-		id = req.Policy
+		id = requested
 	}
 	p, ok := s.machine.Policy(id)
 	if !ok {
@@ -49,12 +54,13 @@ func (s *Service) authorizePolicyRead(view state.View, req api.UsageRequest) (*s
 	return p, nil
 }
 
-// verifyReadStatement checks a signed statement that asks for read access for a day. The caller must check what the signer may
-// read.
-func (s *Service) verifyReadStatement(view state.View, statement string, signature []byte) (*govern.Statement, govern.Key, error) {
+// verifyReadStatement checks a signed statement that asks for read access and has one of the given kinds. The caller must
+// check what the signer may read.
+func (s *Service) verifyReadStatement(
+	view state.View, statement string, signature []byte, kinds ...govern.Kind,
+) (*govern.Statement, govern.Key, error) {
 	text := []byte(statement)
 	now := s.judge.Now()
-	lastAllowedDay := now.Add(maxReadValidity).UTC().Format(time.DateOnly)
 	refuse := func(stage string, err error) (*govern.Statement, govern.Key, error) {
 		return nil, govern.Key{}, refuseStatement(stage, err)
 	}
@@ -62,13 +68,13 @@ func (s *Service) verifyReadStatement(view state.View, statement string, signatu
 	switch {
 	case err != nil:
 		return refuse(stageForm, err)
-	case st.Kind != govern.Read:
+	case !slices.Contains(kinds, st.Kind):
 		return refuse(stageForm, fmt.Errorf("it is not a read statement: %s", st.Kind))
 	case st.Cluster != view.ClusterID:
 		return refuse(stageCluster, state.ErrPolicy)
 	case st.Epoch != view.Epoch:
 		return refuse(stageEpoch, state.ErrEpoch)
-	case st.Expired(now) || st.Expires > lastAllowedDay: // dates in this form sort as text
+	case st.Expired(now) || st.Expires > lastAllowedDay(st.Kind, now): // dates in this form sort as text
 		return refuse(stageContent, state.ErrExpired)
 	}
 	key, err := govern.Verify(text, signature)
@@ -76,6 +82,15 @@ func (s *Service) verifyReadStatement(view state.View, statement string, signatu
 		return refuse(stageSignatures, err)
 	}
 	return st, key, nil
+}
+
+// lastAllowedDay returns the latest expiry date that a read statement of this kind may have.
+func lastAllowedDay(kind govern.Kind, now time.Time) string {
+	validity := maxReadValidity
+	if kind == govern.ReadAudit {
+		validity = govern.MaxOpen
+	}
+	return now.Add(validity).UTC().Format(time.DateOnly)
 }
 
 // Policies lists the policies of a team. A member of the team sees all of them. Other signers see only the policies that name them
@@ -101,7 +116,7 @@ func (s *Service) listPolicies(ctx context.Context, req api.ListRequest) (api.Po
 	if err != nil {
 		return api.PolicyList{}, err
 	}
-	st, key, err := s.verifyReadStatement(view, req.Statement, req.Signature)
+	st, key, err := s.verifyReadStatement(view, req.Statement, req.Signature, govern.Read)
 	if err != nil {
 		return api.PolicyList{}, err
 	}

@@ -29,6 +29,7 @@ func (s *Service) finishRequest(operation string, err error) error {
 	if p.Code == api.CodeStatement {
 		s.logger.Warn("a statement was refused", "operation", operation, "stage", p.Stage, "reason", p.Detail)
 	}
+	s.refusals.noteError(operation, err, p.Code)
 	s.metrics.countRequest(operation, string(p.Code))
 	return p
 }

@@ -3,7 +3,6 @@ package kds
 import (
 	"context"
 	"errors"
-	"slices"
 
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
@@ -18,13 +17,29 @@ const releaseEntriesInFlight = 1
 // its size limit even if each release goes to a different build on AWS, whose measurements are long.
 const releasesPerEntry = 200
 
+// With records for the audit trails, an entry can reach its size limit with fewer releases.
+const (
+	releaseBytesPerEntry = state.MaxEntry - 128 // leaves space for the entry's own fields
+	releaseOverhead      = 208                  // bounds a leaf and its decision in bytes, without the measurement
+)
+
 // pendingRelease is a key release that waits to be recorded in the log.
 type pendingRelease struct {
 	soloEntry       state.Entry   // used if the release gets an entry of its own
 	release         state.Joining // the form of the release in an entry for a whole batch
+	trailRecord     []byte        // for the audit trail; nil for a constraint, and below state.LevelAudit
 	clusterID       api.ID
 	epoch           uint64
 	usesSharedQuota bool // the release counts against the quota that all constraints share; from state.LevelQuotas on
+}
+
+// sizeInEntry bounds the bytes that the release adds to an entry. It assumes that the release shares its decision with no other.
+func (r *pendingRelease) sizeInEntry() int {
+	size := releaseOverhead + len(r.trailRecord)
+	if governed, ok := r.soloEntry.(*state.ReleaseGoverned); ok {
+		size += len(governed.Use.Measurement)
+	}
+	return size
 }
 
 // logPosition is the place of a key release in the transparency log, under a signed tree head. All releases of one Raft entry
@@ -55,7 +70,7 @@ func decideRelease[T any](ctx context.Context, s *Service, decide func() (T, err
 }
 
 // commitRecord puts the record of a release into the log. From state.LevelBatches on, concurrent releases share an entry.
-func (s *Service) commitRecord(ctx context.Context, view state.View, e state.Entry) (logPosition, error) {
+func (s *Service) commitRecord(ctx context.Context, view state.View, e state.Entry, record []byte) (logPosition, error) {
 	release, err := state.Join(e)
 	if err != nil {
 		return logPosition{}, err
@@ -67,6 +82,9 @@ func (s *Service) commitRecord(ctx context.Context, view state.View, e state.Ent
 		clusterID:       view.ClusterID,
 		epoch:           view.Epoch,
 		usesSharedQuota: forConstraint && s.slot != "" && view.Level >= state.LevelQuotas,
+	}
+	if !forConstraint && view.Level >= state.LevelAudit {
+		r.trailRecord = record
 	}
 	var done []logPosition
 	if view.Level < state.LevelBatches {
@@ -86,10 +104,8 @@ func (s *Service) commitRecord(ctx context.Context, view state.View, e state.Ent
 
 // commitReleases commits one entry for all releases, and signs one head for the accepted ones.
 func (s *Service) commitReleases(ctx context.Context, list []*pendingRelease) ([]logPosition, error) {
-	// Only an entry of the type state.Rationed counts against the shared quota. So a single release uses its own entry only if it
-	// does not count against that quota.
-	rationed := slices.ContainsFunc(list, func(r *pendingRelease) bool { return r.usesSharedQuota })
-	if len(list) == 1 && !rationed {
+	// A release's own entry neither counts against the shared quota nor carries a record.
+	if len(list) == 1 && !list[0].usesSharedQuota && list[0].trailRecord == nil {
 		done, err := state.Commit[state.Released](ctx, s.store.Submit, list[0].soloEntry)
 		if err != nil {
 			return nil, err
@@ -100,15 +116,7 @@ func (s *Service) commitReleases(ctx context.Context, list []*pendingRelease) ([
 		return []logPosition{out}, err
 	}
 
-	joining := make([]state.Joining, len(list))
-	for i := range list {
-		joining[i] = list[i].release
-	}
-	var entry state.Entry = state.Together(joining)
-	if rationed {
-		entry = &state.Rationed{Slot: s.slot, Time: s.judge.Now().Unix(), Releases: *state.Together(joining)}
-	}
-	done, err := state.Commit[state.ReleasedTogether](ctx, s.store.Submit, entry)
+	done, err := state.Commit[state.ReleasedTogether](ctx, s.store.Submit, s.batchEntry(list))
 	if err != nil {
 		return nil, err
 	}
@@ -131,6 +139,29 @@ func (s *Service) commitReleases(ctx context.Context, list []*pendingRelease) ([
 		out[i].index = r.Index
 	}
 	return out, nil
+}
+
+// batchEntry returns the oldest kind of entry that can hold all the releases.
+func (s *Service) batchEntry(list []*pendingRelease) state.Entry {
+	joining := make([]state.Joining, len(list))
+	records := make([][]byte, len(list))
+	var rationed, audited bool
+	for i, r := range list {
+		joining[i] = r.release
+		records[i] = r.trailRecord
+		rationed = rationed || r.usesSharedQuota
+		audited = audited || r.trailRecord != nil
+	}
+	releases := state.Together(joining)
+	switch {
+	case audited && rationed:
+		return &state.AuditedReleases{Slot: s.slot, Time: s.judge.Now().Unix(), Releases: *releases, Records: records}
+	case audited:
+		return &state.AuditedReleases{Releases: *releases, Records: records}
+	case rationed:
+		return &state.Rationed{Slot: s.slot, Time: s.judge.Now().Unix(), Releases: *releases}
+	}
+	return releases
 }
 
 func (s *Service) signHead(r *pendingRelease, head state.Head) (logPosition, error) {

@@ -27,8 +27,11 @@ func (h *held) before(e state.Entry) error {
 		return nil
 	}
 	n := 1
-	if many, ok := e.(*state.Releases); ok {
+	switch many := e.(type) {
+	case *state.Releases:
 		n = len(many.Leaves)
+	case *state.AuditedReleases:
+		n = len(many.Records)
 	}
 	h.mu.Lock()
 	h.entries = append(h.entries, n)

@@ -134,7 +134,9 @@ type grant struct {
 //
 // The callback find looks up or derives the requested value. The caller may send that value only if release returns no error.
 // release sets *charged once the request has counted against the quotas, so that a retry does not count again.
-func (s *Service) release(ctx context.Context, ev api.Evidence, request releaseRequest, charged *bool, find func(*grant) error) (*grant, error) {
+func (s *Service) release(
+	ctx context.Context, ev api.Evidence, request releaseRequest, charged *bool, find func(*grant) error,
+) (_ *grant, err error) {
 	view, manifest, err := s.liveView()
 	if err != nil {
 		return nil, err
@@ -156,6 +158,7 @@ func (s *Service) release(ctx context.Context, ev api.Evidence, request releaseR
 	if err != nil {
 		return nil, err
 	}
+	defer func() { err = condition.withSender(err, a, &request) }() // the policy's approvers see every refusal from here on
 	if err := condition.checkKeyAllowed(request); err != nil {
 		return nil, err
 	}
@@ -174,7 +177,8 @@ func (s *Service) release(ctx context.Context, ev api.Evidence, request releaseR
 	if err := find(g); err != nil {
 		return nil, err
 	}
-	// 4. Record. Nothing is released unless a majority commits the record while policy, collateral and epoch are unchanged.
+	// 4. Record. Nothing is released unless a majority commits the record while policy, collateral and epoch are unchanged. Under
+	// a policy, the same entry adds the record to the audit trail.
 	if err := s.quotas.chargeRelease(condition, a, claims.Platform, *charged); err != nil {
 		return nil, err
 	}
@@ -282,7 +286,7 @@ func (s *Service) recordRelease(ctx context.Context, g *grant, request releaseRe
 		CollateralVersion: collateralVersion,
 		Leaf:              api.Commitment(opening, raw),
 	}
-	position, err := s.commitRecord(ctx, g.view, g.condition.releaseEntry(release, g.assessment, usedCounter))
+	position, err := s.commitRecord(ctx, g.view, g.condition.releaseEntry(release, g.assessment, usedCounter), raw)
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
+	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/internal/rootsecrets"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/policy"
@@ -280,14 +281,14 @@ func (s *Service) authorizeByEvidence(ctx context.Context, ev api.Evidence, c *c
 		return err
 	}
 	if err := c.checkKeyBoundAllowed(ev.KeyBound()); err != nil {
-		return err
+		return c.withSender(err, a, nil)
 	}
 	return c.checkSender(ctx, a)
 }
 
 // authorizeBySignature checks that an approver or a writer has signed the request. The statement must name the policy or its team.
 func (s *Service) authorizeBySignature(current *bindingState, req *api.SecretListRequest) error {
-	st, key, err := s.verifyReadStatement(current.view, req.Statement, req.Signature)
+	st, key, err := s.verifyReadStatement(current.view, req.Statement, req.Signature, govern.Read)
 	if err != nil {
 		return err
 	}

@@ -133,6 +133,7 @@ type Service struct {
 	authorities authorityCache
 	clock       *clockChecker
 	polls       pollPacer
+	refusals    *refusalTable
 }
 
 // checkedManifest is a manifest that checkedView has accepted.
@@ -176,9 +177,11 @@ func New(c Config) (*Service, error) {
 		longListLock: make(chan struct{}, 1),
 		nodeReport:   c.Report,
 		cannotJudge:  c.CannotJudge,
+		refusals:     newRefusalTable(judge.Now()),
 	}
 	service.firmware.started = judge.Now()
 	m.firmware.service.Store(service)
+	m.audit.service.Store(service)
 	service.stepBatches = batch.Group[proposedStep, state.StepResult]{
 		Do:       service.commitSteps,
 		Most:     state.MaxSteps,
@@ -188,6 +191,8 @@ func New(c Config) (*Service, error) {
 	service.releaseBatches = batch.Group[*pendingRelease, logPosition]{
 		Do:       service.commitReleases,
 		Most:     releasesPerEntry,
+		Size:     (*pendingRelease).sizeInEntry,
+		MaxSize:  releaseBytesPerEntry,
 		Width:    releaseEntriesInFlight,
 		Patience: batchStallTimeout,
 	}

@@ -67,7 +67,7 @@ func (s *store) Submit(ctx context.Context, raw []byte) (uint64, any, error) {
 // releases reports whether an entry records releases.
 func releases(e state.Entry) bool {
 	switch e.(type) {
-	case *state.Release, *state.ReleaseGoverned, *state.Releases, *state.Rationed:
+	case *state.Release, *state.ReleaseGoverned, *state.Releases, *state.Rationed, *state.AuditedReleases:
 		return true
 	}
 	return false

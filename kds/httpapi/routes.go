@@ -105,6 +105,16 @@ var routes = []route{
 		public: true, // needs an approver's signature
 	},
 	{
+		method: http.MethodPost, path: "/v1/policies/audit", maxBody: api.MaxPolicyBody,
+		serve:  serveJSON(auditService.Audit),
+		public: true, // needs an approver's signature
+	},
+	{
+		method: http.MethodPost, path: "/v1/policies/refusals", maxBody: api.MaxPolicyBody,
+		serve:  serveJSON(auditService.Refusals),
+		public: true, // needs an approver's signature
+	},
+	{
 		method: http.MethodGet, path: "/v1/policies/{id}",
 		serve:  (*handler).servePolicy,
 		public: true,

@@ -64,6 +64,12 @@ type secretService interface {
 	Team(ctx context.Context, name string) (api.TeamUse, error)
 }
 
+// auditService is a Service that keeps audit trails. Other services answer "not_found".
+type auditService interface {
+	Audit(ctx context.Context, req api.AuditRequest) (api.AuditPage, error)
+	Refusals(ctx context.Context, req api.AuditRequest) (api.AuditRefusals, error)
+}
+
 // serviceAs returns the handler's service as S, which is one of the interfaces above. If the service does not implement S, the
 // error is a problem with the code "not_found".
 func serviceAs[S any](h *handler) (S, error) {
@@ -87,6 +93,8 @@ func unsupportedDetail[S any]() string {
 		return "this node does not support holds"
 	case *firmwareLister:
 		return "this node does not support listing firmware dependencies"
+	case *auditService:
+		return "this node does not support audit trails"
 	case *secretService:
 		return "this node does not support secrets or certificates"
 	}

@@ -19,6 +19,7 @@ var (
 	_ Registrar      = (*kds.Service)(nil)
 	_ holdService    = (*kds.Service)(nil)
 	_ firmwareLister = (*kds.Service)(nil)
+	_ auditService   = (*kds.Service)(nil)
 	_ secretService  = (*kds.Service)(nil)
 )
 
@@ -31,6 +32,7 @@ func TestMissingOptionalInterfaceIsNamed(t *testing.T) {
 		"/v1/policies":            "policies",
 		"/v1/policies/{id}":       "policies",
 		"/v1/registers":           "rollback registers",
+		"/v1/policies/audit":      "audit trails",
 		"/v1/holds":               "holds",
 		"/v1/firmware":            "firmware",
 		"/v1/secrets/read":        "secrets",

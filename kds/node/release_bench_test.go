@@ -255,13 +255,21 @@ func (s *site) visitor(address string, verify verifier) *visitor {
 
 // framed is a visitor whose requests are in frames.
 func (s *site) framed(address string, verify verifier) *visitor {
-	return &visitor{&http.Client{Transport: s.dialer(protocolFrames, verify).FramesTransport(nil)}, "https://" + address + "/v1/keys"}
+	return framedVisitor(address, s.dialer(protocolFrames, verify))
+}
+
+func framedVisitor(address string, dial ratls.DialFunc) *visitor {
+	return &visitor{&http.Client{Transport: dial.FramesTransport(nil)}, "https://" + address + "/v1/keys"}
 }
 
 // dialer opens channels for an app of its own.
 func (s *site) dialer(protocol string, verify verifier) ratls.DialFunc {
+	return s.dialerOf(appImage, protocol, verify)
+}
+
+func (s *site) dialerOf(app sim.Image, protocol string, verify verifier) ratls.DialFunc {
 	return dialFunc(&ratls.Dialer{Config: &ratls.Config{Protocols: []string{protocol}, ClusterID: s.pins.ClusterID, Verify: verify,
-		Attest: s.attest(s.launch("machine-app", appImage))}})
+		Attest: s.attest(s.launch("machine-app", app))}})
 }
 
 func dialFunc(d *ratls.Dialer) ratls.DialFunc {

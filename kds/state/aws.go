@@ -83,7 +83,7 @@ func (d *data) checkCollateralCurrent(key CollateralKey, version uint64) error {
 	return nil
 }
 
-// writeAWS writes whether AWS is allowed. From LevelAWS on, this is the last value of a snapshot.
+// writeAWS writes whether AWS is allowed, from LevelAWS on.
 func (d *data) writeAWS(w io.Writer) (int64, error) {
 	if d.level < LevelAWS {
 		return 0, nil

@@ -113,10 +113,10 @@ func TestAWSSwitchSurvivesSnapshotAndRecovery(t *testing.T) {
 		if recovered, _ := reopened(t, m); recovered.AllowsAWS() != on {
 			t.Errorf("a recovery has changed the switch from %t", on)
 		}
-		if err := New().Restore(bytes.NewReader(raw[:len(raw)-1])); err == nil {
+		if err := New().Restore(bytes.NewReader(raw[:len(raw)-emptyTrailsSize-1])); err == nil {
 			t.Error("a snapshot without the switch was restored")
 		}
-		raw[len(raw)-1] = 0xf4 // false
+		raw[len(raw)-emptyTrailsSize-1] = 0xf4 // false
 		if err := New().Restore(bytes.NewReader(raw)); on && (err == nil || !strings.Contains(err.Error(), "switched off")) {
 			t.Errorf("a member on AWS without the switch: %v", err)
 		}

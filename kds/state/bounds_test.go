@@ -189,8 +189,10 @@ func TestEntryBounds(t *testing.T) {
 		"recovery, and more lists":  {opening(func(e *Recover) { e.Level, e.Size = LevelLongLists, maxStateBelowLongLists+maxListSize+1 }), false},
 		"recovery, with holds":      {opening(func(e *Recover) { e.Level, e.Size = LevelHolds, maxStateBelowSecrets }), true},
 		"recovery, and more holds":  {opening(func(e *Recover) { e.Level, e.Size = LevelHolds, maxStateBelowSecrets+1 }), false},
-		"recovery, with secrets":    {opening(func(e *Recover) { e.Level, e.Size = LevelSecrets, maxStateSize }), true},
-		"recovery, more secrets":    {opening(func(e *Recover) { e.Level, e.Size = LevelSecrets, maxStateSize+1 }), false},
+		"recovery, with secrets":    {opening(func(e *Recover) { e.Level, e.Size = LevelSecrets, maxStateBelowAudit }), true},
+		"recovery, more secrets":    {opening(func(e *Recover) { e.Level, e.Size = LevelAudit-1, maxStateBelowAudit+1 }), false},
+		"recovery, with trails":     {opening(func(e *Recover) { e.Level, e.Size = LevelAudit, maxStateSize }), true},
+		"recovery, more trails":     {opening(func(e *Recover) { e.Level, e.Size = LevelAudit, maxStateSize+1 }), false},
 		"recovery, no hash":         {opening(func(e *Recover) { e.SHA256 = [32]byte{} }), false},
 		"recovery, no approvals":    {opening(func(e *Recover) { e.Approvals = nil }), false},
 	}) {

@@ -103,6 +103,9 @@ func (d *data) recordGovernedRelease(e *ReleaseGoverned) (any, error) {
 	if err := d.checkPolicyUnchanged(e.Policy, e.Last); err != nil {
 		return nil, err
 	}
+	if d.level >= LevelAudit {
+		return nil, errNoRecord
+	}
 	released, err := d.recordRelease(&e.Release)
 	if err != nil {
 		return nil, err

@@ -87,7 +87,14 @@ func team(keys ...governtest.Person) *api.Team {
 // governed is a cluster with team acme, Alice in it, and its policy.
 func governed(t testing.TB) *Machine {
 	t.Helper()
-	m := run(t, genesis(t), put(1), admit())
+	return governedAt(t, highestLevel)
+}
+
+func governedAt(t testing.TB, level uint64) *Machine {
+	t.Helper()
+	first := genesis(t)
+	first.Level = level
+	m := run(t, first, put(1), admit())
 	accept(t, m, signed(statement(t, m, team(alice))))
 	accept(t, m, by(t, creation(t, document(3)), alice))
 	return m
@@ -311,7 +318,7 @@ func TestProposalsEnd(t *testing.T) {
 // A key that was decided on before a change of the policy is not released after it.
 func TestRevocationBetweenCheckAndRelease(t *testing.T) {
 	t.Parallel()
-	m := governed(t)
+	m := governedAt(t, LevelAudit-1) // for later levels, see TestReleasesHaveTheirOwnResults
 	p := theirs(t, m)
 	r := releaseOf(p, 1, 0)
 	if got := accept(t, m, r); got.(Released).Size != m.View().Log.Size {
@@ -387,7 +394,7 @@ func BenchmarkPolicies(b *testing.B) {
 			}
 		}
 		p := theirs(b, m)
-		raw := encode(b, releaseOf(p, 1, 0))
+		raw := encode(b, audited(b, releaseOf(p, 1, 0)))
 		b.Run(fmt.Sprintf("release/policies=%d", n), func(b *testing.B) {
 			for b.Loop() {
 				if err, bad := m.Apply(m.data.applied+1, raw).(error); bad {

@@ -38,6 +38,8 @@ const (
 	kindOfferKeys    = 65
 	kindSwapHold     = 66
 	kindNoteRefusal  = 67
+
+	kindAuditedReleases = 68
 )
 
 // newEntry returns an empty entry of a kind, or nil if this build does not know the kind.
@@ -107,6 +109,8 @@ func newEntry(kind uint64) Entry {
 		return new(SwapHold)
 	case kindNoteRefusal:
 		return new(NoteRefusal)
+	case kindAuditedReleases:
+		return new(AuditedReleases)
 	}
 	return nil
 }

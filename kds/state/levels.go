@@ -7,7 +7,7 @@ import (
 )
 
 // highestLevel is the highest feature level of this build.
-const highestLevel = 17
+const highestLevel = 18
 
 // KnownLevel returns the highest feature level of this build.
 func KnownLevel() uint64 { return highestLevel }
@@ -86,6 +86,9 @@ const (
 	// LevelKeyRecords gives a hold a revision and the root of its key, and lets workloads report keys that they were refused.
 	// It also lets a policy that a recovery has lost be created again if its name is taken.
 	LevelKeyRecords = 17
+
+	// LevelAudit adds an audit trail for each policy.
+	LevelAudit = 18
 )
 
 // RequiredLevel returns the lowest feature level at which a cluster accepts this kind of operators' statement. For a kind

@@ -218,6 +218,7 @@ type data struct {
 	machineMoves      machineMoves
 	rollout           rollout
 	allowsAWS         bool
+	trails            trails
 	pendingRecovery   *pendingRecovery // while it is set, all other fields except applied are zero
 }
 
@@ -359,9 +360,11 @@ func (d *data) applyToRunningCluster(e Entry, knownLevel uint64) (any, error) {
 		return d.recordGovernedRelease(e)
 	case *Releases:
 		const unlimitedQuota = math.MaxUint64
-		return d.recordReleases(e, unlimitedQuota), nil
+		return d.recordReleases(e, nil, unlimitedQuota), nil
 	case *Rationed:
-		return d.recordRationedReleases(e)
+		return d.recordRationedReleases(e, nil)
+	case *AuditedReleases:
+		return d.recordAuditedReleases(e)
 	case *Govern:
 		return d.applyPolicyStatement(e, nil)
 	case *GovernStates:
@@ -490,6 +493,9 @@ func (d *data) raiseLevel(e *RaiseLevel, knownLevel uint64) (any, error) {
 		return nil, fmt.Errorf("%w: feature level %d, this build knows %d", ErrKind, e.Level, knownLevel)
 	}
 	d.level = e.Level
+	if d.level == LevelAudit {
+		d.startTrails()
+	}
 	return Raised{e.Level}, nil
 }
 

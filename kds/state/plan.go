@@ -15,6 +15,9 @@ import (
 // If the signatures change nothing, Plan returns no entry. Anybody can read signatures from a policy and send them again,
 // and that must not fill the Raft log.
 func (m *Machine) Plan(e Entry) (result any, entries []Entry, err error) {
+	if _, ok := e.(*AuditedReleases); ok { // only Apply may append to a trail
+		return nil, nil, ErrStatement
+	}
 	m.mu.RLock()
 	before := m.data // a shallow copy is enough, because shared data never changes
 	m.mu.RUnlock()

@@ -104,7 +104,7 @@ func genGovern(t testing.TB, rt *rapid.T) Entry {
 	case 2:
 		s.Kind, s.Document = govern.Change, document(rapid.Uint16Max(3).Draw(rt, "svn"))
 	case 3:
-		return releaseOf(&Policy{ID: s.Policy, Last: s.After}, rapid.Uint64Max(2).Draw(rt, "day"), rapid.ByteMax(1).Draw(rt, "build"))
+		return audited(t, releaseOf(&Policy{ID: s.Policy, Last: s.After}, rapid.Uint64Max(2).Draw(rt, "day"), rapid.ByteMax(1).Draw(rt, "build")))
 	}
 	return by(t, text(t, s), people...)
 }
@@ -198,6 +198,7 @@ func FuzzApply(f *testing.F) {
 	lost := recovery(f, run(f, genesis(f), put(1), admit()))
 	for _, e := range []Entry{genesis(f), put(1), admit(), release(1), &RaiseLevel{Epoch: 1, Level: 2}, commit(1, 1), commit(2, 1, 2), lost.entry(), lost.parts(MaxPart)[0],
 		together(f, release(1), releaseOf(&Policy{ID: [32]byte{1}, Last: [32]byte{1}}, 1, 1), release(2), release(1)), largest(MaxReleases),
+		audited(f, release(1), releaseOf(&Policy{ID: [32]byte{1}, Last: [32]byte{1}}, 1, 1)),
 		&StepRegisters{Bases: []Basis{basis(run(f, genesis(f), put(1)))}, Steps: []RegisterStep{step(StepSwap, binding(f, "C:aa"), "db", 1, 1), step(StepProve, binding(f, "C:aa"), "db", 1, 1)}}} {
 		f.Add(encode(f, e))
 	}

@@ -104,16 +104,15 @@ func (e *Rationed) checkWellFormed() error {
 	return e.Releases.checkWellFormed()
 }
 
-func (d *data) recordRationedReleases(e *Rationed) (any, error) {
+func (d *data) recordRationedReleases(e *Rationed, records [][]byte) (any, error) {
 	if _, member := d.findSlot(e.Slot); !member {
 		return nil, ErrSlot
 	}
 	use := d.useOf(e.Slot, e.Time)
 	free := use.releasesLeft(d.quotas.inForce().Constraints)
-	out := d.recordReleases(&e.Releases, free)
+	out := d.recordReleases(&e.Releases, records, free)
 	for i, r := range out.Results {
-		decision := &e.Releases.Decisions[e.Releases.Leaves[i].Decision]
-		if r.Err == nil && !decision.hasPolicy() {
+		if r.Err == nil && !e.Releases.decisionOf(i).hasPolicy() {
 			use.Used += secondsPerDay // one release, in the unit of Used
 		}
 	}

@@ -19,7 +19,7 @@ func strangers(t testing.TB, slot string, at int64, n int) *Rationed {
 }
 
 // counted is how many releases of an entry counted.
-func counted(t testing.TB, m *Machine, e *Rationed) (n int) {
+func counted(t testing.TB, m *Machine, e Entry) (n int) {
 	t.Helper()
 	for _, r := range accept(t, m, e).(ReleasedTogether).Results {
 		if r.Err == nil {
@@ -61,8 +61,9 @@ func TestStrangersFillTheirQuota(t *testing.T) {
 	if n := counted(t, m, strangers(t, "a", now, 30)); n != 24 {
 		t.Fatalf("%d keys of a quota of 24", n)
 	}
-	ours := strangers(t, "a", now, 3)
-	ours.Releases = *together(t, releaseOf(theirs(t, m), 1, 0), release(1), releaseOf(theirs(t, m), 1, 0))
+	ours := audited(t, releaseOf(theirs(t, m), 1, 0), release(1), releaseOf(theirs(t, m), 1, 0))
+	ours.Slot = "a"
+	ours.Time = now
 	if n := counted(t, m, ours); n != 2 {
 		t.Errorf("a policy got %d of 2 keys beside strangers", n)
 	}

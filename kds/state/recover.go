@@ -161,6 +161,7 @@ func (d *data) beginRecoveredEpoch(s *api.RecoveryStatement, level uint64) {
 		d.holds.losses = append(slices.Clone(d.holds.losses), loss{Epoch: s.Epoch, From: d.generation, To: lastOldGeneration})
 	}
 
+	hadTrails := d.level >= LevelAudit
 	d.level = level
 	d.epoch = s.Epoch
 	d.generation = s.Generation
@@ -181,6 +182,11 @@ func (d *data) beginRecoveredEpoch(s *api.RecoveryStatement, level uint64) {
 	}
 	if losesEntries {
 		d.recordLoss()
+	}
+	if hadTrails {
+		d.markRecoveryInTrails()
+	} else if level >= LevelAudit {
+		d.startTrails()
 	}
 }
 

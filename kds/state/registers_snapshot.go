@@ -424,7 +424,8 @@ func parseRegisters(src *snapshotReader, knownLevel uint64) (*data, error) {
 	return d, nil
 }
 
-// restoreSectionsAfterPolicies reads the registers, the holds, the secrets and the AWS switch, with which the snapshot must end.
+// restoreSectionsAfterPolicies reads the registers, the holds, the secrets, the AWS switch and the audit trails, with which the
+// snapshot must end.
 func (d *data) restoreSectionsAfterPolicies(head *registersSnapshot, src *snapshotReader) error {
 	var err error
 	d.registers, err = restoreRegisters(head, d.epoch, src)
@@ -441,6 +442,9 @@ func (d *data) restoreSectionsAfterPolicies(head *registersSnapshot, src *snapsh
 		return err
 	}
 	if err := d.restoreAWS(src); err != nil {
+		return err
+	}
+	if err := d.restoreTrails(src); err != nil {
 		return err
 	}
 	return src.expectEOF()

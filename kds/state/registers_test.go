@@ -376,7 +376,7 @@ func TestRestoreRefusesRegisters(t *testing.T) {
 	one, two := binding(t, "C:aa"), binding(t, "C:bb")
 	makes(t, m, basis(m), step(StepSwap, one, "db", 1, 1), step(StepSwap, two, "db", 1, 1), step(StepSwap, one, "old", 1, 1), step(StepRemove, one, "old", 1, 1))
 	good := snap(t, m)
-	const noHolds = 6 + 10 + 1                                                          // bytes that follow the records: no holds, no secrets, and the switch for AWS
+	const noHolds = 6 + 10 + 1 + emptyTrailsSize                                        // bytes that follow the records: no holds, no secrets, the switch for AWS, and no trails
 	at := len(good) - noHolds - tombstoneBytes - 2*registerRowBytes - 2*bindingRowBytes // where records begin
 	if err := New().Restore(bytes.NewReader(good)); err != nil {
 		t.Fatal(err)

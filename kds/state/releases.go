@@ -154,6 +154,8 @@ func (e *Releases) checkWellFormed() error {
 	return nil
 }
 
+func (e *Releases) decisionOf(leaf int) *Decision { return &e.Decisions[e.Leaves[leaf].Decision] }
+
 func (d *Decision) hasPolicy() bool { return d.Basis.Policy != [32]byte{} }
 
 func (d *Decision) checkWellFormed() error {
@@ -188,7 +190,8 @@ func (d *data) checkDecisionCurrent(decision *Decision) error {
 
 // recordReleases records the releases whose decisions are still current. It accepts at most quotaLeft releases for inline
 // constraints. Each decision is checked only once, because a release cannot invalidate a decision.
-func (d *data) recordReleases(e *Releases, quotaLeft uint64) ReleasedTogether {
+// records is AuditedReleases.Records, or nil for other entries.
+func (d *data) recordReleases(e *Releases, records [][]byte, quotaLeft uint64) ReleasedTogether {
 	decisionErrs := make([]error, len(e.Decisions))
 	for i := range e.Decisions {
 		decisionErrs[i] = d.checkDecisionCurrent(&e.Decisions[i])
@@ -204,9 +207,12 @@ func (d *data) recordReleases(e *Releases, quotaLeft uint64) ReleasedTogether {
 		decision := &e.Decisions[release.Decision]
 		result := &out.Results[i]
 		index := d.log.size + uint64(len(out.leaves))
+		hasRecord := i < len(records) && len(records[i]) > 0
 		switch {
 		case decisionErrs[release.Decision] != nil:
 			result.Err = decisionErrs[release.Decision]
+		case d.level >= LevelAudit && decision.hasPolicy() && !hasRecord:
+			result.Err = errNoRecord
 		case index >= maxLeaves:
 			result.Err = ErrFull
 		case !decision.hasPolicy() && quotaLeft == 0:
@@ -225,6 +231,7 @@ func (d *data) recordReleases(e *Releases, quotaLeft uint64) ReleasedTogether {
 		}
 	}
 
+	d.appendToTrails(e, records, out.Results)
 	d.log = d.log.withLeaves(out.leaves)
 	out.Head = Head{d.log.size, d.log.root()}
 	return out

@@ -72,7 +72,7 @@ func genReleases(rt *rapid.T, p *Policy) (list []Entry) {
 // one head.
 func TestPropertyBatchedReleasesEqualSingleReleases(t *testing.T) {
 	t.Parallel()
-	m := governed(t)
+	m := governedAt(t, LevelAudit-1) // the last level with single releases under a policy
 	before, start, p := snap(t, m), m.Applied(), theirs(t, m)
 	rapid.Check(t, func(rt *rapid.T) {
 		alone, many := New(), NewHeads()
@@ -150,7 +150,7 @@ func TestReleasesHaveTheirOwnResults(t *testing.T) {
 	late.Epoch, late.Leaf = 9, [32]byte{9}
 	first := release(1)
 	size := m.View().Log.Size
-	out := accept(t, m, together(t, first, old, late, good, moved, first)).(ReleasedTogether)
+	out := accept(t, m, audited(t, first, old, late, good, moved, first)).(ReleasedTogether)
 	want := []ReleaseResult{{Index: size}, {Err: ErrPolicyMoved}, {Err: ErrEpoch}, {Index: size + 1}, {Err: ErrCollateral}, {Index: size + 2}}
 	if !slices.Equal(out.Results, want) || out.Size != size+3 || m.View().Log != out.Head {
 		t.Errorf("%+v, want %+v", out, want)

@@ -66,7 +66,7 @@ func TestRoomForRevocations(t *testing.T) {
 	more.Policies = 9
 	operate(t, m, more)
 	rejected(t, "a new policy", m, by(t, creation(t, document(1, func(d *govern.Document) { d.Policy = "acme/two" })), alice), ErrFull)
-	accept(t, m, releaseOf(p, 2, 1))
+	accept(t, m, audited(t, releaseOf(p, 2, 1)))
 	if theirs(t, m) != p {
 		t.Error("the use of a key takes room")
 	}

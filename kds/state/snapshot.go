@@ -21,8 +21,10 @@ const (
 	maxStateBelowMoves = maxStateBelowLongLists + maxListSize
 	// maxStateBelowSecrets adds the nodesSnapshot and the holds.
 	maxStateBelowSecrets = maxStateBelowMoves + maxNodesSize + maxHoldsSize
-	// maxStateSize adds the secrets. It bounds the snapshot of a running cluster at this build's highest level.
-	maxStateSize = maxStateBelowSecrets + maxSecretsSize
+	// maxStateBelowAudit adds the secrets.
+	maxStateBelowAudit = maxStateBelowSecrets + maxSecretsSize
+	// maxStateSize adds the audit trails. It bounds the snapshot of a running cluster at this build's highest level.
+	maxStateSize = maxStateBelowAudit + maxTrailsSize
 
 	// maxSnapshotSize also bounds a snapshot that is taken during a recovery. Such a snapshot contains the Recover entry, and
 	// the part of the old snapshot that has arrived.
@@ -45,6 +47,8 @@ func maxStateSizeAt(level uint64) uint64 {
 		return maxStateBelowMoves
 	case level < LevelSecrets:
 		return maxStateBelowSecrets
+	case level < LevelAudit:
+		return maxStateBelowAudit
 	}
 	return maxStateSize
 }
@@ -227,6 +231,7 @@ func (f *frozenState) WriteTo(w io.Writer) (int64, error) {
 		d.writeHolds,
 		d.writeSecrets,
 		d.writeAWS,
+		d.writeTrails,
 	}
 	var written int64
 	for _, writeSection := range sections {

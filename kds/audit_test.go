@@ -1,0 +1,302 @@
+package kds
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/sgx"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
+	"github.com/claviger/claviger/kds/state"
+	"github.com/claviger/claviger/policy"
+)
+
+// auditWorld has a policy with the secret "token", and a node that can issue certificates.
+func auditWorld(t *testing.T) *holdWorld {
+	base, p := governed(t, orders(3, withWriter))
+	w := &holdWorld{base, p}
+	w.release(w.evidence(w.platform("one", attest.StatusUpToDate), app()), request()) // members need collateral
+	w.admit("a", 1)
+	w.restarts()
+	w.put("token", []byte("value"))
+	return w
+}
+
+// grantBy returns a request with a grant for the longest allowed time.
+func (w *holdWorld) grantBy(signer governtest.Person, changes ...func(*govern.Statement)) api.AuditRequest {
+	st := &govern.Statement{Claviger: govern.Label, Kind: govern.ReadAudit, Cluster: w.id, Epoch: 1, Policy: w.of.ID, Name: w.of.Name}
+	st.Expires = w.clock.Add(govern.MaxOpen).Format(time.DateOnly)
+	for _, change := range changes {
+		change(st)
+	}
+	text := must[[]byte](w.t)(st.Marshal())
+	return api.AuditRequest{Statement: string(text), Signature: signer.Sign(govern.Namespace, text), Policy: w.of.ID}
+}
+
+func (w *holdWorld) trail() api.AuditPage {
+	return must[api.AuditPage](w.t)(w.service.Audit(w.t.Context(), w.grantBy(alice)))
+}
+
+func (w *holdWorld) refusals() api.AuditRefusals {
+	return must[api.AuditRefusals](w.t)(w.service.Refusals(w.t.Context(), w.grantBy(alice)))
+}
+
+func (w *holdWorld) revokedBuildOn(machine string) api.Evidence {
+	return w.evidence(w.platform(machine, attest.StatusUpToDate), app(func(r *sgx.Report) { r.ISVSVN = 1 }))
+}
+
+func TestEveryKindOfReleaseHasALine(t *testing.T) {
+	t.Parallel()
+	w := auditWorld(t)
+	for way, err := range w.waysIn(w.build(1)) {
+		if err != nil {
+			t.Fatalf("%s: %v", way, err)
+		}
+	}
+	page := w.trail()
+	var purposes []string
+	for _, line := range page.Lines {
+		purposes = append(purposes, must[*api.Record](t)(api.ParseRecord(line.Record)).Purpose)
+		if _, leaves := w.machine.Leaves(line.Index); leaves[0] != api.Commitment(line.Opening, line.Record) {
+			t.Errorf("line %d does not open its leaf", line.Number)
+		}
+	}
+	if !slices.Equal(purposes, []string{"aes-256", api.RecordSecret, api.RecordCertificate}) || len(page.Gaps) > 0 {
+		t.Errorf("lines for %q, gaps %+v", purposes, page.Gaps)
+	}
+}
+
+func TestReleaseWhileTheLevelRisesHasALine(t *testing.T) {
+	t.Parallel()
+	base, p := governedAt(t, state.LevelAudit-1, orders(3))
+	w := &holdWorld{base, p}
+	if _, err := w.service.Audit(t.Context(), w.grantBy(alice)); !errors.Is(err, errNoTrails) {
+		t.Errorf("below the level: %v", err)
+	}
+	w.store.before = func(e state.Entry) error {
+		if _, withoutRecord := e.(*state.ReleaseGoverned); !withoutRecord {
+			return nil
+		}
+		return second(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: state.LevelAudit}))
+	}
+	reply := w.release(w.build(1), bound(p))
+	if page := w.trail(); len(page.Lines) != 1 || !bytes.Equal(page.Lines[0].Record, reply.Receipt.Record) {
+		t.Errorf("%+v", page)
+	}
+}
+
+func TestAuditRefusesBadGrants(t *testing.T) {
+	t.Parallel()
+	w := auditWorld(t)
+	expiresIn := func(days int) func(*govern.Statement) {
+		return func(s *govern.Statement) { s.Expires = w.clock.AddDate(0, 0, days).Format(time.DateOnly) }
+	}
+	asRead := func(s *govern.Statement) { s.Kind = govern.Read }
+	must[api.AuditPage](t)(w.service.Audit(t.Context(), w.grantBy(alice, asRead, expiresIn(1))))
+	must[api.AuditPage](t)(w.service.Audit(t.Context(), w.grantBy(bob)))
+
+	withoutBob := orders(3, func(d *govern.Document) { d.Approvers = govern.Approvers{Threshold: 1, Keys: []string{alice.Text()}} })
+	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = withoutBob }), alice, bob))
+	other := orders(3, func(d *govern.Document) { d.Policy = "acme/other" })
+	forOther := w.grantBy(alice)
+	forOther.Policy = must[api.StatementReply](t)(w.governs(&govern.Statement{Kind: govern.Create, Document: other}, alice)).Policy
+	extended := w.grantBy(alice)
+	extended.Signature = w.grantBy(alice, expiresIn(-1)).Signature
+
+	for name, req := range map[string]api.AuditRequest{
+		"expired":               w.grantBy(alice, expiresIn(-1)),
+		"too long":              w.grantBy(alice, expiresIn(91)),
+		"a long read statement": w.grantBy(alice, asRead),
+		"another epoch":         w.grantBy(alice, func(s *govern.Statement) { s.Epoch++ }),
+		"another cluster":       w.grantBy(alice, func(s *govern.Statement) { s.Cluster[0]++ }),
+		"another policy":        forOther,
+		"edited":                extended,
+		"a former approver":     w.grantBy(bob),
+		"no approver":           w.grantBy(mallory),
+	} {
+		for _, err := range []error{second(w.service.Audit(t.Context(), req)), second(w.service.Refusals(t.Context(), req))} {
+			if !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
+	}
+}
+
+func TestAuditNeedsAValidCursorAndAQuorum(t *testing.T) {
+	t.Parallel()
+	w := auditWorld(t)
+	for words, cursor := range map[string]api.AuditCursor{
+		"another policy": {Policy: api.ID{1}},
+		"beyond the end": {Policy: w.of.ID, Number: 1},
+	} {
+		req := w.grantBy(alice)
+		req.After = cursor
+		_, err := w.service.Audit(t.Context(), req)
+		if !errors.Is(err, &api.Problem{Code: api.CodeBadRequest}) || !strings.Contains(err.Error(), words) {
+			t.Errorf("%s: %v", words, err)
+		}
+	}
+	w.store.readErr = ErrNoQuorum
+	if _, err := w.service.Audit(t.Context(), w.grantBy(alice)); !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) {
+		t.Errorf("a node that is cut off: %v", err)
+	}
+}
+
+func TestGrantOnlyReadsTheTrail(t *testing.T) {
+	t.Parallel()
+	w := auditWorld(t)
+	ctx := t.Context()
+	g := w.grantBy(alice, func(s *govern.Statement) { s.Expires = w.clock.Format(time.DateOnly) })
+	listing := api.SecretListRequest{Constraint: bound(w.of).Constraint, Statement: g.Statement, Signature: g.Signature}
+	for use, err := range map[string]error{
+		"change":   second(w.service.Govern(ctx, api.StatementRequest{Statement: g.Statement, Signatures: [][]byte{g.Signature}})),
+		"usage":    second(w.service.Usage(ctx, api.UsageRequest{Statement: g.Statement, Signature: g.Signature})),
+		"policies": second(w.service.Policies(ctx, api.ListRequest{Statement: g.Statement, Signature: g.Signature})),
+		"secrets":  second(w.service.ListSecrets(ctx, api.Evidence{}, listing)),
+	} {
+		if !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
+			t.Errorf("%s: %v", use, err)
+		}
+	}
+	forTeam := must[*govern.Statement](t)(govern.Parse([]byte(g.Statement)))
+	forTeam.Policy = api.ID{}
+	forTeam.Name = "acme"
+	if _, err := forTeam.Marshal(); !errors.Is(err, govern.ErrStatement) {
+		t.Errorf("a grant for a whole team: %v", err)
+	}
+}
+
+func TestEachRefusalCountsOnce(t *testing.T) {
+	t.Parallel()
+	w := auditWorld(t)
+	revoked := w.revokedBuildOn("two")
+	w.waysIn(revoked)
+	w.clock = w.clock.Add(time.Minute)
+	w.store.onRead = func() { // the node seems to lag, so it decides again
+		must[state.Committed](t)(state.Commit[state.Committed](t.Context(), w.store.Submit, &state.CommitRoots{Epoch: 1, IDs: w.secrets.GenerationIDs()}))
+	}
+	w.waysIn(revoked)
+	w.cannotRead(w.build(1), "absent", api.CodeNoSecret)
+
+	rows := w.refusals().Rows
+	var got []string
+	for _, r := range rows {
+		got = append(got, fmt.Sprintf("%d %s:%s %s%s %.4s", r.Count, r.Kind, r.Name, r.Code, r.Clauses, r.Build.Measurement))
+	}
+	var want []string
+	for _, request := range []string{"key:db", "secret:token", "list_secrets:", "certificate:", "registers:", "hold:"} {
+		want = append(want, "2 "+request+" policy_denied[REVOKE] a1a1")
+	}
+	want = append(want, "1 secret:absent no_secret[] 01a1")
+	if !slices.Equal(got, want) {
+		t.Fatalf("got %q\nwant %q", got, want)
+	}
+	if !rows[0].First.Equal(start) || !rows[0].Last.Equal(w.clock) || rows[0].Platform == rows[6].Platform {
+		t.Errorf("%+v", rows[0])
+	}
+}
+
+func TestRelayedEvidenceAndFailuresMakeNoRow(t *testing.T) {
+	t.Parallel()
+	w := auditWorld(t)
+	relayed := w.revokedBuildOn("two")
+	relayed.Binding[0]++
+	w.waysIn(relayed)
+	escaping := bound(w.of)
+	escaping.Name = "db\x1b[2J\n"
+	w.refused("control characters", w.revokedBuildOn("two"), escaping, api.CodeBadRequest)
+	w.store.err = ErrNoQuorum
+	w.refused("no quorum", w.build(1), bound(w.of), api.CodeNoQuorum)
+	if rows := w.refusals().Rows; len(rows) > 0 {
+		t.Errorf("%+v", rows)
+	}
+}
+
+func TestFloodOfRefusalsWritesNothingAndHidesNoOtherMachine(t *testing.T) {
+	t.Parallel()
+	const requests = 300
+	w := auditWorld(t)
+	var hostSide bytes.Buffer
+	w.service.logger = slog.New(slog.NewTextHandler(&hostSide, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	applied := w.machine.Applied()
+	w.refused("before the flood", w.revokedBuildOn("early"), bound(w.of), api.CodePolicyDenied)
+	flooder := w.revokedBuildOn("flooder")
+	for i := range requests {
+		w.cannotRead(flooder, fmt.Sprint("marker-", i), api.CodePolicyDenied)
+	}
+	w.refused("after the flood", w.revokedBuildOn("late"), bound(w.of), api.CodePolicyDenied)
+
+	list := w.refusals()
+	if len(list.Rows) != maxPolicyRefusalRows || list.Dropped != requests+2-maxPolicyRefusalRows {
+		t.Fatalf("%d rows, %d dropped", len(list.Rows), list.Dropped)
+	}
+	if list.Rows[0].Name != "db" || list.Rows[len(list.Rows)-1].Name != "db" {
+		t.Error("the flood has hidden another machine")
+	}
+	if w.machine.Applied() != applied {
+		t.Error("a refusal has written to the log")
+	}
+	families, err := w.registry.Gather()
+	fmt.Fprint(&hostSide, families, err)
+	if text := hostSide.String(); strings.Contains(text, "marker") || !strings.Contains(text, "audit_dropped_refusals_total") {
+		t.Errorf("the host reads %s", text)
+	}
+}
+
+func TestRefusalsOfAllPoliciesAreBounded(t *testing.T) {
+	t.Parallel()
+	const flooded = 130
+	table := newRefusalTable(start)
+	quiet := api.ID{0xff}
+	table.countRefusal(quiet, start, refusalKey{})
+	for i := range flooded * maxPolicyRefusalRows {
+		table.countRefusal(api.ID{byte(i % flooded)}, start, refusalKey{name: fmt.Sprint(i)})
+	}
+	var rows, dropped int
+	for id := range table.totals {
+		rows += len(table.rows[id])
+		dropped += int(table.totals[id].dropped)
+	}
+	if rows != maxRefusalRows || rows+dropped != flooded*maxPolicyRefusalRows+1 || len(table.rows[quiet]) != 1 {
+		t.Errorf("%d rows, %d dropped, %d of the quiet policy", rows, dropped, len(table.rows[quiet]))
+	}
+}
+
+func TestLargestRecordsFitAnEntry(t *testing.T) {
+	t.Parallel()
+	const most = math.MaxUint64
+	record := api.Record{
+		Label: api.RecordLabel, Epoch: most, Realm: "sim-debug", Constraint: policy.Governed(api.ID{1}).String(),
+		Name: strings.Repeat("n", api.MaxName), Purpose: strings.Repeat("p", api.MaxPurpose), Generation: most, Counter: most,
+		Collateral: most, NodePolicy: most, TEE: "nitro-tpm", Measurement: make([]byte, 288), Status: strings.Repeat("s", 64), Time: math.MaxInt64,
+	}
+	s := newWorld(t).service
+	s.slot = strings.Repeat("a", api.MaxSlot)
+	var list []*pendingRelease
+	for size := 0; ; {
+		e := &state.ReleaseGoverned{Policy: [32]byte{byte(len(list)), 1}, Last: [32]byte{1}}
+		e.Use = state.Use{Day: 1 << 21, Counter: most, TEE: record.TEE, Measurement: record.Measurement}
+		e.Release = state.Release{Epoch: math.MaxUint32, Generation: most, NodePolicy: most, CollateralVersion: most, Leaf: [32]byte{1}}
+		e.Release.CollateralKey = state.CollateralKey{TEE: "tdx", CA: "processor"}
+		r := &pendingRelease{soloEntry: e, release: must[state.Joining](t)(state.Join(e)), usesSharedQuota: true}
+		r.trailRecord = must[[]byte](t)(record.Marshal())
+		size += s.releaseBatches.Size(r)
+		if size > s.releaseBatches.MaxSize {
+			break
+		}
+		list = append(list, r)
+	}
+	raw := must[[]byte](t)(state.Encode(s.batchEntry(list)))
+	if estimate := len(list) * list[0].sizeInEntry(); len(raw) > estimate {
+		t.Errorf("%d releases have %d bytes, estimated %d", len(list), len(raw), estimate)
+	}
+}

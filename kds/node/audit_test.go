@@ -1,0 +1,78 @@
+package node
+
+import (
+	"bytes"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
+	"github.com/claviger/claviger/policy"
+)
+
+// auditedPolicy creates a policy, and returns a request for one of its keys and a request for its trail.
+func (s *site) auditedPolicy() (api.KeyRequest, api.AuditRequest) {
+	id := s.policies(s.leader(), 1)[0]
+	st := govern.Statement{Claviger: govern.Label, Kind: govern.ReadAudit, Cluster: s.pins.ClusterID, Epoch: 1, Policy: id, Name: "acme/app-0"}
+	st.Expires = s.now().UTC().AddDate(0, 0, 7).Format(time.DateOnly)
+	text, err := st.Marshal()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return api.KeyRequest{Constraint: policy.Governed(id).String(), Name: "db", Purpose: "aes-256"},
+		api.AuditRequest{Statement: string(text), Signature: governtest.New(1).Sign(govern.Namespace, text), Policy: id}
+}
+
+// refusalsOfThree returns the answers of the slots a, b and c.
+func refusalsOfThree(t *testing.T, c *client.Client, grant api.AuditRequest) []client.NodeRefusals {
+	t.Helper()
+	nodes, err := c.Refusals(t.Context(), grant)
+	if err != nil || len(nodes) != 3 {
+		t.Fatalf("%+v, %v", nodes, err)
+	}
+	return nodes
+}
+
+// The host obtains a key from a node, and then restarts it. The line stays, and the reader can tell that refusals are gone.
+func TestRestartHidesNoRelease(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	inFakeTime(t, func(t *testing.T) {
+		s := newSite(t)
+		s.start("a", "b", "c")
+		request, grant := s.auditedPolicy()
+		victim := s.slot("c")
+		_, reply, err := s.client(victim.APIAddr()).Key(t.Context(), request)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, _, err = s.clientOf(s.launch("machine-other", sim.App("other")), victim.APIAddr()).Key(t.Context(), request)
+		if !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
+			t.Fatal(err)
+		}
+		reader := s.client(s.slot("a").APIAddr())
+		before := refusalsOfThree(t, reader, grant)[2]
+		if len(before.Rows) != 1 {
+			t.Fatalf("%+v", before)
+		}
+
+		victim.stop()
+		<-victim.done
+		if nodes := refusalsOfThree(t, reader, grant); nodes[0].Err != nil || nodes[2].Err == nil {
+			t.Errorf("while c is down: %+v", nodes)
+		}
+		restarted := s.restart(victim, nodeImage)
+		if now := refusalsOfThree(t, reader, grant)[2]; now.Err != nil || now.Server == before.Server || len(now.Rows) > 0 {
+			t.Errorf("after the restart: %+v", now)
+		}
+		page, err := s.client(restarted.APIAddr()).Audit(t.Context(), grant)
+		if err != nil || len(page.Lines) != 1 || !bytes.Equal(page.Lines[0].Record, reply.Receipt.Record) {
+			t.Errorf("%+v, %v", page, err)
+		}
+	})
+}

@@ -1,0 +1,284 @@
+package state
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// emptyTrailsSize is the size in bytes of the last section of a snapshot without trails and recoveries.
+const emptyTrailsSize = 3
+
+// audited joins releases to one entry, with a record for each release under a policy.
+func audited(t testing.TB, list ...Entry) *AuditedReleases {
+	t.Helper()
+	e := &AuditedReleases{Releases: *together(t, list...), Records: make([][]byte, len(list))}
+	for i := range list {
+		if e.Releases.decisionOf(i).hasPolicy() {
+			e.Records[i] = []byte("record")
+		}
+	}
+	return e
+}
+
+// addLines commits a release under a policy for each record.
+func addLines(t *testing.T, m *Machine, p *Policy, records ...string) {
+	t.Helper()
+	r := releaseOf(p, 1, 0)
+	r.Release.Epoch = m.View().Epoch
+	for batch := range slices.Chunk(records, 80) {
+		e := audited(t, slices.Repeat([]Entry{r}, len(batch))...)
+		for i, record := range batch {
+			e.Records[i] = []byte(record)
+		}
+		if n := counted(t, m, e); n != len(batch) {
+			t.Fatalf("%d of %d releases were accepted", n, len(batch))
+		}
+	}
+}
+
+// expectTrail reads from a cursor to the end, and returns the new cursor. A line is written as its number and its record.
+func expectTrail(t *testing.T, m *Machine, cursor api.AuditCursor, want string) api.AuditCursor {
+	t.Helper()
+	var got []string
+	for more := true; more; {
+		page, err := m.TrailPage(theirs(t, m), cursor)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, gap := range page.Gaps {
+			got = append(got, gapText(gap))
+		}
+		for _, line := range page.Lines {
+			got = append(got, fmt.Sprintf("%d%s", line.Number, line.Record))
+		}
+		cursor = page.Next
+		more = page.More
+	}
+	if text := strings.Join(got, " "); text != want {
+		t.Errorf("the trail reads %q, want %q", text, want)
+	}
+	return cursor
+}
+
+func gapText(gap api.AuditGap) string {
+	switch {
+	case gap.Reason == api.GapEvicted:
+		return fmt.Sprintf("evicted:%d-%d", gap.First, gap.Last)
+	case gap.LossAccepted:
+		return fmt.Sprint("loss:", gap.Epoch)
+	case gap.Reason == api.GapRecovery:
+		return fmt.Sprint("recovery:", gap.Epoch)
+	}
+	return gap.Reason
+}
+
+// keepLines evicts all but the newest n lines, whose records have one byte.
+func keepLines(m *Machine, n int) { m.data.trails.evictDownTo(n * (trailLineOverhead + 1)) }
+
+var fromStart api.AuditCursor
+
+func TestTrailHasOnlyAcceptedReleases(t *testing.T) {
+	t.Parallel()
+	m := governed(t)
+	outdated := releaseOf(theirs(t, m), 1, 0)
+	accept(t, m, by(t, changing(t, m, document(4)), alice, bob))
+	out := accept(t, m, audited(t, release(1), outdated, releaseOf(theirs(t, m), 1, 0))).(ReleasedTogether)
+	page, err := m.TrailPage(theirs(t, m), fromStart)
+	if err != nil || len(page.Lines) != 1 || page.Lines[0].Index != out.Results[2].Index {
+		t.Fatalf("%+v, %v", page, err)
+	}
+	expectTrail(t, m, page.Next, "")
+	for _, cursor := range []api.AuditCursor{{Number: 2}, {Number: 1<<64 - 1}, {Epoch: 2}} {
+		if _, err := m.TrailPage(theirs(t, m), cursor); !errors.Is(err, errCursorBeyondEnd) {
+			t.Errorf("%+v: %v", cursor, err)
+		}
+	}
+}
+
+// A host could delay a decision from before the level rose, in order to obtain a key without a line.
+func TestNoReleaseWithoutALineFromTheLevelOn(t *testing.T) {
+	t.Parallel()
+	m := governedAt(t, LevelAudit-1)
+	r := releaseOf(theirs(t, m), 1, 0)
+	accept(t, m, r)
+	rejected(t, "a record below the level", m, audited(t, r), ErrLevel)
+	if err := buildAt(LevelAudit - 1).Restore(bytes.NewReader(snap(t, m))); err != nil {
+		t.Fatal(err)
+	}
+
+	accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelAudit})
+	rejected(t, "a single release", m, r, errNoRecord)
+	withoutRecord := audited(t, r)
+	withoutRecord.Records[0] = nil
+	for _, e := range []Entry{together(t, r), &Rationed{Slot: "a", Time: 1, Releases: *together(t, r)}, withoutRecord} {
+		if out := accept(t, m, e).(ReleasedTogether); !errors.Is(out.Results[0].Err, errNoRecord) {
+			t.Errorf("%T: %+v", e, out.Results)
+		}
+	}
+	cursor := expectTrail(t, m, fromStart, "before_trail")
+	addLines(t, m, theirs(t, m), "a")
+	expectTrail(t, m, cursor, "1a")
+	expectTrail(t, restored(t, m), fromStart, "before_trail 1a")
+}
+
+func TestMalformedAuditedReleases(t *testing.T) {
+	t.Parallel()
+	r := releaseOf(theirs(t, governed(t)), 1, 0)
+	for name, spoil := range map[string]func(*AuditedReleases){
+		"too few records":        func(e *AuditedReleases) { e.Records = e.Records[:1] },
+		"a long record":          func(e *AuditedReleases) { e.Records[0] = make([]byte, maxTrailRecord+1) },
+		"a constraint's record":  func(e *AuditedReleases) { e.Records[1] = []byte{1} },
+		"a time without a slot":  func(e *AuditedReleases) { e.Time = 1 },
+		"a decision that is not": func(e *AuditedReleases) { e.Releases.Leaves[0].Decision = 9 },
+	} {
+		e := audited(t, r, release(1))
+		spoil(e)
+		if _, err := Encode(e); !errors.Is(err, ErrEntry) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// A recovery with loss uses the numbers 3 and 4 again. A reader who has seen the lost lines must still get the new ones.
+func TestCursorLosesNoLineInARecovery(t *testing.T) {
+	t.Parallel()
+	old := governed(t)
+	p := theirs(t, old)
+	addLines(t, old, p, "a")
+	behind := expectTrail(t, old, fromStart, "1a")
+	addLines(t, old, p, "b")
+	m := after(t, old, api.AcceptEntriesSentence)
+	addLines(t, old, p, "c", "d")
+	ahead := expectTrail(t, old, behind, "2b 3c 4d")
+
+	expectTrail(t, m, ahead, "loss:2")
+	addLines(t, m, p, "x", "y", "z")
+	m = restored(t, m)
+	expectTrail(t, m, behind, "2b loss:2 3x 4y 5z")
+	current := expectTrail(t, m, ahead, "loss:2 3x 4y 5z")
+	expectTrail(t, m, current, "")
+	expectTrail(t, after(t, m, ""), current, "recovery:3")
+	expectTrail(t, after(t, m, ""), fromStart, "1a 2b loss:2 3x 4y 5z recovery:3")
+
+	ofOtherRestore := current
+	ofOtherRestore.Root[0]++
+	expectTrail(t, m, ofOtherRestore, "loss:2 3x 4y 5z")
+
+	keepLines(m, 4)
+	expectTrail(t, m, fromStart, "evicted:1-1 2b loss:2 3x 4y 5z")
+	keepLines(m, 3)
+	expectTrail(t, m, behind, "loss:2 evicted:2-2 3x 4y 5z")
+	expectTrail(t, m, ahead, "loss:2 3x 4y 5z")
+	keepLines(m, 1)
+	expectTrail(t, m, ahead, "loss:2 evicted:0-4 5z")
+	keepLines(m, 0)
+	expectTrail(t, restored(t, m), fromStart, "loss:2 evicted:1-5")
+	expectTrail(t, m, current, "")
+}
+
+func TestRestoreOfAStateFromBeforeTheTrail(t *testing.T) {
+	t.Parallel()
+	old := governedAt(t, LevelAudit-1)
+	m := after(t, old, api.AcceptEntriesSentence)
+	accept(t, old, &RaiseLevel{Epoch: 1, Level: LevelAudit})
+	addLines(t, old, theirs(t, old), "a")
+	cursor := expectTrail(t, old, fromStart, "before_trail 1a")
+
+	addLines(t, m, theirs(t, m), "x", "y")
+	expectTrail(t, m, cursor, "loss:2 1x 2y")
+	expectTrail(t, restored(t, m), fromStart, "before_trail loss:2 1x 2y")
+}
+
+func TestBusyPolicyEvictsItsOwnLines(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	m := governed(t)
+	addLines(t, m, theirs(t, m), "a", "b")
+	text := creation(t, document(3, func(d *govern.Document) { d.Policy = "acme/busy" }))
+	accept(t, m, by(t, text, alice))
+	busy, _ := m.Policy(govern.Hash(text))
+	records := slices.Repeat([]string{strings.Repeat("x", maxTrailRecord)}, trailsCapacity/maxTrailRecord)
+	addLines(t, m, busy, records...)
+
+	frozen := &Machine{data: m.data}
+	before := snap(t, frozen)
+	other := restored(t, m)
+	addLines(t, m, busy, records[:3000]...)
+	addLines(t, other, busy, records[:3000]...)
+	if !bytes.Equal(snap(t, m), snap(t, other)) {
+		t.Error("a node that began with a snapshot has evicted other lines")
+	}
+	if !bytes.Equal(before, snap(t, frozen)) {
+		t.Error("later entries have changed a frozen state")
+	}
+
+	expectTrail(t, m, fromStart, "1a 2b")
+	used, capacity, evicted := m.TrailUse()
+	if used > capacity || used < capacity-2*evictionBytes {
+		t.Errorf("the trails use %d of %d bytes", used, capacity)
+	}
+	page, err := m.TrailPage(busy, fromStart)
+	want := []api.AuditGap{{Reason: api.GapEvicted, First: 1, Last: evicted}}
+	if err != nil || !slices.Equal(page.Gaps, want) || page.Lines[0].Number != evicted+1 || !page.More {
+		t.Fatalf("gaps %+v, want %+v: %v", page.Gaps, want, err)
+	}
+	if raw, err := api.MarshalFor(page, api.KnownRevision()); err != nil || len(raw) > api.MaxReplyBody {
+		t.Errorf("the largest page has %d bytes: %v", len(raw), err)
+	}
+}
+
+func TestTeamGainsNoTrailSpaceFromMorePolicies(t *testing.T) {
+	t.Parallel()
+	var s trails
+	addTrail := func(id byte, team string, lines int) {
+		added := &trail{policy: [32]byte{id}, team: team}
+		for range lines {
+			added.appendLine(trailLine{})
+		}
+		s.storeTrail(added)
+	}
+	addTrail(0, "quiet", 40)
+	for id := range byte(100) {
+		addTrail(id+1, "busy", 1)
+	}
+	s.evictDownTo(100 * trailLineOverhead)
+	kept := map[string]int{}
+	for each := range s.allTrails() {
+		kept[each.team] += len(each.lines)
+	}
+	if kept["quiet"] != 40 || kept["busy"] != 60 {
+		t.Errorf("kept lines: %v", kept)
+	}
+}
+
+func TestRestoreRefusesTrails(t *testing.T) {
+	t.Parallel()
+	good := after(t, governed(t), "")
+	addLines(t, good, theirs(t, good), "a", "b")
+	for name, spoil := range map[string]func(*trail, *trailRecovery){
+		"an unknown policy":        func(tr *trail, _ *trailRecovery) { tr.policy[0]++ },
+		"lines out of order":       func(tr *trail, _ *trailRecovery) { slices.Reverse(tr.lines) },
+		"a line beyond the log":    func(tr *trail, _ *trailRecovery) { tr.lines[1].Index++ },
+		"an empty record":          func(tr *trail, _ *trailRecovery) { tr.lines[0].Record = nil },
+		"a long record":            func(tr *trail, _ *trailRecovery) { tr.lines[0].Record = make([]byte, maxTrailRecord+1) },
+		"evictions without leaves": func(tr *trail, _ *trailRecovery) { tr.evicted = 1 },
+		"a future recovery":        func(_ *trail, r *trailRecovery) { r.Epoch++ },
+		"a recovery without root":  func(_ *trail, r *trailRecovery) { r.Generation = 0 },
+	} {
+		m := restored(t, good)
+		spoiled := m.data.trails.copyOfTrail(theirs(t, m))
+		spoil(spoiled, &m.data.trails.recoveries[0])
+		m.data.trails.storeTrail(spoiled)
+		if err := New().Restore(bytes.NewReader(snap(t, m))); !errors.Is(err, errTrailRows) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
