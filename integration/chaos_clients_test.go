@@ -24,6 +24,7 @@ import (
 type crowd struct {
 	site   *site
 	ledger *ledger
+	trail  *trailChecker
 	gaps   *gaps
 	gate   sync.RWMutex
 	image  sim.Image
@@ -80,6 +81,9 @@ func gather(s *site, g *gaps) (*crowd, error) {
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	first, err := c.newCaller(0, chaosImage)
 	if err != nil {
+		return nil, err
+	}
+	if c.trail, err = newTrailChecker(c.ctx, s, first.clients[0]); err != nil {
 		return nil, err
 	}
 	view, err := first.clients[0].Cluster(c.ctx)
@@ -176,6 +180,14 @@ func (l *ledger) trace(ctx context.Context) (context.Context, *sent) {
 	}}), s
 }
 
+// pickConstraint returns the run's policy half of the time, and otherwise the constraint of the same image.
+func (c *crowd) pickConstraint() string {
+	if rand.IntN(2) == 0 {
+		return c.trail.constraint
+	}
+	return c.image.Constraint()
+}
+
 // release asks for a key.
 func (c *caller) release(cl *client.Client) {
 	l := c.crowd.ledger
@@ -184,7 +196,7 @@ func (c *caller) release(cl *client.Client) {
 	defer cancel()
 	ctx, sent := l.trace(ctx)
 	o := chaosOp{client: c.id, release: true, call: l.tick()}
-	key, reply, err := cl.Key(ctx, api.KeyRequest{Constraint: c.crowd.image.Constraint(), Name: name, Purpose: "aes-256"})
+	key, reply, err := cl.Key(ctx, api.KeyRequest{Constraint: c.crowd.pickConstraint(), Name: name, Purpose: "aes-256"})
 	o.ret = l.tick()
 	sent.mu.Lock()
 	defer sent.mu.Unlock()
@@ -202,7 +214,10 @@ func (c *caller) release(cl *client.Client) {
 	hash := sha256.Sum256(raw)
 	clear(raw)
 	key.Destroy()
-	l.key(name, hex.EncodeToString(hash[:]))
+	l.key(reply.Constraint+" "+name, hex.EncodeToString(hash[:]))
+	if reply.Constraint == c.crowd.trail.constraint {
+		c.crowd.trail.noteReceipt(reply.Receipt)
+	}
 	record := sha256.Sum256(reply.Receipt.Record)
 	o.value, o.size, o.root, o.record = reply.Receipt.Index, reply.Receipt.TreeSize, reply.Receipt.RootHash.String(), hex.EncodeToString(record[:])
 	l.add(o)
@@ -266,7 +281,7 @@ func (c *caller) intrude() {
 	l := c.crowd.ledger
 	for c.crowd.ctx.Err() == nil {
 		ctx, cancel := context.WithTimeout(c.crowd.ctx, chaosCall)
-		_, _, err := c.pick().Key(ctx, api.KeyRequest{Constraint: c.crowd.image.Constraint(), Name: "key-0", Purpose: "aes-256"})
+		_, _, err := c.pick().Key(ctx, api.KeyRequest{Constraint: c.crowd.pickConstraint(), Name: "key-0", Purpose: "aes-256"})
 		cancel()
 		p, refused := errors.AsType[*api.Problem](err)
 		switch {
@@ -302,7 +317,10 @@ func (c *crowd) barrier(look func() error) error {
 	if err := c.ledger.window(size); err != nil {
 		return err
 	}
-	return look()
+	if err := look(); err != nil {
+		return err
+	}
+	return c.trail.checkReceipts()
 }
 
 // sizeNow reads the size of the log, with a caller of its own.

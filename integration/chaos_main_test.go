@@ -100,6 +100,9 @@ func (r *laboratoryRun) all(ctx context.Context, isolated bool) (err error) {
 		}
 	}
 	r.gaps.fault("")
+	if ctx.Err() == nil && r.crowd.trail.matched == 0 {
+		return errors.New("no receipt was compared with the audit trail")
+	}
 	return ctx.Err()
 }
 
@@ -412,6 +415,7 @@ func (r *laboratoryRun) report(failed error) {
 	fmt.Printf("  requests: %d releases and %d reads answered, %d attempts with unknown outcome of which %d had happened, %d reads failed, %d intruders refused\n",
 		l.releases, l.reads, l.unknown, l.ghosts, l.failed, l.refused)
 	fmt.Printf("  histories checked by porcupine: %d, without a violation: %t\n", l.windows, failed == nil)
+	fmt.Printf("  audit trail: %d lines; each of %d receipts matches one\n", r.crowd.trail.request.After.Number, r.crowd.trail.matched)
 	fmt.Printf("  longest time without a release: %.2f s in tolerated rounds, %.2f s in all (%s); boots: %d\n",
 		r.gaps.tolerated().Seconds(), r.gaps.longest.Seconds(), r.gaps.worst, r.site.boots)
 	fmt.Printf("  clone alarms: %d; impostors refused at the door: %d times; stores that stopped over a full disk: %d\n",

@@ -8,7 +8,8 @@
 // majority keeps its roots. Clients ask random nodes for keys and for the size of the log meanwhile, intruders for what is
 // not theirs. After each round everything is mended, every slot must have a ready boot and keys must be released again;
 // porcupine must find the clients' history to be that of one counter; receipts, roots, keys, terms, configurations and
-// applied indexes must agree. That the check can fail is shown by -chaos.blind and by TestCounterHistories.
+// applied indexes must agree, and each receipt of a policy must match one line of its audit trail.
+// That the check can fail is shown by -chaos.blind and by TestCounterHistories.
 //
 //	go test ./integration -run TestProcessChaos -v -timeout 40m -args -chaos.minutes=30 -chaos.seed=1 -chaos.nodes=5
 //
