@@ -23,7 +23,7 @@ func TestManual(t *testing.T) {
 	env := readerEnvironment(installCommands(t))
 	for name, follow := range map[string]func(*pageReader){
 		"first-key": followFirstKey, "existing-service": followExistingService, "first-app": followAppGuides, "first-function": followFirstFunction,
-		"approvers": followApproverGuides, "evidence": followEvidenceGuides,
+		"approvers": followApproverGuides, "evidence": followEvidenceGuides, "audit": followAuditGuide,
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newPageReader(t, env)
@@ -125,6 +125,11 @@ func followApproverGuides(r *pageReader) {
 	for _, page := range []string{"revoke", "rotation", "secrets"} {
 		r.followPage("docs/how-to/" + page + ".md")
 	}
+}
+
+func followAuditGuide(r *pageReader) {
+	r.starts("claviger dev", "Interrupt to stop")
+	r.followPage("docs/how-to/audit.md")
 }
 
 func followEvidenceGuides(r *pageReader) {

@@ -36,7 +36,7 @@ var (
 	startsServer   = regexp.MustCompile(`^claviger (dev|agent|sim pcs)\b|notes/notes$`)
 	showsError     = regexp.MustCompile(`(?m)^claviger [a-z ]+: |level=ERROR`)
 	shortenedValue = regexp.MustCompile(`[0-9a-f]{16}…`)
-	omittedLines   = regexp.MustCompile(`(?m)^(using the simulator in |signing for cluster |go: downloading |waiting for .*, for at most ).*\n`)
+	omittedLines   = regexp.MustCompile(`(?m)^((\{"level":"WARN","msg":")?using the simulator in |signing for cluster |go: downloading |waiting for .*, for at most ).*\n`)
 )
 
 func (r *pageReader) followPage(name string) {
