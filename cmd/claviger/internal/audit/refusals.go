@@ -55,7 +55,7 @@ func (c *nodeCursor) advance(node client.NodeRefusals, policyCreated time.Time) 
 		return nil
 	}
 	if c.silent {
-		return []line{nodeGap(node.Slot, gapNodeSilent, "does not answer, so its refusals are not listed: %v", node.Err)}
+		return []line{nodeGap(node.Slot, gapNodeSilent, "did not report its refusals: %v", node.Err)}
 	}
 	if c.Server != node.Server {
 		started := node.Since.UTC().Truncate(time.Second)
