@@ -132,13 +132,20 @@ type auditedCluster struct {
 }
 
 func (c auditedCluster) Secret(ctx context.Context, name string) (*client.Secret, error) {
+	request := AuditRequest{ID: RequestID(ctx), Operation: "read", MountType: "kv", Path: AuditPath("secret/data/" + name)}
+	// Try a failing file first. Otherwise each retry would cost a key release, and these would evict the policy's audit trail.
+	if c.file.isFailing() {
+		if err := c.file.Record(AuditLine{Type: "request", Request: request}); err != nil {
+			return nil, err
+		}
+	}
 	secret, err := c.Cluster.Secret(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	err = c.file.Record(AuditLine{
 		Type:     "receipt",
-		Request:  AuditRequest{ID: RequestID(ctx), Operation: "read", MountType: "kv", Path: "secret/data/" + name},
+		Request:  request,
 		Response: AuditResponse{Versions: []uint64{secret.Version}},
 		Receipt:  &secret.Receipt,
 	})

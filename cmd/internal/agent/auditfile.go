@@ -59,6 +59,13 @@ func (f *AuditFile) Record(line AuditLine) error {
 	return nil
 }
 
+// isFailing reports whether the last line could not be written.
+func (f *AuditFile) isFailing() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.refused > 0
+}
+
 func appendLine(name string, line AuditLine) error {
 	text, err := json.Marshal(line)
 	if err != nil {

@@ -31,10 +31,10 @@ func (s *server) withAudit(next http.Handler) http.Handler {
 			refuseUnrecorded(w)
 			return
 		}
-		next.ServeHTTP(&auditedWriter{ResponseWriter: w, record: func(status int) error {
+		next.ServeHTTP(&auditedWriter{ResponseWriter: w, record: func(status int, hasData bool) error {
 			line.Type = "response"
 			line.Response = trace.Response(status)
-			line.Error = auditError(status)
+			line.Error = auditError(status, hasData)
 			return s.agent.Audit.Record(line)
 		}}, r)
 	})
@@ -74,10 +74,12 @@ func describeRequest(r *http.Request) agent.AuditRequest {
 }
 
 // auditError describes a failure by its status. The message that the client gets can quote the name of an option in the body.
-func auditError(status int) string {
+func auditError(status int, hasData bool) string {
 	switch {
 	case status < http.StatusBadRequest:
 		return ""
+	case hasData: // the caller can choose this status, with partial_failure_response_code
+		return "items of the batch failed, and any others were served"
 	case status == http.StatusForbidden:
 		return "permission denied"
 	}
@@ -91,12 +93,20 @@ func refuseUnrecorded(w http.ResponseWriter) {
 // auditedWriter lets a response pass only after it is recorded. Handlers must call WriteHeader, as httpserver.Write does.
 type auditedWriter struct {
 	http.ResponseWriter
-	record   func(status int) error
+	record   func(status int, hasData bool) error
+	hasData  bool
 	recorded bool
 }
 
+// noteDataForAudit tells the audit file, if there is one, that the response carries data whatever its status is.
+func noteDataForAudit(w http.ResponseWriter) {
+	if audited, ok := w.(*auditedWriter); ok {
+		audited.hasData = true
+	}
+}
+
 func (w *auditedWriter) WriteHeader(status int) {
-	if w.record(status) != nil {
+	if w.record(status, w.hasData) != nil {
 		refuseUnrecorded(w.ResponseWriter)
 		return
 	}

@@ -23,14 +23,15 @@ type auditedAgent struct {
 	t           *testing.T
 	file, token string
 	client      *http.Client
+	cluster     *agenttest.Fake
 }
 
 func startAuditedAgent(t *testing.T) *auditedAgent {
 	dir := agenttest.Memory(t)
 	a := &auditedAgent{t: t, file: dir + "/audit.jsonl"}
-	cluster := agenttest.NewFake()
-	cluster.Put("db", "hunter2")
-	config := cluster.Config()
+	a.cluster = agenttest.NewFake()
+	a.cluster.Put("db", "hunter2")
+	config := a.cluster.Config()
 	config.Audit = agenttest.Must(agent.NewAuditFile(a.file, slog.New(slog.DiscardHandler)))(t)
 	agenttest.Must(agenttest.Start(t, config, new(Door), "--vault", "unix://"+dir+"/socket", "--vault-token-file", dir+"/token"))(t)
 	a.token = string(agenttest.Must(os.ReadFile(dir + "/token"))(t))
@@ -166,4 +167,31 @@ func TestAuditFileMustBePrivate(t *testing.T) {
 			t.Errorf("%s is accepted", name)
 		}
 	}
+}
+
+// A secret without a recorded receipt is not cached. If each retry read it again, the reads would evict the policy's audit trail.
+func TestUnwritableAuditFileStopsKeyReleases(t *testing.T) {
+	t.Parallel()
+	a := startAuditedAgent(t)
+	check(t, os.Chmod(a.file, 0o644))
+	for range 20 {
+		a.get("secret/data/db", a.token, 503)
+	}
+	if reads := a.cluster.Change(nil).Reads; reads > 1 {
+		t.Errorf("refused requests have caused %d key releases", reads)
+	}
+	check(t, os.Chmod(a.file, 0o600))
+	a.get("secret/data/db", a.token, 200)
+}
+
+func TestCallerCannotRecordResultsAsDenied(t *testing.T) {
+	inWorld(t, func(w *world) {
+		name := filepath.Join(w.t.TempDir(), "audit.jsonl")
+		w.server.agent.Audit = agenttest.Must(agent.NewAuditFile(name, slog.New(slog.DiscardHandler)))(w.t)
+		const batch = `{"partial_failure_response_code":403,"batch_input":[{"plaintext":"aGk="},{"plaintext":"?"}]}`
+		w.want(403, "vault:v1:", "POST transit/encrypt/cards "+batch)
+		if line := readAuditLines(w.t, name, 1)[0]; !strings.Contains(line.Error, "batch") {
+			w.t.Errorf("the caller got a result, but the line says %q", line.Error)
+		}
+	})
 }

@@ -100,6 +100,7 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		mount, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/v1/"), "/")
 		e.RequestID = agent.RequestID(r.Context())
 		e.MountType = mountTypes[mount]
+		noteDataForAudit(w)
 	}
 	body, err := json.Marshal(answer.body)
 	if err != nil { // do not report err, because it could quote a secret
