@@ -6,6 +6,8 @@ package audit
 
 import (
 	"context"
+	"fmt"
+	"os"
 
 	"github.com/spf13/cobra"
 
@@ -75,6 +77,11 @@ func (f *readFlags) run(ctx context.Context, s *cli.Streams, policy string) erro
 	position, err := loadCursor(s, f.cursor)
 	if err != nil {
 		return err
+	}
+	if f.cursor != "" && mayEndWithinLine(os.Stdout) {
+		if _, err := fmt.Fprintln(s.Out); err != nil {
+			return err
+		}
 	}
 	session, err := openSession(&f.cluster, policy)
 	if err != nil {

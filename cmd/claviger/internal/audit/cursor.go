@@ -70,6 +70,23 @@ func (c *cursor) save(s *cli.Streams) error {
 	return nil
 }
 
+// mayEndWithinLine reports whether a full disk or a crash may have left a part of a line at the end of the output. The cursor
+// repeats that line, but a collector could not parse it if it were appended to the part.
+func mayEndWithinLine(output *os.File) bool {
+	info, err := output.Stat()
+	if err != nil || !info.Mode().IsRegular() || info.Size() == 0 {
+		return false
+	}
+	file, err := os.Open(output.Name()) // the output is open only for writing
+	if err != nil {
+		return true
+	}
+	defer file.Close()
+	var last [1]byte
+	_, err = file.ReadAt(last[:], info.Size()-1)
+	return err != nil || last[0] != '\n'
+}
+
 // decodeFile decodes a JSON object whose member "format" must have the given value.
 func decodeFile(raw []byte, format string, into any) error {
 	var header struct {

@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,6 +18,8 @@ type filter struct {
 
 	reached  bool   // a release at or after since has been seen
 	heldGaps []line // gaps before that, whose end is not known yet
+
+	hiddenReleases, hiddenGaps int // of the trail, by --since
 }
 
 // parseSince parses a time or an age. It returns zero for an empty text.
@@ -51,6 +54,8 @@ func (f *filter) selectFromTrail(lines []line, more bool) (selected []line) {
 		case l.Outcome == gap:
 			f.heldGaps = append(f.heldGaps, l)
 		case l.Time.Before(f.since):
+			f.hiddenReleases++
+			f.hiddenGaps += len(f.heldGaps)
 			f.heldGaps = nil
 		default:
 			selected = append(f.stopSkipping(), l)
@@ -67,6 +72,14 @@ func (f *filter) stopSkipping() (gaps []line) {
 	f.heldGaps = nil
 	f.reached = true
 	return gaps
+}
+
+// warnAboutHidden says what --since has hidden. A host can backdate its node's lines, so an empty result is no all-clear.
+func (f *filter) warnAboutHidden(s *cli.Streams) {
+	if f.hiddenReleases > 0 {
+		s.Notice(fmt.Sprintf("--since hides %s and %s of this policy. A host can backdate lines, so also read the trail without it after an incident",
+			cli.Count(f.hiddenReleases, "key release"), cli.Count(f.hiddenGaps, "gap")))
+	}
 }
 
 func (f *filter) selectRefusals(lines []line) []line {

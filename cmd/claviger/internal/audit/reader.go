@@ -57,6 +57,7 @@ func (r *reader) printNewLines(ctx context.Context) error {
 	if err := r.printReleases(ctx); err != nil {
 		return err
 	}
+	r.filter.warnAboutHidden(r.streams)
 	if err := r.printRefusals(ctx); err != nil {
 		return err
 	}

@@ -168,6 +168,19 @@ func TestSinceKeepsGapsAndBackdatedLines(t *testing.T) {
 	wantLines(t, f.selectFromTrail([]line{at(4), recovery}, false), "recovery")
 }
 
+func TestSinceSaysWhatItHides(t *testing.T) {
+	r := newTestReader(t, &fakeTrail{lines: 3}, io.Discard, "")
+	r.filter.since = time.Unix(5, 0)
+	const more = true
+	r.filter.selectFromTrail([]line{{Outcome: gap, Reason: api.GapEvicted}}, more)
+	if err := r.printNewLines(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if notices := fmt.Sprint(r.streams.Err); !strings.Contains(notices, "3 key releases and 1 gap") {
+		t.Errorf("backdated lines and their gap leave no trace: %q", notices)
+	}
+}
+
 func TestNamesCannotForgeRows(t *testing.T) {
 	var out strings.Builder
 	const name = "db\n2027-01-01T00:00:00Z\treleased\r\x1b[2K\u202e"
