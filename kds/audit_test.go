@@ -300,3 +300,28 @@ func TestLargestRecordsFitAnEntry(t *testing.T) {
 		t.Errorf("%d releases have %d bytes, estimated %d", len(list), len(raw), estimate)
 	}
 }
+
+// A collector takes a refused grant as final, so one host must not be able to stop it by advancing a clock.
+func TestNodeWithAWrongClockDoesNotRefuseAGrant(t *testing.T) {
+	t.Parallel()
+	w := auditWorld(t)
+	grant := w.grantBy(alice)
+	w.clock = w.clock.AddDate(1, 0, 0)
+	w.service.cannotJudge = func() error { return errors.New("ahead of the other nodes' clocks") }
+	if _, err := w.service.Audit(t.Context(), grant); !errors.Is(err, &api.Problem{Code: api.CodeBusy}) {
+		t.Errorf("want that the client asks another node: %v", err)
+	}
+}
+
+// A reader shows a restart as a gap only if the node began to count after the policy was created.
+func TestRestartWithAnEarlyClockLeavesAGap(t *testing.T) {
+	t.Parallel()
+	w := auditWorld(t)
+	created := w.clock
+	w.clock = created.Add(-time.Minute)
+	w.restarts()
+	w.clock = created.Add(time.Hour)
+	if since := w.refusals().Since; !since.After(created) {
+		t.Errorf("the node claims all refusals since %s, for a policy of %s", since, created)
+	}
+}

@@ -87,6 +87,16 @@ type refusalRow struct {
 	first, last   time.Time
 }
 
+// refusalsStart returns the time at which a node claims to have begun counting. Readers see a gap if their policy is older. So the
+// time is after the creation of each existing policy, even if the host has set the clock back to hide a restart.
+func refusalsStart(now, newestPolicy time.Time) time.Time {
+	earliest := newestPolicy.Add(time.Second)
+	if now.Before(earliest) {
+		return earliest
+	}
+	return now
+}
+
 func newRefusalTable(now time.Time) *refusalTable {
 	return &refusalTable{since: now, rows: map[api.ID][]*refusalRow{}, totals: map[api.ID]refusalTotals{}}
 }

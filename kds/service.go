@@ -177,7 +177,7 @@ func New(c Config) (*Service, error) {
 		longListLock: make(chan struct{}, 1),
 		nodeReport:   c.Report,
 		cannotJudge:  c.CannotJudge,
-		refusals:     newRefusalTable(judge.Now()),
+		refusals:     newRefusalTable(refusalsStart(judge.Now(), judge.Machine().NewestPolicyCreation())),
 	}
 	service.firmware.started = judge.Now()
 	m.firmware.service.Store(service)

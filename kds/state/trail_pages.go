@@ -2,6 +2,7 @@ package state
 
 import (
 	"sort"
+	"time"
 
 	"github.com/claviger/claviger/kds/api"
 )
@@ -91,4 +92,21 @@ func (d *data) passGaps(page *api.AuditPage, t *trail, recoveries []trailRecover
 		cursor.Number = t.evicted
 	}
 	return end, recoveryFollows
+}
+
+// NewestPolicyCreation returns the latest time of a policy's first statement, among those that the state still has, or zero.
+func (m *Machine) NewestPolicyCreation() (newest time.Time) {
+	m.mu.RLock()
+	policies := m.data.policies
+	m.mu.RUnlock()
+	for _, stored := range policies.byID.iterateFrom(nil) {
+		p := stored.(*Policy)
+		for _, step := range append([]Step{p.InForce}, p.Past...) {
+			signed := time.Unix(step.Time, 0)
+			if step.Number == 1 && signed.After(newest) {
+				newest = signed
+			}
+		}
+	}
+	return newest
 }
