@@ -103,6 +103,9 @@ func (d *data) recordGovernedRelease(e *ReleaseGoverned) (any, error) {
 	if err := d.checkPolicyUnchanged(e.Policy, e.Last); err != nil {
 		return nil, err
 	}
+	if d.level >= LevelAudit {
+		return nil, errNoRecord
+	}
 	released, err := d.recordRelease(&e.Release)
 	if err != nil {
 		return nil, err
@@ -216,7 +219,7 @@ func (d *data) applyPolicyStatement(e *Govern, states []byte) (any, error) {
 
 // checkStatementAcceptable makes the checks that need neither the policy nor the signatures.
 func (d *data) checkStatementAcceptable(e *Govern, s *govern.Statement, states []byte) error {
-	if s.Kind == govern.Read {
+	if s.Kind == govern.Read || s.Kind == govern.ReadAudit {
 		return fmt.Errorf("%w: there is nothing to apply", ErrStatement)
 	}
 	if s.Document != nil {
