@@ -84,7 +84,7 @@ func TestOlderEvidenceUses(t *testing.T) {
 	t.Parallel()
 	kind := func(policy, svn byte) evidenceKind { return evidenceKind{policy: [32]byte{policy}, svn: uint16(svn)} }
 	at := func(minute int, releases uint64) *evidenceUse {
-		return &evidenceUse{lastRelease: start.Add(time.Duration(minute) * time.Minute), releases: releases}
+		return &evidenceUse{lastSeen: start.Add(time.Duration(minute) * time.Minute), releases: releases}
 	}
 	l := evidenceUses{newer: map[evidenceKind]*evidenceUse{kind(1, 1): at(3, 7), kind(2, 1): at(4, 5)}, older: map[evidenceKind]*evidenceUse{kind(1, 1): at(1, 6), kind(1, 2): at(2, 1), kind(2, 2): at(2, 4)}}
 	if list := l.usesOfPolicy([32]byte{1}); len(list) != 2 || list[0].releases != 7 || list[1].releases != 1 {

@@ -159,7 +159,11 @@ func (s *Service) authorizeBindingClient(ctx context.Context, ev api.Evidence, c
 		return nil, err
 	}
 	client.bindingID, err = derive.Registers(client.realm, client.condition.binding)
-	return client, err
+	if err != nil {
+		return nil, err
+	}
+	s.notePresence(&ev, client)
+	return client, nil
 }
 
 // decisionBasis returns the state that the decision relied on. Apply checks that this state is unchanged.

@@ -120,6 +120,7 @@ type Service struct {
 	checkedManifest atomic.Pointer[checkedManifest]
 	rulesCache      *cache.Cache[*govern.Rules] // the key is the statement that contains the rules
 	evidenceUses    evidenceUses
+	present         presentWorkloads
 	slot            string
 	quotas          *quotaEnforcer
 	nodeReport      func() api.NodeReport // may be nil

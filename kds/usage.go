@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// evidenceUses records the kinds of evidence to which this node has released keys of policies. The table has two halves. When the
+// evidenceUses records the kinds of evidence with which workloads have used policies at this node. The table has two halves. When the
 // newer half is full, the older half is forgotten.
 type evidenceUses struct {
 	mu           sync.Mutex
@@ -68,10 +68,10 @@ func kindOfEvidence(policyID [32]byte, claims *attest.Claims, keyBound bool) evi
 
 // evidenceUse summarizes the key releases to one kind of evidence, and keeps the latest such evidence.
 type evidenceUse struct {
-	evidence    *attest.Verified
-	lastRelease time.Time
-	releases    uint64
-	keyBound    bool
+	evidence *attest.Verified
+	lastSeen time.Time
+	releases uint64
+	keyBound bool
 }
 
 // checkAgainst returns nil if these rules would give keys to evidence of this kind.
@@ -84,6 +84,16 @@ func (u *evidenceUse) checkAgainst(r *govern.Rules, at time.Time) error {
 
 // noteRelease counts a key release under a policy. It ignores releases under a constraint.
 func (t *evidenceUses) noteRelease(c condition, a *evidence.Assessment, keyBound bool) {
+	t.noteUse(c, a, keyBound, 1)
+}
+
+// notePresence records a workload that has used a policy without a key release.
+func (t *evidenceUses) notePresence(c condition, a *evidence.Assessment) {
+	const keyBound = false // such requests need evidence that is bound to the channel
+	t.noteUse(c, a, keyBound, 0)
+}
+
+func (t *evidenceUses) noteUse(c condition, a *evidence.Assessment, keyBound bool, releases uint64) {
 	if c.policy == nil {
 		return
 	}
@@ -104,8 +114,8 @@ func (t *evidenceUses) noteRelease(c condition, a *evidence.Assessment, keyBound
 		t.newer[key] = use
 	}
 	use.evidence = a.Verified()
-	use.lastRelease = a.Now()
-	use.releases++
+	use.lastSeen = a.Now()
+	use.releases += releases
 }
 
 // usesOfPolicy returns the uses of one policy, the latest first.
@@ -122,7 +132,7 @@ func (t *evidenceUses) usesOfPolicy(id [32]byte) (list []evidenceUse) {
 			list = append(list, *use)
 		}
 	}
-	slices.SortFunc(list, func(a, b evidenceUse) int { return b.lastRelease.Compare(a.lastRelease) })
+	slices.SortFunc(list, func(a, b evidenceUse) int { return b.lastSeen.Compare(a.lastSeen) })
 	return list
 }
 
@@ -260,7 +270,7 @@ func compareVerdicts(use evidenceUse, currentRules, draftRules *govern.Rules, at
 		Build:      buildOf(string(claims.TEE), claims.Code()),
 		Status:     string(claims.TCB.Status),
 		Advisories: claims.TCB.Advisories,
-		Last:       use.lastRelease,
+		Last:       use.lastSeen,
 		Releases:   use.releases,
 		Allowed:    use.checkAgainst(currentRules, at) == nil,
 	}

@@ -148,7 +148,7 @@ func (f *StepFlags) describeLosses(ctx context.Context, which string, build gove
 		return append(says, "more workloads may lose access: a node did not answer, or its list was truncated")
 	}
 	if says == nil {
-		return []string{"no workload that has obtained a key since the nodes started loses access"}
+		return []string{"no workload that has used this policy since the nodes started loses access"}
 	}
 	return says
 }

@@ -75,8 +75,8 @@ func policyDryRunCommand(s *cli.Streams) *cobra.Command {
 	var r Reader
 	cmd := &cobra.Command{
 		Use: "dry-run FILE", Short: "Show which workloads would lose access under a changed policy",
-		Long: `Evaluates the policy file against the evidence of workloads that recently obtained keys. Nodes remember only the
-requests since they started, so also check 'claviger key inventory'.`,
+		Long: `Evaluates the policy file against the evidence of workloads that recently obtained keys or polled the cluster. Nodes
+remember only the requests since they started, so also check 'claviger key inventory'.`,
 		Example: "  claviger policy dry-run orders.yaml --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -128,7 +128,7 @@ func (t *Trial) writeText(w io.Writer) {
 		list []api.PolicyWitness
 	}{{"LOSES access", t.Lose}, {"gains access", t.Gain}, {"keeps access", t.Keep}} {
 		for _, x := range part.list {
-			table.Add(part.name, "%s, TCB %s, %s, the last at %s",
+			table.Add(part.name, "%s, TCB %s, %s, last seen at %s",
 				clusterstatus.BuildText(x.Build), x.Status, cli.Count(x.Releases, "key release"), x.Last.Format(time.RFC3339))
 			for _, f := range x.Failures {
 				table.Add("", "%s %s: want %s, got %s", f.Alternative, f.Clause, f.Want, f.Got)
@@ -140,7 +140,7 @@ func (t *Trial) writeText(w io.Writer) {
 	}
 	workloads := len(t.Lose) + len(t.Gain) + len(t.Keep)
 	if workloads == 0 && len(t.Missing) == 0 {
-		fmt.Fprintln(w, "\nNo workload has obtained this policy's keys since the nodes started.")
+		fmt.Fprintln(w, "\nNo workload has used this policy since the nodes started.")
 	}
 	if t.More > 0 {
 		fmt.Fprintf(w, "\n%d more kinds of evidence are not shown; affected workloads are listed first.\n", t.More)

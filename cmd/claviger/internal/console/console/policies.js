@@ -179,7 +179,7 @@ function workloadItem(workload) {
 	const { svn, tcb_status: status, releases, last, failures } = workload;
 	const version = svn === undefined ? '' : `, security version ${svn}`;
 	const reasons = (failures ?? []).map(({ alternative, clause, want, got }) => withShortIDs(`${alternative ?? ''} ${clause}: want ${want}, got ${got}`));
-	return el('li', '', describeBuild(workload), `${version}, TCB ${status}, releases: ${releases}, the last at ${formatTime(last)}`, list(reasons));
+	return el('li', '', describeBuild(workload), `${version}, TCB ${status}, releases: ${releases}, last seen at ${formatTime(last)}`, list(reasons));
 }
 
 /**
@@ -196,7 +196,7 @@ function workloadGroup(title, className, workloads) {
 function describeEffect({ lose, gain, keep, missing }) {
 	const parts = [workloadGroup('LOSES access', 'bad', lose), workloadGroup('Gains access', 'good', gain), workloadGroup('Keeps access', '', keep)];
 	if (missing) return [...parts, el('p', 'bad', `No answer from ${missing.join(', ')}: workloads that obtained keys there may also lose access.`)];
-	if (!lose.length && !gain.length && !keep.length) return ['No workload has obtained keys of this policy since the nodes started.'];
+	if (!lose.length && !gain.length && !keep.length) return ['No workload has used this policy since the nodes started.'];
 	return parts;
 }
 

@@ -1,0 +1,57 @@
+package kds
+
+import (
+	"hash/maphash"
+	"sync"
+	"time"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+const (
+	presenceInterval = time.Minute // how often a workload that keeps polling is recorded again
+	maxPresent       = 1 << 15     // beyond this, workloads are merely recorded more often
+)
+
+// notePresence records an authorized workload for the preview of policy changes, and for the firmware warnings. These tables are
+// in memory, and a workload that got its keys before this node started may not ask for them again. It does keep polling.
+func (s *Service) notePresence(ev *api.Evidence, client *bindingClient) {
+	a := client.assessment
+	if !s.present.addIfNew(ev.Quote, client.bindingID, a.Now()) {
+		return
+	}
+	condition := client.condition
+	if condition.policy != nil {
+		claims := a.Verified().Claims()
+		s.evidenceUses.notePresence(condition, a)
+		s.firmware.noteRelease(&condition, releaseRequest{}, &claims, a.Now()) // the entry of a policy names no key
+	}
+	if s.judge.Unseen(a, condition.binding.Text) {
+		s.judge.See(a, condition.binding.Text, condition.evidenceChecker())
+	}
+}
+
+// presentWorkloads holds the workloads that were recorded in the current interval, so that most polls cost only a lookup.
+type presentWorkloads struct {
+	mu     sync.Mutex
+	since  time.Time
+	hashes map[uint64]bool
+}
+
+// presenceSeed is secret, so a workload cannot hide another one by choosing a quote with the same hash.
+var presenceSeed = maphash.MakeSeed()
+
+// addIfNew reports whether this is the quote's first request for the binding in the current interval.
+func (p *presentWorkloads) addIfNew(quote []byte, bindingID [32]byte, now time.Time) bool {
+	hash := maphash.Bytes(presenceSeed, quote) ^ maphash.Bytes(presenceSeed, bindingID[:])
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	intervalEnded := now.Sub(p.since).Abs() >= presenceInterval
+	if p.hashes == nil || intervalEnded || len(p.hashes) >= maxPresent {
+		p.hashes = map[uint64]bool{}
+		p.since = now
+	}
+	known := p.hashes[hash]
+	p.hashes[hash] = true
+	return !known
+}
