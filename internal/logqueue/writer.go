@@ -6,14 +6,16 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
 )
 
 const (
-	maxQueued = 1 << 20 // bytes
-	flushTime = 3 * time.Second
+	maxQueued  = 1 << 20           // bytes
+	maxRoutine = maxQueued * 3 / 4 // the rest of the queue is kept for warnings and errors
+	flushTime  = 3 * time.Second
 )
 
 // Overflowed counts the lines that all Writers of this process have dropped. Suppressed counts the lines that all loggers
@@ -35,7 +37,7 @@ type Writer struct {
 func (w *Writer) Write(line []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.queued >= maxQueued {
+	if w.queued >= maxQueued || (w.queued >= maxRoutine && isRoutine(line)) {
 		w.dropped++
 		Overflowed.Add(1)
 		return len(line), nil
@@ -47,6 +49,14 @@ func (w *Writer) Write(line []byte) (int, error) {
 		go w.drainQueue()
 	}
 	return len(line), nil
+}
+
+// isRoutine reports whether slog's text or JSON handler has written the line at a level below warnings. Both put only the time
+// before the level, so the text of a message cannot change the result.
+func isRoutine(line []byte) bool {
+	_, rest, _ := bytes.Cut(line, []byte(slog.LevelKey))
+	level := bytes.TrimLeft(rest, `=":`)
+	return bytes.HasPrefix(level, []byte("INFO")) || bytes.HasPrefix(level, []byte("DEBUG"))
 }
 
 func (w *Writer) drainQueue() {
