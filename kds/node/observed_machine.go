@@ -76,7 +76,7 @@ func (o *observedMachine) Halted() bool { return o.Machine.Halted() != nil }
 
 // Restore inspects the whole state, because a snapshot may skip the entry that gave this boot's slot away.
 func (o *observedMachine) Restore(r io.Reader) error {
-	_ = o.leaves.Flush() // the state machine is about to forget its recent leaves
+	o.leaves.BeforeRestore()
 	if err := o.Machine.Restore(r); err != nil {
 		return err
 	}

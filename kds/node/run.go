@@ -145,7 +145,7 @@ func (n *Node) handOverLeadership() {
 }
 
 // Close kills the node at once, like a crash, and hands nothing over. Run returns ErrClosed. Close returns when everything
-// has stopped. It may be called more than once, and before or after Run.
+// has stopped, except for a write to a data disk that hangs. It may be called more than once, and before or after Run.
 func (n *Node) Close() error {
 	n.life.cancel(ErrClosed)
 	if !n.life.running.Swap(true) { // Run was never called and cannot be any more
@@ -173,6 +173,23 @@ func (n *Node) teardown() {
 			n.log.Error("stopping the store", "error", err)
 		}
 	}
-	n.life.work.Wait()
-	n.disk.close()
+	n.finishBackgroundWork()
+}
+
+// maxBackgroundWait bounds the last step of a stop. Background work writes to the data disk, and such a write cannot be cancelled.
+const maxBackgroundWait = 10 * time.Second
+
+// finishBackgroundWork waits for the node's goroutines, and writes the last leaves.
+func (n *Node) finishBackgroundWork() {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		n.life.work.Wait()
+		n.disk.close()
+	}()
+	select {
+	case <-done:
+	case <-time.After(maxBackgroundWait):
+		n.log.Warn("the node stops without writing its newest leaves of the transparency log; check whether its data disk hangs")
+	}
 }

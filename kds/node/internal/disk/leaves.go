@@ -31,7 +31,7 @@ const (
 	maxPending    = 1 << 20 // leaves that may wait in memory while the disk fails
 	maxRemovals   = 256     // limit for one call of dropOldSegments; each boot (run of the node) searches for old segments from number 0 on
 
-	maxApplyWait = time.Second // how long NoteApplied waits for the disk
+	maxApplyWait = time.Second // how long the state machine waits for the disk
 )
 
 // Leaves keeps leaves for publishers of the log. The replicated state has only the hashes that the next tree head needs.
@@ -83,9 +83,21 @@ func (l *Leaves) NoteApplied() {
 	if pending < api.MaxLeaves || l.flushed != nil {
 		return
 	}
+	l.flushed = l.flushInBackground()
+}
 
+// BeforeRestore must be called before a snapshot replaces the state, which then forgets its recent leaves. It waits for the disk
+// no longer than NoteApplied does. The wait lets a working disk store the pending leaves before the snapshot's gap discards them.
+func (l *Leaves) BeforeRestore() {
+	l.mu.Lock()
+	l.collectRecent()
+	l.mu.Unlock()
+	l.flushInBackground()
+}
+
+// flushInBackground starts a Flush, and waits for it up to maxApplyWait. The channel is closed when the Flush has ended.
+func (l *Leaves) flushInBackground() chan struct{} {
 	done := make(chan struct{})
-	l.flushed = done
 	go func() {
 		defer close(done)
 		_ = l.Flush() // Flush logs its error, and the leaves stay pending
@@ -94,6 +106,7 @@ func (l *Leaves) NoteApplied() {
 	case <-done:
 	case <-time.After(maxApplyWait):
 	}
+	return done
 }
 
 // Flush writes all new leaves, and drops those beyond the allowance. It logs its error.
