@@ -258,14 +258,25 @@ groups:
           description: A node with a full disk releases no keys. Free some space, enlarge the disk, or lower limits.leaves_mib. Restart a node only after 'claviger cluster may-stop' says yes.
 
       - alert: ClavigerLeavesDroppedSoon
+        # Once a node drops leaves, this means that the published log ends less than half the allowance above claviger_node_leaves_oldest.
         expr: >-
-          claviger_node_leaves < claviger_node_leaves_limit and predict_linear(claviger_node_leaves[1d], 30 * 86400) > claviger_node_leaves_limit
+          claviger_node_leaves - on (job) group_left max by (job) (claviger_log_published_leaves) > 0.5 * claviger_node_leaves_limit
           or deriv(claviger_node_leaves[1d]) * 7 * 86400 > claviger_node_leaves_limit
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} starts to drop leaves of the transparency log within a month, or keeps less than a week of them"
+          summary: "Unpublished leaves of the transparency log fill half of the allowance of {{ $labels.instance }}, or it keeps less than a week of leaves"
           description: Leaves that are dropped before they are published are lost. Check that 'claviger log publish' runs and that its folder has a backup, or raise limits.leaves_mib.
+
+      - alert: ClavigerLogNotPublished
+        expr: >-
+          count by (job) (claviger_node_leaves > 0.5 * claviger_node_leaves_limit)
+          unless on (job) claviger_log_published_leaves
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The transparency log exceeds half of what the nodes keep, and no publisher reports its size
+          description: Leaves that are dropped before they are published are lost. Run 'claviger log publish', and scrape its metrics.txt as docs/how-to/transparency-log.md describes.
 
       - alert: ClavigerLeavesMissed
         expr: increase(claviger_node_leaves_missed_total[1h]) > 0

@@ -315,6 +315,7 @@ tests:
       - {series: 'claviger_node_disk_free_bytes{job="claviger", instance="a:7301"}', values: 400x100 400-1x200}
       - {series: 'claviger_node_leaves_limit{job="claviger", instance="a:7301"}', values: 100000x300}
       - {series: 'claviger_node_leaves{job="claviger", instance="a:7301"}', values: 90000x100 90000+5x200}
+      - {series: 'claviger_log_published_leaves{job="claviger", instance="log:443"}', values: 40100x300}
       - {series: 'claviger_node_leaves_missed_total{job="claviger", instance="a:7301"}', values: 0x280 500x20}
       - {series: 'claviger_node_address_connections_limit{job="claviger", instance="a:7301"}', values: 2048x300}
       - {series: 'claviger_node_address_connections{job="claviger", instance="a:7301"}', values: 1000x100 1500x200}
@@ -327,3 +328,22 @@ tests:
           - {labels: '{alertname="ClavigerLeavesDroppedSoon"}', value: 1}
           - {labels: '{alertname="ClavigerLeavesMissed"}', value: 1}
           - {labels: '{alertname="ClavigerConnectionsNearLimit"}', value: 1}
+
+  - name: three clusters drop leaves; one publisher keeps up, one has stopped, and one disappears
+    interval: 1m
+    input_series:
+      - {series: 'claviger_node_leaves_limit{job="claviger", instance="a:7301"}', values: 100000x200}
+      - {series: 'claviger_node_leaves{job="claviger", instance="a:7301"}', values: 300000+5x200}
+      - {series: 'claviger_log_published_leaves{job="claviger", instance="log:443"}', values: 299990+5x200}
+      - {series: 'claviger_node_leaves_limit{job="claviger-stopped", instance="a:7301"}', values: 100000x200}
+      - {series: 'claviger_node_leaves{job="claviger-stopped", instance="a:7301"}', values: 300000+5x200}
+      - {series: 'claviger_log_published_leaves{job="claviger-stopped", instance="log:443"}', values: 250100x200}
+      - {series: 'claviger_node_leaves_limit{job="claviger-gone", instance="a:7301"}', values: 100000x200}
+      - {series: 'claviger_node_leaves{job="claviger-gone", instance="a:7301"}', values: 300000+5x200}
+      - {series: 'claviger_log_published_leaves{job="claviger-gone", instance="log:443"}', values: 300000+5x50}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 200m
+        exp_samples:
+          - {labels: '{alertname="ClavigerLeavesDroppedSoon", job="claviger-stopped"}', value: 1}
+          - {labels: '{alertname="ClavigerLogNotPublished", job="claviger-gone"}', value: 1}

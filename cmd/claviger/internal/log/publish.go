@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"path/filepath"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/tiles"
@@ -31,6 +33,8 @@ func logPublishCommand(s *cli.Streams) *cobra.Command {
 tlog-tiles format and contains only commitments, which reveal nothing but the number of key releases.
 
 If the cluster has signed two inconsistent logs, the command saves the proof in DIR and fails.
+
+DIR/metrics.txt has the published size. Let Prometheus scrape it, so that an alert fires if publishing falls behind.
 
 --witnesses takes a C2SP witness policy. A log head is then published only after a quorum of witnesses has cosigned it.
 Witnesses need the key from 'claviger log key', which changes after each recovery.`,
@@ -71,6 +75,9 @@ func (f *publishFlags) run(ctx context.Context, s *cli.Streams, dir string) erro
 		if err != nil {
 			return err
 		}
+		if err := writeMetrics(dir, log.Size); err != nil {
+			return err
+		}
 		if log.New == 0 && f.every > 0 { // when repeating, report only rounds with new entries
 			return nil
 		}
@@ -81,6 +88,16 @@ func (f *publishFlags) run(ctx context.Context, s *cli.Streams, dir string) erro
 		}
 		return s.Print(out, out.printText)
 	})
+}
+
+// writeMetrics stores the size of the published log in Prometheus's text format. Only the publisher knows that size: anybody may
+// fetch leaves, so a node cannot tell which have been published.
+func writeMetrics(dir string, size int64) error {
+	const format = `# HELP claviger_log_published_leaves Size of the published transparency log.
+# TYPE claviger_log_published_leaves gauge
+claviger_log_published_leaves %d
+`
+	return durable.Replace(filepath.Join(dir, "metrics.txt"), fmt.Appendf(nil, format, size), 0o644)
 }
 
 // connectNodes returns a client for each member of the cluster, and a function that closes them all.
