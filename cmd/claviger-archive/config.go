@@ -1,17 +1,10 @@
 package main
 
 import (
-	"context"
 	"fmt"
-	"iter"
 	"net/netip"
-	"os"
 
 	"github.com/claviger/claviger/cmd/internal/daemon"
-	"github.com/claviger/claviger/raftstore"
-	"github.com/claviger/claviger/raftstore/archive/bolt"
-	"github.com/claviger/claviger/raftstore/archive/file"
-	"github.com/claviger/claviger/raftstore/archive/remote"
 )
 
 const (
@@ -29,7 +22,7 @@ type Config struct {
 	// Data is the directory for the archives of one cluster, with a subdirectory for each boot. It is created if it is
 	// missing. The server never removes anything from it; 'claviger cluster prune' does.
 	Data string `yaml:"data"`
-	// Archive is how archives are stored: "bolt" (the default) or "file".
+	// Archive is how new archives are stored: "file" (the default) or "bolt". Only "file" survives a full disk.
 	Archive string `yaml:"archive"`
 	// Log says how to log.
 	Log daemon.Log `yaml:"log"`
@@ -44,7 +37,7 @@ func (c *Config) Resolve(dir string) error {
 	}
 	switch c.Archive {
 	case "":
-		c.Archive = kindBolt
+		c.Archive = kindFile
 	case kindBolt, kindFile:
 	default:
 		return fmt.Errorf("%w: archive %q: write %s or %s", daemon.ErrConfig, c.Archive, kindBolt, kindFile)
@@ -56,52 +49,4 @@ func (c *Config) Resolve(dir string) error {
 	}
 	c.Data, err = daemon.Path("data", c.Data, dir)
 	return err
-}
-
-// backend returns the storage for the configured kind of archive. It reads bolt databases in child processes, at most
-// maxReaders at a time.
-func (c *Config) backend() remote.Directory {
-	if c.Archive == kindFile {
-		return remote.Directory{
-			Root: c.Data,
-			Make: func(root string, id raftstore.ServerID) (raftstore.Archive, error) {
-				return asArchive(file.Create(root, id))
-			},
-			Read: func(_ context.Context, dir string) iter.Seq2[[]byte, error] { return file.Records(dir) },
-		}
-	}
-	readers := make(chan struct{}, maxReaders)
-	return remote.Directory{
-		Root: c.Data,
-		Make: func(root string, id raftstore.ServerID) (raftstore.Archive, error) {
-			return asArchive(bolt.Create(root, id))
-		},
-		Read: func(ctx context.Context, dir string) iter.Seq2[[]byte, error] {
-			return func(yield func([]byte, error) bool) {
-				select {
-				case readers <- struct{}{}:
-					defer func() { <-readers }()
-				default:
-					yield(nil, remote.ErrBusy)
-					return
-				}
-				self, err := os.Executable()
-				if err != nil {
-					yield(nil, err)
-					return
-				}
-				records := recordsFromProcess(ctx, maxReaderIdle, self, "read-bolt", dir)
-				records(yield)
-			}
-		},
-	}
-}
-
-// asArchive converts the result of a constructor to the interface type. After an error, it returns a nil interface instead
-// of one that contains a nil pointer.
-func asArchive[A raftstore.Archive](a A, err error) (raftstore.Archive, error) {
-	if err != nil {
-		return nil, err
-	}
-	return a, nil
 }

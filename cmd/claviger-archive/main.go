@@ -1,5 +1,5 @@
 // Command claviger-archive stores the encrypted archives of key nodes on the host, outside their enclaves. Nodes write to
-// it over TCP, and it keeps a raft-boltdb database, or plain files, for each boot. The nodes do not trust it.
+// it over TCP, and it keeps plain files, or a raft-boltdb database, for each boot. The nodes do not trust it.
 package main
 
 import (
@@ -29,7 +29,7 @@ which is read only during a recovery. CONFIG is a YAML file:
 
   listen: 127.0.0.1:7400     # plain TCP, so use loopback or a private network
   data: /var/lib/claviger    # for one cluster, one directory per boot; 'claviger cluster prune' deletes old ones
-  archive: bolt              # bolt (default): one raft-boltdb database per archive; file: append-only files
+  archive: file              # file (default): append-only files; bolt: raft-boltdb, which fails on a full disk
   log: {level: info}
 
 The nodes encrypt and authenticate the data. Like a disk, this server can lose it, but cannot read or forge it. Anyone who can
@@ -60,7 +60,7 @@ func serve(ctx context.Context, s *cli.Streams, file string) error {
 		return err
 	}
 	log.Info("ready", "listen", l.Addr().String(), "archive", c.Archive, "data", c.Data)
-	return remote.NewServer(c.backend(), log).Serve(ctx, restrictClients(l, c.networks, log))
+	return remote.NewServer(c.backend(ctx, log), log).Serve(ctx, restrictClients(l, c.networks, log))
 }
 
 // listEntry is one archive in the JSON output of the list command.

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"iter"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -194,7 +195,7 @@ func TestReadersAreBounded(t *testing.T) {
 	if err := a.Close(); err != nil {
 		t.Fatal(err)
 	}
-	archives := (&Config{Data: data, Archive: kindBolt}).backend()
+	archives := (&Config{Data: data, Archive: kindBolt}).backend(t.Context(), slog.New(slog.DiscardHandler))
 	var stops []func()
 	for range maxReaders {
 		next, stop := iter.Pull2(archives.Records(t.Context(), name(1)))
@@ -268,7 +269,7 @@ func TestConfigurations(t *testing.T) {
 		}
 	}
 	var out bytes.Buffer
-	if code := run(t.Context(), []string{"--help"}, nil, nil, &out, &out); code != 0 || !strings.Contains(out.String(), "archive: bolt") {
+	if code := run(t.Context(), []string{"--help"}, nil, nil, &out, &out); code != 0 || !strings.Contains(out.String(), "archive: file") {
 		t.Errorf("--help: %d, %s", code, &out)
 	}
 	if code := run(t.Context(), []string{"list", "127.0.0.1:1"}, nil, nil, &out, &out); code != 1 {
