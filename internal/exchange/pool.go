@@ -9,18 +9,14 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
-	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
-	"time"
 )
 
 const (
-	dialTimeout     = 30 * time.Second // limits a dial, which continues after its callers have given up
-	slowDial        = 5 * time.Second  // a new request does not wait for a dial that is older than this, but starts another
-	maxAttempts     = 4                // how many connections a request tries if their servers are draining
-	maxPooledBuffer = 32 << 10         // bytes; larger buffers are not reused
+	maxAttempts     = 4        // how many connections a request tries if their servers are draining
+	maxPooledBuffer = 32 << 10 // bytes; larger buffers are not reused
 )
 
 // Pool sends requests over framed connections. Up to MaxRequests concurrent requests to one address share a connection. A Pool
@@ -32,14 +28,6 @@ type Pool struct {
 	mu    sync.Mutex // guards the fields below
 	conns map[string][]*clientConn
 	dials map[string]*pendingDial
-}
-
-// pendingDial is a dial in progress. All requests that need a connection to its address wait for it.
-type pendingDial struct {
-	started time.Time
-	done    chan struct{}
-	conn    *clientConn
-	err     error
 }
 
 // NewPool returns a pool that opens its connections with dial.
@@ -133,13 +121,8 @@ func (p *Pool) acquireConn(ctx context.Context, addr string) (*clientConn, error
 			}
 			return c, nil
 		}
-		select {
-		case <-d.done:
-		case <-ctx.Done():
-			return nil, context.Cause(ctx)
-		}
-		if d.err != nil {
-			return nil, d.err
+		if err := p.awaitDial(ctx, addr, d); err != nil {
+			return nil, err
 		}
 		// Fail if the new connection has already been lost or drained. If it is usable, the next iteration reserves a slot.
 		if closing, err := d.conn.isClosing(); closing && err != nil {
@@ -158,42 +141,7 @@ func (p *Pool) reserveOrDial(ctx context.Context, addr string) (*clientConn, *pe
 			return c, nil
 		}
 	}
-	d := p.dials[addr]
-	// Do not join a slow dial: the server may have restarted, and know nothing of that attempt.
-	if d == nil || time.Since(d.started) >= slowDial {
-		d = &pendingDial{started: time.Now(), done: make(chan struct{})}
-		p.dials[addr] = d
-		go p.connect(context.WithoutCancel(ctx), addr, d)
-	}
-	return nil, d
-}
-
-// connect dials addr and adds the connection to the pool. It continues even if the request that started it has given up,
-// because other requests may need the connection.
-func (p *Pool) connect(ctx context.Context, addr string, d *pendingDial) {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
-	conn, err := p.dial(ctx, "tcp", addr)
-
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.dials[addr] == d {
-		delete(p.dials, addr)
-	}
-	list := slices.DeleteFunc(p.conns[addr], func(c *clientConn) bool {
-		closing, _ := c.isClosing()
-		return closing
-	})
-	d.err = err
-	if err == nil {
-		d.conn = newClientConn(conn, &p.retired)
-		list = append(list, d.conn)
-	}
-	p.conns[addr] = list
-	if len(list) == 0 {
-		delete(p.conns, addr)
-	}
-	close(d.done)
+	return nil, p.joinDial(ctx, addr)
 }
 
 // parseResponse converts the contents of a response frame to an http.Response.

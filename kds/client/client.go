@@ -28,6 +28,7 @@ type Client struct {
 	revision     uint64 // the API revision that this client understands
 	endpoints    *endpoints
 	memberPoller memberPoller
+	backoff      refusalBackoff
 
 	mu               sync.Mutex // guards the fields below
 	epoch            uint64     // the highest epoch seen; see Epoch
@@ -39,6 +40,7 @@ type Client struct {
 	lastServer       api.ID         // see Server
 	nodePolicy       api.NodePolicy // the newest seen
 	poolRenewedAt    time.Time
+	poolLifetime     time.Duration           // Config.Reattest with jitter
 	nodeRevisions    map[string]uint64       // API revision that each endpoint has shown
 	batchers         map[string]*stepBatcher // by constraint
 }
@@ -71,6 +73,7 @@ func New(cfg Config) (*Client, error) {
 		c.boot = &ratls.Boot{Attest: cfg.Attest, Clock: c.cfg.Clock}
 	}
 	c.poolRenewedAt = c.cfg.Clock()
+	c.poolLifetime = withJitter(c.cfg.Reattest)
 	c.loadMembers()
 	if cfg.Attest != nil { // nodes accept the cheaper framed protocol only from enclaves
 		c.transport = c.dialerFor(ProtocolFrames).FramesTransport(c.dialerFor(Protocol))

@@ -84,7 +84,7 @@ type Config struct {
 	// AttemptTimeout bounds one attempt at one endpoint; zero means DefaultAttemptTimeout.
 	AttemptTimeout time.Duration
 	// Reattest is the age of connections at which they are replaced; zero means DefaultReattest. Nodes end an enclave's connection
-	// after 15 minutes in any case.
+	// after 15 minutes in any case. The client replaces them up to a fifth earlier, so that a fleet does not reconnect at once.
 	Reattest time.Duration
 }
 

@@ -37,6 +37,10 @@
 // call continues, and its error contains the refusal only as text. For a revoked machine or a revoked build, the refusal of one node is
 // final.
 //
+// After a final refusal of its evidence in the handshake, the client does not show those nodes the same evidence for a second. This
+// backoff doubles up to 27 seconds, and lasts across calls. A call waits for its end if the deadline allows, and otherwise returns the
+// last refusal. A renewed quote or collateral is shown at once.
+//
 // A call stops asking an endpoint that fails verification, reports an internal fault, or reports that its epoch has ended. When no
 // endpoint is left, the call fails with the errors of all endpoints. That error matches [ErrNode] if an endpoint failed verification. A
 // call starts with the endpoint that answered most recently. Endpoints go to the end of the list if they were slow or silent, or if no

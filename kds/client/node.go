@@ -5,10 +5,12 @@ import (
 	"crypto/ed25519"
 	"errors"
 	"fmt"
+	"net"
 	"time"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
 )
@@ -31,12 +33,17 @@ type refusedError struct {
 	error
 	problem *api.Problem
 	server  api.ID
+
+	// These fields are for refusalBackoff.
+	endpoint   string
+	evidence   ratls.Evidence // the client's own, when it dialed
+	remembered bool           // the refusal is repeated from an earlier handshake
 }
 
 func (e *refusedError) Unwrap() []error { return []error{e.error, e.problem} }
 
 // newRefusedError translates a code of package ratls into the equivalent API code. A code without an equivalent stays unchanged.
-func newRefusedError(err error, r *ratls.RefusedError, server api.ID) error {
+func newRefusedError(err error, r *ratls.RefusedError, server api.ID) *refusedError {
 	code := api.Code(r.Code)
 	stage := ""
 	switch r.Code {
@@ -65,15 +72,39 @@ func (c *Client) dialAndVerify(ctx context.Context, protocol, network, addr stri
 	defer cancel(nil)
 	defer context.AfterFunc(c.ctx, func() { cancel(ErrClosed) })()
 
-	if c.boot != nil { // get the quote before dialing, because that can be slow and the node must not wait
-		if _, err := c.boot.Evidence(ctx); err != nil {
-			return nil, fmt.Errorf("%w: %w", ratls.ErrAttest, err)
-		}
+	own, err := c.ownEvidence(ctx) // before dialing, because a quote can be slow and the node must not wait
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ratls.ErrAttest, err)
+	}
+	if err := c.backoff.checkEndpoint(addr, own); err != nil {
+		return nil, err
 	}
 	raw, err := c.cfg.Net(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}
+	exchange.NoteConnected(ctx)
+	conn, err := c.runHandshake(ctx, raw, protocol)
+	if refused, ok := errors.AsType[*refusedError](err); ok {
+		refused.endpoint = addr
+		refused.evidence = own
+	}
+	if err != nil {
+		return nil, err
+	}
+	c.backoff.reset()
+	return conn, nil
+}
+
+// ownEvidence returns the client's current evidence, which is empty without Config.Attest.
+func (c *Client) ownEvidence(ctx context.Context) (ratls.Evidence, error) {
+	if c.boot == nil {
+		return ratls.Evidence{}, nil
+	}
+	return c.boot.Evidence(ctx)
+}
+
+func (c *Client) runHandshake(ctx context.Context, raw net.Conn, protocol string) (*ratls.Conn, error) {
 	var proved *provenNode // set by Verify below; stays nil unless the node was verified
 	conn, err := ratls.Client(ctx, raw, &ratls.Config{
 		Protocols: []string{protocol},

@@ -143,6 +143,14 @@ func (t *endpointPicker) countRefusal(endpoint, slot string, err error) error {
 	return mildest
 }
 
+// refusals returns the errors that countRefusal has counted.
+func (t *endpointPicker) refusals() (errs []error) {
+	for _, r := range t.refusers {
+		errs = append(errs, r.err)
+	}
+	return errs
+}
+
 // noteFailure records an error that is not final.
 func (t *endpointPicker) noteFailure(endpoint string, err error) {
 	class := classifyError(err)

@@ -7,6 +7,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -35,11 +36,13 @@ func (cl call) oneAtATime() bool {
 
 // raceEndpoints asks the endpoints that picker chooses, until one gives a final answer. It passes the error of each failed
 // attempt to onFailure. A slow attempt continues while the next one starts, because it may only be waiting for a slow
-// quote. The caller cancels ctx afterwards.
+// quote. A final answer cancels the other attempts, and their handshakes.
 //
 // If a call must go to one node at a time, the endpoints first get a probe that changes nothing. The node that answers first gets
 // the call.
 func (c *Client) raceEndpoints(ctx context.Context, cl call, picker *endpointPicker, onFailure func(error)) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(exchange.ErrNotNeeded) // a context that has already ended keeps its cause
 	endpointCount := len(picker.all) + len(picker.spare)
 	probing := cl.oneAtATime() && endpointCount > 1
 	answers := make(chan rawAnswer)

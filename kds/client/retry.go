@@ -129,9 +129,7 @@ func (c *Client) askEndpoints(ctx context.Context, cl call, onFailure func(error
 		return fmt.Errorf("%w: a client that accepts any member can only read the cluster's status and submit statements", ErrConfig)
 	}
 	c.renewPoolIfOld()
-	picker := newEndpointPicker(c.endpoints.orderForCall())
-	picker.majority = c.endpoints.majoritySize()
-	return c.raceEndpoints(ctx, cl, picker, onFailure)
+	return c.raceWithBackoff(ctx, cl, onFailure)
 }
 
 // contextError is the error of a call whose context has ended. It includes the errors of the attempts.
@@ -263,15 +261,16 @@ func (a rawAnswer) decodeAndCheck(ctx context.Context, cl call) error {
 	return nil
 }
 
-// renewPoolIfOld empties the pool after Config.Reattest. Collateral and policy change, so the client must verify the nodes
+// renewPoolIfOld empties the pool within Config.Reattest. Collateral and policy change, so the client must verify the nodes
 // again.
 func (c *Client) renewPoolIfOld() {
 	now := c.cfg.Clock()
 	c.mu.Lock()
 	age := now.Sub(c.poolRenewedAt)
-	due := age >= c.cfg.Reattest || age < 0 // a negative age means that the clock was set back
+	due := age >= c.poolLifetime || age < 0 // a negative age means that the clock was set back
 	if due {
 		c.poolRenewedAt = now
+		c.poolLifetime = withJitter(c.cfg.Reattest)
 	}
 	c.mu.Unlock()
 	if due {

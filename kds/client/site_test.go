@@ -293,6 +293,10 @@ func verifyClient(_ context.Context, _ ratls.Hello, ev ratls.Evidence) (*attest.
 	if err != nil {
 		return nil, err
 	}
+	return verifyClientWith(verifier, ev)
+}
+
+func verifyClientWith(verifier *attest.Verifier, ev ratls.Evidence) (*attest.Verified, error) {
 	quote, err := attest.Parse(ev.Quote)
 	if err != nil {
 		return nil, err
