@@ -11,6 +11,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds"
@@ -23,7 +24,7 @@ type httpServers struct {
 	life     *lifecycle
 	rooms    rooms // the budgets of connections and memory for unknown clients
 	running  sync.WaitGroup
-	draining chan struct{} // closed when the API takes no more requests
+	draining chan struct{} // closed when the API takes no more connections
 	drained  chan struct{} // closed when the last request has been answered
 }
 
@@ -31,8 +32,8 @@ func newHTTPServers(l *lifecycle, log *slog.Logger) *httpServers {
 	return &httpServers{life: l, rooms: newRooms(log), draining: make(chan struct{}), drained: make(chan struct{})}
 }
 
-// drain lets the API's requests finish while replication goes on. A request that was forwarded to the leader waits until
-// its entry is applied here.
+// drain sends the API's clients to other nodes, and lets their requests finish while replication goes on. A request that was
+// forwarded to the leader waits until its entry is applied here.
 func (s *httpServers) drain() {
 	close(s.draining)
 	select {
@@ -65,6 +66,9 @@ func (s *httpServers) startServer(what string, srv httpServer, l net.Listener, d
 		select {
 		case <-ctx.Done():
 		case <-drain:
+			if framed, ok := srv.(*exchange.Server); ok {
+				framed.DrainSlowly(ctx, exchange.DrainSpacing)
+			}
 		}
 		grace := stopGrace
 		if cause := context.Cause(ctx); cause != nil && !errors.Is(cause, context.Canceled) { // Node.Close, or a failure

@@ -1,0 +1,112 @@
+package exchange
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/claviger/claviger/internal/pause"
+)
+
+// slowDownDials makes each dial take seven seconds, before or after TCP has connected. It counts the dials.
+func (b *bench) slowDownDials(connected bool) *atomic.Int64 {
+	dials := new(atomic.Int64)
+	b.pool.dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		dials.Add(1)
+		if connected {
+			NoteConnected(ctx)
+		}
+		if err := pause.For(ctx, 7*time.Second); err != nil {
+			return nil, err
+		}
+		return b.dial(ctx, network, addr)
+	}
+	return dials
+}
+
+func TestNextRequestGetsTheOlderDial(t *testing.T) {
+	for connected, wantDials := range map[bool]int64{true: 1, false: 2} {
+		t.Run(fmt.Sprint("connected=", connected), func(t *testing.T) {
+			in(t, echo, func(b *bench) {
+				dials := b.slowDownDials(connected)
+				began := time.Now()
+				ctx, cancel := context.WithTimeout(b.Context(), slowDial)
+				defer cancel()
+				b.ask(ctx, "/", "")
+				if got := b.ask(b.Context(), "/", "x"); got != "200 x" || time.Since(began) != 7*time.Second {
+					b.Errorf("after %v: %s", time.Since(began), got)
+				}
+				time.Sleep(dialTimeout)
+				if dials.Load() != wantDials || b.dialed != 1 {
+					b.Errorf("%d dials, and %d connections", dials.Load(), b.dialed)
+				}
+			})
+		})
+	}
+}
+
+func TestDialContinuesWhileAnotherRequestNeedsIt(t *testing.T) {
+	in(t, echo, func(b *bench) {
+		b.slowDownDials(true)
+		ctx, cancel := context.WithTimeoutCause(b.Context(), time.Second, ErrNotNeeded)
+		defer cancel()
+		go b.ask(ctx, "/", "")
+		synctest.Wait()
+		if got := b.ask(b.Context(), "/", "x"); got != "200 x" {
+			b.Error(got)
+		}
+	})
+}
+
+func TestDrainSlowly(t *testing.T) {
+	const spacing = 100 * time.Millisecond
+	for conns, want := range map[int]time.Duration{10: 0, 40: 3 * time.Second, 410: maxDrainTime} {
+		t.Run(fmt.Sprint(conns), func(t *testing.T) {
+			in(t, echo, func(b *bench) {
+				told := b.openIdleConns(conns)
+				if want > 0 {
+					time.AfterFunc(want/2-time.Millisecond, func() {
+						if n := told.Load(); n != int64(conns-10)/2 {
+							b.Errorf("%d clients were told to leave in half of the time", n)
+						}
+						if _, err := b.dial(b.Context(), "", ""); err == nil {
+							b.Error("the listener is still open")
+						}
+					})
+				}
+				began := time.Now()
+				b.server.DrainSlowly(b.Context(), spacing)
+				if err := b.server.Shutdown(b.Context()); err != nil {
+					b.Error(err)
+				}
+				if took := time.Since(began); took != want || told.Load() != int64(conns) {
+					b.Errorf("%d clients were told to leave in %v", told.Load(), took)
+				}
+			})
+		})
+	}
+}
+
+// openIdleConns opens connections that close when the server sends a frame, and counts those frames.
+func (b *bench) openIdleConns(count int) *atomic.Int64 {
+	told := new(atomic.Int64)
+	for range count {
+		conn, err := b.dial(b.Context(), "", "")
+		if err != nil {
+			b.Fatal(err)
+		}
+		go func() {
+			defer conn.Close()
+			if _, err := io.ReadFull(conn, controlFrame(kindClosing, 0)); err == nil {
+				told.Add(1)
+			}
+		}()
+	}
+	synctest.Wait()
+	return told
+}
