@@ -3,61 +3,85 @@
 package load
 
 import (
-	"context"
 	"errors"
 	"flag"
-	"log/slog"
-	"math/rand/v2"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
-	"github.com/claviger/claviger/internal/pause"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
 
 var (
 	workloads = flag.Int("load.workloads", 100, "how many workloads connect")
 	duration  = flag.Duration("load.time", 30*time.Second, "of the idle phase")
-	pollEvery = flag.Duration("load.poll", 5*time.Second, "between a client's requests in BenchmarkRollingRestart")
 )
 
-// BenchmarkIdleAgents measures what the nodes spend on idle agents, and how long a revocation takes to reach them.
+// BenchmarkIdleAgents measures the steady state: what the nodes spend on idle agents, and how long a revocation takes to reach a
+// tenth of them.
 func BenchmarkIdleAgents(b *testing.B) {
-	s, n := newSite(b, "").bootstrap(), *workloads
-	time.Sleep(6 * time.Second) // Raft sends more heartbeats after a write
-	empty := s.measureCost(func() { time.Sleep(*duration / 3) })
-	agents := make([]*agent.Agent, n)
-	start := s.measureCost(func() {
-		inParallel(n, 8, func(i int) { // slow handshakes would make clients try a second node
-			c, policy := s.openWorkload(i, client.Config{})
-			agents[i] = must(agent.New(b.Context(), agent.Config{Cluster: agent.Connected(c, workloadkeys.New(c, policy)), Client: c, Policy: policy,
-				Offline: agent.DefaultOffline, Log: slog.New(slog.DiscardHandler)}))
-		})
-	})
-	for _, a := range agents {
-		time.AfterFunc(rand.N(5*time.Second), func() { _ = a.Run(b.Context(), nil, func() error { return nil }) })
-	}
-	time.Sleep(11 * time.Second)
+	s := newSite(b, "").bootstrap()
+	b.ReportMetric(s.measureIdleCores(), "cpus-empty")
+	f := s.startFleet(*workloads)
 	idle := s.measureCost(func() { time.Sleep(*duration) })
-	hours := float64(n) * idle.seconds / 3600
-	b.ReportMetric(empty.cpuSeconds/empty.seconds, "cpus-empty")
+	f.takePolls().report(b, "steady state", idle)
+	hours := float64(*workloads) * idle.seconds / 3600
 	b.ReportMetric(idle.cpuSeconds/idle.seconds, "cpus")
-	b.ReportMetric(start.cpuSeconds*1000/float64(n), "cpu-ms/start")
-	b.ReportMetric(start.bytes/1000/float64(n), "kB/start")
+	b.ReportMetric(idle.clientCPUSeconds/idle.seconds, "client-cpus")
 	b.ReportMetric(idle.cpuSeconds/hours, "cpu-s/agent-hour")
 	b.ReportMetric(idle.requests/hours, "requests/agent-hour")
 	b.ReportMetric(idle.bytes/1e6/hours, "MB/agent-hour")
-	b.ReportMetric(max(s.peakMiB(0), s.peakMiB(1), s.peakMiB(2)), "peak-MiB")
+	b.ReportMetric(s.highestPeakMiB(), "peak-MiB")
 
-	s.revokePolicy(0)
-	revoked := time.Now()
-	for i := 0; i < n; i += policyCount {
-		s.await("the revocation", func() bool { return errors.Is(agents[i].Status(), agent.ErrRefused) })
+	const revokedPolicies = policyCount / 10
+	began := time.Now()
+	for number := range revokedPolicies {
+		s.revokePolicy(number)
 	}
-	b.ReportMetric(time.Since(revoked).Seconds(), "s/revocation")
+	revoked := 0
+	for i, a := range f.agents {
+		if i%policyCount < revokedPolicies {
+			s.await("the revocation", func() bool { return errors.Is(a.Status(), agent.ErrRefused) })
+			revoked++
+		}
+	}
+	b.ReportMetric(time.Since(began).Seconds(), "s/revocation")
+	b.ReportMetric(float64(revoked), "revoked")
+	f.takePolls().checkTimers(b, "revocation")
+}
+
+// BenchmarkCosts measures the processor time of all nodes for a handshake with a new quote, a poll and a key release, beyond their
+// idle load. The first two are the inputs of TestStormModel in kds/client.
+func BenchmarkCosts(b *testing.B) {
+	s := newSite(b, "").bootstrap()
+	idleCores := s.measureIdleCores()
+	count := *workloads
+	clients := make([]*client.Client, count)
+	policies := make([]string, count)
+	for i := range clients {
+		clients[i], policies[i] = s.openWorkload(i, client.Config{NoMembers: true})
+	}
+	report := func(what string, times int, used cost) {
+		b.ReportMetric((used.cpuSeconds-idleCores*used.seconds)*1e6/float64(times), "node-µs/"+what)
+		b.ReportMetric(used.clientCPUSeconds*1e6/float64(times), "client-µs/"+what)
+		b.ReportMetric(used.bytes/1000/float64(times), "kB/"+what)
+	}
+	// A client opens its channel with its first request, so the cost includes a small one.
+	connect := func(i int) { must(clients[i].Versions(b.Context(), api.VersionsRequest{Constraint: policies[i]})) }
+	report("handshake", count, s.measureCost(func() { inParallel(count, 16, connect) }))
+
+	requests := 30 * count
+	poll := func(i int) { must(workloadkeys.New(clients[i%count], policies[i%count]).Poll(b.Context())) }
+	report("poll", requests, s.measureCost(func() { inParallel(requests, count, poll) }))
+
+	release := func(i int) {
+		key, _, err := clients[i%count].Key(b.Context(), api.KeyRequest{Constraint: policies[i%count], Name: "db", Purpose: "aes-256", Held: true})
+		check(err)
+		key.Destroy()
+	}
+	report("release", requests, s.measureCost(func() { inParallel(requests, count, release) }))
 }
 
 func (s *site) await(what string, done func() bool) {
@@ -83,57 +107,35 @@ func BenchmarkChannels(b *testing.B) {
 	b.ReportMetric((s.peakMiB(1)-before)*1024/float64(n), "KiB/channel")
 }
 
-// BenchmarkRollingRestart restarts each node while all clients poll. A request fails after 25 seconds, a little before a program's request
-// to the agent does.
+// BenchmarkRollingRestart restarts each node under real agents, and fails if one of their polls does. The stop of the first node is
+// the event that TestStormModel/node-stops in kds/client predicts. Later stops overlap with clients that return to a restarted node.
 func BenchmarkRollingRestart(b *testing.B) {
 	s := newSite(b, "").bootstrap()
-	var requests, slow, failed atomic.Int64
-	inParallel(*workloads, 8, func(i int) {
-		keys := workloadkeys.New(s.openWorkload(i, client.Config{}))
-		must(keys.Refresh(b.Context()))
-		go func() {
-			for wait := rand.N(*pollEvery); pause.For(b.Context(), wait) == nil; wait = *pollEvery {
-				asked := time.Now()
-				ctx, cancel := context.WithTimeout(b.Context(), 25*time.Second)
-				if _, err := keys.Name(ctx, "claviger/agent"); err != nil {
-					if b.Context().Err() == nil && failed.Add(1) == 1 {
-						b.Log("the first failure:", err)
-					}
-				} else if time.Since(asked) > 5*time.Second {
-					slow.Add(1)
-				}
-				requests.Add(1)
-				cancel()
-			}
-		}()
-	})
+	s.people.Close() // its channel would count as an agent's
+	f := s.startFleet(*workloads)
 	peak := 0.0
-	logPhase := func(when string) {
-		var polls, open [3]float64
-		used := s.measureCost(func() {
-			for node := range s.nodes {
-				polls[node] = s.metric(node, "claviger_kds_requests_total")
-			}
-			time.Sleep(2 * *pollEvery)
+	for node, slot := range slots {
+		others := []int{(node + 1) % len(slots), (node + 2) % len(slots)}
+		channels := s.metric(node, "claviger_node_connections ")
+		peak = max(peak, s.highestPeakMiB())
+		var stopTime time.Duration
+		used := s.measureCostOf(others, func() {
+			began := time.Now()
+			s.nodes[node].Stop(b)
+			stopTime = time.Since(began)
+			time.Sleep(2 * pollInterval) // every agent notices, and its poll ends
 		})
-		for node := range s.nodes {
-			polls[node] = 100 * (s.metric(node, "claviger_kds_requests_total") - polls[node]) / used.requests
-			open[node], peak = s.metric(node, "claviger_node_connections "), max(peak, s.peakMiB(node))
-		}
-		b.Logf("%s: %.0f requests/s, shares %.0f %%, connections %.0f, %.2f processors, peak %.0f MiB, %d failed",
-			when, used.requests/used.seconds, polls, open, used.cpuSeconds/used.seconds, peak, failed.Load())
+		b.Logf("node %s stops in %.1f s, with %.0f channels: %.2f handshakes and %.2f connections for each",
+			slot, stopTime.Seconds(), channels, used.handshakes/channels, used.connections/channels)
+		f.takePolls().report(b, "node "+slot+" stops", used)
+
+		used = s.measureCostOf(others, func() {
+			s.startNode(node)
+			time.Sleep(2 * pollInterval)
+		})
+		f.takePolls().report(b, "node "+slot+" starts", used)
 	}
-	logPhase("before")
-	for node := range s.nodes {
-		s.nodes[node].Stop(b)
-		time.Sleep(2 * *pollEvery) // every client notices
-		s.startNode(node)
-		logPhase("after node " + slots[node])
-	}
-	time.Sleep(*duration)
-	logPhase("at the end")
-	b.ReportMetric(float64(requests.Load()), "requests")
-	b.ReportMetric(float64(slow.Load()), "over-5s")
-	b.ReportMetric(float64(failed.Load()), "failed")
-	b.ReportMetric(peak, "peak-MiB")
+	used := s.measureCost(func() { time.Sleep(*duration) })
+	f.takePolls().report(b, "afterwards", used)
+	b.ReportMetric(max(peak, s.highestPeakMiB()), "peak-MiB")
 }

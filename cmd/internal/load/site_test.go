@@ -50,13 +50,14 @@ const (
 
 type site struct {
 	testing.TB
-	dir, bin string
-	port     int
-	world    *sim.World
-	nodes    [3]*processtest.Process
-	people   *client.Client
-	policies []api.ID
-	traffic  atomic.Int64 // bytes of all clients, in both directions
+	dir, bin    string
+	port        int
+	world       *sim.World
+	nodes       [3]*processtest.Process
+	people      *client.Client
+	policies    []api.ID
+	traffic     atomic.Int64 // bytes of all clients, in both directions
+	connections atomic.Int64 // that all clients have opened
 }
 
 func check(err error) {
@@ -166,7 +167,11 @@ func (s *site) openWorkload(i int, cfg client.Config) (*client.Client, string) {
 	cfg.Attest = ratls.Attester(tee.Quote, s.world.Collateral)
 	cfg.Net = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := dialer.DialContext(ctx, network, addr)
-		return countedConn{conn, &s.traffic}, err
+		if err != nil {
+			return nil, err
+		}
+		s.connections.Add(1)
+		return countedConn{conn, &s.traffic}, nil
 	}
 	return s.openClient(cfg), policy.Governed(s.policies[i%policyCount]).String()
 }
@@ -220,20 +225,41 @@ func (s *site) procNumber(node int, file, label string, field int) float64 {
 
 func (s *site) peakMiB(node int) float64 { return s.procNumber(node, "status", "VmHWM:", 0) / 1024 }
 
-// cost is what all nodes together have used.
-type cost struct{ seconds, cpuSeconds, requests, bytes float64 }
+func (s *site) highestPeakMiB() float64 { return max(s.peakMiB(0), s.peakMiB(1), s.peakMiB(2)) }
 
-func (s *site) measureCost(during func()) (c cost) {
+// cost is what some nodes together, and all clients, have used.
+type cost struct {
+	seconds                              float64
+	cpuSeconds, requests, handshakes     float64 // of the nodes; a handshake also counts as a request
+	clientCPUSeconds, bytes, connections float64
+}
+
+func (s *site) measureCost(during func()) cost { return s.measureCostOf([]int{0, 1, 2}, during) }
+
+// measureCostOf measures only the given nodes, which must keep running.
+func (s *site) measureCostOf(nodes []int, during func()) (c cost) {
 	add := func(sign float64) {
-		for node := range s.nodes {
+		for _, node := range nodes {
 			c.cpuSeconds += sign * (s.procNumber(node, "stat", ")", 11) + s.procNumber(node, "stat", ")", 12)) / 100
 			c.requests += sign * s.metric(node, "claviger_kds_requests_total")
+			c.handshakes += sign * s.metric(node, `claviger_kds_requests_total{code="ok",operation="verify"}`)
 		}
+		var own syscall.Rusage
+		check(syscall.Getrusage(syscall.RUSAGE_SELF, &own))
+		c.clientCPUSeconds += sign * time.Duration(own.Utime.Nano()+own.Stime.Nano()).Seconds()
 		c.seconds += sign * float64(time.Now().UnixMilli()) / 1000
 		c.bytes += sign * float64(s.traffic.Load())
+		c.connections += sign * float64(s.connections.Load())
 	}
 	add(-1)
 	during()
 	add(1)
 	return c
+}
+
+// measureIdleCores returns how many cores the nodes use without workloads.
+func (s *site) measureIdleCores() float64 {
+	time.Sleep(6 * time.Second) // Raft sends more heartbeats after a write
+	empty := s.measureCost(func() { time.Sleep(*duration / 3) })
+	return empty.cpuSeconds / empty.seconds
 }
