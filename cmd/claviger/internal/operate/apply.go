@@ -265,6 +265,9 @@ func (a *applier) finish(ctx context.Context, p *plan, problems error) error {
 		return problems
 	}
 	a.noticeMissingSecrets(p.view)
+	if a.afterRestore {
+		p.adviseOnOldEndpoints()
+	}
 	return a.printResult("applied", "Cluster %s matches %s, and %d nodes vote.", p.view.ClusterID, clusterspec.File, len(p.nodes))
 }
 

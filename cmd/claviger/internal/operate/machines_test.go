@@ -42,6 +42,30 @@ func (l *lab) newFunctionHost(name string) *vm {
 	return m.boot()
 }
 
+// addFunctionHost boots a function host, and lists it in cluster.yaml.
+func (l *lab) addFunctionHost(name string) *vm {
+	host := l.newFunctionHost(name)
+	l.write("production/functions.json", fmt.Sprintf(`{"constraint": %q}`, simworld.RuntimeImage.Constraint()))
+	l.edit(func(s *clusterspec.Spec) {
+		s.Functions.Hosts = map[string]string{name: host.at(0)}
+		s.Functions.Image.Registers = "functions.json"
+		s.Functions.Settings = clusterspec.Settings{"engine": "interpreter"}
+	})
+	return host
+}
+
+func TestRestoreAtNewAddressesNamesTheFunctionHostsToReboot(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	l.addFunctionHost("fn")
+	l.says(0, "start function host fn", apply)
+	l.says(0, "", "cluster snapshot @production @monday.zip")
+	l.vms["a"].erase()
+	l.edit(func(s *clusterspec.Spec) { s.Nodes["a"] = l.newVM("a2").boot().at(0) })
+	l.says(0, "function host fn has started with other addresses", restoreOf("monday.zip")+asAlice+asBob)
+}
+
 func TestFunctionHostIsConfiguredAndUpdated(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -3,9 +3,11 @@ package operate
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
 // applyAfterRestore runs apply on behalf of 'cluster restore'. It implements cluster.ApplyFunc.
@@ -30,4 +32,15 @@ func applyAfterRestore(ctx context.Context, order cluster.Apply) (snapshot strin
 		return "", true, nil
 	}
 	return a.result.Snapshot, false, err
+}
+
+// adviseOnOldEndpoints names the function hosts that may not find the restored cluster. A running host learns of new nodes only
+// from a node that it knows. The restore does not reboot them, because they may not become ready before the repair.
+func (p *plan) adviseOnOldEndpoints() {
+	for _, m := range p.functionHosts() {
+		if m.isServing() && m.Status.Started[manageapi.ClusterFile] != m.Status.Files[manageapi.ClusterFile] {
+			p.Streams.Notice(fmt.Sprintf("WARNING: %s has started with other addresses of the nodes. "+
+				"If no node has kept its address in this restore, reboot that machine, or it will not find the cluster", m))
+		}
+	}
 }

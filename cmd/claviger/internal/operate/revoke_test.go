@@ -15,7 +15,6 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
-	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -80,13 +79,8 @@ func TestRepeatedRunRemembersAnIncompleteRevocation(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
-	host := l.newFunctionHost("fn")
-	image := simworld.RuntimeImage
-	image.Version = l.image
+	host := l.addFunctionHost("fn")
 	l.edit(func(s *clusterspec.Spec) {
-		s.Functions.Hosts = map[string]string{"fn": host.at(0)}
-		s.Functions.Image.Constraints = []string{image.Constraint()}
-		s.Functions.Settings = clusterspec.Settings{"engine": "interpreter"}
 		s.Access["carol"] = clusterspec.Grant{Key: l.newKey("carol.key"), Role: "admin"}
 	})
 	l.says(0, "grant admin to carol", apply)
