@@ -33,19 +33,24 @@ func (s *site) relocate(from, to string, ports map[string]string) error {
 // bootNodes starts three nodes on their disks, as the node image does.
 func (s *site) bootNodes() error {
 	for i, slot := range []string{"a", "b", "c"} {
-		disk, address := "disk-"+slot, "127.0.0.1:"+s.ports[strconv.Itoa(7201+i)]
-		s.env = []string{"CLAVIGER_SIM=" + s.path("world.json"), "CLAVIGER_MACHINE=kds-" + slot}
-		if err := errors.Join(os.MkdirAll(s.path(disk), 0o700), s.start(slot, "clavigerd-sim", "--setup", disk+"/node.yaml", "--door", address)); err != nil {
-			return err
-		}
-		if err := s.until("the node listens", slot, func() bool {
-			conn, err := net.Dial("tcp", address)
-			return err == nil && conn.Close() == nil
-		}); err != nil {
+		if err := s.bootNode(i, slot); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (s *site) bootNode(i int, slot string) error {
+	disk := "disk-" + slot
+	address := "127.0.0.1:" + s.ports[strconv.Itoa(7201+i)]
+	s.env = []string{"CLAVIGER_SIM=" + s.path("world.json"), "CLAVIGER_MACHINE=kds-" + slot}
+	if err := errors.Join(os.MkdirAll(s.path(disk), 0o700), s.start(slot, "clavigerd-sim", "--setup", disk+"/node.yaml", "--door", address)); err != nil {
+		return err
+	}
+	return s.until("the node listens", slot, func() bool {
+		conn, err := net.Dial("tcp", address)
+		return err == nil && conn.Close() == nil
+	})
 }
 
 // saveOutput runs a command, and writes what it prints to a file.
