@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -45,7 +46,7 @@ func formatRow(l line) string {
 		return fmt.Sprintf("%-20s  %-8s  %s", "-", "GAP", l.Detail)
 	}
 	request := describeRequest(l)
-	if l.TCB != "" && l.TCB != "UpToDate" {
+	if l.TCB != "" && l.TCB != string(attest.StatusUpToDate) {
 		request += ", TCB " + l.TCB
 	}
 	if l.Outcome == refused {

@@ -44,6 +44,8 @@ type findings struct {
 	Policy     string            `json:"policy,omitempty"`     // the same constraint as lines for a policy document
 	Kinds      []platform.Report `json:"kinds"`                // the checks for each kind of TEE that was probed
 
+	MachineID string `json:"machine_id,omitempty"` // as the audit trail shows it; only from genuine evidence
+
 	Weak     []string `json:"weak,omitempty"`     // the ways in which the constraint accepts more than it seems to
 	Reported string   `json:"reported,omitempty"` // the caveat for an RTMR0 that --rtmr0 has added
 
@@ -390,6 +392,7 @@ func (v *findings) verifyEvidence(ctx context.Context, q *attest.Quote, quote []
 		return err
 	}
 	claims := verified.Claims()
+	v.MachineID = fmt.Sprintf("%x", claims.Platform.ID())
 	v.TCB = claims.TCB.Status
 	v.Advisories = claims.TCB.Advisories
 	if claims.Debug {
@@ -407,6 +410,9 @@ func (v *findings) printText(w io.Writer) {
 		return
 	}
 	table.Add("machine", "%s", v.Title)
+	if v.MachineID != "" {
+		table.Add("machine id", "%s", v.MachineID)
+	}
 	table.Add("evidence", "obtained in %.2f s", v.Seconds)
 	switch {
 	case v.Verified && v.tee.OnAWS():
