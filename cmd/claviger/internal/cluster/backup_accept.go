@@ -147,7 +147,8 @@ func changedStores(stores []backup.Store, registers []api.RegisterCount, compare
 		if register.Holds { // it holds the state in the backup
 			continue
 		}
-		if register.Version > store.Version || (comparedStates && register.Confirmed) {
+		confirmsOtherState := comparedStates && register.Confirmed
+		if register.Version > store.Version || confirmsOtherState {
 			behind = append(behind, Behind{
 				Register: store.Register,
 				Version:  register.Version,
@@ -212,10 +213,14 @@ func acceptanceForLevel(level uint64, m *backup.Manifest, behind []Behind, begun
 		return short, nil
 	}
 	long, err := newAcceptance(m, behind, api.MaxLongList)
-	if err == nil && slices.Contains(begunLists, short.Hash) && !slices.Contains(begunLists, long.Hash) {
+	if err != nil {
+		return long, err
+	}
+	onlyShortIsBegun := slices.Contains(begunLists, short.Hash) && !slices.Contains(begunLists, long.Hash)
+	if onlyShortIsBegun {
 		return short, nil
 	}
-	return long, err
+	return long, nil
 }
 
 // minStoresForTotal is the number of stores from which the description repeats the totals at its end, because its first

@@ -15,7 +15,7 @@ import (
 
 func clusterFirmwareCommand(s *cli.Streams) *cobra.Command {
 	var f policyFlags
-	var next firmware.Flags
+	var firmwareFlags firmware.Flags
 	cmd := &cobra.Command{
 		Use: "firmware ENDORSEMENT", Short: "Add Google-signed firmware to the node policy, as an operator",
 		Long: `Verifies a Google launch endorsement, and creates a statement that adds its firmware to the node policy. Run this before
@@ -35,7 +35,7 @@ Google rolls out the firmware, so that restarted nodes are not refused.
 				if err != nil {
 					return nil, nil, err
 				}
-				added, about, err := next.Extend(s, args[0], target.World, firmwareEntries(current.Constraints))
+				added, about, err := firmwareFlags.Extend(s, args[0], target.World, firmwareEntries(current.Constraints))
 				if err != nil {
 					return nil, nil, err
 				}
@@ -45,7 +45,7 @@ Google rolls out the firmware, so that restarted nodes are not refused.
 		},
 	}
 	f.register(s, cmd.Flags())
-	next.Register(cmd.Flags())
+	firmwareFlags.Register(cmd.Flags())
 	return cmd
 }
 
@@ -62,12 +62,15 @@ func (f *policyFlags) addFirmware(c api.Cluster, m *api.Manifest, added []firmwa
 // checkFirmware warns about each firmware in the node policy on which a new build would not be allowed. It returns an
 // error if --then-remove would drop such a firmware from the policy. A node that restarted on that firmware could not
 // rejoin, and the operators would not notice until the provider rolled it out.
-func (f *policyFlags) checkFirmware(old, next []string) (warnings []string, err error) {
+func (f *policyFlags) checkFirmware(currentPolicy, proposedPolicy []string) (warnings []string, err error) {
+	current := firmwareEntries(currentPolicy)
+	proposed := firmwareEntries(proposedPolicy)
+	// Each of these entries pairs a new build with a current firmware for which the proposal adds no build.
+	forgotten := firmware.Lacking(current, proposed)
+
 	var missingAdds []string
-	then, hasThenRemove := f.then.(*api.NodePolicyChange)
-	for _, e := range firmware.Lacking(firmwareEntries(old), firmwareEntries(next)) {
-		isDroppedLater := hasThenRemove && e.FirmwareIn(firmwareEntries(next)) && !e.FirmwareIn(firmwareEntries(then.Constraints))
-		if isDroppedLater {
+	for _, e := range forgotten {
+		if f.thenRemoveDropsFirmware(e, proposed) {
 			missingAdds = append(missingAdds, fmt.Sprintf("--add %q", firmwareConstraint(e)))
 		}
 		warnings = append(warnings, fmt.Sprintf("ATTENTION: the new build is refused on firmware %.16s…; if a machine can still get that firmware, also --add %q",
@@ -80,6 +83,16 @@ func (f *policyFlags) checkFirmware(old, next []string) (warnings []string, err 
 			strings.Join(missingAdds, " "))
 	}
 	return warnings, nil
+}
+
+// thenRemoveDropsFirmware reports whether the proposed policy allows the firmware of e, and --then-remove later removes it.
+func (f *policyFlags) thenRemoveDropsFirmware(e firmware.Entry, proposed []firmware.Entry) bool {
+	afterRemoval, hasThenRemove := f.then.(*api.NodePolicyChange)
+	if !hasThenRemove {
+		return false
+	}
+	remaining := firmwareEntries(afterRemoval.Constraints)
+	return e.FirmwareIn(proposed) && !e.FirmwareIn(remaining)
 }
 
 // firmwareConstraint returns the constraint that allows the build of e on its firmware.
@@ -95,8 +108,9 @@ var firmwareTokens = map[attest.TEE]string{attest.TDX: "TD:", attest.SNP: "SNP:"
 func firmwareEntries(constraints []string) (entries []firmware.Entry) {
 	for _, text := range constraints {
 		for _, tee := range []attest.TEE{attest.TDX, attest.SNP} {
-			// Skip constraints on a TPM's PCRs, and SEV-SNP constraints whose measurement also covers the kernel.
-			if strings.Contains(text, " PCR") || (tee == attest.SNP && strings.Contains(text, "KERNEL_HASHES")) {
+			pinsPCRs := strings.Contains(text, " PCR")
+			measurementCoversKernel := tee == attest.SNP && strings.Contains(text, "KERNEL_HASHES")
+			if pinsPCRs || measurementCoversKernel {
 				continue
 			}
 			tokens := strings.Fields(text)

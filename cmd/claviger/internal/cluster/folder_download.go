@@ -75,20 +75,20 @@ func (n *folderNode) setAsideDiffering(onNode []manageapi.Entry) (kept []string,
 	for _, e := range onNode {
 		sizes[e.Name] = e.Size
 	}
-	theirs := lastSegments(onNode)
-	for archive, ours := range lastSegments(copies) {
-		if _, isOnNode := theirs[archive]; !isOnNode {
+	lastOnNode := lastSegments(onNode)
+	for archive, lastCopied := range lastSegments(copies) {
+		if _, isOnNode := lastOnNode[archive]; !isOnNode {
 			continue
 		}
 		hasOtherSize := slices.ContainsFunc(copies, func(e manageapi.Entry) bool {
 			size, isListed := sizes[e.Name]
 			return archiveOf(e.Name) == archive && isListed && size != e.Size
 		})
-		if theirs[archive].Name == ours.Name && !hasOtherSize {
+		if lastOnNode[archive].Name == lastCopied.Name && !hasOtherSize {
 			kept = append(kept, archive)
 			continue
 		}
-		name := fmt.Sprintf("%s%s%s-%d", archive, setAsideMark, path.Base(ours.Name), ours.Size)
+		name := fmt.Sprintf("%s%s%s-%d", archive, setAsideMark, path.Base(lastCopied.Name), lastCopied.Size)
 		for n.folder.Has(name) {
 			name += "-again"
 		}

@@ -42,7 +42,8 @@ func filesToKeep(files, preferred []manageapi.Entry, maxArchives int) (list []ma
 		isForCeremony := e.Name == manageapi.ClusterFile ||
 			strings.HasPrefix(e.Name, manageapi.RecoveryDir) ||
 			strings.HasPrefix(e.Name, manageapi.GenesisDir)
-		if manageapi.Readable.MatchString(e.Name) && !isForCeremony && rank[archiveOf(e.Name)] <= maxArchives {
+		isNewEnough := rank[archiveOf(e.Name)] <= maxArchives
+		if manageapi.Readable.MatchString(e.Name) && !isForCeremony && isNewEnough {
 			list = append(list, e)
 		}
 	}

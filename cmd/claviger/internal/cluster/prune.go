@@ -95,7 +95,8 @@ func (f *pruneFlags) run(ctx context.Context, s *cli.Streams, dir string) error 
 // slot.
 func requireSettled(c api.Cluster) (api.Cluster, error) {
 	// Only the leader reports lags, so a lag shows that c comes from the leader itself.
-	if !c.Ended && !slices.ContainsFunc(c.Members, func(m api.Member) bool { return m.Leader && m.Lag != nil }) {
+	isFromLeader := slices.ContainsFunc(c.Members, func(m api.Member) bool { return m.Leader && m.Lag != nil })
+	if !c.Ended && !isFromLeader {
 		return c, errors.New("the leader does not answer, so the current members are unknown; nothing was deleted")
 	}
 	return c, prune.CheckSettled(c)

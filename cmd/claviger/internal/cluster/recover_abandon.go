@@ -88,12 +88,14 @@ func (f *recoverApproveFlags) lastKnownEpoch(s *cli.Streams, verified *verifiedR
 }
 
 // holdsRootOf reports whether the epoch that the recovery opens inherits the root of the given epoch, which is later than
-// the source's. Two things must be true. The enclave has more root generations (source.Generation) than the source's
-// history knows (source.IDs). And the report shows a readable archive or a file of wrapped roots from the given epoch or a
+// the source's. Two things must be true. The enclave has more root generations than the source's
+// history knows. And the report shows a readable archive or a file of wrapped roots from the given epoch or a
 // later one.
 func holdsRootOf(report *node.RecoveryReport, st *api.RecoveryStatement, epoch uint64) bool {
 	source := report.Archive(st.Source.ServerID)
-	if source.Generation <= uint64(len(source.IDs)) {
+	rootsInEnclave := source.Generation
+	rootsInHistory := uint64(len(source.IDs))
+	if rootsInEnclave <= rootsInHistory {
 		return false
 	}
 	return slices.ContainsFunc(report.Archives, func(a node.ArchiveReport) bool {

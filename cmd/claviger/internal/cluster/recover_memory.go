@@ -141,7 +141,8 @@ func (m *epochMemory) checkMaySign(next rememberedEpoch, sourceEpoch uint64, end
 		}
 
 		// The epoch must be above the last one signed, unless the statement is exactly the same.
-		if next.Epoch < old.Epoch || (next.Epoch == old.Epoch && next.Statement != old.Statement) {
+		signsEpochTwice := next.Epoch == old.Epoch && next.Statement != old.Statement
+		if next.Epoch < old.Epoch || signsEpochTwice {
 			return fmt.Errorf(
 				"this key has already signed a different statement for epoch %d, and an epoch can be signed only once; if that epoch was never opened, use --epoch %d or higher",
 				old.Epoch, old.Epoch+1)
