@@ -159,7 +159,8 @@ func retryUntilReleased(ctx context.Context, log io.Writer, open func() error) e
 	const pause = 30 * time.Second
 	for {
 		err := open()
-		if ctx.Err() != nil || (!errors.Is(err, errNoDiskKey) && !errors.Is(err, context.DeadlineExceeded)) {
+		retryable := errors.Is(err, errNoDiskKey) || errors.Is(err, context.DeadlineExceeded)
+		if ctx.Err() != nil || !retryable {
 			return err
 		}
 		fmt.Fprintf(log, "claviger: %s\nclaviger: trying again in %s\n", cli.Plain(err.Error()), pause)

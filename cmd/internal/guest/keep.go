@@ -51,14 +51,17 @@ func (m *ownMoves) remove(path string) {
 // A keep= setting can linger in units and in old images. So it must not undo a later move, and it changes the version in
 // a record only during the start that moves the name. After that start, a record with another version belongs to restored
 // data, or to a replica that has its own data.
-func (sess *session) keepAtStart(ctx context.Context, name *workloadkeys.Name, keepSpec *keySpec, record *workloadkeys.Record, recordPath string) error {
+func (sess *session) keepAtStart(
+	ctx context.Context, keyState *workloadkeys.Name, keepSpec *keySpec, record *workloadkeys.Record, recordPath string,
+) error {
 	if record.Version.Counter > 0 && record.Version != keepSpec.version {
 		// The record names another version. Accept that only if the program had the kept key to re-encrypt its data with,
 		// and if it is this command that moves the name.
 		couldReencrypt := record.HasReceived(keepSpec.version) && record.Version.Counter <= keepSpec.version.Counter
-		movedEarlier := name.Version() == keepSpec.version || record.MissedMove(name.View())
-		if !couldReencrypt || (movedEarlier && !sess.moves.has(recordPath)) {
-			record.Report(ctx, name) // shows the approvers that this data needs another version
+		alreadyMoved := keyState.Version() == keepSpec.version || record.MissedMove(keyState.View())
+		movedByAnotherStart := alreadyMoved && !sess.moves.has(recordPath)
+		if !couldReencrypt || movedByAnotherStart {
+			record.Report(ctx, keyState) // shows the approvers that this data needs another version
 			return fmt.Errorf(
 				"%w: its key record needs version %s, and the setting is keep=%s. Either the data was restored from a backup, or it was re-encrypted "+
 					"and another replica has moved the name first. Only if all the data opens with the new version on a copy, remove the record's file and start again. "+
@@ -66,33 +69,33 @@ func (sess *session) keepAtStart(ctx context.Context, name *workloadkeys.Name, k
 				workloadkeys.ErrConflict, workloadkeys.VersionText(record.Version), workloadkeys.VersionText(keepSpec.version))
 		}
 	}
-	if name.MovedPast(keepSpec.version) {
-		current := workloadkeys.VersionText(name.Version())
+	if keyState.MovedPast(keepSpec.version) {
+		current := workloadkeys.VersionText(keyState.Version())
 		setting := workloadkeys.VersionText(keepSpec.version)
 		return fmt.Errorf("its data has moved to version %s, so keep=%s is out of date: remove that setting. version=%s gives the old key, "+
 			"and 'claviger run-key keep' moves the name back", current, setting, setting)
 	}
 
-	before := name.Version()
-	err := keepVersion(ctx, name, keepSpec)
-	if name.Version() != before {
+	before := keyState.Version()
+	err := movePin(ctx, keyState, keepSpec)
+	if keyState.Version() != before {
 		sess.moves.add(keepSpec.recordsOfName)
 	}
 	if err != nil {
 		return err
 	}
-	record.Follow(name.View()) // makes the record agree with the name's version
+	record.Follow(keyState.View()) // makes the record agree with the name's version
 	return nil
 }
 
-// keepVersion pins a key name to spec.version, which is the version that its data now uses. It does nothing if the cluster cannot
+// movePin pins a key name to spec.version, which is the version that its data now uses. It does nothing if the cluster cannot
 // record pins.
-func keepVersion(ctx context.Context, n *workloadkeys.Name, spec *keySpec) error {
-	if !n.Recorded() {
+func movePin(ctx context.Context, keyState *workloadkeys.Name, spec *keySpec) error {
+	if !keyState.Recorded() {
 		return nil
 	}
 	if spec.stillNumbered {
-		return n.Keep(ctx, spec.version) // a key with version= may still need an earlier version, so that stays protected
+		return keyState.Keep(ctx, spec.version) // a key with version= may still need an earlier version, so that stays protected
 	}
-	return n.Moved(ctx, spec.version) // like Keep, but also lets the approvers retire earlier versions
+	return keyState.Moved(ctx, spec.version) // like Keep, but also lets the approvers retire earlier versions
 }

@@ -21,6 +21,9 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
+// The cluster pins each key name to the version that programs get. Package workloadkeys calls this pin a hold, and its type Name
+// is the cluster's state for one key name. The command 'keep' moves the pin, and 'forget' removes it.
+
 // RunKeyCommand returns the command group 'run-key'. It manages the keys that programs get from 'run' and 'credentials'.
 func RunKeyCommand(s *cli.Streams, source func() Source) *cobra.Command {
 	return cli.Group("run-key", "Move a key of 'run' or 'credentials' to another version, or to a policy",
@@ -39,9 +42,31 @@ type runKeyResult struct {
 	Refused     string           `json:"refused,omitempty"` // why even a program without a key record is refused
 }
 
-// refusalOf returns the reason why programs are refused a key after a restore or a recovery, or "" if they are not.
-func refusalOf(hold *workloadkeys.HoldView) string {
-	_, _, err := workloadkeys.Choose(&workloadkeys.Workload{NewestGeneration: true}, hold)
+func newRunKeyResult(name, boundTo string, keyState *workloadkeys.Name) *runKeyResult {
+	result := &runKeyResult{
+		Key:         name,
+		BoundTo:     boundTo,
+		Version:     keyState.Version(),
+		Live:        keyState.Live(),
+		HandedOver:  keyState.HandedOver(),
+		Unconfirmed: errors.Is(keyState.Confirmed(), workloadkeys.ErrUnconfirmed),
+		Refused:     refusalOf(keyState.View()),
+	}
+	if err := keyState.Waiting(); err != nil {
+		result.Waiting = err.Error()
+	}
+	return result
+}
+
+// programWithoutRecord stands for a program of 'run' that has no key record, so that the cluster's state alone decides its version.
+func programWithoutRecord() *workloadkeys.Workload {
+	return &workloadkeys.Workload{NewestGeneration: true}
+}
+
+// refusalOf returns the reason why programs are refused a key after a restore or a recovery, or "" if they are not. It finds
+// that out with a dry run of the decision that 'run' makes.
+func refusalOf(pin *workloadkeys.HoldView) string {
+	_, _, err := workloadkeys.Choose(programWithoutRecord(), pin)
 	if errors.Is(err, workloadkeys.ErrConflict) || errors.Is(err, workloadkeys.ErrAmbiguous) {
 		return err.Error()
 	}
@@ -52,10 +77,11 @@ func (r *runKeyResult) printTable(w io.Writer) {
 	table := cli.Rows{W: w}
 	table.Add("key", "%s", r.Key)
 	table.Add("bound to", "%s", r.BoundTo)
+	unpinned := r.Version.Counter == 0
 	switch {
-	case r.Version.Counter == 0 && (r.Waiting != "" || r.Refused != ""):
+	case unpinned && (r.Waiting != "" || r.Refused != ""):
 		table.Add("version", "none yet: programs are refused until the approvers have signed")
-	case r.Version.Counter == 0:
+	case unpinned:
 		table.Add("version", "none yet: the first request pins the newest version")
 	case r.HandedOver:
 		table.Add("version", "%s of the image that handed it over", workloadkeys.VersionText(r.Version))
@@ -83,11 +109,11 @@ func (r *runKeyResult) printTable(w io.Writer) {
 	}
 }
 
-// nameAction is the work of a run-key command. It receives the cluster's state for the key whose name is args[0].
-type nameAction func(ctx context.Context, sess *session, n *workloadkeys.Name, args []string) error
+// runKeyAction is the work of a run-key command. It receives the cluster's state for the key whose name is args[0].
+type runKeyAction func(ctx context.Context, sess *session, keyState *workloadkeys.Name, args []string) error
 
-// keyNameCommand completes cmd, so that it applies action to a key name, and then prints the name's new state.
-func keyNameCommand(s *cli.Streams, source Source, cmd *cobra.Command, action nameAction) *cobra.Command {
+// completeRunKeyCommand completes cmd, so that it applies action to a key name, and then prints the name's new state.
+func completeRunKeyCommand(s *cli.Streams, source Source, cmd *cobra.Command, action runKeyAction) *cobra.Command {
 	var f flags
 	f.register(s, source, cmd, time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -96,22 +122,11 @@ func keyNameCommand(s *cli.Streams, source Source, cmd *cobra.Command, action na
 		}
 		return f.withSession(cmd.Context(), func(ctx context.Context, sess *session) error {
 			return sess.withTimeout(ctx, func(ctx context.Context) error {
-				n, err := sess.applyNameAction(ctx, action, args)
+				keyState, err := sess.applyRunKeyAction(ctx, action, args)
 				if err != nil {
 					return fmt.Errorf("key %s: %w", args[0], err)
 				}
-				out := &runKeyResult{
-					Key:         args[0],
-					BoundTo:     sess.policy,
-					Version:     n.Version(),
-					Live:        n.Live(),
-					HandedOver:  n.HandedOver(),
-					Unconfirmed: n.Confirmed() != nil, // Confirmed fails if a recovery may have lost the name's version
-					Refused:     refusalOf(n.View()),
-				}
-				if err := n.Waiting(); err != nil {
-					out.Waiting = err.Error()
-				}
+				out := newRunKeyResult(args[0], sess.policy, keyState)
 				return s.Print(out, out.printTable)
 			})
 		})
@@ -119,60 +134,62 @@ func keyNameCommand(s *cli.Streams, source Source, cmd *cobra.Command, action na
 	return cmd
 }
 
-// applyNameAction looks up the key name args[0] and applies action to it. It returns the name's state afterwards.
-func (sess *session) applyNameAction(ctx context.Context, action nameAction, args []string) (*workloadkeys.Name, error) {
-	n, err := sess.keys.Name(ctx, args[0])
+// applyRunKeyAction looks up the key name args[0] and applies action to it. It returns the name's state afterwards.
+func (sess *session) applyRunKeyAction(ctx context.Context, action runKeyAction, args []string) (*workloadkeys.Name, error) {
+	keyState, err := sess.keys.Name(ctx, args[0])
 	if err != nil {
 		return nil, err
 	}
-	if !n.Recorded() { // the cluster is too old to record the versions of key names
+	if !keyState.Recorded() { // the cluster is too old to record the versions of key names
 		return nil, workloadkeys.ErrNoHolds
 	}
-	if err := action(ctx, sess, n, args); err != nil {
+	if err := action(ctx, sess, keyState, args); err != nil {
 		return nil, err
 	}
 	return sess.keys.Name(ctx, args[0])
 }
 
 func runKeyStatusCommand(s *cli.Streams, source Source) *cobra.Command {
-	return keyNameCommand(s, source, &cobra.Command{
+	return completeRunKeyCommand(s, source, &cobra.Command{
 		Use: "status NAME", Short: "Show the version that programs get for a key",
 		Example: "  claviger run-key status db", Args: cobra.ExactArgs(1),
 	}, func(context.Context, *session, *workloadkeys.Name, []string) error { return nil })
 }
 
 func runKeyKeepCommand(s *cli.Streams, source Source) *cobra.Command {
-	return keyNameCommand(s, source, &cobra.Command{
+	return completeRunKeyCommand(s, source, &cobra.Command{
 		Use: "keep NAME VERSION", Short: "Pin a key to another version after re-encrypting its data",
 		Long: `Programs then get this version of the key, in every guest that shares it, and earlier versions can be retired.
 Re-encrypt the data first. A key with the setting version= has no pin, and does not need this command.
 
 See docs/reference/key-versions.md.`,
 		Example: "  claviger run-key keep db 2", Args: cobra.ExactArgs(2),
-	}, func(ctx context.Context, _ *session, n *workloadkeys.Name, args []string) error {
+	}, func(ctx context.Context, _ *session, keyState *workloadkeys.Name, args []string) error {
 		v, err := parseVersion(args[1])
 		if err != nil {
 			return &cli.UsageError{Err: err}
 		}
-		if err := keepVersion(ctx, n, &keySpec{version: v}); err != nil {
+		if err := movePin(ctx, keyState, &keySpec{version: v}); err != nil {
 			return err
 		}
-		return n.Rewrap(ctx)
+		// A handed-over key is stored encrypted with a version of the policy's key. That version cannot be retired until
+		// Rewrap has replaced it with the newest one.
+		return keyState.Rewrap(ctx)
 	})
 }
 
 func runKeyForgetCommand(s *cli.Streams, source Source) *cobra.Command {
 	var loseData bool
-	cmd := keyNameCommand(s, source, &cobra.Command{
+	cmd := completeRunKeyCommand(s, source, &cobra.Command{
 		Use: "forget NAME", Short: "Unpin a key that no data depends on",
 		Long: `The key name no longer blocks the retirement of its version. A program that requests it again gets the newest version, which may be a
 different key. A handed-over key becomes a pending offer again, which the approvers can discard with 'claviger key handover --reject'.`,
 		Example: "  claviger run-key forget db --lose-data-unsafe", Args: cobra.ExactArgs(1),
-	}, func(ctx context.Context, _ *session, n *workloadkeys.Name, _ []string) error {
+	}, func(ctx context.Context, _ *session, keyState *workloadkeys.Name, _ []string) error {
 		if !loseData {
 			return cli.Usagef("data encrypted with this key may become unreadable: if there is none, add --lose-data-unsafe")
 		}
-		return n.Forget(ctx)
+		return keyState.Forget(ctx)
 	})
 	cmd.Flags().BoolVar(&loseData, "lose-data-unsafe", false, "required: accept that data encrypted with this key may become unreadable")
 	return cmd
@@ -181,7 +198,7 @@ different key. A handed-over key becomes a pending offer again, which the approv
 func runKeyHandOverCommand(s *cli.Streams, source Source) *cobra.Command {
 	var purpose, from string
 	var replace bool
-	cmd := keyNameCommand(s, source, &cobra.Command{
+	cmd := completeRunKeyCommand(s, source, &cobra.Command{
 		Use: "handover NAME", Short: "Offer a key that is bound to this image to a policy",
 		Long: `Run this command in the old image, which the policy must allow, once for each purpose that the key name is used with. The policy's
 approvers then accept the offer with 'claviger key handover'. Afterwards, every image that the policy allows gets the same key as this
@@ -201,15 +218,15 @@ Later versions belong to the policy alone, so rotate the key and re-encrypt the 
 		if err != nil {
 			return err
 		}
-		// old is the same key name under the constraint that it is bound to now. Pin its version, then offer that key.
-		old, err := workloadkeys.New(sess.client, constraint.String()).Name(ctx, args[0])
+		// Look up the same key name under the constraint that it is bound to now. Only a pinned key can be offered.
+		origin, err := workloadkeys.New(sess.client, constraint.String()).Name(ctx, args[0])
 		if err != nil {
 			return err
 		}
-		if _, err := sess.pinVersion(ctx, old, args[0], &workloadkeys.Workload{NewestGeneration: true}); err != nil {
+		if _, err := sess.ensurePinned(ctx, origin, args[0], programWithoutRecord()); err != nil {
 			return err
 		}
-		err = old.HandOver(ctx, purpose, target, replace)
+		err = origin.HandOver(ctx, purpose, target, replace)
 		switch {
 		case errors.Is(err, workloadkeys.ErrTaken):
 			return fmt.Errorf("%w. If no data is encrypted with that key, add --replace-unsafe", err)

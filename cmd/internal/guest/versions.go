@@ -94,7 +94,8 @@ func linkKeySpecs(lists ...[]keySpec) error {
 func (spec *keySpec) linkTo(other *keySpec) error {
 	sharesRecord := spec.record != "" && spec.record == other.record
 	// A key record stores one version, so keys that share a record must ask for the same counter.
-	if spec.shortForm && sharesRecord && other.selection == numberedVersion && other.version.Counter != spec.version.Counter {
+	asksForOtherCounter := other.selection == numberedVersion && other.version.Counter != spec.version.Counter
+	if spec.shortForm && sharesRecord && asksForOtherCounter {
 		return cli.Usagef("key %s: a key record has one version; keep record= only on the key that the data has now", spec.name)
 	}
 	if spec.selection != keptVersion {
@@ -116,69 +117,73 @@ func (spec *keySpec) linkTo(other *keySpec) error {
 
 // resolveVersion looks up a key name, and decides which version the program gets. When it returns, the cluster has recorded that the
 // program needs this version.
-func (sess *session) resolveVersion(ctx context.Context, spec *keySpec, program *workloadkeys.Workload) (n *workloadkeys.Name, v api.Version, err error) {
-	n, err = sess.keys.Name(ctx, spec.name)
+func (sess *session) resolveVersion(
+	ctx context.Context, spec *keySpec, program *workloadkeys.Workload,
+) (keyState *workloadkeys.Name, v api.Version, err error) {
+	keyState, err = sess.keys.Name(ctx, spec.name)
 	if err != nil {
 		return nil, v, err
 	}
 	if spec.shortForm {
-		v, err = sess.selectNumbered(ctx, n, spec, program)
-		return n, v, err
+		v, err = sess.selectNumbered(ctx, keyState, spec, program)
+		return keyState, v, err
 	}
 	// After a recovery, even an explicit version needs the approvers' confirmation. The recovery may have lost a handover
 	// (the transfer of an image's key to a policy), and the same number would then refer to another key. Only the keys of
 	// a policy are affected.
 	if sess.keys.Governed() {
-		if err := n.Confirmed(); err != nil {
-			program.Record.Report(ctx, n)
+		if err := keyState.Confirmed(); err != nil {
+			program.Record.Report(ctx, keyState)
 			return nil, v, err
 		}
 	}
-	sess.rewrapOrWarn(ctx, n, spec.name)
+	sess.rewrapOrWarn(ctx, keyState, spec.name)
 
 	switch spec.selection {
 	case numberedVersion:
-		return n, spec.version, n.Need(ctx, spec.version) // Need protects the version from being retired
+		return keyState, spec.version, keyState.Need(ctx, spec.version) // Need protects the version from being retired
 	case newestVersion:
-		return n, n.Newest(), n.Need(ctx, n.Newest())
+		return keyState, keyState.Newest(), keyState.Need(ctx, keyState.Newest())
 	case keptVersion:
-		return n, spec.version, sess.keepAtStart(ctx, n, spec, &program.Record, spec.record)
+		return keyState, spec.version, sess.keepAtStart(ctx, keyState, spec, &program.Record, spec.record)
 	}
 	// Another key of this command has the same name and the setting keep=, so this key gets that version too.
 	if spec.kept != nil {
-		return n, spec.kept.version, sess.keepAtStart(ctx, n, spec.kept, &program.Record, spec.record)
+		return keyState, spec.kept.version, sess.keepAtStart(ctx, keyState, spec.kept, &program.Record, spec.record)
 	}
 
-	live := n.Live()
-	unpinned := n.Version().Counter == 0
+	live := keyState.Live()
+	unpinned := keyState.Version().Counter == 0
 	oldestCounter := live.Retired + 1 // the oldest version that is not retired
 	if spec.needsAllVersions() && unpinned && oldestCounter < live.Counter {
 		// The name will be pinned to the newest version. But the program may also read data of older versions, such as messages
 		// that were encrypted to an older public key.
-		if err := n.Need(ctx, api.Version{Generation: api.FirstGeneration, Counter: oldestCounter}); err != nil {
+		if err := keyState.Need(ctx, api.Version{Generation: api.FirstGeneration, Counter: oldestCounter}); err != nil {
 			return nil, v, err
 		}
 	}
-	v, err = sess.pinVersion(ctx, n, spec.name, program)
-	return n, v, err
+	v, err = sess.ensurePinned(ctx, keyState, spec.name, program)
+	return keyState, v, err
 }
 
 // rewrapOrWarn re-encrypts handed-over keys with the policy's newest key version. A failure does not stop the program.
-func (sess *session) rewrapOrWarn(ctx context.Context, n *workloadkeys.Name, name string) {
-	if err := n.Rewrap(ctx); err != nil {
+func (sess *session) rewrapOrWarn(ctx context.Context, keyState *workloadkeys.Name, name string) {
+	if err := keyState.Rewrap(ctx); err != nil {
 		sess.warn(fmt.Sprintf("key %s still needs an old version of the policy's keys: %v", name, err))
 	}
 }
 
 // selectNumbered selects the version for the setting version=COUNTER, which has no generation.
-func (sess *session) selectNumbered(ctx context.Context, n *workloadkeys.Name, spec *keySpec, program *workloadkeys.Workload) (api.Version, error) {
+func (sess *session) selectNumbered(ctx context.Context, keyState *workloadkeys.Name, spec *keySpec, program *workloadkeys.Workload) (api.Version, error) {
 	newRecord := spec.record != "" && program.Record.Equal(&workloadkeys.Record{})
-	v, err := program.SelectNumbered(ctx, n, spec.version.Counter)
+	v, err := program.SelectNumbered(ctx, keyState, spec.version.Counter)
 	if err != nil {
-		return v, explainNumbered(err, spec, n.Live())
+		return v, explainNumbered(err, spec, keyState.Live())
 	}
-	sess.rewrapOrWarn(ctx, n, spec.name)
-	if pinned := n.Version(); newRecord && pinned.Counter > 0 && pinned.Counter != v.Counter {
+	sess.rewrapOrWarn(ctx, keyState, spec.name)
+	pinned := keyState.Version()
+	differsFromPin := pinned.Counter > 0 && pinned.Counter != v.Counter
+	if newRecord && differsFromPin {
 		sess.warn(fmt.Sprintf("key %s: the new key record %s says version %d, but programs without version= get version %s. "+
 			"That is correct only if this data is new, or was encrypted with version %d",
 			spec.name, spec.record, v.Counter, workloadkeys.VersionText(pinned), v.Counter))
@@ -227,11 +232,11 @@ func (spec *keySpec) needsAllVersions() bool {
 	return spec.isAgeIdentityFile() || spec.selection == allVersions
 }
 
-// pinVersion returns the version that a key name is pinned to, and pins the name if it has no version yet. It warns when it creates
+// ensurePinned returns the version that a key name is pinned to, and pins the name if it has no version yet. It warns when it creates
 // the pin, and when the cluster cannot record one.
-func (sess *session) pinVersion(ctx context.Context, n *workloadkeys.Name, name string, program *workloadkeys.Workload) (api.Version, error) {
-	before := n.View()
-	v, err := program.Select(ctx, n)
+func (sess *session) ensurePinned(ctx context.Context, keyState *workloadkeys.Name, name string, program *workloadkeys.Workload) (api.Version, error) {
+	before := keyState.View()
+	v, err := program.Select(ctx, keyState)
 	switch {
 	case errors.Is(err, workloadkeys.ErrConflict):
 		return v, fmt.Errorf("%w. See \"A conflict\" in docs/reference/key-versions.md", err)
@@ -246,7 +251,7 @@ func (sess *session) pinVersion(ctx context.Context, n *workloadkeys.Name, name 
 	version := workloadkeys.VersionText(v)
 	newlyPinned := before.Version.Counter == 0
 	switch {
-	case !n.Recorded():
+	case !keyState.Recorded():
 		sess.warn(fmt.Sprintf(
 			"key %s has version %s now, and can get another one after a rotation or a recovery, because the cluster cannot pin versions until all its nodes are upgraded. "+
 				"To prevent that, add the settings version= and record= to the key.", name, version))
@@ -267,11 +272,11 @@ func (sess *session) buildKeyFiles(ctx context.Context, spec *keySpec) (files ma
 		return nil, err
 	}
 	program := &workloadkeys.Workload{Record: recorded, NewestGeneration: true}
-	n, selected, err := sess.resolveVersion(ctx, spec, program)
+	keyState, selected, err := sess.resolveVersion(ctx, spec, program)
 	if err != nil {
 		return nil, err
 	}
-	versions, err := sess.versionsToDeliver(n, spec, selected)
+	versions, err := sess.versionsToDeliver(keyState, spec, selected)
 	if err != nil {
 		return nil, err
 	}
@@ -283,7 +288,7 @@ func (sess *session) buildKeyFiles(ctx context.Context, spec *keySpec) (files ma
 		}
 	}()
 	for i, v := range versions {
-		key, err := program.Key(ctx, n, spec.purpose.String(), v)
+		key, err := program.Key(ctx, keyState, spec.purpose.String(), v)
 		if err != nil {
 			return nil, err
 		}
@@ -313,13 +318,13 @@ func (sess *session) buildKeyFiles(ctx context.Context, spec *keySpec) (files ma
 }
 
 // versionsToDeliver returns the selected version. If the program needs all versions, the other enabled ones follow.
-func (sess *session) versionsToDeliver(n *workloadkeys.Name, spec *keySpec, selected api.Version) ([]api.Version, error) {
+func (sess *session) versionsToDeliver(keyState *workloadkeys.Name, spec *keySpec, selected api.Version) ([]api.Version, error) {
 	versions := []api.Version{selected}
 	if !spec.needsAllVersions() {
 		return versions, nil
 	}
-	enabled, complete := n.Enabled(maxVersions)
-	if disabled := n.Live().Disabled; disabled > 0 && selected.Counter > disabled {
+	enabled, complete := keyState.Enabled(maxVersions)
+	if disabled := keyState.Live().Disabled; disabled > 0 && selected.Counter > disabled {
 		sess.warn(fmt.Sprintf("key %s: versions up to %d are omitted, because they are disabled until the approvers run 'claviger key enable %s'",
 			spec.name, disabled, strings.TrimPrefix(sess.policy, "POLICY:")))
 	}
