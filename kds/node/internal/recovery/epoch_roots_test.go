@@ -119,7 +119,7 @@ func TestRootsTellOfAHiddenEpoch(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if e, err := r.buildEpoch(d); err != nil || e.Secrets.Generation() != 3 || epochOfRoots(e.Secrets) != 3 {
+	if e, err := r.buildEpoch(d); err != nil || e.Secrets.Generation() != 3 || newestRootEpoch(e.Secrets) != 3 {
 		t.Errorf("%+v, %v", e, err)
 	}
 }

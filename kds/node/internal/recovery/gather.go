@@ -62,7 +62,7 @@ func (r *recovery) gatherHistories(ctx context.Context) {
 // The code stays expelled even if a later epoch does not have that policy, because expelled code had the keys to forge such an epoch.
 // If a recovery has really discarded the epoch with that policy, the operators can omit its archives.
 func (r *recovery) distrustExpelledSurvivors() {
-	learn := func(h *History) {
+	learnNodePolicy := func(h *History) {
 		if h == nil || h.Problem != "" {
 			return
 		}
@@ -75,11 +75,11 @@ func (r *recovery) distrustExpelledSurvivors() {
 	// survivor that holds the only copy of those secrets.
 	if r.openedWithRoots {
 		for _, h := range r.archives {
-			learn(h)
+			learnNodePolicy(h)
 		}
 	}
 	for _, s := range r.survivors.List {
-		learn(s.History)
+		learnNodePolicy(s.History)
 	}
 	p := r.Node.Policy()
 	for _, s := range r.survivors.List {

@@ -130,7 +130,9 @@ func (rs rootSets) generationFor(h *History) uint64 {
 // history, and each added a root. The new epoch can keep only one of these sets.
 func (rs rootSets) logAbandonedRoots(log *slog.Logger, source state.View, carried *kds.Secrets) {
 	for _, s := range rs {
-		if checkRootsFit(s, source) == nil && carried.Check(s.GenerationIDs()) != nil { // s has a root that is not carried over
+		fitsSource := checkRootsFit(s, source) == nil
+		allCarriedOver := carried.Check(s.GenerationIDs()) == nil
+		if fitsSource && !allCarriedOver {
 			log.Error(
 				"ROOTS ARE LEFT BEHIND: this recovery abandons two epochs, and the new epoch inherits the roots of only one. Keep the wrapped roots of the other",
 				"file", wrapped.FileOf(s))

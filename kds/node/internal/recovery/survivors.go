@@ -227,11 +227,10 @@ func (r *recovery) stopSurvivor(ctx context.Context, v *Survivor, providesRoots 
 	if !v.hasUsableHistory() || !declaresFate(s, v.History.Server, api.FateStopped) {
 		return nil
 	}
-	held := r.roots.secretsFor(v.History)
 	if v.Stopped && !providesRoots {
 		return nil
 	}
-	if v.Stopped && held != nil && r.checkHandover(held, v.History) == nil { // the roots are no longer missing
+	if v.Stopped && r.hasProvenRootsOf(v.History) {
 		return nil
 	}
 
@@ -252,4 +251,10 @@ func (r *recovery) stopSurvivor(ctx context.Context, v *Survivor, providesRoots 
 		r.handedOver[id] = newestRoot(secrets)
 	}
 	return nil
+}
+
+// hasProvenRootsOf reports whether this enclave has the roots of a survivor's history, and needs no further handover from it.
+func (r *recovery) hasProvenRootsOf(h *History) bool {
+	held := r.roots.secretsFor(h)
+	return held != nil && r.checkHandover(held, h) == nil
 }
