@@ -25,13 +25,16 @@ func (m *Map) Draft(ctx context.Context, timeout time.Duration) (*Tx, error) {
 		defer timer.Stop()
 		select {
 		case <-m.writeLock:
-			return m.beginLocked(ctx)
+			return m.beginLocked(ctx, refreshWhenNeeded)
 		case <-timer.C:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 	}
-	tx, err := m.startRefreshed(ctx, forReader)
+	if err := m.refreshIfNeeded(ctx, forReader); err != nil {
+		return nil, err
+	}
+	tx, err := m.newWriteTx(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -90,7 +90,13 @@ func (q *commitQueue) committedAfter(ctx context.Context, g *commitGroup, versio
 	q.mu.Lock()
 	added := g != q.next && g.baseVersion == version // g has left q.next for the queue, and follows that version
 	q.mu.Unlock()
-	return added && q.awaitGroup(ctx, g) == nil && g.err == nil
+	if !added {
+		return false
+	}
+	if err := q.awaitGroup(ctx, g); err != nil {
+		return false
+	}
+	return g.err == nil
 }
 
 // awaitAll waits until all groups have finished. The caller holds the write lock, so no group is added meanwhile.
@@ -206,7 +212,7 @@ func (m *Map) beginGrouped(ctx context.Context) (*Tx, error) {
 			}
 		}
 		state.fresh = m.table() == nil || m.refreshedAfter(state.since)
-		tx, err := m.startOnCached(ctx)
+		tx, err := m.newWriteTx(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -398,7 +404,8 @@ func (m *Map) enqueueTx(tx *Tx) *commitGroup {
 		go m.commitGroups()
 	}
 	// Add a group if none is open. A group that is being written accepts no more transactions.
-	if len(q.groups) == 0 || (len(q.groups) == 1 && q.writing) {
+	onlyGroupIsBeingWritten := len(q.groups) == 1 && q.writing
+	if len(q.groups) == 0 || onlyGroupIsBeingWritten {
 		q.nextGroup().baseVersion = state.version
 		q.groups = append(q.groups, q.next)
 		q.next = nil
@@ -486,7 +493,7 @@ func (m *Map) commitGroup(g *commitGroup) error {
 	// The commit is shared, so no caller's cancellation may abort it.
 	ctx, cancel := context.WithTimeout(context.Background(), tableTimeout)
 	defer cancel()
-	tx, err := m.startOnCached(ctx)
+	tx, err := m.newWriteTx(ctx)
 	if err != nil {
 		return ErrAborted // the Map has stopped, and nothing of this group was written
 	}

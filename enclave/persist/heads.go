@@ -294,17 +294,11 @@ func (h *Heads) beginAttempt(ctx context.Context, isRetry, busy bool) (tx *Tx, r
 	m.retained.releaseIfExpired()
 	lockRetained := m.retained.unlock != nil
 	refreshed = isRetry || (busy && !lockRetained)
+	mode := refreshNever
 	if refreshed {
-		const forceLock = true
-		tx, err = m.beginWithTableLock(ctx, forceLock, func() (*Tx, error) {
-			if _, err := m.refreshes.Call(ctx, forWriter); err != nil {
-				return nil, err
-			}
-			return m.startOnCached(ctx)
-		})
-	} else {
-		tx, err = m.beginWithoutRefresh(ctx)
+		mode = refreshAlways
 	}
+	tx, err = m.beginLocked(ctx, mode)
 	if err != nil {
 		return nil, refreshed, err
 	}

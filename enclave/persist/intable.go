@@ -451,7 +451,8 @@ func (p *tableBackend) newestSince(ctx context.Context, lastSeen *version, regVe
 	if !v.isAtLeast(lastSeen) {
 		return nil, p.refuseRollback(v, lastSeen.registered)
 	}
-	if p.register == nil && lastSeen.version > 0 && lastSeen.registered == 0 && v.registered > 0 {
+	gainedRegister := lastSeen.version > 0 && lastSeen.registered == 0 && v.registered > 0
+	if p.register == nil && gainedRegister {
 		return nil, fmt.Errorf("%w: it now has a rollback register, but was opened here without one", ErrRolledBack)
 	}
 	return v, nil

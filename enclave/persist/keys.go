@@ -97,7 +97,8 @@ func (o *Options) tryKeys(ctx context.Context, fn func(secret.Key, uint64) error
 	if askErr != nil {
 		return askErr
 	}
-	if isKeyFailure(err) && triedVersion >= oldest && triedVersion <= newest {
+	triedLiveVersion := triedVersion >= oldest && triedVersion <= newest
+	if isKeyFailure(err) && triedLiveVersion {
 		return err // that version is still live, so an outdated result of Known does not explain the failure
 	}
 

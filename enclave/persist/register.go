@@ -187,7 +187,8 @@ func noteIfUnchanged(err error, v *version, regVersion uint64, regDigest [32]byt
 // withAcceptAdvice adds instructions for accepting the state to a rollbackError.
 func withAcceptAdvice(r Register, err error) error {
 	rollback, isRollback := errors.AsType[*rollbackError](err)
-	if a, ok := r.(Acceptor); ok && isRollback && rollback.advice == "" && !isHeadsError(err) {
+	needsAdvice := isRollback && rollback.advice == "" && !isHeadsError(err)
+	if a, ok := r.(Acceptor); ok && needsAdvice {
 		rollback.advice = a.HowToAccept(rollback.digest)
 	}
 	return err

@@ -2,7 +2,6 @@ package persist
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -101,9 +100,7 @@ func (tx *Tx) runAndCommit(ctx context.Context, fn func(*Tx) error) error {
 	tx.managed = true
 	tx.ctx = ctx
 	if err := tx.withReadError(fn(tx)); err != nil {
-		tx.Rollback()
-		// The error may reveal what fn has read, so it is returned only if that state is confirmed.
-		return cmp.Or(tx.Confirm(ctx), err)
+		return tx.abortWith(ctx, err)
 	}
 	tx.managed = false // allow the Commit below
 	if tx.grouped != nil && len(tx.changes) > 0 && ctx.Err() == nil {
@@ -113,110 +110,14 @@ func (tx *Tx) runAndCommit(ctx context.Context, fn func(*Tx) error) error {
 	return tx.Commit(ctx)
 }
 
-// Begin starts a writing transaction, for callers that cannot use Update. It waits until the previous writer has
-// finished or ctx ends. The caller must end the transaction with Commit or Rollback. Until then, other writers and
-// Close block.
-func (m *Map) Begin(ctx context.Context) (*Tx, error) {
-	if err := m.acquireWriteLock(ctx); err != nil {
-		return nil, err
-	}
-	return m.beginLocked(ctx)
-}
-
-// acquireWriteLock takes m.writeLock.
-func (m *Map) acquireWriteLock(ctx context.Context) error {
-	if err := ctx.Err(); err != nil {
+// abortWith rolls the transaction back, and returns reason. That error may reveal what the transaction has read, and a grouped
+// transaction reads commits that can still fail. So abortWith first waits until those commits are confirmed.
+func (tx *Tx) abortWith(ctx context.Context, reason error) error {
+	tx.Rollback() // before the wait, so that other writers are not blocked
+	if err := tx.Confirm(ctx); err != nil {
 		return err
 	}
-	if m.readOnly {
-		return ErrReadOnly
-	}
-	select {
-	case <-m.writeLock:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// beginLocked starts a writing transaction. The caller holds m.writeLock.
-func (m *Map) beginLocked(ctx context.Context) (*Tx, error) {
-	const noForcedLock = false
-	return m.beginWithTableLock(ctx, noForcedLock, func() (*Tx, error) { return m.startRefreshed(ctx, forWriter) })
-}
-
-// beginWithTableLock waits for all pending group commits, calls acquireTableLock, and then calls startTx. With forceLock, the
-// table lock is requested even if this host has not lost a race recently. The caller holds m.writeLock. On error, both
-// locks are released.
-func (m *Map) beginWithTableLock(ctx context.Context, forceLock bool, startTx func() (*Tx, error)) (*Tx, error) {
-	if err := m.queue.awaitAll(ctx); err != nil {
-		m.releaseWriteLocks(nil)
-		return nil, err
-	}
-	unlockTable, err := m.acquireTableLock(ctx, forceLock)
-	if err != nil {
-		m.releaseWriteLocks(nil)
-		return nil, err
-	}
-	tx, err := startTx()
-	if err != nil {
-		m.releaseWriteLocks(unlockTable)
-		return nil, err
-	}
-	tx.unlockTable = unlockTable
-	return tx, nil
-}
-
-// beginWithoutRefresh waits for all pending group commits, and starts a transaction on the cached state. The caller holds
-// m.writeLock. On error, the lock is released.
-func (m *Map) beginWithoutRefresh(ctx context.Context) (*Tx, error) {
-	if err := m.queue.awaitAll(ctx); err != nil {
-		m.releaseWriteLocks(nil)
-		return nil, err
-	}
-	tx, err := m.startOnCached(ctx)
-	if err != nil {
-		m.releaseWriteLocks(nil)
-		return nil, err
-	}
-	return tx, nil
-}
-
-// startRefreshed picks up the commits of other hosts, and starts a transaction on the newest state. writes is forWriter or
-// forReader.
-func (m *Map) startRefreshed(ctx context.Context, writes bool) (*Tx, error) {
-	if err := m.refreshIfNeeded(ctx, writes); err != nil {
-		return nil, err
-	}
-	return m.startOnCached(ctx)
-}
-
-// startOnCached starts a transaction on the newest state that this process knows.
-func (m *Map) startOnCached(ctx context.Context) (*Tx, error) {
-	v, unpin, err := m.pinCurrent()
-	if err != nil {
-		return nil, err
-	}
-	return &Tx{
-		m:              m,
-		ctx:            context.WithoutCancel(ctx),
-		base:           v,
-		tree:           m.treeAt(v),
-		write:          true,
-		unpin:          unpin,
-		began:          time.Now(),
-		entries:        v.entries,
-		accountedBytes: v.bytes,
-		changes:        map[string]int{},
-	}, nil
-}
-
-// releaseWriteLocks releases the table lock, if any, and m.writeLock.
-func (m *Map) releaseWriteLocks(unlockTable func()) {
-	if unlockTable != nil {
-		unlockTable()
-	}
-	m.writeLock <- struct{}{}
+	return reason
 }
 
 // Commit makes the changes of a transaction from Begin durable, as Update does,
@@ -247,8 +148,8 @@ func (tx *Tx) Commit(ctx context.Context) error {
 		err = tx.commitChanges(ctx)
 	}
 	if errors.Is(err, errLostRace) {
-		// Keep the table lock for the retry. The winner commits without the lock, but periodically waits for it; see
-		// tableBackend.yieldToOtherHosts.
+		// Another host has committed first, and could do so at every retry. But a busy host regularly waits for the table lock
+		// (see yieldToOtherHosts), so keeping that lock makes it pause for our retry.
 		tx.retainTableLock(maxLockRetention)
 	}
 	tx.notifyPartners(err)
@@ -270,13 +171,13 @@ func (tx *Tx) commitChanges(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	tx.unpinBase()
+	tx.unpinBase() // or this transaction would count as a reader of the pages that its commit frees
 	tx.m.commits.Add(1)
 	return tx.m.commitVersion(ctx, tx.base, next, tx.tree, tx.jointCommits...)
 }
 
-// unpinBase releases the transaction's pin on its base version early. Afterwards it must read only pages that no other
-// commit can free.
+// unpinBase releases the pin on the base version just before a commit, so that the commit can reclaim the pages that it replaces.
+// Afterwards the transaction must read only pages that no other commit can free.
 func (tx *Tx) unpinBase() {
 	tx.unpin()
 	tx.unpin = func() {}
