@@ -87,15 +87,21 @@ type admission struct {
 	cache *cache
 }
 
-// New polls the cluster once, and returns an Agent if the cluster allows this build.
+// New polls the cluster, and returns an Agent if the cluster allows this build.
 func New(ctx context.Context, cfg Config) (*Agent, error) {
+	pollStart := time.Now() // the admission counts from here, because the host can delay the reply
 	reply, err := cfg.Cluster.Poll(ctx)
+	if err == nil && time.Since(pollStart) > callTimeout {
+		// A guest can wait long for its cluster to boot. Poll again, so that it does not start with an expired admission.
+		pollStart = time.Now()
+		reply, err = cfg.Cluster.Poll(ctx)
+	}
 	if err != nil {
 		return nil, err
 	}
 	a := &Agent{Config: cfg}
 	a.lastPoll.Store(&reply)
-	a.admission.Store(&admission{until: time.Now().Add(cfg.Offline), cache: newCache()})
+	a.admission.Store(&admission{until: pollStart.Add(cfg.Offline), cache: newCache()})
 	return a, nil
 }
 

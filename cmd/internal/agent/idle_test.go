@@ -1,6 +1,7 @@
 package agent_test
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"testing"
@@ -115,4 +116,47 @@ func TestTagsOfARealNode(t *testing.T) {
 		}
 		last = reply.Changes
 	}
+}
+
+// delayedCluster delays the replies to its first polls by a minute each.
+type delayedCluster struct {
+	agent.Cluster
+	slowPolls int
+}
+
+func (c *delayedCluster) Poll(ctx context.Context) (api.HoldReply, error) {
+	reply, err := c.Cluster.Poll(ctx)
+	if c.slowPolls > 0 {
+		c.slowPolls--
+		time.Sleep(time.Minute)
+	}
+	return reply, err
+}
+
+func TestDelayedReplyDoesNotExtendTheFirstAdmission(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := agenttest.NewFake().Config()
+		cfg.Cluster = &delayedCluster{Cluster: cfg.Cluster, slowPolls: 2}
+		cfg.Offline = 2 * time.Minute
+		a := agenttest.Must(agent.New(t.Context(), cfg))(t)
+		if err := a.Status(); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute + time.Second)
+		if err := a.Status(); !errors.Is(err, agent.ErrAway) {
+			t.Errorf("two minutes after the poll began: %v, want ErrAway", err)
+		}
+	})
+}
+
+func TestDelayedReplyAtBootLeavesTheAgentServing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := agenttest.NewFake().Config()
+		cfg.Cluster = &delayedCluster{Cluster: cfg.Cluster, slowPolls: 1}
+		cfg.Offline = agent.MinOffline
+		a := agenttest.Must(agent.New(t.Context(), cfg))(t)
+		if err := a.Status(); err != nil {
+			t.Error(err)
+		}
+	})
 }
