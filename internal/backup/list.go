@@ -122,7 +122,7 @@ func checkAndVisitEntry[T any](raw []byte, check, visit func(*T) error) error {
 }
 
 // Load reads the lists of stores and files into the Manifest. Verify needs them, because the Ed25519 signature covers
-// the whole manifest.
+// the whole manifest. On error, the Manifest is unchanged.
 func (b *Backup) Load() error {
 	stores := b.Stores[:0:0] // stays nil if it was nil, because the signature distinguishes null from an empty list
 	if b.stores > 0 {
@@ -137,10 +137,12 @@ func (b *Backup) Load() error {
 		files = append(files, *f)
 		return nil
 	}
-	_, err := b.eachEntry(addStore, addFile)
+	if _, err := b.eachEntry(addStore, addFile); err != nil {
+		return err
+	}
 	b.Stores = stores
 	b.Files = files
-	return err
+	return nil
 }
 
 // Size is like Manifest.Size, but does not require Load.

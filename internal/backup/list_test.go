@@ -139,3 +139,32 @@ func TestMembersBeyondFourGiB(t *testing.T) {
 		t.Errorf("%q, %v", got, err)
 	}
 }
+
+func TestFailedLoadLeavesTheManifestUnchanged(t *testing.T) {
+	t.Parallel()
+	var out bytes.Buffer
+	w := NewWriter(&out, withStores(2))
+	for i := range w.Stores {
+		w.Stores[i].SHA256 = sha256.Sum256([]byte{1})
+		member, err := w.zip.CreateHeader(&zip.FileHeader{Name: storePrefix + w.Stores[i].Name})
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, _ = member.Write([]byte{1})
+	}
+	name := filepath.Join(t.TempDir(), "app.backup")
+	if err := errors.Join(w.Close(signer, 1), os.WriteFile(name, out.Bytes(), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	b, err := Scan(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := b.Load(); err != nil {
+		t.Fatal(err)
+	}
+	b.Close() // makes the next read fail
+	if err := b.Load(); err == nil || len(b.Stores) != 2 {
+		t.Errorf("%d stores and error %v, want 2 stores and an error", len(b.Stores), err)
+	}
+}
