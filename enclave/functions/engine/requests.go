@@ -36,7 +36,22 @@ type requestSet struct {
 // openBody is a response body. Only one read may be in flight on it at a time.
 type openBody struct {
 	io.ReadCloser
-	busy bool // a read is in flight; stays set after a cancelled read, whose data is lost, to forbid further reads
+	busy bool  // a read is in flight; stays set after a cancelled read, whose data is lost, to forbid further reads
+	err  error // what ended the body; only the read in flight accesses it
+}
+
+// readPiece returns either data or an error. An error that arrives with data is kept for the next call, because a reader need not
+// repeat it.
+func (b *openBody) readPiece() ([]byte, error) {
+	piece := make([]byte, readSize)
+	for b.err == nil {
+		var n int
+		n, b.err = b.Read(piece)
+		if n > 0 {
+			return piece[:n], nil
+		}
+	}
+	return nil, b.err
 }
 
 // completion is the outcome of a network operation: a response, a piece of a body, or an error. At the end of a body,
@@ -240,15 +255,8 @@ func (c *hostCall) startRead() value {
 		return c.refuse(refuseQuota)
 	}
 	readID := requests.startOperation(func(context.Context) completion {
-		piece := make([]byte, readSize)
-		n, err := body.Read(piece)
-		for n == 0 && err == nil {
-			n, err = body.Read(piece)
-		}
-		if n > 0 { // deliver the data first; the next read returns the error again
-			err = nil
-		}
-		return completion{piece: piece[:n], bodyID: id, err: err}
+		piece, err := body.readPiece()
+		return completion{piece: piece, bodyID: id, err: err}
 	})
 	body.busy = readID != 0 // readID is 0 if the read was not started
 	return c.intOrRefusal(readID)

@@ -109,3 +109,26 @@ func TestBrokenConnectionIsNotTheEndOfABody(t *testing.T) {
 		}
 	}
 }
+
+// failsOnceBody returns an error together with its data, and io.EOF afterwards.
+type failsOnceBody struct{ failed bool }
+
+func (b *failsOnceBody) Read(p []byte) (int, error) {
+	if b.failed {
+		return 0, io.EOF
+	}
+	b.failed = true
+	return copy(p, "half"), io.ErrUnexpectedEOF
+}
+
+func TestErrorThatArrivesWithDataFailsTheBody(t *testing.T) {
+	t.Parallel()
+	p := load(t, `export const f = async () => (await fetch("https://a")).text()`)
+	host := newWeb(func(context.Context, *FetchRequest) (*FetchResponse, error) {
+		return &FetchResponse{Status: 200, Body: newBody(&failsOnceBody{})}, nil
+	})
+	_, err := p.Call(t.Context(), "f", []byte("[]"), host)
+	if !errors.Is(err, io.ErrUnexpectedEOF) {
+		t.Errorf("%v, want the reader's error", err)
+	}
+}
