@@ -13,6 +13,9 @@ import (
 // storesPerQuery is the number of store names that one query lists.
 const storesPerQuery = 1024
 
+// maxListedStores bounds the names that Fill checks for conflicts. The database is not trusted, and could invent names for ever.
+const maxListedStores = 1 << 21
+
 // Fill restores stores from a backup. It passes readBackup a function that writes the batches from [persist.RestoreRows].
 // Everything happens in one transaction, so other hosts never see a partial restore, and nothing is written if readBackup
 // returns an error.
@@ -59,23 +62,35 @@ func (l *longTx) checkCanFill(ctx context.Context, isConflict func(store string)
 	if !locked {
 		return fmt.Errorf("%w: another restore is writing to schema %q: wait until it has finished", ErrUnavailable, l.t.sql.schema)
 	}
+	return checkNoConflict(ctx, l, l.t.sql.schema, isConflict)
+}
 
+// storeLister lists the names of stores, as persist.Snapshot does.
+type storeLister interface {
+	Stores(ctx context.Context, after string, limit int) ([]string, error)
+}
+
+// checkNoConflict fails if isConflict returns true for any store of the schema.
+func checkNoConflict(ctx context.Context, lister storeLister, schema string, isConflict func(store string) bool) error {
 	after := ""
-	for {
-		names, err := l.Stores(ctx, after, storesPerQuery)
+	listed := 0
+	for listed <= maxListedStores {
+		names, err := lister.Stores(ctx, after, storesPerQuery)
 		if err != nil || len(names) == 0 {
 			return err
 		}
 		for _, name := range names {
 			if isConflict(name) {
-				return fmt.Errorf("%w: schema %q contains %.128q", persist.ErrExists, l.t.sql.schema, name)
+				return fmt.Errorf("%w: schema %q contains %.128q", persist.ErrExists, schema, name)
 			}
 			if name <= after {
 				return fmt.Errorf("%w: the server lists stores out of order", persist.ErrCorrupt)
 			}
 			after = name
 		}
+		listed += len(names)
 	}
+	return fmt.Errorf("%w: schema %q has more than %d stores: restore into another schema", persist.ErrTooLarge, schema, maxListedStores)
 }
 
 // insertBatch writes one batch of a restore in one round trip. A store has version 0 until its head is written.
