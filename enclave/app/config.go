@@ -56,7 +56,7 @@ type Config struct {
 	// Topics has the handlers for letters from clients, by topic. Letters are encrypted end to end. If there is a topic, the app accepts letters
 	// over HTTP.
 	Topics map[string]Topic
-	// Padding hides the size of the app's responses from the host: for example mail.Fixed(64<<10) or mail.NewMovingMaximum(100). It applies to
+	// Padding hides the size of the app's responses from the host: for example mail.Fixed(64<<10). It applies to
 	// all topics and clients of an instance. Clients choose the padding of their own messages. Default: mail.PowersOfTwo.
 	Padding mail.Padding
 	// Origins are the web sites whose pages may send letters, such as https://shop.example.org. The value '*' allows all sites.

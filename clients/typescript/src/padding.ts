@@ -15,7 +15,12 @@ export const powersOfTwo: Padding = (needed) => {
 	return fixedPadding(power / 16)(needed);
 };
 
-/** Pads to the largest of the last count messages, and to at least 1 KiB. The current message and polls count too. */
+/**
+ * Pads to the largest of the last count messages, and to at least 1 KiB. The current message and polls count too.
+ *
+ * An observer learns the exact size of the largest recent message, if it exceeds 1 KiB. So messages that keep growing or shrinking
+ * are not hidden, nor is one that follows many polls. Use fixedPadding if messages must be indistinguishable.
+ */
 export function movingMaximum(count: number): Padding {
 	const recentSizes: number[] = [];
 	return (needed) => {
