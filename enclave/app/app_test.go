@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -18,6 +19,7 @@ import (
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/app/apptest"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/policy"
@@ -339,4 +341,47 @@ func TestHandedOverBuildWithAPolicyNeedsItsKeyList(t *testing.T) {
 	if err := app.OfferBuildKeys(cancelled, running.App); !errors.Is(err, context.Canceled) {
 		t.Errorf("a failed listing of the build's keys gave %v", err)
 	}
+}
+
+func TestHandedOverBuildWithAPolicyReadsItsLocalKeyList(t *testing.T) {
+	t.Parallel()
+	site := apptest.New(t)
+	machine := site.Machine("m")
+	cfg := app.Config{Name: "vault"}
+	running := machine.Start(cfg)
+	keyOf := func(name string) secret.Key {
+		t.Helper()
+		key, err := running.App.Key(t.Context(), name, "aes-256")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return key
+	}
+	list := app.RecordKeysOnlyLocally(running.App)
+	ownKey := keyOf("db")
+	keyOf("contested")
+	running.Stop()
+
+	// In a run without the list, one name gets the policy's key.
+	heir := site.Policy(cfg)
+	heir.Inherit(cfg)
+	cfg.Policy = heir.Constraint()
+	if err := os.Rename(list, list+".hidden"); err != nil {
+		t.Fatal(err)
+	}
+	running = machine.Start(cfg)
+	policyKey := keyOf("contested")
+	running.Stop()
+	if err := os.Rename(list+".hidden", list); err != nil {
+		t.Fatal(err)
+	}
+
+	running = machine.Start(cfg) // the approver signs all offers
+	if !keyOf("db").Equal(ownKey) {
+		t.Error("a key that is only in the local list was not handed over")
+	}
+	if !keyOf("contested").Equal(policyKey) {
+		t.Error("a key that the app already had from the policy has changed")
+	}
+	running.Stop()
 }

@@ -143,10 +143,23 @@ func (b *buildKeys) offerAll(ctx context.Context) error {
 	if !b.app.isHandedOver() {
 		return nil
 	}
-	used, err := b.listUsedKeys(ctx)
+	inFile, inCluster, err := b.listUsedKeys(ctx)
 	if err != nil {
 		return err
 	}
+	if !b.app.hasConfiguredPolicy() {
+		return b.keepAndOffer(ctx, slices.Concat(inFile, inCluster))
+	}
+
+	onlyInFile := slices.DeleteFunc(inFile, func(key usedKey) bool { return slices.Contains(inCluster, key) })
+	if err := b.offerUncontested(ctx, onlyInFile); err != nil {
+		return err
+	}
+	return b.keepAndOffer(ctx, inCluster)
+}
+
+// keepAndOffer offers keys to the policy, and makes the build keep using them until the policy has inherited them.
+func (b *buildKeys) keepAndOffer(ctx context.Context, used []usedKey) error {
 	for _, key := range used {
 		if b.hasPurpose(key.Name, key.Purpose) {
 			continue
@@ -159,32 +172,69 @@ func (b *buildKeys) offerAll(ctx context.Context) error {
 	return nil
 }
 
-// listUsedKeys returns the keys that this build has recorded, in the file or in the cluster. A key can appear twice.
-func (b *buildKeys) listUsedKeys(ctx context.Context) ([]usedKey, error) {
+// offerUncontested handles the keys that a build with Config.Policy finds only in its local list. The host can hide that file for
+// one run, so the app may already have data under the policy's key of the same name. So the build never switches to its own key
+// by itself. It makes an offer that the approvers must sign, and only if the policy has no key that the offer would displace.
+func (b *buildKeys) offerUncontested(ctx context.Context, keys []usedKey) error {
+	if len(keys) == 0 {
+		return nil
+	}
+	a := b.app
+	cluster, err := a.Cluster.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+
+	// Decide before the first offer, because a signed offer gives the name a version for all its purposes.
+	var uncontested []usedKey
+	for _, key := range keys {
+		target, err := b.lookUpTarget(ctx, key.Name)
+		if err != nil {
+			return err
+		}
+		if target.Inherits(a.buildConstraint, key.Purpose) {
+			continue
+		}
+		hold := target.View()
+		holdMayBeLost := hold.Unconfirmed || hold.Loss.To > 0
+		policyMayHaveKey := hold.Version.Counter > 0 || holdMayBeLost
+		if policyMayHaveKey || cluster.Level < levelWithOffers {
+			a.Log.Error("a key that this build used without Config.Policy was not offered, because newer data may use the policy's key of that name. "+
+				"If the data needs the earlier key, start this build once without Config.Policy", "key", key.Name, "purpose", key.Purpose)
+			continue
+		}
+		uncontested = append(uncontested, key)
+	}
+	for _, key := range uncontested {
+		if err := b.offerKey(ctx, key.Name, key.Purpose); err != nil && !errors.Is(err, workloadkeys.ErrTaken) {
+			return err
+		}
+	}
+	return nil
+}
+
+// listUsedKeys returns the keys that this build has recorded. Most keys are in both lists.
+func (b *buildKeys) listUsedKeys(ctx context.Context) (inFile, inCluster []usedKey, _ error) {
 	a := b.app
 	records, err := b.keys.List(ctx, workloadkeys.Program, a.keyName(usedKeyPrefix))
 	switch {
 	case errors.Is(err, workloadkeys.ErrNoHolds):
 		a.Log.Warn(
 			"the cluster's nodes are too old to list this build's keys, so later builds get only the App.Key and App.Seal keys that it uses from now on: update the nodes, and restart this build")
-		return nil, nil
+		return nil, nil, nil
 	case err != nil:
-		return nil, err // without the list, App.Key could return the policy's key for data under the build's own key
+		return nil, nil, err // without the list, App.Key could return the policy's key for data under the build's own key
 	}
 
-	var used []usedKey
-	if !a.hasConfiguredPolicy() {
-		used = b.file.readOrWarn(ctx, records)
-	}
 	for _, r := range records {
 		purpose, name, _ := strings.Cut(strings.TrimPrefix(r.Name, a.keyName(usedKeyPrefix)), ":")
-		used = append(used, usedKey{name, purpose})
+		inCluster = append(inCluster, usedKey{name, purpose})
 	}
-	return used, nil
+	return b.file.readOrWarn(ctx, records), inCluster, nil
 }
 
-// offerKey offers one key to the policy, and logs what people have to do.
-func (b *buildKeys) offerKey(ctx context.Context, name, purpose string) error {
+// lookUpTarget returns the state of the policy's key name that inherits the build's key with the given name.
+func (b *buildKeys) lookUpTarget(ctx context.Context, name string) (*workloadkeys.Name, error) {
 	a := b.app
 	targetName := name
 	if name == sealName { // use another name, so that the policy keeps its own key for new blobs
@@ -192,7 +242,17 @@ func (b *buildKeys) offerKey(ctx context.Context, name, purpose string) error {
 	}
 	target, err := a.policyKeys.Name(ctx, a.keyName(targetName))
 	if err != nil {
-		return a.addAdmissionHint(ctx, a.Policy, err)
+		return nil, a.addAdmissionHint(ctx, a.Policy, err)
+	}
+	return target, nil
+}
+
+// offerKey offers one key to the policy, and logs what people have to do.
+func (b *buildKeys) offerKey(ctx context.Context, name, purpose string) error {
+	a := b.app
+	target, err := b.lookUpTarget(ctx, name)
+	if err != nil {
+		return err
 	}
 	if target.Inherits(a.buildConstraint, purpose) {
 		return nil
