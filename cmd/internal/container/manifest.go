@@ -1,0 +1,273 @@
+// Package container describes the containers of a guest image, and generates the files that run them: systemd units, firewall rules
+// and the manifest that package launcher reads in the guest. See DESIGN.md.
+package container
+
+import (
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Paths in the guest.
+const (
+	// ManifestFile contains the Application as JSON.
+	ManifestFile = "/usr/lib/claviger/containers/manifest.json"
+	// ImagesDir contains one EROFS file for each image. See ImageFile.
+	ImagesDir = "/usr/lib/claviger/containers/images"
+	// CopiesDir contains the copies of bind-mounted files and folders.
+	CopiesDir = "/usr/lib/claviger/containers/copies"
+	// VolumesDir contains one directory for each volume. It is on the encrypted disk.
+	VolumesDir = "/srv/volumes"
+)
+
+// VariablesSecret is the name of the policy's secret whose fields are the secret variables.
+const VariablesSecret = "env"
+
+// ImageFile returns the path in the guest of the packed image with a digest such as sha256:1f3a….
+func ImageFile(digest string) string {
+	return ImagesDir + "/" + strings.TrimPrefix(digest, "sha256:") + ".erofs"
+}
+
+// Application is the manifest: the fully resolved description of a guest's containers. It is part of the measured image, which the
+// host can read, so it has the names of secrets and never their values. The order of every list affects the measurement.
+type Application struct {
+	Services []Service `json:"services"`
+	Networks []Network `json:"networks"` // all networks that services join, including "default"
+}
+
+// Network is a bridge in the guest.
+type Network struct {
+	Name     string `json:"name"`
+	Internal bool   `json:"internal,omitempty"` // no traffic to or from outside the guest
+}
+
+// Service is one container. The defaults from its image's configuration are already applied.
+type Service struct {
+	Name       string     `json:"name"`
+	Image      string     `json:"image"` // the digest of the image's manifest for linux/amd64, as sha256:HEX
+	Args       []Text     `json:"args"`  // the entry point, followed by the command
+	Env        []Variable `json:"env,omitempty"`
+	User       string     `json:"user,omitempty"`        // USER[:GROUP], as names of the image or as numbers; default root
+	WorkingDir string     `json:"working_dir,omitempty"` // default /
+	Hostname   string     `json:"hostname,omitempty"`    // default Name
+	ReadOnly   bool       `json:"read_only,omitempty"`
+	Init       bool       `json:"init,omitempty"`
+	CapDrop    []string   `json:"cap_drop,omitempty"` // such as CHOWN, CAP_CHOWN or ALL
+
+	Volumes []Volume `json:"volumes,omitempty"`
+	Copies  []Copy   `json:"copies,omitempty"`
+	Tmpfs   []Tmpfs  `json:"tmpfs,omitempty"`
+	Files   []File   `json:"files,omitempty"`
+	TLS     *TLS     `json:"tls,omitempty"`
+
+	Networks []Attachment `json:"networks,omitempty"`
+	Ports    []Port       `json:"ports,omitempty"`
+
+	DependsOn   []Dependency  `json:"depends_on,omitempty"`
+	HealthCheck *HealthCheck  `json:"health_check,omitempty"`
+	Restart     Restart       `json:"restart,omitempty"`      // default RestartOnFailure
+	MaxRestarts int           `json:"max_restarts,omitempty"` // in one boot; zero is no limit
+	StopSignal  string        `json:"stop_signal,omitempty"`  // such as SIGINT, INT or 2; default SIGTERM
+	StopGrace   time.Duration `json:"stop_grace,omitempty"`   // default 10 s
+	Limits      Limits        `json:"limits,omitzero"`
+}
+
+// Text is a string that may refer to secret variables. Its value is the concatenation of its parts.
+type Text []Part
+
+// Part is either literal text or a reference to a secret variable.
+type Part struct {
+	Literal  string `json:"literal,omitempty"`
+	Variable string `json:"variable,omitempty"` // a field of VariablesSecret
+	// Operator is one of Compose's: "-", ":-", "+", ":+", "?" or ":?". Without one, a missing variable is an error, as with "?".
+	Operator string `json:"operator,omitempty"`
+	Operand  Text   `json:"operand,omitempty"` // the default after "-", or the replacement after "+"
+}
+
+// Literal returns a Text without variables.
+func Literal(text string) Text { return Text{{Literal: text}} }
+
+// Variable is an environment variable.
+type Variable struct {
+	Name  string `json:"name"`
+	Value Text   `json:"value"`
+}
+
+// Volume mounts a directory of the encrypted disk. A new volume starts as a copy of what the image has at Target.
+type Volume struct {
+	Name     string `json:"name"` // the directory in VolumesDir; an anonymous volume needs a name that stays the same in each build
+	Target   string `json:"target"`
+	ReadOnly bool   `json:"read_only,omitempty"`
+	NoCopy   bool   `json:"no_copy,omitempty"` // a new volume starts empty
+}
+
+// Copy mounts a file or folder of the guest image, read-only.
+type Copy struct {
+	Source string `json:"source"` // relative to CopiesDir, with slashes
+	Target string `json:"target"`
+}
+
+// Tmpfs mounts an empty file system in memory.
+type Tmpfs struct {
+	Target  string   `json:"target"`
+	Options []string `json:"options,omitempty"` // as for mount(8): size=, mode=, uid=, gid=, exec, noexec, ro, rw, nosuid, nodev
+}
+
+// File is a secret or a config. It is created in memory when the service starts, and mounted read-only.
+type File struct {
+	Target  string      `json:"target"`            // an absolute path, such as /run/secrets/NAME
+	Secret  string      `json:"secret,omitempty"`  // the name of a secret of the policy
+	Content Text        `json:"content,omitempty"` // used if Secret is empty
+	UID     int         `json:"uid,omitempty"`
+	GID     int         `json:"gid,omitempty"`
+	Mode    fs.FileMode `json:"mode,omitempty"` // default 0444
+}
+
+// TLS mounts a directory with a certificate from the cluster: key.pem, cert.pem, both.pem and bundle.pem.
+type TLS struct {
+	Target string `json:"target"`
+	Signal string `json:"signal,omitempty"` // sent after a renewal; default SIGHUP
+}
+
+// Attachment connects a service to a network.
+type Attachment struct {
+	Network string   `json:"network"`
+	Aliases []string `json:"aliases,omitempty"` // in addition to the service's name and host name
+}
+
+// Port publishes a port of a container on the guest's IPv4 addresses.
+type Port struct {
+	Protocol  string `json:"protocol"` // tcp or udp
+	Published uint16 `json:"published"`
+	Target    uint16 `json:"target"`
+	DevOnly   bool   `json:"dev_only,omitempty"` // bound to loopback in the Compose file, so a production image does not publish it
+}
+
+// Dependency delays the start of a service until another one meets a condition.
+type Dependency struct {
+	Service   string    `json:"service"`
+	Condition Condition `json:"condition"`
+}
+
+// Condition is a state of a service that others can wait for.
+type Condition string
+
+// The conditions have their names from Compose.
+const (
+	Started   Condition = "service_started"
+	Healthy   Condition = "service_healthy"
+	Completed Condition = "service_completed_successfully"
+)
+
+// HealthCheck is a command that runs in the container. Zero values select Docker's defaults.
+type HealthCheck struct {
+	Args          []Text        `json:"args"` // CMD-SHELL is already replaced with the shell and -c
+	Interval      time.Duration `json:"interval,omitempty"`
+	Timeout       time.Duration `json:"timeout,omitempty"`
+	StartPeriod   time.Duration `json:"start_period,omitempty"`
+	StartInterval time.Duration `json:"start_interval,omitempty"`
+	Retries       int           `json:"retries,omitempty"`
+}
+
+// Restart says when systemd starts a service again.
+type Restart string
+
+// The values are those of systemd's Restart=. Compose's unless-stopped is RestartAlways.
+const (
+	RestartNever     Restart = "no"
+	RestartOnFailure Restart = "on-failure"
+	RestartAlways    Restart = "always"
+)
+
+// Limits bounds the resources of a service. A zero field sets no limit of its own.
+type Limits struct {
+	MemoryBytes int64    `json:"memory_bytes,omitempty"`
+	CPUs        float64  `json:"cpus,omitempty"`
+	PIDs        int64    `json:"pids,omitempty"`
+	ShmBytes    int64    `json:"shm_bytes,omitempty"` // default 64 MiB
+	Ulimits     []Ulimit `json:"ulimits,omitempty"`
+}
+
+// Ulimit is a resource limit of setrlimit(2). A value of -1 means unlimited.
+type Ulimit struct {
+	Name string `json:"name"` // such as nofile
+	Soft int64  `json:"soft"`
+	Hard int64  `json:"hard"`
+}
+
+// Service returns the service with a name.
+func (a *Application) Service(name string) (*Service, error) {
+	i := slices.IndexFunc(a.Services, func(s Service) bool { return s.Name == name })
+	if i < 0 {
+		return nil, fmt.Errorf("there is no service %q", name)
+	}
+	return &a.Services[i], nil
+}
+
+// Images returns the sorted digests of all images.
+func (a *Application) Images() []string {
+	var digests []string
+	for _, s := range a.Services {
+		digests = append(digests, s.Image)
+	}
+	return sortedSet(digests)
+}
+
+// Packages returns the Debian packages that the guest needs to run the application.
+func (a *Application) Packages() []string {
+	packages := []string{"crun", "nftables"}
+	if slices.ContainsFunc(a.Services, func(s Service) bool { return s.Init }) {
+		packages = append(packages, "catatonit")
+	}
+	return packages
+}
+
+// Secrets returns the sorted names of the policy's secrets that the application needs.
+func (a *Application) Secrets() []string {
+	var names []string
+	for _, s := range a.Services {
+		names = append(names, s.Secrets()...)
+	}
+	return sortedSet(names)
+}
+
+// Secrets returns the sorted names of the policy's secrets that the service needs. They include VariablesSecret if it uses a variable.
+func (s *Service) Secrets() []string {
+	var names []string
+	for _, f := range s.Files {
+		if f.Secret != "" {
+			names = append(names, f.Secret)
+		}
+	}
+	if s.HasVariables() {
+		names = append(names, VariablesSecret)
+	}
+	return sortedSet(names)
+}
+
+// HasVariables reports whether the service refers to a secret variable.
+func (s *Service) HasVariables() bool {
+	texts := slices.Clone(s.Args)
+	for _, v := range s.Env {
+		texts = append(texts, v.Value)
+	}
+	for _, f := range s.Files {
+		texts = append(texts, f.Content)
+	}
+	if s.HealthCheck != nil {
+		texts = append(texts, s.HealthCheck.Args...)
+	}
+	return slices.ContainsFunc(texts, Text.HasVariables)
+}
+
+// HasVariables reports whether the text refers to a secret variable.
+func (t Text) HasVariables() bool {
+	return slices.ContainsFunc(t, func(p Part) bool { return p.Variable != "" })
+}
+
+func sortedSet(list []string) []string {
+	slices.Sort(list)
+	return slices.Compact(list)
+}
