@@ -3,6 +3,7 @@
 package container
 
 import (
+	"cmp"
 	"fmt"
 	"io/fs"
 	"slices"
@@ -20,6 +21,10 @@ const (
 	CopiesDir = "/usr/lib/claviger/containers/copies"
 	// VolumesDir contains one directory for each volume. It is on the encrypted disk.
 	VolumesDir = "/srv/volumes"
+	// FirewallFile contains the rules for nft.
+	FirewallFile = "/usr/lib/claviger/containers/firewall.nft"
+	// AgentDir is where an agent keeps the certificate for the services with TLS.
+	AgentDir = "/run/claviger-container-tls"
 )
 
 // VariablesSecret is the name of the policy's secret whose fields are the secret variables.
@@ -74,25 +79,12 @@ type Service struct {
 	Limits      Limits        `json:"limits,omitzero"`
 }
 
-// Text is a string that may refer to secret variables. Its value is the concatenation of its parts.
-type Text []Part
-
-// Part is either literal text or a reference to a secret variable.
-type Part struct {
-	Literal  string `json:"literal,omitempty"`
-	Variable string `json:"variable,omitempty"` // a field of VariablesSecret
-	// Operator is one of Compose's: "-", ":-", "+", ":+", "?" or ":?". Without one, a missing variable is an error, as with "?".
-	Operator string `json:"operator,omitempty"`
-	Operand  Text   `json:"operand,omitempty"` // the default after "-", or the replacement after "+"
-}
-
-// Literal returns a Text without variables.
-func Literal(text string) Text { return Text{{Literal: text}} }
-
 // Variable is an environment variable.
 type Variable struct {
 	Name  string `json:"name"`
 	Value Text   `json:"value"`
+	// Optional leaves the variable unset if Value refers to a secret variable that is missing.
+	Optional bool `json:"optional,omitempty"`
 }
 
 // Volume mounts a directory of the encrypted disk. A new volume starts as a copy of what the image has at Target.
@@ -262,9 +254,13 @@ func (s *Service) HasVariables() bool {
 	return slices.ContainsFunc(texts, Text.HasVariables)
 }
 
-// HasVariables reports whether the text refers to a secret variable.
-func (t Text) HasVariables() bool {
-	return slices.ContainsFunc(t, func(p Part) bool { return p.Variable != "" })
+// GracePeriod returns how long the service may take to stop before it is killed.
+func (s *Service) GracePeriod() time.Duration { return cmp.Or(s.StopGrace, 10*time.Second) }
+
+// CredentialID returns the name under which systemd passes a secret to the launcher. The secret's own name may be too long for that,
+// or contain slashes.
+func (a *Application) CredentialID(secret string) string {
+	return fmt.Sprint("container-", slices.Index(a.Secrets(), secret))
 }
 
 func sortedSet(list []string) []string {
