@@ -1,0 +1,238 @@
+package compose
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/loader"
+	"github.com/compose-spec/compose-go/v2/types"
+	"github.com/sirupsen/logrus"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/textfile"
+)
+
+const (
+	// maxFile bounds a Compose file, a file of variables and the lock file.
+	maxFile = 1 << 20
+	// projectName is fixed, so that neither the measurement nor a volume's name depends on the name of the user's folder.
+	projectName = "claviger-project"
+	// missingImage stands in for an image that was refused, so that the rest of the file can still be checked.
+	missingImage = "missing.invalid/image"
+)
+
+// compose-go logs to standard error, and would print the part of a password in .env that follows a dollar sign.
+func init() { logrus.SetOutput(io.Discard) }
+
+func readText(file string) ([]byte, error) {
+	raw, err := durable.Read(file, maxFile)
+	if err != nil {
+		return nil, err
+	}
+	text, err := textfile.Text(raw)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", file, err)
+	}
+	return text, nil
+}
+
+// readDocument parses a Compose file, and expands its anchors.
+func readDocument(file string) (map[string]any, error) {
+	text, err := readText(file)
+	if err != nil {
+		return nil, err
+	}
+	var root yaml.Node
+	if err := decodeYAML(text, &root); err != nil {
+		return nil, fmt.Errorf("%s: %w", file, err)
+	}
+	if err := normalizeTags(&root); err != nil {
+		return nil, fmt.Errorf("%s: %w", file, err)
+	}
+	var value any
+	if err := root.Decode(&value); err != nil {
+		return nil, fmt.Errorf("%s: %w", file, err)
+	}
+	document, _ := value.(map[string]any)
+	if services, _ := document["services"].(map[string]any); len(services) == 0 {
+		return nil, fmt.Errorf("%s has no services; put them below a line 'services:', indented with spaces", file)
+	}
+	return document, nil
+}
+
+// decodeYAML decodes a file that has exactly one document.
+func decodeYAML(text []byte, into any) error {
+	decoder := yaml.NewDecoder(bytes.NewReader(text))
+	decoder.KnownFields(true)
+	err := decoder.Decode(into)
+	switch {
+	case errors.Is(err, io.EOF):
+		return errors.New("the file is empty")
+	case err != nil && bytes.Contains(text, []byte("\n\t")):
+		return fmt.Errorf("%w (YAML is indented with spaces, and this file has tabs)", err)
+	case err != nil:
+		return err
+	}
+	for {
+		var more any
+		err := decoder.Decode(&more)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil || more != nil {
+			return errors.New("more text follows the first YAML document; check the indentation, and remove any line '---' in between")
+		}
+	}
+}
+
+// normalizeTags makes all keys and dates strings, and refuses the tags that only make sense when files are merged, such as !reset.
+func normalizeTags(node *yaml.Node) error {
+	if node.Tag != "" && !strings.HasPrefix(node.Tag, "!!") {
+		return fmt.Errorf("line %d: YAML tags are not supported; put a value that begins with ! in quotes", node.Line)
+	}
+	for i, child := range node.Content {
+		if err := normalizeTags(child); err != nil {
+			return err
+		}
+		isKey := node.Kind == yaml.MappingNode && i%2 == 0
+		if isKey && child.Kind != yaml.ScalarNode {
+			return fmt.Errorf("line %d: a key must be plain text", child.Line)
+		}
+		if (isKey && child.Tag != "!!merge") || child.Tag == "!!timestamp" {
+			child.Tag = "!!str"
+		}
+	}
+	return nil
+}
+
+// position is a place in the document.
+type position struct {
+	where     string // for messages, such as services.db.ports
+	pattern   string // in keyTable, such as services.*.ports
+	treatment treatment
+}
+
+// filterDocument applies keyTable. The result has only supported keys, and no references to variables.
+func (p *Project) filterDocument(document map[string]any) map[string]any {
+	filtered := p.filterMapping(document, position{treatment: public})
+	var extension struct {
+		Public []string `yaml:"public"`
+	}
+	if err := loader.Transform(filtered["x-claviger"], &extension); err != nil {
+		p.report.refuse("x-claviger", "expected a list of names, as in 'x-claviger: {public: [NAME]}'")
+	}
+	p.report.public = extension.Public
+	return filtered
+}
+
+// filterValue returns false if it has refused the value.
+func (p *Project) filterValue(value any, at position) (any, bool) {
+	switch value := value.(type) {
+	case map[string]any:
+		if at.pattern == "services.*" {
+			return p.filterService(value, at), true
+		}
+		return p.filterMapping(value, at), true
+	case []any:
+		items := []any{}
+		for _, item := range value {
+			if filtered, ok := p.filterValue(item, at); ok {
+				items = append(items, filtered)
+			}
+		}
+		return items, true
+	case string:
+		text, err := p.variables.substitute(value, at)
+		if err != nil {
+			p.report.refuse(at.where, "%v", err)
+			return nil, false
+		}
+		// compose-go must still interpolate, because that step also converts strings to numbers and booleans.
+		return strings.ReplaceAll(text, "$", "$$"), true
+	}
+	return value, true
+}
+
+func (p *Project) filterMapping(mapping map[string]any, parent position) map[string]any {
+	result := map[string]any{}
+	for _, key := range sortedKeys(mapping) {
+		rule, pattern := findRule(parent.pattern, key)
+		at := position{joinPath(parent.where, key), pattern, rule.treatment}
+		switch rule.treatment {
+		case refused:
+			switchedOff := mapping[key] == false && rule.reason != notSupported // as in "privileged: false"
+			if !switchedOff {
+				p.report.refuse(at.where, "%s", rule.reason)
+			}
+		case ignored:
+			if rule.reason != "" {
+				p.report.warn(at.where, "ignored, because %s", rule.reason)
+			}
+		default:
+			if parent.treatment == local {
+				at.treatment = local
+			}
+			if filtered, ok := p.filterValue(mapping[key], at); ok {
+				result[key] = filtered
+			}
+		}
+	}
+	return result
+}
+
+func (p *Project) filterService(service map[string]any, at position) map[string]any {
+	if profiles := service["profiles"]; !isEmptyList(profiles) {
+		p.report.warn(at.where, "ignored, because it has profiles")
+		// Its files of variables must still stay out of copied folders.
+		disabled := map[string]any{"image": missingImage, "profiles": []any{"disabled"}}
+		if files, _ := p.filterValue(service["env_file"], position{at.where + ".env_file", "services.*.env_file", local}); files != nil {
+			disabled["env_file"] = files
+		}
+		return disabled
+	}
+	_, hasBuild := service["build"]
+	hasImage := service["image"] != nil
+	switch {
+	case hasBuild && hasImage:
+		p.report.warn(at.where+".build", "ignored, because the guest runs the image from the registry; push it after each change, and pass --update")
+	case hasBuild:
+		p.report.refuse(at.where+".build", "Claviger does not build container images; push the image to a registry, and name it with 'image:'")
+	case !hasImage:
+		p.report.refuse(at.where, "it has no image; name one with 'image:'")
+	}
+	filtered := p.filterMapping(service, at)
+	if filtered["image"] == nil {
+		filtered["image"] = missingImage
+	}
+	return filtered
+}
+
+func isEmptyList(value any) bool {
+	list, isList := value.([]any)
+	return value == nil || (isList && len(list) == 0)
+}
+
+// loadModel lets compose-go validate a filtered document and expand its short forms. The library gets no variables and reads no files,
+// because it would copy their values into the model.
+func loadModel(ctx context.Context, document map[string]any) (model *types.Project, err error) {
+	// The library asserts the types of some values before it has validated them.
+	defer func() {
+		if failure := recover(); failure != nil {
+			err = fmt.Errorf("a value has the wrong type (%v)", failure)
+		}
+	}()
+	details := types.ConfigDetails{ConfigFiles: []types.ConfigFile{{Filename: "the file", Config: document}}}
+	return loader.LoadWithContext(ctx, details, func(o *loader.Options) {
+		o.SetProjectName(projectName, true)
+		o.ResolvePaths = false
+		o.SkipInclude = true
+		o.SkipExtends = true
+		o.SkipResolveEnvironment = true
+		o.SkipResolveLabels = true
+	})
+}

@@ -1,0 +1,226 @@
+package compose
+
+import (
+	"cmp"
+	"math"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/compose-spec/compose-go/v2/loader"
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/compose/images"
+	"github.com/claviger/claviger/cmd/internal/container"
+)
+
+// service is what the Compose file says about a service. withImage adds the defaults of its image.
+type service struct {
+	base   container.Service
+	where  string // services.NAME
+	image  string
+	pinned string // the digest in the image's name, if it has one
+
+	entrypoint, command []container.Text      // nil keeps the image's
+	health              container.HealthCheck // Args still begins with CMD, CMD-SHELL or NONE
+	writableFolders     []string              // the targets of bind-mounted folders without :ro
+}
+
+func (p *Project) translateService(config types.ServiceConfig) *service {
+	s := &service{where: "services." + config.Name, image: config.Image}
+	s.base = container.Service{
+		Name:       config.Name,
+		Env:        p.translateEnvironment(config, s.where),
+		User:       config.User,
+		WorkingDir: config.WorkingDir,
+		Hostname:   config.Hostname,
+		ReadOnly:   config.ReadOnly,
+		Init:       valueOrZero(config.Init),
+		CapDrop:    config.CapDrop,
+		TLS:        p.translateTLS(config.Extensions["x-claviger"], s.where+".x-claviger"),
+		Networks:   translateAttachments(config),
+		Ports:      p.translatePorts(config.Ports, s.where+".ports"),
+		DependsOn:  p.translateDependencies(config.DependsOn, s.where+".depends_on"),
+		StopSignal: config.StopSignal,
+		StopGrace:  time.Duration(valueOrZero(config.StopGracePeriod)),
+		Limits:     translateLimits(config),
+	}
+	s.base.Restart, s.base.MaxRestarts = p.translateRestart(config.Restart, s.where+".restart")
+	s.entrypoint = p.translateCommand(config.Entrypoint, s.where+".entrypoint")
+	s.command = p.translateCommand(config.Command, s.where+".command")
+	s.health = p.translateHealthCheck(valueOrZero(config.HealthCheck), s.where+".healthcheck")
+	p.translateMounts(s, config)
+	for _, variable := range s.base.Env {
+		p.checkLiteralVariable(variable, s.where+".environment", useVariable)
+	}
+
+	var err error
+	s.pinned, err = images.PinnedDigest(config.Image)
+	if err != nil {
+		p.report.refuse(s.where+".image", "%v", err)
+	}
+	if !slices.Contains([]string{"", "linux", "amd64", "linux/amd64", "linux/x86_64"}, config.Platform) {
+		p.report.refuse(s.where+".platform", "a guest runs only linux/amd64")
+	}
+	if config.GetScale() != 1 {
+		p.report.refuse(s.where, "it asks for %d replicas, but %s", config.GetScale(), oneContainer)
+	}
+	return s
+}
+
+func valueOrZero[T any](pointer *T) (value T) {
+	if pointer != nil {
+		return *pointer
+	}
+	return value
+}
+
+func (p *Project) translateCommand(words []string, where string) []container.Text {
+	if words == nil {
+		return nil
+	}
+	command := []container.Text{}
+	for _, word := range words {
+		text := p.variables.restoreReferences(word, where)
+		command = append(command, text)
+		if len(text) != 1 || text[0].Variable == "" {
+			continue
+		}
+		value, _ := p.variables.lookup(text[0].Variable)
+		if strings.Contains(value+visibleText(text), " ") {
+			p.report.warn(where, "%s is passed as one argument, because the guest does not split a value at spaces", text[0].Variable)
+		}
+	}
+	p.checkLiterals(where, command...)
+	return command
+}
+
+func (p *Project) translateHealthCheck(config types.HealthCheckConfig, where string) container.HealthCheck {
+	if config.Disable {
+		config.Test = []string{"NONE"}
+	}
+	if len(config.Test) == 1 && config.Test[0] != "NONE" {
+		p.report.refuse(where, "the test has no command")
+	}
+	return container.HealthCheck{
+		Args:          p.translateCommand(config.Test, where),
+		Interval:      time.Duration(valueOrZero(config.Interval)),
+		Timeout:       time.Duration(valueOrZero(config.Timeout)),
+		StartPeriod:   time.Duration(valueOrZero(config.StartPeriod)),
+		StartInterval: time.Duration(valueOrZero(config.StartInterval)),
+		Retries:       int(min(valueOrZero(config.Retries), math.MaxInt32)),
+	}
+}
+
+func (p *Project) translateRestart(policy, where string) (restart container.Restart, maxRestarts int) {
+	switch policy {
+	case "", "on-failure":
+		return container.RestartOnFailure, 0
+	case "no":
+		return container.RestartNever, 0
+	case "always", "unless-stopped":
+		return container.RestartAlways, 0
+	}
+	count, found := strings.CutPrefix(policy, "on-failure:")
+	limit, err := strconv.ParseUint(count, 10, 16)
+	if !found || err != nil {
+		p.report.refuse(where, "expected no, always, unless-stopped, on-failure or on-failure:COUNT")
+	}
+	return container.RestartOnFailure, int(limit)
+}
+
+func translateLimits(config types.ServiceConfig) container.Limits {
+	deployed := valueOrZero(valueOrZero(config.Deploy).Resources.Limits)
+	cpus := float64(cmp.Or(config.CPUS, float32(deployed.NanoCPUs)))
+	limits := container.Limits{
+		MemoryBytes: max(0, int64(cmp.Or(config.MemLimit, deployed.MemoryBytes))), // -1 means no limit
+		CPUs:        max(0, math.Round(cpus*1000)/1000),
+		PIDs:        max(0, cmp.Or(config.PidsLimit, deployed.Pids)),
+		ShmBytes:    max(0, int64(config.ShmSize)),
+	}
+	for _, name := range sortedKeys(config.Ulimits) {
+		limit := valueOrZero(config.Ulimits[name])
+		soft := cmp.Or(limit.Single, limit.Soft)
+		hard := cmp.Or(limit.Single, limit.Hard)
+		limits.Ulimits = append(limits.Ulimits, container.Ulimit{Name: name, Soft: int64(soft), Hard: int64(hard)})
+	}
+	return limits
+}
+
+func (p *Project) translateTLS(extension any, where string) *container.TLS {
+	if extension == nil {
+		return nil
+	}
+	var settings struct {
+		Dir    string `yaml:"tls"`
+		Signal string `yaml:"tls_signal"`
+	}
+	if err := loader.Transform(extension, &settings); err != nil || settings.Dir == "" {
+		p.report.refuse(where, "expected the directory for the certificate, as in 'x-claviger: {tls: /run/tls}'")
+		return nil
+	}
+	return &container.TLS{Target: settings.Dir, Signal: settings.Signal}
+}
+
+func (p *Project) translateDependencies(config types.DependsOnConfig, where string) []container.Dependency {
+	var dependencies []container.Dependency
+	for _, name := range sortedKeys(config) {
+		if _, enabled := p.model.Services[name]; !enabled {
+			continue // compose-go has checked that it is not required
+		}
+		if !config[name].Required {
+			p.report.warn(where+"."+name+".required", "ignored, because a service waits for each dependency that is part of the guest")
+		}
+		dependencies = append(dependencies, container.Dependency{Service: name, Condition: container.Condition(config[name].Condition)})
+	}
+	return dependencies
+}
+
+func translateAttachments(config types.ServiceConfig) []container.Attachment {
+	var attachments []container.Attachment
+	for _, name := range sortedKeys(config.Networks) {
+		aliases := slices.Clone(valueOrZero(config.Networks[name]).Aliases)
+		if config.ContainerName != "" {
+			aliases = append(aliases, config.ContainerName)
+		}
+		attachments = append(attachments, container.Attachment{Network: name, Aliases: aliases})
+	}
+	return attachments
+}
+
+func (p *Project) translateNetworks() []container.Network {
+	var networks []container.Network
+	for _, name := range sortedKeys(p.model.Networks) {
+		config := p.model.Networks[name]
+		if config.Driver != "" && config.Driver != "bridge" {
+			p.report.refuse("networks."+name+".driver", "each network is a plain bridge inside the guest")
+		}
+		networks = append(networks, container.Network{Name: name, Internal: config.Internal})
+	}
+	return networks
+}
+
+func (p *Project) translatePorts(configs []types.ServicePortConfig, where string) []container.Port {
+	var ports []container.Port
+	for _, config := range configs {
+		address, err := netip.ParseAddr(cmp.Or(config.HostIP, "0.0.0.0"))
+		if err != nil || (!address.IsUnspecified() && !address.IsLoopback()) {
+			p.report.refuse(where, "cannot bind to %s, because the host chooses the guest's address; remove the address", config.HostIP)
+			continue
+		}
+		published, err := strconv.ParseUint(cmp.Or(config.Published, "0"), 10, 16)
+		if err != nil || config.Target > math.MaxUint16 {
+			p.report.refuse(where, "cannot publish %d as %s; give each port one number from 1 to 65535", config.Target, config.Published)
+			continue
+		}
+		port := container.Port{Protocol: config.Protocol, Published: uint16(published), Target: uint16(config.Target), DevOnly: address.IsLoopback()}
+		if published == 0 {
+			p.report.warn(where, "%d is not published, because nobody could look up a random port; to publish it, write %[1]d:%[1]d", config.Target)
+		} else if !slices.Contains(ports, port) { // files often list a port for both IPv4 and IPv6
+			ports = append(ports, port)
+		}
+	}
+	return ports
+}
