@@ -19,6 +19,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
 	"github.com/claviger/claviger/cmd/claviger/internal/fn"
 	"github.com/claviger/claviger/cmd/claviger/internal/guest"
+	"github.com/claviger/claviger/cmd/claviger/internal/guestimage"
 	"github.com/claviger/claviger/cmd/claviger/internal/here"
 	"github.com/claviger/claviger/cmd/claviger/internal/key"
 	"github.com/claviger/claviger/cmd/claviger/internal/log"
@@ -70,7 +71,7 @@ Exit codes: 0 success, 1 refused or failed, 2 usage error.`,
 		dev.DemoCommand(s), devCommand(s), dev.InitCommand(s), dev.SimCommand(s),
 		app.Command(s), fn.Command(s), key.Command(s), policy.Command(s), repair.Command(s))
 	addCommands("For guests, which are confidential VMs with existing services:",
-		append(guest.Commands(s), secret.Command(s), secret.CertificateCommand(s))...)
+		append(guest.Commands(s), guestimage.Command(s), secret.Command(s), secret.CertificateCommand(s))...)
 	addCommands("For operators of a cluster and of function hosts:",
 		operate.Command(s), console.Command(s), log.Command(s), backup.Command(s), store.Command(s),
 		here.Command(s), measure.Command(s), firmware.Command(s), cluster.ReportCommand(s))

@@ -1,10 +1,11 @@
 # The part of deploy/image/build that builds a guest from a user's folder. docs/reference/guest.md describes the folder.
 # shellcheck shell=bash disable=SC2154
 declare -A settings
+settings_table=$(realpath "${BASH_SOURCE[0]%/*}/settings")
 
 # read_settings reads image.conf. The values of a repeated setting become separate lines.
 read_settings() {
-  local file=$folder/image.conf number=0 line key value word words pattern expected
+  local file=$folder/image.conf number=0 line key value word words count pattern expected
   [ -f "$file" ] || fail "$file is missing. Create it with a line such as 'packages = nginx'"
   [ "$(wc -c <"$file")" -le 65536 ] || fail "$file is larger than 64 KiB"
   ! grep -qaP '\x00' "$file" || fail "$file contains NUL bytes, as UTF-16 does. Save it as UTF-8"
@@ -13,21 +14,14 @@ read_settings() {
     [ -n "$line" ] || continue
     [[ $line =~ ^([a-z_]+)[[:space:]]*=[[:space:]]*(.+)$ ]] || fail "$file:$number: expected 'setting = value', found ${line@Q}"
     key=${BASH_REMATCH[1]} value=${BASH_REMATCH[2]}
-    case $key in
-      packages) pattern='[a-z0-9][a-zA-Z0-9.+:~=-]+' expected='names of Debian packages, separated by spaces' ;;
-      persist | ephemeral) pattern='/(var|opt|home)(/\.?[a-zA-Z0-9_][a-zA-Z0-9_.@+-]*)+/?' expected='directories below /var, /opt or /home' ;;
-      remove | disk) pattern='(/\.?[^/.,][^/,]*)+/?' expected='an absolute path' ;;
-      console_logs) pattern='all|system' expected='all or system' ;;
-      time_servers) pattern='[a-zA-Z0-9.:-]+' expected='host names or addresses, separated by spaces' ;;
-      allow | keep | disk_options | measure) pattern="[^\"']+" expected='words without quotes' ;;
-      *) fail "$file:$number: unknown setting '$key'. docs/reference/guest.md lists the settings" ;;
-    esac
+    read -r _ count pattern expected < <(grep -E "^([a-z_]+\|)*${key}[| ]" "$settings_table") ||
+      fail "$file:$number: unknown setting '$key'. docs/reference/guest.md lists the settings"
     read -ra words <<<"$value"
     for word in "${words[@]}"; do
       [[ $word =~ ^($pattern)$ ]] || fail "$file:$number: $key takes $expected, not ${word@Q}"
     done
     settings[$key]+=${words[*]%/}$'\n'
-    [[ ! $key =~ ^(disk|console_logs)$ || $(values "$key" | wc -l) = 1 ]] || fail "$file:$number: $key takes only one value"
+    [[ $count = many || $(values "$key" | wc -l) = 1 ]] || fail "$file:$number: $key takes only one value"
   done < <(LC_ALL=C sed '1s/^\xef\xbb\xbf//; s/\r$//; s/\r/\n/g' "$file" | LC_ALL=C sed 's/#.*//')
 }
 
@@ -36,6 +30,9 @@ values() { printf %s "${settings[$1]-}" | tr ' \n' "${2:-\n}"; }
 
 check_folder() {
   local name target flags config=$folder/files/etc/claviger/guest.yaml
+  for name in {,docker-}compose.{yaml,yml}; do
+    [ ! -e "$folder/$name" ] || echo "warning: this script ignores $folder/$name. To include its services, use 'claviger guest'" >&2
+  done
   read_settings
   for name in etc usr var opt; do
     [ ! -e "$folder/$name" ] || fail "$folder/$name would not be part of the image. Move it to $folder/files/$name"
@@ -73,7 +70,7 @@ stage_folder() {
   [ -z "${settings[remove]-}" ] || options+=("--remove-files=$(values remove | paste -sd,)")
   if [ -n "$dev" ]; then
     cp -R "$work/deploy/image/dev/." "$tree"
-    cp "$programs/claviger" "$ours/claviger-sim"
+    install "$programs/claviger" "$ours/claviger-sim"
     mv "$ours/simulate" "$work/dist/linux-amd64/claviger-guest"
     removed+=(systemd.import_credentials=no)
     # The drivers for TDX, SEV-SNP and Nitro Enclaves are modules. Those for a TPM are built into the kernel.
@@ -90,10 +87,34 @@ stage_folder() {
   options+=("--extra-tree=$inside/deploy/image/folder")
 }
 
-# logged runs a command with its output in build.log, so that thousands of lines do not bury the warnings.
+# stage_containers packs each container image into one file, and adds these files to the root file system.
+stage_containers() {
+  local digest packed cache=/var/cache/claviger-containers images=$work/containers/usr/lib/claviger/containers/images
+  mkdir -p "$images"
+  echo "Packing the container images that are new."
+  for digest in "${containers[@]}"; do
+    packed=$(in_tools "$inside/deploy/image/pack" /media "$digest" $cache) || fail "cannot pack the container image $digest"
+    ln "$tools$packed" "$images/${digest#sha256:}.erofs"
+  done
+  chmod 644 "$images"/*
+  options+=("--extra-tree=$inside/containers")
+}
+
+# reuse_packages makes mkosi keep the installed packages. They expire after a week, so that Debian's updates arrive.
+reuse_packages() {
+  local key cache=/var/cache/claviger-trees
+  key=$(values packages | cat - "$work"/deploy/image/{mkosi.conf,mkosi.profiles/guest.conf} | sha256sum | cut -c-16)
+  mkdir -p "$tools$cache"
+  find "$tools$cache" -mindepth 1 -maxdepth 1 -mtime +6 -exec rm -rf {} +
+  mkdir -p "$tools$cache/$key"
+  options+=(--incremental=yes "--cache-dir=$cache/$key")
+}
+
+# logged runs a command with its output in build.log, so that thousands of lines do not bury the warnings. It shows mkosi's main steps.
 logged() {
   echo "Building $out/claviger.raw. The log is $out/build.log."
-  ! "$@" >"$out/build.log" 2>&1 </dev/null || return 0
+  ! "$@" 2>&1 </dev/null | tee "$out/build.log" |
+    LC_ALL=C sed -unE 's/^‣ +(Installing Debian|Copying cached trees|Copying in extra file trees|Generating disk image).*/  \1/p' || return 0
   grep -E '^(error|E): ' "$out/build.log" >&2 || tail -n 15 "$out/build.log" | cut -c-200 >&2
   fail "the build failed; see $out/build.log"
 }

@@ -54,20 +54,10 @@ key next to the cluster file approves changes and writes secrets. For other clus
 				return err
 			}
 
-			dir := filepath.Dir(f.ClusterFile())
-			g := &newGuest{
-				Name:         DevPolicy(args[0]),
-				Image:        args[0],
-				Approver:     filepath.Join(dir, policy.DevApprover),
-				kind:         enclave.Kind(kind),
-				operator:     filepath.Join(dir, devOperator),
-				initData:     digest,
-				initDataFile: initData,
-			}
-			err = f.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error {
-				return connect.Unreached(g.createPolicy(ctx, s, v))
-			})
-			if err != nil {
+			g := describeGuest(&f, args[0], enclave.Kind(kind))
+			g.initData = digest
+			g.initDataFile = initData
+			if err := g.register(cmd.Context(), &f); err != nil {
 				return err
 			}
 			return s.Print(g, g.printText)
@@ -93,6 +83,30 @@ type newGuest struct {
 	clusterID    api.ID
 	initData     [48]byte // the hash of the pod's init data; zero unless the guest is a pod
 	initDataFile string
+}
+
+func describeGuest(f *connect.Flags, name string, kind enclave.Kind) *newGuest {
+	dir := filepath.Dir(f.ClusterFile())
+	return &newGuest{
+		Name:     DevPolicy(name),
+		Image:    name,
+		Approver: filepath.Join(dir, policy.DevApprover),
+		kind:     kind,
+		operator: filepath.Join(dir, devOperator),
+	}
+}
+
+// InitGuest does what 'claviger init guest NAME' does, and returns the file with the key that writes the policy's secrets.
+func InitGuest(ctx context.Context, f *connect.Flags, name string) (approver string, err error) {
+	g := describeGuest(f, name, enclave.TDX)
+	return g.Approver, g.register(ctx, f)
+}
+
+// register connects to the cluster, and creates the guest's policy there.
+func (g *newGuest) register(ctx context.Context, f *connect.Flags) error {
+	return f.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+		return connect.Unreached(g.createPolicy(ctx, f.Streams, v))
+	})
 }
 
 // createPolicy creates the guest's policy on the cluster of 'claviger dev'. It succeeds if the same policy exists already.

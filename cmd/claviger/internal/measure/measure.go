@@ -83,8 +83,9 @@ type flags struct {
 }
 
 // Command returns 'claviger measure'.
-func Command(s *cli.Streams) *cobra.Command {
-	var f flags
+func Command(s *cli.Streams) *cobra.Command { return newCommand(s, new(flags)) }
+
+func newCommand(s *cli.Streams, f *flags) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "measure [IMAGE]", Short: "Compute the measurements of an image before it boots, or explain those of a machine",
 		Long: `Predicts the measurements of a machine that boots these files, and prints the matching constraint and policy entry. IMAGE is a
@@ -125,11 +126,9 @@ Exit code 0 means that no register differs.`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			image := strings.Join(args, "") // the only argument, or "" if there is none
-			if err := f.checkCombination(cmd, image); err != nil {
+			if err := f.acceptFlags(cmd, image); err != nil {
 				return err
 			}
-			f.phaseGiven = cmd.Flags().Changed("phase")
-			f.cpuGiven = cmd.Flags().Changed("cpu")
 			return f.run(s, image)
 		},
 	}
@@ -172,6 +171,13 @@ Exit code 0 means that no register differs.`,
 	cli.Choices(cmd, "hypervisor", string(measure.QEMU), string(measure.EC2), string(measure.GCE))
 	cli.Choices(cmd, "phase", append(measure.Phases(), "none")...)
 	return cmd
+}
+
+// acceptFlags checks the parsed flags, and records which defaults they override.
+func (f *flags) acceptFlags(cmd *cobra.Command, image string) error {
+	f.phaseGiven = cmd.Flags().Changed("phase")
+	f.cpuGiven = cmd.Flags().Changed("cpu")
+	return f.checkCombination(cmd, image)
 }
 
 func (f *flags) run(s *cli.Streams, image string) error {

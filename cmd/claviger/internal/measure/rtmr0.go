@@ -16,6 +16,8 @@ const (
 	givenRTMR0Source  = "RTMR0 was given with --rtmr0, and not computed. It is only as trustworthy as the host of the machine that reported it"
 )
 
+var errNoMachineMemory = cli.Usagef("--machine-memory is missing: RTMR0 depends on the machine's memory size")
+
 // parseRTMR0 parses the value of --rtmr0. It accepts an "RTMR0:" prefix, because people may copy the whole constraint token.
 func parseRTMR0(text string) ([]byte, error) {
 	digits := strings.ToLower(strings.TrimSpace(text))
@@ -32,7 +34,7 @@ func parseRTMR0(text string) ([]byte, error) {
 // computeRTMR0 computes RTMR0 and adds it to v, together with the events that were copied from --machine-log.
 func (f *flags) computeRTMR0(s *cli.Streams, v *view, firmware []byte) ([]byte, error) {
 	if f.machineMemory == 0 {
-		return nil, cli.Usagef("--machine-memory is missing: RTMR0 depends on the machine's memory size")
+		return nil, errNoMachineMemory
 	}
 	log, err := f.readLog(s, f.machineLog)
 	if err != nil {

@@ -1,0 +1,148 @@
+package guestimage
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/measure"
+	"github.com/claviger/claviger/cmd/internal/cli"
+)
+
+// buildFlags holds the command line of 'claviger guest build'.
+type buildFlags struct {
+	folder
+	cluster        connect.Flags
+	policy, key    string
+	snapshot       string
+	anyRTMR0Unsafe bool
+}
+
+func buildCommand(s *cli.Streams) *cobra.Command {
+	var b buildFlags
+	cmd := &cobra.Command{
+		Use: "build [FOLDER]", Short: "Build the production image, and print its measurements",
+		Long: `Builds FOLDER/out/claviger.raw, and prints its measurements and the commands that allow it and store its secrets. It changes nothing
+in the cluster. The command needs Linux on x86-64 and claviger-guest, and uses sudo for the build.
+
+The image contains the cluster file and the ID of an existing policy. If you give the policy as POLICY:<id>, the cluster need not be
+reachable. Without --policy, the folder must have its own files/etc/claviger/guest.yaml.
+
+image.conf must have a 'measure' line for your platform, which on TDX must supply RTMR0. The container images are those of compose.lock,
+which 'claviger guest check' writes. The same folder, Claviger release and Debian packages give the same image.` + folderHelp,
+		Example: "  claviger guest build --cluster cluster.json --policy acme/notes",
+		Args:    cobra.MaximumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := b.load(cmd.Context(), args); err != nil {
+				return err
+			}
+			return b.run(cmd)
+		},
+	}
+	b.registerFlags(s, cmd)
+	flags := cmd.Flags()
+	b.cluster.Register(s, flags)
+	flags.StringVar(&b.policy, "policy", "", "the guest's `policy`, as TEAM/NAME or POLICY:<id>")
+	flags.StringVar(&b.key, "key", "", "`file` of your SSH key, to find out which secrets the policy has already")
+	flags.StringVar(&b.out, "out", "", "`directory` for the image; default FOLDER/out")
+	flags.StringVar(&b.snapshot, "snapshot", "", "take Debian's packages as of a `time` such as 20261229T120000Z; default $DEBIAN_SNAPSHOT, else the current ones")
+	flags.BoolVar(&b.anyRTMR0Unsafe, anyRTMR0Flag, false, "build for TDX without RTMR0, although the owner of any TDX machine can then obtain the keys")
+	return cmd
+}
+
+func (b *buildFlags) run(cmd *cobra.Command) error {
+	platforms, err := b.readPlatforms(b.anyRTMR0Unsafe)
+	if err != nil {
+		return err
+	}
+	if len(platforms) == 0 {
+		return cli.Usagef("the measurements depend on the platform, but there is no 'measure' line in %s.\n%s", filepath.Join(b.dir, settingsFile), platformAdvice)
+	}
+	target, err := b.findDeployment(cmd)
+	if err != nil {
+		return err
+	}
+	if err := b.buildProductionImage(cmd.Context(), target); err != nil {
+		return err
+	}
+	if b.settings["time_servers"] == nil {
+		b.warn(settingsFile + " has no time_servers, so the guest's clock will drift")
+	}
+
+	r := buildResult{Image: filepath.Join(b.out, diskImage), Policy: target.constraint, contents: b.describeContents()}
+	r.PutSecrets = target.putCommands(r.Secrets)
+	for _, p := range platforms {
+		prediction, err := p.plan.Predict(b.s, filepath.Join(b.out, kernelImage))
+		if err != nil {
+			return fmt.Errorf("%s was built, but cannot be measured with %s: %w", r.Image, p.flags, err)
+		}
+		for _, weakness := range prediction.Weak {
+			b.warn("the constraint is weak: " + weakness)
+		}
+		r.Platforms = append(r.Platforms, measuredPlatform{p.flags, prediction, target.allowCommand(prediction.Constraint)})
+	}
+	return b.s.Print(r, r.printText)
+}
+
+// buildProductionImage never reuses an image or installed packages, because it would miss Debian's security updates.
+func (b *buildFlags) buildProductionImage(ctx context.Context, target *deployment) error {
+	programs, err := findPrograms(b.development)
+	if err != nil {
+		return err
+	}
+	if b.project != nil {
+		if err := b.project.Pull(ctx); err != nil {
+			return err
+		}
+	}
+	w, err := newWorkspace(&b.folder, programs, target.configuration)
+	if err != nil {
+		return err
+	}
+	defer w.remove()
+	if b.snapshot != "" {
+		return w.buildImage(ctx, "--snapshot", b.snapshot)
+	}
+	return w.buildImage(ctx)
+}
+
+// buildResult is the output of 'claviger guest build'.
+type buildResult struct {
+	Image  string `json:"image"`
+	Policy string `json:"policy"` // POLICY:<id>
+	contents
+	Platforms  []measuredPlatform `json:"platforms"`
+	PutSecrets []string           `json:"put_secrets,omitempty"` // commands
+}
+
+type measuredPlatform struct {
+	Flags        string              `json:"flags"`
+	Measurements *measure.Prediction `json:"measurements"`
+	Allow        string              `json:"allow"` // a command
+}
+
+func (r buildResult) printText(w io.Writer) {
+	table := cli.Rows{W: w}
+	table.Add("image", "%s", r.Image)
+	table.Add("policy", "%s", r.Policy)
+	r.contents.printText(w)
+	for _, p := range r.Platforms {
+		fmt.Fprintf(w, "\nMeasurements for %s:\n", p.Flags)
+		p.Measurements.WriteText(w)
+		advice := "An approver allows this image with:"
+		if len(p.Measurements.Weak) > 0 {
+			advice = "This constraint is WEAK. An approver who accepts that risk allows it with:"
+		}
+		fmt.Fprintf(w, "\n%s\n\n  %s\n", advice, p.Allow)
+	}
+	if len(r.PutSecrets) > 0 {
+		fmt.Fprint(w, "\nStore these secrets, unless the policy has them already. Use other values than in development, from files outside the folder:\n\n")
+	}
+	for _, command := range r.PutSecrets {
+		fmt.Fprintf(w, "  %s\n", command)
+	}
+}

@@ -1,0 +1,150 @@
+package guestimage
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/claviger/internal/secret"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/container"
+	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// Paths in the guest.
+const (
+	guestConfig  = "etc/claviger/guest.yaml"
+	guestCluster = "etc/claviger/cluster.json"
+)
+
+// deployment is the cluster and the policy that a production image is built for.
+type deployment struct {
+	constraint    string            // POLICY:<id>
+	name          string            // TEAM/NAME; empty if the cluster was not asked
+	storedSecrets []string          // known only with --key
+	commandFlags  string            // the end of each printed command
+	configuration map[string][]byte // files for the image, by their path in the guest
+}
+
+func (b *buildFlags) findDeployment(cmd *cobra.Command) (*deployment, error) {
+	ownConfig := filepath.Join(b.dir, filesDir, guestConfig)
+	switch {
+	case b.policy == "" && !exists(ownConfig):
+		return nil, cli.Usagef("--policy is missing: the image contains the ID of its policy, so create one first with 'claviger policy new'")
+	case b.policy == "":
+		if err := cli.Unused(cmd, "with "+ownConfig, "cluster", "sim", "endpoint", "min-epoch", "timeout", "key"); err != nil {
+			return nil, err
+		}
+		return b.readOwnConfig(ownConfig)
+	case exists(ownConfig):
+		return nil, cli.Usagef("%s already names the cluster and the policy; leave out --cluster and --policy, or remove that file", ownConfig)
+	}
+
+	clusterFile, err := b.readClusterFile()
+	if err != nil {
+		return nil, err
+	}
+	d := &deployment{commandFlags: b.cluster.SameCluster() + " --key " + remedy.Path(cmp.Or(b.key, "KEY"))}
+	id, err := api.ParseID(strings.TrimPrefix(b.policy, "POLICY:"))
+	if err == nil && b.key == "" {
+		d.constraint = "POLICY:" + id.String()
+	} else if err := b.askCluster(cmd.Context(), d); err != nil {
+		return nil, err
+	}
+	d.configuration = map[string][]byte{guestConfig: []byte("policy: " + d.constraint + "\n"), guestCluster: clusterFile}
+	return d, nil
+}
+
+var policyInConfig = regexp.MustCompile(`(?m)^[^#\n]*(POLICY:[0-9a-f]{64})`)
+
+// readOwnConfig finds the policy in the user's guest.yaml. The build checks the rest of that file with 'claviger-guest --check'.
+func (b *buildFlags) readOwnConfig(file string) (*deployment, error) {
+	text, err := b.s.ReadText(file, maxSettingsSize)
+	if err != nil {
+		return nil, err
+	}
+	match := policyInConfig.FindSubmatch(text)
+	if match == nil {
+		return nil, cli.Usagef("%s has no line 'policy: POLICY:<id>'; add it, or remove the file and use --policy", file)
+	}
+	return &deployment{constraint: string(match[1]), commandFlags: " --cluster CLUSTER --key KEY"}, nil
+}
+
+// readClusterFile returns the cluster file in a form that does not depend on how it was saved, because it is measured.
+func (b *buildFlags) readClusterFile() ([]byte, error) {
+	file, err := b.cluster.PinnedOffline()
+	if err != nil {
+		return nil, err
+	}
+	manifest, err := file.ManifestOf()
+	if err != nil {
+		return nil, err
+	}
+	if manifest.Root.Simulated && !slices.Contains(b.settings.words("allow"), "guest.yaml") {
+		return nil, cli.Usagef("%s belongs to a simulated cluster, from which a production image takes no keys; name a real one with --cluster, or use 'claviger guest up'",
+			b.cluster.ClusterFile())
+	}
+	return json.Marshal(file)
+}
+
+// askCluster looks up the policy, and with --key also the names of its secrets.
+func (b *buildFlags) askCluster(ctx context.Context, d *deployment) error {
+	err := b.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+		p, events, err := policy.Inspect(ctx, v, b.policy)
+		if err != nil {
+			return connect.Unreached(err)
+		}
+		d.name = p.Name
+		d.constraint = "POLICY:" + p.ID.String()
+		needsCertificate := slices.ContainsFunc(b.application().Services, func(s container.Service) bool { return s.TLS != nil })
+		if needsCertificate && govern.InForce(events).Certificates == nil {
+			b.warn("the policy " + p.Name + " has no 'certificates', so services with x-claviger.tls will not start")
+		}
+		return nil
+	})
+	if err != nil || b.key == "" {
+		return err
+	}
+	overview, err := secret.OverviewOf(ctx, &policy.Reader{Streams: b.s, Cluster: b.cluster, Key: b.key}, d.name)
+	if err != nil {
+		return err
+	}
+	for _, info := range overview.List {
+		if !info.Deleted {
+			d.storedSecrets = append(d.storedSecrets, info.Name)
+		}
+	}
+	return nil
+}
+
+func (d *deployment) allowCommand(build string) string {
+	return fmt.Sprintf("claviger policy allow %s %s%s", cmp.Or(d.name, d.constraint), remedy.Word(build), d.commandFlags)
+}
+
+// putCommands returns a command for each secret that the policy may lack. They do not name the files of the Compose project, which
+// hold the values for development.
+func (d *deployment) putCommands(needed []neededSecret) []string {
+	var commands []string
+	for _, s := range needed {
+		if slices.Contains(d.storedSecrets, s.Name) {
+			continue
+		}
+		source := "--raw --file"
+		if s.Name == container.VariablesSecret {
+			source = "--env-file"
+		}
+		commands = append(commands, fmt.Sprintf("claviger secret put %s/%s %s FILE%s", cmp.Or(d.name, "TEAM/POLICY"), s.Name, source, d.commandFlags))
+	}
+	return commands
+}

@@ -1,0 +1,127 @@
+package guestimage
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+)
+
+// systemDirs are the usual subdirectories of files/.
+var systemDirs = []string{"etc", "opt", "usr", "var"}
+
+// listFiles finds and checks the entries of files/ that go into the image.
+func (f *folder) listFiles() error {
+	root := filepath.Join(f.dir, filesDir)
+	for _, name := range systemDirs {
+		misplaced := filepath.Join(f.dir, name)
+		if f.project == nil && exists(misplaced) {
+			return cli.Usagef("%s would not be part of the image. Move it to %s", misplaced, filepath.Join(root, name))
+		}
+	}
+	if !exists(root) {
+		return nil
+	}
+	return fs.WalkDir(os.DirFS(root), ".", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil {
+			return fmt.Errorf("%s: %w", root, err)
+		}
+		if name == "." {
+			return nil
+		}
+		// A Compose project may keep unrelated data in files/, which the host must not get to read.
+		top, _, _ := strings.Cut(name, "/")
+		if f.project != nil && !slices.Contains(systemDirs, top) {
+			f.warn("beside a Compose file, only these parts of " + root + " are added to the guest's root file system: " + strings.Join(systemDirs, ", "))
+			return skipEntry(entry)
+		}
+		f.files = append(f.files, name)
+		return f.checkFile(name, entry.Type())
+	})
+}
+
+func skipEntry(entry fs.DirEntry) error {
+	if entry.IsDir() {
+		return fs.SkipDir
+	}
+	return nil
+}
+
+// checkFile refuses an entry of files/ that cannot or must not be copied into the image.
+func (f *folder) checkFile(name string, kind fs.FileMode) error {
+	file := filepath.Join(f.dir, filesDir, name)
+	if f.project != nil && f.project.HasSecretsIn(file) {
+		return cli.Usagef("%s has secrets of the Compose file, and the host can read the image. Move it out of %s/", file, filesDir)
+	}
+	if kind.IsDir() || kind.IsRegular() {
+		return nil
+	}
+	if kind != fs.ModeSymlink {
+		return cli.Usagef("%s is not a file, a directory or a symbolic link, so it cannot be part of the image", file)
+	}
+	target, err := os.Readlink(file)
+	if err != nil {
+		return err
+	}
+	// Links are copied as links. Other absolute targets, such as /dev/null, are meant to be resolved in the guest.
+	inHome := strings.HasPrefix(target, "/home/") || strings.HasPrefix(target, "/root/")
+	leavesFiles := !path.IsAbs(target) && !filepath.IsLocal(path.Join(path.Dir(name), target))
+	if _, err := os.Stat(file); err == nil && (inHome || leavesFiles) {
+		return cli.Usagef("%s links to %s, which would not be part of the image. Replace the link with a copy", file, target)
+	}
+	return nil
+}
+
+// copyFiles adds the user's files to a tree of generated ones. It replaces none of those, and so never writes through a link.
+func (f *folder) copyFiles(tree string) error {
+	for _, name := range f.files {
+		file := filepath.Join(f.dir, filesDir, name)
+		err := copyEntry(file, filepath.Join(tree, name))
+		if errors.Is(err, fs.ErrExist) {
+			return cli.Usagef("%s conflicts with a file that the build generates. Remove it, or use a drop-in to change a unit", file)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func copyEntry(from, to string) error {
+	info, err := os.Lstat(from)
+	if err != nil {
+		return err
+	}
+	if info.IsDir() {
+		return os.MkdirAll(to, 0o755)
+	}
+	if info.Mode().IsRegular() {
+		return copyContent(from, to, info.Mode().Perm()|0o600)
+	}
+	target, err := os.Readlink(from)
+	if err != nil {
+		return err
+	}
+	return os.Symlink(target, to)
+}
+
+func copyContent(from, to string, mode fs.FileMode) error {
+	source, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	copied, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(copied, source)
+	return errors.Join(err, copied.Close())
+}

@@ -1,0 +1,185 @@
+package guestimage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/compose"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/container"
+)
+
+// Subdirectories of the user's folder.
+const (
+	filesDir          = "files"
+	productionOutput  = "out"
+	developmentOutput = "out-dev"
+)
+
+// folder is the user's description of a guest. A command sets the first group of fields, and then calls load.
+type folder struct {
+	s           *cli.Streams
+	development bool
+	composeFile string // empty to search the folder
+	out         string // the directory for the image; empty for the default
+
+	dir      string
+	settings settings
+	files    []string         // the entries of files/ that go into the image, relative to it, with parents first
+	project  *compose.Project // nil without a Compose file
+}
+
+func (f *folder) registerFlags(s *cli.Streams, cmd *cobra.Command) {
+	f.s = s
+	cmd.Flags().StringVarP(&f.composeFile, "file", "f", "", "the Compose `file`, if it has none of the usual names; FOLDER is then its directory by default")
+}
+
+// load reads and checks the folder that args name. It uses no network, and writes nothing.
+func (f *folder) load(ctx context.Context, args []string) error {
+	if err := f.locate(args); err != nil {
+		return err
+	}
+	if err := f.loadSettings(); err != nil {
+		return err
+	}
+	if err := f.loadProject(ctx); err != nil {
+		return err
+	}
+	return f.listFiles()
+}
+
+// locate chooses the folder, its Compose file and the output directory.
+func (f *folder) locate(args []string) error {
+	f.dir = filepath.Dir(f.composeFile)
+	if len(args) > 0 {
+		f.dir = args[0]
+	}
+	info, err := os.Stat(f.dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return cli.Usagef("the folder %s does not exist", f.dir)
+	}
+	if err != nil {
+		return err
+	}
+	if !info.IsDir() {
+		return cli.Usagef("%s is not a folder; name a Compose file with --file", f.dir)
+	}
+	if f.composeFile == "" {
+		f.composeFile, _ = compose.Find(f.dir)
+	}
+	if f.development {
+		f.out = filepath.Join(f.dir, developmentOutput)
+	} else if f.out == "" {
+		f.out = filepath.Join(f.dir, productionOutput)
+	}
+	return nil
+}
+
+func (f *folder) loadSettings() (err error) {
+	file := filepath.Join(f.dir, settingsFile)
+	if exists(file) {
+		f.settings, err = readSettings(f.s, file)
+		return err
+	}
+	if f.composeFile == "" {
+		return cli.Usagef("there is neither %s nor %s; name a folder that has one of them", filepath.Join(f.dir, "compose.yaml"), file)
+	}
+	f.settings = settings{}
+	return nil
+}
+
+func (f *folder) loadProject(ctx context.Context) error {
+	if f.composeFile == "" {
+		return nil
+	}
+	layout, err := cachePath(layoutCache)
+	if err != nil {
+		return err
+	}
+	out, err := filepath.Abs(f.out)
+	if err != nil {
+		return err
+	}
+	f.project, err = compose.Load(ctx, f.composeFile, compose.Options{
+		Development: f.development,
+		Getenv:      f.s.Getenv,
+		Warn:        f.warn,
+		Progress:    f.s.Notice,
+		Cache:       layout,
+		Omit:        []string{out, filepath.Dir(layout)},
+	})
+	return err
+}
+
+func (f *folder) warn(message string) { f.s.Notice("warning: " + message) }
+
+// lockAndPull brings compose.lock up to date, and downloads its images. Only update changes a recorded digest.
+func (f *folder) lockAndPull(ctx context.Context, update bool) error {
+	if f.project == nil {
+		return nil
+	}
+	if err := f.project.Lock(ctx, update); err != nil {
+		return err
+	}
+	return f.project.Pull(ctx)
+}
+
+// application returns the containers of the guest, which may be none.
+func (f *folder) application() *container.Application {
+	if f.project == nil {
+		return &container.Application{}
+	}
+	return f.project.Manifest()
+}
+
+// publishedPort is a port on which the guest accepts connections for a container.
+type publishedPort struct {
+	Port     uint16 `json:"port"`
+	Protocol string `json:"protocol"`
+	Service  string `json:"service"`
+}
+
+func (p publishedPort) String() string {
+	return fmt.Sprintf("%d/%s (%s)", p.Port, p.Protocol, p.Service)
+}
+
+func (f *folder) publishedPorts() []publishedPort {
+	ports := []publishedPort{}
+	for _, service := range f.application().Services {
+		for _, p := range service.Ports {
+			if f.development || !p.DevOnly {
+				ports = append(ports, publishedPort{p.Published, p.Protocol, service.Name})
+			}
+		}
+	}
+	return ports
+}
+
+// neededSecret is a secret that the guest's policy must have.
+type neededSecret struct {
+	Name      string   `json:"name"`
+	Variables []string `json:"variables,omitempty"` // the fields that it must have
+}
+
+func (f *folder) neededSecrets() []neededSecret {
+	secrets := []neededSecret{}
+	if f.project == nil {
+		return secrets
+	}
+	for _, secret := range f.project.Secrets() {
+		secrets = append(secrets, neededSecret{secret.Name, secret.Fields})
+	}
+	return secrets
+}
+
+// exists reports whether a path has an entry. A broken link or an unreadable entry counts, so that reading it reports the cause.
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return !errors.Is(err, fs.ErrNotExist)
+}

@@ -1,0 +1,42 @@
+package guestimage
+
+import (
+	"path/filepath"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/measure"
+	"github.com/claviger/claviger/cmd/internal/cli"
+)
+
+const anyRTMR0Flag = "any-rtmr0-unsafe"
+
+const platformAdvice = `Add the lines for your platform, which docs/reference/guest.md lists. On AWS they are:
+
+  measure = --kind nitro-tpm
+  time_servers = 169.254.169.123
+`
+
+// platform is a 'measure' line of image.conf.
+type platform struct {
+	flags string
+	plan  *measure.Plan
+}
+
+// readPlatforms checks the 'measure' lines as far as that is possible before the image exists.
+func (f *folder) readPlatforms(anyRTMR0Unsafe bool) ([]platform, error) {
+	var platforms []platform
+	for _, words := range f.settings["measure"] {
+		flags := strings.Join(words, " ")
+		where := filepath.Join(f.dir, settingsFile) + ": measure = " + flags
+		plan, err := measure.NewPlan(f.s, words, f.dir, filepath.Join(f.out, diskImage))
+		if err != nil {
+			return nil, cli.Usagef("%s: %w", where, err)
+		}
+		if plan.LacksRTMR0() && !anyRTMR0Unsafe {
+			return nil, cli.Usagef("%s: without RTMR0, the owner of any TDX machine could obtain the keys.\n"+
+				"Add --rtmr0 or --machine-log to that line, as 'claviger measure --help' explains. To accept the risk, build with --%s", where, anyRTMR0Flag)
+		}
+		platforms = append(platforms, platform{flags, plan})
+	}
+	return platforms, nil
+}
