@@ -31,6 +31,7 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 		guest.CredentialsCommand(s, source),
 		guest.RunKeyCommand(s, source),
 		guest.AgentCommand(s, source),
+		guest.ContainerCommand(s),
 	)
 	root.Long = `In an Intel TDX guest, claviger gets keys that a cluster gives to this guest's code and to nothing else.
 

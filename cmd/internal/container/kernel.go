@@ -61,7 +61,7 @@ func (s *Service) Capabilities() ([]string, error) {
 		}
 		dropped[name] = true
 	}
-	var kept []string
+	kept := []string{}
 	for _, name := range grantedCapabilities {
 		if !dropped[name] && !dropped["ALL"] {
 			kept = append(kept, "CAP_"+name)

@@ -29,6 +29,7 @@ func Commands(s *cli.Streams) []*cobra.Command {
 		guest.CredentialsCommand(s, source),
 		guest.RunKeyCommand(s, source),
 		guest.AgentCommand(s, source),
+		guest.ContainerCommand(s),
 	}
 }
 

@@ -1,0 +1,229 @@
+//go:build linux
+
+package launcher
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/internal/container"
+)
+
+const (
+	defaultPath    = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+	defaultShmSize = 64 << 20
+	initProgram    = "/usr/bin/catatonit"
+	initTarget     = "/dev/init"
+)
+
+// These types follow config.md of the OCI runtime specification.
+type (
+	ociProcess struct {
+		Args            []string            `json:"args"`
+		Env             []string            `json:"env"`
+		Cwd             string              `json:"cwd"`
+		User            ociUser             `json:"user"`
+		Capabilities    map[string][]string `json:"capabilities"`
+		Rlimits         []object            `json:"rlimits,omitempty"`
+		NoNewPrivileges bool                `json:"noNewPrivileges"`
+	}
+	ociUser struct {
+		UID            uint32   `json:"uid"`
+		GID            uint32   `json:"gid"`
+		AdditionalGIDs []uint32 `json:"additionalGids"`
+	}
+	ociMount struct {
+		Type        string   `json:"type"`
+		Source      string   `json:"source"`
+		Destination string   `json:"destination"`
+		Options     []string `json:"options"`
+	}
+)
+
+func newMount(kind, target string, options ...string) ociMount {
+	defaults := []string{"nosuid"}
+	if !slices.Contains(options, "exec") { // crun does not let a later option undo noexec
+		defaults = append(defaults, "noexec")
+	}
+	return ociMount{Type: kind, Source: kind, Destination: target, Options: append(defaults, options...)}
+}
+
+// bindMount needs every restriction in its options, because crun drops those of the source.
+func bindMount(source, target string, options ...string) ociMount {
+	return ociMount{Type: "bind", Source: source, Destination: target, Options: append([]string{"bind", "nosuid", "nodev"}, options...)}
+}
+
+// prepareBundle creates the container's root, volumes and files, and its configuration for crun.
+func (l *launch) prepareBundle() error {
+	if err := l.mountRoot(); err != nil {
+		return err
+	}
+	process, err := l.describeProcess()
+	if err != nil {
+		return err
+	}
+	l.user = process.User
+	if err := l.writeHealthCheck(process); err != nil {
+		return err
+	}
+	for _, v := range l.service.Volumes {
+		if err := l.ensureVolume(v.Name); err != nil {
+			return fmt.Errorf("volume %s: %w", v.Name, err)
+		}
+	}
+	files, err := l.createFiles()
+	if err != nil {
+		return err
+	}
+	return writeJSON(l.inBundle("config.json"), object{
+		"ociVersion": "1.0.2",
+		"hostname":   l.hostname(),
+		"root":       object{"path": l.inBundle("rootfs"), "readonly": l.service.ReadOnly},
+		"process":    process,
+		"mounts":     l.describeMounts(files),
+		"linux":      sandbox(l.inBundle("netns")),
+	})
+}
+
+func writeJSON(file string, value any) error {
+	data, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(file, data, 0o600)
+}
+
+func (l *launch) hostname() string { return cmp.Or(l.service.Hostname, l.service.Name) }
+
+func (l *launch) describeProcess() (ociProcess, error) {
+	user, home, userErr := resolveUser(l.inBundle("rootfs"), l.service.User)
+	args, argsErr := l.expandAll(l.service.Args)
+	env, envErr := l.environment(home)
+	capabilities, capabilitiesErr := l.service.Capabilities()
+	if err := cmp.Or(userErr, argsErr, envErr, capabilitiesErr); err != nil {
+		return ociProcess{}, err
+	}
+	if l.service.Init {
+		args = append([]string{initTarget, "--"}, args...)
+	}
+	process := ociProcess{
+		Args: args,
+		Env:  env,
+		Cwd:  path.Join("/", l.service.WorkingDir),
+		User: user,
+		// Without ambient capabilities, a user other than root loses these at execve.
+		Capabilities:    map[string][]string{"bounding": capabilities, "effective": capabilities, "permitted": capabilities},
+		NoNewPrivileges: true,
+	}
+	for _, limit := range l.service.Limits.Ulimits {
+		process.Rlimits = append(process.Rlimits, object{"type": "RLIMIT_" + strings.ToUpper(limit.Name), "soft": uint64(limit.Soft), "hard": uint64(limit.Hard)})
+	}
+	return process, nil
+}
+
+func (l *launch) expandAll(texts []container.Text) ([]string, error) {
+	var values []string
+	for _, text := range texts {
+		value, err := text.Expand(l.variables)
+		if err != nil {
+			return nil, err
+		}
+		values = append(values, value)
+	}
+	return values, nil
+}
+
+// environment returns only variables that the manifest names, so that the writer of a secret cannot add one such as LD_PRELOAD.
+func (l *launch) environment(home string) ([]string, error) {
+	values := map[string]string{"PATH": defaultPath, "HOME": home, "HOSTNAME": l.hostname()}
+	for _, v := range l.service.Env {
+		value, err := v.Value.Expand(l.variables)
+		if v.Optional && errors.Is(err, container.ErrMissingVariable) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		values[v.Name] = value
+	}
+	var env []string
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		env = append(env, name+"="+values[name])
+	}
+	return env, nil
+}
+
+// createFiles writes the files for name resolution, the secrets and the configs into the bundle, and returns their mounts.
+func (l *launch) createFiles() ([]ociMount, error) {
+	files := []container.File{
+		{Target: "/etc/hostname", Content: container.Literal(l.hostname() + "\n")},
+		{Target: "/etc/hosts", Content: container.Literal(l.app.Hosts(l.service))},
+		{Target: "/etc/resolv.conf", Content: container.Literal(l.app.ResolvConf(l.service))},
+	}
+	var mounts []ociMount
+	for i, file := range append(files, l.service.Files...) {
+		content, err := l.contentOf(file)
+		if err != nil {
+			return nil, err
+		}
+		source := l.inBundle(fmt.Sprint("file-", i))
+		if err := writeOwnedFile(source, content, file.UID, file.GID, cmp.Or(file.Mode, 0o444)); err != nil {
+			return nil, err
+		}
+		mounts = append(mounts, bindMount(source, file.Target, "ro"))
+	}
+	return mounts, nil
+}
+
+func (l *launch) contentOf(file container.File) ([]byte, error) {
+	if file.Secret != "" {
+		return l.readSecret(file.Secret)
+	}
+	content, err := file.Content.Expand(l.variables)
+	return []byte(content), err
+}
+
+func writeOwnedFile(name string, content []byte, uid, gid int, mode fs.FileMode) error {
+	if err := os.WriteFile(name, content, 0o600); err != nil {
+		return err
+	}
+	return errors.Join(os.Chown(name, uid, gid), os.Chmod(name, mode.Perm()))
+}
+
+// describeMounts returns all mounts, with each one after those of its parent directories.
+func (l *launch) describeMounts(files []ociMount) []ociMount {
+	s := l.service
+	mounts := slices.Concat(kernelMounts, files)
+	mounts = append(mounts, newMount("tmpfs", "/dev/shm", "nodev", "mode=1777", fmt.Sprint("size=", cmp.Or(s.Limits.ShmBytes, defaultShmSize))))
+	for _, v := range s.Volumes {
+		access := "rw"
+		if v.ReadOnly {
+			access = "ro"
+		}
+		// A program on a volume is not measured, and the host can replay its sectors.
+		mounts = append(mounts, bindMount(path.Join(container.VolumesDir, v.Name), v.Target, "noexec", access))
+	}
+	for _, c := range s.Copies {
+		mounts = append(mounts, bindMount(path.Join(container.CopiesDir, c.Source), c.Target, "ro"))
+	}
+	for _, t := range s.Tmpfs {
+		mounts = append(mounts, newMount("tmpfs", t.Target, append([]string{"nodev"}, t.Options...)...))
+	}
+	if s.TLS != nil {
+		mounts = append(mounts, bindMount(l.inBundle("tls"), s.TLS.Target, "noexec", "ro"))
+	}
+	if s.Init {
+		mounts = append(mounts, bindMount(initProgram, initTarget, "ro"))
+	}
+	depth := func(m ociMount) int { return strings.Count(path.Clean(m.Destination), "/") }
+	slices.SortStableFunc(mounts, func(a, b ociMount) int { return depth(a) - depth(b) })
+	return mounts
+}

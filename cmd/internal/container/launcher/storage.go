@@ -1,0 +1,219 @@
+//go:build linux
+
+package launcher
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/claviger/claviger/cmd/internal/container"
+	"github.com/claviger/claviger/internal/durable"
+)
+
+// writableLayerSize limits what a container writes outside its volumes, as a part of the guest's memory.
+const writableLayerSize = "25%"
+
+func mountNew(source, target, kind string, flags uintptr, options string) error {
+	if err := os.MkdirAll(target, 0o700); err != nil {
+		return err
+	}
+	if err := unix.Mount(source, target, kind, flags|unix.MS_NODEV, options); err != nil {
+		return fmt.Errorf("mounting %s on %s: %w", kind, target, err)
+	}
+	return nil
+}
+
+// mountRoot mounts the bundle, and in it the service's image below a writable layer. That layer has a tmpfs of its own, so that health
+// checks and renewals still work when it is full.
+func (l *launch) mountRoot() error {
+	if err := mountNew("tmpfs", l.inBundle(""), "tmpfs", unix.MS_NOSUID, "mode=700"); err != nil {
+		return err
+	}
+	image, err := l.mountImage(l.service)
+	if err != nil {
+		return err
+	}
+	if err := mountNew("tmpfs", l.inBundle("layer"), "tmpfs", 0, "size="+writableLayerSize); err != nil {
+		return err
+	}
+	upper := l.inBundle("layer/upper")
+	work := l.inBundle("layer/work")
+	if err := errors.Join(os.Mkdir(upper, 0o755), os.Mkdir(work, 0o700)); err != nil {
+		return err
+	}
+	return mountNew("overlay", l.inBundle("rootfs"), "overlay", 0, "lowerdir="+image+",upperdir="+upper+",workdir="+work)
+}
+
+// mountImage mounts the image of a service, unless it already has, and returns the directory.
+func (l *launch) mountImage(s *container.Service) (string, error) {
+	dir := l.inBundle("images/" + s.Name)
+	if _, err := os.Stat(dir); err == nil {
+		return dir, nil
+	}
+	device, err := attachLoopDevice(container.ImageFile(s.Image))
+	if err != nil {
+		return "", fmt.Errorf("attaching the image to a loop device: %w", err)
+	}
+	defer device.Close()
+	return dir, mountNew(device.Name(), dir, "erofs", unix.MS_RDONLY, "")
+}
+
+// attachLoopDevice returns a read-only device for a file. The kernel frees it when it is neither open nor mounted.
+func attachLoopDevice(name string) (*os.File, error) {
+	file, err := os.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	control, err := os.Open("/dev/loop-control")
+	if err != nil {
+		return nil, err
+	}
+	defer control.Close()
+
+	config := unix.LoopConfig{Fd: uint32(file.Fd()), Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_READ_ONLY | unix.LO_FLAGS_AUTOCLEAR}}
+	const attempts = 1000
+	for range attempts {
+		number, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
+		if err != nil {
+			return nil, err
+		}
+		device, err := os.Open(fmt.Sprint("/dev/loop", number))
+		if err != nil {
+			return nil, err
+		}
+		err = unix.IoctlLoopConfigure(int(device.Fd()), &config)
+		if err == nil {
+			return device, nil
+		}
+		device.Close()
+		if !errors.Is(err, unix.EBUSY) { // otherwise another launcher took the device first
+			return nil, err
+		}
+	}
+	return nil, unix.EBUSY
+}
+
+// resolveIn returns the real path of a name in an image. It follows links as the container would, so none leads to a file of the guest.
+func resolveIn(rootDir, name string) (string, error) {
+	root, err := os.Open(rootDir)
+	if err != nil {
+		return "", err
+	}
+	defer root.Close()
+	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS}
+	fd, err := unix.Openat2(int(root.Fd()), name, &how)
+	for errors.Is(err, unix.EAGAIN) { // any concurrent mount or rename interrupts the lookup of ".."
+		fd, err = unix.Openat2(int(root.Fd()), name, &how)
+	}
+	if err != nil {
+		return "", fmt.Errorf("%s in the image: %w", name, err)
+	}
+	defer unix.Close(fd)
+	return os.Readlink(fmt.Sprint("/proc/self/fd/", fd))
+}
+
+// ensureVolume creates a volume if it does not exist. It never changes an existing one.
+func (l *launch) ensureVolume(name string) error {
+	volume := filepath.Join(container.VolumesDir, name)
+	info, err := os.Lstat(volume)
+	if err == nil && !info.IsDir() {
+		return fmt.Errorf("%s is not a directory", volume)
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+
+	seed, err := l.findSeed(name)
+	if err != nil {
+		return err
+	}
+	if err := durable.MkdirAll(container.VolumesDir, 0o700); err != nil {
+		return err
+	}
+	// The volume gets its name only when it is complete, so a power failure or a full disk leaves no half copy.
+	draft := filepath.Join(container.VolumesDir, ".new-"+l.service.Name)
+	defer os.RemoveAll(draft)
+	if err := fillDraft(draft, seed); err != nil {
+		return err
+	}
+	err = unix.Renameat2(unix.AT_FDCWD, draft, unix.AT_FDCWD, volume, unix.RENAME_NOREPLACE)
+	switch {
+	case err == nil:
+		l.reportf("has the new volume %s", name)
+	case !errors.Is(err, unix.EEXIST): // otherwise a service that shares the volume was faster
+		return err
+	}
+	return durable.SyncDir(container.VolumesDir)
+}
+
+// findSeed returns the directory of which a new volume is a copy, or "" if there is none. If this service's image lacks the mount
+// point, it tries those of the others that share the volume, because they can no longer fill it later.
+func (l *launch) findSeed(volume string) (string, error) {
+	for _, s := range slices.Concat([]container.Service{*l.service}, l.app.Services) {
+		i := slices.IndexFunc(s.Volumes, func(v container.Volume) bool { return v.Name == volume && !v.NoCopy })
+		if i < 0 {
+			continue
+		}
+		image, err := l.mountImage(&s)
+		if err != nil {
+			return "", err
+		}
+		seed, err := resolveIn(image, s.Volumes[i].Target+"/")
+		if !errors.Is(err, fs.ErrNotExist) {
+			return seed, err
+		}
+	}
+	return "", nil
+}
+
+func fillDraft(draft, seed string) error {
+	if err := os.RemoveAll(draft); err != nil {
+		return err
+	}
+	if err := os.Mkdir(draft, 0o755); err != nil {
+		return err
+	}
+	dir, err := os.Open(draft) // before the copy, so that Syncfs reports its write errors
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	if seed != "" {
+		output, err := exec.Command("cp", "--archive", "--no-target-directory", seed, draft).CombinedOutput()
+		if err != nil {
+			firstLine, _, _ := bytes.Cut(output, []byte("\n"))
+			return fmt.Errorf("copying the image's files: %w: %s", err, firstLine)
+		}
+	}
+	return unix.Syncfs(int(dir.Fd()))
+}
+
+// describeFullStorage returns a suffix for the report of a failure. The operator cannot read the service's own message about a full disk.
+func (l *launch) describeFullStorage() string {
+	var suffix string
+	if l.service != nil && len(l.service.Volumes) > 0 && isFull(filepath.Dir(container.VolumesDir)) {
+		suffix += "; the data disk with its volumes is full or nearly so: enlarge the disk, and reboot"
+	}
+	if isFull(l.inBundle("layer")) {
+		suffix += "; its files outside volumes have filled " + writableLayerSize + " of the guest's memory: put them on a volume"
+	}
+	return suffix
+}
+
+// isFull allows a margin, because a program often removes the file that it could not complete.
+func isFull(dir string) bool {
+	var stat unix.Statfs_t
+	if unix.Statfs(dir, &stat) != nil {
+		return false
+	}
+	return stat.Bavail < stat.Blocks/50 || stat.Ffree < stat.Files/50
+}
