@@ -127,7 +127,8 @@ func (c *copies) resolveSource(source string) (string, error) {
 	}
 	for name := relative; name != "."; name = filepath.Dir(name) {
 		if c.isOmitted(filepath.Join(c.dir, name)) {
-			return "", fmt.Errorf("%s may have secrets or the build's own output, and the host can read the image; use secrets or env_file, or another path", name)
+			return "", fmt.Errorf("%s may have secrets or the build's own output, and the host can read the image; "+
+				"use secrets or env_file, or another path", name)
 		}
 	}
 	return relative, nil

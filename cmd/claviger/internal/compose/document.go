@@ -58,11 +58,31 @@ func readDocument(file string) (map[string]any, error) {
 	if err := root.Decode(&value); err != nil {
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
+	if textSize(value) > 4*maxFile {
+		return nil, fmt.Errorf("%s: its anchors expand to more than %d MiB", file, 4*maxFile>>20)
+	}
 	document, _ := value.(map[string]any)
 	if services, _ := document["services"].(map[string]any); len(services) == 0 {
 		return nil, fmt.Errorf("%s has no services; put them below a line 'services:', indented with spaces", file)
 	}
 	return document, nil
+}
+
+// textSize adds up the strings of a document. The YAML library bounds only the number of values that anchors expand to.
+func textSize(value any) (size int64) {
+	switch value := value.(type) {
+	case string:
+		return int64(len(value))
+	case []any:
+		for _, item := range value {
+			size += textSize(item)
+		}
+	case map[string]any:
+		for key, item := range value {
+			size += int64(len(key)) + textSize(item)
+		}
+	}
+	return size
 }
 
 // decodeYAML decodes a file that has exactly one document.
@@ -75,6 +95,8 @@ func decodeYAML(text []byte, into any) error {
 		return errors.New("the file is empty")
 	case err != nil && bytes.Contains(text, []byte("\n\t")):
 		return fmt.Errorf("%w (YAML is indented with spaces, and this file has tabs)", err)
+	case err != nil && bytes.ContainsRune(text, '\u00a0'):
+		return fmt.Errorf("%w (this file has no-break spaces, as text from a web page often does)", err)
 	case err != nil:
 		return err
 	}

@@ -236,7 +236,8 @@ func (p *Project) warnOfChangedVolumes(next *lockFile) {
 		after := next.Services[name].Volumes
 		for _, target := range sortedKeys(before) {
 			if after[target] != before[target] {
-				p.report.warn("services."+name, "the volume %s is no longer mounted at %s; its data stays on the disk, and you can mount it by that name", before[target], target)
+				p.report.warn("services."+name, "the volume %s is no longer mounted at %s; "+
+					"its data stays on the disk, and you can mount it by that name", before[target], target)
 			}
 		}
 		for _, target := range sortedKeys(after) {

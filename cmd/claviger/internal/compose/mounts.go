@@ -85,7 +85,8 @@ func (p *Project) addBindMount(s *service, mount types.ServiceVolumeConfig) {
 	if copied == nil || mount.ReadOnly {
 		return
 	}
-	p.report.warn(where, "%s is copied into the image, where the host can read it and the service cannot change it; add :ro, or use a named volume for data", mount.Source)
+	p.report.warn(where, "%s is copied into the image, where the host can read it and the service cannot change it; "+
+		"add :ro, or use a named volume for data", mount.Source)
 	if copied.entries[0].mode.IsDir() {
 		s.writableFolders = append(s.writableFolders, mount.Target)
 	}
@@ -104,7 +105,8 @@ func (p *Project) addCopy(s *service, source, target, where string) *tree {
 	}
 	for _, name := range copied.privateKeys {
 		// deploy/image/guest.check does the refusing, because image.conf can allow the file.
-		p.report.warn(where, "%s has a private key, which the build refuses because the host can read the image; use secrets or x-claviger.tls", path.Join(source, name))
+		p.report.warn(where, "%s has a private key, which the build refuses because the host can read the image; "+
+			"use secrets or x-claviger.tls", path.Join(source, name))
 	}
 	s.base.Copies = append(s.base.Copies, container.Copy{Source: destination, Target: target})
 	return copied
@@ -117,7 +119,8 @@ func (p *Project) addConfig(s *service, reference types.FileReferenceConfig) {
 	switch {
 	case config.File != "":
 		if file.UID != 0 || file.GID != 0 || file.Mode != 0 {
-			p.report.warn(s.where+".configs", "uid, gid and mode are ignored for %s, because a copied file belongs to root and is readable by all", reference.Source)
+			p.report.warn(s.where+".configs", "uid, gid and mode are ignored for %s, "+
+				"because a copied file belongs to root and is readable by all", reference.Source)
 		}
 		p.addCopy(s, config.File, file.Target, where)
 		return

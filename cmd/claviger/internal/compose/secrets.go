@@ -87,7 +87,8 @@ func (v *variables) readSecretFields() (map[string]string, error) {
 		}
 	}
 	if missing := v.missingFrom(fields); len(missing) > 0 {
-		return nil, fmt.Errorf("there is no value for %s; add a line such as %s=value to .env, beside %s", strings.Join(missing, ", "), missing[0], v.report.file)
+		return nil, fmt.Errorf("there is no value for %s; "+
+			"add a line such as %s=value to .env, beside %s", strings.Join(missing, ", "), missing[0], v.report.file)
 	}
 	return fields, nil
 }

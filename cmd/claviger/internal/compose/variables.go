@@ -119,12 +119,10 @@ func (v *variables) substitute(value string, at position) (string, error) {
 		}
 	}
 	expanded, err := text.Expand(values)
-	switch {
-	case !errors.Is(err, container.ErrMissingVariable):
+	if !errors.Is(err, container.ErrMissingVariable) {
 		return expanded, err
-	case at.treatment == local:
-		return value, nil // a production build does not need the file
 	}
+	// Even a build that reads no secret needs the path of its file, because copied folders must leave it out.
 	return "", fmt.Errorf("there is no value for %s; set it in .env or in the environment", strings.Join(unset, ", "))
 }
 

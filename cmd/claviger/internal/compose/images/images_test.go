@@ -1,0 +1,129 @@
+package images
+
+import (
+	"archive/tar"
+	"bytes"
+	"compress/gzip"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"testing/fstest"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/types"
+	"github.com/klauspost/compress/zstd"
+)
+
+const privateKey = "-----BEGIN EC " + "PRIVATE KEY-----\r\nnot really\r\n"
+
+type layerFile struct {
+	header  tar.Header
+	content string
+}
+
+func regular(name, content string) layerFile {
+	return layerFile{tar.Header{Name: name, Size: int64(len(content))}, content}
+}
+
+func link(kind byte, name, target string) layerFile {
+	return layerFile{header: tar.Header{Typeflag: kind, Name: name, Linkname: target}}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// inspect compresses the first layer with gzip, and the others with zstd.
+func inspect(t *testing.T, layers ...[]layerFile) ([]string, error) {
+	image := &Image{cache: t.TempDir()}
+	must(t, createLayout(image.cache))
+	for n, files := range layers {
+		var blob bytes.Buffer
+		var compressor io.WriteCloser = gzip.NewWriter(&blob)
+		if n > 0 {
+			encoder, err := zstd.NewWriter(&blob)
+			must(t, err)
+			compressor = encoder
+		}
+		archive := tar.NewWriter(compressor)
+		for _, file := range files {
+			must(t, archive.WriteHeader(&file.header))
+			_, err := io.WriteString(archive, file.content)
+			must(t, err)
+		}
+		_ = archive.Close() // fails for the files that are shorter than their headers say
+		must(t, compressor.Close())
+		digest, _, err := v1.SHA256(bytes.NewReader(blob.Bytes()))
+		must(t, err)
+		must(t, image.storeBlob(digest, &blob))
+		image.layers = append(image.layers, v1.Descriptor{Digest: digest})
+	}
+	return image.Inspect(t.Context())
+}
+
+func TestBadLayers(t *testing.T) {
+	for reason, file := range map[string]layerFile{
+		`path "a/../../b" leaves`: regular("a/../../b", ""),
+		`path "/../b" leaves`:     regular("/../b", ""),
+		`to "../etc" leaves`:      link(tar.TypeLink, "a/b", "../etc"),
+		`to "../.." leaves`:       link(tar.TypeSymlink, "/a/b", "../.."),
+		`to "/../etc" leaves`:     link(tar.TypeSymlink, "a/b", "/../etc"),
+		"more than 32 GiB":        {header: tar.Header{Name: "huge", Size: maxBytes + 1}},
+		"not a valid tar":         {header: tar.Header{Name: "cut", Size: 9}},
+	} {
+		if _, err := inspect(t, []layerFile{file}); !strings.Contains(fmt.Sprint(err), reason) {
+			t.Errorf("got %v, want %s", err, reason)
+		}
+	}
+}
+
+func TestPrivateKeysThatRemainInTheImage(t *testing.T) {
+	got, err := inspect(t, []layerFile{
+		regular("./deleted", privateKey), regular("deleted-not", privateKey), link(tar.TypeLink, "linked", "deleted"),
+		regular("replaced", privateKey), regular("opaque/old", privateKey), regular("library.so", "\x00"+privateKey),
+		regular("across-chunks", strings.Repeat("a", 64<<10-9)+privateKey), regular("/store.p12", "\x00"),
+		link(tar.TypeSymlink, "var/run", "../run"), link(tar.TypeSymlink, "log", "/dev/stdout"), regular("..data", ""),
+	}, []layerFile{
+		regular(".wh.deleted", ""), regular("replaced", "text"), regular("opaque/new", privateKey), regular("opaque/.wh..wh..opq", ""),
+	})
+	want := []string{"/across-chunks", "/deleted-not", "/linked", "/opaque/new", "/store.p12"}
+	if err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %q, %v, want %q", got, err, want)
+	}
+}
+
+func TestManifestsAreBounded(t *testing.T) {
+	config := v1.Descriptor{MediaType: types.OCIConfigJSON}
+	large := v1.Descriptor{MediaType: types.OCILayer, Size: maxBytes}
+	for reason, manifest := range map[string]manifestOrIndex{
+		"not a container image": {},
+		"256 layers":            {Config: config, Layers: make([]v1.Descriptor, maxLayers+1)},
+		"32 GiB":                {Config: config, Layers: []v1.Descriptor{large, large}},
+		"unsupported type":      {Config: config, Layers: []v1.Descriptor{{MediaType: types.DockerForeignLayer}}},
+	} {
+		if err := manifest.check(); !strings.Contains(fmt.Sprint(err), reason) {
+			t.Errorf("got %v, want %s", err, reason)
+		}
+	}
+}
+
+func TestOnlyLoopbackMayUsePlainHTTP(t *testing.T) {
+	withoutNetwork := requireTLS{http.NewFileTransportFS(fstest.MapFS{})}
+	for url, refused := range map[string]bool{"http://192.0.2.1/v2/": true, "https://192.0.2.1/v2/": false, "http://localhost:1/v2/": false} {
+		response, err := withoutNetwork.RoundTrip(httptest.NewRequest(http.MethodGet, url, nil))
+		if errors.Is(err, errPlainHTTP) != refused {
+			t.Errorf("%s: %v", url, err)
+		}
+		if response != nil {
+			response.Body.Close()
+		}
+	}
+}
