@@ -43,7 +43,7 @@ var groups = []string{
 	"cmd/claviger/internal/key", "cmd/claviger/internal/log", "cmd/claviger/internal/measure",
 	"cmd/claviger/internal/operate", "cmd/claviger/internal/policy", "cmd/claviger/internal/quote",
 	"cmd/claviger/internal/repair", "cmd/claviger/internal/secret", "cmd/claviger/internal/store",
-	"cmd/internal/cli",
+	"cmd/claviger/internal/guestimage", "cmd/internal/cli",
 }
 
 // group is the rule for a group of commands, which may use others by name.
@@ -385,6 +385,7 @@ var importTable = map[string]rule{
 		"*", "cmd/internal/agent", "cmd/internal/agent/files", "cmd/internal/agent/renewal",
 		"cmd/internal/agent/spiffe", "cmd/internal/agent/svid", "cmd/internal/agent/vault", "cmd/internal/cli",
 		"cmd/internal/config", "cmd/internal/daemon", "cmd/internal/luks", "cmd/internal/userinput",
+		"cmd/internal/container/launcher",
 	}},
 	"internal/sim/simworld":   {may: []string{"*"}, sim: true},
 	"internal/sim/simcluster": {may: []string{"*", "internal/sim/simworld"}, sim: true},
@@ -462,6 +463,15 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/manpage":  {may: []string{"cmd/internal/cli"}},
 	"cmd/claviger/internal/initdata": {may: []string{"cmd/internal/cli"}},
 	"cmd/claviger/internal/proxy":    {may: []string{"cmd/internal/cli", "enclave/functions/client"}},
+	"cmd/claviger/internal/guestimage": group(
+		"cmd/claviger/internal/compose", "cmd/claviger/internal/dev", "cmd/claviger/internal/measure",
+		"cmd/claviger/internal/policy", "cmd/claviger/internal/secret", "cmd/internal/container", "deploy",
+	),
+	"cmd/claviger/internal/compose":        {may: []string{"cmd/claviger/internal/compose/images", "cmd/internal/container", "kds/api"}},
+	"cmd/claviger/internal/compose/images": {},
+	"cmd/internal/container":               {may: []string{"kds/api"}},
+	"cmd/internal/container/launcher":      {may: []string{"cmd/internal/container"}},
+	"deploy":                               {},
 	"cmd/claviger/internal/dev": group(
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral", "cmd/claviger/internal/fn",
 		"cmd/claviger/internal/gcefirmware", "cmd/claviger/internal/policy", "cmd/internal/daemon",

@@ -45,6 +45,7 @@ var (
 		"cmd/claviger-guest": append([]string{
 			"cmd/internal/agent", "cmd/internal/agent/", "cmd/internal/guest", "cmd/internal/luks",
 			"cmd/internal/userinput", "internal/platform/gramine", "internal/platform/pod", "internal/vsock",
+			"cmd/internal/container", "cmd/internal/container/launcher",
 		}, trustedByHolders...),
 	}
 )
@@ -67,6 +68,31 @@ func TestDaemonsLinkOnlyTheirLists(t *testing.T) {
 			if daemon == "cmd/claviger-guest" && strings.Contains(dep, "prometheus") {
 				t.Errorf("%s has no metrics, and links %s", daemon, dep)
 			}
+		}
+	}
+}
+
+// Compose files and registries are handled on the user's machine, so no other program or library has to trust their parsers.
+func TestOnlyTheCommandLineLinksComposeAndRegistryClients(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	list := exec.CommandContext(t.Context(), "go", "list", "-f", "{{.ImportPath}} {{.Deps}}", "./...")
+	list.Dir = ".."
+	list.Stderr = os.Stderr
+	out, err := list.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, library := range []string{"github.com/compose-spec/compose-go/", "github.com/google/go-containerregistry/"} {
+		var users []string
+		for line := range strings.Lines(string(out)) {
+			name, deps, _ := strings.Cut(strings.TrimPrefix(line, module+"/"), " ")
+			if strings.Contains(deps, library) && !strings.HasPrefix(name, "cmd/claviger/internal/") {
+				users = append(users, name)
+			}
+		}
+		if !slices.Equal(users, []string{"cmd/claviger"}) {
+			t.Errorf("%s is linked by %q, want only cmd/claviger", library, users)
 		}
 	}
 }
