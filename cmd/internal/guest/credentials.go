@@ -33,7 +33,7 @@ func CredentialsCommand(s *cli.Streams, source func() Source) *cobra.Command {
 		Long: `Listens on a Unix socket that a unit can name in LoadCredential=. The service finds the key as a file in $CREDENTIALS_DIRECTORY, and needs
 no code changes or privileges. Each key or secret is requested from the cluster when the service starts, and is not cached.
 
-Under systemd the socket comes from claviger-credentials.socket; see docs/how-to/guests.md. Only root may connect.` + versionsHelp,
+Under systemd the socket comes from claviger-credentials.socket; see docs/how-to/guest-packages.md. Only root may connect.` + versionsHelp,
 		Example: "  claviger credentials --key db=db.key,version=1,record=/srv/db/key.record\n\n  # in the service\n  LoadCredential=db.key:/run/claviger/credentials",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
