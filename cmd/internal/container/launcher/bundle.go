@@ -124,7 +124,8 @@ func (l *launch) describeProcess() (ociProcess, error) {
 		NoNewPrivileges: true,
 	}
 	for _, limit := range l.service.Limits.Ulimits {
-		process.Rlimits = append(process.Rlimits, object{"type": "RLIMIT_" + strings.ToUpper(limit.Name), "soft": uint64(limit.Soft), "hard": uint64(limit.Hard)})
+		resource := "RLIMIT_" + strings.ToUpper(limit.Name)
+		process.Rlimits = append(process.Rlimits, object{"type": resource, "soft": uint64(limit.Soft), "hard": uint64(limit.Hard)})
 	}
 	return process, nil
 }
