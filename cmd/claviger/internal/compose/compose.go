@@ -48,7 +48,7 @@ type Options struct {
 	Getenv func(name string) string
 	// Warn receives each warning once, and Progress each step that can take long.
 	Warn, Progress func(message string)
-	// Cache is the directory of the OCI layout for pulled images.
+	// Cache is the directory for pulled images.
 	Cache string
 	// Omit has more paths to leave out of copied folders, such as the output directory.
 	Omit []string

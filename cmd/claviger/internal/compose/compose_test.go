@@ -298,3 +298,7 @@ func TestReferenceNamesEveryKeyOfAService(t *testing.T) {
 		}
 	}
 }
+
+func TestHardeningIsNotCalledAWeakness(t *testing.T) {
+	wantText(t, newFolder(t, webWith("security_opt: ['no-new-privileges:true']")).refusal(), "already has no-new-privileges")
+}

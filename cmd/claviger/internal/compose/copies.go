@@ -23,8 +23,14 @@ const (
 	maxCopiedEntries = 200_000
 )
 
-// omittedName matches what no copy has, at any depth. The variants of .env include editors' backups.
-var omittedName = regexp.MustCompile(`^(\.git|claviger-dev|\.envrc|.*\.env[~#]?|\.env[._-].*)$`)
+// omittedName matches what no copy has, at any depth.
+var omittedName = regexp.MustCompile(`^(` + strings.Join([]string{
+	`\.git|claviger-dev`,
+	`\.envrc|.*\.env#?|\.env[._-].*`,
+	`(docker-)?compose([._-].*)?\.ya?ml`, // those of other environments may have literal passwords
+	`\.(aws|kube|netrc|npmrc|pypirc|pgpass|git-credentials)|.*\.(tfvars|tfstate(\.backup)?)`, // logins of other tools
+	`.*(~|\.swp|\.bak|\.orig)`, // backups, which may be those of a secret's file
+}, "|") + `)$`)
 
 var errOutside = errors.New("it is outside the Compose file's folder, and a guest cannot mount files of its host; " +
 	"use a named volume for data, or a relative path within the folder")
@@ -77,11 +83,8 @@ func (p *Project) HasSecretsIn(file string) bool { return newFileSet(p.secretFil
 
 // omittedFiles returns the files that may have secrets, and those that a build writes.
 func (p *Project) omittedFiles(composeFile string) fileSet {
-	paths := slices.Concat(p.secretFiles(), p.options.Omit, []string{composeFile, p.lock.path, p.options.Cache})
-	for _, name := range slices.Concat([]string{"out", "out-dev"}, fileNames, overrideNames) {
-		paths = append(paths, p.localPath(name))
-	}
-	return newFileSet(paths)
+	ownFiles := []string{composeFile, p.lock.path, p.options.Cache, p.localPath("out"), p.localPath("out-dev")}
+	return newFileSet(slices.Concat(p.secretFiles(), p.options.Omit, ownFiles))
 }
 
 // fileSet compares files by identity, so that no link or other spelling gets around it.

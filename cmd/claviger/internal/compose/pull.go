@@ -74,18 +74,29 @@ func (p *Project) pullImage(ctx context.Context, s *service, digest string) (*im
 		return nil, err
 	}
 	p.options.Progress("Checking " + s.image)
-	privateKeys, err := image.Inspect(ctx)
+	inspect := image.Inspect
+	if p.options.Development {
+		inspect = image.InspectOnce
+	}
+	findings, err := inspect(ctx)
 	if err != nil {
 		return nil, err
 	}
-	for _, key := range privateKeys {
+	p.reportFindings(s, findings)
+	return image, nil
+}
+
+func (p *Project) reportFindings(s *service, findings images.Findings) {
+	if links := findings.OutwardLinks; len(links) > 0 {
+		p.report.warn(s.where+".image", "the link %q points above the image's root; such links (%d in all) resolve inside the container", links[0], len(links))
+	}
+	for _, key := range findings.PrivateKeys {
 		if key == snakeOilKey && !slices.Contains(p.report.public, key) {
 			p.report.warn(s.where+".image", "it has Debian's placeholder key %s, which the host can read; do not use that key for TLS", key)
 			continue
 		}
 		p.report.exposed(s.where+".image", key, "it contains a private key", "remove the key from the container image")
 	}
-	return image, nil
 }
 
 // assembleManifest combines the services with those images that are pulled, by their locked digests.

@@ -233,6 +233,73 @@ func TestRegistryWithALogin(t *testing.T) {
 	wantNoCanary(t, stagedFiles(t, f.pull())+f.messages+f.read("compose.lock"))
 }
 
+// Docker Hub and GitHub's registry exchange a login for a token, and redirect downloads to another host, which must not get the token.
+func TestRegistryWithTokensAndRedirects(t *testing.T) {
+	image := newImage(t, runnable)
+	storage := newRegistry(t)
+	storage.push(image)
+	storage.intercept(func(_ http.ResponseWriter, request *http.Request) bool {
+		wantEqual(t, request.Header.Get("Authorization"), "")
+		return false
+	})
+	storageURL := strings.Replace(storage.server.URL, "127.0.0.1", "localhost", 1)
+	r := newRegistry(t)
+	r.push(image)
+	r.intercept(func(w http.ResponseWriter, request *http.Request) bool {
+		_, password, _ := request.BasicAuth()
+		switch {
+		case request.URL.Path == "/token" && password == "CANARY":
+			fmt.Fprint(w, `{"token": "CANARY-token"}`)
+		case request.URL.Path == "/token":
+			fmt.Fprint(w, `{"token": "anonymous"}`)
+		case request.Header.Get("Authorization") != "Bearer CANARY-token":
+			w.Header().Set("WWW-Authenticate", `Bearer realm="`+r.server.URL+`/token",service="test"`)
+			w.WriteHeader(http.StatusUnauthorized)
+		case strings.Contains(request.URL.Path, "/blobs/"):
+			http.Redirect(w, request, storageURL+request.URL.Path, http.StatusTemporaryRedirect)
+		default:
+			return false
+		}
+		return true
+	})
+	f := newFolder(t, r.webWith(""))
+	host := r.server.Listener.Addr().String()
+	wantText(t, f.pullError(), "needs a login", "docker login "+host)
+	r.logins.write("config.json", `{"auths": {"`+host+`": {"username": "me", "password": "CANARY"}}}`)
+	wantNoCanary(t, stagedFiles(t, f.pull())+f.messages+f.read("compose.lock"))
+}
+
+func TestAMountReplacesTheImagesVolumeInEachSpelling(t *testing.T) {
+	r := newRegistry(t)
+	r.push(newImage(t, v1.Config{Cmd: runnable.Cmd, Volumes: map[string]struct{}{"/data": {}}}))
+	for _, mount := range []string{"'rows:/data/'", "{type: volume, source: rows, target: /data/}"} {
+		f := newFolder(t, r.webWith("volumes: ["+mount+"]\nvolumes: {rows: {}}"))
+		wantEqual(t, f.pulledService().Volumes, []container.Volume{{Name: "rows", Target: "/data"}})
+	}
+}
+
+func TestOnlyDevelopmentReusesAnInspection(t *testing.T) {
+	r := newRegistry(t)
+	digest := r.push(newImage(t, runnable, "app/key"))
+	f := newFolder(t, r.webWith(""))
+	f.options.Development = true
+	f.pull()
+	record := filepath.Join(f.options.Cache, strings.TrimPrefix(digest, "sha256:")+".json")
+	stored, err := os.ReadFile(record)
+	must(t, err)
+	wantText(t, string(stored), "/app/key")
+
+	must(t, os.WriteFile(record, []byte("damaged"), 0o600))
+	f.pull()
+	wantText(t, f.messages, "/app/key")
+	must(t, os.WriteFile(record, []byte(`{"outward_links": ["/recorded"]}`), 0o600))
+	f.pull()
+	wantText(t, f.messages, `"/recorded" points above the image's root`)
+
+	f.options.Development = false
+	wantText(t, f.pullError(), "/app/key")
+}
+
 func TestCacheHealsAndReplacesTheRegistry(t *testing.T) {
 	r := newRegistry(t)
 	r.push(newImage(t, runnable))

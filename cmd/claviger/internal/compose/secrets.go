@@ -116,12 +116,24 @@ var (
 	nameOfLocation = regexp.MustCompile(`(?i)_(FILE|PATH|DIR)$`)
 	harmlessValue  = regexp.MustCompile(`(?i)^(|yes|no|true|false|on|off|0|1|/run/secrets/.*)$`)
 
-	// In each of these, the first group names the password, and the second is its value. A value that begins with $ is for a shell.
+	// In each of these, the first group names the password, and the second is its value.
 	embeddedPasswords = []*regexp.Regexp{
 		regexp.MustCompile(`(\w+://)[^\s/:@]*:([^\s/@$\x00][^\s/@\x00]*)@`),
-		regexp.MustCompile(`(?i)([\w.-]*(?:password|passwd|requirepass|secret|token|api[_-]?key))["']?(?: ?= ?|: )["']?([^\s"'$\x00;&` + "`" + `]+)`),
-		regexp.MustCompile(`(?i)(--[\w-]*(?:password|pass|secret|token|api-key)|requirepass) +["']?([^\s"'$\x00` + "`" + `-]+)`),
+		regexp.MustCompile(`(\w+:)` + literalWord + `@tcp\(`), // Go's driver for MySQL
+		regexp.MustCompile(`(?i)([\w.-]*(?:password|passwd|requirepass|secret|token|api[_-]?key)|[;_]pwd)["']?(?: ?= ?|: )` + literalWord),
+		regexp.MustCompile(`(?i)(--[\w-]*(?:password|pass|secret|token|api-key)|requirepass|masterauth) +["']?([^\s"'$\x00\x60-]+)`),
+		regexp.MustCompile(`(?i)(Authorization): (?:Basic|Bearer) ` + literalWord),
+		// The usual health checks have short flags.
+		regexp.MustCompile(`\b(mysql|mariadb)` + sameCommand + ` -p` + literalWord),
+		regexp.MustCompile(`\b(redis-cli|valkey-cli)` + sameCommand + ` -a +` + literalWord),
+		regexp.MustCompile(`\b(curl)` + sameCommand + ` (?:-u|--user) +[^\s:]+:` + literalWord),
 	}
+)
+
+// Parts of embeddedPasswords.
+const (
+	literalWord = `["']?([^\s"'$\x00\x60;&]+)` // neither a secret variable nor a shell's substitution with $ or a backquote
+	sameCommand = `[^;&|\n]*?`
 )
 
 func looksSecret(name string) bool {

@@ -121,6 +121,13 @@ func TestLiteralPasswords(t *testing.T) {
 		"environment: ['A=${B:-${GITHUB_TOKEN-CANARY}}']":               "A",
 		"environment: {URL: 'redis://:CANARY@cache'}":                   "URL",
 		"environment: {DSN: 'host=db password=CANARY'}":                 "DSN",
+		"environment: {DSN: 'Server=db;Uid=me;Pwd=CANARY'}":             "DSN",
+		"environment: {DSN: 'me:CANARY@tcp(db:3306)/notes'}":            "DSN",
+		"healthcheck: {test: mysqladmin ping -uroot -pCANARY}":          "services.web.healthcheck",
+		"healthcheck: {test: [CMD, redis-cli, -a, CANARY, ping]}":       "services.web.healthcheck",
+		"healthcheck: {test: 'curl -f -u me:CANARY localhost'}":         "services.web.healthcheck",
+		"command: [curl, -H, 'Authorization: Bearer CANARY']":           "services.web.command",
+		"command: redis-server --masterauth CANARY":                     "services.web.command",
 		"command: redis-server --requirepass CANARY":                    "services.web.command",
 		"healthcheck: {test: 'PGPASSWORD=CANARY psql'}":                 "services.web.healthcheck",
 		"configs: [c]\nconfigs: {c: {content: 'password: \"CANARY\"'}}": "configs.c",
@@ -135,6 +142,33 @@ func TestLiteralPasswords(t *testing.T) {
 	}
 	newFolder(t, webWith(`command: [sh, -c, 'a --password="$$(cat /run/secrets/a)" --requirepass $$B --plugin=native_password --token ${C}']
     environment: {DB_PASSWORD_FILE: /a, ALLOW_EMPTY_PASSWORD: "no", PASSWORD: "${A:-}", MAX_TOKENS: 99, GPG_KEY: A035, URL: "http://a:80/@b"}`)).load()
+}
+
+func TestReferencesAreNotLiteralPasswords(t *testing.T) {
+	for _, keys := range []string{
+		`command: mysqladmin ping -P3306 --protocol=tcp -p$$A`,
+		`command: [sh, -c, 'mariadb -p"${A}" && mkdir -pv a']`,
+		`command: [sh, -c, 'redis-cli -a "$$A" ping; ls -a /']`,
+		`command: [curl, -u, 'me:${A}', -H, 'Authorization: Bearer ${A}']`,
+		`environment: {DSN: 'me:${A}@tcp(db)/notes'}`,
+	} {
+		newFolder(t, webWith(keys)).load()
+	}
+}
+
+func TestCopiesLeaveOutLoginsAndBackups(t *testing.T) {
+	r := newRegistry(t)
+	r.push(newImage(t, runnable))
+	f := newFolder(t, r.webWith("volumes: ['.:/code:ro']\nsecrets: {db: {file: password.txt}}"))
+	for name := range strings.FieldsSeq(`password.txt~ .password.txt.swp password.txt.bak compose.prod.yaml docker-compose.yml.orig
+		.npmrc .netrc .pypirc .pgpass .git-credentials .aws/credentials .kube/config infra/terraform.tfstate infra/prod.tfvars`) {
+		f.write(name, "CANARY")
+	}
+	f.write("composer.yaml", "kept")
+	staged := stagedFiles(t, f.pull())
+	wantNoCanary(t, staged)
+	wantText(t, staged, "composer.yaml: kept")
+	wantText(t, f.messages, "leaves out .npmrc")
 }
 
 func TestAVariableIsEitherPublicOrSecret(t *testing.T) {

@@ -1,6 +1,6 @@
 // Package images pulls container images for linux/amd64 by digest into a cache, and inspects their layers. It unpacks nothing.
 //
-// The cache is an OCI image layout without tags, and has the registry's bytes unchanged. Each use verifies a blob against its digest,
+// The cache has the registry's bytes unchanged in blobs/sha256, as an OCI layout does. Each use verifies a blob against its digest,
 // so a damaged cache costs only a download, and several processes can share it.
 package images
 
@@ -11,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -28,6 +27,7 @@ const (
 	maxDocument = 4 << 20 // bytes of an index, a manifest or a configuration
 	maxLayers   = 256
 	maxBytes    = 32 << 30 // of all layers, both before and after decompression
+	maxPath     = 4096     // as on Linux
 	maxEntries  = 2_000_000
 )
 
@@ -51,7 +51,7 @@ func Open(ctx context.Context, cache, image, digest string) (*Image, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := createLayout(cache); err != nil {
+	if err := createCache(cache); err != nil {
 		return nil, fmt.Errorf("cannot create the cache of images: %w", err)
 	}
 	i := &Image{cache: cache, repository: reference.Context()}
@@ -197,20 +197,8 @@ func (i *Image) download(ctx context.Context, blob v1.Descriptor) error {
 	return i.storeBlob(blob.Digest, io.LimitReader(body, blob.Size))
 }
 
-func createLayout(dir string) error {
-	// Private images stay private on a machine with several users.
-	if err := os.MkdirAll(filepath.Join(dir, "blobs", "sha256"), 0o700); err != nil {
-		return err
-	}
-	files := map[string]string{"oci-layout": `{"imageLayoutVersion":"1.0.0"}`, "index.json": `{"schemaVersion":2,"manifests":[]}`}
-	for file, content := range files {
-		err := durable.Create(filepath.Join(dir, file), []byte(content), 0o644)
-		if err != nil && !errors.Is(err, fs.ErrExist) {
-			return err
-		}
-	}
-	return nil
-}
+// createCache keeps private images private on a machine with several users.
+func createCache(dir string) error { return os.MkdirAll(filepath.Join(dir, "blobs", "sha256"), 0o700) }
 
 func (i *Image) blobPath(digest v1.Hash) string {
 	return filepath.Join(i.cache, "blobs", "sha256", digest.Hex)

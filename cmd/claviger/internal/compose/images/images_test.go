@@ -2,17 +2,22 @@ package images
 
 import (
 	"archive/tar"
+	"bufio"
 	"bytes"
 	"compress/gzip"
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
 	"testing/fstest"
+	"testing/synctest"
+	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/types"
@@ -42,9 +47,9 @@ func must(t *testing.T, err error) {
 }
 
 // inspect compresses the first layer with gzip, and the others with zstd.
-func inspect(t *testing.T, layers ...[]layerFile) ([]string, error) {
+func inspect(t *testing.T, layers ...[]layerFile) (Findings, error) {
 	image := &Image{cache: t.TempDir()}
-	must(t, createLayout(image.cache))
+	must(t, createCache(image.cache))
 	for n, files := range layers {
 		var blob bytes.Buffer
 		var compressor io.WriteCloser = gzip.NewWriter(&blob)
@@ -74,14 +79,31 @@ func TestBadLayers(t *testing.T) {
 		`path "a/../../b" leaves`: regular("a/../../b", ""),
 		`path "/../b" leaves`:     regular("/../b", ""),
 		`to "../etc" leaves`:      link(tar.TypeLink, "a/b", "../etc"),
-		`to "../.." leaves`:       link(tar.TypeSymlink, "/a/b", "../.."),
-		`to "/../etc" leaves`:     link(tar.TypeSymlink, "a/b", "/../etc"),
+		"is too long":             regular(strings.Repeat("a", maxPath+1), ""),
 		"more than 32 GiB":        {header: tar.Header{Name: "huge", Size: maxBytes + 1}},
 		"not a valid tar":         {header: tar.Header{Name: "cut", Size: 9}},
 	} {
 		if _, err := inspect(t, []layerFile{file}); !strings.Contains(fmt.Sprint(err), reason) {
 			t.Errorf("got %v, want %s", err, reason)
 		}
+	}
+}
+
+func TestLinksAboveTheRoot(t *testing.T) {
+	for _, target := range []string{"../..", "/../etc"} {
+		base := []layerFile{link(tar.TypeSymlink, "./a/b", target), link(tar.TypeSymlink, "var/run", "../run"), regular("var/run/file", "")}
+		found, err := inspect(t, base)
+		if err != nil || !slices.Equal(found.OutwardLinks, []string{"/a/b"}) {
+			t.Errorf("%s: got %q, %v", target, found, err)
+		}
+		for _, file := range []layerFile{regular("a/b/c/d", ""), regular("a/b/.wh.c", ""), link(tar.TypeLink, "c", "a/b/c")} {
+			_, err := inspect(t, base, []layerFile{file})
+			if !strings.Contains(fmt.Sprint(err), `through the link "/a/b"`) {
+				t.Errorf("%s, %s: got %v", target, file.header.Name, err)
+			}
+		}
+		_, err = inspect(t, base, []layerFile{link(tar.TypeDir, "a/b/", ""), regular("a/b/c", "")})
+		must(t, err)
 	}
 }
 
@@ -95,7 +117,7 @@ func TestPrivateKeysThatRemainInTheImage(t *testing.T) {
 		regular(".wh.deleted", ""), regular("replaced", "text"), regular("opaque/new", privateKey), regular("opaque/.wh..wh..opq", ""),
 	})
 	want := []string{"/across-chunks", "/deleted-not", "/linked", "/opaque/new", "/store.p12"}
-	if err != nil || !slices.Equal(got, want) {
+	if err != nil || !slices.Equal(got.PrivateKeys, want) {
 		t.Errorf("got %q, %v, want %q", got, err, want)
 	}
 }
@@ -126,4 +148,28 @@ func TestOnlyLoopbackMayUsePlainHTTP(t *testing.T) {
 			response.Body.Close()
 		}
 	}
+}
+
+func TestASlowDownloadContinuesAndAStalledOneEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, server := net.Pipe()
+		defer server.Close()
+		go func() {
+			_, _ = http.ReadRequest(bufio.NewReader(server))
+			fmt.Fprint(server, "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n")
+			for range 3 {
+				time.Sleep(stallTimeout - time.Second)
+				fmt.Fprint(server, "a")
+			}
+		}()
+		dial := func(context.Context, string, string) (net.Conn, error) { return client, nil }
+		overPipe := http.Client{Transport: cancelStalled{&http.Transport{DialContext: dial}}}
+		response, err := overPipe.Get("http://localhost/")
+		must(t, err)
+		defer response.Body.Close()
+		received, err := io.ReadAll(response.Body)
+		if string(received) != "aaa" || !errors.Is(err, errStalled) {
+			t.Errorf("got %q, %v", received, err)
+		}
+	})
 }

@@ -6,40 +6,70 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"os"
 	"path"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/klauspost/compress/zstd"
+
+	"github.com/claviger/claviger/internal/durable"
 )
 
 var errTooLarge = fmt.Errorf("the image has more than %d GiB or %d files", maxBytes>>30, maxEntries)
 
-// Inspect reads the layers of a pulled image. It refuses paths and links that leave the root, and an image that is too large.
-// It returns the paths of the private keys that the unpacked image would have.
-func (i *Image) Inspect(ctx context.Context) (privateKeys []string, err error) {
-	scan := layerScan{keys: map[string]int{}}
+// Findings has the paths in an image that its user should know about.
+type Findings struct {
+	PrivateKeys  []string `json:"private_keys"`
+	OutwardLinks []string `json:"outward_links"` // symbolic links with more ".." than their depth
+}
+
+// Inspect reads the layers of a pulled image. It refuses an image that is too large, or whose unpacking would reach outside its root.
+func (i *Image) Inspect(ctx context.Context) (Findings, error) {
+	scan := layerScan{keys: map[string]int{}, outwardLinks: map[string]bool{}}
 	for _, layer := range i.layers {
 		scan.layer++
 		if err := scan.readLayer(ctx, i.blobPath(layer.Digest)); err != nil {
-			return nil, fmt.Errorf("layer %d: %w", scan.layer, err)
+			return Findings{}, fmt.Errorf("layer %d: %w", scan.layer, err)
 		}
 	}
-	return slices.Sorted(maps.Keys(scan.keys)), nil
+	return Findings{slices.Sorted(maps.Keys(scan.keys)), slices.Sorted(maps.Keys(scan.outwardLinks))}, nil
+}
+
+// InspectOnce is like Inspect, but keeps the result in the cache. No digest protects that record, and an earlier release may have
+// written it, so it is not for production builds.
+func (i *Image) InspectOnce(ctx context.Context) (Findings, error) {
+	file := filepath.Join(i.cache, strings.TrimPrefix(i.Digest, "sha256:")+".json")
+	var findings Findings
+	record, err := durable.Read(file, maxDocument)
+	if err == nil && json.Unmarshal(record, &findings) == nil {
+		return findings, nil
+	}
+	findings, err = i.Inspect(ctx)
+	if err != nil {
+		return Findings{}, err
+	}
+	record, err = json.Marshal(findings)
+	if err != nil {
+		return Findings{}, err
+	}
+	return findings, durable.Replace(file, record, 0o600)
 }
 
 type layerScan struct {
-	layer   int
-	bytes   int64
-	entries int
-	keys    map[string]int // the layer that added each private key, by absolute path
-	finder  KeyFinder
+	layer        int
+	bytes        int64
+	entries      int
+	keys         map[string]int  // the layer that added each private key, by absolute path
+	outwardLinks map[string]bool // by absolute path
+	finder       KeyFinder
 }
 
 func (s *layerScan) readLayer(ctx context.Context, blob string) error {
@@ -65,6 +95,7 @@ func (s *layerScan) readLayer(ctx context.Context, blob string) error {
 		if err := s.checkEntry(header); err != nil {
 			return err
 		}
+		s.trackLinks(header)
 		if err := s.trackKeys(header, archive); err != nil {
 			return fmt.Errorf("%q: %w", header.Name, err)
 		}
@@ -94,17 +125,45 @@ func (s *layerScan) checkEntry(header *tar.Header) error {
 		return errTooLarge
 	}
 	s.bytes += header.Size
-	if leavesRoot(header.Name) {
-		return fmt.Errorf("the path %q leaves the image's root", header.Name)
+	if err := s.checkPath(header.Name); err != nil {
+		return fmt.Errorf("the path %.200q %w", header.Name, err)
 	}
-	target := header.Linkname
-	if header.Typeflag == tar.TypeSymlink && !path.IsAbs(target) {
-		target = path.Dir(path.Clean(header.Name)) + "/" + target
+	if header.Typeflag != tar.TypeLink {
+		return nil
 	}
-	if leavesRoot(target) {
-		return fmt.Errorf("the link from %q to %q leaves the image's root", header.Name, header.Linkname)
+	if err := s.checkPath(header.Linkname); err != nil {
+		return fmt.Errorf("the link from %.200q to %.200q %w", header.Name, header.Linkname, err)
 	}
 	return nil
+}
+
+// checkPath returns an error that completes a sentence about the path.
+func (s *layerScan) checkPath(name string) error {
+	if len(name) > maxPath {
+		return errors.New("is too long")
+	}
+	if leavesRoot(name) {
+		return errors.New("leaves the image's root")
+	}
+	for dir := path.Dir(path.Join("/", name)); dir != "/"; dir = path.Dir(dir) {
+		if s.outwardLinks[dir] {
+			return fmt.Errorf("leaves the image's root through the link %q", dir)
+		}
+	}
+	return nil
+}
+
+// trackLinks records the symbolic links that point above the root. In a container they are harmless, because "/.." is "/".
+func (s *layerScan) trackLinks(header *tar.Header) {
+	name := path.Join("/", header.Name)
+	target := header.Linkname
+	if !path.IsAbs(target) {
+		target = path.Dir(name) + "/" + target
+	}
+	delete(s.outwardLinks, name)
+	if header.Typeflag == tar.TypeSymlink && leavesRoot(target) {
+		s.outwardLinks[name] = true
+	}
 }
 
 func leavesRoot(name string) bool {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"strings"
@@ -18,7 +19,13 @@ import (
 // ErrNotFound means that a registry does not have a tag or a digest.
 var ErrNotFound = errors.New("the registry does not have it")
 
-var errPlainHTTP = errors.New("only a registry on this machine may use HTTP without TLS")
+// stallTimeout limits a registry's silence. A whole download has no limit, because layers can be large and networks slow.
+const stallTimeout = time.Minute
+
+var (
+	errPlainHTTP = errors.New("only a registry on this machine may use HTTP without TLS")
+	errStalled   = errors.New("the registry has sent nothing for a minute; try again, which keeps the complete layers")
+)
 
 // PinnedDigest checks the form of an image's name. It returns the digest if the name has one, as in postgres@sha256:….
 func PinnedDigest(image string) (string, error) {
@@ -57,14 +64,14 @@ func remoteOptions(ctx context.Context) []remote.Option {
 	return []remote.Option{remote.WithContext(ctx), remote.WithAuthFromKeychain(authn.DefaultKeychain), remote.WithTransport(registryTransport)}
 }
 
-var registryTransport = requireTLS{&http.Transport{
+var registryTransport = requireTLS{cancelStalled{&http.Transport{
 	Proxy:                 http.ProxyFromEnvironment,
 	DialContext:           (&net.Dialer{Timeout: 15 * time.Second}).DialContext,
 	ForceAttemptHTTP2:     true,
 	TLSHandshakeTimeout:   15 * time.Second,
-	ResponseHeaderTimeout: time.Minute,
+	ResponseHeaderTimeout: stallTimeout,
 	IdleConnTimeout:       time.Minute,
-}}
+}}}
 
 // requireTLS refuses plain HTTP except on loopback. The library falls back to it for all private addresses, which would let the
 // network read the login and choose the digest of a tag.
@@ -77,6 +84,39 @@ func (t requireTLS) RoundTrip(request *http.Request) (*http.Response, error) {
 		return nil, errPlainHTTP
 	}
 	return t.next.RoundTrip(request)
+}
+
+// cancelStalled ends a request when one read of its response takes longer than stallTimeout.
+type cancelStalled struct{ next http.RoundTripper }
+
+func (t cancelStalled) RoundTrip(request *http.Request) (*http.Response, error) {
+	ctx, cancel := context.WithCancel(request.Context())
+	response, err := t.next.RoundTrip(request.WithContext(ctx))
+	if err != nil {
+		cancel()
+		return nil, err
+	}
+	response.Body = watchedBody{response.Body, cancel}
+	return response, nil
+}
+
+type watchedBody struct {
+	body   io.ReadCloser
+	cancel context.CancelFunc
+}
+
+func (b watchedBody) Read(buffer []byte) (int, error) {
+	timer := time.AfterFunc(stallTimeout, b.cancel)
+	n, err := b.body.Read(buffer)
+	if !timer.Stop() {
+		return n, errStalled
+	}
+	return n, err
+}
+
+func (b watchedBody) Close() error {
+	defer b.cancel()
+	return b.body.Close()
 }
 
 func explainRegistryError(repository name.Repository, err error) error {
