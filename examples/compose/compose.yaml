@@ -28,10 +28,10 @@ services:
       POSTGRES_INITDB_ARGS: --data-checksums
     volumes:
       - ./db:/etc/notes:ro
+      - ./db/first-start.sh:/docker-entrypoint-initdb.d/first-start.sh:ro
       - notes:/var/lib/postgresql/data
     healthcheck:
-      test: [CMD, pg_isready, --host, 127.0.0.1]
-      interval: 5s
+      test: [CMD, pg_isready, --host, 127.0.0.1, --username, postgres]
       start_period: 10m # the first start creates the database, which is slow in an emulator
 
   cache:

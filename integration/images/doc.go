@@ -7,7 +7,8 @@
 // The tests need root, and skip without $CLAVIGER_IMAGES. That folder also gets the consoles of all machines, below logs.
 //
 // Each test has a network namespace of its own, which no packet can leave. Its DHCP server answers as Google's does, with a mask of 32
-// bits and routes in option 121. Machines in the shape of EC2 get the answers of a VPC.
+// bits and routes in option 121. Machines in the shape of EC2 get the answers of a VPC. 'claviger guest' builds inside such a
+// namespace, so its test provides a proxy for Debian's archive, and a registry with images that it makes from Debian's packages.
 //
 // The emulator has no TEE. Where one is needed, the image has the simulated twin of its daemon, and is the same otherwise. The
 // simulator makes up its measurements, so the tests compare the registers of a real boot separately, in the TPM.

@@ -9,12 +9,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const (
-	guestGuide  = "how-to/guests.md"
+	guestGuide  = "how-to/guest-packages.md"
 	exampleNote = "The safe is behind the painting"
 	onDev       = "unset CLAVIGER_SIM\n" // the commands find 'claviger dev' by themselves
 	devApprover = " --key claviger-dev/dev-approver"
@@ -35,11 +36,24 @@ func (s *site) buildExample(name, change, options string) string {
 func (s *site) bootExample(occasion, qemu string) *machine {
 	boot, err := filepath.Abs(checkout + "/deploy/image/boot")
 	check(s.t, err)
-	cmd := s.command("bash", "-c", onDev+`exec "$0" notes --port 8443:443 -- `+qemu, boot)
+	return s.startGuest(occasion, fmt.Sprintf("%sexec %q notes --port 8443:443 -- %s", onDev, boot, qemu))
+}
+
+// startGuest runs a script that boots a guest on its terminal.
+func (s *site) startGuest(occasion, script string) *machine {
+	cmd := s.command("bash", "-c", script)
 	keyboard, err := cmd.StdinPipe()
 	check(s.t, err)
 	s.transcribe("# %s", occasion)
-	return &machine{site: s, keyboard: keyboard, process: start(s.t, cmd, filepath.Join(s.logs(), occasion+".log"))}
+	m := &machine{site: s, keyboard: keyboard, began: time.Now()}
+	m.process = start(s.t, cmd, filepath.Join(s.logs(), occasion+".log"))
+	s.transcribe("%s", m.waitWithin(buildTimeout, `(?s)^.*?Booting with .*?\n`)[0])
+	return m
+}
+
+// buildPrelude returns a prelude with which 'claviger guest' can build in the site.
+func (s *site) buildPrelude() string {
+	return onDev + fmt.Sprintf("export CLAVIGER_IMAGE_TOOLS=%q http_proxy=http://%s no_proxy=localhost,127.0.0.1\n", toolsFolder(s.t), s.serveDebian())
 }
 
 // request runs a curl command of the guide. Command 0 inserts the note, and command 1 reads it.
@@ -105,8 +119,9 @@ func (s *site) bootDevelopmentImage() {
 	m.waitFor(`reboot: Power down`)
 	m.cutPower()
 
-	s.run("truncate --size 2G notes/out-dev/data.raw")
-	m = s.bootExample("reboot", "")
+	// 'claviger guest up' takes over the disk that the scripts have made.
+	up := commandsOf(s.t, guestGuide, "3. Build and boot a development image")[0]
+	m = s.startGuest("reboot", s.buildPrelude()+up+" --disk-size 2")
 	m.request(1)
 	// The next image must cope with files whose owner has another number.
 	m.typeIn("df -h /srv | systemd-cat; systemctl stop postgresql; chown -R 4242:4242 /var/lib/postgresql; poweroff\n")

@@ -15,7 +15,10 @@ import (
 	"time"
 )
 
-const waitTimeout = 10 * time.Minute
+const (
+	waitTimeout  = 10 * time.Minute
+	buildTimeout = time.Hour // the builds of all tests take turns
+)
 
 // process is a program that ends with its test at the latest.
 type process struct {
@@ -74,13 +77,18 @@ func (p *process) stop() {
 // waitFor waits until the output matches, and returns the submatches.
 func (p *process) waitFor(pattern string) []string {
 	p.t.Helper()
+	return p.waitWithin(waitTimeout, pattern)
+}
+
+func (p *process) waitWithin(timeout time.Duration, pattern string) []string {
+	p.t.Helper()
 	wanted := regexp.MustCompile(pattern)
 	for began := time.Now(); ; time.Sleep(200 * time.Millisecond) {
 		ended, out := p.hasEnded(), p.output()
 		if found := wanted.FindStringSubmatch(out); found != nil {
 			return found
 		}
-		if ended || time.Since(began) > waitTimeout {
+		if ended || time.Since(began) > timeout {
 			p.t.Fatalf("no %q after %v (ended: %v). The output ends with:\n%s", pattern, time.Since(began).Round(time.Second), ended, out[max(0, len(out)-4000):])
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -203,27 +205,43 @@ func (s *site) dial(ctx context.Context, network, address string) (net.Conn, err
 	if host, _, _ := net.SplitHostPort(address); net.ParseIP(host) == nil {
 		return nil, fmt.Errorf("%s is not in the site", address) // other threads would look the name up, outside of it
 	}
+	return openInSite(s, func() (net.Conn, error) { return new(net.Dialer).DialContext(ctx, network, address) })
+}
+
+// serve runs an HTTP server on the loopback address of the operator's machine, and returns its address.
+func (s *site) serve(handler http.Handler) string {
+	listener, err := openInSite(s, func() (net.Listener, error) { return net.Listen("tcp", "127.0.0.1:0") })
+	check(s.t, err)
+	server := &httptest.Server{Listener: listener, Config: &http.Server{Handler: handler}}
+	server.Start()
+	s.t.Cleanup(server.Close)
+	return listener.Addr().String()
+}
+
+// openInSite opens a socket in the site's network namespace.
+func openInSite[Socket any](s *site, open func() (Socket, error)) (Socket, error) {
+	var none Socket
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	outside, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {
-		return nil, err
+		return none, err
 	}
 	defer outside.Close()
 	inside, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", s.holder))
 	if err != nil {
-		return nil, err
+		return none, err
 	}
 	defer inside.Close()
 	if err := unix.Setns(int(inside.Fd()), unix.CLONE_NEWNET); err != nil {
-		return nil, err
+		return none, err
 	}
 	defer func() {
 		if err := unix.Setns(int(outside.Fd()), unix.CLONE_NEWNET); err != nil {
 			panic(err)
 		}
 	}()
-	return new(net.Dialer).DialContext(ctx, network, address)
+	return open()
 }
 
 // foundWithProcesses founds a cluster of one plain process, for tests of other machines than nodes. The operator's folder then has

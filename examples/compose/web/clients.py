@@ -6,13 +6,15 @@ A real application has an image of its own, with drivers such as psycopg and red
 import os
 import socket
 import struct
+from collections.abc import Iterator
+from typing import BinaryIO
 
 
-def message(kind, body):
+def message(kind: bytes, body: bytes) -> bytes:
     return kind + struct.pack("!I", len(body) + 4) + body
 
 
-def read_rows(replies):
+def read_rows(replies: BinaryIO) -> Iterator[bytes]:
     """Yields the value of each one-column row, until the server is ready for the next query."""
     while True:
         kind, length = struct.unpack("!cI", replies.read(5))
@@ -25,8 +27,8 @@ def read_rows(replies):
             return
 
 
-def query(sql, *parameters):
-    """Runs one statement in the service db. The parameters and the returned rows are bytes."""
+def query(sql: str, *parameters: bytes) -> list[bytes]:
+    """Runs one statement in the service db."""
     values = b"".join(struct.pack("!I", len(value)) + value for value in parameters)
     with socket.create_connection(("db", 5432)) as server, server.makefile("rb") as replies:
         server.sendall(message(b"", b"\0\3\0\0user\0postgres\0\0"))
@@ -39,7 +41,7 @@ def query(sql, *parameters):
         return list(read_rows(replies))
 
 
-def count_visit():
+def count_visit() -> int:
     """Increments a counter in the service cache, and returns it."""
     with socket.create_connection(("cache", 6379)) as server, server.makefile("rb") as replies:
         server.sendall(b"INCR visits\r\n")

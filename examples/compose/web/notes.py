@@ -14,7 +14,7 @@ CERTIFICATE_AND_KEY = "/run/tls/both.pem"
 class Notes(BaseHTTPRequestHandler):
     timeout = 30
 
-    def do_GET(self):
+    def do_GET(self) -> None:
         lines = [b"Visit %d. Notes:" % count_visit(), *query("SELECT note FROM notes ORDER BY id")]
         body = b"\n".join(lines) + b"\n"
         self.send_response(200)
@@ -23,7 +23,7 @@ class Notes(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
-    def do_POST(self):
+    def do_POST(self) -> None:
         length = int(self.headers.get("Content-Length", 0))
         if not 0 < length <= MAX_NOTE:
             self.send_error(400, f"A note has 1 to {MAX_NOTE} bytes")

@@ -1,0 +1,247 @@
+//go:build linux
+
+package images
+
+import (
+	"crypto/rand"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+const (
+	composeGuide   = "how-to/guests.md"
+	composeMachine = "notes"
+	webIsReady     = "Listening on ports 8080 and 8443"
+	redisOnBridge  = "172.17.0.2:6379" // the services get their addresses in alphabetical order
+)
+
+// composeSite is a site whose operator works in a copy of examples/compose.
+type composeSite struct {
+	*site
+	registry string
+	password string // is only in the environment of commands, so no file may contain it
+	prelude  string
+}
+
+// TestComposeGuest takes examples/compose from the first 'guest up' to a production image. All four boots use the same data disk.
+func TestComposeGuest(t *testing.T) {
+	testtier.Release(t)
+	c := &composeSite{site: newSite(t), password: rand.Text()}
+	t.Parallel()
+	c.prepareFolder()
+	c.followGuide()
+	c.pushImage(c.registry, webImage, "2")
+	c.rebootAndProbe()
+	c.updateAndRotate()
+	c.addCrashingService()
+	c.buildProductionTwice()
+	c.bootProduction()
+
+	// The first search shows that the contents of containers can be found in an image.
+	c.run("grep -qF 'drops its privileges' out/claviger.raw")
+	c.enter(fmt.Sprintf(`grep -rlF -D skip -e %q -e "$DB_PASSWORD" . "$HOME" %q/*.log %q && exit 1; [ $? = 1 ]`, exampleNote, c.logs(), c.packedImages()))
+}
+
+func (c *composeSite) prepareFolder() {
+	program(c.t, "claviger-guest")
+	c.dir = filepath.Join(c.dir, "notes")
+	output(c.t, exec.Command("cp", "-R", checkout+"/examples/compose", c.dir))
+	output(c.t, exec.Command("cp", "testdata/containers/probe.py", c.dir+"/web"))
+	c.registry = c.serveRegistry()
+	c.mustTry("sed -i 's,image: ,&" + c.registry + "/,' compose.yaml")
+	c.mustTry("ip route add 172.17.0.0/16 via " + c.address(composeMachine))
+	c.prelude = c.buildPrelude() + "export DB_PASSWORD=" + c.password + "\n"
+	check(c.t, os.RemoveAll(c.packedImages()))
+}
+
+func (c *composeSite) packedImages() string {
+	return filepath.Join(toolsFolder(c.t), "var/cache/claviger-containers")
+}
+
+// enter runs a command of the user.
+func (c *composeSite) enter(command string) string {
+	c.t.Helper()
+	return c.runAfter(c.prelude, command)
+}
+
+// up runs 'claviger guest up', and waits for the web service.
+func (c *composeSite) up(occasion, command string) *machine {
+	m := c.startGuest(occasion, c.prelude+"exec "+command)
+	m.waitFor(webIsReady)
+	c.transcribe("# %s: ready after %v, with the load averages %s", occasion, m.uptime(), strings.Fields(readFile(c.t, "/proc/loadavg"))[:3])
+	return m
+}
+
+// expectInShell runs a command in the root shell of a development image, and compares the words that it prints.
+func (m *machine) expectInShell(command, want string) {
+	m.t.Helper()
+	mark := rand.Text()
+	m.typeIn(fmt.Sprintf("echo $({ %s; } 2>&1 </dev/null) END | systemd-cat -t %s\n", command, mark))
+	got := strings.TrimSpace(m.waitFor(mark + `\[\d+\]: (.*)END`)[1])
+	m.site.transcribe("guest# %s\n%s", command, got)
+	if got != want {
+		m.t.Errorf("%s has printed %q, want %q", command, got, want)
+	}
+}
+
+// powerOff ends a development guest, and with it 'claviger guest up'.
+func (m *machine) powerOff() {
+	m.typeIn("poweroff\n")
+	m.waitFor(`reboot: Power down`)
+	<-m.ended
+	check(m.t, m.err)
+}
+
+// expectNote checks the counter from Redis and the row from PostgreSQL.
+func (c *composeSite) expectNote(visit int, arguments string) {
+	c.t.Helper()
+	find(c.t, c.run("curl -sS "+arguments), fmt.Sprintf("^(Visit %d. Notes:\n%s\n)$", visit, exampleNote))
+}
+
+// followGuide runs the guide's commands up to the first response, which stores the note.
+func (c *composeSite) followGuide() {
+	commands := commandsOf(c.t, composeGuide, "2. Boot a development guest")
+	if len(commands) != 3 {
+		c.t.Fatalf("the guide should need three commands, but has %q", commands)
+	}
+	c.background(onDev + "exec " + commands[0]).waitFor(`Interrupt to stop`)
+	m := c.up("first", commands[1])
+	c.expectNote(1, strings.TrimPrefix(commands[2], "curl -sS "))
+	m.expectInShell("readlink /srv/volumes/notes/postgresql.auto.conf", "/dev/null")
+	c.enter("claviger certificate bundle --out ca.pem")
+	c.expectNote(2, "--cacert ca.pem https://localhost:8443")
+	m.expectInShell("systemctl --failed --no-legend", "")
+	m.powerOff()
+}
+
+// rebootAndProbe boots the same image although a tag has moved, and tests the isolation of the containers.
+func (c *composeSite) rebootAndProbe() {
+	c.mustTry("ip tuntap add probe mode tap; ip link set probe mtu 1460 master site up")
+	m := c.up("reboot", "claviger guest up -- -nic tap,model=virtio-net-pci,script=no,downscript=no,ifname=probe,mac="+macAddress(c.number(composeMachine)))
+	find(c.t, m.console(), `(Nothing has changed)`)
+	c.expectNote(3, "http://localhost:8080")
+	m.expectInShell("crun exec web cat /version", "1")
+
+	// The emulator has no attestation device, so files with the same names stand in for it.
+	m.expectInShell("mknod /dev/tdx_guest c 1 3; mount -t tmpfs none /sys/kernel/config; mkdir /sys/kernel/config/tsm; stat -c %F /run/claviger/credentials", "socket")
+	m.expectInShell("systemctl restart container-web", "")
+	m.waitFor("(?s)" + webIsReady + ".*" + webIsReady)
+	m.expectInShell("crun exec --user 0 web python3 /app/probe.py", "own-loopback db cache dns outside")
+	c.expectOpenPorts("8080", "8443")
+
+	// Without the firewall, the same route leads to Redis.
+	m.expectInShell("nft flush ruleset", "")
+	if !c.connects(redisOnBridge) {
+		c.t.Error("the host has no route to the bridge, so the test of the firewall proves nothing")
+	}
+	m.expectInShell("systemctl stop claviger-container-firewall container-{web,db,cache}; mount --bind /etc/passwd /usr/lib/claviger/containers/firewall.nft; "+
+		"systemctl start container-cache 2>/dev/null; systemctl is-active claviger-container-firewall; crun list --quiet; cat /proc/sys/net/ipv4/ip_forward", "failed 0")
+	m.powerOff()
+}
+
+func (c *composeSite) connects(address string) bool {
+	_, err := c.try("timeout 5 bash -c '</dev/tcp/" + strings.Replace(address, ":", "/", 1) + "'")
+	c.transcribe("# the host connects to %s: %v", address, err == nil)
+	return err == nil
+}
+
+// expectOpenPorts tries the port of each service from the host, at the guest's address and on the bridge.
+func (c *composeSite) expectOpenPorts(published ...string) {
+	guest := c.address(composeMachine) + ":"
+	addresses := []string{redisOnBridge, "172.17.0.3:5432", "172.17.0.4:8080", "172.17.0.1:53", guest + "53", guest + "5432", guest + "6379", guest + "8080", guest + "8443"}
+	var open []string
+	for _, address := range addresses {
+		if c.connects(address) {
+			open = append(open, strings.TrimPrefix(address, guest))
+		}
+	}
+	if !slices.Equal(open, published) {
+		c.t.Errorf("the host reaches %v, want only %v", open, published)
+	}
+}
+
+// updateAndRotate takes the new version of one container. Afterwards, the key with which the disk was created is disabled.
+func (c *composeSite) updateAndRotate() {
+	c.enter("claviger key rotate dev/notes" + devApprover)
+	m := c.up("update", "claviger guest up --update")
+	m.expectInShell("crun exec web cat /version", "2")
+	c.expectNote(4, "http://localhost:8080")
+	m.waitFor(`Finished claviger-disk-rekey@data`)
+	m.powerOff()
+	c.enter("claviger key disable dev/notes --counter 1" + devApprover)
+}
+
+// addCrashingService adds a service that prints a secret, and then fails with an exit code which shows that it could read it.
+func (c *composeSite) addCrashingService() {
+	worker := `services:
+  worker:
+    image: ` + c.registry + "/" + webImage + `
+    command: [sh, -c, "cat /run/secrets/token && exit 42"]
+    secrets: [token]
+    mem_limit: 64m
+    restart: "no"
+`
+	file := c.dir + "/compose.yaml"
+	writeFile(c.t, file, strings.Replace(readFile(c.t, file), "services:\n", worker, 1)+"secrets: {token: {external: true}}\n")
+	c.enter("claviger guest check")
+}
+
+// buildProductionTwice builds an image that has the simulator as one of the user's files. The real claviger-guest starts the containers.
+func (c *composeSite) buildProductionTwice() {
+	policy := find(c.t, c.enter("claviger policy show dev/notes --constraint"), `(POLICY:[0-9a-f]{64})`)
+	writeFile(c.t, c.dir+"/image.conf", "measure = --kind nitro-tpm\nallow = guest.yaml\n")
+	writeFile(c.t, c.dir+"/files/usr/local/bin/claviger", `#!/bin/sh
+case "$1 $2" in 'container '* | 'disk close') exec /usr/bin/claviger "$@" ;; esac
+exec /opt/claviger "$@" --sim /opt/world.json --machine vm --image notes --policy `+policy+"\n")
+	c.mustTry(`install -Dt files/opt "$(command -v claviger)" claviger-dev/world.json
+		sed s/127.0.0.1/10.0.2.2/g claviger-dev/cluster.json >files/opt/cluster.json`)
+
+	const build = "claviger guest build --cluster claviger-dev/cluster.json --policy "
+	printed := c.build(build + "dev/notes" + devApprover)
+	c.enter(find(c.t, printed, `(claviger policy allow .*)`))
+	putToken := find(c.t, printed, `\n\n  (claviger secret put dev/notes/token .*)\n$`) // the policy has the other secret already
+	c.enter(strings.Replace(putToken, "FILE", `<(echo "$DB_PASSWORD")`, 1))
+
+	// An approver has another path, other file modes and times, and empty caches.
+	check(c.t, os.RemoveAll(c.packedImages()))
+	c.build("umask 077; mkdir ../copy; cp -R compose.* image.conf db web files ../copy; XDG_CACHE_HOME=$HOME/empty " + build + policy + " ../copy")
+	c.run("diff -rs --exclude build.log out ../copy/out")
+}
+
+func (c *composeSite) build(command string) string {
+	p := c.background(c.prelude + command + "; echo succeeded")
+	printed := p.waitWithin(buildTimeout, `(?s)^(.*\n)succeeded\n`)[1]
+	c.transcribe("$ %s\n%s", command, printed)
+	return printed
+}
+
+func (c *composeSite) bootProduction() {
+	m := c.boot(hardware{
+		name:      composeMachine,
+		image:     c.dir + "/out/claviger.raw",
+		disks:     []string{c.dir + "/out-dev/data.raw"},
+		memoryMiB: 2048,
+		args:      []string{"-nic", "user,model=virtio-net-pci"}, // leads to 'claviger dev'
+	})
+	m.waitFor(`service worker failed.* 42`)
+	m.waitFor(`service web started`)
+	guest := c.address(composeMachine)
+	c.eventually("timeout 5 bash -c '</dev/tcp/" + guest + "/8443'")
+	c.expectNote(5, "--cacert ca.pem --resolve localhost:8443:"+guest+" https://localhost:8443")
+	c.expectOpenPorts("8443")
+	m.cutPower()
+
+	development := readFile(c.t, filepath.Join(c.logs(), "first.log"))
+	for _, line := range []string{webIsReady, "database system is ready", "Ready to accept connections"} {
+		if strings.Contains(m.console(), line) || !strings.Contains(development, line) {
+			c.t.Errorf("the log line %q must be on the console of a development image, and only there", line)
+		}
+	}
+}

@@ -1,0 +1,113 @@
+//go:build linux
+
+package images
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httputil"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/google/go-containerregistry/pkg/name"
+	"github.com/google/go-containerregistry/pkg/registry"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/empty"
+	"github.com/google/go-containerregistry/pkg/v1/mutate"
+	"github.com/google/go-containerregistry/pkg/v1/remote"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+)
+
+const webImage = "python:3.13-slim"
+
+// standIn replaces a published image with one that is made from a Debian package.
+type standIn struct {
+	debianPackage string
+	entryPoint    string // a file in testdata/containers, or empty
+	config        v1.Config
+}
+
+// standIns has the images of examples/compose.
+var standIns = map[string]standIn{
+	webImage: {debianPackage: "python3"},
+	"postgres:17": {"postgresql-17", "postgres", v1.Config{
+		Cmd:        []string{"postgres"},
+		Env:        []string{"PATH=/usr/lib/postgresql/17/bin:/usr/bin", "PGDATA=/var/lib/postgresql/data"},
+		Volumes:    map[string]struct{}{"/var/lib/postgresql/data": {}},
+		StopSignal: "SIGINT",
+	}},
+	"redis:7.4": {"redis-server", "redis", v1.Config{
+		Cmd:        []string{"redis-server"},
+		Volumes:    map[string]struct{}{"/data": {}},
+		WorkingDir: "/data",
+	}},
+}
+
+// serveRegistry returns the address of a registry that has version 1 of all stand-ins.
+func (s *site) serveRegistry() string {
+	address := s.serve(registry.New(registry.Logger(log.New(io.Discard, "", 0))))
+	for tag := range standIns {
+		s.pushImage(address, tag, "1")
+	}
+	return address
+}
+
+// pushImage points a tag to a stand-in that has the given text in /version.
+func (s *site) pushImage(address, tag, version string) {
+	t := s.t
+	image := standIns[tag]
+	root := filepath.Join(t.TempDir(), "root")
+	writeFile(t, root+"/version", version)
+	writeFile(t, root+"/etc/passwd", "root:x:0:0::/root:\npostgres:x:999:999::/:\nredis:x:998:998::/:\nnobody:x:65534:65534::/:\n")
+	writeFile(t, root+"/etc/group", "root:x:0:\npostgres:x:999:\nredis:x:998:\nnogroup:x:65534:\n")
+	check(t, os.Mkdir(root+"/var", 0o755))
+	check(t, os.Symlink("/run", root+"/var/run"))
+	if image.entryPoint != "" {
+		writeFile(t, root+"/entrypoint", readFile(t, "testdata/containers/"+image.entryPoint))
+		image.config.Entrypoint = []string{"/entrypoint"}
+	}
+	output(t, exec.Command("tar", "-C", root, "--sort=name", "--mtime=@0", "-cf", root+".tar", "."))
+
+	built, err := mutate.ConfigFile(empty.Image, &v1.ConfigFile{OS: "linux", Architecture: "amd64", RootFS: v1.RootFS{Type: "layers"}, Config: image.config})
+	check(t, err)
+	for _, file := range []string{keptLayer(t, image.debianPackage), root + ".tar"} {
+		layer, err := tarball.LayerFromFile(file)
+		check(t, err)
+		built, err = mutate.AppendLayers(built, layer)
+		check(t, err)
+	}
+	reference, err := name.ParseReference(address + "/" + tag)
+	check(t, err)
+	check(t, remote.Write(reference, built, remote.WithTransport(&http.Transport{DialContext: s.dial})))
+}
+
+// keptLayer returns the file of a layer with a Debian package. Later runs use it again.
+func keptLayer(t *testing.T, debianPackage string) string {
+	const script = "testdata/containers/make-layer"
+	version := sha256.Sum256([]byte(readFile(t, script)))
+	file := filepath.Join(keptFolder(t), "layers", fmt.Sprintf("%s-%x.tar.gz", debianPackage, version[:6]))
+	return makeOnce(t, file, func() {
+		if !exists(file) {
+			check(t, os.MkdirAll(filepath.Dir(file), 0o755))
+			output(t, exec.Command(script, file, debianPackage))
+		}
+	})
+}
+
+// serveDebian returns the address of an HTTP proxy through which a build in the site reaches Debian's archive, and nothing else.
+func (s *site) serveDebian() string {
+	proxy := &httputil.ReverseProxy{Rewrite: func(*httputil.ProxyRequest) {}}
+	return s.serve(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !strings.HasSuffix(r.URL.Host, ".debian.org") {
+			http.Error(w, "this proxy serves only Debian's archive", http.StatusForbidden)
+			return
+		}
+		proxy.ServeHTTP(w, r)
+	}))
+}
