@@ -69,6 +69,7 @@ func TestMessages(t *testing.T) {
 		"misplaced etc":    {tree{"image.conf": "", "etc/a": ""}, "check", 2, "would not be part of the image"},
 		"a project's etc":  {tree{"compose.yaml": oneService, "etc/a": ""}, "check --offline", 0, "8443/tcp (web)"},
 		"unrelated files":  {tree{"compose.yaml": oneService, "files/uploads/a": ""}, "check --offline", 0, "only these parts of files"},
+		"file named files": {tree{"compose.yaml": oneService, "files": ""}, "check --offline", 0, "8443/tcp (web)"},
 		"secret in files":  {tree{"compose.yaml": secretInFiles, "files/etc/a": "x"}, "check --offline", 2, "has secrets of the Compose file"},
 		"offline update":   {nil, "check --offline --update", 2, "needs the registry"},
 		"memory in GiB":    {nil, "up --memory 4", 2, "in MiB"},

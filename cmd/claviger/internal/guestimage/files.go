@@ -29,6 +29,9 @@ func (f *folder) listFiles() error {
 	if !exists(root) {
 		return nil
 	}
+	if info, err := os.Stat(root); err == nil && !info.IsDir() && f.project != nil { // an unrelated file of the Compose project
+		return nil
+	}
 	return fs.WalkDir(os.DirFS(root), ".", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", root, err)
