@@ -22,6 +22,7 @@ services:
   db:
     image: postgres:17
     # The host can replay old sectors of a volume, so the configuration comes from the measured image.
+    entrypoint: [sh, /etc/notes/start.sh]
     command: [postgres, -c, config_file=/etc/notes/postgresql.conf]
     environment:
       POSTGRES_PASSWORD: ${DB_PASSWORD}

@@ -118,6 +118,8 @@ func (c *composeSite) followGuide() {
 	c.enter("claviger certificate bundle --out ca.pem")
 	c.expectNote(2, "--cacert ca.pem https://localhost:8443")
 	m.expectInShell("systemctl --failed --no-legend", "")
+	// A power failure during the first start would leave a regular file, which the next boot must replace.
+	m.expectInShell("cp --remove-destination /etc/passwd /srv/volumes/notes/postgresql.auto.conf", "")
 	m.powerOff()
 }
 
@@ -128,6 +130,7 @@ func (c *composeSite) rebootAndProbe() {
 	find(c.t, m.console(), `(Nothing has changed)`)
 	c.expectNote(3, "http://localhost:8080")
 	m.expectInShell("crun exec web cat /version", "1")
+	m.expectInShell("readlink /srv/volumes/notes/postgresql.auto.conf", "/dev/null")
 
 	// The emulator has no attestation device, so files with the same names stand in for it.
 	m.expectInShell("mknod /dev/tdx_guest c 1 3; mount -t tmpfs none /sys/kernel/config; mkdir /sys/kernel/config/tsm; stat -c %F /run/claviger/credentials", "socket")

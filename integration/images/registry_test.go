@@ -69,8 +69,8 @@ func (s *site) pushImage(address, tag, version string) {
 	check(t, os.Mkdir(root+"/var", 0o755))
 	check(t, os.Symlink("/run", root+"/var/run"))
 	if image.entryPoint != "" {
-		writeFile(t, root+"/entrypoint", readFile(t, "testdata/containers/"+image.entryPoint))
-		image.config.Entrypoint = []string{"/entrypoint"}
+		writeFile(t, root+"/usr/bin/docker-entrypoint.sh", readFile(t, "testdata/containers/"+image.entryPoint))
+		image.config.Entrypoint = []string{"docker-entrypoint.sh"}
 	}
 	output(t, exec.Command("tar", "-C", root, "--sort=name", "--mtime=@0", "-cf", root+".tar", "."))
 
