@@ -156,7 +156,7 @@ func (a *applier) run(ctx context.Context) error {
 		return err
 	}
 
-	if err := a.executeIndependently(ctx, revocations); err != nil {
+	if err := a.executeRevocations(ctx, revocations); err != nil {
 		return err
 	}
 	incomplete := a.checkRevoked(ctx)

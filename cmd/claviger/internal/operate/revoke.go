@@ -160,6 +160,19 @@ func (a *applier) sendPublic(ctx context.Context, m probedMachine, stage managea
 	return m.remote.Stage(ctx, stage)
 }
 
+// executeRevocations records the revocation as incomplete before it changes a machine, because the run may be interrupted
+// before checkRevoked.
+func (a *applier) executeRevocations(ctx context.Context, revocations []step) error {
+	var steps []step
+	for _, revocation := range revocations {
+		steps = append(steps, step{text: revocation.text, run: func(ctx context.Context) error {
+			_ = a.recordIncompleteRevocation() // a folder that cannot be written must not block a revocation
+			return revocation.run(ctx)
+		}})
+	}
+	return a.executeIndependently(ctx, steps)
+}
+
 // executeIndependently shows a plan whose steps do not depend on each other. If the operator confirms it, it runs every step,
 // and prints the failures.
 func (a *applier) executeIndependently(ctx context.Context, steps []step) error {
@@ -196,7 +209,11 @@ func (a *applier) checkRevoked(ctx context.Context) error {
 	}
 	incomplete := fmt.Errorf("THE REVOCATION IS INCOMPLETE. These machines have not confirmed it, and may still accept the revoked keys:\n%w\n"+
 		"Repeat this command as soon as they answer, or replace them in %s and destroy them", errors.Join(missed...), clusterspec.File)
-	return errors.Join(incomplete, clusterspec.Write(a.Dir, incompleteRevocationFile, []byte(incompleteRevocationText)))
+	return errors.Join(incomplete, a.recordIncompleteRevocation())
+}
+
+func (a *applier) recordIncompleteRevocation() error {
+	return clusterspec.Write(a.Dir, incompleteRevocationFile, []byte(incompleteRevocationText))
 }
 
 // checkNoneRevoked fails if a key of this folder was revoked on a machine after this run began. A revocation does not wait for

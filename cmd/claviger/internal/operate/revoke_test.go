@@ -3,6 +3,7 @@
 package operate
 
 import (
+	"context"
 	"errors"
 	"io"
 	"os"
@@ -95,6 +96,41 @@ func TestRepeatedRunRemembersAnIncompleteRevocation(t *testing.T) {
 	if manageapi.Folder(l.path("production")).Has(incompleteRevocationFile) {
 		t.Error("the folder still calls the revocation incomplete")
 	}
+}
+
+// interrupter cancels a run when it prints a certain text.
+type interrupter struct {
+	at     string
+	cancel context.CancelFunc
+}
+
+func (w interrupter) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), w.at) {
+		w.cancel()
+	}
+	return len(line), nil
+}
+
+func TestInterruptedRevocationIsRemembered(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	host := l.addFunctionHost("fn")
+	l.edit(func(s *clusterspec.Spec) {
+		s.Access["carol"] = clusterspec.Grant{Key: l.newKey("carol.key"), Role: "admin"}
+	})
+	l.says(0, "grant admin to carol", apply)
+
+	l.edit(func(s *clusterspec.Spec) { delete(s.Access, "carol") })
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	run := l.openApplier()
+	run.Streams.Out = interrupter{at: "[2/2]", cancel: cancel}
+	if err := run.run(ctx); !errors.Is(err, context.Canceled) {
+		t.Fatalf("the run was not interrupted: %v", err)
+	}
+	host.stop()
+	l.says(1, "THE REVOCATION IS INCOMPLETE", apply+" --new-join-key")
 }
 
 // Only the management API shows whether a node was admitted. Here it is out of reach, while the setup endpoint takes orders.
