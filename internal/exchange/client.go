@@ -31,6 +31,8 @@ type clientConn struct {
 	in      *Input
 	retired *atomic.Bool // set when the pool will get no new requests; the connection then closes after its last request
 
+	firstSuccess sync.Once // for Pool.cancelAbandonedHandshakes
+
 	writing chan struct{} // a lock that a writer can wait for in a select; guards out and lastID
 	out     output
 	lastID  uint32

@@ -37,6 +37,8 @@ type connectedKey struct{}
 
 // NoteConnected tells the pool that its dial function, which was called with ctx, has connected and begins its handshake. From
 // then on a delay means that the server is busy, so the pool does not dial it again. Other contexts are ignored.
+//
+// Call it only if the pool's servers can replace each other, because a success at one then cancels abandoned handshakes with others.
 func NoteConnected(ctx context.Context) {
 	if note, ok := ctx.Value(connectedKey{}).(func()); ok {
 		note()
@@ -108,7 +110,6 @@ func (p *Pool) runAttempt(ctx context.Context, addr string, d *pendingDial, atte
 		}
 	case err == nil:
 		p.endDial(addr, newClientConn(conn, &p.retired), nil)
-		p.cancelAbandonedDials()
 	case i == len(d.attempts)-1:
 		p.endDial(addr, nil, err)
 	default:
@@ -116,11 +117,13 @@ func (p *Pool) runAttempt(ctx context.Context, addr string, d *pendingDial, atte
 	}
 }
 
-// cancelAbandonedDials cancels the dials whose requests have all given up, now that their next requests have a connection to
-// another server. The caller holds mu.
-func (p *Pool) cancelAbandonedDials() {
+// cancelAbandonedHandshakes cancels the handshakes whose requests have all given up, now that a new connection has served a
+// request. The connection alone would not be enough, because its server may have no quorum, or close it at once.
+func (p *Pool) cancelAbandonedHandshakes() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	for addr, d := range p.dials {
-		if d.waiters == 0 {
+		if d.connected && d.waiters == 0 {
 			p.endDial(addr, nil, ErrNotNeeded)
 		}
 	}

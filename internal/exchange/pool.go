@@ -93,7 +93,14 @@ func (p *Pool) Do(r *http.Request, body []byte) (*http.Response, error) {
 		if err != nil {
 			return nil, err
 		}
-		return parseResponse(r, raw)
+		res, err := parseResponse(r, raw)
+		if err != nil {
+			return nil, err
+		}
+		if res.StatusCode == http.StatusOK {
+			c.firstSuccess.Do(p.cancelAbandonedHandshakes)
+		}
+		return res, nil
 	}
 	return nil, errServerDraining
 }

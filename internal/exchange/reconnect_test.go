@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -61,6 +62,50 @@ func TestDialContinuesWhileAnotherRequestNeedsIt(t *testing.T) {
 			b.Error(got)
 		}
 	})
+}
+
+func TestOnlyAUsefulConnectionCancelsAnAbandonedHandshake(t *testing.T) {
+	for name, c := range map[string]struct {
+		notesConnected bool
+		otherStatus    int
+		wantDials      int64
+	}{
+		"another node serves":        {true, http.StatusOK, 2},
+		"another node has no quorum": {true, http.StatusServiceUnavailable, 1},
+		"another node refuses":       {true, http.StatusForbidden, 1},
+		"the servers are unrelated":  {false, http.StatusOK, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			in(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(c.otherStatus) }, func(b *bench) {
+				dials := b.slowDownDials(c.notesConnected)
+				ctx, cancel := context.WithTimeout(b.Context(), time.Second)
+				defer cancel()
+				b.ask(ctx, "/", "")
+				b.askFastServer()
+				b.ask(b.Context(), "/", "")
+				if dials.Load() != c.wantDials {
+					b.Errorf("the slow server was dialed %d times, want %d", dials.Load(), c.wantDials)
+				}
+			})
+		})
+	}
+}
+
+// askFastServer sends a request to another address than ask does, over a connection that opens at once.
+func (b *bench) askFastServer() {
+	synctest.Wait()
+	slow := b.pool.dial
+	b.pool.dial = b.dial
+	r, err := http.NewRequestWithContext(b.Context(), http.MethodGet, "https://other:1/", nil)
+	if err != nil {
+		b.Fatal(err)
+	}
+	res, err := b.pool.Do(r, nil)
+	if err != nil {
+		b.Fatal(err)
+	}
+	res.Body.Close()
+	b.pool.dial = slow
 }
 
 func TestDrainSlowly(t *testing.T) {
