@@ -15,7 +15,7 @@ import (
 
 const (
 	firstBackoff = time.Second
-	// maxBackoff lets a call that may take 29 seconds, as a program's request to the agent does, outlast any backoff.
+	// maxBackoff lets a call with the common timeout of 30 seconds outlast any backoff.
 	maxBackoff = 27 * time.Second
 	// timeToAskAgain is how much of its time a call must have left after a backoff, for the wait to be of use.
 	timeToAskAgain = time.Second

@@ -42,7 +42,7 @@ func TestOnlyAShortCallGetsARememberedRefusal(t *testing.T) {
 			s.Errorf("a poll: %v after %v", err, took)
 		}
 		if took, err := s.keyWithin(c, 29*time.Second); err != nil {
-			s.Errorf("a program's request: %v after %v", err, took)
+			s.Errorf("a long call: %v after %v", err, took)
 		}
 		if !c.backoff.end().IsZero() {
 			s.Error("a successful handshake has not ended the backoff")
