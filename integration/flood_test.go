@@ -347,7 +347,7 @@ func TestFunctionHostUnderUnauthenticatedFlood(t *testing.T) {
 	testtier.Release(t)
 	w := newWorld(t)
 	w.node("a", "--genesis")
-	const most = (80 + 128 + 500) << 20 // at rest; garbage, and requests under way, as docs/reference/sizing.md says
+	const most = (80 + 128 + 500) << 20 // at rest; garbage, and requests under way, as docs/reference/limits.md says
 	host, file := w.start("msg=ready", "claviger-fn-sim", "fn.yaml"), filepath.Join(w.dir, "fn.yaml")
 	w.functions(t)
 	call := func() error {

@@ -292,4 +292,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} may refuse connections while another node is down"
-          description: Raise limits.connections, or limits.connections_per_address if workloads share an address. docs/reference/sizing.md has the memory that they need.
+          description: Raise limits.connections, or limits.connections_per_address if workloads share an address. docs/reference/limits.md has the memory that they need.

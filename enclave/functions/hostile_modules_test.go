@@ -103,7 +103,7 @@ const (
 	hostBudget     = 512 << 20
 	hostProcessors = 2
 	mostOfOneKind  = hostBudget * 13 / 10
-	// Some kinds fill the budget, while others hold the large calls beside it. docs/reference/sizing.md tells operators to plan for that:
+	// Some kinds fill the budget, while others hold the large calls beside it. docs/reference/limits.md tells operators to plan for that:
 	// a quarter for garbage, and three times call_memory_mib for each processor. That would be twice the budget, but the peaks are near 1.5 times.
 	mostOfAllKinds = hostBudget * 17 / 10
 )
