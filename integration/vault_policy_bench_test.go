@@ -1,0 +1,107 @@
+package integration
+
+import (
+	"encoding/json"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+	"github.com/claviger/claviger/kds/govern/governtest"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// BenchmarkPolicyBesideVault is like BenchmarkBesideVault, but the key belongs to a policy, so each release also adds a line to the
+// policy's audit trail. Vault writes its audit log in both benchmarks.
+//
+//	go test ./integration -run - -bench PolicyBesideVault -benchtime 5x -v
+func BenchmarkPolicyBesideVault(b *testing.B) {
+	if _, err := exec.LookPath("vault"); err != nil {
+		b.Skip("SKIPPED: there is no vault in the PATH")
+	}
+	k := startKeysWithPolicy(b)
+	v := startVault(b, func(address string) string { return address })
+	for _, clients := range []int{1, 16, 256} {
+		b.Run(fmt.Sprint("key/", clients), func(b *testing.B) {
+			var ours, theirs []func() error
+			for range clients {
+				c := v.client()
+				ours = append(ours, k.warm())
+				theirs = append(theirs, func() error {
+					return v.send(c, "POST", "transit/datakey/plaintext/app", v.token, map[string]any{"bits": 256}, nil)
+				})
+			}
+			reportRatioToVault(b, ours, theirs)
+		})
+		b.Run(fmt.Sprint("connect/", clients), func(b *testing.B) {
+			reportRatioToVault(b, slices.Repeat([]func() error{k.connect}, clients), slices.Repeat([]func() error{v.login}, clients))
+		})
+	}
+}
+
+// reportRatioToVault runs both sets of calls in turns, and reports the median ratio of their rates.
+func reportRatioToVault(b *testing.B, ours, theirs []func() error) {
+	var ratios []float64
+	for b.Loop() {
+		ourRate := perSecond(b, ours)
+		theirRate := perSecond(b, theirs)
+		ratios = append(ratios, ourRate/theirRate)
+		b.Logf("Claviger %5.0f/s, Vault %5.0f/s", ourRate, theirRate)
+	}
+	slices.Sort(ratios)
+	b.ReportMetric(ratios[len(ratios)/2], "of-vault")
+	b.ReportMetric(0, "ns/op")
+}
+
+func startKeysWithPolicy(b *testing.B) *keyNodes {
+	w := newWorld(b)
+	leader, _ := w.startFileCluster(binary(b, "clavigerd-sim"))
+	approver := governtest.New(1)
+	w.claviger("cluster", "team", "ops", "--sim", "world.json", "--member", approver.Text(), "--key", "operator.key")
+	w.claviger("sim", "quote", "--sim", "world.json", "--machine", "app", "--image", "app", "--out", "app.bin")
+	document := w.claviger("policy", "new", "ops/app", "--approver", approver.Text(), "--from-quote", "app.bin")
+	request, err := json.Marshal(api.KeyRequest{Constraint: w.approved(approver, document), Name: "db", Purpose: "aes-256"})
+	if err != nil {
+		b.Fatal(err)
+	}
+	eventually(b, w.checkHasAuditTrail)
+	return &keyNodes{url: "https://" + leader.APIAddr + "/v1/keys", config: appChannelConfig(b, w.dir), request: request}
+}
+
+func (w *world) checkHasAuditTrail() error {
+	var status struct{ Level uint64 }
+	if err := json.Unmarshal([]byte(w.claviger("cluster", "status", "--sim", "world.json", "--json")), &status); err != nil {
+		return err
+	}
+	if status.Level < state.LevelAudit {
+		return fmt.Errorf("feature level %d has no audit trail", status.Level)
+	}
+	return nil
+}
+
+// appChannelConfig launches an app in the simulated world of a directory.
+func appChannelConfig(b *testing.B, dir string) *ratls.Config {
+	file, err := clusterfile.Read(filepath.Join(dir, "cluster.json"))
+	if err != nil {
+		b.Fatal(err)
+	}
+	world, err := sim.OpenWorld(filepath.Join(dir, "world.json"))
+	if err != nil {
+		b.Fatal(err)
+	}
+	machine, err := world.Machine("app")
+	if err != nil {
+		b.Fatal(err)
+	}
+	app, err := machine.Launch(sim.App("app"))
+	if err != nil {
+		b.Fatal(err)
+	}
+	return attestedConfig(b, world, file.ClusterID, client.ProtocolFrames, &ratls.Boot{Attest: ratls.Attester(app.Quote, world.Collateral)})
+}
