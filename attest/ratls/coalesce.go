@@ -1,10 +1,12 @@
 package ratls
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"net"
 	"slices"
+	"sync"
 )
 
 // coalescingConn sits below TLS, which writes each record separately. It combines the records of one handshake step, so
@@ -13,6 +15,25 @@ type coalescingConn struct {
 	net.Conn
 	buffered *bytes.Buffer // nil outside coalesceWrites
 	flushErr error         // sticky, because TLS considers buffered records sent and would continue after the gap
+
+	reader *bufio.Reader // nil except during readAhead
+	unread []byte        // what reader still held at its end
+}
+
+var readAheadBuffers = sync.Pool{New: func() any { return bufio.NewReaderSize(nil, 16<<10) }}
+
+// readAhead buffers reads until stop is called. TLS would otherwise make a system call for every one or two of the short records
+// that carry a client's evidence; see smallRecords. No other goroutine may use the connection meanwhile.
+func (c *coalescingConn) readAhead() (stop func()) {
+	c.reader = readAheadBuffers.Get().(*bufio.Reader)
+	c.reader.Reset(c.Conn)
+	return func() {
+		rest, _ := c.reader.Peek(c.reader.Buffered()) // cannot fail
+		c.unread = append(c.unread, rest...)
+		c.reader.Reset(nil)
+		readAheadBuffers.Put(c.reader)
+		c.reader = nil
+	}
 }
 
 // coalesceWrites runs one step of the handshake, and buffers the step's writes until the step reads or returns. The writes
@@ -44,6 +65,14 @@ func (c *coalescingConn) Write(b []byte) (int, error) {
 func (c *coalescingConn) Read(b []byte) (int, error) {
 	if err := c.flush(); err != nil {
 		return 0, err
+	}
+	if len(c.unread) > 0 {
+		n := copy(b, c.unread)
+		c.unread = c.unread[n:]
+		return n, nil
+	}
+	if c.reader != nil {
+		return c.reader.Read(b)
 	}
 	return c.Conn.Read(b)
 }

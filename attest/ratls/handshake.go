@@ -13,6 +13,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/internal/cache"
+	"github.com/claviger/claviger/internal/threads"
 )
 
 // refusalGrace bounds the sending of a refusal to a peer that may not be reading.
@@ -41,7 +42,9 @@ func runWithNewLeaf(ctx context.Context, conn net.Conn, cfg *Config, role Role) 
 		conn.Close()
 		return nil, err
 	}
-	l, err := newLeaf(cfg.Key)
+	threads.GrowStack[handshakeStack]()
+	signed := role == RoleServer // see newClientLeaf
+	l, err := makeLeaf(cfg.Key, nil, signed)
 	if err != nil {
 		conn.Close()
 		return nil, err
@@ -264,7 +267,9 @@ func (h *handshake) runServer(ctx context.Context) (Peer, error) {
 		return Peer{}, err
 	}
 
+	stopReadingAhead := h.raw.readAhead()
 	theirs, err := h.readEvidence()
+	stopReadingAhead()
 	if err != nil {
 		return Peer{}, err
 	}
