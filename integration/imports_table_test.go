@@ -29,7 +29,7 @@ var shared = []string{
 var ground = []string{
 	"internal/batch", "internal/buildinfo", "internal/cache", "internal/canonical", "internal/cors",
 	"internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/handover",
-	"internal/heappace", "internal/httpserver", "internal/interrupt", "internal/logqueue", "internal/pause",
+	"internal/heappace", "internal/httpserver", "internal/interrupt", "internal/logqueue", "internal/monotonic", "internal/pause",
 	"internal/redact", "internal/register", "internal/remedy", "internal/revision", "internal/statefile",
 	"internal/strictjson", "internal/tcp", "internal/textfile", "internal/threads", "internal/tsm",
 }
@@ -80,6 +80,7 @@ var importTable = map[string]rule{
 	"internal/python/pack":           {may: []string{"internal/python"}},
 	"internal/python/pythontest":     {may: []string{"internal/python"}},
 	"internal/interrupt":             {},
+	"internal/monotonic":             {},
 	"internal/pause":                 {},
 	"internal/redact":                {},
 	"internal/register":              {pure: true},

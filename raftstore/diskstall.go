@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/claviger/claviger/internal/monotonic"
 )
 
 // waitingArchive is an Archive whose timeouts can be disabled. A slow write must not fail, because that would stop the
@@ -16,12 +18,12 @@ var errDiskStalled = errors.New("raftstore: an archive write has stalled; check 
 // checkDiskResponsive stops a leader from sending while its disk is stalled. Raft keeps sending heartbeats while its main loop
 // waits for the disk, so without this check nothing would commit and no other server would be elected. With it, this server
 // looks partitioned to the others. When the disk recovers, it becomes a follower.
-func (t *transport) checkDiskResponsive() error {
-	d := t.store.pendingWriteAge()
+func (t *transport) checkDiskResponsive(now time.Time) error {
+	d := t.store.pendingWriteAge(now)
 	if d < t.timeouts.Disk {
 		return nil
 	}
-	if !t.warnThrottle.isRepeat("disk", time.Now()) {
+	if !t.warnThrottle.isRepeat("disk", now) {
 		t.log.Error("the disk has stalled; this leader has stopped sending heartbeats so that another can be elected", "seconds", d.Seconds())
 	}
 	return errDiskStalled
@@ -29,13 +31,13 @@ func (t *transport) checkDiskResponsive() error {
 
 // DiskHangs reports whether an archive write has been pending for Timeouts.Disk or longer. This server then accepts no
 // more entries.
-func (s *Store) DiskHangs() bool { return s.pendingWriteAge() >= s.trans.timeouts.Disk }
+func (s *Store) DiskHangs() bool { return s.pendingWriteAge(monotonic.Now()) >= s.trans.timeouts.Disk }
 
 // pendingWriteAge returns the age of the oldest pending write of log entries, or 0 if there is none.
-func (s *Store) pendingWriteAge() (longest time.Duration) {
+func (s *Store) pendingWriteAge(now time.Time) (longest time.Duration) {
 	for _, begun := range []*time.Time{s.logs.storingSince.Load(), s.fence.unsynced.since.Load()} {
 		if begun != nil {
-			longest = max(longest, time.Since(*begun))
+			longest = max(longest, now.Sub(*begun))
 		}
 	}
 	return longest

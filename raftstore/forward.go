@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/claviger/claviger/internal/monotonic"
 )
 
 // forwardTimeout limits the wait for the leader's reply to a proposal, and separately the wait for its local result.
@@ -114,7 +116,7 @@ func (f *forwarder) submitToLeader(ctx context.Context, entry []byte) (uint64, a
 	}
 	defer f.releaseProposal(p)
 
-	start := time.Now()
+	start := monotonic.Now()
 	select {
 	case <-p.done:
 	case <-ctx.Done():

@@ -34,7 +34,11 @@ func (t *transport) serveConn(raw net.Conn, peer ServerID) {
 	w := bufio.NewWriterSize(conn, connBufferSize)
 	for {
 		conn.SetDeadline(time.Time{}) // there is no timeout between requests
-		ft, payload, err := readFrame(r, func(n int) { conn.SetDeadline(t.deadlineFor(n)) })
+		ft, payload, err := readFrame(r, func(n int) {
+			if r.Buffered() < n { // most frames arrive in one piece
+				conn.SetReadDeadline(t.deadlineFor(n))
+			}
+		})
 		if err != nil {
 			if errors.Is(err, ErrPeer) {
 				t.logRefusal(peer, err)

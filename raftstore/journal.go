@@ -16,6 +16,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/canonical"
+	"github.com/claviger/claviger/internal/monotonic"
 )
 
 // ArchiveKeySize is the length of an archive key in bytes.
@@ -181,7 +182,7 @@ func (j *journal) tripFence(op string, err error) error {
 func (j *journal) writeAndSync(recs ...Record) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	start := time.Now()
+	start := monotonic.Now()
 	if err := j.appendAll(recs); err != nil {
 		return err
 	}

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/claviger/claviger/internal/monotonic"
 )
 
 // Raft makes a leader step down if no quorum has replied within Timeouts.Lease. On overloaded machines replies take
@@ -85,9 +87,9 @@ func (p *heartbeatState) hasRecentAck(term, stamp uint64, timeout time.Duration)
 }
 
 // canSkipRepeats reports whether redundant requests to a peer may be skipped: the cluster is idle, and the peer is responsive.
-func (t *transport) canSkipRepeats(p *heartbeatState) bool {
+func (t *transport) canSkipRepeats(p *heartbeatState, now time.Time) bool {
 	lastEntriesAt := t.lastEntriesAt.Load()
-	idle := lastEntriesAt == nil || time.Since(*lastEntriesAt) > idleAfter
+	idle := lastEntriesAt == nil || now.Sub(*lastEntriesAt) > idleAfter
 	return idle && p.isResponsive(t.timeouts.Heartbeat)
 }
 
@@ -100,7 +102,7 @@ func isHeartbeat(args *raft.AppendEntriesRequest) bool {
 // late and coversLateReply allows it. In an idle cluster it sends nothing while the last acknowledgement is recent.
 func (t *transport) sendHeartbeat(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	p := t.heartbeatStateOf(id)
-	if t.canSkipRepeats(p) && p.hasRecentAck(args.Term, t.acks.currentStamp(), t.timeouts.Heartbeat) {
+	if t.canSkipRepeats(p, monotonic.Now()) && p.hasRecentAck(args.Term, t.acks.currentStamp(), t.timeouts.Heartbeat) {
 		*resp = raft.AppendEntriesResponse{Term: args.Term, Success: true}
 		return nil
 	}

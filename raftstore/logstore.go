@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/claviger/claviger/internal/monotonic"
 )
 
 // logStore keeps this boot's log in memory, and writes every change to the archive. Reads never touch the archive.
@@ -132,7 +134,7 @@ func (s *logStore) StoreLogs(logs []*raft.Log) error {
 	if len(logs) == 0 {
 		return nil
 	}
-	begun := time.Now()
+	begun := monotonic.Now()
 	s.storingSince.Store(&begun)
 	defer s.storingSince.Store(nil)
 	s.writeLock.Lock()

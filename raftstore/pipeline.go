@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/claviger/claviger/internal/monotonic"
 )
 
 // maxPipelined bounds the AppendEntries requests to one peer that await their answer.
@@ -56,9 +58,10 @@ type pipeline struct {
 	id         raft.ServerID
 	conn       *peerConn
 	openedAt   time.Time
-	heartbeats *heartbeatState // of the same peer
-	last       lastAppend      // used only by AppendEntries
-	slots      chan struct{}   // one token for each request in flight
+	heartbeats *heartbeatState    // of the same peer
+	last       lastAppend         // used only by AppendEntries
+	writeLimit monotonic.Deadline // used only by AppendEntries
+	slots      chan struct{}      // one token for each request in flight
 	replies    chan raft.AppendFuture
 	done       chan struct{} // closed when the pipeline ends
 
@@ -118,11 +121,12 @@ func (s *lastAppend) isRepeat(args *raft.AppendEntriesRequest, interval time.Dur
 // AppendEntries sends a request, and blocks while maxPipelined are in flight. A redundant request may be skipped. It
 // then gets no reply, and raft does not wait for one.
 func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
-	if err := errors.Join(p.t.checkDiskResponsive(), p.t.checkCanSend(p.conn.peer)); err != nil {
+	now := monotonic.Now()
+	if err := errors.Join(p.t.checkDiskResponsive(now), p.t.checkCanSend(p.conn.peer)); err != nil {
 		p.closeWithError(err)
 		return nil, err
 	}
-	if p.t.canSkipRepeats(p.heartbeats) && p.last.isRepeat(args, p.t.timeouts.Heartbeat) {
+	if p.t.canSkipRepeats(p.heartbeats, now) && p.last.isRepeat(args, p.t.timeouts.Heartbeat) {
 		return &pipelinedRequest{start: p.last.at, args: args, resp: resp}, p.closeReason()
 	}
 
@@ -137,7 +141,7 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	}
 
 	f := &pipelinedRequest{
-		start:   time.Now(),
+		start:   monotonic.Now(), // the wait for a slot does not count against the deadlines
 		size:    len(payload),
 		stamp:   p.t.acks.currentStamp(),
 		written: p.t.fence.unsynced.written.Load(),
@@ -148,12 +152,12 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	if err != nil {
 		return nil, err
 	}
-	p.conn.SetWriteDeadline(until)
+	_ = p.writeLimit.Move(f.start, until, p.conn.SetWriteDeadline) // on a closed connection, the write fails too
 	if err := writeFrameAndFlush(p.conn.w, frameAppend, payload); err != nil {
 		p.closeWithError(err)
 		return nil, err
 	}
-	p.t.recordEntriesSent(len(args.Entries))
+	p.t.recordEntriesSent(len(args.Entries), f.start)
 	return f, nil
 }
 
@@ -179,11 +183,11 @@ func (p *pipeline) trackRequest(f *pipelinedRequest) (time.Time, error) {
 	}
 	p.inflight = append(p.inflight, f)
 	if len(p.inflight) == 1 {
-		p.conn.SetReadDeadline(p.t.deadlineFor(f.size))
+		p.conn.SetReadDeadline(f.start.Add(p.t.timeoutFor(f.size)))
 	}
-	until := time.Now()
+	until := f.start
 	for _, f := range p.inflight {
-		until = until.Add(time.Until(p.t.deadlineFor(f.size)))
+		until = until.Add(p.t.timeoutFor(f.size))
 	}
 	return until, nil
 }
@@ -228,6 +232,11 @@ func (p *pipeline) receiveLoop() {
 // stops consuming after the first unsuccessful reply, and raft's sender notices that only between requests. Without the
 // timeout, a request that waits for a slot would block forever, and so would replication to this peer and Shutdown.
 func (p *pipeline) deliverReply(f *pipelinedRequest) bool {
+	select {
+	case p.replies <- f: // raft is usually waiting, and then no timer is needed
+		return true
+	default:
+	}
 	limit := time.NewTimer(p.t.timeouts.RPC)
 	defer limit.Stop()
 	select {

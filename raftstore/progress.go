@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/claviger/claviger/internal/monotonic"
 )
 
 // matchTracker tracks each peer's match index in one term: how far its log is known to equal the leader's.
@@ -24,7 +26,7 @@ func (m *matchTracker) recordContact(peer ServerID) {
 	if m.lastContact == nil {
 		m.lastContact = map[ServerID]time.Time{}
 	}
-	m.lastContact[peer] = time.Now()
+	m.lastContact[peer] = monotonic.Now()
 }
 
 // recordMatch records that peer's log matches the leader's up to index, in term.

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/claviger/claviger/internal/monotonic"
 )
 
 // enqueueTimeout limits the wait for raft's main loop to accept a proposal, so that a stalled disk causes errors
@@ -48,7 +50,7 @@ func checkEntrySize(entry []byte) error {
 // commitEntry proposes entry to the local raft. It returns the errors of Propose, or errNotAppended if this server is not the
 // leader or is transferring leadership.
 func (s *Store) commitEntry(ctx context.Context, entry []byte) (uint64, any, error) {
-	start := time.Now()
+	start := monotonic.Now()
 	s.metrics.proposing.Inc()
 	defer s.metrics.proposing.Dec()
 	term := s.raft.CurrentTerm()

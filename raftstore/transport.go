@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/claviger/claviger/internal/monotonic"
 )
 
 // Dialer opens an authenticated channel to the server with the given id, whose last known address is addr. It must fail if any
@@ -78,7 +80,7 @@ type localStore interface {
 	readIndexFor(peer ServerID) (wireReadIndexReply, error)
 	latestConfiguration() raft.Configuration // the latest appended one
 	hasLogUpTo(index, term uint64) bool
-	pendingWriteAge() time.Duration
+	pendingWriteAge(now time.Time) time.Duration
 }
 
 type peerConn struct {
@@ -134,7 +136,7 @@ func (t *transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
 // AppendEntries sends entries or a heartbeat.
 func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if err := t.checkDiskResponsive(); err != nil {
+	if err := t.checkDiskResponsive(monotonic.Now()); err != nil {
 		return err
 	}
 	if isHeartbeat(args) {
@@ -157,7 +159,7 @@ func (t *transport) sendEntries(id raft.ServerID, target raft.ServerAddress, arg
 	if err := t.awaitLocalSync(args, rep, written); err != nil {
 		return err
 	}
-	t.recordEntriesSent(len(args.Entries))
+	t.recordEntriesSent(len(args.Entries), monotonic.Now())
 	t.recordAppendReply(id, args, rep, stamp)
 	*resp = raft.AppendEntriesResponse{Term: rep.Term, LastLog: rep.LastLog, Success: rep.OK, NoRetryBackoff: rep.NoRetryBackoff}
 	return nil
@@ -389,9 +391,12 @@ func (t *transport) readReply(c *peerConn) (wireReply, error) {
 	return rep, nil
 }
 
-// deadlineFor returns the deadline for an exchange of n bytes: Timeouts.RPC from now, plus one second for each MiB.
-func (t *transport) deadlineFor(n int) time.Time {
-	return time.Now().Add(t.timeouts.RPC + time.Duration(n>>20)*time.Second)
+// deadlineFor returns the deadline for an exchange of n bytes that begins now.
+func (t *transport) deadlineFor(n int) time.Time { return monotonic.Now().Add(t.timeoutFor(n)) }
+
+// timeoutFor returns the time allowed for an exchange of n bytes: Timeouts.RPC, plus one second for each MiB.
+func (t *transport) timeoutFor(n int) time.Duration {
+	return t.timeouts.RPC + time.Duration(n>>20)*time.Second
 }
 
 func (t *transport) takeIdleConn(peer ServerID) *peerConn {
@@ -469,11 +474,11 @@ func (t *transport) putIdleConn(c *peerConn) {
 	}
 }
 
-func (t *transport) recordEntriesSent(n int) {
+func (t *transport) recordEntriesSent(n int, now time.Time) {
 	if n == 0 {
 		return
 	}
-	t.lastEntriesAt.Store(new(time.Now()))
+	t.lastEntriesAt.Store(new(now))
 	if t.observeBatch != nil {
 		t.observeBatch(n)
 	}

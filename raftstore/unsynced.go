@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/claviger/claviger/internal/monotonic"
 )
 
 // unsyncedWrites tracks the leader's log writes that are not durable yet. Raft replicates an entry, and counts the leader
@@ -24,7 +26,7 @@ type unsyncedWrites struct {
 
 // recordWrite counts an asynchronous write. The caller holds the journal's lock.
 func (u *unsyncedWrites) recordWrite() {
-	u.since.CompareAndSwap(nil, new(time.Now()))
+	u.since.CompareAndSwap(nil, new(monotonic.Now()))
 	u.written.Add(1)
 }
 

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/claviger/claviger/internal/monotonic"
 )
 
 const (
@@ -55,7 +57,7 @@ type call struct {
 }
 
 func newClientConn(conn net.Conn, retired *atomic.Bool) *clientConn {
-	now := time.Now()
+	now := monotonic.Now()
 	c := &clientConn{
 		conn:         conn,
 		in:           NewInput(conn, responseReadTimeout),
@@ -217,7 +219,7 @@ func (c *clientConn) readLoop() {
 func (c *clientConn) handleFrame(k kind, id uint32, raw []byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.lastReceived = time.Now()
+	c.lastReceived = monotonic.Now()
 	c.pinged = false
 	switch k {
 	case kindResponse:
@@ -276,7 +278,7 @@ func (c *clientConn) fail(err error) {
 func (c *clientConn) checkLiveness() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := time.Now()
+	now := monotonic.Now()
 	silent := now.Sub(c.lastReceived)
 	switch {
 	case c.slotsInUse == 0 && (c.closing || now.Sub(c.lastUsed) >= clientIdleTimeout):

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/internal/monotonic"
 )
 
 // These are the limits of one connection.
@@ -229,7 +230,7 @@ func NewInput(conn net.Conn, timeout time.Duration) *Input {
 func (in *Input) setDeadlineUnlessBuffered(n int) {
 	if in.Buffered() < n {
 		in.deadlineSet = true
-		_ = in.conn.SetReadDeadline(time.Now().Add(in.timeout))
+		_ = in.conn.SetReadDeadline(monotonic.Now().Add(in.timeout))
 	}
 }
 
@@ -298,7 +299,7 @@ type output struct {
 // a deadline for each frame.
 func (out *output) write(frame []byte) error {
 	for len(frame) > 0 {
-		if now := time.Now(); out.deadline.Sub(now) < chunkTimeout/2 {
+		if now := monotonic.Now(); out.deadline.Sub(now) < chunkTimeout/2 {
 			out.deadline = now.Add(chunkTimeout)
 			if err := out.conn.SetWriteDeadline(out.deadline); err != nil {
 				return err

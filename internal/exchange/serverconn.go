@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/internal/monotonic"
 )
 
 // maxRequestBytes limits the total size of the requests that one connection keeps in memory. A single request may exceed it.
@@ -87,7 +88,7 @@ func newServerConn(s *Server, conn net.Conn) *serverConn {
 // serve reads requests until the connection ends, and then cleans up.
 func (c *serverConn) serve() {
 	c.mu.Lock()
-	c.lastUsed = time.Now()
+	c.lastUsed = monotonic.Now()
 	c.idleTimer = time.AfterFunc(c.idleTimeout(), c.drainIfIdle)
 	c.mu.Unlock()
 
@@ -191,7 +192,7 @@ func (c *serverConn) startRequest(id uint32, raw []byte) error {
 	j := &job{conn: c, id: id, raw: raw}
 	j.ctx, j.cancel = context.WithCancel(c.ctx)
 	c.lastID = id
-	c.lastUsed = time.Now()
+	c.lastUsed = monotonic.Now()
 	c.running[id] = j.cancel
 	c.unanswered++
 	c.requestBytes += len(raw)

@@ -7,6 +7,8 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"github.com/claviger/claviger/internal/monotonic"
 )
 
 // Bounds limits the clients of a listener. Zero fields have the defaults in brackets. A source is an IPv4 address, or
@@ -150,7 +152,8 @@ type limitedConn struct {
 	header      *headerMeter // set by Guard before the first read; may be nil
 
 	mu            sync.Mutex
-	writeDeadline time.Time // as set by the server
+	writeDeadline time.Time          // as set by the server
+	chunkDeadline monotonic.Deadline // as set by Write
 }
 
 // Read implements net.Conn.
@@ -179,6 +182,7 @@ func (c *limitedConn) SetDeadline(t time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.writeDeadline = t
+	c.chunkDeadline = monotonic.Deadline{}
 	return c.Conn.SetDeadline(t)
 }
 
@@ -187,6 +191,7 @@ func (c *limitedConn) SetWriteDeadline(t time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.writeDeadline = t
+	c.chunkDeadline = monotonic.Deadline{}
 	return c.Conn.SetWriteDeadline(t)
 }
 
@@ -209,9 +214,10 @@ func (c *limitedConn) Write(p []byte) (written int, err error) {
 func (c *limitedConn) setChunkDeadline() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	until := time.Now().Add(Stall)
+	now := monotonic.Now()
+	until := now.Add(Stall)
 	if !c.writeDeadline.IsZero() && c.writeDeadline.Before(until) {
 		until = c.writeDeadline
 	}
-	return c.Conn.SetWriteDeadline(until)
+	return c.chunkDeadline.Move(now, until, c.Conn.SetWriteDeadline)
 }

@@ -9,6 +9,9 @@ import (
 
 // For waits for the duration d, or until ctx ends. It returns ctx.Err().
 func For(ctx context.Context, d time.Duration) error {
+	if d <= 0 {
+		return ctx.Err()
+	}
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {

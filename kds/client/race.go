@@ -9,12 +9,16 @@ import (
 
 	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/pause"
+	"github.com/claviger/claviger/internal/threads"
 	"github.com/claviger/claviger/kds/api"
 )
 
 // firstHedgeDelay is how long a call waits for one node before it also asks the next. The delay doubles with each further node, so
 // that a cluster that is slow as a whole gets few extra requests.
 const firstHedgeDelay = time.Second
+
+// attemptStack is about as large as the stack that an attempt uses.
+type attemptStack [8 << 10]byte
 
 // errOvertaken is the error of an attempt that was still running when another attempt succeeded. The slower node may still have executed
 // the request.
@@ -50,6 +54,7 @@ func (c *Client) raceEndpoints(ctx context.Context, cl call, picker *endpointPic
 	defer close(finished)
 
 	attempt := func(endpoint string, delay time.Duration) {
+		threads.GrowStack[attemptStack]()
 		var a rawAnswer
 		switch err := pause.For(ctx, delay); {
 		case err != nil:

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/monotonic"
 	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -157,7 +158,7 @@ type rawAnswer struct {
 
 // fetchAnswer sends the call to one endpoint. It does not touch cl.reply, so several fetches of one call can run at once.
 func (c *Client) fetchAnswer(ctx context.Context, endpoint string, cl call) rawAnswer {
-	ctx, cancel := context.WithTimeout(ctx, c.cfg.AttemptTimeout)
+	ctx, cancel := context.WithDeadline(ctx, monotonic.Now().Add(c.cfg.AttemptTimeout))
 	defer cancel()
 	request, err := c.encodeForNode(ctx, endpoint, cl.request)
 	if err != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/internal/monotonic"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -148,8 +149,8 @@ func InFrames(s *http.Server, protocol string) *exchange.Server {
 func (h *handler) wrapRoute(rt route) http.Handler {
 	metrics := h.metrics.forRoute(rt.methodAndPath())
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		start := time.Now()
-		ctx, cancel := context.WithTimeout(r.Context(), h.timeout)
+		start := monotonic.Now()
+		ctx, cancel := context.WithDeadline(r.Context(), start.Add(h.timeout))
 		defer cancel()
 		reply, err := h.runRoute(rt, w, r.WithContext(ctx))
 		code := h.writeResponse(w, r, rt, reply, err)
