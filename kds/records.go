@@ -3,7 +3,6 @@ package kds
 import (
 	"context"
 	"errors"
-	"time"
 
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
@@ -13,10 +12,6 @@ import (
 // collect in the next batch. A limit of 2 would halve the size of the batches, because a batch would start with the first few
 // releases.
 const releaseEntriesInFlight = 1
-
-// maxReleaseDelay limits how long a busy node lets a batch of releases fill up. Each entry is synced to every node's disk, and
-// costs the cluster many times as much as one more release in it.
-const maxReleaseDelay = 5 * time.Millisecond
 
 // releasesPerEntry limits the key releases in one log entry. It is below state.MaxReleases, so that the entry stays within
 // its size limit even if each release goes to a different build on AWS, whose measurements are long.

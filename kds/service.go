@@ -195,7 +195,6 @@ func New(c Config) (*Service, error) {
 		Size:     (*pendingRelease).sizeInEntry,
 		MaxSize:  releaseBytesPerEntry,
 		Width:    releaseEntriesInFlight,
-		MaxDelay: maxReleaseDelay,
 		Patience: batchStallTimeout,
 	}
 	service.quotas = &quotaEnforcer{

@@ -9,8 +9,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/claviger/claviger/internal/monotonic"
 )
 
 // Group combines calls into batches. Q is the type of a request, and A is the type of a response. The exported fields
@@ -28,9 +26,6 @@ type Group[Q, A any] struct {
 	// Size, if set, returns the size of a request. A call then joins a batch only if their sizes add up to at most MaxSize.
 	Size    func(Q) int
 	MaxSize int
-	// MaxDelay, if set, is the longest time for which a busy group lets the next batch fill up; see startDelay. It suits
-	// batches whose cost hardly depends on their size.
-	MaxDelay time.Duration
 
 	mu         sync.Mutex // guards the fields below, and every call and batch
 	waiting    []*call[Q, A]
@@ -38,7 +33,6 @@ type Group[Q, A any] struct {
 	started    uint64 // number of batches that were started from the queue
 	watching   bool   // a stall check is scheduled
 	extraSlots uint64 // number of slots ever added beyond Width; each replaces a slot that was stuck at the time
-	delay      *delay // set while a slot waits for more calls
 }
 
 // call is a queued call. Its requests are never split across batches, because the call could then fail in part.
@@ -83,7 +77,6 @@ func (g *Group[Q, A]) Call(ctx context.Context, requests ...Q) ([]A, error) {
 	}
 	c := &call[Q, A]{requests: slices.Clone(requests), done: make(chan struct{})}
 	g.waiting = append(g.waiting, c)
-	g.endDelayIfFilled()
 	if !g.watching && g.Patience > 0 {
 		g.watching = true
 		g.scheduleStallCheck()
@@ -149,10 +142,8 @@ func (g *Group[Q, A]) runQueuedBatches() {
 			return
 		}
 
-		start := monotonic.Now()
 		responses, err := g.runBatch(ctx, requests)
 		cancel()
-		pending := g.startDelay(len(calls), start) // before the callers return, so that none of them counts twice
 		for _, c := range calls {
 			c.err = err
 			if err == nil {
@@ -163,9 +154,6 @@ func (g *Group[Q, A]) runQueuedBatches() {
 			close(c.done)
 		}
 		extraSlotsAtStart = b.extraSlotsAtStart
-		if pending != nil {
-			g.awaitDelay(pending)
-		}
 	}
 }
 

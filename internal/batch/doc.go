@@ -1,5 +1,5 @@
 // Package batch combines concurrent calls into batches.
 //
-// A call starts at once if fewer than the maximum number of batches are running. Otherwise it waits for a free slot,
-// so batches grow with the load. With Group.MaxDelay, a slot also waits briefly for more calls after concurrent ones.
+// A call starts at once if fewer than the maximum number of batches are running. It never waits for other calls to
+// arrive, only for a free slot. Batches therefore grow with the load.
 package batch
