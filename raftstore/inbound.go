@@ -36,7 +36,7 @@ func (t *transport) serveConn(raw net.Conn, peer ServerID) {
 		conn.SetDeadline(time.Time{}) // there is no timeout between requests
 		ft, payload, err := readFrame(r, func(n int) {
 			if r.Buffered() < n { // most frames arrive in one piece
-				conn.SetReadDeadline(t.deadlineFor(n))
+				conn.SetDeadline(t.deadlineFor(n)) // also for writes, because TLS can send an alert while it reads
 			}
 		})
 		if err != nil {

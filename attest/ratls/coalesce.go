@@ -69,6 +69,9 @@ func (c *coalescingConn) Read(b []byte) (int, error) {
 	if len(c.unread) > 0 {
 		n := copy(b, c.unread)
 		c.unread = c.unread[n:]
+		if len(c.unread) == 0 {
+			c.unread = nil // or the channel would keep the array for its whole life
+		}
 		return n, nil
 	}
 	if c.reader != nil {
