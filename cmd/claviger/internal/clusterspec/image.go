@@ -138,7 +138,7 @@ func tokenNameOf(register string) string {
 	return register
 }
 
-// Check returns an error if a canonical constraint allows code that is not pinned. Only RTMR0 may be taken from the
+// Check returns an error if a canonical constraint names a measurement that is not pinned. Only RTMR0 may be taken from the
 // machines, because it depends on their size. The firmware matters most: it writes the other measurement registers, and
 // so it can forge them.
 func (p *Pins) Check(constraint string) error {
@@ -170,6 +170,21 @@ func (p *Pins) Check(constraint string) error {
 		}
 	}
 	return nil
+}
+
+// OmittedRTMRs returns the names of the pinned TDX registers that a canonical constraint does not mention. The constraint allows
+// any value of them, and NodePolicy does not add them.
+func (p *Pins) OmittedRTMRs(constraint string) (names []string) {
+	mentioned := measurementsOf(constraint)
+	if mentioned["TD"] == "" {
+		return nil
+	}
+	for _, name := range []string{"RTMR0", "RTMR1", "RTMR2"} {
+		if p.measured[name] != "" && mentioned[name] == "" {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // NodePolicy returns the lines of a node policy that allows the pinned image. If p.Constraints is set, those are the lines.

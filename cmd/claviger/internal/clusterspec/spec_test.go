@@ -95,6 +95,20 @@ func TestNodePolicyChangesOnlyPinnedMeasurements(t *testing.T) {
 	}
 }
 
+func TestPinnedRegistersThatALineOmitsAreNamed(t *testing.T) {
+	pins := &Pins{measured: measurementsOf("TD:f0 RTMR0:00 RTMR1:11 RTMR2:22")}
+	for line, want := range map[string][]string{
+		"TD:f0 RTMR0:00 RTMR1:11 RTMR2:22": nil,
+		"TD:f0 RTMR1:11 RTMR2:22":          {"RTMR0"},
+		"TD:f0":                            {"RTMR0", "RTMR1", "RTMR2"},
+		"C:ee":                             nil,
+	} {
+		if got := pins.OmittedRTMRs(line); !slices.Equal(got, want) {
+			t.Errorf("%s omits %q, want %q", line, got, want)
+		}
+	}
+}
+
 func TestNewPeersKeepTheRestOfTheFile(t *testing.T) {
 	const rest = "# rack 4\nslot: \"a\" # the first\n"
 	for _, old := range []string{rest, rest + "join:\n  - gone:7101\n"} {

@@ -129,6 +129,12 @@ func (p *plan) choosePolicy() (err error) {
 	if err != nil {
 		return fmt.Errorf("the image section of %s does not match the node policy: %w\nAdd the missing measurement or endorsement", clusterspec.File, err)
 	}
+	for _, line := range p.policy {
+		if omitted := p.pins.OmittedRTMRs(line); len(omitted) > 0 {
+			p.Streams.Notice(fmt.Sprintf("WARNING: image.registers pins %s, but this line of the node policy allows any value: %q.\n"+
+				"Other code could join, and get the root secrets. List the complete policy in image.constraints instead", strings.Join(omitted, ", "), line))
+		}
+	}
 	return nil
 }
 
