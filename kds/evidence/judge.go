@@ -170,16 +170,17 @@ func (j *Judge) assessEvidence(ctx context.Context, quote, bundle []byte, demand
 	if !allowsAWS {
 		return nil, j.refuseAWS()
 	}
-	h, err := j.assessAWS(q, demand, now)
+	verification, err := j.assessAWS(q, demand, now)
 	if err != nil {
 		return nil, err
 	}
 	if demand == ForChannel {
-		h.cacheJudgement([2]*candidate{}, nil, nil) // neither the source nor a bundle has played a part
-		j.memory.quotes.Put(cache.Content{quote}, h.parsed)
-		j.memory.channels.keepFacts(quote, h.parsed)
+		var noSetsFromSource [2]*candidate
+		verification.cacheJudgement(noSetsFromSource, nil, nil) // AWS needs no collateral, so there is no bundle either
+		j.memory.quotes.Put(cache.Content{quote}, verification.parsed)
+		j.memory.channels.keepFacts(quote, verification.parsed)
 	}
-	return &h.Assessment, nil
+	return &verification.Assessment, nil
 }
 
 // assessWithCollateral verifies evidence of Intel or AMD. q is the parsed form of quote. cachedFacts is nil unless the quote was
@@ -187,7 +188,7 @@ func (j *Judge) assessEvidence(ctx context.Context, quote, bundle []byte, demand
 func (j *Judge) assessWithCollateral(
 	ctx context.Context, q *attest.Quote, cachedFacts *quoteFacts, quote, bundle []byte, demand Demand, now time.Time,
 ) (*Assessment, error) {
-	h, err := j.checkPlatform(q, cachedFacts, quote, now)
+	verification, err := j.checkPlatform(q, cachedFacts, quote, now)
 	if err != nil {
 		return nil, err
 	}
@@ -196,29 +197,29 @@ func (j *Judge) assessWithCollateral(
 		return nil, err
 	}
 	// Try the replicated set first. A set from the source or from the evidence replaces it only if that set is newer.
-	if err := h.tryReplicatedSet(); err != nil {
+	if err := verification.tryReplicatedSet(); err != nil {
 		return nil, err
 	}
-	fromSource := j.setsFromSource(ctx, h, quote, demand)
+	fromSource := j.setsFromSource(ctx, verification, quote, demand)
 	for _, c := range append(fromSource[:], offered) {
-		if err := h.adoptIfNewer(c); err != nil {
+		if err := verification.adoptIfNewer(c); err != nil {
 			return nil, err
 		}
 	}
-	if h.verified == nil { // no set has verified the quote
-		return nil, h.refusal
+	if verification.verified == nil { // no set has verified the quote
+		return nil, verification.refusal
 	}
 	// Skip the age check for AMD. Its lists last for weeks, so even the newest list can be old.
-	issuedDaily := h.key.TEE != string(attest.SNP)
+	issuedDaily := verification.key.TEE != string(attest.SNP)
 	mustBeRecent := demand == ForRoots && j.source != nil && issuedDaily
-	if mustBeRecent && h.now.Sub(oldestIssueTime(h.meta)) > RootsAge {
+	if mustBeRecent && verification.now.Sub(oldestIssueTime(verification.meta)) > RootsAge {
 		return nil, ErrStale
 	}
-	h.cacheJudgement(fromSource, offered, bundle)
+	verification.cacheJudgement(fromSource, offered, bundle)
 	if demand == ForChannel {
-		j.memory.channels.keepFacts(quote, h.parsed)
+		j.memory.channels.keepFacts(quote, verification.parsed)
 	}
-	return &h.Assessment, nil
+	return &verification.Assessment, nil
 }
 
 // oldestIssueTime returns the oldest issue time of the parts that Intel issues daily. The oldest part matters, because a host can

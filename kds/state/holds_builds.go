@@ -13,6 +13,12 @@ import (
 // need (their holds). The cluster knows such builds only from Policy.Uses, which lists the builds that got keys and the
 // counter (version number) of those keys. To distinguish them from the other builds, the cluster marks each build that
 // does record holds. An unmarked build counts as a holder: it blocks the retirement of the keys that it got.
+//
+// Three holder names stand for workloads that the cluster cannot list:
+//
+//   - api.LostHolders: a recovery may have lost them. versions.Checked is the last epoch for which this was settled.
+//   - api.OtherHolders: they did not fit into the list. versions.Unlisted has their highest counter.
+//   - api.EarlierBuilds: their uses are too old, or were dropped. buildMarks.Earlier has their highest counter.
 const (
 	maxBuildMarks = 2 * MaxUses // of one policy
 	buildMarkSize = 32          // bytes that one mark is charged
@@ -55,8 +61,8 @@ func (s *holds) marksOf(p *Policy) (marks buildMarks, stored bool) {
 	return marks, false
 }
 
-// setMarks replaces the marks of a policy. It returns false if they do not fit. Omitting a mark is safe, because a missing
-// mark can only block a retirement.
+// setMarks replaces the marks of a policy. It returns false if they do not fit. Omitting a build from Recording is safe,
+// because that can only block a retirement. A higher Earlier is lost only if the policy has no stored marks yet.
 func (s *holds) setMarks(next buildMarks) bool {
 	total := s.policyBytes + next.size()
 	if old, ok := s.buildMarks.get(next.Policy[:]); ok {

@@ -150,7 +150,9 @@ func safeWhileUnconfirmed(w *Workload, h *HoldView) bool {
 		return true
 	}
 	noticesLostRotation := w.InStore || w.InCiphertext
-	return noticesLostRotation && h.Live.Counter == 1 && cmp.Or(h.Version.Counter, w.First) == 1
+	neverRotated := h.Live.Counter == 1 // then there was no other version to move to
+	usesFirstCounter := cmp.Or(h.Version.Counter, w.First) == 1
+	return noticesLostRotation && neverRotated && usesFirstCounter
 }
 
 // FirstVersion returns the version for a name that has no hold. If a recovery may have lost the hold, it returns the version
@@ -165,7 +167,8 @@ func FirstVersion(w *Workload, h *HoldView) (api.Version, error) {
 	case !mayBeLost && w.NewestGeneration:
 		return api.Version{Generation: h.Live.Generation, Counter: h.Live.Counter}, nil
 	case !mayBeLost:
-		return FirstOfApp(h.Live, cmp.Or(w.First, h.Loss.First, h.First)), nil
+		clusterProposal := cmp.Or(h.Loss.First, h.First) // Loss.First is for a name that is known to be new, as this one is
+		return FirstOfApp(h.Live, cmp.Or(w.First, clusterProposal)), nil
 	}
 
 	proposed := cmp.Or(w.First, h.First)

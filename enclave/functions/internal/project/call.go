@@ -47,7 +47,7 @@ func (p *Project) Call(ctx context.Context, r *Request) *wire.ReplyMessage {
 }
 
 // optimisticWindow is how long after a confirmed transaction calls may run optimistically, that is, without first checking
-// that this host has the newest state. The window must not be longer: once a little more time has passed, a transaction
+// that this host has the newest state. The window must not be longer: after one second (skipRefreshTime in persist), a transaction
 // checks for a newer state by itself, and that check is not bounded by the timeout catalog.LookupTimeout.
 const optimisticWindow = 900 * time.Millisecond
 
@@ -154,14 +154,14 @@ func (c *call) acquireDeployment(ctx context.Context) (*deployed, error) {
 		return nil, err
 	}
 
-	// The transactions below share one check for a newer state, because each accepts a state that was the newest at the instant
-	// since. An optimistic call skips even that check, by accepting any state since the store was opened.
+	// The transactions below share one check for a newer state, because each accepts a state that was the newest at
+	// freshAsOf. An optimistic call skips even that check, by accepting any state since the store was opened.
 	c.arrived = persist.Now()
-	since := c.arrived
+	freshAsOf := c.arrived
 	if store, _ := p.loadedState(); c.optimistic && store != nil {
-		since = store.opened
+		freshAsOf = store.opened
 	}
-	readCtx := persist.Since(ctx, since)
+	readCtx := persist.Since(ctx, freshAsOf)
 	if err := p.syncWithStore(readCtx); err != nil {
 		return nil, err
 	}

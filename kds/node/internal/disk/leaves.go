@@ -83,7 +83,7 @@ func (l *Leaves) NoteApplied() {
 	if pending < api.MaxLeaves || l.flushed != nil {
 		return
 	}
-	l.flushed = l.flushInBackground()
+	l.flushed = l.flushAndWaitBriefly()
 }
 
 // BeforeRestore must be called before a snapshot replaces the state, which then forgets its recent leaves. It waits for the disk
@@ -92,11 +92,11 @@ func (l *Leaves) BeforeRestore() {
 	l.mu.Lock()
 	l.collectRecent()
 	l.mu.Unlock()
-	l.flushInBackground()
+	l.flushAndWaitBriefly()
 }
 
-// flushInBackground starts a Flush, and waits for it up to maxApplyWait. The channel is closed when the Flush has ended.
-func (l *Leaves) flushInBackground() chan struct{} {
+// flushAndWaitBriefly starts a Flush, and waits for it up to maxApplyWait. The channel is closed when the Flush has ended.
+func (l *Leaves) flushAndWaitBriefly() chan struct{} {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -232,6 +232,8 @@ func (l *Leaves) dropOldSegments(logSize uint64) error {
 
 // From returns consecutive leaves from memory, or else from the files, which earlier boots may have written. The result begins
 // at the index from, or at a later index if this node does not have that leaf.
+//
+// From old to new, the leaves are dropped, stored in the files (perhaps with gaps), pending, and recent in the state machine.
 func (l *Leaves) From(from uint64) (first uint64, leaves [][32]byte) {
 	firstRecent, leaves := l.Recent(from)
 	if firstRecent <= from {
@@ -249,12 +251,13 @@ func (l *Leaves) From(from uint64) (first uint64, leaves [][32]byte) {
 	}
 
 	// Try the requested leaf, then the oldest leaf that was not dropped, and then the first leaf after the last gap.
-	for _, first := range slices.Compact([]uint64{from, oldest, max(oldest, gaplessFrom)}) {
-		if first >= firstPending && first-firstPending < uint64(len(pending)) { // that leaf is pending
-			return first, pending[first-firstPending:]
+	for _, start := range slices.Compact([]uint64{from, oldest, max(oldest, gaplessFrom)}) {
+		isPending := start >= firstPending && start-firstPending < uint64(len(pending))
+		if isPending {
+			return start, pending[start-firstPending:]
 		}
-		if stored := l.readStored(first, storedEnd); len(stored) > 0 {
-			return first, stored
+		if stored := l.readStored(start, storedEnd); len(stored) > 0 {
+			return start, stored
 		}
 	}
 	return firstRecent, leaves
