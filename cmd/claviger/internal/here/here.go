@@ -411,7 +411,7 @@ func (v *findings) printText(w io.Writer) {
 	}
 	table.Add("machine", "%s", v.Title)
 	if v.MachineID != "" {
-		table.Add("machine id", "%s", v.MachineID)
+		table.Add("id in audits", "%s", v.MachineID) // 'cluster init --here' accepts only one row that begins with "machine"
 	}
 	table.Add("evidence", "obtained in %.2f s", v.Seconds)
 	switch {
