@@ -103,7 +103,7 @@ func in(t *testing.T, handler http.HandlerFunc, test func(b *bench)) {
 func (b *bench) ask(ctx context.Context, path, body string) string {
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://node:1"+path, nil)
 	if err != nil {
-		b.Fatal(err)
+		return "error: " + err.Error()
 	}
 	res, err := b.pool.Do(r, []byte(body))
 	if err != nil {
