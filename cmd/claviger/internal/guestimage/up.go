@@ -37,7 +37,7 @@ type upFlags struct {
 func upCommand(s *cli.Streams) *cobra.Command {
 	u := upFlags{folder: folder{development: true}}
 	cmd := &cobra.Command{
-		Use: "up [FOLDER]", Short: "Build a development image, and boot it in QEMU",
+		Use: "up [FOLDER] [-- QEMU-OPTION...]", Short: "Build a development image, and boot it in QEMU",
 		Long: `Builds a development image in FOLDER/out-dev, unless nothing has changed, and boots it. The image uses the simulator and has a root
 shell, so it protects nothing. The command needs Linux on x86-64 and a running 'claviger dev', and uses sudo for the build.
 
