@@ -61,6 +61,7 @@ var withoutColumn = map[string]string{
 	"cmd/internal/agent":                               "it keeps no data; vault.TestLifeOfTransit has its rotation, retirement and recoveries",
 	"cmd/internal/agent/agenttest":                     "it runs agents in tests",
 	"cmd/internal/guest.AgentCommand":                  "it starts cmd/internal/agent",
+	"cmd/internal/guest.ContainerCommand":              "it gets its secrets from the credentials service, and keeps volumes on the disk",
 	"cmd/internal/simsite":                             "the demo keeps no data",
 	"cmd/internal/luks":                                "it is the header of a disk",
 	"kds":                                              "it is the cluster",
