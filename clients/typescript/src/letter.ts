@@ -3,6 +3,7 @@
 
 import { CipherSuite, DhkemP256HkdfSha256, DhkemX25519HkdfSha256, ExportOnly, HkdfSha256 } from '@hpke/core';
 
+import { withAlgorithm } from './attest/errors.js';
 import { concat, equal, framed, isZero, uint64, utf8, viewOf, type Bytes } from './bytes.js';
 import { malformedResponse } from './errors.js';
 import type { Padding } from './padding.js';
@@ -64,7 +65,7 @@ export async function sealLetter(suite: Suite, to: Bytes, from: Sender, info: st
 	const envelope = new Uint8Array(0);
 
 	// The app encrypts its answers to this key pair.
-	const replyPair = await hpke.kem.generateKeyPair();
+	const replyPair = await withAlgorithm(suite, () => hpke.kem.generateKeyPair());
 	const replyKey = new Uint8Array(await hpke.kem.serializePublicKey(replyPair.publicKey));
 
 	const context = await hpke.createSenderContext({

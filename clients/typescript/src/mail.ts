@@ -4,6 +4,7 @@
 import { Chacha20Poly1305 } from '@hpke/chacha20poly1305';
 import { CipherSuite, DhkemX25519HkdfSha256, HkdfSha256 } from '@hpke/core';
 
+import { withAlgorithm } from './attest/errors.js';
 import { concat, framed, isZero, utf8, viewOf, type Bytes } from './bytes.js';
 import { malformedResponse } from './errors.js';
 
@@ -50,7 +51,7 @@ export type Opener = (sealed: Uint8Array) => Promise<Uint8Array>;
 
 /** Encrypts a request to a raw X25519 public key. The enclave can decrypt it only with the same info, which states its purpose. */
 export async function sealRequest(to: Bytes, info: Uint8Array, plaintext: Uint8Array): Promise<{ sealed: Bytes; open: Opener }> {
-	const replyPair = await suite.kem.generateKeyPair();
+	const replyPair = await withAlgorithm('X25519', () => suite.kem.generateKeyPair());
 	const replyKey = new Uint8Array(await suite.kem.serializePublicKey(replyPair.publicKey));
 	const recipientPublicKey = await suite.kem.deserializePublicKey(to.buffer);
 	const sender = await suite.createSenderContext({ recipientPublicKey, info: framed('claviger/mail/request/v1', info).buffer });

@@ -1,6 +1,7 @@
 // Verifies the statement in which the cluster signs the public key of a function runtime. The function host relays the statement, but
 // cannot change it.
 
+import { withAlgorithm } from './attest/errors.js';
 import { equal, fromBase64, parseHash, sha256, type Bytes } from './bytes.js';
 import { encode } from './cbor.js';
 
@@ -57,7 +58,7 @@ export async function verifyKeyStatement(statement: KeyStatement, cluster: strin
 	];
 	const generationID = k.version.generation_id ?? noGenerationID;
 	if (generationID !== noGenerationID) signedFields.push(parseHash(generationID, 'a generation id'));
-	const verifier = await crypto.subtle.importKey('raw', identityKey, 'Ed25519', false, ['verify']);
+	const verifier = await withAlgorithm('Ed25519', () => crypto.subtle.importKey('raw', identityKey, 'Ed25519', false, ['verify']));
 	if (!await crypto.subtle.verify('Ed25519', verifier, fromBase64(k.signature), encode(signedFields))) throw refusal('the signature does not verify');
 
 	// 3. The key is the one for calls to this runtime, the host cannot read it, and it is recent enough.

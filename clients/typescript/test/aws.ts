@@ -3,6 +3,7 @@
 
 import { App, AttestationError, Client, verifyAttestation, verifyQuote, type Code, type Deployment, type Policy } from '../src/index.js';
 import { fromBase64, toHex, utf8 } from '../src/bytes.js';
+import { sealRequest } from '../src/mail.js';
 
 export interface Setting {
 	now: number;
@@ -55,6 +56,10 @@ export async function run({ now, root, documents, codes, verdicts }: Setting, si
 		const text = documents[kind]?.quote ?? '';
 		for (const form of [text, `\ufeff${text}\r\n`, toHex(fromBase64(text))]) check(`${kind} as text`, await outcome(verifyQuote(utf8(form), undefined, policy(codes[kind]))), 'malformed', 'decode it');
 	}
+	const unrecognized = () => Promise.reject(new DOMException('Algorithm: Unrecognized name', 'NotSupportedError'));
+	Object.defineProperty(crypto.subtle, 'generateKey', { value: unrecognized, configurable: true });
+	check('a browser without X25519', await outcome(sealRequest(new Uint8Array(32), utf8('info'), utf8('request'))), '', 'cannot use X25519');
+	Reflect.deleteProperty(crypto.subtle, 'generateKey');
 	Object.defineProperty(crypto, 'subtle', { value: undefined, configurable: true });
 	const client = new Client({ host: site, cluster: '', deployment: {} as Deployment });
 	const entries = [client.call('f'), client.fetch('/'), App.at(site, policy(enclave)), verifyQuote(new Uint8Array(), undefined, policy(enclave))];

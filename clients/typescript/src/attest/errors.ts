@@ -76,3 +76,15 @@ export function requireWebCrypto(): void {
 		throw new AttestationError('unsupported', 'parse', 'WebCrypto is unavailable', 'serve the page over HTTPS');
 	}
 }
+
+/**
+ * Runs an operation with an algorithm that older browsers lack, and names the algorithm if it fails. The operation must not depend on
+ * unverified input, so that it cannot fail for another reason.
+ */
+export async function withAlgorithm<T>(algorithm: string, operation: () => Promise<T>): Promise<T> {
+	try {
+		return await operation();
+	} catch (e) {
+		throw new AttestationError('unsupported', 'parse', `WebCrypto cannot use ${algorithm} (${String(e)})`, 'update the browser');
+	}
+}
