@@ -57,11 +57,12 @@ func (f sourceFile) Open() (io.ReadCloser, error) { return os.Open("../" + strin
 
 // publish writes a module proxy with the sources of this module.
 func publish(proxy string) error {
+	leftOut := []string{"node_modules", "testdata", "dist", "bin", "mkosi.tools", "mkosi.cache"}
 	var list []zip.File
 	err := fs.WalkDir(os.DirFS(".."), ".", func(name string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil || name == ".":
-		case d.IsDir() && (strings.HasPrefix(d.Name(), ".") || slices.Contains([]string{"node_modules", "testdata", "dist", "bin", "deploy"}, d.Name())):
+		case d.IsDir() && (strings.HasPrefix(d.Name(), ".") || slices.Contains(leftOut, d.Name())):
 			return fs.SkipDir
 		case d.Type().IsRegular():
 			list = append(list, sourceFile(name))
