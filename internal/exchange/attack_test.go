@@ -132,7 +132,7 @@ func server(t *testing.T, say func(conn net.Conn), test func(b *bench)) {
 		b := &bench{T: t}
 		b.pool = NewPool(func(context.Context, string, string) (net.Conn, error) {
 			ours, theirs := net.Pipe()
-			b.dialed++
+			b.dialed.Add(1)
 			go func() {
 				defer theirs.Close()
 				say(theirs)

@@ -103,8 +103,8 @@ func TestConnectionClosesAfterLastRequestID(t *testing.T) {
 				b.Errorf("request %d: %s", i, got)
 			}
 		}
-		if b.dialed != 2 {
-			b.Errorf("%d connections", b.dialed)
+		if b.dialed.Load() != 2 {
+			b.Errorf("%d connections", b.dialed.Load())
 		}
 	})
 }

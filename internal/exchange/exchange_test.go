@@ -28,7 +28,7 @@ type bench struct {
 	log    *lines
 	pipes  chan net.Conn
 	closed chan struct{}
-	dialed int
+	dialed atomic.Int64
 }
 
 // lines is a log that several write.
@@ -73,7 +73,7 @@ func (b *bench) dial(context.Context, string, string) (net.Conn, error) {
 	ours, theirs := net.Pipe()
 	select {
 	case b.pipes <- theirs:
-		b.dialed++
+		b.dialed.Add(1)
 		return ours, nil
 	case <-b.closed:
 		return nil, errors.New("connection refused")
@@ -187,8 +187,8 @@ func TestManyAtOnce(t *testing.T) {
 			})
 		}
 		all.Wait()
-		if most != MaxRequests+1 || b.dialed != 2 {
-			b.Errorf("%d requests ran at a time on %d connections", most, b.dialed)
+		if most != MaxRequests+1 || b.dialed.Load() != 2 {
+			b.Errorf("%d requests ran at a time on %d connections", most, b.dialed.Load())
 		}
 		for _, size := range []int{0, chunkSize, maxRequestBytes + 1, MaxBody} {
 			body := strings.Repeat("y", size)
@@ -297,8 +297,8 @@ func TestCancel(t *testing.T) {
 		if got := b.ask(ctx, "/", ""); got != "error: enough" {
 			b.Error(got)
 		}
-		if b.dialed != 1 {
-			b.Errorf("%d connections", b.dialed)
+		if b.dialed.Load() != 1 {
+			b.Errorf("%d connections", b.dialed.Load())
 		}
 	})
 }
@@ -345,8 +345,8 @@ func TestRequestToDrainingConnectionIsRetried(t *testing.T) {
 			c.mu.Unlock()
 			time.AfterFunc(time.Second, func() { _ = c.write(controlFrame(kindClosing, 1)) })
 		}
-		if got := b.ask(b.Context(), "/", "2"); got != "200 2" || b.dialed != 2 {
-			b.Errorf("%s, %d connections", got, b.dialed)
+		if got := b.ask(b.Context(), "/", "2"); got != "200 2" || b.dialed.Load() != 2 {
+			b.Errorf("%s, %d connections", got, b.dialed.Load())
 		}
 	})
 }
@@ -403,8 +403,8 @@ func TestStalledDialDoesNotBlockNewDials(t *testing.T) {
 			b.Errorf("after %v: %s", time.Since(began), got)
 		}
 		time.Sleep(dialTimeout) // the old one ends
-		if got := b.ask(b.Context(), "/", "x"); got != "200 x" || b.dialed != 1 {
-			b.Errorf("%s on %d connections", got, b.dialed)
+		if got := b.ask(b.Context(), "/", "x"); got != "200 x" || b.dialed.Load() != 1 {
+			b.Errorf("%s on %d connections", got, b.dialed.Load())
 		}
 	})
 }
@@ -422,8 +422,8 @@ func TestIdle(t *testing.T) {
 				b.Error("an idle connection stays open")
 			}
 		}
-		if b.dialed != 3 {
-			b.Errorf("%d connections", b.dialed)
+		if b.dialed.Load() != 3 {
+			b.Errorf("%d connections", b.dialed.Load())
 		}
 	})
 }

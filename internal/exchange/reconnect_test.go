@@ -43,8 +43,8 @@ func TestNextRequestGetsTheOlderDial(t *testing.T) {
 					b.Errorf("after %v: %s", time.Since(began), got)
 				}
 				time.Sleep(dialTimeout)
-				if dials.Load() != wantDials || b.dialed != 1 {
-					b.Errorf("%d dials, and %d connections", dials.Load(), b.dialed)
+				if dials.Load() != wantDials || b.dialed.Load() != 1 {
+					b.Errorf("%d dials, and %d connections", dials.Load(), b.dialed.Load())
 				}
 			})
 		})
