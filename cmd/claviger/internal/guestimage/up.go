@@ -37,7 +37,7 @@ type upFlags struct {
 func upCommand(s *cli.Streams) *cobra.Command {
 	u := upFlags{folder: folder{development: true}}
 	cmd := &cobra.Command{
-		Use: "up [FOLDER] [-- QEMU-OPTION...]", Short: "Build a development image, and boot it in QEMU",
+		Use: "up [FOLDER]", Short: "Build a development image, and boot it in QEMU",
 		Long: `Builds a development image in FOLDER/out-dev, unless nothing has changed, and boots it. The image uses the simulator and has a root
 shell, so it protects nothing. The command needs Linux on x86-64 and a running 'claviger dev', and uses sudo for the build.
 
@@ -47,13 +47,13 @@ the published ports from 127.0.0.1. If you may not open a port below 1024, it ad
 The terminal shows the guest's journal, and is also its shell. Type 'poweroff' to stop. The data stays in FOLDER/out-dev/data.raw.
 Arguments after -- are passed to QEMU.` + folderHelp,
 		Example: "  claviger guest up\n  claviger guest up notes --port 8443:443 --memory 4096",
-		Args:    cobra.ArbitraryArgs,
+		Args:    checkOneFolder,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if dash := cmd.ArgsLenAtDash(); dash >= 0 {
 				u.qemuOptions = args[dash:]
 				args = args[:dash]
 			}
-			if err := u.checkFlags(args); err != nil {
+			if err := u.checkFlags(); err != nil {
 				return err
 			}
 			if err := u.load(cmd.Context(), args); err != nil {
@@ -75,10 +75,8 @@ Arguments after -- are passed to QEMU.` + folderHelp,
 	return cmd
 }
 
-func (u *upFlags) checkFlags(args []string) error {
+func (u *upFlags) checkFlags() error {
 	switch {
-	case len(args) > 1:
-		return cli.Usagef("name one folder; the guest always runs all services")
 	case u.name != "" && !api.ValidSlot(u.name):
 		return cli.Usagef("--name %.80q: use up to %d of a-z, 0-9 and '-'", u.name, api.MaxSlot)
 	case u.memoryMiB < minMemoryMiB:
@@ -170,6 +168,17 @@ func (u *upFlags) boot(ctx context.Context, w *workspace, dir string, forwards [
 	cmd.Stderr = u.s.Err
 	if err := cmd.Run(); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("cannot run the guest: %w", err)
+	}
+	return nil
+}
+
+// checkOneFolder accepts at most one argument before --. Those after it are for QEMU.
+func checkOneFolder(cmd *cobra.Command, args []string) error {
+	if dash := cmd.ArgsLenAtDash(); dash >= 0 {
+		args = args[:dash]
+	}
+	if len(args) > 1 {
+		return cli.Usagef("name one folder; the guest always runs all services")
 	}
 	return nil
 }
