@@ -239,3 +239,8 @@ func TestNothingComesFromADisk(t *testing.T) {
 		}
 	}
 }
+
+// sealNext encrypts an ordinary record, and returns a copy that the caller may keep.
+func (s *sealer) sealNext(plain []byte) []byte {
+	return slices.Clone(s.sealFor(plain, s.associatedData()))
+}

@@ -8,6 +8,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -61,6 +62,7 @@ type sealer struct {
 	prev  [32]byte // hash of the previous encrypted record
 
 	markKey secret.Key // if it is zero, no record gets an epoch mark
+	buffer  []byte     // holds the result of sealFor
 }
 
 func newSealer(key secret.Key, chain Chain) (*sealer, error) {
@@ -103,8 +105,6 @@ func (s *sealer) advanceChain(sealed []byte) {
 	s.seq++
 }
 
-func (s *sealer) sealNext(plain []byte) []byte { return s.sealFor(plain, s.associatedData()) }
-
 // checkpointRecord returns a record of the current position in the chain.
 func (s *sealer) checkpointRecord() Record {
 	return Record{Kind: RecordCheckpoint, Index: s.seq, Data: bytes.Clone(s.prev[:])}
@@ -112,9 +112,10 @@ func (s *sealer) checkpointRecord() Record {
 
 // sealFor encrypts the next record with the given associated data, and advances the chain. The result is the nonce followed
 // by the ciphertext. If markKey is set and an archive can begin with this record, the end of the nonce is replaced by a
-// mark; see epochMark.
+// mark; see epochMark. The next call overwrites the result.
 func (s *sealer) sealFor(plain, associated []byte) []byte {
-	out := make([]byte, chacha20poly1305.NonceSizeX, sealOverhead+len(plain))
+	s.buffer = slices.Grow(s.buffer[:0], sealOverhead+len(plain))
+	out := s.buffer[:chacha20poly1305.NonceSizeX]
 	rand.Read(out) // never fails: crypto/rand ends the process instead
 	canBeginArchive := s.seq == 1 || bytes.HasPrefix(associated, []byte(checkpointLabel))
 	if canBeginArchive && !s.markKey.IsZero() {
@@ -242,12 +243,11 @@ func (j *journal) syncSince(start time.Time) error {
 
 // appendRecord encrypts and appends one record. The caller holds mu.
 func (j *journal) appendRecord(r *Record, associated []byte) error {
-	plain, err := codec.Marshal(r)
+	var sealed []byte
+	err := codec.WithEncoding(r, func(plain []byte) { sealed = j.seal.sealFor(plain, associated) })
 	if err != nil {
 		return j.tripFence("append", err)
 	}
-	sealed := j.seal.sealFor(plain, associated)
-	clear(plain)
 	if err := j.archive.Append(sealed); err != nil {
 		return j.tripFence("append", err)
 	}

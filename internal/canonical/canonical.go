@@ -78,14 +78,14 @@ func (c *Codec) UnmarshalFirst(raw []byte, v any) (rest []byte, err error) {
 
 // Marshal encodes v.
 func (c *Codec) Marshal(v any) (raw []byte, err error) {
-	err = c.withEncoding(v, func(b []byte) { raw = append(make([]byte, 0, len(b)), b...) })
+	err = c.WithEncoding(v, func(b []byte) { raw = append(make([]byte, 0, len(b)), b...) })
 	return raw, err
 }
 
 // checkCanonical returns ErrEncoding unless v encodes to exactly raw.
 func (c *Codec) checkCanonical(raw []byte, v any) error {
 	same := false
-	err := c.withEncoding(v, func(b []byte) { same = bytes.Equal(raw, b) })
+	err := c.WithEncoding(v, func(b []byte) { same = bytes.Equal(raw, b) })
 	if err != nil {
 		return err
 	}
@@ -95,14 +95,15 @@ func (c *Codec) checkCanonical(raw []byte, v any) error {
 	return nil
 }
 
-// buffers holds the temporary buffers of withEncoding.
+// buffers holds the temporary buffers of WithEncoding.
 var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 
 // maxPooledBuffer is the capacity of the largest buffer that is reused.
 const maxPooledBuffer = 1 << 20
 
-// withEncoding calls f with the encoding of v. It wipes the encoding afterwards, because v may be a secret.
-func (c *Codec) withEncoding(v any, f func(b []byte)) error {
+// WithEncoding calls f with the encoding of v, which saves the copy that Marshal makes. It wipes the encoding afterwards, because v
+// may be a secret, so f must not keep it.
+func (c *Codec) WithEncoding(v any, f func(b []byte)) error {
 	buffer := buffers.Get().(*bytes.Buffer)
 	buffer.Reset()
 	err := c.MarshalToBuffer(v, buffer)
