@@ -271,6 +271,26 @@ func TestRefusalsOfAllPoliciesAreBounded(t *testing.T) {
 	}
 }
 
+func TestEntryOmitsTheKnownValuesOfARecord(t *testing.T) {
+	t.Parallel()
+	w := auditWorld(t)
+	var short []byte
+	w.store.before = func(e state.Entry) error {
+		if audited, ok := e.(*state.AuditedReleases); ok && short == nil {
+			short = audited.Records[0]
+		}
+		return nil
+	}
+	w.waysIn(w.build(1))
+	whole := w.trail().Lines[0].Record
+	record := must[*api.Record](t)(api.ParseRecord(whole))
+	const threeLengths = 6
+	omitted := len(record.ClusterID) + len(record.Constraint) + len(record.Measurement)
+	if want := len(whole) - omitted + threeLengths; len(short) != want {
+		t.Errorf("the entry has %d of the record's %d bytes, want %d", len(short), len(whole), want)
+	}
+}
+
 func TestLargestRecordsFitAnEntry(t *testing.T) {
 	t.Parallel()
 	const most = math.MaxUint64
@@ -288,7 +308,7 @@ func TestLargestRecordsFitAnEntry(t *testing.T) {
 		e.Release = state.Release{Epoch: math.MaxUint32, Generation: most, NodePolicy: most, CollateralVersion: most, Leaf: [32]byte{1}}
 		e.Release.CollateralKey = state.CollateralKey{TEE: "tdx", CA: "processor"}
 		r := &pendingRelease{soloEntry: e, release: must[state.Joining](t)(state.Join(e)), usesSharedQuota: true}
-		r.trailRecord = must[[]byte](t)(record.Marshal())
+		r.trailRecord = r.release.ShortRecord(api.ID{}, must[[]byte](t)(record.Marshal()))
 		size += s.releaseBatches.Size(r)
 		if size > s.releaseBatches.MaxSize {
 			break

@@ -84,7 +84,7 @@ func (s *Service) commitRecord(ctx context.Context, view state.View, e state.Ent
 		usesSharedQuota: forConstraint && s.slot != "" && view.Level >= state.LevelQuotas,
 	}
 	if !forConstraint && view.Level >= state.LevelAudit {
-		r.trailRecord = record
+		r.trailRecord = release.ShortRecord(view.ClusterID, record)
 	}
 	var done []logPosition
 	if view.Level < state.LevelBatches {

@@ -220,7 +220,17 @@ func requiredLevelOfTEE(tee string) uint64 {
 type envelope struct {
 	_    struct{} `cbor:",toarray"`
 	Kind uint64
-	Body cbor.RawMessage
+	Body encodedBody
+}
+
+// encodedBody is like cbor.RawMessage, but refers to the decoder's input instead of copying it.
+type encodedBody []byte
+
+func (b encodedBody) MarshalCBOR() ([]byte, error) { return cbor.RawMessage(b).MarshalCBOR() }
+
+func (b *encodedBody) UnmarshalCBOR(raw []byte) error {
+	*b = raw
+	return nil
 }
 
 // Encode returns the canonical bytes of an entry. It returns ErrEntry for a malformed entry, and ErrKind for a level that this

@@ -190,7 +190,7 @@ func (d *data) checkDecisionCurrent(decision *Decision) error {
 
 // recordReleases records the releases whose decisions are still current. It accepts at most quotaLeft releases for inline
 // constraints. Each decision is checked only once, because a release cannot invalidate a decision.
-// records is AuditedReleases.Records, or nil for other entries.
+// records has the expanded records of an AuditedReleases, and is nil for other entries.
 func (d *data) recordReleases(e *Releases, records [][]byte, quotaLeft uint64) ReleasedTogether {
 	decisionErrs := make([]error, len(e.Decisions))
 	for i := range e.Decisions {

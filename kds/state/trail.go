@@ -14,7 +14,7 @@ type AuditedReleases struct {
 	Slot     string   // as in Rationed; empty if no release counts against the quota
 	Time     int64    // as in Rationed; 0 without a slot
 	Releases Releases
-	Records  [][]byte // an encoded api.Record for each leaf; empty for a release under a constraint
+	Records  [][]byte // the result of Joining.ShortRecord for each leaf; empty for a release under a constraint
 }
 
 // maxTrailRecord bounds a record in bytes. The record of a policy has at most about 900, because its constraint is only an id.
@@ -45,7 +45,7 @@ func (e *AuditedReleases) checkWellFormed() error {
 	}
 	for i, record := range e.Records {
 		unwanted := len(record) > 0 && !e.Releases.decisionOf(i).hasPolicy()
-		if unwanted || len(record) > maxTrailRecord {
+		if unwanted || len(record) > maxShortRecord {
 			return fmt.Errorf("%w: release %d has a record of %d bytes", ErrEntry, i, len(record))
 		}
 	}
@@ -53,11 +53,12 @@ func (e *AuditedReleases) checkWellFormed() error {
 }
 
 func (d *data) recordAuditedReleases(e *AuditedReleases) (any, error) {
+	records := e.expandRecords(d.clusterID)
 	if e.isRationed() {
-		return d.recordRationedReleases(e.asRationed(), e.Records)
+		return d.recordRationedReleases(e.asRationed(), records)
 	}
 	const unlimitedQuota = math.MaxUint64
-	return d.recordReleases(&e.Releases, e.Records, unlimitedQuota), nil
+	return d.recordReleases(&e.Releases, records, unlimitedQuota), nil
 }
 
 // trails holds the audit trails of all policies, from LevelAudit on.
@@ -68,15 +69,14 @@ type trails struct {
 	evictedLines uint64          // the sum over all trails
 }
 
-// trail is the audit trail of one policy. Copies of the state share the array behind lines. That is safe, because only Apply
-// appends to it, and does so beyond the end of the slice that each older copy holds.
+// trail is the audit trail of one policy.
 type trail struct {
 	policy           [32]byte
 	team             string
 	startedLate      bool   // the policy existed below LevelAudit
-	evicted          uint64 // lines[0] has the number evicted + 1
+	evicted          uint64 // the oldest line has the number evicted + 1
 	lastEvictedIndex uint64 // of the leaf of the newest evicted line
-	lines            []trailLine
+	lines            lineQueue
 	usedBytes        int
 }
 
@@ -102,12 +102,12 @@ type trailRecovery struct {
 }
 
 func (t *trail) appendLine(line trailLine) {
-	t.lines = append(t.lines, line)
+	t.lines.push(line)
 	t.usedBytes += line.size()
 }
 
 // lastNumber returns how many lines the trail has ever had.
-func (t *trail) lastNumber() uint64 { return t.evicted + uint64(len(t.lines)) }
+func (t *trail) lastNumber() uint64 { return t.evicted + uint64(t.lines.len()) }
 
 // copyOfTrail returns a policy's trail, which may be empty. The caller may change it, and pass it to storeTrail.
 func (s *trails) copyOfTrail(p *Policy) *trail {

@@ -68,14 +68,15 @@ func fairShare(sizes []int, capacity int) int {
 // trimmedTo returns a copy of the trail with the newest lines that fit into limit bytes.
 func (t *trail) trimmedTo(limit int) *trail {
 	next := *t
+	count := 0
 	for next.usedBytes > limit {
-		oldest := &next.lines[0]
+		oldest := t.lines.at(count)
 		next.usedBytes -= oldest.size()
-		next.evicted++
 		next.lastEvictedIndex = oldest.Index
-		next.lines = next.lines[1:]
+		count++
 	}
-	next.lines = orNil(slices.Clone(next.lines)) // the old array would keep the evicted records in memory
+	next.evicted += uint64(count)
+	next.lines.dropOldest(count)
 	return &next
 }
 

@@ -32,7 +32,7 @@ func (m *Machine) TrailPage(p *Policy, after api.AuditCursor) (api.AuditPage, er
 	}
 	end, recoveryFollows := d.passGaps(&page, t, recoveries)
 	for page.Next.Number < end && len(page.Lines) < maxPageLines {
-		line := &t.lines[page.Next.Number-t.evicted]
+		line := t.lines.at(int(page.Next.Number - t.evicted))
 		page.Next.Number++
 		page.Lines = append(page.Lines, api.AuditLine{Number: page.Next.Number, Index: line.Index, Record: line.Record})
 	}
@@ -69,7 +69,7 @@ func (d *data) passGaps(page *api.AuditPage, t *trail, recoveries []trailRecover
 	end = t.lastNumber()
 	firstUnread := cursor.Number + 1 // 0 if it is unknown
 	for _, r := range recoveries {
-		storedBefore := sort.Search(len(t.lines), func(i int) bool { return t.lines[i].Index >= r.LogSize })
+		storedBefore := sort.Search(t.lines.len(), func(i int) bool { return t.lines.at(i).Index >= r.LogSize })
 		lastBefore := t.evicted + uint64(storedBefore)
 		if storedBefore > 0 && cursor.Number < lastBefore {
 			end = lastBefore

@@ -47,10 +47,10 @@ func (d *data) writeTrails(w io.Writer) (int64, error) {
 			StartedLate:      t.startedLate,
 			Evicted:          t.evicted,
 			LastEvictedIndex: t.lastEvictedIndex,
-			Lines:            uint64(len(t.lines)),
+			Lines:            uint64(t.lines.len()),
 		})
-		for i := range t.lines {
-			out.write(&t.lines[i])
+		for i := range t.lines.len() {
+			out.write(t.lines.at(i))
 		}
 	}
 	return out.flush()

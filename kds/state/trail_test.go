@@ -22,7 +22,7 @@ func audited(t testing.TB, list ...Entry) *AuditedReleases {
 	e := &AuditedReleases{Releases: *together(t, list...), Records: make([][]byte, len(list))}
 	for i := range list {
 		if e.Releases.decisionOf(i).hasPolicy() {
-			e.Records[i] = []byte("record")
+			e.Records[i] = exampleValues.shorten([]byte("record"))
 		}
 	}
 	return e
@@ -36,7 +36,7 @@ func addLines(t *testing.T, m *Machine, p *Policy, records ...string) {
 	for batch := range slices.Chunk(records, 80) {
 		e := audited(t, slices.Repeat([]Entry{r}, len(batch))...)
 		for i, record := range batch {
-			e.Records[i] = []byte(record)
+			e.Records[i] = exampleValues.shorten([]byte(record))
 		}
 		if n := counted(t, m, e); n != len(batch) {
 			t.Fatalf("%d of %d releases were accepted", n, len(batch))
@@ -134,7 +134,7 @@ func TestMalformedAuditedReleases(t *testing.T) {
 	r := releaseOf(theirs(t, governed(t)), 1, 0)
 	for name, spoil := range map[string]func(*AuditedReleases){
 		"too few records":        func(e *AuditedReleases) { e.Records = e.Records[:1] },
-		"a long record":          func(e *AuditedReleases) { e.Records[0] = make([]byte, maxTrailRecord+1) },
+		"a long record":          func(e *AuditedReleases) { e.Records[0] = make([]byte, maxShortRecord+1) },
 		"a constraint's record":  func(e *AuditedReleases) { e.Records[1] = []byte{1} },
 		"a time without a slot":  func(e *AuditedReleases) { e.Time = 1 },
 		"a decision that is not": func(e *AuditedReleases) { e.Releases.Leaves[0].Decision = 9 },
@@ -252,7 +252,7 @@ func TestTeamGainsNoTrailSpaceFromMorePolicies(t *testing.T) {
 	s.evictDownTo(100 * trailLineOverhead)
 	kept := map[string]int{}
 	for each := range s.allTrails() {
-		kept[each.team] += len(each.lines)
+		kept[each.team] += each.lines.len()
 	}
 	if kept["quiet"] != 40 || kept["busy"] != 60 {
 		t.Errorf("kept lines: %v", kept)
@@ -265,10 +265,10 @@ func TestRestoreRefusesTrails(t *testing.T) {
 	addLines(t, good, theirs(t, good), "a", "b")
 	for name, spoil := range map[string]func(*trail, *trailRecovery){
 		"an unknown policy":        func(tr *trail, _ *trailRecovery) { tr.policy[0]++ },
-		"lines out of order":       func(tr *trail, _ *trailRecovery) { slices.Reverse(tr.lines) },
-		"a line beyond the log":    func(tr *trail, _ *trailRecovery) { tr.lines[1].Index++ },
-		"an empty record":          func(tr *trail, _ *trailRecovery) { tr.lines[0].Record = nil },
-		"a long record":            func(tr *trail, _ *trailRecovery) { tr.lines[0].Record = make([]byte, maxTrailRecord+1) },
+		"lines out of order":       func(tr *trail, _ *trailRecovery) { slices.Reverse(tr.lines.newest) },
+		"a line beyond the log":    func(tr *trail, _ *trailRecovery) { tr.lines.at(1).Index++ },
+		"an empty record":          func(tr *trail, _ *trailRecovery) { tr.lines.at(0).Record = nil },
+		"a long record":            func(tr *trail, _ *trailRecovery) { tr.lines.at(0).Record = make([]byte, maxTrailRecord+1) },
 		"evictions without leaves": func(tr *trail, _ *trailRecovery) { tr.evicted = 1 },
 		"a future recovery":        func(_ *trail, r *trailRecovery) { r.Epoch++ },
 		"a recovery without root":  func(_ *trail, r *trailRecovery) { r.Generation = 0 },

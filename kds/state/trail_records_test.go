@@ -1,0 +1,60 @@
+package state
+
+import (
+	"bytes"
+	"errors"
+	"strings"
+	"testing"
+)
+
+var exampleValues = knownValues{[]byte("cluster"), []byte("policy"), []byte("build")}
+
+// Archives store this format, so it must not change.
+func TestFormatOfShortRecords(t *testing.T) {
+	t.Parallel()
+	for record, short := range map[string]string{
+		"a cluster, policy and build.": "\x00\x02a \x00\x02, \x00\x05 and .",
+		"clusterbuild build":           "\x00\x00\xff\xff\x00\x00 build",
+		"none":                         "\xff\xff\xff\xff\xff\xffnone",
+	} {
+		if got := exampleValues.shorten([]byte(record)); string(got) != short {
+			t.Errorf("%q is shortened to %q, want %q", record, got, short)
+		}
+		if got := exampleValues.expand([]byte(short)); string(got) != record {
+			t.Errorf("%q is expanded to %q, want %q", short, got, record)
+		}
+	}
+}
+
+func FuzzShortRecords(f *testing.F) {
+	f.Add([]byte("build policy cluster policy"))
+	f.Add([]byte("\x00\x01a\xff\xff\x00\x09b"))
+	f.Fuzz(func(t *testing.T, input []byte) {
+		if record := exampleValues.expand(input); len(record) > maxTrailRecord {
+			t.Errorf("a record of %d bytes", len(record))
+		}
+		record := input[:min(len(input), maxTrailRecord)]
+		short := exampleValues.shorten(record)
+		if got := exampleValues.expand(short); len(short) > maxShortRecord || !bytes.Equal(got, record) {
+			t.Errorf("%q became %q, and then %q", record, short, got)
+		}
+	})
+}
+
+func TestReleaseWithAMalformedShortRecordIsRejected(t *testing.T) {
+	t.Parallel()
+	m := governed(t)
+	for name, short := range map[string]string{
+		"a missing length":        "\x00\x00\x00\x00\x00",
+		"a length beyond the end": "\x00\x00\x00\x00\x00\x02a",
+		"an empty record":         "\xff\xff\xff\xff\xff\xff",
+		"a long record":           strings.Repeat("\x00", maxTrailRecord),
+	} {
+		e := audited(t, releaseOf(theirs(t, m), 1, 0))
+		e.Records[0] = []byte(short)
+		if out := accept(t, m, e).(ReleasedTogether); !errors.Is(out.Results[0].Err, errNoRecord) {
+			t.Errorf("%s: %+v", name, out.Results)
+		}
+	}
+	expectTrail(t, m, fromStart, "")
+}
