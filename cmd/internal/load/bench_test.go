@@ -19,8 +19,7 @@ var (
 	duration  = flag.Duration("load.time", 30*time.Second, "of the idle phase")
 )
 
-// BenchmarkIdleAgents measures the steady state: what the nodes spend on idle agents, and how long a revocation takes to reach a
-// tenth of them.
+// BenchmarkIdleAgents measures the steady state: what the nodes spend on idle agents.
 func BenchmarkIdleAgents(b *testing.B) {
 	s := newSite(b, "").bootstrap()
 	b.ReportMetric(s.measureIdleCores(), "cpus-empty")
@@ -34,7 +33,12 @@ func BenchmarkIdleAgents(b *testing.B) {
 	b.ReportMetric(idle.requests/hours, "requests/agent-hour")
 	b.ReportMetric(idle.bytes/1e6/hours, "MB/agent-hour")
 	b.ReportMetric(s.highestPeakMiB(), "peak-MiB")
+}
 
+// BenchmarkRevocation measures how long a revocation takes to reach a tenth of the agents.
+func BenchmarkRevocation(b *testing.B) {
+	s := newSite(b, "").bootstrap()
+	f := s.startFleet(*workloads)
 	const revokedPolicies = policyCount / 10
 	began := time.Now()
 	for number := range revokedPolicies {

@@ -7,6 +7,8 @@ import (
 	"context"
 	"log/slog"
 	"math/rand/v2"
+	"runtime"
+	"runtime/debug"
 	"slices"
 	"sync"
 	"testing"
@@ -50,9 +52,24 @@ func (s *site) startFleet(count int) *fleet {
 			check(f.agents[i].Run(s.Context(), nil, func() error { return nil }))
 		})
 	})
+	s.postponeGarbageCollection()
 	time.Sleep(2*pollInterval + time.Second)
 	f.takePolls()
 	return f
+}
+
+// postponeGarbageCollection collects garbage now, and again only when this process has grown by 4 GiB. The agents share one
+// large heap here, so a collection would delay all of them at once, which cannot happen in a real fleet.
+func (s *site) postponeGarbageCollection() {
+	runtime.GC()
+	var memory runtime.MemStats
+	runtime.ReadMemStats(&memory)
+	limit := debug.SetMemoryLimit(int64(memory.Sys) + 4<<30)
+	percent := debug.SetGCPercent(-1)
+	s.Cleanup(func() {
+		debug.SetGCPercent(percent)
+		debug.SetMemoryLimit(limit)
+	})
 }
 
 // takePolls returns the polls that have ended since the last call.
