@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -324,13 +325,20 @@ func restoreWithCut(t *testing.T, number int64) bool {
 func TestRestoreIsInterruptedAtEachRequest(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
-	number := int64(0)
-	for reached := true; reached; {
-		number++
-		reached = false
-		t.Run(fmt.Sprint(number), func(t *testing.T) { reached = restoreWithCut(t, number) })
+	const concurrentRestores = 4 // a restore spends most of its time waiting
+	var started atomic.Int64
+	var restores sync.WaitGroup
+	for range concurrentRestores {
+		restores.Go(func() {
+			for reached := true; reached; {
+				number := started.Add(1)
+				reached = false
+				t.Run(fmt.Sprint(number), func(t *testing.T) { reached = restoreWithCut(t, number) })
+			}
+		})
 	}
-	if number < 30 {
-		t.Errorf("only %d requests", number)
+	restores.Wait()
+	if requests := started.Load() - concurrentRestores; requests < 30 {
+		t.Errorf("only %d requests", requests)
 	}
 }
