@@ -3,8 +3,13 @@ package state
 import (
 	"bytes"
 	"errors"
+	"math"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/policy"
 )
 
 var exampleValues = knownValues{[]byte("cluster"), []byte("policy"), []byte("build")}
@@ -22,6 +27,34 @@ func TestFormatOfShortRecords(t *testing.T) {
 		}
 		if got := exampleValues.expand([]byte(short)); string(got) != record {
 			t.Errorf("%q is expanded to %q, want %q", short, got, record)
+		}
+	}
+}
+
+// Encode sees only the short record. If the whole one exceeded maxTrailRecord, Apply would reject every attempt to release its key.
+func TestLargestRecordOfEachTEEFitsTheTrail(t *testing.T) {
+	t.Parallel()
+	const most = math.MaxUint64
+	const extraRegister = 48 // a record can have MRCONFIGID or PCR2 after the measurement of its decision
+	clusterID := api.ID{1}
+	for tee, lengths := range measurementLengths {
+		length := slices.Max(lengths)
+		measurement := bytes.Repeat([]byte{0xa1}, length+extraRegister)
+		decision := Decision{Basis: Basis{Policy: [32]byte{2}}, Use: Use{Measurement: measurement[:length]}}
+		record := api.Record{
+			Label: api.RecordLabel, ClusterID: clusterID, Epoch: most, Realm: "sim-debug",
+			Constraint: policy.Governed(decision.Basis.Policy).String(),
+			Name:       strings.Repeat("n", api.MaxName), Purpose: strings.Repeat("p", api.MaxPurpose),
+			Generation: most, Counter: most, Collateral: most, NodePolicy: most,
+			TEE: tee, Measurement: measurement, Status: strings.Repeat("s", maxTCBStatus), Time: math.MaxInt64,
+		}
+		whole, err := record.Marshal()
+		if err != nil {
+			t.Fatal(err)
+		}
+		known := decision.knownValues(clusterID)
+		if got := known.expand(known.shorten(whole)); !bytes.Equal(got, whole) {
+			t.Errorf("%s: a record of %d bytes is expanded to %d", tee, len(whole), len(got))
 		}
 	}
 }
