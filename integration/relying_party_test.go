@@ -56,7 +56,7 @@ for (const [name, c] of Object.entries(JSON.parse(readFileSync(0, 'utf8')))) {
 console.log(JSON.stringify(outcomes));`
 )
 
-func TestRelyingPartyGuideShowsTheExamples(t *testing.T) {
+func TestRelyingPartyGuideShowsTheExample(t *testing.T) {
 	t.Parallel()
 	for language, name := range map[string]string{"python": "verify.py", "ts": "verify.ts"} {
 		if blockOf(t, readPage(t, relyingPartyGuide), language) != readPage(t, relyingPartyExamples+"/"+name) {
