@@ -35,7 +35,7 @@ func TestUnitsStartTheDaemons(t *testing.T) {
 	}
 	defer taken.Close()
 	configs := daemonConfigurations(t)
-	archive := configurations(t, "docs/reference/configuration.md")[5:]
+	archive := configurations(t, "docs/reference/configuration.md")[3:]
 	if len(archive) != 1 {
 		t.Fatalf("docs/reference/configuration.md has %d configurations of the archive server", len(archive))
 	}

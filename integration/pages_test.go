@@ -136,7 +136,7 @@ func TestGuestsPage(t *testing.T) {
 	}
 }
 
-// TestPublicPage verifies what a node serves over plain HTTP with the tools that docs/how-to/public-api.md names, and sees them refuse what
+// TestPublicPage verifies what a node serves over plain HTTP with the tools that examples/public-key/README.md names, and sees them refuse what
 // somebody changed on the way.
 func TestPublicPage(t *testing.T) {
 	testtier.Long(t)
@@ -147,7 +147,7 @@ func TestPublicPage(t *testing.T) {
 		}
 	}
 	public := address(t)
-	page := replaceOnce(t, shellOf(readPage(t, "docs/how-to/public-api.md")), "url=http://127.0.0.1:7443\n", "url=http://"+public+"\n")
+	page := replaceOnce(t, shellOf(readPage(t, "examples/public-key/README.md")), "url=http://127.0.0.1:7443\n", "url=http://"+public+"\n")
 	out := runShell(t, t.TempDir(), "claviger dev --functions "+address(t)+" --public "+public+" >dev.log 2>&1 &\n"+
 		"until grep -q 'Interrupt to stop' dev.log; do kill -0 $!; sleep 0.1; done\n"+page+
 		"jq -r '\"pinned \" + .cluster_id' claviger-dev/cluster.json\n"+
@@ -208,10 +208,10 @@ func configurations(t *testing.T, page string) (blocks []string) {
 func daemonConfigurations(t *testing.T) map[string]string {
 	t.Helper()
 	all := configurations(t, "docs/reference/configuration.md")
-	if len(all) != 6 {
+	if len(all) != 4 {
 		t.Fatalf("%d configurations", len(all))
 	}
-	recovery := all[3:]
+	recovery := configurations(t, "deploy/README.md")
 	own := regexp.MustCompile(`(?m)^collateral: .*$`)
 	for i, text := range all[:2] { // the next block is the same section for a PCCS
 		if all[i] = own.ReplaceAllLiteralString(text, all[2]); all[i] == text {
@@ -229,7 +229,7 @@ func daemonConfigurations(t *testing.T) map[string]string {
 func TestConfigurationsOfThePages(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	all, recovery := daemonConfigurations(t), configurations(t, "docs/reference/configuration.md")[3:]
+	all, recovery := daemonConfigurations(t), configurations(t, "deploy/README.md")
 	if code, out := started(t, "clavigerd", strings.Replace(all["clavigerd"], recovery[0], recovery[1], 1)); !pastConfiguration.MatchString(out) {
 		t.Errorf("for a rehearsal clavigerd ends with exit code %d:\n%s", code, out)
 	}

@@ -58,10 +58,8 @@ console.log(JSON.stringify(outcomes));`
 
 func TestRelyingPartyGuideShowsTheExample(t *testing.T) {
 	t.Parallel()
-	for language, name := range map[string]string{"python": "verify.py", "ts": "verify.ts"} {
-		if blockOf(t, readPage(t, relyingPartyGuide), language) != readPage(t, relyingPartyExamples+"/"+name) {
-			t.Errorf("%s differs from %s/%s", relyingPartyGuide, relyingPartyExamples, name)
-		}
+	if blockOf(t, readPage(t, relyingPartyGuide), "python") != readPage(t, relyingPartyExamples+"/verify.py") {
+		t.Errorf("%s differs from %s/verify.py", relyingPartyGuide, relyingPartyExamples)
 	}
 }
 

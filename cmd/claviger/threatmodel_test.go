@@ -55,8 +55,8 @@ func guidedWays() []guidedWay {
 	ways := []guidedWay{
 		{workload: "app", platform: onSGX, source: passage{"docs/how-to/policies.md", "## Allow a build"}},
 		{workload: "Gramine enclave", platform: onSGX, source: passage{"docs/how-to/gramine.md", "gramine-sgx-sign"}},
-		{workload: "pod", platform: onXeon, podRow: podOnTDX, source: passage{"docs/how-to/kubernetes.md", "7. Compute the entry"}},
-		{workload: "pod", platform: onEPYC, podRow: podOnSNP, source: passage{"docs/how-to/kubernetes.md", "--machine-memory"}},
+		{workload: "pod", platform: onXeon, podRow: podOnTDX, source: passage{"deploy/kubernetes/README.md", "7. Compute the entry"}},
+		{workload: "pod", platform: onEPYC, podRow: podOnSNP, source: passage{"deploy/kubernetes/README.md", "--machine-memory"}},
 	}
 	for platform, source := range measureImage {
 		ways = append(ways, guidedWay{workload: "function host or app", platform: platform, source: source})
