@@ -14,19 +14,35 @@ import (
 	"testing"
 )
 
-// named matches a test as docs/audit/attacks.md names it: `package.Test`.
+// named matches a test as the tables of attacks name it: `package.Test`.
 var named = regexp.MustCompile("`([a-z0-9/-]+)\\.(Test[A-Za-z0-9_]+)`")
+
+// attackIndexRow matches a row of docs/audit/attacks.md, and captures the design document that it links to.
+var attackIndexRow = regexp.MustCompile(`(?m)^\|.*\(\.\./\.\./([\w/]+/DESIGN\.md)`)
 
 var writeAttacks = flag.Bool("attacks.write", false, "correct the packages of the tests in the tables of attacks")
 
 // TestAttacksNameTests: every test in the tables of attacks exists, in the package that the page names.
 func TestAttacksNameTests(t *testing.T) {
 	t.Parallel()
-	checkNamedTests(t, "docs/audit/attacks.md", 250)
+	const index = "docs/audit/attacks.md"
+	found := checkNamedTests(t, index, 1)
+	checked := map[string]bool{}
+	for _, row := range attackIndexRow.FindAllStringSubmatch(readPage(t, index), -1) {
+		design := row[1]
+		if !checked[design] {
+			checked[design] = true
+			found += checkNamedTests(t, design, 1)
+		}
+	}
+	if found < 250 {
+		t.Errorf("found only %d names of tests through %s", found, index)
+	}
 	checkNamedTests(t, "raftstore/DESIGN.md", 50)
 }
 
-func checkNamedTests(t *testing.T, name string, atLeast int) {
+// checkNamedTests returns how many tests a page names.
+func checkNamedTests(t *testing.T, name string, atLeast int) int {
 	t.Helper()
 	page, found := readPage(t, name), 0
 	tests := map[string][]string{}
@@ -65,6 +81,7 @@ func checkNamedTests(t *testing.T, name string, atLeast int) {
 			t.Fatal(err)
 		}
 	}
+	return found
 }
 
 // packages returns the directories that have tests.

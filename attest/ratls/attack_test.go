@@ -37,7 +37,7 @@ var channelAttacks = []attack{
 	{"TLS talked down", "is a server that knows TLS 1.2 only", attackTLS12},
 }
 
-// The attacks that docs/audit/attacks.md names, each a test of its own.
+// The attacks that DESIGN.md names, each a test of its own.
 
 func TestManInTheMiddle(t *testing.T)             { perform(t, attackMiddle) }
 func TestRelayOfServerEvidence(t *testing.T)      { perform(t, attackRelayServer) }
