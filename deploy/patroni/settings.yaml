@@ -3,7 +3,7 @@
 #   patronictl edit-config --apply settings.yaml
 #
 # For a new cluster, put them below bootstrap.dcs in Patroni's configuration.
-# Patroni 3.0.2 with etcd3 can lose confirmed commits: see "Patroni" in deploy/patroni/README.md.
+# Patroni 3.0.2 with etcd3 can lose confirmed commits: see deploy/patroni/README.md.
 
 # A commit is confirmed when a standby has it, and only that standby can become the primary.
 synchronous_mode: true
