@@ -54,7 +54,7 @@ var patroniFaults = map[string]func(testing.TB, *postgrestest.Patroni, *postgres
 	},
 }
 
-// patroniOptions are those of the URL in docs/reference/configuration.md, without TLS.
+// patroniOptions are those of the URL in deploy/patroni/README.md, without TLS.
 const patroniOptions = "&connect_timeout=2&pool_max_conns=8"
 
 func startPatroni(t testing.TB, faults []string) failing {

@@ -16,7 +16,7 @@ const referenceIntroduction = `# Command reference
 <!-- Generated from the help texts. To update: CLAVIGER_TRANSCRIPT=1 go test -run TestCommandReference ./cmd/claviger -->
 
 This page contains the help of every command of claviger on Linux. The flags of [claviger](#claviger) itself apply to all commands.
-For the daemons, see [Configuration](configuration.md). [The command line](command-line.md) explains how a command finds its cluster, and lists old spellings of flags.
+For the daemons, see [Configuration](configuration.md). [The command line](command-line.md) explains how a command finds its cluster.
 
 | Command | Purpose |
 |---|---|

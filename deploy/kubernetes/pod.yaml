@@ -1,5 +1,5 @@
 # A Confidential Containers pod that gets a key at startup, and renewed secrets and certificates from a sidecar.
-# Replace CLUSTER_ID, POLICY_ID and the image, and then run genpolicy: see docs/how-to/kubernetes.md.
+# Replace CLUSTER_ID, POLICY_ID and the image, and then run genpolicy: see deploy/kubernetes/README.md.
 # This is an experiment: Kata 4.1 does not protect a pod's keys from its host. That guide explains why.
 apiVersion: v1
 kind: Pod
