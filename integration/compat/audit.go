@@ -77,10 +77,11 @@ func (a *auditSite) takeSnapshot() error {
 
 func (a *auditSite) restoreSnapshot() error {
 	a.stop(false)
-	if err := errors.Join(a.remove("disk-*"), a.bootNodes()); err != nil {
+	if err := a.remove("disk-*"); err != nil {
 		return err
 	}
-	return a.claviger(nil, signed([]string{"cluster", "restore", "production", snapshotFile, "--share-key", "share.key", "--yes"}, "operator.key")...)
+	_, err := a.restoreCluster(snapshotFile)
+	return err
 }
 
 // checkRestoredTrail wants the line that has the number of a lost one, although the cursor has passed that number.
@@ -109,12 +110,8 @@ func (a *auditSite) obtainKey(name string) error {
 	return err
 }
 
-func (a *auditSite) readTrail(flags []string) ([]byte, error) {
-	return a.c.output(a.dir, nil, filepath.Join(a.bin, "claviger"), append([]string{"audit", shop, "--json", "--sim", "world.json"}, flags...)...)
-}
-
 func (a *auditSite) wantRefusal(text string, flags ...string) error {
-	if _, err := a.readTrail(flags); err == nil || !strings.Contains(err.Error(), text) {
+	if _, err := a.readTrail(flags...); err == nil || !strings.Contains(err.Error(), text) {
 		return fmt.Errorf("claviger audit must fail with %q: %v", text, err)
 	}
 	return nil
@@ -122,7 +119,7 @@ func (a *auditSite) wantRefusal(text string, flags ...string) error {
 
 // wantTrail compares the releases, written as NUMBER:NAME, and the reasons of the gaps between them.
 func (a *auditSite) wantTrail(want string, flags ...string) error {
-	out, err := a.readTrail(flags)
+	out, err := a.readTrail(flags...)
 	if err != nil {
 		return err
 	}
@@ -143,5 +140,5 @@ func (a *auditSite) wantTrail(want string, flags ...string) error {
 	if got := strings.Join(words, " "); got != want {
 		return fmt.Errorf("the trail has %q, want %q", got, want)
 	}
-	return a.noteFields("claviger audit", out)
+	return nil
 }

@@ -35,7 +35,7 @@ type clusterCase struct {
 	Resumes bool `json:"resumes,omitempty"`
 	// Report has members that 'claviger cluster recover inspect' must print.
 	Report map[string]any `json:"report,omitempty"`
-	// Guest is who has got the certificates in tls/.
+	// Guest is the workload of acme/shop, which has got any certificates in tls/.
 	Guest guest `json:"guest,omitempty"`
 	// Releases is the size of the log of key releases, which must not shrink.
 	Releases int          `json:"releases"`
@@ -45,6 +45,7 @@ type clusterCase struct {
 	Backups  []backupCase `json:"backups,omitempty"`
 	// Repair comes before Readings if the cluster was restored from its outdated snapshot.
 	Repair []reading `json:"repair,omitempty"`
+	Trail  trailCase `json:"trail,omitzero"`
 }
 
 const devFolder = "dev" // in place of a kind of archive: the folder of 'claviger dev'

@@ -98,6 +98,12 @@ func (c *checker) checkRelease(release string, newest bool) {
 			return one(c.onCopy(filepath.Join(dir, operatorFolder), (*site).restoreFromSnapshot))
 		})
 	}
+	if name := "data " + release + " restored cluster folder"; stored(restoredFolder) && c.wants(name) {
+		c.checkRestoredFolder(filepath.Join(dir, restoredFolder), name)
+	}
+	if stored(composeFolder) {
+		item("Compose file and compose.lock", func() []string { return one(c.onCopy(filepath.Join(dir, composeFolder), (*site).compareLock)) })
+	}
 	for _, kind := range []string{"file", "remote", "bolt"} {
 		c.checkCluster(filepath.Join(dir, kind), "data "+release+" cluster with archive: "+kind, newest)
 	}
@@ -152,6 +158,7 @@ func (c *checker) checkCluster(dir, name string, newest bool) {
 	}
 	// An inventory has the day on which each key was last used. It shows what was stored only until somebody takes a key.
 	c.checkReadings(s, name, want.Readings, true)
+	c.checkTrail(s, name, &want)
 	c.item(name+": keys", func() []string { return s.compareKeys(&want) })
 	if want.Guest != nil {
 		c.item(name+": certificates", func() []string { return s.compareCertificates(want.Guest) })

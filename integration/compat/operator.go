@@ -18,16 +18,15 @@ const operatorFolder = "operator"
 // storedSite stands for the site's folder in stored configurations, which name the simulated world by an absolute path.
 const storedSite = "/SITE"
 
-// relocate replaces the site's folder in all configurations. Inside the snapshot it also maps the ports, which mapPorts does elsewhere.
+// relocate replaces the site's folder in all configurations. Inside snapshots it also maps the ports, which mapPorts does elsewhere.
 func (s *site) relocate(from, to string, ports map[string]string) error {
 	replace := func(raw []byte) []byte { return bytes.ReplaceAll(raw, []byte(from), []byte(to)) }
 	if err := s.editFiles(replace, "disk-*/node.yaml", "production/*/node.yaml", "production/cluster.yaml"); err != nil {
 		return err
 	}
-	if _, err := os.Stat(s.path(snapshotFile)); err != nil {
-		return nil // 55ffa48 had no snapshots
-	}
-	return editSnapshot(s.path(snapshotFile), func(raw []byte) []byte { return mapAddresses(replace(raw), ports) })
+	return s.eachFile([]string{snapshotFile, secondSnapshot}, func(name string) error {
+		return s.editRecordedSnapshot(name, func(raw []byte) []byte { return mapAddresses(replace(raw), ports) })
+	})
 }
 
 // bootNodes starts three nodes on their disks, as the node image does.

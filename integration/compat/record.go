@@ -130,6 +130,9 @@ func (c *checker) recordData(dir string) error {
 			return err
 		}
 	}
+	if err := c.recordCompose(filepath.Join(dir, composeFolder)); err != nil {
+		return fmt.Errorf("the Compose folder: %w", err)
+	}
 	if err := c.recordDev(filepath.Join(dir, devFolder)); err != nil {
 		return fmt.Errorf("claviger dev: %w", err)
 	}
@@ -138,7 +141,7 @@ func (c *checker) recordData(dir string) error {
 
 // recordClusters records the wanted clusters that dir does not have yet.
 func (c *checker) recordClusters(dir string) error {
-	for _, kind := range []string{"disabled", "recovered", "rotated", "bolt", "file", "remote", "backups", postgresFolder, "snapshot", secondRootFolder, operatorFolder} {
+	for _, kind := range []string{restoredFolder, "disabled", "recovered", "rotated", "bolt", "file", "remote", "backups", postgresFolder, "snapshot", secondRootFolder, operatorFolder} {
 		if _, err := os.Stat(filepath.Join(dir, kind)); err == nil || !c.wants(kind) {
 			continue
 		}
@@ -199,6 +202,9 @@ func (c *checker) recordCluster(kind, dir string) error {
 	defer s.stop(false)
 	if kind == operatorFolder {
 		return s.recordOperatorFolder(filepath.Join(dir, kind))
+	}
+	if kind == restoredFolder {
+		return s.recordRestoredFolder(filepath.Join(dir, kind))
 	}
 	archive := "file"
 	if kind == "bolt" || kind == "remote" {
@@ -582,8 +588,8 @@ func (s *site) nameWrapped(want *clusterCase) error {
 	return nil
 }
 
-// keep stores the site's files, with the ports that 'claviger sim init' gives.
-func (s *site) keep(want *clusterCase, dir string) error {
+// keep stores the site's files, with the ports that 'claviger sim init' gives, and want as expected.json.
+func (s *site) keep(want any, dir string) error {
 	// The images are those of evaluated functions, which are evaluated again without them.
 	if err := s.remove("*.log", "data/*/*.image"); err != nil {
 		return err

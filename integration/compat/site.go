@@ -46,7 +46,7 @@ type process struct {
 var (
 	storedPorts = []string{"5432", "7101", "7102", "7103", "7201", "7202", "7203", "7301", "7302", "7303", "7400", "7401", "7402", "7411", "7412", "7443", "7501", "7502", "7503", "8080", "8081", "8200"}
 	storedAddr  = regexp.MustCompile(`(127\.0\.0\.1|localhost):[0-9]+`)
-	textFiles   = []string{"*.yaml", "cluster.json", "*/cluster.json", "*/project.yaml", "disk-*/node.yaml", "production/cluster.yaml", "production/*/node.yaml", "production/*/cluster.json", "expected.json", "data/*/store.url.json", "*/*/backup-access.json", "*/*/peers.json", "*/*/members.json"}
+	textFiles   = []string{"*.yaml", lockFile, "cluster.json", "*/cluster.json", "*/project.yaml", "disk-*/node.yaml", "production/cluster.yaml", "production/*/node.yaml", "production/*/cluster.json", "expected.json", "data/*/store.url.json", "*/*/backup-access.json", "*/*/peers.json", "*/*/members.json"}
 )
 
 // newSite copies what is stored in from, which may be nothing, and gives it ports of its own.

@@ -1,0 +1,187 @@
+package main
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+)
+
+// restoredFolder is like operatorFolder, after 'cluster restore' from snapshotFile and a complete repair.
+const restoredFolder = "restored"
+
+// secondSnapshot matches the snapshot with which that restore has ended.
+const secondSnapshot = "production/snapshots/epoch-2-*.zip"
+
+// restoreCluster boots the nodes, and runs 'cluster restore'. It returns what the command says.
+func (s *site) restoreCluster(snapshot string) (map[string]any, error) {
+	if err := s.bootNodes(); err != nil {
+		return nil, err
+	}
+	args := []string{"cluster", "restore", "production", snapshot, "--share-key", "share.key", "--yes", "--timeout", patience.String()}
+	return s.ask(signed(args, "operator.key")...)
+}
+
+// recordRestoredFolder keeps a cluster that was restored onto empty disks and repaired, and then lost power.
+func (s *site) recordRestoredFolder(dir string) error {
+	want := &clusterCase{About: "restored with 'cluster restore' from an outdated snapshot, repaired, and ended at once", Recoveries: 1}
+	if err := s.bootstrapOverNetwork(); err != nil {
+		return err
+	}
+	if err := errors.Join(s.handOut(want), s.team()); err != nil {
+		return err
+	}
+	g, err := s.admitGuest()
+	if err != nil {
+		return err
+	}
+	if err := s.outdateSnapshot(want, g); err != nil {
+		return err
+	}
+	s.stop(false)
+	if err := s.remove("disk-*"); err != nil {
+		return err
+	}
+	if _, err := s.restoreCluster(snapshotFile); err != nil {
+		return err
+	}
+	if err := s.useRestoredCluster(want, g); err != nil {
+		return err
+	}
+	s.stop(false)
+	return errors.Join(
+		s.remove("production/.gitignore", "production/*/.gitignore"),                     // they would keep keys out of this repository
+		s.remove("production/snapshots/epoch-1-*", "disk-*/log", "disk-*/data/recovery"), // they name this machine's folders
+		s.relocate(s.dir, storedSite, s.portsToStore()),
+		s.keep(want, dir),
+	)
+}
+
+// outdateSnapshot takes a snapshot, and then adds a rotation and key releases that the restore loses. A cursor has passed them.
+func (s *site) outdateSnapshot(want *clusterCase, g guest) error {
+	return errors.Join(
+		s.putSecret(shop+"/db", "db.txt", "correct horse", "carol"),
+		s.remember(want, ofRunKeys, nil, append(g.command("run"), "--key", "before=before.key,record=before.record", "--secret", "db=db.txt")...),
+		s.claviger(nil, signed([]string{"cluster", "snapshot", "production", snapshotFile})...),
+		s.claviger(nil, rotation(shop)...),
+		s.remember(want, ofRunKeys, nil, append(g.command("run"), "--key", "named=named.key,version=2,record=named.record")...),
+		s.keepCursor(want, g, "lost"),
+		s.claviger(nil, signed([]string{"log", "publish", savedLog})...), // the restored nodes lack the old leaves
+	)
+}
+
+// useRestoredCluster follows the repair to its end, and takes a key under the new root.
+func (s *site) useRestoredCluster(want *clusterCase, g guest) error {
+	const ofRepair = "a finished repair"
+	repair := signed([]string{"repair", shop}, "alice", "bob")
+	err := errors.Join(
+		s.claviger(nil, repair...),
+		s.claviger(nil, append(repair, "--confirm")...),
+		asError(s.compareReadings(want.Readings)), // the workloads start
+		s.claviger(nil, append(repair, "--all-started")...),
+		s.keepCursor(want, g, "repaired"),
+		s.remember(want, ofRunKeys, nil, append(g.command("run"), "--key", "after=after.key,record=after.record")...),
+		s.remember(want, ofRepair, []string{"complete", "unconfirmed", "awaits_all_started"}, append(repair, "--dry-run")...),
+		s.keepTrail(want, g),
+	)
+	if err != nil {
+		return err
+	}
+	want.Guest = g
+	args := []string{"derive", "--machine", "app", "--image", "orders", "--name", "db", "--purpose", "aes-256"}
+	sum, err := s.key(args...)
+	want.Keys = append(want.Keys, keyCase{Args: args, SHA256: sum, Generation: 2})
+	return err
+}
+
+// checkRestoredFolder restores the stored cluster once more in its folder: with its disks, and then without them.
+func (c *checker) checkRestoredFolder(dir, name string) {
+	err := c.onCopy(dir, func(s *site) error {
+		const losesEntries = false
+		want, err := s.restoreAgain(secondSnapshot, losesEntries)
+		if err != nil {
+			return err
+		}
+		c.checkTrail(s, name, want)
+		c.checkReadings(s, name, want.Readings, false)
+		c.item(name+": the agent's audit file", func() []string { return one(s.noteAuditFile(want.Guest)) })
+		return s.claviger(nil, signed([]string{"cluster", "snapshot", "production", "new.zip"})...)
+	})
+	c.item(name+": restore with the disks", func() []string { return one(err) })
+
+	// The first snapshot lacks the second root secret, so only the cluster folder has it now.
+	err = c.onCopy(dir, func(s *site) error {
+		if err := s.remove("disk-*"); err != nil {
+			return err
+		}
+		const losesEntries = true
+		_, err := s.restoreAgain(snapshotFile, losesEntries)
+		return err
+	})
+	c.item(name+": restore from the first snapshot", func() []string { return one(err) })
+}
+
+// restoreAgain restores a stored cluster with a snapshot that its folder has recorded, and compares the keys.
+func (s *site) restoreAgain(snapshotPattern string, losesEntries bool) (*clusterCase, error) {
+	want := new(clusterCase)
+	// With their new ports, the generated files would count as edited by hand.
+	if err := errors.Join(s.load("expected.json", want), s.relocate(storedSite, s.dir, s.ports), s.remove("production/*/node.yaml")); err != nil {
+		return nil, err
+	}
+	snapshots, err := filepath.Glob(s.path(snapshotPattern))
+	if err != nil || len(snapshots) != 1 {
+		return nil, errors.Join(err, fmt.Errorf("%d files match %s, want 1", len(snapshots), snapshotPattern))
+	}
+	said, err := s.restoreCluster(snapshots[0])
+	if err != nil {
+		return nil, err
+	}
+	result := map[string]any{"state": "restored", "lost_entries": losesEntries}
+	if !within(result, said) {
+		return nil, fmt.Errorf("cluster restore says %s, want %s", asJSON(said), asJSON(result))
+	}
+	return want, asError(s.compareKeys(want))
+}
+
+// noteAuditFile has an agent serve a secret, and notes the fields of its audit file, which log collectors parse.
+func (s *site) noteAuditFile(g guest) error {
+	const file = "agent.jsonl"
+	if err := s.startAgent(slices.Concat(agentOf(g), []string{"--audit-file", file})); err != nil {
+		return err
+	}
+	_, err := s.vault("secret/data/db", "")
+	s.end(true, "agent")
+	if err != nil {
+		return err
+	}
+	lines, err := os.ReadFile(s.path(file))
+	if err != nil {
+		return err
+	}
+	return s.noteFields("claviger agent --audit-file", lines)
+}
+
+// editRecordedSnapshot is like editSnapshot, and also replaces the file's hash if the cluster folder has recorded it.
+func (s *site) editRecordedSnapshot(name string, edit func([]byte) []byte) error {
+	before, err := hashFile(name)
+	if err != nil {
+		return err
+	}
+	if err := editSnapshot(name, edit); err != nil {
+		return err
+	}
+	after, err := hashFile(name)
+	if err != nil {
+		return err
+	}
+	return s.editFiles(func(raw []byte) []byte { return bytes.ReplaceAll(raw, before, after) }, "production/snapshot-hashes.txt")
+}
+
+// hashFile returns a file's SHA-256 in hex.
+func hashFile(name string) ([]byte, error) {
+	raw, err := os.ReadFile(name)
+	return fmt.Appendf(nil, "%x", sha256.Sum256(raw)), err
+}
