@@ -96,8 +96,9 @@ func (c *checker) noLocalPaths(dir string) error {
 }
 
 // byChance matches fields that one run has and the next one lacks: those about the calls of the last moments, about days that are ahead,
-// and about a node that has not answered in time.
-var byChance = regexp.MustCompile(`^GET /status 200 calls\.(outcomes\.|longest\[)|^claviger cluster status: (next_evaluations|firmware_risk\.uncounted)`)
+// about a node that has not answered in time, and about an agent that is still starting.
+var byChance = regexp.MustCompile(`^GET /status 200 calls\.(outcomes\.|longest\[)|^claviger cluster status: (next_evaluations|firmware_risk\.uncounted)` +
+	`|^claviger agent --audit-file: (error|response\.cached) `)
 
 // addLines writes a listing with what it had: some answers come with data of earlier releases only.
 func (c *checker) addLines(file, about string, lines []string) error {
