@@ -342,15 +342,15 @@ func TestNewNameBesideBuildsWithoutHolds(t *testing.T) {
 	name := w.request("program:app/key/new", 0)
 	name.Set = nil
 	for range 2 { // build:earlier, and the second build
-		if first := w.holds(w.build(3), name, api.HoldDone).First; first != 1 {
-			t.Fatalf("beside an old build, a new name gets counter %d", first)
+		if reply := w.holds(w.build(3), name, api.HoldDone); reply.First != 1 || !reply.Unrecorded {
+			t.Fatalf("beside an old build, a new name gets %+v", reply)
 		}
 		p, _ := w.machine.Policy(w.of.ID)
 		list, _ := w.service.holdersOf(p)
 		must[api.StatementReply](t)(w.governs(w.after(govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = "build:"+list[0].Name, 3 }), alice, bob))
 	}
-	if first := w.holds(w.build(3), name, api.HoldDone).First; first != 3 {
-		t.Errorf("after their move, a new name gets counter %d", first)
+	if reply := w.holds(w.build(3), name, api.HoldDone); reply.First != 3 || reply.Unrecorded {
+		t.Errorf("after their move, a new name gets %+v", reply)
 	}
 	w.gets(w.build(2), 2)
 	w.retires(w.retirement(2, "", false), "build:")

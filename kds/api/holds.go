@@ -201,6 +201,8 @@ type HoldReply struct {
 	// First is the counter that an app's key name gets if it has no hold yet. It is the newest counter, unless older data may exist that the
 	// cluster has no record of.
 	First uint64 `json:"first,omitempty" since:"13"`
+	// Unrecorded is set if a program has no hold, and builds that record no holds have used the policy. The name may then have data.
+	Unrecorded bool `json:"unrecorded,omitempty" since:"16"`
 	// Handed contains the keys that a program's name had under another constraint, and that were handed over to this policy.
 	// Counter 1 refers to these keys. The field stays set after a move to a later counter.
 	Handed  *HandedKeys    `json:"handed,omitempty" since:"13"`
@@ -256,8 +258,9 @@ type VersionsReply struct {
 	HandedOver  bool        `json:"handed_over,omitempty"` // programs get the key that Name had under another constraint
 	Unconfirmed bool        `json:"unconfirmed,omitempty"` // see HoldReply
 	Retirement  *Retirement `json:"retirement,omitempty"`
-	First       uint64      `json:"first,omitempty" since:"13"` // see HoldReply
-	Loss        Loss        `json:"loss,omitzero" since:"15"`   // see HoldReply
+	First       uint64      `json:"first,omitempty" since:"13"`      // see HoldReply
+	Loss        Loss        `json:"loss,omitzero" since:"15"`        // see HoldReply
+	Unrecorded  bool        `json:"unrecorded,omitempty" since:"16"` // see HoldReply
 
 	Members string `json:"members,omitempty" since:"15"` // the API addresses of the members, separated by spaces
 }

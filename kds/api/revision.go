@@ -29,7 +29,7 @@ import (
 //	14 Cluster.AWS, and the measurements of AWS's instances and enclaves
 //	15 exact key requests, the revision and root of a hold, and reports of refused key records
 //	   (also HoldReply.Changes, and the members in HoldReply and VersionsReply)
-//	16 audit trails, refusals, and Build.ConfigID
+//	16 audit trails, refusals, Build.ConfigID, and HoldReply.Unrecorded
 func KnownRevision() uint64 { return 16 }
 
 // Revision is the API revision of an earlier release. Its value never changes.

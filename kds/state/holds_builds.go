@@ -154,6 +154,11 @@ func (s *holds) forgetUses(p *Policy, marks buildMarks, name string, oldestNeede
 	return nil
 }
 
+// HasBuildsWithoutHolds reports whether builds that record no holds may still need keys of a policy.
+func (m *Machine) HasBuildsWithoutHolds(p *Policy) bool {
+	return len(m.frozenData().holds.buildsWithoutHolds(p)) > 0
+}
+
 // buildsWithoutHolds returns the builds that record no holds, but have received keys that are not retired yet. Each Need has the
 // oldest counter of those keys.
 //

@@ -50,6 +50,7 @@ type HoldView struct {
 	Epoch       uint64
 	Live        api.LiveVersions
 	First       uint64
+	Unrecorded  bool
 	Loss        api.Loss
 }
 
@@ -160,8 +161,10 @@ func safeWhileUnconfirmed(w *Workload, h *HoldView) bool {
 func FirstVersion(w *Workload, h *HoldView) (api.Version, error) {
 	recordsPredateLoss := w.RecordsSince != 0 && w.RecordsSince <= h.Loss.From
 	mayBeLost := h.Loss.To > 0 && !recordsPredateLoss // Loss.To is 0 if no recovery can have lost the hold
+	// Builds that record no holds got the newest generation, so a name that may have their data must get it too.
+	followsRotations := h.Governed && !h.Unrecorded
 	switch {
-	case !mayBeLost && w.NewestGeneration && h.Governed:
+	case !mayBeLost && w.NewestGeneration && followsRotations:
 		// Under a policy, a request for the first generation gets the root that belongs to the counter.
 		return api.Version{Generation: api.FirstGeneration, Counter: h.Live.Counter}, nil
 	case !mayBeLost && w.NewestGeneration:

@@ -124,6 +124,15 @@ func TestFirstVersionOfAGuest(t *testing.T) {
 	}
 }
 
+// A guest of 0.7.0 recorded no hold, and used the newest root. After its update, it must get the same key.
+func TestFirstVersionBesideBuildsWithoutHolds(t *testing.T) {
+	h := &HoldView{Governed: true, Unrecorded: true, Live: api.LiveVersions{Generation: 2, Counter: 3}, First: 1}
+	got, err := FirstVersion(&Workload{NewestGeneration: true}, h)
+	if want := (api.Version{Generation: 2, Counter: 3}); got != want || err != nil {
+		t.Errorf("version %+v, want %+v: %v", got, want, err)
+	}
+}
+
 func TestReportOfCandidates(t *testing.T) {
 	want := Candidates{Oldest: counter(2), Newest: api.Version{Generation: 3, Counter: 4}}
 	report := want.Report()

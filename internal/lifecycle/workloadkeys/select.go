@@ -27,6 +27,7 @@ func (n *Name) View() *HoldView {
 		Epoch:       r.Epoch,
 		Live:        r.Live,
 		First:       r.First,
+		Unrecorded:  r.Unrecorded,
 		Loss:        r.Loss,
 	}
 }

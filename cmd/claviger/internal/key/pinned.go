@@ -54,7 +54,13 @@ func versionOfCounter(counter uint64, pinned api.Version) api.Version {
 
 // versionOfUnusedName predicts the version of a name that is not pinned yet. It applies the same rule as workloads do.
 func versionOfUnusedName(name string, versions *api.VersionsReply, governed, forApp bool) (v api.Version, note string, err error) {
-	hold := &workloadkeys.HoldView{Governed: governed, Live: versions.Live, First: versions.First, Loss: versions.Loss}
+	hold := &workloadkeys.HoldView{
+		Governed:   governed,
+		Live:       versions.Live,
+		First:      versions.First,
+		Unrecorded: versions.Unrecorded,
+		Loss:       versions.Loss,
+	}
 	v, err = workloadkeys.FirstVersion(&workloadkeys.Workload{NewestGeneration: !forApp}, hold)
 	switch {
 	case err != nil:
