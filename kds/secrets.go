@@ -115,7 +115,7 @@ func (s *Service) checkConfirmed(p *state.Policy) error {
 		return nil
 	}
 	return api.NewProblem(api.CodeUnconfirmed, fmt.Sprintf("a recovery has lost entries, perhaps a change of the policy or of a secret; "+
-		"ask the approvers to sign the missing changes again, and then run 'claviger policy registers %s --confirm'", p.Name))
+		"ask the approvers to run 'claviger repair %s' with their --key and --cluster", p.Name))
 }
 
 func (s *Service) findReadableSecret(p *state.Policy, name string) (*state.Secret, error) {

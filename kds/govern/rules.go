@@ -61,7 +61,7 @@ func (r *Rules) Admit(v *attest.Verified, now time.Time) error {
 			Clause: "allow",
 			Want:   "an alternative",
 			Got:    "none",
-			Hint:   "the policy allows no builds yet; ask its approvers to run 'claviger policy allow'",
+			Hint:   "the policy allows no builds: it is new, or they were all revoked; see 'claviger policy history'",
 		}}
 	}
 	for i := range r.Allow {

@@ -103,7 +103,7 @@ func (d *data) checkRetirement(p *Policy, s *govern.Statement) error {
 		return fmt.Errorf("%w by %s. See 'claviger key retire --help' for what each kind of holder needs", ErrNeeded, strings.Join(names, ", "))
 	}
 	if !d.policyConfirmed(p) {
-		return fmt.Errorf("%w, possibly: a recovery has lost entries that may have recorded holders. Start all workloads of the policy, then confirm with 'claviger policy registers'",
+		return fmt.Errorf("%w, possibly: a recovery has lost entries that may have recorded holders. Start all workloads of the policy, then confirm with 'claviger repair'",
 			ErrNeeded)
 	}
 	return nil

@@ -65,7 +65,7 @@ func Admission(err error, constraint string, ownConstraint func() (string, error
 		if build, ownErr := ownConstraint(); ownErr == nil {
 			code, _, _ := strings.Cut(build, " SEC:") // the constraint up to its SEC clause
 			return fmt.Errorf(
-				"%w; if this build is missing from the policy, its approvers can allow it: claviger policy allow %s %s --key %s%s",
+				"%w; if this build is missing from the policy and was not revoked, its approvers can allow it: claviger policy allow %s %s --key %s%s",
 				err, id, code, remedy.Path(approver), Weakness(build))
 		}
 	}

@@ -77,8 +77,7 @@ func OverviewOf(ctx context.Context, r *policy.Reader, name string) (*Overview, 
 
 func unconfirmedText(policyName string) string {
 	return "A recovery has lost entries, so later writes and deletions may be missing. Nobody can read a secret until the approvers confirm.\n" +
-		"They first sign lost changes of the policy again. Writers then repeat lost writes. The last step is: claviger policy registers " +
-		policyName + " --confirm"
+		"They run 'claviger repair " + policyName + "' with their --key and --cluster, which also lists the lost writes that their journals record."
 }
 
 func describeState(info api.SecretInfo) string {

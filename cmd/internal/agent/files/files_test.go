@@ -190,7 +190,7 @@ func TestOutdatedVersionDoesNotReplaceAFile(t *testing.T) {
 		})
 		w.has("a", "2", "lost", "1")
 		_, err := (&world{w.Fake, t, w.dir + "2"}).open()
-		refused(t, "a start with an unconfirmed secret", err, "policy registers")
+		refused(t, "a start with an unconfirmed secret", err, "claviger repair")
 		w.Change(func(s *state) {
 			old.Unconfirmed, s.Unconfirmed = false, false
 			s.Secrets["a"] = old

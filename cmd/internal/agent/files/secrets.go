@@ -228,7 +228,7 @@ func (s *secretSyncer) updateFile(ctx context.Context, listed api.SecretInfo) (p
 		return nil, nil
 	case listed.Unconfirmed:
 		f.requested = versionStamp{} // read it again after the confirmation: the new epoch can make a refused version valid
-		return errors.New("a recovery has lost entries, so it may be outdated; the approvers must confirm it with 'claviger policy registers'"), nil
+		return errors.New("a recovery has lost entries, so it may be outdated; the approvers must confirm it with 'claviger repair'"), nil
 	case stampOf(listed) == f.requested: // this version was read before, so the outcome is the same
 		return f.problem, nil
 	case s.dir.hasPathConflict(listed.Name):

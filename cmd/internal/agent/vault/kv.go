@@ -168,7 +168,7 @@ func (s *server) allSecrets(ctx context.Context) ([]api.SecretInfo, error) {
 	}
 	if list.Unconfirmed {
 		return list.Secrets, httpErrorf(http.StatusServiceUnavailable, "a recovery of the cluster has lost entries, so secrets may be missing: "+
-			"the approvers confirm them with 'claviger policy registers'")
+			"the approvers confirm them with 'claviger repair'")
 	}
 	return list.Secrets, nil
 }
