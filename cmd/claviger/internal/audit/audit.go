@@ -98,7 +98,7 @@ func (f *readFlags) run(ctx context.Context, s *cli.Streams, policy string) erro
 	if err := r.printNewLines(ctx); err != nil {
 		return err
 	}
-	if !s.JSON && !r.table.hasHeading {
+	if !s.JSON && !r.table.hasHeading && f.name == "" { // with --name, the filter has warned
 		s.Notice("no key releases, refusals or gaps were found")
 	}
 	return nil

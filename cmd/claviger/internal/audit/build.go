@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"maps"
@@ -9,6 +10,8 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -144,4 +147,22 @@ func (s *session) describeStanding(b api.Build) string {
 		}
 	}
 	return "matches no entry of the policy"
+}
+
+// adviseRevocation says how to revoke each entry of the current policy that matches a build. The commands are dry runs, and
+// name the policy by its id, because another policy may have taken its name.
+func (s *session) adviseRevocation(b api.Build) (advice []string) {
+	key := remedy.Path(cmp.Or(s.keyFile, "YOUR_KEY"))
+	for i, entry := range govern.InForce(s.history).Allow {
+		if matches, _ := matchEntry(entry, b); !matches {
+			continue
+		}
+		build, ok := policy.RevokeArgument(entry)
+		if !ok {
+			advice = append(advice, fmt.Sprintf("edit entry %d, which also allows other builds; see docs/how-to/revoke.md", i+1))
+			continue
+		}
+		advice = append(advice, fmt.Sprintf("claviger policy revoke %s %s --key %s%s --dry-run", s.policy.ID, remedy.Word(build), key, s.cluster.SameCluster()))
+	}
+	return advice
 }

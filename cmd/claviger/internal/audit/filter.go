@@ -20,7 +20,13 @@ type filter struct {
 	heldGaps []line // gaps before that, whose end is not known yet
 
 	hiddenReleases, hiddenGaps int // of the trail, by --since
+
+	foundName  bool     // a release has matched --name
+	otherNames []string // of the releases that --name has hidden, quoted
 }
+
+// maxOtherNames limits the names that a warning lists.
+const maxOtherNames = 10
 
 // parseSince parses a time or an age. It returns zero for an empty text.
 func parseSince(text string, now time.Time) (time.Time, error) {
@@ -95,4 +101,31 @@ func (f *filter) selectRefusals(lines []line) []line {
 // a workload that is refused often gives up before it names what it wanted.
 func (f *filter) matchesName(l line) bool {
 	return f.name == "" || l.Name == "" || f.name == l.Name || f.name == l.Policy+"/"+l.Name
+}
+
+// recordName notes the name of a released key or secret, for warnAboutUnknownName.
+func (f *filter) recordName(l line) {
+	if l.Outcome != released {
+		return
+	}
+	if f.matchesName(l) {
+		f.foundName = true
+		return
+	}
+	name := strconv.Quote(l.Name)
+	if l.Kind != "certificate" && len(f.otherNames) < maxOtherNames && !slices.Contains(f.otherNames, name) {
+		f.otherNames = append(f.otherNames, name)
+	}
+}
+
+// warnAboutUnknownName keeps a wrong --name from looking like an all-clear.
+func (f *filter) warnAboutUnknownName(s *cli.Streams) {
+	if f.name == "" || f.foundName {
+		return
+	}
+	text := fmt.Sprintf("warning: no key release matches --name %q", f.name)
+	if len(f.otherNames) > 0 {
+		text += ", but it hides those of other names, such as " + strings.Join(f.otherNames, ", ")
+	}
+	s.Notice(text + ". A variable or field is listed under the name of the secret that contains it, so also read the trail without --name")
 }

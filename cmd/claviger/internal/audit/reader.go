@@ -58,6 +58,7 @@ func (r *reader) printNewLines(ctx context.Context) error {
 		return err
 	}
 	r.filter.warnAboutHidden(r.streams)
+	r.filter.warnAboutUnknownName(r.streams)
 	if err := r.printRefusals(ctx); err != nil {
 		return err
 	}
@@ -67,7 +68,7 @@ func (r *reader) printNewLines(ctx context.Context) error {
 	if err := r.session.lookUpPolicy(ctx); err != nil { // the build may have been allowed a moment ago
 		return err
 	}
-	return r.table.printNewBuilds(r.streams.Out, r.session.describeStanding)
+	return r.table.printNewBuilds(r.streams.Out, r.session)
 }
 
 func (r *reader) printReleases(ctx context.Context) error {
@@ -122,6 +123,7 @@ func (r *reader) printAndSave(lines []line) error {
 }
 
 func (r *reader) printLine(l line) error {
+	r.filter.recordName(l)
 	switch {
 	case !r.filter.matchesName(l):
 		return nil

@@ -86,15 +86,16 @@ func describeRefusal(l line) string {
 }
 
 // printNewBuilds describes the builds that have appeared since the last call.
-func (t *table) printNewBuilds(w io.Writer, describeStanding func(api.Build) string) error {
+func (t *table) printNewBuilds(w io.Writer, s *session) error {
 	var text strings.Builder
 	for _, b := range t.newBuilds {
-		fmt.Fprintf(&text, "\nBuild %s (%s) %s.\n", buildID(b), cli.OneLine(b.TEE), describeStanding(b))
+		fmt.Fprintf(&text, "\nBuild %s (%s) %s.\n", buildID(b), cli.OneLine(b.TEE), s.describeStanding(b))
 		for _, r := range registersOf(b) {
 			if !isZero(r.value) {
 				cli.Rows{W: &text}.Add("  "+r.name, "%s", r.value)
 			}
 		}
+		cli.Rows{W: &text}.List("  to revoke", s.adviseRevocation(b))
 	}
 	t.newBuilds = nil
 	_, err := io.WriteString(w, text.String())

@@ -111,5 +111,5 @@ func (f *StepFlags) draftBuildChange(ctx context.Context, v *connect.View, which
 		return nil, nil, err
 	}
 	st.Document = &d
-	return st, append(govern.Differences(old, &d), documentRemarks(old, &d, v.Now.Level)...), nil
+	return st, explainProposal(st, events, v.Now.Level), nil
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"os"
 	"strings"
 	"time"
@@ -23,15 +22,15 @@ func policyRevokeCommand(s *cli.Streams) *cobra.Command {
 	var f StepFlags
 	cmd := &cobra.Command{
 		Use: "revoke POLICY BUILD", Short: "Revoke a build's access to the policy's keys",
-		Long: `Proposes to remove every entry of the policy that has the measurements in BUILD. Write BUILD as for 'claviger policy allow'.
+		Long: `Proposes to remove every entry of the policy that has the measurements in BUILD. Write BUILD as for 'claviger policy allow',
+or quote an entry of 'claviger policy show --document', without its dash. 'claviger audit' prints the whole command for a build.
 A VM image has one entry for each firmware, so repeat the command for each of them.
 With an approver's --key, the command also lists the workloads that lose access, among those that the nodes have seen since they started.
 A revoked build still knows the keys and secrets that it has obtained, so run 'claviger key rotate' afterwards and replace the secrets.` + HowToApprove,
 		Example: "  claviger policy revoke acme/orders C:4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.MinimumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			// Discard the warnings of parseBuild, which are about allowing a build.
-			build, err := parseBuild(&cli.Streams{Err: io.Discard}, "BUILD", strings.Join(args[1:], " "))
+			build, err := parseBuildToRevoke(strings.Join(args[1:], " "))
 			if err != nil {
 				return err
 			}
@@ -122,6 +121,7 @@ func imageOf(a govern.Alternative) string {
 // fieldsBySection returns an entry's fields under their names in the document, such as ["sgx"]["enclave"]. This lets
 // matchBuild handle every kind of TEE without listing its fields.
 func fieldsBySection(a govern.Alternative) (sections map[string]map[string]any) {
+	a.TCB = nil // its max_age would count as a measurement
 	raw, _ := json.Marshal(a)
 	// Ignore the error about the Boolean fields next to the sections. They are skipped, and are not measurements.
 	_ = json.Unmarshal(raw, &sections)

@@ -20,6 +20,7 @@ func TestMatchBuild(t *testing.T) {
 	}{
 		"same enclave":       {sgx, sgx, true, true},
 		"with TCB rules":     {entry{SGX: sgx.SGX, TCB: &govern.TCB{MaxAge: "P1D"}}, sgx, true, true},
+		"pasted TCB rules":   {sgx, entry{SGX: sgx.SGX, TCB: &govern.TCB{MaxAge: "P1D"}}, true, true},
 		"other enclave":      {entry{SGX: &govern.SGX{Enclave: "ab"}}, sgx, false, false},
 		"signer":             {entry{SGX: &govern.SGX{Signer: "aa"}}, sgx, false, true},
 		"other TEE":          {tdx, sgx, false, false},

@@ -155,7 +155,7 @@ func LifeOf(p *api.Policy, events []govern.Event, level uint64) (*Life, error) {
 	}
 
 	for _, o := range p.Open {
-		open, err := summarizePending([]byte(o.Statement), o.Signatures, o.Rejected, current, level)
+		open, err := summarizePending([]byte(o.Statement), o.Signatures, o.Rejected, events, level)
 		if err != nil {
 			return nil, err
 		}
@@ -165,7 +165,8 @@ func LifeOf(p *api.Policy, events []govern.Event, level uint64) (*Life, error) {
 }
 
 // summarizePending describes a pending statement, and verifies its signatures. rejectedBy holds public keys in SSH wire format.
-func summarizePending(text []byte, signatures, rejectedBy [][]byte, current *govern.Document, level uint64) (statementSummary, error) {
+func summarizePending(text []byte, signatures, rejectedBy [][]byte, history []govern.Event, level uint64) (statementSummary, error) {
+	current := govern.InForce(history)
 	st, err := govern.Parse(text)
 	if err != nil {
 		return statementSummary{}, err
@@ -173,7 +174,7 @@ func summarizePending(text []byte, signatures, rejectedBy [][]byte, current *gov
 	summary := statementSummary{
 		Kind:      string(st.Kind),
 		Statement: govern.Hash(text).String(),
-		Says:      explainProposal(st, current, level),
+		Says:      explainProposal(st, history, level),
 		Signed:    []string{},
 		Expires:   st.Expires,
 		Backup:    st.AcceptsMany(),

@@ -67,8 +67,7 @@ func (f *StepFlags) draftProposal(ctx context.Context, v *connect.View, d *gover
 		return nil, nil, err
 	}
 	old := govern.InForce(events)
-	says := govern.Differences(old, d)
-	if len(says) == 0 {
+	if len(govern.Differences(old, d)) == 0 {
 		return nil, nil, cli.Usagef("%s matches the current policy: there is nothing to propose", d.Policy)
 	}
 	if err := checkNewBuilds(old.Allow, d.Allow); err != nil {
@@ -87,7 +86,7 @@ func (f *StepFlags) draftProposal(ctx context.Context, v *connect.View, d *gover
 		return nil, nil, err
 	}
 	st.Document = d
-	return st, append(says, documentRemarks(old, d, v.Now.Level)...), nil
+	return st, explainProposal(st, events, v.Now.Level), nil
 }
 
 // draftCreation drafts the statement that creates a policy from d.
@@ -155,7 +154,7 @@ func findProposal(p *api.Policy, events []govern.Event, level uint64, hash strin
 			return nil, err
 		}
 		old := govern.InForce(events)
-		return &pendingProposal{Statement: st, text: text, says: explainProposal(st, old, level), old: old}, nil
+		return &pendingProposal{Statement: st, text: text, says: explainProposal(st, events, level), old: old}, nil
 	}
 	switch {
 	case len(p.Open) == 0:
@@ -201,11 +200,12 @@ func ExplainStep(st *govern.Statement, old *govern.Document) []string {
 }
 
 // explainProposal is ExplainStep for a pending statement. It adds the remarks on a proposed document, some of which depend on
-// the cluster's feature level.
-func explainProposal(st *govern.Statement, old *govern.Document, level uint64) []string {
+// the policy's history and the cluster's feature level.
+func explainProposal(st *govern.Statement, history []govern.Event, level uint64) []string {
+	old := govern.InForce(history)
 	says := ExplainStep(st, old)
 	if st.Document != nil {
-		says = append(says, documentRemarks(old, st.Document, level)...)
+		says = slices.Concat(says, warnOfRevokedBuilds(history, st.Document), documentRemarks(old, st.Document, level))
 	}
 	return says
 }

@@ -1,0 +1,107 @@
+package policy
+
+import (
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/config"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+var (
+	// entryStart matches the start of an entry of a document. The tokens of a constraint are in capitals, and have no braces.
+	entryStart = regexp.MustCompile(`^\s*(- +)?([a-z_]+: +)?\{`)
+	// auditBuildID matches the id by which 'claviger audit' tells builds apart.
+	auditBuildID = regexp.MustCompile(`^[0-9a-f]{16}$`)
+)
+
+const whereToFindBuild = "'claviger audit POLICY' prints the command that revokes a build. You can also quote an entry of 'claviger policy show POLICY --document'"
+
+// parseBuildToRevoke is like parseBuild, but also accepts an entry of a document.
+func parseBuildToRevoke(text string) (govern.Alternative, error) {
+	if auditBuildID.MatchString(text) {
+		return govern.Alternative{}, cli.Usagef("%s looks like a build's id, but a policy lists measurements.\n%s", text, whereToFindBuild)
+	}
+	if entryStart.MatchString(text) {
+		return parseEntry(text)
+	}
+	// Discard the warnings of parseBuild, which are about allowing a build.
+	build, err := parseBuild(&cli.Streams{Err: io.Discard}, "BUILD", text)
+	if err != nil {
+		return build, fmt.Errorf("%w\n%s", err, whereToFindBuild)
+	}
+	return build, nil
+}
+
+// parseEntry parses one entry of a document's list of builds, with or without the list's dash.
+func parseEntry(text string) (govern.Alternative, error) {
+	lines := strings.Split(strings.TrimLeft(text, "- \t\r\n"), "\n")
+	for i := range lines {
+		lines[i] = strings.TrimSpace(lines[i]) // each section has one line, so the indentation means nothing
+	}
+	entry, err := config.Parse[govern.Alternative]([]byte(strings.Join(lines, "\n")))
+	if err != nil {
+		return entry, cli.Usagef("BUILD is not one entry of a policy: %w", err)
+	}
+	if !identifiesBuild(entry) {
+		return entry, cli.Usagef("this entry does not identify one build: pass all of its lines. " +
+			"To change the entry of a signer or of a firmware, edit the document and submit it with 'claviger policy propose'")
+	}
+	return entry, nil
+}
+
+// identifiesBuild reports whether an entry measures a workload's code. Revoking by a signer or a firmware alone would also
+// remove the entries of other builds.
+func identifiesBuild(entry govern.Alternative) bool {
+	measuresEnclave := entry.SGX != nil && entry.SGX.Enclave != ""
+	measuresKernel := entry.SNP != nil && entry.SNP.Measurement != "" && entry.SNP.KernelHashes
+	return measuresEnclave || measuresKernel || imageOf(entry) != ""
+}
+
+// RevokeArgument returns the BUILD with which 'claviger policy revoke' removes an entry. It returns false if there is none.
+func RevokeArgument(entry govern.Alternative) (string, bool) {
+	var node yaml.Node
+	if err := node.Encode(entry); err != nil {
+		return "", false
+	}
+	node.Style = yaml.FlowStyle
+	text, err := yaml.Marshal(&node)
+	return strings.TrimSpace(string(text)), err == nil && identifiesBuild(entry)
+}
+
+// isSameBuild reports whether one of two entries has all measurements of the other, as when only one of them pins RTMR0.
+func isSameBuild(a, b govern.Alternative) bool {
+	aHasB, _ := matchBuild(a, b)
+	bHasA, _ := matchBuild(b, a)
+	return aHasB || bHasA
+}
+
+func listsBuild(d *govern.Document, build govern.Alternative) bool {
+	return slices.ContainsFunc(d.Allow, func(entry govern.Alternative) bool { return isSameBuild(entry, build) })
+}
+
+// warnOfRevokedBuilds returns a warning for each revoked build that the proposed document allows again. A refused workload
+// suggests 'policy allow' even if it was revoked. The cluster keeps only recent statements, so older revocations go unnoticed.
+func warnOfRevokedBuilds(history []govern.Event, proposed *govern.Document) (says []string) {
+	current := govern.InForce(history)
+	seen := map[string]bool{}
+	for _, event := range history {
+		if event.Document == nil {
+			continue
+		}
+		for _, entry := range event.Document.Allow {
+			description := entry.String()
+			if !seen[description] && !listsBuild(current, entry) && listsBuild(proposed, entry) {
+				says = append(says, "WARNING: this allows a REVOKED build again, which then also obtains the rotated keys and new secrets: "+description)
+			}
+			seen[description] = true
+		}
+	}
+	return says
+}
