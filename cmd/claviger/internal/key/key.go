@@ -123,7 +123,9 @@ func keyDeriveCommand(s *cli.Streams) *cobra.Command {
 		Use: "derive", Short: "Request a key as a simulated enclave",
 		Long: `Launches a simulated enclave, attests it to the cluster over TLS, and prints the key that it receives. By default the key is bound to
 this exact image, which gets the same key on every machine, while other code is refused. SEC:STALE in the constraint is the default TCB
-requirement, not an error: it also accepts platforms that await a security update. Real enclaves use the Go package kds/client.`,
+requirement, not an error: it also accepts platforms that await a security update. Real enclaves use the Go package kds/client.
+
+Without --generation, the command uses the newest root secret, so it prints another key after a recovery, and warns of that.`,
 		Example: `  claviger key derive --sim tour/world.json --machine laptop --image orders --name db --purpose aes-256
   claviger key derive --sim tour/world.json --machine laptop --image other --name db --purpose aes-256 \
     --policy "$(claviger key derive … --json | jq -r .constraint)"    # refused: another measurement`,
@@ -151,6 +153,9 @@ requirement, not an error: it also accepts platforms that await a security updat
 				defer k.Destroy()
 				if err := writeReceipt(receipt, &reply.Receipt); err != nil {
 					return err
+				}
+				if warning := describeRootChange(ctx, c, key.Request(), reply.Version); warning != "" {
+					s.Notice("warning: " + warning)
 				}
 				return printDerived(s, k, reply)
 			})

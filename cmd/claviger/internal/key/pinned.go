@@ -73,3 +73,33 @@ func versionOfUnusedName(name string, versions *api.VersionsReply, governed, for
 	return v, fmt.Sprintf("No program has pinned the key %s, so this is its newest version, which 'claviger run' gets with version=%s. "+
 		"For a program with another version=, specify that with --key-version. For a key of App.Key, add --app.", name, workloadkeys.VersionText(v)), nil
 }
+
+// describeRootChange returns a warning if a request that names no root has got another key because of a recovery. Such a
+// request gets the newest root, while a policy's workloads keep the root of their key version. The key has already been
+// released, so a failed lookup only makes the warning less exact.
+func describeRootChange(ctx context.Context, c *client.Client, req api.KeyRequest, got api.Version) string {
+	namesRoot := req.Version.Generation > 0 || !req.Version.GenerationID.IsZero()
+	if namesRoot || got.Generation == api.FirstGeneration {
+		return ""
+	}
+	cause := fmt.Sprintf("this key derives from the root of generation %d, which a recovery has added", got.Generation)
+	inexact := cause + ". For a key from before that, add its generation, such as --generation 1"
+	id, governed := strings.CutPrefix(req.Constraint, "POLICY:")
+	if !governed {
+		return inexact
+	}
+	p, err := c.Policy(ctx, id)
+	if err != nil {
+		return inexact
+	}
+	versions, err := c.Versions(ctx, api.VersionsRequest{Constraint: req.Constraint, Name: req.Name})
+	if err != nil {
+		return inexact
+	}
+	used := versionOfCounter(got.Counter, versions.Pinned)
+	if max(used.Generation, p.RootOf(used.Counter)) == got.Generation {
+		return ""
+	}
+	return fmt.Sprintf("%s. It is NOT the key that the policy's workloads get as version %d. For that key, use --generation %d --key-version %d",
+		cause, used.Counter, used.Generation, used.Counter)
+}
