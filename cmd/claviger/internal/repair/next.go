@@ -59,17 +59,38 @@ func (c *command) repairCommand(flags ...string) string {
 	return "\n  " + commandText(slices.Concat([]string{"repair", policy}, flags, c.report.connection)...)
 }
 
+// keyFlags returns the current user's --key flags, or one with a placeholder.
+func (c *command) keyFlags() []string {
+	if len(c.keys) == 0 {
+		return []string{"--key", keyPlaceholder}
+	}
+	return repeatFlag("--key", c.keys)
+}
+
+// needsOtherSigners reports whether the keys of keyFlags are fewer than the policy's threshold.
+func (c *command) needsOtherSigners() bool { return max(len(c.keys), 1) < c.threshold }
+
 // signerFlags returns the flags with which the current user would begin a new round of signatures.
 func (c *command) signerFlags() []string {
-	keys := c.keys
-	if len(keys) == 0 {
-		keys = []string{keyPlaceholder}
-	}
-	flags := slices.Concat(repeatFlag("--key", keys), repeatFlag("--journal", c.journals))
-	if len(keys) < c.threshold {
+	flags := slices.Concat(c.keyFlags(), repeatFlag("--journal", c.journals))
+	if c.needsOtherSigners() {
 		flags = append(flags, "--out", cmp.Or(c.out, "repair.json"))
 	}
 	return flags
+}
+
+// addSignersToSecretTasks completes the commands that repeat lost writes of secrets. The threshold must be known.
+func (c *command) addSignersToSecretTasks() {
+	for i := range c.report.Tasks {
+		task := &c.report.Tasks[i]
+		if task.Kind != "secret" {
+			continue
+		}
+		task.UserFlags = append(task.UserFlags, c.keyFlags()...)
+		if c.needsOtherSigners() {
+			task.UserFlags = append(task.UserFlags, "--out", strings.ReplaceAll(task.Name, "/", "-")+".request")
+		}
+	}
 }
 
 // roundCommand returns the command with which the current user would begin the round of --confirm or of --all-started.

@@ -62,6 +62,7 @@ func (c *command) repairPolicy(ctx context.Context, h *plan.History) error {
 func (c *command) planSteps(h *plan.History) ([]plan.Step, error) {
 	p := c.askQuestions(h)
 	c.threshold = int(p.Document.Approvers.Threshold)
+	c.addSignersToSecretTasks()
 	if err := c.measureCoverage(&p.Document.Approvers); err != nil {
 		return nil, err
 	}

@@ -301,6 +301,27 @@ func TestLostSecretsAreListed(t *testing.T) {
 	})
 }
 
+func TestPrintedCommandsRepeatLostWrites(t *testing.T) {
+	onSite(t, func(s *site) {
+		clitest.Write(s.t, "FILE", "PASSWORD=horse\n")
+		s.agree(s.allow("new"))
+		putBytes := "secret put acme/shop/db --file FILE"
+		putFields := "secret put acme/shop/env --env-file FILE"
+		s.lose(true, func() {
+			s.run(putBytes + both)
+			s.run(putFields + both)
+		})
+		s.run("secret list acme/shop --key alice", "claviger repair acme/shop")
+		alone := putBytes + " --key alice --out db.request"
+		s.run("repair acme/shop --key alice --dry-run", alone)
+		s.run(alone, "secret approve")
+		s.run("repair acme/shop"+both, putBytes+both, putFields+both)
+		s.run(putBytes + both)
+		s.run(putFields + both)
+		s.run("repair acme/shop --confirm"+both, "The policy is confirmed")
+	})
+}
+
 func TestOperatorsGetTheirCommands(t *testing.T) {
 	onSite(t, func(s *site) {
 		lost := []string{"cluster team first --member alice.pub", "cluster team second --member alice.pub --policies 3"}

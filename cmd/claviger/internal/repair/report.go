@@ -138,7 +138,7 @@ func (r *report) writePlan(w io.Writer) {
 	for _, task := range r.Tasks {
 		writeItem(w, "to do", task.Kind, task.ID, task.Says)
 		if len(task.Command) > 0 {
-			table.Add("", "%s", commandText(slices.Concat(task.Command, r.connection)...))
+			table.Add("", "%s", commandText(slices.Concat(task.Command, task.UserFlags, r.connection)...))
 		}
 	}
 	table.List("not seen", r.blindSpots())

@@ -32,6 +32,9 @@ type Task struct {
 	Code    string   `json:"code,omitempty"` // identifies the build that a handover needs
 	Says    []string `json:"says"`
 	Command []string `json:"command,omitempty"` // the arguments of a claviger command that does it
+
+	// UserFlags complete Command for a person, and may have placeholders. A script adds its own files and keys.
+	UserFlags []string `json:"-"`
 }
 
 // Options holds the approver's answers, and the information that the cluster shows only to approvers.

@@ -36,21 +36,26 @@ func (h *History) LostSecrets(stored []api.SecretInfo) (tasks []Task) {
 			continue
 		}
 
-		verb := "put"
-		if write.statement.Delete {
-			verb = "delete"
-		}
-		says := fmt.Sprintf("the cluster lacks version %d of the secret %s, signed on %s",
-			write.statement.Version, name, write.entry.Time.Format(time.DateOnly))
-		tasks = append(tasks, Task{
-			ID:      govern.Hash([]byte(write.entry.Secret)),
-			Kind:    "secret",
-			Name:    name,
-			Says:    []string{says},
-			Command: []string{"secret", verb, h.Policy.Name + "/" + name},
-		})
+		tasks = append(tasks, write.asTask(h.Policy.Name, name))
 	}
 	return tasks
+}
+
+// asTask returns the task of repeating w.
+func (w secretWrite) asTask(policy, name string) Task {
+	says := fmt.Sprintf("the cluster lacks version %d of the secret %s, signed on %s", w.statement.Version, name, w.entry.Time.Format(time.DateOnly))
+	task := Task{ID: govern.Hash([]byte(w.entry.Secret)), Kind: "secret", Name: name, Says: []string{says}}
+	if w.statement.Delete {
+		task.Command = []string{"secret", "delete", policy + "/" + name}
+		return task
+	}
+	task.Says = append(task.Says, "a journal has no values, so replace FILE with a file that has this one, or with - for standard input")
+	task.Command = []string{"secret", "put", policy + "/" + name}
+	task.UserFlags = []string{"--file", "FILE"}
+	if w.statement.Format == api.SecretFields {
+		task.UserFlags = []string{"--env-file", "FILE"}
+	}
+	return task
 }
 
 // lastSecretWrites returns the last write of each of the policy's secrets that the cluster may have applied, by name.
