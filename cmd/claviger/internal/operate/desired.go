@@ -265,7 +265,7 @@ func (d *desiredState) changesOf(m *machine, joinKey api.ID) (immediate manageap
 	}
 	allFiles := maps.Clone(immediate.Files)
 	maps.DeleteFunc(immediate.Files, func(name string, content []byte) bool {
-		return atRestart[name] != nil || m.Status.Files[name] == sha256.Sum256(content)
+		return atRestart[name] != nil || isUpToDate(m.Status, name, content)
 	})
 	// A node checks the certificate and its key as a pair, so both are sent if either has changed.
 	if immediate.Files[manageapi.PublicCertFile] != nil || immediate.Files[manageapi.PublicKeyFile] != nil {
@@ -273,6 +273,15 @@ func (d *desiredState) changesOf(m *machine, joinKey api.ID) (immediate manageap
 		immediate.Files[manageapi.PublicKeyFile] = allFiles[manageapi.PublicKeyFile]
 	}
 	return immediate, atRestart, nil
+}
+
+// isUpToDate reports whether a machine has this content of a file. An empty list of time servers means the same as no file.
+func isUpToDate(status manageapi.Status, name string, content []byte) bool {
+	hash, exists := status.Files[name]
+	if !exists && name == timeservers.File {
+		return slices.Equal(content, timeservers.Marshal(nil))
+	}
+	return hash == sha256.Sum256(content)
 }
 
 // needsRestart reports whether a serving machine must restart to use this content of a file.

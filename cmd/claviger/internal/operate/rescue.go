@@ -2,7 +2,6 @@ package operate
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 
@@ -33,7 +32,7 @@ func (a *applier) sendWithoutCluster(ctx context.Context, planErr error) error {
 		stage := manageapi.Stage{Holder: a.lease.holder, Collateral: all.Collateral}
 		names := map[string][]byte{} // only the keys are used, for the step's text
 		servers := all.Files[timeservers.File]
-		if knowsTimeServers && m.status.Files[timeservers.File] != sha256.Sum256(servers) {
+		if knowsTimeServers && !isUpToDate(m.status, timeservers.File, servers) {
 			stage.Files = map[string][]byte{timeservers.File: servers}
 			names[timeservers.File] = nil
 		}
