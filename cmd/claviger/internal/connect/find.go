@@ -29,6 +29,8 @@ const (
 	ClusterVariable = "CLAVIGER_CLUSTER"
 	// DevDirectory is where 'claviger dev' keeps its world unless told otherwise.
 	DevDirectory = simworld.DevDirectory
+	// DevOperator is the file with the operator key of 'claviger dev'. It is in the same directory as the world file.
+	DevOperator = "dev-operator.key"
 
 	clusterName = "cluster.json"
 )
@@ -76,7 +78,7 @@ func (f *Flags) ClusterFile() string {
 
 // IsDev reports whether the cluster was created by 'claviger dev', in whichever directory.
 func (f *Flags) IsDev() bool {
-	_, err := os.Stat(filepath.Join(filepath.Dir(f.ClusterFile()), "dev-operator.key"))
+	_, err := os.Stat(filepath.Join(filepath.Dir(f.ClusterFile()), DevOperator))
 	return err == nil && f.Simulated()
 }
 

@@ -199,7 +199,7 @@ func (a *newApp) simulatorHints() (exportLine, moveNote string) {
 func (a *newApp) printPolicySteps(w io.Writer, exportLine string) {
 	file := remedy.Path(filepath.Join(a.dir, policyFile))
 	approver := remedy.Path(a.approver)
-	operator := remedy.Path(filepath.Join(filepath.Dir(a.clusterFile), devOperator))
+	operator := remedy.Path(filepath.Join(filepath.Dir(a.clusterFile), connect.DevOperator))
 	switch {
 	case a.pendingPolicy != nil:
 		fmt.Fprint(w, "\nThe cluster is not running, so it does not have the app's policy yet. Start 'claviger dev', and create it:\n\n")

@@ -92,7 +92,7 @@ func describeGuest(f *connect.Flags, name string, kind enclave.Kind) *newGuest {
 		Image:    name,
 		Approver: filepath.Join(dir, policy.DevApprover),
 		kind:     kind,
-		operator: filepath.Join(dir, devOperator),
+		operator: filepath.Join(dir, connect.DevOperator),
 	}
 }
 
@@ -112,7 +112,7 @@ func (g *newGuest) register(ctx context.Context, f *connect.Flags) error {
 // createPolicy creates the guest's policy on the cluster of 'claviger dev'. It succeeds if the same policy exists already.
 func (g *newGuest) createPolicy(ctx context.Context, s *cli.Streams, v *connect.View) error {
 	if v.Target.World == nil || !exists(g.operator) {
-		return cli.Usagef("this is not the cluster of 'claviger dev'; write a policy with 'claviger policy new'")
+		return cli.Usagef("this is not the cluster of 'claviger dev'; write a policy with 'claviger policy new', as in docs/how-to/policies.md")
 	}
 	approver, err := loadOrCreateApprover(s, g.Approver)
 	if err != nil {

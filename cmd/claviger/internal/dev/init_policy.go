@@ -29,9 +29,6 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// devOperator is the file with the operator key of 'claviger dev'. It is in the same directory as the world file.
-const devOperator = "dev-operator.key"
-
 // DevPolicy returns the name of an app's policy on the cluster of 'claviger dev'. It cuts the app's name to api.MaxSlot
 // bytes.
 func DevPolicy(app string) string { return policy.DevTeam + "/" + app[:min(len(app), api.MaxSlot)] }
@@ -46,7 +43,7 @@ func (a *newApp) setUpPolicy(ctx context.Context, s *cli.Streams, pinned *cluste
 		a.policy = c.String()
 		return err
 	}
-	if !exists(filepath.Join(dir, devOperator)) { // not the cluster of 'claviger dev'
+	if !exists(filepath.Join(dir, connect.DevOperator)) { // not the cluster of 'claviger dev'
 		return nil
 	}
 
@@ -79,7 +76,7 @@ func (a *newApp) setUpPolicy(ctx context.Context, s *cli.Streams, pinned *cluste
 	}
 	f := connect.Flags{Streams: s, Cluster: a.clusterFile, Sim: filepath.Join(dir, "world.json"), Timeout: initTimeout}
 	return f.Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		id, err := makeDevPolicy(ctx, v, s, filepath.Join(dir, devOperator), approver, text, d.Policy)
+		id, err := makeDevPolicy(ctx, v, s, filepath.Join(dir, connect.DevOperator), approver, text, d.Policy)
 		a.policy = "POLICY:" + id.String()
 		return connect.Unreached(err)
 	})

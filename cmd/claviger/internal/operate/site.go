@@ -69,6 +69,11 @@ func (s *site) openFolder(dir string) (err error) {
 	if s.Timeout <= 0 {
 		return cli.Usagef("--timeout must be above zero")
 	}
+	if s.hasFile(connect.DevOperator) && !s.hasFile(clusterspec.File) {
+		return cli.Usagef("%s belongs to 'claviger dev', whose cluster has no snapshots and no machines to manage.\n"+
+			"To see how a recovery affects your programs, restart it with 'claviger dev --recover'.\n"+
+			"To try this command, set up a simulated cluster as in docs/tutorials/cluster.md", s.Dir)
+	}
 	if len(s.keyFiles) == 0 || s.hasFile(clusterspec.SetupKeyFile) {
 		s.keyFiles = append(s.keyFiles, s.path(clusterspec.SetupKeyFile))
 	}
