@@ -220,7 +220,7 @@ func (sess *session) addAllowHint(err error) error {
 		return err
 	}
 	build, _, _ := strings.Cut(cmp.Or(sess.image, "MEASUREMENTS-OF-THE-IMAGE"), " SEC:") // the measurements, without the SEC clause
-	return fmt.Errorf("%w; if this image should have access, the policy's approvers can allow it: claviger policy allow %s %s --key KEY", err, id, build)
+	return fmt.Errorf("%w; if this image should have access and was not revoked, the policy's approvers can allow it: claviger policy allow %s %s --key KEY", err, id, build)
 }
 
 var measurementClause = regexp.MustCompile(`^(allow|TEE|C|S|TD|SNP|SNPKEY|RTMR\d|PCR\d+|NITRO(TPM)?(_PCR\d+)?)$`)

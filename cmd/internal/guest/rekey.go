@@ -53,8 +53,6 @@ retire the old key version. Run the command for each clone of the disk.`,
 				if err := sess.rekeyDisk(ctx, device, name); err != nil {
 					return err
 				}
-				sess.warn(device + ": the data is not re-encrypted, so a build that could once open this disk can still read it, including later writes; " +
-					"to revoke that access, copy the data to a new disk with a new key name")
 				const notNewlyFormatted = false
 				return withVolume(ctx, device, func(v *luks.Volume) error {
 					return printDisk(s, v, device, "only its newest key opens it", notNewlyFormatted)
@@ -91,17 +89,26 @@ func (sess *session) rekeyDisk(ctx context.Context, device, name string) error {
 	// disk has really stored the new one.
 	for range 2 {
 		done := false
+		hadOtherSlots := false
 		err := withVolume(ctx, device, func(v *luks.Volume) error {
 			at := slices.IndexFunc(v.Slots, r.isCurrent)
 			if at < 0 {
 				return r.addSlot(ctx, v)
 			}
 			done = true
+			hadOtherSlots = len(v.Slots) > 1
 			kept := v.Slots[at]
 			return r.withKey(ctx, kept.Binding, func(key secret.Key) error { return sess.keepOnly(ctx, v, kept, key) })
 		})
-		if err != nil || done {
+		if err != nil {
 			return err
+		}
+		if hadOtherSlots {
+			sess.warn(device + ": the data is not re-encrypted, so a build that could once open this disk can still read it, including later writes; " +
+				"to revoke that access, copy the data to a new disk with a new key name")
+		}
+		if done {
+			return nil
 		}
 	}
 	return fmt.Errorf("%s did not store the new key slot, so the old key still opens it; check the disk, and run the command again", device)

@@ -132,5 +132,5 @@ func (g *simGuest) Open(context.Context) (*platform.Place, string, error) {
 	if err != nil {
 		return nil, "", err
 	}
-	return &platform.Place{TEE: tee, Root: t.Root, Collateral: t.World.Collateral, Cluster: t.File}, "", nil
+	return &platform.Place{TEE: tee, Root: t.Root, Collateral: t.World.Collateral, Cluster: t.File, Clock: t.World.Now}, "", nil
 }
