@@ -170,10 +170,16 @@ func (c *composeSite) expectOpenPorts(published ...string) {
 	}
 }
 
-// updateAndRotate takes the new version of one container. Afterwards, the key with which the disk was created is disabled.
+// updateAndRotate takes the new version of one container as a new build, and revokes the old build. Afterwards, the key with which the
+// disk was created is disabled.
 func (c *composeSite) updateAndRotate() {
+	const update = "claviger guest up --update --image-version 2"
+	c.enter(find(c.t, c.enter("! "+update+" 2>&1"), `(claviger policy allow .*)`))
+	oldBuild := find(c.t, readFile(c.t, filepath.Join(c.logs(), "first.log")), `the simulated build (TD:[\w: ]+)`)
+	c.enter("claviger policy revoke dev/notes " + oldBuild + devApprover)
 	c.enter("claviger key rotate dev/notes" + devApprover)
-	m := c.up("update", "claviger guest up --update")
+	m := c.up("update", update)
+	m.expectInShell("claviger here 2>&1 | grep -c '^id in audits'", "1")
 	m.expectInShell("crun exec web cat /version", "2")
 	c.expectNote(4, "http://localhost:8080")
 	m.waitFor(`Finished claviger-disk-rekey@data`)
@@ -202,7 +208,7 @@ func (c *composeSite) buildProductionTwice() {
 	writeFile(c.t, c.dir+"/image.conf", "measure = --kind nitro-tpm\nallow = guest.yaml\n")
 	writeFile(c.t, c.dir+"/files/usr/local/bin/claviger", `#!/bin/sh
 case "$1 $2" in 'container '* | 'disk close') exec /usr/bin/claviger "$@" ;; esac
-exec /opt/claviger "$@" --sim /opt/world.json --machine vm --image notes --policy `+policy+"\n")
+exec /opt/claviger "$@" --sim /opt/world.json --machine vm --image notes --image-version 2 --policy `+policy+"\n")
 	c.mustTry(`install -Dt files/opt "$(command -v claviger)" claviger-dev/world.json
 		sed s/127.0.0.1/10.0.2.2/g claviger-dev/cluster.json >files/opt/cluster.json`)
 

@@ -73,6 +73,7 @@ func TestMessages(t *testing.T) {
 		"secret in files":  {tree{"compose.yaml": secretInFiles, "files/etc/a": "x"}, "check --offline", 2, "has secrets of the Compose file"},
 		"offline update":   {nil, "check --offline --update", 2, "needs the registry"},
 		"memory in GiB":    {nil, "up --memory 4", 2, "in MiB"},
+		"image version":    {nil, "up --image-version a/b", 2, "letters, digits"},
 		"no platform":      {tree{"compose.yaml": oneService}, "build", 2, "no 'measure' line"},
 		"no firmware":      {tree{"image.conf": "measure = --kind tdx"}, "build", 2, "--firmware is missing"},
 		"mistyped flag":    {tree{"image.conf": aws + " --rtmr"}, "build", 2, "unknown flag"},

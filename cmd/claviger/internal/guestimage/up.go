@@ -27,6 +27,7 @@ type upFlags struct {
 	folder
 	update, rebuild bool
 	name, world     string
+	imageVersion    string
 	ports           []string
 	memoryMiB       uint32
 	cpus            uint8
@@ -41,8 +42,12 @@ func upCommand(s *cli.Streams) *cobra.Command {
 		Long: `Builds a development image in FOLDER/out-dev, unless nothing has changed, and boots it. The image uses the simulator and has a root
 shell, so it protects nothing. The command needs Linux on x86-64 and a running 'claviger dev', and uses sudo for the build.
 
-It records the digests of new images in compose.lock, creates the policy dev/NAME, stores the Compose file's secrets there, and forwards
-the published ports from 127.0.0.1. If you may not open a port below 1024, it adds 8000 to its number.
+It records the digests of new images in compose.lock, creates the policy dev/NAME, and forwards the published ports from 127.0.0.1.
+If you may not open a port below 1024, it adds 8000 to its number. It stores each secret of the Compose file at the first run, and
+again when its local value has changed.
+
+The simulated measurements depend on --name and --image-version, and not on your files. The new policy allows version 1. To rehearse
+an update or a revocation, pass another version, and allow it with the command that is printed.
 
 The terminal shows the guest's journal, and is also its shell. Type 'poweroff' to stop. The data stays in FOLDER/out-dev/data.raw.
 Arguments after -- are passed to QEMU.` + folderHelp,
@@ -68,6 +73,7 @@ Arguments after -- are passed to QEMU.` + folderHelp,
 	flags.BoolVar(&u.rebuild, "rebuild", false, "build with Debian's current packages, even if nothing has changed")
 	flags.StringVar(&u.name, "name", "", "`name` of the policy in the team dev; default the name of the folder")
 	flags.StringVar(&u.world, "sim", "", connect.WorldHelp)
+	flags.StringVar(&u.imageVersion, "image-version", "1", "`version` of the image; each version has a different measurement")
 	flags.StringArrayVar(&u.ports, "port", nil, "forward a port of 127.0.0.1 to the guest, as `HOST:GUEST` or HOST:GUEST/udp; may be repeated")
 	flags.Uint32Var(&u.memoryMiB, "memory", 2048, "`MiB` of memory")
 	flags.Uint8Var(&u.cpus, "vcpus", 2, "`number` of virtual processors")
@@ -75,10 +81,14 @@ Arguments after -- are passed to QEMU.` + folderHelp,
 	return cmd
 }
 
+var validImageVersion = regexp.MustCompile(`^[\w.-]{1,64}$`)
+
 func (u *upFlags) checkFlags() error {
 	switch {
 	case u.name != "" && !api.ValidSlot(u.name):
 		return cli.Usagef("--name %.80q: use up to %d of a-z, 0-9 and '-'", u.name, api.MaxSlot)
+	case !validImageVersion.MatchString(u.imageVersion):
+		return cli.Usagef("--image-version %.80q: use up to 64 letters, digits, '.', '_' and '-'", u.imageVersion)
 	case u.memoryMiB < minMemoryMiB:
 		return cli.Usagef("--memory is in MiB, and must be at least %d", minMemoryMiB)
 	case u.cpus == 0 || u.diskGiB == 0:
@@ -149,7 +159,7 @@ func growDisk(name string, size int64) error {
 
 // boot runs deploy/image/boot on the user's terminal, until the guest is off.
 func (u *upFlags) boot(ctx context.Context, w *workspace, dir string, forwards []forward) error {
-	args := []string{w.script("boot"), dir, "--name", u.name}
+	args := []string{w.script("boot"), dir, "--name", u.name, "--image-version", u.imageVersion}
 	if err := checkKVM(ctx); err != nil {
 		u.s.Notice("The guest runs in a slow emulator, because " + err.Error() + ".")
 	} else {

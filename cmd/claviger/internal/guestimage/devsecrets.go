@@ -1,0 +1,63 @@
+package guestimage
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/compose"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/dev"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// updateSecret stores a secret if its local value differs from the one that 'guest up' stored last. A value from 'claviger secret put'
+// therefore stays until then. Only a guest can read a secret, so a file beside the simulator's world records a hash of the value.
+func (u *upFlags) updateSecret(ctx context.Context, v *connect.View, approver string, secret compose.SecretValue) error {
+	p, err := v.Client.Policy(ctx, dev.DevPolicy(u.name))
+	if err != nil {
+		return err
+	}
+	format, value, err := encodeSecret(secret)
+	if err != nil {
+		return err
+	}
+	path := dev.DevPolicy(u.name) + "/" + secret.Name
+	dir := filepath.Dir(u.world)
+	record := filepath.Join(dir, fmt.Sprintf("guest-secret-%.8x", sha256.Sum256([]byte(path))))
+	stamp := fmt.Sprintf("%s %s %x\n", p.ID, format, sha256.Sum256(value)) // a new cluster gives the policy a new ID
+	if recorded, err := os.ReadFile(record); err == nil && string(recorded) == stamp {
+		u.s.Notice("The local value of the secret " + path + " has not changed, so it is not stored again.")
+		return nil
+	}
+
+	tomorrow := v.Target.Now().UTC().AddDate(0, 0, 1)
+	write, err := v.Client.DraftSecret(ctx, p.ID, secret.Name, format, value, tomorrow)
+	if err != nil {
+		return err
+	}
+	signature, err := policy.Sign(ctx, u.s, approver, []byte(write.Statement))
+	if err != nil {
+		return err
+	}
+	write.Signatures = [][]byte{signature}
+	stored, err := v.Client.WriteSecret(ctx, write)
+	if err != nil {
+		return err
+	}
+	u.s.Notice(fmt.Sprintf("Stored the local value of the secret %s as version %d.", path, stored.Version))
+	return files.ReplaceBelow(dir, record, []byte(stamp))
+}
+
+func encodeSecret(secret compose.SecretValue) (format string, value []byte, err error) {
+	if secret.Fields == nil {
+		return api.SecretBytes, secret.Value, nil
+	}
+	value, err = json.Marshal(secret.Fields)
+	return api.SecretFields, value, err
+}
