@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"crypto/aes"
 	"crypto/cipher"
+	"crypto/rand"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -319,7 +320,7 @@ func (u *credentialsUser) ask() (string, error) {
 	}
 	defer dir.Close()
 	conn, err := net.DialUnix("unix",
-		&net.UnixAddr{Name: fmt.Sprintf("@%d-%d/unit/diary.service/k", os.Getpid(), u.process.Cmd.Process.Pid)},
+		&net.UnixAddr{Name: "@" + rand.Text() + "/unit/diary.service/k"},
 		&net.UnixAddr{Name: fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), u.socket)})
 	if err != nil {
 		return "", err
