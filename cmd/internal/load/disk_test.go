@@ -23,6 +23,9 @@ import (
 
 const leavesInMiB = 1 << 20 / 32
 
+// The disk has 96 MiB for the Raft log and the leaves. A compaction also needs the old and the new snapshot, each with 32 MiB of trails.
+const mountOptions = "size=160m,mode=700"
+
 var allowances = flag.Int("load.allowances", 10, "how many times the leaves exceed their allowance")
 
 func TestClusterOutlivesItsDisks(t *testing.T) {
@@ -30,7 +33,7 @@ func TestClusterOutlivesItsDisks(t *testing.T) {
 	s := newSite(t, "limits: {leaves_mib: 1, reserve_mib: 1}")
 	for _, slot := range slots {
 		dir := s.path("data/" + slot)
-		if err := errors.Join(os.MkdirAll(dir, 0o700), syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=96m,mode=700")); err != nil {
+		if err := errors.Join(os.MkdirAll(dir, 0o700), syscall.Mount("tmpfs", dir, "tmpfs", 0, mountOptions)); err != nil {
 			t.Skip("no small file system can be mounted here:", err)
 		}
 		t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
