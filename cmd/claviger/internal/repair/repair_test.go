@@ -305,7 +305,7 @@ func TestPrintedCommandsRepeatLostWrites(t *testing.T) {
 	onSite(t, func(s *site) {
 		clitest.Write(s.t, "FILE", "PASSWORD=horse\n")
 		s.agree(s.allow("new"))
-		putBytes := "secret put acme/shop/db --file FILE"
+		putBytes := "secret put acme/shop/db --raw --file FILE"
 		putFields := "secret put acme/shop/env --env-file FILE"
 		s.lose(true, func() {
 			s.run(putBytes + both)

@@ -51,7 +51,7 @@ func (w secretWrite) asTask(policy, name string) Task {
 	}
 	task.Says = append(task.Says, "a journal has no values, so replace FILE with a file that has this one, or with - for standard input")
 	task.Command = []string{"secret", "put", policy + "/" + name}
-	task.UserFlags = []string{"--file", "FILE"}
+	task.UserFlags = []string{"--raw", "--file", "FILE"} // without --raw, a file named X.env would become fields
 	if w.statement.Format == api.SecretFields {
 		task.UserFlags = []string{"--env-file", "FILE"}
 	}
