@@ -152,11 +152,15 @@ func replicatedLines(text []byte) (lines []map[string]any, _ error) {
 
 // checkGrant wants the stored grant refused, because its epoch has ended. With a current epoch and expiry date, it must be accepted.
 func (s *site) checkGrant(epoch int) error {
-	if err := s.refused(signed([]string{"audit", shop, "--grant", savedGrant})...); err != nil {
-		return err
-	}
 	var current struct{ Expires string }
 	if err := s.claviger(&current, signed([]string{"audit", "grant", shop, "--out", "current.grant"}, "alice")...); err != nil {
+		return err
+	}
+	// Renew only the date first, because an expired grant would be refused whatever its epoch.
+	if err := s.renewGrant(epoch-1, current.Expires); err != nil {
+		return err
+	}
+	if err := s.refused(signed([]string{"audit", shop, "--grant", savedGrant})...); err != nil {
 		return err
 	}
 	if err := s.renewGrant(epoch, current.Expires); err != nil {
