@@ -191,7 +191,7 @@ func (s *Service) holdReply(client *bindingClient, req *api.HoldRequest, holding
 	if p := client.condition.policy; p != nil && req.Holder.Kind == api.HolderProgram {
 		if hold.Counter == 0 {
 			reply.First = s.machine.FirstCounter(p)
-			reply.Unrecorded = s.machine.HasBuildsWithoutHolds(p)
+			reply.Unrecorded = s.machine.MayHaveUnpinnedData(p, req.Holder.Name)
 		}
 		reply.Handed, reply.Offered = s.machine.Handover(p.ID, req.Holder.Name)
 	}
@@ -358,7 +358,7 @@ func (s *Service) describeVersions(ctx context.Context, req *api.VersionsRequest
 			_, offered := s.machine.Handover(id, req.Name)
 			reply.HandedOver = offered != nil
 			reply.First = s.machine.FirstCounter(p)
-			reply.Unrecorded = s.machine.HasBuildsWithoutHolds(p)
+			reply.Unrecorded = s.machine.MayHaveUnpinnedData(p, req.Name)
 		}
 	}
 	if p := current.condition.policy; reply.Holds && req.Retire > 0 && p != nil {

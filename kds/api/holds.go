@@ -201,7 +201,7 @@ type HoldReply struct {
 	// First is the counter that an app's key name gets if it has no hold yet. It is the newest counter, unless older data may exist that the
 	// cluster has no record of.
 	First uint64 `json:"first,omitempty" since:"13"`
-	// Unrecorded is set if a program has no hold, and builds that record no holds have used the policy. The name may then have data.
+	// Unrecorded is set if a program has no hold, but may have data: from a build that records no holds, or under a later root than the first.
 	Unrecorded bool `json:"unrecorded,omitempty" since:"16"`
 	// Handed contains the keys that a program's name had under another constraint, and that were handed over to this policy.
 	// Counter 1 refers to these keys. The field stays set after a move to a later counter.

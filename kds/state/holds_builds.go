@@ -154,9 +154,13 @@ func (s *holds) forgetUses(p *Policy, marks buildMarks, name string, oldestNeede
 	return nil
 }
 
-// HasBuildsWithoutHolds reports whether builds that record no holds may still need keys of a policy.
-func (m *Machine) HasBuildsWithoutHolds(p *Policy) bool {
-	return len(m.frozenData().holds.buildsWithoutHolds(p)) > 0
+// MayHaveUnpinnedData reports whether a key name that no program has pinned may have data under a root that a recovery has added.
+// That is so if the name was requested with such a root, or if builds that record no holds may still need keys of the policy.
+func (m *Machine) MayHaveUnpinnedData(p *Policy, name string) bool {
+	s := m.frozenData().holds
+	named := s.findRow(p.ID, api.HolderNamed, name)
+	usedLaterRoot := named != nil && named.Hold.Generation > api.FirstGeneration
+	return usedLaterRoot || len(s.buildsWithoutHolds(p)) > 0
 }
 
 // buildsWithoutHolds returns the builds that record no holds, but have received keys that are not retired yet. Each Need has the

@@ -133,6 +133,17 @@ func TestFirstVersionBesideBuildsWithoutHolds(t *testing.T) {
 	}
 }
 
+// A cluster without holds cannot say whether a name has data. Earlier guests got the newest root from it.
+func TestFirstVersionInAClusterWithoutHolds(t *testing.T) {
+	reply := api.HoldReply{Outcome: api.HoldUnsupported, Live: api.LiveVersions{Generation: 2, Counter: 3}}
+	name := &Name{keys: New(nil, "POLICY:aa"), lastReply: reply}
+	guest := &Workload{NewestGeneration: true}
+	got, err := guest.Select(t.Context(), name)
+	if want := (api.Version{Generation: 2, Counter: 3}); got != want || err != nil {
+		t.Errorf("version %+v, want %+v: %v", got, want, err)
+	}
+}
+
 func TestReportOfCandidates(t *testing.T) {
 	want := Candidates{Oldest: counter(2), Newest: api.Version{Generation: 3, Counter: 4}}
 	report := want.Report()

@@ -27,7 +27,7 @@ func (n *Name) View() *HoldView {
 		Epoch:       r.Epoch,
 		Live:        r.Live,
 		First:       r.First,
-		Unrecorded:  r.Unrecorded,
+		Unrecorded:  r.Unrecorded || !n.Recorded(),
 		Loss:        r.Loss,
 	}
 }

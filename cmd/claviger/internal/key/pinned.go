@@ -58,7 +58,7 @@ func versionOfUnusedName(name string, versions *api.VersionsReply, governed, for
 		Governed:   governed,
 		Live:       versions.Live,
 		First:      versions.First,
-		Unrecorded: versions.Unrecorded,
+		Unrecorded: versions.Unrecorded || !versions.Holds,
 		Loss:       versions.Loss,
 	}
 	v, err = workloadkeys.FirstVersion(&workloadkeys.Workload{NewestGeneration: !forApp}, hold)
@@ -99,6 +99,9 @@ func describeRootChange(ctx context.Context, c *client.Client, req api.KeyReques
 	used := versionOfCounter(got.Counter, versions.Pinned)
 	if max(used.Generation, p.RootOf(used.Counter)) == got.Generation {
 		return ""
+	}
+	if versions.Unrecorded { // a guest without version= would get the newest root too
+		return inexact
 	}
 	return fmt.Sprintf("%s. It is NOT the key that the policy's workloads get as version %d. For that key, use --generation %d --key-version %d",
 		cause, used.Counter, used.Generation, used.Counter)

@@ -9,7 +9,7 @@ import (
 )
 
 func TestOnlyARotationChangesThePublicKeyOfAnUnusedName(t *testing.T) {
-	recovered := api.VersionsReply{Live: api.LiveVersions{Generation: 3, Counter: 1}, First: 1}
+	recovered := api.VersionsReply{Live: api.LiveVersions{Generation: 3, Counter: 1}, First: 1, Holds: true}
 	restored := recovered
 	restored.Loss = api.Loss{From: 1, To: 1, First: 1}
 	for _, c := range []struct {
@@ -20,6 +20,7 @@ func TestOnlyARotationChangesThePublicKeyOfAnUnusedName(t *testing.T) {
 	}{
 		{"a program of a policy", recovered, true, false, "1"},
 		{"a program of a policy, after a loss", restored, true, false, "1"},
+		{"a cluster without holds", api.VersionsReply{Live: recovered.Live}, true, false, "3.1"},
 		{"an app", recovered, true, true, "1"},
 		{"a program without a policy", recovered, false, false, "3.1"},
 	} {
