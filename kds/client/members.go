@@ -15,6 +15,7 @@ const (
 	memberPollInterval = 15 * time.Second
 	memberPollDelay    = time.Second     // between a new node's first answer and the poll, so that a short command exits without polling
 	firstPollTimeout   = 2 * time.Second // how long the first call waits for the members, if there is a MembersFile
+	maxEarlyPolls      = 5               // repetitions of the first poll, enough to outlast an election
 )
 
 // memberPoller schedules the next request for the members. It does not start before the client's first answer.
@@ -25,6 +26,18 @@ type memberPoller struct {
 	server     api.ID // the last verified node at the time of the last answer
 	stopped    bool
 	lastListed time.Time // when a reply to a workload's request last listed the members; see membersIn
+	hasMembers bool      // a reply has named the members
+	earlyPolls int
+}
+
+// nextDelay returns the time until the next poll. It is short at first if the members are still unknown, because a client with one
+// endpoint cannot fail over until then. The caller holds mu.
+func (p *memberPoller) nextDelay() time.Duration {
+	if p.hasMembers || p.earlyPolls == maxEarlyPolls {
+		return memberPollInterval
+	}
+	p.earlyPolls++
+	return memberPollDelay
 }
 
 // schedulePoll runs poll after d, unless a poll is due earlier. The caller holds mu.
@@ -117,7 +130,7 @@ func (c *Client) pollMembers() {
 	}
 	c.memberPoller.mu.Lock()
 	defer c.memberPoller.mu.Unlock()
-	c.memberPoller.schedulePoll(memberPollInterval, c.pollMembers)
+	c.memberPoller.schedulePoll(c.memberPoller.nextDelay(), c.pollMembers)
 }
 
 // noteMembers stores the addresses from a checked reply. It ignores a reply that names no leader, because that node may be cut
@@ -150,6 +163,7 @@ func (c *Client) storeMembers(addresses []string, slots int, listedAt time.Time)
 	c.memberPoller.mu.Lock()
 	defer c.memberPoller.mu.Unlock()
 	c.memberPoller.lastListed = listedAt
+	c.memberPoller.hasMembers = true
 	c.endpoints.setMembers(addresses, slots)
 	if c.cfg.MembersFile != "" && !c.memberPoller.stopped {
 		_ = c.addressBook().Save(addresses) // the next poll tries again

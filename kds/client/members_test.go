@@ -57,6 +57,21 @@ func TestIdleClientFollowsTheMembers(t *testing.T) {
 	})
 }
 
+// Until the client has the members, it cannot fail over from its only endpoint.
+func TestFirstPollDuringAnElectionIsRepeatedSoon(t *testing.T) {
+	inSite(t, func(s *site) {
+		a := s.node("a:1") // it names no leader yet
+		s.node("d:1")
+		c := s.client([]string{"a:1"})
+		s.mustAnswer(c)
+		time.Sleep(memberPollDelay + memberPollDelay/2)
+		a.names("a:1", "d:1")
+		time.Sleep(memberPollDelay)
+		a.stop()
+		s.mustAnswer(c)
+	})
+}
+
 func TestMembersOutliveARestart(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "members.json")
 	inSite(t, func(s *site) {
