@@ -97,7 +97,7 @@ func TestUpdateFailsNoCall(t *testing.T) {
 	inSite(t, func(s *site) {
 		p := protocols{work: firstHedgeDelay / 2}
 		nodes := map[string]*member{"a:1": s.node("a:1", p.released), "b:1": s.node("b:1", p.released)}
-		clients := []*Client{s.client([]string{"a:1", "b:1"}), s.client([]string{"b:1", "a:1"})}
+		clients := []*Client{s.client([]string{"a:1", "b:1"}, noMembers), s.client([]string{"b:1", "a:1"}, noMembers)}
 		var calls sync.WaitGroup
 		for _, addr := range []string{"a:1", "b:1", "a:1"} { // and an updated one once more
 			for _, c := range clients {
