@@ -32,6 +32,10 @@ func (s *guideStory) storeHasFailed() bool { return s.judge.hasFailed(s.projects
 
 // awaitStores waits until the function host has re-encrypted its stores.
 func (s *guideStory) awaitStores() {
+	// The reader can confirm a repair before a running host has noticed the restore. Its store must then be accepted, as its error says.
+	if s.projects.starts == keepsRunning {
+		s.open(s.projects.items[0])
+	}
 	if s.storeHasFailed() {
 		return
 	}

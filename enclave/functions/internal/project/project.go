@@ -262,6 +262,14 @@ func (p *Project) closeStore(expected *storage) error {
 	return p.detachStore().close()
 }
 
+// closeIfStopped closes a store that err has made unusable, unless the project has replaced it already. The next use then
+// reopens it, or reports why that fails. The caller holds p.mu.
+func (p *Project) closeIfStopped(store *storage, err error) {
+	if p.store == store && store.mustReopen(err) {
+		p.warnOnError("a failed store could not be closed", p.detachStore().close())
+	}
+}
+
 // closeUnloaded closes the store if no code is loaded, in which case no call is using it. The caller holds p.mu.
 func (p *Project) closeUnloaded() {
 	if p.current == nil {

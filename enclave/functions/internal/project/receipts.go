@@ -16,6 +16,7 @@ import (
 func (pl *Pool) PresentReceipts(ctx context.Context, id wire.ProjectID) error {
 	err := pl.withStore(ctx, id, func(p *Project) error {
 		if err := stores.PresentReceipt(ctx, p.store.Map); err != nil {
+			p.closeIfStopped(p.store, err)
 			return err
 		}
 		return p.presentDeploymentReceipt(ctx)

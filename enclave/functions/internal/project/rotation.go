@@ -31,7 +31,12 @@ func (pl *Pool) Rekey(ctx context.Context, id wire.ProjectID) error {
 	if projectSite != pl.Site() {
 		return errStaying
 	}
-	err := pl.withStore(ctx, id, func(p *Project) error { return p.rekeyStore(ctx) })
+	err := pl.withStore(ctx, id, func(p *Project) error {
+		store := p.store
+		err := p.rekeyStore(ctx)
+		p.closeIfStopped(store, err)
+		return err
+	})
 	if errors.Is(err, persist.ErrNotFound) {
 		return nil
 	}

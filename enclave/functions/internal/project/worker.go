@@ -190,9 +190,7 @@ func (w *Worker) updateCatalogLater(id wire.ProjectID) {
 		w.catalogRetries.Delete(id)
 		err := w.pool.withStore(ctx, id, func(p *Project) error {
 			err := p.writeEntry(ctx, time.Time{})
-			if p.store.mustReopen(err) {
-				p.warnOnError("a failed store could not be closed", p.detachStore().close())
-			}
+			p.closeIfStopped(p.store, err)
 			return err
 		})
 		if err == nil {
