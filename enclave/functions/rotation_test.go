@@ -114,6 +114,28 @@ func TestRotationReopensAStoreThatHasStopped(t *testing.T) {
 	}
 }
 
+func TestProjectWithoutDataServesAfterAFailedRotation(t *testing.T) {
+	t.Parallel()
+	for step, reached := 1, true; reached; step++ {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRotating(t, false)
+			files := r.cfg.Files.(*persisttest.Files)
+			r.deploys("p", "v1", Settings{Data: DataNone})
+			call(t, r.client("p", "v1"), "echo")
+			const forGood = true
+			files.FailAt(step, forGood)
+			r.policy.Rotate()
+			r.settle()
+			reached = files.Ops() >= step
+			for _, name := range files.Names() {
+				files.Set(name, nil) // so that the store cannot be opened again
+			}
+			call(t, r.client("p", "v1"), "echo")
+			files.FailAt(0, forGood) // no more failures
+		})
+	}
+}
+
 func TestProjectsOutliveRotationsAndRetirements(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, r *rotating) {
 		r.deploy("p", "v1", 1)

@@ -182,6 +182,12 @@ func (p *Project) loadedState() (*storage, *deployed) {
 	return p.store, p.current
 }
 
+// servesWithoutStore reports whether calls of the loaded code need no store, as with "data: none" on a single host. A failed store
+// must not cause them to be refused.
+func (p *Project) servesWithoutStore(current *deployed) bool {
+	return !p.site.Shared() && current != nil && current.settings.Data == wire.DataNone
+}
+
 // syncWithStore compares the loaded code with the store, and reloads it if they differ, for example because another
 // host has deployed. With a shared database, the comparison costs a request to the cluster.
 func (p *Project) syncWithStore(ctx context.Context) error {
@@ -189,8 +195,7 @@ func (p *Project) syncWithStore(ctx context.Context) error {
 	if store == nil { // opening the store will read the newest state
 		return nil
 	}
-	// On a single host, calls with "data: none" need no store, so a failed store must not cause them to be refused.
-	if !p.site.Shared() && current != nil && current.settings.Data == wire.DataNone {
+	if p.servesWithoutStore(current) {
 		return nil
 	}
 
@@ -263,9 +268,10 @@ func (p *Project) closeStore(expected *storage) error {
 }
 
 // closeIfStopped closes a store that err has made unusable, unless the project has replaced it already. The next use then
-// reopens it, or reports why that fails. The caller holds p.mu.
+// reopens it, or reports why that fails. Closing also unloads the code, so it spares a project that still serves. The caller
+// holds p.mu.
 func (p *Project) closeIfStopped(store *storage, err error) {
-	if p.store == store && store.mustReopen(err) {
+	if p.store == store && store.mustReopen(err) && !p.servesWithoutStore(p.current) {
 		p.warnOnError("a failed store could not be closed", p.detachStore().close())
 	}
 }

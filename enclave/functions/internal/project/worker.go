@@ -190,7 +190,9 @@ func (w *Worker) updateCatalogLater(id wire.ProjectID) {
 		w.catalogRetries.Delete(id)
 		err := w.pool.withStore(ctx, id, func(p *Project) error {
 			err := p.writeEntry(ctx, time.Time{})
-			p.closeIfStopped(p.store, err)
+			if p.store.mustReopen(err) {
+				p.warnOnError("a failed store could not be closed", p.detachStore().close())
+			}
 			return err
 		})
 		if err == nil {
