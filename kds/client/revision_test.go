@@ -165,7 +165,8 @@ func TestRollingUpdateOfTheAPI(t *testing.T) {
 		for _, addr := range endpoints {
 			nodes = append(nodes, s.node(addr, func(n *nodeConfig) { n.build = first.first }))
 		}
-		today, later := s.client(endpoints), s.client(endpoints)
+		today := s.client(endpoints, noMembers)
+		later := s.client(endpoints, noMembers)
 		later.revision = laterRevision
 		ask := func(updated int) {
 			for _, addr := range endpoints {
