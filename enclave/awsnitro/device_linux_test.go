@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"runtime"
 	"syscall"
 	"testing"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 	"github.com/google/go-tpm/tpm2"
 	"github.com/google/go-tpm/tpm2/transport"
+	"golang.org/x/sys/unix"
 
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/internal/testing/swtpmtest"
@@ -72,14 +74,17 @@ func TestSWTPM(t *testing.T) {
 }
 
 // A read of /dev/tpm0 does not wait for the answer. Here the device is a socket with the same habit, and its first answer is slow.
+// The test is not parallel, because it ends a thread, which could be the parent of another test's swtpm.
 func TestNonBlockingTPMDevice(t *testing.T) {
-	t.Parallel()
 	k := newKernel(t, newWorld(), enclave.NitroTPM)
 	behind, err := k.Open(tpmDevice)
 	if err != nil {
 		t.Fatal(err)
 	}
 	open := func() (io.ReadWriteCloser, error) {
+		if err := blockRoutineSignals(); err != nil {
+			return nil, err
+		}
 		pair, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_SEQPACKET|syscall.SOCK_CLOEXEC, 0)
 		if err != nil {
 			return nil, err
@@ -90,6 +95,15 @@ func TestNonBlockingTPMDevice(t *testing.T) {
 	if _, err := quoteOn(t.Context(), otherDevice{k, open}, enclave.NitroTPM, [64]byte{}); err != nil {
 		t.Error(err)
 	}
+}
+
+// blockRoutineSignals keeps preemption and ended children from interrupting this goroutine, because go-tpm does not repeat an
+// interrupted poll. A real device has its answer ready before the poll; see tsm.Linux.Open. The thread ends with the goroutine.
+func blockRoutineSignals() error {
+	runtime.LockOSThread()
+	var signals unix.Sigset_t
+	signals.Val[0] = 1<<(unix.SIGURG-1) | 1<<(unix.SIGCHLD-1)
+	return unix.PthreadSigmask(unix.SIG_BLOCK, &signals, nil)
 }
 
 func serveSlowly(socket *os.File, tpm io.ReadWriter) {
