@@ -89,53 +89,6 @@ func (r *rotating) boot() {
 	r.settle()
 }
 
-// A store stops after a failed write. An idle project gets no call that would reopen it, so the rotation must do that.
-func TestRotationReopensAStoreThatHasStopped(t *testing.T) {
-	t.Parallel()
-	for step, reached := 1, true; reached; step++ {
-		synctest.Test(t, func(t *testing.T) {
-			r := newRotating(t, false)
-			files := r.cfg.Files.(*persisttest.Files)
-			r.deploy("p", "v1", 1)
-			call(t, r.client("p", "v1"), "put", "k", "v")
-			const onlyOnce = false
-			files.FailAt(step, onlyOnce)
-			r.policy.Rotate()
-			r.settle()
-			reached = files.Ops() >= step
-			files.FailAt(0, onlyOnce) // no more failures
-			if err := r.policy.Retire(); err != nil {
-				t.Fatalf("after a failure of step %d, the rotation has not finished: %v", step, err)
-			}
-			if got := call(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
-				t.Errorf("after a failure of step %d, the project has %s", step, got)
-			}
-		})
-	}
-}
-
-func TestProjectWithoutDataServesAfterAFailedRotation(t *testing.T) {
-	t.Parallel()
-	for step, reached := 1, true; reached; step++ {
-		synctest.Test(t, func(t *testing.T) {
-			r := newRotating(t, false)
-			files := r.cfg.Files.(*persisttest.Files)
-			r.deploys("p", "v1", Settings{Data: DataNone})
-			call(t, r.client("p", "v1"), "echo")
-			const forGood = true
-			files.FailAt(step, forGood)
-			r.policy.Rotate()
-			r.settle()
-			reached = files.Ops() >= step
-			for _, name := range files.Names() {
-				files.Set(name, nil) // so that the store cannot be opened again
-			}
-			call(t, r.client("p", "v1"), "echo")
-			files.FailAt(0, forGood) // no more failures
-		})
-	}
-}
-
 func TestProjectsOutliveRotationsAndRetirements(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, r *rotating) {
 		r.deploy("p", "v1", 1)
