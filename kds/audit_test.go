@@ -75,6 +75,26 @@ func TestEveryKindOfReleaseHasALine(t *testing.T) {
 	}
 }
 
+func TestLinesOutliveARotationAndARetirement(t *testing.T) {
+	t.Parallel()
+	w := auditWorld(t)
+	w.gets(w.build(1), 1)
+	w.rotate()
+	w.gets(w.build(1), 2)
+	const despiteHolders = true
+	w.retires(w.retirement(1, "", despiteHolders), "")
+	var counters []uint64
+	for _, line := range w.trail().Lines {
+		counters = append(counters, must[*api.Record](t)(api.ParseRecord(line.Record)).Counter)
+		if _, leaves := w.machine.Leaves(line.Index); leaves[0] != api.Commitment(line.Opening, line.Record) {
+			t.Errorf("line %d does not open its leaf", line.Number)
+		}
+	}
+	if p, _ := w.machine.Policy(w.of.ID); p.Retired != 1 || !slices.Equal(counters, []uint64{1, 2}) {
+		t.Errorf("lines for the versions %v, with version %d retired", counters, p.Retired)
+	}
+}
+
 func TestReleaseWhileTheLevelRisesHasALine(t *testing.T) {
 	t.Parallel()
 	base, p := governedAt(t, state.LevelAudit-1, orders(3))
