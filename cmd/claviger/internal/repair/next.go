@@ -88,7 +88,8 @@ func (c *command) addSignersToSecretTasks() {
 		}
 		task.UserFlags = append(task.UserFlags, c.keyFlags()...)
 		if c.needsOtherSigners() {
-			task.UserFlags = append(task.UserFlags, "--out", strings.ReplaceAll(task.Name, "/", "-")+".request")
+			file := strings.ReplaceAll(task.Name, "/", "+") + ".request" // no name contains '+', so each secret gets its own file
+			task.UserFlags = append(task.UserFlags, "--out", file)
 		}
 	}
 }

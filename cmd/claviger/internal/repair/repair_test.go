@@ -322,6 +322,24 @@ func TestPrintedCommandsRepeatLostWrites(t *testing.T) {
 	})
 }
 
+func TestEachLostSecretGetsItsOwnRequestFile(t *testing.T) {
+	onSite(t, func(s *site) {
+		clitest.Write(s.t, "FILE", "horse")
+		s.agree(s.allow("new"))
+		withSlash := "secret put acme/shop/a/b --raw --file FILE"
+		withHyphen := "secret put acme/shop/a-b --raw --file FILE"
+		s.lose(true, func() {
+			s.run(withSlash + both)
+			s.run(withHyphen + both)
+		})
+		withSlash += " --key alice --out a+b.request"
+		withHyphen += " --key alice --out a-b.request"
+		s.run("repair acme/shop --key alice --dry-run", withSlash, withHyphen)
+		s.run(withSlash, "secret approve")
+		s.run(withHyphen, "secret approve")
+	})
+}
+
 func TestOperatorsGetTheirCommands(t *testing.T) {
 	onSite(t, func(s *site) {
 		lost := []string{"cluster team first --member alice.pub", "cluster team second --member alice.pub --policies 3"}
