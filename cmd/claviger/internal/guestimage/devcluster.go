@@ -8,6 +8,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/dev"
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 )
 
 const devTimeout = 30 * time.Second
@@ -32,10 +33,11 @@ func (u *upFlags) prepareCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	reader := &policy.Reader{Streams: u.s, Cluster: *cluster, Key: approver}
 	for _, secret := range secrets {
 		path := dev.DevPolicy(u.name) + "/" + secret.Name
 		err := cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
-			return connect.Unreached(u.updateSecret(ctx, v, approver, secret))
+			return connect.Unreached(u.updateSecret(ctx, v, reader, secret))
 		})
 		if err != nil {
 			return fmt.Errorf("cannot store the secret %s: %w", path, err)

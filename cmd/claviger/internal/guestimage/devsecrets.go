@@ -7,18 +7,21 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/compose"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/dev"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/claviger/internal/secret"
 	"github.com/claviger/claviger/kds/api"
 )
 
 // updateSecret stores a secret if its local value differs from the one that 'guest up' stored last. A value from 'claviger secret put'
 // therefore stays until then. Only a guest can read a secret, so a file beside the simulator's world records a hash of the value.
-func (u *upFlags) updateSecret(ctx context.Context, v *connect.View, approver string, secret compose.SecretValue) error {
+// A secret that has been deleted is stored again.
+func (u *upFlags) updateSecret(ctx context.Context, v *connect.View, approver *policy.Reader, secret compose.SecretValue) error {
 	p, err := v.Client.Policy(ctx, dev.DevPolicy(u.name))
 	if err != nil {
 		return err
@@ -32,8 +35,14 @@ func (u *upFlags) updateSecret(ctx context.Context, v *connect.View, approver st
 	record := filepath.Join(dir, fmt.Sprintf("guest-secret-%.8x", sha256.Sum256([]byte(path))))
 	stamp := fmt.Sprintf("%s %s %x\n", p.ID, format, sha256.Sum256(value)) // a new cluster gives the policy a new ID
 	if recorded, err := os.ReadFile(record); err == nil && string(recorded) == stamp {
-		u.s.Notice("The local value of the secret " + path + " has not changed, so it is not stored again.")
-		return nil
+		present, err := u.clusterHasSecret(ctx, approver, secret.Name)
+		if err != nil {
+			return err
+		}
+		if present {
+			u.s.Notice("The local value of the secret " + path + " has not changed, so it is not stored again.")
+			return nil
+		}
 	}
 
 	tomorrow := v.Target.Now().UTC().AddDate(0, 0, 1)
@@ -41,7 +50,7 @@ func (u *upFlags) updateSecret(ctx context.Context, v *connect.View, approver st
 	if err != nil {
 		return err
 	}
-	signature, err := policy.Sign(ctx, u.s, approver, []byte(write.Statement))
+	signature, err := policy.Sign(ctx, u.s, approver.Key, []byte(write.Statement))
 	if err != nil {
 		return err
 	}
@@ -52,6 +61,14 @@ func (u *upFlags) updateSecret(ctx context.Context, v *connect.View, approver st
 	}
 	u.s.Notice(fmt.Sprintf("Stored the local value of the secret %s as version %d.", path, stored.Version))
 	return files.ReplaceBelow(dir, record, []byte(stamp))
+}
+
+func (u *upFlags) clusterHasSecret(ctx context.Context, approver *policy.Reader, name string) (bool, error) {
+	overview, err := secret.OverviewOf(ctx, approver, dev.DevPolicy(u.name))
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(overview.List, func(info api.SecretInfo) bool { return info.Name == name && !info.Deleted }), nil
 }
 
 func encodeSecret(secret compose.SecretValue) (format string, value []byte, err error) {

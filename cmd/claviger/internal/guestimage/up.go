@@ -44,7 +44,7 @@ shell, so it protects nothing. The command needs Linux on x86-64 and a running '
 
 It records the digests of new images in compose.lock, creates the policy dev/NAME, and forwards the published ports from 127.0.0.1.
 If you may not open a port below 1024, it adds 8000 to its number. It stores each secret of the Compose file at the first run, and
-again when its local value has changed.
+again when its local value has changed or the secret has been deleted.
 
 The simulated measurements depend on --name and --image-version, and not on your files. The new policy allows version 1. To rehearse
 an update or a revocation, pass another version, and allow it with the command that is printed.
