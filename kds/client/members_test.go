@@ -72,6 +72,23 @@ func TestFirstPollDuringAnElectionIsRepeatedSoon(t *testing.T) {
 	})
 }
 
+// A cluster that stays without a leader must not get a poll from every client each second.
+func TestEarlyPollsAreBounded(t *testing.T) {
+	inSite(t, func(s *site) {
+		a := s.node("a:1") // it never names a leader
+		s.mustAnswer(s.client([]string{"a:1"}))
+		before := a.service.count()
+		const early = 1 + maxEarlyPolls
+		time.Sleep(early*memberPollDelay + memberPollDelay/2) // so that no poll is due while the test counts
+		for intervals := range 3 {
+			if polls := a.service.count() - before; polls != early+intervals {
+				s.Errorf("%d polls after %d regular intervals, want %d", polls, intervals, early+intervals)
+			}
+			time.Sleep(memberPollInterval)
+		}
+	})
+}
+
 func TestMembersOutliveARestart(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "members.json")
 	inSite(t, func(s *site) {
