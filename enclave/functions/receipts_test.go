@@ -1,0 +1,54 @@
+package functions
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// divergingRegister reports another state than the store's while diverged is set.
+type divergingRegister struct {
+	persist.Register
+	diverged *atomic.Bool
+}
+
+func (r divergingRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
+	version, digest, err := r.Register.Read(ctx)
+	if r.diverged.Load() {
+		digest[0] ^= 1
+	}
+	return version, digest, err
+}
+
+// A store stops if its register has another state. An idle project gets no call that would reopen it once they agree again.
+func TestPresentReceiptsReopensAStoreThatHasStopped(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var diverged atomic.Bool
+		s, _ := newSiteWithFiles(t, func(c *Config) {
+			registers := c.Registers
+			c.Registers = func(id ProjectID) persist.Register { return divergingRegister{registers(id), &diverged} }
+		})
+		s.deploy("p", "v1", 1)
+		call(t, s.client("p", "v1"), "put", "k", "v")
+		synctest.Wait()
+		id := wire.ProjectID(s.project("p"))
+
+		diverged.Store(true)
+		if err := s.host.pool.PresentReceipts(t.Context(), id); !errors.Is(err, persist.ErrConflict) {
+			t.Fatalf("while the register has another state: %v", err)
+		}
+		diverged.Store(false)
+		if err := s.host.pool.PresentReceipts(t.Context(), id); err != nil {
+			t.Fatalf("after the register agrees again: %v", err)
+		}
+		if got := call(t, s.client("p", "v1"), "get", "k"); got != `"v"` {
+			t.Errorf("the project has %s", got)
+		}
+	})
+}
