@@ -19,7 +19,7 @@ import (
 // borne are the calls that the product may try, that EGo lacks, and why it does well without.
 var borne = map[refusal]string{
 	{"pipe2", unix.ENOSYS}: "only a busy engine asks for a pipe. Without one, Go polls the network every 10 ms",
-	{"openat", unix.EBADF}: "door.Folder then opens the file by its path. TestNoCallsRelativeToADirectory looks for other callers",
+	{"openat", unix.EBADF}: "manageapi.Folder then opens the file by its path. TestNoCallsRelativeToADirectory looks for other callers",
 }
 
 var whole = flag.Bool("ego.whole", false, "recover the cluster at the end, too: it waits to be sure that nobody else lives")

@@ -38,10 +38,10 @@ func TestNoCallsRelativeToADirectory(t *testing.T) {
 				fallbacks++
 				continue
 			}
-			t.Errorf("%s calls %s…), which fails in EGo with EBADF: use a path, or fall back as door.Folder.Open does", name, call)
+			t.Errorf("%s calls %s…), which fails in EGo with EBADF: use a path, or fall back as manageapi.Folder.Open does", name, call)
 		}
 	}
 	if fallbacks != 1 {
-		t.Errorf("found %d such calls in door.Folder, want the one in Open", fallbacks)
+		t.Errorf("found %d such calls in manageapi.Folder, want the one in Open", fallbacks)
 	}
 }
