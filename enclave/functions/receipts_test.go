@@ -40,11 +40,11 @@ func TestPresentReceiptsReopensAStoreThatHasStopped(t *testing.T) {
 		id := wire.ProjectID(s.project("p"))
 
 		diverged.Store(true)
-		if err := s.host.pool.PresentReceipts(t.Context(), id); !errors.Is(err, persist.ErrConflict) {
+		if err := s.host0().pool.PresentReceipts(t.Context(), id); !errors.Is(err, persist.ErrConflict) {
 			t.Fatalf("while the register has another state: %v", err)
 		}
 		diverged.Store(false)
-		if err := s.host.pool.PresentReceipts(t.Context(), id); err != nil {
+		if err := s.host0().pool.PresentReceipts(t.Context(), id); err != nil {
 			t.Fatalf("after the register agrees again: %v", err)
 		}
 		if got := call(t, s.client("p", "v1"), "get", "k"); got != `"v"` {
