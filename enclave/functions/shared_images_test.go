@@ -139,6 +139,7 @@ func TestRoundTripsOfAColdCall(t *testing.T) {
 		if _, err := c.Deploy(t.Context(), s.owner, "p", []byte("v1"), 1); err != nil {
 			t.Fatal(err)
 		}
+		synctest.Wait() // each host reads a register in the background after its start
 		keys := s.cfg.Keys.(testKeys).asked
 		reads, heads, asks, before := by.reads.Load(), table.heads.Load(), table.asks.Load(), keys.Load()
 		call(t, s.at(1, "p", "v1"), "echo")
