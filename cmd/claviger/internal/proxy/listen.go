@@ -37,7 +37,7 @@ func Listen(address, tokenFile string) (*Listener, error) {
 	if isUnix {
 		l.socket, err = listenUnix(path)
 	} else {
-		l.socket, l.otherLoopback, err = listenTCP(address)
+		l.socket, l.otherLoopback, err = listenTCP(address, listenOtherLoopback)
 	}
 	if err != nil {
 		return nil, err
@@ -50,22 +50,31 @@ func Listen(address, tokenFile string) (*Listener, error) {
 	return l, nil
 }
 
-// listenTCP listens at a loopback address, and at the same port of the other address of localhost, if there is one.
-func listenTCP(address string) (socket, otherLoopback net.Listener, err error) {
-	if parsed, err := netip.ParseAddrPort(address); err != nil || !parsed.Addr().IsLoopback() {
+// maxPortAttempts bounds how many ports the proxy tries if it is given port 0. The system picks a port that is free at one address of
+// localhost, but that port may be taken at the other.
+const maxPortAttempts = 32
+
+// listenTCP listens at a loopback address, and calls listenOther for the same port at the other address of localhost.
+func listenTCP(address string, listenOther func(*net.TCPAddr) (net.Listener, error)) (socket, otherLoopback net.Listener, err error) {
+	parsed, err := netip.ParseAddrPort(address)
+	if err != nil || !parsed.Addr().IsLoopback() {
 		return nil, nil, cli.Usagef(
 			"--listen %.80q: the proxy accepts unencrypted requests, so use a loopback address such as 127.0.0.1:7410, or unix:PATH", address)
 	}
-	socket, err = net.Listen("tcp", address)
-	if err != nil {
-		return nil, nil, err
-	}
-	otherLoopback, err = listenOtherLoopback(socket.Addr().(*net.TCPAddr))
-	if err != nil {
+	for attempt := 1; ; attempt++ {
+		socket, err = net.Listen("tcp", address)
+		if err != nil {
+			return nil, nil, err
+		}
+		otherLoopback, err = listenOther(socket.Addr().(*net.TCPAddr))
+		if err == nil {
+			return socket, otherLoopback, nil
+		}
 		_ = socket.Close()
-		return nil, nil, err
+		if parsed.Port() != 0 || attempt == maxPortAttempts {
+			return nil, nil, err
+		}
 	}
-	return socket, otherLoopback, nil
 }
 
 // listenOtherLoopback binds the port of addr at the other address of localhost: ::1 for 127.0.0.1, and the reverse.

@@ -268,6 +268,37 @@ func TestNobodyElseAnswersForLocalhost(t *testing.T) {
 	}
 }
 
+func TestPortZeroSkipsPortsThatAreTakenAtTheOtherAddress(t *testing.T) {
+	errTaken := errors.New("the port is taken")
+	for _, c := range []struct {
+		taken, wantAttempts int
+		wantErr             error
+	}{
+		{taken: 0, wantAttempts: 1},
+		{taken: 3, wantAttempts: 4},
+		{taken: maxPortAttempts, wantAttempts: maxPortAttempts, wantErr: errTaken},
+	} {
+		var tried []string
+		socket, _, err := listenTCP("127.0.0.1:0", func(addr *net.TCPAddr) (net.Listener, error) {
+			tried = append(tried, addr.String())
+			if len(tried) <= c.taken {
+				return nil, errTaken
+			}
+			return nil, nil
+		})
+		if !errors.Is(err, c.wantErr) || len(tried) != c.wantAttempts {
+			t.Fatalf("%d ports are taken: %v after %d attempts, want %v after %d", c.taken, err, len(tried), c.wantErr, c.wantAttempts)
+		}
+		if err != nil {
+			continue
+		}
+		if got := socket.Addr().String(); got != tried[c.taken] {
+			t.Errorf("%d ports are taken: the proxy listens at %s, want %s", c.taken, got, tried[c.taken])
+		}
+		_ = socket.Close()
+	}
+}
+
 type watchedSocket struct {
 	net.Listener
 	beforeClose func()
