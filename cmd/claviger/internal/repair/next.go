@@ -88,7 +88,7 @@ func (c *command) addSignersToSecretTasks() {
 		}
 		task.UserFlags = append(task.UserFlags, c.keyFlags()...)
 		if c.needsOtherSigners() {
-			file := strings.ReplaceAll(task.Name, "/", "+") + ".request" // no name contains '+', so each secret gets its own file
+			file := strings.ReplaceAll(task.Name, "/", "+") + ".request" // no name contains '+', so a/b and a-b get different files
 			task.UserFlags = append(task.UserFlags, "--out", file)
 		}
 	}
