@@ -40,8 +40,21 @@ func (s *Store) AddNonvoter(ctx context.Context, id ServerID, addr string, prevI
 // quorum of the resulting voters responds promptly.
 func (s *Store) AddVoter(ctx context.Context, id ServerID, addr string, prevIndex uint64) (uint64, error) {
 	return s.changeMembership(ctx, opAddVoter, id, addr, prevIndex, func() raft.IndexFuture {
-		return s.raft.AddVoter(id.raftID(), raftAddress(id, addr), prevIndex, enqueueTimeoutFor(ctx))
+		f := s.raft.AddVoter(id.raftID(), raftAddress(id, addr), prevIndex, enqueueTimeoutFor(ctx))
+		time.AfterFunc(s.cfg.Timeouts.Heartbeat, func() { s.unblockPromotion(prevIndex) })
+		return f
 	})
+}
+
+// unblockPromotion appends an empty entry if the committed configuration is still the one at prevIndex.
+//
+// Raft sends a promotion to the followers before it counts the new voter. It ignores an acknowledgement that arrives in between,
+// and heartbeats do not repeat it. If the quorum depends on that voter, the promotion only commits with the next entry. Until
+// then raft accepts no other change of the configuration, so the entry is needed even if the caller has stopped waiting.
+func (s *Store) unblockPromotion(prevIndex uint64) {
+	if _, index := s.Members(); index == prevIndex {
+		s.raft.Barrier(enqueueTimeout) // raft rejects it if this server no longer leads
+	}
 }
 
 // Remove removes a server permanently: its identity can never be added again. The rules of AddNonvoter apply. Removing
