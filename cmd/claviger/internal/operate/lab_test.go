@@ -13,6 +13,7 @@ import (
 	"regexp"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -102,6 +103,8 @@ func (l *lab) read(name string) string { return clitest.Read(l.t, l.path(name)) 
 func (l *lab) write(name, text string) { clitest.Write(l.t, l.path(name), text) }
 
 func (l *lab) script(name, text string) {
+	syscall.ForkLock.RLock() // a child process of another test that inherits the open file would make the script busy
+	defer syscall.ForkLock.RUnlock()
 	must(l.t, os.WriteFile(l.path(name), []byte("#!/bin/sh\n"+text+"\n"), 0o700))
 }
 
