@@ -114,10 +114,7 @@ func (d dirFiles) lockExclusive(name string) (func() error, error) {
 		return nil, err
 	}
 	const notShared = false
-	if err := lockFile(f, notShared); err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	return f.Close, nil
+	return lockFile(f, notShared)
 }
 
 // openOrNil opens a file, or returns nil when there is none.

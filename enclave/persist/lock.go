@@ -7,11 +7,14 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// lockFile calls durable.Lock, and translates its ErrLocked into that of this package.
-func lockFile(f *os.File, shared bool) error {
-	err := durable.Lock(f, shared)
+// lockFile locks f, and returns the function that unlocks and closes it. If it fails, it closes f.
+func lockFile(f *os.File, shared bool) (unlock func() error, err error) {
+	err = durable.Lock(f, shared)
 	if errors.Is(err, durable.ErrLocked) {
-		return ErrLocked
+		err = ErrLocked
 	}
-	return err
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return func() error { return durable.UnlockAndClose(f) }, nil
 }

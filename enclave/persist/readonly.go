@@ -29,9 +29,6 @@ func (d readOnlyDir) Lock(name string) (func() error, error) {
 			return nil, err
 		}
 		const shared = true
-		if err := lockFile(f, shared); err != nil {
-			return nil, errors.Join(err, f.Close())
-		}
-		return f.Close, nil
+		return lockFile(f, shared)
 	})
 }

@@ -23,3 +23,5 @@ func lockFile(f *os.File, shared bool) error {
 		}
 	}
 }
+
+func unlockFile(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_UN) }

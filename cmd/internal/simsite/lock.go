@@ -21,5 +21,5 @@ func lockFile(name string) (unlock func() error, err error) {
 		}
 		return nil, errors.Join(err, f.Close())
 	}
-	return f.Close, nil
+	return func() error { return durable.UnlockAndClose(f) }, nil
 }

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/claviger/claviger/internal/durable"
 )
 
 // The entries of the directory. The agent does not touch any others.
@@ -50,7 +52,7 @@ func openDirectory(name string, group int) (*directory, error) {
 		d.dirMode = 0o750
 	}
 	if err := d.claim(); err != nil {
-		d.lock.Close() // safe if lock is nil
+		durable.UnlockAndClose(d.lock) // safe if lock is nil
 		return nil, errors.Join(err, root.Close())
 	}
 	return d, nil
@@ -187,7 +189,8 @@ func (d *directory) claim() error {
 	if err != nil {
 		return err
 	}
-	if err := unix.Flock(int(d.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+	const notShared = false
+	if err := durable.Lock(d.lock, notShared); err != nil {
 		return fmt.Errorf("another agent uses %s: %w", name, err)
 	}
 	return d.removeAllFiles()
@@ -199,7 +202,7 @@ func (d *directory) removeAllFiles() error {
 }
 
 func (d *directory) close() error {
-	return errors.Join(d.removeAllFiles(), d.lock.Close(), d.root.Close())
+	return errors.Join(d.removeAllFiles(), durable.UnlockAndClose(d.lock), d.root.Close())
 }
 
 // mkdir makes a directory and its parents, and sets their group and mode.
