@@ -89,5 +89,7 @@ func (s *Server) Small(t testing.TB, megabytes int) string {
 	})
 	s.Exec(t, "create tablespace small location '"+dir+"'")
 	s.Exec(t, "create database small owner "+Role+" tablespace small")
+	// PostgreSQL 15 creates the files of a database with holes, and keeps their content in its buffers. Write it while there is room.
+	s.Exec(t, "checkpoint")
 	return s.url(Role, "small", port)
 }
