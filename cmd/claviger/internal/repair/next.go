@@ -3,6 +3,7 @@ package repair
 import (
 	"cmp"
 	"fmt"
+	"hash/crc32"
 	"slices"
 	"strings"
 
@@ -88,10 +89,19 @@ func (c *command) addSignersToSecretTasks() {
 		}
 		task.UserFlags = append(task.UserFlags, c.keyFlags()...)
 		if c.needsOtherSigners() {
-			file := strings.ReplaceAll(task.Name, "/", "+") + ".request" // no name contains '+', so a/b and a-b get different files
-			task.UserFlags = append(task.UserFlags, "--out", file)
+			task.UserFlags = append(task.UserFlags, "--out", requestFile(task.Name))
 		}
 	}
+}
+
+// requestFile returns a different file name for each secret. No secret's name contains '+' or "//". A name with capital letters also
+// gets a checksum, because the file system may ignore case.
+func requestFile(secret string) string {
+	file := strings.ReplaceAll(secret, "/", "+")
+	if secret != strings.ToLower(secret) {
+		file += fmt.Sprintf("++%08x", crc32.ChecksumIEEE([]byte(secret)))
+	}
+	return file + ".request"
 }
 
 // roundCommand returns the command with which the current user would begin the round of --confirm or of --all-started.

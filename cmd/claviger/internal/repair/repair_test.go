@@ -340,6 +340,18 @@ func TestEachLostSecretGetsItsOwnRequestFile(t *testing.T) {
 	})
 }
 
+// The usual file systems of macOS and Windows ignore case.
+func TestRequestFilesDifferInMoreThanCase(t *testing.T) {
+	secretOf := map[string]string{}
+	for _, secret := range []string{"db", "DB", "Db", "dB", "d/b", "D/b", "d-b"} {
+		file := strings.ToLower(requestFile(secret))
+		if other, taken := secretOf[file]; taken {
+			t.Errorf("%s and %s share the file %s", secret, other, file)
+		}
+		secretOf[file] = secret
+	}
+}
+
 func TestOperatorsGetTheirCommands(t *testing.T) {
 	onSite(t, func(s *site) {
 		lost := []string{"cluster team first --member alice.pub", "cluster team second --member alice.pub --policies 3"}
