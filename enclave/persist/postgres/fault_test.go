@@ -72,7 +72,6 @@ func TestFaults(t *testing.T) {
 		{"restart", testRestart},
 		{"read-only, standby", testReadOnly},
 		{"no connection left", testNoConnectionLeft},
-		{"full disk", testFullDisk},
 		{"crashes", testCrashes},
 	} {
 		t.Run(f.name, func(t *testing.T) { f.run(t, server, server.Schema(t)) })
@@ -370,9 +369,11 @@ func TestFewConnections(t *testing.T) {
 	all.Wait()
 }
 
-// testFullDisk fills the disk. The commit that does not fit changes nothing, and the next one goes on once there is room.
-func testFullDisk(t *testing.T, server *postgrestest.Server, schema string) {
-	table := open(t, Config{Schema: schema, URL: server.Small(t, 32)})
+// TestFullDisk fills the disk. The commit that does not fit changes nothing, and the next one goes on once there is room.
+func TestFullDisk(t *testing.T) {
+	testtier.Long(t)
+	server := postgrestest.Start(t, "autovacuum=off") // only the test writes to the disk
+	table := open(t, Config{Schema: server.Schema(t), URL: server.Small(t, 32)})
 	server.ExecIn(t, "small", "create table ballast as select repeat('x', 1000) from generate_series(1, 5000)")
 	var last uint64
 	var pages []persist.Page

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// A server that cannot write its dirty buffers fails queries in all its databases, and other tests share the server.
+// A server that cannot write its dirty buffers fails queries in all its databases.
 func TestServerWritesItsBuffersWhenTheSmallDiskIsFull(t *testing.T) {
 	testtier.Long(t)
 	const megabytes = 32
