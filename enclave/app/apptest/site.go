@@ -59,8 +59,12 @@ func (s *Site) Stranger() *Site {
 func startSite(t testing.TB, file string, world *sim.World) *Site {
 	t.Helper()
 	s := &Site{t: t, worldFile: file, world: world, nodeDisks: t.TempDir()}
-	var err error
-	s.kds, err = simcluster.Start(t.Context(), s.world, s.nodeDisks, nodeSlots, slog.New(slog.DiscardHandler))
+	places, reservation, err := simcluster.ReservePlaces(nodeSlots)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { reservation.Close() })
+	s.kds, err = simcluster.StartAt(t.Context(), s.world, s.nodeDisks, nodeSlots, places, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}

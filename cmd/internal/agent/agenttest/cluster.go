@@ -38,7 +38,12 @@ type Cluster struct {
 // NewCluster starts a Cluster, until the test ends.
 func NewCluster(t testing.TB) *Cluster {
 	c := &Cluster{t: t, disks: t.TempDir()}
-	c.nodes = Must(simcluster.Start(context.Background(), sim.NewWorld([32]byte{36}, time.Now), c.disks, slots, quiet))(t)
+	places, reservation, err := simcluster.ReservePlaces(slots)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { reservation.Close() })
+	c.nodes = Must(simcluster.StartAt(context.Background(), sim.NewWorld([32]byte{36}, time.Now), c.disks, slots, places, quiet))(t)
 	t.Cleanup(func() { c.nodes.Close() })
 	people := c.people()
 	for _, body := range []api.AdminBody{
