@@ -36,7 +36,7 @@ type cloud struct {
 
 // newCloud founds a cluster whose open slots are all taken.
 func newCloud(t *testing.T, slots ...string) *cloud {
-	var offsets []int
+	offsets := []int{301, 302} // 'sim init' also probes the ports of its function host
 	for i := range slots {
 		offsets = append(offsets, i+1, i+101, i+201)
 	}

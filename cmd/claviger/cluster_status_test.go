@@ -143,9 +143,11 @@ func TestWhileOpen(t *testing.T) {
 }
 
 // Whoever waits for a cluster that does not come is told what to do.
+//
+// The test is not parallel, because it listens on a port just after closing it. A process that another test starts would keep the
+// old socket open between its fork and its exec.
 func TestWaitingForAnAbsentClusterGivesAdvice(t *testing.T) {
 	testtier.Long(t)
-	t.Parallel()
 	dir := t.TempDir()
 	tour := filepath.Join(dir, "tour")
 	env := []string{connect.SimVariable + "=" + filepath.Join(tour, "world.json")}

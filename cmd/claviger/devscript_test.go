@@ -16,6 +16,7 @@ import (
 	"filippo.io/age"
 	"github.com/rogpeppe/go-internal/testscript"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/dev"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/node/nodetest"
@@ -36,6 +37,14 @@ func freePort(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(err)
 	ts.Defer(func() { mark.Close() })
 	ts.Setenv(args[0], strconv.Itoa(port))
+}
+
+// simPorts NAME is like freePort, for the base port of 'claviger sim init'.
+func simPorts(ts *testscript.TestScript, _ bool, args []string) {
+	base, reservation, err := nodetest.Ports(dev.SimPorts...)
+	ts.Check(err)
+	ts.Defer(func() { reservation.Close() })
+	ts.Setenv(args[0], strconv.Itoa(base))
 }
 
 // awaitFile FILE waits until the file is there.

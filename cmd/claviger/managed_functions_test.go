@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/dev"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/cmd/internal/fnd"
@@ -37,11 +38,11 @@ func runDaemonUntilStop(t *testing.T, daemon func(context.Context)) (stop func()
 	return func() { cancel(); running.Wait() }
 }
 
-// Each host begins with an empty disk. They take turns at the same ports.
+// Each host begins with an empty disk. They take turns at the same ports, so the test is not parallel: a process that another test
+// starts would keep a closed listener open between its fork and its exec.
 func TestManagedFunctionHost(t *testing.T) {
 	testtier.Long(t)
-	t.Parallel()
-	port, mark, err := nodetest.Ports(1, 101, 201, 301, 302, 303)
+	port, mark, err := nodetest.Ports(append([]int{303}, dev.SimPorts...)...)
 	if err != nil {
 		t.Fatal(err)
 	}

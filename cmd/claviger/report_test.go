@@ -11,8 +11,10 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/cmd/internal/simnode"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/testing/testtier"
@@ -53,14 +55,15 @@ func expectedFlag(t *testing.T, name string, value []byte) string {
 	return "--expected=" + file
 }
 
-// freeNode returns an address at which nobody listens, as --node takes it, and that of its door.
+// freeNode returns an address at which nobody listens, as --node takes it, and that of its setup endpoint.
+// It reserves all ports that 'cluster init' derives from that address.
 func freeNode(t *testing.T) (node, door string) {
-	port, mark, err := nodetest.Port()
+	port, mark, err := nodetest.Ports(0, clusterspec.APIAbove, clusterspec.AdminAbove, manageapi.ManagementAbove)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { mark.Close() })
-	return fmt.Sprint("127.0.0.1:", port-100), fmt.Sprint("127.0.0.1:", port)
+	return fmt.Sprint("127.0.0.1:", port), fmt.Sprint("127.0.0.1:", port+clusterspec.APIAbove)
 }
 
 func TestReportOfACluster(t *testing.T) {

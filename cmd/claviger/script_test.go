@@ -66,7 +66,8 @@ func TestScripts(t *testing.T) {
 		RequireUniqueNames:  true,
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"evidence": mintEvidence, "mangle": mangle, "json": checkJSON, "code": checkCode,
-			"freeport": freePort, "await": awaitFile, "awaitport": awaitPort, "awaithost": awaitHost, "awaitout": awaitOut, "samekey": sameKey,
+			"freeport": freePort, "simports": simPorts,
+			"await": awaitFile, "awaitport": awaitPort, "awaithost": awaitHost, "awaitout": awaitOut, "samekey": sameKey,
 			"makestore": makeStore, "damage": damage, "constraint": constraintOf, "strictly": strictly, "nodeof": nodeOf, "agematch": ageMatch, "guide": guide,
 			"simquote": simQuote, "sshkey": sshKey, "sshsign": sshSignFile, "jsonfield": jsonField, "tokennonce": tokenNonce, "jwtlib": jwtLibrary, "line": line, "today": today, "blank": blank,
 			"long": longTier, "python": withPython, "pythonmirror": withPythonMirror,

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -19,6 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
 // comparedCase is a request of testdata/beside_vault.txt, with the difference that the file admits for it.
@@ -270,9 +270,13 @@ func runVault(t *testing.T) (url string) {
 	if _, err := exec.LookPath("vault"); err != nil {
 		t.Skip("SKIPPED: vault comes from conda-forge, and micromamba has not installed it")
 	}
-	free := agenttest.Must(net.Listen("tcp", "127.0.0.1:0"))(t)
-	free.Close()
-	cmd := exec.CommandContext(t.Context(), "vault", "server", "-dev", "-dev-no-store-token", "-dev-root-token-id=root", "-dev-listen-address="+free.Addr().String())
+	port, reservation, err := nodetest.Ports(0, 1) // Vault's cluster port is the next one after its API port
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { reservation.Close() })
+	address := fmt.Sprint("127.0.0.1:", port)
+	cmd := exec.CommandContext(t.Context(), "vault", "server", "-dev", "-dev-no-store-token", "-dev-root-token-id=root", "-dev-listen-address="+address)
 	out, ended := &readyWriter{ready: make(chan struct{})}, make(chan error, 1)
 	cmd.Env, cmd.Stdout, cmd.Stderr = []string{"HOME=" + t.TempDir(), "PATH=" + os.Getenv("PATH")}, out, out
 	go func() { ended <- cmd.Run() }()
@@ -282,7 +286,7 @@ func runVault(t *testing.T) (url string) {
 	case <-out.ready:
 	}
 	t.Cleanup(func() { <-ended })
-	return "http://" + free.Addr().String()
+	return "http://" + address
 }
 
 func startGenuineVault(t *testing.T) *comparedServer {
