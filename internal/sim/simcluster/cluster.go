@@ -89,8 +89,8 @@ func StartOnAWS(ctx context.Context, world *sim.World, dir string, slots []strin
 	return c.startAll(ctx, slots)
 }
 
-// StartAt is like Start, but the nodes listen on the addresses of an earlier cluster if they can. Clients of that cluster then reach the new
-// one, and learn that theirs has been replaced.
+// StartAt is like Start, but the nodes listen at the given places if they can. With the places of an earlier cluster, that cluster's
+// clients reach the new one, and learn that theirs has been replaced.
 func StartAt(ctx context.Context, world *sim.World, dir string, slots []string, places map[string]Place, log *slog.Logger) (*Cluster, error) {
 	c := New(world, dir, log)
 	maps.Copy(c.addresses, places)
@@ -172,12 +172,7 @@ func (c *Cluster) Launch(ctx context.Context, config node.Config) (*Boot, error)
 	if c.resumes && config.Recovery != nil {
 		newNode = node.NewResumingUnsafe
 	}
-	n, err := newNode(config)
-	if err != nil && config.PeerListen != anyPort { // another process may have taken one of the ports
-		config.PeerListen = anyPort
-		config.APIListen = anyPort
-		n, err = newNode(config)
-	}
+	n, err := bindNode(ctx, newNode, config)
 	if err != nil {
 		return nil, err
 	}
@@ -303,7 +298,7 @@ func (c *Cluster) awaitStatus(ctx context.Context, description string, isWanted 
 	}
 }
 
-// pollInterval is the pause between two requests of awaitStatus.
+// pollInterval is the pause between two attempts of awaitStatus or bindNode.
 const pollInterval = 50 * time.Millisecond
 
 // isSettled reports whether there are exactly n members, all of them voters with distinct slots, and one of them is the leader.

@@ -142,7 +142,12 @@ func TestDeadSlowAndForeignNodes(t *testing.T) {
 	l.says(1, "does not accept your management key", "cluster setup @production")
 	c.stop()
 	l.says(1, "permanently gone", signed)
-	silent, err := net.Listen("tcp", c.at(400))
+	var silent net.Listener
+	var err error
+	l.eventually("the stopped node's port", func() bool {
+		silent, err = net.Listen("tcp", c.at(400))
+		return err == nil
+	})
 	must(t, err)
 	l.says(1, "node c: ", "cluster apply @production --yes --timeout 8s")
 	must(t, silent.Close())
