@@ -5,6 +5,7 @@ package luks
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"slices"
@@ -27,25 +28,41 @@ func loop(t *testing.T, file string) string {
 		t.Skipf("SKIPPED: no loop devices: %v", err)
 	}
 	defer control.Close()
-	n, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
+	back, err := os.OpenFile(file, os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	name := "/dev/loop" + string(rune('0'+n))
-	device, err1 := os.OpenFile(name, os.O_RDWR, 0)
-	back, err2 := os.OpenFile(file, os.O_RDWR, 0)
-	if err := errors.Join(err1, err2); err != nil {
-		t.Fatal(err)
-	}
 	defer back.Close()
-	if err := unix.IoctlSetInt(int(device.Fd()), unix.LOOP_SET_FD, int(back.Fd())); err != nil {
+	var device *os.File
+	for range 100 { // another process may take the free device first
+		device, err = attachFreeLoop(control, back)
+		if !errors.Is(err, unix.EBUSY) {
+			break
+		}
+	}
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
 		_ = unix.IoctlSetInt(int(device.Fd()), unix.LOOP_CLR_FD, 0)
 		device.Close()
 	})
-	return name
+	return device.Name()
+}
+
+func attachFreeLoop(control, back *os.File) (*os.File, error) {
+	n, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
+	if err != nil {
+		return nil, err
+	}
+	device, err := os.OpenFile(fmt.Sprint("/dev/loop", n), os.O_RDWR, 0)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.IoctlSetInt(int(device.Fd()), unix.LOOP_SET_FD, int(back.Fd())); err != nil {
+		return nil, errors.Join(err, device.Close())
+	}
+	return device, nil
 }
 
 // TestKernelOpens has the kernel encrypt and decrypt.
