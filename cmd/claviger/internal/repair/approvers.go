@@ -17,52 +17,85 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// coverage tracks which approvers' journals were read. A journal records what one key has signed. A statement needs t of n
-// approvers, so the journals of any n-t+1 approvers together contain every statement. This guards against a forgotten
-// journal. It is no defence against an approver who removes lines from a journal, or who lies in the file written by --out.
+// coverage tracks whose journals were read. A journal records what one key has signed. A statement needs t of n
+// approvers, so the journals of any n-t+1 approvers together contain every statement. A writer signs secrets alone, so no other
+// journal can replace a writer's. This guards against a forgotten journal. It is no defence against an approver who removes
+// lines from a journal, or who lies in the file written by --out.
 type coverage struct {
-	approvers []approver
+	signers   []*signer // the approvers and the writers; a key that has both roles appears once
+	approvers []*signer
+	writers   []*signer
 	needed    int // n-t+1
 }
 
-type approver struct {
+type signer struct {
 	key    govern.Key
 	name   string // the key's comment, or its fingerprint if the comment does not identify it
-	read   bool   // the approver's journal was read
+	read   bool   // the signer's journal was read
 	waived bool   // by --without-journal
 }
 
-// journalMark is the prefix of a line in the --out file that names an approver whose journal was read. The approver's fingerprint
+// journalMark is the prefix of a line in the --out file that names a signer whose journal was read. The signer's fingerprint
 // follows it.
 const journalMark = "read the journal of "
 
-func newCoverage(approvers *govern.Approvers) (*coverage, error) {
-	cover := &coverage{needed: len(approvers.Keys) - int(approvers.Threshold) + 1}
-	comments := map[string]int{}
-	for _, text := range approvers.Keys {
-		key, err := govern.ParseKey(text)
-		if err != nil {
-			return nil, err
-		}
-		comments[key.Comment]++
-		cover.approvers = append(cover.approvers, approver{key: key, name: key.Comment})
+func newCoverage(approvers *govern.Approvers, writers []string) (cover *coverage, err error) {
+	cover = &coverage{needed: len(approvers.Keys) - int(approvers.Threshold) + 1}
+	cover.approvers, err = cover.addSigners(approvers.Keys)
+	if err != nil {
+		return nil, err
 	}
-	for i, a := range cover.approvers {
-		if a.name == "" || comments[a.name] > 1 {
-			cover.approvers[i].name = a.key.Fingerprint()
-		}
+	cover.writers, err = cover.addSigners(writers)
+	if err != nil {
+		return nil, err
 	}
 	return cover, nil
 }
 
+// addSigners returns one signer for each distinct key of a role, and adds the new ones to cover.signers.
+func (cover *coverage) addSigners(keys []string) (role []*signer, err error) {
+	comments := map[string]int{}
+	for _, text := range keys {
+		key, err := govern.ParseKey(text)
+		if err != nil {
+			return nil, err
+		}
+		s := cover.findSigner(key.Wire)
+		if s == nil {
+			s = &signer{key: key, name: key.Comment}
+			cover.signers = append(cover.signers, s)
+			comments[key.Comment]++
+		}
+		if !slices.Contains(role, s) {
+			role = append(role, s)
+		}
+	}
+	for _, s := range role {
+		if s.name == "" || comments[s.name] > 1 {
+			s.name = s.key.Fingerprint()
+		}
+	}
+	return role, nil
+}
+
+// findSigner returns the signer with a public key in SSH wire format, or nil.
+func (cover *coverage) findSigner(wire []byte) *signer {
+	for _, s := range cover.signers {
+		if bytes.Equal(s.key.Wire, wire) {
+			return s
+		}
+	}
+	return nil
+}
+
 // measureCoverage sets c.coverage. A journal counts if this run has read it, or if an earlier signer's --out file says so.
-func (c *command) measureCoverage(approvers *govern.Approvers) (err error) {
-	c.coverage, err = newCoverage(approvers)
+func (c *command) measureCoverage(approvers *govern.Approvers, writers []string) (err error) {
+	c.coverage, err = newCoverage(approvers, writers)
 	if err != nil {
 		return err
 	}
 	for _, file := range c.journalFiles {
-		forwarded := c.coverage.addForwarded(file, c.clusterState.Epoch)
+		forwarded := c.addForwarded(file)
 		if !forwarded {
 			c.markOwnerAsRead(file)
 		}
@@ -86,16 +119,13 @@ func (c *command) markOwnerAsRead(file *journalFile) {
 		}
 		return
 	}
-	owner := c.ownerOf(file)
-	for i, a := range c.coverage.approvers {
-		if bytes.Equal(a.key.Wire, owner) {
-			c.coverage.approvers[i].read = true
-		}
+	if owner := c.coverage.findSigner(c.ownerOf(file)); owner != nil {
+		owner.read = true
 	}
 }
 
 // ownerOf returns the public key that a journal belongs to, in SSH wire format, or nil. A journal does not name its key, so
-// ownerOf reads the key file. Without that file, the owner is the approver who signed every statement sent from that journal.
+// ownerOf reads the key file. Without that file, the owner is the one who signed every statement sent from that journal.
 func (c *command) ownerOf(file *journalFile) (wire []byte) {
 	keyFile := strings.TrimSuffix(file.path, journal.Suffix)
 	for _, name := range []string{file.key, keyFile + ".pub"} {
@@ -106,7 +136,7 @@ func (c *command) ownerOf(file *journalFile) (wire []byte) {
 	candidates := c.coverage.signersOfAll(file.entries, c.clusterState.Epoch)
 	if len(candidates) > 1 {
 		// These approvers have always signed together in one command, so only the file name can tell them apart.
-		candidates = slices.DeleteFunc(candidates, func(a approver) bool { return a.name != filepath.Base(keyFile) })
+		candidates = slices.DeleteFunc(candidates, func(s *signer) bool { return s.name != filepath.Base(keyFile) })
 	}
 	if len(candidates) != 1 {
 		return nil
@@ -130,9 +160,9 @@ func (c *command) publicKeyIn(name string) (wire []byte) {
 	if public, _, _, _, err := ssh.ParseAuthorizedKey(raw); err == nil {
 		return public.Marshal()
 	}
-	signer, err := ssh.ParsePrivateKey(raw)
+	private, err := ssh.ParsePrivateKey(raw)
 	if err == nil {
-		return signer.PublicKey().Marshal()
+		return private.PublicKey().Marshal()
 	}
 	if locked, ok := errors.AsType[*ssh.PassphraseMissingError](err); ok && locked.PublicKey != nil {
 		return locked.PublicKey.Marshal()
@@ -141,9 +171,9 @@ func (c *command) publicKeyIn(name string) (wire []byte) {
 }
 
 // signersOfAll looks at the statements that a journal recorded before sending them, in epochs before the given one. It returns
-// the approvers who have signed all of them, or nil if there is no such statement.
-func (cover *coverage) signersOfAll(entries []journal.Entry, epoch uint64) []approver {
-	candidates := slices.Clone(cover.approvers)
+// the approvers and writers who have signed all of them, or nil if there is no such statement.
+func (cover *coverage) signersOfAll(entries []journal.Entry, epoch uint64) []*signer {
+	candidates := slices.Clone(cover.signers)
 	sawOne := false
 	for _, e := range entries {
 		if e.Done || e.Epoch >= epoch || len(e.Signatures) == 0 {
@@ -154,8 +184,8 @@ func (cover *coverage) signersOfAll(entries []journal.Entry, epoch uint64) []app
 			return nil
 		}
 		sawOne = true
-		candidates = slices.DeleteFunc(candidates, func(a approver) bool {
-			return !slices.ContainsFunc(signers, func(key govern.Key) bool { return bytes.Equal(key.Wire, a.key.Wire) })
+		candidates = slices.DeleteFunc(candidates, func(s *signer) bool {
+			return !slices.ContainsFunc(signers, func(key govern.Key) bool { return bytes.Equal(key.Wire, s.key.Wire) })
 		})
 	}
 	if !sawOne {
@@ -164,18 +194,24 @@ func (cover *coverage) signersOfAll(entries []journal.Entry, epoch uint64) []app
 	return candidates
 }
 
-// addForwarded marks as read the journals that the writer of an --out file has read in the current epoch. It returns
-// true if file is such a file from another approver, and false if it is an ordinary journal.
-func (cover *coverage) addForwarded(file *journalFile, epoch uint64) (forwarded bool) {
+// addForwarded marks as read the journals that the author of an --out file has read for this policy, in the current epoch. It
+// returns true if file is such a file from another approver, and false if it is an ordinary journal.
+func (c *command) addForwarded(file *journalFile) (forwarded bool) {
 	for _, e := range file.entries {
 		// Only the entry that --out adds has a policy but no statement.
 		if e.Policy.IsZero() || signedText(e) != "" {
 			continue
 		}
 		forwarded = true
-		for i, a := range cover.approvers {
-			if e.Epoch == epoch && slices.Contains(e.Says, journalMark+a.key.Fingerprint()) {
-				cover.approvers[i].read = true
+		// The file has only the statements of its own policy, so it says nothing about what the journals record for this one.
+		if e.Policy != c.report.Policy {
+			c.s.Notice(fmt.Sprintf("warning: %s was written for another policy, so it counts as nobody's journal. Ask its author for the file of %s",
+				remedy.Path(file.path), c.report.Name))
+			continue
+		}
+		for _, s := range c.coverage.signers {
+			if e.Epoch == c.clusterState.Epoch && slices.Contains(e.Says, journalMark+s.key.Fingerprint()) {
+				s.read = true
 			}
 		}
 	}
@@ -185,9 +221,9 @@ func (cover *coverage) addForwarded(file *journalFile, epoch uint64) (forwarded 
 // journalMarks returns the lines for the --out file that list the journals read. Waivers are not passed on, because each approver
 // must decide on --without-journal independently.
 func (cover *coverage) journalMarks() (lines []string) {
-	for _, a := range cover.approvers {
-		if a.read {
-			lines = append(lines, journalMark+a.key.Fingerprint())
+	for _, s := range cover.signers {
+		if s.read {
+			lines = append(lines, journalMark+s.key.Fingerprint())
 		}
 	}
 	return lines
@@ -195,9 +231,9 @@ func (cover *coverage) journalMarks() (lines []string) {
 
 func (cover *coverage) waiveJournal(name string) error {
 	var names []string
-	for i, a := range cover.approvers {
+	for _, a := range cover.approvers {
 		if name == a.name || name == a.key.Fingerprint() {
-			cover.approvers[i].waived = true
+			a.waived = true
 			return nil
 		}
 		names = append(names, a.name)
@@ -206,11 +242,13 @@ func (cover *coverage) waiveJournal(name string) error {
 }
 
 // unreadApprovers returns the names of the approvers whose journals were not read.
-func (cover *coverage) unreadApprovers() []string {
+func (cover *coverage) unreadApprovers() []string { return unreadNames(cover.approvers) }
+
+func unreadNames(signers []*signer) []string {
 	names := []string{}
-	for _, a := range cover.approvers {
-		if !a.read {
-			names = append(names, a.name)
+	for _, s := range signers {
+		if !s.read {
+			names = append(names, s.name)
 		}
 	}
 	return names

@@ -63,10 +63,11 @@ func (c *command) planSteps(h *plan.History) ([]plan.Step, error) {
 	p := c.askQuestions(h)
 	c.threshold = int(p.Document.Approvers.Threshold)
 	c.addSignersToSecretTasks()
-	if err := c.measureCoverage(&p.Document.Approvers); err != nil {
+	if err := c.measureCoverage(&p.Document.Approvers, h.RecentWriters()); err != nil {
 		return nil, err
 	}
 	c.report.UnreadJournals = c.coverage.unreadApprovers()
+	c.report.UnreadWriters = unreadNames(c.coverage.writers)
 	c.report.seesEverything = c.coverage.seesEverything()
 	c.addTasks(append(p.Tasks, c.reportedRefusals(h.Policy, p)...)...)
 	c.report.Questions = describeSteps(p.Questions)
@@ -80,7 +81,7 @@ func (c *command) planSteps(h *plan.History) ([]plan.Step, error) {
 		return nil, err
 	}
 	c.report.Steps = describeSteps(steps)
-	c.report.warnOfUnopened()
+	c.report.warnInConfirmation()
 	return steps, nil
 }
 
@@ -328,7 +329,7 @@ func (c *command) addSignatures(ctx context.Context, step plan.Step) (added bool
 
 func signaturesOf(step plan.Step) [][]byte { return slices.Collect(maps.Values(step.Signatures)) }
 
-// writeForNextApprover writes the --out file. It holds the evidence from the journals, the list of approvers whose journals
+// writeForNextApprover writes the --out file. It holds the evidence from the journals, the list of signers whose journals
 // were read, and the signed steps. The file is itself a journal, so the next approver verifies and plans everything again.
 func (c *command) writeForNextApprover(id api.ID, signed []journal.Entry) error {
 	c.report.File = c.out

@@ -50,7 +50,7 @@ func Command(s *cli.Streams) *cobra.Command {
 	c := &command{
 		s: s,
 		// The lists are not nil, so that they appear as [] in JSON.
-		report: report{Steps: []stepReport{}, Questions: []stepReport{}, Tasks: []plan.Task{}, UnreadJournals: []string{}},
+		report: report{Steps: []stepReport{}, Questions: []stepReport{}, Tasks: []plan.Task{}, UnreadJournals: []string{}, UnreadWriters: []string{}},
 	}
 	cmd := &cobra.Command{
 		Use: "repair [POLICY]", Short: "Re-sign the statements that were lost in a recovery",

@@ -30,6 +30,7 @@ type report struct {
 	Unconfirmed      bool         `json:"unconfirmed"`
 	UnopenedStores   uint64       `json:"unopened_stores"`
 	UnreadJournals   []string     `json:"unread_journals"` // names of approvers
+	UnreadWriters    []string     `json:"unread_writers"`  // names of writers whose journals were not read
 	AwaitsAllStarted bool         `json:"awaits_all_started"`
 	File             string       `json:"file,omitempty"`
 	Complete         bool         `json:"complete"`
@@ -146,10 +147,24 @@ func (r *report) writePlan(w io.Writer) {
 
 func isConfirmation(s stepReport) bool { return s.Kind == govern.ConfirmRegisters }
 
-// warnOfUnopened adds a warning to the confirmation step, if there is one, about its effect on stores that were not opened.
-func (r *report) warnOfUnopened() {
+// warnInConfirmation adds warnings to the confirmation step, if there is one, about its effect on secrets that may be outdated,
+// and on stores that were not opened.
+func (r *report) warnInConfirmation() {
 	if at := slices.IndexFunc(r.Steps, isConfirmation); at >= 0 {
-		r.Steps[at].Says = append(r.Steps[at].Says, r.unopened.Warning()...)
+		r.Steps[at].Says = slices.Concat(r.Steps[at].Says, r.writersWarning(), r.unopened.Warning())
+	}
+}
+
+// writersWarning names the writers whose journals were not read. They do not block the confirmation, because a pipeline often
+// keeps no journal.
+func (r *report) writersWarning() []string {
+	if len(r.UnreadWriters) == 0 {
+		return nil
+	}
+	return []string{
+		"the journals of these writers were not read: " + strings.Join(r.UnreadWriters, ", "),
+		"a secret that one of them replaced or deleted in the lost entries RETURNS with its old value",
+		"before you confirm, add each journal with --journal FILE, or let the writer repeat its changes",
 	}
 }
 
@@ -159,8 +174,13 @@ func (r *report) blindSpots() (lines []string) {
 	if len(r.UnreadJournals) > 0 && !r.seesEverything && inProgress {
 		lines = append(lines, "the journals of "+strings.Join(r.UnreadJournals, ", ")+", which may have more lost statements")
 	}
-	// A confirmation step already mentions the unopened stores in its warning.
-	if r.UnopenedStores > 0 && !slices.ContainsFunc(r.Steps, isConfirmation) {
+	// A confirmation step already mentions the writers and the unopened stores in its warning.
+	confirms := slices.ContainsFunc(r.Steps, isConfirmation)
+	repeatsStatements := slices.ContainsFunc(r.Steps, func(s stepReport) bool { return !s.ID.IsZero() })
+	if (r.Unconfirmed || repeatsStatements) && !confirms {
+		lines = append(lines, r.writersWarning()...)
+	}
+	if r.UnopenedStores > 0 && !confirms {
 		lines = append(lines, r.unopened.Summary())
 	}
 	if r.AwaitsAllStarted && !slices.ContainsFunc(r.Steps, func(s stepReport) bool { return s.endsRepair }) {

@@ -114,6 +114,22 @@ func (h *History) wasWriter(key govern.Key) bool {
 	})
 }
 
+// RecentWriters returns the keys that may have written secrets in the lost entries, possibly with duplicates. These are the
+// writers of the last document that survived the recovery, and of all later ones. A writer who has since been removed counts too.
+func (h *History) RecentWriters() (keys []string) {
+	for _, r := range h.records {
+		if r.Document == nil {
+			continue
+		}
+		survivedRecovery := r.inCluster && r.Epoch < h.cluster.Epoch
+		if survivedRecovery {
+			keys = nil
+		}
+		keys = append(keys, r.Document.Writers...)
+	}
+	return keys
+}
+
 // operatorRecord is a verified statement of the operators.
 type operatorRecord struct {
 	*api.AdminStatement
