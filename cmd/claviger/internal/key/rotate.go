@@ -65,6 +65,7 @@ func keyRotateCommand(s *cli.Streams) *cobra.Command {
 	cmd := stepCommand(s, &f, govern.RotateKeys, &cobra.Command{
 		Use: "rotate POLICY", Short: "Create a new version of a policy's keys",
 		Long: `Adds a key version to the policy. Earlier versions remain available until you run 'claviger key disable'.
+Every allowed build obtains the new version, so rotate only after a revocation has been applied.
 
 Apps and function hosts re-encrypt their stores automatically. For a disk, run 'claviger disk rekey'. A program of 'claviger run'
 keeps its version until it has re-encrypted its data: see docs/how-to/rotation.md.

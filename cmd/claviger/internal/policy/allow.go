@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -81,35 +82,32 @@ func (f *StepFlags) draftAllow(ctx context.Context, v *connect.View, which strin
 
 // draftAllowMore drafts a change that adds builds to a policy. It calls choose to obtain them.
 func (f *StepFlags) draftAllowMore(ctx context.Context, v *connect.View, which string, choose buildChooser) (*govern.Statement, []string, error) {
-	return f.draftBuildChange(ctx, v, which, func(old *govern.Document) ([]govern.Alternative, error) {
-		builds, err := choose(old)
-		return slices.Concat(old.Allow, builds), err
-	})
-}
-
-// draftBuildChange drafts a change that replaces a policy's list of builds. It calls choose to obtain the new list.
-func (f *StepFlags) draftBuildChange(ctx context.Context, v *connect.View, which string, choose buildChooser) (*govern.Statement, []string, error) {
 	p, events, err := Inspect(ctx, v, which)
 	if err != nil {
 		return nil, nil, err
 	}
-	old := govern.InForce(events)
-	d := *old
-	d.Allow, err = choose(old)
+	d := *govern.InForce(events)
+	builds, err := choose(&d)
 	if err != nil {
 		return nil, nil, err
 	}
+	d.Allow = slices.Concat(d.Allow, builds)
+	return f.draftChange(v, &p, events, &d)
+}
+
+// draftChange drafts the statement that replaces a policy's document with d. events is the policy's verified history.
+func (f *StepFlags) draftChange(v *connect.View, p *api.Policy, events []govern.Event, d *govern.Document) (*govern.Statement, []string, error) {
 	if err := d.Check(); err != nil {
 		return nil, nil, &cli.UsageError{Err: err}
 	}
-	if _, err := d.Follow(old, nil); err != nil {
+	if _, err := d.Follow(govern.InForce(events), nil); err != nil {
 		return nil, nil, err
 	}
 
-	st, err := f.Following(govern.Change, &p)
+	st, err := f.Following(govern.Change, p)
 	if err != nil {
 		return nil, nil, err
 	}
-	st.Document = &d
+	st.Document = d
 	return st, explainProposal(st, events, v.Now.Level), nil
 }

@@ -67,6 +67,7 @@ type submission struct {
 	Kind      string   `json:"kind"`
 	Statement string   `json:"statement"` // its hash
 	Says      []string `json:"says"`
+	Ends      []Ending `json:"ends,omitempty"`   // the waiting proposals that end, at the latest when this statement is applied
 	Signed    []string `json:"signed,omitempty"` // fingerprints of the keys that have signed with this command
 	Done      bool     `json:"done"`
 	Missing   uint64   `json:"missing,omitempty"` // the number of signatures still needed
@@ -75,7 +76,7 @@ type submission struct {
 
 	text      []byte
 	reference string // how to name the policy in a command: by its name, or by its id if another policy has that name
-	document  *govern.Document
+	parsed    *govern.Statement
 	backup    bool // the statement accepts a whole backup: see govern.Statement.AcceptsMany
 }
 
@@ -130,6 +131,7 @@ func (f *StepFlags) Run(cmd *cobra.Command, s *cli.Streams, draft func(context.C
 
 	var st *govern.Statement
 	var says []string
+	var ends []Ending
 	err := f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
 		st, says, err = draft(ctx, v)
 		if err != nil {
@@ -137,6 +139,12 @@ func (f *StepFlags) Run(cmd *cobra.Command, s *cli.Streams, draft func(context.C
 		}
 		if err := f.checkJournal(ctx, s, v, st); err != nil {
 			return err
+		}
+		if !f.Signs() || f.dryRun { // otherwise submitAndPrint checks, once the signers are known
+			ends, err = checkWaiting(ctx, s, v, st, nil)
+			if err != nil {
+				return err
+			}
 		}
 		effects, err := effectsOnHolders(ctx, v, st)
 		says = append(says, effects...)
@@ -153,7 +161,9 @@ func (f *StepFlags) Run(cmd *cobra.Command, s *cli.Streams, draft func(context.C
 	if err != nil {
 		return err
 	}
-	return f.signAndSubmit(cmd.Context(), s, newSubmission(text, st, says))
+	sub := newSubmission(text, st, says)
+	sub.Ends = ends
+	return f.signAndSubmit(cmd.Context(), s, sub)
 }
 
 func newSubmission(text []byte, st *govern.Statement, says []string) *submission {
@@ -163,7 +173,7 @@ func newSubmission(text []byte, st *govern.Statement, says []string) *submission
 		Statement: govern.Hash(text).String(),
 		Says:      says,
 		text:      text,
-		document:  st.Document,
+		parsed:    st,
 		backup:    st.AcceptsMany(),
 	}
 	if !st.Policy.IsZero() {
@@ -175,8 +185,8 @@ func newSubmission(text []byte, st *govern.Statement, says []string) *submission
 // signAndSubmit writes the statement to --out, signs it with each --key, and submits the signatures.
 func (f *StepFlags) signAndSubmit(ctx context.Context, s *cli.Streams, sub *submission) error {
 	// Check the document again. A node of an earlier release may have accepted one that allows more than its description says.
-	if sub.document != nil {
-		if err := sub.document.Check(); err != nil {
+	if sub.parsed.Document != nil {
+		if err := sub.parsed.Document.Check(); err != nil {
 			return fmt.Errorf("nothing was signed, and nobody should sign statement %s: %w", sub.Statement, err)
 		}
 	}
@@ -206,24 +216,26 @@ func (f *StepFlags) signAndSubmit(ctx context.Context, s *cli.Streams, sub *subm
 
 // submitAndPrint sends the signatures to the cluster, if there are any, and prints the state of the statement.
 func (f *StepFlags) submitAndPrint(ctx context.Context, s *cli.Streams, sub *submission, signatures [][]byte) error {
-	for _, raw := range signatures {
-		key, err := govern.Verify(sub.text, raw)
-		if err != nil {
-			return err
-		}
+	signers, err := signersOf(sub.text, signatures)
+	if err != nil {
+		return err
+	}
+	for _, key := range signers {
 		sub.Signed = append(sub.Signed, key.Fingerprint())
 	}
 	if len(signatures) > 0 {
-		err := f.cluster.Believe(ctx, func(ctx context.Context, c *connect.View) error {
+		err := f.cluster.Believe(ctx, func(ctx context.Context, c *connect.View) (err error) {
+			// Check after the signing, which can take minutes, and before a journal records the signatures.
+			sub.Ends, err = checkWaiting(ctx, s, c, sub.parsed, signers)
+			if err != nil {
+				return err
+			}
 			reply, err := f.sendRecorded(ctx, s, c, sub, signatures)
 			sub.Policy = reply.Policy.String()
 			sub.Done = reply.Done
 			sub.Missing = reply.Missing
-			sub.reference = sub.Name
 			if sub.Missing > 0 {
-				if named, _ := Find(ctx, c, sub.Name); named != nil && named.ID != reply.Policy {
-					sub.reference = sub.Policy
-				}
+				sub.reference = referenceTo(ctx, c, sub.Name, reply.Policy)
 			}
 			return connect.Unreached(err)
 		})
@@ -335,6 +347,13 @@ func (v *submission) writeText(w io.Writer) {
 	}
 	for _, key := range v.Signed {
 		table.Add("signed by", "%s", key)
+	}
+	for _, ending := range v.Ends {
+		name := "ends"
+		for _, line := range ending.Describe() {
+			table.Add(name, "%s", line)
+			name = ""
+		}
 	}
 	fmt.Fprintln(w)
 	fmt.Fprintln(w, v.Next)

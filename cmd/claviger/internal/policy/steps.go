@@ -205,7 +205,8 @@ func explainProposal(st *govern.Statement, history []govern.Event, level uint64)
 	old := govern.InForce(history)
 	says := ExplainStep(st, old)
 	if st.Document != nil {
-		says = slices.Concat(says, warnOfRevokedBuilds(history, st.Document), documentRemarks(old, st.Document, level))
+		says = slices.Concat(says, warnOfRevokedBuilds(history, st.Document), warnOfRemovedSigners(history, st.Document),
+			documentRemarks(old, st.Document, level))
 	}
 	return says
 }

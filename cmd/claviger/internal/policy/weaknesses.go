@@ -3,7 +3,6 @@ package policy
 import (
 	"errors"
 	"fmt"
-	"reflect"
 	"slices"
 	"strings"
 
@@ -60,7 +59,7 @@ func pinsInitData(a govern.Alternative) bool {
 // because released commands and programs name their build without them.
 func checkNewBuilds(inForce, proposed []govern.Alternative) error {
 	for i, a := range proposed {
-		if slices.ContainsFunc(inForce, func(old govern.Alternative) bool { return reflect.DeepEqual(old, a) }) {
+		if hasEntry(inForce, a) {
 			continue
 		}
 		for _, weakness := range a.Weaknesses() {

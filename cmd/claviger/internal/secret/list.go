@@ -40,12 +40,12 @@ func listSecrets(ctx context.Context, f *policy.Reader, name string) (list api.S
 		return list, nil, err
 	}
 	err = f.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
-		var id api.ID
-		id, d, err = currentPolicy(ctx, v, name)
+		var p *api.Policy
+		p, d, err = currentPolicy(ctx, v, name)
 		if err != nil {
 			return err
 		}
-		list, err = v.Client.Secrets(ctx, api.SecretListRequest{Constraint: "POLICY:" + id.String(), Statement: statement, Signature: signature})
+		list, err = v.Client.Secrets(ctx, api.SecretListRequest{Constraint: "POLICY:" + p.ID.String(), Statement: statement, Signature: signature})
 		return connect.Unreached(err)
 	})
 	return list, d, err

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
@@ -93,13 +94,29 @@ func (r *request) secretPath() path { return path{r.statement.PolicyName, r.stat
 
 func (r *request) statementHash() api.ID { return govern.Hash([]byte(r.write.Statement)) }
 
-// currentPolicy returns the ID and the current document of a policy.
-func currentPolicy(ctx context.Context, v *connect.View, nameOrID string) (api.ID, *govern.Document, error) {
+// currentPolicy returns a policy and its current document.
+func currentPolicy(ctx context.Context, v *connect.View, nameOrID string) (*api.Policy, *govern.Document, error) {
 	p, events, err := policy.Inspect(ctx, v, nameOrID)
 	if err != nil {
-		return api.ID{}, nil, connect.Unreached(err)
+		return nil, nil, connect.Unreached(err)
 	}
-	return p.ID, govern.InForce(events), nil
+	return &p, govern.InForce(events), nil
+}
+
+// noteWaitingRevocations adds a note for each proposal that revokes a build, because that build can still read a new value.
+func (r *request) noteWaitingRevocations(p *api.Policy, now time.Time) error {
+	if r.statement.Delete {
+		return nil
+	}
+	waiting, err := policy.WaitingOf(p, now)
+	if err != nil {
+		return err
+	}
+	for _, hash := range waiting.RevokingBuilds() {
+		r.notes = append(r.notes, fmt.Sprintf("the revocation %s is still WAITING for approval, so its build can read this value. "+
+			"If that build is compromised, store a new value once the revocation has been applied", hash))
+	}
+	return nil
 }
 
 // checkAgainstCluster checks that a request from a file fits the cluster's current state. In particular, the policy
@@ -110,14 +127,14 @@ func (r *request) checkAgainstCluster(ctx context.Context, v *connect.View, poli
 	if st.Cluster != v.Now.ClusterID {
 		return fmt.Errorf("the request is for cluster %s, but this is cluster %s; specify the right one with --cluster", st.Cluster, v.Now.ClusterID)
 	}
-	var id api.ID
-	id, r.document, err = currentPolicy(ctx, v, cmp.Or(policyID, st.PolicyName))
+	var p *api.Policy
+	p, r.document, err = currentPolicy(ctx, v, cmp.Or(policyID, st.PolicyName))
 	if err != nil {
 		return err
 	}
 
 	// Drafting a deletion changes nothing, and reveals the epoch and the secret's next version.
-	probe, err := v.Client.DraftDeletion(ctx, id, st.Secret, v.Target.Now())
+	probe, err := v.Client.DraftDeletion(ctx, p.ID, st.Secret, v.Target.Now())
 	if err != nil {
 		return connect.Unreached(err)
 	}
@@ -127,7 +144,7 @@ func (r *request) checkAgainstCluster(ctx context.Context, v *connect.View, poli
 	}
 	currentVersion := next.Version - 1
 	switch {
-	case st.Policy != id:
+	case st.Policy != p.ID:
 		return fmt.Errorf("the request names %s, but has the id of another policy; do not sign it", st.PolicyName)
 	case st.Epoch != next.Epoch:
 		return fmt.Errorf("the request is from epoch %d, but a recovery has begun epoch %d; make a new request", st.Epoch, next.Epoch)
@@ -137,7 +154,7 @@ func (r *request) checkAgainstCluster(ctx context.Context, v *connect.View, poli
 		return fmt.Errorf("the request's expiry date %s has passed or is too far away; make a new request", st.Expires)
 	}
 	r.versionExists = st.Version < next.Version
-	return nil
+	return r.noteWaitingRevocations(p, v.Target.Now())
 }
 
 // missingApprovals returns how many more approvers must sign. It fails if a signer is neither a writer nor an approver.

@@ -73,14 +73,14 @@ func (f *writeFlags) startRequest(ctx context.Context, p path, notes []string, d
 	}
 	var r *request
 	err = f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		id, document, err := currentPolicy(ctx, v, cmp.Or(f.id, p.policy))
+		current, document, err := currentPolicy(ctx, v, cmp.Or(f.id, p.policy))
 		if err != nil {
 			return err
 		}
 		if document.Policy != p.policy {
 			return cli.Usagef("--id names the policy %s, not %s", document.Policy, p.policy)
 		}
-		write, err := draft(ctx, v.Client, id, lastDay)
+		write, err := draft(ctx, v.Client, current.ID, lastDay)
 		if err != nil {
 			return connect.Unreached(err)
 		}
@@ -90,7 +90,7 @@ func (f *writeFlags) startRequest(ctx context.Context, p path, notes []string, d
 		}
 		r.document = document
 		r.notes = notes
-		return nil
+		return r.noteWaitingRevocations(current, v.Target.Now())
 	})
 	if err != nil {
 		return err
