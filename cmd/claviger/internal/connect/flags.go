@@ -27,7 +27,7 @@ type Flags struct {
 	Sim       string
 	endpoints []string
 	Timeout   time.Duration
-	MinEpoch  uint64
+	MinEpoch  uint64 // if 0, settings.min_epoch of the cluster folder applies
 }
 
 // Register adds the flags of a command that connects to a cluster.
@@ -54,7 +54,8 @@ type Target struct {
 	Root     attest.Root
 	minEpoch uint64 // the lowest epoch to accept
 
-	implicitWorld bool // World defaulted to that of 'claviger dev'; no flag or variable names it
+	epochSource   string // the file that minEpoch comes from, if any
+	implicitWorld bool   // World defaulted to that of 'claviger dev'; no flag or variable names it
 }
 
 // World opens the simulated world, if one is named.
@@ -84,6 +85,9 @@ func (f *Flags) Open() (*Target, error) {
 	t.File, err = f.Pinned()
 	if err != nil {
 		return nil, err
+	}
+	if f.MinEpoch == 0 {
+		t.minEpoch, t.epochSource = folderEpoch(f.ClusterFile())
 	}
 	if len(f.endpoints) > 0 {
 		t.File.Endpoints = f.endpoints
@@ -200,21 +204,34 @@ func (f *Flags) withView(ctx context.Context, anyMember bool, use func(context.C
 	v := &View{Target: t, anyMember: anyMember, stopNotice: Patiently(f.Streams, "the cluster to answer", f.Timeout)}
 	v.SameCluster = f.SameCluster()
 	defer func() { v.stopNotice() }() // WaitsFor may replace the function
-	const anyPolicyVersion = 0
-	v.Client, err = v.Ask(anyPolicyVersion, t.File.Endpoints...)
-	if err != nil {
+	// The search must leave time for the command itself, which may be about a cluster whose other nodes are down.
+	searchTimeout := min(followerTimeout, f.Timeout/4)
+	if err := v.openNewestEpoch(ctx, searchTimeout); err != nil {
 		return err
 	}
 	defer v.Client.Close()
-	v.Now, err = v.Client.Cluster(ctx)
-	if err != nil {
-		return Unreached(err)
-	}
 	v.Manifest, err = v.Now.Verify(t.File.ClusterID)
 	if err != nil {
 		return err
 	}
 	return use(ctx, v)
+}
+
+// anyNodePolicy is the argument of Ask that accepts every version of the node policy.
+const anyNodePolicy = 0
+
+// open sets v.Client and v.Now. If it succeeds, the caller must close the client.
+func (v *View) open(ctx context.Context) (err error) {
+	v.Client, err = v.Ask(anyNodePolicy, v.Target.File.Endpoints...)
+	if err != nil {
+		return err
+	}
+	v.Now, err = v.Client.Cluster(ctx)
+	if err != nil {
+		v.Client.Close()
+		return Unreached(err)
+	}
+	return nil
 }
 
 // Ask returns a client for the given endpoints. The client accepts only members that know version minNodePolicy of the node
