@@ -159,6 +159,9 @@ func (r *guideReader) applies(a advice) bool {
 	if ifAllStarted.MatchString(a.context) && !r.allStarted {
 		return false
 	}
+	if strings.Contains(a.context, "did not exist before the recovery") { // this site's policy is older than its snapshot
+		return false
+	}
 	return !placeholder.MatchString(a.text)
 }
 

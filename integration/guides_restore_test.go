@@ -47,7 +47,7 @@ func (s *guideStory) restoreHost() {
 	}
 	s.reader.follow(steps, func(guideEvent) bool {
 		s.host.start()
-		return s.host.process.Says("claviger policy registers") // otherwise it needs no acceptance, and the guide has ended
+		return s.host.process.Says("--accept-all") // otherwise it needs no acceptance, and the guide has ended
 	})
 }
 

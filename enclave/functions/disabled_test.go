@@ -223,8 +223,8 @@ func TestLostRotationIsNamed(t *testing.T) {
 		files.Set(store+".a", before.Bytes(store+".a"))
 		r.policy = workloadkeystest.NewPolicy("p")
 		r.boot()
-		waitsFor(t, "'claviger key rotate'", r.client("p", "v1"), "get", "k")
-		if err := refused(t, r.client("later", "v1"), CodeStorage, "echo"); !strings.Contains(err.Message, "'claviger key rotate'") {
+		waitsFor(t, "'claviger repair'", r.client("p", "v1"), "get", "k")
+		if err := refused(t, r.client("later", "v1"), CodeStorage, "echo"); !strings.Contains(err.Message, "'claviger repair'") {
 			t.Errorf("a project that began under the lost version: %v", err)
 		}
 		for range 2 { // a refusal does not make the caller forget
@@ -233,7 +233,7 @@ func TestLostRotationIsNamed(t *testing.T) {
 			if err := reader.ImportState(seen); err != nil {
 				t.Fatal(err)
 			}
-			waitsFor(t, "'claviger key rotate'", reader, "get", "k")
+			waitsFor(t, "'claviger repair'", reader, "get", "k")
 			seen = must(reader.ExportState())
 		}
 		r.policy.Rotate()

@@ -236,7 +236,7 @@ func (k *storeKeys) fetchKey(ctx context.Context, label keyLabel) error {
 	case label.version < oldest:
 		return fmt.Errorf("%w: %w: it needs version %d", ErrWrongKey, ErrRetired, label.version)
 	case label.version > newest:
-		return fmt.Errorf("%w: it needs version %d, and the newest is %d, so %w: rotate the keys again with 'claviger key rotate'",
+		return fmt.Errorf("%w: it needs version %d, and the newest is %d, so %w: ask the approvers to repeat it with 'claviger repair'",
 			ErrWrongKey, label.version, newest, ErrLostRotation)
 	case keyErr != nil: // the version is live, and the direct request above has already failed
 		return keyErr

@@ -63,6 +63,14 @@ func (c *Client) Policy(ctx context.Context, which string) (api.Policy, error) {
 	return reply, nil
 }
 
+// hintAtLostPolicy adds advice to the refusal of an unknown policy, if the cluster has been recovered. That refusal shares its
+// code with others, so only its text identifies it. Nothing but the advice depends on that.
+func hintAtLostPolicy(p *api.Problem, epoch uint64) {
+	if epoch > 1 && p.Code == api.CodeNotFound && strings.Contains(p.Detail, "no such policy") {
+		p.Detail += ". If a recovery has lost the policy, its approvers restore it with 'claviger repair POLICY'"
+	}
+}
+
 // Usage asks which builds use a policy, and which would lose or gain access under another document. Only the policy's approvers
 // may ask. The reply covers the evidence that the answering node has seen since its start.
 func (c *Client) Usage(ctx context.Context, req api.UsageRequest) (api.Usage, error) {

@@ -205,9 +205,7 @@ func (r *Register) errorOf(st *api.RegisterStep, a *registerAnswer) error {
 	case api.RegisterDone:
 		return nil
 	case api.RegisterUnconfirmed:
-		return fmt.Errorf(
-			"%w: register %s of the cluster, version %d; it must be confirmed by a newer receipt, or with 'claviger cluster registers' or 'claviger policy registers'",
-			register.ErrUnconfirmed, r.name, a.Version)
+		return fmt.Errorf("%w: register %s, version %d. %s", register.ErrUnconfirmed, r.name, a.Version, r.howToConfirm())
 	case api.RegisterRemoved:
 		return fmt.Errorf("%w: %s", ErrRegisterRemoved, r.name)
 	case api.RegisterFull:
@@ -282,6 +280,18 @@ func (r *Register) Prove(ctx context.Context, receipt []byte) error {
 	}
 	_, err := r.runStep(ctx, api.RegisterStep{Kind: api.RegisterProve, Receipt: receipt})
 	return err
+}
+
+// howToConfirm says who can confirm the register after a recovery, and with which command. For a policy that may have lost a
+// revocation, it names the start of the repair, which leads to the confirmation.
+func (r *Register) howToConfirm() string {
+	id, governed := r.batcher.constraint.Governed()
+	if !governed {
+		return "Start all workloads of this constraint, and then let the operators confirm: claviger cluster registers --confirm --constraint " +
+			remedy.Word(r.batcher.constraint.String())
+	}
+	return fmt.Sprintf("Ask the approvers to finish 'claviger repair %[1]s --key YOUR_KEY --out repair.json'. "+
+		"If the policy did not exist before the recovery, they only run 'claviger policy registers %[1]s --confirm --key YOUR_KEY'", api.ID(id))
 }
 
 // HowToAccept implements persist.Acceptor. It returns advice for people: who can accept the given state of the store, and

@@ -253,6 +253,7 @@ func (a rawAnswer) decodeAndCheck(ctx context.Context, cl call) error {
 			return fmt.Errorf("%w: status %d without a problem document", ErrReply, a.status)
 		}
 		p.Status = a.status
+		hintAtLostPolicy(p, a.epoch)
 		return p
 	}
 	if err := api.DecodeOpen(a.body, api.MaxReplyBody, cl.reply); err != nil {

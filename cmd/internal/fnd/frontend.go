@@ -92,7 +92,7 @@ func (f *frontend) unavailableDetail() string {
 		return "the database of this function host needs an earlier key, and " + problem.Detail
 	}
 	if errors.Is(f.waitReason, persist.ErrLostRotation) {
-		return "a recovery may have lost a rotation, but no data: this function host waits until the approvers repeat 'claviger key rotate'"
+		return "a recovery may have lost a rotation, but no data: this function host waits until the approvers run 'claviger repair'"
 	}
 	return "this function host is starting; try again, or another host"
 }

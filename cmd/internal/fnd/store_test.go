@@ -87,7 +87,7 @@ func (idleRunner) Largest() int64   { return 1 }
 
 // The hosts' store is under a disabled version, or under one that a recovery has lost.
 func TestHostOfADatabaseWaitsForApprovers(t *testing.T) {
-	for command, lost := range map[string]bool{"'claviger key enable p'": false, "'claviger key rotate'": true} {
+	for command, lost := range map[string]bool{"'claviger key enable p'": false, "'claviger repair'": true} {
 		synctest.Test(t, func(t *testing.T) {
 			policy := workloadkeystest.NewPolicy("p")
 			cfg := functions.Config{

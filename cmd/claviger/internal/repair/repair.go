@@ -268,8 +268,19 @@ func (c *command) surveyCluster(ctx context.Context, v *connect.View) error {
 	if c.report.Complete {
 		c.report.Next = "These journals show no lost statement."
 	}
-	c.report.Next += "\nAfter a recovery that lost entries, the approvers of each policy run 'claviger repair POLICY' with their --key."
+	c.report.Next += "\n" + uncheckedPoliciesAdvice(len(names))
 	return c.showPlan()
+}
+
+// uncheckedPoliciesAdvice keeps a survey from being read as an all-clear. It cannot name the other policies, because the cluster
+// lists them only to team members and approvers.
+func uncheckedPoliciesAdvice(checked int) string {
+	scope := "Only the policies in these journals were checked."
+	if checked == 0 {
+		scope = "NO POLICY WAS CHECKED, because only the journals of approvers and writers record policies."
+	}
+	return scope + "\nAfter a recovery that lost entries, EVERY policy needs a repair: its approvers run 'claviger repair POLICY' with their --key.\n" +
+		"A member of each team can list them with 'claviger policy list TEAM --key YOUR_KEY'."
 }
 
 // surveyPolicy adds a task if the repair of a policy has not ended.

@@ -104,7 +104,7 @@ func (c *Config) OrLostRotation() string {
 	if !workloadkeys.Rotates(c.Keys) {
 		return ""
 	}
-	return ". If a recovery has lost a rotation, the data is intact, and the approvers must repeat 'claviger key rotate'"
+	return ". If a recovery has lost a rotation, the data is intact, and the approvers must run 'claviger repair'"
 }
 
 // StoreKeys returns the encryption keys of the store with the given key id.
