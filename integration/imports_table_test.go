@@ -99,6 +99,7 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/repair/plan": {may: []string{
 		"cmd/claviger/internal/journal", "kds/api", "kds/govern", "kds/state",
 	}},
+	"cmd/claviger/internal/buildmatch":  {may: []string{"attest", "kds/api", "kds/govern"}},
 	"cmd/claviger/internal/gcefirmware": {pure: true, random: true},
 	"internal/testing/firmwaretest":     {pure: true},
 	"internal/testing/processtest":      {},
@@ -436,12 +437,14 @@ var importTable = map[string]rule{
 		"cmd/internal/manageapi",
 	),
 	"cmd/claviger/internal/policy": group(
+		"cmd/claviger/internal/buildmatch",
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/collateral", "cmd/claviger/internal/firmware", "cmd/claviger/internal/quote",
 		"cmd/claviger/internal/repair/plan",
 	),
 	"cmd/claviger/internal/journal": {may: []string{"*", "cmd/internal/cli"}},
 	"cmd/claviger/internal/repair": group(
+		"cmd/claviger/internal/buildmatch",
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/policy",
 		"cmd/claviger/internal/repair/plan",
 	),
@@ -457,7 +460,7 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/evidence": group(),
 	"cmd/claviger/internal/here":     group("cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/log":      group("cmd/claviger/internal/clusterstatus"),
-	"cmd/claviger/internal/audit":    group("cmd/claviger/internal/log", "cmd/claviger/internal/policy"),
+	"cmd/claviger/internal/audit":    group("cmd/claviger/internal/buildmatch", "cmd/claviger/internal/log", "cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/measure":  group("cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/fn": group(
 		"cmd/claviger/internal/dotenv", "cmd/claviger/internal/proxy", "cmd/internal/simsite",

@@ -2,9 +2,9 @@ package repair
 
 import (
 	"fmt"
-	"reflect"
 	"slices"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
@@ -159,46 +159,36 @@ func (c *command) adviseOnRotation(task *plan.Task, p *api.Policy, repaired *pla
 }
 
 // isRevoked reports whether the repaired document excludes a build, which the loss may have allowed again. A report of a
-// refusal has only measurements. So for a document that allows builds by signer, isRevoked relies on the evidence that the
-// nodes have seen.
-func isRevoked(d *govern.Document, usage *api.Usage, build *api.Build) bool {
+// refusal has only measurements. Where they do not exclude the build, as under a signer's entry, isRevoked relies on the evidence
+// that the nodes have seen.
+func isRevoked(d *govern.Document, usage *api.Usage, reported *api.Build) bool {
+	build := buildmatch.OfUsage(*reported)
 	mayBeAllowed := false
-	for _, a := range d.Allow {
-		if !mayAllow(a, build) {
+	for _, entry := range d.Allow {
+		result := buildmatch.Compare(entry, build)
+		// TDX pods that share a guest image have the same build, so the evidence of a revoked pod says nothing about this one.
+		if slices.Contains(result.Unrecorded, buildmatch.ConfigID) {
+			return false
+		}
+		if result.Verdict != buildmatch.Contradicts {
+			mayBeAllowed = true
+		}
+	}
+	return !mayBeAllowed || hasOnlyRefusedEvidence(usage, build)
+}
+
+// hasOnlyRefusedEvidence reports whether the nodes have seen evidence of a build, and the repaired document would refuse all of
+// it. One build can have several kinds of evidence, such as from a revoked firmware and from its successor.
+func hasOnlyRefusedEvidence(usage *api.Usage, build buildmatch.Build) bool {
+	seen := false
+	for _, evidence := range usage.Evidence {
+		if !buildmatch.OfUsage(evidence.Build).Includes(build) {
 			continue
 		}
-		// TDX pods that share a guest image have the same build, so the evidence of a revoked pod says nothing about this one.
-		if a.TDX != nil && a.TDX.ConfigID != "" {
+		if evidence.Would {
 			return false
 		}
-		mayBeAllowed = true
+		seen = true
 	}
-	if !mayBeAllowed {
-		return true
-	}
-	// Would is false if the repaired document would refuse the evidence.
-	return slices.ContainsFunc(usage.Evidence, func(w api.PolicyWitness) bool { return !w.Would && reflect.DeepEqual(w.Build, *build) })
+	return seen
 }
-
-// mayAllow reports whether an alternative could allow a build, as far as the build's measurements show.
-func mayAllow(a govern.Alternative, build *api.Build) bool {
-	switch {
-	case a.SGX != nil:
-		return matchesIfPinned(a.SGX.Enclave, build.Measurement)
-	case a.TDX != nil:
-		if a.TDX.MRTD != build.Measurement {
-			return false
-		}
-		if len(build.RTMR) < 3 {
-			return true // RTMR1 and RTMR2 are not known
-		}
-		return matchesIfPinned(a.TDX.RTMR1, build.RTMR[1]) && matchesIfPinned(a.TDX.RTMR2, build.RTMR[2])
-	case a.SNP != nil:
-		hostDataMatches := build.HostData == "" || matchesIfPinned(a.SNP.HostData, build.HostData)
-		return matchesIfPinned(a.SNP.Measurement, build.Measurement) && hostDataMatches
-	}
-	return (a.NitroTPM != nil && a.NitroTPM.PCR4 == build.Measurement) || (a.Nitro != nil && a.Nitro.PCR0 == build.Measurement)
-}
-
-// matchesIfPinned reports whether a measurement equals the pinned value. An empty pinned value matches everything.
-func matchesIfPinned(pinned, measured string) bool { return pinned == "" || pinned == measured }
