@@ -116,6 +116,8 @@ func (f *flags) withSession(ctx context.Context, use func(context.Context, *sess
 			"To continue without a policy, pass --require-policy=false", configFile)
 	}
 
+	logMachineID(ctx, f.s, place.TEE)
+
 	const minEpoch = 0 // accept every epoch
 	sess.client, err = holder.Client(place, minEpoch)
 	if err != nil {
