@@ -133,6 +133,7 @@ func (s *site) compareTrail(file string, epoch int, flags ...string) error {
 }
 
 // replicatedLines decodes the key releases and the gaps between them. The lines about refusals last only as long as their node.
+// The gap of a handover has no place in the trail: the command derives it from the policy's history.
 func replicatedLines(text []byte) (lines []map[string]any, _ error) {
 	for raw := range bytes.Lines(text) {
 		var line map[string]any
@@ -143,7 +144,7 @@ func replicatedLines(text []byte) (lines []map[string]any, _ error) {
 			delete(line, "time")
 			delete(line, "detail")
 		}
-		if line["node"] == nil {
+		if line["node"] == nil && line["reason"] != "handed_over" {
 			lines = append(lines, line)
 		}
 	}

@@ -32,7 +32,7 @@ func Command(s *cli.Streams) *cobra.Command {
 		Use: "audit POLICY", Short: "Show who obtained a policy's keys and secrets, and who was refused",
 		Long: `Lists each key, secret and certificate that the cluster has released under a policy, with the time, the build and the machine.
 The requests that each node has refused follow. Whatever may be missing appears as a GAP: lines that were evicted, a recovery,
-or the refusals of a node that has restarted or does not answer.
+a key that was handed over, or the refusals of a node that has restarted or does not answer.
 
 With --json, the command prints one JSON object per line, which 'claviger audit verify' can check against the published
 transparency log. A log collector uses --grant instead of an approver's key, and --cursor to continue where it stopped.
@@ -70,7 +70,7 @@ func (f *readFlags) run(ctx context.Context, s *cli.Streams, policy string) erro
 	if err := f.check(); err != nil {
 		return err
 	}
-	since, err := parseSince(f.since, f.cluster.Now())
+	since, err := parseSince(f.since, f.cluster.Now(), f.follow)
 	if err != nil {
 		return err
 	}
@@ -92,6 +92,9 @@ func (f *readFlags) run(ctx context.Context, s *cli.Streams, policy string) erro
 	session.grantFile = f.grant
 
 	r := &reader{streams: s, session: session, cursor: position, filter: filter{since: since, name: f.name}}
+	if f.follow || f.cursor != "" {
+		r.output = watchOutput(os.Stdout)
+	}
 	if f.follow {
 		return r.follow(ctx)
 	}

@@ -20,9 +20,10 @@ const (
 
 // cursor says what has been printed. It contains no names.
 type cursor struct {
-	Format string                `json:"format"`
-	Trail  api.AuditCursor       `json:"trail,omitzero"`
-	Nodes  map[string]nodeCursor `json:"nodes,omitempty"` // by slot
+	Format  string                `json:"format"`
+	Trail   api.AuditCursor       `json:"trail,omitzero"`
+	Nodes   map[string]nodeCursor `json:"nodes,omitempty"` // by slot
+	History historyCursor         `json:"history,omitzero"`
 
 	file  string // empty without --cursor
 	saved []byte // the file's content
@@ -68,23 +69,6 @@ func (c *cursor) save(s *cli.Streams) error {
 	}
 	c.saved = raw
 	return nil
-}
-
-// mayEndWithinLine reports whether a full disk or a crash may have left a part of a line at the end of the output. The cursor
-// repeats that line, but a collector could not parse it if it were appended to the part.
-func mayEndWithinLine(output *os.File) bool {
-	info, err := output.Stat()
-	if err != nil || !info.Mode().IsRegular() || info.Size() == 0 {
-		return false
-	}
-	file, err := os.Open(output.Name()) // the output is open only for writing
-	if err != nil {
-		return true
-	}
-	defer file.Close()
-	var last [1]byte
-	_, err = file.ReadAt(last[:], info.Size()-1)
-	return err != nil || last[0] != '\n'
 }
 
 // decodeFile decodes a JSON object whose member "format" must have the given value.

@@ -28,17 +28,27 @@ type filter struct {
 // maxOtherNames limits the names that a warning lists.
 const maxOtherNames = 10
 
+func parseAge(text string) (age time.Duration, ok bool) {
+	number, inDays := strings.CutSuffix(text, "d")
+	if days, err := strconv.ParseUint(number, 10, 16); err == nil && inDays {
+		return time.Duration(days) * 24 * time.Hour, true
+	}
+	age, err := time.ParseDuration(text)
+	return age.Abs(), err == nil
+}
+
 // parseSince parses a time or an age. It returns zero for an empty text.
-func parseSince(text string, now time.Time) (time.Time, error) {
+func parseSince(text string, now time.Time, follow bool) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil
 	}
-	if age, err := time.ParseDuration(text); err == nil {
-		return now.Add(-age.Abs()).Truncate(time.Second), nil
-	}
-	number, inDays := strings.CutSuffix(text, "d")
-	if days, err := strconv.ParseUint(number, 10, 16); err == nil && inDays {
-		return now.UTC().AddDate(0, 0, -int(days)).Truncate(time.Second), nil
+	if age, ok := parseAge(text); ok {
+		wantsOnlyNewLines := follow && text != "0" // without a unit, it could mean the year 1970
+		if age == 0 && !wantsOnlyNewLines {
+			return time.Time{}, cli.Usagef("--since %s means now, and would hide the whole trail: "+
+				"leave it out to see all lines, or pass --since 0s --follow to see only new ones", text)
+		}
+		return now.Add(-age).Truncate(time.Second), nil
 	}
 	since, err := userinput.ParseInstant(text)
 	if err != nil {

@@ -20,7 +20,7 @@ type line struct {
 	Time     time.Time `json:"time"` // of the release, of the last refusal, or at which the gap was noticed
 	Outcome  string    `json:"outcome"`
 	Policy   string    `json:"policy"`
-	PolicyID api.ID    `json:"policy_id"`
+	PolicyID api.ID    `json:"policy_id,omitzero"` // unknown if the cluster has never answered
 
 	// Releases and refusals.
 	Kind    string    `json:"kind,omitempty"`

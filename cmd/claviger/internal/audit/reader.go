@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +11,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-const pollInterval = 2 * time.Second
+const (
+	pollInterval    = 2 * time.Second
+	historyInterval = time.Minute // between lookups of the policy, which are large
+	outageInterval  = time.Hour   // between the gaps of one outage, so that its alert keeps firing
+)
 
 // reader prints the lines that follow its cursor.
 type reader struct {
@@ -19,32 +24,50 @@ type reader struct {
 	cursor  *cursor
 	filter  filter
 	table   table
+	output  *outputFile // nil unless the lines are collected in a regular file
+
+	outageReported time.Time // zero while the cluster answers
 }
 
 // follow prints new lines until ctx ends, or until an error occurs that needs a person.
 func (r *reader) follow(ctx context.Context) error {
-	wasOutage := false
 	for {
 		err := r.printNewLines(ctx)
 		_, isOutage := errors.AsType[outageError](err)
-		now := r.session.now().UTC().Format(time.RFC3339)
 		switch {
 		case err != nil && !isOutage:
 			return err
 		case ctx.Err() != nil:
 			return nil
-		case isOutage && !wasOutage:
-			r.streams.Notice(fmt.Sprintf("%s: the trail cannot be read, and the command keeps trying: %v", now, err))
-		case !isOutage && wasOutage:
-			r.streams.Notice(now + ": the cluster answers again")
+		case isOutage:
+			if err := r.reportOutage(err); err != nil {
+				return err
+			}
+		case !r.outageReported.IsZero():
+			r.outageReported = time.Time{}
+			r.noticeWithTime("the cluster answers again")
 		}
-		wasOutage = isOutage
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(pollInterval):
 		}
 	}
+}
+
+// reportOutage prints a gap. Hosts can cut off a collector while they serve workloads, so silence must not look like an idle cluster.
+func (r *reader) reportOutage(cause error) error {
+	if time.Since(r.outageReported) < outageInterval {
+		return nil
+	}
+	r.outageReported = time.Now()
+	detail := fmt.Sprintf("the trail cannot be read, and the command keeps trying: %.2000v", cause)
+	r.noticeWithTime(detail)
+	return r.printAndSave([]line{{Outcome: gap, Reason: gapNodeSilent, Detail: detail}})
+}
+
+func (r *reader) noticeWithTime(text string) {
+	r.streams.Notice(r.session.now().UTC().Format(time.RFC3339) + ": " + text)
 }
 
 func (r *reader) printNewLines(ctx context.Context) error {
@@ -55,6 +78,9 @@ func (r *reader) printNewLines(ctx context.Context) error {
 	}
 	r.session.warnBeforeExpiry(r.streams)
 	if err := r.printReleases(ctx); err != nil {
+		return err
+	}
+	if err := r.printHandovers(ctx); err != nil {
 		return err
 	}
 	r.filter.warnAboutHidden(r.streams)
@@ -95,6 +121,16 @@ func (r *reader) printReleases(ctx context.Context) error {
 	}
 }
 
+// printHandovers ignores --since, because the gap of a handover never ends.
+func (r *reader) printHandovers(ctx context.Context) error {
+	if time.Since(r.session.lookedUp) >= historyInterval {
+		if err := r.session.lookUpPolicy(ctx); err != nil {
+			return err
+		}
+	}
+	return r.printAndSave(r.cursor.History.advance(r.session.policy.Epoch, r.session.history))
+}
+
 func (r *reader) printRefusals(ctx context.Context) error {
 	nodes, err := r.session.fetchRefusals(ctx)
 	if err != nil {
@@ -110,12 +146,17 @@ func (r *reader) printRefusals(ctx context.Context) error {
 // printAndSave prints lines that the cursor has passed, and then saves it. After an error the reader must stop.
 func (r *reader) printAndSave(lines []line) error {
 	for _, l := range lines {
-		l.Policy = r.session.policy.Name
-		l.PolicyID = r.session.policy.ID
+		l.Policy = cmp.Or(r.session.policy.Name, r.session.which) // an outage can precede the first lookup
+		l.PolicyID = cmp.Or(r.session.policy.ID, r.cursor.Trail.Policy)
 		if l.Outcome == gap {
 			l.Time = r.session.now().UTC().Truncate(time.Second)
 		}
 		if err := r.printLine(l); err != nil {
+			return err
+		}
+	}
+	if r.output != nil && len(lines) > 0 {
+		if err := r.output.checkNotRotated(r.streams); err != nil {
 			return err
 		}
 	}

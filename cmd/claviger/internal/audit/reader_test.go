@@ -82,7 +82,7 @@ func newTestReader(t *testing.T, trail *fakeTrail, out io.Writer, cursorFile str
 		t.Fatal(err)
 	}
 	flags := &connect.Flags{Streams: s, Timeout: time.Minute}
-	return &reader{streams: s, cursor: position, session: &session{cluster: flags, client: trail, now: time.Now, policy: testPolicy, grant: &grant{}}}
+	return &reader{streams: s, cursor: position, session: &session{cluster: flags, client: trail, now: time.Now, policy: testPolicy, grant: &grant{}, lookedUp: time.Now()}}
 }
 
 // wantLines compares the reason or outcome of each line, followed by its number or count.
@@ -115,12 +115,12 @@ func TestFollowSurvivesAnOutage(t *testing.T) {
 		out := &collector{capacity: 9}
 		failures := []error{nil, context.DeadlineExceeded, api.NewProblem(api.CodeNoQuorum, "no quorum"), io.EOF}
 		r := newTestReader(t, &fakeTrail{lines: 3, failures: failures}, out, "")
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		ctx, cancel := context.WithTimeout(t.Context(), historyInterval/2)
 		defer cancel()
 		if err := r.follow(ctx); err != nil {
 			t.Fatal(err)
 		}
-		wantLines(t, out.lines, "released:1 released:2 released:3")
+		wantLines(t, out.lines, "released:1 node_silent released:2 released:3")
 		if notices := fmt.Sprint(r.streams.Err); strings.Count(notices, "\n") != 2 {
 			t.Errorf("want one notice at each end of the outage:\n%s", notices)
 		}
@@ -201,7 +201,7 @@ func TestPodsAndSignersAreMatchedWithEntries(t *testing.T) {
 		"entry 1": {TEE: "tdx", Measurement: "aa"},
 		"entry 2": {TEE: "tdx", Measurement: "aa", ConfigID: "01"},
 		"":        {TEE: "azure-tdx", Measurement: "aa"},
-		"entry 3 (if it has that entry's signer)": {TEE: "sgx", Measurement: "aa"},
+		"entry 3 (if it satisfies that entry's signer)": {TEE: "sgx", Measurement: "aa"},
 	} {
 		if got := matchingEntries(d, b); got != want || ids[buildID(b)] {
 			t.Errorf("%+v matches %q; want %q, and an id of its own", b, got, want)

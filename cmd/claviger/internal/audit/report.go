@@ -89,7 +89,7 @@ func (r *report) addGap(n int, l line) {
 		t := r.trailOf(l)
 		t.evicted = append(t.evicted, evicted)
 		r.addFinding(n, "gap", describeGap(evicted))
-	case l.Node == "":
+	case l.Node == "" && l.Reason != gapNodeSilent: // an outage only delays key releases
 		r.addFinding(n, "gap", l.Detail)
 	}
 }

@@ -30,9 +30,10 @@ type session struct {
 	close   func()
 	now     func() time.Time
 
-	which   string // the policy as the user named it, and its id after the first lookup
-	policy  api.Policy
-	history []govern.Event // policy.Steps, parsed
+	which    string // the policy as the user named it, and its id after the first lookup
+	policy   api.Policy
+	history  []govern.Event // policy.Steps, parsed
+	lookedUp time.Time      // when policy was fetched
 
 	keyFile, grantFile string // one of them is set
 	grant              *grant // nil until authorize has succeeded
@@ -84,10 +85,15 @@ func (s *session) lookUpPolicy(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		history, err := govern.Trace(&p)
+		if err != nil {
+			return err
+		}
 		s.policy = p
 		s.which = p.ID.String()
-		s.history, err = govern.Trace(&p)
-		return err
+		s.history = history
+		s.lookedUp = time.Now()
+		return nil
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -90,11 +91,12 @@ func (t *table) printNewBuilds(w io.Writer, s *session) error {
 	var text strings.Builder
 	for _, b := range t.newBuilds {
 		fmt.Fprintf(&text, "\nBuild %s (%s) %s.\n", buildID(b), cli.OneLine(b.TEE), s.describeStanding(b))
-		for _, r := range registersOf(b) {
-			if !isZero(r.value) {
-				cli.Rows{W: &text}.Add("  "+r.name, "%s", r.value)
+		for _, r := range buildmatch.Registers(b) {
+			if !r.IsZero() {
+				cli.Rows{W: &text}.Add("  "+r.Name, "%s", r.Value)
 			}
 		}
+		cli.Rows{W: &text}.List("  WARNING", s.warnOfSameImage(b))
 		cli.Rows{W: &text}.List("  to revoke", s.adviseRevocation(b))
 	}
 	t.newBuilds = nil

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/text/transform"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/log"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -92,7 +93,11 @@ type verifier struct {
 // checkLines fills the report. It returns an error only if the input or the log cannot be read.
 func (v *verifier) checkLines(ctx context.Context, in io.Reader) error {
 	// PowerShell saves a command's output as UTF-16. Unlike package textfile, this decoder does not need the file in memory.
-	lines := bufio.NewScanner(transform.NewReader(in, unicode.BOMOverride(transform.Nop)))
+	text := bufio.NewReader(transform.NewReader(in, unicode.BOMOverride(transform.Nop)))
+	if err := checkFileKind(text); err != nil {
+		return err
+	}
+	lines := bufio.NewScanner(text)
 	lines.Buffer(nil, maxLine)
 	n := 1
 	for ; lines.Scan() && ctx.Err() == nil; n++ {
@@ -111,6 +116,21 @@ func (v *verifier) checkLines(ctx context.Context, in io.Reader) error {
 		p.checkNumbers(&v.report)
 	}
 	return errors.Join(lines.Err(), ctx.Err())
+}
+
+// checkFileKind names a file of another kind, such as a compressed one, whose lines would otherwise look forged.
+func checkFileKind(text *bufio.Reader) error {
+	start, err := text.Peek(text.Size())
+	if err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	if bytes.HasPrefix(bytes.TrimSpace(start), []byte("{")) { // a key's name can look like the mark of any kind
+		return nil
+	}
+	if kind := files.KindOf(start); kind != "" {
+		return fmt.Errorf("expected lines of 'claviger audit --json', but the file is %s", kind)
+	}
+	return nil
 }
 
 func (v *verifier) checkLine(n int, raw []byte) error {

@@ -1,6 +1,8 @@
 package audit
 
 import (
+	"bytes"
+	"compress/gzip"
 	"fmt"
 	"strings"
 	"testing"
@@ -68,5 +70,23 @@ func TestVerifyFindsEdits(t *testing.T) {
 		if err := v.report.verdict(false); (err == nil) != c.passes || !strings.Contains(text.String(), c.want) {
 			t.Errorf("%s: %v, want %q in\n%s", name, err, c.want, &text)
 		}
+	}
+}
+
+func TestVerifyNamesACompressedFile(t *testing.T) {
+	var file bytes.Buffer
+	compressor := gzip.NewWriter(&file)
+	if err := newTestReader(t, &fakeTrail{lines: 3}, compressor, "").printNewLines(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if err := compressor.Close(); err != nil {
+		t.Fatal(err)
+	}
+	v := &verifier{checkLeaf: checkTestLeaf}
+	if err := v.checkLines(t.Context(), &file); !strings.Contains(fmt.Sprint(err), "compressed with gzip") {
+		t.Errorf("error = %v, want one that names gzip", err)
+	}
+	if err := v.checkLines(t.Context(), strings.NewReader(`{"outcome":"refused","name":"<html"}`)); err != nil {
+		t.Errorf("a key's name has decided the kind of the file: %v", err)
 	}
 }
