@@ -85,10 +85,23 @@ func (p *Project) addBindMount(s *service, mount types.ServiceVolumeConfig) {
 	if copied == nil || mount.ReadOnly {
 		return
 	}
+	p.checkForLiveData(copied, mount.Source, where)
 	p.report.warn(where, "%s is copied into the image, where the host can read it and the service cannot change it; "+
 		"add :ro, or use a named volume for data", mount.Source)
 	if copied.entries[0].mode.IsDir() {
 		s.writableFolders = append(s.writableFolders, mount.Target)
+	}
+}
+
+// checkForLiveData keeps what a service has written under Docker out of a production image.
+func (p *Project) checkForLiveData(copied *tree, source, where string) {
+	reason, err := p.copies.findLiveData(copied)
+	if err != nil {
+		reason = fmt.Sprintf("it cannot be checked: %v", err)
+	}
+	if reason != "" {
+		problem := fmt.Sprintf("the writable mount %s may hold live data (%s)", source, reason)
+		p.report.exposed(where, source, problem, "use a named volume for data, add :ro for code and configuration")
 	}
 }
 
