@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
+	"strings"
 	"unicode/utf8"
 )
 
@@ -32,11 +34,14 @@ func lineOf(raw []byte, offset int64) int {
 	return 1 + bytes.Count(raw[:lastRead], []byte("\n"))
 }
 
+// fieldPrefix leaves out the indexes of lists, which Go 1.27 has in a field's path and Go 1.26 has not. The line number shows the place.
 func fieldPrefix(field string) string {
-	if field == "" {
+	isIndex := func(part string) bool { return strings.Trim(part, "0123456789") == "" }
+	names := slices.DeleteFunc(strings.Split(field, "."), isIndex)
+	if len(names) == 0 {
 		return ""
 	}
-	return field + ": "
+	return strings.Join(names, ".") + ": "
 }
 
 func describeType(t reflect.Type) string {
@@ -69,6 +74,10 @@ func explainSyntaxError(raw []byte, err *json.SyntaxError) error {
 		return fmt.Errorf("line %d: unexpected end of input", line)
 	}
 
+	// Go 1.26 stops after the first byte of a character, and Go 1.27 after its last.
+	if last, size := utf8.DecodeLastRune(raw[:min(at+1, len(raw))]); last != utf8.RuneError {
+		at -= size - 1
+	}
 	c, _ := utf8.DecodeRune(raw[at:])
 	if advice := adviceFor(c, bytes.TrimSpace(raw[:at])); advice != "" {
 		return fmt.Errorf("line %d: unexpected %q: %s", line, c, advice)
