@@ -39,6 +39,7 @@ func TestAttacksNameTests(t *testing.T) {
 		t.Errorf("found only %d names of tests through %s", found, index)
 	}
 	checkNamedTests(t, "raftstore/DESIGN.md", 50)
+	checkNamedTests(t, "docs/explanation/threat-model.md", 15)
 }
 
 // checkNamedTests returns how many tests a page names.

@@ -30,7 +30,7 @@ var ground = []string{
 	"internal/batch", "internal/buildinfo", "internal/cache", "internal/canonical", "internal/cors",
 	"internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/handover",
 	"internal/heappace", "internal/httpserver", "internal/interrupt", "internal/logqueue", "internal/monotonic", "internal/pause",
-	"internal/redact", "internal/register", "internal/remedy", "internal/revision", "internal/statefile",
+	"internal/redact", "internal/register", "internal/remedy", "internal/revision", "internal/startcheck", "internal/statefile",
 	"internal/strictjson", "internal/tcp", "internal/textfile", "internal/threads", "internal/tsm",
 }
 
@@ -59,6 +59,7 @@ func group(others ...string) rule {
 var importTable = map[string]rule{
 	"internal/canonical":             {pure: true},
 	"internal/durable":               {},
+	"internal/startcheck":            {},
 	"internal/tcp":                   {},
 	"internal/exchange":              {may: []string{"internal/httpserver"}},
 	"internal/logqueue":              {},

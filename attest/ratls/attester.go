@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/internal/startcheck"
 )
 
 // Attester returns a function that combines a quote and its collateral into Evidence, for use as Boot.Attest or by a client of
@@ -28,4 +29,13 @@ func Attester(
 		bundle, err := c.Marshal()
 		return Evidence{Quote: q, Collateral: bundle}, err
 	}
+}
+
+// obtainEvidence calls a program's function for evidence. That function may use EGo directly, and so lack the checks of package ego.
+func obtainEvidence[E any](ctx context.Context, produce func(context.Context, [64]byte) (E, error), reportData [64]byte) (E, error) {
+	if err := startcheck.MarbleRun(); err != nil {
+		var none E
+		return none, err
+	}
+	return produce(ctx, reportData)
 }

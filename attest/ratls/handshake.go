@@ -331,7 +331,7 @@ func (h *handshake) ownEvidence(ctx context.Context, wanted bool) (evidenceFrame
 			return f, nil
 		}
 	}
-	ev, err := produce(ctx, digest)
+	ev, err := obtainEvidence(ctx, produce, digest)
 	if err != nil {
 		return evidenceFrame2{}, fmt.Errorf("%w: %w", ErrAttest, err)
 	}

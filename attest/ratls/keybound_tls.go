@@ -50,7 +50,7 @@ func newKeyBound(ctx context.Context, cfg *KeyBoundConfig, role Role) (*keyBound
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
-	quote, err := cfg.Attest(ctx, reportData)
+	quote, err := obtainEvidence(ctx, cfg.Attest, reportData)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrAttest, err)
 	}

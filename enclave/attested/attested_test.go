@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/enclave/attested"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/startcheck"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -319,4 +320,11 @@ func FuzzVerify(f *testing.F) {
 			t.Fatalf("another key is proved: %x", proof.PublicKey)
 		}
 	})
+}
+
+func TestMarbleStartGetsNoSource(t *testing.T) {
+	t.Setenv("EDG_EGO_PREMAIN", "0")
+	if _, err := attested.NewSource(attested.Config{}); !errors.Is(err, startcheck.ErrMarbleRun) {
+		t.Errorf("NewSource: %v, want ErrMarbleRun", err)
+	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/nitro"
+	"github.com/claviger/claviger/internal/startcheck"
 )
 
 const (
@@ -64,6 +65,9 @@ type batch struct {
 
 // NewSource checks the configuration, and returns a Source. It does not request a quote yet.
 func NewSource(cfg Config) (*Source, error) {
+	if err := startcheck.MarbleRun(); err != nil { // cfg.Quote may use EGo directly
+		return nil, fmt.Errorf("attested: %w", err)
+	}
 	if cfg.Quote == nil || cfg.Collateral == nil || cfg.KeyType == "" || len(cfg.PublicKey) == 0 {
 		return nil, errors.New("attested: Quote, Collateral, KeyType and PublicKey are required")
 	}

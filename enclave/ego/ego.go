@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/attest/oereport"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/startcheck"
 	"github.com/claviger/claviger/internal/threads"
 )
 
@@ -30,7 +31,18 @@ var (
 
 	// ErrSealKey is returned if the runtime's seal key is not 16 bytes long.
 	ErrSealKey = errors.New("ego: seal key from the runtime has a wrong size")
+
+	// ErrMarbleRun is returned if the program was started with 'ego marblerun'. See AllowMarbleRunUnsafe.
+	ErrMarbleRun = startcheck.ErrMarbleRun
 )
+
+// AllowMarbleRunUnsafe lets this program obtain quotes and keys although it was started with 'ego marblerun'. Call it in main, before
+// you use any other package of this module.
+//
+// EGo does not verify the MarbleRun Coordinator, and MRENCLAVE does not show how an enclave was started. So the host can run a
+// Coordinator of its own, which chooses the program's environment, replaces its embedded files, and can make it log its keys. Call this
+// function only after the program has authenticated its Coordinator against a value that is compiled in, or if you trust the host.
+func AllowMarbleRunUnsafe() { startcheck.AllowMarbleRunUnsafe() }
 
 // runtime is the part of EGo's API that this package needs.
 type runtime interface {
@@ -54,8 +66,11 @@ type TEE struct{ rt runtime }
 
 var _ enclave.TEE = (*TEE)(nil)
 
-// open returns the TEE for a runtime, after checking by its seal key that the runtime is not simulated.
+// open returns the TEE for a runtime, after checking how the program was started, and by its seal key that the runtime is not simulated.
 func open(rt runtime) (*TEE, error) {
+	if err := startcheck.Enclave(); err != nil {
+		return nil, fmt.Errorf("ego: %w", err)
+	}
 	key, err := sealKey(rt)
 	if err != nil {
 		return nil, err

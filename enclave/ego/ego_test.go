@@ -281,3 +281,16 @@ func FuzzStrip(f *testing.F) {
 		}
 	})
 }
+
+// With 'ego marblerun', the host chooses the enclave's environment and files, including the final value of the marker.
+func TestOpenRefusesMarbleStart(t *testing.T) {
+	if _, err := open(&fake{key: goodKey()}); err != nil {
+		t.Fatalf("an ordinary start: %v", err)
+	}
+	for _, value := range []string{"1", "0", ""} {
+		t.Setenv("EDG_EGO_PREMAIN", value)
+		if _, err := open(&fake{key: goodKey()}); !errors.Is(err, ErrMarbleRun) {
+			t.Errorf("open with the marker %q: %v, want ErrMarbleRun", value, err)
+		}
+	}
+}

@@ -53,6 +53,8 @@ type host struct {
 	mounts    map[string]string // declared mounts: where in the enclave, and the host's directory
 	disk      time.Duration     // that it takes to make a file durable, during which the guest's thread waits
 	openFiles uint64            // the soft limit with which the host starts the enclave; zero: that of the guide
+
+	environment []string // variables that the host adds; they take precedence over the declared ones
 }
 
 // guideOpenFiles returns the limit of the systemd unit in the SGX guide.
@@ -88,7 +90,7 @@ var environment = []string{"GODEBUG=asyncpreemptoff=1", "GOMAXPROCS=28"}
 // launch starts a guest. Its standard output and error are those of cmd, whose path and arguments are the guest's.
 func launch(t testing.TB, cmd *exec.Cmd, h host) (*guest, error) {
 	t.Helper()
-	p := plan{Binary: cmd.Path, Args: cmd.Args[1:], Env: environment, Root: t.TempDir(), Mounts: h.mounts, OpenFiles: cmp.Or(h.openFiles, guideOpenFiles(t))}
+	p := plan{Binary: cmd.Path, Args: cmd.Args[1:], Env: slices.Concat(h.environment, environment), Root: t.TempDir(), Mounts: h.mounts, OpenFiles: cmp.Or(h.openFiles, guideOpenFiles(t))}
 	raw, err := json.Marshal(p)
 	if err != nil {
 		return nil, err

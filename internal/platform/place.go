@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/internal/startcheck"
 	"github.com/claviger/claviger/internal/tsm"
 )
 
@@ -71,6 +72,9 @@ var ErrNodeInEnclave = fmt.Errorf("%w: a node does not run in a Nitro Enclave, w
 // Open detects the real hardware that this process runs on. If there is no TEE, the error is a [MissingError]. The caller must close
 // the Place.
 func Open(o Options) (*Place, error) {
+	if err := startcheck.Enclave(); err != nil {
+		return nil, err
+	}
 	o.SetDefaults()
 	tee, err := openTEE(kinds, &o)
 	if err != nil {

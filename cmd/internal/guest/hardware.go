@@ -9,11 +9,9 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
-	"runtime"
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/cpu"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -21,6 +19,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/internal/startcheck"
 	"github.com/claviger/claviger/internal/vsock"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/policy"
@@ -72,9 +71,8 @@ func (h *Hardware) Register(cmd *cobra.Command) {
 
 // Open implements Source.
 func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
-	if !hasConstantTimeAES() {
-		return nil, "", errors.New(
-			"the processor has no AES instructions, so keys could leak to the host through its caches: choose a CPU model with AES-NI, PCLMULQDQ, SSSE3 and SSE4.1")
+	if err := startcheck.Daemon(); err != nil {
+		return nil, "", err
 	}
 	c, err := h.loadConfig()
 	if err != nil {
@@ -112,15 +110,6 @@ func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
 		place.Data = cli.Below(filepath.Dir(h.config), c.Data)
 	}
 	return place, c.Policy, nil
-}
-
-// hasConstantTimeAES checks the CPU features, because the host chooses the CPU model. If any of them is missing, Go falls back to
-// lookup tables for AES or GCM.
-func hasConstantTimeAES() bool {
-	if runtime.GOARCH != "amd64" {
-		return true
-	}
-	return cpu.X86.HasAES && cpu.X86.HasPCLMULQDQ && cpu.X86.HasSSE41 && cpu.X86.HasSSSE3
 }
 
 // loadConfig reads the configuration. The default file may be missing.
