@@ -1,5 +1,5 @@
-# The part of deploy/image/build that builds a guest from a user's folder. docs/reference/guest.md describes the folder.
 # shellcheck shell=bash disable=SC2154
+# The part of deploy/image/build that builds a guest from a user's folder. docs/reference/guest.md describes the folder.
 declare -A settings
 settings_table=$(realpath "${BASH_SOURCE[0]%/*}/settings")
 

@@ -20,6 +20,7 @@ steps=('good passes' 'partial skips')
 extra_steps=('bad fails' 'piped fails in a pipe' 'tests skips tests' 'edits changes the checkout')
 step_good() { [ -z "${BREAK:-}" ]; }
 has_output_good() { [ -z "${LOST:-}" ]; }
+[ -z "${INPUT:-}" ] || inputs_of_good() { git ls-files --stage "$INPUT"; }
 step_partial() { echo 'skipped: no tool' | skip_on ^skipped; }
 step_bad() { skip 'no tool'; false; true; }
 step_piped() { false | skip_on ^skipped; }
@@ -72,6 +73,9 @@ func TestResultsOfSteps(t *testing.T) {
 		{"bash ci", 0, ran},
 		{commit + "bash ci", 0, ran},
 		{"bash ci", 0, reused},
+		{"INPUT=edited bash ci", 0, ran},
+		{"touch unrelated && " + commit + "INPUT=edited bash ci", 0, reused},
+		{"echo change >edited && " + commit + "INPUT=edited bash ci", 0, ran},
 	} {
 		cmd := exec.CommandContext(t.Context(), "bash", "-c", c.command)
 		cmd.Dir, cmd.Env = dir, []string{"PATH=" + os.Getenv("PATH"), "GIT_CEILING_DIRECTORIES=" + filepath.Dir(dir)}

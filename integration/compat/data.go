@@ -42,6 +42,9 @@ func (c *checker) partsOfData() (parts []func(*checker)) {
 		parts = append(parts, func(c *checker) { c.checkRelease(release, i == len(all)-1) })
 	}
 	for i, release := range all {
+		if *mixNewest && i < len(all)-1 {
+			continue
+		}
 		parts = append(parts, func(c *checker) { c.checkMixed(release, commits[i]) })
 	}
 	return parts

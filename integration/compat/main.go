@@ -42,6 +42,8 @@ type checker struct {
 	failed   int
 }
 
+var mixNewest = flag.Bool("mix-newest", false, "build only the newest release for a mixed cluster; stored data is still checked for all")
+
 func main() {
 	root := flag.String("root", "", "checkout of the project")
 	here := flag.String("here", "", "this folder")

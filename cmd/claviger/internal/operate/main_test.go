@@ -1,0 +1,13 @@
+package operate
+
+import (
+	"os"
+	"testing"
+
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+func TestMain(m *testing.M) {
+	testtier.AtOnce(6) // they wait for elections and reboots
+	os.Exit(m.Run())
+}
