@@ -59,10 +59,6 @@ type recoverFlags struct {
 	trust       collateral.TrustFlags
 
 	namedPolicy api.NodePolicy // the node policy that the flags select; set by newJudge; its version is 0 for --constraint
-
-	// What the cluster folder has saved, or zero. newJudge reads it from --node-policy.
-	folderPolicy api.NodePolicy
-	folderEpoch  uint64
 }
 
 func (f *recoverFlags) register(flags *pflag.FlagSet) {
@@ -242,11 +238,10 @@ func (f *recoverFlags) newJudge(s *cli.Streams, manifest []byte) (j node.Judge, 
 	case f.policyFile != "" && len(f.constraints) > 0:
 		return j, nil, cli.Usagef("give either --node-policy or --constraint")
 	case f.policyFile != "":
-		f.folderPolicy, f.folderEpoch, err = clusterspec.ReadPolicy(f.policyFile, manifest)
+		f.namedPolicy, _, err = clusterspec.ReadPolicy(f.policyFile, manifest)
 		if err != nil {
 			return j, nil, err
 		}
-		f.namedPolicy = f.folderPolicy
 		j.Constraints = f.namedPolicy.Constraints
 	case len(f.constraints) > 0:
 		f.namedPolicy = api.NodePolicy{Constraints: j.Constraints} // newJudgeWithTrust has parsed them

@@ -3,7 +3,6 @@ package cluster
 import (
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"strings"
 
@@ -17,8 +16,9 @@ import (
 // checkAbandonedRoot refuses a statement that would give up a root secret, unless --abandon-root names that root's epoch.
 // This can happen if the source, the archive that the recovery continues, is not from the last epoch. Every recovery
 // generates a new root secret. If that root is lost, so are all keys that were created or rotated under it.
-func (f *recoverApproveFlags) checkAbandonedRoot(s *cli.Streams, verified *verifiedReport, st *api.RecoveryStatement) error {
-	entries := journal.ReadIntact(s, append(journal.Paths(f.keys...), f.journals...), verified.id)
+// The refusal prints startAgain, the command that starts a new enclave.
+func (f *recoverApproveFlags) checkAbandonedRoot(s *cli.Streams, verified *verifiedReport, st *api.RecoveryStatement, startAgain string) error {
+	entries := f.proof.entries
 	last, err := f.lastKnownEpoch(s, verified, entries)
 	if err != nil {
 		return err
@@ -26,16 +26,16 @@ func (f *recoverApproveFlags) checkAbandonedRoot(s *cli.Streams, verified *verif
 	if last <= st.Source.Epoch || holdsRootOf(verified.report, st, last) {
 		return nil
 	}
-	earlier := describeEarlierAbandoned(verified.report, st, f.folderEpoch, entries, last)
+	earlier := describeEarlierAbandoned(verified.report, st, f.proof.folderEpoch, entries, last)
 	if f.abandonRoot == last {
 		s.Notice(fmt.Sprintf("warning: this recovery abandons the root secret of epoch %d%s", last, earlier))
 		return nil
 	}
-	dependents := describeDependents(entries, st.Source.Epoch)
-	generation := generationOf(entries, last, st.Generation)
-	howToKeep := fmt.Sprintf("To keep that root, start again with a snapshot of epoch %d, or with its file roots-%d-*.wrapped "+
-		"in collected/data of the cluster folder. The old nodes' disks have it too.", last, generation)
-	howToAbandon := fmt.Sprintf("Only if that epoch was never opened, or every copy of the file is lost, add --abandon-root %d%s", last, earlier)
+	dependents := describeDependents(entries, verified.report, verified.report.Archive(st.Source.ServerID))
+	howToKeep := fmt.Sprintf("To keep that root, use a snapshot of epoch %d, or copy all files roots-*.wrapped into collected/data of the cluster folder. "+
+		"The old nodes' disks have them, and so does the folder in which that recovery ended.\n"+
+		"The enclave reads files only when it starts, so then start a new one:\n\n  %s\n", last, startAgain)
+	howToAbandon := fmt.Sprintf("Only if that epoch was never opened, or every copy of its root is lost, add --abandon-root %d%s", last, earlier)
 	return cli.Usagef("this recovery would abandon the root secret of epoch %d, and all data that was encrypted under it; nothing was signed.\n%s\n%s\n%s",
 		last, dependents, howToKeep, howToAbandon)
 }
@@ -68,7 +68,7 @@ func describeEarlierAbandoned(report *node.RecoveryReport, st *api.RecoveryState
 // lastKnownEpoch returns the highest epoch that another enclave has opened, or may have opened because an operator signed
 // for it. It consults the cluster folder, the journals and the signers' KEY.epochs files.
 func (f *recoverApproveFlags) lastKnownEpoch(s *cli.Streams, verified *verifiedReport, entries []journal.Entry) (uint64, error) {
-	last := f.folderEpoch
+	last := f.proof.folderEpoch
 	for _, e := range entries {
 		last = max(last, e.Epoch)
 		if signed, err := api.ParseRecovery(e.Recovery); err == nil && signed.Enclave != verified.report.Enclave {
@@ -99,38 +99,36 @@ func holdsRootOf(report *node.RecoveryReport, st *api.RecoveryStatement, epoch u
 		return false
 	}
 	return slices.ContainsFunc(report.Archives, func(a node.ArchiveReport) bool {
-		hasRoot := (a.Problem == "" && a.Generation > 0) || strings.HasSuffix(a.Path, ".wrapped")
+		hasRoot := (a.Problem == "" && a.Generation > 0) || isWrappedRoots(a)
 		return a.Epoch >= epoch && hasRoot
 	})
 }
 
-// generationOf returns the generation of an epoch's root, if a journal has the statement that opened that epoch. If not,
-// it returns the fallback.
-func generationOf(entries []journal.Entry, epoch, fallback uint64) uint64 {
-	for _, e := range entries {
-		if signed, err := api.ParseRecovery(e.Recovery); err == nil && signed.Epoch == epoch {
-			return signed.Generation
-		}
-	}
-	return fallback
+// showsRoot reports whether a readable history or a decrypted file of wrapped roots has the root that a journal entry names.
+func showsRoot(report *node.RecoveryReport, e journal.Entry) bool {
+	return slices.ContainsFunc(report.Archives, func(a node.ArchiveReport) bool {
+		return slices.Contains(a.IDs, e.RootID) || (isWrappedRoots(a) && a.Path == node.WrappedFile(e.Generation, e.RootID))
+	})
 }
 
-// describeDependents lists the policies that, according to the journals, were created or rotated under the root of an
-// epoch after sourceEpoch.
-func describeDependents(entries []journal.Entry, sourceEpoch uint64) string {
-	firstAbandoned := uint64(math.MaxUint64) // the lowest root generation that is given up
+// isWrappedRoots reports whether a is the placeholder for an epoch of which the enclave has the roots, but no archive.
+func isWrappedRoots(a node.ArchiveReport) bool {
+	return a.Epoch > 0 && strings.HasSuffix(a.Path, ".wrapped")
+}
+
+// describeDependents lists the policies that, according to the journals, were created or rotated under a root that the
+// enclave does not hold for the source.
+func describeDependents(entries []journal.Entry, report *node.RecoveryReport, source *node.ArchiveReport) string {
 	names := map[api.ID]string{}
 	for _, e := range entries {
-		if signed, err := api.ParseRecovery(e.Recovery); err == nil && signed.Epoch > sourceEpoch {
-			firstAbandoned = min(firstAbandoned, signed.Generation)
-		}
 		if st, err := govern.Parse([]byte(e.Statement)); err == nil {
 			names[e.Policy] = st.Subject()
 		}
 	}
 	dependents := map[string]bool{}
 	for _, e := range entries {
-		if e.Generation < firstAbandoned || e.Refused {
+		isHeld := e.Generation <= source.Generation && showsRoot(report, e)
+		if e.Generation == 0 || e.Epoch <= source.Epoch || e.Refused || isHeld {
 			continue
 		}
 		name, isKnown := names[e.Policy]

@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
+	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
@@ -51,5 +53,16 @@ func (r *recoveryRun) sendAccess(ctx context.Context, n *folderNode) error {
 	if len(status.Access) > 0 && !isSpare { // apply never updates the list of a spare machine
 		return nil
 	}
+	r.streams.Notice(fmt.Sprintf("node %s gets %s", n.config.Slot, strings.Join(describeAccess(access), "\n")))
 	return management.Stage(ctx, manageapi.Stage{Files: map[string][]byte{manageapi.AccessFile: access.Marshal()}})
+}
+
+// describeAccess lists the management keys of cluster.yaml. Nobody signs their revocation, so only the operators can tell
+// that the list is outdated.
+func describeAccess(access manageapi.Access) []string {
+	lines := []string{"the management keys of cluster.yaml. If this folder is outdated, a revoked management key may return:"}
+	for _, grant := range access {
+		lines = append(lines, fmt.Sprintf("  %s (%s) %.16s", cli.OneLine(grant.Name), grant.Role, grant.Key))
+	}
+	return lines
 }

@@ -9,16 +9,20 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
@@ -39,6 +43,7 @@ type recoverApproveFlags struct {
 	ended                    []string   // enclaves that the operator approved earlier, and that no longer run
 	abandonRoot              uint64     // the epoch whose root secret may be given up
 	signers                  ownerFlags // only 'recover approve' sets it
+	proof                    *operatorsProof
 
 	// 'cluster restore' sets this from the cluster folder.
 	currentPolicy []string // replaces the source's node policy, if that does not allow the recovering build
@@ -75,7 +80,10 @@ signing an epoch twice. To sign for a second enclave, either continue from the f
 
 Every recovery makes a root secret. If you have signed for or seen a later epoch than the source's, and the enclave lacks
 that epoch's wrapped roots, the command refuses until you provide them or name the epoch with --abandon-root.
-It also refuses a history that allows a node build which --node-policy or your journal shows as revoked.`,
+
+The command compares the source with the journals and with your cluster folder, which is the one that contains --node-policy
+or else the report. It lists what may return, and refuses a history with a revoked node build, former operators or replaced
+share keys.`,
 		Example: `  claviger cluster recover approve --report recovery-report.json --cluster-id 4fe6… --source a --destroyed all
   claviger cluster recover approve --report recovery-report.json --cluster-id 4fe6… --source a --destroyed all --statement 9b1c… --key alice.key --out alice.json
   claviger cluster recover approve --report recovery-report.json --cluster-id 4fe6… --source a --destroyed all --statement 9b1c… --key bob.key --with alice.json`,
@@ -121,6 +129,11 @@ type statementView struct {
 
 	Terms    *api.RecoveryTerms `json:"terms,omitempty"`
 	rawTerms []byte             // Terms, encoded
+
+	// The comparison with the operators' proof. It is not signed.
+	MayReturn     []string `json:"may_return,omitempty"`
+	rollback      rollback
+	revokedBuilds []string
 }
 
 func (f *recoverApproveFlags) run(s *cli.Streams) error {
@@ -143,6 +156,11 @@ func (f *recoverApproveFlags) run(s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
+	f.signers.operatorKeys = f.keys
+	f.proof, err = readProof(s, verified, f.findPolicyFile(verified.id), &f.signers, f.journals)
+	if err != nil {
+		return err
+	}
 	view, raw, err := f.prepareStatement(s, verified)
 	if err != nil {
 		return err
@@ -157,11 +175,10 @@ func (f *recoverApproveFlags) run(s *cli.Streams) error {
 	if err := f.checkMemories(s, verified, raw, view.Statement); err != nil {
 		return err
 	}
-	if err := f.checkAbandonedRoot(s, verified, view.Statement); err != nil {
+	if err := f.checkAbandonedRoot(s, verified, view.Statement, "claviger cluster recover run DIR --on SLOT --again"); err != nil {
 		return err
 	}
-	f.signers.operatorKeys = f.keys
-	if err := f.checkRevokedBuilds(s, &f.signers, verified, view); err != nil {
+	if err := view.checkRootsStaySafe(s, f.signers.ignoreJournal); err != nil {
 		return err
 	}
 	if len(f.keys) > 0 && !s.JSON {
@@ -173,6 +190,19 @@ func (f *recoverApproveFlags) run(s *cli.Streams) error {
 	return s.Print(view, view.write)
 }
 
+// findPolicyFile returns --node-policy, or else that file's path in the cluster folder that contains the report, or else "".
+func (f *recoverApproveFlags) findPolicyFile(cluster api.ID) string {
+	if f.policyFile != "" {
+		return f.policyFile
+	}
+	dir := folderOfDocument(f.report)
+	file, err := clusterfile.Read(filepath.Join(dir, manageapi.ClusterFile))
+	if err != nil || file.ClusterID != cluster {
+		return ""
+	}
+	return filepath.Join(dir, clusterspec.PolicyFile)
+}
+
 // prepareStatement builds the recovery statement from the flags and the report. It returns the statement both for display
 // and in its encoded form.
 func (f *recoverApproveFlags) prepareStatement(s *cli.Streams, verified *verifiedReport) (*statementView, []byte, error) {
@@ -180,17 +210,20 @@ func (f *recoverApproveFlags) prepareStatement(s *cli.Streams, verified *verifie
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := f.checkJournals(s, verified, statement); err != nil {
+	source := verified.report.Archive(statement.Source.ServerID)
+	operators := verified.operatorsOf(source)
+	view := &statementView{Statement: statement, Needed: signaturesNeeded(operators), rollback: f.proof.compare(verified, source)}
+	if err := view.checkLossIsAccepted(s, verified.report); err != nil {
 		return nil, nil, err
 	}
-	operators := verified.operatorsOf(verified.report.Archive(statement.Source.ServerID))
-	view := &statementView{Statement: statement, Needed: signaturesNeeded(operators)}
 	if err := f.admitBuild(verified, view); err != nil {
 		return nil, nil, err
 	}
 	if err := f.addTerms(verified, view); err != nil {
 		return nil, nil, err
 	}
+	view.revokedBuilds = f.proof.revokedBuilds(verified, view)
+	view.MayReturn = view.describeReturns(operators)
 	raw, err := statement.Marshal()
 	if err != nil {
 		return nil, nil, err
@@ -201,22 +234,20 @@ func (f *recoverApproveFlags) prepareStatement(s *cli.Streams, verified *verifie
 	return view, raw, nil
 }
 
-// checkJournals requires --accept-lost-entries if a signer's journal is ahead of the source. But if the report lists a
+// checkLossIsAccepted requires --accept-lost-entries if the operators' proof is ahead of the source. But if the report lists a
 // closed archive, which the enclave cannot decrypt yet, there is only a warning: the closed archive may still contain the
 // missing entries, and --accept-lost-entries would discard them.
-func (f *recoverApproveFlags) checkJournals(s *cli.Streams, verified *verifiedReport, st *api.RecoveryStatement) error {
-	for _, name := range f.journals {
-		if len(journal.ReadIntact(s, []string{name}, verified.id)) == 0 {
-			s.Notice("warning: --journal " + name + " is missing, or has no entry of this cluster")
-		}
-	}
-	err := journal.CheckRecovery(s, append(journal.Paths(f.keys...), f.journals...), st)
-	isClosed := func(a node.ArchiveReport) bool { return isClosedArchive(verified.report, a) }
-	if err != nil && slices.ContainsFunc(verified.report.Archives, isClosed) {
-		s.Notice("warning: a journal is ahead of the source; unless a CLOSED archive is newer, run 'claviger repair' after the recovery")
+func (v *statementView) checkLossIsAccepted(s *cli.Streams, report *node.RecoveryReport) error {
+	if v.rollback.reason == "" || v.Statement.AcceptsEntries() {
 		return nil
 	}
-	return err
+	if slices.ContainsFunc(report.Archives, func(a node.ArchiveReport) bool { return isClosedArchive(report, a) }) {
+		s.Notice("warning: " + v.rollback.reason + "; unless a CLOSED archive is newer, run 'claviger repair' after the recovery")
+		return nil
+	}
+	return cli.Usagef("the source is an outdated copy: %s of the cluster.\n"+
+		"Recover from a newer archive, or add --accept-lost-entries and read the statement again.\n"+
+		"If another operator has already signed without that flag, all sign again with a higher --epoch", v.rollback.reason)
 }
 
 // minHashDigits is the length of the shortest hex prefix that can identify a statement or an enclave.
@@ -606,6 +637,7 @@ func (v *statementView) write(w io.Writer) {
 	if st.AcceptsEntries() {
 		table.Add("ACCEPTED", "%s", api.AcceptEntriesSentence)
 	}
+	table.List("MAY RETURN", v.MayReturn)
 	if v.Admits != nil {
 		table.Add("ALLOWS", "the recovering build: the node policy becomes version %d", v.Admits.Parent+1)
 		for _, text := range v.Admits.Constraints {

@@ -30,7 +30,7 @@ type ownerFlags struct {
 const ignoreJournalFlag = "ignore-journal-unsafe"
 
 func (f *ownerFlags) registerIgnoreJournal(flags *pflag.FlagSet) {
-	flags.BoolVar(&f.ignoreJournal, ignoreJournalFlag, false, "continue although your journal contradicts the cluster or its node policy")
+	flags.BoolVar(&f.ignoreJournal, ignoreJournalFlag, false, "continue although a journal or the cluster folder contradicts the cluster, its node policy or its operators")
 }
 
 // ownerComment begins the line in a share key file that contains the public operator key of its owner.

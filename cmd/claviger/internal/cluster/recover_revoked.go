@@ -3,68 +3,105 @@ package cluster
 import (
 	"fmt"
 	"slices"
+	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/kds/node"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
 )
 
-// folderIsLater reports whether the cluster folder has saved a later node policy than the source's. It compares the epochs
-// too, because version numbers are comparable only within one history.
-func (f *recoverApproveFlags) folderIsLater(source *node.ArchiveReport) bool {
-	hasPolicy := len(f.folderPolicy.Constraints) > 0
-	return hasPolicy && (f.folderEpoch > source.Epoch || f.folderPolicy.Version > source.NodePolicy)
+// This file tells the operators what a recovery may bring back, and refuses what no repair can take away in time.
+
+// mayReturnAfterLoss is shown for every loss, because the operators never have all signers' journals.
+var mayReturnAfterLoss = []string{
+	"whatever was revoked, removed or replaced after this history may return:",
+	"in the cluster: an operator, a share key, a team member, a management key, a node build",
+	"in a policy: a build, an approver, a writer, a secret's value, a key version",
 }
 
-// checkRevokedBuilds refuses a history from the middle of an upgrade, whose node policy allows both the recovering build
-// and a build that was revoked later. The revoked build could join the new epoch before the operators revoke it again.
-//
-// The statement cannot prevent that by replacing the policy. A policy change needs a sequence number, and the report
-// provides one only if the history's policy does not allow the recovering build.
-func (f *recoverApproveFlags) checkRevokedBuilds(s *cli.Streams, owners *ownerFlags, verified *verifiedReport, view *statementView) error {
-	revoked, err := f.revokedBuilds(s, owners, verified, view)
-	if err != nil || len(revoked) == 0 {
-		return err
+// describeReturns lists what the statement may bring back: first in general, and then what the operators' proof names.
+func (v *statementView) describeReturns(operators *api.Operators) (lines []string) {
+	if v.Statement.AcceptsEntries() {
+		lines = append(lines, mayReturnAfterLoss...)
 	}
-	problem := fmt.Sprintf("this history allows a node build that you have revoked since: %q.\n"+
-		"Whoever hosts the machines could start that build in the new epoch, and it would get the root secrets", revoked)
-	if owners.ignoreJournal {
-		s.Notice("WARNING: " + problem + ". Revoke it again at once after the restore")
+	for _, build := range v.revokedBuilds {
+		lines = append(lines, fmt.Sprintf("the revoked node build %q returns", build))
+	}
+	for _, known := range v.rollback.lost {
+		if known.Kind != api.AdminTicket && known.Kind != api.AdminStop { // these end with their epoch anyway
+			lines = append(lines, known.describe("this history lacks", operators)...)
+		}
+	}
+	for _, known := range v.rollback.unproven {
+		lines = append(lines, known.describe("no recorded snapshot shows that this history has", operators)...)
+	}
+
+	var subjects []string
+	for _, e := range v.rollback.laterEntries {
+		if st, err := govern.Parse([]byte(e.Statement)); err == nil {
+			subjects = append(subjects, "the policy "+st.Subject())
+		} else if st, err := govern.ParseSecret([]byte(e.Secret)); err == nil {
+			subjects = append(subjects, "the secret "+st.Secret)
+		}
+	}
+	if len(subjects) > 0 {
+		lines = append(lines, "the journals have later entries about "+cli.OneLine(joinSorted(subjects)))
+	}
+	return lines
+}
+
+// describe names the statement after the words of finding. It adds what the statement said, or for a change of operators,
+// who of the source's operators returns without it.
+func (k knownStatement) describe(finding string, operators *api.Operators) []string {
+	lines := []string{cli.OneLine(fmt.Sprintf("%s statement %d of epoch %d (%s; see %s)", finding, k.Sequence, k.Epoch, k.Kind, k.entry.Origin))}
+	appointed := k.newOperators()
+	if appointed == nil {
+		for _, text := range k.entry.Says {
+			lines = append(lines, "it said: "+cli.OneLine(text))
+		}
+		return lines
+	}
+	for _, key := range operators.Keys {
+		if !appointed.Has(key) {
+			lines = append(lines, fmt.Sprintf("without it, the removed operator %x returns", key))
+		}
+	}
+	if clusterspec.RenewsShares(k.AdminStatement) {
+		lines = append(lines, "without it, the replaced share keys return")
+	}
+	return lines
+}
+
+// losesOperatorsChange reports whether the source lacks a change of the operators or of their shares.
+func (r rollback) losesOperatorsChange() bool {
+	return slices.ContainsFunc(r.lost, func(known knownStatement) bool { return known.Kind == api.AdminOperators })
+}
+
+// checkRootsStaySafe refuses a history that would give the root secrets to a revoked build or to former operators. A repair
+// comes too late for both: the build can join at once, and the node wraps all roots for the history's shares before it serves.
+//
+// The statement cannot exclude the build by replacing the policy. A policy change needs a sequence number, and the report
+// provides one only if the history's policy does not allow the recovering build.
+func (v *statementView) checkRootsStaySafe(s *cli.Streams, ignoreJournal bool) error {
+	var problems []string
+	if len(v.revokedBuilds) > 0 {
+		problems = append(problems, fmt.Sprintf("this history allows a node build that you have revoked since: %q.\n"+
+			"Whoever hosts the machines could start that build in the new epoch, and it would get the root secrets.", v.revokedBuilds))
+	}
+	if v.rollback.losesOperatorsChange() {
+		problems = append(problems, "this history lacks a change of the operators or their share keys.\n"+
+			"The former operators would be in charge again, and the former shares would open all root secrets, including those made since.")
+	}
+	if len(problems) == 0 {
 		return nil
 	}
-	return fmt.Errorf("nothing was signed: %s.\n"+
-		"Start anew with 'cluster restore --again' and a snapshot from after the revocation.\n"+
-		"If there is none, and you still trust that build, for example because the upgrade was never completed, add --%s", problem, ignoreJournalFlag)
-}
-
-// revokedBuilds returns the constraints that the new epoch would allow, although the operators have removed them.
-func (f *recoverApproveFlags) revokedBuilds(s *cli.Streams, owners *ownerFlags, verified *verifiedReport, view *statementView) ([]string, error) {
-	source := verified.report.Archive(view.Statement.Source.ServerID)
-	allowed := source.Constraints
-	if view.Admits != nil {
-		allowed = view.Admits.Constraints
+	problem := strings.Join(problems, "\nAlso, ")
+	if ignoreJournal {
+		s.Notice("WARNING: " + problem + " Repeat the lost change at once after the restore")
+		return nil
 	}
-
-	// Consult the journals too, because the folder may be outdated, or may have been recreated from the snapshot.
-	signers, err := owners.readJournals(s)
-	if err != nil {
-		return nil, err
-	}
-	var removed []string // the constraints that the journals record as revoked
-	for _, signed := range signers {
-		last := signed.LastNodePolicy(verified.id, verified.manifest)
-		// Skip a journal that is behind the folder, whose newer policy may allow such a build again.
-		if last != nil && !f.folderPolicy.Newer(last.NodePolicy) {
-			removed = append(removed, last.Revoked...)
-		}
-	}
-
-	current := slices.Concat(f.folderPolicy.Constraints, verified.judge.Admit) // a build of --admit is newer than the folder
-	var revoked []string
-	for _, line := range allowed {
-		folderLacksIt := f.folderIsLater(source) && !slices.Contains(current, line)
-		if folderLacksIt || slices.Contains(removed, line) {
-			revoked = append(revoked, line)
-		}
-	}
-	return revoked, nil
+	return fmt.Errorf("nothing was signed: %s\n"+
+		"Start anew with 'cluster restore --again', the current cluster folder, and a snapshot from after that change.\n"+
+		"If there is none, and you still trust what returns, for example because the change was never completed, add --%s", problem, ignoreJournalFlag)
 }

@@ -40,6 +40,7 @@ type restorer struct {
 	file     *clusterfile.File
 	manifest *api.Manifest
 	snapshot *snapshot.File // nil until it is read
+	unpacked string         // the folder with its files; empty if it has become the cluster folder
 	record   restoreRecord
 }
 
@@ -50,10 +51,11 @@ const restoreHelp = `Brings back a cluster that has lost its quorum, with its id
 machines first, and put any new addresses into DIR/cluster.yaml. Leave every node running that still runs.
 
 The command gathers what is left: the memory of running nodes, the nodes' disks, and SNAPSHOT. One attested node continues
-the newest history in a new epoch. Without SNAPSHOT, a disk or a running node must be left.
+the newest history in a new epoch. Always give your newest SNAPSHOT: it reveals outdated disks, and never replaces newer
+ones. Without it, a disk or a running node must be left.
 
 Each operator runs the same command with their own keys and the same folder. The first runs return the recovery shares. The
-next ones show what is lost, ask whether the old nodes are destroyed, and sign. The last run starts the other nodes, as
+next ones show what may return, ask whether the old nodes are destroyed, and sign. The last run starts the other nodes, as
 'claviger cluster apply' does, and takes a snapshot. A run that needs another operator stops with exit code 0. With --json,
 "state" is then "shares" or "approvals" instead of "restored".
 
@@ -69,7 +71,6 @@ func RestoreCommand(s *cli.Streams, apply ApplyFunc) *cobra.Command {
 		Use: "restore DIR [SNAPSHOT]", Short: "Restore a cluster from a snapshot, its disks or a surviving node",
 		Long: restoreHelp,
 		Example: `  claviger cluster restore production monday.zip --key alice.key --share-key alice-share.key
-  claviger cluster restore production --key alice.key --share-key alice-share.key
   claviger cluster restore production monday.zip --share-key alice-share.key --rehearse --on kds-spare.example`,
 		Args: cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -142,6 +143,7 @@ func (r *restorer) openFolder(s *cli.Streams, dir string) (err error) {
 	}
 	r.streams = s
 	r.dir = dir
+	snapshot.RemoveLeftovers(filepath.Join(dir, clusterspec.SnapshotsDir))
 	if !manageapi.Folder(dir).Has(manageapi.ClusterFile) || isFromSnapshot(dir) {
 		if err := r.makeFolderFromSnapshot(); err != nil {
 			return err
@@ -314,9 +316,8 @@ func (r *restorer) askOperator(ctx context.Context, question, refusal string) er
 	return errors.New(refusal + `, because the answer was not "yes". Repeat this command to answer again. In a script, add --yes`)
 }
 
-// awaitOperators prints text and the command for the next operator, and returns errOtherOperators. The state says what the
-// enclave still needs: "shares" or "approvals".
-func (r *restorer) awaitOperators(state, text string) error {
+// commonWords returns the part of this command that is the same for all operators.
+func (r *restorer) commonWords() []string {
 	words := []string{"claviger cluster restore", remedy.Path(r.dir)}
 	if r.snapshotName != "" {
 		words = append(words, remedy.Path(r.snapshotName))
@@ -340,6 +341,25 @@ func (r *restorer) awaitOperators(state, text string) error {
 	if r.record.OutdatedDisks {
 		words = append(words, "--accept-lost-entries")
 	}
+	return words
+}
+
+// commandToStartAgain returns the command that replaces the recovering enclave.
+func (r *restorer) commandToStartAgain() string {
+	words := r.commonWords()
+	for _, slot := range r.without {
+		words = append(words, "--without", slot)
+	}
+	for _, name := range r.receipts {
+		words = append(words, "--receipt", remedy.Path(name))
+	}
+	return strings.Join(words, " ") + " --again --key KEY --share-key SHARE-KEY"
+}
+
+// awaitOperators prints text and the command for the next operator, and returns errOtherOperators. The state says what the
+// enclave still needs: "shares" or "approvals".
+func (r *restorer) awaitOperators(state, text string) error {
+	words := r.commonWords()
 	switch {
 	case r.rehearse:
 		words = append(words, "--rehearse --on", remedy.Word(r.on), "--share-key SHARE-KEY")

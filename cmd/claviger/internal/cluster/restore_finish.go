@@ -5,10 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"path"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
@@ -54,6 +52,7 @@ func (r *restorer) finishRestore(ctx context.Context) error {
 		return err
 	}
 	fmt.Fprintf(r.progressWriter(), "Epoch %d is open.\n", statement.Epoch)
+	r.adviseRepair(r.progressWriter(), statement) // the epoch serves now, even if the remaining steps fail or wait
 	r.awaitRejoining(ctx)
 
 	snapshotFile, waits, err := r.apply(ctx, Apply{
@@ -158,27 +157,34 @@ func (r *restorer) awaitRejoining(ctx context.Context) {
 	}
 }
 
+// adviseRepair prints the first command of the repair, if entries were lost.
+func (r *restorer) adviseRepair(w io.Writer, statement *api.RecoveryStatement) {
+	if !statement.AcceptsEntries() {
+		return
+	}
+	command := "claviger repair"
+	for _, name := range slices.Concat(journal.Paths(r.operatorKeys...), r.journals) {
+		command += " --journal " + remedy.Path(name)
+	}
+	fmt.Fprintf(w, "\nThe cluster may have forgotten policies, revocations and rotations, and it withholds secrets until they are repaired.\n"+
+		"See what is missing, with a --journal for each operator:\n\n  %s%s\n\n", command, r.sameCluster())
+}
+
 func (r *restorer) writeNextSteps(w io.Writer, statement *api.RecoveryStatement) {
-	cluster := r.sameCluster()
 	fmt.Fprintf(w, "\nRESTORED: the cluster is in epoch %d. Copy the new snapshot to a safe place, because earlier ones lack this epoch's root secret.\n",
 		statement.Epoch)
-	if statement.AcceptsEntries() {
-		command := "claviger repair"
-		for _, name := range slices.Concat(journal.Paths(r.operatorKeys...), r.journals) {
-			command += " --journal " + remedy.Path(name)
-		}
-		fmt.Fprintf(w, "\nThe cluster may have forgotten policies, revocations and rotations, and it withholds secrets until they are repaired.\n"+
-			"See what is missing, with a --journal for each operator:\n\n  %s%s\n", command, cluster)
-	}
-	if haveSharesChanged(r.dir) {
-		fmt.Fprintf(w, "\nThe recovery shares have been replaced before, and the former ones still reveal the earlier root secrets. After you have stored\n"+
+	r.adviseRepair(w, statement)
+	if r.record.FormerOperators {
+		fmt.Fprintln(w, "WARNING: the former operators and their shares are in force again, and can open every root secret so far. Replace them again now.")
+	} else if r.haveSharesChanged() {
+		fmt.Fprintf(w, "The recovery shares have been replaced before, and the former ones still reveal the earlier root secrets. After you have stored\n"+
 			"the snapshot and finished any repair, the approvers of each policy move it to the new root:\n\n  claviger key rotate POLICY --generation %d%s\n",
-			statement.Generation, cluster)
+			statement.Generation, r.sameCluster())
 	}
 }
 
-// haveSharesChanged reports whether the folder has shares other than those of the bootstrap. Such shares are in a
-// directory shares-N.
-func haveSharesChanged(dir string) bool {
-	return slices.ContainsFunc(snapshot.ShareFiles(dir), func(name string) bool { return strings.HasPrefix(path.Base(path.Dir(name)), "shares-") })
+// haveSharesChanged reports whether the restored history has replaced the shares of the bootstrap.
+func (r *restorer) haveSharesChanged() bool {
+	changes, err := clusterspec.ReadOperatorChanges(filepath.Join(r.dir, clusterspec.PolicyFile), r.file.Manifest)
+	return err == nil && slices.ContainsFunc(changes, clusterspec.RenewsShares)
 }

@@ -59,7 +59,7 @@ func (r *restorer) readSnapshot(parent, clusterID string) (unpacked string, err 
 		return "", cli.Usagef("--sha256 %.80q: write the 64 hex digits that 'claviger cluster snapshot' has printed", r.sha256)
 	}
 	if want != r.snapshot.SHA256 {
-		return "", fmt.Errorf("%s does not match --sha256, so it is another snapshot, or was altered. Use another copy", r.snapshotName)
+		return "", fmt.Errorf("%s does not match --sha256, so it is another snapshot, or was altered or zipped again. Use a copy of the original file", r.snapshotName)
 	}
 	return unpacked, nil
 }
@@ -77,6 +77,7 @@ func (r *restorer) openSnapshot() error {
 	if err := r.checkRecords(); err != nil {
 		return err
 	}
+	r.unpacked = unpacked
 
 	// In a snapshot, CollectedDir contains only shares.
 	folders := slices.DeleteFunc(foldersWithData(unpacked), func(name string) bool { return name == clusterspec.CollectedDir })
@@ -104,7 +105,8 @@ func (r *restorer) checkRecords() error {
 	at := slices.IndexFunc(records, func(record snapshot.Record) bool { return record.SHA256 == r.snapshot.SHA256 })
 	if at < 0 && r.sha256 == "" {
 		return cli.Usagef("%s is not listed in %s, so nothing shows that you have taken it.\n"+
-			"Update your copy of the folder, or add --sha256 with the hash that 'claviger cluster snapshot' printed at the time. Do not compute it from a file that others have stored",
+			"If it was unpacked and zipped again, its hash has changed, so use a copy of the original file.\n"+
+			"Otherwise update your copy of the folder, or add --sha256 with the hash that 'claviger cluster snapshot' printed at the time. Do not compute it from a file that others have stored",
 			r.snapshotName, filepath.Join(r.dir, snapshot.RecordsFile))
 	}
 	if at < 0 {
@@ -123,14 +125,13 @@ func (r *restorer) checkRecords() error {
 
 // shareFolders returns the folders to search for the operators' encrypted shares.
 func (r *restorer) shareFolders() []string {
-	if len(r.snapshotSources) == 0 {
+	if r.unpacked == "" {
 		return []string{r.dir}
 	}
-	unpacked := filepath.Dir(string(r.snapshotSources[0].folder)) // all sources are subfolders of the unpacked snapshot
-	if r.rehearse && len(snapshot.ShareFiles(unpacked)) > 0 {
-		return []string{unpacked} // only the snapshot's own shares are certain to match its wrapped roots
+	if r.rehearse && len(snapshot.ShareFiles(r.unpacked)) > 0 {
+		return []string{r.unpacked} // a rehearsal uploads only the snapshot's wrapped roots
 	}
-	return []string{r.dir, unpacked}
+	return []string{r.unpacked, r.dir}
 }
 
 func (r *restorer) closeSnapshot() {

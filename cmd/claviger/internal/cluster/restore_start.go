@@ -34,6 +34,9 @@ type restoreRecord struct {
 	// OutdatedDisks records that an operator has given --accept-lost-entries, so that later signers derive a statement
 	// that accepts the loss too. It is set even if that operator's run signed nothing.
 	OutdatedDisks bool `json:"outdated_disks,omitempty"`
+
+	// FormerOperators records that a signer has accepted a history from before a change of the operators or their shares.
+	FormerOperators bool `json:"former_operators,omitempty"`
 }
 
 // chooseNodes probes each node once. It adds the nodes that still serve to r.survivors, and sets r.target, which is the

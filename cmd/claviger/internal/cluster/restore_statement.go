@@ -6,13 +6,11 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io/fs"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
-	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -38,10 +36,10 @@ func (r *restorer) signStatement(ctx context.Context) error {
 		return err
 	}
 	r.showStatement(st)
-	if err := st.checkRevokedBuilds(r.streams, &r.ownerFlags, st.verified, st.view); err != nil {
+	if err := st.view.checkRootsStaySafe(r.streams, r.ignoreJournal); err != nil {
 		return err
 	}
-	if err := st.checkAbandonedRoot(r.streams, st.verified, st.view.Statement); err != nil {
+	if err := st.checkAbandonedRoot(r.streams, st.verified, st.view.Statement, r.commandToStartAgain()); err != nil {
 		return err
 	}
 	if len(r.operatorKeys) == 0 {
@@ -51,6 +49,12 @@ func (r *restorer) signStatement(ctx context.Context) error {
 	const question = "Make sure that no old node still runs, except for those that are listed as running.\nType yes to declare that, and to sign"
 	if err := r.askOperator(ctx, question, "nothing was signed"); err != nil {
 		return err
+	}
+	if st.view.rollback.losesOperatorsChange() {
+		r.record.FormerOperators = true
+		if err := r.writeDocument(recordFile, r.record); err != nil {
+			return err
+		}
 	}
 	if err := st.signAndWrite(r.streams, st.verified, st.raw, st.view); err != nil {
 		return err
@@ -87,6 +91,12 @@ func (r *restorer) deriveStatement(ctx context.Context) (*restoreStatement, erro
 	if err != nil {
 		return nil, errors.Join(err, unreadableArchives(st.verified.report))
 	}
+	// The source may be the folder's copy of the snapshot's archive. Only a node is expected to have a later history.
+	if r.unpacked != "" && !r.isFromNode(st.history) {
+		if err := st.proof.readSnapshotChain(r.unpacked, r.file.Manifest); err != nil {
+			return nil, err
+		}
+	}
 
 	st.lossReason = r.reasonForLoss(st)
 	if st.lossReason == "" && pending != nil && pending.statement.AcceptsEntries() {
@@ -96,8 +106,8 @@ func (r *restorer) deriveStatement(ctx context.Context) (*restoreStatement, erro
 	if r.spec.Moves > 0 && r.record.JoinKey != "" {
 		st.rejoinTerms = termsFlags{movesBy: r.record.JoinKey, movesAllow: r.spec.Moves}
 	}
-	if st.folderIsLater(st.history) { // for example, the history predates an upgrade of the nodes
-		st.currentPolicy = st.folderPolicy.Constraints
+	if st.proof.folderIsLater(st.history) { // for example, the history predates an upgrade of the nodes
+		st.currentPolicy = st.proof.folderPolicy.Constraints
 	}
 	return st, r.chooseEpoch(st, pending)
 }
@@ -111,7 +121,6 @@ func (r *restorer) verifyReport(ctx context.Context) (*restoreStatement, error) 
 		destroyed:    []string{everyServer},
 		abandonRoot:  r.abandonRoot,
 		keys:         r.operatorKeys,
-		journals:     r.journals,
 		out:          r.documentPath(pendingApprovalsFile),
 	}}
 	var err error
@@ -126,8 +135,8 @@ func (r *restorer) verifyReport(ctx context.Context) (*restoreStatement, error) 
 	if _, err := r.confirmByJournals(r.streams, st.verified.report, st.verified.judge, st.namedPolicy); err != nil {
 		return nil, fmt.Errorf("nothing was signed: %w", err)
 	}
-	st.folderPolicy, st.folderEpoch, err = clusterspec.ReadPolicy(filepath.Join(r.dir, clusterspec.PolicyFile), r.file.Manifest)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	st.proof, err = readProof(r.streams, st.verified, filepath.Join(r.dir, clusterspec.PolicyFile), &r.ownerFlags, r.journals)
+	if err != nil {
 		return nil, err
 	}
 	return st, nil
@@ -191,11 +200,9 @@ func (r *restorer) readPending(verified *verifiedReport) (*signedApprovals, erro
 // allow a revoked build again.
 func (r *restorer) reasonForLoss(st *restoreStatement) string {
 	source := st.history
-	entries := journal.ReadIntact(r.streams, append(journal.Paths(r.operatorKeys...), r.journals...), r.file.ClusterID)
-	firstAhead := slices.IndexFunc(entries, func(e journal.Entry) bool { return e.IsAheadOf(source.Source()) })
+	laterState := st.proof.compare(st.verified, source).reason
 	current, slots := r.countCurrentNodes(st.verified.report, source.Epoch)
 	stoppedAsPlanned := source.Ended && source.Final && current > 0
-	folderIsAhead := st.folderEpoch > source.Epoch || (st.folderEpoch == source.Epoch && st.folderPolicy.Version > source.NodePolicy)
 	quorumWasRead := 2*current > slots
 	switch {
 	case current == 0:
@@ -206,10 +213,8 @@ func (r *restorer) reasonForLoss(st *restoreStatement) string {
 		return "the nodes' disks are older than this history, so they are backup copies"
 	case r.record.OutdatedDisks:
 		return "an operator has declared the nodes' disks outdated"
-	case folderIsAhead:
-		return "the cluster folder has seen a later state"
-	case firstAhead >= 0: // a journal has an entry that is ahead of the source
-		return entries[firstAhead].Origin + " has seen a later state"
+	case laterState != "":
+		return laterState
 	case !quorumWasRead && !stoppedAsPlanned:
 		return fmt.Sprintf("only %d of %d nodes are left, and the others may have had later entries", current, slots)
 	}
@@ -274,7 +279,7 @@ func (r *restorer) chooseEpoch(st *restoreStatement, pending *signedApprovals) e
 
 	// The epoch must be above those of the folder and of the archives. But it may equal one that was already signed for,
 	// because the same statement may be signed again.
-	st.epoch = st.folderEpoch + 1
+	st.epoch = st.proof.folderEpoch + 1
 	for _, a := range st.verified.report.Archives {
 		st.epoch = max(st.epoch, a.Epoch+1)
 	}

@@ -6,7 +6,9 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
@@ -31,6 +33,12 @@ func (r *restorer) showStatement(st *restoreStatement) {
 	}
 	if st.lossReason != "" {
 		table.Add("LOSS", "later changes are lost until you repair them, because %s", cli.OneLine(st.lossReason))
+	} else {
+		table.Add("rollback", "%s", r.describeRollbackCheck(st.proof.records))
+	}
+	table.List("MAY RETURN", st.view.MayReturn)
+	if access, err := r.spec.Grants(); err == nil { // 'cluster apply' reports an invalid list
+		table.List("access", describeAccess(access))
 	}
 	if st.view.Admits != nil {
 		table.Add("node policy", "becomes the current one of your folder again:")
@@ -43,6 +51,17 @@ func (r *restorer) showStatement(st *restoreStatement) {
 	}
 	fmt.Fprintln(w)
 	r.warnOfSource(st)
+}
+
+// describeRollbackCheck says how far the operators can rely on a restore that shows no loss.
+func (r *restorer) describeRollbackCheck(records []snapshot.Record) string {
+	if len(records) > 0 {
+		newest := records[len(records)-1]
+		if newest.Index > 0 || newest.SHA256 == r.record.Snapshot {
+			return "none found. If a host has put back older disks, what was revoked after the snapshot of " + newest.Taken.Format(time.RFC3339) + " may return"
+		}
+	}
+	return "NOT CHECKED against your newest snapshot. If a host has put back older disks, what was revoked since may return. Name that snapshot, with --again"
 }
 
 func (r *restorer) describeOrigin(a *node.ArchiveReport) string {
@@ -98,12 +117,24 @@ func describeFates(report *node.RecoveryReport, statement *api.RecoveryStatement
 			destroyed = append(destroyed, old.Slot)
 		}
 	}
+	// A node that has restarted has several processes in the statement, of which only one runs.
+	var gone, restarted []string
+	for _, slot := range destroyed {
+		if slices.Contains(running, slot) {
+			restarted = append(restarted, slot)
+		} else {
+			gone = append(gone, slot)
+		}
+	}
 	var lines []string
-	if len(destroyed) > 0 {
-		lines = append(lines, "DESTROYED: the processes that last served as "+joinSorted(destroyed))
+	if len(gone) > 0 {
+		lines = append(lines, "DESTROYED: the processes that last served as "+joinSorted(gone))
 	}
 	if len(running) > 0 {
 		lines = append(lines, "running, and will be stopped permanently: "+joinSorted(running))
+	}
+	if len(restarted) > 0 {
+		lines = append(lines, "restarted earlier, and no second process is left: "+joinSorted(restarted))
 	}
 	return lines
 }
@@ -130,7 +161,7 @@ func (r *restorer) warnOfSource(st *restoreStatement) {
 func unreadableArchives(report *node.RecoveryReport) error {
 	var all error
 	for _, a := range report.Archives {
-		if a.Problem != "" && historyOf(report, a.Path) == nil {
+		if a.Problem != "" && !isWrappedRoots(a) && historyOf(report, a.Path) == nil {
 			all = errors.Join(all, fmt.Errorf("%s was not read: %s", quoteUntrusted(a.Path), quoteUntrusted(a.Problem)))
 		}
 	}

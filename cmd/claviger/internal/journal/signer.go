@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"iter"
 	"os"
 	"slices"
 
@@ -113,6 +114,17 @@ func (last *NodePolicy) permits(given api.NodePolicy, constraint string) bool {
 type operatorStatement struct {
 	*api.AdminStatement
 	entry *Entry
+}
+
+// Statements yields the operators' statements that may have been applied, once for each entry about them.
+func (signed Signer) Statements(cluster api.ID) iter.Seq2[*api.AdminStatement, Entry] {
+	return func(yield func(*api.AdminStatement, Entry) bool) {
+		for _, st := range signed.effectiveStatements(cluster) {
+			if !yield(st.AdminStatement, *st.entry) {
+				return
+			}
+		}
+	}
 }
 
 // effectiveStatements returns the operators' statements that may have been applied, in the order of the cluster's history.

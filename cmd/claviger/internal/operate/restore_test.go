@@ -174,7 +174,8 @@ func TestRepeatedRestoreKeepsTheRootOfTheFirst(t *testing.T) {
 	// A clone of the folder lacks the wrapped roots of epoch 2.
 	l.replaceMachines("a")
 	l.share("production", "laptop")
-	l.says(2, "--abandon-root 2", strings.Replace(restore, "@production", "@laptop", 1))
+	refusal := l.says(2, "--abandon-root 2", strings.Replace(restore, "@production", "@laptop", 1))
+	l.find(refusal, `(?s)(all files roots-\*\.wrapped.*claviger cluster restore \S+ \S+monday.zip --again)`)
 
 	l.find(l.says(0, "RESTORED: the cluster is in epoch 3", restore+" --again"), `(so the restore continues epoch 2)`)
 	l.says(0, key, underSecondRoot)
@@ -206,7 +207,8 @@ func TestSecondSignersJournalRevealsALoss(t *testing.T) {
 	must(t, os.CopyFS(l.vms["a"].erase().disk, os.DirFS(backup)))
 	l.vms["a"].boot()
 
-	out := l.says(0, "1 of 2 operators", restoreOf("")+asAlice+" --share-key @bob-share.key")
+	l.says(0, "1 of 2 shares", restoreOf("")+asBob)
+	out := l.says(0, "1 of 2 operators", restoreOf("")+asAlice)
 	if strings.Contains(out, "LOSS") {
 		t.Fatal("Alice knows of the loss, so Bob's journal is not tested")
 	}

@@ -149,6 +149,8 @@ type machine struct {
 	remote     cluster.Remote
 	key        tls.Certificate // the management key that remote presents
 	authorized bool            // remote is the management API, and key has the required role there
+
+	copiedIndex uint64 // a Raft index that its copy in a snapshot reaches; 0 if unknown
 }
 
 func (m *machine) String() string {

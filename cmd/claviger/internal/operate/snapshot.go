@@ -1,6 +1,7 @@
 package operate
 
 import (
+	"bufio"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -11,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -35,6 +37,8 @@ type snapshotResult struct {
 	Nodes     []string `json:"nodes"`
 	Shares    int      `json:"shares"` // number of encrypted recovery shares
 	Quorum    bool     `json:"quorum"` // a quorum of the copies is confirmed to be up to date
+
+	index uint64 // a Raft index that the newest copy reaches
 }
 
 type snapshotOptions struct {
@@ -128,6 +132,9 @@ func (s *site) writeSnapshot(ctx context.Context, file string, options snapshotO
 	r := &snapshotResult{File: file, ClusterID: view.ClusterID, Epoch: view.Epoch}
 	var confirmed int
 	r.Nodes, confirmed = copyNodes(ctx, nodes, view, draft)
+	for _, m := range nodes {
+		r.index = max(r.index, m.copiedIndex)
+	}
 	r.Quorum = 2*confirmed > len(view.Members)
 	problems := problemsOf(nodes)
 	tooFew := fmt.Sprintf("%d of %d nodes gave a verified copy that is known to be up to date", confirmed, len(view.Members))
@@ -169,7 +176,11 @@ func (s *site) packSnapshot(draft string, view *clusterstatus.View, r *snapshotR
 	if err != nil {
 		return err
 	}
-	if err := snapshot.AddRecord(s.Dir, snapshot.Record{SHA256: r.SHA256, Taken: time.Now(), NoQuorum: !r.Quorum}); err != nil {
+	if r.index == 0 {
+		s.Streams.Notice("warning: no node has reported its Raft index, so only a restore that is given this snapshot can notice older disks")
+	}
+	record := snapshot.Record{SHA256: r.SHA256, Taken: time.Now(), NoQuorum: !r.Quorum, Epoch: view.Epoch, Index: r.index, Sequence: view.AdminSequence}
+	if err := snapshot.AddRecord(s.Dir, record); err != nil {
 		s.Streams.Notice(fmt.Sprintf("the snapshot was not recorded in %s, so a restore will need --sha256 %s: %v", s.Dir, r.SHA256, err))
 	}
 	return nil
@@ -207,6 +218,7 @@ func copyNode(ctx context.Context, m *machine, view *clusterstatus.View, dir str
 			return err
 		}
 	}
+	index := readAppliedIndex(ctx, m.remote) // before the copy, so that the copy reaches it
 	for attempt := range copyAttempts {
 		if err := pause.For(ctx, time.Duration(attempt)*pollInterval); err != nil { // the first attempt does not wait
 			return err
@@ -214,6 +226,7 @@ func copyNode(ctx context.Context, m *machine, view *clusterstatus.View, dir str
 		err = copyFiles(ctx, m.remote, manageapi.Folder(dir))
 		cannotImprove := quorumIsLost || attempt == copyAttempts-1
 		if err == nil || (errors.Is(err, errUnconfirmed) && cannotImprove) {
+			m.copiedIndex = index
 			return err
 		}
 		if err := os.RemoveAll(dir); err != nil {
@@ -221,6 +234,26 @@ func copyNode(ctx context.Context, m *machine, view *clusterstatus.View, dir str
 		}
 	}
 	return err
+}
+
+// readAppliedIndex returns the last Raft index that an attested node has applied, or 0. Only its metrics have that number.
+// A failure must not prevent a snapshot, which may be the last chance to save the node's data.
+func readAppliedIndex(ctx context.Context, remote cluster.Remote) (index uint64) {
+	const maxMetrics = 16 << 20
+	_ = remote.Read(ctx, manageapi.AdminPath+"metrics", 0, maxMetrics, func(body io.Reader) error {
+		lines := bufio.NewReader(body)
+		for {
+			line, err := lines.ReadString('\n') // fails for a line that the host has cut short
+			if err != nil {
+				return err
+			}
+			if text, found := strings.CutPrefix(line, "claviger_raft_applied_index "); found {
+				value, _ := strconv.ParseFloat(strings.TrimSpace(text), 64) // large values have an exponent
+				index = uint64(value)
+			}
+		}
+	})
+	return index
 }
 
 func copyFiles(ctx context.Context, remote cluster.Remote, to manageapi.Folder) error {
@@ -256,7 +289,8 @@ func copyFiles(ctx context.Context, remote cluster.Remote, to manageapi.Folder) 
 // shares from the draft into the folder, where the operators pick them up, together with the wrapped root secrets that
 // these shares decrypt.
 func (s *site) addFolder(draft string, view *clusterstatus.View) error {
-	if err := errors.Join(copyShares(draft, s.Dir), copyWrappedRoots(draft, s.Dir), clusterspec.SavePolicy(s.Dir, &view.Cluster)); err != nil {
+	collected := slices.Concat(snapshot.ShareFiles(draft), snapshot.WrappedFiles(draft))
+	if err := errors.Join(collectFiles(draft, s.Dir, collected), clusterspec.SavePolicy(s.Dir, &view.Cluster)); err != nil {
 		s.Streams.Notice(fmt.Sprintf("%s was not updated: %v", s.Dir, err)) // the folder may be read-only for a backup job
 	}
 
@@ -278,20 +312,15 @@ func (s *site) addFolder(draft string, view *clusterstatus.View) error {
 	return errors.Join(clusterspec.Write(draft, clusterspec.File, spec.Marshal()), clusterspec.SavePolicy(draft, &view.Cluster))
 }
 
-// copyShares copies the encrypted shares from one folder into another. It never replaces a file.
-func copyShares(from, to string) error { return collectFiles(from, to, snapshot.ShareFiles(from)) }
-
-func copyWrappedRoots(from, to string) error {
-	names, _ := fs.Glob(os.DirFS(from), "*/"+manageapi.DataDir+"/roots-*.wrapped")
-	return collectFiles(from, to, names)
-}
-
 // collectFiles copies files from the nodes' subfolders of one folder to the subfolder CollectedDir of another.
+// It replaces only renewed shares, which an attested node has vouched for: the folder may have those of a renewal that a restore
+// has lost, under the same number.
 func collectFiles(from, to string, names []string) error {
 	for _, source := range names {
 		_, rest, _ := strings.Cut(source, "/") // without the node's subfolder
 		name := clusterspec.CollectedDir + "/" + rest
-		if !snapshot.Allows(name) || manageapi.Folder(to).Has(name) {
+		isKept := manageapi.Folder(to).Has(name) && snapshot.RenewalOf(name) == 0
+		if !snapshot.Allows(name) || isKept {
 			continue
 		}
 		if err := copyFile(filepath.Join(from, source), to, name, manageapi.MaxMessage); err != nil {

@@ -47,24 +47,13 @@ func awaitNewShares(ctx context.Context, m *machine, view *clusterstatus.View) e
 // lastRenewal returns the sequence number of the last statement that has asked for a new recovery key, or 0. The argument
 // is a verified api.Cluster.PolicySigned: the proof of the node policy, which includes every change of operators.
 func lastRenewal(signed []byte) (sequence uint64, err error) {
-	var chain struct {
-		_          struct{} `cbor:",toarray"`
-		Statements []api.SignedAdmin
+	changes, err := clusterspec.OperatorChanges(signed)
+	if err != nil {
+		return 0, err
 	}
-	if api.UnmarshalCanonical(signed, api.MaxSignedAdmin, &chain) != nil {
-		return 0, nil // the proof is a chain only after the operators have changed
-	}
-	for _, link := range chain.Statements {
-		statement, err := api.ParseAdmin(link.Statement)
-		if err != nil {
-			return 0, err
-		}
-		body, err := statement.Open()
-		if err != nil {
-			return 0, err
-		}
-		if change, ok := body.(*api.OperatorsChange); ok && len(change.Recipients) > 0 {
-			sequence = statement.Sequence
+	for _, change := range changes {
+		if clusterspec.RenewsShares(change) {
+			sequence = change.Sequence
 		}
 	}
 	return sequence, nil

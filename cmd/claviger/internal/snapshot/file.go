@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 
@@ -18,13 +19,19 @@ import (
 // zipMagic begins every snapshot.
 const zipMagic = "PK\x03\x04"
 
+const (
+	scratchPattern = ".restore-*"
+	copyName       = "snapshot.zip"
+)
+
 // File is a private, temporary copy of a snapshot. A copy is needed because the input may be a pipe, or a file that its
 // storage provider changes after it was hashed.
 type File struct {
 	Name   string // as the user has given it
 	SHA256 api.ID
 
-	scratch  string // a temporary folder
+	scratch  string   // a temporary folder
+	content  *os.File // the copy in scratch, which stays locked while it is in use
 	size     int64
 	unpacked bool
 }
@@ -50,7 +57,8 @@ func Read(s *cli.Streams, name, parent string) (*File, error) {
 	if err := durable.MkdirAll(parent, 0o700); err != nil {
 		return nil, err
 	}
-	scratch, err := os.MkdirTemp(parent, ".restore-")
+	RemoveLeftovers(parent)
+	scratch, err := os.MkdirTemp(parent, scratchPattern)
 	if err != nil {
 		return nil, err
 	}
@@ -62,17 +70,38 @@ func Read(s *cli.Streams, name, parent string) (*File, error) {
 	return f, nil
 }
 
-func (f *File) copyPath() string { return filepath.Join(f.scratch, "snapshot.zip") }
+// RemoveLeftovers removes the temporary folders that killed commands have left below parent. They contain encrypted shares,
+// which would otherwise outlive the snapshots that the operators destroy.
+func RemoveLeftovers(parent string) {
+	names, _ := fs.Glob(os.DirFS(parent), scratchPattern)
+	for _, name := range names {
+		if dir := filepath.Join(parent, name); isAbandoned(filepath.Join(dir, copyName)) {
+			_ = os.RemoveAll(dir) // the next command tries again
+		}
+	}
+}
 
-func (f *File) copyFrom(input io.Reader) error {
-	output, err := os.Create(f.copyPath())
+// isAbandoned reports whether no command uses a copy any more. An empty copy may be about to be locked.
+func isAbandoned(name string) bool {
+	file, err := os.OpenFile(name, os.O_RDWR, 0)
+	if err != nil {
+		return false
+	}
+	defer durable.UnlockAndClose(file)
+	info, err := file.Stat()
+	return err == nil && info.Size() > 0 && durable.Lock(file, false) == nil
+}
+
+func (f *File) copyFrom(input io.Reader) (err error) {
+	f.content, err = os.Create(filepath.Join(f.scratch, copyName))
 	if err != nil {
 		return err
 	}
+	_ = durable.Lock(f.content, false) // on a file system without locks, no copy counts as abandoned
 	hash := sha256.New()
-	f.size, err = io.Copy(io.MultiWriter(output, hash), input)
+	f.size, err = io.Copy(io.MultiWriter(f.content, hash), input)
 	f.SHA256 = api.ID(hash.Sum(nil))
-	return errors.Join(err, output.Close())
+	return err
 }
 
 // Unpack verifies the snapshot's members, and returns a temporary folder with them.
@@ -81,12 +110,7 @@ func (f *File) Unpack() (dir string, err error) {
 	if f.unpacked {
 		return dir, nil
 	}
-	file, err := os.Open(f.copyPath())
-	if err != nil {
-		return "", err
-	}
-	defer file.Close()
-	if err := Unpack(file, f.size, manageapi.Folder(dir)); err != nil {
+	if err := Unpack(f.content, f.size, manageapi.Folder(dir)); err != nil {
 		return "", fmt.Errorf("%s: %w", f.Name, err)
 	}
 	f.unpacked = true
@@ -94,4 +118,9 @@ func (f *File) Unpack() (dir string, err error) {
 }
 
 // Close removes the temporary files.
-func (f *File) Close() { _ = os.RemoveAll(f.scratch) }
+func (f *File) Close() {
+	if f.content != nil {
+		_ = durable.UnlockAndClose(f.content)
+	}
+	_ = os.RemoveAll(f.scratch)
+}

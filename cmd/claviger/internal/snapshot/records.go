@@ -15,10 +15,13 @@ import (
 )
 
 // RecordsFile is the file in the operators' folder that lists the snapshots taken so far. Each line has a SHA-256 and a time
-// in RFC 3339, and may end with noQuorumMark.
+// in RFC 3339, which noQuorumMark and a position may follow. Readers ignore fields that they do not know.
 const RecordsFile = "snapshot-hashes.txt"
 
 const noQuorumMark = "no-quorum"
+
+// positionFormat is the field with a record's Epoch, Index and Sequence.
+const positionFormat = "at=%d/%d/%d"
 
 // maxRecords is enough for more than a year of hourly snapshots. An older snapshot needs its SHA-256 on the command line.
 const maxRecords = 10_000
@@ -28,6 +31,28 @@ type Record struct {
 	SHA256   api.ID
 	Taken    time.Time
 	NoQuorum bool // the snapshot may lack changes from before that time
+
+	// The cluster had reached at least this position. All are 0 in a record that release 0.11.0 has written or rewritten.
+	Epoch    uint64
+	Index    uint64 // in the Raft log; 0 if no node has reported it
+	Sequence uint64 // of the operators' last statement
+}
+
+// IsAheadOf reports whether the snapshot has a later state than a history that ends at this index of this epoch.
+func (r Record) IsAheadOf(epoch, index uint64) bool {
+	return r.Epoch > epoch || (r.Epoch == epoch && r.Index > index)
+}
+
+// parseOptionalFields adds the fields after the time to r.
+func (r *Record) parseOptionalFields(fields []string) {
+	for _, field := range fields {
+		parsed := *r
+		if _, err := fmt.Sscanf(field, positionFormat, &parsed.Epoch, &parsed.Index, &parsed.Sequence); err == nil {
+			*r = parsed
+		} else if field == noQuorumMark {
+			r.NoQuorum = true
+		}
+	}
 }
 
 // ReadRecords returns the records of a folder, oldest first. It skips the conflict markers and the repeated lines that a
@@ -45,7 +70,7 @@ func ReadRecords(dir string) ([]Record, error) {
 		return nil, fmt.Errorf("%s: %w", RecordsFile, err)
 	}
 	var records []Record
-	seen := map[api.ID]bool{}
+	indexOf := map[api.ID]int{}
 	for line := range strings.Lines(string(text)) {
 		fields := strings.Fields(line)
 		if len(fields) < 2 {
@@ -53,10 +78,14 @@ func ReadRecords(dir string) ([]Record, error) {
 		}
 		sum, sumErr := api.ParseID(strings.ToLower(fields[0]))
 		taken, timeErr := time.Parse(time.RFC3339, fields[1])
-		if sumErr == nil && timeErr == nil && !seen[sum] {
-			seen[sum] = true
-			records = append(records, Record{SHA256: sum, Taken: taken, NoQuorum: slices.Contains(fields, noQuorumMark)})
+		if sumErr != nil || timeErr != nil {
+			continue
 		}
+		if _, seen := indexOf[sum]; !seen {
+			indexOf[sum] = len(records)
+			records = append(records, Record{SHA256: sum, Taken: taken})
+		}
+		records[indexOf[sum]].parseOptionalFields(fields[2:]) // of repeated lines, only one may have the position
 	}
 	slices.SortStableFunc(records, func(a, b Record) int { return a.Taken.Compare(b.Taken) })
 	return records, nil
@@ -74,6 +103,9 @@ func AddRecord(dir string, added Record) error {
 		text = fmt.Appendf(text, "%s %s", r.SHA256, r.Taken.UTC().Format(time.RFC3339))
 		if r.NoQuorum {
 			text = append(text, " "+noQuorumMark...)
+		}
+		if r.Epoch > 0 {
+			text = fmt.Appendf(text, " "+positionFormat, r.Epoch, r.Index, r.Sequence)
 		}
 		text = append(text, '\n')
 	}

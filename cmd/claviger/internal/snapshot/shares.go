@@ -18,6 +18,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/clearshare"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // MaxShareFile bounds an encrypted share, or a file with age keys, in bytes.
@@ -30,7 +32,7 @@ func ShareFiles(dir string) []string {
 }
 
 // RenewalOf identifies the recovery key that a share file belongs to. It returns N for a share in a directory shares-N, and 0
-// for a share that the bootstrap wrote. A later recovery key has a higher number.
+// for a share that the bootstrap wrote. Within one history, a later recovery key has a higher number.
 func RenewalOf(name string) uint64 {
 	number, _ := strconv.ParseUint(strings.TrimPrefix(path.Base(path.Dir(name)), "shares-"), 10, 64)
 	return number
@@ -54,27 +56,66 @@ func unarmor(text []byte) io.Reader {
 }
 
 // FindShare searches operators' folders for the shares that the age key in keyFile decrypts, and returns the path of the
-// newest. Among equally new shares, it prefers the one in the earliest of dirs.
+// one that opens the newest wrapped roots there. The number of its directory only breaks a tie, because a restore can lose a
+// renewal, whose number is then used again. Among equal shares, it prefers the one in the earliest of dirs.
 func FindShare(s *cli.Streams, keyFile string, dirs ...string) (found string, err error) {
 	if _, err := readIdentities(s, []string{keyFile}); err != nil { // fail early, because the loop below ignores errors
 		return "", err
 	}
-	var newest uint64
+	generations := wrappedGenerations(dirs)
+	var best []uint64
 	for _, dir := range slices.Backward(dirs) { // backward, so that the earliest folder wins a tie
 		for _, name := range ShareFiles(dir) {
-			number := RenewalOf(name)
-			share, err := ReadShare(s, filepath.Join(dir, name), []string{keyFile})
-			clear(share)
-			if err == nil && number >= newest {
+			text, err := ReadShare(s, filepath.Join(dir, name), []string{keyFile})
+			if err != nil {
+				continue
+			}
+			share, _ := clearshare.Parse(text) // a malformed share opens no roots, and the caller reports it if there is no other
+			clear(text)
+			rank := []uint64{generations[share.Key], RenewalOf(name)}
+			if slices.Compare(rank, best) >= 0 {
 				found = filepath.Join(dir, name)
-				newest = number
+				best = rank
 			}
 		}
 	}
 	if found == "" {
-		return "", cli.Usagef("%s decrypts none of the shares in %s. A git clone has none, so specify your encrypted share with --share, or copy the folder collected from another operator", keyFile, dirs[0])
+		return "", cli.Usagef("%s decrypts none of the shares in %s. A git clone has none, so specify your encrypted share with --share, or copy the folder collected from another operator", keyFile, dirs[len(dirs)-1])
 	}
 	return found, nil
+}
+
+// WrappedFiles returns the files with wrapped root secrets in an operators' folder, relative to it.
+func WrappedFiles(dir string) []string {
+	names, _ := fs.Glob(os.DirFS(dir), "*/data/roots-*.wrapped")
+	return names
+}
+
+// wrappedGenerations maps the hash of each recovery key to the newest root generation that is wrapped for it in the folders.
+// Nothing authenticates that, but a wrong result only selects a share with which the enclave finds less.
+func wrappedGenerations(dirs []string) map[api.ID]uint64 {
+	const maxWrappedFile = 1 << 20
+	generations := map[api.ID]uint64{}
+	for _, dir := range dirs {
+		for _, name := range WrappedFiles(dir) {
+			var generation uint64
+			if _, err := fmt.Sscanf(path.Base(name), "roots-%d-", &generation); err != nil {
+				continue
+			}
+			var wrapped struct { // as kds.WrapSecrets writes it
+				_           struct{} `cbor:",toarray"`
+				Label       string
+				Identity    []byte
+				RecoveryKey [32]byte
+				Sealed      []byte
+			}
+			raw, err := durable.Read(filepath.Join(dir, name), maxWrappedFile)
+			if err == nil && api.UnmarshalCanonical(raw, maxWrappedFile, &wrapped) == nil {
+				generations[wrapped.RecoveryKey] = max(generations[wrapped.RecoveryKey], generation)
+			}
+		}
+	}
+	return generations
 }
 
 // ReadShare returns the text of a share. It decrypts an encrypted one in memory, with the age keys in keyFiles.

@@ -16,7 +16,9 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -107,7 +109,12 @@ func Unpack(file io.ReaderAt, size int64, to manageapi.Folder) error {
 		return ErrDamaged
 	}
 	var memberIndex index
-	member, err := archive.Open(indexName)
+	members := originalMembers(archive)
+	at := slices.IndexFunc(members, func(f *zip.File) bool { return f.Name == indexName })
+	if at < 0 {
+		return ErrDamaged
+	}
+	member, err := members[at].Open()
 	if err != nil {
 		return ErrDamaged
 	}
@@ -120,7 +127,7 @@ func Unpack(file io.ReaderAt, size int64, to manageapi.Folder) error {
 
 	// Encrypted members cannot be compressed, so a genuine snapshot never unpacks to much more than its own size.
 	capacity := uint64(min(size, MaxSize)) + sizeSlack
-	for _, f := range archive.File {
+	for _, f := range members {
 		if f.Name == indexName {
 			continue
 		}
@@ -137,6 +144,27 @@ func Unpack(file io.ReaderAt, size int64, to manageapi.Folder) error {
 		return fmt.Errorf("%w: %d files are missing", ErrDamaged, len(memberIndex.Files))
 	}
 	return nil
+}
+
+// originalMembers undoes what archivers add when somebody unpacks a snapshot and zips it again: entries for folders, the
+// metadata of file managers, backslashes, and a folder around everything.
+func originalMembers(archive *zip.Reader) (members []*zip.File) {
+	var outerFolder string
+	for _, f := range archive.File {
+		f.Name = strings.ReplaceAll(f.Name, `\`, "/")
+		folder, name := path.Split(f.Name)
+		if name == indexName {
+			outerFolder = folder
+		}
+		isMetadata := strings.HasPrefix(name, "._") || slices.Contains([]string{".DS_Store", "Thumbs.db", "desktop.ini"}, name)
+		if name != "" && !isMetadata {
+			members = append(members, f)
+		}
+	}
+	for _, f := range members {
+		f.Name = strings.TrimPrefix(f.Name, outerFolder)
+	}
+	return members
 }
 
 func unpackMember(f *zip.File, want api.ID, to manageapi.Folder) error {

@@ -1,0 +1,68 @@
+package clusterspec
+
+import (
+	"encoding/json"
+	"fmt"
+
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/textfile"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// OperatorChanges returns the statements that have changed the operators or their shares, oldest first. The argument is a
+// verified api.Cluster.PolicySigned: the proof of the node policy, which includes every such statement.
+func OperatorChanges(signed []byte) ([]*api.AdminStatement, error) {
+	var chain struct {
+		_          struct{} `cbor:",toarray"`
+		Statements []api.SignedAdmin
+	}
+	if api.UnmarshalCanonical(signed, api.MaxSignedAdmin, &chain) != nil {
+		return nil, nil // the proof is a chain only after the operators have changed
+	}
+	var changes []*api.AdminStatement
+	for _, link := range chain.Statements {
+		statement, err := api.ParseAdmin(link.Statement)
+		if err != nil {
+			return nil, err
+		}
+		if statement.Kind == api.AdminOperators {
+			changes = append(changes, statement)
+		}
+	}
+	return changes, nil
+}
+
+// ReadOperatorChanges verifies a PolicyFile, and returns its OperatorChanges. If git has merged several versions of the
+// file, it returns those of all versions.
+func ReadOperatorChanges(name string, manifest []byte) ([]*api.AdminStatement, error) {
+	raw, err := durable.Read(name, manageapi.MaxMessage)
+	if err != nil {
+		return nil, err
+	}
+	text, err := textfile.Text(raw)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	var all []*api.AdminStatement
+	for _, version := range MergedVersions(text) {
+		if _, _, err := parseSavedPolicy(name, version, manifest); err != nil {
+			return nil, err
+		}
+		var saved SavedPolicy
+		_ = json.Unmarshal(version, &saved) // parseSavedPolicy has decoded the same bytes
+		changes, err := OperatorChanges(saved.Signed)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", name, err)
+		}
+		all = append(all, changes...)
+	}
+	return all, nil
+}
+
+// RenewsShares reports whether a statement asks for a new recovery key.
+func RenewsShares(statement *api.AdminStatement) bool {
+	body, err := statement.Open()
+	change, isChange := body.(*api.OperatorsChange)
+	return err == nil && isChange && len(change.Recipients) > 0
+}

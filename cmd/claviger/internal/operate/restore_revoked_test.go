@@ -1,0 +1,106 @@
+//go:build unix
+
+package operate
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+// renewShares gives both operators shares of a new recovery key.
+func (l *lab) renewShares() {
+	l.says(0, "accepted", "cluster operators --recipient @alice.txt --recipient @bob.txt --cluster @production/cluster.json --key @alice.key --key @bob.key")
+	l.says(0, "1 nodes vote", signed+" --new-join-key")
+}
+
+// approveLine returns the single step that shows the statement for the running recovery.
+func (l *lab) approveLine() string {
+	return "cluster recover approve --report @production/recovery/recovery-report.json --destroyed all --no-moves --cluster-id " + l.clusterID()
+}
+
+func TestRestoreRevivesNoReplacedShares(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	l.says(0, "", "cluster snapshot @production @monday.zip")
+	l.renewShares()
+	l.replaceMachines("a")
+	const refusal = "nothing was signed: this history lacks a change of the operators or their share keys"
+	restore := restoreOf("monday.zip") + asAlice + asBob
+	l.says(1, refusal, restore)
+
+	// The folder is enough, also for the single step, and also with the records of release 0.11.0.
+	must(t, os.Remove(l.path("alice.key.journal")))
+	must(t, os.Remove(l.path("bob.key.journal")))
+	approve := l.approveLine() + " --accept-lost-entries"
+	approve += l.find(l.says(0, "the replaced share keys return", approve), `( --statement \w+)`)
+	l.says(1, refusal, approve+" --key @alice.key --out @approval.json")
+	const records = "production/" + snapshot.RecordsFile
+	l.write(records, regexp.MustCompile(` at=\S+`).ReplaceAllString(l.read(records), ""))
+	l.says(1, refusal, restore)
+
+	out := l.says(0, "their shares are in force again", restore+" --ignore-journal-unsafe")
+	if strings.Contains(out, "key rotate") {
+		t.Error("the restore advises a rotation to a root that the former shares open")
+	}
+}
+
+func TestOldDisksDoNotPassAsCurrent(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	rollBack := l.backUpDisks("a")
+	l.deriveKey()
+	l.says(0, "", "cluster snapshot @production @monday.zip")
+	rollBack()
+	out := l.says(0, "MAY RETURN", restoreOf("")+" --share-key @alice-share.key --share-key @bob-share.key")
+	l.find(out, `(LOSS .* the snapshot of \S+ has a later state)`)
+	l.find(out, `(a revoked management key may return:\s+\S+ \(\w+\) \w{16})`)
+	l.says(2, "the source is an outdated copy: the snapshot of", l.approveLine())
+}
+
+// The repeated renewal gets the sequence number of the lost one.
+func TestStaleSharesDoNotBlockTheNextRestore(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	l.says(0, "", "cluster snapshot @production @monday.zip")
+	l.renewShares()
+	shares, _ := filepath.Glob(l.path("production/collected/data/shares-*/*.age"))
+	share := strings.TrimPrefix(shares[0], l.dir)
+	stale := l.read(share)
+	l.replaceMachines("a")
+	l.says(0, "RESTORED", restoreOf("monday.zip")+asAlice+asBob+" --ignore-journal-unsafe")
+	l.renewShares()
+	l.says(0, "", "cluster snapshot @production @tuesday.zip")
+	if l.read(share) == stale {
+		t.Errorf("%s still belongs to the lost recovery key", share)
+	}
+
+	// A lost renewal can also have a higher number than the current one.
+	must(t, clusterspec.Write(l.path("production"), "collected/data/shares-99/"+filepath.Base(share), []byte(stale)))
+	l.vms["a"].boot()
+	out := l.says(0, "key rotate", restoreOf("tuesday.zip")+asAlice+asBob)
+	l.find(out, `(continues +epoch 2)`)
+	if strings.Contains(out, "MAY RETURN") {
+		t.Error("a restore from the current disk reports a loss")
+	}
+}
+
+func TestUnfinishedRestoreNamesTheRepair(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	l.says(0, "", "cluster snapshot @production @monday.zip")
+	l.replaceMachines("a")
+	must(t, os.Remove(l.path("hook"))) // the closing 'cluster apply' fails without it
+	out := l.says(2, "the restore is not complete", restoreOf("monday.zip")+asAlice+asBob)
+	l.find(out, `(claviger repair --journal)`)
+}
