@@ -74,10 +74,11 @@ type submission struct {
 	File      string   `json:"file,omitempty"`
 	Next      string   `json:"next"`
 
-	text      []byte
-	reference string // how to name the policy in a command: by its name, or by its id if another policy has that name
-	parsed    *govern.Statement
-	backup    bool // the statement accepts a whole backup: see govern.Statement.AcceptsMany
+	text        []byte
+	reference   string // how to name the policy in a command: by its name, or by its id if another policy has that name
+	parsed      *govern.Statement
+	unconfirmed bool // the statement has created a policy that awaits a confirmation
+	backup      bool // the statement accepts a whole backup: see govern.Statement.AcceptsMany
 }
 
 // defaultValidity is how long a statement stays valid without --expires.
@@ -234,7 +235,8 @@ func (f *StepFlags) submitAndPrint(ctx context.Context, s *cli.Streams, sub *sub
 			sub.Policy = reply.Policy.String()
 			sub.Done = reply.Done
 			sub.Missing = reply.Missing
-			if sub.Missing > 0 {
+			sub.unconfirmed = reply.Done && sub.parsed.Kind == govern.Create && awaitsConfirmation(ctx, c, reply.Policy)
+			if sub.Missing > 0 || sub.unconfirmed {
 				sub.reference = referenceTo(ctx, c, sub.Name, reply.Policy)
 			}
 			return connect.Unreached(err)
@@ -312,7 +314,11 @@ func (f *StepFlags) describeNonApprovers(ctx context.Context, c *connect.View, s
 func (v *submission) nextAction(key, sameCluster string) string {
 	switch {
 	case v.Done && v.Kind == string(govern.Create):
-		return fmt.Sprintf("The policy exists. Keys are bound to it by the constraint POLICY:%s", v.Policy)
+		text := "The policy exists. Keys are bound to it by the constraint POLICY:" + v.Policy
+		if v.unconfirmed {
+			text += "\n\n" + confirmationAdvice(cmp.Or(v.reference, v.Name), key, sameCluster)
+		}
+		return text
 	case v.Done:
 		return "The change has been applied."
 	case v.Missing > 0 && v.backup:

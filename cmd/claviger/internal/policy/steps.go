@@ -106,7 +106,8 @@ func draftCreation(v *connect.View, d *govern.Document, fresh bool) (*govern.Sta
 	says := slices.Concat([]string{"a new policy"}, d.Describe(), documentRemarks(nil, d, v.Now.Level))
 	if !fresh && v.Now.Epoch > 1 {
 		says = append(says,
-			"if a recovery has lost a policy of this name, use 'claviger repair "+d.Policy+"': only its first document gives the same id and keys")
+			"if a recovery has lost a policy of this name, use 'claviger repair "+d.Policy+"': only its first document gives the same id and keys",
+			"a policy that never existed can be created with --new, and then needs no confirmation after a recovery that lost entries")
 	}
 	return st, says, nil
 }

@@ -64,6 +64,25 @@ func TestErrorOfANewPolicysStoreHasTheConfirmation(t *testing.T) {
 	})
 }
 
+func TestCreationAfterALossPrintsTheConfirmation(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.lose(true, func() {})
+		created := s.run(s.allow("new")+" --key alice", "are blocked")
+		withoutKey, _, _ := strings.Cut(printedCommand(created), " --key ")
+		s.agree(withoutKey) // Bob has never signed, so he has no journal
+		if err := s.readRegister(s.constraint()); err != nil {
+			s.t.Errorf("read a register after the printed command: %v", err)
+		}
+
+		fresh := document("new")
+		fresh.Policy = "acme/fresh"
+		s.run(s.propose(fresh), "with --new")
+		if command := printedCommand(s.run(s.propose(fresh) + " --new --key alice")); command != "" {
+			s.t.Errorf("a creation with --new advises %q, want no command", command)
+		}
+	})
+}
+
 func TestErrorOfAStoreWithoutAPolicyHasTheConfirmation(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.lose(true, func() {})
