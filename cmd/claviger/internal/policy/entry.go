@@ -9,6 +9,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/kds/govern"
@@ -61,7 +62,7 @@ func parseEntry(text string) (govern.Alternative, error) {
 func identifiesBuild(entry govern.Alternative) bool {
 	measuresEnclave := entry.SGX != nil && entry.SGX.Enclave != ""
 	measuresKernel := entry.SNP != nil && entry.SNP.Measurement != "" && entry.SNP.KernelHashes
-	return measuresEnclave || measuresKernel || imageOf(entry) != ""
+	return measuresEnclave || measuresKernel || buildmatch.ImageOf(entry) != ""
 }
 
 // RevokeArgument returns the BUILD with which 'claviger policy revoke' removes an entry. It returns false if there is none.
@@ -77,9 +78,7 @@ func RevokeArgument(entry govern.Alternative) (string, bool) {
 
 // isSameBuild reports whether one of two entries has all measurements of the other, as when only one of them pins RTMR0.
 func isSameBuild(a, b govern.Alternative) bool {
-	aHasB, _ := matchBuild(a, b)
-	bHasA, _ := matchBuild(b, a)
-	return aHasB || bHasA
+	return buildmatch.Compare(a, buildmatch.OfEntry(b)).PinsAll || buildmatch.Compare(b, buildmatch.OfEntry(a)).PinsAll
 }
 
 func listsBuild(d *govern.Document, build govern.Alternative) bool {

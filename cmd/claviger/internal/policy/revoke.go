@@ -3,7 +3,6 @@ package policy
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
@@ -112,73 +112,18 @@ func includeRemovals(d *govern.Document, proposal *pendingProposal) (remark stri
 // withoutBuild returns the entries that do not match a build, and a caution for each of them that may still allow it.
 func withoutBuild(entries []govern.Alternative, build govern.Alternative) (kept []govern.Alternative, cautions []string) {
 	for _, entry := range entries {
-		matches, mayAllow := matchBuild(entry, build)
-		if matches {
+		result := buildmatch.Compare(entry, buildmatch.OfEntry(build))
+		if result.PinsAll {
 			continue
 		}
 		kept = append(kept, entry)
-		if mayAllow {
+		if result.Verdict != buildmatch.Contradicts {
 			cautions = append(cautions, "WARNING: this remaining entry may still allow the build: "+entry.String())
-		} else if image := imageOf(build); image != "" && image == imageOf(entry) {
+		} else if buildmatch.SameImage(entry, build) {
 			cautions = append(cautions, "WARNING: this remaining entry may allow the same image on other firmware or machines: "+entry.String())
 		}
 	}
 	return kept, cautions
-}
-
-// matchBuild compares a policy entry with a build. matches is true if the entry has all of the build's measurements,
-// regardless of its requirements on the platform. mayAllow is true if the entry is for the same TEE and none of its
-// measurements differs.
-func matchBuild(entry, build govern.Alternative) (matches, mayAllow bool) {
-	matches = true
-	mayAllow = true
-	entrySections := fieldsBySection(entry)
-	for section, fields := range fieldsBySection(build) {
-		entryFields := entrySections[section]
-		// Every section except "pcrs" identifies a TEE, so an entry without that section is for another TEE.
-		otherTEE := entryFields == nil && section != "pcrs"
-		for name, value := range fields {
-			measurement, ok := value.(string)
-			if !ok || entryFields[name] == measurement {
-				continue
-			}
-			// The entry does not have this measurement. If it pins no value at all for the field, it may still allow the build.
-			matches = false
-			if otherTEE || entryFields[name] != nil {
-				mayAllow = false
-			}
-		}
-	}
-	return matches, mayAllow
-}
-
-// imageOf concatenates the measurements that depend on a VM's image or a pod, but not on the machine or its firmware. It
-// returns "" if there are none. A ConfigID or HostData of all zeros is trimmed to "", so that it counts as absent.
-func imageOf(a govern.Alternative) string {
-	switch {
-	case a.PCRs != nil:
-		return (*a.PCRs)[4] + (*a.PCRs)[9] + (*a.PCRs)[11]
-	case a.TDX != nil:
-		// RTMR1 is left out, because it also covers the partition table, and so the size of the disk.
-		return cmp.Or(strings.Trim(a.TDX.ConfigID, "0"), a.TDX.RTMR2)
-	case a.SNP != nil:
-		return strings.Trim(a.SNP.HostData, "0")
-	case a.NitroTPM != nil:
-		return a.NitroTPM.PCR4 + a.NitroTPM.PCR9 + a.NitroTPM.PCR11
-	case a.Nitro != nil:
-		return a.Nitro.PCR0
-	}
-	return ""
-}
-
-// fieldsBySection returns an entry's fields under their names in the document, such as ["sgx"]["enclave"]. This lets
-// matchBuild handle every kind of TEE without listing its fields.
-func fieldsBySection(a govern.Alternative) (sections map[string]map[string]any) {
-	a.TCB = nil // its max_age would count as a measurement
-	raw, _ := json.Marshal(a)
-	// Ignore the error about the Boolean fields next to the sections. They are skipped, and are not measurements.
-	_ = json.Unmarshal(raw, &sections)
-	return sections
 }
 
 // describeLosses lists the workloads that lose access through a revocation. A failure is only reported, because it must not
