@@ -74,16 +74,3 @@ func (e *Entry) IsAheadOf(source api.RecoverySource) bool {
 	}
 	return e.Index > source.Applied || e.LogSize > source.LogSize
 }
-
-// CheckRecovery returns an error if a journal shows that the recovery's source is outdated, and the recovery statement does
-// not accept the loss of entries.
-func CheckRecovery(s *cli.Streams, paths []string, st *api.RecoveryStatement) error {
-	for _, e := range ReadIntact(s, paths, st.ClusterID) {
-		if e.IsAheadOf(st.Source) && !st.AcceptsEntries() {
-			return cli.Usagef("the source is an outdated copy: %s has seen a later state of the cluster.\n"+
-				"Recover from a newer archive, or add --accept-lost-entries and read the statement again.\n"+
-				"If another operator has already signed without that flag, all sign again with a higher --epoch", e.Origin)
-		}
-	}
-	return nil
-}

@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
-	"sync"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/client"
 )
 
 // findEpoch returns the cluster's current epoch. After a recovery, a node that has kept running (a survivor) still responds
@@ -28,7 +26,7 @@ func (s *site) findEpoch(ctx context.Context) (uint64, error) {
 	err = flags.Look(ctx, func(ctx context.Context, v *connect.View) error {
 		epoch = v.Client.Epoch()
 		if !slices.ContainsFunc(v.Now.Members, isLeader) {
-			epoch = max(epoch, newestProvenEpoch(ctx, v.Target))
+			epoch = max(epoch, v.NewestEpoch(ctx, connect.LeaderPatience)) // Look waits less long for slow nodes
 		}
 		return nil
 	})
@@ -60,38 +58,4 @@ func (s *site) folderEpoch() (epoch uint64, source string, err error) {
 		return config.MinEpoch, "settings.min_epoch in " + s.path(clusterspec.File), nil
 	}
 	return saved, policyFile, nil
-}
-
-// newestProvenEpoch asks all endpoints at once. It returns 0 if none of them proves an epoch in time.
-func newestProvenEpoch(ctx context.Context, target *connect.Target) uint64 {
-	ctx, cancel := context.WithTimeout(ctx, connect.LeaderPatience)
-	defer cancel()
-	epochs := make([]uint64, len(target.File.Endpoints))
-	var asking sync.WaitGroup
-	for i, address := range target.File.Endpoints {
-		asking.Go(func() { epochs[i] = epochAt(ctx, target, address) })
-	}
-	asking.Wait()
-	return slices.Max(epochs)
-}
-
-// epochAt returns the epoch that the node at an address proves, or 0. Like connect.Flags.Look, it accepts a member whose
-// TCB is out of date.
-func epochAt(ctx context.Context, target *connect.Target, address string) uint64 {
-	c, err := client.New(client.Config{
-		ClusterID: target.File.ClusterID,
-		Endpoints: []string{address},
-		Root:      target.Root,
-		Clock:     target.Now,
-		AnyMember: true,
-		NoMembers: true,
-	})
-	if err != nil {
-		return 0
-	}
-	defer c.Close()
-	ctx, cancel := connect.WhileOpen(ctx, address)
-	defer cancel()
-	_, _ = c.Cluster(ctx) // the handshake proves the epoch, whatever the answer is
-	return c.Epoch()
 }

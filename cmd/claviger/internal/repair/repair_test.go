@@ -255,11 +255,11 @@ func TestJournalRevealsAnOutdatedSource(t *testing.T) {
 			last := entries[len(entries)-1]
 			for _, c := range []struct {
 				epoch, applied uint64
-				accepts, ok    bool
-			}{{1, last.Index, false, true}, {1, last.Index - 1, false, false}, {1, last.Index - 1, true, true}, {2, 1, false, true}} {
-				st := &api.RecoveryStatement{ClusterID: last.Cluster, Accept: api.AcceptSentence(false, c.accepts), Source: api.RecoverySource{Epoch: c.epoch, Applied: c.applied, LogSize: last.LogSize}}
-				if err := journal.CheckRecovery(&cli.Streams{}, []string{path, "missing"}, st); (err == nil) != c.ok {
-					s.t.Errorf("%s, %+v: %v", path, c, err)
+				outdated       bool
+			}{{1, last.Index, false}, {1, last.Index - 1, true}, {2, 1, false}} {
+				source := api.RecoverySource{Epoch: c.epoch, Applied: c.applied, LogSize: last.LogSize}
+				if got := last.IsAheadOf(source); got != c.outdated {
+					s.t.Errorf("%s is ahead of index %d of epoch %d: %t, want %t", path, c.applied, c.epoch, got, c.outdated)
 				}
 			}
 		}
