@@ -19,6 +19,7 @@ const (
 	programFactor
 	backupFactor       // the step after which the workloads are backed up
 	backupReturnFactor // when that backup is restored
+	operatorsFactor
 	guideFactorCount
 )
 
@@ -41,6 +42,9 @@ const (
 	atRepair       = "repair"
 
 	withCluster = "with-cluster" // during the last restore of the cluster, if the backup exists by then
+
+	sameOperators  = "same"
+	operatorLeaves = "one-leaves" // between an earlier snapshot and the one that is restored
 )
 
 var guideFactors = [guideFactorCount]struct {
@@ -56,14 +60,15 @@ var guideFactors = [guideFactorCount]struct {
 	programFactor:      {"programs", []string{beforeConfirmation, afterConfirmation}},
 	backupFactor:       {"backup", []string{atSnapshot, atNewVersion, atRedeployment, atReencryption, atRotationEnd, atRepair}},
 	backupReturnFactor: {"returns", []string{withCluster, atTheEnd}},
+	operatorsFactor:    {"operators", []string{sameOperators, operatorLeaves}},
 }
 
 // everydayGuideCases run for every commit. Each needs more than two particular values, so the pairs alone might miss it.
 var everydayGuideCases = []guideCase{
 	// A project that was written since the snapshot and that nobody calls, and a disk whose timer fires between two restores.
-	{"2", atTheEnd, beforeSnapshot, afterSnapshot, beforeConfirmation, beforeConfirmation, beforeConfirmation, atRepair, atTheEnd},
+	{"2", atTheEnd, beforeSnapshot, afterSnapshot, beforeConfirmation, beforeConfirmation, beforeConfirmation, atRepair, atTheEnd, operatorLeaves},
 	// A lost rotation and a name that was first used after it, and a backup from between two deployments.
-	{"1", afterSnapshot, afterSnapshot, afterSnapshot, beforeConfirmation, beforeConfirmation, beforeConfirmation, atRedeployment, atTheEnd},
+	{"1", afterSnapshot, afterSnapshot, afterSnapshot, beforeConfirmation, beforeConfirmation, beforeConfirmation, atRedeployment, atTheEnd, sameOperators},
 }
 
 func (c guideCase) String() string {

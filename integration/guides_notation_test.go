@@ -13,6 +13,7 @@ import (
 //
 //   - Each line of an sh block is a command, and so is each line of a console block that begins with "$ ".
 //   - "Start the workloads" starts those that are at hand. "Every workload has started" is a condition for the rest of the section.
+//   - "Write any lost secrets again" runs the commands for secrets that the last 'claviger repair' has listed.
 //   - "Repeat … with `--flag`" repeats the signing commands of the last block with that flag.
 //   - In the remedies of troubleshooting.md, inline code is a command, and a link to a section stands for that section.
 //     A remedy that says "no command" leaves the choice to the owner of the data, so the reader does nothing.
@@ -39,16 +40,18 @@ const (
 	noEvent guideEvent = iota
 	workloadsStart
 	allWorkloadsRun
+	secretsAreWritten
 )
 
 const allStartedPhrase = `[Ee]very\s+workload\s[^.]*?has\s+(?:been\s+)?started`
 
 var (
 	fencedBlock   = regexp.MustCompile("(?s)```([a-z]*)\n(.*?)```")
-	guideNotation = regexp.MustCompile(fencedBlock.String() + `|([Ss]tart\s+the\s+workloads?)|(` + allStartedPhrase + ")|Repeat [^.`]* with `(--[a-z-]+)`")
-	shellComment  = regexp.MustCompile(`(^|\s+)#.*`)
-	inlineCode    = regexp.MustCompile("`([^`\n]+)`")
-	sectionLink   = regexp.MustCompile(`\]\(([^)#]*)#([^)]+)\)`)
+	guideNotation = regexp.MustCompile(fencedBlock.String() + `|([Ss]tart\s+the\s+workloads?)|(` + allStartedPhrase + ")|Repeat [^.`]* with `(--[a-z-]+)`" +
+		`|([Ww]rite\s+any\s+lost\s+secrets\s+again)`)
+	shellComment = regexp.MustCompile(`(^|\s+)#.*`)
+	inlineCode   = regexp.MustCompile("`([^`\n]+)`")
+	sectionLink  = regexp.MustCompile(`\]\(([^)#]*)#([^)]+)\)`)
 )
 
 // sectionOf returns the text from the heading that contains a title to the next heading of any level.
@@ -70,12 +73,14 @@ func sectionOf(page, title string) (text string, found bool) {
 func stepsOf(section string) (steps []guideStep) {
 	var lastBlock []string
 	for _, m := range guideNotation.FindAllStringSubmatch(section, -1) {
-		language, text, start, allStarted, flag := m[1], m[2], m[3], m[4], m[5]
+		language, text, start, allStarted, flag, secrets := m[1], m[2], m[3], m[4], m[5], m[6]
 		switch {
 		case start != "":
 			steps = append(steps, guideStep{event: workloadsStart})
 		case allStarted != "":
 			steps = append(steps, guideStep{event: allWorkloadsRun})
+		case secrets != "":
+			steps = append(steps, guideStep{event: secretsAreWritten})
 		case flag != "":
 			for _, command := range lastBlock {
 				if strings.Contains(command, " --key ") {
@@ -130,7 +135,7 @@ var (
 	printedCommand = regexp.MustCompile(`(?m)'(claviger [^'\n]+)'|(?:^ +|: +)(claviger (?:[^\s:.;]|[:.]\S| )+)(?:[.;]|$)`)
 	placeholder    = regexp.MustCompile(`[ =]([A-Z][A-Z_]+|…)( |$)`)
 	siblingCommand = regexp.MustCompile(`(?m)'([a-z]+) ([a-z]+)' needs: (--.*)$`)
-	flagRequest    = regexp.MustCompile(`(?i:(?:repeat|run) the command with|sign it with|pass|use|in a script, add|for apps[^.]*, write) (--.*?)(?:\. |\.?\n|;| or | without )|(--[a-z-]+) is missing[;\n]`)
+	flagRequest    = regexp.MustCompile(`(?i:(?:repeat|run) the command with|sign it with|pass|use|in a script, add|with this snapshot, add|for apps[^.]*, write) (--.*?)(?:\. |\.?\n|;| or | without )|(--[a-z-]+) is missing[;\n]`)
 	flagWithValue  = regexp.MustCompile(`--[a-z-]+( [0-9a-f]{16,}\b| [0-9]+\b| all\b| [A-Z][A-Z_]+\b)?`)
 	parenthesis    = regexp.MustCompile(` \([^)]*\)`)
 	settingRequest = regexp.MustCompile(`Start the program with (version=[0-9]+(?:\.[0-9]+)?)`)

@@ -27,6 +27,8 @@ type guideReader struct {
 	// What the reader knows of its own actions. Advice that states one of these conditions is followed only if it holds.
 	restoredBackup bool
 	allStarted     bool
+
+	lostSecrets []string // the commands that the last 'claviger repair' has listed, up to the name of the value's file
 }
 
 // maxAdvice bounds the commands that one command can lead to, in case messages send the reader in a circle.
@@ -36,10 +38,11 @@ var (
 	// exampleNames maps the examples of other tutorials to this site.
 	exampleNames = strings.NewReplacer("dev/notes", guidePolicy, "claviger-dev/cluster.json", "cluster.json", "claviger-dev/dev-approver", "alice")
 
-	approversCommand = regexp.MustCompile(`^claviger (repair|key (rotate|enable|disable|moved|retire|inventory)|policy registers)\b`)
-	keyFlag          = regexp.MustCompile(` --key \S+`)
-	ifBackupRestored = regexp.MustCompile(`restored on purpose|intended restore|is from a backup`)
-	ifAllStarted     = regexp.MustCompile(allStartedPhrase)
+	approversCommand  = regexp.MustCompile(`^claviger (repair|key (rotate|enable|disable|moved|retire|inventory)|policy registers)\b`)
+	lostSecretCommand = regexp.MustCompile(`claviger secret put .* --file`)
+	keyFlag           = regexp.MustCompile(` --key \S+`)
+	ifBackupRestored  = regexp.MustCompile(`restored on purpose|intended restore|is from a backup`)
+	ifAllStarted      = regexp.MustCompile(allStartedPhrase)
 )
 
 // steps returns the steps of some sections of a page. A section without a command means that the page has changed.
@@ -60,6 +63,10 @@ func (r *guideReader) steps(page string, titles ...string) (steps []guideStep) {
 func (r *guideReader) follow(steps []guideStep, onEvent func(guideEvent) (happened bool)) {
 	r.t.Helper()
 	for i, step := range steps {
+		if step.event == secretsAreWritten {
+			r.writeLostSecrets()
+			continue
+		}
 		if step.event != noEvent {
 			if onEvent != nil && !onEvent(step.event) {
 				return
@@ -73,11 +80,21 @@ func (r *guideReader) follow(steps []guideStep, onEvent func(guideEvent) (happen
 	}
 }
 
+// writeLostSecrets writes only the secrets that a repair has listed. The reader does not know what the writer has done.
+func (r *guideReader) writeLostSecrets() {
+	for _, command := range r.lostSecrets {
+		r.terminal.must("%s %s %s", command, secretValueFile, approverKeys)
+	}
+}
+
 // carryOut runs a command, and then what its output asks for. Later are the remaining steps of the page, and done the printed commands
 // that were run.
 func (r *guideReader) carryOut(command string, later []guideStep, done map[string]bool) (said guideOutput) {
 	for range maxAdvice {
 		said = r.terminal.run(command)
+		if subcommand.FindString(command) == "claviger repair" {
+			r.lostSecrets = lostSecretCommand.FindAllString(said.text, -1)
+		}
 		if flags := r.requestedFlags(said); flags != "" && !isLeftToPage(command, said, later) {
 			command = withoutReviewedStatement(command) + flags
 			continue

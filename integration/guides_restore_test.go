@@ -33,7 +33,9 @@ func (s *guideStory) restoreBackup(w *guideWorkload) {
 		if p := item.program; p != nil && p.backedUp {
 			s.must("rm -r %[1]s; cp -a backup/%[1]s %[1]s", p.volume)
 		}
-		s.judge.backupRestored(item.name)
+		if !item.inCluster {
+			s.judge.backupRestored(item.name)
+		}
 	}
 }
 
@@ -63,9 +65,15 @@ func (s *guideStory) restoreCluster(isLast bool) {
 	s.loseCluster()
 	s.judge.clusterRestored()
 	s.reader.allStarted = false
+	// A second restore prefers the first one's archive in the folder to any older snapshot, so it has nothing to refuse.
+	isFirst := !isLast || s.values[restoresFactor] == "1"
+	if isFirst && s.values[operatorsFactor] == operatorLeaves {
+		s.tryOutdatedSnapshot()
+	}
 	s.withScratchFolders(func() {
 		s.reader.follow(s.reader.steps(recoveryGuide, "Restore from a snapshot", "Repair after lost entries"), s.startWorkloads)
 	})
+	s.checkOperators()
 	s.startWorkloads(allWorkloadsRun)
 }
 

@@ -101,7 +101,8 @@ func (g *guideTerminal) write(name, text string) {
 	}
 }
 
-// A guideSite is a cluster of one simulated node with two operators, and a policy with two approvers. Everybody must sign.
+// A guideSite is a cluster of one simulated node with three operators, and a policy with two approvers and the writer "pipeline".
+// Alice and Bob sign everything. Carol is the third operator.
 type guideSite struct {
 	*guideTerminal
 	port       int // the base of free ports
@@ -115,12 +116,14 @@ func newGuideSite(t *testing.T) *guideSite {
 	s := &guideSite{guideTerminal: newGuideTerminal(t), port: freePorts(t)}
 	s.must("claviger sim init hardware >/dev/null")
 	s.bootEmptyMachine()
-	for _, name := range []string{"alice", "bob"} {
+	for _, name := range []string{"alice", "bob", "carol"} {
 		s.must("claviger cluster operator-key --out %[1]s.key --share-key %[1]s-share.key >%[1]s.txt", name)
+	}
+	for _, name := range []string{"alice", "bob", "pipeline"} {
 		s.must("ssh-keygen -q -t ed25519 -N '' -C %[1]s -f %[1]s", name)
 	}
 	s.must("claviger here --machine builder --image clavigerd --kind tdx --json >registers.json")
-	s.must("claviger cluster init production --from-nodes --expected registers.json --operator alice.txt --operator bob.txt --node 127.0.0.1:%d >/dev/null", s.port+1)
+	s.must("claviger cluster init production --from-nodes --expected registers.json --operator alice.txt --operator bob.txt --operator carol.txt --node 127.0.0.1:%d >/dev/null", s.port+1)
 	s.must("claviger cluster apply production %s --yes >/dev/null", operatorKeys)
 	s.must("cp production/cluster.json .; cp cluster.json hardware") // where commands look without --cluster
 	s.clusterID = s.must(`grep -oP '"cluster_id": *"\K[0-9a-f]+' cluster.json`)
@@ -128,7 +131,7 @@ func newGuideSite(t *testing.T) *guideSite {
 	s.must("claviger cluster team acme --member alice.pub %s >/dev/null", operatorKeys)
 	s.must("claviger sim quote --machine guest --image orders --kind tdx --out guest.quote >/dev/null")
 	s.must("claviger sim quote --machine host --image claviger-fn --out host.quote >/dev/null")
-	s.must("claviger policy new %s --from-quote guest.quote --from-quote host.quote --approver alice.pub --approver bob.pub --threshold 2 >orders.yaml", guidePolicy)
+	s.must("claviger policy new %s --from-quote guest.quote --from-quote host.quote --approver alice.pub --approver bob.pub --threshold 2 --writer pipeline.pub >orders.yaml", guidePolicy)
 	s.must("claviger policy propose orders.yaml --key alice >/dev/null")
 	s.constraint = s.must("claviger policy show %s --constraint", guidePolicy)
 	return s

@@ -12,8 +12,9 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestGuidesLoseNothing takes a site through rotations, restores of the cluster and restores of backups. A guideReader does what the pages
-// and messages say, and nothing else. A guideJudge fails the test if a workload then reads other data, gets another key, or stays closed.
+// TestGuidesLoseNothing takes a site through rotations, a change of operators, restores of the cluster and restores of backups.
+// A guideReader does what the pages and messages say, and nothing else. A guideJudge fails the test if a workload then reads other data,
+// gets another key, or stays closed.
 // With -artifacts, go test keeps the transcript of each case.
 func TestGuidesLoseNothing(t *testing.T) {
 	testtier.Long(t)
@@ -76,6 +77,9 @@ func newGuideStory(t *testing.T, c guideCase) *guideStory {
 func (s *guideStory) tell() {
 	s.createWorkloads()
 	s.live(beforeSnapshot)
+	if s.values[operatorsFactor] == operatorLeaves {
+		s.removeOperator()
+	}
 	s.reader.follow(s.reader.steps(recoveryGuide, "Take a snapshot"), nil)
 	s.judge.snapshotTaken = true
 	s.backUpAt(atSnapshot)
@@ -117,6 +121,7 @@ func (s *guideStory) createWorkloads() {
 	s.add(s.projects, s.host.keyItem("signer"))
 	s.add(s.guest, s.diskItem())
 	s.add(s.guest, s.credentialItem("sessions"))
+	s.add(s.guest, s.secretItem())
 	s.addPrograms("db")
 	s.writeAll("at first")
 }
@@ -222,7 +227,7 @@ func (s *guideStory) openAll() (allOpen bool) {
 
 // writeAll writes to the items that have data. They are open, unless the judge has reported them.
 func (s *guideStory) writeAll(data string) {
-	for _, item := range slices.Concat(s.projects.items, s.programs.items) {
+	for _, item := range slices.Concat(s.projects.items, s.guest.items, s.programs.items) {
 		if item.write != nil && !s.judge.hasFailed(item.name) {
 			s.judge.wrote(item.name, item.write(data))
 		}

@@ -21,6 +21,7 @@ import (
 type guideItem struct {
 	name      string
 	hasRecord bool                               // something beside the data says which key it needs
+	inCluster bool                               // the cluster stores it, so no backup of a workload has it
 	read      func() (guideReading, guideOutput) // the output has failed if the item is closed
 	write     func(data string) (acknowledged string)
 	program   *guideProgram // nil, unless it is the data of one
@@ -179,6 +180,24 @@ func (s *guideSite) credentialItem(keyName string) guideItem {
 		return guideReading{key: fmt.Sprintf("%x", sha256.Sum256(key))}, guideOutput{command: command, text: log, failed: len(key) != 32}
 	}
 	return guideItem{name: "the key " + keyName + " without a record", read: read}
+}
+
+// secretValueFile has the current value of the site's secret, as its owner keeps it outside the cluster.
+const secretValueFile = "password"
+
+// secretItem is a secret that the policy's writer replaces, and that a guest reads.
+func (s *guideSite) secretItem() guideItem {
+	write := func(data string) string {
+		s.write(secretValueFile, data)
+		s.must("claviger secret put %s/password --file %s --key pipeline", guidePolicy, secretValueFile)
+		return data
+	}
+	read := func() (guideReading, guideOutput) {
+		said := s.run(s.inGuest("claviger run") + ` --secret password=password -- sh -c 'cat $CLAVIGER_KEYS/password; echo'`)
+		return guideReading{data: lastLineOf(said.text)}, said
+	}
+	write("nothing")
+	return guideItem{name: "the writer's secret", hasRecord: true, inCluster: true, read: read, write: write}
 }
 
 // loadCredential asks for a credential as systemd does. A refusal is longer than a key.
