@@ -2,7 +2,7 @@
 // returns the claims that the evidence proves:
 //
 //	verifier, err := attest.NewVerifier(attest.Config{Root: attest.IntelRoot()})
-//	quote, err := attest.Parse(raw)
+//	quote, err := attest.Parse(attest.Unpadded(raw)) // most real TDX quotes are padded with zeros
 //	verified, err := verifier.Verify(quote, collateral, now)
 //	claims := verified.Claims()
 //

@@ -33,7 +33,7 @@ func Example() {
 	if err != nil {
 		panic(err)
 	}
-	quote, err := attest.Parse(evidence)
+	quote, err := attest.Parse(attest.Unpadded(evidence))
 	if err != nil {
 		panic(err)
 	}
@@ -90,7 +90,7 @@ func ExampleVerifier_Stats() {
 		if err != nil {
 			panic(err)
 		}
-		quote, err := attest.Parse(evidence)
+		quote, err := attest.Parse(attest.Unpadded(evidence))
 		if err != nil {
 			panic(err)
 		}
@@ -127,7 +127,7 @@ func ExampleWithGrace() {
 	if err != nil {
 		panic(err)
 	}
-	quote, err := attest.Parse(evidence)
+	quote, err := attest.Parse(attest.Unpadded(evidence))
 	if err != nil {
 		panic(err)
 	}

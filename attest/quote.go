@@ -44,7 +44,7 @@ func ParseEvidence(raw []byte) (*Quote, error) {
 }
 
 // Parse decodes an Intel DCAP quote: SGX version 3, TDX version 4, or version 5 of either. All bytes of raw must belong
-// to the quote; see QuoteSize for padded buffers. A quote must carry its PCK certificate chain (certification data of
+// to the quote; see Unpadded for padded buffers. A quote must carry its PCK certificate chain (certification data of
 // type 5), or Parse returns ErrNoPCKChain. Parse checks only the structure, and verifies nothing.
 func Parse(raw []byte) (*Quote, error) {
 	if len(raw) <= MaxQuote { // parseOwned refuses larger input, so it is not worth copying
@@ -105,7 +105,7 @@ func malformedHint(raw []byte) string {
 		return "this may be a quote that the TDX module has signed itself (DICE, in CBOR), which cannot be verified here: let the host make quotes with Intel's " +
 			"quoting enclave (qgsd), of version 4 or 5; if it is an AWS attestation document, read it with ParseEvidence"
 	case err == nil && size < len(raw):
-		return fmt.Sprintf("the quote itself has %d bytes: remove the %d that follow it", size, len(raw)-size)
+		return fmt.Sprintf("the quote itself has %d bytes: remove the %d that follow it (attest.Unpadded removes zeros)", size, len(raw)-size)
 	case bytes.HasPrefix(raw, []byte(envelopeLabel)):
 		return "this is another vendor's evidence: read it with ParseEvidence, or update this program"
 	case beginsWithText(raw):

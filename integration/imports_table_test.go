@@ -31,7 +31,7 @@ var ground = []string{
 	"internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/handover",
 	"internal/heappace", "internal/httpserver", "internal/interrupt", "internal/logqueue", "internal/monotonic", "internal/pause",
 	"internal/redact", "internal/register", "internal/remedy", "internal/revision", "internal/startcheck", "internal/statefile",
-	"internal/strictjson", "internal/tcp", "internal/textfile", "internal/threads", "internal/tsm",
+	"internal/strictjson", "internal/tcp", "internal/tdattributes", "internal/textfile", "internal/threads", "internal/tsm",
 }
 
 // groups are the commands of claviger.
@@ -166,6 +166,8 @@ var importTable = map[string]rule{
 	"cmd/internal/userinput": {may: []string{"cmd/internal/cli", "kds/api", "policy"}},
 	"internal/readiness":     {},
 	"enclave/internal/queue": {},
+
+	"internal/tdattributes": {pure: true},
 
 	"policy": {may: []string{"attest/azure", "attest/snp", "attest"}, pure: true},
 

@@ -37,6 +37,8 @@ func TestTypeScriptClientPolicies(t *testing.T) {
 		"sgx": attestation(t, pki, shown{}), "tdx": attestation(t, pki, shown{td: septVEDisable}), "for a challenge": attestation(t, pki, shown{challenge: challenge}),
 		"sgx in debug mode": attestation(t, pki, shown{debug: true}), "tdx in debug mode": attestation(t, pki, shown{td: septVEDisable, debug: true}),
 		"tdx that can be interrupted": attestation(t, pki, shown{td: 1 << 30}), "tdx with an unknown attribute": attestation(t, pki, shown{td: septVEDisable | 1<<12}),
+		"tdx with ICSSD":        attestation(t, pki, shown{td: septVEDisable | 1<<16}),
+		"tdx under profiling":   attestation(t, pki, shown{td: septVEDisable | 1<<5}),
 		"tdx that can be moved": attestation(t, pki, shown{td: septVEDisable | 1<<29}),
 		"sgx on an old machine": attestation(t, pki, shown{tcb: attest.StatusOutOfDate}), "sgx on a revoked machine": attestation(t, pki, shown{tcb: attest.StatusRevoked}),
 		"of long ago": attestation(t, pki, shown{at: forgedAt.AddDate(0, -10, 0)}),

@@ -124,11 +124,11 @@ var codeClauses = []string{
 // ErrReport means that the input begins like an Open Enclave report but is malformed.
 var ErrReport = oereport.ErrMalformed
 
-// unwrapReport returns the quote in an Open Enclave report. It returns a raw quote unchanged.
+// unwrapReport returns the quote in raw, without the header of an Open Enclave report and without zero padding.
 func unwrapReport(raw []byte) ([]byte, error) {
 	quote, err := oereport.Unwrap(raw)
 	if err != nil {
 		return nil, &attest.Error{Stage: attest.StageParse, Err: err, Hint: "send the report as the enclave made it"}
 	}
-	return quote, nil
+	return attest.Unpadded(quote), nil
 }

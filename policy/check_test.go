@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/internal/tdattributes"
 )
 
 var now = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
@@ -40,13 +41,13 @@ func tdxClaims() attest.Claims {
 	for i := range c.TDX.RTMR {
 		fill(c.TDX.RTMR[i][:], rtmr)
 	}
-	setAttributes(&c, tdSeptVEDisable)
+	setAttributes(&c, tdattributes.SeptVEDisable)
 	return c
 }
 
 func setAttributes(c *attest.Claims, bits uint64) {
 	binary.LittleEndian.PutUint64(c.TDX.TDAttributes[:], bits)
-	c.Debug = bits&tdDebug != 0
+	c.Debug = bits&tdattributes.Debug != 0
 }
 
 // denied returns the failed clauses in order, nil if the check passes.
@@ -196,7 +197,7 @@ func TestCheckTDX(t *testing.T) {
 	}
 	service := func(text string) func(*attest.Claims) {
 		return func(c *attest.Claims) {
-			setAttributes(c, tdSeptVEDisable|tdMigratable)
+			setAttributes(c, tdattributes.SeptVEDisable|tdattributes.Migratable)
 			c.TDX.MRServiceTD = new([48]byte)
 			fill(c.TDX.MRServiceTD[:], text)
 		}
@@ -220,14 +221,17 @@ func TestCheckTDX(t *testing.T) {
 		{base + " SEAM:" + rtmr + " MRCONFIGID:" + rtmr + " MROWNER:" + rtmr + " MROWNERCONFIG:" + rtmr + " XFAM:e700000000000000", nil,
 			[]string{"SEAM", "MRCONFIGID", "MROWNER", "MROWNERCONFIG", "XFAM"}},
 		{base, attributes(0), []string{"SEPT_VE_DISABLE"}},
-		{base, attributes(tdSeptVEDisable | tdPKS | tdKeyLocker | tdLASS | tdPerfmon), nil},
-		{base, attributes(tdSeptVEDisable | 1<<4), []string{"TDATTRIBUTES"}},
-		{base, attributes(tdSeptVEDisable | 1<<40), []string{"TDATTRIBUTES"}},
-		{base, attributes(tdSeptVEDisable | tdDebug), []string{"SEC:STALE"}},
-		{base + " SEC:INSECURE", attributes(tdSeptVEDisable | tdDebug), nil},
+		{base, attributes(tdattributes.SeptVEDisable | tdattributes.PKS | tdattributes.KeyLocker | tdattributes.LASS | tdattributes.Perfmon), nil},
+		{base, attributes(tdattributes.SeptVEDisable | 1<<4), []string{"TDATTRIBUTES"}},
+		{base, attributes(tdattributes.SeptVEDisable | 1<<40), []string{"TDATTRIBUTES"}},
+		{base, attributes(tdattributes.SeptVEDisable | tdattributes.Debug), []string{"SEC:STALE"}},
+		{base + " SEC:INSECURE", attributes(tdattributes.SeptVEDisable | tdattributes.Debug), nil},
 		{base + " SEC:INSECURE", nil, []string{"SEC:INSECURE"}},
-		{base, func(c *attest.Claims) { setAttributes(c, tdSeptVEDisable|tdDebug); c.Debug = false }, []string{"DEBUG"}},
-		{base, attributes(tdSeptVEDisable | tdMigratable), []string{"MIGRATABLE"}},
+		{base, func(c *attest.Claims) {
+			setAttributes(c, tdattributes.SeptVEDisable|tdattributes.Debug)
+			c.Debug = false
+		}, []string{"DEBUG"}},
+		{base, attributes(tdattributes.SeptVEDisable | tdattributes.Migratable), []string{"MIGRATABLE"}},
 		{base + " SERVICETD:" + rtmr, nil, []string{"SERVICETD"}}, // a version 4 quote cannot show it
 		{base + " SERVICETD:" + rtmr, service(rtmr), nil},
 		{base + " SERVICETD:" + rtmr, service(mrtd), []string{"SERVICETD"}},

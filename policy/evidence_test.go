@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/attest/sgx"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/tdx"
+	"github.com/claviger/claviger/internal/tdattributes"
 )
 
 // The tests in this file go the whole way: a quote of a simulated platform,
@@ -130,7 +131,7 @@ func TestEvidenceTDX(t *testing.T) {
 		for i := range b.RTMR {
 			fill(b.RTMR[i][:], rtmr)
 		}
-		binary.LittleEndian.PutUint64(b.TDAttributes[:], tdSeptVEDisable)
+		binary.LittleEndian.PutUint64(b.TDAttributes[:], tdattributes.SeptVEDisable)
 		if c.change != nil {
 			c.change(&b)
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/internal/tdattributes"
 )
 
 // A result has a single submodule, which is labelled with the kind of evidence. Evidence that was not verified gets
@@ -222,29 +223,18 @@ func vectorOf(c attest.Claims, p Policy) Vector {
 	return v
 }
 
-// Bits of TDATTRIBUTES (Intel TDX Module ABI specification, "TD_PARAMS: ATTRIBUTES") and of SGX ATTRIBUTES.FLAGS.
-const (
-	tdDebug         = 1 << 0
-	tdLASS          = 1 << 27
-	tdSeptVEDisable = 1 << 28
-	tdMigratable    = 1 << 29
-	tdPKS           = 1 << 30
-	tdKeyLocker     = 1 << 31
-	tdPerfmon       = 1 << 63
-	tdKnown         = tdDebug | tdLASS | tdSeptVEDisable | tdMigratable | tdPKS | tdKeyLocker | tdPerfmon
-
-	sgxDebug = 1 << 1
-)
+// sgxDebug is the DEBUG bit of SGX ATTRIBUTES.FLAGS.
+const sgxDebug = 1 << 1
 
 // appraiseTDAttributes returns the configuration claim that a TD's attributes lead to. A migratable TD depends on a
 // service TD that cannot be appraised here. That service TD counts as known if a policy accepts the evidence, because
 // package policy accepts a migratable TD only when the constraint names its service TD.
 func appraiseTDAttributes(e *attest.TDXClaims, p Policy) Value {
 	bits := binary.LittleEndian.Uint64(e.TDAttributes[:])
-	hasUnknownBits := bits&^tdKnown != 0
-	hasUnknownServiceTD := bits&tdMigratable != 0 && !p.Accepted
+	hasUnknownBits := bits&^tdattributes.Supported != 0
+	hasUnknownServiceTD := bits&tdattributes.Migratable != 0 && !p.Accepted
 	switch {
-	case bits&tdSeptVEDisable == 0:
+	case bits&tdattributes.SeptVEDisable == 0:
 		return KnownVulnerabilities
 	case hasUnknownBits || hasUnknownServiceTD:
 		return ElementsUnavailable
@@ -255,7 +245,7 @@ func appraiseTDAttributes(e *attest.TDXClaims, p Policy) Value {
 // isDebuggable reports whether any field of the claims indicates debug mode.
 func isDebuggable(c attest.Claims) bool {
 	sgxBitSet := c.SGX != nil && c.SGX.Attributes[0]&sgxDebug != 0
-	tdBitSet := c.TDX != nil && c.TDX.TDAttributes[0]&tdDebug != 0
+	tdBitSet := c.TDX != nil && binary.LittleEndian.Uint64(c.TDX.TDAttributes[:])&tdattributes.Debug != 0
 	return c.Debug || sgxBitSet || tdBitSet
 }
 

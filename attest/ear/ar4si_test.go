@@ -53,6 +53,8 @@ func TestMapping(t *testing.T) {
 		{"debug TD", attest.TDX, "UpToDate", attributes(1, 0, 0, 0x10), accepted, 2, 96, 3, 96, 96},
 		{"TD", attest.TDX, "UpToDate", nil, accepted, 2, 3, 3, 2, 2},
 		{"TD with PKS, LASS, key locker, perfmon", attest.TDX, "UpToDate", attributes(0, 0, 0, 0xd8, 0, 0, 0, 0x80), accepted, 2, 3, 3, 2, 2},
+		{"TD with ICSSD", attest.TDX, "UpToDate", attributes(0, 0, 1, 0x10), accepted, 2, 3, 3, 2, 2},
+		{"TD under profiling", attest.TDX, "UpToDate", attributes(0x20, 0, 0, 0x10), accepted, 2, 36, 3, 2, 32},
 		{"SEPT_VE_DISABLE cleared", attest.TDX, "UpToDate", attributes(0, 0, 0, 0), accepted, 2, 32, 3, 2, 32},
 		{"unknown attribute", attest.TDX, "UpToDate", attributes(0, 1, 0, 0x10), accepted, 2, 36, 3, 2, 32},
 		{"unknown attribute, configuration", attest.TDX, "ConfigurationNeeded", attributes(0, 1, 0, 0x10), accepted, 2, 32, 3, 2, 32},

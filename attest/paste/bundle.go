@@ -26,6 +26,9 @@ func Bundle(raw []byte) (*attest.Collateral, error) {
 	}
 	const depth = 1 // one flat object of numbers and strings
 	if err := strictjson.Decode(plain, depth, &b); err != nil {
+		if bytes.Contains(plain, []byte(`"tcb_info_issuer_chain"`)) {
+			return nil, formatError("collateral in the JSON form of another verifier; get a bundle with 'claviger collateral fetch'")
+		}
 		if bytes.Contains(plain, []byte(`"tcbInfo"`)) || bytes.Contains(plain, []byte(`"enclaveIdentity"`)) {
 			return nil, formatError("a single signed document and not a bundle; pass it as what it is, with the other four parts")
 		}

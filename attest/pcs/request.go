@@ -36,6 +36,7 @@ type Request struct {
 }
 
 // RequestFor returns the request for the collateral that verifies a quote. The quote is parsed and NOT verified.
+// It may be padded with zeros.
 //
 // For both kinds of AWS evidence it returns Request{TEE: attest.Nitro}. That request only identifies their set. It cannot
 // be fetched, because no service publishes such collateral.
@@ -47,7 +48,7 @@ func RequestFor(quote []byte) (Request, error) {
 // requestAndIssuerFor returns the request for a quote, and the chain of the PCK CA in the quote. Neither is verified.
 func requestAndIssuerFor(quote []byte) (Request, []byte, error) {
 	const hint = "pass the evidence of a machine, with the certificates that vouch for it"
-	q, err := attest.ParseEvidence(quote)
+	q, err := attest.ParseEvidence(attest.Unpadded(quote))
 	if err != nil {
 		return Request{}, nil, newError(&attestError{ErrRequest, err}, hint)
 	}

@@ -19,6 +19,7 @@ func Attester(
 		if err != nil {
 			return Evidence{}, err
 		}
+		q = attest.Unpadded(q)
 		c, err := collateral(ctx, q)
 		if err != nil {
 			return Evidence{}, err
@@ -38,4 +39,14 @@ func obtainEvidence[E any](ctx context.Context, produce func(context.Context, [6
 		return none, err
 	}
 	return produce(ctx, reportData)
+}
+
+// obtainUnpadded is like obtainEvidence, and removes the zeros that a quote service may have appended. Peers refuse them.
+func obtainUnpadded(ctx context.Context, produce func(context.Context, [64]byte) (Evidence, error), reportData [64]byte) (Evidence, error) {
+	ev, err := obtainEvidence(ctx, produce, reportData)
+	if err != nil {
+		return Evidence{}, err
+	}
+	ev.Quote = attest.Unpadded(ev.Quote)
+	return ev, nil
 }

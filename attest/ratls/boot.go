@@ -197,7 +197,7 @@ func (b *Boot) renewEvidence(ctx context.Context) (*bootEvidence, error) {
 		return nil, err
 	}
 	made := b.now().Truncate(time.Second)
-	ev, err := obtainEvidence(ctx, b.Attest, bootReportData(key, uint64(made.Unix())))
+	ev, err := obtainUnpadded(ctx, b.Attest, bootReportData(key, uint64(made.Unix())))
 	if err == nil && len(ev.Quote) == 0 {
 		err = errors.New("ratls: boot evidence has no quote")
 	}

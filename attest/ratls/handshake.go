@@ -331,7 +331,7 @@ func (h *handshake) ownEvidence(ctx context.Context, wanted bool) (evidenceFrame
 			return f, nil
 		}
 	}
-	ev, err := obtainEvidence(ctx, produce, digest)
+	ev, err := obtainUnpadded(ctx, produce, digest)
 	if err != nil {
 		return evidenceFrame2{}, fmt.Errorf("%w: %w", ErrAttest, err)
 	}

@@ -145,6 +145,19 @@ func (e *Enclave) Quote(ctx context.Context, reportData [enclave.ReportDataSize]
 	})
 }
 
+// tdxQuotePadding is the number of zeros that follow most real TDX quotes of version 4.
+const tdxQuotePadding = 70
+
+// PaddedQuote is like Quote, but appends zeros to a TDX quote, as most real quote services do. Claviger's drivers remove
+// these zeros, so use it to test code that receives quotes from other programs or libraries.
+func (e *Enclave) PaddedQuote(ctx context.Context, reportData [enclave.ReportDataSize]byte) ([]byte, error) {
+	quote, err := e.Quote(ctx, reportData)
+	if err != nil || e.image.Kind != enclave.TDX {
+		return quote, err
+	}
+	return append(quote, make([]byte, tdxQuotePadding)...), nil
+}
+
 func (e *Enclave) makeQuote(reportData [enclave.ReportDataSize]byte) ([]byte, error) {
 	p := e.machine.platform
 	switch e.image.Kind {

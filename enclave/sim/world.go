@@ -97,7 +97,7 @@ func (w *World) collateralForQuote(ctx context.Context, quote []byte, at time.Ti
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	q, err := attest.ParseEvidence(quote)
+	q, err := attest.ParseEvidence(attest.Unpadded(quote))
 	if err != nil {
 		return nil, err
 	}

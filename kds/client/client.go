@@ -159,6 +159,7 @@ func (c *Client) Attest(ctx context.Context, req api.AttestRequest) (api.Verdict
 		}
 	}
 	sent := req
+	sent.Quote = attest.Unpadded(req.Quote) // older nodes refuse padding
 	if sent.TokenAlg == api.AlgEdDSA {
 		sent.TokenAlg = "" // the default, which older nodes understand too
 	}

@@ -77,6 +77,7 @@ export async function run({ now, root, documents }: Setting, site: string): Prom
 		['another owner', 'tdx', { ...image, mrowner: fill('ff', 48) }, 'wrong_code', 'mrowner is'], ['no service TD', 'tdx', { ...image, mrservicetd: fill('ff', 48) }, 'wrong_code'],
 		['debug', 'sgx in debug mode', build, 'debug'], ['debug', 'tdx in debug mode', image, 'debug'],
 		['interruptible', 'tdx that can be interrupted', image, 'td_attributes', 'SEPT_VE_DISABLE'], ['unknown attributes', 'tdx with an unknown attribute', image, 'td_attributes', '1000'],
+		['a defence against single-stepping', 'tdx with ICSSD', image, 'accepted'], ['profiling', 'tdx under profiling', image, 'td_attributes', 'profile'],
 		['movable', 'tdx that can be moved', image, 'td_attributes', 'mrservicetd'], ['movable by whom', 'tdx that can be moved', { ...image, mrservicetd: fill('08', 48) }, 'accepted'],
 	];
 	for (const [name, which, code, want, says] of codes) await expect(name, want, judge(which, policy(code)), says);
@@ -124,6 +125,13 @@ export async function run({ now, root, documents }: Setting, site: string): Prom
 	const { quote, collateral } = documents.sgx as { quote: string; collateral: object }, raw = Uint8Array.from(atob(quote), (c) => c.charCodeAt(0));
 	check('a quote alone', (await verifyQuote(raw, JSON.stringify(collateral), policy(build))).report_data.length === 128, '');
 	await expect('a quote in Base64', 'malformed', verifyQuote(new TextEncoder().encode(quote), JSON.stringify(collateral), policy(build)), 'Base64');
+	for (const [kind, code] of [['sgx', build], ['tdx', image]] as const) {
+		const evidence = documents[kind] as { quote: string; collateral: object };
+		const verifyWithTail = (tail: string) =>
+			verifyQuote(Uint8Array.from(atob(evidence.quote) + tail, (c) => c.charCodeAt(0)), JSON.stringify(evidence.collateral), policy(code));
+		for (const zeros of [70, 3065]) await expect(`${kind} with ${zeros} zeros`, 'accepted', verifyWithTail('\0'.repeat(zeros)));
+		await expect(`${kind} with other trailing bytes`, 'malformed', verifyWithTail('\0x\0'));
+	}
 
 	// Policies with a slip of the pen, as JavaScript lets them through.
 	const slips: [string, unknown][] = [

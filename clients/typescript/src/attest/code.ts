@@ -343,15 +343,17 @@ export function checkCode(claims: Claims, codes: Conditions[]): void {
 	}
 }
 
-// Bits of TDATTRIBUTES (Intel TDX Module ABI specification, TD_PARAMS). The other known bits are LASS, PKS, KL and PERFMON.
+// Bits of TDATTRIBUTES as in the Go package internal/tdattributes. The other known bits are ICSSD, LASS, PKS, KL and PERFMON.
 const septVEDisable = 1n << 28n;
 const migratable = 1n << 29n;
-const knownTDAttributes = septVEDisable | migratable | (1n << 27n) | (1n << 30n) | (1n << 31n) | (1n << 63n);
+const profiling = (1n << 4n) | (1n << 5n) | (1n << 6n);
+const knownTDAttributes = septVEDisable | migratable | (1n << 16n) | (1n << 27n) | (1n << 30n) | (1n << 31n) | (1n << 63n);
 
 function checkTDAttributes(littleEndianHex: string, policyNamesServiceTD: boolean): void {
 	const hexBytes = littleEndianHex.match(/../g) ?? [];
 	const attributes = BigInt(`0x${hexBytes.reverse().join('')}`);
 	if ((attributes & septVEDisable) === 0n) throw refusal('td_attributes', 'the host can interrupt this TD at any memory access: SEPT_VE_DISABLE is not set');
+	if ((attributes & profiling) !== 0n) throw refusal('td_attributes', 'the host can profile this TD: HGS_PLUS_PROF, PERF_PROF or PMT_PROF is set');
 	const unknown = attributes & ~knownTDAttributes;
 	if (unknown !== 0n) throw refusal('td_attributes', `this TD has unknown attributes: ${unknown.toString(16)}`);
 	if ((attributes & migratable) !== 0n && !policyNamesServiceTD) {

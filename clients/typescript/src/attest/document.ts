@@ -9,6 +9,7 @@ import { AttestationError, Fault, step } from './errors.js';
 import { parseJson, type JsonObject } from './json.js';
 import { isNitro } from './nitro.js';
 import { compilePolicy, type Policy } from './policy.js';
+import { unpadded } from './quote.js';
 import { verifyEvidence } from './verify.js';
 
 /** The maximum size of an attestation document, in bytes. */
@@ -30,7 +31,7 @@ function parseBoundedJson(raw: Bytes, limit: number, what: string): JsonObject {
  */
 export async function verifyQuote(quote: Uint8Array, collateral: string | Uint8Array | undefined, policy: Policy): Promise<Claims> {
 	const rules = compilePolicy(policy);
-	const raw = toBytes(quote);
+	const raw = unpadded(toBytes(quote));
 	// Every binary format of evidence has an unprintable byte near its start.
 	const isText = /^[\s!-~]{200}/.test(new TextDecoder().decode(raw.subarray(0, 256)));
 	if (isText) throw new AttestationError('malformed', 'parse', 'the evidence is text, such as Base64: decode it');

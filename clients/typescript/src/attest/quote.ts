@@ -142,6 +142,25 @@ function parseTDReport(r: FieldReader, isTDX15: boolean): TDReport {
 	};
 }
 
+/** Removes the zeros that many quote services append to a quote. Any other input is returned unchanged. */
+export function unpadded(raw: Bytes): Bytes {
+	const r = new FieldReader(raw);
+	try {
+		const version = r.number(2);
+		if (version < 3 || version > 5) return raw;
+		r.skip(2);
+		const tee = r.number(4);
+		r.skip(40); // the rest of the header
+		parseBody(r, version, tee === teeSGX);
+		r.skip(r.number(4)); // the signature data
+	} catch (e) {
+		if (e instanceof Fault) return raw; // parseQuote reports it
+		throw e;
+	}
+	const size = raw.length - r.remaining;
+	return raw.subarray(size).every((b) => b === 0) ? raw.subarray(0, size) : raw;
+}
+
 /** Parses a whole quote. It refuses inconsistent lengths and trailing bytes. */
 export function parseQuote(raw: Bytes): Quote {
 	if (raw.length > maxEvidenceSize) throw new Fault('malformed', `a quote of ${raw.length} bytes is too large`);

@@ -136,8 +136,9 @@ func KindOf(raw []byte) Kind {
 	if err != nil {
 		return ""
 	}
+	isJSONObject := bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) // its strings can contain any phrase
 	for _, p := range phrases {
-		if bytes.Contains(text, []byte(p.phrase)) {
+		if !isJSONObject && bytes.Contains(text, []byte(p.phrase)) {
 			return p.kind
 		}
 	}

@@ -22,6 +22,17 @@ func TestSNPReportIsNotMistakenForAQuote(t *testing.T) {
 	}
 }
 
+func TestJSONIsNotMistakenForWhatItsStringsHold(t *testing.T) {
+	t.Parallel()
+	for _, p := range phrases {
+		file := []byte("\ufeff\r\n" + `{"tcb_info_issuer_chain": "` + p.phrase + `"}`)
+		_, err := Bundle.Decode(file)
+		if !errors.Is(err, paste.ErrForm) || !strings.Contains(err.Error(), "JSON form of another verifier") {
+			t.Errorf("decode %q as a bundle: got %v, want it called the JSON of another verifier", file, err)
+		}
+	}
+}
+
 func FuzzKindOf(f *testing.F) {
 	for _, seed := range []string{"", "MZ", "\x30\x82", "\x00\x14\x00\x0b\x00", "000000 00\n*\n000010\n", "[1, 2]"} {
 		f.Add([]byte(seed))

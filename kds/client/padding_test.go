@@ -1,0 +1,74 @@
+package client
+
+import (
+	"bytes"
+	"encoding/json"
+	"io"
+	"net/http"
+	"testing"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/pcs"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// paddedTDXQuote returns a quote that attest.Parse refuses for its padding.
+func paddedTDXQuote(t *testing.T) []byte {
+	t.Helper()
+	machine, err := world().Machine("vm")
+	if err != nil {
+		t.Fatal(err)
+	}
+	guest, err := machine.Launch(sim.Image{Kind: enclave.TDX, Name: "shop", Version: "1"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	quote, err := guest.PaddedQuote(t.Context(), [64]byte{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := attest.Parse(quote); err == nil {
+		t.Fatal("Parse accepts the padded quote, want a refusal of its trailing bytes")
+	}
+	return quote
+}
+
+func TestCollateralIsFoundForAPaddedQuote(t *testing.T) {
+	quote := paddedTDXQuote(t)
+	if r, err := pcs.RequestFor(quote); err != nil || r.TEE != attest.TDX {
+		t.Errorf("RequestFor = %+v, %v, want a request for TDX", r, err)
+	}
+	if _, err := world().Collateral(t.Context(), quote); err != nil {
+		t.Errorf("get the simulator's collateral: %v", err)
+	}
+}
+
+// Older nodes refuse padding, so the client must not send it.
+func TestAttestSendsNoPadding(t *testing.T) {
+	req := tokenRequest
+	req.Quote = paddedTDXQuote(t)
+	inSite(t, func(s *site) {
+		var received bytes.Buffer
+		recordAttest := func(next http.Handler) http.Handler {
+			return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == "/v1/attest" {
+					r.Body = io.NopCloser(io.TeeReader(r.Body, &received))
+				}
+				next.ServeHTTP(w, r)
+			})
+		}
+		s.node("a:1", func(n *nodeConfig) { n.build = recordAttest })
+		if _, err := s.client([]string{"a:1"}).Attest(s.Context(), req); err != nil {
+			s.Fatalf("Attest: %v", err)
+		}
+		var sent api.AttestRequest
+		if err := json.Unmarshal(received.Bytes(), &sent); err != nil {
+			s.Fatalf("decode the request that the node received: %v", err)
+		}
+		if _, err := attest.Parse(sent.Quote); err != nil {
+			s.Errorf("parse the quote that the node received: %v", err)
+		}
+	})
+}
