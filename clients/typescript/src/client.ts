@@ -155,6 +155,7 @@ export class Client {
 	#provenRevision = firstRevision;
 
 	constructor(options: Options) {
+		checkOptionTypes(options);
 		this.#options = { ...options };
 		this.#hosts = new Endpoints(options.host);
 		this.#keyVersion = options.deployment.key_version ?? 1;
@@ -430,6 +431,19 @@ export class Client {
 		const { code, detail } = await readJSON(response, maxErrorSize).catch((): Record<string, unknown> => ({}));
 		const why = describeRedirect(response) ?? asString(detail, describeGatewayError(response, response.statusText));
 		throw new HostError(asString(code, 'unknown'), init.method === 'POST' ? `${why}; the call may have run anyway` : why, response.status);
+	}
+}
+
+/** Names the option that has the wrong type. JavaScript callers often pass a file's contents without decoding or parsing them. */
+function checkOptionTypes({ cluster, deployment, key }: Options): void {
+	for (const field of ['project_id', 'code_hash', 'runtime'] as const) {
+		if (typeof deployment?.[field] !== 'string') {
+			throw new TypeError(`the option deployment has no ${field}: pass the object that JSON.parse returns for the text of deployment.json`);
+		}
+	}
+	if (typeof cluster !== 'string') throw new TypeError('the option cluster must be a string: pass the cluster_id of cluster.json');
+	if (key !== undefined && typeof key !== 'string') {
+		throw new TypeError("the option key must be a string of 64 hexadecimal digits: read the key file as text, as readFileSync(name, 'utf8') does");
 	}
 }
 

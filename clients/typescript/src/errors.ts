@@ -26,6 +26,9 @@ export class CallError extends Error {
 	/** It is safe to retry the call if this is 'not_happened'. */
 	readonly outcome: Outcome;
 
+	/** Tells a developer how to find the source lines, if functionStack has positions in a bundle. */
+	declare readonly hint?: string;
+
 	constructor(
 		/** The kind of error, such as script_error. Claviger's docs/reference/functions.md lists the codes. */
 		readonly code: string,
@@ -44,6 +47,9 @@ export class CallError extends Error {
 		super(`${code}: ${prefix}${message}${suffix}`);
 		const hadNoEffect = finalCodes.includes(code) && !fetched && !inconclusive;
 		this.outcome = hadNoEffect ? 'not_happened' : 'unknown';
+		if (/\bbundle:\d/.test(functionStack)) {
+			this.hint = "bundle:LINE:COLUMN is a position in the deployed code; in the project's folder, 'claviger fn call' and 'claviger fn logs' show source lines";
+		}
 	}
 
 	/** Whether the outcome is 'unknown'. */

@@ -1,7 +1,7 @@
 // Policies for AWS beside Go's constraints, and calls of apps on simulated AWS. It runs in Node and in browsers:
 // integration/typescript_aws_policy_test.go.
 
-import { App, AttestationError, Client, verifyAttestation, verifyQuote, type Code, type Deployment, type Policy } from '../src/index.js';
+import { App, AttestationError, Client, verifyAttestation, verifyQuote, type Code, type Policy } from '../src/index.js';
 import { fromBase64, toHex, utf8 } from '../src/bytes.js';
 import { sealRequest } from '../src/mail.js';
 
@@ -61,7 +61,7 @@ export async function run({ now, root, documents, codes, verdicts }: Setting, si
 	check('a browser without X25519', await outcome(sealRequest(new Uint8Array(32), utf8('info'), utf8('request'))), '', 'cannot use X25519');
 	Reflect.deleteProperty(crypto.subtle, 'generateKey');
 	Object.defineProperty(crypto, 'subtle', { value: undefined, configurable: true });
-	const client = new Client({ host: site, cluster: '', deployment: {} as Deployment });
+	const client = new Client({ host: site, cluster: '', deployment: { project_id: '', code_hash: '', runtime: '' } });
 	const entries = [client.call('f'), client.fetch('/'), App.at(site, policy(enclave)), verifyQuote(new Uint8Array(), undefined, policy(enclave))];
 	for (const got of await Promise.all(entries.map(outcome))) check('a page without WebCrypto', got, '', 'HTTPS');
 	Reflect.deleteProperty(crypto, 'subtle');

@@ -42,6 +42,15 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	const back = await honest.call<{ password: string }>('get', token, 'long');
 	check('a long value', back.password === long, back.password.length);
 	await refused('an exception', (e) => e instanceof CallError && e.code === 'script_error' && e.message.includes('wrong token') && e.functionStack.includes('bundle:'), honest.call('list', 'another token'));
+	await refused('a hint at the source lines', (e) => e instanceof CallError && e.hint?.includes('claviger fn call') === true, honest.call('list', 'another token'));
+	const wrongOptions: [string, unknown][] = [
+		['key', new Uint8Array(65)], ['cluster', { cluster_id: cluster }],
+		['deployment', JSON.stringify(deployment)], ['deployment', new Uint8Array(9)], ['deployment', undefined],
+	];
+	for (const [option, value] of wrongOptions) {
+		const construction = Promise.resolve().then(() => client({ [option]: value }));
+		await refused(`${option} of the type ${typeof value}`, (e) => e instanceof TypeError && e.message.startsWith(`the option ${option} `), construction);
+	}
 	await refused('no function', (e) => e instanceof CallError && e.code === 'function_not_found', honest.call('nothing'));
 	await refused('no name', (e) => e instanceof TypeError, honest.call('../x'));
 	await refused('other code', (e) => e instanceof CallError && e.code === 'code_hash_mismatch', client({ deployment: { ...deployment, code_hash: 'ab'.repeat(32) } }).call('list', token));
