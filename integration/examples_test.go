@@ -105,4 +105,7 @@ until grep -q 'Interrupt to stop' dev.log; do kill -0 $dev; sleep 0.1; done
 	if !regexp.MustCompile(`(?m)^0\.(5[5-9]|6[0-5]?)$`).MatchString(out) {
 		t.Errorf("the page promises a risk near 0.6:\n%s", out)
 	}
+	if !strings.Contains(out, "test_only_members_see_the_study") || !strings.Contains(out, "3 passed, 0 failed") {
+		t.Errorf("want the example's three tests to pass:\n%s", out)
+	}
 }

@@ -107,6 +107,18 @@ func (r *localRuntime) close() error {
 	return errors.Join(append(errs, os.RemoveAll(r.dir))...)
 }
 
+// firstSequence is the sequence number of a project's first deployment.
+const firstSequence = 1
+
+// localSettings returns the settings for a local run, which has no data from earlier code, no caller keys and no scheduled calls.
+func localSettings(settings functions.Settings) functions.Settings {
+	settings.Continues = nil
+	settings.Discards = nil
+	settings.Callers = nil
+	settings.Schedules = nil
+	return settings
+}
+
 // deploy deploys code as a new project without data, and returns a client for it. The client uses the same encrypted
 // protocol as in production.
 func (r *localRuntime) deploy(ctx context.Context, project string, code []byte, settings functions.Settings) (*functions.Client, error) {
@@ -114,12 +126,6 @@ func (r *localRuntime) deploy(ctx context.Context, project string, code []byte, 
 	if err != nil {
 		return nil, err
 	}
-
-	// A local run has no data from earlier code, no caller keys and no scheduled calls.
-	settings.Continues = nil
-	settings.Discards = nil
-	settings.Callers = nil
-	settings.Schedules = nil
 
 	c := &functions.Client{
 		Endpoint: "http://local",
@@ -132,8 +138,7 @@ func (r *localRuntime) deploy(ctx context.Context, project string, code []byte, 
 			Arguments:  settings.Limits.Arguments,
 		},
 	}
-	const firstSequence = 1
-	if _, err := c.DeployWith(ctx, r.owner, project, code, firstSequence, settings); err != nil {
+	if _, err := c.DeployWith(ctx, r.owner, project, code, firstSequence, localSettings(settings)); err != nil {
 		return c, err
 	}
 	if len(r.secrets) == 0 {

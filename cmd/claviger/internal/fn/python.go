@@ -56,7 +56,7 @@ func (p *newProject) asPython(ctx context.Context, s *cli.Streams) error {
 		p.files = append(p.files, files.New{Name: name, Content: string(raw)})
 	}
 	for _, name := range slices.Sorted(maps.Keys(interpreter.Typings)) {
-		p.files = append(p.files, files.New{Name: name, Content: string(interpreter.Typings[name])})
+		p.files = append(p.files, files.New{Name: name, Content: string(interpreter.Typings[name]) + runnerTypings[name]})
 	}
 	return nil
 }

@@ -21,6 +21,13 @@ var pythonRunner []byte
 // folders whose names begin with a dot.
 const pythonRunnerPath = ".claviger/claviger_tests.py"
 
+// runnerTypings declares for editors what the runner adds to the interpreter's modules. Each text is appended to the file that it is listed under.
+var runnerTypings = map[string]string{"typings/claviger/testing.py": `
+
+def call_as(caller: str, function: str, *args: object) -> Any:
+    """Works like call, as a caller that project.yaml lists. The function gets that name from caller.name()."""
+`}
+
 var (
 	// runnerFrames matches the traceback frames of the test runner and of the standard modules that it uses.
 	runnerFrames = regexp.MustCompile(`(?m)^  File "(\.claviger/|/lib/python[0-9.]+/(unittest/|asyncio/|contextlib\.py)).*\n`)

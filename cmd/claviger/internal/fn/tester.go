@@ -42,7 +42,7 @@ type tester struct {
 	url       string // the URL at which tests call the functions
 	testCount int    // a counter that makes the names of the projects unique
 
-	functions atomic.Pointer[client.Client] // the client for the functions of the running test
+	functions atomic.Pointer[testedProject] // the functions of the running test
 }
 
 // startServer starts the loopback server through which tests call the functions. Its URL has a random path, so that
@@ -87,9 +87,9 @@ type functionFailure struct {
 	Text    string      `json:"text"`
 }
 
-// ServeHTTP implements http.Handler. It calls the function that the last element of the path names.
+// ServeHTTP implements http.Handler. The last element of the path says what to call: FUNCTION, or FUNCTION@CALLER.
 func (t *tester) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	dir, name := path.Split(r.URL.Path)
+	dir, _ := path.Split(r.URL.EscapedPath())                         // the name of a caller may contain an escaped slash
 	if t.serverOrigin()+dir != t.url || r.Method != http.MethodPost { // dir must be the random path of t.url
 		http.NotFound(w, r)
 		return
@@ -99,7 +99,8 @@ func (t *tester) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		httpserver.Refuse(w, http.StatusBadRequest, client.CodeBadRequest, err.Error())
 		return
 	}
-	result, err := t.functions.Load().Call(r.Context(), name, args)
+	name, caller, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, dir), "@")
+	result, err := t.functions.Load().call(r.Context(), caller, name, args)
 	answer := functionAnswer{Value: result.Value, Logs: tracedLogs(t.trace, result.Logs)}
 	if refused, ok := errors.AsType[*client.CallError](err); ok {
 		answer.Logs = tracedLogs(t.trace, refused.Logs)
@@ -189,7 +190,7 @@ func (t *tester) runEach(ctx context.Context, s *cli.Streams, file string, code 
 	var list []testResult
 	for _, name := range names {
 		t.testCount++
-		functions, err := t.local.deploy(ctx, fmt.Sprintf("functions %d", t.testCount), t.source.code, t.settings)
+		functions, err := t.local.deployForTests(ctx, fmt.Sprintf("functions %d", t.testCount), t.source.code, t.settings)
 		if err != nil {
 			return nil, explainCallError(s, err, t.trace)
 		}

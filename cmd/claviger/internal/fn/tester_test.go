@@ -13,7 +13,7 @@ import (
 func TestFunctionsUnderTestAreOnASecretPath(t *testing.T) {
 	t.Parallel()
 	u := &tester{url: "http://127.0.0.1:7/SECRET/"}
-	u.functions.Store(&functions.Client{}) // knows no runtime: a call that gets there fails, and that is an answer
+	u.functions.Store(&testedProject{anonymous: &functions.Client{}}) // knows no runtime: a call that gets there fails, and that is an answer
 	for path, code := range map[string]int{
 		"/SECRET/add": http.StatusOK, "/add": http.StatusNotFound, "add": http.StatusNotFound, "": http.StatusNotFound, "/SECRE/add": http.StatusNotFound,
 		"/ET/add": http.StatusNotFound, "ET/add": http.StatusNotFound, "/SECRET/more/add": http.StatusNotFound, "//add": http.StatusNotFound,

@@ -5,6 +5,20 @@ if (IS_WORKER) ClavigerWorker.bind([], []);
 
 // call calls a function of the project as a caller does, sealed and in a transaction of its own.
 export async function call(name, ...args) {
+	return send(name, args);
+}
+
+// callAs is like call, for a caller that project.yaml lists. The function sees that name as caller.name.
+export async function callAs(who, name, ...args) {
+	return send(withCaller(name, who), args);
+}
+
+function withCaller(name, who) {
+	if (typeof who !== 'string' || who === '') throw new TypeError('the first argument must be the name of a caller in project.yaml');
+	return `${name}@${who}`;
+}
+
+async function send(name, args) {
 	const { stack } = new Error(); // names the test, which is not to be seen behind an await
 	const response = await fetch(FUNCTIONS + encodeURIComponent(name), { method: 'POST', body: JSON.stringify(args) });
 	const { value, error, logs } = await response.json();
@@ -20,9 +34,18 @@ const toWire = (text) => codesOf(new TextEncoder().encode(text)), fromWire = (co
 
 // request sends a request to a worker as client.fetch() does, and returns its Response.
 export async function request(input, init) {
+	return sendRequest('fetch', input, init);
+}
+
+// requestAs is like request, for a caller that project.yaml lists.
+export async function requestAs(who, input, init) {
+	return sendRequest(withCaller('fetch', who), input, init);
+}
+
+async function sendRequest(name, input, init) {
 	const r = new Request(typeof input === 'string' ? new URL(input, 'http://localhost') : input, init);
 	const headers = Array.from(r.headers, (field) => field.map(toWire)), body = btoa(codesOf(await r.bytes()));
-	const answer = await call('fetch', { worker: 1, method: r.method, url: r.url, headers, body });
+	const answer = await call(name, { worker: 1, method: r.method, url: r.url, headers, body });
 	if (answer?.worker !== 1) throw new TypeError("the project is not a worker: write 'worker: true' into project.yaml");
 	return new Response(answer.body === undefined ? null : bytesOf(atob(answer.body)),
 		{ status: answer.status, statusText: fromWire(answer.statusText), headers: answer.headers.map((field) => field.map(fromWire)) });

@@ -25,7 +25,7 @@ var testFile = regexp.MustCompile(`\.test\.(js|mjs|jsx|ts|mts|tsx)$`)
 
 func fnTestCommand(s *cli.Streams) *cobra.Command {
 	var f fnFlags
-	var argsFile string
+	var argsFile, caller string
 	var logs bool
 	cmd := &cobra.Command{
 		Use: "test [FUNCTION [JSON...]]", Short: "Run the project's tests, or one function, on this machine",
@@ -43,7 +43,10 @@ project's code, or calls it as callers do:
   }
 
 In Python, the tests are the functions test... of the files test_*.py and *_test.py, also those in a class Test... or a
-unittest.TestCase. They import call from claviger.testing.`,
+unittest.TestCase. They import call from claviger.testing.
+
+With call, the caller has no name. To call as one of the callers in ` + projectFile + `, use callAs('ada', 'add', ...), or call_as in
+Python. That needs no key file.`,
 		Example: `  claviger fn test --dir passwords
   claviger fn test --dir passwords list '"my long token"'`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -53,23 +56,27 @@ unittest.TestCase. They import call from claviger.testing.`,
 				if err != nil {
 					return err
 				}
-				return fnRun(cmd.Context(), s, &f, args[0], array)
+				return fnRun(cmd.Context(), s, &f, caller, args[0], array)
 			}
 			if argsFile != "" {
 				return cli.Usagef("--args requires the name of a function")
+			}
+			if caller != "" {
+				return cli.Usagef("--caller requires the name of a function; in a test, use callAs, or call_as in Python")
 			}
 			return fnTest(cmd.Context(), s, &f, logs)
 		},
 	}
 	cmd.Flags().StringVar(&f.dir, "dir", ".", "project `directory`")
 	cmd.Flags().StringVar(&argsFile, "args", "", "read the function's arguments as one JSON array from this `file`; - is standard input")
+	cmd.Flags().StringVar(&caller, "caller", "", "call the function as the caller with this `name` in "+projectFile)
 	cmd.Flags().StringVar(&f.envFile, "env-file", "", "give the functions the secrets of this .env `file`")
 	cmd.Flags().BoolVar(&logs, "logs", false, "also print the logs of passing tests")
 	return cmd
 }
 
-// fnRun calls one function on this machine.
-func fnRun(ctx context.Context, s *cli.Streams, f *fnFlags, function string, args []byte) (err error) {
+// fnRun calls one function on this machine. An empty caller is anonymous.
+func fnRun(ctx context.Context, s *cli.Streams, f *fnFlags, caller, function string, args []byte) (err error) {
 	p, source, settings, err := f.loadSource(s)
 	if err != nil {
 		return err
@@ -83,11 +90,12 @@ func fnRun(ctx context.Context, s *cli.Streams, f *fnFlags, function string, arg
 	if err != nil {
 		return err
 	}
-	c, err := local.deploy(ctx, p.Project, source.code, settings)
+	deployed, err := local.deployForTests(ctx, p.Project, source.code, settings)
 	if err != nil {
 		return explainCallError(s, err, source.sourceMap())
 	}
-	result, err := c.Call(ctx, function, args)
+	f.hasCallerKey = caller != ""
+	result, err := deployed.call(ctx, caller, function, args)
 	if err != nil {
 		return f.withAdvice(s, explainCallError(s, err, source.sourceMap()))
 	}

@@ -7,7 +7,21 @@ from contextlib import ExitStack
 from types import AsyncGeneratorType, CodeType, CoroutineType, GeneratorType
 from typing import Any
 
+from claviger import testing
+
 __all__ = ["collect", "run"]
+
+
+def call_as(caller: str, function: str, *args: object) -> Any:
+    """Works like testing.call, as a caller that project.yaml lists."""
+    if not isinstance(caller, str) or not caller:
+        raise TypeError("the first argument must be the name of a caller in project.yaml")
+    # The import of urllib.parse would slow every test down.
+    escaped = "".join(chr(byte) if bytes([byte]).isalnum() or byte in b"-_." else f"%{byte:02X}" for byte in caller.encode())
+    return testing.call(f"{function}@{escaped}", *args)
+
+
+testing.call_as = call_as  # type: ignore[attr-defined]
 
 with open("/project/.test", encoding="utf-8") as named:
     folder, file = os.path.split("/project/" + named.read())

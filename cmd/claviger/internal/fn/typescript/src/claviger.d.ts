@@ -57,8 +57,12 @@ declare const env: Readonly<Record<string, string | undefined>>;
 declare module 'claviger:test' {
 	/** Calls a function of the project as a real caller would, in a transaction of its own. */
 	export function call<T = unknown>(name: string, ...args: unknown[]): Promise<T>;
+	/** Works like call, as a caller that project.yaml lists. The function sees that name as caller.name. */
+	export function callAs<T = unknown>(caller: string, name: string, ...args: unknown[]): Promise<T>;
 	/** Sends a request to a worker. */
 	export function request(input: string | URL | Request, init?: RequestInit): Promise<Response>;
+	/** Works like request, as a caller that project.yaml lists. */
+	export function requestAs(caller: string, input: string | URL | Request, init?: RequestInit): Promise<Response>;
 	/** Throws unless the two values are deeply equal. */
 	export function equal(got: unknown, want: unknown): void;
 	export function ok(value: unknown, message?: string): asserts value;
