@@ -19,7 +19,7 @@ func (s *Service) Bindings(ctx context.Context, req api.BindingsRequest) (api.Bi
 	return s.machine.Bindings(req.After), s.finishRequest("bindings", nil)
 }
 
-// Team returns the rights of a team. It needs no authentication.
+// Team returns the members and rights of a team. It needs no authentication.
 func (s *Service) Team(ctx context.Context, name string) (api.TeamUse, error) {
 	use, err := s.findTeam(ctx, name)
 	return use, s.finishRequest("team", err)

@@ -30,7 +30,8 @@ import (
 //	15 exact key requests, the revision and root of a hold, and reports of refused key records
 //	   (also HoldReply.Changes, and the members in HoldReply and VersionsReply)
 //	16 audit trails, refusals, Build.ConfigID, and HoldReply.Unrecorded
-func KnownRevision() uint64 { return 16 }
+//	17 the members of a team, and the limit and number of its policies
+func KnownRevision() uint64 { return 17 }
 
 // Revision is the API revision of an earlier release. Its value never changes.
 //

@@ -45,7 +45,8 @@ func (c *Client) Bindings(ctx context.Context) ([]api.Binding, error) {
 	return nil, fmt.Errorf("%w: more than %d bindings", api.ErrTooLarge, len(all))
 }
 
-// Team returns the rights of a team, and how much of its quota for secrets it uses.
+// Team returns the members and rights of a team, and how much of its quotas it uses. Older nodes report no members; see
+// [api.TeamUse].
 func (c *Client) Team(ctx context.Context, name string) (api.TeamUse, error) {
 	if !api.ValidSlot(name) { // the names of teams have the same syntax as those of nodes (slots)
 		return api.TeamUse{}, fmt.Errorf("%w: team %.40q: up to %d of a-z, 0-9 and -", api.ErrMalformed, name, api.MaxSlot)

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
 )
 
 func (p *Policy) teamName() string {
@@ -36,10 +37,22 @@ func (m *Machine) Rights(team string) api.TeamRights {
 	return m.data.rightsOf(team)
 }
 
-// TeamUse returns a team's rights and the total size of its secrets. It returns false if the team does not exist.
+// TeamUse returns a team's members, its rights and the use of its quotas. It returns false if the team does not exist.
 func (m *Machine) TeamUse(team string) (use api.TeamUse, known bool) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	_, known = m.data.policies.findTeam(team)
-	return api.TeamUse{Rights: m.data.rightsOf(team), Used: m.data.secrets.usedBy(team)}, known
+	use = api.TeamUse{Rights: m.data.rightsOf(team), Used: m.data.secrets.usedBy(team)}
+	at, known := m.data.policies.findTeam(team)
+	if !known {
+		return use, false
+	}
+	t := m.data.policies.teams[at]
+	use.Policies = new(t.Team.Policies)
+	use.Created = t.Created
+	for _, wire := range t.Team.Keys {
+		if key, err := govern.ParseWire(wire); err == nil { // the service accepts no other key, and none could sign
+			use.Members = append(use.Members, key.String())
+		}
+	}
+	return use, true
 }
