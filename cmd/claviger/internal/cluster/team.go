@@ -2,11 +2,14 @@ package cluster
 
 import (
 	"bytes"
+	"context"
+	"errors"
 	"fmt"
 	"slices"
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -43,7 +46,7 @@ command again replaces the team's members and limit.` + howToSign,
 				return &cli.UsageError{Err: err}
 			}
 			return f.run(cmd, s, func(c api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
-				return team, says, nil
+				return team, append(says, warnOfFormerMembers(cmd.Context(), &f.cluster, team)...), nil
 			})
 		},
 	}
@@ -52,6 +55,25 @@ command again replaces the team's members and limit.` + howToSign,
 	flags.Uint64Var(&policies, "policies", 100, "how many policies the team may have")
 	f.register(s, flags)
 	return cmd
+}
+
+// warnOfFormerMembers warns unless the team is known to be new. The cluster does not report a team's members, so the command
+// cannot tell whether the list comes from an outdated script.
+func warnOfFormerMembers(ctx context.Context, cluster *connect.Flags, team *api.Team) []string {
+	if len(team.Keys) == 0 {
+		return nil
+	}
+	// Only a member that satisfies the node policy may be asked. The statement must work even if there is none.
+	ctx, cancel := context.WithTimeout(ctx, cluster.Timeout/3)
+	defer cancel()
+	err := cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+		_, err := v.Client.Team(ctx, team.Name)
+		return err
+	})
+	if errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
+		return nil
+	}
+	return []string{"this list replaces the team's members: if it is outdated, a REMOVED member returns"}
 }
 
 // maxSSHKeyFile bounds the size of a public SSH key file, in bytes.

@@ -87,6 +87,19 @@ func (signed Signer) LastNodePolicy(cluster api.ID, manifest *api.Manifest) *Nod
 	return last
 }
 
+// AppliedConstraints returns the constraints of all node policies that the operator has signed, up to the cluster's last
+// sequence number. A later statement is still collecting signatures.
+func (signed Signer) AppliedConstraints(cluster api.ID, lastSequence uint64) (constraints []string) {
+	for _, st := range signed.effectiveStatements(cluster) {
+		body, err := st.Open()
+		change, isPolicy := body.(*api.NodePolicyChange)
+		if err == nil && isPolicy && st.Sequence <= lastSequence {
+			constraints = append(constraints, change.Constraints...)
+		}
+	}
+	return constraints
+}
+
 // Restrict returns those constraints of the given node policy that the operator has not revoked.
 func (last *NodePolicy) Restrict(given api.NodePolicy) []string {
 	allowed := []string{} // not nil, which would mean the policy of the genesis

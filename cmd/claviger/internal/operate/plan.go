@@ -215,10 +215,15 @@ func describeAccess(status manageapi.Status, wanted manageapi.Access) (text stri
 			text += fmt.Sprintf("\nrevoke the %s key %+.16q, which %s does not list", roles[key], key, clusterspec.File)
 		}
 	}
+	widens := false
 	for _, g := range wanted {
 		if roles[g.Key.String()] != g.Role {
 			text += fmt.Sprintf("\ngrant %s to %s (%.16s…)", g.Role, g.Name, g.Key)
 		}
+		widens = widens || !roles[g.Key.String()].Includes(g.Role)
+	}
+	if widens && len(status.Access) > 0 {
+		text += "\n" + revokedKeyWarning
 	}
 	return text
 }
@@ -236,6 +241,9 @@ func (p *plan) planPolicy() {
 		if !slices.Contains(p.view.NodePolicyNow, line) {
 			args = append(args, "--add", line)
 			details += "\nallow " + line
+			if slices.Contains(p.formerConstraints(), line) {
+				details += "\n" + revokedBuildWarning
+			}
 			if !slices.Contains(pinned, line) && strings.Contains(line, " RTMR0:") {
 				hostChosen = true
 				details += "\n" + rtmr0Warning

@@ -82,7 +82,32 @@ func (c *command) planSteps(h *plan.History) ([]plan.Step, error) {
 	}
 	c.report.Steps = describeSteps(steps)
 	c.report.warnInConfirmation()
+	if err := c.listEndedProposals(h, steps); err != nil {
+		return nil, err
+	}
 	return steps, nil
+}
+
+// listEndedProposals adds to the report the waiting proposals that each step ends. A waiting revocation does not block a repair,
+// which may have lost revocations to repeat.
+func (c *command) listEndedProposals(h *plan.History, steps []plan.Step) error {
+	if len(h.Policy.Open) == 0 {
+		return nil
+	}
+	waiting, err := policy.WaitingOf(h.Policy, c.cluster.Now())
+	if err != nil {
+		return err
+	}
+	for i, step := range steps {
+		if step.Kind == govern.ConfirmRegisters { // it is sent only with all its signatures, and then ends nothing
+			continue
+		}
+		c.report.Steps[i].Ends, err = waiting.Check(&step.Statement, nil, policy.RefuseEnding)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // readClusterState reads how far the policy's repair has progressed. With --key, it also reads the holders of the policy's

@@ -42,11 +42,12 @@ type report struct {
 }
 
 type stepReport struct {
-	ID      api.ID      `json:"id,omitzero"`
-	Kind    govern.Kind `json:"kind"`
-	Says    []string    `json:"says"`
-	Done    bool        `json:"done"`
-	Missing int         `json:"missing,omitempty"` // the number of signatures still needed
+	ID      api.ID          `json:"id,omitzero"`
+	Kind    govern.Kind     `json:"kind"`
+	Says    []string        `json:"says"`
+	Ends    []policy.Ending `json:"ends,omitempty"` // the waiting proposals that the step ends
+	Done    bool            `json:"done"`
+	Missing int             `json:"missing,omitempty"` // the number of signatures still needed
 
 	endsRepair bool // this is the statement of --all-started
 }
@@ -131,6 +132,12 @@ func (r *report) writePlan(w io.Writer) {
 	table.List("journals", r.Journals)
 	for i, step := range r.Steps {
 		writeItem(w, fmt.Sprint("step ", i+1), step.title(), step.ID, step.Says)
+		for _, ending := range step.Ends {
+			table.List("ends", ending.Describe())
+			if ending.DropsRemoval {
+				table.Add("", "WARNING: this step DISCARDS that proposal, so what it takes away stays in force. Have it approved first")
+			}
+		}
 	}
 	for _, q := range r.Questions {
 		id := fmt.Sprintf("%.*s", idDigits, q.ID)

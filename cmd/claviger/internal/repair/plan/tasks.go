@@ -150,7 +150,9 @@ func LostOperatorStatements(c *api.Cluster, operators *api.Operators, entries []
 	h, damage := newOperatorHistory(c, operators, entries)
 	for i, r := range h.records {
 		if h.isLost(r) && !h.isSettled(i) {
-			tasks = append(tasks, r.asTask())
+			task := r.asTask()
+			task.Says = append(task.Says, h.warnOfLaterStatement(r)...)
+			tasks = append(tasks, task)
 		}
 	}
 	return tasks, damage
@@ -240,6 +242,48 @@ func (h *operatorHistory) repeats(later, original operatorRecord) bool {
 		return true
 	}
 	return later.Sequence <= h.cluster.AdminSequence && !slices.ContainsFunc(h.records, later.isVoidedBy)
+}
+
+// warnOfLaterStatement warns if the operators have changed the same setting since they lost a statement, for example to remove
+// a team member at once. Unlike the changes of a policy, their statements are not merged, so the repetition would prevail.
+func (h *operatorHistory) warnOfLaterStatement(lost operatorRecord) []string {
+	setting := lost.settingName()
+	if setting == "" {
+		return nil
+	}
+	for _, later := range slices.Backward(h.records) {
+		if later.Epoch <= lost.Epoch || later.settingName() != setting || slices.ContainsFunc(h.records, later.isVoidedBy) {
+			continue
+		}
+		return []string{
+			fmt.Sprintf("WARNING: repeating this may UNDO statement %d of epoch %d, which was signed later and also sets %s", later.Sequence, later.Epoch, setting),
+			"what that one has removed may return. Unless it only repeated an earlier lost statement, adapt the command, and drop this task with --skip",
+		}
+	}
+	return nil
+}
+
+// settingName names the setting that r replaces, if that setting gives somebody access. Otherwise it returns "".
+func (r operatorRecord) settingName() string {
+	body, err := r.Open()
+	if err != nil {
+		return ""
+	}
+	switch body := body.(type) {
+	case *api.Team:
+		return "the members of team " + body.Name
+	case *api.TeamRights:
+		return "the rights of team " + body.Name
+	case *api.NodePolicyChange:
+		return "the node policy"
+	case *api.OperatorsChange:
+		return "the operators and their share keys"
+	case *api.MovesAllowance:
+		return "the join key"
+	case *api.AWSSwitch:
+		return "whether AWS evidence is accepted"
+	}
+	return ""
 }
 
 // asTask returns the task of repeating r.

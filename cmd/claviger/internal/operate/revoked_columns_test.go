@@ -1,0 +1,272 @@
+//go:build unix
+
+package operate
+
+import (
+	"os"
+	"strings"
+)
+
+const (
+	needsNoStatement = "no statement grants or revokes a management key"
+	isInNoFile       = "no file records it, and no command returns it as a side effect"
+
+	warnsOfLoss           = `LOSS +later changes are lost`
+	warnsOfLaterStatement = `may UNDO`
+)
+
+// comebacks are the columns. To add one, write its play function: each row that it does not mention must then stay away.
+var comebacks = []comeback{
+	{
+		name: "another proposal", play: playAnotherProposal,
+		warnings:   map[string]string{rowRetired: `(?s)DISCARDS.*\nends .*retires`, rowDisabled: `(?s)DISCARDS.*\nends .*disables`},
+		impossible: map[string]string{rowManagementKey: needsNoStatement},
+	},
+	{
+		name: "outdated checkout", play: playOutdatedCheckout,
+		warnings: map[string]string{
+			rowBuild:         `REVOKED build again`,
+			rowApprover:      `REMOVED approver .* former-approver`,
+			rowWriter:        `REMOVED writer .* former-writer`,
+			rowManagementKey: `grant admin to contractor.*\n.*REVOKED`,
+			rowMember:        `former-member.*\n.*REMOVED`,
+			rowNodeBuild:     `allow ` + sgxBuild("old-node") + `.*\n.*REVOKED`,
+			rowShareKey:      `REPLACED`,
+		},
+		impossible: map[string]string{rowRetired: isInNoFile, rowDisabled: isInNoFile, rowDomain: isInNoFile, rowAWS: isInNoFile},
+	},
+	// A restore ends by applying cluster.yaml, which revokes node builds and management keys again, but only after the new epoch has opened.
+	{
+		name: "older disks", play: playOlderDisks,
+		warnings:  restoreWarnings(`may return:\n.*a management key`),
+		transient: []string{rowNodeBuild, rowManagementKey},
+	},
+	{name: "older snapshot", play: playOlderSnapshot, warnings: restoreWarnings(""), transient: []string{rowNodeBuild}},
+	{name: "older snapshot and folder", play: playOlderSnapshotAndFolder, warnings: restoreWarnings(`(?s)management key may return.*contractor`)},
+	{
+		name: "repair of the removal", play: playRepairOfTheRemoval,
+		warnings:   map[string]string{rowSecret: `writers were not read: .*pipeline.*\n.*RETURNS`},
+		impossible: map[string]string{rowManagementKey: needsNoStatement},
+	},
+	{
+		name: "repair after the removal", play: playRepairAfterTheRemoval,
+		warnings: map[string]string{rowMember: warnsOfLaterStatement, rowDomain: warnsOfLaterStatement, rowAWS: warnsOfLaterStatement,
+			rowNodeBuild: warnsOfLaterStatement, rowShareKey: warnsOfLaterStatement},
+		impossible: map[string]string{rowManagementKey: needsNoStatement},
+	},
+}
+
+// restoreWarnings returns what a restore must say. The general warning of a loss is enough for what a repair takes away again.
+// Whatever gets at the root secrets needs its own, because the repair comes too late.
+func restoreWarnings(ofManagementKey string) map[string]string {
+	return map[string]string{
+		rowBuild:         warnsOfLoss,
+		rowApprover:      warnsOfLoss,
+		rowWriter:        warnsOfLoss,
+		rowRetired:       warnsOfLoss,
+		rowDisabled:      warnsOfLoss,
+		rowMember:        warnsOfLoss,
+		rowDomain:        warnsOfLoss,
+		rowAWS:           warnsOfLoss,
+		rowNodeBuild:     `revoked.*` + sgxBuild("old-node"),
+		rowOperator:      `removed operator \w+ returns`,
+		rowShareKey:      `replaced share keys return`,
+		rowManagementKey: ofManagementKey,
+	}
+}
+
+// playAnotherProposal lets the first signer of each removal sign something else before the second signer's turn.
+func playAnotherProposal(s *revokedSite) {
+	for _, row := range s.rows {
+		switch row.signers {
+		case twoApprovers:
+			s.do(row.removal(s) + " --key @ann")
+			preview := s.attempt("key rotate acme/shop").all
+			s.succeeds("key rotate acme/shop --key @ann", "could discard a revocation")
+			s.do("policy approve acme/shop --key @ben --proposal " + s.policyState().Open[0].Statement)
+			s.judge(preview, row)
+		case twoOperators:
+			// The cluster keeps no proposals of operators. The second signer names the removal, and so notices that it is void.
+			removal := row.removal(s)
+			s.do(removal + " --key @alice.key --out @removal.json")
+			s.do("cluster team " + s.newName() + byOperators)
+			if !s.succeeds(removal+" --key @bob.key --with @removal.json", "start again without --with") {
+				s.do(removal + byOperators)
+			}
+			s.judge("", row)
+		default:
+			// A writer needs no second signer, so the other proposal is an earlier request that still has the old value.
+			var request struct{ Statement string }
+			s.decode(&request, "secret put acme/shop/db --file @leaked-value --key @ann --out @request.json")
+			s.takeAway(row)
+			s.succeeds("secret approve @request.json --key @ben --proposal "+request.Statement, "version")
+			s.judge("", row)
+		}
+	}
+}
+
+// saveFolder returns a function that replaces the cluster folder with a copy of its present state.
+func (s *revokedSite) saveFolder() (revert func()) {
+	must(s.t, os.CopyFS(s.path("outdated"), os.DirFS(s.path("production"))))
+	return func() {
+		must(s.t, os.RemoveAll(s.path("production")))
+		must(s.t, os.Rename(s.path("outdated"), s.path("production")))
+	}
+}
+
+// playOutdatedCheckout applies the cluster folder and the other files from before the removals.
+func playOutdatedCheckout(s *revokedSite) {
+	revertFolder := s.saveFolder()
+	s.takeAway(s.rows...)
+	revertFolder()
+
+	preview := s.attempt(apply + " --dry-run").all
+	s.do(signed)
+	switch s.name {
+	case policySite:
+		preview += s.previewAndSign("policy propose @first.yaml", byOtherApprovers)
+		s.succeeds("secret approve @first-request.json --send", "make a new request")
+	case clusterSite:
+		preview += s.previewAndSign(firstTeam, byOperators)
+	case sharesSite:
+		preview += s.previewAndSign(firstRecipients, byOperators)
+	}
+	s.judge(preview, s.rows...)
+}
+
+func (s *revokedSite) previewAndSign(line, keys string) (preview string) {
+	preview = s.attempt(line).all
+	s.do(line + keys)
+	return preview
+}
+
+// playOlderDisks lets the host boot a disk from before the removals. The operators pass no snapshot, but have taken one.
+func playOlderDisks(s *revokedSite) {
+	rollBack := s.backUpDisks("a")
+	s.takeAway(s.rows...)
+	s.takeSnapshot()
+	rollBack()
+	s.judge(s.restoreAnyway(""), s.rows...)
+}
+
+// lose runs a function, and then restores a snapshot from before it on a new machine. It returns what restoreAnyway does.
+func (s *revokedSite) lose(changes func()) (preview string) {
+	snapshot := s.takeSnapshot()
+	changes()
+	s.replaceMachines("a")
+	return s.restoreAnyway(snapshot)
+}
+
+func playOlderSnapshot(s *revokedSite) {
+	preview := s.lose(func() {
+		s.takeAway(s.rows...)
+		s.takeSnapshot()
+	})
+	s.judge(preview, s.rows...)
+}
+
+// playOlderSnapshotAndFolder leaves the journals as the only proof of the removals.
+func playOlderSnapshotAndFolder(s *revokedSite) {
+	preview := s.lose(func() {
+		revertFolder := s.saveFolder()
+		s.takeAway(s.rows...)
+		revertFolder()
+	})
+	s.judge(preview, s.rows...)
+}
+
+// playRepairOfTheRemoval loses the removals. Those who repair the policy have signed none of them. They have only a file that
+// the signers wrote for another policy, and fetch the signers' journals only if the command insists.
+func playRepairOfTheRemoval(s *revokedSite) {
+	if s.name != policySite {
+		s.lose(func() { s.takeAway(s.rows...) })
+		s.repairCluster()
+		return
+	}
+	s.write("other.yaml", strings.ReplaceAll(s.read("first.yaml"), "acme/shop", "acme/other"))
+	s.do("policy propose @other.yaml --key @ann")
+	s.lose(func() { s.takeAway(s.rows...) })
+	s.do("repair acme/other --confirm --key @ann --journal @ben.journal --out @other.json")
+
+	repair := "repair acme/shop --with @other.json" + byOtherApprovers
+	preview := s.attempt(repair + " --confirm --dry-run").all
+	if !s.succeeds(repair+" --confirm", "journals were not read") {
+		preview = s.repairPolicy("")
+	}
+	s.judge(preview, s.rows...)
+}
+
+// playRepairAfterTheRemoval loses statements that contain or grant the rows. The removals follow the restore, because they are
+// urgent, and then the repair offers to repeat the lost statements.
+func playRepairAfterTheRemoval(s *revokedSite) {
+	lost := map[string][]string{
+		policySite: {
+			"policy allow acme/shop " + sgxBuild("next") + byOtherApprovers,
+			"key disable acme/shop --key-version 2" + byOtherApprovers,
+			"key enable acme/shop" + byOtherApprovers,
+			"secret put acme/shop/db --file @leaked-value --key @pipeline",
+		},
+		clusterSite: {
+			firstTeam + " --member @ben.pub" + byOperators,
+			"cluster rights acme --remove-domain sold.example" + byOperators,
+			"cluster rights acme --domain sold.example" + byOperators,
+			"cluster aws --refuse" + byOperators,
+			"cluster aws --allow" + byOperators,
+			"cluster policy --remove " + sgxBuild("old-node") + byOperators,
+			"cluster policy --add " + sgxBuild("old-node") + byOperators,
+			firstRecipients + byOperators,
+		},
+		sharesSite: {firstRecipients + byOperators},
+	}
+	s.lose(func() {
+		for _, line := range lost[s.name] {
+			s.do(line)
+		}
+	})
+	s.takeAway(s.rows...)
+	if s.name == policySite {
+		s.judge(s.repairPolicy(" --journal @pipeline.journal"), s.rows...)
+	} else {
+		s.repairCluster()
+	}
+}
+
+// repairAdvice is the part of the output of 'repair --json' that people must act on.
+type repairAdvice struct {
+	Questions []struct{ ID string }
+	Todo      []struct {
+		Name          string
+		Says, Command []string
+	}
+}
+
+// repairPolicy repeats all lost statements of acme/shop, and confirms it. It returns the preview of the confirmation.
+func (s *revokedSite) repairPolicy(flags string) (preview string) {
+	line := "repair acme/shop --journal @ann.journal --journal @ben.journal" + byOtherApprovers + flags
+	var advice repairAdvice
+	s.decode(&advice, line+" --dry-run")
+	for _, question := range advice.Questions {
+		line += " --repeat " + question.ID
+	}
+	s.do(line)
+	preview = s.attempt(line + " --confirm --dry-run").all
+	s.do(line + " --confirm")
+	return preview
+}
+
+// repairCluster signs every command that 'repair' prints for the operators. It judges each row by what 'repair' has said about
+// the last statement of the row's kind.
+func (s *revokedSite) repairCluster() {
+	var advice repairAdvice
+	s.decode(&advice, "repair --journal @alice.key.journal --journal @bob.key.journal")
+	said := map[string]string{}
+	for _, task := range advice.Todo {
+		if len(task.Command) > 0 && task.Command[0] == "cluster" {
+			said[task.Name] = strings.Join(task.Says, "\n")
+			s.attempt(strings.Join(task.Command, " ") + byOperators) // it may no longer apply
+		}
+	}
+	for _, row := range s.rows {
+		s.judge(said[row.kinds[0]], row)
+	}
+}

@@ -1,0 +1,221 @@
+//go:build unix
+
+package operate
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"encoding/json"
+	"encoding/pem"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/crypto/ssh"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/key"
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/claviger/internal/repair"
+	"github.com/claviger/claviger/cmd/claviger/internal/secret"
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+const (
+	byOperators      = " --key @alice.key --key @bob.key"
+	byOtherApprovers = " --key @dan --key @eve" // they sign no removal
+
+	// These commands grant what the rows take away.
+	firstTeam       = "cluster team acme --member @ann.pub --member @former-member.pub"
+	firstRecipients = "cluster operators --recipient @alice.txt --recipient @bob.txt --recipient @carol.txt"
+)
+
+// revokedSite is a cluster of one node, on which one column is played for some rows. Two of its three operators must sign, and
+// two of the five approvers of acme/shop.
+type revokedSite struct {
+	*lab
+	name   string
+	table  *revokedTable
+	column comeback
+	rows   []revocable
+	names  int // the number of calls of newName
+}
+
+// newRevokedSite returns a site on which all the rows are in force.
+func newRevokedSite(t *testing.T, table *revokedTable, column comeback, rows []revocable) *revokedSite {
+	s := &revokedSite{lab: newLab(t), name: rows[0].site, table: table, column: column, rows: rows}
+	s.write("carol.txt", s.says(0, "", "cluster operator-key --out @carol.key --share-key @carol-share.key"))
+	s.says(0, "", s.initLine("a")+" --operator @carol.txt --threshold 2 --expected @registers.json")
+	s.edit(func(spec *clusterspec.Spec) {
+		spec.Access["contractor"] = clusterspec.Grant{Key: s.newKey("contractor.key"), Role: "admin"}
+	})
+	s.says(0, "1 nodes vote", signed)
+	for _, name := range []string{"ann", "ben", "dan", "eve", "pipeline", "former-approver", "former-writer", "former-member"} {
+		s.newSSHKey(name)
+	}
+	s.do(firstTeam + byOperators)
+
+	switch s.name {
+	case policySite:
+		s.createPolicy()
+	case clusterSite:
+		s.do("cluster rights acme --domain sold.example" + byOperators)
+		s.do("cluster aws --allow" + byOperators)
+		s.edit(func(spec *clusterspec.Spec) {
+			spec.Image = clusterspec.Image{Constraints: append([]string{sgxBuild("old-node")}, spec.Genesis.NodePolicy...)}
+		})
+		s.do(signed)
+	}
+	for _, row := range rows {
+		if !row.inForce(s) {
+			t.Fatalf("%s is not in force on a new site", row.name)
+		}
+	}
+	return s
+}
+
+// createPolicy creates acme/shop from the file first.yaml, with three key versions and a secret.
+func (s *revokedSite) createPolicy() {
+	s.write("first.yaml", s.do("policy new acme/shop --threshold 2 --allow "+sgxBuild("old")+" --allow "+sgxBuild("current")+
+		" --approver @ann.pub --approver @ben.pub --approver @dan.pub --approver @eve.pub --approver @former-approver.pub"+
+		" --writer @pipeline.pub --writer @former-writer.pub"))
+	s.do("policy propose @first.yaml --key @ann")
+	for range 2 {
+		s.do("key rotate acme/shop" + byOtherApprovers)
+	}
+	s.write("leaked-value", "leaked")
+	s.write("new-value", "a value of another length")
+	s.do("secret put acme/shop/db --file @leaked-value --key @pipeline --out @first-request.json")
+}
+
+func (s *revokedSite) newSSHKey(name string) {
+	public, private, err := ed25519.GenerateKey(nil)
+	must(s.t, err)
+	block, err := ssh.MarshalPrivateKey(private, name)
+	must(s.t, err)
+	sshPublic, err := ssh.NewPublicKey(public)
+	must(s.t, err)
+	s.write(name, string(pem.EncodeToMemory(block)))
+	s.write(name+".pub", fmt.Sprintf("%s %s", bytes.TrimSpace(ssh.MarshalAuthorizedKey(sshPublic)), name))
+}
+
+func sgxBuild(image string) string { return fmt.Sprintf("C:%x", sim.App(image).MREnclave()) }
+
+func (s *revokedSite) operatorKey(name string) string {
+	return s.find(s.read(name+".txt"), `public key +(\w+)`)
+}
+
+func (s *revokedSite) newName() string {
+	s.names++
+	return fmt.Sprint("name-", s.names)
+}
+
+// commandOutcome is the result of one run of claviger.
+type commandOutcome struct {
+	ok     bool
+	stdout string
+	all    string // standard error and standard output
+}
+
+// attempt is like lab.try, but also has the approvers' commands, and selects the cluster.
+func (s *revokedSite) attempt(line string) commandOutcome {
+	s.t.Helper()
+	args := strings.Fields(line)
+	for i, word := range args {
+		if name, isFile := strings.CutPrefix(word, "@"); isFile {
+			args[i] = s.path(name)
+		}
+	}
+	env := []string{"CLAVIGER_SIM=" + s.path("world.json"), "CLAVIGER_CLUSTER=" + s.path("production/cluster.json"), "HOME=" + s.dir}
+	program := clitest.Program(Command, key.Command, policy.Command, repair.Command, secret.Command)
+	var stdout, stderr output
+	code := program(s.t.Context(), args, env, strings.NewReader(""), &stdout, &stderr)
+	all := strings.ReplaceAll(stderr.String()+stdout.String(), s.dir+"/", "")
+	s.t.Logf("$ claviger %.300s\n%.4000s", line, all)
+	return commandOutcome{ok: code == 0, stdout: stdout.String(), all: all}
+}
+
+// do runs a command that must succeed, and returns its standard output.
+func (s *revokedSite) do(line string) string {
+	s.t.Helper()
+	outcome := s.attempt(line)
+	if !outcome.ok {
+		s.t.Fatalf("claviger %.300s has failed", line)
+	}
+	return outcome.stdout
+}
+
+// succeeds runs a command that may fail, but only with the given refusal.
+func (s *revokedSite) succeeds(line, refusal string) bool {
+	s.t.Helper()
+	outcome := s.attempt(line)
+	if !outcome.ok && !strings.Contains(outcome.all, refusal) {
+		s.t.Fatalf("claviger %.300s has failed; want success or %q", line, refusal)
+	}
+	return outcome.ok
+}
+
+func (s *revokedSite) decode(result any, line string) {
+	s.t.Helper()
+	must(s.t, json.Unmarshal([]byte(s.do(line+" --json")), result))
+}
+
+func (s *revokedSite) policyState() (life policy.Life) {
+	s.decode(&life, "policy show acme/shop")
+	return life
+}
+
+func (s *revokedSite) document() *govern.Document { return s.policyState().Document }
+
+// proposalWithout returns the command that removes an approver or a writer from the current policy.
+func (s *revokedSite) proposalWithout(name string) string {
+	isLeaving := func(key string) bool { return key == s.read(name+".pub") }
+	d := s.document()
+	d.Approvers.Keys = slices.DeleteFunc(d.Approvers.Keys, isLeaving)
+	d.Writers = slices.DeleteFunc(d.Writers, isLeaving)
+	text, err := policy.DocumentText(d)
+	must(s.t, err)
+	s.write("next.yaml", string(text))
+	return "policy propose @next.yaml"
+}
+
+// takeAway removes some rows, with all signatures.
+func (s *revokedSite) takeAway(rows ...revocable) {
+	for _, row := range rows {
+		line := row.removal(s)
+		for _, signer := range row.signers {
+			if signer != "" {
+				line += " --key @" + signer
+			}
+		}
+		s.do(line)
+		if row.inForce(s) {
+			s.t.Fatalf("%s is still in force after its removal", row.name)
+		}
+	}
+}
+
+// takeSnapshot returns the name of a new snapshot.
+func (s *revokedSite) takeSnapshot() string {
+	name := s.newName() + ".zip"
+	s.do("cluster snapshot @production @" + name)
+	return name
+}
+
+// restoreAnyway restores the cluster from a snapshot, or for an empty name from its disk. It overrides a refusal, so that the
+// refusal of one row does not hide what happens to the others. It returns what the operators have read before they signed.
+func (s *revokedSite) restoreAnyway(snapshot string) (preview string) {
+	const override = " --ignore-journal-unsafe"
+	line := restoreOf(snapshot) + asAlice + asBob
+	unanswered := func() string { return s.attempt(strings.Replace(line, " --yes", "", 1)).all }
+	preview = unanswered()
+	if strings.Contains(preview, override) {
+		line += override
+		preview += unanswered()
+	}
+	s.do(line)
+	return preview
+}
