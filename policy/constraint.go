@@ -196,6 +196,8 @@ func (c *clauses) addToken(token string, seen map[string]bool) (string, *ParseEr
 	}
 	isFlag := slices.Contains(flagTokens, key)
 	switch {
+	case !hasColon && strings.Count(key, "/") == 1:
+		return "", newParseError(key, ErrUnknown, "if this is a policy's name, write its id instead, which 'claviger policy show TEAM/NAME --constraint' prints")
 	case !slices.Contains(canonicalOrder, key):
 		return "", newParseError(key, ErrUnknown, "known tokens, in capitals: %s", strings.Join(canonicalOrder, " "))
 	case seen[key] && !slices.Contains(repeatableTokens, key):
