@@ -15,9 +15,10 @@ func TestEnclavesTakeOnlyListedInputsFromTheHost(t *testing.T) {
 		mount    string
 		fromHost []string
 	}{
-		"deploy/ego/clavigerd/enclave.json":             {mount: "/var/lib/clavigerd"},
-		"deploy/ego/claviger-fn/enclave.json":           {mount: "/var/lib/claviger-fn"},
-		"cmd/claviger/internal/dev/newapp/enclave.json": {mount: "/data", fromHost: appSettings},
+		"deploy/ego/clavigerd/enclave.json":              {mount: "/var/lib/clavigerd"},
+		"deploy/ego/claviger-fn/enclave.json":            {mount: "/var/lib/claviger-fn"},
+		"cmd/claviger/internal/dev/newapp/enclave.json":  {mount: "/data", fromHost: appSettings},
+		"cmd/claviger/internal/dev/newseal/enclave.json": {mount: "/data", fromHost: appSettings},
 	} {
 		var settings struct {
 			Debug  bool

@@ -130,9 +130,22 @@ var importTable = map[string]rule{
 		"enclave/seal", "internal/platform", "internal/platform/addressbook", "kds/client",
 	}},
 	"internal/lifecycle/stores": {may: []string{
-		"enclave/persist", "enclave/secret", "internal/backup", "internal/lifecycle/workloadkeys", "kds/api",
-		"kds/client", "policy",
+		"enclave/persist", "enclave/secret", "internal/backup", "internal/lifecycle/admission",
+		"internal/lifecycle/workloadkeys", "kds/api", "kds/client",
 	}},
+	"internal/lifecycle/admission": {may: []string{"internal/lifecycle/workloadkeys", "kds/api", "policy"}},
+	"internal/lifecycle/blobs":     {may: []string{"enclave/seal", "internal/lifecycle/workloadkeys", "kds/api"}},
+
+	".": {may: []string{"enclave/seal", "internal/sealing"}},
+	"internal/sealing": {may: []string{
+		"attest/ratls", "enclave/seal", "enclave/secret", "internal/lifecycle/blobs", "internal/lifecycle/holder",
+		"internal/lifecycle/workloadkeys", "internal/platform", "internal/platform/clusterfile", "internal/refusal",
+		"internal/startup", "kds/api", "kds/client",
+	}},
+	"internal/startup": {may: []string{
+		"attest/ratls", "internal/lifecycle/admission", "internal/lifecycle/holder", "internal/platform",
+		"internal/platform/clusterfile", "internal/vsock", "kds/api", "policy",
+	}, sim: true}, // without it by the tags ego and nosim
 
 	"internal/lifecycle/workloadkeys":                  {may: []string{"enclave/secret", "kds/api", "kds/client"}},
 	"internal/lifecycle/workloadkeys/workloadkeystest": {may: []string{"enclave/secret", "internal/lifecycle/workloadkeys", "kds/api"}},
@@ -353,7 +366,7 @@ var importTable = map[string]rule{
 	}},
 
 	"enclave/files":                         {may: []string{"enclave/persist"}},
-	"enclave/app":                           {may: []string{"*"}, sim: true}, // without it by the tag nosim
+	"enclave/app":                           {may: []string{"*"}},
 	"enclave/app/apptest":                   {may: []string{"*", "internal/sim/simcluster"}, sim: true},
 	"enclave/persist/postgres":              {may: []string{"enclave/persist"}},
 	"enclave/persist/postgres/postgrestest": {},
@@ -413,7 +426,7 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/files": {may: []string{
 		"attest", "attest/paste", "cmd/internal/cli", "raftstore/archive/file",
 	}},
-	"cmd/claviger/internal/connect":    {may: []string{"*", "cmd/internal/cli", "cmd/internal/manageapi"}, sim: true},
+	"cmd/claviger/internal/connect":    {may: []string{"*", "cmd/internal/cli", "cmd/internal/manageapi", "cmd/internal/userinput"}, sim: true},
 	"cmd/claviger/internal/collateral": group(),
 	"cmd/claviger/internal/firmware":   group("cmd/claviger/internal/gcefirmware"),
 	"cmd/claviger/internal/quote":      group("cmd/claviger/internal/collateral"),

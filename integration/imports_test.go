@@ -60,6 +60,9 @@ func (r rule) refuses(imp string) string {
 		}
 	}
 	own, ours := strings.CutPrefix(imp, module+"/")
+	if imp == module {
+		own, ours = ".", true
+	}
 	switch {
 	case !ours:
 		return ""
@@ -205,7 +208,7 @@ func TestImportTable(t *testing.T) {
 func TestProductionLinksNoSimulator(t *testing.T) {
 	t.Parallel()
 	daemons := []string{"cmd/clavigerd", "cmd/claviger-fn", "cmd/claviger-guest"}
-	for tags, binaries := range map[string][]string{"": daemons, "ego": append([]string{"enclave/app"}, daemons...), "nosim": {"enclave/app"}} {
+	for tags, binaries := range map[string][]string{"": daemons, "ego": append([]string{".", "enclave/app"}, daemons...), "nosim": {".", "enclave/app"}} {
 		for _, binary := range binaries {
 			t.Run(binary+" tags="+tags, func(t *testing.T) {
 				t.Parallel()

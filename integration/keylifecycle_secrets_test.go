@@ -27,6 +27,7 @@ const secretMarker = "marker-5e1f0c9a-"
 var policyKinds = []userKind{
 	{"secrets", "secrets", "cmd/internal/guest.RunCommand", func(c *column) keyUser { return &secretUser{dataless: dataless{guestUser: guestUser{c}}} }},
 	{"certificates", "tls", "cmd/internal/guest.RunCommand", func(c *column) keyUser { return &certificateUser{dataless: dataless{guestUser: guestUser{c}}} }},
+	{"`claviger.Open`", "sealed", "internal/sealing", func(c *column) keyUser { return &sealingUser{guestUser: guestUser{c}} }},
 }
 
 // dataless is a user in a guest that has nothing on its disk, and needs no version of a key.
@@ -197,8 +198,8 @@ func TestKeyLifecycleSecretsAfterALoss(t *testing.T) {
 	t.Parallel()
 	y := newYearWorld(t, "")
 	n := y.addTenant("shop", true)
-	y.nodes["b"].Kill() // so that c has the first values
-	y.openUsers(n, policyKinds)
+	y.nodes["b"].Kill()             // so that c has the first values
+	y.openUsers(n, policyKinds[:2]) // secrets and certificates
 	u := n.users[0].keyUser.(*secretUser)
 	put := func(text string, names ...string) {
 		for _, name := range names {

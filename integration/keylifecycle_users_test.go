@@ -80,6 +80,9 @@ var withoutColumn = map[string]string{
 	"internal/lifecycle/workloadkeys/workloadkeystest": "it is a fake for tests",
 	"internal/lifecycle/keyroot":                       "it is a part of disks and enclave/seal",
 	"internal/lifecycle/stores":                        "it is the stores of apps and function hosts",
+	".":                                                "internal/sealing implements it",
+	"internal/lifecycle/blobs":                         "it is a part of internal/sealing and enclave/app",
+	"internal/lifecycle/admission":                     "it only explains refusals",
 	"kds/client":                                       "the other users get their keys through it",
 }
 
@@ -162,7 +165,7 @@ func (c *column) save() error {
 func TestKeyLifecycleCoversEveryWorkload(t *testing.T) {
 	t.Parallel()
 	found, known := usersOfKeys(t), maps.Clone(withoutColumn)
-	for _, kind := range userKinds {
+	for _, kind := range slices.Concat(userKinds, policyKinds) {
 		known[kind.source] = kind.title
 	}
 	for _, name := range found {

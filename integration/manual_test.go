@@ -23,7 +23,7 @@ func TestManual(t *testing.T) {
 	env := readerEnvironment(installCommands(t))
 	for name, follow := range map[string]func(*pageReader){
 		"first-key": followFirstKey, "existing-service": followExistingService, "first-app": followAppGuides, "first-function": followFirstFunction,
-		"approvers": followApproverGuides, "evidence": followEvidenceGuides, "audit": followAuditGuide,
+		"approvers": followApproverGuides, "evidence": followEvidenceGuides, "audit": followAuditGuide, "sealing": followSealing,
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newPageReader(t, env)
@@ -44,7 +44,7 @@ func newPageReader(t *testing.T, env []string) *pageReader {
 	return &pageReader{newUser: &newUser{t: t, dir: t.TempDir(), env: slices.Clone(env), port: port}, adapt: strings.NewReplacer(changes...)}
 }
 
-// sourceFlag returns the replacement that the app tutorial asks for after a build with -trimpath, and nothing after other builds.
+// sourceFlag returns the replacements that the Go tutorials ask for after a build with -trimpath, and nothing after other builds.
 func sourceFlag(t *testing.T) []string {
 	t.Helper()
 	if _, file, _, _ := runtime.Caller(0); filepath.IsAbs(file) {
@@ -54,7 +54,11 @@ func sourceFlag(t *testing.T) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return []string{"$ claviger init app notes", "$ claviger init app notes --source " + remedy.Path(checkout)}
+	source := " --source " + remedy.Path(checkout)
+	return []string{
+		"$ claviger init app notes", "$ claviger init app notes" + source,
+		"$ claviger init seal orders", "$ claviger init seal orders" + source,
+	}
 }
 
 // installCommands installs the commands as the first tutorial says, and returns their folder.

@@ -34,7 +34,7 @@ var (
 	typedCommand   = regexp.MustCompile(`^((?:.*\\\n)*.*)\n((?s).*)`)
 	setsVariable   = regexp.MustCompile(`^((?:export )?)([A-Z0-9_]+)=(\S+|\$\(.*\))$`)
 	startsServer   = regexp.MustCompile(`^claviger (dev|agent|sim pcs)\b|notes/notes$`)
-	showsError     = regexp.MustCompile(`(?m)^claviger [a-z ]+: |level=ERROR`)
+	showsError     = regexp.MustCompile(`(?m)^claviger [a-z ]+: |level=ERROR|^exit status 1$`)
 	shortenedValue = regexp.MustCompile(`[0-9a-f]{16}…`)
 	omittedLines   = regexp.MustCompile(`(?m)^((\{"level":"WARN","msg":")?using the simulator in |signing for cluster |go: downloading |waiting for .*, for at most ).*\n`)
 )
@@ -72,6 +72,10 @@ func (r *pageReader) followPage(name string) {
 func (r *pageReader) typeCommand(command, shown string) {
 	r.t.Helper()
 	command = shortenedValue.ReplaceAllStringFunc(command, func(short string) string { return r.values[short] })
+	if strings.HasPrefix(command, "cd ") {
+		r.variables += command + " || exit\n"
+		return
+	}
 	if variable := setsVariable.FindStringSubmatch(command); variable != nil {
 		export, name := variable[1], variable[2]
 		value, err := r.shell(command + ` && printf %q "$` + name + `"`).Output()

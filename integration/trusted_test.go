@@ -39,7 +39,7 @@ var (
 			"cmd/internal/manageapi", "cmd/internal/fnd", "cmd/internal/manage", "cmd/internal/timeservers",
 			"enclave/functions", "enclave/functions/", "enclave/mail", "enclave/persist",
 			"enclave/persist/internal/", "enclave/persist/postgres", "internal/backup",
-			"internal/lifecycle/outage", "internal/python", "internal/readiness", "internal/lifecycle/stores",
+			"internal/lifecycle/admission", "internal/lifecycle/outage", "internal/python", "internal/readiness", "internal/lifecycle/stores",
 			"enclave/internal/fairqueue",
 		}, trustedByHolders...),
 		"cmd/claviger-guest": append([]string{

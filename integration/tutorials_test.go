@@ -13,8 +13,8 @@ package integration
 //   - No command has a terminal or any input, so none can ask a question.
 //   - The commands are installed in a temporary folder. python3 is Debian's, which has the packages that the pages require.
 //   - The environment is the test's, with its home folder and Go's settings and caches, but without Claviger's variables.
-//   - If GOFLAGS has -trimpath, 'init app' gets --source, as the tutorial tells such a reader.
-//   - Each command of a console block has a shell of its own. Variables carry over, also to what the page calls another terminal.
+//   - If GOFLAGS has -trimpath, 'init app' and 'init seal' get --source, as the tutorials tell such a reader.
+//   - Each command of a console block has a shell of its own. Variables and the folder carry over, also to what the page calls another terminal.
 //   - The cluster tutorial runs in one shell that stops at the first failure.
 //   - The next command starts as soon as a server has printed what the page shows, which may take up to two minutes.
 //   - Steps in prose are not read, except those in the notation of pageReader. The test copies shop.py, and kills the servers at the end.
@@ -35,6 +35,7 @@ import (
 const installedVariable = "CLAVIGER_TEST_TUTORIAL_COMMANDS"
 
 var tutorials = map[string]func(*pageReader){
+	"sealing":          followSealing,
 	"first-key":        followFirstKey,
 	"existing-service": followExistingService,
 	"first-app":        followFirstApp,

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +16,7 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/internal/startup"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/policy"
 )
@@ -50,7 +50,7 @@ type App struct {
 	rotation        *stores.Rotation
 	letterKeys      atomic.Pointer[letterKeys]
 	keys            *appKeys
-	blobKeys        blobKeys
+	blobKeys        *blobKeys
 	started         atomic.Bool // Config.Start has returned
 	notReadyErr     atomic.Pointer[error]
 
@@ -77,7 +77,7 @@ func newApp(lifetime context.Context, cfg Config, end context.CancelCauseFunc) *
 
 // openApp detects the platform that the app runs on, and connects to the cluster and the database.
 func openApp(ctx context.Context, cfg Config, end context.CancelCauseFunc) (*App, error) {
-	file, manifest, err := cfg.checkAndParse()
+	file, err := cfg.checkAndParse()
 	if err != nil {
 		return nil, err
 	}
@@ -87,12 +87,11 @@ func openApp(ctx context.Context, cfg Config, end context.CancelCauseFunc) (*App
 	if err != nil {
 		return nil, err
 	}
-	a.place, err = cfg.findPlace(file, manifest, a.dataDir)
+	a.place, err = cfg.program().OpenPlace(file, a.dataDir)
 	if err != nil {
 		return nil, err
 	}
 	a.TEE = a.place.TEE
-	a.place.Data = a.dataDir
 
 	a.Cluster, err = holder.Client(a.place, cfg.MinEpoch)
 	if err != nil {
@@ -106,7 +105,11 @@ func openApp(ctx context.Context, cfg Config, end context.CancelCauseFunc) (*App
 
 // connect waits for the cluster and the database, and then sets up the app's keys.
 func (a *App) connect(ctx context.Context, file *clusterfile.File) error {
-	if err := a.awaitCluster(ctx, file); err != nil {
+	err := a.cfg.program().AwaitCluster(ctx, file, func(ctx context.Context) error {
+		_, err := a.Cluster.Cluster(ctx)
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	if err := a.maps.connectDatabase(ctx); err != nil {
@@ -141,7 +144,7 @@ func (a *App) bindKeys(ctx context.Context) (err error) {
 	a.policyKeys = workloadkeys.New(a.Cluster, a.Policy)
 	a.rotation = a.newRotation()
 	a.keys = a.newAppKeys()
-	a.blobKeys.app = a
+	a.blobKeys = a.newBlobKeys()
 	if _, err := a.policyKeys.Refresh(ctx); err != nil {
 		return fmt.Errorf("app: getting the keys of %s: %w", a.Policy, a.addAdmissionHint(ctx, a.Policy, err))
 	}
@@ -168,8 +171,8 @@ func (a *App) close() error {
 		errs = append(errs, a.keys.records.close())
 	}
 	errs = append(errs, a.maps.closeStores()...)
-	if s := a.blobKeys.current.Load(); s != nil {
-		errs = append(errs, s.Close())
+	if a.blobKeys != nil {
+		errs = append(errs, a.blobKeys.sealers.Close())
 	}
 	errs = append(errs, a.Cluster.Close(), a.place.Close())
 	return errors.Join(errs...)
@@ -178,6 +181,5 @@ func (a *App) close() error {
 // addAdmissionHint adds a remedy to the cluster's refusal of this build: the command with which the policy's approvers allow the
 // build. It returns any other error, including nil, unchanged.
 func (a *App) addAdmissionHint(ctx context.Context, constraint string, err error) error {
-	ownConstraint := func() (string, error) { return holder.Constraint(ctx, a.place) }
-	return stores.Admission(err, constraint, ownConstraint, cmp.Or(a.place.Approver, "KEY")) // "KEY" is a placeholder in the command
+	return startup.AddAdmissionHint(ctx, a.place, constraint, err)
 }

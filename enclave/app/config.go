@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
-	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/internal/startup"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -90,36 +90,41 @@ type Config struct {
 // ErrConfig means that a Config is invalid. The error's text names the field.
 var ErrConfig = errors.New("app: invalid configuration")
 
-// checkAndParse validates the configuration, and makes Policy canonical. It returns the parsed cluster file and its manifest.
-func (c *Config) checkAndParse() (*clusterfile.File, *api.Manifest, error) {
-	if !validName(c.Name) {
-		return nil, nil, fmt.Errorf("%w: Name %.80q: use 1 to 64 characters from a-z, 0-9, - and _", ErrConfig, c.Name)
+// checkAndParse validates the configuration, and makes Policy canonical. It returns the parsed cluster file.
+func (c *Config) checkAndParse() (*clusterfile.File, error) {
+	if !startup.ValidName(c.Name) {
+		return nil, fmt.Errorf("%w: Name %.80q: use 1 to 64 characters from a-z, 0-9, - and _", ErrConfig, c.Name)
 	}
 	if len(c.Cluster) == 0 {
-		return nil, nil, fmt.Errorf("%w: Cluster is empty; embed the cluster file with //go:embed cluster.json", ErrConfig)
+		return nil, fmt.Errorf("%w: Cluster is empty; embed the cluster file with //go:embed cluster.json", ErrConfig)
 	}
 	file, err := clusterfile.Parse(c.Cluster)
 	if err != nil {
-		return nil, nil, fmt.Errorf("%w: Cluster: %w", ErrConfig, err)
-	}
-	manifest, err := file.ManifestOf()
-	if err != nil {
-		return nil, nil, fmt.Errorf("%w: Cluster: %w", ErrConfig, err)
+		return nil, fmt.Errorf("%w: Cluster: %w", ErrConfig, err)
 	}
 	if c.Policy != "" && !c.SealToSigner { // with SealToSigner, Policy is incomplete until bindToSigner has run
 		p, err := policy.ParseConstraint(c.Policy)
 		if err != nil {
-			return nil, nil, fmt.Errorf("%w: Policy: %w", ErrConfig, err)
+			return nil, fmt.Errorf("%w: Policy: %w", ErrConfig, err)
 		}
 		c.Policy = p.String()
 	}
-	if list := c.Getenv("CLAVIGER_ENDPOINTS"); list != "" {
-		file.Endpoints = strings.Split(strings.ReplaceAll(list, " ", ""), ",")
-		if err := file.Check(); err != nil {
-			return nil, nil, fmt.Errorf("%w: CLAVIGER_ENDPOINTS: %w", ErrConfig, err)
-		}
+	if err := c.program().OverrideEndpoints(file); err != nil {
+		return nil, err
 	}
-	return file, manifest, c.checkDatabaseURL()
+	return file, c.checkDatabaseURL()
+}
+
+// program describes the app to package startup.
+func (c *Config) program() *startup.Program {
+	return &startup.Program{
+		Getenv:         c.Getenv,
+		Log:            c.Logger,
+		Build:          startup.SimulatedBuild{Name: c.Name, Version: c.Version, Signer: c.SimSigner, Product: c.SimProduct, SVN: c.SimSVN},
+		ErrConfig:      ErrConfig,
+		ClusterSource:  "Cluster",
+		MinEpochSource: "Config.MinEpoch",
+	}
 }
 
 // bindToSigner adds the running enclave's signer and product id to Policy, if SealToSigner is set.
@@ -140,18 +145,4 @@ func (c *Config) bindToSigner(ctx context.Context, tee enclave.TEE) error {
 	}
 	c.Policy = p.String()
 	return nil
-}
-
-// maxNameLength is the maximum length of the name of an app or a map.
-const maxNameLength = 64
-
-func validName(s string) bool {
-	for _, c := range []byte(s) {
-		isLetter := 'a' <= c && c <= 'z'
-		isDigit := '0' <= c && c <= '9'
-		if !isLetter && !isDigit && c != '-' && c != '_' {
-			return false
-		}
-	}
-	return len(s) > 0 && len(s) <= maxNameLength
 }

@@ -49,7 +49,7 @@ func (ms *mapSet) connectDatabase(ctx context.Context) error {
 		return nil
 	}
 
-	timedOut, err := a.awaitAnswer(ctx, "the database", "CLAVIGER_STORE", func(ctx context.Context) error {
+	timedOut, err := a.cfg.program().Await(ctx, "the database", "CLAVIGER_STORE", func(ctx context.Context) error {
 		table, err := postgres.Open(ctx, postgres.Config{URL: url, Logger: a.Log})
 		if err != nil {
 			return err

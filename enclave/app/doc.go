@@ -17,6 +17,9 @@
 //
 // The command 'claviger init app NAME' writes such a project with its test.
 //
+// An [App] exists only within [Main] or [Run], so there is no Open or New. A program that only seals data or needs a key, and keeps its own
+// main function, calls [github.com/claviger/claviger.Open] instead.
+//
 // The package finds out where the program runs, proves to the cluster which code it is, and gets its keys. The same program runs in an SGX
 // enclave (built with EGo and the tag ego), in a TDX guest, and on the simulator. The embedded cluster file decides whether the app uses real
 // hardware or the simulator. A cluster of real hardware accepts no simulated enclave, and an app on real hardware accepts no simulated

@@ -22,6 +22,7 @@ import (
 	"github.com/claviger/claviger/internal/logqueue"
 	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/internal/startup"
 )
 
 // Main runs an app until the process is asked to end. The process then exits with code 0. After an error, Main logs the reason and exits
@@ -71,7 +72,7 @@ func (c *Config) applyDefaults() (flushLog func()) {
 	if read == nil {
 		read = os.Getenv
 	}
-	c.Getenv = func(name string) string { return cleanSetting(read(name)) }
+	c.Getenv = startup.CleanSettings(read)
 	return queue.Flush
 }
 

@@ -3,11 +3,10 @@ package app
 import (
 	"bytes"
 	"context"
-	"sync/atomic"
-	"time"
 
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/lifecycle/blobs"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds/api"
@@ -17,10 +16,7 @@ import (
 // Seal uses the newest version of the key, and asks the cluster for that version at most once a second. Approvers cannot retire a version
 // that blobs may need, until the app calls [App.MoveSealed].
 func (a *App) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error) {
-	if err := a.blobKeys.renewLease(ctx); err != nil {
-		return nil, err
-	}
-	s, err := a.blobKeys.sealerFor(ctx, noBlobToOpen)
+	s, err := a.blobKeys.sealers.ForSealing(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -28,6 +24,8 @@ func (a *App) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byt
 }
 
 // Unseal decrypts a blob from Seal. It also decrypts the blobs of a build that has handed its data to the policy.
+//
+// Blobs of package claviger open if it was given the app's policy and name. Blobs of package seal need the key name NAME/seal.
 func (a *App) Unseal(ctx context.Context, sealed, additionalData []byte) ([]byte, error) {
 	h, _ := seal.Inspect(bytes.NewReader(sealed)) // the Sealer reports a bad header
 	return awaitEnabled(ctx, a, func() ([]byte, error) {
@@ -59,7 +57,7 @@ func (a *App) MoveSealed(ctx context.Context, version uint64) error {
 		}
 		if name == sealName && version > 1 && keyState.Version().Counter < version {
 			// Wait until the leases of the other instances have expired.
-			if pause.For(ctx, sealVersionLease) != nil {
+			if pause.For(ctx, blobs.VersionLease) != nil {
 				return context.Cause(ctx)
 			}
 		}
@@ -70,76 +68,33 @@ func (a *App) MoveSealed(ctx context.Context, version uint64) error {
 	return nil
 }
 
-// sealVersionLease is how long an instance caches the number of the newest key version.
-const sealVersionLease = time.Second
-
 // blobKeys are the keys of App.Seal.
 type blobKeys struct {
-	app        *App
-	leaseStart atomic.Pointer[time.Time] // when the last answered request to the cluster began
-	current    atomic.Pointer[cachedSealer]
+	app     *App
+	sealers *blobs.Sealers
 }
 
-// cachedSealer is a Sealer for one state of the policy's versions. It is replaced when the versions change, so that no old or disabled key
-// stays in its cache.
-type cachedSealer struct {
-	*seal.Sealer
-	live             workloadkeys.Span
-	formerConstraint string // the app's constraint before a handover; empty until Unseal sees it in a blob
+func (a *App) newBlobKeys() *blobKeys {
+	b := &blobKeys{app: a}
+	b.sealers = blobs.New(blobs.Config{Keys: a.policyKeys, Name: a.keyName(sealName), Source: b, RecordHold: b.recordHold})
+	return b
 }
 
-// renewLease asks the cluster for the newest key version, unless the last answer is younger than sealVersionLease.
-func (b *blobKeys) renewLease(ctx context.Context) error {
-	if at := b.leaseStart.Load(); at != nil && time.Since(*at) < sealVersionLease {
-		return nil
-	}
-	began := time.Now()
-	if _, err := b.app.policyKeys.Refresh(ctx); err != nil {
-		return err
-	}
-	b.leaseStart.Store(&began)
-	return nil
-}
-
-const noBlobToOpen = ""
-
-// sealerFor returns the Sealer for the newest version. To open a blob, the caller passes the constraint from the blob's header; to
-// seal, it passes noBlobToOpen. If that constraint has handed its key over to the policy, the Sealer also opens the blobs of that constraint.
+// sealerFor returns the Sealer for a blob whose header names the constraint. That is empty if the header is invalid.
 func (b *blobKeys) sealerFor(ctx context.Context, constraint string) (*seal.Sealer, error) {
-	a := b.app
-	before := b.current.Load()
-	next := &cachedSealer{live: a.policyKeys.Live()}
-	if before != nil {
-		next.formerConstraint = before.formerConstraint
+	if constraint == "" || constraint == b.app.Policy {
+		return b.sealers.ForUnsealing(ctx)
 	}
-	isKnown := constraint == a.Policy || constraint == next.formerConstraint
-	if constraint != noBlobToOpen && !isKnown {
+	if constraint != b.sealers.Inherited() {
 		inherited, err := b.inheritsFrom(ctx, constraint)
 		if err != nil {
 			return nil, err
 		}
-		if inherited {
-			next.formerConstraint = constraint
+		if !inherited {
+			return b.sealers.ForUnsealing(ctx) // this Sealer explains why the blob is foreign
 		}
 	}
-	if before != nil && before.live == next.live && before.formerConstraint == next.formerConstraint {
-		return before.Sealer, nil
-	}
-
-	if err := b.recordHold(ctx); err != nil {
-		return nil, err
-	}
-	constraints := []string{a.Policy}
-	if next.formerConstraint != "" {
-		constraints = append(constraints, next.formerConstraint)
-	}
-	sealer, err := seal.New(seal.Config{Keys: b, Constraints: constraints, Name: a.keyName(sealName)})
-	if err != nil {
-		return nil, err
-	}
-	next.Sealer = sealer
-	b.current.CompareAndSwap(before, next) // the previous Sealer stays open for calls that still use it
-	return sealer, nil
+	return b.sealers.ForInherited(ctx, constraint)
 }
 
 // recordHold creates a hold for the app's blobs. That is a record in the cluster which protects their key versions from retirement.
@@ -196,10 +151,7 @@ func (b *blobKeys) inheritsFrom(ctx context.Context, constraint string) (bool, e
 func (b *blobKeys) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.KeyReply, error) {
 	a := b.app
 	if req.Constraint == a.Policy || req.Constraint == a.buildConstraint {
-		req.Held = true                     // the app records the holds itself
-		req.Root = req.Version.GenerationID // a blob's header names the root that has derived its key
-		b.protectVersion(ctx, &req)
-		return a.Cluster.Key(ctx, req)
+		return a.Cluster.Key(ctx, b.sealers.PrepareRequest(ctx, req))
 	}
 
 	// The blob is from another build, so its key must have been handed over.
@@ -212,23 +164,4 @@ func (b *blobKeys) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api
 	}
 	key, err := keyState.Key(ctx, req.Purpose, req.Version)
 	return key, api.KeyReply{ClusterID: a.place.Cluster.ClusterID, Version: req.Version}, err
-}
-
-// protectVersion adds a hold for a blob whose version is older than the common hold of all blobs. That happens if a recovery has lost an
-// earlier hold. The blob opens even if this fails.
-func (b *blobKeys) protectVersion(ctx context.Context, req *api.KeyRequest) {
-	keys := b.app.policyKeys
-	v := inFirstGeneration(req.Version.Counter)
-	live := keys.Live()
-	isOldButEnabled := live.OldestEnabled() <= v.Counter && v.Counter < live.Newest
-	if req.Constraint != b.app.Policy || !isOldButEnabled {
-		return
-	}
-	keyState, err := keys.Name(ctx, req.Name)
-	if err != nil {
-		return
-	}
-	if v.Counter < keyState.Version().Counter && !keyState.MovedPast(v) {
-		_ = keyState.Need(ctx, v) // adds the hold
-	}
 }

@@ -80,7 +80,7 @@ func (sm *storeMigration) migrateClosedMap(ctx context.Context, name string) err
 		return err
 	}
 
-	// awaitAnswer limits and logs the wait for the lock, and waitCtx ends that wait. The migration itself runs under ctx, so that it has
+	// Await limits and logs the wait for the lock, and waitCtx ends that wait. The migration itself runs under ctx, so that it has
 	// no timeout. Its result goes to moveErr, and migrateOnceUnlocked fails only if the map stays locked.
 	var moveErr error
 	migrateOnceUnlocked := func(waitCtx context.Context) error {
@@ -94,7 +94,7 @@ func (sm *storeMigration) migrateClosedMap(ctx context.Context, name string) err
 			}
 		}
 	}
-	if _, err := a.awaitAnswer(ctx, "another instance that has the map open", mv.From.Name, migrateOnceUnlocked); err != nil {
+	if _, err := a.cfg.program().Await(ctx, "another instance that has the map open", mv.From.Name, migrateOnceUnlocked); err != nil {
 		return err
 	}
 

@@ -1,4 +1,7 @@
-// Package seal encrypts single blobs, such as files, rows and tokens. The same code opens them on every machine:
+// Package seal encrypts single blobs, such as files, rows and tokens. The same code opens them on every machine.
+//
+// Most programs should call [github.com/claviger/claviger.Open], which also finds the TEE, connects to the cluster and follows
+// rotations. Use this package if you have your own client, or need a constraint other than a policy:
 //
 //	box, err := seal.New(seal.Config{Keys: client, Constraints: []string{"POLICY:<id>"}})  // once; client is a *client.Client of kds/client
 //

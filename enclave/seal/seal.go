@@ -41,6 +41,7 @@ type Config struct {
 	// Product, because they decide who can read the blobs and who can create them.
 	Constraints []string
 	// Name is the key's name, 1 to 256 visible ASCII characters; empty means DefaultName. Blobs with another name are not opened.
+	// To share blobs with claviger.Open or an app called orders, use orders/seal.
 	Name string
 	// Keep is how long a key stays in memory before it is requested again; zero means DefaultKeep. It is the longest delay until new
 	// blobs use a rotated key, and until code that the policy has revoked can no longer open blobs.
@@ -142,10 +143,7 @@ func (s *Sealer) openBlob(ctx context.Context, r io.Reader, additionalData []byt
 	if err != nil {
 		return Header{}, nil, err
 	}
-	if h.Name != s.name || !slices.Contains(s.constraints, h.Constraint) {
-		err := fmt.Errorf(
-			"%w: it opens blobs with the key name %s under %.300q; add the blob's constraint only if you trust data from all code that satisfies it",
-			ErrForeign, s.name, s.constraints)
+	if err := s.checkOwnBlob(&h); err != nil {
 		return h, nil, &BlobError{h, err}
 	}
 
@@ -160,6 +158,19 @@ func (s *Sealer) openBlob(ctx context.Context, r io.Reader, additionalData []byt
 	}
 	box, err := newBox(key, header, additionalData)
 	return h, box, err
+}
+
+// checkOwnBlob returns an ErrForeign that names the difference, unless the Sealer accepts the blob's constraint and key name.
+func (s *Sealer) checkOwnBlob(h *Header) error {
+	if !slices.Contains(s.constraints, h.Constraint) {
+		return fmt.Errorf("%w: it opens only blobs under %.300q, because code that satisfies another constraint could have forged the blob",
+			ErrForeign, s.constraints)
+	}
+	if h.Name != s.name {
+		return fmt.Errorf("%w: the blob has the key name %s instead of %s; open it under the name that sealed it "+
+			"(claviger.Open and apps use NAME/seal, and package seal uses Config.Name)", ErrForeign, h.Name, s.name)
+	}
+	return nil
 }
 
 func (s *Sealer) keyRequest(constraint string, v api.Version) api.KeyRequest {

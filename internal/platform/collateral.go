@@ -51,6 +51,19 @@ type Collateral struct {
 	PlainHTTPUnsafe bool `yaml:"plain_http_unsafe"`
 	// Setting is the name under which messages refer to URL, if the value comes from somewhere other than a configuration file.
 	Setting string `yaml:"-"`
+	// InMemory allows an empty Dir, for a program without a data directory. Collateral is then fetched again after each start.
+	InMemory bool `yaml:"-"`
+}
+
+// makeDir creates the cache directory, unless collateral is kept in memory.
+func (c *Collateral) makeDir() error {
+	switch {
+	case c.Dir != "":
+		return durable.MkdirAll(c.Dir, 0o700)
+	case c.InMemory:
+		return nil
+	}
+	return errNoDir
 }
 
 // urlSetting returns the name under which messages refer to URL.
@@ -85,10 +98,7 @@ func (c *Collateral) Open(root attest.Root, log *slog.Logger) (source Source, st
 // openSources is like Open, but also returns a second source, for Intel's upcoming TCB evaluation. That source is nil if c is
 // offline, or already uses that evaluation.
 func (c *Collateral) openSources(root attest.Root, log *slog.Logger) (source, upcoming Source, stop func() error, err error) {
-	if c.Dir == "" {
-		return nil, nil, nil, errNoDir
-	}
-	if err := durable.MkdirAll(c.Dir, 0o700); err != nil {
+	if err := c.makeDir(); err != nil {
 		return nil, nil, nil, err
 	}
 	verifier, err := attest.NewVerifier(attest.Config{Root: root})
@@ -167,7 +177,7 @@ func (c *Collateral) newPCSClient(v *attest.Verifier) (*pcs.Client, time.Time, e
 
 // Check reports the configuration errors that Open would report. It writes nothing, and makes no network requests.
 func (c *Collateral) Check(root attest.Root) error {
-	if c.Dir == "" {
+	if c.Dir == "" && !c.InMemory {
 		return errNoDir
 	}
 	verifier, err := attest.NewVerifier(attest.Config{Root: root})
@@ -199,7 +209,7 @@ func (c *Collateral) AuthoritiesEnd() time.Time {
 func (c *Collateral) Endorse(root attest.Root, guest *snpguest.Config) {
 	newEndorser := sync.OnceValues(func() (*pcs.Endorser, error) {
 		config := pcs.EndorserConfig{Dir: c.Dir}
-		if err := durable.MkdirAll(c.Dir, 0o700); err != nil || c.Offline {
+		if err := c.makeDir(); err != nil || c.Offline {
 			return pcs.NewEndorser(config), err // without a client, the endorser uses only the directory
 		}
 		verifier, err := attest.NewVerifier(attest.Config{Root: root})

@@ -447,3 +447,23 @@ func TestHostGivesTheProvidersCertificateAlone(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestCollateralInMemoryWritesNoFile(t *testing.T) {
+	t.Chdir(t.TempDir())
+	pki, server, _, quote := pccs(t)
+	web := httptest.NewServer(server)
+	defer web.Close()
+	source, stop, err := (&Collateral{URL: web.URL, InMemory: true}).Open(pki.Root(), slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := source(t.Context(), quote); err != nil {
+		t.Errorf("fetching collateral: %v", err)
+	}
+	if err := stop(); err != nil {
+		t.Error(err)
+	}
+	if files, err := os.ReadDir("."); err != nil || len(files) > 0 {
+		t.Errorf("the working directory has %v, %v; want nothing", files, err)
+	}
+}

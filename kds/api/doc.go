@@ -1,6 +1,6 @@
 // Package api defines the requests and replies of the key derivation service. Package kds/client sends them:
 //
-//	key, reply, err := c.Key(ctx, api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"})
+//	key, reply, err := c.Key(ctx, api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256", Version: api.Version{Generation: 1, Counter: 1}})
 //	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodePolicyDenied {
 //		fmt.Println(p.Detail, p.Failures) // the required values, and the enclave's values
 //	}

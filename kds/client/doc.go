@@ -1,15 +1,19 @@
-// Package client gets keys for enclaves from a Claviger cluster:
+// Package client gets keys for enclaves from a Claviger cluster.
+//
+// Most programs should call [github.com/claviger/claviger.Open] or use package enclave/app. Both contain such a client, produce its
+// evidence, and keep track of key versions. This is the direct way:
 //
 //	c, err := client.Open("cluster.json", client.Config{Attest: evidence})
-//	key, reply, err := c.Key(ctx, api.KeyRequest{Constraint: "POLICY:4fe6…", Name: "db", Purpose: "aes-256"})
+//	key, reply, err := c.Key(ctx, api.KeyRequest{Constraint: "POLICY:4fe6…", Name: "db", Purpose: "aes-256", Version: api.Version{Generation: 1, Counter: 1}})
+//
+// Always name the version, or store the reply's version with the data. A request without one gets the newest key, which changes with
+// each rotation and each recovery of the cluster.
 //
 // The cluster file has the id of the cluster and the addresses of its nodes. In an enclave, compile the id in, so that it is
 // measured, and set Config.ClusterID. The addresses can come from the host. [New] needs no file.
 //
 // In the example, evidence is a function that returns a quote of this enclave with its collateral. See the package's
 // example. Without that function, a client can still ask for public keys and signed attestation results.
-//
-// Most apps use package enclave/app, which contains such a client.
 //
 // # What the client checks
 //

@@ -13,6 +13,7 @@ import (
 )
 
 // An enclave gets the key of its database. The cluster id is part of its measured code; endpoints come from the host.
+// This example shows the wiring, and does not run by itself. claviger.Open supplies the three variables for you.
 func Example() {
 	var (
 		pinned     api.ID                                                              // embedded in the image
@@ -21,7 +22,7 @@ func Example() {
 	)
 	c, err := client.New(client.Config{
 		ClusterID: pinned,
-		Endpoints: []string{"kds-1.example.com:8443", "kds-2.example.com:8443", "kds-3.example.com:8443"},
+		Endpoints: []string{"kds-1.example.com:7201", "kds-2.example.com:7201", "kds-3.example.com:7201"},
 		Root:      attest.IntelRoot(),
 		Attest: func(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
 			q, err := quote(ctx, reportData)
@@ -48,6 +49,7 @@ func Example() {
 		Constraint: "S:0c1a7190c1a7190c1a7190c1a7190c1a7190c1a7190c1a7190c1a7190c1a7190 PROD:1 REVOKE:2",
 		Name:       "orders/db",
 		Purpose:    "aes-256",
+		Version:    api.Version{Generation: 1, Counter: 1}, // without it, a recovery of the cluster changes the key
 	})
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		for _, f := range p.Failures {

@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/lifecycle/admission"
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
@@ -87,7 +88,7 @@ func (c *runtimeConstraints) explainRefusal(err error) error {
 		return err
 	}
 	buildConstraint := func() (string, error) { return c.build, nil }
-	return stores.Admission(err, c.runtime, buildConstraint, "KEY")
+	return admission.AddHint(err, c.runtime, buildConstraint, "KEY")
 }
 
 // handOver migrates the projects that are bound to this build to the policy.

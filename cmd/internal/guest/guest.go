@@ -58,7 +58,7 @@ func (f *flags) register(s *cli.Streams, source Source, cmd *cobra.Command, time
 	f.sandbox = sandboxOf(source)
 	source.Register(cmd)
 	cmd.Flags().StringVar(&f.policy, "policy", "",
-		"constraint that keys are bound to, such as `POLICY:<id>`; defaults to the configured policy, or else to exactly this image")
+		"constraint that keys are bound to, such as `POLICY:<id>`, or TEAM/NAME on the simulator; defaults to the configured policy, or else to exactly this image")
 	cmd.Flags().BoolVar(&f.requirePolicy, "require-policy", false, "refuse to work without a policy, because a new image or new firmware would lose the data")
 	cmd.Flags().DurationVar(&f.timeout, "timeout", timeout, "how long to try to reach the cluster")
 }
@@ -108,6 +108,13 @@ func (f *flags) withSession(ctx context.Context, use func(context.Context, *sess
 		timeout:   f.timeout,
 		pod:       f.sandbox.Pod != "",
 	}
+	const minEpoch = 0 // accept every epoch
+	sess.client, err = holder.Client(place, minEpoch)
+	if err != nil {
+		return err
+	}
+	defer sess.client.Close()
+	sess.warn = func(text string) { fmt.Fprintf(f.s.Err, "claviger: %s\n", cli.Plain(text)) }
 	if err := sess.setConstraints(ctx, place, cmp.Or(f.policy, bound)); err != nil {
 		return err
 	}
@@ -117,15 +124,7 @@ func (f *flags) withSession(ctx context.Context, use func(context.Context, *sess
 	}
 
 	logMachineID(ctx, f.s, place.TEE)
-
-	const minEpoch = 0 // accept every epoch
-	sess.client, err = holder.Client(place, minEpoch)
-	if err != nil {
-		return err
-	}
-	defer sess.client.Close()
 	sess.keys = workloadkeys.New(sess.client, sess.policy)
-	sess.warn = func(text string) { fmt.Fprintf(f.s.Err, "claviger: %s\n", cli.Plain(text)) }
 	if sess.pod {
 		if err := sess.checkPod(ctx, place.TEE); err != nil {
 			return err
@@ -149,6 +148,17 @@ func (sess *session) setConstraints(ctx context.Context, place *platform.Place, 
 	if configured == "" {
 		sess.policy = sess.image
 		return nil
+	}
+	// A real guest must have the id in its measured configuration, because only the id identifies the policy's approvers.
+	if place.Root.Simulated && userinput.IsPolicyName(configured) {
+		return sess.withTimeout(ctx, func(ctx context.Context) error {
+			p, err := sess.client.Policy(ctx, configured)
+			if err != nil {
+				return err
+			}
+			sess.policy = "POLICY:" + p.ID.String()
+			return nil
+		})
 	}
 	c, err := userinput.ParseConstraint("policy", configured)
 	if err != nil {

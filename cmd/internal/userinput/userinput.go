@@ -44,10 +44,16 @@ func ParseConstraint(where, text string) (policy.Constraint, error) {
 	if err == nil {
 		return c, nil
 	}
-	if team, name, _ := strings.Cut(text, "/"); api.ValidSlot(team) && api.ValidSlot(name) {
+	if IsPolicyName(text) {
 		return c, cli.Usagef("%s: %s is the name of a policy, and its id is needed: 'claviger policy show %s --constraint' prints that", where, text, text)
 	}
 	return c, cli.Usagef("%s: %w", where, err)
+}
+
+// IsPolicyName reports whether text has the form TEAM/NAME, which no constraint has.
+func IsPolicyName(text string) bool {
+	team, name, _ := strings.Cut(text, "/")
+	return api.ValidSlot(team) && api.ValidSlot(name)
 }
 
 // ParseReportData parses 128 hex digits. For an empty text it returns nil, which means that any report data is accepted.

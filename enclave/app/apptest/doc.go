@@ -25,6 +25,8 @@
 // A test can also simulate normal operations. [Site.LoseCluster] and [Site.RecoverCluster] simulate a recovery. A [Policy] can
 // allow the next build. A [Door] gives clients one address while the app moves to another machine.
 //
+// To test a program that calls claviger.Open, let its code take a *claviger.Keys, and get one from [Machine.Keys].
+//
 // To run an app without a policy in another kind of TEE, set CLAVIGER_SIM_KIND with [Machine.Setenv]. For nitro-tpm and nitro,
 // the site also makes the cluster allow AWS.
 package apptest

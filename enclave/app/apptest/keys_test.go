@@ -342,7 +342,7 @@ func TestKeyFromDuringAHandoverIsOfferedAfterALoss(t *testing.T) {
 	m, p := site.Machine("m"), site.Policy(first, next)
 	copied := t.TempDir()
 	site.LoseCluster()
-	ok(t, os.CopyFS(copied, os.DirFS(filepath.Join(site.nodeDisks, "kds-"+nodeSlots[0]))))
+	ok(t, os.CopyFS(copied, os.DirFS(filepath.Join(site.nodeDisks, "kds-"+site.nodeSlots[0]))))
 	site.RecoverCluster()
 
 	running := m.Start(first)
@@ -356,7 +356,7 @@ func TestKeyFromDuringAHandoverIsOfferedAfterALoss(t *testing.T) {
 
 	site.LoseCluster()
 	ok(t, os.Rename(copied, filepath.Join(site.nodeDisks, "kds-copy")))
-	recovered, err := simcluster.RestartWithLoss(t.Context(), site.world, site.nodeDisks, nodeSlots, site.lostCluster, slog.New(slog.DiscardHandler))
+	recovered, err := simcluster.RestartWithLoss(t.Context(), site.world, site.nodeDisks, site.nodeSlots, site.lostCluster, slog.New(slog.DiscardHandler))
 	ok(t, err)
 	site.kds, site.lostCluster = recovered, nil
 	p.Inherit(first)

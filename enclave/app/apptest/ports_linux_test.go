@@ -20,7 +20,7 @@ func TestLostClusterKeepsItsPorts(t *testing.T) {
 	site.LoseCluster()
 
 	// Another program tries to open connections from the node's ports.
-	place := site.lostCluster.Nodes[nodeSlots[0]]
+	place := site.lostCluster.Nodes[site.nodeSlots[0]]
 	for _, address := range []string{place.Peer, place.API} {
 		dialer := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.MustParseAddrPort(address))}
 		conn, err := dialer.Dial("tcp", server.Addr().String())

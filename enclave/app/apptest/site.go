@@ -26,6 +26,7 @@ type Site struct {
 	t           testing.TB
 	worldFile   string
 	nodeDisks   string
+	nodeSlots   []string
 	world       *sim.World
 	kds         *simcluster.Cluster
 	lostCluster *simcluster.Memory // what a recovery needs to know about the lost cluster; nil while the cluster runs
@@ -36,29 +37,32 @@ type Site struct {
 	inheritingPolicies []*Policy // the policies on which Inherit was called
 }
 
-var nodeSlots = simcluster.Slots[:1]
-
 // New starts a cluster of one node.
 func New(t testing.TB) *Site {
+	t.Helper()
+	return newSite(t, simcluster.Slots[:1])
+}
+
+func newSite(t testing.TB, nodeSlots []string) *Site {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "world.json")
 	world, err := sim.CreateWorld(file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return startSite(t, file, world)
+	return startSite(t, file, world, nodeSlots)
 }
 
 // Stranger starts another cluster under the same simulated root of trust. A host could bootstrap such a cluster, and direct
 // apps to it.
 func (s *Site) Stranger() *Site {
 	s.t.Helper()
-	return startSite(s.t, s.worldFile, s.world)
+	return startSite(s.t, s.worldFile, s.world, s.nodeSlots)
 }
 
-func startSite(t testing.TB, file string, world *sim.World) *Site {
+func startSite(t testing.TB, file string, world *sim.World, nodeSlots []string) *Site {
 	t.Helper()
-	s := &Site{t: t, worldFile: file, world: world, nodeDisks: t.TempDir()}
+	s := &Site{t: t, worldFile: file, world: world, nodeDisks: t.TempDir(), nodeSlots: nodeSlots}
 	places, reservation, err := simcluster.ReservePlaces(nodeSlots)
 	if err != nil {
 		t.Fatal(err)
@@ -93,7 +97,7 @@ func (s *Site) LoseCluster() {
 		s.t.Fatal("the cluster is lost already")
 	}
 	s.lostCluster = s.kds.Memory()
-	for _, slot := range nodeSlots {
+	for _, slot := range s.nodeSlots {
 		if err := s.kds.Kill(slot); err != nil {
 			s.t.Fatal(err)
 		}
@@ -106,7 +110,7 @@ func (s *Site) RecoverCluster() {
 	if s.lostCluster == nil {
 		s.t.Fatal("the cluster is not lost")
 	}
-	kds, err := simcluster.Restart(s.t.Context(), s.world, s.nodeDisks, nodeSlots, s.lostCluster, slog.New(slog.DiscardHandler))
+	kds, err := simcluster.Restart(s.t.Context(), s.world, s.nodeDisks, s.nodeSlots, s.lostCluster, slog.New(slog.DiscardHandler))
 	if err != nil {
 		s.t.Fatalf("recovering the cluster: %v", err)
 	}

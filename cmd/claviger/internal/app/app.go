@@ -112,6 +112,9 @@ func messageBody(s *cli.Streams, text []string) ([]byte, error) {
 
 // callApp sends body to a topic of the named app, and returns the app's response.
 func (f *appCallFlags) callApp(ctx context.Context, s *cli.Streams, name, topic string, body []byte) ([]byte, error) {
+	if err := f.cluster.ResolvePolicyName(ctx, &f.constraint); err != nil {
+		return nil, err
+	}
 	if f.constraint != "" {
 		c, err := userinput.ParseConstraint("--policy", f.constraint)
 		if err != nil {

@@ -56,6 +56,9 @@ Operators confirm the registers of constraints. For a policy, its approvers use 
   claviger cluster registers --policy C:4fe6… --name orders --accept 91c0… --key alice.key --cluster cluster.json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := f.cluster.ResolvePolicyName(cmd.Context(), &f.constraint); err != nil {
+				return err
+			}
 			if f.drop {
 				return f.dropAll(cmd, s)
 			}

@@ -24,17 +24,18 @@ import (
 	"github.com/claviger/claviger/internal/sim/simworld"
 )
 
-// appFiles is the template of a new app. templateFiles replaces the placeholders NAME, BOUND and GOVERSION in it.
+// appFiles has the templates of new Go programs. renderFiles replaces the placeholders NAME, BOUND and GOVERSION in them.
 //
-//go:embed newapp
+//go:embed newapp newseal
 var appFiles embed.FS
 
 // InitCommand returns the command group 'claviger init'.
 func InitCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "init", Short: "Create an app or a guest (for functions, see 'fn init')",
+		Use: "init", Short: "Create a Go program or a guest (for functions, see 'fn init')",
 		Long: `Choose the command that fits your workload:
 
+  claviger init seal NAME    a Go program that seals data, and opens it on any machine
   claviger init guest NAME   an existing service in any language, which runs in a confidential VM
   claviger init app NAME     a new service in Go, with an encrypted store
   claviger fn init NAME      functions in JavaScript, Python or WebAssembly, which run on a function host
@@ -43,12 +44,12 @@ Operators create a cluster with 'claviger cluster init'.`,
 		Args: cli.NoCommand,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(initAppCommand(s), initGuestCommand(s))
+	cmd.AddCommand(initSealCommand(s), initAppCommand(s), initGuestCommand(s))
 	return cmd
 }
 
 func initAppCommand(s *cli.Streams) *cobra.Command {
-	var a newApp
+	a := newApp{flags: connect.Flags{Timeout: initTimeout}}
 	cmd := &cobra.Command{
 		Use: "app NAME", Short: "Create an enclave app in Go from a sample note service",
 		Long: `Creates the folder NAME with a sample app that runs on 'claviger dev': main.go, a test, the pinned cluster file, a
@@ -62,22 +63,25 @@ go.mod requires this command's version of Claviger, or refers to your checkout i
 		Example: "  claviger init app notes\n  claviger init app notes --cluster prod/cluster.json",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			full, err := filepath.Abs(args[0])
-			if err != nil {
-				return err
-			}
-			a.dir = args[0]
-			a.name = filepath.Base(full)
-			return a.create(cmd.Context(), s)
+			return a.create(cmd.Context(), s, args[0], &a)
 		},
 	}
 	a.flags.RegisterOffline(s, cmd.Flags())
-	cmd.Flags().StringVar(&a.policy, "policy", "", "`constraint` that the app's data is bound to, such as POLICY:4fe6…")
-	cmd.Flags().StringVar(&a.source, "source", "", "`directory` with a checkout of Claviger to build with")
+	cmd.Flags().StringVar(&a.policy, "policy", "", "`constraint` that the app's data is bound to, such as POLICY:4fe6…; on the simulator also TEAM/NAME")
+	cmd.Flags().StringVar(&a.source, "source", "", sourceHelp)
 	return cmd
 }
 
-// newApp describes the app that 'claviger init app' creates.
+const sourceHelp = "`directory` with a checkout of Claviger to build with"
+
+// programTemplate is what differs between the kinds of new Go programs.
+type programTemplate interface {
+	// prepareFiles sets up the program's policy, and returns all files except those of moduleFiles.
+	prepareFiles(ctx context.Context, s *cli.Streams, pinned *clusterfile.File) ([]files.New, error)
+	printNextSteps(w io.Writer)
+}
+
+// newApp describes a new Go program. It is also the template of 'claviger init app'.
 type newApp struct {
 	dir, name     string
 	flags         connect.Flags
@@ -93,7 +97,13 @@ type newApp struct {
 }
 
 // create writes the app's folder, sets up its policy, and prints the next steps.
-func (a *newApp) create(ctx context.Context, s *cli.Streams) error {
+func (a *newApp) create(ctx context.Context, s *cli.Streams, dir string, t programTemplate) error {
+	full, err := filepath.Abs(dir)
+	if err != nil {
+		return err
+	}
+	a.dir = dir
+	a.name = filepath.Base(full)
 	if !fn.ProjectName.MatchString(a.name) {
 		return cli.Usagef("the folder name becomes the app's name, and %q is not valid: use up to 64 of a-z, 0-9 and '-'", a.name)
 	}
@@ -108,15 +118,15 @@ func (a *newApp) create(ctx context.Context, s *cli.Streams) error {
 	if err := checkNewFolder(a.dir); err != nil {
 		return err
 	}
-	if err := a.setUpPolicy(ctx, s, pinned); err != nil {
-		return err
-	}
-
-	list, err := a.templateFiles()
+	list, err := t.prepareFiles(ctx, s, pinned)
 	if err != nil {
 		return err
 	}
-	list = append(list, module...)
+	return a.writeFolder(ctx, s, append(list, module...), t)
+}
+
+// writeFolder writes the files, completes go.mod, and prints the result.
+func (a *newApp) writeFolder(ctx context.Context, s *cli.Streams, list []files.New, t programTemplate) error {
 	if _, err := files.CreateAll(a.dir, list); err != nil {
 		return err
 	}
@@ -134,7 +144,7 @@ func (a *newApp) create(ctx context.Context, s *cli.Streams) error {
 	}{Dir: a.dir, Name: a.name, Files: names, Bound: a.policy}
 	return s.Print(out, func(w io.Writer) {
 		fmt.Fprintf(w, "Wrote %s to %s.\n", strings.Join(out.Files, ", "), a.dir)
-		a.printNextSteps(w)
+		t.printNextSteps(w)
 	})
 }
 
@@ -264,35 +274,51 @@ const policyFile = "policy.yaml"
 // cannot store data until the user replaces it.
 const missingPolicy = "POLICY:<id>"
 
-// templateFiles returns the files of the new folder, except those of moduleFiles.
-func (a *newApp) templateFiles() (list []files.New, err error) {
+// renderFiles returns the files of appFiles that match the patterns, with their placeholders filled in.
+func (a *newApp) renderFiles(patterns ...string) (list []files.New, _ error) {
 	bound := a.policy
 	if bound == "" && a.hardware {
 		bound = missingPolicy
 	}
 	toolchain, _, _ := strings.Cut(runtime.Version(), " ")
 	placeholders := strings.NewReplacer("NAME", a.name, "BOUND", bound, "GOVERSION", toolchain)
-	err = fs.WalkDir(appFiles, "newapp", func(name string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() {
-			return err
-		}
-		raw, err := appFiles.ReadFile(name)
+	for _, pattern := range patterns {
+		names, err := fs.Glob(appFiles, pattern)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		list = append(list, files.New{Name: strings.TrimSuffix(filepath.Base(name), ".txt"), Content: placeholders.Replace(string(raw))})
-		return nil
-	})
+		for _, name := range names {
+			raw, err := appFiles.ReadFile(name)
+			if err != nil {
+				return nil, err
+			}
+			list = append(list, files.New{Name: strings.TrimSuffix(filepath.Base(name), ".txt"), Content: placeholders.Replace(string(raw))})
+		}
+	}
+	return list, nil
+}
+
+var gitAttributes = files.New{Name: ".gitattributes", Content: "# Line ends stay as they are, so that every clone gives the same build.\n* -text\n"}
+
+func (a *newApp) prepareFiles(ctx context.Context, s *cli.Streams, pinned *clusterfile.File) ([]files.New, error) {
+	if err := a.setUpPolicy(ctx, s, pinned); err != nil {
+		return nil, err
+	}
+	return a.templateFiles()
+}
+
+// templateFiles returns the files of a new app, except those of moduleFiles.
+func (a *newApp) templateFiles() ([]files.New, error) {
+	list, err := a.renderFiles("newapp/*")
 	if err != nil {
 		return nil, err
 	}
-
 	if a.pendingPolicy != nil {
 		list = append(list, files.New{Name: policyFile, Content: string(a.pendingPolicy)})
 	}
 	return append(list,
 		files.New{Name: "cluster.json", Content: string(a.clusterJSON)},
 		files.New{Name: files.Ignore, Content: "/" + a.name + "\n/" + a.name + ".exe\n/data/\n/go.work*\n/private.pem\n*.sender*\n"},
-		files.New{Name: ".gitattributes", Content: "# Line ends stay as they are, so that every clone gives the same build.\n* -text\n"},
+		gitAttributes,
 	), nil
 }

@@ -39,6 +39,9 @@ func DevPolicy(app string) string { return policy.DevTeam + "/" + app[:min(len(a
 func (a *newApp) setUpPolicy(ctx context.Context, s *cli.Streams, pinned *clusterfile.File) error {
 	dir := filepath.Dir(a.clusterFile)
 	if a.policy != "" {
+		if err := a.flags.ResolvePolicyName(ctx, &a.policy); err != nil {
+			return err
+		}
 		c, err := userinput.ParseConstraint("--policy", a.policy)
 		a.policy = c.String()
 		return err

@@ -47,13 +47,13 @@ type Flags struct {
 	version                   api.Version
 }
 
-// Register adds the flags to cmd, with the given help text for --policy.
+// Register adds the flags to cmd, with the given help text for --policy. The current Purpose is the default of --purpose.
 func (f *Flags) Register(cmd *cobra.Command, policyHelp string) {
 	flags := cmd.Flags()
 	flags.StringVar(&f.Constraint, "policy", "", policyHelp)
 	cli.OldSpelling(flags, "constraint", "policy")
 	flags.StringVar(&f.name, "name", "", "`name` of the key: 1 to 256 visible ASCII characters")
-	flags.StringVar(&f.Purpose, "purpose", "", "purpose: raw/1 to raw/64, aes-256, x25519, ed25519, p256 or age")
+	flags.StringVar(&f.Purpose, "purpose", f.Purpose, "purpose: raw/1 to raw/64, aes-256, x25519, ed25519, p256 or age")
 	cli.Choices(cmd, "purpose", "aes-256", "x25519", "ed25519", "p256", "age", "raw/16", "raw/32", "raw/64")
 	flags.Uint64Var(&f.version.Generation, "generation", 0, "root generation; 0 is the current one")
 	flags.TextVar(&f.version.GenerationID, "generation-id", api.ID{},
@@ -65,8 +65,11 @@ func (f *Flags) Register(cmd *cobra.Command, policyHelp string) {
 
 // Check validates the flags before anything is sent, and puts the constraint into its canonical form.
 func (f *Flags) Check() error {
-	if f.name == "" || f.Purpose == "" {
-		return cli.Usagef("--name and --purpose are needed, as in --name db --purpose aes-256")
+	if f.name == "" {
+		return cli.Usagef("--name is missing: specify the key's name, as in --name db")
+	}
+	if f.Purpose == "" {
+		return cli.Usagef("--purpose is missing: a key pair has the purpose x25519, ed25519, p256 or age")
 	}
 	if _, err := derive.ParsePurpose(f.Purpose); err != nil {
 		return &cli.UsageError{Err: err}
@@ -117,16 +120,17 @@ type derivedKey struct {
 func keyDeriveCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
 	var image connect.ImageFlags
-	var key Flags
+	key := Flags{Purpose: "aes-256"}
 	var receipt string
 	cmd := &cobra.Command{
 		Use: "derive", Short: "Request a key as a simulated enclave",
 		Long: `Launches a simulated enclave, attests it to the cluster over TLS, and prints the key that it receives. By default the key is bound to
 this exact image, which gets the same key on every machine, while other code is refused. SEC:STALE in the constraint is the default TCB
-requirement, not an error: it also accepts platforms that await a security update. Real enclaves use the Go package kds/client.
+requirement, not an error: it also accepts platforms that await a security update. Real enclaves use claviger.Open, or run in a guest.
 
-Without --generation, the command uses the newest root secret, so it prints another key after a recovery, and warns of that.`,
-		Example: `  claviger key derive --sim tour/world.json --machine laptop --image orders --name db --purpose aes-256
+Under a policy, the command prints the key that workloads get, which a recovery does not change. Without --key-version, a rotation does.
+Under another constraint, add --generation 1: the default is the newest root secret, so a recovery changes the key.`,
+		Example: `  claviger key derive --sim tour/world.json --machine laptop --image orders --name db --policy dev/orders --key-version 1
   claviger key derive --sim tour/world.json --machine laptop --image other --name db --purpose aes-256 \
     --policy "$(claviger key derive … --json | jq -r .constraint)"    # refused: another measurement`,
 		Args: cobra.NoArgs,
@@ -142,30 +146,49 @@ Without --generation, the command uses the newest root secret, so it prints anot
 			if key.Constraint == "" {
 				key.Constraint = tee.Image().Constraint()
 			}
+			if err := cluster.ResolvePolicyName(cmd.Context(), &key.Constraint); err != nil {
+				return err
+			}
 			if err := key.Check(); err != nil {
 				return err
 			}
 			return cluster.Call(cmd.Context(), t, tee, func(ctx context.Context, c *client.Client) error {
-				k, reply, err := c.Key(ctx, key.Request())
-				if err != nil {
-					return err
+				req := key.Request()
+				if !namesRoot(cmd) {
+					req.Version, err = defaultVersion(ctx, c, req)
+					if err != nil {
+						return err
+					}
 				}
-				defer k.Destroy()
-				if err := writeReceipt(receipt, &reply.Receipt); err != nil {
-					return err
-				}
-				if warning := describeRootChange(ctx, c, key.Request(), reply.Version); warning != "" {
-					s.Notice("warning: " + warning)
-				}
-				return printDerived(s, k, reply)
+				return deriveAndPrint(ctx, s, c, req, receipt)
 			})
 		},
 	}
 	cluster.Register(s, cmd.Flags())
 	image.Register(cmd)
-	key.Register(cmd, "`constraint` that the key is bound to, such as POLICY:<id>; default this exact image")
+	key.Register(cmd, "`constraint` that the key is bound to, such as POLICY:<id> or TEAM/NAME; default this exact image")
 	cmd.Flags().StringVar(&receipt, "receipt", "", "write the key release receipt to this `file`; a recovery can use it to detect a rollback")
 	return cmd
+}
+
+// namesRoot reports whether the command line chooses the root secret. --generation 0 does, and means the newest one.
+func namesRoot(cmd *cobra.Command) bool {
+	return cmd.Flags().Changed("generation") || cmd.Flags().Changed("generation-id")
+}
+
+func deriveAndPrint(ctx context.Context, s *cli.Streams, c *client.Client, req api.KeyRequest, receiptFile string) error {
+	k, reply, err := c.Key(ctx, req)
+	if err != nil {
+		return err
+	}
+	defer k.Destroy()
+	if err := writeReceipt(receiptFile, &reply.Receipt); err != nil {
+		return err
+	}
+	if warning := describeRootChange(ctx, c, req, reply.Version); warning != "" {
+		s.Notice("warning: " + warning)
+	}
+	return printDerived(s, k, reply)
 }
 
 // writeReceipt saves a verified receipt to the named file. It does nothing if name is empty.
@@ -241,6 +264,9 @@ version if no program has requested it. For a key from App.Key, pass --app. For 
   age -r "$(claviger key public --sim tour/world.json --policy "C:$MRENCLAVE" --name inbox --age)" <plain >sealed.age`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := cluster.ResolvePolicyName(cmd.Context(), &key.Constraint); err != nil {
+				return err
+			}
 			if err := key.checkPublic(asAge); err != nil {
 				return err
 			}
@@ -257,12 +283,10 @@ version if no program has requested it. For a key from App.Key, pass --app. For 
 				req.Name = app + "/key/" + req.Name
 				req.Version.Generation = cmp.Or(req.Version.Generation, api.FirstGeneration)
 			}
-			given := cmd.Flags().Changed
-			namesRoot := given("generation") || given("generation-id")
-			wantsCurrent := given("key-version") && req.Version.Counter == 0
+			wantsCurrent := cmd.Flags().Changed("key-version") && req.Version.Counter == 0
 			return cluster.Call(cmd.Context(), t, nil, func(ctx context.Context, c *client.Client) error {
 				// Unless the flags name a root or ask for the current version, look up the version that workloads receive.
-				if !namesRoot && !wantsCurrent {
+				if !namesRoot(cmd) && !wantsCurrent {
 					version, note, err := versionInUse(ctx, c, &req, app != "")
 					if err != nil {
 						return err
@@ -284,7 +308,7 @@ version if no program has requested it. For a key from App.Key, pass --app. For 
 		},
 	}
 	cluster.Register(s, cmd.Flags())
-	key.Register(cmd, "`constraint` that the private key is bound to, such as POLICY:<id>")
+	key.Register(cmd, "`constraint` that the private key is bound to, such as POLICY:<id>; on the simulator also TEAM/NAME")
 	cmd.Flags().StringVar(&app, "app", "", "`name` of the app whose code gets the key with App.Key")
 	cmd.Flags().BoolVar(&asPEM, "pem", false, "print the key as PEM and nothing else, as OpenSSL reads it")
 	cmd.Flags().BoolVar(&asAge, "age", false, "print an age recipient and nothing else; implies --purpose age")

@@ -1,6 +1,7 @@
 package key
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -41,6 +42,19 @@ func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyReque
 		note = fmt.Sprintf("A recovery has lost entries, so the name may have had another version than %s.", workloadkeys.VersionText(v))
 	}
 	return v, note, nil
+}
+
+// defaultVersion returns the version that 'key derive' requests if no flag names a root. Under a policy, that is the one which
+// workloads get for the requested counter, or else for the newest counter.
+func defaultVersion(ctx context.Context, c *client.Client, req api.KeyRequest) (api.Version, error) {
+	if !strings.HasPrefix(req.Constraint, "POLICY:") {
+		return req.Version, nil
+	}
+	versions, err := c.Versions(ctx, api.VersionsRequest{Constraint: req.Constraint, Name: req.Name})
+	if err != nil {
+		return api.Version{}, err
+	}
+	return versionOfCounter(cmp.Or(req.Version.Counter, versions.Live.Counter), versions.Pinned), nil
 }
 
 // versionOfCounter returns the version that a policy's programs receive for a counter. That is the pinned version if the name

@@ -77,7 +77,7 @@ func policyHistoryCommand(s *cli.Streams) *cobra.Command {
 
 func policyShowCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
-	var history, document, constraint bool
+	var history, document, constraint, pin bool
 	cmd := &cobra.Command{
 		Use: "show POLICY", Short: "Show a policy's allowed builds, pending statements and history",
 		Long: `Shows a policy by name or id. --history lists who changed what and when, and verifies that each change was signed by enough
@@ -90,6 +90,9 @@ approvers. --document prints the current policy as YAML, which you can edit and 
 				p, events, err := Inspect(ctx, v, args[0])
 				if err != nil {
 					return connect.Unreached(err)
+				}
+				if pin {
+					return printPin(s, v, &p)
 				}
 				if constraint && !s.JSON {
 					_, err := fmt.Fprintf(s.Out, "POLICY:%s\n", p.ID)
@@ -118,6 +121,7 @@ approvers. --document prints the current policy as YAML, which you can edit and 
 	cluster.Register(s, cmd.Flags())
 	cmd.Flags().BoolVar(&history, "history", false, "also list what was changed, when and by whom")
 	cmd.Flags().BoolVar(&constraint, "constraint", false, "print only the policy's constraint")
+	cmd.Flags().BoolVar(&pin, "pin", false, "print only claviger.json, which pins the cluster and the policy for claviger.Open in Go")
 	cmd.Flags().BoolVar(&document, "document", false, "print only the current policy, as YAML")
 	return cmd
 }

@@ -76,6 +76,9 @@ func (f *storeFlags) withStore(ctx context.Context, path string, do func(context
 	if f.key.Constraint == "" {
 		f.key.Constraint = tee.Image().Constraint()
 	}
+	if err := f.cluster.ResolvePolicyName(ctx, &f.key.Constraint); err != nil {
+		return err
+	}
 	if err := f.key.Check(); err != nil {
 		return err
 	}

@@ -1,0 +1,204 @@
+package apptest
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/app"
+	"github.com/claviger/claviger/internal/sim/simcluster"
+	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/policy"
+)
+
+var evidenceKinds = []string{"sgx", "tdx", "snp", "azure-snp", "azure-tdx", "nitro-tpm", "nitro"}
+
+// sealingFleet runs one program with each kind of evidence. They share all blobs and keys.
+type sealingFleet struct {
+	t      *testing.T
+	site   *Site
+	policy *Policy
+	build  app.Config
+
+	starts  int
+	running map[string]*claviger.Keys // by kind
+	blobs   map[string][]byte         // by plaintext
+	keys    map[uint64][]byte         // by version
+}
+
+func TestBlobsAndKeysSurviveWithEachKindOfEvidence(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	site := newSite(t, simcluster.Slots[:3])
+	site.allowAWS()
+	f := &sealingFleet{t: t, site: site, policy: site.Policy(), blobs: map[string][]byte{}, keys: map[uint64][]byte{}}
+	f.build = app.Config{Name: "orders", Policy: f.policy.Constraint()}
+	f.allowOnly("1")
+	f.moveToNewMachines()
+	f.checkAfter("the first start", 1)
+	f.moveToNewMachines()
+	f.checkAfter("a move", 1)
+	f.allowOnly("2")
+	f.moveToNewMachines()
+	f.checkAfter("a new build", 1)
+	f.policy.Rotate()
+	f.checkRunningAndRestarted("a rotation", 2)
+
+	members := got(site.kds.AwaitVoters(t.Context(), 3))(t)
+	leader := members[slices.IndexFunc(members, func(m api.Member) bool { return m.Leader })].Slot
+	ok(t, site.kds.Kill(leader))
+	f.checkRunningAndRestarted("a killed leader", 2)
+	ok(t, site.kds.Start(t.Context(), leader))
+	got(site.kds.AwaitVoters(t.Context(), 3))(t)
+
+	restore := cutPowerAndTakeSnapshot(t, site)
+	f.checkRunningAndRestarted("a power cut", 2)
+	f.policy.Rotate()
+	f.checkRunningAndRestarted("a rotation that will be lost", 3)
+	restore()
+	f.moveToNewMachines()
+	for _, keys := range f.running {
+		checkAwaitsRepair(t, keys)
+	}
+	setRoot(t, f.policy, 3, 2) // as 'claviger repair' does
+	confirmPolicy(t, f.policy)
+	f.checkRunningAndRestarted("a repaired restore", 3)
+}
+
+// The restored cluster looks as if it had never rotated, so it offers the key that a revoked build knows.
+func TestNothingIsSealedAfterTheOnlyRotationIsLost(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	site := New(t)
+	build := app.Config{Name: "orders"}
+	p := site.Policy(build)
+	build.Policy = p.Constraint()
+	open := func() *claviger.Keys { return got(site.Machine("m").Keys(build))(t) }
+	first := got(open().Seal(t.Context(), nil, nil))(t)
+	restore := cutPowerAndTakeSnapshot(t, site)
+	p.Rotate()
+	second := got(open().Seal(t.Context(), nil, nil))(t)
+	restore()
+
+	keys := open()
+	checkAwaitsRepair(t, keys)
+	got(keys.Unseal(t.Context(), first, nil))(t)
+	if _, err := keys.Unseal(t.Context(), second, nil); !errors.Is(err, claviger.ErrKeyVersion) {
+		t.Errorf("a blob of the lost version: got %v, want ErrKeyVersion", err)
+	}
+	if reports := reportsOf(t, p); len(reports) != 1 || reports[0].Counter != 2 {
+		t.Errorf("the approvers see %+v, want a request for version 2", reports)
+	}
+}
+
+// cutPowerAndTakeSnapshot recovers the cluster without a loss. The returned function restores it to the moment of that power cut.
+func cutPowerAndTakeSnapshot(t *testing.T, site *Site) (restore func()) {
+	site.LoseCluster()
+	copied := t.TempDir()
+	ok(t, os.CopyFS(copied, os.DirFS(filepath.Join(site.nodeDisks, "kds-"+site.nodeSlots[0]))))
+	site.RecoverCluster()
+	return func() {
+		site.LoseCluster()
+		ok(t, os.Rename(copied, filepath.Join(site.nodeDisks, "kds-copy")))
+		silent := slog.New(slog.DiscardHandler)
+		site.kds = got(simcluster.RestartWithLoss(t.Context(), site.world, site.nodeDisks, site.nodeSlots, site.lostCluster, silent))(t)
+		site.lostCluster = nil
+	}
+}
+
+func checkAwaitsRepair(t *testing.T, keys *claviger.Keys) {
+	t.Helper()
+	if _, err := keys.Seal(t.Context(), nil, nil); !errors.Is(err, claviger.ErrUnconfirmed) {
+		t.Errorf("Seal before the repair: got %v, want ErrUnconfirmed", err)
+	}
+	if _, err := keys.Key(t.Context(), "db", 1); !errors.Is(err, claviger.ErrUnconfirmed) {
+		t.Errorf("Key before the repair: got %v, want ErrUnconfirmed", err)
+	}
+}
+
+func confirmPolicy(t *testing.T, p *Policy) {
+	ok(t, p.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
+		st.Kind = govern.ConfirmRegisters
+		st.Name = now.Name
+	}))
+}
+
+// allowOnly switches to another build. It checks that each kind is refused with a remedy, and then allows them all.
+func (f *sealingFleet) allowOnly(version string) {
+	t := f.t
+	f.build.Version = version
+	document := got(f.policy.documentFor(nil))(t)
+	for _, kind := range evidenceKinds {
+		if _, err := f.openOnNewMachine(kind); !errors.Is(err, claviger.ErrDenied) || !strings.Contains(err.Error(), "claviger policy allow") {
+			t.Errorf("a new build on %s: got %v, want ErrDenied and the command that allows it", kind, err)
+		}
+		image := imageOf(f.build)
+		image.Kind = enclave.Kind(kind)
+		constraint := got(policy.ParseConstraint(image.Constraint()))(t)
+		document.Allow = append(document.Allow, got(govern.AlternativeOf(constraint))(t))
+	}
+	ok(t, f.policy.submitNextStatement(func(st *govern.Statement, _ *api.Policy) {
+		st.Kind = govern.Change
+		st.Document = got(document.Normal())(t)
+	}))
+}
+
+func (f *sealingFleet) openOnNewMachine(kind string) (*claviger.Keys, error) {
+	f.starts++
+	m := f.site.Machine(fmt.Sprint("machine-", f.starts))
+	m.Setenv("CLAVIGER_SIM_KIND", kind)
+	return m.Keys(f.build)
+}
+
+func (f *sealingFleet) moveToNewMachines() {
+	for _, keys := range f.running {
+		ok(f.t, keys.Close())
+	}
+	f.running = map[string]*claviger.Keys{}
+	for _, kind := range evidenceKinds {
+		f.running[kind] = got(f.openOnNewMachine(kind))(f.t)
+	}
+}
+
+func (f *sealingFleet) checkRunningAndRestarted(event string, newest uint64) {
+	f.checkAfter(event, newest)
+	f.moveToNewMachines()
+	f.checkAfter(event+" and a restart", newest)
+}
+
+// checkAfter has each program seal a blob, open all blobs, and get each version of a key.
+func (f *sealingFleet) checkAfter(event string, newest uint64) {
+	ctx := f.t.Context()
+	for kind, keys := range f.running {
+		when := kind + " after " + event
+		blob, err := keys.Seal(ctx, []byte(when), nil)
+		if err != nil {
+			f.t.Fatalf("%s: Seal: %v", when, err)
+		}
+		f.blobs[when] = blob
+		for want, blob := range f.blobs {
+			if text, err := keys.Unseal(ctx, blob, nil); err != nil || string(text) != want {
+				f.t.Fatalf("%s: Unseal = %q, %v; want %q", when, text, err, want)
+			}
+		}
+		for version := uint64(1); version <= newest; version++ {
+			key, err := keys.Key(ctx, "db", version)
+			if f.keys[version] == nil {
+				f.keys[version] = key
+			}
+			if err != nil || !bytes.Equal(key, f.keys[version]) || bytes.Equal(key, f.keys[version-1]) {
+				f.t.Fatalf("%s: version %d = %x, %v; want its own key of %x", when, version, key, err, f.keys)
+			}
+		}
+	}
+}

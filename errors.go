@@ -1,0 +1,40 @@
+package claviger
+
+import (
+	"github.com/claviger/claviger/enclave/seal"
+	"github.com/claviger/claviger/internal/sealing"
+)
+
+// These errors say why the program has no key. Match them with [errors.Is]. The returned error's text has the details.
+var (
+	// ErrConfig means that the pin, an argument or an environment variable is invalid, or does not fit this build or machine.
+	ErrConfig = sealing.ErrConfig
+
+	// ErrUnavailable means that the cluster did not serve the request in time, or that no node could be trusted. Try again later.
+	ErrUnavailable = sealing.ErrUnavailable
+
+	// ErrDenied means that the cluster refuses this build or this machine, for example because the build is new or was revoked.
+	ErrDenied = sealing.ErrDenied
+
+	// ErrKeyVersion means that the required key version is disabled or retired, or that the cluster does not have it.
+	ErrKeyVersion = sealing.ErrKeyVersion
+
+	// ErrUnconfirmed means that the cluster was restored to an earlier state, which may lack a revocation or a rotation. Try again
+	// after the policy's approvers have finished 'claviger repair'.
+	ErrUnconfirmed = sealing.ErrUnconfirmed
+
+	// ErrClosed means that [Keys.Close] was called.
+	ErrClosed = sealing.ErrClosed
+)
+
+// These errors say why a blob does not open. The host can cause each of them, and also [ErrKeyVersion], by changing the blob.
+var (
+	// ErrFormat means that the input does not begin with the complete header of a blob. It may be empty, or in another format.
+	ErrFormat = seal.ErrFormat
+
+	// ErrForeign means that the blob was sealed under another name, policy or cluster.
+	ErrForeign = seal.ErrForeign
+
+	// ErrDamaged means that the blob was altered or truncated, or was sealed with other additional data.
+	ErrDamaged = seal.ErrDamaged
+)

@@ -1,0 +1,84 @@
+package sealing
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/enclave/seal"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/refusal"
+	"github.com/claviger/claviger/internal/startup"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// The root package exports and documents these errors.
+var (
+	ErrConfig      = errors.New("claviger: invalid configuration")
+	ErrUnavailable = errors.New("claviger: the cluster is unavailable")
+	ErrDenied      = errors.New("claviger: access denied")
+	ErrKeyVersion  = errors.New("claviger: the key version is not available")
+	ErrUnconfirmed = errors.New("claviger: the policy awaits its repair")
+	ErrClosed      = errors.New("claviger: the keys are closed")
+)
+
+// errNotFound is the cluster's answer both for an unknown policy and for an unknown key version.
+var errNotFound = &api.Problem{Code: api.CodeNotFound}
+
+var (
+	versionErrors = []error{workloadkeys.ErrDisabled, workloadkeys.ErrRetired, workloadkeys.ErrNoVersion, errNotFound}
+	outageErrors  = []error{
+		startup.ErrNoResponse, client.ErrNode, ratls.ErrEpoch, ratls.ErrClusterID,
+		&api.Problem{Code: api.CodeEnded}, &api.Problem{Code: api.CodeInternal}, &api.Problem{Code: api.CodeQuota},
+	}
+)
+
+// explainError makes an error of the lower layers match one of this package's errors. It returns nil and all other errors unchanged,
+// such as those of a blob, of a cancelled context, or of the caller's own reader.
+func (k *Keys) explainError(ctx context.Context, err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case matchesAny(err, seal.ErrClosed, client.ErrClosed):
+		return ErrClosed
+	case errors.Is(ctx.Err(), context.DeadlineExceeded) && matchesAny(err, ctx.Err(), context.Cause(ctx)):
+		return fmt.Errorf("%w at %s: %w", ErrUnavailable, strings.Join(k.place.Cluster.Endpoints, ", "), err)
+	case refusal.KindOf(err) != refusal.Other:
+		return withKind(ErrDenied, k.addAdmissionHint(ctx, err))
+	case errors.Is(err, workloadkeys.ErrUnconfirmed):
+		return withKind(ErrUnconfirmed, err)
+	case matchesAny(err, versionErrors...):
+		return withKind(ErrKeyVersion, err)
+	case matchesAny(err, outageErrors...):
+		return withKind(ErrUnavailable, err)
+	}
+	return err
+}
+
+// explainOpenError is like explainError for the requests of Open, which name no key version.
+func (k *Keys) explainOpenError(ctx context.Context, err error) error {
+	if matchesAny(err, ErrConfig, errNotFound) {
+		return withKind(ErrConfig, k.addAdmissionHint(ctx, err))
+	}
+	return k.explainError(ctx, err)
+}
+
+func (k *Keys) addAdmissionHint(ctx context.Context, err error) error {
+	return startup.AddAdmissionHint(ctx, k.place, k.policyKeys.Constraint(), err)
+}
+
+// withKind returns an error that matches both kind and err.
+func withKind(kind, err error) error {
+	if errors.Is(err, kind) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", kind, err)
+}
+
+func matchesAny(err error, targets ...error) bool {
+	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
+}

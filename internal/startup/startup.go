@@ -1,0 +1,91 @@
+// Package startup takes a Go program from its embedded cluster file to a cluster that answers. It reads the host's settings, detects
+// the platform, and waits for the nodes. The root package and enclave/app both start this way.
+package startup
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+
+	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/internal/vsock"
+)
+
+// Program describes the program that starts.
+type Program struct {
+	// Getenv reads the host's settings; see CleanSettings.
+	Getenv func(name string) string
+	Log    *slog.Logger
+	// Build is what the simulator measures. Real hardware measures the program itself.
+	Build SimulatedBuild
+
+	// ErrConfig is the calling package's error for an invalid configuration. All such errors of this package wrap it.
+	ErrConfig error
+	// ClusterSource and MinEpochSource say, for messages, where the developer has set the cluster and its lowest epoch.
+	ClusterSource, MinEpochSource string
+}
+
+// SimulatedBuild has the fields of sim.Image that a program can set. Production builds do not link that type.
+type SimulatedBuild struct {
+	Name, Version, Signer string
+	Product, SVN          uint16
+}
+
+// OpenPlace detects the platform that the program runs on. The embedded cluster file decides whether that is the simulator.
+// Collateral and the members' addresses are cached in dataDir, or in memory if it is empty. The caller closes the Place.
+func (p *Program) OpenPlace(file *clusterfile.File, dataDir string) (*platform.Place, error) {
+	manifest, err := file.ManifestOf()
+	if err != nil {
+		return nil, p.configError(p.ClusterSource, err)
+	}
+	var place *platform.Place
+	if manifest.Root.Simulated {
+		place, err = p.openSimulator()
+	} else {
+		place, err = p.openHardware(dataDir)
+	}
+	if err != nil {
+		return nil, err
+	}
+	place.Log = p.Log
+	place.Data = dataDir
+	if err := p.joinCluster(place, file); err != nil {
+		return nil, errors.Join(err, place.Close())
+	}
+	return place, nil
+}
+
+func (p *Program) openHardware(dataDir string) (*platform.Place, error) {
+	collateral := &platform.Collateral{URL: p.Getenv("CLAVIGER_PCCS"), Setting: "CLAVIGER_PCCS", InMemory: dataDir == ""}
+	if dataDir != "" {
+		collateral.Dir = filepath.Join(dataDir, "collateral")
+	}
+	return platform.Open(platform.Options{Log: p.Log, Collateral: collateral})
+}
+
+var errWorldMismatch = errors.New("the world file does not belong to the embedded cluster: take both files from the same 'claviger dev' directory")
+
+// joinCluster gives the Place its cluster, and in a Nitro Enclave also the route to the nodes.
+func (p *Program) joinCluster(place *platform.Place, file *clusterfile.File) error {
+	err := place.Join(file)
+	if errors.Is(err, platform.ErrOtherRoot) && place.Root.Simulated {
+		return p.configError("CLAVIGER_SIM", errWorldMismatch)
+	}
+	if err != nil {
+		return p.configError(p.ClusterSource, err)
+	}
+	ports, err := vsock.ParsePorts(p.Getenv("CLAVIGER_VSOCK"))
+	if err != nil {
+		return p.configError("CLAVIGER_VSOCK", err)
+	}
+	if err := ports.Route(place, nil); err != nil {
+		return p.configError("CLAVIGER_VSOCK", err)
+	}
+	return nil
+}
+
+func (p *Program) configError(setting string, err error) error {
+	return fmt.Errorf("%w: %s: %w", p.ErrConfig, setting, err)
+}

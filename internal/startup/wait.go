@@ -1,0 +1,117 @@
+package startup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/lifecycle/admission"
+	"github.com/claviger/claviger/internal/lifecycle/holder"
+	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/policy"
+)
+
+// The intervals of a wait.
+const (
+	RequestTimeout  = 5 * time.Second // after this time, the program logs that it is waiting
+	WaitLogInterval = time.Minute
+)
+
+// parseWaitLimit returns how long the program may wait for its cluster or database. 0 means without a limit.
+func (p *Program) parseWaitLimit() (time.Duration, error) {
+	text := p.Getenv("CLAVIGER_WAIT")
+	if text == "" {
+		return 0, nil
+	}
+	d, err := time.ParseDuration(text)
+	if err != nil || d <= 0 {
+		return 0, fmt.Errorf("%w: CLAVIGER_WAIT is %.40q; use a duration such as 5m, or leave it empty to wait indefinitely", p.ErrConfig, text)
+	}
+	return d, nil
+}
+
+// Await calls tryOnce, and repeats it after each timeout, because the other machine may still be booting. Any other error is
+// returned at once. If CLAVIGER_WAIT passes without an answer, timedOut is true. The log describes the other machine by peerName and
+// peerAddress.
+func (p *Program) Await(ctx context.Context, peerName, peerAddress string, tryOnce func(context.Context) error) (timedOut bool, err error) {
+	limit, err := p.parseWaitLimit()
+	if err != nil {
+		return false, err
+	}
+	began := time.Now()
+	var lastLog time.Time
+	for {
+		attemptCtx, cancel := context.WithTimeout(ctx, RequestTimeout)
+		err := tryOnce(attemptCtx)
+		attemptTimedOut := attemptCtx.Err() != nil
+		cancel()
+		switch {
+		case err == nil:
+			return false, nil
+		case ctx.Err() != nil:
+			return false, ctx.Err()
+		case !attemptTimedOut:
+			return false, err
+		case limit > 0 && time.Since(began) >= limit:
+			return true, fmt.Errorf("no response within %v: %w", limit, err)
+		}
+		if lastLog.IsZero() || time.Since(lastLog) >= WaitLogInterval {
+			lastLog = time.Now()
+			p.Log.Warn("waiting for "+peerName, "at", peerAddress, "reason", err)
+		}
+	}
+}
+
+// ErrNoResponse means that CLAVIGER_WAIT has passed without an answer from the cluster.
+var ErrNoResponse = errors.New("no cluster node responded")
+
+// AwaitCluster repeats a first request until the cluster answers it. It fails at once if the servers are not nodes of this cluster,
+// because waiting would not help.
+func (p *Program) AwaitCluster(ctx context.Context, file *clusterfile.File, request func(context.Context) error) error {
+	endpoints := strings.Join(file.Endpoints, ", ")
+	timedOut, err := p.Await(ctx, "the cluster", endpoints, request)
+	switch {
+	case err == nil || ctx.Err() != nil || errors.Is(err, p.ErrConfig):
+		return err
+	case timedOut:
+		return fmt.Errorf("%w at %s: start the nodes, or set CLAVIGER_ENDPOINTS to their addresses: %w", ErrNoResponse, endpoints, err)
+	}
+	return p.explainClusterError(err, endpoints, file.ClusterID)
+}
+
+// explainClusterError adds a remedy to a permanent error.
+func (p *Program) explainClusterError(err error, endpoints string, cluster api.ID) error {
+	_, isProblem := errors.AsType[*api.Problem](err)
+	_, refused := errors.AsType[*ratls.RefusedError](err)
+	_, denied := errors.AsType[*policy.Denied](err)
+	switch {
+	case isProblem || refused:
+		return fmt.Errorf("the cluster refuses this program: %w", err)
+	case denied:
+		return fmt.Errorf(
+			"the code or platform of the nodes at %s is not allowed by the cluster's node policy. The operators must update the nodes, or allow that code with 'claviger cluster policy': %w",
+			endpoints, err)
+	case errors.Is(err, ratls.ErrAttest):
+		return fmt.Errorf("%w: this machine produces no evidence: %w", p.ErrConfig, err)
+	case errors.Is(err, ratls.ErrEpoch):
+		return fmt.Errorf(
+			"the nodes at %s belong to an epoch before %s, which a recovery has replaced: set CLAVIGER_ENDPOINTS to the nodes of the current epoch: %w",
+			endpoints, p.MinEpochSource, err)
+	}
+	return fmt.Errorf(
+		"%w: %s: the server at %s is not a node of cluster %s. Embed the cluster file of those nodes, or set CLAVIGER_ENDPOINTS to the nodes of this cluster: %w",
+		p.ErrConfig, p.ClusterSource, endpoints, cluster, err)
+}
+
+// AddAdmissionHint adds a remedy to the cluster's refusal of this build: the command with which the policy's approvers allow the
+// build. It returns any other error, including nil, unchanged.
+func AddAdmissionHint(ctx context.Context, place *platform.Place, constraint string, err error) error {
+	ownConstraint := func() (string, error) { return holder.Constraint(ctx, place) }
+	return admission.AddHint(err, constraint, ownConstraint, cmp.Or(place.Approver, "KEY")) // "KEY" is a placeholder in the command
+}
