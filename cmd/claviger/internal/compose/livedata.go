@@ -73,7 +73,7 @@ func (c *copies) findFileUnknownToGit(t *tree) (string, error) {
 
 // listGitFiles asks the project's repository, and not one within the source, because some services keep their data in Git.
 func (c *copies) listGitFiles(selection, source string) (map[string]bool, error) {
-	git := exec.Command("git", "--literal-pathspecs", "-c", "core.fsmonitor=false", "ls-files", "-z", selection, "--", source)
+	git := exec.Command("git", "--literal-pathspecs", "-c", "core.fsmonitor=false", "ls-files", "-z", "-v", selection, "--", source)
 	git.Dir = c.dir
 	var complaint strings.Builder
 	git.Stderr = &complaint
@@ -82,8 +82,10 @@ func (c *copies) listGitFiles(selection, source string) (map[string]bool, error)
 		return nil, fmt.Errorf("git ls-files: %w %.200s", err, complaint.String())
 	}
 	files := map[string]bool{}
-	for file := range strings.SplitSeq(string(out), "\x00") {
-		files[file] = true
+	for line := range strings.SplitSeq(string(out), "\x00") {
+		// H is cached, and C is changed. Other tags mark files whose changes Git does not see, such as with --assume-unchanged.
+		tag, file, _ := strings.Cut(line, " ")
+		files[file] = tag == "H" || tag == "C"
 	}
 	return files, nil
 }

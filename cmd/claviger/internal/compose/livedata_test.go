@@ -63,6 +63,13 @@ func TestGitTellsDataFromSource(t *testing.T) {
 	f.write("site/users.json", `["ada"]`)
 	wantText(t, f.refusal(), "site/users.json differs from its version in Git")
 
+	// People hide a tracked database from 'git status' in these ways.
+	for _, flag := range []string{"assume-unchanged", "skip-worktree"} {
+		f.runGit(".", "update-index", "--"+flag, "site/users.json")
+		wantText(t, f.refusal(), "Git does not track site/users.json")
+		f.runGit(".", "update-index", "--no-"+flag, "site/users.json")
+	}
+
 	t.Setenv("PATH", "")
 	wantText(t, f.refusal(), "it cannot be checked", "git ls-files")
 }
