@@ -24,9 +24,10 @@ type operatorsProof struct {
 	folderPolicy api.NodePolicy // zero without a folder
 	folderEpoch  uint64
 	records      []snapshot.Record
-	entries      []journal.Entry  // of all journals
-	signers      []journal.Signer // the entries with an operator's signature, by journal
-	statements   []knownStatement // in the order of the cluster's history
+	given        snapshot.Position // of the snapshot on the command line, which the folder may not have recorded
+	entries      []journal.Entry   // of all journals
+	signers      []journal.Signer  // the entries with an operator's signature, by journal
+	statements   []knownStatement  // in the order of the cluster's history
 }
 
 // knownStatement is a statement of the operators that the cluster has applied, or may have applied.
@@ -35,6 +36,7 @@ type knownStatement struct {
 	entry         journal.Entry // the latest about it; only Epoch and Origin are set if no journal has one
 	inFolder      bool          // the folder's signed chain has it
 	afterSnapshot bool          // the source is a backup, and the signed chain of the given snapshot lacks it
+	inSnapshot    bool          // the source is a whole archive of the given snapshot, whose signed chain has it
 }
 
 // readProof reads the journals, and the cluster folder that contains policyFile. An empty name means that there is no folder.
@@ -110,14 +112,17 @@ func (p *operatorsProof) addStatement(statement *api.AdminStatement, entry journ
 }
 
 // readSnapshotChain notes which of the folder's statements an unpacked snapshot lacks. The record of an earlier release
-// does not say that. The snapshot's chain never proves that the source has a statement, because a host can shorten an archive.
-func (p *operatorsProof) readSnapshotChain(unpacked string, manifest []byte) error {
+// does not say that. The snapshot's chain speaks for the source only if the host has not shortened the archive.
+func (p *operatorsProof) readSnapshotChain(unpacked string, manifest []byte, source *node.ArchiveReport) error {
 	changes, err := clusterspec.ReadOperatorChanges(filepath.Join(unpacked, clusterspec.PolicyFile), manifest)
 	if err != nil {
 		return err
 	}
+	isWhole := len(changes) > 0 && snapshot.HasArchiveEndingAt(unpacked, source.ServerID, source.Head)
 	for i, known := range p.statements {
-		p.statements[i].afterSnapshot = known.inFolder && !slices.ContainsFunc(changes, known.equals)
+		inChain := slices.ContainsFunc(changes, known.equals)
+		p.statements[i].afterSnapshot = known.inFolder && !inChain
+		p.statements[i].inSnapshot = isWhole && inChain
 	}
 	return nil
 }
@@ -171,6 +176,8 @@ func (p *operatorsProof) compare(verified *verifiedReport, source *node.ArchiveR
 		r.reason = "the cluster folder has seen a later state"
 	case !laterSnapshot.IsZero():
 		r.reason = "the snapshot of " + laterSnapshot.Format(time.RFC3339) + " has a later state"
+	case p.given.IsAheadOf(source.Epoch, source.Index):
+		r.reason = "the given snapshot has a later state"
 	case len(r.laterEntries) > 0:
 		r.reason = r.laterEntries[0].Origin + " has seen a later state"
 	case len(r.lost) > 0:
@@ -208,7 +215,7 @@ func (p *operatorsProof) findInSource(known knownStatement, verified *verifiedRe
 
 	// 3. If snapshots were taken after the statement, the source must reach one of them.
 	found := unproven
-	for _, record := range p.records {
+	for _, record := range slices.Concat(p.records, []snapshot.Record{{Position: p.given}}) {
 		isComparable := record.Index > 0 && record.Epoch == source.Epoch && known.Epoch == source.Epoch
 		if !isComparable || record.Sequence < known.Sequence {
 			continue
@@ -228,6 +235,9 @@ func (p *operatorsProof) findInSource(known knownStatement, verified *verifiedRe
 	}
 	if known.afterSnapshot {
 		return absent
+	}
+	if known.inSnapshot {
+		return unproven // a later record does not contradict a snapshot that has no position of its own
 	}
 	return found
 }

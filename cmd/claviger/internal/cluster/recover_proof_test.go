@@ -49,7 +49,10 @@ func TestFindInSource(t *testing.T) {
 		}
 		proof := operatorsProof{
 			statements: []knownStatement{known},
-			records:    []snapshot.Record{{Epoch: 2, Index: 10, Sequence: 4}, {Epoch: 2, Index: c.snapshotIndex, Sequence: 5}},
+			records: []snapshot.Record{
+				{Position: snapshot.Position{Epoch: 2, Index: 10, Sequence: 4}},
+				{Position: snapshot.Position{Epoch: 2, Index: c.snapshotIndex, Sequence: 5}},
+			},
 		}
 		if got := proof.findInSource(known, verified, source); got != c.want {
 			t.Errorf("%s: presence = %d, want %d", name, got, c.want)

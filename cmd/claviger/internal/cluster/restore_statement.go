@@ -93,7 +93,7 @@ func (r *restorer) deriveStatement(ctx context.Context) (*restoreStatement, erro
 	}
 	// The source may be the folder's copy of the snapshot's archive. Only a node is expected to have a later history.
 	if r.unpacked != "" && !r.isFromNode(st.history) {
-		if err := st.proof.readSnapshotChain(r.unpacked, r.file.Manifest); err != nil {
+		if err := st.proof.readSnapshotChain(r.unpacked, r.file.Manifest, st.history); err != nil {
 			return nil, err
 		}
 	}
@@ -138,6 +138,10 @@ func (r *restorer) verifyReport(ctx context.Context) (*restoreStatement, error) 
 	st.proof, err = readProof(r.streams, st.verified, filepath.Join(r.dir, clusterspec.PolicyFile), &r.ownerFlags, r.journals)
 	if err != nil {
 		return nil, err
+	}
+	// The enclave reads its copy of the snapshot from the host's disk, so the report may show nothing of it.
+	if r.unpacked != "" {
+		st.proof.given = r.snapshot.Position
 	}
 	return st, nil
 }

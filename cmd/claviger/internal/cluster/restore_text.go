@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
@@ -34,7 +33,7 @@ func (r *restorer) showStatement(st *restoreStatement) {
 	if st.lossReason != "" {
 		table.Add("LOSS", "later changes are lost until you repair them, because %s", cli.OneLine(st.lossReason))
 	} else {
-		table.Add("rollback", "%s", r.describeRollbackCheck(st.proof.records))
+		table.Add("rollback", "%s", r.describeRollbackCheck(st.proof))
 	}
 	table.List("MAY RETURN", st.view.MayReturn)
 	if access, err := r.spec.Grants(); err == nil { // 'cluster apply' reports an invalid list
@@ -54,14 +53,19 @@ func (r *restorer) showStatement(st *restoreStatement) {
 }
 
 // describeRollbackCheck says how far the operators can rely on a restore that shows no loss.
-func (r *restorer) describeRollbackCheck(records []snapshot.Record) string {
-	if len(records) > 0 {
-		newest := records[len(records)-1]
-		if newest.Index > 0 || newest.SHA256 == r.record.Snapshot {
-			return "none found. If a host has put back older disks, what was revoked after the snapshot of " + newest.Taken.Format(time.RFC3339) + " may return"
-		}
+func (r *restorer) describeRollbackCheck(proof *operatorsProof) string {
+	const checked = "none found. If a host has put back older disks, what was revoked after %s may return"
+	const unchecked = "NOT CHECKED against your newest snapshot. If a host has put back older disks, what was revoked since may return. "
+	if n := len(proof.records); n > 0 && proof.records[n-1].Index > 0 {
+		return fmt.Sprintf(checked, "the snapshot of "+proof.records[n-1].Taken.Format(time.RFC3339))
 	}
-	return "NOT CHECKED against your newest snapshot. If a host has put back older disks, what was revoked since may return. Name that snapshot, with --again"
+	if proof.given.Index > 0 {
+		return fmt.Sprintf(checked, "the given snapshot")
+	}
+	if r.snapshot != nil {
+		return unchecked + "The position of the given snapshot is unknown, so add the approvers' journals with --journal, or add --accept-lost-entries"
+	}
+	return unchecked + "Name that snapshot, with --again"
 }
 
 func (r *restorer) describeOrigin(a *node.ArchiveReport) string {

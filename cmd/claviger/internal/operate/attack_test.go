@@ -75,7 +75,7 @@ func TestSnapshotStorageProviderGainsNothing(t *testing.T) {
 	spec.Access["carol"] = clusterspec.Grant{Key: key, Role: "admin"}
 	spec.Image = clusterspec.Image{Constraints: []string{genuine, strings.Replace(genuine, l.find(genuine, `RTMR2:(\w+)`), code, 1)}}
 	l.write("forged/cluster.yaml", string(spec.Marshal()))
-	_, err = snapshot.Pack(l.path("forged"), l.path("forged.zip"))
+	_, err = snapshot.Pack(l.path("forged"), l.path("forged.zip"), snapshot.Position{})
 	must(t, err)
 
 	l.vms["a"].erase().boot()

@@ -106,7 +106,7 @@ func (l *lab) swapSnapshot(name string) {
 	must(t, os.RemoveAll(l.path("forged/collected/data/shares")))
 	must(t, os.CopyFS(l.path("forged/collected/data/shares"), os.DirFS(l.path("stolen/collected/data/shares"))))
 	must(t, os.Remove(l.path(name)))
-	_, err := snapshot.Pack(l.path("forged"), l.path(name))
+	_, err := snapshot.Pack(l.path("forged"), l.path(name), snapshot.Position{})
 	must(t, err)
 }
 

@@ -172,14 +172,15 @@ func (s *site) packSnapshot(draft string, view *clusterstatus.View, r *snapshotR
 	if err := s.addFolder(draft, view); err != nil {
 		return err
 	}
-	r.SHA256, err = snapshot.Pack(draft, r.File)
+	position := snapshot.Position{Epoch: view.Epoch, Index: r.index, Sequence: view.AdminSequence}
+	r.SHA256, err = snapshot.Pack(draft, r.File, position)
 	if err != nil {
 		return err
 	}
 	if r.index == 0 {
-		s.Streams.Notice("warning: no node has reported its Raft index, so only a restore that is given this snapshot can notice older disks")
+		s.Streams.Notice("warning: no node has reported its Raft index, so this snapshot may not reveal older disks in a restore")
 	}
-	record := snapshot.Record{SHA256: r.SHA256, Taken: time.Now(), NoQuorum: !r.Quorum, Epoch: view.Epoch, Index: r.index, Sequence: view.AdminSequence}
+	record := snapshot.Record{SHA256: r.SHA256, Taken: time.Now(), NoQuorum: !r.Quorum, Position: position}
 	if err := snapshot.AddRecord(s.Dir, record); err != nil {
 		s.Streams.Notice(fmt.Sprintf("the snapshot was not recorded in %s, so a restore will need --sha256 %s: %v", s.Dir, r.SHA256, err))
 	}

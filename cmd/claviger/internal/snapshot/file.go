@@ -27,8 +27,9 @@ const (
 // File is a private, temporary copy of a snapshot. A copy is needed because the input may be a pipe, or a file that its
 // storage provider changes after it was hashed.
 type File struct {
-	Name   string // as the user has given it
-	SHA256 api.ID
+	Name     string // as the user has given it
+	SHA256   api.ID
+	Position Position // set by Unpack
 
 	scratch  string   // a temporary folder
 	content  *os.File // the copy in scratch, which stays locked while it is in use
@@ -110,9 +111,11 @@ func (f *File) Unpack() (dir string, err error) {
 	if f.unpacked {
 		return dir, nil
 	}
-	if err := Unpack(f.content, f.size, manageapi.Folder(dir)); err != nil {
+	var memberIndex index
+	if err := unpackWithIndex(f.content, f.size, manageapi.Folder(dir), &memberIndex); err != nil {
 		return "", fmt.Errorf("%s: %w", f.Name, err)
 	}
+	f.Position = memberIndex.Position
 	f.unpacked = true
 	return dir, nil
 }

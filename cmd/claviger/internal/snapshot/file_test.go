@@ -17,7 +17,7 @@ import (
 )
 
 func TestSnapshotZippedAgain(t *testing.T) {
-	list, _ := json.Marshal(index{formatVersion, map[string]api.ID{member: sha256.Sum256([]byte(content))}})
+	list, _ := json.Marshal(index{Format: formatVersion, Files: map[string]api.ID{member: sha256.Sum256([]byte(content))}})
 	for archiver, members := range map[string]map[string]string{
 		"folder entries": {"a/": "", "a/data/": "", member: content, indexName: string(list)},
 		"outer folder":   {"m/" + member: content, "m/" + indexName: string(list), "m/.DS_Store": "x", "__MACOSX/m/._a": "x"},

@@ -31,16 +31,7 @@ type Record struct {
 	SHA256   api.ID
 	Taken    time.Time
 	NoQuorum bool // the snapshot may lack changes from before that time
-
-	// The cluster had reached at least this position. All are 0 in a record that release 0.11.0 has written or rewritten.
-	Epoch    uint64
-	Index    uint64 // in the Raft log; 0 if no node has reported it
-	Sequence uint64 // of the operators' last statement
-}
-
-// IsAheadOf reports whether the snapshot has a later state than a history that ends at this index of this epoch.
-func (r Record) IsAheadOf(epoch, index uint64) bool {
-	return r.Epoch > epoch || (r.Epoch == epoch && r.Index > index)
+	Position      // zero in a record that release 0.11.0 has written or rewritten
 }
 
 // parseOptionalFields adds the fields after the time to r.

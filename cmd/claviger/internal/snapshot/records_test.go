@@ -32,7 +32,7 @@ func TestRecordsAreBounded(t *testing.T) {
 		text = fmt.Appendf(text, "%064x 2026-01-05T03:00:00Z\n", i)
 	}
 	clitest.Write(t, filepath.Join(dir, RecordsFile), string(text))
-	newest := Record{SHA256: api.ID{2}, Taken: time.Date(2026, 1, 6, 0, 0, 0, 0, time.UTC), NoQuorum: true, Epoch: 2, Index: 30, Sequence: 4}
+	newest := Record{SHA256: api.ID{2}, Taken: time.Date(2026, 1, 6, 0, 0, 0, 0, time.UTC), NoQuorum: true, Position: Position{Epoch: 2, Index: 30, Sequence: 4}}
 	if err := AddRecord(dir, newest); err != nil {
 		t.Fatal(err)
 	}

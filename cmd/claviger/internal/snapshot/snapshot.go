@@ -39,8 +39,21 @@ const (
 const MaxSize = 256 << 30
 
 type index struct {
-	Format int               `json:"format"`
-	Files  map[string]api.ID `json:"files"`
+	Format   int               `json:"format"`
+	Files    map[string]api.ID `json:"files"`
+	Position Position          `json:"position,omitzero"`
+}
+
+// Position is how far the cluster had come at least, when a snapshot was taken. It is zero for a snapshot of release 0.11.0 or earlier.
+type Position struct {
+	Epoch    uint64 `json:"epoch"`
+	Index    uint64 `json:"index"`    // in the Raft log; 0 if no node has reported it
+	Sequence uint64 `json:"sequence"` // of the operators' last statement
+}
+
+// IsAheadOf reports whether the snapshot has a later state than a history that ends at this index of this epoch.
+func (p Position) IsAheadOf(epoch, index uint64) bool {
+	return p.Epoch > epoch || (p.Epoch == epoch && p.Index > index)
 }
 
 var topLevelName = regexp.MustCompile(`^(cluster\.(yaml|json)|node-policy\.json|pccs-ca\.pem|(functions-)?(registers\.json|firmware-\d{1,4}\.binarypb))$`)
@@ -53,14 +66,14 @@ func Allows(name string) bool {
 }
 
 // Pack atomically writes all files of the folder dir into a new snapshot. It returns the SHA-256 of the snapshot.
-func Pack(dir, name string) (sum api.ID, err error) {
+func Pack(dir, name string, at Position) (sum api.ID, err error) {
 	file, err := durable.Begin(name, 0o600)
 	if err != nil {
 		return sum, err
 	}
 	defer file.Drop()
 	hash := sha256.New()
-	memberIndex := index{Format: formatVersion, Files: map[string]api.ID{}}
+	memberIndex := index{Format: formatVersion, Files: map[string]api.ID{}, Position: at}
 	archive := zip.NewWriter(io.MultiWriter(file, hash))
 	err = fs.WalkDir(os.DirFS(dir), ".", func(member string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
@@ -104,11 +117,15 @@ var ErrDamaged = errors.New("the snapshot is truncated or altered, or the file i
 
 // Unpack verifies a snapshot while it writes the members into a folder. After an error, the caller must discard the folder.
 func Unpack(file io.ReaderAt, size int64, to manageapi.Folder) error {
+	return unpackWithIndex(file, size, to, new(index))
+}
+
+// unpackWithIndex is like Unpack, and decodes the snapshot's index into memberIndex.
+func unpackWithIndex(file io.ReaderAt, size int64, to manageapi.Folder, memberIndex *index) error {
 	archive, err := zip.NewReader(file, size)
 	if err != nil {
 		return ErrDamaged
 	}
-	var memberIndex index
 	members := originalMembers(archive)
 	at := slices.IndexFunc(members, func(f *zip.File) bool { return f.Name == indexName })
 	if at < 0 {
@@ -118,7 +135,7 @@ func Unpack(file io.ReaderAt, size int64, to manageapi.Folder) error {
 	if err != nil {
 		return ErrDamaged
 	}
-	if err := json.NewDecoder(io.LimitReader(member, maxIndexSize)).Decode(&memberIndex); err != nil {
+	if err := json.NewDecoder(io.LimitReader(member, maxIndexSize)).Decode(memberIndex); err != nil {
 		return ErrDamaged
 	}
 	if memberIndex.Format != formatVersion {

@@ -22,7 +22,7 @@ func TestDamageIsFound(t *testing.T) {
 	if err := dir.Write(member, strings.NewReader(content)); err != nil {
 		t.Fatal(err)
 	}
-	sum, err := Pack(string(dir), name)
+	sum, err := Pack(string(dir), name, Position{})
 	whole, _ := os.ReadFile(name)
 	if err != nil || sum != sha256.Sum256(whole) {
 		t.Fatal(sum, err)
@@ -53,7 +53,7 @@ func TestRepackedSnapshotIsRefused(t *testing.T) {
 	} {
 		var file bytes.Buffer
 		archive := zip.NewWriter(&file)
-		list, _ := json.Marshal(index{formatVersion, listed})
+		list, _ := json.Marshal(index{Format: formatVersion, Files: listed})
 		_, first := addMember(archive, name, strings.NewReader(content))
 		_, second := addMember(archive, indexName, bytes.NewReader(list))
 		if err := errors.Join(first, second, archive.Close()); err != nil {
