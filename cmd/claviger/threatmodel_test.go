@@ -71,7 +71,7 @@ func guidedWays() []guidedWay {
 	bootstrap := passage{"docs/how-to/bootstrap.md", "## Create the cluster"}
 	withConstraint := passage{otherPlatforms, "**2. Configure the node**"}
 	aws, google := passage{page: "docs/how-to/aws.md"}, passage{page: "docs/how-to/google.md"}
-	ego := passage{"deploy/README.md", "ego uniqueid"}
+	ego := passage{"docs/how-to/sgx.md", "ego uniqueid"}
 	return append(ways,
 		guidedWay{workload: "key node", platform: onNitroTPM, source: measureImage[onNitroTPM], init: bootstrap},
 		guidedWay{workload: "key node", platform: onXeon, source: measureImage[onXeon], init: bootstrap},

@@ -5,6 +5,8 @@
 // all others. The supervisor refuses what EGo refuses. It answers EGo's own calls, for reports and seal keys, from a machine of
 // the simulator.
 //
+// With -ego.whole, TestCluster also follows docs/how-to/sgx.md, and runs the program of 'claviger init seal' as a guest.
+//
 // With the tag aot, the guest has the translated JavaScript engine, and BenchmarkJavaScript measures it.
 //
 // # What is imitated
@@ -12,7 +14,7 @@
 //   - System calls, with EGo's limits on their arguments: the table in calls_test.go, which names its sources. So files cannot be
 //     mapped, paths cannot be relative to an open directory, and there are no signals, pipes, symbolic links and child processes.
 //   - Answers that differ without an error, in answers_test.go: lstat follows links, statfs returns invented numbers, and resource
-//     limits can be set but have no effect. A guest keeps the limit on open files that deploy/README.md gives it.
+//     limits can be set but have no effect. A guest keeps the limit on open files that the unit in deploy/ego gives it.
 //   - Directories can be listed and removed with their contents. A Unix socket cannot be bound below a mount.
 //   - Threads: a guest that needs more than 30 is ended, and the test prints how many there were. EGo's Go is milder than stock Go:
 //     at 30 threads (EGOMAXTHREADS) work waits until one is free, and only threads that C code makes end the program. GOMAXPROCS

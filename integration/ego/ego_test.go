@@ -22,13 +22,16 @@ var borne = map[refusal]string{
 	{"openat", unix.EBADF}: "manageapi.Folder then opens the file by its path. TestNoCallsRelativeToADirectory looks for other callers",
 }
 
-var whole = flag.Bool("ego.whole", false, "recover the cluster at the end, too: it waits to be sure that nobody else lives")
+var whole = flag.Bool("ego.whole", false, "also run the slow parts: the SGX guide, and a recovery")
 
 // TestCluster is the product under EGo's limits, in both ways of running it.
 func TestCluster(t *testing.T) {
 	t.Parallel()
 	t.Run("managed", testManagedCluster)
 	t.Run("files", testClusterFromFiles)
+	if *whole {
+		t.Run("guide", testGuide)
+	}
 }
 
 // testClusterFromFiles configures the daemons through files: three key nodes found a cluster, an app gets its key, a function host gets its own
@@ -113,19 +116,25 @@ func (s *site) metrics(port int) {
 	}
 }
 
-// judge ends all enclaves and looks at what they have asked for.
+// judge ends all enclaves, and checks their system calls and the collateral that the daemons have kept.
 func (s *site) judge() {
+	s.t.Helper()
+	s.checkSystemCalls()
+	for _, name := range []string{"a", "b", "c", "fn"} {
+		if kept, err := filepath.Glob(s.path(name + "/collateral/sgx-*.json")); err != nil || len(kept) == 0 {
+			s.t.Errorf("%s has kept no collateral: %v", name, err)
+		}
+	}
+}
+
+// checkSystemCalls ends all enclaves and looks at what they have asked for.
+func (s *site) checkSystemCalls() {
 	s.t.Helper()
 	for _, p := range s.running {
 		select {
 		case <-p.Done(): // and is accounted for
 		default:
 			s.kill(p)
-		}
-	}
-	for _, name := range []string{"a", "b", "c", "fn"} {
-		if kept, err := filepath.Glob(s.path(name + "/collateral/sgx-*.json")); err != nil || len(kept) == 0 {
-			s.t.Errorf("%s has kept no collateral: %v", name, err)
 		}
 	}
 	s.t.Logf("at most %d threads of %d in one enclave; the product asked for what EGo lacks:\n%s", s.threads, maxThreads, list(s.refused))

@@ -49,6 +49,7 @@ type guest struct {
 
 // host is the machine below the enclave.
 type host struct {
+	program   string            // what it runs; empty: egoguest
 	enclave   *sim.Enclave      // what the guest is on the simulator; nil: EGo's simulation mode
 	mounts    map[string]string // declared mounts: where in the enclave, and the host's directory
 	disk      time.Duration     // that it takes to make a file durable, during which the guest's thread waits
@@ -60,15 +61,12 @@ type host struct {
 // guideOpenFiles returns the limit of the systemd unit in the SGX guide.
 func guideOpenFiles(t testing.TB) uint64 {
 	t.Helper()
-	guide, err := os.ReadFile("../../deploy/README.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	setting := regexp.MustCompile(`(?m)^LimitNOFILE=(\d+)$`).FindSubmatch(guide)
+	const unit = "deploy/ego/clavigerd/clavigerd.service"
+	setting := regexp.MustCompile(`(?m)^LimitNOFILE=(\d+)$`).FindStringSubmatch(readSource(t, unit))
 	if setting == nil {
-		t.Fatal("deploy/README.md no longer raises the limit on open files, which a program in EGo cannot do itself")
+		t.Fatal(unit + " no longer raises the limit on open files, which a program in EGo cannot do itself")
 	}
-	limit, err := strconv.ParseUint(string(setting[1]), 10, 64)
+	limit, err := strconv.ParseUint(setting[1], 10, 64)
 	if err != nil {
 		t.Fatal(err)
 	}

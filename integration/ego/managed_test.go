@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// testManagedCluster follows the SGX guide in deploy/README.md. The daemons start with --setup on empty folders, and the operator
+// testManagedCluster operates nodes and a function host. The daemons start with --setup on empty folders, and the operator
 // works only over the network: with 'cluster apply', 'cluster logs' and 'cluster snapshot'.
 func testManagedCluster(t *testing.T) {
 	s := newSite(t)
@@ -61,13 +61,19 @@ func (s *site) startManagedNode(slot string) *process {
 	return s.start(slot, nodeImage, 0, "management API", "node", "--root", "/data/root.pem", "--setup", "--door", door, "/data/node.yaml")
 }
 
-// initManagedCluster writes the operator's folder. The new machines cannot reach Intel, so it has collateral for their first evidence,
-// and names a PCCS for the time after that.
+// initManagedCluster writes the operator's folder.
 func (s *site) initManagedCluster() {
 	s.t.Helper()
 	s.write("alice.txt", s.run("cluster", "operator-key", "--out", "alice.key", "--share-key", "alice-share.key"))
 	s.run("cluster", "init", "production", "--sim", "world.json", "--constraint", nodeImage.Constraint(), "--operator", "alice.txt",
 		"--node", s.at(1), "--node", s.at(2), "--node", s.at(3))
+	s.useSimulatedCollateral()
+}
+
+// useSimulatedCollateral completes the operator's folder. The new machines cannot reach Intel, so it gets collateral for their first
+// evidence, and names a PCCS for the time after that.
+func (s *site) useSimulatedCollateral() {
+	s.t.Helper()
 	s.run("sim", "quote", "--sim", "world.json", "--machine", "a", "--image", "any", "--out", "quote.bin")
 	s.run("collateral", "fetch", "--quote", "quote.bin", "--url", s.pccs, "--root", "root.pem", "--dir", "production/collateral")
 

@@ -4,6 +4,7 @@ package ego
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/ed25519"
 	"crypto/x509"
 	"encoding/hex"
@@ -138,16 +139,24 @@ func (s *site) run(args ...string) string {
 // until it says ready.
 func (s *site) start(name string, image sim.Image, disk time.Duration, ready string, args ...string) *process {
 	s.t.Helper()
+	p := s.startOn(name, image, host{mounts: map[string]string{"/data": s.path(name)}, disk: disk}, args...)
+	s.await(p, ready)
+	return p
+}
+
+// startOn starts an enclave of image on the simulated machine called name, in the surroundings that h describes.
+func (s *site) startOn(name string, image sim.Image, h host, args ...string) *process {
+	s.t.Helper()
 	machine, err := s.world.Machine(name)
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	machine.SetQuoteTime(quoteTime)
-	tee, err := machine.Launch(image)
+	h.enclave, err = machine.Launch(image)
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	p := startGuest(s.t, host{enclave: tee, mounts: map[string]string{"/data": s.path(name)}, disk: disk}, args...)
+	p := startGuest(s.t, h, args...)
 	p.name = name
 	s.running = append(s.running, p)
 	s.t.Cleanup(func() {
@@ -156,15 +165,14 @@ func (s *site) start(name string, image sim.Image, disk time.Duration, ready str
 			s.t.Logf("%s ended with at most %d threads, %v; log:\n%s", name, r.threads, r.fault, p.Output())
 		}
 	})
-	s.await(p, ready)
 	return p
 }
 
-// startGuest runs egoguest under EGo's limits.
+// startGuest runs a program under EGo's limits.
 func startGuest(t *testing.T, h host, args ...string) *process {
 	t.Helper()
 	p := new(process)
-	p.Cmd = exec.Command(executable(t, "egoguest"), args...)
+	p.Cmd = exec.Command(cmp.Or(h.program, executable(t, "egoguest")), args...)
 	err := p.StartWith(func() (err error) {
 		p.guest, err = launch(t, p.Cmd, h)
 		return err

@@ -20,7 +20,7 @@ func TestNoCallsRelativeToADirectory(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	const ownFiles = `{{if and .Module .Module.Main}}{{range .GoFiles}}{{$.Dir}}/{{.}}{{"\n"}}{{end}}{{end}}`
-	list := exec.CommandContext(t.Context(), "go", "list", "-deps", "-tags=ego", "-f", ownFiles, "./cmd/clavigerd", "./cmd/claviger-fn", "./enclave/app")
+	list := exec.CommandContext(t.Context(), "go", "list", "-deps", "-tags=ego", "-f", ownFiles, "./cmd/clavigerd", "./cmd/claviger-fn", "./enclave/app", ".")
 	list.Dir, list.Stderr = "../..", os.Stderr
 	out, err := list.Output()
 	if err != nil {

@@ -86,7 +86,7 @@ func TestNewAppHasAReproducibleEnclave(t *testing.T) {
 	}
 
 	guides := map[string]string{"README.md": project["README.md"]}
-	for _, name := range []string{"docs/how-to/go-app.md", "deploy/README.md"} {
+	for _, name := range []string{"docs/how-to/sgx.md"} {
 		raw, err := os.ReadFile(filepath.Join("../../../..", name))
 		if err != nil {
 			t.Fatal(err)
