@@ -401,7 +401,7 @@ func TestRequests(t *testing.T) {
 		t.Errorf("%d requests were made", n)
 	}
 	quote := b.quote(t, attest.SGX, "")
-	for name, raw := range map[string][]byte{"nil": nil, "short": quote[:100], "trailing": append(bytes.Clone(quote), 0), "huge": make([]byte, attest.MaxQuote+1)} {
+	for name, raw := range map[string][]byte{"nil": nil, "short": quote[:100], "trailing": append(bytes.Clone(quote), 0, 1), "huge": make([]byte, attest.MaxQuote+1)} {
 		_, err := pcs.RequestFor(raw)
 		wants(t, name, nil, err, pcs.ErrRequest)
 	}
