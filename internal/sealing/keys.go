@@ -111,7 +111,7 @@ func (k *Keys) sealerForSealing(ctx context.Context) (*seal.Sealer, error) {
 		return nil, err
 	}
 	k.confirmed.Store(sealer)
-	return k.sealers.ForSealing(ctx)
+	return k.sealerForSealing(ctx) // a Sealer that replaces this one needs its own check
 }
 
 func (k *Keys) sealerForUnsealing(ctx context.Context) (*seal.Sealer, error) {

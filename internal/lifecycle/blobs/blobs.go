@@ -26,7 +26,7 @@ type Config struct {
 	Name string
 	// Source fetches keys. It passes requests for the cluster through Sealers.PrepareRequest.
 	Source seal.Keys
-	// RecordHold protects the blobs' versions from retirement. It runs before the first use, and after each change of the versions.
+	// RecordHold protects the blobs' versions from retirement. It runs before the first use, and for each new Sealer.
 	RecordHold func(context.Context) error
 }
 
@@ -46,6 +46,7 @@ type Sealers struct {
 type cachedSealer struct {
 	*seal.Sealer
 	live      workloadkeys.Span
+	epoch     uint64
 	inherited string
 }
 
@@ -55,11 +56,13 @@ func New(cfg Config) *Sealers {
 }
 
 // ForSealing returns a Sealer that knows of every rotation that was at least VersionLease before the call.
+//
+// That Sealer is from the current epoch. After a restore, the versions can look the same as before and yet have other keys.
 func (s *Sealers) ForSealing(ctx context.Context) (*seal.Sealer, error) {
 	if err := s.renewLease(ctx); err != nil {
 		return nil, err
 	}
-	return s.ForUnsealing(ctx)
+	return s.findOrReplace(ctx, "", s.cfg.Keys.Epoch())
 }
 
 // ForUnsealing returns the Sealer for the versions that the process has last seen.
@@ -70,18 +73,24 @@ func (s *Sealers) ForUnsealing(ctx context.Context) (*seal.Sealer, error) {
 // ForInherited is like ForUnsealing, but the Sealer also opens the blobs of another constraint, unless that is empty. The caller must
 // have checked that the constraint has handed its key over to the policy.
 func (s *Sealers) ForInherited(ctx context.Context, constraint string) (*seal.Sealer, error) {
-	if sealer := s.findCached(constraint); sealer != nil {
+	const anyEpoch = 0 // a blob names its exact key
+	return s.findOrReplace(ctx, constraint, anyEpoch)
+}
+
+func (s *Sealers) findOrReplace(ctx context.Context, constraint string, minEpoch uint64) (*seal.Sealer, error) {
+	if sealer := s.findCached(constraint, minEpoch); sealer != nil {
 		return sealer, nil
 	}
 	if err := s.replaceLock.lock(ctx); err != nil {
 		return nil, err
 	}
 	defer s.replaceLock.unlock()
-	if sealer := s.findCached(constraint); sealer != nil {
+	if sealer := s.findCached(constraint, minEpoch); sealer != nil {
 		return sealer, nil
 	}
 
 	live := s.cfg.Keys.Live()
+	epoch := s.cfg.Keys.Epoch()
 	if err := s.cfg.RecordHold(ctx); err != nil {
 		return nil, err
 	}
@@ -95,7 +104,7 @@ func (s *Sealers) ForInherited(ctx context.Context, constraint string) (*seal.Se
 		return nil, err
 	}
 	// The previous Sealer stays open for calls that still use it.
-	s.current.Store(&cachedSealer{Sealer: sealer, live: live, inherited: inherited})
+	s.current.Store(&cachedSealer{Sealer: sealer, live: live, epoch: epoch, inherited: inherited})
 	return sealer, nil
 }
 
@@ -108,9 +117,9 @@ func (s *Sealers) Inherited() string {
 }
 
 // findCached returns the current Sealer, or nil if it must be replaced.
-func (s *Sealers) findCached(inherited string) *seal.Sealer {
+func (s *Sealers) findCached(inherited string, minEpoch uint64) *seal.Sealer {
 	cached := s.current.Load()
-	if cached == nil || cached.live != s.cfg.Keys.Live() {
+	if cached == nil || cached.live != s.cfg.Keys.Live() || cached.epoch < minEpoch {
 		return nil
 	}
 	if inherited != "" && inherited != cached.inherited {

@@ -1,0 +1,64 @@
+package apptest
+
+import (
+	"testing"
+
+	"github.com/claviger/claviger/enclave/app"
+	"github.com/claviger/claviger/internal/lifecycle/blobs"
+	"github.com/claviger/claviger/internal/pause"
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+// The program seals nothing between the rotation and the restore, so the versions look the same as at its last call.
+func TestRunningProgramSealsNothingUntilTheRepair(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	site := New(t)
+	build := app.Config{Name: "orders"}
+	p := site.Policy(build)
+	build.Policy = p.Constraint()
+	p.Rotate()
+	keys := got(site.Machine("m").Keys(build))(t)
+	blob := got(keys.Seal(t.Context(), nil, nil))(t)
+	restore := cutPowerAndTakeSnapshot(t, site)
+	p.Rotate()
+	restore()
+	ok(t, pause.For(t.Context(), blobs.VersionLease))
+
+	checkAwaitsRepair(t, keys)
+	got(keys.Unseal(t.Context(), blob, nil))(t)
+	confirmPolicy(t, p)
+	got(keys.Seal(t.Context(), nil, nil))(t)
+}
+
+// A new rotation takes the place of a lost one, so version 2 has another key than the one that the running programs hold.
+func TestRunningProgramsDoNotSealWithALostKey(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	site := New(t)
+	build := app.Config{Name: "orders"}
+	p := site.Policy(build)
+	build.Policy = p.Constraint()
+	restore := cutPowerAndTakeSnapshot(t, site)
+	setRoot(t, p, 2, 2) // a rotation onto the newest root
+	keys := got(site.Machine("program").Keys(build))(t)
+	a := site.Machine("app").Start(build).App
+	sealWithBoth := func() map[string][]byte {
+		return map[string][]byte{
+			"Keys.Seal": got(keys.Seal(t.Context(), nil, nil))(t),
+			"App.Seal":  got(a.Seal(t.Context(), nil, nil))(t),
+		}
+	}
+	sealWithBoth()
+	restore()
+	setRoot(t, p, 2, 3)
+	confirmPolicy(t, p)
+	ok(t, pause.For(t.Context(), blobs.VersionLease))
+
+	restarted := got(site.Machine("other").Keys(build))(t)
+	for method, blob := range sealWithBoth() {
+		if _, err := restarted.Unseal(t.Context(), blob, nil); err != nil {
+			t.Errorf("a blob that %s has returned after the repair does not open: %v", method, err)
+		}
+	}
+}
