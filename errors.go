@@ -10,7 +10,8 @@ var (
 	// ErrConfig means that the pin, an argument or an environment variable is invalid, or does not fit this build or machine.
 	ErrConfig = sealing.ErrConfig
 
-	// ErrUnavailable means that the cluster did not serve the request in time, or that no node could be trusted. Try again later.
+	// ErrUnavailable means that the cluster did not serve the request in time, that no node could be trusted, or that this
+	// machine's evidence could not be produced or verified, for example because its collateral has expired. Try again later.
 	ErrUnavailable = sealing.ErrUnavailable
 
 	// ErrDenied means that the cluster refuses this build or this machine, for example because the build is new or was revoked.

@@ -32,7 +32,9 @@ var errNotFound = &api.Problem{Code: api.CodeNotFound}
 var (
 	versionErrors = []error{workloadkeys.ErrDisabled, workloadkeys.ErrRetired, workloadkeys.ErrNoVersion, errNotFound}
 	outageErrors  = []error{
-		startup.ErrNoResponse, client.ErrNode, ratls.ErrEpoch, ratls.ErrClusterID,
+		startup.ErrNoResponse, client.ErrNode, client.ErrReply, client.ErrOutdated,
+		ratls.ErrAttest, ratls.ErrEpoch, ratls.ErrClusterID, ratls.ErrALPN, ratls.ErrLeaf, ratls.ErrSameKey,
+		ratls.ErrNoEvidence, ratls.ErrEvidence, ratls.ErrUnbound, ratls.ErrFrame, ratls.ErrFrameSize,
 		&api.Problem{Code: api.CodeEnded}, &api.Problem{Code: api.CodeInternal}, &api.Problem{Code: api.CodeQuota},
 	}
 )
@@ -47,13 +49,13 @@ func (k *Keys) explainError(ctx context.Context, err error) error {
 		return ErrClosed
 	case errors.Is(ctx.Err(), context.DeadlineExceeded) && matchesAny(err, ctx.Err(), context.Cause(ctx)):
 		return fmt.Errorf("%w at %s: %w", ErrUnavailable, strings.Join(k.place.Cluster.Endpoints, ", "), err)
-	case refusal.KindOf(err) != refusal.Other:
+	case refusal.KindOf(err).IsVerdict():
 		return withKind(ErrDenied, k.addAdmissionHint(ctx, err))
-	case errors.Is(err, workloadkeys.ErrUnconfirmed):
+	case matchesAny(err, workloadkeys.ErrUnconfirmed, workloadkeys.ErrConflict):
 		return withKind(ErrUnconfirmed, err)
 	case matchesAny(err, versionErrors...):
 		return withKind(ErrKeyVersion, err)
-	case matchesAny(err, outageErrors...):
+	case matchesAny(err, outageErrors...), refusal.KindOf(err) == refusal.Unproved:
 		return withKind(ErrUnavailable, err)
 	}
 	return err

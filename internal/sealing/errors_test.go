@@ -1,0 +1,29 @@
+package sealing
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// A program that gives up at ErrDenied must not do so because of expired collateral or a failing quote service.
+func TestTemporaryFailuresSayToTryAgain(t *testing.T) {
+	t.Parallel()
+	k := &Keys{place: &platform.Place{}, policyKeys: workloadkeys.New(nil, "POLICY:5e")}
+	for _, c := range []struct{ cause, want error }{
+		{api.NewProblem(api.CodeEvidenceRefused, "the collateral has expired"), ErrUnavailable},
+		{ratls.ErrAttest, ErrUnavailable},
+		{ratls.ErrEvidence, ErrUnavailable},
+		{ratls.ErrALPN, ErrUnavailable},
+		{workloadkeys.ErrConflict, ErrUnconfirmed},
+	} {
+		err := k.explainError(t.Context(), c.cause)
+		if !errors.Is(err, c.want) || !errors.Is(err, c.cause) || errors.Is(err, ErrDenied) {
+			t.Errorf("%q became %q, want %q", c.cause, err, c.want)
+		}
+	}
+}
