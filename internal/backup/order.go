@@ -16,7 +16,6 @@ import (
 	"io"
 	"io/fs"
 	"net/http"
-	"os"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -38,10 +37,7 @@ import (
 
 // secretName is the file in the data directory that holds the secret. A process rewrites it at each start. Restoring a
 // backup cannot create this file; see fileNamePattern.
-const secretName = "admin.access.key"
-
-// formerSecretName is that file's name up to release 0.11.0. A later process removes it, so it exists only if it is the current one.
-const formerSecretName = "orders.access.key"
+const secretName = "orders.access.key"
 
 const (
 	maxSecret = 1 << 10  // bytes
@@ -76,9 +72,6 @@ func WithOrders[Order, Line any](
 ) (http.Handler, error) {
 	secret := rand.Text()
 	if err := durable.Replace(filepath.Join(dir, secretName), []byte(secret), 0o600); err != nil {
-		return nil, err
-	}
-	if err := os.Remove(filepath.Join(dir, formerSecretName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	key := orderCipher(secret, path)
@@ -151,10 +144,7 @@ func Give[Order, Line any](ctx context.Context, dir, url, path string, order *Or
 	if err != nil {
 		return err
 	}
-	secret, err := durable.Read(filepath.Join(dir, formerSecretName), maxSecret)
-	if errors.Is(err, fs.ErrNotExist) {
-		secret, err = durable.Read(filepath.Join(dir, secretName), maxSecret)
-	}
+	secret, err := durable.Read(filepath.Join(dir, secretName), maxSecret)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: it has no %s", ErrNotRunning, secretName)
 	}

@@ -6,8 +6,6 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -155,20 +153,5 @@ func TestOrdersAndAnswersCountOnce(t *testing.T) {
 	}
 	if lines, err := n.give(t); err == nil || lines > 0 {
 		t.Errorf("the answer to an earlier order: %d lines, %v", lines, err)
-	}
-}
-
-func TestOrderReachesAProcessOfAnEarlierRelease(t *testing.T) {
-	t.Parallel()
-	n := newTapped(t)
-	current := filepath.Join(n.dir, secretName)
-	if err := os.Rename(current, filepath.Join(n.dir, formerSecretName)); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(current, []byte("from before a downgrade"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if lines, err := n.give(t); lines != 1 || err != nil {
-		t.Errorf("got %d lines, %v; want one", lines, err)
 	}
 }
