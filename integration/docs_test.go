@@ -93,7 +93,7 @@ func packages(t *testing.T) (dirs []string) {
 			return filepath.SkipDir
 		}
 		if strings.HasSuffix(path, "_test.go") {
-			dirs = append(dirs, filepath.ToSlash(filepath.Dir(path))[len("../"):])
+			dirs = append(dirs, filepath.ToSlash(filepath.Dir(path[len("../"):])))
 		}
 		return err
 	})
