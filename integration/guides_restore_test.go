@@ -26,6 +26,9 @@ func (s *guideStory) restoreBackup(w *guideWorkload) {
 	if w == s.projects && !s.storeHasFailed() {
 		s.restoreHost()
 	}
+	if w == s.sealers {
+		s.must("cp -a backup/%[1]s/. %[1]s", sealedVolume)
+	}
 	if w == s.guest {
 		s.must("cp --sparse=always backup/disk.img .")
 	}

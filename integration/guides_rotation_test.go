@@ -15,6 +15,7 @@ func (s *guideStory) rotate() {
 	for _, item := range s.guest.items {
 		s.open(item)
 	}
+	s.resealBlobs()
 	s.reencryptPrograms()
 	s.reader.follow(s.reader.steps(rotationGuide, "Re-encrypt the data", "Disable the old version"), nil)
 	s.backUpAt(atRotationEnd)

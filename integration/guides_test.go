@@ -41,7 +41,8 @@ type guideStory struct {
 
 	host                      *guideHost
 	projects, guest, programs *guideWorkload
-	version                   int // the policy's newest
+	sealers                   *guideWorkload // programs that call claviger.Open
+	version                   int            // the policy's newest
 	hasBackup                 bool
 }
 
@@ -70,6 +71,7 @@ func newGuideStory(t *testing.T, c guideCase) *guideStory {
 		projects:  &guideWorkload{starts: c[hostFactor]},
 		guest:     &guideWorkload{starts: c[guestFactor]},
 		programs:  &guideWorkload{starts: c[programFactor]},
+		sealers:   &guideWorkload{starts: c[programFactor]},
 		version:   1,
 	}
 }
@@ -110,7 +112,7 @@ func (s *guideStory) tell() {
 }
 
 func (s *guideStory) workloads() []*guideWorkload {
-	return []*guideWorkload{s.projects, s.guest, s.programs}
+	return []*guideWorkload{s.projects, s.guest, s.programs, s.sealers}
 }
 
 func (s *guideStory) createWorkloads() {
@@ -123,6 +125,7 @@ func (s *guideStory) createWorkloads() {
 	s.add(s.guest, s.credentialItem("sessions"))
 	s.add(s.guest, s.secretItem())
 	s.addPrograms("db")
+	s.addSealer("db")
 	s.writeAll("at first")
 }
 
@@ -164,6 +167,7 @@ func (s *guideStory) live(moment string) {
 	if s.values[newNameFactor] == moment {
 		s.add(s.guest, s.credentialItem("db-2027"))
 		s.addPrograms("db-2027")
+		s.addSealer("db-2027")
 	}
 	if s.values[writeFactor] == moment {
 		s.writeAll(moment)
@@ -227,7 +231,7 @@ func (s *guideStory) openAll() (allOpen bool) {
 
 // writeAll writes to the items that have data. They are open, unless the judge has reported them.
 func (s *guideStory) writeAll(data string) {
-	for _, item := range slices.Concat(s.projects.items, s.guest.items, s.programs.items) {
+	for _, item := range slices.Concat(s.projects.items, s.guest.items, s.programs.items, s.sealers.items) {
 		if item.write != nil && !s.judge.hasFailed(item.name) {
 			s.judge.wrote(item.name, item.write(data))
 		}
