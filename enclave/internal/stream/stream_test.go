@@ -173,3 +173,34 @@ func FuzzPadding(f *testing.F) {
 		}
 	})
 }
+
+// A large write is encrypted without the buffer. The stream must not depend on how the caller has split its writes.
+func TestLargeWritesGiveTheSameStream(t *testing.T) {
+	t.Parallel()
+	newZeroKeyBox := func() *Box {
+		box, err := NewBox(make([]byte, 32))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return box
+	}
+	for _, size := range []int{ChunkSize, ChunkSize + 1, 3 * ChunkSize, 3*ChunkSize + 7} {
+		plain := bytes.Repeat([]byte("abcdefg"), size)[:size]
+		want := newZeroKeyBox().SealAll(nil, plain)
+		for _, split := range []int{0, 1, ChunkSize} {
+			var got bytes.Buffer
+			w := NewWriter(&got, newZeroKeyBox())
+			for _, part := range [][]byte{plain[:split], plain[split:]} {
+				if n, err := w.Write(part); n != len(part) || err != nil {
+					t.Fatalf("Write of %d bytes = %d, %v", len(part), n, err)
+				}
+			}
+			if err := w.Close(); err != nil {
+				t.Fatal(err)
+			}
+			if !bytes.Equal(got.Bytes(), want) {
+				t.Errorf("%d bytes, split at %d: the stream differs from that of SealAll", size, split)
+			}
+		}
+	}
+}

@@ -50,6 +50,14 @@ func (w *Writer) Write(p []byte) (n int, err error) {
 			w.writeChunk(ChunkSize, false)
 			continue
 		}
+		// A whole chunk that is not the last needs no copy. A padded stream never gets here, because buf has its length field.
+		if len(w.buf) == 0 && len(p) > ChunkSize {
+			_, w.err = w.out.Write(w.box.Seal(w.buf, p[:ChunkSize], false))
+			w.flushed += ChunkSize
+			p = p[ChunkSize:]
+			n += ChunkSize
+			continue
+		}
 		k := min(len(p), ChunkSize-len(w.buf))
 		w.buf = append(w.buf, p[:k]...)
 		p = p[k:]
