@@ -152,6 +152,7 @@ func printDev(w io.Writer, d *simsite.Dev, clusterFlags string) {
 	fmt.Fprintf(w, "  claviger key derive%s --machine laptop --image orders --name db --purpose aes-256 --generation 1\n", clusterFlags)
 	fmt.Fprintf(w, "  claviger fn init passwords%s\n", hostFlag)
 	fmt.Fprintf(w, "  claviger fn call%s --dir passwords --deploy add 'my long token' example.org ada hunter2\n", clusterFlags)
+	fmt.Fprintf(w, "  claviger init seal%s orders\n", clusterFlags)
 	fmt.Fprintf(w, "  claviger init app%s notes\n", clusterFlags)
 	fmt.Fprint(w, "\nTo see key releases, refusals and function calls in your browser:\n\n")
 	fmt.Fprintf(w, "  claviger console%s\n", clusterFlags)
