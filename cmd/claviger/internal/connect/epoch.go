@@ -66,7 +66,7 @@ func (t *Target) explainEpoch(err error) error {
 // openNewestEpoch is like open. If the first node to answer may be a survivor, it also asks the others for up to searchTimeout,
 // and prefers a later epoch. That serves people whose folder is outdated, or who have only the cluster file.
 func (v *View) openNewestEpoch(ctx context.Context, searchTimeout time.Duration) error {
-	if err := v.open(ctx); err != nil {
+	if err := v.open(ctx, anyNodePolicy); err != nil {
 		return v.Target.explainEpoch(err)
 	}
 	serves := leaderIndex(v.Now) >= 0 && !v.Now.Ended
@@ -79,7 +79,7 @@ func (v *View) openNewestEpoch(ctx context.Context, searchTimeout time.Duration)
 	}
 	v.Client.Close()
 	v.Target.minEpoch = newest
-	return v.open(ctx)
+	return v.open(ctx, anyNodePolicy)
 }
 
 // NewestEpoch asks all endpoints at once, and returns the highest epoch that a node has proved within the timeout.

@@ -27,7 +27,8 @@ type Flags struct {
 	Sim       string
 	endpoints []string
 	Timeout   time.Duration
-	MinEpoch  uint64 // if 0, settings.min_epoch of the cluster folder applies
+	MinEpoch  uint64  // if 0, settings.min_epoch of the cluster folder applies
+	Memory    *Memory // nil, except in a server
 }
 
 // Register adds the flags of a command that connects to a cluster.
@@ -108,6 +109,9 @@ func (f *Flags) Open() (*Target, error) {
 		if err := f.useDevWorld(t, m); err != nil {
 			return nil, err
 		}
+	}
+	if err := f.Memory.applyTo(t); err != nil {
+		return nil, err
 	}
 	return t, nil
 }
@@ -209,11 +213,15 @@ func (f *Flags) withView(ctx context.Context, anyMember bool, use func(context.C
 	if err := v.openNewestEpoch(ctx, searchTimeout); err != nil {
 		return err
 	}
+	if err := f.Memory.requireNodePolicy(ctx, v); err != nil {
+		return err
+	}
 	defer v.Client.Close()
 	v.Manifest, err = v.Now.Verify(t.File.ClusterID)
 	if err != nil {
 		return err
 	}
+	f.Memory.learnFrom(v)
 	return use(ctx, v)
 }
 
@@ -221,8 +229,8 @@ func (f *Flags) withView(ctx context.Context, anyMember bool, use func(context.C
 const anyNodePolicy = 0
 
 // open sets v.Client and v.Now. If it succeeds, the caller must close the client.
-func (v *View) open(ctx context.Context) (err error) {
-	v.Client, err = v.Ask(anyNodePolicy, v.Target.File.Endpoints...)
+func (v *View) open(ctx context.Context, minNodePolicy uint64) (err error) {
+	v.Client, err = v.Ask(minNodePolicy, v.Target.File.Endpoints...)
 	if err != nil {
 		return err
 	}
