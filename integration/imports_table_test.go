@@ -479,11 +479,12 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/audit":    group("cmd/claviger/internal/buildmatch", "cmd/claviger/internal/log", "cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/measure":  group("cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/fn": group(
-		"cmd/claviger/internal/dotenv", "cmd/claviger/internal/proxy", "cmd/internal/simsite",
+		"cmd/claviger/internal/dotenv", "cmd/claviger/internal/loopback", "cmd/claviger/internal/proxy", "cmd/internal/simsite",
 	),
 	"cmd/claviger/internal/manpage":  {may: []string{"cmd/internal/cli"}},
 	"cmd/claviger/internal/initdata": {may: []string{"cmd/internal/cli"}},
-	"cmd/claviger/internal/proxy":    {may: []string{"cmd/internal/cli", "enclave/functions/client"}},
+	"cmd/claviger/internal/loopback": {may: []string{"cmd/internal/cli"}},
+	"cmd/claviger/internal/proxy":    {may: []string{"cmd/claviger/internal/loopback", "cmd/internal/cli", "enclave/functions/client"}},
 	"cmd/claviger/internal/guestimage": group(
 		"cmd/claviger/internal/compose", "cmd/claviger/internal/dev", "cmd/claviger/internal/measure",
 		"cmd/claviger/internal/policy", "cmd/claviger/internal/secret", "cmd/internal/container", "deploy",

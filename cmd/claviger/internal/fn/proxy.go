@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/loopback"
 	"github.com/claviger/claviger/cmd/claviger/internal/proxy"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions/client"
@@ -43,7 +44,7 @@ The header Claviger-Outcome reports whether the call ran. A response with Clavig
 				return err
 			}
 			tokenFile = cmp.Or(tokenFile, filepath.Join(p.f.dir, proxyTokenFile))
-			l, err := proxy.Listen(listen, tokenFile)
+			l, err := loopback.Listen("proxy", listen, tokenFile)
 			if err != nil {
 				return err
 			}

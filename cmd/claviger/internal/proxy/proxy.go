@@ -16,12 +16,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 	"unicode/utf8"
 
 	"golang.org/x/net/http/httpguts"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/loopback"
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/httpserver"
 )
@@ -55,45 +55,25 @@ type Config struct {
 }
 
 // Serve handles requests until ctx is cancelled or a socket fails. Calls in progress then get a short grace period.
-func Serve(ctx context.Context, l *Listener, c Config) error {
-	// The servers have their own context, because they must keep the port until the token file is removed.
-	serverCtx, stopServers := context.WithCancel(context.WithoutCancel(ctx))
-	shutdown, beginShutdown := context.WithCancel(ctx)
-	defer beginShutdown()
-
-	h := newHandler(c, l.guard)
-	serverErrs := make([]error, len(l.allSockets()))
-	var servers sync.WaitGroup
-	for i, socket := range l.allSockets() {
-		servers.Go(func() {
-			defer beginShutdown()
-			server := httpserver.Server{
-				Handler: h,
-				Log:     c.Log,
-				Quiet:   true,
-				Bounds:  httpserver.Bounds{Conns: maxConnections},
-				Memory:  32<<20 + 2*maxCalls*client.MostArgs, // 32 MiB, plus twice the largest arguments for each concurrent call
-			}
-			if err := server.Serve(serverCtx, socket); !errors.Is(err, serverCtx.Err()) {
-				serverErrs[i] = err
-			}
-		})
-	}
-
-	<-shutdown.Done()
-	err := l.removeToken()
-	stopServers()
-	servers.Wait()
-	return errors.Join(append(serverErrs, err)...)
+func Serve(ctx context.Context, l *loopback.Listener, c Config) error {
+	return l.Serve(ctx, httpserver.Server{
+		Handler: newHandler(c, l.Guard),
+		Log:     c.Log,
+		Quiet:   true,
+		Bounds:  httpserver.Bounds{Conns: maxConnections},
+		Memory:  32<<20 + 2*maxCalls*client.MostArgs, // 32 MiB, plus twice the largest arguments for each concurrent call
+	})
 }
 
 type handler struct {
 	Config
-	guard guard
+	guard loopback.Guard
 	slots chan struct{} // a semaphore with one entry for each request whose body is in memory
 }
 
-func newHandler(c Config, g guard) *handler { return &handler{c, g, make(chan struct{}, maxCalls)} }
+func newHandler(c Config, g loopback.Guard) *handler {
+	return &handler{c, g, make(chan struct{}, maxCalls)}
+}
 
 // ServeHTTP implements http.Handler.
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -107,10 +87,25 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	p.write(w)
 }
 
+// checkCaller returns nil if the request may use the proxy.
+func (h *handler) checkCaller(r *http.Request) *problem {
+	err := h.guard.Check(r, r.Header.Get(tokenHeader))
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, loopback.ErrHost):
+		return newRefusal(http.StatusMisdirectedRequest, "wrong_host", "%v", err)
+	case errors.Is(err, loopback.ErrBrowser):
+		return newRefusal(http.StatusForbidden, "browser_refused", "%v; web pages use the TypeScript client", err)
+	}
+	return newRefusal(http.StatusForbidden, "wrong_token",
+		"send the content of the proxy's token file in the header %s; it is new after each start", tokenHeader)
+}
+
 // forwardRequest forwards a request to the project and writes the response. If it fails, it writes nothing and returns
 // the problem.
 func (h *handler) forwardRequest(w http.ResponseWriter, r *http.Request) *problem {
-	if p := h.guard.check(r); p != nil {
+	if p := h.checkCaller(r); p != nil {
 		return p
 	}
 	select {
@@ -172,7 +167,7 @@ func (h *handler) forwardToWorker(ctx context.Context, w http.ResponseWriter, r 
 	if err != nil {
 		return badRequest("the path is not a valid URL path")
 	}
-	if h.guard.overTCP { // keep the Host, so that the worker's absolute links lead back to the proxy
+	if h.guard.OverTCP { // keep the Host, so that the worker's absolute links lead back to the proxy
 		req.Host = r.Host
 	}
 	copyHeaders(req.Header, r.Header)

@@ -3,22 +3,18 @@ package proxy
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"path/filepath"
-	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/loopback"
 	"github.com/claviger/claviger/enclave/functions/client"
 )
 
@@ -53,7 +49,7 @@ func testConfig(p Project, worker bool) Config {
 }
 
 func testHandler(p Project, worker bool) *handler {
-	return newHandler(testConfig(p, worker), guard{token: "t", overTCP: true})
+	return newHandler(testConfig(p, worker), loopback.Guard{Token: "t", OverTCP: true})
 }
 
 // send makes a request with the token. Pairs of a name and a value replace headers.
@@ -97,7 +93,7 @@ func TestStrangersAreRefused(t *testing.T) {
 			t.Errorf("%q has reached the project", c)
 		}
 	}
-	wantProblem(t, send(newHandler(testConfig(nil, false), guard{}), "POST", "/call/f", "[]", tokenHeader, ""), "403 wrong_token not_happened")
+	wantProblem(t, send(newHandler(testConfig(nil, false), loopback.Guard{}), "POST", "/call/f", "[]", tokenHeader, ""), "403 wrong_token not_happened")
 }
 
 func TestCalls(t *testing.T) {
@@ -167,166 +163,4 @@ func TestCallsAtOnceAreBounded(t *testing.T) {
 			t.Errorf("%d calls at once, and %d in all", held, p.calls.Load())
 		}
 	})
-}
-
-func TestListenRefuses(t *testing.T) {
-	dir := t.TempDir()
-	precious, token := filepath.Join(dir, "owner.key"), filepath.Join(dir, "token")
-	if err := os.WriteFile(precious, []byte("mine"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for _, c := range [][2]string{{":0", token}, {"0.0.0.0:0", token}, {"[::]:0", token}, {"localhost:0", token}, {"unix:", token}, {"unix:@a", token}, {"unix:" + precious, token}, {"127.0.0.1:0", precious}} {
-		if l, err := Listen(c[0], c[1]); err == nil {
-			t.Errorf("%q: %v", c, l.Close())
-		}
-	}
-	if raw, err := os.ReadFile(precious); string(raw) != "mine" {
-		t.Errorf("%q, %v", raw, err)
-	}
-}
-
-func TestUnixSocket(t *testing.T) {
-	if runtime.GOOS == "windows" {
-		t.Skip("files have no modes")
-	}
-	t.Chdir(t.TempDir()) // the path of a socket is short
-	killed, err := Listen("unix:socket", "token")
-	if err != nil {
-		t.Fatal(err)
-	}
-	killed.socket.(*net.UnixListener).SetUnlinkOnClose(false)
-	if err := errors.Join(killed.socket.Close(), os.Chmod("token", 0o644)); err != nil {
-		t.Fatal(err)
-	}
-	l, err := Listen("unix:socket", "token")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := Listen("unix:socket", "token"); err == nil {
-		t.Error("a second proxy has taken the socket")
-	}
-	for _, name := range []string{"socket", "token"} {
-		if at, err := os.Stat(name); err != nil || at.Mode().Perm() != 0o600 {
-			t.Errorf("%s: %v, %v", name, at, err)
-		}
-	}
-	ctx, stop := context.WithCancel(t.Context())
-	ended := make(chan error)
-	go func() { ended <- Serve(ctx, l, testConfig(&fakeProject{}, false)) }()
-	caller := &http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", "socket") }}
-	for token, want := range map[string]int{l.storedToken(): 200, killed.guard.token: 403} {
-		r, _ := http.NewRequest("POST", "http://any-name/call/f", strings.NewReader("[]"))
-		r.Header.Set(tokenHeader, token)
-		if response, err := caller.RoundTrip(r); err != nil || response.Body.Close() != nil || response.StatusCode != want {
-			t.Errorf("%v, %v; want %d", response, err, want)
-		}
-	}
-	stop()
-	if err := errors.Join(<-ended, l.Close()); err != nil {
-		t.Error(err)
-	}
-	if left, _ := os.ReadDir("."); len(left) != 0 {
-		t.Errorf("left behind: %v", left)
-	}
-}
-
-// Most systems resolve localhost to ::1 first. Another user who listens there would get the token.
-func TestNobodyElseAnswersForLocalhost(t *testing.T) {
-	other, err := net.Listen("tcp", "[::1]:0")
-	if err != nil {
-		return // nobody can listen there
-	}
-	defer other.Close()
-	token := filepath.Join(t.TempDir(), "token")
-	if _, err := Listen(strings.Replace(other.Addr().String(), "[::1]", "127.0.0.1", 1), token); err == nil {
-		t.Error("the proxy starts beside another program")
-	}
-	for _, address := range []string{"127.0.0.1:0", "[::1]:0"} {
-		l, err := Listen(address, token)
-		if err != nil {
-			t.Fatal(err)
-		}
-		ctx, stop := context.WithCancel(t.Context())
-		ended := make(chan error)
-		go func() { ended <- Serve(ctx, l, testConfig(&fakeProject{}, false)) }()
-		_, port, _ := net.SplitHostPort(l.socket.Addr().String())
-		for _, at := range []string{"127.0.0.1:" + port, "[::1]:" + port} {
-			if thief, err := net.Listen("tcp", at); err == nil {
-				t.Errorf("another program listens at %s: %v", at, thief.Close())
-			}
-			r, _ := http.NewRequest("POST", "http://"+at+"/call/f", strings.NewReader("[]"))
-			r.Host, r.Close = "localhost:"+port, true
-			r.Header.Set(tokenHeader, l.storedToken())
-			if response, err := new(http.Transport).RoundTrip(r); err != nil || response.Body.Close() != nil || response.StatusCode != 200 {
-				t.Errorf("%s: %v, %v", at, response, err)
-			}
-		}
-		stop()
-		if err := errors.Join(<-ended, l.Close()); err != nil {
-			t.Error(err)
-		}
-	}
-}
-
-func TestPortZeroSkipsPortsThatAreTakenAtTheOtherAddress(t *testing.T) {
-	errTaken := errors.New("the port is taken")
-	for _, c := range []struct {
-		taken, wantAttempts int
-		wantErr             error
-	}{
-		{taken: 0, wantAttempts: 1},
-		{taken: 3, wantAttempts: 4},
-		{taken: maxPortAttempts, wantAttempts: maxPortAttempts, wantErr: errTaken},
-	} {
-		var tried []string
-		socket, _, err := listenTCP("127.0.0.1:0", func(addr *net.TCPAddr) (net.Listener, error) {
-			tried = append(tried, addr.String())
-			if len(tried) <= c.taken {
-				return nil, errTaken
-			}
-			return nil, nil
-		})
-		if !errors.Is(err, c.wantErr) || len(tried) != c.wantAttempts {
-			t.Fatalf("%d ports are taken: %v after %d attempts, want %v after %d", c.taken, err, len(tried), c.wantErr, c.wantAttempts)
-		}
-		if err != nil {
-			continue
-		}
-		if got := socket.Addr().String(); got != tried[c.taken] {
-			t.Errorf("%d ports are taken: the proxy listens at %s, want %s", c.taken, got, tried[c.taken])
-		}
-		_ = socket.Close()
-	}
-}
-
-type watchedSocket struct {
-	net.Listener
-	beforeClose func()
-}
-
-func (s watchedSocket) Close() error {
-	s.beforeClose()
-	return s.Listener.Close()
-}
-
-func TestTokenIsRemovedBeforeThePortIsFreed(t *testing.T) {
-	for _, serves := range []bool{true, false} {
-		l, err := Listen("127.0.0.1:0", filepath.Join(t.TempDir(), "token"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		var closed atomic.Bool
-		l.socket = watchedSocket{l.socket, func() {
-			if closed.Store(true); l.storedToken() != "" {
-				t.Error("the port is free, and callers still find a token")
-			}
-		}}
-		ctx, stop := context.WithCancel(t.Context())
-		if stop(); serves {
-			err = Serve(ctx, l, testConfig(&fakeProject{}, false))
-		}
-		if err := errors.Join(err, l.Close()); err != nil || !closed.Load() {
-			t.Errorf("closed: %t, %v", closed.Load(), err)
-		}
-	}
 }

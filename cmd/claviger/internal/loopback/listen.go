@@ -1,38 +1,44 @@
-package proxy
+// Package loopback is the listener of 'claviger fn proxy' and 'claviger api'. These servers accept plain HTTP and act with their
+// user's keys. They therefore serve only local programs that can read a token file, and never a browser.
+package loopback
 
 import (
+	"context"
 	"crypto/rand"
-	"crypto/subtle"
 	"errors"
 	"fmt"
 	"io/fs"
 	"net"
-	"net/http"
 	"net/netip"
-	"net/url"
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// Listener is the proxy's local socket, together with the token that callers must present.
+// Listener is the server's local socket, together with the token that callers must present.
 type Listener struct {
+	Guard Guard
+
 	socket        net.Listener
 	otherLoopback net.Listener // the same port at the other address of localhost (IPv4 or IPv6); may be nil
-	guard         guard
+	tokenPrefix   string       // distinguishes a token file from the user's other files
 	tokenFile     string
 }
 
 // Listen listens at a loopback address or at unix:PATH, and writes a new token into a file that only this user can read.
+// kind names the kind of server, and becomes part of the token.
 //
-// The token is new at each start, because another user could bind the port of a stopped proxy and collect the old token
+// The token is new at each start, because another user could bind the port of a stopped server and collect the old token
 // from its callers.
-func Listen(address, tokenFile string) (*Listener, error) {
+func Listen(kind, address, tokenFile string) (*Listener, error) {
 	path, isUnix := strings.CutPrefix(address, "unix:")
-	l := &Listener{guard: guard{token: tokenPrefix + rand.Text(), overTCP: !isUnix}, tokenFile: tokenFile}
+	l := &Listener{tokenPrefix: "claviger-" + kind + "-", tokenFile: tokenFile}
+	l.Guard = Guard{Token: l.tokenPrefix + rand.Text(), OverTCP: !isUnix}
 	var err error
 	if isUnix {
 		l.socket, err = listenUnix(path)
@@ -42,7 +48,7 @@ func Listen(address, tokenFile string) (*Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Write the token only after listening, so that a second proxy, which fails to listen, does not replace the first
+	// Write the token only after listening, so that a second server, which fails to listen, does not replace the first
 	// one's token.
 	if err := l.writeToken(); err != nil {
 		return nil, errors.Join(err, l.Close())
@@ -50,7 +56,7 @@ func Listen(address, tokenFile string) (*Listener, error) {
 	return l, nil
 }
 
-// maxPortAttempts bounds how many ports the proxy tries if it is given port 0. The system picks a port that is free at one address of
+// maxPortAttempts bounds how many ports the server tries if it is given port 0. The system picks a port that is free at one address of
 // localhost, but that port may be taken at the other.
 const maxPortAttempts = 32
 
@@ -59,7 +65,7 @@ func listenTCP(address string, listenOther func(*net.TCPAddr) (net.Listener, err
 	parsed, err := netip.ParseAddrPort(address)
 	if err != nil || !parsed.Addr().IsLoopback() {
 		return nil, nil, cli.Usagef(
-			"--listen %.80q: the proxy accepts unencrypted requests, so use a loopback address such as 127.0.0.1:7410, or unix:PATH", address)
+			"--listen %.80q: the server accepts unencrypted requests, so use a loopback address such as 127.0.0.1:7410, or unix:PATH", address)
 	}
 	for attempt := 1; ; attempt++ {
 		socket, err = net.Listen("tcp", address)
@@ -114,7 +120,7 @@ func listenUnix(path string) (net.Listener, error) {
 		if c, err := net.Dial("unix", path); err == nil {
 			_ = c.Close()
 		} else if cli.IsConnectionRefused(err) {
-			_ = os.Remove(path) // left by a killed proxy; if the removal fails, so does Listen below
+			_ = os.Remove(path) // left by a killed server; if the removal fails, so does Listen below
 		}
 	}
 	l, err := net.Listen("unix", path)
@@ -127,21 +133,18 @@ func listenUnix(path string) (net.Listener, error) {
 	return l, nil
 }
 
-// tokenPrefix distinguishes a token file from the user's other files.
-const tokenPrefix = "claviger-proxy-"
-
 // writeToken writes the token file. It refuses to replace any file other than an earlier token file. Such a file is
 // deleted rather than overwritten, because another user may own it or have it open.
 func (l *Listener) writeToken() error {
 	if info, err := os.Lstat(l.tokenFile); err == nil {
-		if !info.Mode().IsRegular() || !strings.HasPrefix(l.storedToken(), tokenPrefix) {
-			return cli.Usagef("%s exists and is not a proxy token file: specify another file with --token-file", l.tokenFile)
+		if !info.Mode().IsRegular() || !strings.HasPrefix(l.storedToken(), l.tokenPrefix) {
+			return cli.Usagef("%s exists and is not a token file of this command: specify another file with --token-file", l.tokenFile)
 		}
 		if err := os.Remove(l.tokenFile); err != nil {
 			return err
 		}
 	}
-	if err := durable.Create(l.tokenFile, []byte(l.guard.token), 0o600); err != nil {
+	if err := durable.Create(l.tokenFile, []byte(l.Guard.Token), 0o600); err != nil {
 		return fmt.Errorf("the token cannot be written; specify another file with --token-file: %w", err)
 	}
 	return nil
@@ -152,9 +155,9 @@ func (l *Listener) storedToken() string {
 	return string(raw)
 }
 
-// Address returns the address at which callers reach the proxy: a URL, or unix:PATH.
+// Address returns the address at which callers reach the server: a URL, or unix:PATH.
 func (l *Listener) Address() string {
-	if l.guard.overTCP {
+	if l.Guard.OverTCP {
 		return "http://" + l.socket.Addr().String()
 	}
 	return "unix:" + l.socket.Addr().String()
@@ -165,6 +168,31 @@ func (l *Listener) allSockets() []net.Listener {
 		return []net.Listener{l.socket}
 	}
 	return []net.Listener{l.socket, l.otherLoopback}
+}
+
+// Serve handles requests until ctx is cancelled or a socket fails. Requests in progress then get a short grace period.
+func (l *Listener) Serve(ctx context.Context, server httpserver.Server) error {
+	// The servers have their own context, because they must keep the port until the token file is removed.
+	serverCtx, stopServers := context.WithCancel(context.WithoutCancel(ctx))
+	shutdown, beginShutdown := context.WithCancel(ctx)
+	defer beginShutdown()
+
+	serverErrs := make([]error, len(l.allSockets()))
+	var servers sync.WaitGroup
+	for i, socket := range l.allSockets() {
+		servers.Go(func() {
+			defer beginShutdown()
+			if err := server.Serve(serverCtx, socket); !errors.Is(err, serverCtx.Err()) {
+				serverErrs[i] = err
+			}
+		})
+	}
+
+	<-shutdown.Done()
+	err := l.removeToken()
+	stopServers()
+	servers.Wait()
+	return errors.Join(append(serverErrs, err)...)
 }
 
 // Close removes the token file, and then closes the sockets.
@@ -179,43 +207,8 @@ func (l *Listener) Close() error {
 // removeToken removes the token file if it still holds this listener's token. Call it before the port is released, so
 // that callers send nothing to the next program that binds the port.
 func (l *Listener) removeToken() error {
-	if l.storedToken() != l.guard.token {
+	if l.storedToken() != l.Guard.Token {
 		return nil
 	}
 	return os.Remove(l.tokenFile)
-}
-
-// guard decides which requests may use the proxy.
-type guard struct {
-	token   string
-	overTCP bool
-}
-
-// check returns nil if the request may use the proxy. It refuses requests from browsers, even with the token, and all
-// requests without the token.
-func (g guard) check(r *http.Request) *problem {
-	// 1. A web page can point its own host name at the loopback address (DNS rebinding). The browser then sends that
-	// name as Host, and may omit both headers that step 2 looks for.
-	if g.overTCP && !isLoopback(r.Host) {
-		return newRefusal(http.StatusMisdirectedRequest, "wrong_host", "the header Host must be localhost or a loopback address")
-	}
-	// 2. Browsers add Sec-Fetch-Site to every request to a loopback address, including frames and navigations. Older
-	// browsers add Origin to requests from scripts. The proxy serves no pages, so no origin is legitimate.
-	if r.Header["Origin"] != nil || r.Header["Sec-Fetch-Site"] != nil {
-		return newRefusal(http.StatusForbidden, "browser_refused",
-			"the proxy refuses requests with Origin or Sec-Fetch-Site; web pages use the TypeScript client")
-	}
-	// 3. Other users of this machine can reach the loopback address too, so require the token. A web page cannot send
-	// this header without a CORS preflight, which step 2 refuses.
-	if g.token == "" || subtle.ConstantTimeCompare([]byte(r.Header.Get(tokenHeader)), []byte(g.token)) != 1 {
-		return newRefusal(http.StatusForbidden, "wrong_token",
-			"send the content of the proxy's token file in the header %s; it is new after each start", tokenHeader)
-	}
-	return nil
-}
-
-func isLoopback(host string) bool {
-	name := (&url.URL{Host: host}).Hostname()
-	address, err := netip.ParseAddr(name)
-	return strings.EqualFold(name, "localhost") || (err == nil && address.IsLoopback())
 }
