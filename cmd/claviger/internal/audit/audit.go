@@ -2,6 +2,7 @@
 //
 // A reader turns the replicated trail and each node's refusals into lines, and passes them through a filter to a printer. Whatever
 // it cannot show becomes a line too, a gap. It saves its cursor only after the output, so a line can repeat but is never skipped.
+// A [Trail] returns the same lines as values.
 package audit
 
 import (

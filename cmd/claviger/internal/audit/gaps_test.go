@@ -30,7 +30,7 @@ func TestEachOutageIsAGap(t *testing.T) {
 }
 
 // blockedLookups fails every lookup of the policy.
-type blockedLookups struct{ trailClient }
+type blockedLookups struct{ Client }
 
 func (blockedLookups) Policy(context.Context, string) (api.Policy, error) {
 	return api.Policy{}, io.EOF
@@ -55,7 +55,7 @@ func TestOutageFromTheStartIsAGapEveryHour(t *testing.T) {
 func TestFollowLooksUpThePolicyAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		out := &collector{capacity: 9}
-		followFor(t, newTestReader(t, &fakeTrail{trailClient: blockedLookups{}, lines: 1}, out, ""), 2*historyInterval)
+		followFor(t, newTestReader(t, &fakeTrail{Client: blockedLookups{}, lines: 1}, out, ""), 2*historyInterval)
 		wantLines(t, out.lines, "released:1 node_silent")
 	})
 }

@@ -1,14 +1,12 @@
 package audit
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/kds/api"
 )
 
 const (
@@ -100,8 +98,7 @@ func (r *reader) printNewLines(ctx context.Context) error {
 func (r *reader) printReleases(ctx context.Context) error {
 	for {
 		page, err := r.session.nextPage(ctx, r.cursor.Trail)
-		badCursor := errors.Is(err, api.ErrMalformed) || hasCode(err, api.CodeBadRequest)
-		if badCursor && r.cursor.file != "" {
+		if isBadCursor(err) && r.cursor.file != "" {
 			return fmt.Errorf("%s: %w\n%s", r.cursor.file, err, newCursorAdvice)
 		}
 		if err != nil {
@@ -146,12 +143,7 @@ func (r *reader) printRefusals(ctx context.Context) error {
 // printAndSave prints lines that the cursor has passed, and then saves it. After an error the reader must stop.
 func (r *reader) printAndSave(lines []line) error {
 	for _, l := range lines {
-		l.Policy = cmp.Or(r.session.policy.Name, r.session.which) // an outage can precede the first lookup
-		l.PolicyID = cmp.Or(r.session.policy.ID, r.cursor.Trail.Policy)
-		if l.Outcome == gap {
-			l.Time = r.session.now().UTC().Truncate(time.Second)
-		}
-		if err := r.printLine(l); err != nil {
+		if err := r.printLine(r.session.completeLine(l, r.cursor)); err != nil {
 			return err
 		}
 	}

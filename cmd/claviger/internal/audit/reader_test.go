@@ -38,7 +38,7 @@ func testRelease(number uint64) api.AuditLine {
 
 // fakeTrail serves its lines in pages of one. Each request first takes the next of its failures.
 type fakeTrail struct {
-	trailClient
+	Client
 	lines    uint64
 	failures []error
 }

@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,8 +17,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// trailClient is the part of client.Client that a session uses.
-type trailClient interface {
+// Client is the part of client.Client that reads an audit trail.
+type Client interface {
 	Policy(ctx context.Context, which string) (api.Policy, error)
 	Audit(ctx context.Context, req api.AuditRequest) (api.AuditPage, error)
 	Refusals(ctx context.Context, req api.AuditRequest) ([]client.NodeRefusals, error)
@@ -26,7 +27,7 @@ type trailClient interface {
 // session makes authorized calls about one policy.
 type session struct {
 	cluster *connect.Flags
-	client  trailClient
+	client  Client
 	close   func()
 	now     func() time.Time
 
@@ -79,22 +80,22 @@ func (s *session) call(ctx context.Context, ask func(context.Context) error) err
 }
 
 // lookUpPolicy fetches the policy's current state.
-func (s *session) lookUpPolicy(ctx context.Context) error {
-	return s.call(ctx, func(ctx context.Context) error {
-		p, err := s.client.Policy(ctx, s.which)
-		if err != nil {
-			return err
-		}
-		history, err := govern.Trace(&p)
-		if err != nil {
-			return err
-		}
-		s.policy = p
-		s.which = p.ID.String()
-		s.history = history
-		s.lookedUp = time.Now()
-		return nil
-	})
+func (s *session) lookUpPolicy(ctx context.Context) error { return s.call(ctx, s.fetchPolicy) }
+
+func (s *session) fetchPolicy(ctx context.Context) error {
+	p, err := s.client.Policy(ctx, s.which)
+	if err != nil {
+		return err
+	}
+	history, err := govern.Trace(&p)
+	if err != nil {
+		return err
+	}
+	s.policy = p
+	s.which = p.ID.String()
+	s.history = history
+	s.lookedUp = time.Now()
+	return nil
 }
 
 // policyCreated returns when the policy was created, or zero if the cluster no longer has its first statement.
@@ -132,6 +133,12 @@ func isRegularFile(name string) bool {
 }
 
 func (s *session) signGrant(ctx context.Context, days int) error {
+	return s.signGrantWith(ctx, days, func(ctx context.Context, text []byte) ([]byte, error) {
+		return policy.Sign(ctx, s.cluster.Streams, s.keyFile, text)
+	})
+}
+
+func (s *session) signGrantWith(ctx context.Context, days int, sign func(context.Context, []byte) ([]byte, error)) error {
 	terms := &govern.Statement{
 		Claviger: govern.Label,
 		Kind:     govern.ReadAudit,
@@ -148,7 +155,7 @@ func (s *session) signGrant(ctx context.Context, days int) error {
 	if s.grant != nil && s.grant.Statement == string(text) {
 		return nil // do not ask for the passphrase again
 	}
-	signature, err := policy.Sign(ctx, s.cluster.Streams, s.keyFile, text)
+	signature, err := sign(ctx, text)
 	if err != nil {
 		return err
 	}
@@ -201,4 +208,19 @@ func (s *session) fetchRefusals(ctx context.Context) (nodes []client.NodeRefusal
 		return err
 	})
 	return nodes, err
+}
+
+// isBadCursor reports whether a page was refused because of its cursor.
+func isBadCursor(err error) bool {
+	return errors.Is(err, api.ErrMalformed) || hasCode(err, api.CodeBadRequest)
+}
+
+// completeLine adds the policy to a line, and to a gap the time at which it was noticed.
+func (s *session) completeLine(l line, position *cursor) line {
+	l.Policy = cmp.Or(s.policy.Name, s.which) // an outage can precede the first lookup
+	l.PolicyID = cmp.Or(s.policy.ID, position.Trail.Policy)
+	if l.Outcome == gap {
+		l.Time = s.now().UTC().Truncate(time.Second)
+	}
+	return l
 }
