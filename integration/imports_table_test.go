@@ -51,7 +51,7 @@ func group(others ...string) rule {
 	return rule{may: append([]string{
 		"*", "cmd/claviger/internal/connect", "cmd/claviger/internal/files", "cmd/claviger/internal/initdata",
 		"cmd/claviger/internal/journal", "cmd/claviger/internal/jsonlines", "cmd/internal/cli",
-		"cmd/internal/config", "cmd/internal/userinput",
+		"cmd/internal/config", "cmd/internal/userinput", "cmd/claviger/internal/admin",
 	}, others...), sim: true}
 }
 
@@ -452,11 +452,13 @@ var importTable = map[string]rule{
 		"cmd/claviger/internal/snapshot", "cmd/internal/clearshare", "cmd/internal/kdsd",
 		"cmd/internal/manageapi",
 	),
+	"cmd/claviger/internal/admin": group(
+		"cmd/claviger/internal/buildmatch", "cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus",
+		"cmd/claviger/internal/firmware", "cmd/claviger/internal/repair/plan",
+	),
 	"cmd/claviger/internal/policy": group(
-		"cmd/claviger/internal/buildmatch",
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/collateral", "cmd/claviger/internal/firmware", "cmd/claviger/internal/quote",
-		"cmd/claviger/internal/repair/plan",
 	),
 	"cmd/claviger/internal/journal": {may: []string{"*", "cmd/internal/cli"}},
 	"cmd/claviger/internal/repair": group(

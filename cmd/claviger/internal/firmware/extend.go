@@ -85,7 +85,7 @@ func (f *Flags) extendEntries(e *endorsement, entries []Entry) (added []Entry, n
 	case !found:
 		return nil, nil, errNoBuild
 	case len(added) == 0:
-		return nil, nil, errNothingNew
+		return nil, nil, ErrNothingNew
 	case slices.ContainsFunc(added, func(b Entry) bool { return b.RTMR0 }):
 		notes = append(notes, "RTMR0 is left unchanged, because Google does not sign it. If the new firmware changes it, these VMs will still be refused")
 	}
@@ -94,7 +94,8 @@ func (f *Flags) extendEntries(e *endorsement, entries []Entry) (added []Entry, n
 
 var (
 	errNoBuild    = errors.New("the policy has no build that could run on this firmware; compare the kinds of TEE, and --from")
-	errNothingNew = errors.New("the policy already allows all its builds with this firmware")
+	// ErrNothingNew means that an endorsement adds no entry.
+	ErrNothingNew = errors.New("the policy already allows all its builds with this firmware")
 )
 
 // selectBuilds returns the builds to allow with the new firmware, as entries with an empty Firmware. A policy may cover both

@@ -27,7 +27,7 @@ func TestExtend(t *testing.T) {
 		"Google and other machines": {small, []Entry{td("old", "a"), td("ovmf", "b")}, "--from is missing"},
 		"those of Google":           {Flags{from: "OLD", memory: []uint{16}}, []Entry{td("old", "a"), td("ovmf", "b")}, "t16/a "},
 		"a build that came later":   {small, []Entry{td("old", "a"), td("t16", "a"), td("old", "b")}, "t16/b "},
-		"twice":                     {small, []Entry{td("old", "a"), td("t16", "a")}, errNothingNew.Error()},
+		"twice":                     {small, []Entry{td("old", "a"), td("t16", "a")}, ErrNothingNew.Error()},
 		"an unknown --from":         {Flags{from: "other"}, []Entry{td("old", "a")}, errNoBuild.Error()},
 		"no VM":                     {Flags{}, nil, errNoBuild.Error()},
 		"AMD":                       {Flags{vcpus: []uint{4}}, amd, "s4/any "},

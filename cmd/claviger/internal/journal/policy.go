@@ -43,16 +43,31 @@ func (e Entry) History(c *api.Cluster, p *api.Policy) (entries []Entry) {
 // SaveHistory appends to each journal those statements of a policy's history that it does not yet record as applied. The
 // new entries take the cluster's position from the entry at.
 func SaveHistory(s *cli.Streams, paths []string, at Entry, c *api.Cluster, p *api.Policy) {
+	Saved{}.SaveHistory(s, paths, at, c, p)
+}
+
+// Saved remembers, by a journal's path, the statements of one cluster that it records as applied.
+type Saved map[string]map[string]bool
+
+// SaveHistory is like the function of that name, but reads each journal only once.
+func (saved Saved) SaveHistory(s *cli.Streams, paths []string, at Entry, c *api.Cluster, p *api.Policy) {
 	for _, path := range paths {
 		journal := []string{path}
-		applied := map[string]bool{}
-		for _, e := range ReadIntact(s, journal, c.ClusterID) {
-			if e.Done {
-				applied[e.Statement] = true
-			}
+		if saved[path] == nil {
+			saved[path] = map[string]bool{}
+			saved.remember(path, ReadIntact(s, journal, c.ClusterID))
 		}
-		missing := slices.DeleteFunc(at.History(c, p), func(e Entry) bool { return applied[e.Statement] })
+		missing := slices.DeleteFunc(at.History(c, p), func(e Entry) bool { return saved[path][e.Statement] })
 		Append(s, journal, missing...)
+		saved.remember(path, missing)
+	}
+}
+
+func (saved Saved) remember(path string, entries []Entry) {
+	for _, e := range entries {
+		if e.Done {
+			saved[path][e.Statement] = true
+		}
 	}
 }
 

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/remedy"
@@ -24,7 +24,7 @@ func keyMovedCommand(s *cli.Streams) *cobra.Command {
 	var to api.Version
 	var allAsked bool
 	var asked []string // with --all-asked: the holders that were refused an earlier version
-	cmd := stepCommand(s, &f, govern.MoveHolders, &cobra.Command{
+	cmd := stepCommand(s, &f, &cobra.Command{
 		Use: "moved POLICY [HOLDER...]", Short: "Record that holders have re-encrypted their data with another key version",
 		Long: `Re-encrypt the data first. These holders then no longer block the retirement of earlier versions, and a holder of the
 kind program receives this version of its key. To undo this, run the command with the earlier version.
@@ -48,35 +48,14 @@ HOLDER is a program, named, asked or build entry from 'claviger key inventory'.`
 			}
 			return err
 		},
-	}, func(st *keyStep, holders []string) error {
-		st.Holders = strings.Join(append(holders, asked...), " ")
-		st.Counter = to.Counter
-		st.Generation = to.Generation
-		return st.checkMove(holders)
+	}, func(args []string) admin.Change {
+		return admin.Move(args[0], slices.Concat(args[1:], asked), to)
 	})
 	cmd.Flags().Uint64Var(&to.Counter, "key-version", 0, "key `version` with which the data is now encrypted")
 	cli.OldSpelling(cmd.Flags(), "counter", "key-version")
 	cmd.Flags().Uint64Var(&to.Generation, "generation", 0, "root `generation` of that version; the command says when it is needed")
 	cmd.Flags().BoolVar(&allAsked, "all-asked", false, "also move all holders that were refused an earlier version")
 	return cmd
-}
-
-// checkMove checks the statement of 'claviger key moved', given the holders that the command line lists.
-func (st *keyStep) checkMove(holders []string) error {
-	p := st.policy
-	movesProgram := slices.ContainsFunc(holders, func(h string) bool { return strings.HasPrefix(h, api.HolderProgram+":") })
-	switch {
-	case st.Counter == 0:
-		return cli.Usagef("--key-version is missing: write the version that the data has now, from %d to %d", p.Retired+1, p.Counter)
-	case st.Counter > p.Counter:
-		return cli.Usagef("--key-version %d: use the version that the data has now, from %d to %d", st.Counter, p.Retired+1, p.Counter)
-	case st.Holders == "":
-		return cli.Usagef("there is no holder to move: specify one as 'claviger key inventory %s --key YOUR_KEY' shows it", p.Name)
-	case movesProgram && st.Generation == 0 && p.RootOf(st.Counter) < st.newestRoot:
-		return cli.Usagef("--generation is missing: since a recovery, version %d has several keys. "+
-			"For version 2.%d of 'claviger run', write --generation 2. For apps and transit, write --generation 1", st.Counter, st.Counter)
-	}
-	return nil
 }
 
 // offer is a set of keys that one build offers to hand over to a policy. It fits into one statement.
@@ -109,7 +88,7 @@ func groupOffers(holders []api.PolicyHolder, names []string) []offer {
 		o.Handover.Keys = append(o.Handover.Keys, govern.OfferedKey{Name: h.Name, Offer: h.Offer.ID, Replaces: h.Offer.Replaces})
 		text, _ := json.Marshal(o.Handover)
 		o.Hash = api.ID(sha256.Sum256(text)).String()
-		o.Says = policy.ExplainStep(&govern.Statement{Kind: govern.SettleHandover, Handover: o.Handover}, nil)
+		o.Says = admin.ExplainStep(&govern.Statement{Kind: govern.SettleHandover, Handover: o.Handover}, nil)
 	}
 	return offers
 }
@@ -121,8 +100,8 @@ func keyHandOverCommand(s *cli.Streams) *cobra.Command {
 	var f policy.StepFlags
 	var chosen string
 	var reject bool
-	var offers []offer
-	cmd := stepCommand(s, &f, govern.SettleHandover, &cobra.Command{
+	var handover *govern.Handover
+	cmd := stepCommand(s, &f, &cobra.Command{
 		Use: "handover POLICY [NAME...]", Short: "Migrate keys to a policy by accepting a build's offer",
 		Long: `A build whose data is encrypted with its own keys can offer these keys to a policy. Once the approvers sign, every build that the
 policy allows can obtain them. Accept only offers that you expect: the offering build still knows the keys after it is revoked.
@@ -131,14 +110,8 @@ Without --offer, the command lists the offers and changes nothing. Listing requi
 		Example: `  claviger key handover acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519
   claviger key handover acme/orders --offer 4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.MinimumNArgs(1),
-	}, func(st *keyStep, _ []string) error {
-		at := slices.IndexFunc(offers, func(o offer) bool { return o.Hash == chosen })
-		if at < 0 {
-			return fmt.Errorf("no such offer is pending: it was accepted, rejected or changed; list the offers again without --offer")
-		}
-		st.Handover = offers[at].Handover
-		st.Handover.Reject = reject
-		return nil
+	}, func(args []string) admin.Change {
+		return admin.SettleHandover(args[0], handover)
 	})
 
 	// Look up the offers first. Without --offer, list them instead of signing.
@@ -148,8 +121,14 @@ Without --offer, the command lists the offers and changes nothing. Listing requi
 		if err != nil {
 			return err
 		}
-		offers = groupOffers(holders, args[1:])
+		offers := groupOffers(holders, args[1:])
 		if chosen != "" {
+			at := slices.IndexFunc(offers, func(o offer) bool { return o.Hash == chosen })
+			if at < 0 {
+				return fmt.Errorf("no such offer is pending: it was accepted, rejected or changed; list the offers again without --offer")
+			}
+			handover = offers[at].Handover
+			handover.Reject = reject
 			return sign(cmd, args)
 		}
 		return s.Print(map[string]any{"offers": offers}, func(w io.Writer) { writeOffers(w, offers, args, reject) })

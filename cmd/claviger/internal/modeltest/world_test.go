@@ -191,7 +191,10 @@ func (w *world) command(ctx context.Context, args []string, group commandGroup) 
 
 // sign runs a command with the approver's key.
 func (w *world) sign(args ...string) error {
-	_, err := w.claviger(append(args, "--key", w.path("approver"))...)
+	out, err := w.claviger(append(args, "--key", w.path("approver"))...)
+	if strings.Contains(out, "There is nothing to change") { // such a step must neither count as played, nor excuse a loss
+		return errors.New("nothing was signed")
+	}
 	return err
 }
 

@@ -9,11 +9,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/cmd/internal/userinput"
-
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	collateralcmd "github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/state"
 )
@@ -41,10 +41,12 @@ func (v *documentView) writeText(w io.Writer) {
 func policyCheckCommand(s *cli.Streams) *cobra.Command {
 	var f quote.VerifyFlags
 	cmd := &cobra.Command{
-		Use: "check FILE", Short: "Validate a policy offline, and optionally test a quote against it",
+		Use: "check FILE|DIR", Short: "Validate a policy offline, and optionally test a quote against it",
 		Long: `Validates a policy file and describes what it allows. With --quote and collateral, as for 'claviger quote verify', it
 also evaluates the quote as a node would. A refusal lists each failed clause with the expected value, the actual value
-and a remedy. AWS attestation documents need no collateral.`,
+and a remedy. AWS attestation documents need no collateral.
+
+Given a folder, it validates all files that 'claviger policy apply' would read.`,
 		Example: `  claviger policy check orders.yaml
   claviger policy check orders.yaml --quote quote.bin --collateral-dir collateral`,
 		Args: cobra.ExactArgs(1),
@@ -54,11 +56,17 @@ and a remedy. AWS attestation documents need no collateral.`,
 					return err
 				}
 			}
+			if isFolder(args[0]) {
+				if err := cli.Unused(cmd, "with a folder", "quote"); err != nil {
+					return err
+				}
+				return checkFolder(s, args[0])
+			}
 			d, err := readDocument(s, args[0])
 			if err != nil {
 				return err
 			}
-			view := &documentView{Policy: d.Policy, Says: append(d.Describe(), documentRemarks(nil, d, state.KnownLevel())...), Text: d}
+			view := describeDocument(d)
 			if f.Files.Quote != "" {
 				view.Verdict, err = evaluateQuote(cmd.Context(), s, &f, d)
 				if err != nil {
@@ -81,6 +89,26 @@ and a remedy. AWS attestation documents need no collateral.`,
 	flags.StringVar(&f.At, "at", "", "verify as of this `time`, RFC 3339; default now")
 	flags.StringVar(&f.Root, "root", "", "PEM `file` with a root of trust to use instead of Intel's")
 	return cmd
+}
+
+func describeDocument(d *govern.Document) *documentView {
+	return &documentView{Policy: d.Policy, Says: append(d.Describe(), admin.DocumentRemarks(nil, d, state.KnownLevel())...), Text: d}
+}
+
+func checkFolder(s *cli.Streams, dir string) error {
+	folder, err := readFolder(s, dir)
+	if err != nil {
+		return err
+	}
+	var views []*documentView
+	for _, d := range folder.documents {
+		views = append(views, describeDocument(d))
+	}
+	return s.Print(map[string]any{"policies": views}, func(w io.Writer) {
+		for _, view := range views {
+			view.writeText(w)
+		}
+	})
 }
 
 // evaluateQuote verifies the quote that the flags name, and checks it against a policy. It returns a verdict only if the
@@ -112,42 +140,4 @@ func evaluateQuote(ctx context.Context, s *cli.Streams, f *quote.VerifyFlags, d 
 		return nil, v.Err
 	}
 	return v, nil
-}
-
-func policyDiffCommand(s *cli.Streams) *cobra.Command {
-	return &cobra.Command{
-		Use: "diff OLD NEW", Short: "Describe the differences between two policy files",
-		Example: "  claviger policy diff orders-before.yaml orders.yaml",
-		Args:    cobra.ExactArgs(2),
-		RunE: func(_ *cobra.Command, args []string) error {
-			old, err := readAs[govern.Document](s, args[0])
-			if err != nil {
-				return err
-			}
-			d, err := readDocument(s, args[1])
-			if err != nil {
-				return err
-			}
-			if err := checkMayFollow(old, d); err != nil {
-				return fmt.Errorf("%s cannot follow %s: %w", args[1], args[0], err)
-			}
-			view := &documentView{Policy: d.Policy, Says: govern.Differences(old, d)}
-			if len(view.Says) == 0 {
-				view.Says = []string{"nothing changes"}
-			} else {
-				view.Says = append(view.Says, documentRemarks(old, d, state.KnownLevel())...)
-			}
-			return s.Print(view, view.writeText)
-		},
-	}
-}
-
-// checkMayFollow checks that d would be a valid change of a policy, assuming that old is the policy's first document.
-func checkMayFollow(old, d *govern.Document) error {
-	floors, err := old.Follow(nil, nil) // the minimum security versions, which a change must not lower
-	if err != nil {
-		return err
-	}
-	_, err = d.Follow(old, floors)
-	return err
 }

@@ -2,13 +2,10 @@ package policy
 
 import (
 	"context"
-	"encoding/json"
-	"fmt"
-	"slices"
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -27,16 +24,13 @@ the firmware, so that restarted VMs are not refused.
 		Example: "  claviger policy firmware acme/orders next.binarypb --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
+			return f.Run(cmd.Context(), func(ctx context.Context, session *admin.Session, v *connect.View) (*govern.Statement, []string, error) {
 				var notes []string
-				st, says, err := f.draftAllowMore(ctx, v, args[0], func(d *govern.Document) ([]govern.Alternative, error) {
-					added, endorsementNotes, err := selection.Extend(s, args[1], v.Target.World, firmwareEntries(d))
-					if err != nil {
-						return nil, err
-					}
-					notes = endorsementNotes
-					return alternativesOf(added)
+				change := admin.AllowFirmware(args[0], func(current []firmware.Entry) (added []firmware.Entry, err error) {
+					added, notes, err = selection.Extend(s, args[1], v.Target.World, current)
+					return added, err
 				})
+				st, says, err := change(ctx, session, v)
 				return st, append(notes, says...), err
 			})
 		},
@@ -44,62 +38,4 @@ the firmware, so that restarted VMs are not refused.
 	f.Register(s, cmd.Flags())
 	selection.Register(cmd.Flags())
 	return cmd
-}
-
-// firmwareRemarks warns about each firmware of a policy with which a newly added build is not allowed. old is nil for the
-// first document.
-func firmwareRemarks(old, d *govern.Document) (says []string) {
-	if old == nil {
-		return nil
-	}
-	for _, e := range firmware.Lacking(firmwareEntries(old), firmwareEntries(d)) {
-		line := fmt.Sprintf(
-			"ATTENTION: a new build is refused on firmware %.16s…; if a VM can still get that firmware, repeat 'claviger policy firmware'", e.Firmware)
-		if !slices.Contains(says, line) {
-			says = append(says, line)
-		}
-	}
-	return says
-}
-
-// firmwareEntries returns an entry for each alternative that could run on Google's firmware. An entry's Build is the
-// alternative in JSON, without the firmware's measurement.
-func firmwareEntries(d *govern.Document) (entries []firmware.Entry) {
-	for _, a := range d.Allow {
-		var e firmware.Entry
-		switch {
-		case a.PCRs != nil:
-			continue // an Azure VM
-		case a.TDX != nil:
-			e = firmware.Entry{TEE: attest.TDX, Firmware: a.TDX.MRTD, RTMR0: a.TDX.RTMR0 != ""}
-			a.TDX = new(*a.TDX) // copy it, so that d is not modified
-			a.TDX.MRTD = ""
-		case a.SNP != nil && a.SNP.FirmwareOnly && a.SNP.Measurement != "":
-			e = firmware.Entry{TEE: attest.SNP, Firmware: a.SNP.Measurement}
-			a.SNP = new(*a.SNP)
-			a.SNP.Measurement = ""
-		default:
-			continue
-		}
-		raw, _ := json.Marshal(a) // cannot fail for this type
-		e.Build = string(raw)
-		entries = append(entries, e)
-	}
-	return entries
-}
-
-// alternativesOf is the inverse of firmwareEntries.
-func alternativesOf(entries []firmware.Entry) ([]govern.Alternative, error) {
-	list := make([]govern.Alternative, len(entries))
-	for i, e := range entries {
-		if err := json.Unmarshal([]byte(e.Build), &list[i]); err != nil {
-			return nil, err
-		}
-		if e.TEE == attest.TDX {
-			list[i].TDX.MRTD = e.Firmware
-		} else {
-			list[i].SNP.Measurement = e.Firmware
-		}
-	}
-	return list, nil
 }

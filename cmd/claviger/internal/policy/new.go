@@ -10,6 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -136,7 +137,7 @@ func (f *policyNewFlags) readBuilds(s *cli.Streams) ([]govern.Alternative, error
 		if err != nil {
 			return nil, err
 		}
-		warnIfWeak(s, "the build in "+name, a)
+		printWarnings(s, admin.WeaknessesOf("the build in "+name, a))
 		builds = append(builds, a)
 	}
 	if f.signer && !slices.ContainsFunc(builds, func(a govern.Alternative) bool { return a.SGX != nil }) {
@@ -190,8 +191,8 @@ func (f *policyNewFlags) alternativeFromQuote(s *cli.Streams, name string) (a go
 		fmt.Fprintf(s.Err, "%s: this VM waits for the approvers after each update of Azure's paravisor. --firmware-signer names its signer instead.\n%s\n",
 			name, SignerTrust)
 	}
-	if OnMilan(c) {
-		return a, cli.Usagef("%s is from AMD's Milan. %s If you accept that, write: --allow '%s'", name, MilanTrust, c)
+	if admin.OnMilan(c) {
+		return a, cli.Usagef("%s is from AMD's Milan. %s If you accept that, write: --allow '%s'", name, admin.MilanTrust, c)
 	}
 	return govern.AlternativeOf(c)
 }

@@ -5,14 +5,13 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/kds/govern"
 )
 
 // An empty value would lift a restriction. A new document is refused, and an old one keeps its meaning.
 func TestEmptyRestrictions(t *testing.T) {
 	t.Parallel()
 	const head = "policy: acme/shop\napprovers: {threshold: 1, keys: [ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAINdamAGCsQq31Uv+08lkBzoO4XLz2qYjJa8CGmj3B1Ea]}\n"
-	guest := "allow:\n  - snp:\n      measurement: " + launch + "\n      kernel_hashes: true\n"
+	guest := "allow:\n  - snp:\n      measurement: " + strings.Repeat("a1", 48) + "\n      kernel_hashes: true\n"
 	file := func(text string) *cli.Streams { return &cli.Streams{In: strings.NewReader(head + text)} }
 	for _, text := range []string{guest, "allow: []\n", "allow:\n"} {
 		if _, err := readDocument(file(text), "-"); err != nil {
@@ -27,7 +26,7 @@ func TestEmptyRestrictions(t *testing.T) {
 		if _, err := readDocument(file(guest+line), "-"); err == nil || !strings.Contains(err.Error(), key+": the value is empty") {
 			t.Errorf("%q: %v", line, err)
 		}
-		if _, err := readAs[govern.Document](file(guest+line), "-"); err != nil {
+		if _, err := readEarlierDocument(file(guest+line), "-"); err != nil {
 			t.Errorf("%q in an old document: %v", line, err)
 		}
 	}

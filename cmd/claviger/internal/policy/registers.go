@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	clustercmd "github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -42,7 +43,7 @@ Confirming needs as many approvers as a policy change.` + HowToApprove,
 				if name != "" || confirm || accept.Given() {
 					return cli.Usagef("--accept-all cannot be combined with --name, --accept or --confirm: the backup lists its registers")
 				}
-				return f.acceptBackup(cmd, s, args[0], acceptAll)
+				return f.acceptBackup(cmd, args[0], acceptAll)
 			}
 			if !confirm && !accept.Given() {
 				if len(f.keys) > 0 || f.out != "" {
@@ -50,12 +51,12 @@ Confirming needs as many approvers as a policy change.` + HowToApprove,
 				}
 				return showPolicyRegisters(cmd, s, &f.cluster, args[0], name)
 			}
-			return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
-				st, err := f.draftRegisterStatement(ctx, v, args[0], name, accept.ID)
+			return f.Run(cmd.Context(), func(ctx context.Context, session *admin.Session, v *connect.View) (*govern.Statement, []string, error) {
+				st, err := draftRegisterStatement(ctx, session, v, args[0], name, accept.ID)
 				if err != nil {
 					return nil, nil, err
 				}
-				says := ExplainStep(st, nil)
+				says := admin.ExplainStep(st, nil)
 				if name != "" {
 					return st, says, nil
 				}
@@ -78,12 +79,12 @@ Confirming needs as many approvers as a policy change.` + HowToApprove,
 
 // draftRegisterStatement drafts a statement that confirms all rollback registers of a policy, or only the named one. If the
 // hash accept is not zero, the statement instead makes that register accept the state with this hash.
-func (f *StepFlags) draftRegisterStatement(ctx context.Context, v *connect.View, which, name string, accept api.ID) (*govern.Statement, error) {
+func draftRegisterStatement(ctx context.Context, session *admin.Session, v *connect.View, which, name string, accept api.ID) (*govern.Statement, error) {
 	p, err := v.Client.Policy(ctx, which)
 	if err != nil {
 		return nil, err
 	}
-	st, err := f.Following(govern.ConfirmRegisters, &p)
+	st, err := session.Following(v, govern.ConfirmRegisters, &p)
 	if err != nil {
 		return nil, err
 	}
@@ -102,13 +103,13 @@ func (f *StepFlags) draftRegisterStatement(ctx context.Context, v *connect.View,
 
 // acceptBackup signs a statement that sets the rollback registers of all stores in a backup to the backup's states. If such a
 // statement is already pending, later approvers sign that one instead of drafting their own.
-func (f *StepFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams, which, file string) error {
+func (f *StepFlags) acceptBackup(cmd *cobra.Command, which, file string) error {
 	m, err := backup.ReadManifest(file)
 	if err != nil {
 		return err
 	}
 	clustercmd.AllowForStores(cmd, &f.cluster, m)
-	return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
+	return f.Run(cmd.Context(), func(ctx context.Context, session *admin.Session, v *connect.View) (*govern.Statement, []string, error) {
 		p, err := v.Client.Policy(ctx, which)
 		if err != nil {
 			return nil, nil, err
@@ -134,7 +135,7 @@ func (f *StepFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams, which, file
 			return pending[at], a.Says, nil
 		}
 
-		st, err := f.Following(govern.ConfirmRegisters, &p)
+		st, err := session.Following(v, govern.ConfirmRegisters, &p)
 		if err != nil {
 			return nil, nil, err
 		}

@@ -3,15 +3,16 @@ package policy
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
-	"reflect"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -19,60 +20,9 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-func askMemberForUsage(ctx context.Context, v *connect.View, endpoint string, req api.UsageRequest) (api.Usage, error) {
-	const anyNodePolicyVersion = 0
-	c, err := v.Ask(anyNodePolicyVersion, endpoint)
-	if err != nil {
-		return api.Usage{}, err
-	}
-	defer c.Close()
-	ctx, cancel := context.WithTimeout(ctx, connect.LeaderPatience)
-	defer cancel()
-	return c.Usage(ctx, req)
-}
-
-// mergeUsage merges u, the evidence that one more node has seen, into the total so far, and returns the new total. For the
-// first node, the total is nil.
-func mergeUsage(total, u *api.Usage) *api.Usage {
-	if total == nil {
-		return u
-	}
-	total.More += u.More
-	for _, w := range u.Evidence {
-		at := slices.IndexFunc(total.Evidence, func(o api.PolicyWitness) bool { return sameEvidence(o, w) })
-		if at < 0 {
-			total.Evidence = append(total.Evidence, w)
-			continue
-		}
-		w.Releases += total.Evidence[at].Releases
-		if total.Evidence[at].Last.After(w.Last) {
-			w.Last = total.Evidence[at].Last
-		}
-		total.Evidence[at] = w
-	}
-	return total
-}
-
-// sameEvidence reports whether two nodes describe the same build and TCB, with the same verdicts.
-func sameEvidence(a, b api.PolicyWitness) bool {
-	sameTCB := a.Status == b.Status && a.SVN == b.SVN
-	sameVerdicts := a.Allowed == b.Allowed && a.Would == b.Would
-	return reflect.DeepEqual(a.Build, b.Build) && sameTCB && sameVerdicts
-}
-
-// Trial describes how a change of a policy would affect the workloads that recently obtained keys.
-type Trial struct {
-	Policy string              `json:"policy"`
-	Lose   []api.PolicyWitness `json:"lose"`
-	Gain   []api.PolicyWitness `json:"gain"`
-	Keep   []api.PolicyWitness `json:"keep"`
-	More   uint64              `json:"more"`
-
-	Missing []string `json:"missing,omitempty"` // the slots of the nodes that did not answer, whose workloads are not listed
-}
-
 func policyDryRunCommand(s *cli.Streams) *cobra.Command {
-	var r Reader
+	var r admin.Reader
+	var failOnLoss bool
 	cmd := &cobra.Command{
 		Use: "dry-run FILE", Short: "Show which workloads would lose access under a changed policy",
 		Long: `Evaluates the policy file against the evidence of workloads that recently obtained keys or polled the cluster. Nodes
@@ -84,45 +34,31 @@ remember only the requests since they started, so also check 'claviger key inven
 			if err != nil {
 				return err
 			}
-			_, u, err := r.lookUpUsage(cmd.Context(), d.Policy, d)
+			t, err := r.Try(cmd.Context(), d)
 			if err != nil {
 				return err
 			}
-			t := TrialOf(d.Policy, u)
-			return s.Print(t, t.writeText)
+			if err := s.Print(t, func(w io.Writer) { writeTrial(w, t) }); err != nil {
+				return err
+			}
+			if failOnLoss && (len(t.Lose) > 0 || len(t.Missing) > 0) {
+				return errors.New("a workload would lose access, or a node did not answer")
+			}
+			return nil
 		},
 	}
-	r.registerFlags(s, cmd)
+	registerReader(&r, s, cmd)
+	cmd.Flags().BoolVar(&failOnLoss, "fail-on-loss", false, "exit with code 1 if a workload would lose access, or a node does not answer")
 	return cmd
 }
 
-// TrialOf groups the workloads in u by whether they would lose, gain or keep access.
-func TrialOf(policy string, u *clusterUsage) *Trial {
-	t := &Trial{
-		Policy:  policy,
-		Lose:    []api.PolicyWitness{},
-		Gain:    []api.PolicyWitness{},
-		Keep:    []api.PolicyWitness{},
-		More:    u.More,
-		Missing: u.missing,
-	}
-	for _, w := range u.Evidence {
-		// Allowed is the verdict of the current policy, and Would is that of the changed one.
-		switch {
-		case w.Would && w.Allowed:
-			t.Keep = append(t.Keep, w)
-		case w.Would:
-			t.Gain = append(t.Gain, w)
-		case w.Allowed:
-			t.Lose = append(t.Lose, w)
-		}
-	}
-	return t
-}
-
-func (t *Trial) writeText(w io.Writer) {
+func writeTrial(w io.Writer, t *admin.Trial) {
 	table := cli.Rows{W: w}
 	table.Add("policy", "%s", t.Policy)
+	if t.New {
+		fmt.Fprintln(w, "\nThe cluster has no policy of this name, so no workload loses access.")
+		return
+	}
 	for _, part := range []struct {
 		name string
 		list []api.PolicyWitness
@@ -147,17 +83,6 @@ func (t *Trial) writeText(w io.Writer) {
 	}
 }
 
-// keyVersion describes one version of a policy's keys.
-type keyVersion struct {
-	Counter uint64          `json:"counter"`
-	State   string          `json:"state"`          // current, old, disabled or retired
-	Root    uint64          `json:"root,omitempty"` // the generation of its root, if that is not the first
-	Since   *time.Time      `json:"since,omitempty"`
-	Used    []api.PolicyUse `json:"used,omitempty"`
-
-	Holders []api.PolicyHolder `json:"holders,omitempty"` // the stores, disks and programs that need this version
-}
-
 // KeyVersionsCommand returns 'claviger key versions'.
 func KeyVersionsCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
@@ -167,11 +92,11 @@ func KeyVersionsCommand(s *cli.Streams) *cobra.Command {
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error {
-				p, events, err := Inspect(ctx, v, args[0])
+				p, events, err := admin.Inspect(ctx, v, args[0])
 				if err != nil {
 					return connect.Unreached(err)
 				}
-				return printVersions(s, versionsOf(&p, events, &api.Usage{}), &api.Usage{})
+				return printVersions(s, admin.VersionsOf(&p, events, &api.Usage{}), &api.Usage{})
 			})
 		},
 	}
@@ -181,7 +106,7 @@ func KeyVersionsCommand(s *cli.Streams) *cobra.Command {
 
 // KeyInventoryCommand returns 'claviger key inventory'.
 func KeyInventoryCommand(s *cli.Streams) *cobra.Command {
-	var r Reader
+	var r admin.Reader
 	cmd := &cobra.Command{
 		Use: "inventory POLICY", Short: "Show which workloads need each key version",
 		Long: `For each key version, lists the stores, disks, programs and backups that need it, and the workloads that were refused it
@@ -190,7 +115,7 @@ request. 'claviger key retire --help' explains how to update each kind of holder
 		Example: "  claviger key inventory acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			p, u, err := r.lookUpUsage(cmd.Context(), args[0], nil)
+			p, u, err := r.LookUpUsage(cmd.Context(), args[0], nil)
 			if err != nil {
 				return err
 			}
@@ -198,100 +123,22 @@ request. 'claviger key retire --help' explains how to update each kind of holder
 			if err != nil {
 				return err
 			}
-			return printVersions(s, versionsOf(p, events, u.Usage), u.Usage)
+			return printVersions(s, admin.VersionsOf(p, events, u.Usage), u.Usage)
 		},
 	}
-	r.registerFlags(s, cmd)
+	registerReader(&r, s, cmd)
 	return cmd
 }
 
-// maxListedVersions is the number of newest key versions that are always listed. Older versions are listed too, unless
-// they are retired.
-const maxListedVersions = 100
-
-// versionsOf lists the versions of a policy's keys, oldest first, with their holders and uses.
-func versionsOf(p *api.Policy, events []govern.Event, usage *api.Usage) []keyVersion {
-	list := []keyVersion{}
-	first := uint64(1)
-	if p.Counter > maxListedVersions {
-		firstOfNewest := p.Counter - maxListedVersions + 1
-		firstUnretired := p.Retired + 1
-		first = min(firstOfNewest, firstUnretired)
-	}
-	for n := first; n <= p.Counter; n++ {
-		v := keyVersion{Counter: n, State: "old"}
-		switch {
-		case n == p.Counter:
-			v.State = "current"
-		case n <= p.Retired:
-			v.State = "retired"
-		case n <= p.Disabled:
-			v.State = "disabled"
-		}
-		if root := p.RootOf(n); root > api.FirstGeneration {
-			v.Root = root
-		}
-		for i, e := range events {
-			if (e.Kind == govern.RotateKeys && e.Counter == n) || (e.Kind == govern.Create && n == 1) {
-				v.Since = &p.Steps[i].Time // events and p.Steps correspond by index
-			}
-		}
-		for _, h := range usage.Holders {
-			if h.Counter == n {
-				v.Holders = append(v.Holders, h)
-			}
-		}
-		for _, u := range usage.Uses {
-			if u.Counter == n {
-				v.Used = append(v.Used, u)
-			}
-		}
-		slices.SortStableFunc(v.Used, func(a, b api.PolicyUse) int { return cmp.Compare(b.Day, a.Day) })
-		list = append(list, v)
-	}
-	return list
-}
-
-// Inventory lists the holders that need a policy's keys, and the builds that have obtained its keys, secrets or certificates.
-type Inventory struct {
-	Versions    []versionLines  `json:"versions"`
-	MoreHolders uint64          `json:"more_holders,omitempty"`
-	Uses        []api.PolicyUse `json:"uses"`
-}
-
-// versionLines is one version of a policy's keys, with a line for each holder.
-type versionLines struct {
-	Counter uint64   `json:"counter"`
-	State   string   `json:"state"`
-	Holders []string `json:"holders"`
-}
-
-// Inventory fetches the information that 'claviger key inventory' shows.
-func (r *Reader) Inventory(ctx context.Context, p *api.Policy) (*Inventory, error) {
-	u, err := r.Usage(ctx, p, nil)
-	if err != nil {
-		return nil, err
-	}
-	all := &Inventory{MoreHolders: u.MoreHolders, Uses: append([]api.PolicyUse{}, u.Uses...)}
-	for _, v := range versionsOf(p, nil, u.Usage) {
-		lines := versionLines{Counter: v.Counter, State: v.State, Holders: []string{}}
-		for i := range v.Holders {
-			lines.Holders = append(lines.Holders, holderText(&v.Holders[i]))
-		}
-		all.Versions = append(all.Versions, lines)
-	}
-	return all, nil
-}
-
-func printVersions(s *cli.Streams, list []keyVersion, usage *api.Usage) error {
+func printVersions(s *cli.Streams, list []admin.KeyVersion, usage *api.Usage) error {
 	moreHolders := usage.MoreHolders
 	// A use without a counter is one of secrets or certificates.
 	readers := slices.DeleteFunc(slices.Clone(usage.Uses), func(u api.PolicyUse) bool { return u.Counter != 0 })
 	slices.SortStableFunc(readers, func(a, b api.PolicyUse) int { return cmp.Compare(b.Day, a.Day) })
 	out := struct {
-		Versions    []keyVersion    `json:"versions"`
-		MoreHolders uint64          `json:"more_holders,omitempty"`
-		Readers     []api.PolicyUse `json:"secrets_or_certificates,omitempty"`
+		Versions    []admin.KeyVersion `json:"versions"`
+		MoreHolders uint64             `json:"more_holders,omitempty"`
+		Readers     []api.PolicyUse    `json:"secrets_or_certificates,omitempty"`
 	}{list, moreHolders, readers}
 	return s.Print(out, func(w io.Writer) {
 		table := cli.Rows{W: w}
@@ -305,7 +152,7 @@ func printVersions(s *cli.Streams, list []keyVersion, usage *api.Usage) error {
 			}
 			table.Add(fmt.Sprintf("version %d", v.Counter), "%s", v.State+details)
 			for i := range v.Holders {
-				table.Add("", "%s", holderText(&v.Holders[i]))
+				table.Add("", "%s", admin.HolderText(&v.Holders[i]))
 			}
 			for _, u := range v.Used {
 				table.Add("", "%s", strings.Join([]string{clusterstatus.BuildText(u.Build), "last on " + u.Day}, ", "))

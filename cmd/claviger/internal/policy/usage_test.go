@@ -1,44 +1,17 @@
 package policy
 
 import (
-	"bytes"
-	"encoding/json"
-	"errors"
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 )
 
-// Each node has seen users of its own. Who is asked to approve a change learns that one of them has not answered, and not that nobody
-// would lose access.
-func TestTrialNamesNodesThatDidNotAnswer(t *testing.T) {
+func TestTrialTextNamesNodesThatDidNotAnswer(t *testing.T) {
 	t.Parallel()
-	members := []api.Member{{Slot: "a"}, {Slot: "b"}, {Slot: "c"}}
-	away := errors.New("away")
-	u, err := askAllMembers(members, func(m api.Member) (api.Usage, error) {
-		if m.Slot == "b" {
-			return api.Usage{}, away
-		}
-		return api.Usage{}, nil
-	})
-	if !errors.Is(err, away) || u == nil {
-		t.Fatalf("%+v, %v", u, err)
-	}
-	trial := TrialOf("acme/orders", u)
-	var text bytes.Buffer
-	trial.writeText(&text)
+	var text strings.Builder
+	writeTrial(&text, &admin.Trial{Policy: "acme/orders", Missing: []string{"b"}})
 	if !strings.Contains(text.String(), "from b:") || strings.Contains(text.String(), "No workload") {
-		t.Errorf("for people:\n%s", &text)
-	}
-	raw, err := json.Marshal(trial)
-	if err != nil || !strings.Contains(string(raw), `"missing":["b"]`) {
-		t.Errorf("for programs: %s, %v", raw, err)
-	}
-	if u, err := askAllMembers(members, func(api.Member) (api.Usage, error) { return api.Usage{}, nil }); err != nil || len(u.missing) != 0 {
-		t.Errorf("all answer: %+v, %v", u, err)
-	}
-	if u, err := askAllMembers(members, func(api.Member) (api.Usage, error) { return api.Usage{}, away }); u != nil || !errors.Is(err, away) {
-		t.Errorf("nobody answers: %+v, %v", u, err)
+		t.Errorf("want node b named, and no claim that the policy is unused:\n%s", &text)
 	}
 }

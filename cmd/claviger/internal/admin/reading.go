@@ -1,13 +1,12 @@
-package policy
+package admin
 
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
-
-	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -22,23 +21,19 @@ type Reader struct {
 	Cluster connect.Flags
 	Key     string // the file of the user's SSH key
 
+	shared *connection // if set, all requests use it instead of attesting the cluster again
+
 	signing sync.Mutex        // guards signed, and ensures that the user gets only one prompt at a time
 	signed  map[string][]byte // cached signatures, by the text of the statement
-}
-
-func (r *Reader) registerFlags(s *cli.Streams, cmd *cobra.Command) {
-	r.Streams = s
-	r.Cluster.Register(s, cmd.Flags())
-	cmd.Flags().StringVar(&r.Key, "key", "", "`file` of your SSH key; you must be an approver of the policy")
 }
 
 // Session returns a read statement for a team that is valid today, and its signature.
 func (r *Reader) Session(ctx context.Context, team string) (statement string, signature []byte, err error) {
 	if r.Key == "" {
-		return "", nil, cli.Usagef("--key is missing: specify your SSH key; policies are visible only to team members and approvers")
+		return "", nil, cli.Usagef("--key is missing: specify your SSH key; only team members and approvers can list policies, secrets and their use. 'claviger policy show' needs no key")
 	}
 	var c api.Cluster
-	err = r.Cluster.Believe(ctx, func(_ context.Context, v *connect.View) error {
+	err = r.withView(ctx, func(_ context.Context, v *connect.View) error {
 		c = v.Now
 		return nil
 	})
@@ -82,7 +77,7 @@ func (r *Reader) List(ctx context.Context, team string) ([]api.PolicyLine, error
 	if err != nil {
 		return list, err
 	}
-	err = r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	err = r.withView(ctx, func(ctx context.Context, v *connect.View) error {
 		req := api.ListRequest{Statement: statement, Signature: signature}
 		for {
 			page, err := v.Client.Policies(ctx, req)
@@ -121,15 +116,15 @@ func (r *Reader) Usage(ctx context.Context, p *api.Policy, d *govern.Document) (
 		}
 	}
 
-	err = r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
-		all, err = askAllMembers(v.Now.Members, func(m api.Member) (api.Usage, error) {
-			return askMemberForUsage(ctx, v, m.APIAddr, req)
+	err = r.withConnection(ctx, func(ctx context.Context, c *connection) (err error) {
+		all, err = askAllMembers(c.Now.Members, func(m api.Member) (api.Usage, error) {
+			return c.askMemberForUsage(ctx, m.APIAddr, req)
 		})
 		if all == nil {
 			return connect.Unreached(err)
 		}
 		if err != nil && !r.Cluster.Streams.JSON {
-			fmt.Fprintf(r.Cluster.Streams.Err, "the result lacks one node's data: %s\n", cli.Plain(err.Error()))
+			r.Cluster.Streams.Notice("the result lacks one node's data: " + err.Error())
 		}
 		return nil
 	})
@@ -156,13 +151,13 @@ func askAllMembers(members []api.Member, ask func(api.Member) (api.Usage, error)
 	return all, failed
 }
 
-// lookUpUsage fetches a policy by name or id, and returns it with its Usage.
-func (r *Reader) lookUpUsage(ctx context.Context, which string, d *govern.Document) (*api.Policy, *clusterUsage, error) {
+// LookUpUsage fetches a policy by name or id, and returns it with its Usage.
+func (r *Reader) LookUpUsage(ctx context.Context, which string, d *govern.Document) (*api.Policy, *clusterUsage, error) {
 	if r.Key == "" {
 		return nil, nil, cli.Usagef("--key is missing: specify your SSH key; only approvers of the policy can see this")
 	}
 	var p api.Policy
-	err := r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+	err := r.withView(ctx, func(ctx context.Context, v *connect.View) (err error) {
 		p, err = v.Client.Policy(ctx, which)
 		return connect.Unreached(err)
 	})
@@ -171,4 +166,26 @@ func (r *Reader) lookUpUsage(ctx context.Context, which string, d *govern.Docume
 	}
 	u, err := r.Usage(ctx, &p, d)
 	return &p, u, err
+}
+
+// Find fetches a policy by name or id. It returns nil if the cluster has no such policy.
+func Find(ctx context.Context, v *connect.View, which string) (*api.Policy, error) {
+	p, err := v.Client.Policy(ctx, which)
+	if errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, connect.Unreached(err)
+	}
+	return &p, nil
+}
+
+// Inspect fetches a policy by name or id, and verifies as much of its history as the cluster still stores.
+func Inspect(ctx context.Context, v *connect.View, which string) (api.Policy, []govern.Event, error) {
+	p, err := v.Client.Policy(ctx, which)
+	if err != nil {
+		return p, nil, err
+	}
+	events, err := govern.Trace(&p)
+	return p, events, err
 }

@@ -1,4 +1,4 @@
-package policy
+package admin
 
 import (
 	"context"
@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -22,7 +21,7 @@ type RevocationWaitingError struct {
 }
 
 // Reason implements cli.Reasoned.
-func (*RevocationWaitingError) Reason() string { return "revocation_waiting" }
+func (*RevocationWaitingError) Reason() string { return CodeRevocationWaiting }
 
 // Error shows each proposal in full, because one that removes something may also add something.
 func (e *RevocationWaitingError) Error() string {
@@ -70,39 +69,36 @@ func (e Ending) Warning(by govern.Kind) string {
 	return warning
 }
 
-// checkWaiting applies Waiting.Check to the policy's present state, and prints a warning for each removal that is dropped.
-func checkWaiting(ctx context.Context, s *cli.Streams, v *connect.View, st *govern.Statement, signers []govern.Key) ([]Ending, error) {
-	if st.Kind == govern.Create {
-		return nil, nil
-	}
-	p, err := Find(ctx, v, st.Policy.String())
-	if err != nil || p == nil { // the cluster refuses a statement about an unknown policy
-		return nil, err
-	}
-	waiting, err := WaitingOf(p, v.Target.Now())
-	if err != nil {
-		return nil, err
-	}
-	ends, err := waiting.Check(st, signers, RefuseEnding)
-	if refusal, ok := errors.AsType[*RevocationWaitingError](err); ok {
-		refusal.Policy = referenceTo(ctx, v, p.Name, p.ID)
-		refusal.sameCluster = v.SameCluster
-	}
-	if err != nil {
-		return nil, err
-	}
-	for _, ending := range ends {
-		if warning := ending.Warning(st.Kind); warning != "" {
-			s.Notice("warning: " + warning)
-		}
-	}
-	return ends, nil
-}
-
 // referenceTo returns how a command names a policy: by its name, or by its id if another policy has that name.
 func referenceTo(ctx context.Context, v *connect.View, name string, id api.ID) string {
 	if named, _ := Find(ctx, v, name); named != nil && named.ID != id {
 		return id.String()
 	}
 	return name
+}
+
+// checkWaiting applies Proposals.Check to a plan. It lists the proposals that end, and warns of each removal that is dropped.
+func (p *Plan) checkWaiting(ctx context.Context, v *connect.View, signers []govern.Key) error {
+	if p.Current == nil || len(p.Current.Open) == 0 {
+		return nil
+	}
+	waiting, err := WaitingOf(p.Current, v.Target.Now())
+	if err != nil {
+		return err
+	}
+	ends, err := waiting.Check(p.Parsed, signers, RefuseEnding)
+	if refusal, ok := errors.AsType[*RevocationWaitingError](err); ok {
+		refusal.Policy = referenceTo(ctx, v, p.Name, p.Current.ID)
+		refusal.sameCluster = v.SameCluster
+	}
+	if err != nil {
+		return err
+	}
+	for _, ending := range ends {
+		p.Ends = append(p.Ends, ending)
+		if warning := ending.Warning(p.Parsed.Kind); warning != "" {
+			p.Warnings = append(p.Warnings, warning)
+		}
+	}
+	return nil
 }

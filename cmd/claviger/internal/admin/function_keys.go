@@ -1,4 +1,4 @@
-package policy
+package admin
 
 import (
 	"context"
@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -54,17 +53,18 @@ func RefusedKeyName(h *api.PolicyHolder) string {
 }
 
 // checkFunctionKeys fetches the policy's holders and calls CheckFunctionKeys. Only an approver can read the holders, so without
-// --key it only prints a warning.
-func (f *StepFlags) checkFunctionKeys(ctx context.Context, s *cli.Streams, st *govern.Statement) error {
+// a key it only adds a warning.
+func (s *Session) checkFunctionKeys(ctx context.Context, p *Plan) error {
+	st := p.Parsed
 	if len(functionKeysIn(st)) == 0 {
 		return nil
 	}
-	if !f.Signs() {
-		s.Notice("warning: moving a function key can give its project two different keys, because function hosts keep copies. " +
+	if len(s.keys) == 0 {
+		p.Warnings = append(p.Warnings, "moving a function key can give its project two different keys, because function hosts keep copies. "+
 			"Sign this only if a function host was refused that key. With --key, the command checks that")
 		return nil
 	}
-	holders, err := f.Holders(ctx, st.Policy.String())
+	holders, err := s.Holders(ctx, st.Policy.String())
 	if err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-package policy
+package admin
 
 import (
 	"reflect"
@@ -36,10 +36,10 @@ func TestANewBuildWithoutTheAnnouncedFirmwareIsNamed(t *testing.T) {
 		return d
 	}
 	old := allow("aa/01", "bb/01")
-	if says := documentRemarks(old, allow("aa/01", "bb/01", "aa/02", "aa/03"), 0); len(says) != 1 || !strings.Contains(says[0], "refused on firmware bb") {
+	if says := DocumentRemarks(old, allow("aa/01", "bb/01", "aa/02", "aa/03"), 0); len(says) != 1 || !strings.Contains(says[0], "refused on firmware bb") {
 		t.Errorf("%q", says)
 	}
-	if says := documentRemarks(old, allow("aa/02", "bb/02"), 0); len(says) != 1 || !strings.Contains(says[0], "claviger key rotate") {
+	if says := DocumentRemarks(old, allow("aa/02", "bb/02"), 0); len(says) != 1 || !strings.Contains(says[0], "claviger key rotate") {
 		t.Errorf("the build has both: %q", says)
 	}
 }

@@ -1,12 +1,10 @@
-package policy
+package admin
 
 import (
-	"bytes"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -46,10 +44,9 @@ func TestMilanMustBeNamedExplicitly(t *testing.T) {
 	t.Parallel()
 	refusedIfNew(t, govern.SNP{Measurement: launch, KernelHashes: true}, "processors: [genoa, turin]")
 	for tokens, want := range map[string][]string{"": {"genoa", "turin"}, " AMDCPU:milan": {"milan"}} {
-		var said bytes.Buffer
-		a, err := parseBuild(&cli.Streams{Err: &said}, "BUILD", "SNP:"+launch+" KERNEL_HASHES"+tokens)
-		if err != nil || !slices.Equal(a.SNP.Processors, want) || strings.Contains(said.String(), "NOT Milan") != (tokens == "") {
-			t.Errorf("%q: %+v, %v, %s", tokens, a.SNP, err, &said)
+		a, said, err := ParseBuild("BUILD", "SNP:"+launch+" KERNEL_HASHES"+tokens)
+		if err != nil || !slices.Equal(a.SNP.Processors, want) || strings.Contains(strings.Join(said, "\n"), "NOT Milan") != (tokens == "") {
+			t.Errorf("%q: %+v, %v, %s", tokens, a.SNP, err, said)
 		}
 	}
 }
@@ -57,8 +54,7 @@ func TestMilanMustBeNamedExplicitly(t *testing.T) {
 func TestEntryWithoutRTMR0IsWeakButNotRefused(t *testing.T) {
 	t.Parallel()
 	for rtmr0, weak := range map[string]bool{"": true, " RTMR0:" + launch: false} {
-		var said bytes.Buffer
-		a, err := parseBuild(&cli.Streams{Err: &said}, "BUILD", "TD:"+launch+" RTMR1:"+launch+" RTMR2:"+launch+rtmr0)
+		a, said, err := ParseBuild("BUILD", "TD:"+launch+" RTMR1:"+launch+" RTMR2:"+launch+rtmr0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -66,7 +62,7 @@ func TestEntryWithoutRTMR0IsWeakButNotRefused(t *testing.T) {
 		if err := checkNewBuilds(nil, d.Allow); err != nil {
 			t.Errorf("%q is refused: %v", rtmr0, err)
 		}
-		for where, text := range map[string]string{"policy allow": said.String(), "the approvers' text": strings.Join(documentRemarks(nil, d, 0), "\n")} {
+		for where, text := range map[string]string{"policy allow": strings.Join(said, "\n"), "the approvers' text": strings.Join(DocumentRemarks(nil, d, 0), "\n")} {
 			if strings.Contains(text, "lacks RTMR0") != weak || strings.Contains(text, "--machine-log") != weak {
 				t.Errorf("%q: %s says %q", rtmr0, where, text)
 			}

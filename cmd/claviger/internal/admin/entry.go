@@ -1,8 +1,7 @@
-package policy
+package admin
 
 import (
 	"fmt"
-	"io"
 	"regexp"
 	"slices"
 	"strings"
@@ -12,6 +11,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -24,16 +24,16 @@ var (
 
 const whereToFindBuild = "'claviger audit POLICY' prints the command that revokes a build. You can also quote an entry of 'claviger policy show POLICY --document'"
 
-// parseBuildToRevoke is like parseBuild, but also accepts an entry of a document.
-func parseBuildToRevoke(text string) (govern.Alternative, error) {
+// ParseBuildToRevoke is like ParseBuild, but also accepts an entry of a document.
+func ParseBuildToRevoke(text string) (govern.Alternative, error) {
 	if auditBuildID.MatchString(text) {
 		return govern.Alternative{}, cli.Usagef("%s looks like a build's id, but a policy lists measurements.\n%s", text, whereToFindBuild)
 	}
 	if entryStart.MatchString(text) {
 		return parseEntry(text)
 	}
-	// Discard the warnings of parseBuild, which are about allowing a build.
-	build, err := parseBuild(&cli.Streams{Err: io.Discard}, "BUILD", text)
+	// Discard the warnings of ParseBuild, which are about allowing a build.
+	build, _, err := ParseBuild("BUILD", text)
 	if err != nil {
 		return build, fmt.Errorf("%w\n%s", err, whereToFindBuild)
 	}
@@ -103,4 +103,31 @@ func warnOfRevokedBuilds(history []govern.Event, proposed *govern.Document) (say
 		}
 	}
 	return says
+}
+
+// ParseBuild parses the measurements of one build, and returns warnings about them. Messages refer to the argument by the
+// name in where. The result is an alternative, that is, one entry of a policy's list of allowed builds.
+func ParseBuild(where, text string) (a govern.Alternative, warnings []string, err error) {
+	isBareHash := len(text) >= 64 && strings.Trim(text, "0123456789abcdefABCDEF") == "" // 64 hex digits are a SHA-256 hash, the shortest measurement
+	if isBareHash {
+		return a, nil, cli.Usagef(
+			"%s is a measurement without a prefix, such as C: for an SGX enclave; use the whole constraint that 'claviger here' or 'claviger measure' prints",
+			where)
+	}
+	c, err := userinput.ParseConstraint(where, text)
+	if err != nil {
+		return a, nil, err
+	}
+	a, err = govern.AlternativeOf(c)
+	if err != nil {
+		return a, nil, cli.Usagef(
+			"%.80q does not identify exactly one build: use the measurements from its log or from 'claviger here', such as C:<mrenclave>. For other rules, use 'claviger policy propose'",
+			text)
+	}
+	if a.SNP != nil && a.SNP.Processors == nil {
+		a.SNP.Processors = []string{"genoa", "turin"}
+		warnings = append(warnings, fmt.Sprintf("%s names no processor, so the policy accepts Genoa and Turin, and NOT Milan. %s To accept it, add AMDCPU:milan.",
+			where, MilanTrust))
+	}
+	return a, append(warnings, WeaknessesOf(where, a)...), nil
 }

@@ -1,4 +1,4 @@
-package policy
+package admin
 
 import (
 	"reflect"
@@ -20,7 +20,7 @@ func TestPrintedEntriesCanBeRevoked(t *testing.T) {
 		{Nitro: &govern.Nitro{PCR0: "aa", PCR1: "bb", PCR2: "cc"}},
 	} {
 		text, ok := RevokeArgument(entry)
-		got, err := parseBuildToRevoke(text)
+		got, err := ParseBuildToRevoke(text)
 		if !ok || err != nil || !reflect.DeepEqual(got, entry) || strings.Contains(text, "\n") {
 			t.Errorf("%q, %v is read as %s, %v", text, ok, &got, err)
 		}
@@ -30,7 +30,7 @@ func TestPrintedEntriesCanBeRevoked(t *testing.T) {
 func TestPastedBuildsAreReadOrExplained(t *testing.T) {
 	t.Parallel()
 	for _, text := range []string{"sgx: {enclave: aa}", "  - tdx: {mrtd: aa}\r\n    pcrs: {4: bb}\r\n"} {
-		if _, err := parseBuildToRevoke(text); err != nil {
+		if _, err := ParseBuildToRevoke(text); err != nil {
 			t.Errorf("%q: %v", text, err)
 		}
 	}
@@ -42,7 +42,7 @@ func TestPastedBuildsAreReadOrExplained(t *testing.T) {
 		"sgx: {signer: aa}": "does not identify",
 		"- sgx: {enclave: aa}\n- sgx: {enclave: bb}": "not one entry",
 	} {
-		_, err := parseBuildToRevoke(text)
+		_, err := ParseBuildToRevoke(text)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %q", text, err, want)
 		}

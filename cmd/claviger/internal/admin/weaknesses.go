@@ -1,4 +1,4 @@
-package policy
+package admin
 
 import (
 	"errors"
@@ -13,10 +13,6 @@ import (
 
 // MilanTrust explains why a policy accepts AMD's Milan only if it names that processor explicitly.
 const MilanTrust = "The owner of any Milan machine can forge reports of any code, and then gets the keys."
-
-const processorsHelp = `An AMD build without AMDCPU:<processor> is allowed on Genoa and Turin. Milan requires AMDCPU:milan.`
-
-const rtmr0Help = `A TDX build without RTMR0 is weak: the owner of any TDX machine can obtain the keys. 'claviger measure --help' explains how to get the value.`
 
 // OnMilan reports whether a constraint names Milan.
 func OnMilan(c policy.Constraint) bool {
@@ -39,15 +35,16 @@ func weaknessWarnings(d *govern.Document) (says []string) {
 	return says
 }
 
-// warnIfWeak prints the weaknesses of a build that the user has named.
-func warnIfWeak(s *cli.Streams, where string, a govern.Alternative) {
+// WeaknessesOf describes the weaknesses of a build that the user has named.
+func WeaknessesOf(where string, a govern.Alternative) (warnings []string) {
 	for _, weakness := range a.Weaknesses() {
 		advice := ". Use the constraint that 'claviger here' or 'claviger measure' prints"
 		if errors.Is(weakness, policy.ErrAnyACPI) { // its message already includes the remedy
 			advice = ""
 		}
-		fmt.Fprintf(s.Err, "%s is weak: %v%s.\n", where, weakness, advice)
+		warnings = append(warnings, fmt.Sprintf("%s is weak: %v%s.", where, weakness, advice))
 	}
+	return warnings
 }
 
 // pinsInitData reports whether an alternative could identify a pod. A hash of zeros matches every pod that has no init data.

@@ -1,8 +1,7 @@
-package policy
+package admin
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/kds/api"
@@ -24,21 +23,11 @@ func OpenLoss(ctx context.Context, v *connect.View, policy api.ID) (api.Loss, er
 	return reply.Loss, connect.Unreached(err)
 }
 
-// awaitsConfirmation reports whether a recovery that lost entries keeps a policy's stores and secrets closed. It serves only
-// for advice, so it reports false if the cluster does not answer.
-func awaitsConfirmation(ctx context.Context, v *connect.View, policy api.ID) bool {
+// awaitsConfirmation reports whether a recovery that lost entries keeps a policy's stores and secrets closed.
+func awaitsConfirmation(ctx context.Context, v *connect.View, policy api.ID) (bool, error) {
 	if v.Now.Epoch == 1 {
-		return false
+		return false, nil
 	}
 	count, err := v.Client.CountRegisters(ctx, api.RegisterCountRequest{Constraint: "POLICY:" + policy.String()})
-	return err == nil && !count.Confirmed
-}
-
-// confirmationAdvice tells the creator of an unconfirmed policy how to make it usable. A policy that is really new has no lost
-// statements, so its approvers need none of the journals that 'claviger repair --confirm' asks for.
-func confirmationAdvice(policy, key, sameCluster string) string {
-	return fmt.Sprintf(`Its stores, secrets and certificates are blocked, because the cluster cannot tell it from a policy that a recovery has lost.
-If it existed before, its approvers must run 'claviger repair %[1]s%[2]s --key %[3]s'.
-If the policy did not exist before the recovery, they confirm it now:
-  claviger policy registers %[1]s --confirm%[2]s --key %[3]s`, policy, sameCluster, key)
+	return err == nil && !count.Confirmed, err
 }

@@ -1,4 +1,4 @@
-package policy
+package admin
 
 import (
 	"context"
@@ -60,22 +60,6 @@ func explainHandover(h *govern.Handover) []string {
 		}
 	}
 	return says
-}
-
-// Signs reports whether the command has a key to sign with.
-func (f *StepFlags) Signs() bool { return len(f.keys) > 0 }
-
-// Holders fetches the holders of a policy's keys. It signs the read request with the first --key.
-func (f *StepFlags) Holders(ctx context.Context, which string) ([]api.PolicyHolder, error) {
-	r := Reader{Streams: f.cluster.Streams, Cluster: f.cluster}
-	if f.Signs() {
-		r.Key = f.keys[0]
-	}
-	_, u, err := r.lookUpUsage(ctx, which, nil)
-	if err != nil {
-		return nil, err
-	}
-	return u.Holders, nil
 }
 
 // effectsOnHolders asks the cluster how a statement would affect the holders of keys, if it retires or disables key versions or
@@ -149,8 +133,8 @@ func WantedText(w *api.Wanted) string {
 	return text
 }
 
-// holderText returns the line that describes a holder in the inventory.
-func holderText(h *api.PolicyHolder) string {
+// HolderText returns the line that describes a holder in the inventory.
+func HolderText(h *api.PolicyHolder) string {
 	name := api.Holder{Kind: h.Kind, Name: h.Name}
 	switch {
 	case h.Kind == api.HolderBuild && h.Name == api.EarlierBuilds:

@@ -1,4 +1,4 @@
-package policy
+package admin
 
 import (
 	"bytes"
@@ -10,12 +10,12 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// Waiting holds the proposals of a policy that await approvals, and decides which of them another statement may end.
+// Proposals holds the proposals of a policy that await approvals, and decides which of them another statement may end.
 //
 // The cluster ends a proposal without notice when its proposer makes another one, and when any statement other than a
 // rejection or a confirmation of registers is applied. A revocation that ends in this way leaves its build allowed, although
 // an approver has signed it.
-type Waiting struct {
+type Proposals struct {
 	policy    *api.Policy
 	inForce   *govern.Document
 	proposals []waitingProposal
@@ -29,7 +29,7 @@ type waitingProposal struct {
 	rejected [][]byte     // public keys in SSH wire format
 }
 
-// Strictness selects which signatures Waiting.Check refuses for a statement that lacks a waiting removal.
+// Strictness selects which signatures Proposals.Check refuses for a statement that lacks a waiting removal.
 type Strictness int
 
 const (
@@ -53,12 +53,12 @@ type Ending struct {
 
 // WaitingOf verifies a policy's history and proposals. It leaves out the proposals that have expired at the time now, which
 // the cluster lists until it receives the next signature.
-func WaitingOf(p *api.Policy, now time.Time) (*Waiting, error) {
+func WaitingOf(p *api.Policy, now time.Time) (*Proposals, error) {
 	events, err := govern.Trace(p)
 	if err != nil {
 		return nil, err
 	}
-	w := &Waiting{policy: p, inForce: govern.InForce(events)}
+	w := &Proposals{policy: p, inForce: govern.InForce(events)}
 	for _, open := range p.Open {
 		text := []byte(open.Statement)
 		st, err := govern.Parse(text)
@@ -97,7 +97,7 @@ func signersOf(text []byte, signatures [][]byte) (signers []govern.Key, err erro
 
 // Check returns the proposals that a statement ends, at the latest when it is applied. If the signatures of signers must not
 // be sent, it returns a *RevocationWaitingError. Without signers it is a preview, and refuses nothing.
-func (w *Waiting) Check(st *govern.Statement, signers []govern.Key, strictness Strictness) ([]Ending, error) {
+func (w *Proposals) Check(st *govern.Statement, signers []govern.Key, strictness Strictness) ([]Ending, error) {
 	// A rejection ends only the proposal that it names, and the cluster applies no statement that was overtaken.
 	if st.Kind == govern.Reject || st.After != w.policy.Last || st.Epoch != w.policy.Epoch {
 		return nil, nil
@@ -133,7 +133,7 @@ func (w *Waiting) Check(st *govern.Statement, signers []govern.Key, strictness S
 }
 
 // RevokingBuilds returns the hashes of the proposals that revoke a build.
-func (w *Waiting) RevokingBuilds() (hashes []api.ID) {
+func (w *Proposals) RevokingBuilds() (hashes []api.ID) {
 	for _, proposal := range w.proposals {
 		if proposal.Kind == govern.Change && len(removalsOf(w.inForce, proposal.Document).builds) > 0 {
 			hashes = append(hashes, proposal.hash)
@@ -161,7 +161,7 @@ type signing struct {
 	completes bool             // with these signatures, it reaches the threshold
 }
 
-func (w *Waiting) newSigning(st *govern.Statement, signers []govern.Key) (*signing, error) {
+func (w *Proposals) newSigning(st *govern.Statement, signers []govern.Key) (*signing, error) {
 	text, err := st.Marshal()
 	if err != nil {
 		return nil, err

@@ -1,8 +1,7 @@
-package policy
+package admin
 
 import (
 	"errors"
-	"io"
 	"reflect"
 	"strings"
 	"testing"
@@ -19,7 +18,7 @@ func TestParseBuild(t *testing.T) {
 		"C:" + code: {SGX: &govern.SGX{Enclave: code}},
 		"TD:" + guest + " RTMR1:" + guest + " RTMR2:" + guest: {TDX: &govern.TDX{MRTD: guest, RTMR1: guest, RTMR2: guest}},
 	} {
-		if got, err := parseBuild(&cli.Streams{Err: io.Discard}, "BUILD", text); err != nil || !reflect.DeepEqual(got, want) {
+		if got, _, err := ParseBuild("BUILD", text); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: %+v, %v", text, got, err)
 		}
 	}
@@ -27,7 +26,7 @@ func TestParseBuild(t *testing.T) {
 		"", "S:" + code + " PROD:1", "C:" + code + " SEC:INSECURE", "C:" + code + " PROD:1", "TD:" + guest, "TD:" + guest + " RTMR1:" + guest,
 		"POLICY:" + code,
 	} {
-		if got, err := parseBuild(&cli.Streams{Err: io.Discard}, "BUILD", text); err == nil {
+		if got, _, err := ParseBuild("BUILD", text); err == nil {
 			t.Errorf("%q lets in %+v", text, got)
 		} else if _, usage := errors.AsType[*cli.UsageError](err); !usage {
 			t.Errorf("%q: %v", text, err)

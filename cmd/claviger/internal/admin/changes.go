@@ -1,0 +1,154 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// Create creates a policy. fresh declares that it has never existed, so that no recovery can have lost it.
+func Create(d *govern.Document, fresh bool) Change {
+	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
+		p, events, err := Inspect(ctx, v, d.Policy)
+		if Code(err) == CodeNotFound {
+			return draftCreation(v, d, fresh)
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+		if !SameDocument(govern.InForce(events), d) {
+			return nil, nil, Coded(CodeExists, cli.Usagef("%s already exists with another document: propose a change instead of a new policy", d.Policy))
+		}
+		return nil, nil, AlreadySo(govern.Create, &p, events, "the policy already exists with this document")
+	}
+}
+
+// Propose puts a document in force, whether or not its policy exists. If id is not empty, it changes only that policy.
+func Propose(d *govern.Document, id string) Change {
+	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
+		p, events, err := Inspect(ctx, v, cmp.Or(id, d.Policy))
+		if id == "" && Code(err) == CodeNotFound {
+			return draftCreation(v, d, false)
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+		return s.draftReplacement(v, &p, events, d)
+	}
+}
+
+// Replace replaces a policy's document by an edited copy. after is the policy's last statement at the time of the copy, so that
+// the edit cannot undo a later revocation.
+func Replace(which string, d *govern.Document, after api.ID) Change {
+	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
+		p, events, err := Inspect(ctx, v, which)
+		if err != nil {
+			return nil, nil, err
+		}
+		if p.Last != after && !SameDocument(govern.InForce(events), d) {
+			return nil, nil, errorf(CodeStale, "%s has changed since you read it. Read it again, and repeat your edit", p.Name)
+		}
+		return s.draftReplacement(v, &p, events, d)
+	}
+}
+
+// Allow adds a build to the policy with the given name or id.
+func Allow(which string, build govern.Alternative) Change {
+	return allowChosen(which, func(*govern.Document) ([]govern.Alternative, error) { return []govern.Alternative{build}, nil })
+}
+
+// AllowFirmware adds the entries that extend returns, given the policy's entries that could run on Google's firmware.
+func AllowFirmware(which string, extend func([]firmware.Entry) ([]firmware.Entry, error)) Change {
+	return allowChosen(which, func(current *govern.Document) ([]govern.Alternative, error) {
+		added, err := extend(firmwareEntries(current))
+		if errors.Is(err, firmware.ErrNothingNew) {
+			return nil, nil
+		}
+		if err != nil {
+			return nil, err
+		}
+		return alternativesOf(added)
+	})
+}
+
+func allowChosen(which string, choose func(current *govern.Document) ([]govern.Alternative, error)) Change {
+	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
+		p, events, err := Inspect(ctx, v, which)
+		if err != nil {
+			return nil, nil, err
+		}
+		d := *govern.InForce(events)
+		builds, err := choose(&d)
+		if err != nil {
+			return nil, nil, err
+		}
+		added := entriesNotIn(builds, d.Allow)
+		if len(added) == 0 {
+			return nil, nil, AlreadySo(govern.Change, &p, events, "the policy already allows this")
+		}
+		d.Allow = slices.Concat(d.Allow, added)
+		return s.draftChange(v, &p, events, &d)
+	}
+}
+
+// draftReplacement is like draftChange, for a document that the caller has written.
+func (s *Session) draftReplacement(v *connect.View, p *api.Policy, events []govern.Event, d *govern.Document) (*govern.Statement, []string, error) {
+	old := govern.InForce(events)
+	if SameDocument(old, d) {
+		return nil, nil, AlreadySo(govern.Change, p, events, "the document matches the current policy")
+	}
+	if err := checkNewBuilds(old.Allow, d.Allow); err != nil {
+		return nil, nil, err
+	}
+	if err := checkNewSigners(old, d); err != nil {
+		return nil, nil, err
+	}
+	return s.draftChange(v, p, events, d)
+}
+
+// draftChange drafts the statement that replaces a policy's document with d. events is the policy's verified history.
+func (s *Session) draftChange(v *connect.View, p *api.Policy, events []govern.Event, d *govern.Document) (*govern.Statement, []string, error) {
+	if err := d.Check(); err != nil {
+		return nil, nil, &cli.UsageError{Err: err}
+	}
+	if _, err := d.Follow(govern.InForce(events), nil); err != nil {
+		return nil, nil, err
+	}
+
+	st, err := s.Following(v, govern.Change, p)
+	if err != nil {
+		return nil, nil, err
+	}
+	st.Document = d
+	return st, explainProposal(st, events, v.Now.Level), nil
+}
+
+// draftCreation drafts the statement that creates a policy from d.
+func draftCreation(v *connect.View, d *govern.Document, fresh bool) (*govern.Statement, []string, error) {
+	if err := checkNewSigners(nil, d); err != nil {
+		return nil, nil, err
+	}
+	st := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: v.Now.ClusterID, Document: d}
+	if fresh {
+		st.Epoch = v.Now.Epoch
+		// Weak builds are refused only with --new. Without that flag they only get warnings, because after a recovery it must
+		// remain possible to create a lost policy from its original document. No other document gives the same id.
+		if err := checkNewBuilds(nil, d.Allow); err != nil {
+			return nil, nil, err
+		}
+	}
+	says := slices.Concat([]string{"a new policy"}, d.Describe(), DocumentRemarks(nil, d, v.Now.Level))
+	if !fresh && v.Now.Epoch > 1 {
+		says = append(says,
+			"if a recovery has lost a policy of this name, use 'claviger repair "+d.Policy+"': only its first document gives the same id and keys",
+			"a policy that never existed can be created with --new, and then needs no confirmation after a recovery that lost entries")
+	}
+	return st, says, nil
+}

@@ -1,0 +1,87 @@
+package admin
+
+import (
+	"cmp"
+	"encoding/json"
+	"slices"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/config"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// newDocument is a policy document that is about to be proposed, and is therefore parsed strictly: see Restrictions. The
+// stricter parsing cannot change the meaning of a policy in force, because that is never read from YAML.
+type newDocument struct {
+	govern.Document `yaml:",inline"`
+}
+
+// Restrictions implements config.Restricted. It lists the settings that must not be present with an empty value. The list
+// "allow" itself may be empty, because such a policy allows no build.
+func (*newDocument) Restrictions() []string {
+	return []string{"allow.", "keys", "limits", "frozen", "writers", "certificates"}
+}
+
+// checkNewSigners refuses to add an approver's or writer's key whose signatures anyone could forge. old is nil for the first
+// document. A key that is already in force is accepted, because it must not block a revocation.
+func checkNewSigners(old, d *govern.Document) error {
+	var inForce []string
+	if old != nil {
+		inForce = slices.Concat(old.Approvers.Keys, old.Writers)
+	}
+	for _, text := range slices.Concat(d.Approvers.Keys, d.Writers) {
+		if slices.Contains(inForce, text) {
+			continue
+		}
+		key, err := govern.ParseKey(text)
+		if err != nil {
+			return err
+		}
+		if err := cluster.CheckNewSSHKey(key); err != nil {
+			return &cli.UsageError{Err: err}
+		}
+	}
+	return nil
+}
+
+// ParseDocument parses a new policy document in YAML or JSON, and returns its normal form.
+func ParseDocument(raw []byte) (*govern.Document, error) { return parseAs[newDocument](raw) }
+
+// ParseEarlierDocument is like ParseDocument, but counts empty values as absent, as earlier releases did.
+func ParseEarlierDocument(raw []byte) (*govern.Document, error) { return parseAs[govern.Document](raw) }
+
+func parseAs[T any, P interface {
+	*T
+	Normal() (*govern.Document, error)
+}](raw []byte) (*govern.Document, error) {
+	written, err := config.Parse[T](raw)
+	if err != nil {
+		return nil, &cli.UsageError{Err: err}
+	}
+	d, err := P(&written).Normal()
+	if err != nil {
+		return nil, &cli.UsageError{Err: err}
+	}
+	return d, nil
+}
+
+// SameDocument reports whether two documents in normal form differ at most in the order of their builds, approvers and writers.
+func SameDocument(a, b *govern.Document) bool {
+	if a == nil || b == nil {
+		return a == b
+	}
+	return sortedText(*a) == sortedText(*b)
+}
+
+func sortedText(d govern.Document) string {
+	d.Allow = slices.SortedFunc(slices.Values(d.Allow), func(a, b govern.Alternative) int { return cmp.Compare(jsonText(a), jsonText(b)) })
+	d.Approvers.Keys = slices.Sorted(slices.Values(d.Approvers.Keys))
+	d.Writers = slices.Sorted(slices.Values(d.Writers))
+	return jsonText(d)
+}
+
+func jsonText(v any) string {
+	text, _ := json.Marshal(v) // cannot fail for the parts of a statement
+	return string(text)
+}

@@ -1,0 +1,69 @@
+package admin
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// firmwareRemarks warns about each firmware of a policy with which a newly added build is not allowed. old is nil for the
+// first document.
+func firmwareRemarks(old, d *govern.Document) (says []string) {
+	if old == nil {
+		return nil
+	}
+	for _, e := range firmware.Lacking(firmwareEntries(old), firmwareEntries(d)) {
+		line := fmt.Sprintf(
+			"ATTENTION: a new build is refused on firmware %.16s…; if a VM can still get that firmware, repeat 'claviger policy firmware'", e.Firmware)
+		if !slices.Contains(says, line) {
+			says = append(says, line)
+		}
+	}
+	return says
+}
+
+// firmwareEntries returns an entry for each alternative that could run on Google's firmware. An entry's Build is the
+// alternative in JSON, without the firmware's measurement.
+func firmwareEntries(d *govern.Document) (entries []firmware.Entry) {
+	for _, a := range d.Allow {
+		var e firmware.Entry
+		switch {
+		case a.PCRs != nil:
+			continue // an Azure VM
+		case a.TDX != nil:
+			e = firmware.Entry{TEE: attest.TDX, Firmware: a.TDX.MRTD, RTMR0: a.TDX.RTMR0 != ""}
+			a.TDX = new(*a.TDX) // copy it, so that d is not modified
+			a.TDX.MRTD = ""
+		case a.SNP != nil && a.SNP.FirmwareOnly && a.SNP.Measurement != "":
+			e = firmware.Entry{TEE: attest.SNP, Firmware: a.SNP.Measurement}
+			a.SNP = new(*a.SNP)
+			a.SNP.Measurement = ""
+		default:
+			continue
+		}
+		raw, _ := json.Marshal(a) // cannot fail for this type
+		e.Build = string(raw)
+		entries = append(entries, e)
+	}
+	return entries
+}
+
+// alternativesOf is the inverse of firmwareEntries.
+func alternativesOf(entries []firmware.Entry) ([]govern.Alternative, error) {
+	list := make([]govern.Alternative, len(entries))
+	for i, e := range entries {
+		if err := json.Unmarshal([]byte(e.Build), &list[i]); err != nil {
+			return nil, err
+		}
+		if e.TEE == attest.TDX {
+			list[i].TDX.MRTD = e.Firmware
+		} else {
+			list[i].SNP.Measurement = e.Firmware
+		}
+	}
+	return list, nil
+}

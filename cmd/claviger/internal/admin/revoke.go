@@ -1,0 +1,96 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// Revoke removes every entry that has a build's measurements. It also makes the removals of the waiting proposals whose hashes
+// are in include.
+func Revoke(which string, build govern.Alternative, include ...string) Change {
+	return func(ctx context.Context, s *Session, v *connect.View) (*govern.Statement, []string, error) {
+		p, events, err := Inspect(ctx, v, which)
+		if err != nil {
+			return nil, nil, err
+		}
+		old := govern.InForce(events)
+		if kept, cautions := withoutBuild(old.Allow, build); len(kept) == len(old.Allow) {
+			if isRevoked(events, build) {
+				return nil, nil, AlreadySo(govern.Change, &p, events, append([]string{"the build has already been revoked"}, cautions...)...)
+			}
+			// The empty element makes Join end the last caution with a newline.
+			return nil, nil, errorf(CodeNotListed, "no entry of %s has all these measurements, so nothing was revoked.\n%s"+
+				"Pass only the measurements that 'claviger policy show %s --document' lists. To change a signer's entry, edit that document and submit it with 'claviger policy propose'",
+				old.Policy, strings.Join(append(cautions, ""), "\n"), which)
+		}
+
+		d := *old
+		var remarks []string
+		for _, hash := range include {
+			proposal, err := findProposal(&p, events, v.Now.Level, hash)
+			if err != nil {
+				return nil, nil, fmt.Errorf("--include %.80s: %w", hash, err)
+			}
+			remark, err := includeRemovals(&d, proposal)
+			if err != nil {
+				return nil, nil, cli.Usagef("--include %s: %w", hash, err)
+			}
+			remarks = append(remarks, remark)
+		}
+		var cautions []string
+		d.Allow, cautions = withoutBuild(d.Allow, build)
+		st, says, err := s.draftChange(v, &p, events, &d)
+		return st, slices.Concat(says, remarks, cautions), err
+	}
+}
+
+// isRevoked reports whether a policy once listed a build, and no entry can allow it now. A build that was never listed may be a
+// typing error, which must not look like a successful revocation.
+func isRevoked(history []govern.Event, build govern.Alternative) bool {
+	measurements := buildmatch.OfEntry(build)
+	lists := func(entry govern.Alternative) bool { return buildmatch.Compare(entry, measurements).PinsAll }
+	mayAllow := func(entry govern.Alternative) bool {
+		return buildmatch.Compare(entry, measurements).Verdict != buildmatch.Contradicts
+	}
+	wasListed := slices.ContainsFunc(history, func(e govern.Event) bool { return e.Document != nil && slices.ContainsFunc(e.Document.Allow, lists) })
+	return wasListed && !slices.ContainsFunc(govern.InForce(history).Allow, mayAllow)
+}
+
+// includeRemovals makes the removals of a waiting proposal in d, and returns a remark for the signer. It copies nothing else,
+// so that a revocation never grants anything.
+func includeRemovals(d *govern.Document, proposal *pendingProposal) (remark string, err error) {
+	if proposal.Kind != govern.Change || !lacksRemoval(proposal.old, proposal.Document, proposal.old) {
+		return "", errors.New("that proposal removes no build, approver or writer")
+	}
+	removalsOf(proposal.old, proposal.Document).applyTo(d)
+	if uint64(len(d.Approvers.Keys)) < d.Approvers.Threshold {
+		return "", errors.New("its removals alone leave fewer approvers than the threshold. " +
+			"Have it approved first, or make both changes in one document with 'claviger policy propose'")
+	}
+	return fmt.Sprintf("includes the removals of proposal %s, but nothing that it adds or replaces them with", govern.Hash(proposal.text)), nil
+}
+
+// withoutBuild returns the entries that do not match a build, and a caution for each of them that may still allow it.
+func withoutBuild(entries []govern.Alternative, build govern.Alternative) (kept []govern.Alternative, cautions []string) {
+	for _, entry := range entries {
+		result := buildmatch.Compare(entry, buildmatch.OfEntry(build))
+		if result.PinsAll {
+			continue
+		}
+		kept = append(kept, entry)
+		if result.Verdict != buildmatch.Contradicts {
+			cautions = append(cautions, "WARNING: this remaining entry may still allow the build: "+entry.String())
+		} else if buildmatch.SameImage(entry, build) {
+			cautions = append(cautions, "WARNING: this remaining entry may allow the same image on other firmware or machines: "+entry.String())
+		}
+	}
+	return kept, cautions
+}

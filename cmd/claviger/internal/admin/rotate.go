@@ -1,0 +1,117 @@
+package admin
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// Rotation has the options of Rotate. The zero value creates the next key version.
+type Rotation struct {
+	Version          api.Version        // an existing counter gives that version another root
+	Holders          []api.PolicyHolder // from Session.Holders; needed with an existing counter
+	ChangeKeysUnsafe bool               // change the root although holders use the version's keys
+}
+
+// Rotate creates a version of a policy's keys.
+func Rotate(which string, r Rotation) Change {
+	return changeKeys(which, govern.RotateKeys, func(st *keyStep) error {
+		st.Counter = cmp.Or(r.Version.Counter, st.policy.Counter+1)
+		st.Generation = r.Version.Generation
+		// Naming a version that already exists is a request to change its root.
+		if st.Counter <= st.policy.Counter {
+			return st.checkRootChange(r.Holders, r.ChangeKeysUnsafe)
+		}
+		st.remarks = append(st.remarks, fmt.Sprintf("programs of 'claviger run' keep their version; "+
+			"only after a program has re-encrypted its data (see docs/how-to/rotation.md), give it --key NAME=FILE,version=%d,record=PATH", st.Counter))
+		loss, err := OpenLoss(st.ctx, st.view, st.policy.ID)
+		if err != nil {
+			return err
+		}
+		if loss.To > 0 { // a loss awaits repair
+			st.remarks = append(st.remarks, "WARNING: the repair after a recovery has not ended with --all-started. "+
+				"Until then, this rotation makes the cluster refuse new key names without version=, and new function projects without data")
+		}
+		return st.chooseRoot(loss)
+	})
+}
+
+// chooseRoot sets the root generation of a new version, unless a flag has set it. The generations from loss.From to loss.To
+// are those that lost statements may have used. Both are zero if no loss awaits repair.
+func (st *keyStep) chooseRoot(loss api.Loss) error {
+	// A cluster with only one root needs no generation, and older commands can then still read the statement.
+	if st.Generation > 0 || st.newestRoot == api.FirstGeneration {
+		return nil
+	}
+	root := st.policy.RootOf(st.Counter)
+	var lostRoot uint64
+	if st.view.Now.Level >= state.LevelDisabling {
+		lostRoot = st.session.lostRoot(st.view, st.policy)
+		root = cmp.Or(lostRoot, root)
+		st.Generation = root
+	}
+	if lostRoot > 0 {
+		st.remarks = append(st.remarks, "it repeats the lost rotation in your journal, and gives the same keys again")
+		return nil
+	}
+	if err := st.checkRootIsKnown(loss); err != nil {
+		return err
+	}
+	if root < st.newestRoot {
+		st.remarks = append(st.remarks, fmt.Sprintf("it keeps a root from before the recovery. If the share holders have changed "+
+			"and no rotation was lost, --generation %d takes the newest root", st.newestRoot))
+	}
+	return nil
+}
+
+// checkRootIsKnown returns an error if the root of a possibly lost rotation would have to be guessed. If a recovery has
+// discarded an epoch, the cluster defaults to that epoch's root, although a lost rotation may have used an earlier one.
+func (st *keyStep) checkRootIsKnown(loss api.Loss) error {
+	if loss.From == loss.To {
+		return nil // there is no loss, or only one root is possible
+	}
+	if st.session.journalIsAhead(st.view, st.policy) {
+		return nil // Session.Plan will refuse for that reason, with a more helpful message
+	}
+	registers, err := st.view.Client.CountRegisters(st.ctx, api.RegisterCountRequest{Constraint: "POLICY:" + st.policy.ID.String()})
+	if err != nil {
+		return err
+	}
+	if registers.Confirmed {
+		return nil
+	}
+	return errorf(CodeUnconfirmed,
+		"nothing was signed: the cluster was recovered more than once, so a lost rotation to version %d may have used any root up to generation %d.\n"+
+			"Run 'claviger repair', which finds the root in the approvers' journals, and rotate after its confirmation. "+
+			"If you know the root, specify it with --generation", st.Counter, loss.To)
+}
+
+// checkRootChange handles a rotation that gives an existing version a different root. It adds a remark for each holder
+// (a store, disk or program that needs keys) that may use the version. If the version gets an older root, workloads
+// can still request the keys of its present root. If it gets a newer root, the present keys become unavailable. So that
+// change is refused while there are such holders, unless accepted (--change-keys-unsafe) is set.
+func (st *keyStep) checkRootChange(holders []api.PolicyHolder, accepted bool) error {
+	root := st.policy.RootOf(st.Counter)
+	if st.Generation == 0 || st.Generation == root {
+		return nil
+	}
+	var names []string
+	for _, h := range holders {
+		mayUseLaterVersions := h.Kind == api.HolderNamed || h.Kind == api.HolderBuild
+		mayUseVersion := h.Counter == st.Counter || (h.Counter < st.Counter && mayUseLaterVersions)
+		if mayUseVersion && h.Kind != api.HolderAsked {
+			names = append(names, h.Kind+":"+h.Name)
+			st.remarks = append(st.remarks, "may CHANGE the key of "+h.Kind+":"+h.Name)
+		}
+	}
+	if len(names) > 0 && st.Generation > root && !accepted {
+		return errorf(CodeRefused, "nothing was signed: this changes the keys of version %d, which these holders may use: %s.\n"+
+			"To move to a new root, rotate without --key-version. If their data needs root %d, add --change-keys-unsafe",
+			st.Counter, strings.Join(names, ", "), st.Generation)
+	}
+	return nil
+}

@@ -1,0 +1,197 @@
+package policy
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/internal/sim/simcluster"
+	"github.com/claviger/claviger/kds/govern/governtest"
+)
+
+func TestApplyCollectsSignaturesAndSignsOnce(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.writePolicy("shop", "new", "next")
+		s.expect(4, applyFolder, "revokes", "allows", "1 planned")
+		s.expect(4, applyFolder+bothKeys+" --dry-run", "1 planned")
+		s.expect(1, applyFolder+" --key mallory --json", admin.CodeNotAuthorized)
+		s.expect(4, applyFolder+" --key alice"+s.expiresIn(3), "waiting for 1 more approval")
+		before := s.read("alice.journal")
+		s.expect(4, applyFolder+" --key alice", "1 waiting")
+		s.expect(0, applyFolder+" --key bob --key mallory", "1 applied")
+		s.expect(0, applyFolder+" --key alice", "1 unchanged")
+		if s.read("alice.journal") != before {
+			s.t.Error("a repeated apply has signed something")
+		}
+		s.check(s.obtainKey("next"))
+	})
+}
+
+func TestApplyRefusesAnOutdatedCheckout(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.expect(0, "policy revoke acme/shop "+buildOf("old")+bothKeys)
+		s.writePolicy("web")
+		s.expect(1, applyFolder+bothKeys, "REVOKED build", "add --create", "2 failed")
+		s.expect(1, applyFolder+bothKeys+" --create", "1 applied, 1 failed")
+		if s.obtainKey("old") == nil {
+			s.t.Error("the revoked build has obtained a key")
+		}
+	})
+}
+
+func TestApplyDoesNotUndoLaterChanges(t *testing.T) {
+	plain := policyText("shop", "old", "new")
+	for name, c := range map[string]struct{ earlier, later, want string }{
+		"writer":    {plain + fmt.Sprintf("writers: [%q]\n", governtest.New(3).Text()), plain, "REMOVED writer"},
+		"approver":  {strings.Replace(plain, "[", fmt.Sprintf("[%q, ", governtest.New(3).Text()), 1), plain, "REMOVED approver"},
+		"firmware":  {plain, plain + "    tcb: {accept: [UpToDate]}\n", "removed or edited"},
+		"threshold": {strings.Replace(plain, "threshold: 2", "threshold: 1", 1), plain, "need 1 of 2"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onSite(t, func(s *site) {
+				s.write("policies/shop.yaml", c.earlier)
+				s.expect(0, applyFolder+bothKeys)
+				s.write("later.yaml", c.later)
+				s.expect(0, "policy propose later.yaml"+bothKeys)
+				s.expect(1, applyFolder+bothKeys+" --json", `"reason":"outdated"`, c.want)
+			})
+		})
+	}
+}
+
+func TestApplyFindsOldRevocationsInTheJournal(t *testing.T) {
+	onSite(t, func(s *site) {
+		images := []string{"new"}
+		for i := range 28 { // these documents exceed the history that the cluster stores
+			s.writePolicy("shop", images...)
+			s.expect(0, applyFolder+bothKeys)
+			images = append(images, fmt.Sprint("release-", i))
+		}
+		s.writePolicy("shop", "old", "new")
+		s.expect(4, applyFolder, "no longer stores")
+		s.expect(1, applyFolder+bothKeys, "REVOKED build")
+	})
+}
+
+func TestApplyKeepsAWaitingRevocation(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.expect(0, "policy revoke acme/shop "+buildOf("old")+" --key alice")
+		s.expect(0, applyFolder+bothKeys, "is still waiting")
+		s.writePolicy("shop", "old", "new", "next")
+		s.expect(1, applyFolder+bothKeys+" --json", admin.CodeRevocationWaiting)
+	})
+}
+
+func TestApplySignsOnlyReviewedStatements(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.writePolicy("shop", "new")
+		plan := s.apply(4, s.expiresIn(3))
+		reviewed := applyFolder + bothKeys + " --create --expires " + plan.Expires + " --proposal " + plan.Policies[0].Statement
+		s.writePolicy("shop", "swapped")
+		s.expect(1, reviewed, "no longer in the plan", "1 planned")
+		s.writePolicy("shop", "new")
+		s.writePolicy("web")
+		s.expect(4, reviewed, "1 applied, 1 planned")
+		s.expect(4, reviewed, "1 unchanged, 1 planned")
+	})
+}
+
+func TestApplyRepeatsAReplacedProposalButNoRejectedOne(t *testing.T) {
+	onSite(t, func(s *site) {
+		var hash string
+		for _, image := range []string{"a", "b", "a", "a", "b", "a"} {
+			s.writePolicy("shop", "old", "new", image)
+			hash = s.apply(4, "--key alice").Policies[0].Statement
+		}
+		reject := "policy reject acme/shop --key alice --proposal " + hash
+		s.expect(0, reject)
+		s.expect(0, reject, "nothing to change")
+		s.expect(1, applyFolder+" --key alice", "rejected or replaced")
+		s.expect(4, applyFolder+" --key alice"+s.expiresIn(30), "1 waiting")
+	})
+}
+
+func TestApplyWaitsForTheRepair(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.lose(func() {
+			s.writePolicy("web")
+			s.expect(0, applyFolder+" --create --key alice")
+			s.expect(0, "policy revoke acme/shop "+buildOf("old")+bothKeys)
+		})
+		s.expect(1, applyFolder+" --json", `"reason":"unconfirmed"`, `"reason":"not_found"`)
+		for _, file := range s.apply(1, "--create --key alice").Policies {
+			if file.Reason != admin.CodeJournalAhead {
+				s.t.Errorf("%s: reason = %q, want journal_ahead", file.Name, file.Reason)
+			}
+		}
+	})
+}
+
+func TestApplyReadsFilesAsPeopleSaveThem(t *testing.T) {
+	onSite(t, func(s *site) {
+		text := policyText("shop", "old", "new")
+		s.check(os.Remove("policies/shop.yaml"))
+		s.write("policies/.github/ci.yml", "on: push")
+		s.write("policies/shop.yaml.txt", text)
+		s.expect(2, applyFolder+" --json", admin.CodeNoFiles, "shop.yaml.txt is skipped")
+		for _, saved := range []string{
+			"\ufeff" + strings.ReplaceAll(text, "\n", "\r\n"),
+			"\xff\xfe" + strings.ReplaceAll(text, "", "\x00")[1:],
+			"---\n# release 1.4\n" + policyText("shop", "new", "old"),
+		} {
+			s.write("policies/team/Shop.YML", saved)
+			s.expect(0, applyFolder, "1 unchanged")
+		}
+		s.expect(0, "policy check policies", "acme/shop")
+		s.writePolicy("shop", "new")
+		s.expect(2, applyFolder+" --json", admin.CodeDuplicatePolicy, "Shop.YML")
+
+		before := s.read("alice.journal")
+		web := policyText("web")
+		for _, invalid := range []string{"", web + "alow: []\n", web + "---\n" + policyText("db"), "<<<<<<< HEAD\n" + web, web + strings.Repeat("#", maxDocument)} {
+			s.write("policies/team/Shop.YML", invalid)
+			s.expect(2, applyFolder+bothKeys+" --json", `"reason":"invalid"`, "Shop.YML")
+		}
+		if s.read("alice.journal") != before {
+			s.t.Error("a folder with an invalid file was signed")
+		}
+		s.expect(2, "policy apply missing", "does not exist")
+		s.expect(2, applyFolder+" --proposal 4fe6", "whole hash")
+	})
+}
+
+// BenchmarkApplyPlan plans a folder against three nodes on loopback. The nodes run in this process, so the allocations include theirs.
+func BenchmarkApplyPlan(b *testing.B) {
+	for _, count := range []int{50, 500} {
+		b.Run(fmt.Sprint(count), func(b *testing.B) {
+			b.Chdir(b.TempDir())
+			b.Setenv("PATH", "")
+			s := newSite(b, simcluster.Slots[:3])
+			writeAll := func(images ...string) {
+				for i := range count {
+					s.writePolicy(fmt.Sprint("app-", i), images...)
+				}
+			}
+			measure := func(state admin.State, exit int) {
+				b.Run(string(state), func(b *testing.B) {
+					b.ReportAllocs()
+					measured := &site{t: b}
+					for b.Loop() {
+						out := measured.expect(exit, applyFolder+" --key alice --dry-run", fmt.Sprint(count, " ", state))
+						if asked := bytes.Count(out, []byte("no workload that")); state == admin.Planned && asked != count {
+							b.Fatalf("all nodes have answered for %d policies, want %d", asked, count)
+						}
+					}
+				})
+			}
+			writeAll("old")
+			s.expect(0, applyFolder+" --create --key alice")
+			measure(admin.Unchanged, 0)
+			writeAll("new") // each plan revokes a build, and so asks every node who loses access
+			measure(admin.Planned, exitPending)
+		})
+	}
+}

@@ -1,0 +1,93 @@
+package policy
+
+import (
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
+)
+
+func TestAlreadySoSucceeds(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.expect(0, "policy allow acme/shop "+buildOf("old")+bothKeys, "nothing to change")
+		s.write("policies/shop.yaml", policyText("shop")+"frozen: true\n")
+		s.expect(2, "policy propose policies/shop.yaml --new --json", `"reason":"exists"`)
+		s.expect(0, "policy propose policies/shop.yaml"+bothKeys, "applied")
+		s.expect(0, "policy propose policies/shop.yaml --key alice --json", `"state":"unchanged"`, `"done":true`)
+		s.expect(0, "policy diff policies/shop.yaml policies/shop.yaml", "nothing changes")
+		s.expect(0, "policy revoke acme/shop "+buildOf("old")+bothKeys, "already been revoked")
+		s.expect(1, "policy revoke acme/shop "+buildOf("mistyped")+" --json", admin.CodeNotListed)
+	})
+}
+
+func TestEqualProposalsMeet(t *testing.T) {
+	onSite(t, func(s *site) {
+		allow := "policy allow acme/shop " + buildOf("next")
+		s.expect(0, allow+" --key alice"+s.expiresIn(3), "still needed: 1")
+		s.expect(0, allow+" --key bob"+s.expiresIn(4), "already waiting", "has been applied")
+	})
+}
+
+func TestEveryChangeShowsWhoLosesAccess(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.check(s.obtainKey("old"))
+		s.writePolicy("shop", "new")
+		s.expect(0, "policy diff policies/shop.yaml", "revokes")
+		s.expect(0, "policy dry-run policies/shop.yaml --key alice", "LOSES access")
+		s.expect(1, "policy dry-run policies/shop.yaml --key alice --fail-on-loss", "LOSES access")
+		s.expect(0, "policy propose policies/shop.yaml --dry-run"+bothKeys, "LOSES access", "Nothing was signed")
+		s.expect(4, applyFolder+" --key alice", "LOSES access")
+		s.expect(0, "policy approve acme/shop --dry-run --key bob", "LOSES access", "Nothing was signed")
+		s.check(s.obtainKey("old"))
+		s.writePolicy("web")
+		s.expect(0, "policy dry-run policies/web.yaml --key alice --fail-on-loss", "no policy of this name")
+	})
+}
+
+func TestMistakesAreExplained(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.write("other.yaml", strings.Replace(policyText("web"), "acme", "other", 1))
+		s.expect(1, "policy propose other.yaml --key alice", "propose: other/web was not created: there is no team other.", "claviger cluster team other")
+		s.expect(1, "policy propose other.yaml --key operator", "not an SSH key")
+		s.expect(2, "policy list", "TEAM is missing")
+		s.expect(2, "policy list acme", "'claviger policy show' needs no key")
+	})
+}
+
+func TestAnOldPlanIsCheckedAgain(t *testing.T) {
+	onSite(t, func(s *site) {
+		ctx := s.t.Context()
+		streams := &cli.Streams{Err: io.Discard}
+		session := admin.NewSession(streams, connect.Flags{Streams: streams, Sim: "world.json", Timeout: time.Minute}, "alice", "bob")
+		plan := func(change admin.Change) *admin.Plan {
+			p, err := session.Plan(ctx, change)
+			s.check(err)
+			return p
+		}
+		expectStale := func(_ *admin.Plan, err error) {
+			s.t.Helper()
+			if admin.Code(err) != admin.CodeStale {
+				s.t.Errorf("error = %v, want the code stale", err)
+			}
+		}
+		rotate := admin.Rotate("acme/shop", admin.Rotation{})
+		first := plan(rotate)
+		overtaken := plan(admin.Revoke("acme/shop", first.InForce.Allow[0]))
+		for range 2 {
+			_, err := session.Approve(ctx, first)
+			s.check(err)
+		}
+		second := plan(rotate)
+		if second.Current.Counter != 2 {
+			s.t.Errorf("key version after approving one rotation twice = %d, want 2", second.Current.Counter)
+		}
+		expectStale(session.Approve(ctx, overtaken))
+		expectStale(session.Plan(ctx, admin.Replace("acme/shop", overtaken.Document, overtaken.Current.Last)))
+		s.lose(func() {})
+		expectStale(session.Approve(ctx, second))
+	})
+}
