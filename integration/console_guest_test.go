@@ -41,7 +41,7 @@ guest --image other --key orders=orders.key && exit 1
 claviger key rotate acme/shop $both
 claviger key disable acme/shop --counter 1 $both
 claviger policy propose 2.yaml --key alice
-claviger console --team acme --key alice >console.log & console=$!
+claviger console --key alice >console.log & console=$!
 until grep -q http console.log; do kill -0 $console; sleep 0.1; done
 curl -sS --data "$(grep -o 'http://.*' console.log)" LOOK
 kill $console $dev
@@ -108,6 +108,7 @@ func lookAtGuests(t *testing.T, url string, width int) error {
 	}
 	for _, want := range []string{
 		"dbpassword secret, policy acme/shop", "certificate, policy acme/shop", "The policy has no such secret", "orders key holder, policy acme/shop",
+		`acme/shop secret "dbpassword", version 2`, `acme/shop secret "absent"`, // from the audit trail
 		"12 bytes", "deleted", "shop.acme.example", "12h", "disabled", "needed by program:orders", "unchanged", "1 of 1 must sign", "Moves left\n12", hostile,
 	} {
 		if !strings.Contains(page.Text, want) {

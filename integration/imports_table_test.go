@@ -468,6 +468,7 @@ var importTable = map[string]rule{
 	),
 	"cmd/claviger/internal/backup": group("cmd/claviger/internal/cluster", "cmd/internal/manageapi"),
 	"cmd/claviger/internal/console": group(
+		"cmd/claviger/internal/audit", "cmd/claviger/internal/clusterspec", "cmd/claviger/internal/repair/plan",
 		"cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus",
 		"cmd/claviger/internal/collateral", "cmd/claviger/internal/policy", "cmd/claviger/internal/secret",
 	),

@@ -122,6 +122,7 @@ func (f *initFlags) run(ctx context.Context, s *cli.Streams, dir string) error {
 		plan.Warnings = reportedValueWarnings(s, plan.NodePolicy, f.image, ".")
 	}
 	list := append(plan.folderFiles(), copies...)
+	list = append(list, files.New{Name: clusterspec.OperatorNamesFile, Content: clusterspec.FormatOperatorNames(plan.Operators, f.operators)})
 	_, err = files.CreateAll(dir, list)
 	if errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%w; specify another folder", err)

@@ -2,7 +2,6 @@ package console
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -63,8 +62,8 @@ func (r *consoleReader) readBlocked(ctx context.Context, team string, denied map
 				continue
 			}
 			usage, err := v.Client.Usage(ctx, api.UsageRequest{Policy: listed.ID, Statement: statement, Signature: signature})
-			if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Code == api.CodeStatement && problem.Stage == "signatures" {
-				denied[listed.ID] = listed.Accepted // the user is not one of this policy's approvers
+			if isNoApprover(err) {
+				denied[listed.ID] = listed.Accepted
 			} else if err != nil {
 				return err
 			}

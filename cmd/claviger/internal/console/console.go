@@ -14,6 +14,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"sync"
 
 	"github.com/gorilla/mux"
@@ -37,15 +38,17 @@ func Command(s *cli.Streams) *cobra.Command {
 charts key releases, calls and refusals. Other views show recent activity, function hosts, cluster members and your teams'
 policies, including their secrets, key holders and pending changes.
 
-Pass each node's admin address with --node and each function host's with --functions. Those of 'claviger dev' are found
-automatically. The cluster's responses are verified. Responses from admin addresses are not, so their text is shown in
-quotation marks.
+If --cluster names a cluster folder, the console asks the machines of its cluster.yaml, with its setup.key or with
+--management-key. It also finds the daemons of 'claviger dev'. Otherwise pass each node's admin address with --node and each
+function host's with --functions. The cluster's responses are verified. Responses from management and admin addresses are
+not, so their text is shown in quotation marks.
 
 Function hosts know projects only by id. Names come from --deployment, or from projects in the working directory.
 
-With --key, your SSH key signs one read request per day. Policies are visible to their team's members and their approvers.`,
+With --key, your SSH key signs one read request per day and team. The console lists policies to their team's members and their
+approvers, and shows approvers the audit trail. Without --team, it shows the teams that the key's journal names.`,
 		Example: `  claviger console
-  claviger console --cluster cluster.json --team acme --key ~/.ssh/id_ed25519
+  claviger console --cluster production --key ~/.ssh/id_ed25519
   claviger console --cluster cluster.json --node http://10.0.0.1:7301 --functions http://10.0.0.7:7402`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd.Context(), s) },
@@ -54,11 +57,11 @@ With --key, your SSH key signs one read request per day. Policies are visible to
 	cmd.Flags().StringVar(&f.listen, "listen", "127.0.0.1:0", "`address` on this machine to serve the page at")
 	cmd.Flags().StringVar(&f.key, "key", "", "`file` of your SSH key")
 	cmd.Flags().StringVar(&f.operator, "operator-key", "", "`file` with one operator's secret key, to list the keys that a firmware update would destroy")
-	cmd.Flags().StringArrayVar(&f.teams, "team", nil, "`name` of a team whose policies are shown; may be repeated")
+	cmd.Flags().StringArrayVar(&f.teams, "team", nil, "`name` of a team whose policies are shown; default those in the journal of --key; may be repeated")
 	cmd.Flags().StringArrayVar(&f.nodes, "node", nil, "`URL` of a node's admin address, for its key releases and refusals; may be repeated")
 	cmd.Flags().StringArrayVar(&f.functions, "functions", nil, "`URL` of a function host's admin address, such as http://10.0.0.7:7402; may be repeated")
 	cmd.Flags().StringVar(&f.managementKey, "management-key", "",
-		"`file` with a management key; --node and --functions then name management APIs, such as https://kds-a.example:7501")
+		"`file` with a management key, in place of the folder's setup.key; --node and --functions then name management APIs, such as https://kds-a.example:7501")
 	cmd.Flags().StringArrayVar(&f.deployments, "deployment", nil, "`file` deployment.json of a project, whose name the page shows then; may be repeated")
 	return cmd
 }
@@ -81,10 +84,8 @@ func (f *consoleFlags) validate() error {
 			return cli.Usagef("--team %q: use the name of a team, such as acme", team)
 		}
 	}
-	hasTeams := len(f.teams) > 0
-	hasKey := f.key != ""
-	if hasTeams != hasKey {
-		return cli.Usagef("--team and --key must be used together: policies are visible only to team members and approvers")
+	if len(f.teams) > 0 && f.key == "" {
+		return cli.Usagef("--team needs --key: the cluster lists policies only to team members and approvers")
 	}
 	if at, err := netip.ParseAddrPort(f.listen); err != nil || !at.Addr().IsLoopback() {
 		return cli.Usagef("--listen %q: use a loopback address such as 127.0.0.1:8080, because the page is protected only by its secret URL", f.listen)
@@ -100,10 +101,17 @@ func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
+	if f.key != "" && len(f.teams) == 0 {
+		if _, err := os.Stat(f.key); err != nil {
+			return cli.Usagef("--key: %w", err)
+		}
+		f.teams = teamsInJournal(s, f.key, target.File.ClusterID)
+	}
 	reader, err := newConsoleReader(s, f)
 	if err != nil {
 		return err
 	}
+	reader.followFolder(f.managementKey)
 	reader.simulated = target.Root.Simulated
 	if reader.simulated {
 		reader.followDev()
@@ -170,6 +178,7 @@ func consoleHandler(reader *consoleReader, host, secret string) http.Handler {
 	router.Handle("/data/projects", data(reader.getProjects)).Methods(http.MethodGet)
 	router.Handle("/data/activity", data(reader.getActivity)).Methods(http.MethodGet)
 	router.Handle("/data/recent", data(reader.getRecent)).Methods(http.MethodGet)
+	router.Handle("/data/trails", data(reader.getTrails)).Methods(http.MethodGet)
 	router.Handle("/data/waits", data(reader.getFindings)).Methods(http.MethodGet)
 	router.Handle("/data/policies", data(reader.getPolicies)).Methods(http.MethodGet)
 	router.Handle("/data/policies/{team}/{name}", data(reader.getPolicy)).Methods(http.MethodGet)

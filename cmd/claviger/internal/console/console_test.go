@@ -36,6 +36,7 @@ func TestConsoleSecret(t *testing.T) {
 		{"GET", "/data/projects?find=a", "127.0.0.1:7", "", 403, "complete address"},
 		{"GET", "/data/activity", "127.0.0.1:7", "", 403, "complete address"},
 		{"GET", "/data/recent", "127.0.0.1:7", "", 403, "complete address"},
+		{"GET", "/data/trails", "127.0.0.1:7", "", 403, "complete address"},
 		{"GET", "/data/waits", "127.0.0.1:7", "", 403, "complete address"},
 		{"GET", "/data/functions", "127.0.0.1:7", "Bearer secret", 200, `"hosts":[]`},
 		{"GET", "/data/projects?find=a", "127.0.0.1:7", "Bearer secret", 200, `"projects":[]`},

@@ -11,6 +11,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/kds/httpapi"
@@ -32,6 +33,8 @@ type finding struct {
 	For     []string `json:"for,omitempty"`     // who or what is affected
 	Do      string   `json:"do,omitempty"`      // the remedy
 	Command string   `json:"command,omitempty"` // a command that belongs to the remedy
+
+	concerns func(clusterspec.Machine) bool // selects the machines for logsCommand
 }
 
 // observations are the most recent responses of the cluster and the daemons. A field is nil until its first response.
@@ -236,12 +239,13 @@ func leaderlessFinding(c *clusterstatus.View, waiting []string) finding {
 		}
 	}
 	return finding{
-		Grade:   gradeStops,
-		What:    "The cluster has no leader. It cannot release keys or accept writes.",
-		Why:     "An election normally takes seconds. If this persists, most nodes have full or broken disks, or cannot reach each other.",
-		For:     affected,
-		Do:      "Do not stop any node: its memory may have the last copy of the keys. Check each node's log:",
-		Command: "claviger cluster logs DIR NAME",
+		Grade:    gradeStops,
+		What:     "The cluster has no leader. It cannot release keys or accept writes.",
+		Why:      "An election normally takes seconds. If this persists, most nodes have full or broken disks, or cannot reach each other.",
+		For:      affected,
+		Do:       "Do not stop any node: its memory may have the last copy of the keys. Check each node's log:",
+		Command:  logsCommand,
+		concerns: isKeyNode,
 	}
 }
 
@@ -291,22 +295,24 @@ func (s *observations) hostFindings(clusterDown bool, names map[string]string) (
 		st := h.Status
 		if st == nil {
 			all = append(all, finding{
-				Grade:   gradeStops,
-				What:    "Nothing answers at " + h.displayName() + ".",
-				Why:     h.Problem,
-				Do:      "The function host has exited, or its admin address is unreachable from here. Check its machine and its log:",
-				Command: "claviger cluster logs DIR NAME",
+				Grade:    gradeStops,
+				What:     "Nothing answers at " + h.displayName() + ".",
+				Why:      h.Problem,
+				Do:       "The function host has exited, or its admin address is unreachable from here. Check its machine and its log:",
+				Command:  logsCommand,
+				concerns: h.runsOn,
 			})
 			continue
 		}
 		reportedElsewhere := slices.Contains([]string{httpapi.PartCluster, httpapi.PartQuorum, httpapi.PartDatabase}, st.Missing)
 		if !st.Ready && !reportedElsewhere {
 			all = append(all, finding{
-				Grade:   gradeStops,
-				What:    "The function host " + h.displayName() + " is not ready.",
-				Why:     h.quoteReason(strings.TrimPrefix(st.Reason, "not ready: ")),
-				Do:      "Check its log:",
-				Command: "claviger cluster logs DIR NAME",
+				Grade:    gradeStops,
+				What:     "The function host " + h.displayName() + " is not ready.",
+				Why:      h.quoteReason(strings.TrimPrefix(st.Reason, "not ready: ")),
+				Do:       "Check its log:",
+				Command:  logsCommand,
+				concerns: h.runsOn,
 			})
 		}
 		if st.Ready && !clusterDown {
@@ -366,11 +372,12 @@ func (s *observations) heartbeatFindings() []finding {
 		return nil
 	}
 	return []finding{{
-		Grade:   gradeHarms,
-		What:    "Function hosts have stopped sending heartbeats.",
-		Why:     strings.Join(gone, "; "),
-		Do:      "The other hosts have taken over their work. Check their machines and logs:",
-		Command: "claviger cluster logs DIR NAME",
+		Grade:    gradeHarms,
+		What:     "Function hosts have stopped sending heartbeats.",
+		Why:      strings.Join(gone, "; "),
+		Do:       "The other hosts have taken over their work. Check their machines and logs:",
+		Command:  logsCommand,
+		concerns: isFunctionHost,
 	}}
 }
 

@@ -31,7 +31,7 @@ const (
 // limited in size and used only for display.
 type adminClient struct {
 	addresses []string        // from the command line
-	find      func() []string // if not nil, replaces addresses; used for 'claviger dev'
+	find      func() []string // if not nil, replaces addresses; used for a cluster folder and for 'claviger dev'
 	client    http.Client
 }
 

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/kds/api"
@@ -52,7 +53,8 @@ func nodeFindings(slot string, h *clusterstatus.MemberHealth, outlook string) []
 	case h.Alone:
 		f.What = "Node " + slot + " follows no leader."
 		f.Do = "Its disk is full or broken, or the other nodes cannot reach it. Check its log:"
-		f.Command = "claviger cluster logs DIR NAME"
+		f.Command = logsCommand
+		f.concerns = func(m clusterspec.Machine) bool { return m.Name == slot }
 	case h.Stuck:
 		f.What = "Node " + slot + " is not replicating the log."
 		f.Do = "Its disk or its archive server hangs, or is very slow. Repair that. Check before you stop the node:"
@@ -95,7 +97,7 @@ func adminFindings(c *clusterstatus.View, nodes []reading) []finding {
 		What:  "This page cannot read the metrics of all nodes.",
 		Why:   strings.Join(silent, "; "),
 		For:   []string{"the charts, and the newest key releases and refusals"},
-		Do:    "Compare --node with listen.admin in the node's configuration, and check the network connection.",
+		Do:    "Check the network connection and the management key. For a node without a management API, pass its listen.admin address with --node.",
 	}}
 }
 

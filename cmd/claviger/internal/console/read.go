@@ -34,6 +34,8 @@ type consoleReader struct {
 	hosts, nodes *adminClient
 	names        map[string]string // of projects, by id; empty without --deployment
 	simulated    bool
+	folder       *clusterFolder // nil if the cluster file is not in a cluster folder
+	trails       trails
 	history      history
 	watched      chan struct{} // signalled when a page asks for the overview
 
@@ -124,6 +126,10 @@ func (r *consoleReader) getCluster(req *http.Request) (any, error) {
 
 		Operators []string `json:"operators"` // public keys, hex
 		Threshold uint64   `json:"threshold"`
+
+		Name          string            `json:"name"`                     // of the cluster, from its manifest
+		OperatorNames map[string]string `json:"operator_names,omitempty"` // by public key
+		NamesAdvice   string            `json:"names_advice,omitempty"`
 	}{}
 	err := r.Cluster.Look(req.Context(), func(ctx context.Context, v *connect.View) error {
 		mandate, err := v.Now.Mandate(v.Manifest)
@@ -134,6 +140,10 @@ func (r *consoleReader) getCluster(req *http.Request) (any, error) {
 		out.Threshold = mandate.Operators.Threshold
 		for _, key := range mandate.Operators.Keys {
 			out.Operators = append(out.Operators, hex.EncodeToString(key))
+		}
+		out.Name = v.Manifest.Name
+		if r.folder != nil {
+			out.OperatorNames, out.NamesAdvice = r.folder.readOperatorNames(out.Operators)
 		}
 		out.Cluster = clusterstatus.Status(ctx, v)
 		if r.operator != nil {
@@ -190,6 +200,8 @@ func (r *consoleReader) getFindings(*http.Request) (any, error) {
 	for i := range all {
 		if takesCluster.MatchString(all[i].Command) {
 			all[i].Command += r.Cluster.SameCluster()
+		} else if r.folder != nil {
+			all[i].Command = r.folder.completeCommand(all[i])
 		}
 	}
 	return map[string]any{"waits": all, "simulated": r.simulated}, nil
@@ -343,7 +355,7 @@ func showFingerprints(lines []string) {
 	}
 }
 
-var errNoKey = errors.New("only approvers can see who would gain or lose access: start the console with --team and --key")
+var errNoKey = errors.New("only approvers can see who would gain or lose access: start the console with --key")
 
 // tryProposal returns which workloads would gain or lose access through a proposal. It returns nil for a proposal that
 // contains no policy document.

@@ -1,6 +1,6 @@
 // @ts-check
 // The view of the cluster and its nodes, and the cluster's tile in the overview.
-import { definitionList, el, fetchData, formatCount, link, list, shortID, table, updateSection, withShortIDs } from './page.js';
+import { byId, definitionList, el, fetchData, formatCount, link, list, shortID, table, updateSection, withShortIDs } from './page.js';
 
 /** @typedef {{tee: string, measurement: string, rtmr?: string[], host_data?: string, pcrs?: Record<string, string>}} Build */
 /** @typedef {Build & {slot: string, api_addr: string, voter: boolean, leader: boolean, lag?: number, tcb_status: string, level: number}} Member */
@@ -33,6 +33,7 @@ import { definitionList, el, fetchData, formatCount, link, list, shortID, table,
  * @property {string[]} [waiting]
  */
 /** @typedef {{slot: string, answers: boolean, alone?: boolean, stuck?: boolean, node?: {disk?: string}, collateral_until?: string}} Health */
+/** @typedef {{operators: string[], threshold: number, operator_names?: Record<string, string>, names_advice?: string}} Operators */
 
 const dayMs = 86_400_000;
 
@@ -101,6 +102,15 @@ function nodeTable(members, allHealth, now) {
 	return table('', ['node', 'state', 'replication lag', 'collateral', 'TCB at admission', 'code'], rows);
 }
 
+/** @param {Operators} data */
+function operatorsCard({ operators, threshold, operator_names: names, names_advice: advice }) {
+	return el('div', 'card',
+		el('p', '', `${threshold} of ${operators.length} must sign a change of the cluster.`),
+		list(operators.map((key) => el('span', '', el('strong', '', names?.[key] ?? ''), ' ', el('code', '', key)))),
+		names ? el('p', 'quiet', 'The keys are verified. The names come from the cluster folder.') : '',
+		advice ? el('p', 'quiet', advice) : '');
+}
+
 /** @param {Moves} moves */
 function reschedulingCard({ key, left = 0, count = 0 }) {
 	const consequence = 'A node that restarts on another machine needs a ticket from the operators.';
@@ -155,14 +165,16 @@ function describeFaultTolerance(cluster) {
 const updateTile = (...children) => updateSection('cluster-tile', el('div', 'card', el('h2', '', link('cluster', 'Cluster')), ...children));
 
 export async function showCluster() {
-	/** @type {Promise<{cluster: Cluster, health: Health[], now: string, operators: string[], threshold: number}>} */
+	/** @type {Promise<Operators & {cluster: Cluster, name: string, health: Health[], now: string}>} */
 	const answer = fetchData('/data/cluster');
 	answer.catch(() => updateTile(el('p', 'figure bad', 'No answer')));
-	const { cluster, health, now, operators, threshold } = await answer;
+	const { cluster, health, name, now, ...operators } = await answer;
+	byId('cluster-name').textContent = `· ${name}`;
 
 	const answering = health.filter((h) => h.answers).length;
 	const summary = `${answering} of ${formatCount(cluster.members.length, 'node answers', 'nodes answer')}. ${describeFaultTolerance(cluster)}`;
 	const figures = definitionList({
+		Name: name,
 		Epoch: String(cluster.epoch),
 		Voters: String(cluster.members.filter((member) => member.voter).length),
 		Log: formatCount(cluster.log_size, 'entry', 'entries'),
@@ -174,9 +186,7 @@ export async function showCluster() {
 		el('h2', '', 'Nodes'),
 		nodeTable(cluster.members, health, now),
 		el('h2', '', 'Operators'),
-		el('div', 'card',
-			el('p', '', `${threshold} of ${operators.length} must sign a change of the cluster.`),
-			list(operators.map((key) => el('code', '', key)))),
+		operatorsCard(operators),
 		el('h2', '', 'Rescheduling to other machines'),
 		reschedulingCard(cluster.moves ?? {}),
 		el('h2', '', `Node policy, version ${cluster.node_policy_version}`),

@@ -6,6 +6,7 @@ import { setUpProjectSearch, showFunctions } from './functions.js';
 import { byId, ConsoleUnavailable, formatTimeOfDay, link, route } from './page.js';
 import { showPolicies, showSelectedPolicy } from './policies.js';
 import { showRecent } from './recent.js';
+import { showTrails } from './trails.js';
 import { showWaits } from './waits.js';
 
 const viewTitles = new Map([
@@ -157,6 +158,7 @@ await Promise.all([
 	keepRefreshing('hosts', showFunctions, fastRefreshMs),
 	keepRefreshing('charts', showCharts, fastRefreshMs),
 	keepRefreshing('recent', showRecent, fastRefreshMs),
+	keepRefreshing('trails', showTrails, slowRefreshMs),
 	keepRefreshing('policies', () => showPolicies().then(refreshVisiblePolicy), slowRefreshMs),
 ]);
 document.body.dataset['ready'] = 'yes';

@@ -46,17 +46,21 @@ function describeSubject({ project, calls, kind, stage, constraint, from, key, p
 	return [el('strong', '', key ?? noun), key ? ` ${noun}, ` : ', ', policy ? `policy ${policy}` : shortID(constraint)];
 }
 
+/** @param {string} instant */
+export function eventTime(instant) {
+	const time = el('time', 'quiet', formatRelativeTime(instant));
+	time.title = instant;
+	time.setAttribute('datetime', instant);
+	return time;
+}
+
 /**
  * @param {Event} event
  * @param {boolean} withDetails
  */
 function eventItem(event, withDetails) {
 	const { code, stage, means, reason, build, command, from, by, repeats } = event;
-	const time = el('time', 'quiet', formatRelativeTime(event.time));
-	time.title = event.time;
-	time.setAttribute('datetime', event.time);
-
-	const item = el('li', '', el('span', '', ...describeSubject(event), repeats ? ` (${repeats + 1} times)` : ''), time);
+	const item = el('li', '', el('span', '', ...describeSubject(event), repeats ? ` (${repeats + 1} times)` : ''), eventTime(event.time));
 	if (code) item.append(el('p', '', el('code', 'bad', code), stage ? ` at ${stage}` : '', means ? ` ${means}.` : ''));
 	if (build) item.append(el('p', '', 'Refused build: ', withShortIDs(build.replace(' SEC:STALE', ''))));
 	if (!withDetails) return item;
@@ -69,12 +73,11 @@ function eventItem(event, withDetails) {
 
 /**
  * @param {string} key
- * @param {Event[]} events
+ * @param {HTMLElement[]} items
  * @param {string} textIfEmpty
  */
-function eventList(key, events, textIfEmpty) {
-	if (!events.length) return [el('p', 'card quiet', textIfEmpty)];
-	const items = events.map((event) => eventItem(event, true));
+export function eventList(key, items, textIfEmpty) {
+	if (!items.length) return [el('p', 'card quiet', textIfEmpty)];
 	const parts = [el('ol', 'events', ...items.slice(0, visibleEvents))];
 	const older = items.slice(visibleEvents);
 	if (older.length) parts.push(expandable(key, `${older.length} older`, el('ol', 'events', ...older)));
@@ -112,22 +115,26 @@ export async function showRecent() {
 	/** @type {{releases: Event[], refusals: Event[], missing: string[], nodes: number}} */
 	const { releases, refusals, missing, nodes } = await fetchData('/data/recent');
 	const mergedRefusals = mergeRepeats(refusals);
+	showRefusalsInOverview(mergedRefusals);
 	const textIfEmpty = missing.length || !nodes ? 'None is known.' : 'None since the daemons started.';
 
 	const notices = missing.map((text) => el('p', 'care', text));
 	if (!nodes) {
 		const flag = el('code', '', '--node http://ADMIN-ADDRESS');
-		notices.push(el('p', '', 'To see key releases and refusals of the nodes, start the console with ', flag, ' for each node.'));
+		notices.push(el('p', '', 'To see the requests of all clients, start the console with the cluster folder and a management key, or with ', flag, ' for each node.'));
+	}
+	if (!nodes && !refusals.length) {
+		updateSection('recent', ...notices);
+		return;
 	}
 	updateSection('recent',
 		...notices,
-		el('h2', '', 'Newest refusals'),
-		...eventList('refusals', mergedRefusals, textIfEmpty),
-		el('h2', '', 'Newest key releases'),
-		...eventList('releases', releases, textIfEmpty),
+		el('h2', '', 'All clients: newest refusals'),
+		...eventList('refusals', mergedRefusals.map((event) => eventItem(event, true)), textIfEmpty),
+		el('h2', '', 'All clients: newest key releases'),
+		...eventList('releases', releases.map((event) => eventItem(event, true)), textIfEmpty),
 		el('p', 'quiet',
 			'Each list covers the newest 30 events; the overview counts all. A function host reports only the last refusal of each project. ' +
 			'A node reports names, builds and failed clauses only on the simulator. ' +
 			'On hardware they are hidden from its host, and the app gets them in its error. These lists are not attested.'));
-	showRefusalsInOverview(mergedRefusals);
 }

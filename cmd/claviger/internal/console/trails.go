@@ -1,0 +1,232 @@
+package console
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/audit"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// trailBudget is how long one refresh asks for further pages. A trail can be read only from its start, so long trails take several
+// refreshes at first.
+const trailBudget = 5 * time.Second
+
+// trails holds the ends of the audit trails of the teams' policies.
+type trails struct {
+	mu       sync.Mutex // held during a whole refresh
+	byPolicy map[api.ID]*trailTail
+}
+
+// trailTail is the end of one audit trail. Each list has up to maxEvents elements, with the newest last.
+type trailTail struct {
+	policy  api.PolicyLine
+	source  audit.Trail // without Client and Now
+	cursor  string
+	visited time.Time
+	denied  bool   // the key is not an approver's; asked again only after the policy has changed
+	problem string // why the last refresh has not reached the end
+
+	releases, refusals []trailEvent
+	gaps               []audit.Line
+}
+
+// trailEvent is a key release, or a number of equal refusals.
+type trailEvent struct {
+	trailSubject
+	Time  time.Time `json:"time"`
+	Count uint64    `json:"count,omitempty"`
+}
+
+// trailSubject is what equal refusals have in common.
+type trailSubject struct {
+	Policy  string   `json:"policy"`
+	Request string   `json:"request"`
+	Build   string   `json:"build"` // its id, as in 'claviger audit'
+	Machine api.ID   `json:"machine"`
+	Code    api.Code `json:"code,omitempty"`
+	Means   string   `json:"means,omitempty"`
+	Clauses string   `json:"clauses,omitempty"`
+}
+
+// trailsView is the audit trails on the page. Gaps and Unread map a text to the policies that it concerns.
+type trailsView struct {
+	Readable int                 `json:"readable"` // how many policies have not denied the key
+	Releases []trailEvent        `json:"releases"`
+	Refusals []trailEvent        `json:"refusals"`
+	Gaps     map[string][]string `json:"gaps"`
+	Unread   map[string][]string `json:"unread"`
+}
+
+// getTrails reads what is new in the trails, and returns their newest lines.
+func (r *consoleReader) getTrails(req *http.Request) (any, error) {
+	r.trails.mu.Lock()
+	defer r.trails.mu.Unlock()
+	if err := r.listTrails(req.Context()); err != nil {
+		return nil, err
+	}
+	tails := slices.SortedFunc(maps.Values(r.trails.byPolicy), func(a, b *trailTail) int { return a.visited.Compare(b.visited) })
+	if len(tails) == 0 {
+		return viewOfTrails(nil), nil
+	}
+	target, err := r.Cluster.Open()
+	if err != nil {
+		return nil, err
+	}
+	err = r.Cluster.Call(req.Context(), target, nil, func(ctx context.Context, c *client.Client) error {
+		deadline := time.Now().Add(trailBudget)
+		for _, tail := range tails {
+			source := tail.source
+			source.Client = c
+			source.Now = target.Now
+			if !tail.denied {
+				tail.recordOutcome(tail.readToEnd(ctx, source, deadline))
+			}
+		}
+		return nil
+	})
+	return viewOfTrails(tails), err
+}
+
+// listTrails makes r.trails match the teams' present policies.
+func (r *consoleReader) listTrails(ctx context.Context) error {
+	listed := map[api.ID]*trailTail{}
+	for _, team := range r.teams {
+		policies, err := r.List(ctx, team)
+		if err != nil {
+			return err
+		}
+		statement, signature, err := r.Session(ctx, team) // once for all policies, because each call attests a node
+		if err != nil {
+			return err
+		}
+		session := func(context.Context, string) (string, []byte, error) { return statement, signature, nil }
+		for _, p := range policies {
+			tail := r.trails.byPolicy[p.ID]
+			if tail == nil || (tail.denied && tail.policy.Accepted != p.Accepted) {
+				tail = &trailTail{}
+			}
+			tail.policy = p
+			tail.source = audit.Trail{Policy: p.ID.String(), Session: session}
+			listed[p.ID] = tail
+		}
+	}
+	r.trails.byPolicy = listed
+	return nil
+}
+
+var errTrailBehind = errors.New("the console is still reading, so newer lines may be missing")
+
+func (t *trailTail) readToEnd(ctx context.Context, source audit.Trail, deadline time.Time) error {
+	if time.Now().After(deadline) {
+		return errTrailBehind
+	}
+	t.visited = time.Now()
+	pager, err := source.Open(ctx)
+	if err != nil {
+		return err
+	}
+	for {
+		page, err := pager.Read(ctx, t.cursor)
+		if err != nil {
+			return err
+		}
+		t.addPage(page)
+		if !page.More {
+			return nil
+		}
+		if time.Now().After(deadline) {
+			return errTrailBehind
+		}
+	}
+}
+
+func (t *trailTail) recordOutcome(err error) {
+	switch {
+	case err == nil:
+		t.problem = ""
+	case isNoApprover(err):
+		*t = trailTail{policy: t.policy, denied: true, problem: "only a policy's approvers may read its audit trail"}
+	case errors.Is(err, audit.ErrCursor): // the cluster continues another history
+		*t = trailTail{policy: t.policy, problem: errTrailBehind.Error()}
+	default:
+		t.problem = cli.Plain(fmt.Sprintf("%.*s", maxReasonText, err))
+	}
+}
+
+// isNoApprover reports whether the cluster has refused a read because its signer is not one of the policy's approvers.
+func isNoApprover(err error) bool {
+	problem, ok := errors.AsType[*api.Problem](err)
+	return ok && problem.Code == api.CodeStatement && problem.Stage == "signatures"
+}
+
+func (t *trailTail) addPage(page audit.Page) {
+	t.cursor = page.Next
+	for _, l := range keepLast(page.Lines) {
+		t.releases = keepLast(append(t.releases, trailEventOf(l)))
+	}
+	for _, l := range page.Refusals {
+		e := trailEventOf(l)
+		if at := slices.IndexFunc(t.refusals, func(old trailEvent) bool { return old.trailSubject == e.trailSubject }); at >= 0 {
+			e.Count += t.refusals[at].Count
+			e.Time = latest(e.Time, t.refusals[at].Time)
+			t.refusals = slices.Delete(t.refusals, at, at+1)
+		}
+		t.refusals = keepLast(append(t.refusals, e))
+	}
+	t.gaps = slices.DeleteFunc(t.gaps, audit.Line.IsOutage)
+	t.gaps = keepLast(append(t.gaps, page.Gaps...))
+}
+
+func keepLast[T any](list []T) []T { return list[max(0, len(list)-maxEvents):] }
+
+func trailEventOf(l audit.Line) trailEvent {
+	return trailEvent{Time: l.Time, Count: l.Count, trailSubject: trailSubject{
+		Policy:  l.Policy,
+		Request: sanitizeText(l.Request(), maxReasonText),
+		Build:   l.BuildID,
+		Machine: l.Machine,
+		Code:    l.Code,
+		Means:   keyRefusals[l.Code],
+		Clauses: strings.Join(l.Clauses, ", "),
+	}}
+}
+
+func viewOfTrails(tails []*trailTail) trailsView {
+	view := trailsView{Gaps: map[string][]string{}, Unread: map[string][]string{}}
+	slices.SortFunc(tails, func(a, b *trailTail) int { return strings.Compare(a.policy.Name, b.policy.Name) })
+	for _, t := range tails {
+		if !t.denied {
+			view.Readable++
+		}
+		if t.problem != "" {
+			view.Unread[t.problem] = append(view.Unread[t.problem], t.policy.Name)
+		}
+		for _, gap := range t.gaps {
+			detail := sanitizeText(gap.Detail, maxReasonText)
+			view.Gaps[detail] = slices.Compact(append(view.Gaps[detail], t.policy.Name))
+		}
+		view.Releases = append(view.Releases, t.releases...)
+		view.Refusals = append(view.Refusals, t.refusals...)
+	}
+	view.Releases = newestTrailEvents(view.Releases)
+	view.Refusals = newestTrailEvents(view.Refusals)
+	return view
+}
+
+// newestTrailEvents returns the newest events first. Within one second, the order of the trail decides.
+func newestTrailEvents(list []trailEvent) []trailEvent {
+	slices.SortStableFunc(list, func(a, b trailEvent) int { return a.Time.Compare(b.Time) })
+	newest := append([]trailEvent{}, keepLast(list)...)
+	slices.Reverse(newest)
+	return newest
+}
