@@ -189,7 +189,8 @@ func signed(command string) string {
 		return command
 	}
 	arguments := strings.Replace(keyFlag.ReplaceAllString(command[len(name):], "")+" ", " POLICY ", " ", 1)
-	if arguments == " " || strings.HasPrefix(arguments, " --") {
+	namesNoPolicy := arguments == " " || strings.HasPrefix(arguments, " --")
+	if namesNoPolicy && !strings.Contains(arguments, " --all ") {
 		arguments = " " + guidePolicy + arguments
 	}
 	if strings.HasSuffix(name, "inventory") {

@@ -157,7 +157,7 @@ func (r *restorer) awaitRejoining(ctx context.Context) {
 	}
 }
 
-// adviseRepair prints the first command of the repair, if entries were lost.
+// adviseRepair prints the first commands of the repair, if entries were lost.
 func (r *restorer) adviseRepair(w io.Writer, statement *api.RecoveryStatement) {
 	if !statement.AcceptsEntries() {
 		return
@@ -168,6 +168,8 @@ func (r *restorer) adviseRepair(w io.Writer, statement *api.RecoveryStatement) {
 	}
 	fmt.Fprintf(w, "\nThe cluster may have forgotten policies, revocations and rotations, and it withholds secrets until they are repaired.\n"+
 		"See what is missing, with a --journal for each operator:\n\n  %s%s\n\n", command, r.sameCluster())
+	fmt.Fprintf(w, "After that, approvers repair all their policies, with their SSH keys:\n\n  claviger repair --all --key YOUR_KEY --out repair.json%s\n\n",
+		r.sameCluster())
 }
 
 func (r *restorer) writeNextSteps(w io.Writer, statement *api.RecoveryStatement) {

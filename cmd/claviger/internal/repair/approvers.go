@@ -197,26 +197,31 @@ func (cover *coverage) signersOfAll(entries []journal.Entry, epoch uint64) []*si
 // addForwarded marks as read the journals that the author of an --out file has read for this policy, in the current epoch. It
 // returns true if file is such a file from another approver, and false if it is an ordinary journal.
 func (c *command) addForwarded(file *journalFile) (forwarded bool) {
+	if !slices.ContainsFunc(file.entries, isCoverageEntry) {
+		return false
+	}
+	hasThisPolicy := false
 	for _, e := range file.entries {
-		// Only the entry that --out adds has a policy but no statement.
-		if e.Policy.IsZero() || signedText(e) != "" {
+		// The file has only the statements of its own policies, so it says nothing about what the journals record for others.
+		if !isCoverageEntry(e) || e.Policy != c.report.Policy {
 			continue
 		}
-		forwarded = true
-		// The file has only the statements of its own policy, so it says nothing about what the journals record for this one.
-		if e.Policy != c.report.Policy {
-			c.s.Notice(fmt.Sprintf("warning: %s was written for another policy, so it counts as nobody's journal. Ask its author for the file of %s",
-				remedy.Path(file.path), c.report.Name))
-			continue
-		}
+		hasThisPolicy = true
 		for _, s := range c.coverage.signers {
 			if e.Epoch == c.clusterState.Epoch && slices.Contains(e.Says, journalMark+s.key.Fingerprint()) {
 				s.read = true
 			}
 		}
 	}
-	return forwarded && file.key == "" // a journal next to a --key belongs to that key
+	if !hasThisPolicy && !c.all { // with --all, its author may simply approve other policies
+		c.s.Notice(fmt.Sprintf("warning: %s was written for another policy, so it counts as nobody's journal. Ask its author for the file of %s",
+			remedy.Path(file.path), c.report.Name))
+	}
+	return file.key == "" // a journal next to a --key belongs to that key
 }
+
+// isCoverageEntry recognises the entry that --out adds for each policy. No other has a policy but no statement.
+func isCoverageEntry(e journal.Entry) bool { return !e.Policy.IsZero() && signedText(e) == "" }
 
 // journalMarks returns the lines for the --out file that list the journals read. Waivers are not passed on, because each approver
 // must decide on --without-journal independently.

@@ -51,11 +51,11 @@ func repeatFlag(flag string, values []string) (words []string) {
 	return words
 }
 
-// repairCommand returns a 'claviger repair' command for this policy and cluster, on an indented line of its own.
+// repairCommand returns a 'claviger repair' command for the same policies and cluster, on an indented line of its own.
 func (c *command) repairCommand(flags ...string) string {
-	policy := c.report.Name
-	if c.report.NameTaken {
-		policy = c.report.Policy.String()
+	policy := c.report.reference()
+	if c.all {
+		policy = "--all"
 	}
 	return "\n  " + commandText(slices.Concat([]string{"repair", policy}, flags, c.report.connection)...)
 }
@@ -72,16 +72,30 @@ func (c *command) keyFlags() []string {
 func (c *command) needsOtherSigners() bool { return max(len(c.keys), 1) < c.threshold }
 
 // signerFlags returns the flags with which the current user would begin a new round of signatures.
-func (c *command) signerFlags() []string {
+func (c *command) signerFlags() []string { return c.signerFlagsWithFile(cmp.Or(c.out, "repair.json")) }
+
+// policySignerFlags is like signerFlags, for a command about this policy alone. That must not overwrite the file of --all.
+func (c *command) policySignerFlags() []string {
+	if c.all {
+		return c.signerFlagsWithFile(strings.ReplaceAll(c.report.reference(), "/", "+") + ".repair.json")
+	}
+	return c.signerFlags()
+}
+
+func (c *command) signerFlagsWithFile(out string) []string {
 	flags := slices.Concat(c.keyFlags(), repeatFlag("--journal", c.journals))
 	if c.needsOtherSigners() {
-		flags = append(flags, "--out", cmp.Or(c.out, "repair.json"))
+		flags = append(flags, "--out", out)
 	}
 	return flags
 }
 
 // addSignersToSecretTasks completes the commands that repeat lost writes of secrets. The threshold must be known.
 func (c *command) addSignersToSecretTasks() {
+	prefix := ""
+	if c.all { // two policies can have secrets of the same name
+		prefix = c.report.reference() + "/"
+	}
 	for i := range c.report.Tasks {
 		task := &c.report.Tasks[i]
 		if task.Kind != "secret" {
@@ -89,7 +103,7 @@ func (c *command) addSignersToSecretTasks() {
 		}
 		task.UserFlags = append(task.UserFlags, c.keyFlags()...)
 		if c.needsOtherSigners() {
-			task.UserFlags = append(task.UserFlags, "--out", requestFile(task.Name))
+			task.UserFlags = append(task.UserFlags, "--out", requestFile(prefix+task.Name))
 		}
 	}
 }
@@ -141,16 +155,12 @@ func (c *command) handOffAdvice(approversNeeded int) string {
 // command could not check the workloads that use the policy's keys.
 func (c *command) setNextAction(sawHolders bool) {
 	r := &c.report
-	done := 0 // the number of leading steps that the cluster has applied
-	for done < len(r.Steps) && r.Steps[done].Done {
-		done++
-	}
+	done := r.appliedSteps()
 	stepsRemain := done < len(r.Steps)
 
 	switch {
 	case stepsRemain && !c.shouldSign():
 		r.Next = "Nothing was signed, so nothing has changed. To sign these steps, run the command with --key and the same journals, and without --dry-run."
-		return
 	case stepsRemain:
 		r.Next = "More approvers must sign. " + c.handOffAdvice(r.Steps[done].Missing)
 	case r.Unconfirmed:
@@ -158,7 +168,7 @@ func (c *command) setNextAction(sawHolders bool) {
 	case len(r.Questions) > 0 || len(r.Tasks) > 0:
 		r.Next = "Resolve the items above, and run the command again."
 	case r.AwaitsAllStarted:
-		r.Next = "The policy is confirmed, and workloads get their keys and secrets again.\n" +
+		r.Next = c.policyArticle() + " policy is confirmed, and workloads get their keys and secrets again.\n" +
 			"One step is left. Only when every workload has started and used its keys since the recovery, run:" + c.roundCommand("--all-started")
 	case !sawHolders:
 		r.Next = "No statement is missing. With an approver's --key and --dry-run, the command also checks secrets and refusals."
@@ -166,9 +176,18 @@ func (c *command) setNextAction(sawHolders bool) {
 		r.Complete = true
 		r.Next = "Nothing is left to sign. The cluster has everything that these journals record."
 	}
+	r.advice = r.Next
 	if done > 0 {
 		r.Next = fmt.Sprintf("The cluster has applied %d of %d steps. %s", done, len(r.Steps), r.Next)
 	}
+}
+
+// policyArticle returns the word before "policy" in advice.
+func (c *command) policyArticle() string {
+	if c.all {
+		return "Each"
+	}
+	return "The"
 }
 
 // adviceBeforeConfirmation says how to get to --confirm, once every planned step has been applied.
@@ -194,7 +213,7 @@ func (c *command) adviceBeforeConfirmation() string {
 	if moreStepsMayFollow {
 		return text + "\nThen run the command again, with --confirm once no step is left."
 	}
-	return text + "\nAfter that, confirm the policy:" + c.roundCommand("--confirm")
+	return text + "\nAfter that, confirm " + strings.ToLower(c.policyArticle()) + " policy:" + c.roundCommand("--confirm")
 }
 
 // mayLeadToSteps reports whether more steps may follow once a task is done.

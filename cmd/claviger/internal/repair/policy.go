@@ -23,39 +23,54 @@ import (
 
 // repairPolicy plans the chain of statements that repairs one policy, and shows it. With --key, it also signs and submits it.
 func (c *command) repairPolicy(ctx context.Context, h *plan.History) error {
-	c.report.Policy = h.Policy.ID
-	c.report.Name = h.Policy.Name
-	// readClusterState can add to h.Damage. With --ignore-damaged, the damage is reported even if readClusterState fails.
-	readErr := c.readClusterState(ctx, h)
-	damageErr := c.checkDamage(h.Damage)
-	if err := cmp.Or(readErr, damageErr); err != nil {
-		return err
-	}
-
-	steps, err := c.planSteps(h)
+	steps, err := c.planPolicy(ctx, h)
 	if err != nil {
 		return err
 	}
-	if err := c.showPlan(); err != nil {
-		return err
-	}
-
-	if c.shouldSign() && !c.handoverUnsafe && slices.ContainsFunc(steps, plan.Step.ExceedsJournal) {
-		return cli.Usagef("nothing was signed: repeating a lost handover would allow a revoked build, or replace a key that is in use.\n" +
-			"Accept that with --handover-unsafe, or give up the handover and its data with --skip")
-	}
 	c.recordSkips()
 	if c.shouldSign() {
-		if err := c.signSteps(ctx, h, steps); err != nil {
+		signed, err := c.signSteps(ctx, h, steps)
+		if err != nil {
+			return err
+		}
+		if err := c.writeForNextApprover(signed); err != nil {
 			return err
 		}
 		if err := c.submitSteps(ctx, steps); err != nil {
 			return err
 		}
 	}
-	holdersKnown := c.options.Usage != nil || !h.Exists // a policy that does not exist has no holders
-	c.setNextAction(holdersKnown)
+	c.setNextAction(c.knowsHolders(h))
 	return nil
+}
+
+// knowsHolders reports whether the holders of the policy's keys were read. A policy that does not exist has none.
+func (c *command) knowsHolders(h *plan.History) bool { return c.options.Usage != nil || !h.Exists }
+
+// planPolicy shows the steps that repair one policy, and returns them if they may be signed.
+func (c *command) planPolicy(ctx context.Context, h *plan.History) ([]plan.Step, error) {
+	c.report.Policy = h.Policy.ID
+	c.report.Name = h.Policy.Name
+	// readClusterState can add to h.Damage. With --ignore-damaged, the damage is reported even if readClusterState fails.
+	readErr := c.readClusterState(ctx, h)
+	damageErr := c.checkDamage(h.Damage)
+	if err := cmp.Or(readErr, damageErr); err != nil {
+		return nil, err
+	}
+
+	steps, err := c.planSteps(h)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.showPlan(); err != nil {
+		return nil, err
+	}
+
+	if c.shouldSign() && !c.handoverUnsafe && slices.ContainsFunc(steps, plan.Step.ExceedsJournal) {
+		return nil, cli.Usagef("nothing was signed: repeating a lost handover would allow a revoked build, or replace a key that is in use.\n" +
+			"Accept that with --handover-unsafe, or give up the handover and its data with --skip")
+	}
+	return steps, nil
 }
 
 // planSteps returns the linked chain of statements to sign. It records them in the report, with the open questions and tasks.
@@ -124,8 +139,7 @@ func (c *command) readClusterState(ctx context.Context, h *plan.History) error {
 		return nil
 	}
 
-	reader := &policy.Reader{Streams: c.s, Cluster: c.cluster, Key: c.keys[0]}
-	usage, err := reader.Usage(ctx, h.Policy, h.Plan(c.options).Document)
+	usage, err := c.reader.Usage(ctx, h.Policy, h.Plan(c.options).Document)
 	switch {
 	case err == nil:
 		c.options.Usage = usage.Usage
@@ -138,16 +152,16 @@ func (c *command) readClusterState(ctx context.Context, h *plan.History) error {
 	default:
 		return err
 	}
-	return c.findLostSecrets(ctx, h, reader)
+	return c.findLostSecrets(ctx, h)
 }
 
 // findLostSecrets compares the secrets in the journals with those in the cluster, and adds a task for each lost write.
-func (c *command) findLostSecrets(ctx context.Context, h *plan.History, reader *policy.Reader) error {
+func (c *command) findLostSecrets(ctx context.Context, h *plan.History) error {
 	if !slices.ContainsFunc(c.entries, func(e journal.Entry) bool { return e.Secret != "" && e.Policy == h.Policy.ID }) {
 		return nil
 	}
 	team, _, _ := govern.SplitName(h.Policy.Name)
-	statement, signature, err := reader.Session(ctx, team)
+	statement, signature, err := c.reader.Session(ctx, team)
 	if err != nil {
 		return err
 	}
@@ -286,8 +300,8 @@ func (c *command) checkAllStarted(incomplete bool) error {
 	return nil
 }
 
-// signSteps signs each step with every --key, records the signatures in the journals, and writes the --out file.
-func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.Step) error {
+// signSteps signs each step with every --key, records the signatures in the journals, and returns those entries.
+func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.Step) ([]journal.Entry, error) {
 	var signed []journal.Entry
 	var isApprover, needsMoreSignatures bool
 	for i, step := range steps {
@@ -296,7 +310,7 @@ func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.S
 		}
 		added, err := c.addSignatures(ctx, step)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		isApprover = isApprover || added
 		c.report.Steps[i].Missing = step.Missing()
@@ -308,25 +322,22 @@ func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.S
 	}
 
 	if needsMoreSignatures && !isApprover {
-		return fmt.Errorf("nothing was changed: your key is not an approver of %s", h.Policy.Name)
+		return nil, fmt.Errorf("nothing was changed: your key is not an approver of %s", h.Policy.Name)
 	}
 	if needsMoreSignatures && c.out == "" {
-		return cli.Usagef("nothing was changed: more approvers must sign these statements.\nSpecify a file for the next approver with --out")
+		return nil, cli.Usagef("nothing was changed: more approvers must sign these statements.\nSpecify a file for the next approver with --out")
 	}
 	// Check that enough journals were read only when the confirmation is fully signed, because each earlier signer adds a
 	// journal to the --out file.
 	isSignedConfirmation := func(s plan.Step) bool { return s.Kind == govern.ConfirmRegisters && s.Missing() == 0 }
 	if slices.ContainsFunc(steps, isSignedConfirmation) {
 		if err := c.coverage.checkConfirmation(); err != nil {
-			return err
+			return nil, err
 		}
 	}
 
 	journal.Append(c.s, journal.PathsToWrite(c.s, c.keys...), signed...)
-	if c.out == "" {
-		return nil
-	}
-	return c.writeForNextApprover(h.Policy.ID, signed)
+	return signed, nil
 }
 
 // addSignatures signs a step with every --key, and adds the approvers' signatures to step.Signatures. It reports whether any
@@ -354,18 +365,29 @@ func (c *command) addSignatures(ctx context.Context, step plan.Step) (added bool
 
 func signaturesOf(step plan.Step) [][]byte { return slices.Collect(maps.Values(step.Signatures)) }
 
-// writeForNextApprover writes the --out file. It holds the evidence from the journals, the list of signers whose journals
-// were read, and the signed steps. The file is itself a journal, so the next approver verifies and plans everything again.
-func (c *command) writeForNextApprover(id api.ID, signed []journal.Entry) error {
+func (c *command) writeForNextApprover(signed []journal.Entry) error {
+	if c.out == "" {
+		return nil
+	}
 	c.report.File = c.out
+	return files.Replace(c.out, journal.Encode(c.entriesForNextApprover(signed)...))
+}
+
+// entriesForNextApprover returns the policy's part of the --out file: the evidence from the journals, the list of signers whose journals
+// were read, and the signed steps. The file is itself a journal, so the next approver verifies and plans everything again.
+func (c *command) entriesForNextApprover(signed []journal.Entry) []journal.Entry {
+	id := c.report.Policy
 	var evidence []journal.Entry
 	seen := map[string]bool{}
 	for _, e := range c.entries {
+		if e.Policy != id {
+			continue
+		}
 		line := string(journal.Encode(e))
 		// Leave out the unapplied statements of this epoch, because their signatures could still be submitted.
 		isSpent := e.Done || e.Epoch < c.clusterState.Epoch
 		isEvidence := e.Secret != "" || (e.Statement != "" && isSpent)
-		if e.Policy == id && isEvidence && !seen[line] {
+		if isEvidence && !seen[line] {
 			evidence = append(evidence, e)
 			seen[line] = true
 		}
@@ -373,7 +395,7 @@ func (c *command) writeForNextApprover(id api.ID, signed []journal.Entry) error 
 	coverageEntry := journal.At(&c.clusterState, c.cluster.Now())
 	coverageEntry.Policy = id
 	coverageEntry.Says = c.coverage.journalMarks()
-	return files.Replace(c.out, journal.Encode(slices.Concat(evidence, []journal.Entry{coverageEntry}, signed)...))
+	return slices.Concat(evidence, []journal.Entry{coverageEntry}, signed)
 }
 
 // submitSteps sends the steps in order, up to the first one that needs more signatures. A creation is held back until the step

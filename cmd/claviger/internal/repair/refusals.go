@@ -82,7 +82,7 @@ func (c *command) adviseOnConflict(task *plan.Task, p *api.Policy, w *api.Wanted
 	wanted := api.Version{Generation: w.Generation, Counter: w.Counter}
 	task.Says = append(task.Says, unverifiedReportNote, "its key record names this version, and the cluster has none:")
 	task.Command = []string{"repair", p.ID.String(), "--move", task.Name + "=" + workloadkeys.VersionText(wanted)}
-	task.Command = append(task.Command, c.signerFlags()...)
+	task.Command = append(task.Command, c.policySignerFlags()...)
 	return true
 }
 

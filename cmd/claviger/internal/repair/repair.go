@@ -32,7 +32,9 @@ type command struct {
 	out                            string
 	confirm, dryRun, ignoreDamaged bool
 	allStarted, handoverUnsafe     bool
+	all                            bool
 
+	reader       *policy.Reader // signs reads with the first --key; nil without one
 	journalFiles []*journalFile
 	coverage     *coverage
 	threshold    int             // the approval threshold of the repaired policy
@@ -67,13 +69,16 @@ A repair has three rounds:
 It asks before it repeats a retirement, changes the root of an existing version, or repeats a statement that may not have reached its
 threshold. Without a terminal, answer with --repeat or --skip.
 
-Without POLICY, it prints the operators' lost statements as commands, and lists the policies that need a repair.
+With --all in place of POLICY, it runs the round for every policy in the journals that your key approves. It shows all plans
+before it signs, and writes one file. If a policy fails, the others continue, and the exit code is 1.
+
+With neither, it prints the operators' lost statements as commands, and lists the policies that need a repair.
 Without --key and --journal, it reads the journals in the current folder and in ~/.ssh.`,
 		Example: `  claviger repair acme/orders
-  claviger repair acme/orders --key alice --out alice.json
-  claviger repair acme/orders --key bob --with alice.json
-  claviger repair acme/orders --confirm --key alice --out alice.json
-  claviger repair acme/orders --all-started --key alice --out alice.json
+  claviger repair --all --key alice --out alice.json
+  claviger repair --all --key bob --with alice.json
+  claviger repair --all --confirm --key alice --out alice.json
+  claviger repair --all --all-started --key alice --out alice.json
   claviger repair --journal operator.key.journal`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -90,6 +95,7 @@ Without --key and --journal, it reads the journals in the current folder and in 
 	flags.StringArrayVar(&c.repeat, "repeat", nil, "`id` of a lost statement to repeat without being asked; may be repeated")
 	flags.StringArrayVar(&c.skip, "skip", nil, "`id` of a lost statement to skip, which is recorded in your journal; may be repeated")
 	flags.StringArrayVar(&c.moves, "move", nil, "`HOLDER=VERSION` to resolve a conflict, as in program:db=2; may be repeated")
+	flags.BoolVar(&c.all, "all", false, "repair every policy in the journals that --key approves")
 	flags.BoolVar(&c.confirm, "confirm", false, "confirm the policy's rollback registers, keys and secrets, after the workloads have started")
 	flags.BoolVar(&c.allStarted, "all-started", false,
 		"declare that every workload has started and used its keys since the recovery, which ends the repair")
@@ -105,11 +111,16 @@ Without --key and --journal, it reads the journals in the current folder and in 
 func (c *command) shouldSign() bool { return len(c.keys) > 0 && !c.dryRun }
 
 func (c *command) checkFlags(hasPolicy bool) error {
+	if c.all {
+		if err := c.checkFlagsOfAll(hasPolicy); err != nil {
+			return err
+		}
+	}
 	selectsRound := c.confirm || c.allStarted
 	passesFile := c.out != "" || len(c.with) > 0
 	decides := len(c.moves) > 0 || len(c.withoutJournals) > 0
-	if !hasPolicy && (selectsRound || passesFile || decides) {
-		return cli.Usagef("--confirm, --all-started, --move, --out, --with and --without-journal need a POLICY")
+	if !hasPolicy && !c.all && (selectsRound || passesFile || decides) {
+		return cli.Usagef("--confirm, --all-started, --move, --out, --with and --without-journal need a POLICY; for many policies, see --all")
 	}
 	if c.out != "" && len(c.keys) == 0 {
 		return cli.Usagef("--out needs --key")
@@ -131,6 +142,9 @@ func (c *command) run(ctx context.Context, args []string) error {
 	if err := c.readJournals(); err != nil {
 		return err
 	}
+	if len(c.keys) > 0 {
+		c.reader = &policy.Reader{Streams: c.s, Cluster: c.cluster, Key: c.keys[0]}
+	}
 
 	var history *plan.History
 	err := c.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
@@ -141,6 +155,9 @@ func (c *command) run(ctx context.Context, args []string) error {
 		if err := c.readAnswers(); err != nil {
 			return err
 		}
+		if c.all {
+			return nil // each policy gets its own --timeout
+		}
 		if len(args) == 0 {
 			return c.surveyCluster(ctx, v)
 		}
@@ -148,20 +165,28 @@ func (c *command) run(ctx context.Context, args []string) error {
 		if err != nil {
 			return err
 		}
-		named, err := policy.Find(ctx, v, history.Policy.Name)
-		c.report.NameTaken = named != nil && named.ID != history.Policy.ID
-		return err
+		return c.checkNameTaken(ctx, v, history)
 	})
 	if err != nil {
 		return err
 	}
 
+	if c.all {
+		return c.repairAll(ctx)
+	}
 	if history != nil {
 		if err := c.repairPolicy(ctx, history); err != nil {
 			return err
 		}
 	}
 	return c.s.Print(&c.report, c.report.writeResult)
+}
+
+// checkNameTaken notes in the report whether another policy has taken the name since the loss.
+func (c *command) checkNameTaken(ctx context.Context, v *connect.View, history *plan.History) error {
+	named, err := policy.Find(ctx, v, history.Policy.Name)
+	c.report.NameTaken = named != nil && named.ID != history.Policy.ID
+	return err
 }
 
 // idDigits is the number of hex digits of a statement's hash that the command shows, and that --skip and --repeat require.
@@ -279,7 +304,7 @@ func uncheckedPoliciesAdvice(checked int) string {
 	if checked == 0 {
 		scope = "NO POLICY WAS CHECKED, because only the journals of approvers and writers record policies."
 	}
-	return scope + "\nAfter a recovery that lost entries, EVERY policy needs a repair: its approvers run 'claviger repair POLICY' with their --key.\n" +
+	return scope + "\nAfter a recovery that lost entries, EVERY policy needs a repair: its approvers run 'claviger repair --all' with their --key.\n" +
 		"A member of each team can list them with 'claviger policy list TEAM --key YOUR_KEY'."
 }
 

@@ -36,9 +36,26 @@ type report struct {
 	Complete         bool         `json:"complete"`
 	Next             string       `json:"next"`
 
+	advice         string // Next, without what has happened
 	unopened       cluster.Unopened
 	connection     []string // flags that select the cluster
 	seesEverything bool     // every statement is in a journal that was read
+}
+
+// reference returns the argument by which a command finds the policy.
+func (r *report) reference() string {
+	if r.NameTaken {
+		return r.Policy.String()
+	}
+	return r.Name
+}
+
+// appliedSteps returns the number of leading steps that the cluster has applied.
+func (r *report) appliedSteps() (done int) {
+	for done < len(r.Steps) && r.Steps[done].Done {
+		done++
+	}
+	return done
 }
 
 type stepReport struct {
@@ -118,7 +135,12 @@ func (c *command) showPlan() error {
 	if c.s.JSON {
 		return nil
 	}
-	return c.s.Print(nil, c.report.writePlan)
+	return c.s.Print(nil, func(w io.Writer) {
+		c.report.writePlan(w)
+		if c.all {
+			fmt.Fprintln(w)
+		}
+	})
 }
 
 func (r *report) writePlan(w io.Writer) {
