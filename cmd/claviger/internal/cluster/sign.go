@@ -42,6 +42,7 @@ type statementFlags struct {
 
 	states         []byte             // store states that are sent along with the statement; see api.EncodeStates
 	then           api.AdminBody      // a second statement that is signed together with the first; see api.AdminRequest.Then
+	present        any                // the state that the statement replaces, if the command has read it
 	othersRequests []api.AdminRequest // contents of the files of --with that have been read so far
 }
 
@@ -65,8 +66,9 @@ type adminChange struct {
 	Sequence  uint64          `json:"sequence"`
 	Kind      string          `json:"kind"`
 	Body      api.AdminBody   `json:"body"`
-	Then      api.AdminBody   `json:"then,omitempty"` // the node policy that takes effect later; see --then-remove
-	Says      []string        `json:"says"`           // description of the statement for the operator
+	Then      api.AdminBody   `json:"then,omitempty"`    // the node policy that takes effect later; see --then-remove
+	Says      []string        `json:"says"`              // description of the statement for the operator
+	Present   any             `json:"present,omitempty"` // the state before the statement
 	Threshold uint64          `json:"threshold"`
 	Signed    []string        `json:"signed,omitempty"` // public keys, hex
 	File      string          `json:"file,omitempty"`
@@ -99,6 +101,7 @@ func (f *statementFlags) run(cmd *cobra.Command, s *cli.Streams, build func(api.
 		if err != nil {
 			return err
 		}
+		ch.Present = f.present
 		ch.entry.Time = v.Target.Now().UTC()
 		ch.entry.Command = journal.CommandLine(cmd)
 		if len(f.keys) > 0 {
@@ -327,7 +330,7 @@ func describeAdminDifference(theirsRaw, oursRaw []byte) string {
 func (f *statementFlags) nextStepText(cmd *cobra.Command, ch *adminChange) string {
 	switch {
 	case ch.Accepted != nil:
-		return "The cluster has accepted it. 'claviger cluster status" + f.cluster.SameCluster() + "' shows the result."
+		return "The cluster has accepted it. '" + commandThatShows(ch.Body) + f.cluster.SameCluster() + "' shows the result."
 	case len(ch.Signed) == 0:
 		return fmt.Sprintf("Nothing was signed, so nothing has changed. To sign, repeat the command with --key; %d of %d must sign.",
 			ch.Threshold, len(ch.operators.Keys))
@@ -338,6 +341,17 @@ func (f *statementFlags) nextStepText(cmd *cobra.Command, ch *adminChange) strin
 		next += " Operators with an older claviger cannot read this file: let them sign first, and add your signature to theirs."
 	}
 	return next
+}
+
+// commandThatShows returns the command that reads back what a statement has set.
+func commandThatShows(body api.AdminBody) string {
+	switch body := body.(type) {
+	case *api.Team:
+		return "claviger cluster team " + body.Name
+	case *api.TeamRights:
+		return "claviger cluster rights " + body.Name
+	}
+	return "claviger cluster status"
 }
 
 func (ch *adminChange) write(w io.Writer) {

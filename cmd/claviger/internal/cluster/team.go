@@ -9,71 +9,95 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
 
+// teamFlags are the flags of 'cluster team'.
+type teamFlags struct {
+	statementFlags
+	members  []string
+	policies uint64
+}
+
 func clusterTeamCommand(s *cli.Streams) *cobra.Command {
-	var f statementFlags
-	var members []string
-	var policies uint64
+	var f teamFlags
 	cmd := &cobra.Command{
-		Use: "team NAME", Short: "Allow a team to create policies, as an operator",
-		Long: `Allows a team to create a limited number of policies, named NAME/…. Each --member is a public SSH key that can create
-policies on its own. A policy is then controlled by its approvers; the operators cannot edit or delete it. Running the
-command again replaces the team's members and limit.` + howToSign,
-		Example: `  claviger cluster team acme --cluster cluster.json --member alice.pub --member bob.pub --policies 100
+		Use: "team NAME", Short: "Show a team, or allow it to create policies, as an operator",
+		Long: `With only a NAME, shows the team's members, limits and rights. With --json, they are in the field "present".
+
+The flags allow a team to create a limited number of policies, named NAME/…. Each --member is a public SSH key that can create
+policies on its own. A policy is then controlled by its approvers; the operators cannot edit or delete it. The statement
+replaces the team's members and limit, so list all members. It names those whom it adds or removes.` + howToSign,
+		Example: `  claviger cluster team acme --cluster cluster.json
+  claviger cluster team acme --cluster cluster.json --member alice.pub --member bob.pub --policies 100
   claviger cluster team acme --cluster cluster.json --member alice.pub --member bob.pub --policies 100 --key operator.key`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			team := &api.Team{Name: args[0], Policies: policies}
-			says := []string{fmt.Sprintf("team %s may have %d policies", team.Name, policies)}
-			for _, name := range members {
-				key, err := ReadSSHKey(s, name)
-				if err != nil {
-					return err
-				}
-				team.Keys = append(team.Keys, key.Wire)
-				says = append(says, fmt.Sprintf("which %s can create", key))
-			}
-			slices.SortFunc(team.Keys, bytes.Compare)
-			if len(members) == 0 {
-				says = append(says, "but nobody can create new ones, because there is no --member")
-			}
-			if err := team.Check(); err != nil {
+			if err := (&api.Team{Name: args[0]}).Check(); err != nil {
 				return &cli.UsageError{Err: err}
 			}
-			return f.run(cmd, s, func(c api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
-				return team, append(says, warnOfFormerMembers(cmd.Context(), &f.cluster, team)...), nil
-			})
+			hasChange := len(f.members) > 0 || cmd.Flags().Changed("policies") || f.hasSigningFlags()
+			if hasChange || s.JSON { // the fields of the statement's preview have been released
+				return f.replaceTeam(cmd, s, args[0])
+			}
+			team, err := readTeam(cmd.Context(), &f.cluster, args[0])
+			if err != nil {
+				return err
+			}
+			return s.Print(team, team.write)
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringArrayVar(&members, "member", nil, "`file` with the public SSH key of a team member; may be repeated")
-	flags.Uint64Var(&policies, "policies", 100, "how many policies the team may have")
+	flags.StringArrayVar(&f.members, "member", nil, "`file` with the public SSH key of a team member, or that key; may be repeated")
+	flags.Uint64Var(&f.policies, "policies", 100, "how many policies the team may have")
 	f.register(s, flags)
 	return cmd
 }
 
-// warnOfFormerMembers warns unless the team is known to be new. The cluster does not report a team's members, so the command
-// cannot tell whether the list comes from an outdated script.
-func warnOfFormerMembers(ctx context.Context, cluster *connect.Flags, team *api.Team) []string {
-	if len(team.Keys) == 0 {
-		return nil
+func (f *teamFlags) replaceTeam(cmd *cobra.Command, s *cli.Streams, name string) error {
+	team := &api.Team{Name: name, Policies: f.policies}
+	says := []string{fmt.Sprintf("team %s may have %d policies", name, f.policies)}
+	var members []govern.Key
+	for _, file := range f.members {
+		key, err := ReadSSHKey(s, file)
+		if err != nil {
+			return err
+		}
+		members = append(members, key)
+		team.Keys = append(team.Keys, key.Wire)
+		says = append(says, fmt.Sprintf("which %s can create", key))
 	}
-	// Only a member that satisfies the node policy may be asked. The statement must work even if there is none.
-	ctx, cancel := context.WithTimeout(ctx, cluster.Timeout/3)
-	defer cancel()
-	err := cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		_, err := v.Client.Team(ctx, team.Name)
-		return err
+	slices.SortFunc(team.Keys, bytes.Compare)
+	if len(members) == 0 {
+		says = append(says, "but nobody can create new ones, because there is no --member")
+	}
+	if err := team.Check(); err != nil {
+		return &cli.UsageError{Err: err}
+	}
+	return f.run(cmd, s, func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error) {
+		return team, append(says, f.compareWithCluster(cmd.Context(), name, members)...), nil
 	})
+}
+
+// compareWithCluster says what the statement changes in an existing team, and sets f.present.
+func (f *teamFlags) compareWithCluster(ctx context.Context, name string, members []govern.Key) []string {
+	// Only a node that satisfies the node policy may be asked. The statement must work even if there is none.
+	ctx, cancel := context.WithTimeout(ctx, f.cluster.Timeout/3)
+	defer cancel()
+	present, err := readTeam(ctx, &f.cluster, name)
 	if errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
 		return nil
 	}
-	return []string{"this list replaces the team's members: if it is outdated, a REMOVED member returns"}
+	if err != nil {
+		return []string{
+			"this list replaces the team's members: if it is outdated, a REMOVED member returns",
+			"the present members are unknown: " + cli.OneLine(err.Error()),
+		}
+	}
+	f.present = present.TeamUse
+	return present.describeChange(members, f.policies)
 }
 
 // maxSSHKeyFile bounds the size of a public SSH key file, in bytes.

@@ -1,0 +1,27 @@
+package repair
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/kds/govern/governtest"
+)
+
+func TestTeamCanBeReadBackBeforeAndAfterALoss(t *testing.T) {
+	onSite(t, func(s *site) {
+		alice := strings.Fields(governtest.New(1).Text())[1]
+		bob := strings.Fields(governtest.New(2).Text())[1]
+		clitest.Write(s.t, "bob.pub", governtest.New(2).Text())
+		s.agree(s.allow("new"))
+		s.lose(true, func() {
+			s.run("cluster team acme --member bob.pub --policies 3 --key operator",
+				"REMOVES the member ssh-ed25519 "+alice, "ADDS the member ssh-ed25519 "+bob, "from 100 to 3", "'claviger cluster team acme'")
+			s.run("cluster team acme", bob, "1 of 3")
+		})
+		s.run("cluster team acme", alice, "1 of 100")
+		s.run("cluster team acme --json", `"members":["ssh-ed25519 `+alice, `"kind":"team"`)
+		s.run("cluster team acme --member alice.pub", "already")
+		s.expect(1, "cluster team other", "no team")
+	})
+}
