@@ -91,6 +91,9 @@ func adviceForSlowest(reports []*report, total int) string {
 	for _, r := range reports {
 		slowest = min(slowest, r.currentStage())
 	}
+	if someFailed := len(reports) < total; someFailed && slowest != needsSignatures {
+		return "Finish this round for the policies that have failed, before you begin the next one."
+	}
 	namesByAdvice := map[string][]string{}
 	for _, r := range reports {
 		if r.currentStage() == slowest {

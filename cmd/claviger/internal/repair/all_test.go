@@ -24,7 +24,7 @@ func printedRepair(output, key string) string {
 	return strings.NewReplacer("claviger ", "", keyPlaceholder, key).Replace(command)
 }
 
-func TestAllRepairsFourPoliciesWithSixCommands(t *testing.T) {
+func TestAllRepairsFourPoliciesWithSevenCommands(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.setBuilds("acme/a", "old", "new")
 		s.setBuilds("acme/b", "old", "new")
@@ -41,7 +41,11 @@ func TestAllRepairsFourPoliciesWithSixCommands(t *testing.T) {
 		s.run("repair --all --dry-run"+both, "acme/a awaits signatures", "Nothing was signed")
 		s.expect(1, "repair --all --dry-run --key bob", "acme/unchanged: it needs a repair, but no journal")
 
-		for _, round := range []string{"", "--confirm", "--all-started"} {
+		// Only Bob's journal shows that the rotations were applied, so the file returns to Alice.
+		out := s.run("repair --all --key alice --out repair.json", "question")
+		out = s.run(printedRepair(out, "bob"), "More approvers must sign")
+		s.run(printedRepair(out, "alice"), "claviger repair --all --confirm --key alice")
+		for _, round := range []string{"--confirm", "--all-started"} {
 			out := s.run("repair --all --key alice --out repair.json "+round, "More approvers must sign")
 			s.run(printedRepair(out, "bob"), "applied")
 		}
@@ -59,6 +63,16 @@ func TestAllRepairsFourPoliciesWithSixCommands(t *testing.T) {
 		if !result.Complete || len(result.Policies) != 4 || strings.Contains(s.output.String(), "another policy") {
 			t.Errorf("got %+v, want four complete policies and no warning about the file:\n%s", result, &s.output)
 		}
+	})
+}
+
+func TestAllAsksTheLastSignerBeforeTheUser(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.agree(s.allow("old", "new"))
+		s.lose(true, func() { s.agree("key rotate acme/shop") })
+		out := s.run("repair --all --key alice --out repair.json", "may settle the questions")
+		out = s.run(printedRepair(out, "bob"))
+		s.run(printedRepair(out, "alice"), "1 step applied")
 	})
 }
 

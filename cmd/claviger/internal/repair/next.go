@@ -145,7 +145,9 @@ func (c *command) handOffAdvice(approversNeeded int) string {
 		flags = append(flags, "--all-started")
 	}
 	flags = append(flags, "--key", keyPlaceholder, "--with", c.out)
-	if approversNeeded > 1 {
+	// Only the last signer's journal shows that a statement was applied. Among many policies, the next approver is likely to add one.
+	mayAddSteps := c.all && !c.confirm && !c.allStarted
+	if approversNeeded > 1 || mayAddSteps {
 		flags = append(flags, "--out", c.out)
 	}
 	return fmt.Sprintf("Give %s to the next one, who runs:%s", remedy.Path(c.out), c.repairCommand(flags...))
@@ -197,6 +199,10 @@ func (c *command) adviceBeforeConfirmation() string {
 	if journalsNeeded > 0 && wroteOutFile {
 		approversNeeded := journalsNeeded // each approver who gets the file adds one journal
 		return "Other approvers' journals may have more lost statements. " + c.handOffAdvice(approversNeeded)
+	}
+	othersMayKnow := c.report.hasOpenQuestions() && len(c.report.UnreadJournals) > 0
+	if c.all && wroteOutFile && othersMayKnow {
+		return "Other approvers' journals may settle the questions above. " + c.handOffAdvice(len(c.report.UnreadJournals))
 	}
 	text := "Start the workloads, so that every store updates its rollback register."
 	hasOpenItems := len(c.report.Tasks) > 0 || c.report.hasOpenQuestions()

@@ -76,7 +76,7 @@ With neither, it prints the operators' lost statements as commands, and lists th
 Without --key and --journal, it reads the journals in the current folder and in ~/.ssh.`,
 		Example: `  claviger repair acme/orders
   claviger repair --all --key alice --out alice.json
-  claviger repair --all --key bob --with alice.json
+  claviger repair --all --key bob --with alice.json --out bob.json
   claviger repair --all --confirm --key alice --out alice.json
   claviger repair --all --all-started --key alice --out alice.json
   claviger repair --journal operator.key.journal`,
