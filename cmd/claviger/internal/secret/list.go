@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -17,7 +18,7 @@ import (
 )
 
 // listFlags holds the flags of the commands 'list' and 'show'.
-type listFlags struct{ policy.Reader }
+type listFlags struct{ admin.Reader }
 
 func (f *listFlags) registerFlags(s *cli.Streams, cmd *cobra.Command) {
 	f.Streams = s
@@ -26,7 +27,7 @@ func (f *listFlags) registerFlags(s *cli.Streams, cmd *cobra.Command) {
 }
 
 // listSecrets returns the metadata of the named policy's secrets, and the policy's current document.
-func listSecrets(ctx context.Context, f *policy.Reader, name string) (list api.SecretList, d *govern.Document, err error) {
+func listSecrets(ctx context.Context, f *admin.Reader, name string) (list api.SecretList, d *govern.Document, err error) {
 	team, _, valid := govern.SplitName(name)
 	if !valid {
 		return list, nil, cli.Usagef("specify the policy as TEAM/POLICY, as in acme/shop")
@@ -35,13 +36,18 @@ func listSecrets(ctx context.Context, f *policy.Reader, name string) (list api.S
 		return list, nil, cli.Usagef("--key is missing: only writers and approvers of %s see its secrets' names; add --key %s",
 			name, policy.ApproverOfDev(&f.Cluster, name))
 	}
+	return List(ctx, f, team, name)
+}
+
+// List returns the metadata of the secrets of a team's policy, and the policy's current document.
+func List(ctx context.Context, f *admin.Reader, team, nameOrID string) (list api.SecretList, d *govern.Document, err error) {
 	statement, signature, err := f.Session(ctx, team)
 	if err != nil {
 		return list, nil, err
 	}
 	err = f.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
 		var p *api.Policy
-		p, d, err = currentPolicy(ctx, v, name)
+		p, d, err = currentPolicy(ctx, v, nameOrID)
 		if err != nil {
 			return err
 		}
@@ -58,7 +64,7 @@ type Overview struct {
 }
 
 // OverviewOf fetches the overview of the policy with the given name, which has the form TEAM/POLICY.
-func OverviewOf(ctx context.Context, r *policy.Reader, name string) (*Overview, error) {
+func OverviewOf(ctx context.Context, r *admin.Reader, name string) (*Overview, error) {
 	list, d, err := listSecrets(ctx, r, name)
 	if err != nil {
 		return nil, err

@@ -8,13 +8,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"slices"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/internal/strictjson"
@@ -96,7 +97,7 @@ func (r *request) statementHash() api.ID { return govern.Hash([]byte(r.write.Sta
 
 // currentPolicy returns a policy and its current document.
 func currentPolicy(ctx context.Context, v *connect.View, nameOrID string) (*api.Policy, *govern.Document, error) {
-	p, events, err := policy.Inspect(ctx, v, nameOrID)
+	p, events, err := admin.Inspect(ctx, v, nameOrID)
 	if err != nil {
 		return nil, nil, connect.Unreached(err)
 	}
@@ -108,7 +109,7 @@ func (r *request) noteWaitingRevocations(p *api.Policy, now time.Time) error {
 	if r.statement.Delete {
 		return nil
 	}
-	waiting, err := policy.WaitingOf(p, now)
+	waiting, err := admin.WaitingOf(p, now)
 	if err != nil {
 		return err
 	}
@@ -163,7 +164,8 @@ func (r *request) missingApprovals() (uint64, error) {
 	for _, key := range r.signers {
 		_, isApprover := r.document.Approvers.Find(key.Wire)
 		if !isApprover && !r.document.IsWriter(key.Wire) {
-			return 0, fmt.Errorf("nothing was changed: the key %s is neither a writer nor an approver of %s", key.Fingerprint(), r.document.Policy)
+			return 0, errorWithCode(admin.CodeNotAuthorized,
+				"nothing was changed: the key %s is neither a writer nor an approver of %s", key.Fingerprint(), r.document.Policy)
 		}
 		keys = append(keys, key.Wire)
 	}
@@ -174,51 +176,58 @@ func (r *request) missingApprovals() (uint64, error) {
 	return r.document.Approvers.Threshold - uint64(len(keys)), nil
 }
 
-// signAndSend signs the request with each --key, and prints its state. If submit is true, it also saves the request to
+// signAndSend signs the request with each --key, and returns its state. If submit is true, it also saves the request to
 // the request file, if there is one, and sends it to the cluster if it has enough signatures.
-func (f *writeFlags) signAndSend(ctx context.Context, r *request, submit bool) error {
+func (f *writeFlags) signAndSend(ctx context.Context, r *request, submit bool) (*report, error) {
 	for _, key := range f.keys {
 		if err := f.cluster.OpenAndAnnounceSigning(); err != nil {
-			return err
+			return nil, err
 		}
-		signature, err := policy.Sign(ctx, f.s, key, []byte(r.write.Statement))
+		signature, err := admin.Sign(ctx, f.s, key, []byte(r.write.Statement))
 		if err != nil {
-			return err
+			return nil, err
 		}
 		if err := r.addSignature(signature); err != nil {
-			return err
+			return nil, err
 		}
 	}
 
 	missing, err := r.missingApprovals()
 	switch {
 	case err != nil:
-		return err
+		return nil, err
 	case missing > 0 && r.versionExists:
-		return fmt.Errorf("%s has a version %d already; if it is not from a copy of this request, make a new request", r.secretPath(), r.statement.Version)
+		return nil, fmt.Errorf("%s has a version %d already; if it is not from a copy of this request, make a new request", r.secretPath(), r.statement.Version)
 	case missing > 0 && f.out == "":
-		return fmt.Errorf(
+		return nil, errorWithCode(admin.CodeNotAuthorized,
 			"nothing was changed: %s needs a writer or %d approvers, and %d signed. Give more --key, or write a request for the others with --out request.json",
 			r.document.Policy, r.document.Approvers.Threshold, len(r.signers))
 	}
 
 	if len(f.keys) > 0 {
 		if err := f.recordInJournals(ctx, r); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	if submit && f.out != "" {
 		if err := r.save(f.out); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	done := submit && missing == 0
 	if done {
 		if err := f.send(ctx, r); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	out := r.newReport(f.out, f.cluster.SameCluster(), missing, done)
+	return r.newReport(f.out, f.cluster.SameCluster(), missing, done), nil
+}
+
+// printReport prints the result of signAndSend, or passes its error on.
+func (f *writeFlags) printReport(out *report, err error) error {
+	if err != nil {
+		return err
+	}
 	return f.s.Print(out, func(w io.Writer) { out.printText(w, f.s.Err) })
 }
 
@@ -229,9 +238,9 @@ func (f *writeFlags) recordInJournals(ctx context.Context, r *request) error {
 	return f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		paths := journal.PathsToWrite(f.s, f.keys...)
 		entry := journal.At(&v.Now, v.Target.Now())
-		p := policy.SaveHistory(ctx, f.s, v, paths, entry, r.statement.Policy)
+		p := admin.SaveHistory(ctx, f.s, v, paths, entry, r.statement.Policy)
 		if !r.statement.Delete {
-			if err := policy.CheckDocument(f.s, v, f.keys, p); err != nil {
+			if err := admin.CheckDocument(f.s, v, f.keys, p); err != nil {
 				return err
 			}
 		}
@@ -260,8 +269,10 @@ func (f *writeFlags) send(ctx context.Context, r *request) error {
 		if r.entry.Refused {
 			journal.Append(f.s, journal.Paths(f.keys...), r.entry)
 		}
-		if err != nil && ctx.Err() != nil {
-			return fmt.Errorf("%w; the cluster may have taken version %d: see 'claviger secret show %s'",
+		problem, answered := errors.AsType[*api.Problem](err)
+		isFinal := answered && problem.Status < http.StatusInternalServerError && ctx.Err() == nil
+		if err != nil && !isFinal {
+			return errorWithCode(admin.CodeOutcomeUnknown, "%w; the cluster may have taken version %d: see 'claviger secret show %s'",
 				connect.Unreached(err), r.statement.Version, r.secretPath())
 		}
 		return err

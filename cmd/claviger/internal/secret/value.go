@@ -121,16 +121,24 @@ func readFields(s *cli.Streams, file string) (*value, error) {
 		}
 	}
 
+	v.bytes, err = EncodeFields(fields)
+	if err != nil {
+		return nil, err
+	}
+	if len(v.bytes) > api.MaxSecret {
+		return nil, cli.Usagef("%s is too large: its fields take %d bytes as JSON, and a secret has up to 64 KiB (%d bytes)",
+			sourceOf(file), len(v.bytes), api.MaxSecret)
+	}
+	return v, nil
+}
+
+// EncodeFields returns a value in the format api.SecretFields.
+func EncodeFields(fields map[string]string) ([]byte, error) {
 	var text bytes.Buffer
 	encoder := json.NewEncoder(&text)
 	encoder.SetEscapeHTML(false)
 	if err := encoder.Encode(fields); err != nil {
 		return nil, err
 	}
-	v.bytes = bytes.TrimSpace(text.Bytes())
-	if len(v.bytes) > api.MaxSecret {
-		return nil, cli.Usagef("%s is too large: its fields take %d bytes as JSON, and a secret has up to 64 KiB (%d bytes)",
-			sourceOf(file), len(v.bytes), api.MaxSecret)
-	}
-	return v, nil
+	return bytes.TrimSpace(text.Bytes()), nil
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
@@ -34,6 +35,8 @@ type writeFlags struct {
 	out     string // the request file; may be empty
 	expires string
 	id      string // the policy's ID; if empty, the policy is looked up by name
+
+	withoutFiles bool // skips notePathConflict
 }
 
 func (f *writeFlags) registerFlags(s *cli.Streams, cmd *cobra.Command) {
@@ -66,10 +69,10 @@ func (f *writeFlags) checkFlags(p path, inputs ...string) error {
 type drafter func(ctx context.Context, c *client.Client, policyID api.ID, lastDay time.Time) (api.SecretWrite, error)
 
 // startRequest drafts a new request, and passes it to signAndSend.
-func (f *writeFlags) startRequest(ctx context.Context, p path, notes []string, draft drafter) error {
-	lastDay, err := policy.LastDay(f.cluster.Now(), f.expires)
+func (f *writeFlags) startRequest(ctx context.Context, p path, notes []string, draft drafter) (*report, error) {
+	lastDay, err := admin.LastDay(f.cluster.Now(), f.expires)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	var r *request
 	err = f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
@@ -93,10 +96,23 @@ func (f *writeFlags) startRequest(ctx context.Context, p path, notes []string, d
 		return r.noteWaitingRevocations(current, v.Target.Now())
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	const submit = true
 	return f.signAndSend(ctx, r, submit)
+}
+
+// putValue starts the request that stores a value.
+func (f *writeFlags) putValue(ctx context.Context, p path, v *value) (*report, error) {
+	if !f.withoutFiles && f.id == "" {
+		if err := f.notePathConflict(ctx, p, v); err != nil {
+			return nil, err
+		}
+	}
+	draft := func(ctx context.Context, c *client.Client, id api.ID, lastDay time.Time) (api.SecretWrite, error) {
+		return c.DraftSecret(ctx, id, p.name, v.format, v.bytes, lastDay)
+	}
+	return f.startRequest(ctx, p, v.notes, draft)
 }
 
 // notePathConflict adds a note to v if the new secret's name conflicts as a file path with another secret, as db does
@@ -108,7 +124,7 @@ func (f *writeFlags) notePathConflict(ctx context.Context, p path, v *value) err
 		v.notes = append(v.notes, unchecked+"that needs a --key in a file")
 		return nil
 	}
-	reader := policy.Reader{Streams: f.s, Cluster: f.cluster, Key: f.keys[0]}
+	reader := admin.Reader{Streams: f.s, Cluster: f.cluster, Key: f.keys[0]}
 	list, _, err := listSecrets(ctx, &reader, p.policy)
 	if refusal, ok := errors.AsType[*api.Problem](err); ok { // only a note, because the write itself explains a wrong key better
 		v.notes = append(v.notes, unchecked+refusal.Detail)
@@ -147,7 +163,6 @@ func conflictingSecret(name string, secrets []api.SecretInfo) (other string) {
 func putCommand(s *cli.Streams) *cobra.Command {
 	var f writeFlags
 	var from valueFlags
-	var withoutFiles bool
 	cmd := &cobra.Command{
 		Use: "put TEAM/POLICY/NAME", Short: "Store a value, or a whole .env file, as the next version of a secret",
 		Long: `Encrypts a value on this machine, and stores it in the cluster. Only builds that the policy allows can read it. A value has up to
@@ -169,19 +184,11 @@ func putCommand(s *cli.Streams) *cobra.Command {
 				return err
 			}
 			defer clear(v.bytes)
-			if !withoutFiles && f.id == "" {
-				if err := f.notePathConflict(cmd.Context(), p, v); err != nil {
-					return err
-				}
-			}
-			draft := func(ctx context.Context, c *client.Client, id api.ID, lastDay time.Time) (api.SecretWrite, error) {
-				return c.DraftSecret(ctx, id, p.name, v.format, v.bytes, lastDay)
-			}
-			return f.startRequest(cmd.Context(), p, v.notes, draft)
+			return f.printReport(f.putValue(cmd.Context(), p, v))
 		},
 	}
 	from.registerFlags(cmd.Flags())
-	cmd.Flags().BoolVar(&withoutFiles, "no-files", false,
+	cmd.Flags().BoolVar(&f.withoutFiles, "no-files", false,
 		"skip the check for names that conflict as files in 'claviger agent --files', such as db and db/password; saves one signature")
 	f.registerNew(s, cmd)
 	return cmd
@@ -205,7 +212,7 @@ func deleteCommand(s *cli.Streams) *cobra.Command {
 			draft := func(ctx context.Context, c *client.Client, id api.ID, lastDay time.Time) (api.SecretWrite, error) {
 				return c.DraftDeletion(ctx, id, p.name, lastDay)
 			}
-			return f.startRequest(cmd.Context(), p, nil, draft)
+			return f.printReport(f.startRequest(cmd.Context(), p, nil, draft))
 		},
 	}
 	f.registerNew(s, cmd)
@@ -247,7 +254,7 @@ You cannot see the value. Ask the first signer what it is, and compare the state
 				return err
 			}
 			submit := send || len(f.keys) > 0 // with neither --send nor --key, the request is only shown
-			return f.signAndSend(cmd.Context(), r, submit)
+			return f.printReport(f.signAndSend(cmd.Context(), r, submit))
 		},
 	}
 	f.registerFlags(s, cmd)
