@@ -36,6 +36,7 @@ var ground = []string{
 
 // groups are the commands of claviger.
 var groups = []string{
+	"cmd/claviger/internal/adminapi",
 	"cmd/claviger/internal/app", "cmd/claviger/internal/attest", "cmd/claviger/internal/audit", "cmd/claviger/internal/backup",
 	"cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral", "cmd/claviger/internal/console",
 	"cmd/claviger/internal/dev", "cmd/claviger/internal/evidence", "cmd/claviger/internal/firmware",
@@ -481,6 +482,9 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/log":      group("cmd/claviger/internal/clusterstatus"),
 	"cmd/claviger/internal/audit":    group("cmd/claviger/internal/buildmatch", "cmd/claviger/internal/log", "cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/measure":  group("cmd/claviger/internal/policy"),
+	"cmd/claviger/internal/adminapi": group(
+		"cmd/claviger/internal/audit", "cmd/claviger/internal/loopback", "cmd/claviger/internal/secret",
+	),
 	"cmd/claviger/internal/fn": group(
 		"cmd/claviger/internal/dotenv", "cmd/claviger/internal/loopback", "cmd/claviger/internal/proxy", "cmd/internal/simsite",
 	),

@@ -33,7 +33,7 @@ var (
 	pageStep       = regexp.MustCompile("(?s)Stop the app with Ctrl\\+C|(?:`([a-z]+/[a-z/]+\\.(?:go|js))`:\n\n)?```([a-z]+)\n(.*?)```")
 	typedCommand   = regexp.MustCompile(`^((?:.*\\\n)*.*)\n((?s).*)`)
 	setsVariable   = regexp.MustCompile(`^((?:export )?)([A-Z0-9_]+)=(\S+|\$\(.*\))$`)
-	startsServer   = regexp.MustCompile(`^claviger (dev|agent|sim pcs)\b|notes/notes$`)
+	startsServer   = regexp.MustCompile(`^claviger (dev|agent|api|sim pcs)\b|notes/notes$`)
 	showsError     = regexp.MustCompile(`(?m)^claviger [a-z ]+: |level=ERROR|^exit status 1$`)
 	shortenedValue = regexp.MustCompile(`[0-9a-f]{16}…`)
 	omittedLines   = regexp.MustCompile(`(?m)^((\{"level":"WARN","msg":")?using the simulator in |signing for cluster |go: downloading |waiting for .*, for at most ).*\n`)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/adminapi"
 	"github.com/claviger/claviger/cmd/claviger/internal/app"
 	"github.com/claviger/claviger/cmd/claviger/internal/attest"
 	"github.com/claviger/claviger/cmd/claviger/internal/audit"
@@ -70,7 +71,7 @@ Exit codes: 0 success, 1 refused or failed, 2 usage error.`,
 	}
 	addCommands("For developers of apps and functions:",
 		dev.DemoCommand(s), devCommand(s), dev.InitCommand(s), dev.SimCommand(s),
-		app.Command(s), fn.Command(s), key.Command(s), policy.Command(s), audit.Command(s), repair.Command(s))
+		app.Command(s), fn.Command(s), key.Command(s), policy.Command(s), adminapi.Command(s), audit.Command(s), repair.Command(s))
 	addCommands("For guests, which are confidential VMs with existing services:",
 		append(guest.Commands(s), guestimage.Command(s), secret.Command(s), secret.CertificateCommand(s))...)
 	addCommands("For operators of a cluster and of function hosts:",

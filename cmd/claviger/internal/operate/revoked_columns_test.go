@@ -35,6 +35,7 @@ var comebacks = []comeback{
 		},
 		impossible: map[string]string{rowRetired: isInNoFile, rowDisabled: isInNoFile, rowDomain: isInNoFile, rowAWS: isInNoFile},
 	},
+	adminAPIColumn,
 	// A restore ends by applying cluster.yaml, which revokes node builds and management keys again, but only after the new epoch has opened.
 	{
 		name: "older disks", play: playOlderDisks,

@@ -17,13 +17,38 @@ func readerWithDev(t *testing.T) *pageReader {
 	return r
 }
 
-// TestCIKeyCanOnlyPropose follows docs/how-to/ci.md, and then uses the CI key as a thief would.
-func TestCIKeyCanOnlyPropose(t *testing.T) {
+// TestAutomatePage follows docs/how-to/automate.md, and then tries the cases that the page only describes.
+func TestAutomatePage(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	needPrograms(t, "ssh-keygen")
+	needPrograms(t, "ssh-keygen", "curl", "jq", "python3")
 	r := readerWithDev(t)
-	r.followPage("docs/how-to/ci.md")
+	const page = "docs/how-to/automate.md"
+	for _, name := range []string{"revoke.py", "ci-job.sh"} {
+		code := readPage(t, "examples/automate/"+name)
+		if !strings.Contains(readPage(t, page), "\n"+code+"```") {
+			t.Errorf("the page does not show %s as it is", name)
+		}
+		r.write(name, []byte(code))
+	}
+	r.followPage(page)
+	checkPythonRevokesOnlyUnusedBuilds(r)
+	checkCIKeyCanOnlyPropose(t, r)
+	r.types("! sh ci-job.sh", "1 failed") // its file would restore the CI key
+}
+
+func checkPythonRevokesOnlyUnusedBuilds(r *pageReader) {
+	unused := "C:" + strings.Repeat("d", 64)
+	r.types("! python3 revoke.py alice.sock acme/shop "+unused, "^not_listed: ")
+	r.types("claviger policy allow acme/shop --key alice --key bob " + unused)
+	r.types("python3 revoke.py alice.sock acme/shop "+unused, "^waiting$")
+	r.types("python3 revoke.py bob.sock acme/shop "+unused, "^applied$")
+	r.types("claviger policy allow acme/shop --key alice --key bob $BUILD")
+	r.types("! python3 revoke.py alice.sock acme/shop $BUILD", "^LOSES access")
+}
+
+// checkCIKeyCanOnlyPropose uses the CI key as a thief would.
+func checkCIKeyCanOnlyPropose(t *testing.T, r *pageReader) {
 	const derive = `claviger key derive --machine laptop --name db --purpose aes-256 --constraint "$(claviger policy show acme/orders --constraint)" --image `
 	r.types(derive+"orders", "^key ")
 	const show = "claviger policy show acme/orders --document 2>/dev/null"
@@ -39,7 +64,7 @@ func TestCIKeyCanOnlyPropose(t *testing.T) {
 	r.types("claviger policy new acme/orders --approver ci.pub --threshold 1 >takeover.yaml")
 	takeover := r.proposes("claviger policy propose takeover.yaml --key ci")
 	r.types("! claviger policy approve acme/orders --proposal " + first + " --key bob")
-	r.types("! claviger secret put acme/orders/db --file orders.yaml --key ci", "approv")
+	r.types("! claviger secret put acme/orders/db --file takeover.yaml --key ci", "approv")
 	if now := r.types(show); now != document {
 		t.Fatalf("the CI key has changed the policy:\n%s", now)
 	}

@@ -1,0 +1,51 @@
+package adminapi
+
+import (
+	"context"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/userinput"
+	"github.com/claviger/claviger/kds/api"
+)
+
+type attestReply struct {
+	Verdict api.Verdict `json:"verdict"`
+	withWarnings
+}
+
+// attestEvidence succeeds only for genuine evidence that satisfies a constraint, so that a caller may check just the HTTP status.
+func (r *request) attestEvidence(ctx context.Context) (reply, error) {
+	var in api.AttestRequest
+	if err := r.decodeBody(&in); err != nil {
+		return nil, err
+	}
+	if in.Constraint == "" {
+		return nil, invalidf("constraint is missing: without it, any genuine enclave would pass")
+	}
+	constraint, err := userinput.ParseConstraint("constraint", in.Constraint)
+	if err != nil {
+		return nil, err
+	}
+	in.Constraint = constraint.String()
+
+	out := &attestReply{}
+	err = r.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+		if err := v.Target.MayJudge(); err != nil {
+			return err
+		}
+		out.Verdict, err = v.Client.Attest(ctx, in)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if !out.Verdict.OK {
+		p := problemf(codeEvidenceRefused, "%s", out.Verdict.Error)
+		p.Verdict = &out.Verdict
+		return nil, p
+	}
+	if in.ReportData == nil {
+		out.addWarnings("report_data is missing, so the evidence may be old, or copied from somebody else")
+	}
+	return out, nil
+}

@@ -1,0 +1,128 @@
+package adminapi
+
+import (
+	"context"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/audit"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/kds/api"
+)
+
+type statusReply struct {
+	ClusterID api.ID `json:"cluster_id"`
+	Name      string `json:"name"`
+	Simulated bool   `json:"simulated"`
+	Epoch     uint64 `json:"epoch"`
+	Level     uint64 `json:"level"`
+	Signer    string `json:"signer,omitempty"`
+	ReadOnly  bool   `json:"read_only"`
+	withWarnings
+}
+
+func (r *request) getStatus(ctx context.Context) (reply, error) {
+	return r.srv.readStatus(ctx, &r.cluster)
+}
+
+func (srv *server) readStatus(ctx context.Context, cluster *connect.Flags) (out *statusReply, err error) {
+	err = cluster.Believe(ctx, func(_ context.Context, v *connect.View) error {
+		out = &statusReply{
+			ClusterID: v.Now.ClusterID,
+			Name:      v.Manifest.Name,
+			Simulated: v.Manifest.Root.Simulated,
+			Epoch:     v.Now.Epoch,
+			Level:     v.Now.Level,
+			Signer:    srv.signer,
+			ReadOnly:  srv.readOnly,
+		}
+		return nil
+	})
+	return out, err
+}
+
+type teamReply struct {
+	Name        string   `json:"name"`
+	Members     []string `json:"members,omitzero"` // nil if the node does not report them, like the next two fields
+	Policies    *uint64  `json:"policies,omitempty"`
+	Created     *uint64  `json:"created,omitempty"`
+	SecretQuota uint64   `json:"secret_quota"`
+	SecretBytes uint64   `json:"secret_bytes"`
+	Domains     []string `json:"domains"`
+	withWarnings
+}
+
+func (r *request) getTeam(ctx context.Context) (reply, error) {
+	var team api.TeamUse
+	err := r.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+		team, err = v.Client.Team(ctx, r.team)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return newTeamReply(team), nil
+}
+
+func newTeamReply(team api.TeamUse) *teamReply {
+	out := &teamReply{
+		Name:        team.Rights.Name,
+		SecretQuota: team.Rights.SecretQuota,
+		SecretBytes: team.Used,
+		Domains:     append([]string{}, team.Rights.Domains...),
+	}
+	if team.Policies == nil {
+		out.addWarnings("the node that answered is too old to report the team's members and number of policies")
+		return out
+	}
+	out.Members = append([]string{}, team.Members...)
+	out.Policies = team.Policies
+	out.Created = &team.Created
+	return out
+}
+
+type policyListReply struct {
+	Policies []api.PolicyLine `json:"policies"`
+	withWarnings
+}
+
+func (r *request) listPolicies(ctx context.Context) (reply, error) {
+	list, err := r.newReader().List(ctx, r.team)
+	return &policyListReply{Policies: list}, err
+}
+
+type policyReply struct {
+	*admin.Life
+	Last     api.ID             `json:"last"`
+	Versions []admin.KeyVersion `json:"versions"`
+	withWarnings
+}
+
+func (r *request) getPolicy(ctx context.Context) (reply, error) {
+	out := &policyReply{}
+	err := r.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+		p, events, err := admin.Inspect(ctx, v, r.nameOrID())
+		if err != nil {
+			return err
+		}
+		out.Last = p.Last
+		out.Versions = admin.VersionsOf(&p, events, &api.Usage{})
+		out.Life, err = admin.LifeOf(&p, events, v.Now.Level)
+		return err
+	})
+	return out, err
+}
+
+type auditReply struct {
+	audit.Page
+	withWarnings
+}
+
+func (r *request) readAudit(ctx context.Context) (reply, error) {
+	out := &auditReply{}
+	err := r.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+		trail := audit.Trail{Client: v.Client, Policy: r.nameOrID(), Now: v.Target.Now, Session: r.newReader().Session}
+		out.Page, err = trail.Read(ctx, r.cursor)
+		return err
+	})
+	return out, err
+}

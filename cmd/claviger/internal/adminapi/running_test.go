@@ -1,0 +1,128 @@
+package adminapi
+
+import (
+	"fmt"
+	"os"
+	"strconv"
+	"sync"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/internal/sim/simcluster"
+	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+func TestApprovingAgainRotatesOnce(t *testing.T) {
+	testtier.Long(t)
+	onSite(t, 1, func(s *site) {
+		hash := s.alice.plan(rotate)
+		var callers sync.WaitGroup
+		for range 3 {
+			callers.Go(func() { s.alice.approve(hash).wantIn("state", "waiting").wantIn("missing", "1") })
+		}
+		callers.Wait()
+
+		s.loseAnswersOnceJournalHas("bob.journal", string(govern.RotateKeys))
+		s.bob.approve(hash).wantProblem("504 outcome_unknown")
+		s.network.losesAnswers.Store(nil)
+		s.alice.get(shop).want("counter", 2)
+
+		restarted := s.serve(serveFlags{keys: []string{"bob"}})
+		for _, c := range []*caller{s.bob, s.alice, restarted} {
+			c.approve(hash).want("state", "applied").want("signed", nil)
+		}
+		s.alice.approve(s.policyID).want("state", "applied")
+		s.alice.get(shop).want("counter", 2)
+
+		const size = 32 << 10 // more than any other request has
+		s.network.losesAnswers.Store(new(func(sent int64) bool { return sent > size }))
+		s.writer.post(shop+"/secrets", toJSON(object{"name": "db", "base64": make([]byte, size)})).wantProblem("504 outcome_unknown")
+	})
+}
+
+// Each node restarts in turn, as in a rolling update. One of them is the leader, and one is the only node in the cluster file.
+func TestServerOutlivesEveryNode(t *testing.T) {
+	testtier.Long(t)
+	onSite(t, 3, func(s *site) {
+		for _, slot := range simcluster.Slots {
+			hash := s.alice.plan(rotate)
+			check(s.nodes.Kill(slot))
+			s.alice.approve(hash).want("state", "waiting")
+			s.bob.preview(revoke("old")).want("loses_incomplete", true)
+			s.bob.get(shop+"/audit").wantIn("gaps", "node_silent")
+			check(s.nodes.Start(s.t.Context(), slot))
+			must(s.nodes.AwaitVoters(s.t.Context(), 3))
+			s.bob.approve(hash).want("state", "applied")
+		}
+		s.alice.get(shop).want("counter", 4)
+	})
+}
+
+func TestRestoreWhileTheServerRuns(t *testing.T) {
+	testtier.Long(t)
+	onSite(t, 1, func(s *site) {
+		slots := simcluster.Slots[:1]
+		check(s.nodes.Kill(slots[0]))
+		s.alice.get(shop).wantProblem("503 unavailable")
+		check(os.CopyFS("copy", os.DirFS("nodes/kds-a")))
+		s.nodes = must(simcluster.Restart(s.t.Context(), s.nodes.World, "nodes", slots, s.nodes.Memory(), quiet))
+
+		earlier := s.alice.plan(allow("next")) // it follows the statement that the restore makes the last one again
+		s.agree(revoke("old"))
+		check(s.nodes.Kill(slots[0]))
+		check(os.Rename("copy", "nodes/kds-copy"))
+		s.nodes = must(simcluster.RestartWithLoss(s.t.Context(), s.nodes.World, "nodes", slots, s.nodes.Memory(), quiet))
+
+		s.alice.get("/v1/status").want("epoch", 3)
+		s.alice.get(shop).want("document.allow.0.sgx.enclave", measurement("old"))
+		s.alice.approve(earlier).wantProblem("409 stale")
+		s.bob.preview(rotate).wantProblem("409 journal_ahead")
+		s.alice.preview(rotate).wantProblem("409 unconfirmed") // her journal does not show that the revocation was applied
+		s.runCommand("repair acme/shop --key alice --key bob")
+		s.alice.preview(revoke("old")).want("state", "unchanged")
+	})
+}
+
+func TestBrokenJournalWarnsEachCallerAndBlocksNoRevocation(t *testing.T) {
+	testtier.Long(t)
+	onSite(t, 1, func(s *site) {
+		check(os.Mkdir("bob.journal", 0o700))
+		for _, image := range []string{"old", "new"} {
+			hash := s.alice.plan(revoke(image))
+			s.alice.approve(hash).want("warnings", "[]")
+			s.bob.approve(hash).want("state", "applied").wantIn("warnings", "the journal was not written")
+		}
+	})
+}
+
+func TestOldestPlanIsDropped(t *testing.T) {
+	var store draftStore
+	for i := range maxPlans + 1 {
+		for range 2 { // a repeated plan takes no more space
+			store.add(strconv.Itoa(i), &draft{statement: &govern.Statement{Name: "acme/shop"}})
+		}
+	}
+	for i, want := range map[int]bool{0: false, 1: true, maxPlans: true} {
+		if kept := store.find(strconv.Itoa(i), "acme/shop", "") != nil; kept != want {
+			t.Errorf("plan %d is kept: %t, want %t", i, kept, want)
+		}
+	}
+}
+
+func TestAnswersOfOlderNodes(t *testing.T) {
+	team := response{t: t, request: "a team of 0.11.0", body: toJSON(newTeamReply(api.TeamUse{Rights: api.TeamRights{Name: "acme"}}))}
+	team.want("members", nil).want("created", nil).wantIn("warnings", "too old")
+	if code := codeOf(fmt.Errorf("read the trail: %w", client.ErrOutdated)); code != codeNodeOutdated {
+		t.Errorf("a route that the nodes lack gives %s, want %s", code, codeNodeOutdated)
+	}
+}
+
+func TestRootOfAnExistingVersionIsNotChanged(t *testing.T) {
+	p := &admin.Plan{State: admin.Waiting, Parsed: &govern.Statement{Kind: govern.RotateKeys, Counter: 2, Generation: 2}, Current: &api.Policy{Counter: 2}}
+	if checkServerMaySign(p) == nil {
+		t.Error("the server may sign a rotation that replaces the keys of the current version")
+	}
+}

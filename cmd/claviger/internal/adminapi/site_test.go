@@ -1,0 +1,279 @@
+package adminapi
+
+import (
+	"bytes"
+	"context"
+	"crypto/ed25519"
+	"encoding/json"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/crypto/ssh"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/key"
+	"github.com/claviger/claviger/cmd/claviger/internal/loopback"
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/claviger/internal/repair"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/sim/simcluster"
+	"github.com/claviger/claviger/internal/sim/simworld"
+	"github.com/claviger/claviger/internal/tcp"
+	"github.com/claviger/claviger/internal/testing/faulttest"
+	"github.com/claviger/claviger/kds/client"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
+)
+
+const (
+	shop      = "/v1/policies/acme/shop"
+	testToken = "the-token"
+	rotate    = `{"rotate": true}`
+)
+
+var (
+	quiet   = slog.New(slog.DiscardHandler)
+	testEnv = []string{"CLAVIGER_SIM=world.json", "HOME=."}
+)
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+func must[V any](value V, err error) V {
+	check(err)
+	return value
+}
+
+// site is a cluster in fake time. Alice and Bob must both approve acme/shop, which allows the builds old and new.
+type site struct {
+	t                  *testing.T
+	network            lossyNetwork
+	nodes              *simcluster.Cluster
+	alice, bob, writer *caller
+	policyID           string
+	log                bytes.Buffer // of all servers
+}
+
+// lossyNetwork breaks a connection when an answer arrives while losesAnswers returns true. That function gets the number
+// of bytes that the connection has sent.
+type lossyNetwork struct {
+	faulttest.Network
+	losesAnswers atomic.Pointer[func(sent int64) bool]
+}
+
+type lossyConn struct {
+	net.Conn
+	sent         *atomic.Int64
+	losesAnswers func(sent int64) bool
+}
+
+func (n *lossyNetwork) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+	conn, err := n.Network.DialContext(ctx, network, addr)
+	if loses := n.losesAnswers.Load(); err == nil && loses != nil {
+		conn = lossyConn{conn, new(atomic.Int64), *loses}
+	}
+	return conn, err
+}
+
+func (c lossyConn) Write(b []byte) (int, error) {
+	c.sent.Add(int64(len(b)))
+	return c.Conn.Write(b)
+}
+
+func (c lossyConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if c.losesAnswers(c.sent.Load()) {
+		time.Sleep(time.Second) // of fake time: the node finishes the request
+		return 0, io.ErrUnexpectedEOF
+	}
+	return n, err
+}
+
+// loseAnswersOnceJournalHas loses the answer to a statement. A journal records a statement just before it is sent.
+func (s *site) loseAnswersOnceJournalHas(journal, text string) {
+	s.network.losesAnswers.Store(new(func(int64) bool { return strings.Contains(readOrEmpty(journal), text) }))
+}
+
+func readOrEmpty(file string) string {
+	raw, _ := os.ReadFile(file)
+	return string(raw)
+}
+
+func onSite(t *testing.T, nodes int, test func(s *site)) {
+	t.Chdir(t.TempDir())
+	t.Setenv("PATH", "") // sign without starting ssh-keygen
+	synctest.Test(t, func(t *testing.T) {
+		s := &site{t: t}
+		t.Cleanup(tcp.Replace(&s.network))
+		s.nodes = must(simcluster.Start(t.Context(), must(sim.CreateWorld("world.json")), "nodes", simcluster.Slots[:nodes], quiet))
+		t.Cleanup(func() {
+			s.nodes.Close()
+			time.Sleep(time.Hour) // of fake time: goroutines that wait for a timeout end
+		})
+		file := s.nodes.File()
+		file.Endpoints = file.Endpoints[:1] // the servers must learn the others
+		clitest.Write(t, "cluster.json", toJSON(file))
+		clitest.Write(t, "operator", fmt.Sprintf("%x\n", s.nodes.Operator.Seed()))
+		clitest.Write(t, "alice.pub", governtest.New(1).Text())
+		for i, name := range []string{"alice", "bob", "writer"} {
+			private := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{byte(i + 1)}, 32))
+			clitest.Write(t, name, string(pem.EncodeToMemory(must(ssh.MarshalPrivateKey(private, "")))))
+		}
+		s.runCommand("cluster team acme --member alice.pub --key operator")
+		s.alice = s.serve(serveFlags{keys: []string{"alice"}})
+		s.bob = s.serve(serveFlags{keys: []string{"bob"}})
+		s.writer = s.serve(serveFlags{keys: []string{"writer"}})
+		s.policyID = s.alice.plan(toJSON(object{"create": document("old", "new")}))
+		s.alice.approve(s.policyID).want("state", "applied")
+		test(s)
+	})
+}
+
+func (s *site) runCommand(line string) {
+	s.t.Helper()
+	var out bytes.Buffer
+	program := clitest.Program(cluster.Command, key.Command, policy.Command, repair.Command)
+	if code := program(s.t.Context(), strings.Fields(line), testEnv, strings.NewReader(""), &out, &out); code != 0 {
+		s.t.Fatalf("claviger %s: exit code %d, want 0:\n%s", line, code, &out)
+	}
+}
+
+func (s *site) serve(f serveFlags) *caller {
+	f.cluster = connect.Flags{Streams: &cli.Streams{Env: testEnv, Err: io.Discard}, Timeout: 30 * time.Second}
+	srv, _, err := f.openServer(s.t.Context())
+	check(err)
+	srv.log = slog.New(slog.NewTextHandler(&s.log, nil))
+	return &caller{t: s.t, handler: srv.newHandler(loopback.Guard{Token: testToken, OverTCP: true})}
+}
+
+// agree lets Alice plan a change, and both approve it.
+func (s *site) agree(change string) (hash string) {
+	s.t.Helper()
+	hash = s.alice.plan(change)
+	s.alice.approve(hash).want("state", "waiting").want("missing", 1)
+	s.bob.approve(hash).want("state", "applied")
+	return hash
+}
+
+// replacement returns the request that replaces the present document.
+func (s *site) replacement(d *govern.Document) string {
+	return toJSON(object{"document": d, "after": s.alice.get(shop).field("last")})
+}
+
+func (s *site) launch(image string) enclave.TEE {
+	return must(must(simworld.At(s.nodes.World, "m", false)).Launch(sim.App(image))).TEE
+}
+
+func (s *site) readSecret(image, name string) (*client.Secret, error) {
+	c := must(s.nodes.Client(s.launch(image)))
+	defer c.Close()
+	return c.Secret(s.t.Context(), "POLICY:"+s.policyID, name)
+}
+
+type object = map[string]any
+
+func toJSON(v any) string { return string(must(json.Marshal(v))) }
+
+func measurement(image string) string { return fmt.Sprintf("%x", sim.App(image).MREnclave()) }
+func allow(image string) string       { return toJSON(object{"allow": "C:" + measurement(image)}) }
+func revoke(image string) string      { return toJSON(object{"revoke": "C:" + measurement(image)}) }
+
+func document(images ...string) *govern.Document {
+	d := &govern.Document{
+		Policy:    "acme/shop",
+		Approvers: govern.Approvers{Threshold: 2, Keys: []string{governtest.New(1).Text(), governtest.New(2).Text()}},
+		Writers:   []string{governtest.New(3).Text()},
+	}
+	for _, image := range images {
+		d.Allow = append(d.Allow, govern.Alternative{SGX: &govern.SGX{Enclave: measurement(image)}})
+	}
+	return d
+}
+
+// caller sends requests to one server. It checks every response against openapi.json.
+type caller struct {
+	t       *testing.T
+	handler http.Handler
+}
+
+// send makes a request with the token. Pairs of a name and a value replace headers.
+func (c *caller) send(method, path, body string, headers ...string) response {
+	c.t.Helper()
+	r := httptest.NewRequestWithContext(c.t.Context(), method, path, strings.NewReader(body))
+	r.Header.Set("Host", "localhost:7420")
+	r.Header.Set("Authorization", "Bearer "+testToken)
+	for i := 0; i < len(headers); i += 2 {
+		r.Header.Set(headers[i], headers[i+1])
+	}
+	r.Host = r.Header.Get("Host")
+	w := httptest.NewRecorder()
+	c.handler.ServeHTTP(w, r)
+	checkAgainstOpenAPI(c.t, r, w)
+	return response{t: c.t, request: fmt.Sprintf("%s %s %.300q %q", method, path, body, headers), body: w.Body.String()}
+}
+
+func (c *caller) get(path string) response        { return c.send(http.MethodGet, path, "") }
+func (c *caller) post(path, body string) response { return c.send(http.MethodPost, path, body) }
+func (c *caller) preview(change string) response  { return c.post(shop+"/plans", change) }
+func (c *caller) approve(hash string) response {
+	return c.post(shop+"/statements/"+hash+"/approve", "")
+}
+func (c *caller) reject(hash string) response { return c.post(shop+"/statements/"+hash+"/reject", "") }
+
+func (c *caller) plan(change string) (hash string) {
+	c.t.Helper()
+	return c.preview(change).want("state", "planned").field("statement")
+}
+
+type response struct {
+	t             *testing.T
+	request, body string
+}
+
+// field prints the value at a path such as "open.0.statement".
+func (r response) field(path string) string {
+	return fmt.Sprint(valueAt(parseJSON(r.body), strings.Split(path, ".")...))
+}
+
+func (r response) want(path string, want any) response {
+	r.t.Helper()
+	if got := r.field(path); got != fmt.Sprint(want) {
+		r.t.Fatalf("%s: %s = %s, want %v:\n%s", r.request, path, got, want, r.body)
+	}
+	return r
+}
+
+func (r response) wantIn(path, part string) response {
+	r.t.Helper()
+	if got := r.field(path); !strings.Contains(got, part) {
+		r.t.Errorf("%s: %s = %s, want it to contain %q", r.request, path, got, part)
+	}
+	return r
+}
+
+// wantProblem compares the status and the code, as in "409 stale".
+func (r response) wantProblem(want string) response {
+	r.t.Helper()
+	if got := r.field("status") + " " + r.field("code"); got != want {
+		r.t.Errorf("%s: %s, want %s:\n%s", r.request, got, want, r.body)
+	}
+	return r
+}
