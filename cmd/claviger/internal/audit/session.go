@@ -133,12 +133,6 @@ func isRegularFile(name string) bool {
 }
 
 func (s *session) signGrant(ctx context.Context, days int) error {
-	return s.signGrantWith(ctx, days, func(ctx context.Context, text []byte) ([]byte, error) {
-		return policy.Sign(ctx, s.cluster.Streams, s.keyFile, text)
-	})
-}
-
-func (s *session) signGrantWith(ctx context.Context, days int, sign func(context.Context, []byte) ([]byte, error)) error {
 	terms := &govern.Statement{
 		Claviger: govern.Label,
 		Kind:     govern.ReadAudit,
@@ -155,7 +149,7 @@ func (s *session) signGrantWith(ctx context.Context, days int, sign func(context
 	if s.grant != nil && s.grant.Statement == string(text) {
 		return nil // do not ask for the passphrase again
 	}
-	signature, err := sign(ctx, text)
+	signature, err := policy.Sign(ctx, s.cluster.Streams, s.keyFile, text)
 	if err != nil {
 		return err
 	}

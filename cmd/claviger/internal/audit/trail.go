@@ -33,10 +33,7 @@ type Trail struct {
 	Policy string // its name or id
 	Now    func() time.Time
 
-	// Sign signs a statement with an approver's key. The statement stays the same for a day, so Sign may cache its result.
-	Sign func(ctx context.Context, statement []byte) (signature []byte, err error)
-
-	// Session replaces Sign for a caller that already has a read statement for the whole team.
+	// Session returns a read statement for the policy's team, and an approver's signature of it.
 	Session func(ctx context.Context, team string) (statement string, signature []byte, err error)
 }
 
@@ -55,21 +52,15 @@ type Pager struct{ session *session }
 // Open looks up the policy, and obtains the signature.
 func (t Trail) Open(ctx context.Context) (*Pager, error) {
 	s := &session{client: t.Client, now: t.Now, which: t.Policy}
-	err := s.fetchPolicy(ctx)
+	if err := s.fetchPolicy(ctx); err != nil {
+		return nil, err
+	}
+	team, _, _ := govern.SplitName(s.policy.Name)
+	statement, signature, err := t.Session(ctx, team)
 	if err != nil {
 		return nil, err
 	}
-	if t.Session != nil {
-		team, _, _ := govern.SplitName(s.policy.Name)
-		s.grant = &grant{}
-		s.grant.Statement, s.grant.Signature, err = t.Session(ctx, team)
-	} else {
-		const days = 1
-		err = s.signGrantWith(ctx, days, t.Sign)
-	}
-	if err != nil {
-		return nil, err
-	}
+	s.grant = &grant{Statement: statement, Signature: signature}
 	return &Pager{s}, nil
 }
 
