@@ -271,7 +271,7 @@ export async function showFunctions() {
 	if (!hosts.length) {
 		updateTile(el('p', 'quiet', 'No function host is configured.'));
 		const flag = el('code', '', '--functions http://ADMIN-ADDRESS');
-		updateSection('hosts', el('p', 'card', 'To see function hosts, their projects and calls, start the command with ', flag, ' for each.'));
+		updateSection('hosts', el('p', 'card', 'No function host is known. The console finds the function hosts of cluster.yaml. For each other one, pass ', flag, '.'));
 		return;
 	}
 

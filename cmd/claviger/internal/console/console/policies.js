@@ -90,7 +90,7 @@ export async function showPolicies() {
 
 	if (!teams.length) {
 		updateSection('policies', el('div', 'card',
-			el('p', '', 'Policies are shown to the members of their team and to their approvers. Start the console with your team and your SSH key:'),
+			el('p', '', 'The cluster lists policies to the members of their team and to their approvers. Start the console with your team and your SSH key:'),
 			codeBlock('claviger console --team TEAM --key ~/.ssh/id_ed25519')));
 		return;
 	}
