@@ -5,7 +5,11 @@ package operate
 import (
 	"os"
 	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/kds/govern"
 )
+
 
 const (
 	needsNoStatement = "no statement grants or revokes a management key"
@@ -36,6 +40,7 @@ var comebacks = []comeback{
 		impossible: map[string]string{rowRetired: isInNoFile, rowDisabled: isInNoFile, rowDomain: isInNoFile, rowAWS: isInNoFile},
 	},
 	adminAPIColumn,
+	{name: "policy apply", play: playPolicyApply, impossible: rowsOutsidePolicyFiles()},
 	// A restore ends by applying cluster.yaml, which revokes node builds and management keys again, but only after the new epoch has opened.
 	{
 		name: "older disks", play: playOlderDisks,
@@ -133,6 +138,32 @@ func playOutdatedCheckout(s *revokedSite) {
 		preview += s.previewAndSign(firstRecipients, byOperators)
 	}
 	s.judge(preview, s.rows...)
+}
+
+func rowsOutsidePolicyFiles() map[string]string {
+	reasons := map[string]string{}
+	for _, row := range revocables {
+		if row.site != policySite || row.name == rowManagementKey {
+			reasons[row.name] = "it is no part of a policy"
+		}
+	}
+	return reasons
+}
+
+// playPolicyApply applies the policy's file from just before each removal, so that one row's refusal cannot hide another's fault.
+// The file has an edit of its own, and so equals no earlier document.
+func playPolicyApply(s *revokedSite) {
+	must(s.t, os.Mkdir(s.path("policies"), 0o700))
+	for _, row := range s.rows {
+		d := s.policyState().Document
+		d.Keys = []govern.KeyRule{{Name: "*"}, {Name: s.newName()}}
+		text, err := policy.DocumentText(d)
+		must(s.t, err)
+		s.write("policies/shop.yaml", string(text))
+		s.takeAway(row)
+		s.succeeds("policy apply @policies"+byOtherApprovers, "would undo a later change")
+		s.judge("", row)
+	}
 }
 
 func (s *revokedSite) previewAndSign(line, keys string) (preview string) {
