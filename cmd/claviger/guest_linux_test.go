@@ -107,7 +107,7 @@ func TestDisablingAVersionRevealsAnUnknownHolder(t *testing.T) {
 	says(s.approve(1, "key", "retire", "acme/orders", "--key-version", "1", "--gone", "named:db"), "needed by asked:db@")
 	s.say("Erin enables the version again, and the job has its data.")
 	s.approve(0, "key", "enable", "acme/orders")
-	says(s.approve(1, "key", "enable", "acme/orders"), "no version of acme/orders is disabled")
+	says(s.approve(0, "key", "enable", "acme/orders"), "no version of acme/orders is disabled")
 	says(program(0, "m2", "db=k,format=hex,version=1.1", "read.sh"), "4 apples, 2 pears")
 	says(s.run(0, append([]string{"policy", "history", "acme/orders"}, s.on...)...), "disable-keys", "enable-keys")
 	s.tell("a", "approvers have disabled keys")
