@@ -208,9 +208,7 @@ func checkNotOutdated(history []govern.Event, d *govern.Document) (remarks []str
 	restored = append(restored, warnOfRemovedSigners(history, d)...)
 
 	isEarlier := slices.ContainsFunc(history, func(e govern.Event) bool { return SameDocument(e.Document, d) })
-	reduced := *current
-	removalsOf(current, d).applyTo(&reduced)
-	if len(restored) == 0 && isEarlier && !SameDocument(&reduced, d) {
+	if len(restored) == 0 && restoresSetting(history, d) {
 		restored = govern.Differences(current, d)
 	}
 	if len(restored) > 0 {
@@ -222,6 +220,24 @@ func checkNotOutdated(history []govern.Event, d *govern.Document) (remarks []str
 		remarks = append(remarks, "WARNING: the file equals an earlier version of the policy. Check that your checkout is up to date")
 	}
 	return remarks, nil
+}
+
+// restoresSetting reports whether d changes a setting back to an earlier value. It compares each setting separately, because an
+// outdated file may have new edits too, such as the next release's build.
+func restoresSetting(history []govern.Event, d *govern.Document) bool {
+	current := settingsOf(govern.InForce(history))
+	for i, value := range settingsOf(d) {
+		hadValue := func(e govern.Event) bool { return e.Document != nil && settingsOf(e.Document)[i] == value }
+		if value != current[i] && slices.ContainsFunc(history, hadValue) {
+			return true
+		}
+	}
+	return false
+}
+
+// settingsOf returns what a change can reverse in a document, apart from its builds, approvers and writers.
+func settingsOf(d *govern.Document) []string {
+	return []string{jsonText(d.Approvers.Threshold), jsonText(d.Keys), d.Freshness, jsonText(d.Limits), jsonText(d.Certificates)}
 }
 
 // warnOfFormerEntries finds the entries that d restores although they were removed or edited, for example to require newer firmware.

@@ -49,6 +49,8 @@ func TestApplyDoesNotUndoLaterChanges(t *testing.T) {
 		"approver":  {strings.Replace(plain, "[", fmt.Sprintf("[%q, ", governtest.New(3).Text()), 1), plain, "REMOVED approver"},
 		"firmware":  {plain, plain + "    tcb: {accept: [UpToDate]}\n", "removed or edited"},
 		"threshold": {strings.Replace(plain, "threshold: 2", "threshold: 1", 1), plain, "need 1 of 2"},
+		"key names": {plain, plain + "keys: [{name: db}]\n", "has keys"},
+		"freshness": {plain + "freshness: key\n", plain, "may be as old"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onSite(t, func(s *site) {
@@ -57,6 +59,12 @@ func TestApplyDoesNotUndoLaterChanges(t *testing.T) {
 				s.write("later.yaml", c.later)
 				s.expect(0, "policy propose later.yaml"+bothKeys)
 				s.expect(1, applyFolder+bothKeys+" --json", `"reason":"outdated"`, c.want)
+
+				withNextBuild := strings.NewReplacer("allow:\n", "allow:\n  - sgx: {enclave: "+strings.TrimPrefix(buildOf("next"), "C:")+"}\n")
+				s.write("policies/shop.yaml", withNextBuild.Replace(c.earlier))
+				s.expect(1, applyFolder+bothKeys+" --json", `"reason":"outdated"`, c.want)
+				s.write("policies/shop.yaml", withNextBuild.Replace(c.later))
+				s.expect(0, applyFolder+bothKeys, "1 applied")
 			})
 		})
 	}
