@@ -264,6 +264,15 @@ func (s *Session) joinEqualProposal(v *connect.View, p *Plan) error {
 		if startsAgain || st.Expired(v.Target.Now()) || !hasSameEffect(*st, *p.Parsed) {
 			continue
 		}
+		// A proposer can withdraw a proposal with all its signatures. A stolen key must not get that power over its own removal.
+		signers, err := signersOf([]byte(open.Statement), open.Signatures)
+		if err != nil {
+			return err
+		}
+		staysApprover := func(key govern.Key) bool { return isApprover(cmp.Or(st.Document, p.InForce), key) }
+		if !slices.ContainsFunc(signers, staysApprover) {
+			continue
+		}
 		p.Says = append(p.Says, "this is the equal proposal that is already waiting, and is valid until "+st.Expires)
 		p.setWaiting(&open)
 		return p.setStatement(st)

@@ -9,6 +9,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
 func TestAlreadySoSucceeds(t *testing.T) {
@@ -29,6 +30,21 @@ func TestEqualProposalsMeet(t *testing.T) {
 		allow := "policy allow acme/shop " + buildOf("next")
 		s.expect(0, allow+" --key alice"+s.expiresIn(3), "still needed: 1")
 		s.expect(0, allow+" --key bob"+s.expiresIn(4), "already waiting", "has been applied")
+	})
+}
+
+func TestStolenKeyCannotWithdrawItsOwnRemoval(t *testing.T) {
+	onSite(t, func(s *site) {
+		withoutMallory := strings.NewReplacer("threshold: 2", "threshold: 3", "[", `["`+governtest.New(4).Text()+`", `).Replace(policyText("shop"))
+		s.write("policies/shop.yaml", withoutMallory)
+		s.write("four.yaml", strings.Replace(withoutMallory, "[", `["`+governtest.New(3).Text()+`", `, 1))
+		s.expect(0, "policy propose four.yaml"+bothKeys, "has been applied")
+
+		const removeMallory = "policy propose policies/shop.yaml"
+		bait := s.apply(4, "--key mallory"+s.expiresIn(3)).Policies[0].Statement
+		s.expect(0, removeMallory+" --key alice"+s.expiresIn(4))
+		s.expect(0, "policy reject acme/shop --key mallory --proposal "+bait)
+		s.expect(0, removeMallory+" --key bob", "already waiting", "still needed: 1")
 	})
 }
 
