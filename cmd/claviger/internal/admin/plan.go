@@ -151,6 +151,10 @@ func (s *Session) Plan(ctx context.Context, change Change) (*Plan, error) {
 		return nil, withCode(err)
 	}
 	s.listLosses(ctx, p)
+	if p.Parsed.Kind == govern.Change && narrowsKeyRules(p.InForce, p.Document) {
+		p.LosesIncomplete = true
+		p.Says = append(p.Says, KeyRulesCaution)
+	}
 	return p, nil
 }
 

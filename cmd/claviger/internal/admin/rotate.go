@@ -22,6 +22,9 @@ func Rotate(which string, r Rotation) Change {
 	return changeKeys(which, govern.RotateKeys, func(st *keyStep) error {
 		st.Counter = cmp.Or(r.Version.Counter, st.policy.Counter+1)
 		st.Generation = r.Version.Generation
+		if st.Counter == st.policy.Counter && st.Generation == 0 {
+			return st.alreadySo("version %d is already the current one; to create another, leave out --key-version", st.Counter)
+		}
 		// Naming a version that already exists is a request to change its root.
 		if st.Counter <= st.policy.Counter {
 			return st.checkRootChange(r.Holders, r.ChangeKeysUnsafe)

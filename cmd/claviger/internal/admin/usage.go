@@ -52,6 +52,20 @@ type Trial struct {
 
 	New     bool     `json:"new,omitempty"`     // the policy does not exist yet
 	Missing []string `json:"missing,omitempty"` // the slots of the nodes that did not answer, whose workloads are not listed
+
+	NarrowsKeys bool `json:"narrows_keys,omitempty"` // see KeyRulesCaution
+}
+
+// KeyRulesCaution explains why the losses of a change to the key rules cannot be listed.
+const KeyRulesCaution = "a workload that stays allowed may still lose a key under the new key rules, which this preview does not evaluate; " +
+	"'claviger audit' shows the keys in use"
+
+// narrowsKeyRules reports whether d may refuse a key name or purpose that old allows. A document without rules allows all.
+func narrowsKeyRules(old, d *govern.Document) bool {
+	isDropped := func(rule govern.KeyRule) bool {
+		return !slices.ContainsFunc(d.Keys, func(other govern.KeyRule) bool { return reflect.DeepEqual(rule, other) })
+	}
+	return len(d.Keys) > 0 && (len(old.Keys) == 0 || slices.ContainsFunc(old.Keys, isDropped))
 }
 
 // Try evaluates a document against the workloads that use the policy of its name.
@@ -65,7 +79,13 @@ func (r *Reader) Try(ctx context.Context, d *govern.Document) (*Trial, error) {
 	if err != nil {
 		return nil, err
 	}
-	return TrialOf(d.Policy, u), nil
+	history, err := govern.Trace(p)
+	if err != nil {
+		return nil, err
+	}
+	t := TrialOf(d.Policy, u)
+	t.NarrowsKeys = narrowsKeyRules(govern.InForce(history), d)
+	return t, nil
 }
 
 // TrialOf groups the workloads in u by whether they would lose, gain or keep access.

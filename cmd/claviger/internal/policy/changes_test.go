@@ -9,6 +9,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
@@ -64,6 +65,18 @@ func TestEveryChangeShowsWhoLosesAccess(t *testing.T) {
 	})
 }
 
+func TestNarrowerKeyRulesAreNotCalledHarmless(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.check(s.obtainKey("old"))
+		const dryRun = "policy dry-run policies/shop.yaml --key alice --fail-on-loss"
+		s.write("policies/shop.yaml", policyText("shop", "old", "new")+"keys: [{name: other}]\n")
+		s.expect(1, dryRun, "NOT CHECKED")
+		s.expect(0, applyFolder+bothKeys+" --json", `"loses_incomplete":true`, "may still lose a key")
+		s.write("policies/shop.yaml", policyText("shop", "old", "new")+"keys: [{name: other}, {name: db}]\n")
+		s.expect(0, dryRun)
+	})
+}
+
 func TestMistakesAreExplained(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.write("other.yaml", strings.Replace(policyText("web"), "acme", "other", 1))
@@ -100,6 +113,9 @@ func TestAnOldPlanIsCheckedAgain(t *testing.T) {
 		second := plan(rotate)
 		if second.Current.Counter != 2 {
 			s.t.Errorf("key version after approving one rotation twice = %d, want 2", second.Current.Counter)
+		}
+		if again := plan(admin.Rotate("acme/shop", admin.Rotation{Version: api.Version{Counter: 2}})); again.State != admin.Unchanged {
+			s.t.Errorf("state of a rotation to the current version = %s, want unchanged", again.State)
 		}
 		expectStale(session.Approve(ctx, overtaken))
 		expectStale(session.Plan(ctx, admin.Replace("acme/shop", overtaken.Document, overtaken.Current.Last)))

@@ -44,6 +44,9 @@ remember only the requests since they started, so also check 'claviger key inven
 			if failOnLoss && (len(t.Lose) > 0 || len(t.Missing) > 0) {
 				return errors.New("a workload would lose access, or a node did not answer")
 			}
+			if failOnLoss && t.NarrowsKeys && len(t.Keep) > 0 {
+				return errors.New("a workload may lose a key under the new key rules")
+			}
 			return nil
 		},
 	}
@@ -73,6 +76,9 @@ func writeTrial(w io.Writer, t *admin.Trial) {
 	}
 	if len(t.Missing) > 0 {
 		table.Add("NO ANSWER", "from %s: workloads that obtained keys there may also lose access", strings.Join(t.Missing, ", "))
+	}
+	if t.NarrowsKeys {
+		table.Add("NOT CHECKED", "%s", admin.KeyRulesCaution)
 	}
 	workloads := len(t.Lose) + len(t.Gain) + len(t.Keep)
 	if workloads == 0 && len(t.Missing) == 0 {
