@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -103,7 +103,7 @@ func blockedFindings(p *api.Policy, holders []api.PolicyHolder) (all []finding) 
 		}
 		who := fmt.Sprintf("%s:%s, %s, last refused at %s; ", h.Kind, h.Name, clusterstatus.BuildText(*h.Build), h.Time.Format(time.RFC3339))
 		if h.Wanted != nil {
-			lost.For = append(lost.For, who+policy.WantedText(h.Wanted))
+			lost.For = append(lost.For, who+admin.WantedText(h.Wanted))
 		} else if h.Counter <= p.Disabled { // the record of the refusal remains after 'key enable'
 			disabled.For = append(disabled.For, fmt.Sprintf("%sit needs version %d", who, h.Counter))
 		}

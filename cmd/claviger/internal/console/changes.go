@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -19,7 +19,7 @@ type pendingChange struct {
 }
 
 // changesOf returns the open statements in a policy's history, each with the approvers who can still sign it.
-func changesOf(life *policy.Life) (all []pendingChange) {
+func changesOf(life *admin.Life) (all []pendingChange) {
 	if life.Document == nil {
 		return nil
 	}

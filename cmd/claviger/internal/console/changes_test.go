@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -33,7 +33,7 @@ func TestChangesOf(t *testing.T) {
 			"statement": "9f", "says": []string{"raises min_svn"}, "signed": []string{"(" + prints[1] + ") (" + prints[0] + ")"}, "rejected": []string{prints[2]},
 		}},
 	})
-	var life policy.Life
+	var life admin.Life
 	if err == nil {
 		err = json.Unmarshal(raw, &life)
 	}
@@ -54,7 +54,7 @@ func TestChangesOf(t *testing.T) {
 	if w := changesOf(&life)[0].toFinding(); w.Command != "claviger policy registers acme/orders --accept-all BACKUP --key YOUR_KEY" {
 		t.Errorf("%+v", w)
 	}
-	if got := changesOf(&policy.Life{}); got != nil {
+	if got := changesOf(&admin.Life{}); got != nil {
 		t.Errorf("of nothing: %+v", got)
 	}
 }

@@ -17,10 +17,10 @@ import (
 
 	"github.com/gorilla/mux"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/secret"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -29,7 +29,7 @@ import (
 
 // consoleReader collects the data that the page shows. Its get methods serve the routes below /data/.
 type consoleReader struct {
-	policy.Reader
+	admin.Reader
 	teams        []string
 	hosts, nodes *adminClient
 	names        map[string]string // of projects, by id; empty without --deployment
@@ -72,7 +72,7 @@ func newConsoleReader(s *cli.Streams, f *consoleFlags) (*consoleReader, error) {
 	silent := *s
 	silent.Err = io.Discard
 	r := &consoleReader{
-		Reader:  policy.Reader{Streams: s, Cluster: f.cluster, Key: f.key},
+		Reader:  admin.Reader{Streams: s, Cluster: f.cluster, Key: f.key},
 		teams:   f.teams,
 		hosts:   hosts,
 		nodes:   nodes,
@@ -270,11 +270,11 @@ func (r *consoleReader) readChanges(ctx context.Context, open []string) (all []p
 	}
 	err = r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		for _, name := range open {
-			p, events, err := policy.Inspect(ctx, v, name)
+			p, events, err := admin.Inspect(ctx, v, name)
 			if err != nil {
 				return err
 			}
-			life, err := policy.LifeOf(&p, events, v.Now.Level)
+			life, err := admin.LifeOf(&p, events, v.Now.Level)
 			if err != nil {
 				return err
 			}
@@ -290,25 +290,25 @@ func (r *consoleReader) getPolicy(req *http.Request) (any, error) {
 	vars := mux.Vars(req)
 	which := vars["team"] + "/" + vars["name"]
 	out := struct {
-		Policy  *policy.Life             `json:"policy"`
-		Effects map[string]*policy.Trial `json:"effects"` // by statement
-		Problem string                   `json:"effects_problem,omitempty"`
+		Policy  *admin.Life             `json:"policy"`
+		Effects map[string]*admin.Trial `json:"effects"` // by statement
+		Problem string                  `json:"effects_problem,omitempty"`
 
 		SameCluster string `json:"same_cluster"` // flags for the commands on the page
 
-		Inventory        *policy.Inventory `json:"inventory,omitempty"`
-		InventoryProblem string            `json:"inventory_problem,omitempty"`
-		Secrets          *secret.Overview  `json:"secrets,omitempty"`
-		SecretsProblem   string            `json:"secrets_problem,omitempty"`
-	}{Effects: map[string]*policy.Trial{}, SameCluster: r.Cluster.SameCluster()}
+		Inventory        *admin.Inventory `json:"inventory,omitempty"`
+		InventoryProblem string           `json:"inventory_problem,omitempty"`
+		Secrets          *secret.Overview `json:"secrets,omitempty"`
+		SecretsProblem   string           `json:"secrets_problem,omitempty"`
+	}{Effects: map[string]*admin.Trial{}, SameCluster: r.Cluster.SameCluster()}
 	var p api.Policy
 	err := r.Cluster.Believe(req.Context(), func(ctx context.Context, v *connect.View) error {
-		found, events, err := policy.Inspect(ctx, v, which)
+		found, events, err := admin.Inspect(ctx, v, which)
 		if err != nil {
 			return err
 		}
 		p = found
-		out.Policy, err = policy.LifeOf(&p, events, v.Now.Level)
+		out.Policy, err = admin.LifeOf(&p, events, v.Now.Level)
 		return err
 	})
 	if err != nil {
@@ -359,7 +359,7 @@ var errNoKey = errors.New("only approvers can see who would gain or lose access:
 
 // tryProposal returns which workloads would gain or lose access through a proposal. It returns nil for a proposal that
 // contains no policy document.
-func (r *consoleReader) tryProposal(ctx context.Context, p *api.Policy, open api.PolicyProposal) (*policy.Trial, error) {
+func (r *consoleReader) tryProposal(ctx context.Context, p *api.Policy, open api.PolicyProposal) (*admin.Trial, error) {
 	st, err := govern.Parse([]byte(open.Statement))
 	if err != nil || st.Document == nil {
 		return nil, err
@@ -371,5 +371,5 @@ func (r *consoleReader) tryProposal(ctx context.Context, p *api.Policy, open api
 	if err != nil {
 		return nil, err
 	}
-	return policy.TrialOf(p.Name, u), nil
+	return admin.TrialOf(p.Name, u), nil
 }

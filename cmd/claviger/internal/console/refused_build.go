@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -52,7 +52,7 @@ func (r *consoleReader) explainPolicies(ctx context.Context, lists ...[]event) {
 	}
 	_ = r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		for id, events := range eventsByPolicy {
-			p, history, err := policy.Inspect(ctx, v, id)
+			p, history, err := admin.Inspect(ctx, v, id)
 			if err != nil || p.ID.String() != id {
 				continue
 			}

@@ -17,6 +17,7 @@ import (
 	"github.com/hiddeco/sshsig"
 	"golang.org/x/crypto/ssh"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
@@ -136,7 +137,7 @@ func createApprover(name string) (ssh.Signer, error) {
 // makeDevPolicy creates the named policy on the cluster of 'claviger dev', and returns its ID. It signs and submits the given
 // text of the creating statement. If the policy exists already and has the same approver, it returns that policy's ID.
 func makeDevPolicy(ctx context.Context, v *connect.View, s *cli.Streams, operator string, approver ssh.Signer, text []byte, name string) (api.ID, error) {
-	p, events, err := policy.Inspect(ctx, v, name)
+	p, events, err := admin.Inspect(ctx, v, name)
 	if err == nil {
 		if _, ours := govern.InForce(events).Approvers.Find(approver.PublicKey().Marshal()); !ours {
 			return p.ID, cli.Usagef("the policy %s already exists with other approvers: use it with --policy POLICY:%s, or choose another app name", name, p.ID)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
@@ -70,7 +71,7 @@ func (t sealTemplate) pinPolicy(ctx context.Context, s *cli.Streams, pinned *clu
 		}
 	}
 	err = a.flags.Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		p, _, err := policy.Inspect(ctx, v, a.policy)
+		p, _, err := admin.Inspect(ctx, v, a.policy)
 		if err != nil {
 			return connect.Unreached(err)
 		}

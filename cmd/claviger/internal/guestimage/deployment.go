@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/secret"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/container"
@@ -101,7 +101,7 @@ func (b *buildFlags) readClusterFile() ([]byte, error) {
 // askCluster looks up the policy, and with --key also the names of its secrets.
 func (b *buildFlags) askCluster(ctx context.Context, d *deployment) error {
 	err := b.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		p, events, err := policy.Inspect(ctx, v, b.policy)
+		p, events, err := admin.Inspect(ctx, v, b.policy)
 		if err != nil {
 			return connect.Unreached(err)
 		}
@@ -116,7 +116,7 @@ func (b *buildFlags) askCluster(ctx context.Context, d *deployment) error {
 	if err != nil || b.key == "" {
 		return err
 	}
-	overview, err := secret.OverviewOf(ctx, &policy.Reader{Streams: b.s, Cluster: b.cluster, Key: b.key}, d.name)
+	overview, err := secret.OverviewOf(ctx, &admin.Reader{Streams: b.s, Cluster: b.cluster, Key: b.key}, d.name)
 	if err != nil {
 		return err
 	}

@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/dev"
-	policycmd "github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/remedy"
@@ -23,7 +23,7 @@ const devMachine = "vm" // as in deploy/image/dev/usr/lib/claviger/simulate
 // rules itself, because a request to the cluster would appear in the audit trail.
 func (u *upFlags) checkBuild(ctx context.Context, v *connect.View, approver string) error {
 	name := dev.DevPolicy(u.name)
-	_, events, err := policycmd.Inspect(ctx, v, name)
+	_, events, err := admin.Inspect(ctx, v, name)
 	if err != nil {
 		return connect.Unreached(err)
 	}

@@ -6,9 +6,9 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/dev"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 )
 
 const devTimeout = 30 * time.Second
@@ -33,7 +33,7 @@ func (u *upFlags) prepareCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	reader := &policy.Reader{Streams: u.s, Cluster: *cluster, Key: approver}
+	reader := &admin.Reader{Streams: u.s, Cluster: *cluster, Key: approver}
 	for _, secret := range secrets {
 		path := dev.DevPolicy(u.name) + "/" + secret.Name
 		err := cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {

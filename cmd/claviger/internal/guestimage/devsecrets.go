@@ -9,11 +9,11 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/compose"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/dev"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/secret"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -21,7 +21,7 @@ import (
 // updateSecret stores a secret if its local value differs from the one that 'guest up' stored last. A value from 'claviger secret put'
 // therefore stays until then. Only a guest can read a secret, so a file beside the simulator's world records a hash of the value.
 // A secret that has been deleted is stored again.
-func (u *upFlags) updateSecret(ctx context.Context, v *connect.View, approver *policy.Reader, secret compose.SecretValue) error {
+func (u *upFlags) updateSecret(ctx context.Context, v *connect.View, approver *admin.Reader, secret compose.SecretValue) error {
 	p, err := v.Client.Policy(ctx, dev.DevPolicy(u.name))
 	if err != nil {
 		return err
@@ -50,7 +50,7 @@ func (u *upFlags) updateSecret(ctx context.Context, v *connect.View, approver *p
 	if err != nil {
 		return err
 	}
-	signature, err := policy.Sign(ctx, u.s, approver.Key, []byte(write.Statement))
+	signature, err := admin.Sign(ctx, u.s, approver.Key, []byte(write.Statement))
 	if err != nil {
 		return err
 	}
@@ -63,7 +63,7 @@ func (u *upFlags) updateSecret(ctx context.Context, v *connect.View, approver *p
 	return files.ReplaceBelow(dir, record, []byte(stamp))
 }
 
-func (u *upFlags) clusterHasSecret(ctx context.Context, approver *policy.Reader, name string) (bool, error) {
+func (u *upFlags) clusterHasSecret(ctx context.Context, approver *admin.Reader, name string) (bool, error) {
 	overview, err := secret.OverviewOf(ctx, approver, dev.DevPolicy(u.name))
 	if err != nil {
 		return false, err

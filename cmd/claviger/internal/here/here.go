@@ -19,6 +19,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	policycmd "github.com/claviger/claviger/cmd/claviger/internal/policy"
@@ -334,7 +335,7 @@ func (v *findings) addConstraints(q *attest.Quote, kernelHashes, withRTMR0 bool)
 	v.Constraint = c.String()
 	v.Policy = policyLines(c)
 	v.vm = q.SGX() == nil && !v.tee.OnAWS()
-	v.milan = policycmd.OnMilan(c)
+	v.milan = admin.OnMilan(c)
 	if c, signed := policycmd.BySigner(q); signed {
 		v.BySigner = &broadConstraint{Constraint: c.String(), Policy: policyLines(c), Trust: policycmd.SignerTrust}
 	}
@@ -353,7 +354,7 @@ func (v *findings) addFirmwareOnlyConstraint(q *attest.Quote) {
 	if err != nil {
 		return
 	}
-	v.milan = policycmd.OnMilan(exact)
+	v.milan = admin.OnMilan(exact)
 	v.FirmwareOnly = &broadConstraint{Constraint: strings.Replace(exact.String(), "KERNEL_HASHES", "FIRMWARE_ONLY_UNSAFE", 1), Trust: firmwareTrust}
 	if c, err := policy.ParseConstraint(v.FirmwareOnly.Constraint); err == nil { // parsing yields the canonical form
 		v.FirmwareOnly.Constraint = c.String()
@@ -425,7 +426,7 @@ func (v *findings) printText(w io.Writer) {
 		table.Add("verified", "NO: %s", v.Problem)
 	}
 	if v.milan {
-		table.Add("processor", "AMD's Milan, which the lines below accept. %s", policycmd.MilanTrust)
+		table.Add("processor", "AMD's Milan, which the lines below accept. %s", admin.MilanTrust)
 	}
 	if v.Azure != nil {
 		v.Azure.addRows(&table)

@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/measure"
 	amd "github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	policycmd "github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -255,10 +256,10 @@ func (f *flags) predictLogToPhase(s *cli.Streams, image string) (*measure.Log, e
 // processorTokens returns the constraint tokens for AMD's processors, and adds a note to v on whether they accept Milan.
 func (v *view) processorTokens(onMilan bool) []string {
 	if onMilan {
-		v.Processor = "the evidence is from AMD's Milan, which the constraint accepts. " + policycmd.MilanTrust
+		v.Processor = "the evidence is from AMD's Milan, which the constraint accepts. " + admin.MilanTrust
 		return []string{"AMDCPU:milan"}
 	}
-	v.Processor = "Genoa and Turin. For Milan add AMDCPU:milan. " + policycmd.MilanTrust
+	v.Processor = "Genoa and Turin. For Milan add AMDCPU:milan. " + admin.MilanTrust
 	return []string{"AMDCPU:genoa", "AMDCPU:turin"}
 }
 

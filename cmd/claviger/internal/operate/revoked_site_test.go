@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/key"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
@@ -163,7 +164,7 @@ func (s *revokedSite) decode(result any, line string) {
 	must(s.t, json.Unmarshal([]byte(s.do(line+" --json")), result))
 }
 
-func (s *revokedSite) policyState() (life policy.Life) {
+func (s *revokedSite) policyState() (life admin.Life) {
 	s.decode(&life, "policy show acme/shop")
 	return life
 }

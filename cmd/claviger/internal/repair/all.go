@@ -8,10 +8,10 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -157,7 +157,7 @@ func (r *policyRepair) checkUnopenedStores() error {
 }
 
 func (r *policyRepair) readHistory(ctx context.Context, v *connect.View) error {
-	p, err := policy.Find(ctx, v, r.report.Policy.String())
+	p, err := admin.Find(ctx, v, r.report.Policy.String())
 	if err != nil {
 		return err
 	}

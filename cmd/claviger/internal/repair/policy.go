@@ -10,11 +10,11 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -91,7 +91,7 @@ func (c *command) planSteps(h *plan.History) ([]plan.Step, error) {
 	if err != nil {
 		return nil, err
 	}
-	lastDay, _ := policy.LastDay(c.cluster.Now(), "") // the default cannot fail
+	lastDay, _ := admin.LastDay(c.cluster.Now(), "") // the default cannot fail
 	if err := h.Link(steps, c.cluster.Now(), lastDay); err != nil {
 		return nil, err
 	}
@@ -109,7 +109,7 @@ func (c *command) listEndedProposals(h *plan.History, steps []plan.Step) error {
 	if len(h.Policy.Open) == 0 {
 		return nil
 	}
-	waiting, err := policy.WaitingOf(h.Policy, c.cluster.Now())
+	waiting, err := admin.WaitingOf(h.Policy, c.cluster.Now())
 	if err != nil {
 		return err
 	}
@@ -117,7 +117,7 @@ func (c *command) listEndedProposals(h *plan.History, steps []plan.Step) error {
 		if step.Kind == govern.ConfirmRegisters { // it is sent only with all its signatures, and then ends nothing
 			continue
 		}
-		c.report.Steps[i].Ends, err = waiting.Check(&step.Statement, nil, policy.RefuseEnding)
+		c.report.Steps[i].Ends, err = waiting.Check(&step.Statement, nil, admin.RefuseEnding)
 		if err != nil {
 			return err
 		}
@@ -193,7 +193,7 @@ func (c *command) readProgress(ctx context.Context, v *connect.View) error {
 	c.report.unopened = unopened
 	c.report.Unconfirmed = unopened.Pending
 	c.report.UnopenedStores = unopened.Stores
-	c.loss, err = policy.OpenLoss(ctx, v, c.report.Policy)
+	c.loss, err = admin.OpenLoss(ctx, v, c.report.Policy)
 	if err != nil {
 		return err
 	}
@@ -260,7 +260,7 @@ func (c *command) answerConflict(text string) (govern.Statement, error) {
 	}
 	// Usage is nil unless an approver runs the command, and only an approver can sign the move.
 	if usage := c.options.Usage; usage != nil {
-		if err := policy.CheckFunctionKeys(&st, usage.Holders); err != nil {
+		if err := admin.CheckFunctionKeys(&st, usage.Holders); err != nil {
 			return st, err
 		}
 	}
@@ -347,7 +347,7 @@ func (c *command) addSignatures(ctx context.Context, step plan.Step) (added bool
 		return false, err
 	}
 	for _, name := range c.keys {
-		signature, err := policy.Sign(ctx, c.s, name, step.Text)
+		signature, err := admin.Sign(ctx, c.s, name, step.Text)
 		if err != nil {
 			return false, err
 		}
@@ -420,7 +420,7 @@ func (c *command) submitSteps(ctx context.Context, steps []plan.Step) error {
 		}
 
 		// Save the history even after a failure, because the earlier steps were applied.
-		policy.SaveHistory(ctx, c.s, v, journal.Paths(c.keys...), at, c.report.Policy)
+		admin.SaveHistory(ctx, c.s, v, journal.Paths(c.keys...), at, c.report.Policy)
 		if failed != nil {
 			return failed
 		}

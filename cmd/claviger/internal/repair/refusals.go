@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
@@ -29,7 +29,7 @@ func (c *command) reportedRefusals(p *api.Policy, repaired *plan.Plan) (tasks []
 		if h.Wanted.Counter <= p.Retired || isRevoked(repaired.Document, usage, h.Build) {
 			continue
 		}
-		name := policy.RefusedKeyName(&h)
+		name := admin.RefusedKeyName(&h)
 		task := plan.Task{Kind: "refusal", Name: name, Says: []string{fmt.Sprintf("the key %s was refused to %s", name, clusterstatus.BuildText(*h.Build))}}
 		var open bool
 		if h.Wanted.Reason == api.WantedConflict {
@@ -67,7 +67,7 @@ func (c *command) adviseOnConflict(task *plan.Task, p *api.Policy, w *api.Wanted
 		return true
 	}
 
-	task.Says = append(task.Says, policy.WantedText(w))
+	task.Says = append(task.Says, admin.WantedText(w))
 	if isPinned {
 		task.Says = append(task.Says, "the cluster has version "+workloadkeys.VersionText(pinned))
 	}
@@ -116,7 +116,7 @@ func (c *command) candidatesOf(p *api.Policy, w *api.Wanted, pinned api.Version)
 func (c *command) isContradicted(name string, w *api.Wanted) bool {
 	usage := c.options.Usage
 	return usage.MoreHolders > 0 || slices.ContainsFunc(usage.Holders, func(h api.PolicyHolder) bool {
-		if h.Wanted == nil || h.Wanted.Reason != api.WantedConflict || policy.RefusedKeyName(&h) != name {
+		if h.Wanted == nil || h.Wanted.Reason != api.WantedConflict || admin.RefusedKeyName(&h) != name {
 			return false
 		}
 		return *h.Wanted != *w
@@ -126,7 +126,7 @@ func (c *command) isContradicted(name string, w *api.Wanted) bool {
 // adviseOnRotation completes the task for a version that the cluster does not have, or derives from another root. It reports
 // whether the task is still open. It suggests a command only for the next version, and only if the report names its root.
 func (c *command) adviseOnRotation(task *plan.Task, p *api.Policy, repaired *plan.Plan, w *api.Wanted) (open bool) {
-	task.Says = append(task.Says, policy.WantedText(w))
+	task.Says = append(task.Says, admin.WantedText(w))
 	hasRoot := w.Generation <= c.clusterState.Generation && (w.Root.IsZero() || slices.Contains(c.clusterState.GenerationIDs, w.Root))
 	if !hasRoot {
 		task.Says = append(task.Says, "the cluster lacks this root: recover again with the roots-*.wrapped that has it")

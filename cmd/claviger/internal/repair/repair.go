@@ -12,10 +12,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -34,7 +34,7 @@ type command struct {
 	allStarted, handoverUnsafe     bool
 	all                            bool
 
-	reader       *policy.Reader // signs reads with the first --key; nil without one
+	reader       *admin.Reader // signs reads with the first --key; nil without one
 	journalFiles []*journalFile
 	coverage     *coverage
 	threshold    int             // the approval threshold of the repaired policy
@@ -143,7 +143,7 @@ func (c *command) run(ctx context.Context, args []string) error {
 		return err
 	}
 	if len(c.keys) > 0 {
-		c.reader = &policy.Reader{Streams: c.s, Cluster: c.cluster, Key: c.keys[0]}
+		c.reader = &admin.Reader{Streams: c.s, Cluster: c.cluster, Key: c.keys[0]}
 	}
 
 	var history *plan.History
@@ -184,7 +184,7 @@ func (c *command) run(ctx context.Context, args []string) error {
 
 // checkNameTaken notes in the report whether another policy has taken the name since the loss.
 func (c *command) checkNameTaken(ctx context.Context, v *connect.View, history *plan.History) error {
-	named, err := policy.Find(ctx, v, history.Policy.Name)
+	named, err := admin.Find(ctx, v, history.Policy.Name)
 	c.report.NameTaken = named != nil && named.ID != history.Policy.ID
 	return err
 }
@@ -256,7 +256,7 @@ func (c *command) findHistory(ctx context.Context, v *connect.View, which string
 		return nil, cli.Usagef("several policies were called %s; specify the one that your workloads pin by its id: %v", which, ids)
 	}
 
-	p, err := policy.Find(ctx, v, ids[0].String())
+	p, err := admin.Find(ctx, v, ids[0].String())
 	if err != nil {
 		return nil, err
 	}
@@ -317,7 +317,7 @@ func (c *command) surveyPolicy(ctx context.Context, v *connect.View, h *plan.His
 		if !h.Exists {
 			return nil
 		}
-		loss, err := policy.OpenLoss(ctx, v, h.Policy.ID)
+		loss, err := admin.OpenLoss(ctx, v, h.Policy.ID)
 		if err != nil {
 			return err
 		}

@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
-	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -59,12 +59,12 @@ func (r *report) appliedSteps() (done int) {
 }
 
 type stepReport struct {
-	ID      api.ID          `json:"id,omitzero"`
-	Kind    govern.Kind     `json:"kind"`
-	Says    []string        `json:"says"`
-	Ends    []policy.Ending `json:"ends,omitempty"` // the waiting proposals that the step ends
-	Done    bool            `json:"done"`
-	Missing int             `json:"missing,omitempty"` // the number of signatures still needed
+	ID      api.ID         `json:"id,omitzero"`
+	Kind    govern.Kind    `json:"kind"`
+	Says    []string       `json:"says"`
+	Ends    []admin.Ending `json:"ends,omitempty"` // the waiting proposals that the step ends
+	Done    bool           `json:"done"`
+	Missing int            `json:"missing,omitempty"` // the number of signatures still needed
 
 	endsRepair bool // this is the statement of --all-started
 }
@@ -72,7 +72,7 @@ type stepReport struct {
 func describeSteps(steps []plan.Step) []stepReport {
 	list := []stepReport{}
 	for _, step := range steps {
-		says := policy.ExplainStep(&step.Statement, step.Before)
+		says := admin.ExplainStep(&step.Statement, step.Before)
 		if step.Note != "" {
 			says = append(says, step.Note)
 		}
