@@ -118,7 +118,8 @@ func (c *command) askQuestions(h *plan.History) *plan.Plan {
 
 		q := describeSteps(p.Questions)[at]
 		writeItem(c.s.Err, "question", string(q.Kind), q.ID, q.Says)
-		fmt.Fprint(c.s.Err, "Type 'repeat' or 'skip', or press Enter to decide later: ")
+		// With --all, the output above the question may be the plan of another policy.
+		fmt.Fprintf(c.s.Err, "Type 'repeat' or 'skip' for this statement of %s, or press Enter to decide later: ", c.report.reference())
 		answers.Scan()
 		answer := strings.ToLower(strings.TrimSpace(answers.Text()))
 		c.options.Repeat[q.ID] = answer == "repeat"

@@ -20,7 +20,7 @@ func TestQuestionsAtATerminal(t *testing.T) {
 		s.stdin = terminal
 		for i, typed := range []string{"y\n\n", "repeat\n"} {
 			must(keyboard.WriteString(typed))
-			s.run("repair acme/shop"+both, "reached its threshold", "Type 'repeat' or 'skip'")
+			s.run("repair acme/shop"+both, "reached its threshold", "Type 'repeat' or 'skip' for this statement of acme/shop")
 			if got := s.inCluster().Counter; got != uint64(i+1) {
 				s.t.Errorf("after %q the counter is %d", typed, got)
 			}
