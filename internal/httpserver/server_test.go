@@ -221,6 +221,7 @@ func TestEveryServerHasACapacityLimit(t *testing.T) {
 				t.Errorf("%s: %d connections keep 64 KB each in a room of 1 MiB", name, heavy)
 			}
 			stop()
+			time.Sleep(time.Second) // of fake time: Go 1.27 lingers for half a second on a connection whose body was cut off
 		})
 	}
 }
