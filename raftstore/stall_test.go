@@ -69,6 +69,7 @@ func TestRequestsThatWaitForRaftAreBounded(t *testing.T) {
 				t.Errorf("a request that waited has no answer: %v", err)
 			}
 		}
+		synctest.Wait() // a connection counts as busy until just after its answer
 		c := dialAs(a, peer)
 		defer c.Close()
 		if ft, _, err := c.send(t, framePreVote, vote); err != nil || ft != frameReply {
