@@ -59,12 +59,12 @@ func run(dir string, args []string, out io.Writer) error {
 	var wanted []test
 	switch whole := len(args) == 0; {
 	case whole && chosen == short:
-		wanted, args = tiers[short], []string{"-vet=off", packagesAtOnce(2), "./..."} // .ci/run has a step for go vet
+		wanted, args = tiers[short], []string{"-vet=off", morePackagesAtOnce(), "./..."} // .ci/run has a step for go vet
 	case whole && (chosen == long || chosen == release):
 		if wanted = tiers[chosen]; len(wanted) == 0 {
 			return fmt.Errorf("the %s tier has no tests", chosen)
 		}
-		args = append([]string{"-count=1", "-vet=off", packagesAtOnce(1), "-timeout=40m"}, selection(wanted)...)
+		args = append([]string{"-count=1", "-vet=off", "-timeout=40m"}, selection(wanted)...)
 	case whole || chosen != short && chosen != long && chosen != all:
 		return errUsage
 	}
@@ -86,8 +86,9 @@ func run(dir string, args []string, out io.Writer) error {
 	return errors.Join(err, r.finish(wanted))
 }
 
-// packagesAtOnce returns the flag that runs more packages than there are processors, because many tests wait.
-func packagesAtOnce(extra int) string { return fmt.Sprintf("-p=%d", runtime.GOMAXPROCS(0)+extra) }
+// morePackagesAtOnce returns the flag that runs more packages than there are processors, because many short tests wait.
+// The long tier does without it: its functions have time limits, which an overloaded machine exceeds.
+func morePackagesAtOnce() string { return fmt.Sprintf("-p=%d", runtime.GOMAXPROCS(0)+2) }
 
 // selection returns the arguments of go test that run these tests. The package with the most tests starts first, as it likely ends last.
 func selection(tests []test) []string {
