@@ -93,7 +93,7 @@ func (f *Flags) extendEntries(e *endorsement, entries []Entry) (added []Entry, n
 }
 
 var (
-	errNoBuild    = errors.New("the policy has no build that could run on this firmware; compare the kinds of TEE, and --from")
+	errNoBuild = errors.New("the policy has no build that could run on this firmware; compare the kinds of TEE, and --from")
 	// ErrNothingNew means that an endorsement adds no entry.
 	ErrNothingNew = errors.New("the policy already allows all its builds with this firmware")
 )

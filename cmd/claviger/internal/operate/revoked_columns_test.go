@@ -10,7 +10,6 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-
 const (
 	needsNoStatement = "no statement grants or revokes a management key"
 	isInNoFile       = "no file records it, and no command returns it as a side effect"
