@@ -72,7 +72,7 @@ var withoutColumn = map[string]string{
 	"enclave/functions/internal/project":               "it is a part of enclave/functions",
 	"enclave/app/apptest":                              "it runs apps in their tests",
 	"cmd/claviger/internal/store":                      "it only reads the stores of apps and hosts",
-	"cmd/claviger/internal/policy":                     "it only prints the versions that workloads report",
+	"cmd/claviger/internal/admin":                      "it only prints the versions that workloads report",
 	"cmd/claviger/internal/repair":                     "it only prints the versions that workloads report",
 	"internal/lifecycle/holder":                        "it takes only the constraint of an image from enclave/seal",
 	"enclave/seal":                                     "the app's columns seal blobs",
