@@ -160,7 +160,9 @@ func (r *guideReader) requestedFlags(said guideOutput) (flags string) {
 func (r *guideReader) printedCommands(said guideOutput) (commands []string) {
 	for _, printed := range commandsOfMessage(said.text) {
 		printed.text = signed(printed.text)
-		isMention := printed.quoted && !said.failed
+		// 'repair --all' prints its plans even if it fails, and they mention commands that are no answer to the failure.
+		isRefusal := said.failed && !strings.Contains(said.command, "repair --all ")
+		isMention := printed.quoted && !isRefusal
 		if !isMention && !strings.HasSuffix(printed.text, "--help") && r.applies(printed) {
 			commands = append(commands, printed.text)
 		}

@@ -179,10 +179,21 @@ func (r *restorer) writeNextSteps(w io.Writer, statement *api.RecoveryStatement)
 	if r.record.FormerOperators {
 		fmt.Fprintln(w, "WARNING: the former operators and their shares are in force again, and can open every root secret so far. Replace them again now.")
 	} else if r.haveSharesChanged() {
-		fmt.Fprintf(w, "The recovery shares have been replaced before, and the former ones still reveal the earlier root secrets. After you have stored\n"+
-			"the snapshot and finished any repair, the approvers of each policy move it to the new root:\n\n  claviger key rotate POLICY --generation %d%s\n",
-			statement.Generation, r.sameCluster())
+		r.adviseNewRoot(w, statement)
 	}
+}
+
+// adviseNewRoot prints no command after a loss. A rotation before the repair would give the new key version to a build whose
+// revocation was lost, and would make the versions of lost key names ambiguous.
+func (r *restorer) adviseNewRoot(w io.Writer, statement *api.RecoveryStatement) {
+	fmt.Fprintln(w, "The recovery shares have been replaced before, and the former ones still reveal the earlier root secrets.")
+	if statement.AcceptsEntries() {
+		fmt.Fprintf(w, "DO NOT ROTATE YET. Store the snapshot, and finish all rounds of the repair. Only then do the approvers rotate each policy to the\n"+
+			"root of generation %d, as docs/reference/key-versions.md#the-root-of-a-new-version describes.\n", statement.Generation)
+		return
+	}
+	fmt.Fprintf(w, "After you have stored the snapshot, the approvers of each policy move it to the new root:\n\n"+
+		"  claviger key rotate POLICY --generation %d%s\n", statement.Generation, r.sameCluster())
 }
 
 // haveSharesChanged reports whether the restored history has replaced the shares of the bootstrap.
