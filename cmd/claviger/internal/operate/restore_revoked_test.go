@@ -47,7 +47,7 @@ func TestRestoreRevivesNoReplacedShares(t *testing.T) {
 	l.says(1, refusal, restore)
 
 	out := l.says(0, "their shares are in force again", restore+" --ignore-journal-unsafe")
-	if strings.Contains(out, "key rotate") {
+	if strings.Contains(out, "key rotate") || strings.Contains(out, "rotate each policy") {
 		t.Error("the restore advises a rotation to a root that the former shares open")
 	}
 }
