@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/netip"
 	"path"
 	"regexp"
 	"slices"
@@ -35,9 +36,10 @@ func (a *Application) Check() error {
 		return fmt.Errorf("a guest can have at most %d services and %d networks", maxServices, maxNetworks)
 	}
 	problems := slices.Concat(a.checkSecrets(), a.checkPublishedPorts())
+	dependants := a.directDependants()
 	for i := range a.Services {
 		s := &a.Services[i]
-		for _, err := range slices.Concat(s.checkProcess(), s.checkMounts(), a.checkNetworks(s), a.checkDependencies(s)) {
+		for _, err := range slices.Concat(s.checkProcess(), s.checkMounts(), a.checkNetworks(s), a.checkDependencies(s, dependants)) {
 			if err != nil {
 				problems = append(problems, fmt.Errorf("service %s: %w", s.Name, err))
 			}
@@ -155,14 +157,24 @@ func (a *Application) checkNetworks(s *Service) (problems []error) {
 			problems = append(problems, checkName("alias", alias, maxName))
 		}
 	}
+	for _, host := range s.ExtraHosts {
+		problems = append(problems, checkName("extra host", host.Name, maxName))
+		address, err := netip.ParseAddr(host.Address)
+		isAddress := err == nil && address.Zone() == ""
+		if !isAddress && host.Address != HostGateway {
+			problems = append(problems, fmt.Errorf("extra_hosts: %q is neither an IP address nor %s", host.Address, HostGateway))
+		}
+	}
 	_, hasUplink := a.Uplink(s)
 	if len(s.Ports) > 0 && !hasUplink {
-		problems = append(problems, errors.New("it publishes ports, but has only internal networks: add a network that is not internal"))
+		problems = append(problems, errors.New("it publishes ports, but has only internal networks or none: add a network that is not internal"))
 	}
 	return problems
 }
 
-func (a *Application) checkDependencies(s *Service) (problems []error) {
+func (a *Application) checkDependencies(s *Service, dependants map[string][]string) (problems []error) {
+	waitsForService := map[string]bool{}
+	markDependants(s.Name, dependants, waitsForService)
 	for _, d := range s.DependsOn {
 		other, err := a.Service(d.Service)
 		switch {
@@ -172,21 +184,30 @@ func (a *Application) checkDependencies(s *Service) (problems []error) {
 			problems = append(problems, fmt.Errorf("depends_on: unknown condition %q", d.Condition))
 		case d.Condition == Healthy && other.Image != "" && other.HealthCheck == nil:
 			problems = append(problems, fmt.Errorf("it waits for %s to become healthy, but that service has no health check: add 'healthcheck'", other.Name))
-		case a.dependsOn(other, s.Name, map[string]bool{}):
+		case waitsForService[other.Name]:
 			problems = append(problems, fmt.Errorf("its dependency on %s forms a cycle", other.Name))
 		}
 	}
 	return problems
 }
 
-// dependsOn reports whether a service waits for the named one, directly or through others.
-func (a *Application) dependsOn(s *Service, name string, visited map[string]bool) bool {
-	if visited[s.Name] {
-		return false
+// directDependants maps the name of each service to those that have it in DependsOn.
+func (a *Application) directDependants() map[string][]string {
+	dependants := map[string][]string{}
+	for _, s := range a.Services {
+		for _, d := range s.DependsOn {
+			dependants[d.Service] = append(dependants[d.Service], s.Name)
+		}
 	}
-	visited[s.Name] = true
-	return slices.ContainsFunc(s.DependsOn, func(d Dependency) bool {
-		next, err := a.Service(d.Service)
-		return err == nil && (next.Name == name || a.dependsOn(next, name, visited))
-	})
+	return dependants
+}
+
+// markDependants marks the services that wait for the named one, directly or through others.
+func markDependants(name string, dependants map[string][]string, marked map[string]bool) {
+	for _, dependant := range dependants[name] {
+		if !marked[dependant] {
+			marked[dependant] = true
+			markDependants(dependant, dependants, marked)
+		}
+	}
 }

@@ -50,20 +50,34 @@ func parseSignal(text string) (int, error) {
 	return int(number), nil
 }
 
+func capabilityName(text string) string { return strings.TrimPrefix(strings.ToUpper(text), "CAP_") }
+
+// IsGrantedCapability reports whether containers have a capability by default, so that CapAdd may name it.
+func IsGrantedCapability(text string) bool {
+	return slices.Contains(grantedCapabilities, capabilityName(text))
+}
+
 // Capabilities returns the capabilities that root has in the container, with names such as CAP_CHOWN.
 func (s *Service) Capabilities() ([]string, error) {
 	dropped := map[string]bool{}
 	for _, text := range s.CapDrop {
-		name := strings.TrimPrefix(strings.ToUpper(text), "CAP_")
+		name := capabilityName(text)
 		known := name == "ALL" || slices.Contains(grantedCapabilities, name) || slices.Contains(otherCapabilities, name)
 		if !known {
 			return nil, fmt.Errorf("cap_drop: unknown capability %q", text)
 		}
 		dropped[name] = true
 	}
+	added := map[string]bool{}
+	for _, text := range s.CapAdd {
+		if !IsGrantedCapability(text) {
+			return nil, fmt.Errorf("cap_add: a container cannot have %s, but only %s", text, strings.Join(grantedCapabilities, ", "))
+		}
+		added[capabilityName(text)] = true
+	}
 	kept := []string{}
 	for _, name := range grantedCapabilities {
-		if !dropped[name] && !dropped["ALL"] {
+		if added[name] || (!dropped[name] && !dropped["ALL"]) {
 			kept = append(kept, "CAP_"+name)
 		}
 	}

@@ -59,7 +59,9 @@ type Service struct {
 	Hostname   string     `json:"hostname,omitempty"`    // default Name
 	ReadOnly   bool       `json:"read_only,omitempty"`
 	Init       bool       `json:"init,omitempty"`
-	CapDrop    []string   `json:"cap_drop,omitempty"` // such as CHOWN, CAP_CHOWN or ALL
+	CapDrop    []string   `json:"cap_drop,omitempty"`  // such as CHOWN, CAP_CHOWN or ALL
+	CapAdd     []string   `json:"cap_add,omitempty"`   // exceptions to CapDrop; never more than a container has by default
+	GroupAdd   []string   `json:"group_add,omitempty"` // supplementary groups, as names of the image or as numbers
 
 	Volumes []Volume `json:"volumes,omitempty"`
 	Copies  []Copy   `json:"copies,omitempty"`
@@ -67,8 +69,9 @@ type Service struct {
 	Files   []File   `json:"files,omitempty"`
 	TLS     *TLS     `json:"tls,omitempty"`
 
-	Networks []Attachment `json:"networks,omitempty"`
-	Ports    []Port       `json:"ports,omitempty"`
+	Networks   []Attachment `json:"networks,omitempty"` // without any, the service has only loopback
+	Ports      []Port       `json:"ports,omitempty"`
+	ExtraHosts []Host       `json:"extra_hosts,omitempty"`
 
 	DependsOn   []Dependency  `json:"depends_on,omitempty"`
 	HealthCheck *HealthCheck  `json:"health_check,omitempty"`
@@ -93,6 +96,7 @@ type Volume struct {
 	Target   string `json:"target"`
 	ReadOnly bool   `json:"read_only,omitempty"`
 	NoCopy   bool   `json:"no_copy,omitempty"` // a new volume starts empty
+	Exec     bool   `json:"exec,omitempty"`    // programs on the volume can run, although they are not measured
 }
 
 // Copy mounts a file or folder of the guest image, read-only.
@@ -128,6 +132,15 @@ type Attachment struct {
 	Network string   `json:"network"`
 	Aliases []string `json:"aliases,omitempty"` // in addition to the service's name and host name
 }
+
+// Host is an additional line of a service's /etc/hosts.
+type Host struct {
+	Name    string `json:"name"`
+	Address string `json:"address"` // an IP address, or HostGateway
+}
+
+// HostGateway stands for the guest's own address, at which a container reaches only the published ports.
+const HostGateway = "host-gateway"
 
 // Port publishes a port of a container on the guest's IPv4 addresses.
 type Port struct {
