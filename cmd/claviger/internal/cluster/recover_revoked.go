@@ -87,7 +87,7 @@ func (v *statementView) checkRootsStaySafe(s *cli.Streams, ignoreJournal bool) e
 	var problems []string
 	if len(v.revokedBuilds) > 0 {
 		problems = append(problems, fmt.Sprintf("this history allows a node build that you have revoked since: %q.\n"+
-			"Whoever hosts the machines could start that build in the new epoch, and it would get the root secrets.", v.revokedBuilds))
+			"The host could start that build in the new epoch, and it would get the root secrets.", v.revokedBuilds))
 	}
 	if v.rollback.losesOperatorsChange() {
 		problems = append(problems, "this history lacks a change of the operators or their share keys.\n"+

@@ -1,0 +1,237 @@
+package cluster
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/node"
+)
+
+// This file builds the recovery statement, and shows it to the operators.
+
+// statementView is the output of 'recover approve'. It shows everything that the operators sign.
+type statementView struct {
+	SHA256    string                 `json:"statement_sha256"`
+	Statement *api.RecoveryStatement `json:"statement"`
+	Needed    int                    `json:"signatures_needed"`
+	Approved  []string               `json:"approved"`
+	Out       string                 `json:"out,omitempty"`
+
+	// Admits is the node policy of the new epoch. It is set only if the source's policy does not allow the recovering build.
+	Admits          *api.NodePolicyChange `json:"admits,omitempty"`
+	policyStatement []byte                // Admits, encoded as an operator statement
+
+	Terms    *api.RecoveryTerms `json:"terms,omitempty"`
+	rawTerms []byte             // Terms, encoded
+
+	// The comparison with the operators' proof. It is not signed.
+	MayReturn     []string `json:"may_return,omitempty"`
+	rollback      rollback
+	revokedBuilds []string
+}
+
+// prepareStatement builds the recovery statement from the flags and the report. It returns the statement both for display
+// and in its encoded form.
+func (f *recoverApproveFlags) prepareStatement(s *cli.Streams, verified *verifiedReport) (*statementView, []byte, error) {
+	statement, err := f.buildStatement(verified)
+	if err != nil {
+		return nil, nil, err
+	}
+	source := verified.report.Archive(statement.Source.ServerID)
+	operators := verified.operatorsOf(source)
+	view := &statementView{Statement: statement, Needed: signaturesNeeded(operators), rollback: f.proof.compare(verified, source)}
+	if err := view.checkLossIsAccepted(s, verified.report); err != nil {
+		return nil, nil, err
+	}
+	if err := f.admitBuild(verified, view); err != nil {
+		return nil, nil, err
+	}
+	if err := f.addTerms(verified, view); err != nil {
+		return nil, nil, err
+	}
+	view.revokedBuilds = f.proof.revokedBuilds(verified, view)
+	view.MayReturn = view.describeReturns(operators)
+	raw, err := statement.Marshal()
+	if err != nil {
+		return nil, nil, err
+	}
+	// The hash that operators review also covers the node policy change, if any. The terms are already bound into raw.
+	hash := sha256.Sum256(slices.Concat(raw, view.policyStatement))
+	view.SHA256 = hex.EncodeToString(hash[:])
+	return view, raw, nil
+}
+
+// checkLossIsAccepted requires --accept-lost-entries if the operators' proof is ahead of the source. But if the report lists a
+// closed archive, which the enclave cannot decrypt yet, there is only a warning: the closed archive may still contain the
+// missing entries, and --accept-lost-entries would discard them.
+func (v *statementView) checkLossIsAccepted(s *cli.Streams, report *node.RecoveryReport) error {
+	if v.rollback.reason == "" || v.Statement.AcceptsEntries() {
+		return nil
+	}
+	if slices.ContainsFunc(report.Archives, func(a node.ArchiveReport) bool { return isClosedArchive(report, a) }) {
+		s.Notice("warning: " + v.rollback.reason + "; unless a CLOSED archive is newer, run 'claviger repair' after the recovery")
+		return nil
+	}
+	return cli.Usagef("the source is an outdated copy: %s of the cluster.\n"+
+		"Recover from a newer archive, or add --accept-lost-entries and read the statement again.\n"+
+		"If another operator has already signed without that flag, all sign again with a higher --epoch", v.rollback.reason)
+}
+
+// buildStatement derives the recovery statement from the flags and the report.
+func (f *recoverApproveFlags) buildStatement(verified *verifiedReport) (*api.RecoveryStatement, error) {
+	source, err := verified.sourceArchive(f.source)
+	if err != nil {
+		return nil, err
+	}
+	if source.Refused != "" {
+		return nil, fmt.Errorf("that archive cannot be the source: %s", source.Refused)
+	}
+	st := &api.RecoveryStatement{
+		Label:      api.RecoveryLabel,
+		ClusterID:  verified.id,
+		Epoch:      f.epoch,
+		Generation: source.Generation + 1,
+		Source:     source.Source(),
+		Enclave:    verified.report.Enclave,
+	}
+
+	var newestEpoch uint64
+	for _, a := range verified.report.Archives {
+		newestEpoch = max(newestEpoch, a.Epoch)
+	}
+	if st.Epoch == 0 { // --epoch was not given
+		st.Epoch = newestEpoch + 1
+	}
+	if st.Epoch <= newestEpoch {
+		return nil, cli.Usagef("--epoch %d: epoch %d was already used; choose a higher one", st.Epoch, newestEpoch)
+	}
+
+	st.Old, err = f.assignFates(node.AccountFor(verified.report.Servers, source.Epoch))
+	if err != nil {
+		return nil, err
+	}
+	st.Accept = api.AcceptSentence(f.acceptLostServers, f.acceptLostEntries)
+	return st, f.checkAccepted(st.Old, source)
+}
+
+// admitBuild adds a node policy change to view if the source's node policy does not allow the recovering build.
+func (f *recoverApproveFlags) admitBuild(verified *verifiedReport, view *statementView) error {
+	at := slices.IndexFunc(verified.report.Archives, func(a node.ArchiveReport) bool {
+		return a.Problem == "" && a.ServerID == view.Statement.Source.ServerID
+	})
+	a := &verified.report.Archives[at] // the source; buildStatement has already found it, so at is valid
+	// Admit is the sequence number that the policy change must have, or 0 if the recovering build needs no change.
+	isAllowed := a.Admit == 0
+	switch {
+	case isAllowed && len(f.admit) == 0:
+		return nil
+	case isAllowed:
+		return cli.Usagef("--admit: version %d of the node policy already allows the recovering build; leave the flag out", a.NodePolicy)
+	case len(f.admit) == 0 && f.currentPolicy == nil:
+		return cli.Usagef(
+			"version %d of the node policy does not allow the recovering build, so the new epoch would not open. Recover with an allowed build, or pass this build's constraint to 'claviger cluster recover approve' with --admit",
+			a.NodePolicy)
+	}
+	added, err := f.admittedConstraints()
+	if err != nil {
+		return err
+	}
+	view.Admits = &api.NodePolicyChange{Parent: a.NodePolicy, Constraints: slices.Concat(a.Constraints, added)}
+	if f.currentPolicy != nil {
+		view.Admits.Constraints = slices.Clone(f.currentPolicy)
+	}
+	slices.Sort(view.Admits.Constraints)
+	view.Admits.Constraints = slices.Compact(view.Admits.Constraints)
+	view.policyStatement, err = api.NewAdmin(verified.id, view.Statement.Epoch, a.Admit, view.Admits)
+	return err
+}
+
+// addTerms adds the terms on which the other nodes rejoin, if the flags specify any, and binds the statement to them.
+func (f *recoverApproveFlags) addTerms(verified *verifiedReport, view *statementView) (err error) {
+	source := verified.report.Archive(view.Statement.Source.ServerID)
+	view.Terms, err = f.rejoinTerms.buildTerms(view.Statement, source, verified.operatorsOf(source))
+	if err != nil || view.Terms == nil {
+		return err
+	}
+	view.rawTerms, err = view.Terms.Marshal()
+	if err != nil {
+		return err
+	}
+	view.Statement.BindTerms(view.rawTerms)
+	return nil
+}
+
+// checkAccepted requires a flag for each loss that the report shows. It refuses --accept-lost-servers if no server is lost.
+// But it never refuses --accept-lost-entries, because only the operators know whether the archives are backup copies.
+func (f *recoverApproveFlags) checkAccepted(old []api.OldServer, source *node.ArchiveReport) error {
+	firstLost := slices.IndexFunc(old, func(o api.OldServer) bool { return o.Fate == api.FateLost })
+	hasLostServer := firstLost >= 0
+	switch {
+	case hasLostServer && !f.acceptLostServers:
+		return cli.Usagef(
+			"server %.16s of slot %s is lost and may still serve clients that have not seen the new epoch; accept this with --accept-lost-servers",
+			old[firstLost].ServerID, old[firstLost].Slot)
+	case !hasLostServer && f.acceptLostServers:
+		return cli.Usagef("--accept-lost-servers: no server is listed as lost; to accept writes that the source lacks, use --accept-lost-entries")
+	case !f.acceptLostEntries && isFromSnapshot(folderOfDocument(f.report)):
+		return errSnapshotLosesWrites
+	case source.Leaves != "" && !f.acceptLostEntries: // Leaves describes the entries that are lost with this source
+		return cli.Usagef("%s; choose another --source, or pass --accept-lost-entries to accept the loss of the writes that the source lacks", source.Leaves)
+	}
+	return nil
+}
+
+func (v *statementView) write(w io.Writer) {
+	table := cli.Rows{W: w}
+	st := v.Statement
+	table.Add("cluster", "%s", st.ClusterID)
+	table.Add("new epoch", "%d, root generation %d", st.Epoch, st.Generation)
+	table.Add("continues", "server %s of epoch %d", st.Source.ServerID, st.Source.Epoch)
+	table.Add("", "entry %d of term %d, %d key releases, node policy version %d", st.Source.Applied, st.Source.Term, st.Source.LogSize, st.Source.NodePolicy)
+	table.Add("", "chain %s", st.Source.Chain)
+	table.Add("in enclave", "%s, and in no other", st.Enclave)
+	old := st.Servers()
+	slices.SortStableFunc(old, func(a, b api.OldServer) int { return strings.Compare(a.Slot, b.Slot) })
+	for _, o := range old {
+		table.Add("old server", "%-8s  %-9s  %s", o.Slot, o.Fate, o.ServerID)
+	}
+	if st.AcceptsServers() {
+		table.Add("ACCEPTED", "%s", api.AcceptServersSentence)
+	}
+	if st.AcceptsEntries() {
+		table.Add("ACCEPTED", "%s", api.AcceptEntriesSentence)
+	}
+	table.List("MAY RETURN", v.MayReturn)
+	if v.Admits != nil {
+		table.Add("ALLOWS", "the recovering build: the node policy becomes version %d", v.Admits.Parent+1)
+		for _, text := range v.Admits.Constraints {
+			table.Add("", "%q", text)
+			for _, warning := range clusterstatus.WeaknessWarnings(text) {
+				table.Add("", "%s", warning)
+			}
+		}
+	}
+	if v.Terms != nil {
+		writeTerms(table, v.Terms)
+	}
+	table.Add("statement", "SHA-256 %s", v.SHA256)
+	fmt.Fprintln(w)
+	n := len(v.Approved)
+	switch {
+	case v.Out == "":
+		fmt.Fprintf(w, "Nothing was signed, so nothing has changed. If the statement is correct, sign it with --key and --statement %.16s.\n", v.SHA256)
+	case n < v.Needed:
+		fmt.Fprintf(w, "Wrote %d of %d approvals to %s. The next operator adds theirs with --with %s.\n", n, v.Needed, v.Out, remedy.Path(v.Out))
+	default:
+		fmt.Fprintf(w, "Wrote %s to %s, which is enough. The enclave waits for %s next to its report.\n",
+			cli.Count(n, "approval"), v.Out, node.RecoveryApprovalsFile)
+	}
+}
