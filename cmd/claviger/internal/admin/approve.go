@@ -75,7 +75,7 @@ func (s *Session) signWith(ctx context.Context, keys []string, text []byte) (sig
 	for _, key := range keys {
 		signature, err := Sign(ctx, s.streams, key, text)
 		if err != nil {
-			return nil, Coded(CodeSigningFailed, err)
+			return nil, err
 		}
 		signatures = append(signatures, signature)
 	}
@@ -129,8 +129,8 @@ func (s *Session) submit(ctx context.Context, p *Plan, signatures [][]byte) erro
 	})
 }
 
-func sendSignatures(ctx context.Context, v *connect.View, p *Plan, signatures [][]byte) (api.StatementReply, error) {
-	request := api.StatementRequest{Statement: string(p.Text), Signatures: signatures, States: p.States}
+func (s *Session) sendSignatures(ctx context.Context, v *connect.View, p *Plan, signatures [][]byte) (api.StatementReply, error) {
+	request := api.StatementRequest{Statement: string(p.Text), Signatures: signatures, States: s.backupStates[p.Parsed.Accept]}
 	reply, err := v.Client.Govern(ctx, request)
 	if !refusesSigner(err) || p.Parsed.Kind != govern.Create || len(signatures) == 1 {
 		return reply, err

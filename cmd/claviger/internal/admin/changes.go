@@ -122,7 +122,7 @@ func (s *Session) draftChange(v *connect.View, p *api.Policy, events []govern.Ev
 		return nil, nil, err
 	}
 
-	st, err := s.Following(v, govern.Change, p)
+	st, err := s.following(v, govern.Change, p)
 	if err != nil {
 		return nil, nil, err
 	}

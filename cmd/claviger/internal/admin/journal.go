@@ -173,7 +173,7 @@ func (s *Session) sendRecorded(ctx context.Context, v *connect.View, p *Plan, si
 	entry := at.Signed(&v.Now, p.Current, string(p.Text), signatures)
 	journal.Append(s.streams, s.journalsToWrite(), entry)
 
-	reply, err := sendSignatures(ctx, v, p, signatures)
+	reply, err := s.sendSignatures(ctx, v, p, signatures)
 	if journal.IsRefusal(err) {
 		entry.Refused = true
 		journal.Append(s.streams, s.journalsToWrite(), entry)

@@ -33,7 +33,7 @@ func changeKeys(which string, kind govern.Kind, fill func(*keyStep) error) Chang
 			return nil, nil, err
 		}
 		st := &keyStep{ctx: ctx, session: s, view: v, policy: &p, events: events, newestRoot: v.Now.Generation}
-		st.Statement, err = s.Following(v, kind, &p)
+		st.Statement, err = s.following(v, kind, &p)
 		if err != nil {
 			return nil, nil, err
 		}

@@ -54,7 +54,6 @@ type Plan struct {
 	Current   *api.Policy       `json:"-"` // as last read; nil if it does not exist
 	InForce   *govern.Document  `json:"-"` // the document of Current
 	Reference string            `json:"-"` // how a command names the policy: by its id if another policy has its name
-	States    []byte            `json:"-"` // to send with a statement that accepts a backup: see api.EncodeStates
 
 	epoch uint64 // in which it was planned
 }

@@ -47,7 +47,7 @@ func Rejection(which, hash string) Change {
 		if err != nil {
 			return nil, nil, err
 		}
-		st, err := s.Following(v, govern.Reject, &p)
+		st, err := s.following(v, govern.Reject, &p)
 		if err != nil {
 			return nil, nil, err
 		}

@@ -22,10 +22,9 @@ func Revoke(which string, build govern.Alternative, include ...string) Change {
 			return nil, nil, err
 		}
 		old := govern.InForce(events)
-		if kept, cautions := withoutBuild(old.Allow, build); len(kept) == len(old.Allow) {
-			if isRevoked(events, build) {
-				return nil, nil, AlreadySo(govern.Change, &p, events, append([]string{"the build has already been revoked"}, cautions...)...)
-			}
+		kept, cautions := withoutBuild(old.Allow, build)
+		isListed := len(kept) < len(old.Allow)
+		if !isListed && !isRevoked(events, build) {
 			// The empty element makes Join end the last caution with a newline.
 			return nil, nil, errorf(CodeNotListed, "no entry of %s has all these measurements, so nothing was revoked.\n%s"+
 				"Pass only the measurements that 'claviger policy show %s --document' lists. To change a signer's entry, edit that document and submit it with 'claviger policy propose'",
@@ -36,6 +35,10 @@ func Revoke(which string, build govern.Alternative, include ...string) Change {
 		var remarks []string
 		for _, hash := range include {
 			proposal, err := findProposal(&p, events, v.Now.Level, hash)
+			if !isListed && Code(err) == CodeNoSuchProposal { // a repeated command names proposals that its first run has ended
+				remarks = append(remarks, fmt.Sprintf("proposal %.80s is no longer waiting; check that the policy has its removals", hash))
+				continue
+			}
 			if err != nil {
 				return nil, nil, fmt.Errorf("--include %.80s: %w", hash, err)
 			}
@@ -45,8 +48,10 @@ func Revoke(which string, build govern.Alternative, include ...string) Change {
 			}
 			remarks = append(remarks, remark)
 		}
-		var cautions []string
 		d.Allow, cautions = withoutBuild(d.Allow, build)
+		if SameDocument(old, &d) {
+			return nil, nil, AlreadySo(govern.Change, &p, events, slices.Concat([]string{"the build has already been revoked"}, remarks, cautions)...)
+		}
 		st, says, err := s.draftChange(v, &p, events, &d)
 		return st, slices.Concat(says, remarks, cautions), err
 	}

@@ -21,6 +21,8 @@ type Session struct {
 	reader  *Reader
 	keys    []string
 
+	backupStates map[api.ID][]byte // by their hash; sent with the statement that accepts them: see api.EncodeStates
+
 	// The journals are read once, so that the time for many policies grows linearly.
 	entries     []journal.Entry
 	entriesRead bool
@@ -34,6 +36,8 @@ func NewSession(s *cli.Streams, cluster connect.Flags, keys ...string) *Session 
 		reader:  &Reader{Streams: s, Cluster: cluster, Key: cmp.Or(keys...)},
 		keys:    keys,
 		saved:   journal.Saved{},
+
+		backupStates: map[api.ID][]byte{},
 	}
 }
 
@@ -62,8 +66,8 @@ func LastDay(now time.Time, expires string) (time.Time, error) {
 	return day, nil
 }
 
-// Following returns a new statement of the given kind that follows the latest statement in the policy's history.
-func (s *Session) Following(v *connect.View, kind govern.Kind, p *api.Policy) (*govern.Statement, error) {
+// following returns a new statement of the given kind that follows the latest statement in the policy's history.
+func (s *Session) following(v *connect.View, kind govern.Kind, p *api.Policy) (*govern.Statement, error) {
 	day, err := LastDay(v.Target.Now(), s.Expires)
 	st := &govern.Statement{
 		Claviger: govern.Label,

@@ -61,6 +61,14 @@ func isReformattedKey(file string) bool {
 // Sign signs a text with the SSH key in a file. It prefers ssh-keygen, which supports agents, security keys and
 // passphrases. It signs in this process if ssh-keygen is not installed, or would not be able to read the key's format.
 func Sign(ctx context.Context, s *cli.Streams, key string, text []byte) ([]byte, error) {
+	signature, err := signWithFile(ctx, s, key, text)
+	if err != nil {
+		return nil, Coded(CodeSigningFailed, err)
+	}
+	return signature, nil
+}
+
+func signWithFile(ctx context.Context, s *cli.Streams, key string, text []byte) ([]byte, error) {
 	if isHexKey(key) {
 		return nil, fmt.Errorf("%s is not an SSH key: it has 64 hex digits, like an operator's key. Policies and secrets are signed with the SSH key of a team member, approver or writer", key)
 	}

@@ -56,12 +56,18 @@ type Trial struct {
 	NarrowsKeys bool `json:"narrows_keys,omitempty"` // see KeyRulesCaution
 }
 
-// KeyRulesCaution explains why the losses of a change to the key rules cannot be listed.
-const KeyRulesCaution = "a workload that stays allowed may still lose a key under the new key rules, which this preview does not evaluate; " +
-	"'claviger audit' shows the keys in use"
+// KeyRulesCaution explains why the losses of a change to the rules for keys or certificates cannot be listed.
+const KeyRulesCaution = "a workload that stays allowed may still lose a key or a certificate's name under the new rules, which this preview does not evaluate; " +
+	"'claviger audit' shows what is in use"
 
-// narrowsKeyRules reports whether d may refuse a key name or purpose that old allows. A document without rules allows all.
+// narrowsKeyRules reports whether d may refuse a key name, a purpose or a certificate that old allows. A document without key
+// rules allows all keys.
 func narrowsKeyRules(old, d *govern.Document) bool {
+	isDroppedName := func(name string) bool { return !slices.Contains(d.Certificates.Names(), name) }
+	endsCertificates := old.Certificates != nil && d.Certificates == nil
+	if endsCertificates || slices.ContainsFunc(old.Certificates.Names(), isDroppedName) {
+		return true
+	}
 	isDropped := func(rule govern.KeyRule) bool {
 		return !slices.ContainsFunc(d.Keys, func(other govern.KeyRule) bool { return reflect.DeepEqual(rule, other) })
 	}

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
 )
 
 // Each node has seen users of its own. Who is asked to approve a change learns that one of them has not answered, and not that nobody
@@ -34,5 +35,22 @@ func TestTrialNamesNodesThatDidNotAnswer(t *testing.T) {
 	}
 	if u, err := askAllMembers(members, func(api.Member) (api.Usage, error) { return api.Usage{}, away }); u != nil || !errors.Is(err, away) {
 		t.Errorf("nobody answers: %+v, %v", u, err)
+	}
+}
+
+func TestNarrowerCertificatesAreNotCalledHarmless(t *testing.T) {
+	old := &govern.Document{Certificates: &govern.Certificates{DNS: []string{"shop.example"}}}
+	for _, tc := range []struct {
+		name         string
+		certificates *govern.Certificates
+		want         bool
+	}{
+		{"no certificates", nil, true},
+		{"another name", &govern.Certificates{DNS: []string{"web.example"}}, true},
+		{"one more name", &govern.Certificates{DNS: []string{"shop.example", "web.example"}}, false},
+	} {
+		if got := narrowsKeyRules(old, &govern.Document{Certificates: tc.certificates}); got != tc.want {
+			t.Errorf("%s: counts as narrower = %t, want %t", tc.name, got, tc.want)
+		}
 	}
 }

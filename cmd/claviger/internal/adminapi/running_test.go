@@ -27,7 +27,7 @@ func TestApprovingAgainRotatesOnce(t *testing.T) {
 
 		s.loseAnswersOnceJournalHas("bob.journal", string(govern.RotateKeys))
 		s.bob.approve(hash).wantProblem("504 outcome_unknown")
-		s.network.losesAnswers.Store(nil)
+		s.network.LoseAnswersIf(nil)
 		s.alice.get(shop).want("counter", 2)
 
 		restarted := s.serve(serveFlags{keys: []string{"bob"}})
@@ -38,7 +38,7 @@ func TestApprovingAgainRotatesOnce(t *testing.T) {
 		s.alice.get(shop).want("counter", 2)
 
 		const size = 32 << 10 // more than any other request has
-		s.network.losesAnswers.Store(new(func(sent int64) bool { return sent > size }))
+		s.network.LoseAnswersIf(func(sent int64) bool { return sent > size })
 		s.writer.post(shop+"/secrets", toJSON(object{"name": "db", "base64": make([]byte, size)})).wantProblem("504 outcome_unknown")
 	})
 }

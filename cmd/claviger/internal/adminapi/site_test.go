@@ -2,19 +2,16 @@ package adminapi
 
 import (
 	"bytes"
-	"context"
 	"crypto/ed25519"
 	"encoding/json"
 	"encoding/pem"
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -65,51 +62,16 @@ func must[V any](value V, err error) V {
 // site is a cluster in fake time. Alice and Bob must both approve acme/shop, which allows the builds old and new.
 type site struct {
 	t                  *testing.T
-	network            lossyNetwork
+	network            faulttest.LossyNetwork
 	nodes              *simcluster.Cluster
 	alice, bob, writer *caller
 	policyID           string
 	log                bytes.Buffer // of all servers
 }
 
-// lossyNetwork breaks a connection when an answer arrives while losesAnswers returns true. That function gets the number
-// of bytes that the connection has sent.
-type lossyNetwork struct {
-	faulttest.Network
-	losesAnswers atomic.Pointer[func(sent int64) bool]
-}
-
-type lossyConn struct {
-	net.Conn
-	sent         *atomic.Int64
-	losesAnswers func(sent int64) bool
-}
-
-func (n *lossyNetwork) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
-	conn, err := n.Network.DialContext(ctx, network, addr)
-	if loses := n.losesAnswers.Load(); err == nil && loses != nil {
-		conn = lossyConn{conn, new(atomic.Int64), *loses}
-	}
-	return conn, err
-}
-
-func (c lossyConn) Write(b []byte) (int, error) {
-	c.sent.Add(int64(len(b)))
-	return c.Conn.Write(b)
-}
-
-func (c lossyConn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	if c.losesAnswers(c.sent.Load()) {
-		time.Sleep(time.Second) // of fake time: the node finishes the request
-		return 0, io.ErrUnexpectedEOF
-	}
-	return n, err
-}
-
 // loseAnswersOnceJournalHas loses the answer to a statement. A journal records a statement just before it is sent.
 func (s *site) loseAnswersOnceJournalHas(journal, text string) {
-	s.network.losesAnswers.Store(new(func(int64) bool { return strings.Contains(readOrEmpty(journal), text) }))
+	s.network.LoseAnswersIf(func(int64) bool { return strings.Contains(readOrEmpty(journal), text) })
 }
 
 func readOrEmpty(file string) string {

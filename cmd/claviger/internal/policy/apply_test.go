@@ -171,6 +171,30 @@ func TestApplyReadsFilesAsPeopleSaveThem(t *testing.T) {
 	})
 }
 
+func TestApplyIsSafeToRepeatAfterAnOutage(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.writePolicy("web", "old", "new")
+		s.expect(0, applyFolder+" --create --key alice", "1 applied")
+		s.writePolicy("shop", "new")
+		s.writePolicy("web", "new")
+
+		// A journal records a statement just before it is sent, so the cluster receives the first one and then falls silent.
+		s.network.LoseAnswersIf(func(int64) bool {
+			journal, _ := os.ReadFile("bob.journal")
+			return strings.Contains(string(journal), "expires")
+		})
+		interrupted := s.apply(1, bothKeys).Policies
+		for i, want := range []string{admin.CodeOutcomeUnknown, admin.CodeUnavailable} {
+			if got := interrupted[i].Reason; got != want {
+				s.t.Errorf("%s fails with %q, want %q: %s", interrupted[i].Name, got, want, interrupted[i].Error)
+			}
+		}
+
+		s.network.LoseAnswersIf(nil)
+		s.expect(0, applyFolder+bothKeys, "1 unchanged, 1 applied")
+	})
+}
+
 // BenchmarkApplyPlan plans a folder against three nodes on loopback. The nodes run in this process, so the allocations include theirs.
 func BenchmarkApplyPlan(b *testing.B) {
 	for _, count := range []int{50, 500} {

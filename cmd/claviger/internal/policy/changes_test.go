@@ -26,6 +26,31 @@ func TestAlreadySoSucceeds(t *testing.T) {
 	})
 }
 
+func TestConfirmingAgainSignsNothing(t *testing.T) {
+	onSite(t, func(s *site) {
+		const confirm = "policy registers acme/shop --confirm --json" + bothKeys
+		s.expect(0, confirm, `"state":"unchanged"`)
+		s.lose(func() {})
+		s.expect(0, confirm, `"state":"applied"`)
+		s.expect(0, confirm, `"state":"unchanged"`)
+	})
+}
+
+func TestRevokedBuildStillIncludesAWaitingRevocation(t *testing.T) {
+	onSite(t, func(s *site) {
+		revokeOld := "policy revoke acme/shop " + buildOf("old") + bothKeys
+		s.expect(0, revokeOld, "has been applied")
+		s.writePolicy("shop", "next")
+		waiting := s.apply(4, "--key alice").Policies[0].Statement
+
+		s.expect(0, revokeOld+" --include "+waiting, "has been applied")
+		if err := s.obtainKey("new"); err == nil {
+			s.t.Error("the build that the included proposal removes still obtains a key")
+		}
+		s.expect(0, revokeOld+" --include "+waiting, "no longer waiting", "nothing to change")
+	})
+}
+
 func TestEqualProposalsMeet(t *testing.T) {
 	onSite(t, func(s *site) {
 		allow := "policy allow acme/shop " + buildOf("next")
@@ -82,6 +107,7 @@ func TestMistakesAreExplained(t *testing.T) {
 		s.write("other.yaml", strings.Replace(policyText("web"), "acme", "other", 1))
 		s.expect(1, "policy propose other.yaml --key alice", "propose: other/web was not created: there is no team other.", "claviger cluster team other")
 		s.expect(1, "policy propose other.yaml --key operator", "not an SSH key")
+		s.expect(1, "policy list acme --key operator --json", admin.CodeSigningFailed)
 		s.expect(2, "policy list", "TEAM is missing")
 		s.expect(2, "policy list acme", "'claviger policy show' needs no key")
 	})

@@ -3,8 +3,6 @@ package policy
 import (
 	"context"
 	"errors"
-	"fmt"
-	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -13,7 +11,6 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -43,7 +40,11 @@ Confirming needs as many approvers as a policy change.` + HowToApprove,
 				if name != "" || confirm || accept.Given() {
 					return cli.Usagef("--accept-all cannot be combined with --name, --accept or --confirm: the backup lists its registers")
 				}
-				return f.acceptBackup(cmd, args[0], acceptAll)
+				m, err := f.readBackup(cmd, acceptAll)
+				if err != nil {
+					return err
+				}
+				return f.Run(cmd.Context(), admin.AcceptBackup(args[0], acceptAll, m))
 			}
 			if !confirm && !accept.Given() {
 				if len(f.keys) > 0 || f.out != "" {
@@ -51,21 +52,8 @@ Confirming needs as many approvers as a policy change.` + HowToApprove,
 				}
 				return showPolicyRegisters(cmd, s, &f.cluster, args[0], name)
 			}
-			return f.Run(cmd.Context(), func(ctx context.Context, session *admin.Session, v *connect.View) (*govern.Statement, []string, error) {
-				st, err := draftRegisterStatement(ctx, session, v, args[0], name, accept.ID)
-				if err != nil {
-					return nil, nil, err
-				}
-				says := admin.ExplainStep(st, nil)
-				if name != "" {
-					return st, says, nil
-				}
-				unopened, err := clustercmd.FindUnopened(ctx, v, "POLICY:"+st.Policy.String())
-				if err != nil {
-					return nil, nil, err
-				}
-				return st, append(says, unopened.Warning()...), nil
-			})
+			confirmation := admin.Confirmation{Register: name, Accept: accept.ID, EvenIfConfirmed: f.out != ""}
+			return f.Run(cmd.Context(), admin.Confirm(args[0], confirmation))
 		},
 	}
 	flags := cmd.Flags()
@@ -77,101 +65,34 @@ Confirming needs as many approvers as a policy change.` + HowToApprove,
 	return cmd
 }
 
-// draftRegisterStatement drafts a statement that confirms all rollback registers of a policy, or only the named one. If the
-// hash accept is not zero, the statement instead makes that register accept the state with this hash.
-func draftRegisterStatement(ctx context.Context, session *admin.Session, v *connect.View, which, name string, accept api.ID) (*govern.Statement, error) {
-	p, err := v.Client.Policy(ctx, which)
-	if err != nil {
-		return nil, err
-	}
-	st, err := session.Following(v, govern.ConfirmRegisters, &p)
-	if err != nil {
-		return nil, err
-	}
-	st.Name = p.Name
-	st.Register = name
-	st.Accept = accept
-	if !accept.IsZero() {
-		register, err := v.Client.CountRegisters(ctx, api.RegisterCountRequest{Constraint: "POLICY:" + p.ID.String(), Name: name})
-		if err != nil {
-			return nil, err
-		}
-		st.Version = register.Version
-	}
-	return st, nil
-}
-
-// acceptBackup signs a statement that sets the rollback registers of all stores in a backup to the backup's states. If such a
-// statement is already pending, later approvers sign that one instead of drafting their own.
-func (f *StepFlags) acceptBackup(cmd *cobra.Command, which, file string) error {
+// readBackup reads the manifest of a backup, and extends the default timeout for the number of its stores.
+func (f *StepFlags) readBackup(cmd *cobra.Command, file string) (*backup.Manifest, error) {
 	m, err := backup.ReadManifest(file)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	clustercmd.AllowForStores(cmd, &f.cluster, m)
-	return f.Run(cmd.Context(), func(ctx context.Context, session *admin.Session, v *connect.View) (*govern.Statement, []string, error) {
-		p, err := v.Client.Policy(ctx, which)
-		if err != nil {
-			return nil, nil, err
-		}
-		if m.Constraint != "POLICY:"+p.ID.String() {
-			return nil, nil, cli.Usagef("%s is a backup of %s, whose data belongs to %s and not to policy %s", file, m.What(), m.Constraint, p.Name)
-		}
-
-		var pending []*govern.Statement
-		var pendingHashes []api.ID
-		for _, open := range p.Open {
-			if st, err := govern.Parse([]byte(open.Statement)); err == nil && st.AcceptsMany() && !st.Expired(f.cluster.Now()) {
-				pending = append(pending, st)
-				pendingHashes = append(pendingHashes, st.Accept)
-			}
-		}
-		a, err := clustercmd.AcceptAll(ctx, v, m, pendingHashes...)
-		if err != nil {
-			return nil, nil, err
-		}
-		f.states = a.States
-		if at := slices.Index(pendingHashes, a.Hash); at >= 0 {
-			return pending[at], a.Says, nil
-		}
-
-		st, err := session.Following(v, govern.ConfirmRegisters, &p)
-		if err != nil {
-			return nil, nil, err
-		}
-		st.Name = p.Name
-		st.Accept = a.Hash
-		return st, a.Says, nil
-	})
+	return m, nil
 }
 
-// addStates prepares the submission of a statement that accepts a backup and was signed elsewhere. The statement has only the
-// hash of the backup's states, so addStates loads them from the backup into f.states. It returns a description of them.
-func (f *StepFlags) addStates(cmd *cobra.Command, st *govern.Statement, file string) ([]string, error) {
+// newSubmission returns the session that submits a statement which was signed elsewhere, and the statement's description.
+// backupFile is the value of --accept-all.
+func (f *StepFlags) newSubmission(cmd *cobra.Command, st *govern.Statement, backupFile string) (*admin.Session, []string, error) {
 	switch {
+	case !st.AcceptsMany() && backupFile == "":
+		return f.newSession(), admin.ExplainStep(st, nil), nil
 	case !st.AcceptsMany():
-		return nil, cli.Usagef("--accept-all is for a statement that accepts a backup, and this one does not")
-	case file == "":
-		return nil, cli.Usagef("the statement accepts a backup: specify the same one with --accept-all")
+		return nil, nil, cli.Usagef("--accept-all is for a statement that accepts a backup, and this one does not")
+	case backupFile == "":
+		return nil, nil, cli.Usagef("the statement accepts a backup: specify the same one with --accept-all")
 	}
-	m, err := backup.ReadManifest(file)
+	m, err := f.readBackup(cmd, backupFile)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	clustercmd.AllowForStores(cmd, &f.cluster, m)
-	var a *clustercmd.Acceptance
-	err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
-		a, err = clustercmd.AcceptAll(ctx, v, m, st.Accept)
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	if a.Hash != st.Accept {
-		return nil, fmt.Errorf("%s is not the backup that the statement accepts, or a store has changed since: review it and sign a new statement", file)
-	}
-	f.states = a.States
-	return a.Says, nil
+	session := f.newSession()
+	says, err := session.LoadBackup(cmd.Context(), st, backupFile, m)
+	return session, says, err
 }
 
 func showPolicyRegisters(cmd *cobra.Command, s *cli.Streams, cluster *connect.Flags, which, name string) error {

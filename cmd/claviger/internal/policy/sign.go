@@ -39,8 +39,7 @@ type StepFlags struct {
 	out     string
 	expires string
 	dryRun  bool
-	review  bool   // a pending statement is only shown, because signing it requires its hash
-	states  []byte // sent along with a statement that accepts a backup: see api.EncodeStates
+	review  bool // a pending statement is only shown, because signing it requires its hash
 }
 
 // ExpiresHelp is the help text of --expires.
@@ -92,7 +91,6 @@ func (f *StepFlags) Run(ctx context.Context, change admin.Change) error {
 		}
 	}
 	if f.Signs() && !f.dryRun {
-		p.States = f.states
 		p, err = session.Approve(ctx, p)
 		if err != nil {
 			return err

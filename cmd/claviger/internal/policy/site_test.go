@@ -36,8 +36,9 @@ const (
 
 // site is a cluster with the team acme, whose files are in the working directory. Alice and Bob must both approve its policies.
 type site struct {
-	t     testing.TB
-	nodes *simcluster.Cluster
+	t       testing.TB
+	nodes   *simcluster.Cluster
+	network *faulttest.LossyNetwork // only in fake time
 }
 
 var discardLog = slog.New(slog.DiscardHandler)
@@ -69,9 +70,11 @@ func onSite(t *testing.T, test func(s *site)) {
 	t.Chdir(t.TempDir())
 	t.Setenv("PATH", "") // sign without starting ssh-keygen
 	synctest.Test(t, func(t *testing.T) {
-		t.Cleanup(tcp.Replace(new(faulttest.Network)))
+		network := new(faulttest.LossyNetwork)
+		t.Cleanup(tcp.Replace(network))
 		t.Cleanup(func() { time.Sleep(time.Hour) }) // of fake time: goroutines that wait for a timeout end
 		s := newSite(t, simcluster.Slots[:1])
+		s.network = network
 		s.writePolicy("shop", "old", "new")
 		s.expect(0, applyFolder+" --create --key alice", "1 applied")
 		test(s)

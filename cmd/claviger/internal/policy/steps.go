@@ -1,7 +1,6 @@
 package policy
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -120,14 +119,7 @@ can submit them, because the signatures authorise the change.`,
 				signatures = append(signatures, signature)
 			}
 
-			says := admin.ExplainStep(st, nil)
-			if st.AcceptsMany() || acceptAll != "" {
-				says, err = f.addStates(cmd, st, acceptAll)
-				if err != nil {
-					return err
-				}
-			}
-			return f.submitSigned(cmd.Context(), st, says, signatures, journals)
+			return f.submitSigned(cmd, st, signatures, acceptAll, journals)
 		},
 	}
 	f.cluster.Register(s, cmd.Flags())
@@ -136,15 +128,17 @@ can submit them, because the signatures authorise the change.`,
 	return cmd
 }
 
-func (f *StepFlags) submitSigned(ctx context.Context, st *govern.Statement, says []string, signatures [][]byte, journals []string) error {
+func (f *StepFlags) submitSigned(cmd *cobra.Command, st *govern.Statement, signatures [][]byte, backupFile string, journals []string) error {
+	session, says, err := f.newSubmission(cmd, st, backupFile)
+	if err != nil {
+		return err
+	}
 	p, err := admin.PlanOf(st, says)
 	if err != nil {
 		return err
 	}
-	p.States = f.states
-	session := f.newSession()
 	session.Journals = journals
-	p, err = session.Submit(ctx, p, signatures)
+	p, err = session.Submit(cmd.Context(), p, signatures)
 	if err != nil {
 		return err
 	}

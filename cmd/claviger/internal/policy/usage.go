@@ -45,7 +45,7 @@ remember only the requests since they started, so also check 'claviger key inven
 				return errors.New("a workload would lose access, or a node did not answer")
 			}
 			if failOnLoss && t.NarrowsKeys && len(t.Keep) > 0 {
-				return errors.New("a workload may lose a key under the new key rules")
+				return errors.New("a workload may lose a key or a certificate under the new rules")
 			}
 			return nil
 		},
