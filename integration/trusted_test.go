@@ -46,6 +46,7 @@ var (
 			"cmd/internal/agent", "cmd/internal/agent/", "cmd/internal/guest", "cmd/internal/luks",
 			"cmd/internal/userinput", "internal/platform/gramine", "internal/platform/pod", "internal/vsock",
 			"cmd/internal/container", "cmd/internal/container/launcher",
+			"cmd/internal/container/logapi", "cmd/internal/container/logserver", "cmd/internal/manageapi",
 		}, trustedByHolders...),
 	}
 )

@@ -32,6 +32,7 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 		guest.RunKeyCommand(s, source),
 		guest.AgentCommand(s, source),
 		guest.ContainerCommand(s),
+		guest.ContainerLogsCommand(s),
 	)
 	root.Long = `In an Intel TDX guest, claviger gets keys that a cluster gives to this guest's code and to nothing else.
 

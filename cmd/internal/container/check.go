@@ -68,6 +68,9 @@ func (a *Application) checkSecrets() (problems []error) {
 }
 
 func (a *Application) checkPublishedPorts() (problems []error) {
+	if a.servesLogs() {
+		problems = append(problems, a.CheckLogPortIsFree())
+	}
 	owners := map[string]string{}
 	for _, s := range a.Services {
 		for _, p := range s.Ports {

@@ -47,7 +47,7 @@ func (a *Application) WriteFiles(rootDir string, dev bool) error {
 }
 
 func (a *Application) usesTLS() bool {
-	return slices.ContainsFunc(a.Services, func(s Service) bool { return s.TLS != nil })
+	return a.servesLogs() || slices.ContainsFunc(a.Services, func(s Service) bool { return s.TLS != nil })
 }
 
 // generateFiles returns the contents of the generated files by their paths in the guest.
@@ -76,6 +76,9 @@ func (a *Application) generateFiles(dev bool) (map[string]string, error) {
 	}
 	if len(a.Secrets()) > 0 {
 		files[unitsDir+"claviger-credentials.service.d/containers.conf"] = a.credentialsDropIn()
+	}
+	if a.servesLogs() {
+		files[unitsDir+logsUnitName] = logsUnit
 	}
 	if a.usesTLS() {
 		files[unitsDir+tlsUnitName] = "# The settings are in " + tlsUnitName + ".d.\n[Unit]\n"

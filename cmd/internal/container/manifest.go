@@ -40,6 +40,8 @@ func ImageFile(digest string) string {
 type Application struct {
 	Services []Service `json:"services"`
 	Networks []Network `json:"networks"` // all networks that services join, including "default"
+	// LogReaders are the public SSH keys that may read the logs. Without any, the guest has no log server.
+	LogReaders []string `json:"log_readers,omitempty"`
 }
 
 // Network is a bridge in the guest.

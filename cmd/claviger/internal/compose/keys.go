@@ -38,7 +38,7 @@ var keyTable = map[string][]rule{
 		{ignored, "version", "it is obsolete"},
 		{refused, "include", oneFile},
 	},
-	"x-claviger": {{public, "public", ""}, {refused, "tls tls_signal", "this belongs in the x-claviger of a service"}},
+	"x-claviger": {{public, "public log_readers", ""}, {refused, "tls tls_signal", "this belongs in the x-claviger of a service"}},
 
 	"services": {{public, "*", ""}},
 	"services.*": {
@@ -62,7 +62,7 @@ var keyTable = map[string][]rule{
 		{refused, "runtime", "the guest runs all containers with crun"},
 		{refused, "extends", oneFile},
 	},
-	"services.*.x-claviger":  {{public, "tls tls_signal", ""}, {refused, "public", "this belongs in an x-claviger at the top level of the file"}},
+	"services.*.x-claviger":  {{public, "tls tls_signal", ""}, {refused, "public log_readers", "this belongs in an x-claviger at the top level of the file"}},
 	"services.*.environment": {{private, "*", ""}},
 	"services.*.env_file":    {{public, "path required", ""}},
 	"services.*.healthcheck": {{private, "test", ""}, {public, "interval timeout retries start_period start_interval disable", ""}},

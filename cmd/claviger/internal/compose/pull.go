@@ -101,7 +101,7 @@ func (p *Project) reportFindings(s *service, findings images.Findings) {
 
 // assembleManifest combines the services with those images that are pulled, by their locked digests.
 func (p *Project) assembleManifest(pulled map[string]*images.Image) {
-	p.manifest = &container.Application{Networks: p.translateNetworks()}
+	p.manifest = &container.Application{Networks: p.translateNetworks(), LogReaders: p.translateLogReaders()}
 	for _, s := range p.services {
 		image := cmp.Or(pulled[p.lock.digestOf(s)], &images.Image{})
 		p.checkAgainstImage(s, image)

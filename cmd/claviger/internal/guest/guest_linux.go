@@ -30,6 +30,7 @@ func Commands(s *cli.Streams) []*cobra.Command {
 		guest.RunKeyCommand(s, source),
 		guest.AgentCommand(s, source),
 		guest.ContainerCommand(s),
+		guest.ContainerLogsCommand(s),
 	}
 }
 

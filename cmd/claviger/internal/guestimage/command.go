@@ -7,6 +7,7 @@ package guestimage
 import (
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/guestlogs"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -18,5 +19,11 @@ const updateHelp = "resolve all image tags again, and record their new digests i
 
 // Command returns the command group 'claviger guest'.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("guest", "Run a Compose file or Debian packages in a confidential VM", upCommand(s), buildCommand(s), checkCommand(s))
+	return cli.Group("guest", "Run a Compose file or Debian packages in a confidential VM",
+		upCommand(s),
+		buildCommand(s),
+		checkCommand(s),
+		guestlogs.PsCommand(s),
+		guestlogs.LogsCommand(s),
+	)
 }

@@ -25,6 +25,7 @@ func (u *upFlags) prepareCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	u.approver = approver
 	err = cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error { return u.checkBuild(ctx, v, approver) })
 	if err != nil || u.project == nil {
 		return err

@@ -33,6 +33,8 @@ type upFlags struct {
 	cpus            uint8
 	diskGiB         uint16
 	qemuOptions     []string
+
+	approver string // the key file of the development policy; set by prepareCluster
 }
 
 func upCommand(s *cli.Streams) *cobra.Command {
@@ -118,6 +120,9 @@ func (u *upFlags) run(ctx context.Context) error {
 	if err := u.lockAndPull(ctx, u.update); err != nil {
 		return err
 	}
+	if err := u.addDevLogReader(); err != nil {
+		return err
+	}
 
 	w, err := newWorkspace(&u.folder, programs, nil)
 	if err != nil {
@@ -159,6 +164,10 @@ func growDisk(name string, size int64) error {
 
 // boot runs deploy/image/boot on the user's terminal, until the guest is off.
 func (u *upFlags) boot(ctx context.Context, w *workspace, dir string, forwards []forward) error {
+	forwards, err := u.forwardLogPort(forwards)
+	if err != nil {
+		return err
+	}
 	args := []string{w.script("boot"), dir, "--name", u.name, "--image-version", u.imageVersion}
 	if err := checkKVM(ctx); err != nil {
 		u.s.Notice("The guest runs in a slow emulator, because " + err.Error() + ".")

@@ -19,6 +19,9 @@ import (
 // runDir has a directory for each service. It contains an empty file for each condition that the service meets, and the bundle.
 const runDir = "/run/claviger-containers"
 
+// ConditionsDir has the file SERVICE/CONDITION for each condition that a service meets.
+const ConditionsDir = runDir
+
 const (
 	pollInterval     = 100 * time.Millisecond
 	reminderInterval = time.Minute // between two reports that a service still waits

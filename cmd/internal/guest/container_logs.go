@@ -1,0 +1,51 @@
+//go:build linux
+
+package guest
+
+import (
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/container"
+	"github.com/claviger/claviger/cmd/internal/container/launcher"
+	"github.com/claviger/claviger/cmd/internal/container/logserver"
+)
+
+// ContainerLogsCommand returns the command 'container-logs'. It is hidden, because only a generated unit of a guest image calls it.
+func ContainerLogsCommand(s *cli.Streams) *cobra.Command {
+	return &cobra.Command{
+		Use: "container-logs", Short: "Serve the state and the logs of this guest's containers",
+		Long:    "Answers 'claviger guest ps' and 'claviger guest logs' for the readers that this image names. The unit guest-logs.service calls this command.",
+		Example: "  claviger container-logs",
+		Hidden:  true,
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			manifest, err := os.ReadFile(container.ManifestFile)
+			if err != nil {
+				return err
+			}
+			var app container.Application
+			if err := json.Unmarshal(manifest, &app); err != nil {
+				return fmt.Errorf("%s: %w", container.ManifestFile, err)
+			}
+			listener, err := net.Listen("tcp", fmt.Sprint(":", container.LogPort))
+			if err != nil {
+				return err
+			}
+			return logserver.Serve(cmd.Context(), listener, logserver.Config{
+				Application:     &app,
+				CertificateFile: container.AgentDir + "/tls/both.pem",
+				ConditionsDir:   launcher.ConditionsDir,
+				Command:         exec.CommandContext,
+				Log:             slog.New(slog.NewTextHandler(s.Err, nil)),
+			})
+		},
+	}
+}
