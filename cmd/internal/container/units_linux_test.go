@@ -15,7 +15,9 @@ func TestSystemdAcceptsTheUnits(t *testing.T) {
 		t.Skip(err)
 	}
 	root := t.TempDir()
-	must(t, example().WriteFiles(root, false))
+	app := example()
+	app.LogReaders = []string{"a key"}
+	must(t, app.WriteFiles(root, false))
 	must(t, os.CopyFS(root+unitsDir, os.DirFS("../../../deploy/systemd/guest")))
 	must(t, os.WriteFile(root+unitsDir+"sysinit.target", []byte("[Unit]\n"), 0o644))
 	must(t, os.MkdirAll(root+"/usr/bin", 0o755))
@@ -24,7 +26,7 @@ func TestSystemdAcceptsTheUnits(t *testing.T) {
 	}
 
 	output, err := exec.Command("systemd-analyze", "verify", "--man=no", "--root="+root,
-		unitName("db"), unitName("web"), tlsUnitName, "claviger-container-firewall.service", "claviger-credentials.service").CombinedOutput()
+		unitName("db"), unitName("web"), tlsUnitName, logsUnitName, "claviger-container-firewall.service", "claviger-credentials.service").CombinedOutput()
 	for line := range strings.Lines(string(output)) {
 		newerThanDebian12 := strings.Contains(line, "RestartSteps") || strings.Contains(line, "RestartMaxDelaySec")
 		if !newerThanDebian12 || !strings.Contains(line, "Unknown key") {

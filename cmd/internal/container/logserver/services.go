@@ -84,7 +84,7 @@ func (s *server) describeService(service *container.Service, unit unitProperties
 	described := logapi.Service{Name: service.Name, State: unit.state(meets), LastEvent: lastReport}
 	described.Restarts, _ = strconv.Atoi(unit["NRestarts"]) // zero for a unit that systemd has not loaded
 	// Without its credentials, the launcher does not run, and so cannot report.
-	if unit["ExecMainStatus"] == exitCredentials && lastReport == "" {
+	if unit["ExecMainStatus"] == exitCredentials {
 		described.LastEvent = "did not get its secrets: 'claviger guest logs --system' says why"
 	}
 	if described.State == "running" && service.HealthCheck != nil {
