@@ -28,11 +28,12 @@ func example() *Application {
 			Limits:      Limits{MemoryBytes: 1 << 30, CPUs: 1.5, PIDs: 100},
 		}, {
 			Name: "web", Image: image, Args: []Text{Literal("serve %n\n$HOME")}, Hostname: "www", Restart: RestartAlways,
-			Env:       []Variable{{Name: "TOKEN", Value: Text{{Variable: "TOKEN"}}}},
-			Networks:  []Attachment{{Network: "front"}, {Network: "back"}},
-			Ports:     []Port{{Protocol: "tcp", Published: 443, Target: 8443}, {Protocol: "udp", Published: 9000, Target: 90, DevOnly: true}},
-			DependsOn: []Dependency{{Service: "db", Condition: Healthy}},
-			TLS:       &TLS{Target: "/tls", Signal: "SIGRTMIN+3"},
+			Env:        []Variable{{Name: "TOKEN", Value: Text{{Variable: "TOKEN"}}}},
+			Networks:   []Attachment{{Network: "front"}, {Network: "back"}},
+			Ports:      []Port{{Protocol: "tcp", Published: 443, Target: 8443}, {Protocol: "udp", Published: 9000, Target: 90, DevOnly: true}},
+			DependsOn:  []Dependency{{Service: "db", Condition: Healthy}},
+			ExtraHosts: []Host{{Name: "Store", Address: "192.0.2.7"}, {Name: "host.docker.internal", Address: HostGateway}},
+			TLS:        &TLS{Target: "/tls", Signal: "SIGRTMIN+3"},
 		}},
 	}
 }
@@ -57,9 +58,9 @@ func TestGeneratedFiles(t *testing.T) {
 
 	files["firewall in development"] = app.firewall(true)
 	for _, s := range app.Services {
-		files["names for "+s.Name] = app.Hosts(&s) + app.ResolvConf(&s)
+		files["names for "+s.Name] = app.Hosts(&s) + s.ResolvConf()
 	}
-	abbreviate := strings.NewReplacer(
+	abbreviate := strings.NewReplacer(startupUnit, "(static/startup.service)\n",
 		firewallRules, "(static/firewall.nft)\n", firewallUnit, "(static/firewall.service)\n", commonUnitSettings, "(static/container.service)")
 	var got strings.Builder
 	for _, name := range slices.Sorted(maps.Keys(files)) {
@@ -100,6 +101,9 @@ func TestRefusals(t *testing.T) {
 		"unknown signal":            func(s *Service) { s.StopSignal = "65" },
 		"unknown restart policy":    func(s *Service) { s.Restart = "often" },
 		"unknown capability":        func(s *Service) { s.CapDrop = []string{"CHWON"} },
+		"cannot have NET_RAW":       func(s *Service) { s.CapAdd = []string{"NET_RAW"} },
+		"the extra host":            func(s *Service) { s.ExtraHosts = []Host{{Name: "a b", Address: HostGateway}} },
+		"neither an IP address":     func(s *Service) { s.ExtraHosts = []Host{{Name: "a", Address: "fe80::1%\n192.0.2.1"}} },
 		"unknown ulimit":            func(s *Service) { s.Limits.Ulimits = []Ulimit{{Name: "files"}} },
 		"above the hard one":        func(s *Service) { s.Limits.Ulimits = []Ulimit{{Name: "nproc", Soft: -1, Hard: 1}} },
 		"tmpfs option":              func(s *Service) { s.Tmpfs = []Tmpfs{{Target: "/a", Options: []string{"bind"}}} },

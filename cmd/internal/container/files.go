@@ -55,7 +55,9 @@ func (a *Application) generateFiles(dev bool) (map[string]string, error) {
 	if err := a.Check(); err != nil {
 		return nil, err
 	}
-	manifest, err := json.MarshalIndent(a, "", "  ")
+	built := *a
+	built.Development = dev
+	manifest, err := json.MarshalIndent(built, "", "  ")
 	if err != nil {
 		return nil, err
 	}
@@ -63,7 +65,9 @@ func (a *Application) generateFiles(dev bool) (map[string]string, error) {
 	files[ManifestFile] = string(manifest) + "\n"
 	files[FirewallFile] = a.firewall(dev)
 	files[unitsDir+"claviger-container-firewall.service"] = firewallUnit
-	files["/usr/lib/systemd/resolved.conf.d/containers.conf"] = a.resolvedConfig()
+	files[unitsDir+"claviger-container-startup.service"] = startupUnit
+	// This is Debian's usual value. Elasticsearch and OpenSearch do not start with the kernel's default.
+	files["/usr/lib/sysctl.d/50-containers.conf"] = "vm.max_map_count = 1048576\n"
 	// DeviceAllow= needs the loop driver before a unit starts. The kernel loads the other modules on demand.
 	files["/usr/lib/modules-load.d/containers.conf"] = "loop\n"
 	// Without this, systemd-networkd would take the veth devices from their bridges, and run DHCP on them.

@@ -42,6 +42,8 @@ type Application struct {
 	Networks []Network `json:"networks"` // all networks that services join, including "default"
 	// LogReaders are the public SSH keys that may read the logs. Without any, the guest has no log server.
 	LogReaders []string `json:"log_readers,omitempty"`
+	// Development lets the launcher name a container's files on the console. WriteFiles sets it.
+	Development bool `json:"development,omitempty"`
 }
 
 // Network is a bridge in the guest.
@@ -92,7 +94,7 @@ type Variable struct {
 	Optional bool `json:"optional,omitempty"`
 }
 
-// Volume mounts a directory of the encrypted disk. A new volume starts as a copy of what the image has at Target.
+// Volume mounts a directory of the encrypted disk. An empty volume becomes a copy of what the image has at Target.
 type Volume struct {
 	Name     string `json:"name"` // the directory in VolumesDir; an anonymous volume needs a name that stays the same in each build
 	Target   string `json:"target"`

@@ -17,7 +17,10 @@ type Interface struct {
 	aliases  []string
 }
 
-func bridgeName(network int) string { return fmt.Sprint("claviger", network) }
+// BridgePrefix begins the name of each bridge.
+const BridgePrefix = "claviger"
+
+func bridgeName(network int) string { return fmt.Sprint(BridgePrefix, network) }
 
 // addressIn returns an address in a network's subnet. The range is that of Docker's default bridge, which most sites keep free.
 func addressIn(network, host int) netip.Prefix {
@@ -47,7 +50,7 @@ func (a *Application) Interfaces(s *Service) []Interface {
 	return interfaces
 }
 
-// Uplink returns the interface for a service's default route, name server and published ports. It reports false if the service has
+// Uplink returns the interface for a service's default route and published ports. It reports false if the service has
 // only internal networks.
 func (a *Application) Uplink(s *Service) (Interface, bool) {
 	for _, candidate := range a.Interfaces(s) {
@@ -58,41 +61,13 @@ func (a *Application) Uplink(s *Service) (Interface, bool) {
 	return Interface{}, false
 }
 
-// Hosts returns a service's /etc/hosts. It names the services with which it shares a network, so that the host's DNS has no say in that.
-func (a *Application) Hosts(s *Service) string {
-	var hosts strings.Builder
-	hosts.WriteString("127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n")
-	own := a.Interfaces(s)
-	for _, peer := range a.Services {
-		for _, theirs := range a.Interfaces(&peer) {
-			if !slices.ContainsFunc(own, func(ours Interface) bool { return ours.Bridge == theirs.Bridge }) {
-				continue
-			}
-			names := slices.Concat(strings.Fields(peer.Hostname), []string{peer.Name}, theirs.aliases)
-			fmt.Fprintln(&hosts, theirs.Address.Addr(), strings.Join(slices.Compact(names), " "))
-		}
+// Subnets returns the subnet of each network, in the order of Networks.
+func (a *Application) Subnets() []netip.Prefix {
+	var subnets []netip.Prefix
+	for network := range a.Networks {
+		subnets = append(subnets, gatewayOf(network).Masked())
 	}
-	return hosts.String()
-}
-
-// ResolvConf returns a service's /etc/resolv.conf. The name server is systemd-resolved, which listens on the bridge.
-func (a *Application) ResolvConf(s *Service) string {
-	uplink, found := a.Uplink(s)
-	if !found {
-		return ""
-	}
-	return fmt.Sprintf("nameserver %s\noptions edns0\n", uplink.Gateway.Addr())
-}
-
-func (a *Application) resolvedConfig() string {
-	var config strings.Builder
-	config.WriteString("[Resolve]\n")
-	for network, n := range a.Networks {
-		if !n.Internal {
-			fmt.Fprintf(&config, "DNSStubListenerExtra=%s\n", gatewayOf(network).Addr())
-		}
-	}
-	return config.String()
+	return subnets
 }
 
 // firewall returns the fixed rules, followed by the elements of their sets and by the published ports.
@@ -106,7 +81,7 @@ func (a *Application) firewall(dev bool) string {
 		fmt.Fprintf(&rules, "add element inet claviger subnets { %s }\n", gateway.Masked())
 		fmt.Fprintf(&rules, "add rule inet claviger between_containers iifname %q oifname %q accept\n", bridge, bridge)
 		if !n.Internal {
-			fmt.Fprintf(&rules, "add rule inet claviger to_resolver iifname %q ip daddr %s accept\n", bridge, gateway.Addr())
+			fmt.Fprintf(&rules, "add rule inet claviger to_guest iifname %q jump published\n", bridge)
 			fmt.Fprintf(&rules, "add rule inet claviger to_outside iifname %q ip saddr %s accept\n", bridge, gateway.Masked())
 		}
 	}

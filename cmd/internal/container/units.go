@@ -17,6 +17,8 @@ var (
 	firewallUnit string
 	//go:embed static/container.service
 	commonUnitSettings string
+	//go:embed static/startup.service
+	startupUnit string
 )
 
 // The launcher and crun share a service's control group, so its limits include an allowance for them.
@@ -24,6 +26,15 @@ const (
 	launcherMemory   = 32 << 20
 	launcherTasks    = 32
 	launcherStopTime = 30 * time.Second
+)
+
+// defaultTasks is a service's share of the kernel's limit on threads. Docker sets none, but the guest's own services need a reserve.
+const defaultTasks = "80%"
+
+// These exit codes of the launcher override a service's restart policy. The numbers are from sysexits.h.
+const (
+	ExitTryAgain = 75 // the service's program has not run
+	ExitGiveUp   = 69 // it has failed more than MaxRestarts times
 )
 
 const tlsUnitName = "claviger-container-tls.service"
@@ -43,15 +54,12 @@ func (a *Application) serviceUnit(s *Service) string {
 	if s.TLS != nil {
 		lines = append(lines, "Wants="+tlsUnitName, "After="+tlsUnitName)
 	}
-	if s.MaxRestarts > 0 {
-		lines = append(lines, "StartLimitIntervalSec=infinity", fmt.Sprint("StartLimitBurst=", s.MaxRestarts+1))
-	} else {
-		lines = append(lines, "StartLimitIntervalSec=0")
-	}
 
 	lines = append(lines, "", "[Service]",
 		"ExecStart=claviger container "+s.Name,
 		"Restart="+string(cmp.Or(s.Restart, RestartOnFailure)),
+		fmt.Sprint("RestartForceExitStatus=", ExitTryAgain),
+		fmt.Sprint("RestartPreventExitStatus=", ExitGiveUp),
 		fmt.Sprintf("TimeoutStopSec=%.0f", (s.GracePeriod()+launcherStopTime).Seconds()),
 	)
 	for _, secret := range s.Secrets() {
@@ -70,6 +78,8 @@ func (l Limits) unitSettings() (lines []string) {
 	}
 	if l.PIDs > 0 {
 		lines = append(lines, fmt.Sprint("TasksMax=", l.PIDs+launcherTasks))
+	} else {
+		lines = append(lines, "TasksMax="+defaultTasks)
 	}
 	return lines
 }

@@ -15,29 +15,42 @@ import (
 
 // ContainerCommand returns the command 'container'. It is hidden, because only the generated units of a guest image call it.
 func ContainerCommand(s *cli.Streams) *cobra.Command {
-	return &cobra.Command{
+	var watchStartup bool
+	report := func(message string) {
+		if !logToConsole(s, message) {
+			fmt.Fprintln(s.Err, cli.Plain(message))
+		}
+	}
+	cmd := &cobra.Command{
 		Use: "container SERVICE", Short: "Run a container of this guest's image",
 		Long:    "Runs a service of the Compose file from which 'claviger guest' built this image. The unit container-SERVICE.service calls this command.",
 		Example: "  claviger container web",
 		Hidden:  true,
-		Args:    cobra.ExactArgs(1),
+		Args: func(cmd *cobra.Command, args []string) error {
+			if watchStartup {
+				return cobra.NoArgs(cmd, args)
+			}
+			return cobra.ExactArgs(1)(cmd, args)
+		},
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if watchStartup {
+				return launcher.WatchStartup(cmd.Context(), report)
+			}
 			err := launcher.Run(cmd.Context(), launcher.Config{
 				Service:        args[0],
 				CredentialsDir: s.Getenv("CREDENTIALS_DIRECTORY"),
 				Output:         s.Err,
-				Report: func(message string) {
-					if !logToConsole(s, message) {
-						fmt.Fprintln(s.Err, cli.Plain(message))
-					}
-				},
+				Report:         report,
 			})
-			if err != nil && logToConsole(s, err.Error()) {
-				return cli.Ended(1)
+			if err != nil {
+				report(err.Error())
+				return cli.Ended(launcher.ExitCode(err))
 			}
-			return err
+			return nil
 		},
 	}
+	cmd.Flags().BoolVar(&watchStartup, "watch-startup", false, "run no service, but report when all are up")
+	return cmd
 }
 
 // logToConsole writes to the journal under the identifier that claviger-console.service shows to the host, and reports whether it

@@ -51,7 +51,8 @@ again when its local value has changed or the secret has been deleted.
 The simulated measurements depend on --name and --image-version, and not on your files. The new policy allows version 1. To rehearse
 an update or a revocation, pass another version, and allow it with the command that is printed.
 
-The terminal shows the guest's journal, and is also its shell. Type 'poweroff' to stop. The data stays in FOLDER/out-dev/data.raw.
+The terminal shows the guest's journal, and is also its shell. The line 'all services are up' appears when each container is running
+and healthy, or has completed. Type 'poweroff' to stop. The data stays in FOLDER/out-dev/data.raw.
 Arguments after -- are passed to QEMU.` + folderHelp,
 		Example: "  claviger guest up\n  claviger guest up notes --port 8443:443 --memory 4096",
 		Args:    checkOneFolder,

@@ -61,6 +61,13 @@ func bindMount(source, target string, options ...string) ociMount {
 	return ociMount{Type: "bind", Source: source, Destination: target, Options: append([]string{"bind", "nosuid", "nodev"}, options...)}
 }
 
+func accessOption(readOnly bool) string {
+	if readOnly {
+		return "ro"
+	}
+	return "rw"
+}
+
 // prepareBundle creates the container's root, volumes and files, and its configuration for crun.
 func (l *launch) prepareBundle() error {
 	if err := l.mountRoot(); err != nil {
@@ -75,7 +82,7 @@ func (l *launch) prepareBundle() error {
 		return err
 	}
 	for _, v := range l.service.Volumes {
-		if err := l.ensureVolume(v.Name); err != nil {
+		if err := l.prepareVolume(v.Name); err != nil {
 			return fmt.Errorf("volume %s: %w", v.Name, err)
 		}
 	}
@@ -104,11 +111,12 @@ func writeJSON(file string, value any) error {
 func (l *launch) hostname() string { return cmp.Or(l.service.Hostname, l.service.Name) }
 
 func (l *launch) describeProcess() (ociProcess, error) {
-	user, home, userErr := resolveUser(l.inBundle("rootfs"), l.service.User)
+	user, home, userErr := resolveUser(l.inBundle("rootfs"), l.service.User, l.service.GroupAdd...)
 	args, argsErr := l.expandAll(l.service.Args)
 	env, envErr := l.environment(home)
 	capabilities, capabilitiesErr := l.service.Capabilities()
-	if err := cmp.Or(userErr, argsErr, envErr, capabilitiesErr); err != nil {
+	bounding, boundingErr := l.service.BoundingCapabilities()
+	if err := cmp.Or(userErr, argsErr, envErr, capabilitiesErr, boundingErr); err != nil {
 		return ociProcess{}, err
 	}
 	if l.service.Init {
@@ -120,8 +128,8 @@ func (l *launch) describeProcess() (ociProcess, error) {
 		Cwd:  path.Join("/", l.service.WorkingDir),
 		User: user,
 		// Without ambient capabilities, a user other than root loses these at execve.
-		Capabilities:    map[string][]string{"bounding": capabilities, "effective": capabilities, "permitted": capabilities},
-		NoNewPrivileges: true,
+		Capabilities:    map[string][]string{"bounding": bounding, "effective": capabilities, "permitted": capabilities},
+		NoNewPrivileges: true, // also keeps root from gaining the rest of the bounding set
 	}
 	for _, limit := range l.service.Limits.Ulimits {
 		resource := "RLIMIT_" + strings.ToUpper(limit.Name)
@@ -162,15 +170,27 @@ func (l *launch) environment(home string) ([]string, error) {
 	return env, nil
 }
 
+// createNameFiles writes the files for name resolution, and returns their mounts. As with Docker, root may change them, so they count
+// against the size of the writable layer.
+func (l *launch) createNameFiles() ([]ociMount, error) {
+	var mounts []ociMount
+	for name, content := range map[string]string{"hostname": l.hostname() + "\n", "hosts": l.app.Hosts(l.service), "resolv.conf": l.service.ResolvConf()} {
+		source := l.inBundle("layer/" + name)
+		if err := writeOwnedFile(source, []byte(content), 0, 0, 0o644); err != nil {
+			return nil, err
+		}
+		mounts = append(mounts, bindMount(source, "/etc/"+name, "noexec", accessOption(l.service.ReadOnly)))
+	}
+	return mounts, nil
+}
+
 // createFiles writes the files for name resolution, the secrets and the configs into the bundle, and returns their mounts.
 func (l *launch) createFiles() ([]ociMount, error) {
-	files := []container.File{
-		{Target: "/etc/hostname", Content: container.Literal(l.hostname() + "\n")},
-		{Target: "/etc/hosts", Content: container.Literal(l.app.Hosts(l.service))},
-		{Target: "/etc/resolv.conf", Content: container.Literal(l.app.ResolvConf(l.service))},
+	mounts, err := l.createNameFiles()
+	if err != nil {
+		return nil, err
 	}
-	var mounts []ociMount
-	for i, file := range append(files, l.service.Files...) {
+	for i, file := range l.service.Files {
 		content, err := l.contentOf(file)
 		if err != nil {
 			return nil, err
@@ -205,12 +225,11 @@ func (l *launch) describeMounts(files []ociMount) []ociMount {
 	mounts := slices.Concat(kernelMounts, files)
 	mounts = append(mounts, newMount("tmpfs", "/dev/shm", "nodev", "mode=1777", fmt.Sprint("size=", cmp.Or(s.Limits.ShmBytes, defaultShmSize))))
 	for _, v := range s.Volumes {
-		access := "rw"
-		if v.ReadOnly {
-			access = "ro"
+		execution := "noexec" // a program on a volume is not measured, and the host can replay its sectors
+		if v.Exec {
+			execution = "exec"
 		}
-		// A program on a volume is not measured, and the host can replay its sectors.
-		mounts = append(mounts, bindMount(path.Join(container.VolumesDir, v.Name), v.Target, "noexec", access))
+		mounts = append(mounts, bindMount(path.Join(container.VolumesDir, v.Name), v.Target, execution, accessOption(v.ReadOnly)))
 	}
 	for _, c := range s.Copies {
 		mounts = append(mounts, bindMount(path.Join(container.CopiesDir, c.Source), c.Target, "ro"))

@@ -99,7 +99,15 @@ func (l *launch) supervise(ctx, running context.Context, pid int) error {
 	defer cancel()
 	context.AfterFunc(running, cancel)
 	tasks, ctx := errgroup.WithContext(ctx)
-	tasks.Go(func() error { return l.setCondition(container.Started, true) })
+	tasks.Go(func() error {
+		return errors.Join(l.setCondition(container.Started, true), l.setCondition(conditionRunning, true))
+	})
+	if l.app.Development {
+		tasks.Go(func() error {
+			l.adviseOnFiles(running)
+			return nil
+		})
+	}
 	if l.service.HealthCheck != nil {
 		tasks.Go(func() error { return l.watchHealth(ctx) })
 	}
@@ -108,7 +116,7 @@ func (l *launch) supervise(ctx, running context.Context, pid int) error {
 	}
 	<-ctx.Done()
 	l.stop(running, process)
-	return errors.Join(tasks.Wait(), l.setCondition(container.Healthy, false))
+	return errors.Join(tasks.Wait(), l.markNotRunning())
 }
 
 // stop ends the container if it still runs. Sending a signal can only fail if the process has just ended.
@@ -153,7 +161,7 @@ func describeExit(err error) string {
 	signal := unix.Signal(exit.ExitCode() - 128)
 	switch {
 	case exit.ExitCode() == 126:
-		return description + " (a command is not executable; programs on volumes never are)"
+		return description + " (a command is not executable; programs on a volume need x-claviger.exec)"
 	case exit.ExitCode() == 127:
 		return description + " (a command was not found)"
 	case signal == unix.SIGKILL:

@@ -44,7 +44,7 @@ func runLauncher(service string) int {
 	report := func(message string) { fmt.Println(reportPrefix + message) }
 	if err := Run(ctx, Config{Service: service, CredentialsDir: credentialsDir, Output: os.Stdout, Report: report}); err != nil {
 		report(err.Error())
-		return 1
+		return ExitCode(err)
 	}
 	return 0
 }
@@ -104,14 +104,14 @@ func enterGuest(t *testing.T) bool {
 	return false
 }
 
-// install puts a production build of the application into the stand-in, and does the work of the firewall's unit.
+// install puts a build of the application into the stand-in, and does the work of the firewall's unit.
 func install(t *testing.T, app *container.Application, secrets map[string]string) {
 	for i := range app.Services {
 		app.Services[i].Image = testImage
 	}
 	const root = "/run/root"
 	shell(t, `mkdir -p "$1/site" && echo copied >"$1/site/index"`, root+container.CopiesDir)
-	must(t, app.WriteFiles(root, false))
+	must(t, app.WriteFiles(root, app.Development))
 	shell(t, `install -D "$1" "$2"`, os.Getenv(imageVariable), root+container.ImageFile(testImage))
 	shell(t, `mount -t overlay -o "lowerdir=$1/usr/lib:/usr/lib" overlay /usr/lib
 		nft --file "$2"

@@ -47,7 +47,7 @@ type launch struct {
 }
 
 // Run starts a service, and returns when it has ended. When ctx ends, it stops the service. Like a report, the error is safe to show
-// to the host. Run leaves its mounts behind, so the process must have its own mount namespace.
+// to the host. Run leaves its mounts and its DNS server behind, so it needs a process with its own mount namespace.
 func Run(ctx context.Context, config Config) error {
 	l := &launch{config: config}
 	err := l.run(ctx)
@@ -58,13 +58,23 @@ func Run(ctx context.Context, config Config) error {
 }
 
 func (l *launch) run(ctx context.Context) error {
+	if err := l.setUp(ctx); err != nil {
+		return setupError{err}
+	}
+	if err := l.runContainer(ctx); err != nil {
+		return l.countFailure(err)
+	}
+	return nil
+}
+
+func (l *launch) setUp(ctx context.Context) error {
 	if err := l.readManifest(); err != nil {
 		return err
 	}
-	if err := l.readVariables(); err != nil {
+	if err := l.markNotRunning(); err != nil { // a killed launcher could not do that
 		return err
 	}
-	if err := l.setCondition(container.Healthy, false); err != nil { // a killed launcher leaves it set
+	if err := l.readVariables(); err != nil {
 		return err
 	}
 	// Wait first, so that a dependency's image is the one that fills a shared volume.
@@ -77,20 +87,25 @@ func (l *launch) run(ctx context.Context) error {
 	if err := l.createNetwork(); err != nil {
 		return fmt.Errorf("creating its network: %w", err)
 	}
-	if err := l.waitForCertificate(ctx); err != nil {
-		return err
-	}
-	return l.runContainer(ctx)
+	return l.waitForCertificate(ctx)
 }
 
-func (l *launch) readManifest() error {
+func readApplication() (*container.Application, error) {
 	data, err := os.ReadFile(container.ManifestFile)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	l.app = new(container.Application)
-	if err := json.Unmarshal(data, l.app); err != nil {
-		return fmt.Errorf("%s: %w", container.ManifestFile, err)
+	app := new(container.Application)
+	if err := json.Unmarshal(data, app); err != nil {
+		return nil, fmt.Errorf("%s: %w", container.ManifestFile, err)
+	}
+	return app, nil
+}
+
+func (l *launch) readManifest() (err error) {
+	l.app, err = readApplication()
+	if err != nil {
+		return err
 	}
 	l.service, err = l.app.Service(l.config.Service)
 	return err
@@ -141,6 +156,10 @@ func (l *launch) setCondition(condition container.Condition, met bool) error {
 		return os.RemoveAll(file)
 	}
 	return os.WriteFile(file, nil, 0o600)
+}
+
+func (l *launch) markNotRunning() error {
+	return errors.Join(l.setCondition(conditionRunning, false), l.setCondition(container.Healthy, false))
 }
 
 func (l *launch) waitForDependencies(ctx context.Context) error {

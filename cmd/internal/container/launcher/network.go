@@ -36,6 +36,12 @@ func (l *launch) createNetworkOnThisThread() error {
 	if err := enterNewNamespace(l.inBundle("netns")); err != nil {
 		return err
 	}
+	if len(l.service.Networks) == 0 {
+		return nil
+	}
+	if err := l.startResolver(); err != nil {
+		return fmt.Errorf("DNS: %w", err)
+	}
 	for i, connection := range l.app.Interfaces(l.service) {
 		if err := connect(guest, connection, fmt.Sprint("eth", i)); err != nil {
 			return fmt.Errorf("%s: %w", connection.Bridge, err)
@@ -82,6 +88,10 @@ func connect(guest *netlink.Handle, connection container.Interface, name string)
 	pair.PeerHardwareAddr = hardwareAddress(connection.Address)
 	pair.PeerNamespace = netlink.NsPid(unix.Gettid())
 	if err := guest.LinkAdd(pair); err != nil {
+		return err
+	}
+	// With br_netfilter, the bridge itself returns a packet that a container sends to its own published port.
+	if err := guest.LinkSetHairpin(pair, true); err != nil {
 		return err
 	}
 	inside, err := netlink.LinkByName(name)

@@ -78,11 +78,13 @@ var flows = []flow{
 	{"a service of the guest, from outside", "host", "guest", "", "192.0.2.2:7", true},
 	{"a shared network", "web", "db", "", "172.17.1.3:7", true},
 	{"outgoing traffic", "web", "host", "", "192.0.2.1:7", true},
-	{"the resolver", "web", "guest", "", "172.17.0.1:53", true},
+	{"a published port, from its own container", "web", "web", "", "192.0.2.2:5000", true},
+	{"a published port, from another network", "other", "web", "", "192.0.2.2:5000", true},
+	{"the number of a published port, on another machine", "other", "host", "", "192.0.2.1:5000", true},
 	{"a container, from the guest", "guest", "db", "", "172.17.1.3:7", true},
 	{"a route to the bridge", "host", "web", "", "172.17.0.2:7", false},
 	{"a route to the internal bridge", "host", "db", "", "172.17.1.3:7", false},
-	{"the resolver, from outside", "host", "guest", "", "172.17.0.1:53", false},
+	{"the bridge's address, from outside", "host", "guest", "", "172.17.0.1:53", false},
 	{"a forged source", "host", "guest", "172.17.0.99", "192.0.2.2:7", false},
 	{"a route from DHCP", "guest", "host", "", "172.17.0.99:7", false},
 	{"a route from DHCP, forwarded", "other", "host", "", "172.17.0.99:7", false},
@@ -91,7 +93,7 @@ var flows = []flow{
 	{"the guest, on the bridge", "web", "guest", "", "172.17.0.1:7", false},
 	{"the guest, on its own address", "web", "guest", "", "192.0.2.2:7", false},
 	{"outgoing traffic of an internal network", "db", "host", "", "192.0.2.1:7", false},
-	{"the resolver of an internal network", "db", "guest", "", "172.17.1.1:53", false},
+	{"the guest, on an internal bridge", "db", "guest", "", "172.17.1.1:53", false},
 }
 
 func TestNetworkIsolation(t *testing.T) {
@@ -135,6 +137,13 @@ func TestNetworkIsolation(t *testing.T) {
 		t.Errorf("the published port answers %q", page)
 	}
 	flow{name: "another service's loopback", from: "web", to: "db", address: "127.0.0.1:7"}.check(t, namespaces, false)
+	for _, name := range []string{"web", "other"} {
+		page := shell(t, `nsenter --net="$1" timeout 20 busybox wget -Y off -qO- http://192.0.2.2:8080/page`, files[name])
+		if page != "seed" {
+			t.Errorf("the published port answers %s with %q, want seed", name, page)
+		}
+	}
+	flow{name: "a published port, from an internal network", from: "db", to: "web", address: "192.0.2.2:5000"}.check(t, namespaces, false)
 	flow{name: "a development port", from: "host", to: "web", address: "192.0.2.2:5001"}.check(t, namespaces, false)
 	for _, f := range flows {
 		f.check(t, namespaces, f.allowed)

@@ -3,19 +3,14 @@
 package launcher
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/claviger/claviger/cmd/internal/container"
-	"github.com/claviger/claviger/internal/durable"
 )
 
 // writableLayerSize limits what a container writes outside its volumes, as a part of the guest's memory.
@@ -119,82 +114,6 @@ func resolveIn(rootDir, name string) (string, error) {
 	}
 	defer unix.Close(fd)
 	return os.Readlink(fmt.Sprint("/proc/self/fd/", fd))
-}
-
-// ensureVolume creates a volume if it does not exist. It never changes an existing one.
-func (l *launch) ensureVolume(name string) error {
-	volume := filepath.Join(container.VolumesDir, name)
-	info, err := os.Lstat(volume)
-	if err == nil && !info.IsDir() {
-		return fmt.Errorf("%s is not a directory", volume)
-	}
-	if !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-
-	seed, err := l.findSeed(name)
-	if err != nil {
-		return err
-	}
-	if err := durable.MkdirAll(container.VolumesDir, 0o700); err != nil {
-		return err
-	}
-	// The volume gets its name only when it is complete, so a power failure or a full disk leaves no half copy.
-	draft := filepath.Join(container.VolumesDir, ".new-"+l.service.Name)
-	defer os.RemoveAll(draft)
-	if err := fillDraft(draft, seed); err != nil {
-		return err
-	}
-	err = unix.Renameat2(unix.AT_FDCWD, draft, unix.AT_FDCWD, volume, unix.RENAME_NOREPLACE)
-	switch {
-	case err == nil:
-		l.reportf("has the new volume %s", name)
-	case !errors.Is(err, unix.EEXIST): // otherwise a service that shares the volume was faster
-		return err
-	}
-	return durable.SyncDir(container.VolumesDir)
-}
-
-// findSeed returns the directory of which a new volume is a copy, or "" if there is none. If this service's image lacks the mount
-// point, it tries those of the others that share the volume, because they can no longer fill it later.
-func (l *launch) findSeed(volume string) (string, error) {
-	for _, s := range slices.Concat([]container.Service{*l.service}, l.app.Services) {
-		i := slices.IndexFunc(s.Volumes, func(v container.Volume) bool { return v.Name == volume && !v.NoCopy })
-		if i < 0 {
-			continue
-		}
-		image, err := l.mountImage(&s)
-		if err != nil {
-			return "", err
-		}
-		seed, err := resolveIn(image, s.Volumes[i].Target+"/")
-		if !errors.Is(err, fs.ErrNotExist) {
-			return seed, err
-		}
-	}
-	return "", nil
-}
-
-func fillDraft(draft, seed string) error {
-	if err := os.RemoveAll(draft); err != nil {
-		return err
-	}
-	if err := os.Mkdir(draft, 0o755); err != nil {
-		return err
-	}
-	dir, err := os.Open(draft) // before the copy, so that Syncfs reports its write errors
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-	if seed != "" {
-		output, err := exec.Command("cp", "--archive", "--no-target-directory", seed, draft).CombinedOutput()
-		if err != nil {
-			firstLine, _, _ := bytes.Cut(output, []byte("\n"))
-			return fmt.Errorf("copying the image's files: %w: %s", err, firstLine)
-		}
-	}
-	return unix.Syncfs(int(dir.Fd()))
 }
 
 // describeFullStorage returns a suffix for the report of a failure. The operator cannot read the service's own message about a full disk.

@@ -25,8 +25,8 @@ type account struct {
 	members []string // of a group
 }
 
-// resolveUser looks up USER[:GROUP] in an image by Docker's rules, and also returns the home directory.
-func resolveUser(rootDir, text string) (ociUser, string, error) {
+// resolveUser looks up USER[:GROUP] and additional groups in an image by Docker's rules, and also returns the home directory.
+func resolveUser(rootDir, text string, addedGroups ...string) (ociUser, string, error) {
 	users, usersErr := readAccounts(rootDir, "/etc/passwd")
 	groups, groupsErr := readAccounts(rootDir, "/etc/group")
 	if err := errors.Join(usersErr, groupsErr); err != nil {
@@ -48,6 +48,13 @@ func resolveUser(rootDir, text string) (ociUser, string, error) {
 		if groupName == "" && isMember && group.id != primary.id {
 			resolved.AdditionalGIDs = append(resolved.AdditionalGIDs, group.id)
 		}
+	}
+	for _, name := range addedGroups {
+		group, found := findAccount(groups, name)
+		if !found {
+			return ociUser{}, "", fmt.Errorf("group_add: the image has no group %q: use a name from its /etc/group, or a number", name)
+		}
+		resolved.AdditionalGIDs = append(resolved.AdditionalGIDs, group.id)
 	}
 	return resolved, cmp.Or(user.home, "/"), nil
 }

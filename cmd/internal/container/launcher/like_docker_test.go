@@ -1,0 +1,158 @@
+//go:build linux
+
+package launcher
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/claviger/claviger/cmd/internal/container"
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+// Docker fills a volume whenever it is empty. Most images have an empty /srv, /mnt and /opt.
+func TestEmptyDirectoryDoesNotClaimASharedVolume(t *testing.T) {
+	testtier.Release(t)
+	if !enterGuest(t) {
+		return
+	}
+	shell(t, `mkdir /run/old && mount -t erofs -o ro,loop "$1" /run/old && cp -a /run/old /run/new && umount /run/old
+		mkdir /run/new/srv && mkfs.erofs --quiet /run/new.erofs /run/new`, os.Getenv(imageVariable))
+	t.Setenv(imageVariable, "/run/new.erofs")
+	install(t, &container.Application{Services: []container.Service{
+		{Name: "proxy", Volumes: []container.Volume{{Name: "files", Target: "/srv", ReadOnly: true}}, Args: script("true")},
+		{Name: "app", User: "app", Volumes: []container.Volume{{Name: "files", Target: "/data"}},
+			Args: script(`touch /data/upload; echo has $(ls /data), end`)},
+	}}, nil)
+
+	start(t, "proxy").expect("completed")
+	if log := start(t, "app").expect(", end").log; !strings.Contains(log, "has row upload, end") {
+		t.Errorf("the volume lacks the files and the owner from the image of app:\n%s", log)
+	}
+}
+
+// nginx's resolver does not read /etc/hosts, and published configurations name Docker's address.
+func TestServiceNamesAreInDNS(t *testing.T) {
+	testtier.Release(t)
+	if !enterGuest(t) {
+		return
+	}
+	shared := []container.Attachment{{Network: "default"}}
+	install(t, &container.Application{Networks: []container.Network{{Name: "default"}}, Services: []container.Service{
+		{Name: "app", Networks: shared, Args: script("true")},
+		{Name: "proxy", Networks: shared, Args: script("timeout 20 nslookup -type=a app 127.0.0.11; echo asked")},
+	}}, nil)
+
+	if log := start(t, "proxy").expect("asked").log; !strings.Contains(log, "172.17.0.2") {
+		t.Errorf("DNS does not know the service app:\n%s", log)
+	}
+}
+
+func TestServiceCanListenOnPort53AndResolveOutsideNames(t *testing.T) {
+	testtier.Release(t)
+	if !enterGuest(t) {
+		return
+	}
+	serveDNS(t, &resolver{zone: outsideZone()}, "udp", guestResolver)
+	lookup := script("httpd -p 53 && echo listens; nslookup -type=a outside.example; true")
+	install(t, &container.Application{Networks: []container.Network{{Name: "front"}, {Name: "back", Internal: true}}, Services: []container.Service{
+		{Name: "open", Networks: []container.Attachment{{Network: "front"}}, Args: lookup},
+		{Name: "closed", Networks: []container.Attachment{{Network: "back"}}, Args: lookup},
+	}}, nil)
+
+	start(t, "open").expect("listens", "192.0.2.9", "completed")
+	start(t, "closed").expect("SERVFAIL", "completed")
+}
+
+func TestOnlyAnEmptyAndUnusedVolumeIsFilled(t *testing.T) {
+	testtier.Release(t)
+	if !enterGuest(t) {
+		return
+	}
+	list := script(`echo "[$(ls -A /data)] of $(stat -c %u /data)"; rm -f /data/row`)
+	install(t, &container.Application{Services: []container.Service{
+		{Name: "empty", Volumes: []container.Volume{{Name: "empty", Target: "/data"}}, Args: list},
+		{Name: "used", Volumes: []container.Volume{{Name: "used", Target: "/data"}}, Args: list},
+	}}, nil)
+	shell(t, "mkdir -p /srv/volumes/empty /srv/volumes/used/.hidden")
+
+	start(t, "used").expect("[.hidden] of 0", "completed")
+	start(t, "empty").expect("[row] of 70", "completed")
+	start(t, "empty").expect("[] of 70", "completed")
+}
+
+func TestGroupsHostsAndPrograms(t *testing.T) {
+	testtier.Release(t)
+	if !enterGuest(t) {
+		return
+	}
+	install(t, &container.Application{Services: []container.Service{{
+		Name: "app", GroupAdd: []string{"extra", "99"}, ExtraHosts: []container.Host{{Name: "mail", Address: "192.0.2.5"}},
+		Volumes: []container.Volume{{Name: "hooks", Target: "/data", Exec: true}},
+		Args:    script(`echo groups $(id -G); echo 192.0.2.6 added >>/etc/hosts; cat /etc/hosts; cp /bin/busybox /data; /data/busybox echo hook runs`),
+	}, {
+		Name: "narrow", CapDrop: []string{"ALL"}, CapAdd: []string{"chown"}, Args: script("grep CapPrm /proc/self/status"),
+	}}}, nil)
+
+	start(t, "app").expect("groups 0 80 99\n", "192.0.2.5 mail\n", "192.0.2.6 added\n", "hook runs", "completed")
+	start(t, "narrow").expect("CapPrm:\t0000000000000001", "completed")
+}
+
+func TestProgramRunsWithoutItsFileCapability(t *testing.T) {
+	testtier.Release(t)
+	if !enterGuest(t) {
+		return
+	}
+	shell(t, `mkdir /run/old && mount -t erofs -o ro,loop "$1" /run/old && cp -a /run/old /run/new && umount /run/old`, os.Getenv(imageVariable))
+	netRaw := [20]byte{0: 1, 3: 2, 5: 1 << (unix.CAP_NET_RAW - 8)} // struct vfs_cap_data: effective, revision 2, permitted
+	must(t, unix.Setxattr("/run/new/bin/busybox", "security.capability", netRaw[:], 0))
+	shell(t, "mkfs.erofs --quiet /run/new.erofs /run/new")
+	t.Setenv(imageVariable, "/run/new.erofs")
+	const show = "grep CapPrm /proc/self/status"
+	install(t, &container.Application{Services: []container.Service{
+		{Name: "user", User: "app", Args: script(show)},
+		{Name: "root", Args: script(show + idle), HealthCheck: &container.HealthCheck{Args: script(show + "; false"), Interval: pollInterval}},
+	}}, nil)
+
+	start(t, "user").expect("CapPrm:\t0000000000000000", "completed")
+	start(t, "root").expect("ready", "CapPrm:\t00000000800405fb", `health check: "CapPrm:\t00000000800405fb`).stop()
+}
+
+func TestOnlyFailuresOfTheProgramUseUpRestarts(t *testing.T) {
+	testtier.Release(t)
+	if !enterGuest(t) {
+		return
+	}
+	args := append(script("mkdir /"+canary+"; echo row >/"+canary+"/file; exit 3"), container.Text{{Variable: "NEEDED"}})
+	install(t, &container.Application{Services: []container.Service{{Name: "job", MaxRestarts: 1, Args: args}}}, map[string]string{"env": "{}"})
+	expectExit := func(message string, want int) {
+		t.Helper()
+		job := start(t, "job").expect(message)
+		err := job.cmd.Wait()
+		if job.cmd.ProcessState.ExitCode() != want {
+			t.Errorf("after %q, the launcher ended with %v, want code %d", message, err, want)
+		}
+	}
+
+	expectExit("NEEDED", container.ExitTryAgain)
+	expectExit("NEEDED", container.ExitTryAgain)
+	shell(t, `echo '{"NEEDED": "1"}' >"$1/container-0"`, credentialsDir)
+	expectExit("exited with code 3\n", 1)
+	expectExit("used up its restarts", container.ExitGiveUp)
+}
+
+func TestDevelopmentWarnsAboutFiles(t *testing.T) {
+	testtier.Release(t)
+	if !enterGuest(t) {
+		return
+	}
+	install(t, &container.Application{Development: true, Services: []container.Service{{
+		Name: "app", Volumes: []container.Volume{{Name: "data", Target: "/data"}},
+		Args: script("mkdir -p /tmp /var/lib/app/a; echo row | tee /tmp/file /var/lib/app/a/file /var/lib/app/file /data/hook; chmod +x /data/hook"),
+	}}}, nil)
+
+	start(t, "app").expect(`if there is data in ["/var/lib/app"]`, `cannot run programs such as "/data/hook" on the volume data`, "completed")
+}
