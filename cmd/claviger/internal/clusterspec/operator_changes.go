@@ -1,12 +1,8 @@
 package clusterspec
 
 import (
-	"encoding/json"
 	"fmt"
 
-	"github.com/claviger/claviger/cmd/internal/manageapi"
-	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/internal/textfile"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -36,22 +32,13 @@ func OperatorChanges(signed []byte) ([]*api.AdminStatement, error) {
 // ReadOperatorChanges verifies a PolicyFile, and returns its OperatorChanges. If git has merged several versions of the
 // file, it returns those of all versions.
 func ReadOperatorChanges(name string, manifest []byte) ([]*api.AdminStatement, error) {
-	raw, err := durable.Read(name, manageapi.MaxMessage)
+	versions, err := readPolicyVersions(name, manifest)
 	if err != nil {
 		return nil, err
 	}
-	text, err := textfile.Text(raw)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", name, err)
-	}
 	var all []*api.AdminStatement
-	for _, version := range MergedVersions(text) {
-		if _, _, err := parseSavedPolicy(name, version, manifest); err != nil {
-			return nil, err
-		}
-		var saved SavedPolicy
-		_ = json.Unmarshal(version, &saved) // parseSavedPolicy has decoded the same bytes
-		changes, err := OperatorChanges(saved.Signed)
+	for _, seen := range versions {
+		changes, err := OperatorChanges(seen.signed)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}

@@ -28,22 +28,9 @@ type SavedPolicy struct {
 // ReadPolicy reads a PolicyFile, and verifies the operators' signatures in it, starting from the manifest. It also returns the
 // epoch in which the policy was seen. If git has merged several versions of the file, chooseLatest decides.
 func ReadPolicy(name string, manifest []byte) (policy api.NodePolicy, epoch uint64, err error) {
-	raw, err := durable.Read(name, manageapi.MaxMessage)
+	versions, err := readPolicyVersions(name, manifest)
 	if err != nil {
 		return policy, 0, err
-	}
-	text, err := textfile.Text(raw)
-	if err != nil {
-		return policy, 0, fmt.Errorf("%s: %w", name, err)
-	}
-	var versions []seenPolicy
-	for _, version := range MergedVersions(text) { // two clones may have seen different policies
-		var seen seenPolicy
-		seen.policy, seen.epoch, err = parseSavedPolicy(name, version, manifest)
-		if err != nil {
-			return policy, 0, err
-		}
-		versions = append(versions, seen)
 	}
 	latest, err := chooseLatest(versions)
 	if err != nil {
@@ -56,6 +43,28 @@ func ReadPolicy(name string, manifest []byte) (policy api.NodePolicy, epoch uint
 type seenPolicy struct {
 	policy api.NodePolicy
 	epoch  uint64
+	signed []byte // the policy's verified proof
+}
+
+// readPolicyVersions verifies a PolicyFile. It has several versions if git has merged clones that have seen different policies.
+func readPolicyVersions(name string, manifest []byte) ([]seenPolicy, error) {
+	raw, err := durable.Read(name, manageapi.MaxMessage)
+	if err != nil {
+		return nil, err
+	}
+	text, err := textfile.Text(raw)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	var versions []seenPolicy
+	for _, version := range MergedVersions(text) {
+		seen, err := parseSavedPolicy(name, version, manifest)
+		if err != nil {
+			return nil, err
+		}
+		versions = append(versions, seen)
+	}
+	return versions, nil
 }
 
 // chooseLatest resolves a merge of PolicyFile. A recovery can fall back to an earlier policy, so a later epoch may allow a
@@ -77,22 +86,22 @@ func chooseLatest(versions []seenPolicy) (seenPolicy, error) {
 	return latest, nil
 }
 
-func parseSavedPolicy(name string, raw, manifest []byte) (policy api.NodePolicy, epoch uint64, err error) {
+func parseSavedPolicy(name string, raw, manifest []byte) (seenPolicy, error) {
 	var saved SavedPolicy
 	if json.Unmarshal(raw, &saved) != nil || !bytes.Equal(saved.Manifest, manifest) {
-		return policy, 0, fmt.Errorf(
+		return seenPolicy{}, fmt.Errorf(
 			"%s is damaged, or belongs to another cluster. Get it from another operator's cluster folder, and never from a snapshot", name)
 	}
 
 	m, err := api.ParseManifest(manifest)
 	if err != nil {
-		return policy, 0, fmt.Errorf("%s: %w", name, err)
+		return seenPolicy{}, fmt.Errorf("%s: %w", name, err)
 	}
-	policy, err = api.ParseNodePolicy(m, saved.ClusterID, saved.Signed)
+	policy, err := api.ParseNodePolicy(m, saved.ClusterID, saved.Signed)
 	if err != nil {
-		return policy, 0, fmt.Errorf("%s: %w", name, err)
+		return seenPolicy{}, fmt.Errorf("%s: %w", name, err)
 	}
-	return policy, saved.Epoch, nil
+	return seenPolicy{policy: policy, epoch: saved.Epoch, signed: saved.Signed}, nil
 }
 
 // CheckPolicy returns an error if the cluster state c is older than the PolicyFile in dir. Such a state may have been
