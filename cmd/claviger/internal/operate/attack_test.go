@@ -15,7 +15,6 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
@@ -68,7 +67,7 @@ func TestSnapshotStorageProviderGainsNothing(t *testing.T) {
 	}
 
 	must(t, os.Mkdir(l.path("forged"), 0o700))
-	must(t, snapshot.Unpack(strings.NewReader(whole), int64(len(whole)), manageapi.Folder(l.path("forged"))))
+	unpackSnapshot(t, whole, l.path("forged"))
 	spec, err := clusterspec.Load(l.path("forged"), "")
 	must(t, err)
 	key, code, genuine := l.newKey("forger.key"), strings.Repeat("ee", 48), spec.Genesis.NodePolicy[0]

@@ -91,7 +91,7 @@ func TestRehearsalOfASwappedSnapshotRevealsNoRootSecret(t *testing.T) {
 func (l *lab) swapSnapshot(name string) {
 	t, whole := l.t, l.read(name)
 	must(t, os.Mkdir(l.path("stolen"), 0o700))
-	must(t, snapshot.Unpack(strings.NewReader(whole), int64(len(whole)), manageapi.Folder(l.path("stolen"))))
+	unpackSnapshot(t, whole, l.path("stolen"))
 	l.image = "hostile"
 	l.measure("hostile.json", l.image)
 
@@ -102,7 +102,7 @@ func (l *lab) swapSnapshot(name string) {
 	l.says(0, "1 nodes vote", "cluster apply @theirs --yes --key @host.key")
 	l.says(0, "", "cluster snapshot @theirs @theirs.zip")
 	theirs := l.read("theirs.zip")
-	must(t, snapshot.Unpack(strings.NewReader(theirs), int64(len(theirs)), manageapi.Folder(l.path("forged"))))
+	unpackSnapshot(t, theirs, l.path("forged"))
 	must(t, os.RemoveAll(l.path("forged/collected/data/shares")))
 	must(t, os.CopyFS(l.path("forged/collected/data/shares"), os.DirFS(l.path("stolen/collected/data/shares"))))
 	must(t, os.Remove(l.path(name)))

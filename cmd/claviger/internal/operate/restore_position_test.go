@@ -74,7 +74,7 @@ func TestSnapshotWithoutAPositionAfterARenewalIsAccepted(t *testing.T) {
 	l.renewShares()
 	l.takeUnrecordedSnapshot("monday.zip")
 	whole := l.read("monday.zip")
-	must(t, snapshot.Unpack(strings.NewReader(whole), int64(len(whole)), manageapi.Folder(l.path("content"))))
+	unpackSnapshot(t, whole, l.path("content"))
 	sum, err := snapshot.Pack(l.path("content"), l.path("of-0.11.0.zip"), snapshot.Position{})
 	must(t, err)
 	l.deriveKey()
@@ -93,4 +93,11 @@ func TestSnapshotWithoutAPositionAfterARenewalIsAccepted(t *testing.T) {
 
 	l.replaceMachines("a")
 	l.says(0, "RESTORED", restore+asAlice+asBob+" --again")
+}
+
+func unpackSnapshot(t *testing.T, content, dir string) {
+	t.Helper()
+	if _, err := snapshot.Unpack(strings.NewReader(content), int64(len(content)), manageapi.Folder(dir)); err != nil {
+		t.Fatalf("unpack a snapshot into %s: %v", dir, err)
+	}
 }

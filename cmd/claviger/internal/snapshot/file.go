@@ -111,11 +111,10 @@ func (f *File) Unpack() (dir string, err error) {
 	if f.unpacked {
 		return dir, nil
 	}
-	var memberIndex index
-	if err := unpackWithIndex(f.content, f.size, manageapi.Folder(dir), &memberIndex); err != nil {
+	f.Position, err = Unpack(f.content, f.size, manageapi.Folder(dir))
+	if err != nil {
 		return "", fmt.Errorf("%s: %w", f.Name, err)
 	}
-	f.Position = memberIndex.Position
 	f.unpacked = true
 	return dir, nil
 }

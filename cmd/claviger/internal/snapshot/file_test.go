@@ -34,7 +34,7 @@ func TestSnapshotZippedAgain(t *testing.T) {
 			t.Fatal(err)
 		}
 		to := manageapi.Folder(t.TempDir())
-		err := Unpack(bytes.NewReader(file.Bytes()), int64(file.Len()), to)
+		_, err := Unpack(bytes.NewReader(file.Bytes()), int64(file.Len()), to)
 		if got, _ := to.Read(member); err != nil || string(got) != content {
 			t.Errorf("%s: unpacked %q, %v; want %q", archiver, got, err, content)
 		}

@@ -115,31 +115,17 @@ func addMember(archive *zip.Writer, name string, content io.Reader) (api.ID, err
 // ErrDamaged says that a file is not a complete, unchanged snapshot.
 var ErrDamaged = errors.New("the snapshot is truncated or altered, or the file is not a snapshot")
 
-// Unpack verifies a snapshot while it writes the members into a folder. After an error, the caller must discard the folder.
-func Unpack(file io.ReaderAt, size int64, to manageapi.Folder) error {
-	return unpackWithIndex(file, size, to, new(index))
-}
-
-// unpackWithIndex is like Unpack, and decodes the snapshot's index into memberIndex.
-func unpackWithIndex(file io.ReaderAt, size int64, to manageapi.Folder, memberIndex *index) error {
+// Unpack verifies a snapshot while it writes the members into a folder, and returns its position. After an error, the caller must
+// discard the folder.
+func Unpack(file io.ReaderAt, size int64, to manageapi.Folder) (Position, error) {
 	archive, err := zip.NewReader(file, size)
 	if err != nil {
-		return ErrDamaged
+		return Position{}, ErrDamaged
 	}
 	members := originalMembers(archive)
-	at := slices.IndexFunc(members, func(f *zip.File) bool { return f.Name == indexName })
-	if at < 0 {
-		return ErrDamaged
-	}
-	member, err := members[at].Open()
+	memberIndex, err := readIndex(members)
 	if err != nil {
-		return ErrDamaged
-	}
-	if err := json.NewDecoder(io.LimitReader(member, maxIndexSize)).Decode(memberIndex); err != nil {
-		return ErrDamaged
-	}
-	if memberIndex.Format != formatVersion {
-		return fmt.Errorf("the snapshot has format %d, which needs a newer claviger", memberIndex.Format)
+		return Position{}, err
 	}
 
 	// Encrypted members cannot be compressed, so a genuine snapshot never unpacks to much more than its own size.
@@ -149,18 +135,37 @@ func unpackWithIndex(file io.ReaderAt, size int64, to manageapi.Folder, memberIn
 			continue
 		}
 		if !Allows(f.Name) || f.UncompressedSize64 > capacity {
-			return fmt.Errorf("%w: it contains %+.100q", ErrDamaged, f.Name)
+			return Position{}, fmt.Errorf("%w: it contains %+.100q", ErrDamaged, f.Name)
 		}
 		if err := unpackMember(f, memberIndex.Files[f.Name], to); err != nil {
-			return fmt.Errorf("%s: %w", f.Name, err)
+			return Position{}, fmt.Errorf("%s: %w", f.Name, err)
 		}
 		capacity -= f.UncompressedSize64
 		delete(memberIndex.Files, f.Name)
 	}
 	if len(memberIndex.Files) > 0 {
-		return fmt.Errorf("%w: %d files are missing", ErrDamaged, len(memberIndex.Files))
+		return Position{}, fmt.Errorf("%w: %d files are missing", ErrDamaged, len(memberIndex.Files))
 	}
-	return nil
+	return memberIndex.Position, nil
+}
+
+func readIndex(members []*zip.File) (*index, error) {
+	at := slices.IndexFunc(members, func(f *zip.File) bool { return f.Name == indexName })
+	if at < 0 {
+		return nil, ErrDamaged
+	}
+	member, err := members[at].Open()
+	if err != nil {
+		return nil, ErrDamaged
+	}
+	var memberIndex index
+	if err := json.NewDecoder(io.LimitReader(member, maxIndexSize)).Decode(&memberIndex); err != nil {
+		return nil, ErrDamaged
+	}
+	if memberIndex.Format != formatVersion {
+		return nil, fmt.Errorf("the snapshot has format %d, which needs a newer claviger", memberIndex.Format)
+	}
+	return &memberIndex, nil
 }
 
 // originalMembers undoes what archivers add when somebody unpacks a snapshot and zips it again: entries for folders, the

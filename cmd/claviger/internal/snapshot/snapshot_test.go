@@ -28,7 +28,10 @@ func TestDamageIsFound(t *testing.T) {
 		t.Fatal(sum, err)
 	}
 	to := manageapi.Folder(t.TempDir())
-	unpack := func(raw []byte) error { return Unpack(bytes.NewReader(raw), int64(len(raw)), to) }
+	unpack := func(raw []byte) error {
+		_, err := Unpack(bytes.NewReader(raw), int64(len(raw)), to)
+		return err
+	}
 	for size := range whole {
 		if err := unpack(whole[:size]); !errors.Is(err, ErrDamaged) {
 			t.Fatalf("%d of %d bytes: %v", size, len(whole), err)
@@ -59,7 +62,7 @@ func TestRepackedSnapshotIsRefused(t *testing.T) {
 		if err := errors.Join(first, second, archive.Close()); err != nil {
 			t.Fatal(err)
 		}
-		if err := Unpack(bytes.NewReader(file.Bytes()), int64(file.Len()), manageapi.Folder(t.TempDir())); !errors.Is(err, ErrDamaged) {
+		if _, err := Unpack(bytes.NewReader(file.Bytes()), int64(file.Len()), manageapi.Folder(t.TempDir())); !errors.Is(err, ErrDamaged) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
