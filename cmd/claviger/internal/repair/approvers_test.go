@@ -47,11 +47,10 @@ func documentWithWriter() *govern.Document {
 
 func TestUnreadJournalOfAWriterIsNamed(t *testing.T) {
 	onSite(t, func(s *site) {
-		const put = "secret put acme/shop/db --file value --key mallory"
 		s.agree(s.propose(documentWithWriter()))
 		clitest.Write(s.t, "value", "password")
-		s.run(put)
-		s.lose(true, func() { s.run(put) })
+		s.run(putAsPipeline)
+		s.lose(true, func() { s.run(putAsPipeline) })
 
 		s.run("repair acme/shop"+both, "not seen", unreadPipeline)
 		confirmation := s.repair("acme/shop --confirm --dry-run" + both).Steps[0]
@@ -69,7 +68,7 @@ func TestUnreadJournalOfAWriterIsNamed(t *testing.T) {
 		}
 
 		// The writer's new journal has nothing from before the recovery. It does not count, and does not block the confirmation.
-		s.run(put)
+		s.run(putAsPipeline)
 		s.run("repair acme/shop --confirm --journal mallory.journal"+both, unreadPipeline, "The policy is confirmed")
 	})
 }
@@ -88,5 +87,47 @@ func TestRemovedWriterIsNamedOnlyIfItsWritesMayBeLost(t *testing.T) {
 		if got := s.repair("acme/shop" + both).UnreadWriters; len(got) > 0 {
 			s.t.Errorf("unread writers = %q, want none, because the removal survived", got)
 		}
+	})
+}
+
+const putAsPipeline = "secret put acme/shop/db --file value --key mallory"
+
+// loseSecretOfPipeline loses a rotation and a write of a secret. Only the file pipeline.journal records that write.
+func (s *site) loseSecretOfPipeline() {
+	s.agree(s.propose(documentWithWriter()))
+	clitest.Write(s.t, "value", "password")
+	s.run(putAsPipeline)
+	s.lose(true, func() {
+		s.run(putAsPipeline)
+		s.agree("key rotate acme/shop")
+	})
+	check(os.Rename("mallory.journal", "pipeline.journal"))
+}
+
+func TestPrintedConfirmationKeepsAnEarlierSignersJournals(t *testing.T) {
+	for _, policies := range []string{"acme/shop", "--all"} {
+		onSite(t, func(s *site) {
+			s.loseSecretOfPipeline()
+			runPrinted := func(out, key string, says ...string) string {
+				return s.run(strings.ReplaceAll(printedCommand(out), keyPlaceholder, key), says...)
+			}
+			bobsRun := s.run("repair " + policies + " --key bob --journal pipeline.journal --out repair.json")
+			alicesRun := runPrinted(bobsRun, "alice")
+			s.expect(1, printedCommand(alicesRun), "too early for --confirm")
+
+			s.run(putAsPipeline)
+			confirmed := runPrinted(runPrinted(alicesRun, "alice"), "bob", "policy is confirmed")
+			if strings.Contains(confirmed, unreadPipeline) {
+				s.t.Errorf("repair %s: the writer's journal counts as unread in the confirmation:\n%s", policies, confirmed)
+			}
+		})
+	}
+}
+
+func TestSurveyPrintsTheJournalsOfEachPolicy(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.loseSecretOfPipeline()
+		want := "claviger repair " + s.policy.String() + " --journal bob.journal --journal pipeline.journal"
+		s.run("repair --journal operator.journal --journal bob.journal --journal pipeline.journal", want)
 	})
 }

@@ -10,8 +10,10 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // keyPlaceholder appears in a suggested command in place of a key file that is not known.
@@ -72,20 +74,35 @@ func (c *command) keyFlags() []string {
 func (c *command) needsOtherSigners() bool { return max(len(c.keys), 1) < c.threshold }
 
 // signerFlags returns the flags with which the current user would begin a new round of signatures.
-func (c *command) signerFlags() []string { return c.signerFlagsWithFile(cmp.Or(c.out, "repair.json")) }
+func (c *command) signerFlags(out string) []string {
+	flags := slices.Concat(c.keyFlags(), repeatFlag("--journal", c.journals))
+	// The confirmation must see every journal of this run. Those that an earlier signer has read are only in the files of --with.
+	if c.report.Unconfirmed {
+		flags = append(flags, repeatFlag("--with", c.with)...)
+	}
+	if c.needsOtherSigners() {
+		flags = append(flags, "--out", out)
+	}
+	return flags
+}
+
+func (c *command) nextOutFile() string { return cmp.Or(c.out, "repair.json") }
 
 // policySignerFlags is like signerFlags, for a command about this policy alone. That must not overwrite the file of --all.
 func (c *command) policySignerFlags() []string {
 	if c.all {
-		return c.signerFlagsWithFile(strings.ReplaceAll(c.report.reference(), "/", "+") + ".repair.json")
+		return c.signerFlags(strings.ReplaceAll(c.report.reference(), "/", "+") + ".repair.json")
 	}
-	return c.signerFlags()
+	return c.signerFlags(c.nextOutFile())
 }
 
-func (c *command) signerFlagsWithFile(out string) []string {
-	flags := slices.Concat(c.keyFlags(), repeatFlag("--journal", c.journals))
-	if c.needsOtherSigners() {
-		flags = append(flags, "--out", out)
+// journalFlagsOf returns those of the user's --journal flags whose files have entries about a policy.
+func (c *command) journalFlagsOf(policy api.ID) (flags []string) {
+	for _, file := range c.journalFiles {
+		hasPolicy := slices.ContainsFunc(file.entries, func(e journal.Entry) bool { return e.Policy == policy })
+		if hasPolicy && slices.Contains(c.journals, file.path) {
+			flags = append(flags, "--journal", file.path)
+		}
 	}
 	return flags
 }
@@ -120,7 +137,7 @@ func requestFile(secret string) string {
 
 // roundCommand returns the command with which the current user would begin the round of --confirm or of --all-started.
 func (c *command) roundCommand(flag string) string {
-	return c.repairCommand(append([]string{flag}, c.signerFlags()...)...)
+	return c.repairCommand(append([]string{flag}, c.signerFlags(c.nextOutFile())...)...)
 }
 
 // hasDecided reports whether the user has made a decision in this run. The next approver must then make that decision too,

@@ -327,7 +327,13 @@ func (c *command) surveyPolicy(ctx context.Context, v *connect.View, h *plan.His
 		state = "has a repair that has not ended with --all-started"
 	}
 	name := h.Policy.Name
-	c.addTasks(plan.Task{Kind: "policy", Name: name, Says: []string{name + " " + state}, Command: []string{"repair", h.Policy.ID.String()}})
+	c.addTasks(plan.Task{
+		Kind:      "policy",
+		Name:      name,
+		Says:      []string{name + " " + state},
+		Command:   []string{"repair", h.Policy.ID.String()},
+		UserFlags: c.journalFlagsOf(h.Policy.ID),
+	})
 	return nil
 }
 
