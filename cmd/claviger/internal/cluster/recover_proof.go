@@ -220,10 +220,16 @@ func (p *operatorsProof) findInSource(known knownStatement, verified *verifiedRe
 		if !isComparable || record.Sequence < known.Sequence {
 			continue
 		}
-		if record.Index <= source.Index {
-			return present
+		if record.Index > source.Index {
+			found = absent
+			continue
 		}
-		found = absent
+		// A record's index can precede the statement, if only a lagging node has reported one. So it does not overrule the
+		// source's operators. Nor do they prove a loss here, because a statement that the folder lacks may have appointed them again.
+		if p.hasFormerOperators(known, verified, source) {
+			return unproven
+		}
+		return present
 	}
 
 	// 4. Without positions, the source's operators or the snapshot's own chain can still show the loss.

@@ -35,6 +35,7 @@ func TestFindInSource(t *testing.T) {
 		"renewal before a reached snapshot":     {body: renewal, epoch: 2, snapshotIndex: 20, inFolder: true, want: present},
 		"renewal without positions":             {body: renewal, epoch: 2, inFolder: true, want: unproven},
 		"removal without positions":             {body: removal, epoch: 2, inFolder: true, want: absent},
+		"removal, with a lagging node's index":  {body: removal, epoch: 2, snapshotIndex: 20, inFolder: true, want: unproven},
 		"removal that another epoch lacks":      {body: removal, epoch: 1, inFolder: true, want: absent},
 		"removal that was only proposed":        {body: removal, epoch: 2, want: unproven},
 	} {
