@@ -12,12 +12,14 @@ var (
 
 	// ErrUnavailable means that the cluster did not serve the request in time, that no node could be trusted, or that this
 	// machine's evidence could not be produced or verified, for example because its collateral has expired. Try again later.
+	// It also means that the cluster has reached a quota, or its limit of recorded key names. That limit does not reset by itself.
 	ErrUnavailable = sealing.ErrUnavailable
 
 	// ErrDenied means that the cluster refuses this build or this machine, for example because the build is new or was revoked.
 	ErrDenied = sealing.ErrDenied
 
-	// ErrKeyVersion means that the required key version is disabled or retired, or that the cluster does not have it.
+	// ErrKeyVersion means that the required key version is disabled or retired, or that the cluster does not have it. It also
+	// means that the version could stand for two keys: a handover of the name awaits the approvers, or the name is pinned to another root.
 	ErrKeyVersion = sealing.ErrKeyVersion
 
 	// ErrUnconfirmed means that the cluster was restored to an earlier state, which may lack a revocation or a rotation. Try again

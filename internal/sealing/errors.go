@@ -30,9 +30,10 @@ var (
 var errNotFound = &api.Problem{Code: api.CodeNotFound}
 
 var (
-	versionErrors = []error{workloadkeys.ErrDisabled, workloadkeys.ErrRetired, workloadkeys.ErrNoVersion, errNotFound}
+	versionErrors = []error{workloadkeys.ErrDisabled, workloadkeys.ErrRetired, workloadkeys.ErrNoVersion, workloadkeys.ErrWaiting, errNotFound}
+	repairErrors  = []error{workloadkeys.ErrUnconfirmed, workloadkeys.ErrConflict, workloadkeys.ErrAmbiguous}
 	outageErrors  = []error{
-		startup.ErrNoResponse, client.ErrNode, client.ErrReply, client.ErrOutdated,
+		startup.ErrNoResponse, client.ErrNode, client.ErrReply, client.ErrOutdated, workloadkeys.ErrNoRoom, workloadkeys.ErrNoHolds,
 		ratls.ErrAttest, ratls.ErrEpoch, ratls.ErrClusterID, ratls.ErrALPN, ratls.ErrLeaf, ratls.ErrSameKey,
 		ratls.ErrNoEvidence, ratls.ErrEvidence, ratls.ErrUnbound, ratls.ErrFrame, ratls.ErrFrameSize,
 		&api.Problem{Code: api.CodeEnded}, &api.Problem{Code: api.CodeInternal}, &api.Problem{Code: api.CodeQuota},
@@ -51,9 +52,9 @@ func (k *Keys) explainError(ctx context.Context, err error) error {
 		return fmt.Errorf("%w at %s: %w", ErrUnavailable, strings.Join(k.place.Cluster.Endpoints, ", "), err)
 	case refusal.KindOf(err).IsVerdict():
 		return withKind(ErrDenied, k.addAdmissionHint(ctx, err))
-	case matchesAny(err, workloadkeys.ErrUnconfirmed, workloadkeys.ErrConflict):
+	case matchesAny(err, repairErrors...):
 		return withKind(ErrUnconfirmed, err)
-	case matchesAny(err, versionErrors...):
+	case matchesAny(err, versionErrors...), hasOtherRoot(err):
 		return withKind(ErrKeyVersion, err)
 	case matchesAny(err, outageErrors...), refusal.KindOf(err) == refusal.Unproved:
 		return withKind(ErrUnavailable, err)
@@ -79,6 +80,11 @@ func withKind(kind, err error) error {
 		return err
 	}
 	return fmt.Errorf("%w: %w", kind, err)
+}
+
+func hasOtherRoot(err error) bool {
+	_, found := errors.AsType[*workloadkeys.OtherRootError](err)
+	return found
 }
 
 func matchesAny(err error, targets ...error) bool {

@@ -2,6 +2,7 @@ package sealing
 
 import (
 	"errors"
+	"fmt"
 	"testing"
 
 	"github.com/claviger/claviger/attest/ratls"
@@ -24,6 +25,26 @@ func TestTemporaryFailuresSayToTryAgain(t *testing.T) {
 		err := k.explainError(t.Context(), c.cause)
 		if !errors.Is(err, c.want) || !errors.Is(err, c.cause) || errors.Is(err, ErrDenied) {
 			t.Errorf("%q became %q, want %q", c.cause, err, c.want)
+		}
+	}
+}
+
+func TestRefusalsOfAKeyNameMatchAnExportedError(t *testing.T) {
+	t.Parallel()
+	k := &Keys{}
+	for _, c := range []struct{ cause, want error }{
+		{workloadkeys.ErrNoRoom, ErrUnavailable},
+		{workloadkeys.ErrNoHolds, ErrUnavailable},
+		{workloadkeys.ErrWaiting, ErrKeyVersion},
+		{&workloadkeys.OtherRootError{Held: api.Version{Generation: 2, Counter: 1}}, ErrKeyVersion},
+		{workloadkeys.Candidates{}, ErrUnconfirmed},
+	} {
+		err := k.explainError(t.Context(), fmt.Errorf("key db: %w", c.cause))
+		if !errors.Is(err, c.want) {
+			t.Errorf("%q became %q, want a match with %q", c.cause, err, c.want)
+		}
+		if !errors.Is(err, c.cause) {
+			t.Errorf("%q became %q, want the cause to be kept", c.cause, err)
 		}
 	}
 }
