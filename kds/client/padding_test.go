@@ -9,8 +9,10 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/pcs"
+	"github.com/claviger/claviger/attest/vectortest"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -47,8 +49,18 @@ func TestCollateralIsFoundForAPaddedQuote(t *testing.T) {
 
 // Older nodes refuse padding, so the client must not send it.
 func TestAttestSendsNoPadding(t *testing.T) {
-	req := tokenRequest
-	req.Quote = paddedTDXQuote(t)
+	checkAttestSendsNoPadding(t, vectortest.NamedQuote{Name: "a simulated quote", Raw: paddedTDXQuote(t)})
+}
+
+func TestAttestSendsRealQuotesWithoutPadding(t *testing.T) {
+	testtier.Long(t)
+	quotes := vectortest.TDXQuotes(t)
+	checkAttestSendsNoPadding(t, quotes...)
+	t.Logf("%d inputs", len(quotes))
+}
+
+func checkAttestSendsNoPadding(t *testing.T, quotes ...vectortest.NamedQuote) {
+	t.Helper()
 	inSite(t, func(s *site) {
 		var received bytes.Buffer
 		recordAttest := func(next http.Handler) http.Handler {
@@ -60,15 +72,21 @@ func TestAttestSendsNoPadding(t *testing.T) {
 			})
 		}
 		s.node("a:1", func(n *nodeConfig) { n.build = recordAttest })
-		if _, err := s.client([]string{"a:1"}).Attest(s.Context(), req); err != nil {
-			s.Fatalf("Attest: %v", err)
-		}
-		var sent api.AttestRequest
-		if err := json.Unmarshal(received.Bytes(), &sent); err != nil {
-			s.Fatalf("decode the request that the node received: %v", err)
-		}
-		if _, err := attest.Parse(sent.Quote); err != nil {
-			s.Errorf("parse the quote that the node received: %v", err)
+		c := s.client([]string{"a:1"})
+		for _, quote := range quotes {
+			received.Reset()
+			req := tokenRequest
+			req.Quote = quote.Raw
+			if _, err := c.Attest(s.Context(), req); err != nil {
+				s.Fatalf("attest %s: %v", quote.Name, err)
+			}
+			var sent api.AttestRequest
+			if err := json.Unmarshal(received.Bytes(), &sent); err != nil {
+				s.Fatalf("decode the request that the node received: %v", err)
+			}
+			if _, err := attest.Parse(sent.Quote); err != nil {
+				s.Errorf("parse %s as the node received it: %v", quote.Name, err)
+			}
 		}
 	})
 }
