@@ -506,7 +506,7 @@ var importTable = map[string]rule{
 	"cmd/internal/container/launcher":      {may: []string{"cmd/internal/container"}},
 	"deploy":                               {},
 	"cmd/claviger/internal/dev": group(
-		"cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral", "cmd/claviger/internal/fn",
+		"cmd/claviger/internal/buildmatch", "cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral", "cmd/claviger/internal/fn",
 		"cmd/claviger/internal/gcefirmware", "cmd/claviger/internal/policy", "cmd/internal/daemon",
 		"cmd/internal/simsite",
 	),

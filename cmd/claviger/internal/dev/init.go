@@ -92,6 +92,7 @@ type newApp struct {
 	clusterJSON   []byte // the content of the cluster file
 	policy        string // the constraint that the app's data is bound to; empty if there is no policy yet
 	approver      string // the file with the key that approves builds; empty unless this command manages the policy
+	allowCommand  string // allows this build; empty unless the policy existed already, and lacks the build
 	hardware      bool   // the cluster is not simulated
 	pendingPolicy []byte // the policy document, if it could not be submitted because the cluster is not running
 }
@@ -216,6 +217,9 @@ func (a *newApp) printPolicySteps(w io.Writer, exportLine string) {
 		fmt.Fprint(w, exportLine)
 		fmt.Fprintf(w, "  claviger cluster team %s --member %s.pub --key %s\n", policy.DevTeam, approver, operator)
 		fmt.Fprintf(w, "  claviger policy propose %s --key %s\n", file, approver)
+	case a.allowCommand != "":
+		fmt.Fprintf(w, "\nTo give this program the keys of the existing policy %s, allow its build. Otherwise choose another name.\n\n", DevPolicy(a.name))
+		fmt.Fprintf(w, "%s  %s\n", exportLine, a.allowCommand)
 	case a.approver != "":
 		fmt.Fprintf(w, "The policy %s allows this build. Approve later builds with the key %s: a new build prints the command when it starts.\n",
 			DevPolicy(a.name), a.approver)

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
@@ -26,6 +27,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -81,9 +83,30 @@ func (a *newApp) setUpPolicy(ctx context.Context, s *cli.Streams, pinned *cluste
 	f := connect.Flags{Streams: s, Cluster: a.clusterFile, Sim: filepath.Join(dir, "world.json"), Timeout: initTimeout}
 	return f.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		id, err := makeDevPolicy(ctx, v, s, filepath.Join(dir, connect.DevOperator), approver, text, d.Policy)
+		if err != nil {
+			return connect.Unreached(err)
+		}
 		a.policy = "POLICY:" + id.String()
-		return connect.Unreached(err)
+		return a.warnOfMissingBuild(ctx, s, v, d.Allow[0])
 	})
+}
+
+// warnOfMissingBuild checks the app's policy, which may be that of an earlier project with the same name. It does not add the build,
+// because that would undo a revocation, or give this program the other project's keys.
+func (a *newApp) warnOfMissingBuild(ctx context.Context, s *cli.Streams, v *connect.View, build govern.Alternative) error {
+	p, events, err := admin.Inspect(ctx, v, a.policy)
+	if err != nil {
+		return connect.Unreached(err)
+	}
+	for _, entry := range govern.InForce(events).Allow {
+		if buildmatch.Compare(entry, buildmatch.OfEntry(build)).Verdict == buildmatch.Matches {
+			return nil
+		}
+	}
+	a.allowCommand = fmt.Sprintf("claviger policy allow %s C:%s --cluster %s --key %s",
+		p.Name, build.SGX.Enclave, remedy.Path(a.clusterFile), remedy.Path(a.approver))
+	s.Notice(fmt.Sprintf("warning: the policy %s already exists, and does not list this program's build", p.Name))
+	return nil
 }
 
 const (
