@@ -474,7 +474,7 @@ var importTable = map[string]rule{
 		"cmd/claviger/internal/collateral", "cmd/claviger/internal/policy", "cmd/claviger/internal/secret",
 	),
 	"cmd/claviger/internal/key":      group("cmd/claviger/internal/policy"),
-	"cmd/claviger/internal/secret":   group("cmd/claviger/internal/dotenv", "cmd/claviger/internal/policy"),
+	"cmd/claviger/internal/secret":   group("cmd/claviger/internal/dotenv", "cmd/claviger/internal/policy", "cmd/internal/container"),
 	"cmd/claviger/internal/store":    group("cmd/claviger/internal/key", "cmd/internal/fnd"),
 	"cmd/claviger/internal/attest":   group(),
 	"cmd/claviger/internal/evidence": group(),

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"path"
+	"slices"
 	"strings"
 	"time"
 )
@@ -89,6 +90,9 @@ func (a *Application) credentialsDropIn() string {
 	command := "claviger credentials --require-policy --timeout 15m $OPTIONS"
 	for _, secret := range a.Secrets() {
 		command += " --secret " + secret + "=" + a.CredentialID(secret)
+		if secret == VariablesSecret && slices.ContainsFunc(a.Services, func(s Service) bool { return s.HasVariables() }) {
+			command += ",merge"
+		}
 	}
 	return "[Service]\nExecStart=\nExecStart=" + command + "\n"
 }

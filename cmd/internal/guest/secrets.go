@@ -18,14 +18,16 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// secretSpec describes a stored secret for a program. Its syntax is NAME=DESTINATION[,field=FIELD].
+// secretSpec describes a stored secret for a program. Its syntax is NAME=DESTINATION[,field=FIELD|,merge].
 type secretSpec struct {
 	name        string
 	destination string // a file name, an environment variable or a credential ID
 	field       string // if empty, the whole value, which is JSON for a secret with fields
+	merge       bool   // see fetchMergedSecret
 }
 
-const secretHelp = "NAME omits the team and policy; ',field=NAME' selects one field of a .env file; may be repeated"
+const secretHelp = "NAME omits the team and policy; ',field=NAME' selects one field of a .env file; " +
+	"for a file, ',merge' lets each secret NAME.FIELD replace that field; may be repeated"
 
 // variableName matches the name of an environment variable. It allows dots and hyphens, which .env files and Java settings use.
 var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]{0,255}$`)
@@ -58,8 +60,10 @@ func parseSecrets(flag string, values []string, asVariables bool) (all []secretS
 			return nil, cli.Usagef("%s %q: name the variables, as in %s=PASSWORD or %s,fields=DB_USER,DB_PASSWORD", flag, value, name, name)
 		case destination == "":
 			return nil, cli.Usagef("%s %q: the destination is missing; add it, as in %s=password", flag, value, name)
+		case setting == "merge" && !asVariables:
+			all = append(all, secretSpec{name: name, destination: destination, merge: true})
 		case hasSetting && !isSingleField:
-			return nil, cli.Usagef("%s %q: the only setting of a secret is field=NAME; a program always gets the newest version", flag, value)
+			return nil, cli.Usagef("%s %q: the only setting of a secret is field=NAME, or merge for a file; a program always gets the newest version", flag, value)
 		default:
 			all = append(all, secretSpec{name: name, destination: destination, field: field})
 		}
@@ -129,6 +133,9 @@ func (sess *session) fetchSecret(ctx context.Context, name string) (s *client.Se
 
 // fetchSecretValue reads a secret, and returns the part that spec selects.
 func (sess *session) fetchSecretValue(ctx context.Context, spec secretSpec) ([]byte, error) {
+	if spec.merge {
+		return sess.fetchMergedSecret(ctx, spec.name)
+	}
 	s, err := sess.fetchSecret(ctx, spec.name)
 	if err != nil {
 		return nil, err
@@ -142,7 +149,7 @@ func (sess *session) fetchSecretValue(ctx context.Context, spec secretSpec) ([]b
 func (sess *session) fillSecrets(ctx context.Context, d *delivery, files, variables []secretSpec) (err error) {
 	fetched := map[string]*client.Secret{}
 	for _, spec := range slices.Concat(files, variables) {
-		if fetched[spec.name] != nil {
+		if spec.merge || fetched[spec.name] != nil {
 			continue
 		}
 		fetched[spec.name], err = sess.fetchSecret(ctx, spec.name)
@@ -152,7 +159,12 @@ func (sess *session) fillSecrets(ctx context.Context, d *delivery, files, variab
 		defer clear(fetched[spec.name].Value)
 	}
 	for _, spec := range files {
-		value, err := spec.extractValue(fetched[spec.name])
+		var value []byte
+		if spec.merge {
+			value, err = sess.fetchMergedSecret(ctx, spec.name)
+		} else {
+			value, err = spec.extractValue(fetched[spec.name])
+		}
 		if err != nil {
 			return err
 		}

@@ -36,7 +36,7 @@ type writeFlags struct {
 	expires string
 	id      string // the policy's ID; if empty, the policy is looked up by name
 
-	withoutFiles bool // skips notePathConflict
+	withoutFiles bool // skips compareWithStored
 }
 
 func (f *writeFlags) registerFlags(s *cli.Streams, cmd *cobra.Command) {
@@ -105,7 +105,7 @@ func (f *writeFlags) startRequest(ctx context.Context, p path, notes []string, d
 // putValue starts the request that stores a value.
 func (f *writeFlags) putValue(ctx context.Context, p path, v *value) (*report, error) {
 	if !f.withoutFiles && f.id == "" {
-		if err := f.notePathConflict(ctx, p, v); err != nil {
+		if err := f.compareWithStored(ctx, p, v); err != nil {
 			return nil, err
 		}
 	}
@@ -115,9 +115,9 @@ func (f *writeFlags) putValue(ctx context.Context, p path, v *value) (*report, e
 	return f.startRequest(ctx, p, v.notes, draft)
 }
 
-// notePathConflict adds a note to v if the new secret's name conflicts as a file path with another secret, as db does
-// with db/password. Such a conflict makes every 'claviger agent --files' fail at its next start.
-func (f *writeFlags) notePathConflict(ctx context.Context, p path, v *value) error {
+// compareWithStored adds a note to v if the new secret's name conflicts as a file path with another secret, as db does
+// with db/password. Such a conflict makes every 'claviger agent --files' fail at its next start. It also notes lost fields.
+func (f *writeFlags) compareWithStored(ctx context.Context, p path, v *value) error {
 	const unchecked = "the name was not compared with those of the other secrets: "
 	// The first key signs the request for the list of secrets.
 	if len(f.keys) == 0 || !isRegular(f.keys[0]) { // a key in a pipe can be read only once, and the write needs it
@@ -131,6 +131,7 @@ func (f *writeFlags) notePathConflict(ctx context.Context, p path, v *value) err
 	} else if err != nil {
 		return err
 	}
+	v.notes = append(v.notes, describeFieldChanges(p, v.format, list.Secrets)...)
 	if other := conflictingSecret(p.name, list.Secrets); other != "" {
 		v.notes = append(v.notes, fmt.Sprintf("%s has the secret %s, and 'claviger agent --files' DOES NOT START with %s next to it; "+
 			"if a guest needs both as files, delete one and choose another name", p.policy, other, p.name))
@@ -166,7 +167,9 @@ func putCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "put TEAM/POLICY/NAME", Short: "Store a value, or a whole .env file, as the next version of a secret",
 		Long: `Encrypts a value on this machine, and stores it in the cluster. Only builds that the policy allows can read it. A value has up to
-64 KiB, and is kept byte for byte. NAME has A-Z, a-z, 0-9, '_', '-', '.' and '/'.` + howToSign,
+64 KiB, and is kept byte for byte. NAME has A-Z, a-z, 0-9, '_', '-', '.' and '/'.
+
+The new value replaces the old one with all its fields. To change one variable of a Compose file, store its value as env.VARIABLE.` + howToSign,
 		Example: `  claviger secret put acme/shop/payments --file key.txt --key ~/.ssh/id_ed25519
   claviger secret put acme/shop/env --env-file .env --key ~/.ssh/id_ed25519
   claviger secret put acme/shop/payments --file key.txt --key ~/.ssh/id_ed25519 --out request.json`,
