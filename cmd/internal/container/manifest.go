@@ -170,6 +170,9 @@ const (
 	Completed Condition = "service_completed_successfully"
 )
 
+// Running holds while a service's program runs, whereas Started still holds after it has ended. No service can depend on it.
+const Running Condition = "service_running"
+
 // HealthCheck is a command that runs in the container. Zero values select Docker's defaults.
 type HealthCheck struct {
 	Args          []Text        `json:"args"` // CMD-SHELL is already replaced with the shell and -c

@@ -3,11 +3,9 @@
 package guest
 
 import (
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"net"
-	"os"
 	"os/exec"
 
 	"github.com/spf13/cobra"
@@ -27,20 +25,16 @@ func ContainerLogsCommand(s *cli.Streams) *cobra.Command {
 		Hidden:  true,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			manifest, err := os.ReadFile(container.ManifestFile)
+			app, err := launcher.ReadApplication()
 			if err != nil {
 				return err
-			}
-			var app container.Application
-			if err := json.Unmarshal(manifest, &app); err != nil {
-				return fmt.Errorf("%s: %w", container.ManifestFile, err)
 			}
 			listener, err := net.Listen("tcp", fmt.Sprint(":", container.LogPort))
 			if err != nil {
 				return err
 			}
 			return logserver.Serve(cmd.Context(), listener, logserver.Config{
-				Application:     &app,
+				Application:     app,
 				CertificateFile: container.AgentDir + "/tls/both.pem",
 				ConditionsDir:   launcher.ConditionsDir,
 				Command:         exec.CommandContext,

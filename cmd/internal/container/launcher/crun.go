@@ -100,7 +100,7 @@ func (l *launch) supervise(ctx, running context.Context, pid int) error {
 	context.AfterFunc(running, cancel)
 	tasks, ctx := errgroup.WithContext(ctx)
 	tasks.Go(func() error {
-		return errors.Join(l.setCondition(container.Started, true), l.setCondition(conditionRunning, true))
+		return errors.Join(l.setCondition(container.Started, true), l.setCondition(container.Running, true))
 	})
 	if l.app.Development {
 		tasks.Go(func() error {

@@ -90,7 +90,8 @@ func (l *launch) setUp(ctx context.Context) error {
 	return l.waitForCertificate(ctx)
 }
 
-func readApplication() (*container.Application, error) {
+// ReadApplication reads the manifest of the running guest.
+func ReadApplication() (*container.Application, error) {
 	data, err := os.ReadFile(container.ManifestFile)
 	if err != nil {
 		return nil, err
@@ -103,7 +104,7 @@ func readApplication() (*container.Application, error) {
 }
 
 func (l *launch) readManifest() (err error) {
-	l.app, err = readApplication()
+	l.app, err = ReadApplication()
 	if err != nil {
 		return err
 	}
@@ -159,7 +160,7 @@ func (l *launch) setCondition(condition container.Condition, met bool) error {
 }
 
 func (l *launch) markNotRunning() error {
-	return errors.Join(l.setCondition(conditionRunning, false), l.setCondition(container.Healthy, false))
+	return errors.Join(l.setCondition(container.Running, false), l.setCondition(container.Healthy, false))
 }
 
 func (l *launch) waitForDependencies(ctx context.Context) error {

@@ -19,8 +19,6 @@ import (
 )
 
 const (
-	// conditionRunning holds while the service's program runs. container.Started still holds after it has ended.
-	conditionRunning container.Condition = "service_running"
 	// settleChecks is the number of successive checks at which all services must be up, so that one that crashes at once does not count.
 	settleChecks    = 5
 	startupInterval = time.Second
@@ -29,7 +27,7 @@ const (
 
 // WatchStartup reports collisions with the containers' subnets, and then waits until all services are up or ctx ends.
 func WatchStartup(ctx context.Context, report func(message string)) error {
-	app, err := readApplication()
+	app, err := ReadApplication()
 	if err != nil {
 		return err
 	}
@@ -54,7 +52,7 @@ func awaitServices(ctx context.Context, app *container.Application, meets func(s
 		}
 		var pending []string
 		for _, s := range app.Services {
-			works := meets(s.Name, conditionRunning) && (s.HealthCheck == nil || meets(s.Name, container.Healthy))
+			works := meets(s.Name, container.Running) && (s.HealthCheck == nil || meets(s.Name, container.Healthy))
 			if !works && !meets(s.Name, container.Completed) {
 				pending = append(pending, s.Name)
 			}

@@ -22,9 +22,9 @@ func TestServicesAreUpOnlyWhenHealthyAndSteady(t *testing.T) {
 			second := int(time.Since(began).Seconds())
 			switch service {
 			case "db":
-				return condition == conditionRunning || (condition == container.Healthy && second > 90)
+				return condition == container.Running || (condition == container.Healthy && second > 90)
 			case "web": // crashes again and again for five minutes
-				return condition == conditionRunning && (second%3 != 0 || second > 300)
+				return condition == container.Running && (second%3 != 0 || second > 300)
 			}
 			return condition == container.Completed
 		}

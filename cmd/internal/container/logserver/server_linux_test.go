@@ -94,7 +94,7 @@ func TestServicesHaveTheirStateAndLastEvent(t *testing.T) {
 	if _, err := g.connectAs(reader).Services(t.Context()); !errors.Is(err, logapi.ErrIncomplete) {
 		t.Errorf("with a failing systemctl: error = %v, want ErrIncomplete", err)
 	}
-	g.writeFile("db/service_started", "")
+	g.writeFile("db/service_running", "")
 	g.writeFile("db/service_healthy", "")
 	g.writeFile("units", "NRestarts=0\nId=container-db.service\nActiveState=active\nSubState=running\n\n"+
 		"NRestarts=3\nExecMainStatus=243\nId=container-web.service\nActiveState=activating\nSubState=auto-restart\n")

@@ -107,7 +107,7 @@ func (u unitProperties) state(meets func(container.Condition) bool) string {
 		return "stopping"
 	case active == "failed":
 		return "failed"
-	case active == "active" && meets(container.Started):
+	case active == "active" && meets(container.Running):
 		return "running"
 	case active == "active", u["Job"] != "":
 		return "waiting"
