@@ -46,12 +46,18 @@ type Streams struct {
 
 // Getenv returns the value of an environment variable, or "" if it is not set.
 func (s *Streams) Getenv(name string) string {
+	value, _ := s.LookupEnv(name)
+	return value
+}
+
+// LookupEnv is like Getenv, but tells an empty variable from one that is not set.
+func (s *Streams) LookupEnv(name string) (string, bool) {
 	for _, pair := range slices.Backward(s.Env) {
 		if value, found := strings.CutPrefix(pair, name+"="); found {
-			return value
+			return value, true
 		}
 	}
-	return ""
+	return "", false
 }
 
 // UsageError marks an error as a mistake in the command line or the configuration. It causes exit code 2.

@@ -20,6 +20,8 @@ type Part struct {
 	// Operator is one of Compose's: "-", ":-", "+", ":+", "?" or ":?". Without one, a missing variable is an error, as with "?".
 	Operator string `json:"operator,omitempty"`
 	Operand  Text   `json:"operand,omitempty"` // the default after "-", or the replacement after "+"
+	// Unquoted marks a reference outside quotes, in a command that was written as one string. See ExpandArgs.
+	Unquoted bool `json:"unquoted,omitempty"`
 }
 
 // Literal returns a Text without variables.
@@ -41,6 +43,22 @@ func (t Text) Expand(variables map[string]string) (string, error) {
 		expanded.WriteString(value)
 	}
 	return expanded.String(), nil
+}
+
+// ExpandArgs expands a command. As in Docker, unquoted references that expand to nothing give no argument.
+func ExpandArgs(words []Text, variables map[string]string) ([]string, error) {
+	var args []string
+	for _, word := range words {
+		arg, err := word.Expand(variables)
+		if err != nil {
+			return nil, err
+		}
+		unquoted := len(word) > 0 && !slices.ContainsFunc(word, func(p Part) bool { return !p.Unquoted })
+		if arg != "" || !unquoted {
+			args = append(args, arg)
+		}
+	}
+	return args, nil
 }
 
 func (p Part) expand(variables map[string]string) (string, error) {

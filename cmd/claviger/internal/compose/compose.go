@@ -44,8 +44,13 @@ func Find(dir string) (file string, found bool) {
 type Options struct {
 	// Development turns the refusals of literal passwords and private keys into warnings.
 	Development bool
-	// Getenv reads the user's environment, which takes precedence over .env.
-	Getenv func(name string) string
+	// LookupEnv reads the user's environment, which takes precedence over .env.
+	LookupEnv func(name string) (string, bool)
+	// FilesNamed says that the user has named the files. Otherwise, MergedFiles and the default of Profiles come from the lock file.
+	FilesNamed bool
+	// MergedFiles are merged into the first file, in this order.
+	MergedFiles []string
+	Profiles    []string
 	// Warn receives each warning once, and Progress each step that can take long.
 	Warn, Progress func(message string)
 	// Cache is the directory for pulled images.
@@ -65,39 +70,55 @@ type Project struct {
 	copies    *copies
 	services  []*service // sorted by name
 	manifest  *container.Application
+
+	files            []string // relative to dir
+	documents        []document
+	profiles         []string
+	knownProfiles    map[string]bool
+	namedSecretFiles []string // also those of replaced keys and of files that are not merged
+	copiedKeys       []CopiedKey
+	dataFolders      map[string]string // the volume for each cleaned source of a bind mount
 }
 
 // Load reads and checks a Compose file. It contacts no registry and writes nothing. Its error lists all refusals, one on each line.
 func Load(ctx context.Context, file string, options Options) (*Project, error) {
-	document, err := readDocument(file)
-	if err != nil {
-		return nil, err
-	}
 	p, err := newProject(file, options)
 	if err != nil {
 		return nil, err
 	}
-	p.warnOfUnreadFiles(filepath.Base(file))
-	p.model, err = loadModel(ctx, p.filterDocument(document))
+	if err := p.readDocuments(file); err != nil {
+		return nil, err
+	}
+	if !slices.ContainsFunc(p.documents, func(d document) bool { return len(asMapping(d.content["services"])) > 0 }) {
+		return nil, fmt.Errorf("%s has no services; put them below a line 'services:', indented with spaces", file)
+	}
+	p.warnOfUnreadFiles()
+	p.model, err = loadModel(ctx, p.filterDocuments())
 	if err != nil {
 		p.report.refuse("", "%v", err)
-		return nil, p.report.err()
+		return nil, p.failure(ctx)
 	}
-	p.copies = &copies{dir: p.dir, omit: p.omittedFiles(file)}
+	p.checkSelection()
+	p.findDataFolders()
+	p.copies = &copies{dir: p.dir, omit: p.omittedFiles()}
 	for _, name := range sortedKeys(p.model.Services) {
 		p.services = append(p.services, p.translateService(p.model.Services[name]))
 	}
+	p.addLinkAliases()
+	p.checkVolumeNames()
+	p.variables.assignFields()
 	p.checkVariables()
+	p.scanCopies()
 	p.assembleManifest(nil)
-	if err := p.report.err(); err != nil {
+	if err := p.failure(ctx); err != nil {
 		return nil, err
 	}
 	return p, nil
 }
 
 func newProject(file string, options Options) (*Project, error) {
-	if options.Getenv == nil {
-		options.Getenv = func(string) string { return "" }
+	if options.LookupEnv == nil {
+		options.LookupEnv = func(string) (string, bool) { return "", false }
 	}
 	if options.Warn == nil {
 		options.Warn = func(string) {}
@@ -105,21 +126,20 @@ func newProject(file string, options Options) (*Project, error) {
 	if options.Progress == nil {
 		options.Progress = func(string) {}
 	}
-	dir, err := filepath.Abs(filepath.Dir(file))
+	dir, err := resolveParent(file)
 	if err != nil {
 		return nil, err
 	}
-	p := &Project{options: options}
+	p := &Project{options: options, dir: dir, knownProfiles: map[string]bool{}, dataFolders: map[string]string{}}
 	p.report = &report{file: file, development: options.Development, onWarning: options.Warn, seen: map[string]bool{}}
-	p.dir, err = filepath.EvalSymlinks(dir)
-	if err != nil {
-		return nil, err
-	}
 	p.lock, err = readLock(lockPath(file))
 	if err != nil {
 		return nil, err
 	}
-	p.variables, err = newVariables(p.localPath(".env"), options.Getenv, p.lock, p.report)
+	if err := p.selectFiles(file); err != nil {
+		return nil, err
+	}
+	p.variables, err = newVariables(p.localPath(".env"), options.LookupEnv, p.lock, p.report)
 	if err != nil {
 		return nil, err
 	}
@@ -129,21 +149,20 @@ func newProject(file string, options Options) (*Project, error) {
 // Manifest describes the containers. Until Pull has succeeded, it lacks all that comes from images.
 func (p *Project) Manifest() *container.Application { return p.manifest }
 
-func (p *Project) warnOfUnreadFiles(read string) {
-	if !slices.Contains(fileNames, read) {
-		return
+// resolveParent returns a file's directory: absolute, and without symbolic links.
+func resolveParent(file string) (string, error) {
+	dir, err := filepath.Abs(filepath.Dir(file))
+	if err != nil {
+		return "", err
 	}
-	for _, name := range slices.Concat(fileNames, overrideNames) {
-		if _, err := os.Stat(p.localPath(name)); err == nil && name != read {
-			p.report.warn(name, "ignored, because a guest is built from %s alone", read)
-		}
-	}
+	return filepath.EvalSymlinks(dir)
 }
 
 // localPath returns the place on this machine of a path in the Compose file.
 func (p *Project) localPath(name string) string {
 	if rest, found := strings.CutPrefix(name, "~/"); found {
-		return filepath.Join(p.options.Getenv("HOME"), rest)
+		home, _ := p.options.LookupEnv("HOME")
+		return filepath.Join(home, rest)
 	}
 	if filepath.IsAbs(name) {
 		return name
@@ -177,7 +196,7 @@ func (r *report) warn(where, format string, args ...any) {
 func (r *report) exposed(where, name, problem, remedy string) {
 	const format = "%s, and the host can read the image; %s, or add %q to x-claviger.public if it is no secret"
 	switch {
-	case slices.Contains(r.public, name):
+	case r.isPublic(where, name):
 	case r.development:
 		r.warn(where, format+" (a production build refuses this)", problem, remedy, name)
 	default:
@@ -185,12 +204,32 @@ func (r *report) exposed(where, name, problem, remedy string) {
 	}
 }
 
+// suspect is like exposed for a weaker sign of a secret, and only warns.
+func (r *report) suspect(where, name, problem string) {
+	if !r.isPublic(where, name) {
+		r.warn(where, "%s, and the host can read the image; use a secret instead, or add %q to x-claviger.public if it is none", problem, name)
+	}
+}
+
+// isPublic reports whether x-claviger.public lists a name. In a container image, a directory or services.NAME.image covers all in it.
+func (r *report) isPublic(where, name string) bool {
+	inImage := strings.HasSuffix(where, ".image")
+	return slices.ContainsFunc(r.public, func(entry string) bool {
+		isParent := entry != "" && strings.HasPrefix(name, strings.TrimSuffix(entry, "/")+"/")
+		return entry == name || (inImage && (entry == where || isParent))
+	})
+}
+
 func (r *report) err() error {
 	if len(r.refusals) == 0 {
 		return nil
 	}
-	slices.Sort(r.refusals)
-	return fmt.Errorf("a guest cannot run %s:\n  %s", r.file, strings.Join(slices.Compact(r.refusals), "\n  "))
+	const maxLines = 200
+	lines := slices.Compact(slices.Sorted(slices.Values(r.refusals)))
+	if len(lines) > maxLines {
+		lines = append(lines[:maxLines], fmt.Sprintf("and %d more", len(lines)-maxLines))
+	}
+	return fmt.Errorf("a guest cannot run %s:\n  %s", r.file, strings.Join(lines, "\n  "))
 }
 
 // formatFinding returns one line. Names from files and images may have control characters, which must not reach a terminal.

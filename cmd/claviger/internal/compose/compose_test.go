@@ -27,7 +27,11 @@ type folder struct {
 func newFolder(t *testing.T, composeFile string) *folder {
 	f := &folder{t: t, dir: t.TempDir(), env: map[string]string{}}
 	record := func(message string) { f.messages += message + "\n" }
-	f.options = Options{Cache: t.TempDir(), Warn: record, Progress: record, Getenv: func(name string) string { return f.env[name] }}
+	f.options = Options{Cache: t.TempDir(), Warn: record, Progress: record}
+	f.options.LookupEnv = func(name string) (string, bool) {
+		value, found := f.env[name]
+		return value, found
+	}
 	f.write("compose.yaml", composeFile)
 	return f
 }
@@ -212,7 +216,7 @@ func TestRefusals(t *testing.T) {
 		webWith("user:\u00a0a\n    init: true"):   "no-break spaces",
 		webWith("image: again"):                   "already defined",
 		webWith("user: a\n---\nservices: {}"):     "more text follows",
-		webWith("ports: !reset []"):               "tags are not supported",
+		webWith("user: !secret a"):                "tags are not supported",
 		webWith("enviroment: {}"):                 "services.web.enviroment: this key is unknown",
 		webWith("healthcheck: {tset: a}"):         "services.web.healthcheck.tset: this key is unknown",
 		webWith("user: ${WHO}"):                   "no value for WHO",
@@ -230,9 +234,9 @@ func TestRefusals(t *testing.T) {
 		webWith("depends_on: [db]"):               "undefined service",
 		webWith("x-claviger: {tls: [a]}"):         "directory for the certificate",
 		webWith("volumes: [/etc:/a]"):             "outside the Compose file's folder",
-		webWith("volumes: [../x:/a]"):             "outside the Compose file's folder",
-		webWith("volumes: [~/x:/a]"):              "outside the Compose file's folder",
-		webWith("volumes: [./data:/a]"):           "does not exist",
+		webWith("volumes: [../x:/a:ro]"):          "outside the Compose file's folder",
+		webWith("volumes: [~/x:/a:ro]"):           "outside the Compose file's folder",
+		webWith("volumes: [./data:/a:ro]"):        "does not exist",
 		webWith("volumes: [.:/a]"):                "folder is empty",
 		webWith("volumes: [/run/docker.sock:/a]"): "no Docker daemon",
 
@@ -246,7 +250,7 @@ func TestRefusals(t *testing.T) {
 
 // One file has every key that the table refuses or warns of, and two faults that only later steps find.
 func TestAllFindingsAreReportedAtOnce(t *testing.T) {
-	service := map[string]any{"image": "localhost:1/web", "restart": "never", "stop_signal": "SIGNONE"}
+	service := map[string]any{"image": "localhost:1/web", "network_mode": "host", "restart": "never", "stop_signal": "SIGNONE"}
 	document := map[string]any{"services": map[string]any{"a": service}}
 	var refusals, warnings []string
 	for _, pattern := range []string{"", "services.*", "services.*.deploy", "services.*.deploy.resources.reservations", "networks.*", "volumes.*"} {
@@ -297,8 +301,4 @@ func TestReferenceNamesEveryKeyOfAService(t *testing.T) {
 			}
 		}
 	}
-}
-
-func TestHardeningIsNotCalledAWeakness(t *testing.T) {
-	wantText(t, newFolder(t, webWith("security_opt: ['no-new-privileges:true']")).refusal(), "already has no-new-privileges")
 }

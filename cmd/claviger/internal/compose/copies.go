@@ -13,7 +13,6 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/compose/images"
 	"github.com/claviger/claviger/cmd/internal/container"
 )
 
@@ -42,7 +41,6 @@ type copies struct {
 	trees   []*tree
 	bytes   int64
 	entries int
-	finder  images.KeyFinder
 }
 
 // tree is one copied file or folder. The names in it are relative to its source.
@@ -51,7 +49,13 @@ type tree struct {
 	destination string // relative to container.CopiesDir
 	entries     []entry
 	omitted     []string
-	privateKeys []string
+	where       string // in the Compose file
+}
+
+// pathInImage returns the place in the guest of one of regularFiles.
+func (t *tree) pathInImage(file string) string {
+	name, _ := filepath.Rel(t.source, file) // both are relative to one folder
+	return filepath.ToSlash(filepath.Join(container.CopiesDir, t.destination, name))
 }
 
 type entry struct {
@@ -81,9 +85,12 @@ func (p *Project) secretFiles() []string {
 // HasSecretsIn reports whether a file is .env, an env_file or the file of a secret.
 func (p *Project) HasSecretsIn(file string) bool { return newFileSet(p.secretFiles()).contains(file) }
 
-// omittedFiles returns the files that may have secrets, and those that a build writes.
-func (p *Project) omittedFiles(composeFile string) fileSet {
-	ownFiles := []string{composeFile, p.lock.path, p.options.Cache, p.localPath("out"), p.localPath("out-dev")}
+// omittedFiles returns the files that may have secrets or data, and those that a build writes.
+func (p *Project) omittedFiles() fileSet {
+	ownFiles := []string{p.lock.path, p.options.Cache, p.localPath("out"), p.localPath("out-dev")}
+	for _, name := range slices.Concat(p.files, sortedKeys(p.dataFolders)) {
+		ownFiles = append(ownFiles, p.localPath(name))
+	}
 	return newFileSet(slices.Concat(p.secretFiles(), p.options.Omit, ownFiles))
 }
 
@@ -114,12 +121,12 @@ func (c *copies) resolveSource(source string) (string, error) {
 	if strings.HasSuffix(source, "docker.sock") {
 		return "", errors.New("a guest has no Docker daemon")
 	}
-	if !filepath.IsLocal(source) || strings.HasPrefix(source, "~") {
+	if isOutside(source) {
 		return "", errOutside
 	}
 	resolved, err := filepath.EvalSymlinks(filepath.Join(c.dir, source))
 	if errors.Is(err, fs.ErrNotExist) {
-		return "", errors.New("it does not exist; use a named volume for data")
+		return "", errors.New("it does not exist; create it, or use a named volume for data")
 	}
 	if err != nil {
 		return "", err
@@ -130,7 +137,7 @@ func (c *copies) resolveSource(source string) (string, error) {
 	}
 	for name := relative; name != "."; name = filepath.Dir(name) {
 		if c.isOmitted(filepath.Join(c.dir, name)) {
-			return "", fmt.Errorf("%s may have secrets or the build's own output, and the host can read the image; "+
+			return "", fmt.Errorf("%s may have secrets, data or the build's own output, and the host can read the image; "+
 				"use secrets or env_file, or another path", name)
 		}
 	}
@@ -148,7 +155,7 @@ func (c *copies) add(source, destination string) (*tree, error) {
 		return nil, err
 	}
 	isContent := func(e entry) bool {
-		return !e.mode.IsDir() && !slices.Contains([]string{".gitkeep", ".gitignore", ".keep"}, e.name)
+		return !e.mode.IsDir() && !slices.Contains(placeholders, e.name)
 	}
 	if !slices.ContainsFunc(t.entries, isContent) {
 		return nil, errors.New("the folder is empty; use a named volume for data")
@@ -177,7 +184,7 @@ func (c *copies) addEntry(t *tree, name string) error {
 	}
 	t.entries = append(t.entries, entry{name: name, mode: info.Mode()})
 	if info.Mode().IsRegular() {
-		return c.searchForKey(t, name, file)
+		return nil
 	}
 	if !info.IsDir() {
 		return fmt.Errorf("%s is a socket, a pipe or a device", file)
@@ -205,19 +212,6 @@ func (t *tree) addLink(name, file string) error {
 	}
 	t.entries = append(t.entries, entry{name: name, mode: fs.ModeSymlink, link: filepath.Clean(target)})
 	return nil
-}
-
-func (c *copies) searchForKey(t *tree, name, file string) error {
-	content, err := os.Open(file)
-	if err != nil {
-		return err
-	}
-	defer content.Close()
-	isKey, err := c.finder.IsPrivateKey(file, content)
-	if isKey {
-		t.privateKeys = append(t.privateKeys, name)
-	}
-	return err
 }
 
 // Stage copies the files that Load has listed to container.CopiesDir below root, which stands for the guest's root directory.

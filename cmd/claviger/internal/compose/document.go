@@ -2,15 +2,14 @@ package compose
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/loader"
 	"github.com/compose-spec/compose-go/v2/types"
-	"github.com/sirupsen/logrus"
 	"go.yaml.in/yaml/v3"
 
 	"github.com/claviger/claviger/internal/durable"
@@ -20,14 +19,13 @@ import (
 const (
 	// maxFile bounds a Compose file, a file of variables and the lock file.
 	maxFile = 1 << 20
+	// maxKeys bounds one mapping, because the YAML library compares each pair of its keys.
+	maxKeys = 5000
 	// projectName is fixed, so that neither the measurement nor a volume's name depends on the name of the user's folder.
 	projectName = "claviger-project"
 	// missingImage stands in for an image that was refused, so that the rest of the file can still be checked.
 	missingImage = "missing.invalid/image"
 )
-
-// compose-go logs to standard error, and would print the part of a password in .env that follows a dollar sign.
-func init() { logrus.SetOutput(io.Discard) }
 
 func readText(file string) ([]byte, error) {
 	raw, err := durable.Read(file, maxFile)
@@ -61,11 +59,10 @@ func readDocument(file string) (map[string]any, error) {
 	if textSize(value) > 4*maxFile {
 		return nil, fmt.Errorf("%s: its anchors expand to more than %d MiB", file, 4*maxFile>>20)
 	}
-	document, _ := value.(map[string]any)
-	if services, _ := document["services"].(map[string]any); len(services) == 0 {
+	if asMapping(value) == nil {
 		return nil, fmt.Errorf("%s has no services; put them below a line 'services:', indented with spaces", file)
 	}
-	return document, nil
+	return asMapping(value), nil
 }
 
 // textSize adds up the strings of a document. The YAML library bounds only the number of values that anchors expand to.
@@ -112,12 +109,21 @@ func decodeYAML(text []byte, into any) error {
 	}
 }
 
-// normalizeTags makes all keys and dates strings, and refuses the tags that only make sense when files are merged, such as !reset.
+// normalizeTags makes all keys and dates strings, and refuses all tags but !reset and !override on the value of a key.
 func normalizeTags(node *yaml.Node) error {
 	if node.Tag != "" && !strings.HasPrefix(node.Tag, "!!") {
-		return fmt.Errorf("line %d: YAML tags are not supported; put a value that begins with ! in quotes", node.Line)
+		return fmt.Errorf("line %d: YAML tags are not supported, except !reset and !override after a key; put a value that begins with ! in quotes", node.Line)
+	}
+	if node.Kind == yaml.MappingNode && len(node.Content) > 2*maxKeys {
+		return fmt.Errorf("line %d: a mapping has more than %d keys", node.Line, maxKeys)
 	}
 	for i, child := range node.Content {
+		isValue := node.Kind == yaml.MappingNode && i%2 == 1
+		if key := marker + child.Tag; isValue && (key == resetKey || key == overrideKey) {
+			value := *child
+			value.Tag = ""
+			*child = yaml.Node{Kind: yaml.MappingNode, Content: []*yaml.Node{{Kind: yaml.ScalarNode, Value: key}, &value}}
+		}
 		if err := normalizeTags(child); err != nil {
 			return err
 		}
@@ -139,6 +145,14 @@ type position struct {
 	treatment treatment
 }
 
+func (p *Project) filterDocuments() []types.ConfigFile {
+	var files []types.ConfigFile
+	for _, d := range p.documents {
+		files = append(files, types.ConfigFile{Filename: d.file, Config: p.filterDocument(d.content)})
+	}
+	return files
+}
+
 // filterDocument applies keyTable. The result has only supported keys, and no references to variables.
 func (p *Project) filterDocument(document map[string]any) map[string]any {
 	filtered := p.filterMapping(document, position{treatment: public})
@@ -148,7 +162,7 @@ func (p *Project) filterDocument(document map[string]any) map[string]any {
 	if err := loader.Transform(filtered["x-claviger"], &extension); err != nil {
 		p.report.refuse("x-claviger", "expected a list of names, as in 'x-claviger: {public: [NAME]}'")
 	}
-	p.report.public = extension.Public
+	p.report.public = append(p.report.public, extension.Public...)
 	return filtered
 }
 
@@ -169,7 +183,7 @@ func (p *Project) filterValue(value any, at position) (any, bool) {
 		}
 		return items, true
 	case string:
-		text, err := p.variables.substitute(value, at)
+		text, err := p.variables.substitute(p.replaceWorkingDir(value, at), at)
 		if err != nil {
 			p.report.refuse(at.where, "%v", err)
 			return nil, false
@@ -178,6 +192,20 @@ func (p *Project) filterValue(value any, at position) (any, bool) {
 		return strings.ReplaceAll(text, "$", "$$"), true
 	}
 	return value, true
+}
+
+var leadingWorkingDir = regexp.MustCompile(`^\$(?:PWD|\{PWD(?::?-\.)?\})([/:]|$)`)
+
+// replaceWorkingDir reads ${PWD}/conf as ./conf, so that the lock file does not depend on the place of the checkout.
+func (p *Project) replaceWorkingDir(value string, at position) string {
+	isSource := at.pattern == "services.*.volumes" || at.pattern == "services.*.volumes.source" || at.pattern == "configs.*.file"
+	if !isSource || !leadingWorkingDir.MatchString(value) {
+		return value
+	}
+	if dir, _ := p.variables.lookup("PWD"); p.relativeSource(dir) != "." {
+		p.report.warn(at.where, "PWD stands for the Compose file's folder here, and not for the current directory")
+	}
+	return leadingWorkingDir.ReplaceAllString(value, ".$1")
 }
 
 func (p *Project) filterMapping(mapping map[string]any, parent position) map[string]any {
@@ -192,7 +220,7 @@ func (p *Project) filterMapping(mapping map[string]any, parent position) map[str
 				p.report.refuse(at.where, "%s", rule.reason)
 			}
 		case ignored:
-			if rule.reason != "" {
+			if rule.reason != "" && mapping[key] != false {
 				p.report.warn(at.where, "ignored, because %s", rule.reason)
 			}
 		default:
@@ -208,8 +236,8 @@ func (p *Project) filterMapping(mapping map[string]any, parent position) map[str
 }
 
 func (p *Project) filterService(service map[string]any, at position) map[string]any {
-	if profiles := service["profiles"]; !isEmptyList(profiles) {
-		p.report.warn(at.where, "ignored, because it has profiles")
+	name := strings.TrimPrefix(at.where, "services.")
+	if !p.isEnabled(name) {
 		// Its files of variables must still stay out of copied folders.
 		disabled := map[string]any{"image": missingImage, "profiles": []any{"disabled"}}
 		if files, _ := p.filterValue(service["env_file"], position{at.where + ".env_file", "services.*.env_file", local}); files != nil {
@@ -217,8 +245,8 @@ func (p *Project) filterService(service map[string]any, at position) map[string]
 		}
 		return disabled
 	}
-	_, hasBuild := service["build"]
-	hasImage := service["image"] != nil
+	hasBuild := len(p.serviceValues(name, "build")) > 0
+	hasImage := len(p.serviceValues(name, "image")) > 0
 	switch {
 	case hasBuild && hasImage:
 		p.report.warn(at.where+".build", "ignored, because the guest runs the image from the registry; push it after each change, and pass --update")
@@ -228,33 +256,18 @@ func (p *Project) filterService(service map[string]any, at position) map[string]
 		p.report.refuse(at.where, "it has no image; name one with 'image:'")
 	}
 	filtered := p.filterMapping(service, at)
-	if filtered["image"] == nil {
+	imageIsElsewhere := hasImage && service["image"] == nil
+	if filtered["image"] == nil && !imageIsElsewhere {
 		filtered["image"] = missingImage
 	}
-	return filtered
-}
-
-func isEmptyList(value any) bool {
-	list, isList := value.([]any)
-	return value == nil || (isList && len(list) == 0)
-}
-
-// loadModel lets compose-go validate a filtered document and expand its short forms. The library gets no variables and reads no files,
-// because it would copy their values into the model.
-func loadModel(ctx context.Context, document map[string]any) (model *types.Project, err error) {
-	// The library asserts the types of some values before it has validated them.
-	defer func() {
-		if failure := recover(); failure != nil {
-			err = fmt.Errorf("a value has the wrong type (%v)", failure)
+	for _, key := range []string{"entrypoint", "command"} {
+		if line, isString := filtered[key].(string); isString {
+			p.variables.reviewCommandLine(strings.ReplaceAll(line, "$$", "$"), joinPath(at.where, key))
 		}
-	}()
-	details := types.ConfigDetails{ConfigFiles: []types.ConfigFile{{Filename: "the file", Config: document}}}
-	return loader.LoadWithContext(ctx, details, func(o *loader.Options) {
-		o.SetProjectName(projectName, true)
-		o.ResolvePaths = false
-		o.SkipInclude = true
-		o.SkipExtends = true
-		o.SkipResolveEnvironment = true
-		o.SkipResolveLabels = true
-	})
+	}
+	if mode := filtered["network_mode"]; mode == "bridge" || mode == "default" {
+		p.report.warn(at.where+".network_mode", "the service joins the project's default network, because a guest has no other bridge")
+		delete(filtered, "network_mode")
+	}
+	return filtered
 }

@@ -22,7 +22,7 @@ type rule struct {
 const (
 	weakensIsolation = "it would weaken the isolation between a container and the guest, which holds the keys"
 	noLabels         = "nothing in a guest reads labels"
-	oneFile          = "a guest is built from one file; copy the definitions into it, and use YAML anchors for repeated parts"
+	oneFile          = "it is not supported; name several files with --file, and use YAML anchors for repeated parts"
 	fixedAddresses   = "the guest assigns the addresses; use the names of the services"
 	oneContainer     = "a guest runs one container for each service"
 	noReservations   = "the guest reserves nothing; give the VM enough memory and processors"
@@ -45,25 +45,28 @@ var keyTable = map[string][]rule{
 		{public, "image platform user working_dir hostname container_name read_only init cap_drop restart stop_signal stop_grace_period", ""},
 		{public, "ports networks depends_on healthcheck volumes tmpfs secrets configs env_file x-claviger", ""},
 		{public, "deploy scale cpus mem_limit pids_limit shm_size ulimits", ""},
+		{public, "cap_add security_opt network_mode links extra_hosts group_add", ""}, // the first three only with harmless values
 		{private, "environment command entrypoint", ""},
 		{ignored, "expose build profiles", ""}, // see filterService for the last two
-		{ignored, "labels", noLabels},
+		{ignored, "labels annotations", noLabels},
+		{ignored, "cpu_shares oom_score_adj", "all services have the same priority; use cpus and mem_limit"},
+		{ignored, "memswap_limit mem_swappiness", "a guest has no swap"},
 		{ignored, "logging", "containers log to the guest's journal"},
-		{ignored, "stdin_open tty", "nobody can attach to a container"},
+		{ignored, "stdin_open tty attach", "nobody can attach to a container"},
 		{ignored, "develop", "the files of a measured image cannot change"},
 		{ignored, "pull_policy", "the lock file decides which image runs"},
 		{ignored, "mem_reservation", noReservations},
-		{refused, "privileged cap_add sysctls pid ipc uts cgroup userns_mode", weakensIsolation},
-		{refused, "security_opt", "every container already has no-new-privileges and a fixed seccomp filter; remove the key"},
+		{refused, "privileged sysctls pid ipc uts cgroup userns_mode", weakensIsolation},
 		{refused, "devices device_cgroup_rules gpus", "containers get no devices, because the host controls those"},
-		{refused, "network_mode", "each service has its own network namespace behind the firewall; use ports and networks"},
-		{refused, "links external_links", "services on one network find each other by name; use depends_on, and aliases under networks"},
+		{refused, "external_links", "services on one network find each other by name; use depends_on, and aliases under networks"},
 		{refused, "volumes_from", "it is not supported; name the same volume in both services"},
+		{refused, "dns dns_search dns_opt", "all services use the guest's name server; use extra_hosts for fixed addresses"},
 		{refused, "runtime", "the guest runs all containers with crun"},
 		{refused, "extends", oneFile},
 	},
 	"services.*.x-claviger":  {{public, "tls tls_signal", ""}, {refused, "public log_readers", "this belongs in an x-claviger at the top level of the file"}},
 	"services.*.environment": {{private, "*", ""}},
+	"services.*.extra_hosts": {{public, "*", ""}},
 	"services.*.env_file":    {{public, "path required", ""}},
 	"services.*.healthcheck": {{private, "test", ""}, {public, "interval timeout retries start_period start_interval disable", ""}},
 	"services.*.ports":       {{public, "target published host_ip protocol", ""}, {ignored, "name mode app_protocol", ""}},
@@ -77,14 +80,18 @@ var keyTable = map[string][]rule{
 	"services.*.depends_on":   {{public, "*", ""}},
 	"services.*.depends_on.*": {{public, "condition required", ""}, {ignored, "restart", "an update restarts the whole guest"}},
 
-	"services.*.volumes":        {{public, "type source target read_only bind volume tmpfs", ""}, {ignored, "consistency", ""}},
+	"services.*.volumes":        {{public, "type source target read_only bind volume tmpfs x-claviger", ""}, {ignored, "consistency", ""}},
 	"services.*.volumes.bind":   {{ignored, "create_host_path selinux", ""}},
 	"services.*.volumes.volume": {{public, "nocopy", ""}},
 	"services.*.volumes.tmpfs":  {{public, "size mode", ""}},
 
+	"services.*.volumes.x-claviger": {{public, "exec", ""}},
+	"volumes.*.x-claviger":          {{public, "exec", ""}},
+
 	"services.*.deploy": {
 		{public, "resources replicas", ""},
 		{ignored, "labels", noLabels},
+		{ignored, "update_config rollback_config placement endpoint_mode", "only Docker Swarm reads it"},
 		{refused, "mode", oneContainer},
 		{refused, "restart_policy", "it is not supported; use the service's key restart"},
 	},
@@ -100,12 +107,13 @@ var keyTable = map[string][]rule{
 		{public, "internal driver", ""},
 		{ignored, "name", ""},
 		{ignored, "labels", noLabels},
+		{ignored, "external attachable", "each network exists only inside the guest; publish ports to reach a service from outside"},
 		{refused, "ipam enable_ipv6", fixedAddresses},
-		{refused, "external driver_opts", "each network is a plain bridge inside the guest"},
+		{refused, "driver_opts", "each network is a plain bridge inside the guest"},
 	},
 	"volumes": {{public, "*", ""}},
 	"volumes.*": {
-		{public, "name driver", ""},
+		{public, "name driver x-claviger", ""},
 		{ignored, "labels", noLabels},
 		{refused, "external driver_opts", "each volume is a directory that the guest creates on its encrypted disk"},
 	},

@@ -2,6 +2,7 @@ package compose
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,11 +17,12 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/compose/images"
-	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/cmd/claviger/internal/files"
 )
 
 const (
-	lockVersion = 1
+	// lockVersion is the newest format. A file that needs none of its fields is written as version 1, which release 0.11.0 reads.
+	lockVersion = 2
 	lockHeader  = "# Written by 'claviger guest'. Commit this file, and review its changes: it decides which images run.\n"
 	// movedTagsTimeout bounds the search for newer images, which is not needed for a build.
 	movedTagsTimeout = 5 * time.Second
@@ -37,6 +39,13 @@ type lockFile struct {
 	PublicVariables map[string]string        `yaml:"public_variables,omitempty"`
 	SecretVariables []string                 `yaml:"secret_variables,omitempty"` // only their names
 	EnvFiles        map[string][]string      `yaml:"env_files,omitempty"`        // the names in each file
+
+	// Version 2 adds these.
+	MergedFiles      []string          `yaml:"merged_files,omitempty"`
+	Profiles         []string          `yaml:"profiles,omitempty"`
+	DataFolders      map[string]string `yaml:"data_folders,omitempty"`      // the volume of each
+	ServiceVariables []string          `yaml:"service_variables,omitempty"` // the fields SERVICE.NAME; they do not affect the image
+	AbandonedVolumes map[string]string `yaml:"abandoned_volumes,omitempty"` // the last mount of each, as SERVICE:PATH
 }
 
 type lockedService struct {
@@ -80,7 +89,7 @@ func (l *lockFile) decode(text []byte) error {
 	if err := decodeYAML(text, l); err != nil {
 		return err
 	}
-	if l.Version != lockVersion {
+	if l.Version < 1 {
 		return errors.New("it has no valid version")
 	}
 	for _, name := range sortedKeys(l.Services) {
@@ -92,13 +101,17 @@ func (l *lockFile) decode(text []byte) error {
 }
 
 func (l *lockFile) write() error {
+	l.Version = 1
+	if len(l.MergedFiles)+len(l.Profiles)+len(l.DataFolders)+len(l.ServiceVariables)+len(l.AbandonedVolumes) > 0 {
+		l.Version = lockVersion
+	}
 	text := bytes.NewBufferString(lockHeader)
 	encoder := yaml.NewEncoder(text)
 	encoder.SetIndent(2)
 	if err := errors.Join(encoder.Encode(l), encoder.Close()); err != nil {
 		return err
 	}
-	return durable.Replace(l.path, text.Bytes(), 0o644)
+	return files.Replace(l.path, text.Bytes())
 }
 
 // digestOf returns the digest of a service's image, or "". A new or renamed service gets that of another with the same image.
@@ -116,6 +129,12 @@ func (l *lockFile) digestOf(s *service) string {
 
 // difference names what keeps two lock files from describing the same build, or returns "".
 func (l *lockFile) difference(other *lockFile) string {
+	if !slices.Equal(l.MergedFiles, other.MergedFiles) || !slices.Equal(l.Profiles, other.Profiles) {
+		return "the choice of files and profiles"
+	}
+	if !maps.Equal(l.DataFolders, other.DataFolders) {
+		return "the list of data folders"
+	}
 	for _, name := range slices.Concat(sortedKeys(l.Services), sortedKeys(other.Services)) {
 		if l.Services[name].Image != other.Services[name].Image || l.Services[name].Digest != other.Services[name].Digest {
 			return fmt.Sprintf("the image of the service %q", name)
@@ -138,17 +157,25 @@ func (l *lockFile) difference(other *lockFile) string {
 func (p *Project) newLock() *lockFile {
 	return &lockFile{
 		path:            p.lock.path,
-		Version:         lockVersion,
 		Services:        map[string]lockedService{},
 		PublicVariables: p.variables.publicValues,
 		SecretVariables: sortedKeys(p.variables.secretUses),
 		EnvFiles:        p.variables.envFiles,
+
+		MergedFiles:      p.files[1:],
+		Profiles:         p.profiles,
+		DataFolders:      p.dataFolders,
+		ServiceVariables: p.variables.ownFields,
+		AbandonedVolumes: map[string]string{},
 	}
 }
 
 // checkLock refuses a lock file that is missing or stale.
 func (p *Project) checkLock() error {
-	const remedy = "run 'claviger guest check', and commit the lock file"
+	remedy := "run 'claviger guest check', and commit the lock file"
+	if p.options.FilesNamed || len(p.options.Profiles) > 0 {
+		remedy = "run 'claviger guest check' with the same --file and --profile, and commit the lock file"
+	}
 	if p.lock.Version == 0 {
 		return fmt.Errorf("%s is missing; %s", p.lock.path, remedy)
 	}
@@ -162,23 +189,30 @@ func (p *Project) checkLock() error {
 	return nil
 }
 
-// Lock brings the lock file up to date. A tag keeps its recorded digest, unless update is set. After an error, the file is unchanged.
-func (p *Project) Lock(ctx context.Context, update bool) error {
+// Lock brings the lock file up to date. A tag keeps its recorded digest, unless update is set. The update applies to the named
+// services, or to all if none is named. After an error, the file is unchanged.
+func (p *Project) Lock(ctx context.Context, update bool, only ...string) error {
+	for _, name := range only {
+		if _, found := p.model.Services[name]; !found {
+			return fmt.Errorf("there is no service %q to update; the services are %s", name, strings.Join(sortedKeys(p.model.Services), ", "))
+		}
+	}
 	next := p.newLock()
+	resolved := map[string]string{}
 	for _, s := range p.services {
-		if err := p.lockService(ctx, s, next, update); err != nil {
+		selected := len(only) == 0 || slices.Contains(only, s.base.Name)
+		if err := p.lockService(ctx, s, next, resolved, update && selected); err != nil {
 			p.refuseImage(s, err)
 		}
 	}
 	if err := p.failure(ctx); err != nil {
 		return err
 	}
-	if !update {
-		p.warnOfMovedTags(ctx)
-	}
-	p.warnOfChangedVolumes(next)
+	p.warnOfMovedTags(ctx, next, resolved)
+	p.trackVolumes(next)
 	sameVolumes := maps.EqualFunc(p.lock.Services, next.Services, func(a, b lockedService) bool { return maps.Equal(a.Volumes, b.Volumes) })
-	if sameVolumes && p.lock.difference(next) == "" {
+	sameRecords := maps.Equal(p.lock.AbandonedVolumes, next.AbandonedVolumes) && slices.Equal(p.lock.ServiceVariables, next.ServiceVariables)
+	if sameVolumes && sameRecords && p.lock.difference(next) == "" {
 		return nil
 	}
 	if err := next.write(); err != nil {
@@ -189,19 +223,21 @@ func (p *Project) Lock(ctx context.Context, update bool) error {
 	return nil
 }
 
-func (p *Project) lockService(ctx context.Context, s *service, next *lockFile, update bool) error {
+// lockService resolves each tag at most once, and keeps the digest in resolved.
+func (p *Project) lockService(ctx context.Context, s *service, next *lockFile, resolved map[string]string, update bool) error {
 	previous := p.lock.digestOf(s)
 	digest := previous
 	if update || digest == "" {
-		digest = next.digestOf(s)
+		digest = cmp.Or(s.pinned, resolved[s.image])
 	}
 	if digest == "" {
 		p.options.Progress("Resolving " + s.image)
-		resolved, err := images.Resolve(ctx, s.image)
+		current, err := images.Resolve(ctx, s.image)
 		if err != nil {
 			return err
 		}
-		digest = resolved
+		digest = current
+		resolved[s.image] = current
 	}
 	if previous != "" && digest != previous {
 		p.options.Progress(fmt.Sprintf("Updating %s from %.19s to %.19s", s.base.Name, previous, digest))
@@ -215,18 +251,42 @@ func (p *Project) lockService(ctx context.Context, s *service, next *lockFile, u
 }
 
 // warnOfMovedTags ignores a registry that does not answer, because the cache may have all that a build needs.
-func (p *Project) warnOfMovedTags(ctx context.Context) {
+func (p *Project) warnOfMovedTags(ctx context.Context, next *lockFile, resolved map[string]string) {
 	ctx, cancel := context.WithTimeout(ctx, movedTagsTimeout)
 	defer cancel()
 	for _, s := range p.services {
-		locked := p.lock.digestOf(s)
-		if locked == "" {
+		locked := next.digestOf(s)
+		if locked == resolved[s.image] {
 			continue
 		}
 		if current, err := images.Resolve(ctx, s.image); err == nil && current != locked {
-			p.report.warn(s.image, "the tag has moved to %.19s, but %s keeps %.19s; pass --update to use the new image", current, p.lock.path, locked)
+			p.report.warn(s.image, "the tag has moved to %.19s, but %s keeps %.19s; "+
+				"to use the new image, run 'claviger guest check --update %s'", current, p.lock.path, locked, s.base.Name)
 		}
 	}
+}
+
+// trackVolumes records in next the volumes that nothing mounts any more. A guest cannot list its volumes, so the lock file may be
+// the only place that still has their names.
+func (p *Project) trackVolumes(next *lockFile) {
+	maps.Copy(next.AbandonedVolumes, p.lock.AbandonedVolumes)
+	for _, name := range sortedKeys(p.lock.Services) {
+		volumes := p.lock.Services[name].Volumes
+		for _, target := range sortedKeys(volumes) {
+			next.AbandonedVolumes[volumes[target]] = name + ":" + target
+		}
+	}
+	for _, s := range next.Services {
+		for _, volume := range s.Volumes {
+			delete(next.AbandonedVolumes, volume)
+		}
+	}
+	for _, volume := range sortedKeys(next.AbandonedVolumes) {
+		name, target, _ := strings.Cut(next.AbandonedVolumes[volume], ":")
+		p.report.warn("services."+name, "the volume %s is no longer mounted at %s, and its data stays on the disk; "+
+			"mount it by that name, or delete it from abandoned_volumes in %s", volume, target, p.lock.path)
+	}
+	p.warnOfChangedVolumes(next)
 }
 
 // warnOfChangedVolumes finds data that a service would no longer see. For example, PostgreSQL's image moved its VOLUME in version 18.
@@ -235,7 +295,7 @@ func (p *Project) warnOfChangedVolumes(next *lockFile) {
 		before := p.lock.Services[name].Volumes
 		after := next.Services[name].Volumes
 		for _, target := range sortedKeys(before) {
-			if after[target] != before[target] {
+			if after[target] != before[target] && next.AbandonedVolumes[before[target]] == "" {
 				p.report.warn("services."+name, "the volume %s is no longer mounted at %s; "+
 					"its data stays on the disk, and you can mount it by that name", before[target], target)
 			}

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/compose-spec/compose-go/v2/loader"
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"github.com/claviger/claviger/cmd/internal/container"
@@ -47,15 +48,56 @@ func (p *Project) translateMounts(s *service, config types.ServiceConfig) {
 
 func (p *Project) addVolume(s *service, mount types.ServiceVolumeConfig) {
 	name := anonymousVolume(s.base.Name, mount.Target)
-	if mount.Source != "" {
+	exec := p.allowsExec(mount.Extensions, s.where+".volumes")
+	if mount.Type == types.VolumeTypeBind {
+		name = p.dataFolders[path.Clean(mount.Source)]
+	} else if mount.Source != "" {
 		config := p.model.Volumes[mount.Source]
 		name = strings.TrimPrefix(config.Name, projectName+"_")
+		exec = p.allowsExec(config.Extensions, "volumes."+mount.Source) || exec
 		if config.Driver != "" && config.Driver != "local" {
 			p.report.refuse("volumes."+mount.Source+".driver", "each volume is a directory that the guest creates on its encrypted disk")
 		}
 	}
-	volume := container.Volume{Name: name, Target: mount.Target, ReadOnly: mount.ReadOnly, NoCopy: valueOrZero(mount.Volume).NoCopy}
+	volume := container.Volume{Name: name, Target: mount.Target, ReadOnly: mount.ReadOnly, NoCopy: valueOrZero(mount.Volume).NoCopy, Exec: exec}
 	s.base.Volumes = append(s.base.Volumes, volume)
+}
+
+func (p *Project) allowsExec(extensions types.Extensions, where string) bool {
+	var settings struct {
+		Exec bool `yaml:"exec"`
+	}
+	if err := loader.Transform(extensions["x-claviger"], &settings); err != nil {
+		p.report.refuse(where, "expected 'x-claviger: {exec: true}'")
+	}
+	return settings.Exec
+}
+
+// checkVolumeNames finds two volumes that only Docker's prefix, the project's name, keeps apart. If the lock file shows that they
+// already share a directory, neither can be renamed without leaving data behind.
+func (p *Project) checkVolumeNames() {
+	keys := map[string]string{} // by Docker's name
+	hasNewMount := map[string]bool{}
+	for _, s := range p.services {
+		for _, mount := range p.model.Services[s.base.Name].Volumes {
+			if mount.Type != types.VolumeTypeVolume || mount.Source == "" {
+				continue
+			}
+			inDocker := p.model.Volumes[mount.Source].Name
+			keys[inDocker] = mount.Source
+			name := strings.TrimPrefix(inDocker, projectName+"_")
+			hasNewMount[name] = hasNewMount[name] || p.lock.Services[s.base.Name].Volumes[mount.Target] != name
+		}
+	}
+	const format = "Docker keeps it apart from the volume %s, but in a guest both have one directory; give one a new name, or both the same 'name'"
+	for _, name := range sortedKeys(keys) {
+		other, collides := keys[projectName+"_"+name]
+		if collides && hasNewMount[name] {
+			p.report.refuse("volumes."+keys[name], format, other)
+		} else if collides {
+			p.report.warn("volumes."+keys[name], format, other)
+		}
+	}
 }
 
 // anonymousVolume returns the name of a volume that has none. Guests' disks have these names, so the formula must never change.
@@ -81,6 +123,21 @@ func translateTmpfs(mount types.ServiceVolumeConfig) container.Tmpfs {
 
 func (p *Project) addBindMount(s *service, mount types.ServiceVolumeConfig) {
 	where := s.where + ".volumes"
+	source := path.Clean(mount.Source)
+	switch {
+	case p.dataFolders[source] != "":
+		p.addVolume(s, mount)
+	case timeZonePath.MatchString(source):
+		p.report.warn(where, "%s is ignored, because a guest does not have its host's time zone; set TZ under environment", source)
+	case !systemPath.MatchString(source) && isEmptyFolder(p.localPath(source)): // which no service can write
+		p.report.warn(where, "%s is empty, and stays so in the guest", mount.Source)
+		s.base.Tmpfs = append(s.base.Tmpfs, container.Tmpfs{Target: mount.Target, Options: []string{"ro"}})
+	default:
+		p.copyBindMount(s, mount, where)
+	}
+}
+
+func (p *Project) copyBindMount(s *service, mount types.ServiceVolumeConfig, where string) {
 	copied := p.addCopy(s, mount.Source, mount.Target, where)
 	if copied == nil || mount.ReadOnly {
 		return
@@ -108,7 +165,7 @@ func (p *Project) checkForLiveData(copied *tree, source, where string) {
 // addCopy returns nil if it has refused the source.
 func (p *Project) addCopy(s *service, source, target, where string) *tree {
 	destination := path.Join(s.base.Name, strconv.Itoa(len(s.base.Copies)))
-	copied, err := p.copies.add(source, destination)
+	copied, err := p.copies.add(p.relativeSource(source), destination)
 	if err != nil {
 		p.report.refuse(where, "cannot copy %s into the image: %v", source, err)
 		return nil
@@ -116,10 +173,9 @@ func (p *Project) addCopy(s *service, source, target, where string) *tree {
 	for _, name := range copied.omitted {
 		p.report.warn(where, "the copy of %s leaves out %s", source, name)
 	}
-	for _, name := range copied.privateKeys {
-		// deploy/image/guest.check does the refusing, because image.conf can allow the file.
-		p.report.warn(where, "%s has a private key, which the build refuses because the host can read the image; "+
-			"use secrets or x-claviger.tls", path.Join(source, name))
+	copied.where = where
+	if path.IsAbs(source) {
+		p.report.warn(where, "%s exists only in this checkout; write ./%s, so that others can reproduce the image", source, p.relativeSource(source))
 	}
 	s.base.Copies = append(s.base.Copies, container.Copy{Source: destination, Target: target})
 	return copied

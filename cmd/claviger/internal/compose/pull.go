@@ -42,7 +42,7 @@ func (p *Project) Pull(ctx context.Context) error {
 	for _, s := range p.manifest.Services {
 		current.Services[s.Name] = lockedService{Volumes: volumesByTarget(s)}
 	}
-	p.warnOfChangedVolumes(current)
+	p.trackVolumes(current)
 	return nil
 }
 
@@ -90,8 +90,17 @@ func (p *Project) reportFindings(s *service, findings images.Findings) {
 	if links := findings.OutwardLinks; len(links) > 0 {
 		p.report.warn(s.where+".image", "the link %q points above the image's root; such links (%d in all) resolve inside the container", links[0], len(links))
 	}
+	const maxWarnings = 10
+	where := s.where + ".image"
+	files := slices.DeleteFunc(sortedKeys(findings.OtherSecrets), func(file string) bool { return p.report.isPublic(where, file) })
+	for _, file := range files[:min(len(files), maxWarnings)] {
+		p.report.suspect(where, file, file+" has "+string(findings.OtherSecrets[file]))
+	}
+	if len(files) > maxWarnings {
+		p.report.warn(where, "%d more files may have secrets; x-claviger.public also takes a directory, or %s", len(files)-maxWarnings, where)
+	}
 	for _, key := range findings.PrivateKeys {
-		if key == snakeOilKey && !slices.Contains(p.report.public, key) {
+		if key == snakeOilKey && !p.report.isPublic(where, key) {
 			p.report.warn(s.where+".image", "it has Debian's placeholder key %s, which the host can read; do not use that key for TLS", key)
 			continue
 		}
@@ -117,6 +126,12 @@ func (p *Project) assembleManifest(pulled map[string]*images.Image) {
 func (p *Project) checkAgainstImage(s *service, image *images.Image) {
 	for _, variable := range s.inheritedEnv(image) {
 		p.checkLiteralVariable(variable, s.where+".image", "override the image's value under environment")
+	}
+	merged := s.withImage(image)
+	_, reported := findPassword(joinWords(slices.Concat(s.entrypoint, s.command, s.health.Args)))
+	label, found := findPassword(joinWords(slices.Concat(merged.Args, valueOrZero(merged.HealthCheck).Args)))
+	if found && !reported {
+		p.report.suspect(s.where+".image", s.where+".command", "a literal password or key follows "+label+" in its command or health check")
 	}
 	for _, volume := range imageVolumes(image) {
 		for _, target := range s.writableFolders {

@@ -43,7 +43,10 @@ type testRegistry struct {
 func newRegistry(t *testing.T) *testRegistry {
 	r := &testRegistry{t: t, logins: &folder{t: t, dir: t.TempDir()}}
 	r.logins.write("config.json", "{}")
-	t.Setenv("DOCKER_CONFIG", r.logins.dir)
+	t.Setenv("REGISTRY_AUTH_FILE", "")
+	for _, name := range []string{"DOCKER_CONFIG", "XDG_RUNTIME_DIR", "XDG_CONFIG_HOME"} {
+		t.Setenv(name, r.logins.dir)
+	}
 	handler := registry.New(registry.Logger(log.New(io.Discard, "", 0)))
 	r.server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, request *http.Request) {
 		if filter := r.filter.Load(); filter == nil || !(*filter)(w, request) {
@@ -155,7 +158,7 @@ func TestMissingStaleAndDamagedLocks(t *testing.T) {
 
 	for damaged, reason := range map[string]string{
 		"":                       "is empty",
-		"version: 2\nnew: field": "needs a newer release",
+		"version: 3\nnew: field": "needs a newer release",
 		lock + "new: field":      "is damaged",
 		lock + ">>>>>>> main\n":  "merge conflict",
 		strings.Replace(lock, digest, "sha256:../../a", 1): "hexadecimal",

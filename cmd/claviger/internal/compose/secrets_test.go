@@ -88,7 +88,7 @@ func TestNoSecretEntersTheImage(t *testing.T) {
 	wantNoCanary(t, staged+f.read("compose.lock")+f.messages+fmt.Sprintf("%+v", project.model))
 	wantEqual(t, []bool{project.HasSecretsIn(f.path("hard")), project.HasSecretsIn(f.path("conf/app.py"))}, []bool{true, false})
 	needed := strings.Fields("BARE_PASSWORD COMMAND CONFIG CONTENT ENTRYPOINT HEALTH IN_FILE SHELL_VALUE UNSET")
-	wantEqual(t, project.Secrets(), []Secret{{"env", needed}, {Name: "file"}, {Name: "variable"}})
+	wantEqual(t, project.Secrets(), []Secret{{"env", needed, []string{"ABSENT", "BARE", "NESTED"}}, {Name: "file"}, {Name: "variable"}})
 	values, err := project.DevelopmentSecrets()
 	must(t, err)
 	wantEqual(t, values, []SecretValue{
@@ -173,11 +173,9 @@ func TestCopiesLeaveOutLoginsAndBackups(t *testing.T) {
 
 func TestAVariableIsEitherPublicOrSecret(t *testing.T) {
 	for keys, reason := range map[string]string{
-		"user: $A\n    command: $A":                "A is secret in services.web.command",
-		"user: $A\n    environment: [A]":           "A is secret in services.web.environment",
-		"user: $A\n    env_file: .env":             "A is secret in services.web.env_file",
+		"user: $A\n    environment: [PASSWORD=$A]": "A is secret in services.web.environment",
 		"user: $A\nsecrets: {s: {environment: A}}": "A is secret in secrets.s",
-		"user: $TOKEN":                             "TOKEN looks like a secret",
+		"user: $TOKEN": "TOKEN looks like a secret",
 	} {
 		f := newFolder(t, webWith(keys))
 		f.options.Development = true
@@ -201,12 +199,6 @@ func TestFilesOfVariables(t *testing.T) {
 	values, err := f.load().DevelopmentSecrets()
 	must(t, err)
 	wantEqual(t, values[0].Fields, map[string]string{"NAME": "CANARY-b"})
-
-	f.write("compose.yaml", webWith("env_file: a\n  db: {image: localhost:1/db, env_file: b}"))
-	wantText(t, f.refusal(), "NAME has another value in the env_file of another service")
-	f.write("compose.yaml", webWith("env_file: a\n    command: $NAME"))
-	f.env["NAME"] = "other"
-	wantText(t, f.refusal(), "NAME has another value in .env")
 
 	for _, malformed := range []string{`A="CANARY`, "CANARY!=a", "A=${CANARY"} {
 		f.write(".env", malformed)
@@ -246,7 +238,8 @@ func TestCopies(t *testing.T) {
 	must(t, os.Symlink("site", f.path("current")))
 	must(t, os.Symlink("run", f.path("site/alias")))
 	project := f.load()
-	wantText(t, f.messages, "add :ro", "current/key has a private key")
+	wantText(t, f.messages, "add :ro")
+	wantEqual(t, project.CopiedKeys(), []CopiedKey{{filepath.Join(project.dir, "site/key"), container.CopiesDir + "/web/0/key"}})
 	wantEqual(t, project.Manifest().Services[0].Copies, []container.Copy{{Source: "web/0", Target: "/site"}, {Source: "web/1", Target: "/c"}})
 	root := t.TempDir()
 	must(t, project.Stage(root))

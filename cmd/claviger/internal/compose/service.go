@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -39,6 +40,9 @@ func (p *Project) translateService(config types.ServiceConfig) *service {
 		ReadOnly:   config.ReadOnly,
 		Init:       valueOrZero(config.Init),
 		CapDrop:    config.CapDrop,
+		CapAdd:     p.translateAddedCapabilities(config.CapAdd, s.where+".cap_add"),
+		GroupAdd:   config.GroupAdd,
+		ExtraHosts: p.translateHosts(config.ExtraHosts, s.where+".extra_hosts"),
 		TLS:        p.translateTLS(config.Extensions["x-claviger"], s.where+".x-claviger"),
 		Networks:   translateAttachments(config),
 		Ports:      p.translatePorts(config.Ports, s.where+".ports"),
@@ -61,13 +65,47 @@ func (p *Project) translateService(config types.ServiceConfig) *service {
 	if err != nil {
 		p.report.refuse(s.where+".image", "%v", err)
 	}
+	p.checkValues(s, config)
+	return s
+}
+
+// harmlessSecurityOption matches what holds for every container anyway. A guest has neither AppArmor nor SELinux.
+var harmlessSecurityOption = regexp.MustCompile(`^(no-new-privileges([:=]true)?|apparmor[:=]unconfined|label[:=]disable)$`)
+
+// checkValues judges the keys that a guest supports only with some values.
+func (p *Project) checkValues(s *service, config types.ServiceConfig) {
+	for _, option := range config.SecurityOpt {
+		if !harmlessSecurityOption.MatchString(option) {
+			p.report.refuse(s.where+".security_opt", "every container has no-new-privileges and a fixed seccomp filter; remove %s", option)
+		}
+	}
+	if config.NetworkMode != "" && config.NetworkMode != "none" {
+		p.report.refuse(s.where+".network_mode", "each service has its own network namespace behind the firewall; use ports and networks")
+	}
 	if !slices.Contains([]string{"", "linux", "amd64", "linux/amd64", "linux/x86_64"}, config.Platform) {
 		p.report.refuse(s.where+".platform", "a guest runs only linux/amd64")
 	}
 	if config.GetScale() != 1 {
 		p.report.refuse(s.where, "it asks for %d replicas, but %s", config.GetScale(), oneContainer)
 	}
-	return s
+}
+
+// translateAddedCapabilities handles those that files often add, but that a service can do without. Application.Check refuses all
+// others that containers do not have by default.
+func (p *Project) translateAddedCapabilities(names []string, where string) []string {
+	var added []string
+	for _, name := range names {
+		switch strings.TrimPrefix(strings.ToUpper(name), "CAP_") {
+		case "DAC_READ_SEARCH": // with open_by_handle_at(2), it would reach the volumes of other services
+			p.report.warn(where, "instead of %s, the service keeps the default DAC_OVERRIDE, with which root can read and also write the container's files", name)
+			added = append(added, "DAC_OVERRIDE")
+		case "AUDIT_WRITE", "IPC_LOCK", "MKNOD", "NET_RAW", "SYS_NICE":
+			p.report.warn(where, "%s is ignored, because no container gets it; check that the service works without it", name)
+		default:
+			added = append(added, name)
+		}
+	}
+	return added
 }
 
 func valueOrZero[T any](pointer *T) (value T) {
@@ -75,26 +113,6 @@ func valueOrZero[T any](pointer *T) (value T) {
 		return *pointer
 	}
 	return value
-}
-
-func (p *Project) translateCommand(words []string, where string) []container.Text {
-	if words == nil {
-		return nil
-	}
-	command := []container.Text{}
-	for _, word := range words {
-		text := p.variables.restoreReferences(word, where)
-		command = append(command, text)
-		if len(text) != 1 || text[0].Variable == "" {
-			continue
-		}
-		value, _ := p.variables.lookup(text[0].Variable)
-		if strings.Contains(value+visibleText(text), " ") {
-			p.report.warn(where, "%s is passed as one argument, because the guest does not split a value at spaces", text[0].Variable)
-		}
-	}
-	p.checkLiterals(where, command...)
-	return command
 }
 
 func (p *Project) translateHealthCheck(config types.HealthCheckConfig, where string) container.HealthCheck {
@@ -168,7 +186,12 @@ func (p *Project) translateDependencies(config types.DependsOnConfig, where stri
 	var dependencies []container.Dependency
 	for _, name := range sortedKeys(config) {
 		if _, enabled := p.model.Services[name]; !enabled {
-			continue // compose-go has checked that it is not required
+			if _, exists := p.model.DisabledServices[name]; !exists {
+				p.report.refuse(where, "%s is an undefined service", name)
+			} else if config[name].Required {
+				p.report.refuse(where, "%s has a profile that is not selected; pass it with --profile", name)
+			}
+			continue
 		}
 		if !config[name].Required {
 			p.report.warn(where+"."+name+".required", "ignored, because a service waits for each dependency that is part of the guest")
@@ -188,6 +211,45 @@ func translateAttachments(config types.ServiceConfig) []container.Attachment {
 		attachments = append(attachments, container.Attachment{Network: name, Aliases: aliases})
 	}
 	return attachments
+}
+
+// addLinkAliases handles "links: [SERVICE:ALIAS]". compose-go has already turned each link into a dependency.
+func (p *Project) addLinkAliases() {
+	owners := map[string]string{}
+	byName := map[string]*service{}
+	for _, s := range p.services {
+		owners[s.base.Name] = s.base.Name
+		byName[s.base.Name] = s
+	}
+	for _, s := range p.services {
+		for _, link := range p.model.Services[s.base.Name].Links {
+			name, alias, hasAlias := strings.Cut(link, ":")
+			switch {
+			case !hasAlias || byName[name] == nil || owners[alias] == name:
+			case owners[alias] != "":
+				p.report.refuse(s.where+".links", "%s already stands for %s, and in a guest an alias holds for the whole network", alias, owners[alias])
+			default:
+				owners[alias] = name
+				attachments := byName[name].base.Networks
+				for i := range attachments {
+					attachments[i].Aliases = append(attachments[i].Aliases, alias)
+				}
+			}
+		}
+	}
+}
+
+func (p *Project) translateHosts(list types.HostsList, where string) []container.Host {
+	var hosts []container.Host
+	for _, name := range sortedKeys(list) {
+		for _, address := range list[name] {
+			if address == container.HostGateway {
+				p.report.warn(where, "%s is the guest itself, where a service reaches only the published ports", name)
+			}
+			hosts = append(hosts, container.Host{Name: name, Address: address})
+		}
+	}
+	return hosts
 }
 
 func (p *Project) translateNetworks() []container.Network {

@@ -2,6 +2,7 @@ package compose
 
 import (
 	"errors"
+	"fmt"
 	"regexp"
 	"strings"
 
@@ -22,7 +23,7 @@ var (
 // parseTemplate splits a value into literal text and references to variables. compose-go can only substitute them at once.
 func parseTemplate(rest string, depth int) (container.Text, error) {
 	if depth > maxNesting {
-		return nil, errReference
+		return nil, fmt.Errorf("its defaults are nested more than %d deep", maxNesting)
 	}
 	var text container.Text
 	for rest != "" {

@@ -26,7 +26,7 @@ const MaxSize = 4 << 20
 
 // Entry is one variable of a file.
 type Entry struct {
-	Name  string // ASCII letters, digits, "_", "." and "-". It begins with a letter or "_".
+	Name  string // From Parse: ASCII letters, digits, "_", "." and "-". It begins with a letter or "_".
 	Value string // UTF-8. It can be empty.
 	Line  int    // The number of the line with the name, counted from 1.
 	// Notes warn about parts of the value that other tools would read differently. Each note completes a sentence that
@@ -38,10 +38,23 @@ type Entry struct {
 // text copied from web pages, and the byte-order mark, which occurs in the middle of concatenated files.
 const blanks = " \t\v\f\u0085\u00a0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a\u2028\u2029\u202f\u205f\u3000\ufeff"
 
+const dollarNote = "has a $ that other tools expand; nothing is expanded here"
+
+// syntax says what may precede a value.
+type syntax struct {
+	name, separator *regexp.Regexp
+	nameAdvice      string
+}
+
 var (
-	validName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]*$`)
-	lineEnds  = strings.NewReplacer("\r\n", "\n", "\r", "\n")
-	escapes   = strings.NewReplacer(`\n`, "\n", `\r`, "\r", `\t`, "\t", `\\`, `\`, `\"`, `"`, `\$`, `$`)
+	shellSyntax = syntax{
+		name:       regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]*$`),
+		nameAdvice: `a name begins with a letter or "_", and has only ASCII letters, digits, "_", "." and "-"`,
+		separator:  regexp.MustCompile(`=`),
+	}
+
+	lineEnds = strings.NewReplacer("\r\n", "\n", "\r", "\n")
+	escapes  = strings.NewReplacer(`\n`, "\n", `\r`, "\r", `\t`, "\t", `\\`, `\`, `\"`, `"`, `\$`, `$`)
 
 	commentStart      = regexp.MustCompile(`[` + blanks + `]#`)
 	variableReference = regexp.MustCompile(`(^|[^\\])\$[A-Za-z_(]`)
@@ -60,7 +73,9 @@ func Resembles(raw []byte) bool {
 }
 
 // Parse returns the variables of a file in the order in which they appear. It rejects a file that sets a name twice.
-func Parse(raw []byte) ([]Entry, error) {
+func Parse(raw []byte) ([]Entry, error) { return shellSyntax.parse(raw) }
+
+func (s syntax) parse(raw []byte) ([]Entry, error) {
 	if len(raw) > MaxSize {
 		return nil, fmt.Errorf("larger than %d MiB", MaxSize>>20)
 	}
@@ -74,7 +89,7 @@ func Parse(raw []byte) ([]Entry, error) {
 	rest := lineEnds.Replace(string(text))
 	line := 1
 	for rest != "" {
-		e, after, err := parseEntry(rest)
+		e, after, err := s.parseEntry(rest)
 		if err != nil {
 			return nil, fmt.Errorf("line %d: %w", line, err)
 		}
@@ -95,21 +110,22 @@ func Parse(raw []byte) ([]Entry, error) {
 
 // parseEntry parses one variable at the start of text, and returns the remaining lines. For a comment or a blank line,
 // the entry's name is empty.
-func parseEntry(text string) (e Entry, rest string, err error) {
+func (s syntax) parseEntry(text string) (e Entry, rest string, err error) {
 	line, rest, _ := strings.Cut(text, "\n")
 	if isBlankOrComment(line) {
 		return Entry{}, rest, nil
 	}
-	beforeEquals, afterEquals, found := strings.Cut(line, "=")
-	if !found {
+	sides := s.separator.Split(line, 2)
+	if len(sides) < 2 {
 		return Entry{}, "", errors.New("expected NAME=value; a value of several lines needs quotes")
 	}
+	beforeEquals, afterEquals := sides[0], sides[1]
 	name := strings.Trim(beforeEquals, blanks)
 	if after, found := strings.CutPrefix(name, "export"); found && startsWithAny(after, blanks) {
 		name = strings.TrimLeft(after, blanks)
 	}
-	if !validName.MatchString(name) {
-		return Entry{}, "", errors.New(`a name begins with a letter or "_", and has only ASCII letters, digits, "_", "." and "-"`)
+	if !s.name.MatchString(name) {
+		return Entry{}, "", errors.New(s.nameAdvice)
 	}
 
 	start := strings.TrimLeft(afterEquals, blanks)
@@ -181,7 +197,7 @@ func cutQuoted(text string, backslashEscapes bool) (inner, tail, rest string, cl
 // it has none. The notes matter because no command displays a stored secret, so these mistakes would otherwise go unnoticed.
 func compatibilityNotes(written string, quote byte) (notes []string) {
 	if strings.Contains(written, "${") || (quote != '\'' && variableReference.MatchString(written)) {
-		notes = append(notes, "has a $ that other tools expand; nothing is expanded here")
+		notes = append(notes, dollarNote)
 	}
 	if quote == 0 && strings.Contains(written, "#") {
 		notes = append(notes, "has a #, which is kept; a comment needs a space before it")

@@ -1,12 +1,17 @@
 package guestimage
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/compose"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -14,34 +19,22 @@ func checkCommand(s *cli.Streams) *cobra.Command {
 	var f folder
 	var offline, update bool
 	cmd := &cobra.Command{
-		Use: "check [FOLDER]", Short: "Check a Compose file or an image folder, and lock its container images",
-		Long: `Reports what a production build would refuse or ignore in the folder, and lists the services, published ports and secrets. It records the
-digests of new images in compose.lock, and downloads the images to check them. It needs neither root nor Linux nor a cluster.
-Only a build checks the contents of Debian packages and of files/.` + folderHelp,
-		Example: "  claviger guest check\n  claviger guest check --update\n  claviger guest check notes --offline",
-		Args:    cobra.MaximumNArgs(1),
+		Use: "check [FOLDER] [--update [SERVICE...]]", Short: "Check a Compose file or an image folder, and lock its container images",
+		Long: `Reports what a production build would refuse or ignore in the folder, and lists what the image will be: its container images, public
+values, ports and secrets, and the settings that weaken it. It records the digests of new images in compose.lock, and downloads the
+images to check them. It needs neither root nor Linux nor a cluster. Only a build checks the contents of Debian packages.
+
+compose.lock also records --file and --profile, so later commands need neither. With the names of services, --update changes only
+their images.` + folderHelp,
+		Example: "  claviger guest check\n  claviger guest check --update web\n  claviger guest check -f compose.yaml -f production.yaml\n  claviger guest check notes --offline",
+		Args: func(cmd *cobra.Command, args []string) error {
+			if update {
+				return nil
+			}
+			return cobra.MaximumNArgs(1)(cmd, args)
+		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if offline && update {
-				return cli.Usagef("--update needs the registry, so it cannot be combined with --offline")
-			}
-			if err := f.load(cmd.Context(), args); err != nil {
-				return err
-			}
-			f.warnOfPlatforms()
-			if !offline {
-				if err := f.lockAndPull(cmd.Context(), update); err != nil {
-					return err
-				}
-			}
-			c := f.describeContents()
-			return s.Print(c, func(w io.Writer) {
-				c.printText(w)
-				if offline && f.project != nil {
-					fmt.Fprintln(w, "\nThe folder is accepted. Its container images and compose.lock were not checked.")
-				} else {
-					fmt.Fprintln(w, "\nThe folder is accepted.")
-				}
-			})
+			return f.check(cmd.Context(), args, offline, update)
 		},
 	}
 	f.registerFlags(s, cmd)
@@ -49,6 +42,53 @@ Only a build checks the contents of Debian packages and of files/.` + folderHelp
 	cmd.Flags().BoolVar(&update, "update", false, updateHelp)
 	cmd.Flags().BoolVar(&f.development, "dev", false, "apply the rules of 'claviger guest up', which accepts literal passwords")
 	return cmd
+}
+
+func (f *folder) check(ctx context.Context, args []string, offline, update bool) error {
+	if offline && update {
+		return cli.Usagef("--update needs the registry, so it cannot be combined with --offline")
+	}
+	var services []string
+	if update {
+		args, services = f.splitFolderAndServices(args)
+	}
+	if err := f.load(ctx, args); err != nil {
+		return err
+	}
+	f.warnOfPlatforms()
+	if !offline {
+		if err := f.lockAndPull(ctx, update, services...); err != nil {
+			return err
+		}
+	}
+	if f.hasPrivateKey {
+		return errors.New("a build would refuse the folder, because of the private keys in the warnings above")
+	}
+	c := f.describeContents()
+	return f.s.Print(c, func(w io.Writer) {
+		c.printText(w)
+		if offline && f.project != nil {
+			fmt.Fprintln(w, "\nThe folder is accepted. Its container images and compose.lock were not checked.")
+		} else {
+			fmt.Fprintln(w, "\nThe folder is accepted.")
+		}
+	})
+}
+
+// splitFolderAndServices divides the arguments of --update. A service often has a subfolder of its name, so the first argument is
+// the folder only if it is written as a path, or describes a guest.
+func (f *folder) splitFolderAndServices(args []string) (dir, services []string) {
+	if len(args) == 0 {
+		return nil, nil
+	}
+	_, hasComposeFile := compose.Find(args[0])
+	_, settingsErr := os.Stat(filepath.Join(args[0], settingsFile))
+	hasNamedFile := len(f.composeFiles) > 0 && filepath.Dir(f.composeFiles[0]) == args[0]
+	isPath := strings.HasPrefix(args[0], ".") || filepath.Base(args[0]) != args[0]
+	if isPath || hasComposeFile || settingsErr == nil || hasNamedFile {
+		return args[:1], args[1:]
+	}
+	return nil, args
 }
 
 // warnOfPlatforms only warns, because the firmware and the other files of a platform may exist only on the build machine.
@@ -59,49 +99,5 @@ func (f *folder) warnOfPlatforms() {
 	const anyRTMR0Unsafe = false
 	if _, err := f.readPlatforms(anyRTMR0Unsafe); err != nil {
 		f.warn(err.Error())
-	}
-}
-
-// contents says what a guest runs, and what it needs.
-type contents struct {
-	Services []string        `json:"services"`
-	Packages []string        `json:"packages"`
-	Ports    []publishedPort `json:"ports"`
-	Secrets  []neededSecret  `json:"secrets"`
-}
-
-func (f *folder) describeContents() contents {
-	c := contents{
-		Services: []string{},
-		Packages: append([]string{}, f.settings.words("packages")...),
-		Ports:    f.publishedPorts(),
-		Secrets:  f.neededSecrets(),
-	}
-	for _, service := range f.application().Services {
-		c.Services = append(c.Services, service.Name)
-	}
-	return c
-}
-
-func (c contents) printText(w io.Writer) {
-	table := cli.Rows{W: w}
-	if len(c.Services) > 0 {
-		table.Add("services", "%s", strings.Join(c.Services, ", "))
-	}
-	if len(c.Packages) > 0 {
-		table.Add("packages", "%s", strings.Join(c.Packages, ", "))
-	}
-	for _, port := range c.Ports {
-		table.Add("published port", "%s", port)
-	}
-	for _, secret := range c.Secrets {
-		if len(secret.Variables) > 0 {
-			table.Add("secret", "%s, with %s", secret.Name, strings.Join(secret.Variables, ", "))
-		} else {
-			table.Add("secret", "%s", secret.Name)
-		}
-	}
-	if len(c.Ports) > 0 {
-		fmt.Fprintln(w, "\nThe host can connect to published ports and read their traffic, so they need TLS and authentication.")
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/compose"
+	"github.com/claviger/claviger/cmd/claviger/internal/secretscan"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -80,6 +82,51 @@ func (f *folder) checkFile(name string, kind fs.FileMode) error {
 		return cli.Usagef("%s links to %s, which would not be part of the image. Replace the link with a copy", file, target)
 	}
 	return nil
+}
+
+// scanFiles looks for secrets in files/, and judges the private keys there and in the copies of the Compose file.
+func (f *folder) scanFiles() error {
+	scanner := &secretscan.Scanner{}
+	var keys []compose.CopiedKey
+	if f.project != nil {
+		scanner = f.project.NewScanner()
+		keys = slices.Clone(f.project.CopiedKeys())
+	}
+	for _, name := range f.files {
+		file := filepath.Join(f.dir, filesDir, name)
+		if info, err := os.Lstat(file); err == nil && !info.Mode().IsRegular() {
+			continue
+		}
+		finding, err := scanner.ScanFile(file)
+		switch {
+		case err != nil:
+			return err
+		case finding == secretscan.PrivateKey:
+			keys = append(keys, compose.CopiedKey{File: file, InImage: "/" + name})
+		case finding != "" && !f.isAllowedOrRemoved("/"+name):
+			f.warn(fmt.Sprintf("%s has %s, and the host can read the image; move it, or add 'allow = /%s' to %s", file, finding, name, settingsFile))
+		}
+	}
+	for _, key := range keys {
+		if !f.isAllowedOrRemoved(key.InImage) {
+			f.hasPrivateKey = true
+			f.warn(fmt.Sprintf("%s has a private key, which the build refuses because the host can read the image; "+
+				"use a secret or a certificate from the cluster, or add 'allow = %s' to %s", key.File, key.InImage, settingsFile))
+		}
+	}
+	return nil
+}
+
+// isAllowedOrRemoved reports whether image.conf has dealt with a file of the image.
+func (f *folder) isAllowedOrRemoved(file string) bool {
+	for name := file; name != "/"; name = path.Dir(name) {
+		for _, pattern := range f.settings.words("remove") {
+			if matches, _ := path.Match(path.Clean(pattern), name); matches {
+				return true
+			}
+		}
+	}
+	return slices.Contains(f.settings.words("allow"), file)
 }
 
 // copyFiles adds the user's files to a tree of generated ones. It replaces none of those, and so never writes through a link.

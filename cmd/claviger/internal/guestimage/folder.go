@@ -24,20 +24,25 @@ const (
 
 // folder is the user's description of a guest. A command sets the first group of fields, and then calls load.
 type folder struct {
-	s           *cli.Streams
-	development bool
-	composeFile string // empty to search the folder
-	out         string // the directory for the image; empty for the default
+	s            *cli.Streams
+	development  bool
+	composeFiles []string // empty to search the folder
+	profiles     []string
+	out          string // the directory for the image; empty for the default
 
-	dir      string
-	settings settings
-	files    []string         // the entries of files/ that go into the image, relative to it, with parents first
-	project  *compose.Project // nil without a Compose file
+	dir         string
+	composeFile string // the first one
+	settings    settings
+	files       []string         // the entries of files/ that go into the image, relative to it, with parents first
+	project     *compose.Project // nil without a Compose file
+
+	hasPrivateKey bool // deploy/image/guest.check will refuse the image
 }
 
 func (f *folder) registerFlags(s *cli.Streams, cmd *cobra.Command) {
 	f.s = s
-	cmd.Flags().StringVarP(&f.composeFile, "file", "f", "", "the Compose `file`, if it has none of the usual names; FOLDER is then its directory by default")
+	cmd.Flags().StringArrayVarP(&f.composeFiles, "file", "f", nil, "a Compose `file`; repeat it to merge several. FOLDER is by default the directory of the first")
+	cmd.Flags().StringArrayVar(&f.profiles, "profile", nil, "also run the services of a Compose `profile`; can be repeated")
 }
 
 // load reads and checks the folder that args name. It uses no network, and writes nothing.
@@ -51,11 +56,17 @@ func (f *folder) load(ctx context.Context, args []string) error {
 	if err := f.loadProject(ctx); err != nil {
 		return err
 	}
-	return f.listFiles()
+	if err := f.listFiles(); err != nil {
+		return err
+	}
+	return f.scanFiles()
 }
 
 // locate chooses the folder, its Compose file and the output directory.
 func (f *folder) locate(args []string) error {
+	if len(f.composeFiles) > 0 {
+		f.composeFile = f.composeFiles[0]
+	}
 	f.dir = filepath.Dir(f.composeFile)
 	if len(args) > 0 {
 		f.dir = args[0]
@@ -108,7 +119,10 @@ func (f *folder) loadProject(ctx context.Context) error {
 	}
 	f.project, err = compose.Load(ctx, f.composeFile, compose.Options{
 		Development: f.development,
-		Getenv:      f.s.Getenv,
+		LookupEnv:   f.s.LookupEnv,
+		FilesNamed:  len(f.composeFiles) > 0,
+		MergedFiles: f.composeFiles[min(1, len(f.composeFiles)):],
+		Profiles:    f.profiles,
 		Warn:        f.warn,
 		Progress:    f.s.Notice,
 		Cache:       layout,
@@ -119,12 +133,13 @@ func (f *folder) loadProject(ctx context.Context) error {
 
 func (f *folder) warn(message string) { f.s.Notice("warning: " + message) }
 
-// lockAndPull brings compose.lock up to date, and downloads its images. Only update changes a recorded digest.
-func (f *folder) lockAndPull(ctx context.Context, update bool) error {
+// lockAndPull brings compose.lock up to date, and downloads its images. Only update changes a recorded digest: those of the
+// named services, or all.
+func (f *folder) lockAndPull(ctx context.Context, update bool, services ...string) error {
 	if f.project == nil {
 		return nil
 	}
-	if err := f.project.Lock(ctx, update); err != nil {
+	if err := f.project.Lock(ctx, update, services...); err != nil {
 		return err
 	}
 	return f.project.Pull(ctx)
@@ -165,6 +180,7 @@ func (f *folder) publishedPorts() []publishedPort {
 type neededSecret struct {
 	Name      string   `json:"name"`
 	Variables []string `json:"variables,omitempty"` // the fields that it must have
+	Optional  []string `json:"optional_variables,omitempty"`
 }
 
 func (f *folder) neededSecrets() []neededSecret {
@@ -173,7 +189,7 @@ func (f *folder) neededSecrets() []neededSecret {
 		return secrets
 	}
 	for _, secret := range f.project.Secrets() {
-		secrets = append(secrets, neededSecret{secret.Name, secret.Fields})
+		secrets = append(secrets, neededSecret{secret.Name, secret.Fields, secret.Optional})
 	}
 	return secrets
 }

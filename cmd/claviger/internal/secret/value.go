@@ -103,7 +103,7 @@ func readFields(s *cli.Streams, file string) (*value, error) {
 		return nil, err
 	}
 	defer clear(raw)
-	entries, err := dotenv.Parse(raw)
+	entries, err := dotenv.ParseFields(raw)
 	if err != nil {
 		return nil, cli.Usagef("%s: %w", sourceOf(file), err)
 	}

@@ -139,15 +139,7 @@ func (l *launch) describeProcess() (ociProcess, error) {
 }
 
 func (l *launch) expandAll(texts []container.Text) ([]string, error) {
-	var values []string
-	for _, text := range texts {
-		value, err := text.Expand(l.variables)
-		if err != nil {
-			return nil, err
-		}
-		values = append(values, value)
-	}
-	return values, nil
+	return container.ExpandArgs(texts, l.variables)
 }
 
 // environment returns only variables that the manifest names, so that the writer of a secret cannot add one such as LD_PRELOAD.

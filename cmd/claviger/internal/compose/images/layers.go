@@ -14,12 +14,12 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/klauspost/compress/zstd"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/secretscan"
 	"github.com/claviger/claviger/internal/durable"
 )
 
@@ -29,18 +29,28 @@ var errTooLarge = fmt.Errorf("the image has more than %d GiB or %d files", maxBy
 type Findings struct {
 	PrivateKeys  []string `json:"private_keys"`
 	OutwardLinks []string `json:"outward_links"` // symbolic links with more ".." than their depth
+
+	OtherSecrets map[string]secretscan.Finding `json:"other_secrets"`
 }
 
 // Inspect reads the layers of a pulled image. It refuses an image that is too large, or whose unpacking would reach outside its root.
 func (i *Image) Inspect(ctx context.Context) (Findings, error) {
-	scan := layerScan{keys: map[string]int{}, outwardLinks: map[string]bool{}}
+	scan := layerScan{secrets: map[string]foundSecret{}, outwardLinks: map[string]bool{}}
 	for _, layer := range i.layers {
 		scan.layer++
 		if err := scan.readLayer(ctx, i.blobPath(layer.Digest)); err != nil {
 			return Findings{}, fmt.Errorf("layer %d: %w", scan.layer, err)
 		}
 	}
-	return Findings{slices.Sorted(maps.Keys(scan.keys)), slices.Sorted(maps.Keys(scan.outwardLinks))}, nil
+	findings := Findings{OutwardLinks: slices.Sorted(maps.Keys(scan.outwardLinks)), OtherSecrets: map[string]secretscan.Finding{}}
+	for _, name := range slices.Sorted(maps.Keys(scan.secrets)) {
+		if finding := scan.secrets[name].finding; finding == secretscan.PrivateKey {
+			findings.PrivateKeys = append(findings.PrivateKeys, name)
+		} else {
+			findings.OtherSecrets[name] = finding
+		}
+	}
+	return findings, nil
 }
 
 // InspectOnce is like Inspect, but keeps the result in the cache. No digest protects that record, and an earlier release may have
@@ -67,9 +77,14 @@ type layerScan struct {
 	layer        int
 	bytes        int64
 	entries      int
-	keys         map[string]int  // the layer that added each private key, by absolute path
-	outwardLinks map[string]bool // by absolute path
-	finder       KeyFinder
+	secrets      map[string]foundSecret // by absolute path
+	outwardLinks map[string]bool        // by absolute path
+	scanner      secretscan.Scanner
+}
+
+type foundSecret struct {
+	finding secretscan.Finding
+	layer   int // the one that added the file
 }
 
 func (s *layerScan) readLayer(ctx context.Context, blob string) error {
@@ -96,7 +111,7 @@ func (s *layerScan) readLayer(ctx context.Context, blob string) error {
 			return err
 		}
 		s.trackLinks(header)
-		if err := s.trackKeys(header, archive); err != nil {
+		if err := s.trackSecrets(header, archive); err != nil {
 			return fmt.Errorf("%q: %w", header.Name, err)
 		}
 	}
@@ -170,62 +185,29 @@ func leavesRoot(name string) bool {
 	return strings.HasPrefix(path.Clean("./"+name)+"/", "../")
 }
 
-// trackKeys applies one entry to the set of private keys. A key that a later layer deletes does not reach the guest's image.
-func (s *layerScan) trackKeys(header *tar.Header, content io.Reader) error {
+// trackSecrets applies one entry to the set of files with secrets. A file that a later layer deletes does not reach the guest's image.
+func (s *layerScan) trackSecrets(header *tar.Header, content io.Reader) error {
 	name := path.Join("/", header.Name)
 	if deleted, isWhiteout := strings.CutPrefix(path.Base(name), ".wh."); isWhiteout {
 		if deleted == ".wh..opq" { // hides everything in its directory
 			deleted = ""
 		}
 		prefix := strings.TrimSuffix(path.Join(path.Dir(name), deleted), "/") + "/"
-		maps.DeleteFunc(s.keys, func(key string, layer int) bool { return layer < s.layer && strings.HasPrefix(key+"/", prefix) })
+		maps.DeleteFunc(s.secrets, func(file string, found foundSecret) bool {
+			return found.layer < s.layer && strings.HasPrefix(file+"/", prefix)
+		})
 		return nil
 	}
-	isKey, err := s.finder.IsPrivateKey(name, content)
+	finding, err := s.scanner.Scan(name, content)
 	if err != nil {
 		return err
 	}
 	if header.Typeflag == tar.TypeLink {
-		_, isKey = s.keys[path.Join("/", header.Linkname)]
+		finding = s.secrets[path.Join("/", header.Linkname)].finding
 	}
-	delete(s.keys, name)
-	if isKey {
-		s.keys[name] = s.layer
+	delete(s.secrets, name)
+	if finding != "" {
+		s.secrets[name] = foundSecret{finding, s.layer}
 	}
 	return nil
-}
-
-// These recognize the same kinds of key as deploy/image/guest.check, which cannot look into a packed image.
-var (
-	pemKey      = regexp.MustCompile(`-----BEGIN [A-Z ]*PRIVATE KEY( BLOCK)?-----([ \t\r]*\n|(\\r)?\\n[\w+/]{20})`)
-	ageKey      = regexp.MustCompile(`AGE-SECRET-KEY-(PQ-)?1[A-Z0-9]{58}`)
-	keyFileName = regexp.MustCompile(`(\.p12|\.pfx|dropbear_\w+_host_key)$`)
-)
-
-// HasPrivateKey reports whether a text contains a private key in the format of PEM, OpenPGP or age.
-func HasPrivateKey(text []byte) bool { return pemKey.Match(text) || ageKey.Match(text) }
-
-// KeyFinder recognizes files with private keys. It reuses its buffer from one file to the next.
-type KeyFinder struct{ buffer [64 << 10]byte }
-
-// IsPrivateKey judges a file by its name and content. It does not search binary files, because TLS libraries contain keys for self-tests.
-func (f *KeyFinder) IsPrivateKey(name string, content io.Reader) (bool, error) {
-	const overlap = 256 // longer than a match
-	kept := 0
-	for {
-		n, err := io.ReadFull(content, f.buffer[kept:])
-		atEnd := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
-		chunk := f.buffer[:kept+n]
-		switch {
-		case err != nil && !atEnd:
-			return false, err
-		case bytes.IndexByte(chunk, 0) >= 0:
-			return keyFileName.MatchString(name), nil
-		case HasPrivateKey(chunk):
-			return true, nil
-		case atEnd:
-			return len(chunk) > 0 && keyFileName.MatchString(name), nil
-		}
-		kept = copy(f.buffer[:], chunk[len(chunk)-overlap:])
-	}
 }

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/google/go-containerregistry/pkg/authn"
 	"github.com/google/go-containerregistry/pkg/name"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
@@ -61,7 +60,7 @@ func Resolve(ctx context.Context, image string) (string, error) {
 
 // remoteOptions selects the logins that Docker or Podman has stored.
 func remoteOptions(ctx context.Context) []remote.Option {
-	return []remote.Option{remote.WithContext(ctx), remote.WithAuthFromKeychain(authn.DefaultKeychain), remote.WithTransport(registryTransport)}
+	return []remote.Option{remote.WithContext(ctx), remote.WithAuthFromKeychain(logins), remote.WithTransport(registryTransport)}
 }
 
 var registryTransport = requireTLS{cancelStalled{&http.Transport{

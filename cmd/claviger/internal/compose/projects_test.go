@@ -1,0 +1,167 @@
+package compose
+
+import (
+	"net/http"
+	"os"
+	"strings"
+	"testing"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
+	"github.com/claviger/claviger/cmd/internal/container"
+)
+
+func TestKeysAreJudgedByTheirValues(t *testing.T) {
+	services := newFolder(t, webWith(`security_opt: ["no-new-privileges:true"]
+    cap_drop: [ALL]
+    cap_add: [CHOWN, DAC_READ_SEARCH, SYS_NICE]
+    group_add: [mail, 44]
+    extra_hosts: {gateway: host-gateway}
+    links: ["db:sql"]
+    volumes: [repos:/repos, {type: bind, source: ./plugins, target: /plugins, x-claviger: {exec: true}}, /cache]
+  db: {image: localhost:1/db}
+  job: {image: localhost:1/job, network_mode: none}
+volumes: {repos: {x-claviger: {exec: true}}}`)).load().Manifest().Services
+	wantEqual(t, services[0].Networks[0].Aliases, []string{"sql"})
+	wantEqual(t, services[1].Networks, nil)
+	web := services[2]
+	wantEqual(t, web.CapAdd, []string{"CHOWN", "DAC_OVERRIDE"})
+	wantEqual(t, web.GroupAdd, []string{"mail", "44"})
+	wantEqual(t, web.ExtraHosts, []container.Host{{Name: "gateway", Address: container.HostGateway}})
+	wantEqual(t, web.DependsOn, []container.Dependency{{Service: "db", Condition: container.Started}})
+	wantEqual(t, []bool{web.Volumes[0].Exec, web.Volumes[1].Exec, web.Volumes[2].Exec}, []bool{true, true, false})
+
+	for keys, reason := range map[string]string{
+		"cap_add: [SYS_ADMIN]":                      "SYS_ADMIN",
+		"security_opt: [seccomp=unconfined]":        "remove seccomp",
+		"security_opt: ['no-new-privileges:false']": "remove no-new",
+		"profiles: [production]":                    "would run nothing",
+		"depends_on: [web]":                         "cycle",
+		"volumes: [./app.yml:/etc/app.yml]":         "does not exist",
+		"volumes: [/proc:/host]":                    "outside",
+	} {
+		wantText(t, newFolder(t, webWith(keys)).refusal(), reason)
+	}
+}
+
+func TestDataFolderStaysAVolume(t *testing.T) {
+	r := newRegistry(t)
+	r.push(newImage(t, runnable))
+	f := newFolder(t, r.webWith("volumes: ['./data/:/view:ro', ./data:/data, '.:/code:ro']"))
+	f.write("app.py", "the program")
+	project := f.pull()
+	const name = "folder-data-3a6eb0790f39" // printf data | sha256sum
+	wantEqual(t, volumesByTarget(project.Manifest().Services[0]), map[string]string{"/data": name, "/view": name})
+	before := stagedFiles(t, project)
+
+	f.write("data/rows", "CANARY")
+	wantEqual(t, stagedFiles(t, f.pull()), before)
+	wantText(t, f.messages, "does not get the files in this folder")
+}
+
+func TestBuildRefusesACopyThatHasVanished(t *testing.T) {
+	r := newRegistry(t)
+	r.push(newImage(t, runnable))
+	f := newFolder(t, r.webWith("volumes: [./conf:/conf]"))
+	f.write("conf/app.conf", "text")
+	f.pull()
+	must(t, os.RemoveAll(f.path("conf")))
+	wantText(t, f.load().Pull(t.Context()), "out of date", "data folders")
+}
+
+func TestSecondFileReplacesWhatIsRefused(t *testing.T) {
+	r := newRegistry(t)
+	r.push(newImage(t, runnable))
+	f := newFolder(t, `services:
+  web: {build: ., privileged: true, pid: host, environment: [PASSWORD=CANARY], ports: ["${UNSET}:80"], depends_on: [proxy], profiles: [site]}
+  proxy: {image: localhost:1/proxy, network_mode: host}`)
+	f.write("own/mine.yaml", r.webWith(`privileged: false
+    pid: !reset
+    environment: {PASSWORD: "${PASSWORD}"}
+    ports: !override ["443:80"]
+    depends_on: {proxy: !reset null}
+    volumes: [".:/code:ro"]
+  proxy: !reset null # CANARY`))
+	f.write("app.py", "the program")
+	withoutFlags := f.options
+	f.options.FilesNamed = true
+	f.options.MergedFiles = []string{f.path("own/mine.yaml")}
+	f.options.Profiles = []string{"site"}
+	staged := stagedFiles(t, f.pull())
+	wantNoCanary(t, staged)
+
+	f.options.Profiles = []string{"*"}
+	wantText(t, f.load().Pull(t.Context()), "files and profiles has changed")
+	f.options.Profiles = []string{"site", "stie"}
+	wantText(t, f.refusal(), `no service has the profile "stie"`)
+	f.options = withoutFlags
+	wantEqual(t, stagedFiles(t, f.pull()), staged)
+}
+
+func TestUpdateOfOneService(t *testing.T) {
+	r := newRegistry(t)
+	first := r.push(newImage(t, runnable))
+	f := newFolder(t, r.webWith("\n  db: {image: "+r.tag+"}"))
+	f.pull()
+	second := r.push(newImage(t, v1.Config{Cmd: []string{"new"}}))
+	wantText(t, f.load().Lock(t.Context(), true, "wbe"), `no service "wbe"`)
+	must(t, os.Rename(f.path("compose.lock"), f.path("reviewed")))
+	must(t, os.Symlink("reviewed", f.path("compose.lock")))
+	must(t, f.load().Lock(t.Context(), true, "web"))
+	wantText(t, f.messages, "--update db")
+	wantText(t, f.read("reviewed"), second, "version: 1")
+	wantEqual(t, f.load().Summarize().Images, []ServiceImage{{"db", r.tag, first}, {"web", r.tag, second}})
+}
+
+func TestAbandonedVolumeStaysInTheLockFile(t *testing.T) {
+	r := newRegistry(t)
+	r.push(newImage(t, runnable))
+	f := newFolder(t, r.webWith("volumes: [/cache]"))
+	old := f.pulledService().Volumes[0].Name
+	f.write("compose.yaml", r.webWith(""))
+	for range 2 {
+		wantEqual(t, f.pull().lock.AbandonedVolumes, map[string]string{old: "web:/cache"})
+		wantText(t, f.messages, old+" is no longer mounted")
+	}
+	f.write("compose.yaml", r.webWith("volumes: ["+old+":/elsewhere]\nvolumes: {"+old+": {}}"))
+	wantEqual(t, len(f.pull().lock.AbandonedVolumes), 0)
+}
+
+func TestWeakerSignsOfSecretsAreWarnings(t *testing.T) {
+	r := newRegistry(t)
+	r.push(newImage(t, v1.Config{Cmd: []string{"redis", "--requirepass", "CANARY"}}, "app/ssh2/a", "app/ssh2/b"))
+	f := newFolder(t, r.webWith(`volumes: [./conf:/conf:ro]
+    environment: {STRIPE_KEY: CANARY, NEO4J_AUTH: a/CANARY, MAIL: "smtp://me@example.org:CANARY@mail", PASSWORD_MIN_LENGTH: 12, TOKEN_URL: a}
+x-claviger: {public: [/app/ssh2]}`))
+	f.write(".env", "DB_PASSWORD=CANARY\nCOMPOSE_FILE=compose.yaml:closed.yaml")
+	f.write("compose.override.yaml", "secrets: {a: {file: conf/a}}")
+	f.write("conf/a", "text")
+	f.write("conf/redis.conf", "requirepass CANARY")
+	f.write("conf/alice.key", strings.Repeat("a1", 32)+"\n")
+	f.pull()
+	wantText(t, f.messages, "STRIPE_KEY may", "NEO4J_AUTH may", "MAIL may", "follows --requirepass", "keeps secrets in conf/a",
+		"conf/redis.conf has the value of DB_PASSWORD", "operator key", "COMPOSE_FILE: ignored")
+	wantNoCanary(t, f.messages)
+
+	f.write("compose.yaml", r.webWith("\nx-claviger: {public: [/app/ssh]}"))
+	wantText(t, f.pullError(), "/app/ssh2/a")
+	f.write("compose.yaml", r.webWith("\nx-claviger: {public: [services.web.image]}"))
+	f.pull()
+}
+
+func TestPodmanLoginBesideDockersFile(t *testing.T) {
+	r := newRegistry(t)
+	r.push(newImage(t, runnable))
+	r.intercept(func(w http.ResponseWriter, request *http.Request) bool {
+		if _, password, _ := request.BasicAuth(); password == "CANARY" {
+			return false
+		}
+		w.Header().Set("WWW-Authenticate", `Basic realm="test"`)
+		w.WriteHeader(http.StatusUnauthorized)
+		return true
+	})
+	f := newFolder(t, r.webWith(""))
+	wantText(t, f.pullError(), "needs a login")
+	r.logins.write("containers/auth.json", `{"auths": {"`+r.server.Listener.Addr().String()+`": {"username": "me", "password": "CANARY"}}}`)
+	f.pull()
+}
