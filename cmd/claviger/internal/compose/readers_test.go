@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -38,5 +39,16 @@ func TestBadLogReadersAreRefused(t *testing.T) {
 		if strings.Contains(refusal, "MARKER") {
 			t.Errorf("%s: the refusal quotes a secret: %s", list, refusal)
 		}
+	}
+}
+
+func TestHTTPSExampleIsAcceptedWithoutWarnings(t *testing.T) {
+	f := newFolder(t, "")
+	f.dir = t.TempDir()
+	must(t, os.CopyFS(f.dir, os.DirFS("../../../../examples/https")))
+	f.write("reader.pub", governtest.New(1).Text())
+	f.load()
+	if f.messages != "" {
+		t.Errorf("loading examples/https printed %q, want nothing", f.messages)
 	}
 }
