@@ -494,6 +494,7 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/proxy":     {may: []string{"cmd/claviger/internal/loopback", "cmd/internal/cli", "enclave/functions/client"}},
 	"cmd/claviger/internal/guestlogs": group("cmd/internal/container", "cmd/internal/container/logapi"),
 	"cmd/claviger/internal/guestimage": group(
+		"cmd/claviger/internal/cluster",
 		"cmd/claviger/internal/guestlogs",
 		"cmd/claviger/internal/compose", "cmd/claviger/internal/secretscan", "cmd/claviger/internal/dev", "cmd/claviger/internal/measure",
 		"cmd/claviger/internal/policy", "cmd/claviger/internal/secret", "cmd/internal/container", "deploy",

@@ -14,6 +14,9 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
+// defaultTeamPolicies is how many policies a team may have, unless the operators choose a number.
+const defaultTeamPolicies = 100
+
 // teamFlags are the flags of 'cluster team'.
 type teamFlags struct {
 	statementFlags
@@ -51,7 +54,7 @@ replaces the team's members and limit, so list all members. It names those whom 
 	}
 	flags := cmd.Flags()
 	flags.StringArrayVar(&f.members, "member", nil, "`file` with the public SSH key of a team member, or that key; may be repeated")
-	flags.Uint64Var(&f.policies, "policies", 100, "how many policies the team may have")
+	flags.Uint64Var(&f.policies, "policies", defaultTeamPolicies, "how many policies the team may have")
 	f.register(s, flags)
 	return cmd
 }

@@ -43,24 +43,38 @@ which 'claviger guest check' writes. The same folder, Claviger release and Debia
 			return b.run(cmd)
 		},
 	}
-	b.registerFlags(s, cmd)
-	flags := cmd.Flags()
-	b.cluster.Register(s, flags)
-	flags.StringVar(&b.policy, "policy", "", "the guest's `policy`, as TEAM/NAME or POLICY:<id>")
-	flags.StringVar(&b.key, "key", "", "`file` of your SSH key, to find out which secrets the policy has already")
-	flags.StringVar(&b.out, "out", "", "`directory` for the image; default FOLDER/out")
-	flags.StringVar(&b.snapshot, "snapshot", "", "take Debian's packages as of a `time` such as 20261229T120000Z; default $DEBIAN_SNAPSHOT, else the current ones")
-	flags.BoolVar(&b.anyRTMR0Unsafe, anyRTMR0Flag, false, "build for TDX without RTMR0, although the owner of any TDX machine can then obtain the keys")
+	b.registerBuildFlags(s, cmd)
+	cmd.Flags().StringVar(&b.policy, "policy", "", "the guest's `policy`, as TEAM/NAME or POLICY:<id>")
+	cmd.Flags().StringVar(&b.key, "key", "", "`file` of your SSH key, to find out which secrets the policy has already")
+	cmd.Flags().BoolVar(&b.anyRTMR0Unsafe, anyRTMR0Flag, false, "build for TDX without RTMR0, although the owner of any TDX machine can then obtain the keys")
 	return cmd
 }
 
-func (b *buildFlags) run(cmd *cobra.Command) error {
-	platforms, err := b.readPlatforms(b.anyRTMR0Unsafe)
+// registerBuildFlags adds the flags that 'guest build' and 'guest publish' share.
+func (b *buildFlags) registerBuildFlags(s *cli.Streams, cmd *cobra.Command) {
+	b.registerFlags(s, cmd)
+	flags := cmd.Flags()
+	b.cluster.Register(s, flags)
+	flags.StringVar(&b.out, "out", "", "`directory` for the image; default FOLDER/out")
+	flags.StringVar(&b.snapshot, "snapshot", "", "take Debian's packages as of a `time` such as 20261229T120000Z; default $DEBIAN_SNAPSHOT, else the current ones")
+}
+
+// requirePlatforms is like readPlatforms, but needs at least one.
+func (b *buildFlags) requirePlatforms(anyRTMR0Unsafe bool) ([]platform, error) {
+	platforms, err := b.readPlatforms(anyRTMR0Unsafe)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if len(platforms) == 0 {
-		return cli.Usagef("the measurements depend on the platform, but there is no 'measure' line in %s.\n%s", filepath.Join(b.dir, settingsFile), platformAdvice)
+		return nil, cli.Usagef("the measurements depend on the platform, but there is no 'measure' line in %s.\n%s", filepath.Join(b.dir, settingsFile), platformAdvice)
+	}
+	return platforms, nil
+}
+
+func (b *buildFlags) run(cmd *cobra.Command) error {
+	platforms, err := b.requirePlatforms(b.anyRTMR0Unsafe)
+	if err != nil {
+		return err
 	}
 	target, err := b.findDeployment(cmd)
 	if err != nil {
@@ -69,23 +83,31 @@ func (b *buildFlags) run(cmd *cobra.Command) error {
 	if err := b.buildProductionImage(cmd.Context(), target); err != nil {
 		return err
 	}
+	r, err := b.measureImage(target, platforms)
+	if err != nil {
+		return err
+	}
+	return b.s.Print(r, r.printText)
+}
+
+// measureImage describes the built image.
+func (b *buildFlags) measureImage(target *deployment, platforms []platform) (*buildResult, error) {
 	if b.settings["time_servers"] == nil {
 		b.warn(settingsFile + " has no time_servers, so the guest's clock will drift")
 	}
-
-	r := buildResult{Image: filepath.Join(b.out, diskImage), Policy: target.constraint, contents: b.describeContents()}
+	r := &buildResult{Image: filepath.Join(b.out, diskImage), Policy: target.constraint, contents: b.describeContents()}
 	r.PutSecrets = target.putCommands(r.Secrets)
 	for _, p := range platforms {
 		prediction, err := p.plan.Predict(b.s, filepath.Join(b.out, kernelImage))
 		if err != nil {
-			return fmt.Errorf("%s was built, but cannot be measured with %s: %w", r.Image, p.flags, err)
+			return nil, fmt.Errorf("%s was built, but cannot be measured with %s: %w", r.Image, p.flags, err)
 		}
 		for _, weakness := range prediction.Weak {
 			b.warn("the constraint is weak: " + weakness)
 		}
 		r.Platforms = append(r.Platforms, measuredPlatform{p.flags, prediction, target.allowCommand(prediction.Constraint)})
 	}
-	return b.s.Print(r, r.printText)
+	return r, nil
 }
 
 // buildProductionImage never reuses an image or installed packages, because it would miss Debian's security updates.
@@ -104,10 +126,15 @@ func (b *buildFlags) buildProductionImage(ctx context.Context, target *deploymen
 		return err
 	}
 	defer w.remove()
-	if b.snapshot != "" {
-		return w.buildImage(ctx, "--snapshot", b.snapshot)
+	return w.buildImage(ctx, b.scriptOptions()...)
+}
+
+// scriptOptions returns the options that the command line adds for deploy/image/build.
+func (b *buildFlags) scriptOptions() []string {
+	if b.snapshot == "" {
+		return nil
 	}
-	return w.buildImage(ctx)
+	return []string{"--snapshot", b.snapshot}
 }
 
 // buildResult is the output of 'claviger guest build'.

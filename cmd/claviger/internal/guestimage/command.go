@@ -22,6 +22,7 @@ func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("guest", "Run a Compose file or Debian packages in a confidential VM",
 		upCommand(s),
 		buildCommand(s),
+		publishCommand(s),
 		checkCommand(s),
 		guestlogs.PsCommand(s),
 		guestlogs.LogsCommand(s),

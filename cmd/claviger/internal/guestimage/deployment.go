@@ -109,7 +109,7 @@ func (b *buildFlags) askCluster(ctx context.Context, d *deployment) error {
 		d.constraint = "POLICY:" + p.ID.String()
 		needsCertificate := slices.ContainsFunc(b.application().Services, func(s container.Service) bool { return s.TLS != nil })
 		if needsCertificate && govern.InForce(events).Certificates == nil {
-			b.warn("the policy " + p.Name + " has no 'certificates', so services with x-claviger.tls will not start")
+			b.warn("the policy " + p.Name + " has no 'certificates', so services with x-claviger.tls get a certificate without a DNS name")
 		}
 		return nil
 	})

@@ -1,0 +1,331 @@
+package guestimage
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"encoding/json"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"log"
+	"log/slog"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/google/go-containerregistry/pkg/name"
+	"github.com/google/go-containerregistry/pkg/registry"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/empty"
+	"github.com/google/go-containerregistry/pkg/v1/mutate"
+	"github.com/google/go-containerregistry/pkg/v1/remote"
+	"golang.org/x/crypto/ssh"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/measure"
+	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/cmd/claviger/internal/secret"
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/sim/simcluster"
+	"github.com/claviger/claviger/internal/testing/firmwaretest"
+	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/govern/governtest"
+)
+
+const (
+	publishUpdate = "guest publish notes --policy acme/notes --key alice"
+	publishFirst  = publishUpdate + " --operator-key operator --dns notes.acme.example --env-file production.env"
+	isPublished   = "The image is published"
+)
+
+// fakeBuild stands in for the programs that would run deploy/image/build. It copies next.efi, and counts its calls.
+const fakeBuild = `#!/bin/sh -e
+while [ "$1" != --out ]; do shift; done
+/bin/cp "$SITE/next.efi" "$2/claviger.efi"
+/bin/cp "$SITE/next.efi" "$2/claviger.raw"
+echo >>"$SITE/builds"
+`
+
+// publishSite is a working directory with a new cluster, and with a Compose project in the folder notes.
+type publishSite struct {
+	t       *testing.T
+	env     []string
+	image   string // in a local registry
+	kernel  string
+	answers io.Reader // the next command's standard input; by default it always says yes
+}
+
+func newPublishSite(t *testing.T) *publishSite {
+	testtier.Long(t)
+	s := &publishSite{t: t, kernel: clitest.Read(t, "../../../../attest/measure/testdata/boot/app.efi")}
+	enterFolder(t, tree{
+		"notes/image.conf": "measure = --kind nitro-tpm\nallow = guest.yaml\ntime_servers = ntp.example",
+		"notes/.env":       "PASSWORD=development",
+		"production.env":   "PASSWORD=production",
+		"builds":           "",
+	})
+	for _, program := range []string{"bash", "sudo", "mmdebstrap", guestProgram} {
+		check(t, os.WriteFile(filepath.Join(os.Getenv("PATH"), program), []byte(fakeBuild), 0o755))
+	}
+	dir, err := os.Getwd()
+	check(t, err)
+	s.env = []string{"CLAVIGER_SIM=world.json", "HOME=" + dir, "SITE=" + dir, "PATH=" + os.Getenv("PATH")}
+	for i, user := range []string{"alice", "bob"} {
+		block, err := ssh.MarshalPrivateKey(ed25519.NewKeyFromSeed(bytes.Repeat([]byte{byte(i + 1)}, 32)), "")
+		check(t, err)
+		clitest.Write(t, user, string(pem.EncodeToMemory(block)))
+		clitest.Write(t, user+".pub", governtest.New(byte(i+1)).Text())
+	}
+	s.startCluster()
+	s.serveImage()
+	s.writeProject("1", "")
+	return s
+}
+
+func (s *publishSite) startCluster() {
+	world, err := sim.CreateWorld("world.json")
+	check(s.t, err)
+	nodes, err := simcluster.StartOnAWS(s.t.Context(), world, "nodes", simcluster.Slots[:1], slog.New(slog.DiscardHandler))
+	check(s.t, err)
+	s.t.Cleanup(func() { nodes.Close() })
+	file, err := json.Marshal(nodes.File())
+	check(s.t, err)
+	clitest.Write(s.t, "cluster.json", string(file))
+	clitest.Write(s.t, "operator", fmt.Sprintf("%x\n", nodes.Operator.Seed()))
+}
+
+func (s *publishSite) serveImage() {
+	server := httptest.NewServer(registry.New(registry.Logger(log.New(io.Discard, "", 0))))
+	s.t.Cleanup(server.Close)
+	s.image = server.Listener.Addr().String() + "/web:1"
+	image, err := mutate.ConfigFile(empty.Image, &v1.ConfigFile{OS: "linux", Architecture: "amd64", RootFS: v1.RootFS{Type: "layers"}})
+	check(s.t, err)
+	tag, err := name.NewTag(s.image)
+	check(s.t, err)
+	check(s.t, remote.Write(tag, image))
+}
+
+// writeProject writes a version of the Compose file, with further variables, and the image that fakeBuild makes of it.
+func (s *publishSite) writeProject(version, variables string) {
+	const format = "services: {web: {image: '%s', command: [serve, '%s'], environment: ['PASSWORD=${PASSWORD}', %s], x-claviger: {tls: /run/tls}}}\n"
+	clitest.Write(s.t, "notes/compose.yaml", fmt.Sprintf(format, s.image, version, variables))
+	clitest.Write(s.t, "next.efi", string(firmwaretest.Program([]firmwaretest.Section{
+		{Name: ".sdmagic", Data: []byte("#### LoaderInfo: systemd-stub 257 ####")},
+		{Name: ".cmdline", Data: []byte("quiet")},
+		{Name: ".linux", Data: []byte(s.kernel)},
+		{Name: ".initrd", Data: []byte(version)},
+	}...)))
+}
+
+// withFlag adds a flag with its value to a command line, in place of an earlier value.
+func withFlag(line, flag string) string {
+	return regexp.MustCompile(strings.Fields(flag)[0]+` \S+`).ReplaceAllString(line, "") + " " + flag
+}
+
+var shellWord = regexp.MustCompile(`'[^']*'|\S+`)
+
+// expect runs a command, checks its exit code, and returns the last group of a pattern that its output must match.
+func (s *publishSite) expect(wantCode int, line, pattern string) string {
+	s.t.Helper()
+	var args []string
+	for _, word := range shellWord.FindAllString(line, -1) {
+		args = append(args, strings.Trim(word, "'"))
+	}
+	input := s.answers
+	if input == nil {
+		input = strings.NewReader(strings.Repeat("yes\n", 9))
+	}
+	s.answers = nil
+	var output strings.Builder
+	code := clitest.Program(Command, policy.Command, secret.Command, cluster.Command)(s.t.Context(), args, s.env, input, &output, &output)
+	match := regexp.MustCompile(pattern).FindStringSubmatch(output.String())
+	if code != wantCode || match == nil {
+		s.t.Fatalf("%s: exit code %d, want %d and %q in:\n%s", line, code, wantCode, pattern, &output)
+	}
+	s.t.Logf("$ %s\n%s", line, &output)
+	return match[len(match)-1]
+}
+
+func (s *publishSite) expectBuilds(want int) {
+	s.t.Helper()
+	if got := len(clitest.Read(s.t, "builds")); got != want {
+		s.t.Errorf("%d builds have run, want %d", got, want)
+	}
+}
+
+// expectNoChange is like expect, and also checks that the policy, its proposals and its secrets stay as they are.
+func (s *publishSite) expectNoChange(wantCode int, line, pattern string) {
+	s.t.Helper()
+	readState := func() string {
+		return s.expect(0, "policy show acme/notes", `(?s).*`) + s.expect(0, "secret list acme/notes --key alice", `(?s).*`)
+	}
+	before := readState()
+	s.expect(wantCode, line, pattern)
+	if after := readState(); after != before {
+		s.t.Errorf("%s has changed the cluster from:\n%s\nto:\n%s", line, before, after)
+	}
+}
+
+func (s *publishSite) requireTwoApprovers() {
+	document := s.expect(0, "policy new acme/notes --approver alice.pub --approver bob.pub --threshold 2 --dns notes.acme.example", `(?s).*`)
+	clitest.Write(s.t, "policy.yaml", document)
+	s.expect(0, "cluster team acme --member alice.pub --key operator", "accepted")
+	s.expect(0, "cluster rights acme --domain acme.example --key operator", "accepted")
+	s.expect(0, "policy propose policy.yaml --key alice", "The policy exists")
+}
+
+func TestPublishContinuesAfterAnInterruptionAtEachStep(t *testing.T) {
+	s := newPublishSite(t)
+	for _, next := range []string{"ADDS to the domains", "Create the policy", "Allow the image", "Store the secret"} {
+		s.answers = strings.NewReader("yes\n")
+		s.expect(1, publishFirst, `(?s)Type yes.*`+next+`.*Repeat the command`)
+	}
+	s.answers = strings.NewReader("yes\n")
+	s.expect(0, publishFirst, isPublished)
+	s.expectBuilds(1)
+	if bundle := clitest.Read(t, "notes/out/ca.pem"); !strings.Contains(bundle, "BEGIN CERTIFICATE") {
+		t.Errorf("ca.pem has %q, want a certificate", bundle)
+	}
+
+	s.expectNoChange(0, publishFirst, `(?s)signed already.*stays at version 1`)
+	s.expectBuilds(2) // for Debian's updates
+
+	s.writeProject("2", "")
+	check(t, os.Remove("next.efi"))
+	s.expectNoChange(1, publishUpdate, "no image was built")
+	s.writeProject("2", "")
+	s.answers = strings.NewReader("")
+	s.expect(0, publishUpdate+" --yes --json", `"done":true,"revoke":\["claviger policy revoke`)
+}
+
+func TestPublishRefusesBadInputBeforeItSigns(t *testing.T) {
+	s := newPublishSite(t)
+	clitest.Write(t, "other.env", "PASWORD=a")
+	check(t, os.Symlink("notes/.env", "link.env"))
+	for flag, want := range map[string]string{
+		"--env-file other.env":   "other.env lacks PASSWORD.*\n.*Add a line",
+		"--env-file notes/.env":  "for development",
+		"--env-file link.env":    "for development",
+		"--secret token=hunter2": "an existing file",
+		"--key operator":         "like an operator's key",
+		"--policy notes":         "TEAM/NAME",
+		"--dns https://a":        "certificates.dns",
+	} {
+		s.expect(2, withFlag(publishFirst, flag), want)
+	}
+	s.expect(2, publishUpdate, "needs --dns")
+	s.expect(2, publishUpdate+" --dns a.example", "Pass --env-file")
+	clitest.Write(t, "notes/OVMF.fd", "")
+	clitest.Write(t, "notes/image.conf", "measure = --kind tdx --firmware OVMF.fd")
+	s.expect(2, publishFirst+" --yes", "WEAK.*--rtmr0.*\n.*Correct that line")
+	s.expect(1, "cluster team acme", "acme")
+	s.expectBuilds(0)
+}
+
+func TestPublishRefusesAWeakMeasurement(t *testing.T) {
+	for cause, prediction := range map[string]string{
+		"the cause": fmt.Sprintf(`{"constraint": %q, "weak": ["the cause"]}`, sim.App("a").Constraint()),
+		"ACPI":      fmt.Sprintf(`{"constraint": %q}`, sim.Image{Kind: "snp", Name: "a"}.Constraint()),
+	} {
+		var measured measure.Prediction
+		check(t, json.Unmarshal([]byte(prediction), &measured))
+		_, err := new(publisher).entryFor(measuredPlatform{Measurements: &measured})
+		if !regexp.MustCompile("WEAK.*" + cause).MatchString(fmt.Sprint(err)) {
+			t.Errorf("the measurement %s gives %v, want a refusal that names %s", prediction, err, cause)
+		}
+	}
+}
+
+func TestPublishPrintsTheOperatorsCommands(t *testing.T) {
+	s := newPublishSite(t)
+	withoutOperator := strings.Replace(publishFirst, " --operator-key operator", "", 1)
+	for _, command := range []string{"team", "rights"} {
+		s.expect(0, s.expect(1, withoutOperator, `claviger (cluster `+command+` .*)OPERATOR_KEY`)+"operator", "accepted")
+	}
+	s.expect(0, withoutOperator, isPublished)
+	s.expectNoChange(1, withFlag(publishFirst, "--key bob"), "not an approver")
+	s.expectNoChange(2, publishFirst+" --dns other.example", "only to a new policy")
+}
+
+// delayedAnswer takes an action while a command waits for its first answer.
+type delayedAnswer struct{ action func() }
+
+func (d delayedAnswer) Read([]byte) (int, error) {
+	d.action()
+	return 0, io.EOF
+}
+
+func (s *publishSite) answerAfter(action func()) {
+	s.answers = io.MultiReader(delayedAnswer{action}, strings.NewReader("yes\n"))
+}
+
+func TestPublishNeverReplacesATeam(t *testing.T) {
+	s := newPublishSite(t)
+	s.answerAfter(func() { s.expect(0, "cluster team acme --member bob.pub --key operator", "accepted") })
+	s.expect(1, publishFirst, "the new team acme")
+	s.expect(1, publishFirst, "is not a member")
+}
+
+func TestPublishWaitsForApproversAndForRevocations(t *testing.T) {
+	s := newPublishSite(t)
+	s.requireTwoApprovers()
+	const approval = `needs 1 more approval.*\n\n  claviger (policy approve .*)KEY`
+	approve := s.expect(exitWaiting, publishFirst, approval)
+	s.answers = strings.NewReader("")
+	put := s.expect(exitWaiting, publishFirst, `claviger (secret put .*)\n\nDo not start`)
+	s.expect(0, approve+"bob", "applied")
+	s.expect(0, s.expect(0, put, `claviger (secret approve .*)…`)+"bob", "is stored")
+	s.expect(0, publishUpdate, isPublished)
+	s.expectBuilds(1)
+
+	s.writeProject("2", "")
+	s.expect(exitWaiting, publishUpdate, approval)
+	revoke := s.expect(0, withFlag(publishUpdate, "--key bob"), `claviger (policy revoke .*)`)
+
+	const refusal = `(?s)removal that is waiting.*claviger policy approve`
+	s.writeProject("3", "")
+	s.answerAfter(func() { s.expect(0, revoke, "still needed: 1") })
+	s.expect(1, publishUpdate, refusal)
+	s.expectNoChange(1, publishFirst+" --yes", refusal)
+	s.expectNoChange(1, withFlag(publishFirst+" --yes", "--key bob"), refusal)
+}
+
+func TestPublishBringsBackNothingThatWasRemoved(t *testing.T) {
+	s := newPublishSite(t)
+	s.expect(0, publishFirst, isPublished)
+	s.writeProject("2", "")
+	s.expect(0, s.expect(0, publishUpdate, `claviger (policy revoke .*)`), "applied")
+	s.writeProject("1", "")
+	clitest.Write(t, "new.env", "PASSWORD=new")
+	s.expectNoChange(1, publishUpdate+" --yes --env-file new.env", `(?s)REVOKED this build.*Do not start`)
+
+	s.writeProject("2", "")
+	s.expect(0, "secret put acme/notes/env --env-file new.env --key alice", "is stored")
+	s.expectNoChange(0, publishFirst, "stays at version 2")
+	s.expect(0, "cluster rights acme --remove-domain notes.acme.example --key operator", "accepted")
+	s.expect(0, publishFirst, isPublished)
+	s.expect(0, "cluster rights acme", "no domain")
+	s.expect(0, "secret delete acme/notes/env --key alice", "is deleted")
+	s.expectNoChange(1, publishFirst, "has been DELETED")
+}
+
+func TestPublishNoticesTheNewSecretsOfAnUpdate(t *testing.T) {
+	s := newPublishSite(t)
+	s.expect(0, publishFirst, isPublished)
+	s.writeProject("2", "'TOKEN=${TOKEN}'")
+	s.expectNoChange(2, publishUpdate, "stored variables of acme/notes lack TOKEN")
+	s.expectNoChange(2, publishFirst, "production.env lacks TOKEN")
+	clitest.Write(t, "production.env", "\ufeffPASSWORD=production\r\nTOKEN=a\r\n")
+	s.expect(0, publishFirst, "REPLACES all of version 1")
+
+	withSecret := strings.Replace(clitest.Read(t, "notes/compose.yaml"), "command:", "secrets: [license], command:", 1)
+	clitest.Write(t, "notes/compose.yaml", withSecret+"secrets: {license: {external: true}}\n")
+	s.expectNoChange(2, publishUpdate, "Add --secret license=FILE")
+	clitest.Write(t, "license.txt", "abc")
+	s.expect(0, publishUpdate+" --secret license=license.txt", isPublished)
+	s.expect(0, "secret show acme/notes/license --key alice", "1, 3 bytes")
+}

@@ -1,0 +1,279 @@
+package guestimage
+
+import (
+	"bytes"
+	"context"
+	"crypto/pbkdf2"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/admin"
+	"github.com/claviger/claviger/cmd/claviger/internal/secret"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/container"
+	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+const (
+	receiptCache  = "published" // a directory in the user's cache
+	receiptRounds = 600_000     // of PBKDF2, because a value may be a password
+)
+
+// secretValue is a production secret from the command line.
+type secretValue struct {
+	file      string
+	format    string
+	content   []byte
+	variables []string // the names of its fields
+}
+
+// receipt records what this user has last published as a secret, because only a guest can read the value back.
+type receipt struct {
+	Version   uint64   `json:"version"`
+	Hash      []byte   `json:"hash"`
+	Variables []string `json:"variables,omitempty"`
+}
+
+// storedSecret is what is known about a secret in the cluster. Its zero value describes one that was never stored.
+type storedSecret struct {
+	api.SecretInfo
+	receipt receipt
+}
+
+func (s storedSecret) isPresent() bool { return s.Version > 0 && !s.Deleted }
+
+func (p *publisher) readSecretValues() error {
+	p.values = map[string]*secretValue{}
+	if p.envFile != "" {
+		p.values[container.VariablesSecret] = &secretValue{file: p.envFile, format: api.SecretFields}
+	}
+	for _, flag := range p.secretFiles {
+		name, file, _ := strings.Cut(flag, "=")
+		// The messages do not quote the flag, which may have the value itself.
+		if api.CheckSecretName(name) != nil || !exists(file) {
+			return cli.Usagef("--secret takes a secret's name and an existing file, as in --secret token=$HOME/token.txt")
+		}
+		if name == container.VariablesSecret || p.values[name] != nil {
+			return cli.Usagef("--secret %s: name each secret once, and pass the variables with --env-file", name)
+		}
+		p.values[name] = &secretValue{file: file, format: api.SecretBytes}
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.values)) {
+		if err := p.readSecretValue(p.values[name]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *publisher) readSecretValue(v *secretValue) error {
+	if isInside(p.dir, v.file) || (p.project != nil && p.project.HasSecretsIn(v.file)) {
+		return cli.Usagef("%s belongs to the guest's folder, whose files are for development and can be copied into the image.\n"+
+			"Put new values for production into a file outside %s", v.file, p.dir)
+	}
+	content, warnings, err := secret.ReadFile(p.s, v.file, v.format)
+	if err != nil {
+		return err
+	}
+	for _, warning := range warnings {
+		p.warn(v.file + ": " + warning)
+	}
+	v.content = content
+	if v.format != api.SecretFields {
+		return nil
+	}
+	var fields map[string]string
+	if err := json.Unmarshal(content, &fields); err != nil {
+		return err
+	}
+	v.variables = slices.Sorted(maps.Keys(fields))
+	for _, needed := range p.neededSecrets() {
+		for _, name := range needed.Variables {
+			if value, isSet := fields[name]; isSet && value == "" {
+				p.warn(v.file + ": " + name + " is EMPTY")
+			}
+		}
+	}
+	return nil
+}
+
+// isInside reports whether an existing file is below a directory, after following links.
+func isInside(dir, file string) bool {
+	resolve := func(path string) string {
+		path, _ = filepath.Abs(path)
+		path, _ = filepath.EvalSymlinks(path) // empty for a pipe or a missing file
+		return path
+	}
+	return strings.HasPrefix(resolve(file), resolve(dir)+string(filepath.Separator))
+}
+
+func receiptFile(policyID, name string) (string, error) {
+	return cachePath(fmt.Sprintf("%s/%x", receiptCache, sha256.Sum256([]byte(policyID+name))))
+}
+
+func (p *publisher) listStoredSecrets(ctx context.Context, policyID string) (map[string]storedSecret, error) {
+	team, _, _ := govern.SplitName(p.policy)
+	list, _, err := secret.List(ctx, p.reader, team, policyID)
+	if err != nil {
+		return nil, err
+	}
+	stored := map[string]storedSecret{}
+	for _, info := range list.Secrets {
+		file, err := receiptFile(policyID, info.Name)
+		if err != nil {
+			return nil, err
+		}
+		s := storedSecret{SecretInfo: info}
+		text, _ := os.ReadFile(file)
+		// A receipt counts as missing if it is damaged, or if a recovery has lost its version.
+		if json.Unmarshal(text, &s.receipt) != nil || s.receipt.Version > info.Version {
+			s.receipt = receipt{}
+		}
+		stored[info.Name] = s
+	}
+	return stored, nil
+}
+
+// checkSecrets fails if a service would lack a secret or a variable, or if a deleted secret would return.
+func (p *publisher) checkSecrets(stored map[string]storedSecret) error {
+	for _, name := range slices.Sorted(maps.Keys(p.values)) {
+		if stored[name].Deleted {
+			return fmt.Errorf("the secret %s/%s has been DELETED, so it was not stored again.\nTo store a new value on purpose, use 'claviger secret put'", p.policy, name)
+		}
+	}
+	for _, needed := range p.neededSecrets() {
+		if needed.Name == container.VariablesSecret {
+			if err := p.checkVariables(needed.Variables, stored); err != nil {
+				return err
+			}
+		} else if p.values[needed.Name] == nil && !stored[needed.Name].isPresent() {
+			return cli.Usagef("a service needs the secret %s, which %s does not have.\nAdd --secret %[1]s=FILE, with a file outside the folder", needed.Name, p.policy)
+		}
+	}
+	return nil
+}
+
+func (p *publisher) checkVariables(needed []string, stored map[string]storedSecret) error {
+	missingFrom := func(variables []string) string {
+		return strings.Join(slices.DeleteFunc(slices.Clone(needed), func(name string) bool {
+			single := container.VariablesSecret + "." + name // a secret of this name overrides the field
+			return slices.Contains(variables, name) || stored[single].isPresent() || p.values[single] != nil
+		}), ", ")
+	}
+	const advice = "Pass --env-file, with a file outside the folder that has a line NAME=value for each variable"
+	given := p.values[container.VariablesSecret]
+	present := stored[container.VariablesSecret]
+	switch {
+	case given != nil:
+		if missing := missingFrom(given.variables); missing != "" {
+			return cli.Usagef("%s lacks %s, without which a service does not start.\nAdd a line NAME=value for each, and repeat the command", given.file, missing)
+		}
+	case !present.isPresent():
+		return cli.Usagef("the services have secret variables, but %s has no values for them.\n%s", p.policy, advice)
+	case present.receipt.Version != present.Version:
+		if unknown := missingFrom(nil); unknown != "" {
+			p.warn(fmt.Sprintf("version %d of the secret %s was stored elsewhere, so check yourself that it has %s", present.Version, present.Name, unknown))
+		}
+	default:
+		if missing := missingFrom(present.receipt.Variables); missing != "" {
+			return cli.Usagef("the stored variables of %s lack %s, without which a service does not start.\n%s", p.policy, missing, advice)
+		}
+	}
+	return nil
+}
+
+// storeSecrets stores the values that have changed since this user last published them.
+func (p *publisher) storeSecrets(ctx context.Context, target *deployment) error {
+	// The build has taken minutes, so check the policy and its secrets again.
+	state, err := p.session.Plan(ctx, admin.Publish(target.policyID()))
+	if err != nil {
+		return err
+	}
+	stored, err := p.listStoredSecrets(ctx, state.Policy)
+	if err != nil {
+		return err
+	}
+	if err := p.checkSecrets(stored); err != nil {
+		return err
+	}
+	imageIsAllowed := len(p.result.Waiting) == 0
+	for _, name := range slices.Sorted(maps.Keys(p.values)) {
+		v := p.values[name]
+		old := stored[name]
+		hash, err := pbkdf2.Key(sha256.New, string(v.content), []byte("claviger/publish-receipt/v1 "+state.Policy+name), receiptRounds, sha256.Size)
+		if err != nil {
+			return err
+		}
+		switch {
+		case bytes.Equal(hash, old.receipt.Hash): // so an old file does not undo a later 'secret put'
+			p.s.Notice(fmt.Sprintf("%s has not changed since you stored it as version %d, so the secret %s stays at version %d.", v.file, old.receipt.Version, name, old.Version))
+		case state.InForce.MayWrite([][]byte{p.signer.Wire}) != nil:
+			p.result.Waiting = append(p.result.Waiting, p.requestStep(target, name))
+		case imageIsAllowed:
+			if err := p.storeSecret(ctx, state.Policy, name, old, hash); err != nil {
+				return fmt.Errorf("the image is allowed, but storing the secret %s failed: %w", name, err)
+			}
+		}
+	}
+	return nil
+}
+
+// requestStep returns the step that stores a secret with the signatures of several approvers.
+func (p *publisher) requestStep(target *deployment, name string) waitingStep {
+	v := p.values[name]
+	source, flag := "--raw --file", "its --secret"
+	if v.format == api.SecretFields {
+		source, flag = "--env-file", "--env-file"
+	}
+	request := strings.ReplaceAll(name, "/", "-") + ".request.json"
+	return waitingStep{
+		Says:    fmt.Sprintf("The secret %s needs other approvers too. Once it is stored, leave out %s. This starts the request", name, flag),
+		Command: fmt.Sprintf("claviger secret put %s/%s %s %s%s --out %s", p.policy, name, source, remedy.Path(v.file), target.commandFlags, remedy.Path(request)),
+	}
+}
+
+func (p *publisher) storeSecret(ctx context.Context, policyID, name string, old storedSecret, hash []byte) error {
+	v := p.values[name]
+	says := []string{fmt.Sprintf("version %d is the content of %s, which every build that the policy allows can read", old.Version+1, v.file)}
+	if old.isPresent() {
+		says = append(says, fmt.Sprintf("it REPLACES all of version %d, also for the running guest when a service restarts", old.Version))
+	}
+	if err := p.confirm(ctx, "Store the secret "+p.policy+"/"+name, says); err != nil {
+		return err
+	}
+	version, warnings, err := secret.Put(ctx, p.cluster, p.key, secret.Write{Policy: p.policy, PolicyID: policyID, Name: name, Format: v.format, Value: v.content})
+	if err != nil {
+		return err
+	}
+	for _, warning := range warnings {
+		p.warn(v.file + ": " + warning)
+	}
+	if err := writeReceipt(policyID, name, receipt{version, hash, v.variables}); err != nil {
+		p.warn("the next run will store this secret again: " + err.Error())
+	}
+	return nil
+}
+
+func writeReceipt(policyID, name string, r receipt) error {
+	file, err := receiptFile(policyID, name)
+	if err != nil {
+		return err
+	}
+	text, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+		return err
+	}
+	return durable.Replace(file, text, 0o600)
+}
