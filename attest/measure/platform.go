@@ -115,6 +115,21 @@ func (p *Platform) checkLoggedEvents(events []Event) error {
 	return nil
 }
 
+// DirectBoot reports whether the firmware of a TDX guest got its kernel from the host, as with QEMU's -kernel. Otherwise it went
+// through its boot options, which adds their variables to RTMR0. known is false if the log ends before either, or is not a TDX guest's.
+func (l *Log) DirectBoot() (direct, known bool) {
+	if l.Kind != RTMR {
+		return false, false
+	}
+	// EDK2 loads the host's kernel before it announces the first boot option, and every other program afterwards.
+	for _, e := range l.eventsOf(1) {
+		if e.Type == evApplication || e.Type == evAction {
+			return e.Type == evApplication, true
+		}
+	}
+	return false, false
+}
+
 // Vendor GUIDs of the variables that hold the Secure Boot keys (UEFI 2.10, sections 3.3 and 32.6.1).
 var (
 	guidGlobal   = newGUID(0x8be4df61, 0x93ca, 0x11d2, 0xaa0d, 0x00e098032b8c)

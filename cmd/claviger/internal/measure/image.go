@@ -46,7 +46,7 @@ func (f *flags) computeTDX(s *cli.Streams, image string) (*view, error) {
 	var tokens []string
 	if f.firmware != "" {
 		var err error
-		tokens, err = f.measureTDXFirmware(s, v)
+		tokens, err = f.measureTDXFirmware(s, v, image)
 		if err != nil {
 			return nil, err
 		}
@@ -88,7 +88,7 @@ func (f *flags) computeTDX(s *cli.Streams, image string) (*view, error) {
 }
 
 // measureTDXFirmware adds MRTD to v, and also RTMR0 if --machine-log is given. It returns their constraint tokens.
-func (f *flags) measureTDXFirmware(s *cli.Streams, v *view) ([]string, error) {
+func (f *flags) measureTDXFirmware(s *cli.Streams, v *view, image string) ([]string, error) {
 	firmware, err := readFile(s, f.firmware, "firmware", measure.MaxFirmware)
 	if err != nil {
 		return nil, err
@@ -103,7 +103,7 @@ func (f *flags) measureTDXFirmware(s *cli.Streams, v *view) ([]string, error) {
 		return tokens, nil
 	}
 
-	rtmr0, err := f.computeRTMR0(s, v, firmware)
+	rtmr0, err := f.computeRTMR0(s, v, firmware, image)
 	if err != nil {
 		return nil, err
 	}

@@ -45,6 +45,16 @@ func NewPlan(s *cli.Streams, args []string, dir, disk string) (*Plan, error) {
 			return nil, err
 		}
 	}
+	if f.machineLog == "" {
+		return p, nil
+	}
+	log, err := f.readLog(s, f.machineLog)
+	if err != nil {
+		return nil, err
+	}
+	if err := f.checkKindOfBoot(log); err != nil {
+		return nil, err
+	}
 	return p, nil
 }
 

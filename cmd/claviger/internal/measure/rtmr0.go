@@ -32,13 +32,18 @@ func parseRTMR0(text string) ([]byte, error) {
 }
 
 // computeRTMR0 computes RTMR0 and adds it to v, together with the events that were copied from --machine-log.
-func (f *flags) computeRTMR0(s *cli.Streams, v *view, firmware []byte) ([]byte, error) {
+func (f *flags) computeRTMR0(s *cli.Streams, v *view, firmware []byte, image string) ([]byte, error) {
 	if f.machineMemory == 0 {
 		return nil, errNoMachineMemory
 	}
 	log, err := f.readLog(s, f.machineLog)
 	if err != nil {
 		return nil, err
+	}
+	if f.hasBootFiles(image) {
+		if err := f.checkKindOfBoot(log); err != nil {
+			return nil, err
+		}
 	}
 	p := measure.Platform{Firmware: firmware, Memory: f.machineMemory << 20, Log: log, OldFirmware: f.oldFirmware}
 	if f.acpi != "" {
@@ -61,4 +66,19 @@ func (f *flags) computeRTMR0(s *cli.Streams, v *view, firmware []byte) ([]byte, 
 		v.Taken = append(v.Taken, *describeEvent(&e))
 	}
 	return l.Replay()[0], nil
+}
+
+// checkKindOfBoot refuses a --machine-log whose machine booted in another way than the image will. RTMR0 would get the boot
+// variables of that machine, and no boot of the image would match it.
+func (f *flags) checkKindOfBoot(log *measure.Log) error {
+	direct, known := log.DirectBoot()
+	switch {
+	case known && !direct && f.disk == "":
+		return cli.Usagef("--machine-log: %s is the log of a boot from a disk, but the image is measured for QEMU's -kernel, which gives another RTMR0.\n"+
+			"Take the log of a machine that QEMU started with -kernel", f.machineLog)
+	case known && direct && f.disk != "":
+		return cli.Usagef("--machine-log: %s is the log of a boot with QEMU's -kernel, but --disk means a boot from a disk, which gives another RTMR0.\n"+
+			"Leave out --disk, or take the log of a machine that booted from a disk", f.machineLog)
+	}
+	return nil
 }

@@ -1,6 +1,7 @@
 package measure
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -45,6 +46,32 @@ func TestSourceOfRTMR0IsNamed(t *testing.T) {
 	} {
 		if _, _, problem, code := run(t, append(args, flags...)...); code != cli.ExitUsage || !strings.Contains(problem, want) {
 			t.Errorf("want %q, got exit code %d: %s", want, code, problem)
+		}
+	}
+}
+
+func TestMachineLogOfAnotherKindOfBootIsRefused(t *testing.T) {
+	t.Parallel()
+	machine := []string{"--kind", "tdx", "--firmware", savedFile(t, string(firmwaretest.Image(true))), "--machine-memory", "4096", "--old-firmware"}
+	fromDisk := slices.Concat(machine, []string{"--machine-log", recorded("cos-113-tdx.bin")})
+	direct := slices.Concat(machine, []string{"--machine-log", recorded("qemu-tdx.bin")})
+	withDisk := []string{"--disk", "claviger.raw"}
+	for want, flags := range map[string][]string{
+		"is the log of a boot from a disk":         fromDisk,
+		"is the log of a boot with QEMU's -kernel": slices.Concat(direct, withDisk),
+	} {
+		_, _, problem, _ := run(t, append([]string{recorded("boot/app.efi")}, flags...)...)
+		if !strings.Contains(problem, want) {
+			t.Errorf("measure %q: got %q, want %q", flags, problem, want)
+		}
+		_, err := NewPlan(&cli.Streams{}, flags, ".", "claviger.raw")
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("plan for %q: got %v, want %q before the build", flags, err, want)
+		}
+	}
+	for _, flags := range [][]string{direct, slices.Concat(fromDisk, withDisk)} {
+		if _, err := NewPlan(&cli.Streams{}, flags, ".", "claviger.raw"); err != nil {
+			t.Errorf("plan for %q, whose log fits: %v", flags, err)
 		}
 	}
 }
