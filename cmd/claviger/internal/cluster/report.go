@@ -19,6 +19,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
@@ -327,12 +328,17 @@ func (r *siteReport) checkNode(n nodeReport) {
 		return // n.err already explains why there is no usable quote
 	}
 	shown := registersOf(q)
+	var differing []string
 	for _, name := range slices.Sorted(maps.Keys(r.Expected)) {
 		if value, has := shown[name]; !has {
 			fail("its evidence has no measurement register %s", name)
 		} else if !strings.EqualFold(hex.EncodeToString(value), r.Expected[name]) {
 			fail("%s is %x, and %s is expected", name, value, r.Expected[name])
+			differing = append(differing, name)
 		}
+	}
+	if slices.Equal(differing, []string{"RTMR2"}) && r.Expected["RTMR1"] != "" {
+		r.Failed[len(r.Failed)-1] += ". " + clusterspec.OnlyRTMR2Differs
 	}
 }
 

@@ -138,6 +138,12 @@ func tokenNameOf(register string) string {
 	return register
 }
 
+// OnlyRTMR2Differs names the usual cause if a TDX guest has the expected RTMR1 but another RTMR2. Linux's EFI stub measures its
+// command line and initrd into a TPM if there is one, and only otherwise into RTMR2 (efi_measure_tagged_event).
+const OnlyRTMR2Differs = "RTMR1 matches, so the VM probably has a virtual TPM, which receives measurements that belong in RTMR2. " +
+	"Turn it off: on Google Cloud, with --no-shielded-vtpm --no-shielded-integrity-monitoring. " +
+	"If there is none, the host has changed the kernel's command line or initrd"
+
 // Check returns an error if a canonical constraint names a measurement that is not pinned. Only RTMR0 may be taken from the
 // machines, because it depends on their size. The firmware matters most: it writes the other measurement registers, and
 // so it can forge them.
@@ -165,6 +171,8 @@ func (p *Pins) Check(constraint string) error {
 			return fmt.Errorf("the firmware %s is not pinned: neither the output of 'claviger measure' nor an endorsement has this MRTD or MEASUREMENT", token)
 		case p.measured[name] == "":
 			return fmt.Errorf("%s is not pinned: the output of 'claviger measure' is missing, or lacks this measurement", name)
+		case name == "RTMR2" && p.measured["RTMR1"] != "": // RTMR1 comes earlier in the constraint, and has matched
+			return fmt.Errorf("RTMR2 is %.16s…, but 'claviger measure' has computed %.16s…\n%s", value, p.measured[name], OnlyRTMR2Differs)
 		default:
 			return fmt.Errorf("%s is %.16s…, but 'claviger measure' has computed %.16s…", name, value, p.measured[name])
 		}

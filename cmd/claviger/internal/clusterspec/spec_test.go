@@ -175,3 +175,20 @@ func TestSettingsThatAMachineWouldRefuseAreNamed(t *testing.T) {
 		}
 	}
 }
+
+func TestVirtualTPMIsNamedIfOnlyRTMR2Differs(t *testing.T) {
+	pins := &Pins{measured: measurementsOf("TD:f0 RTMR1:11 RTMR2:22")}
+	for constraint, want := range map[string]bool{
+		"TD:f0 RTMR0:00 RTMR1:11 RTMR2:ee": true,
+		"TD:f0 RTMR0:00 RTMR1:ee RTMR2:ee": false,
+		"TD:ee RTMR0:00 RTMR1:11 RTMR2:ee": false,
+	} {
+		err := pins.Check(constraint)
+		if err == nil {
+			t.Fatalf("%s is accepted", constraint)
+		}
+		if got := strings.Contains(err.Error(), "--no-shielded-vtpm"); got != want {
+			t.Errorf("%s: %q names the TPM: %v, want %v", constraint, err, got, want)
+		}
+	}
+}
