@@ -197,6 +197,11 @@ func (a *applier) converge(ctx context.Context) error {
 		p.planLeavingMembers(ctx)
 		a.showPlan(p.steps)
 		p.adviseOnOldMachines()
+		if isFirstRound {
+			if err := a.warnOfLeavingEndpoints(); err != nil {
+				return err
+			}
+		}
 		problems := problemsOf(p.machines)
 		if problems == nil && len(p.steps) == 0 {
 			problems = p.checkOutcome(ctx)

@@ -4,8 +4,11 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -55,4 +58,20 @@ func (p *plan) adviseOnOldMachines() {
 		}
 		p.Streams.Notice(advice)
 	}
+}
+
+// warnOfLeavingEndpoints names the addresses that this run takes out of cluster.json. A guest has that file in its measured image,
+// and cannot remember other addresses, because it needs a node before it can open its disk.
+func (a *applier) warnOfLeavingEndpoints() error {
+	file, err := clusterfile.Read(a.path(manageapi.ClusterFile))
+	if err != nil {
+		return err
+	}
+	leaving := slices.DeleteFunc(file.Endpoints, func(address string) bool { return a.isListed(api.Member{APIAddr: address}) })
+	if len(leaving) > 0 {
+		a.Streams.Notice(fmt.Sprintf("WARNING: %s will no longer list %s. Guest images contain that file, and a guest cannot boot unless "+
+			"a node answers at one of the addresses in its image. After this change, give each guest a new image with 'claviger guest publish'. "+
+			"To avoid that, move the old address or DNS name to the new machine", manageapi.ClusterFile, strings.Join(leaving, ", ")))
+	}
+	return nil
 }
