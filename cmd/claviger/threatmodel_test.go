@@ -71,6 +71,7 @@ func guidedWays() []guidedWay {
 	bootstrap := passage{"docs/how-to/bootstrap.md", "## Create the cluster"}
 	withConstraint := passage{otherPlatforms, "**2. Configure the node**"}
 	aws, google := passage{page: "docs/how-to/aws.md"}, passage{page: "docs/how-to/google.md"}
+	tdx := passage{page: "docs/how-to/tdx.md"}
 	ego := passage{"docs/how-to/sgx.md", "ego uniqueid"}
 	return append(ways,
 		guidedWay{workload: "key node", platform: onNitroTPM, source: measureImage[onNitroTPM], init: bootstrap},
@@ -82,6 +83,7 @@ func guidedWays() []guidedWay {
 		guidedWay{workload: "key node", platform: onSGX, source: ego, init: ego},
 		guidedWay{workload: "trial cluster", platform: onNitroTPM, source: aws, init: aws},
 		guidedWay{workload: "trial cluster", platform: onGoogle, source: google, init: google},
+		guidedWay{workload: "trial cluster", platform: onXeon, source: tdx, init: tdx},
 	)
 }
 

@@ -26,7 +26,7 @@ func firstRunBlocks(t *testing.T) (blocks []string) {
 	return blocks
 }
 
-// TestFirstRunLeavesNoCommandOut: TestFirstRun runs the shell blocks. So the other blocks may have only Google's commands.
+// TestFirstRunLeavesNoCommandOut: tests run the shell blocks. So the other blocks may have only Google's commands.
 func TestFirstRunLeavesNoCommandOut(t *testing.T) {
 	page := readPage(t, "how-to/google.md")
 	for _, block := range codeBlock.FindAllStringSubmatch(page, -1) {
@@ -47,60 +47,53 @@ func TestFirstRunLeavesNoCommandOut(t *testing.T) {
 	}
 }
 
-// playedCloud stands in for gcloud, and keeps the shell's variables from one block to the next. The machine shop is a folder, in which
-// the simulated twin of claviger-guest runs. The real one must read its file, and refuse only the simulated cluster.
+// playedCloud stands in for gcloud, and keeps the shell's variables and functions from one block to the next.
 //
 // The page must ask for the endorsement of the nodes' MRTD. The simulator can endorse only its next firmware, so simulated.json pins that MRTD.
 const playedCloud = `
 [ ! -e variables ] || . ./variables
 set -a
-trap 'export -p >variables' EXIT
+trap '{ export -p; declare -f; } >variables' EXIT
 gcloud() {
   case "$1 $2 ${3-}" in
     'compute addresses describe') awk -v name="$4.example" '$2 == name { print $1 }' /etc/hosts ;;
     'compute instances create') echo "$4" >>instances ;;
     'storage cp gs://gce_tcb_integrity/'*) grep -qF "TD:$(basename "$3" .binarypb) " simulated.json && claviger sim firmware --announce "$4" ;;
-    'compute scp '*) mkdir shop && cp "${@:3:$#-3}" shop ;;
-    'compute ssh shop') (cd shop && eval "$5") ;;
   esac
-}
-sudo() {
-  [ "${*:1:4}" = './claviger-guest run --config guest.yaml' ] &&
-    [[ $(./claviger-guest --check guest.yaml 2>&1) = *'different roots of trust'*'here it is intel' ]] &&
-    claviger run --machine shop --image ubuntu --cluster cluster.json "${@:5}"
 }`
 
 // TestFirstRun follows docs/how-to/google.md. The image that the page packs for Google boots up to its daemon's refusal. The nodes then get
-// the image with the simulated daemon.
+// the image with the simulated daemon. One of them has the devices of the TDX guide. The blocks for the guest run in
+// integration.TestGoogleGuide.
 func TestFirstRun(t *testing.T) {
 	testtier.Release(t)
 	s := newSite(t)
 	t.Parallel()
 	blocks := firstRunBlocks(t)
-	if len(blocks) != 7 {
-		t.Fatalf("the page has %d shell blocks, and this test knows 7", len(blocks))
-	}
-	build, project, machines, describe, sign, key, report := blocks[0], blocks[1], blocks[2], blocks[3], blocks[4], blocks[5], blocks[6]
+	build, project, machines, describe, sign, report := blocks[0], blocks[1], blocks[2], blocks[3], blocks[4], blocks[len(blocks)-1]
 
 	dist := buildAsThePageSays(s, build)
-	output(t, exec.Command("cp", "-r", dist+"/linux-amd64", filepath.Dir(s.dir)))
 	output(t, exec.Command("cp", dist+"/first-run/registers.json", s.dir))
 	writeFile(t, filepath.Join(s.dir, "variables"), "PATH="+dist+"/linux-amd64:$PATH\n")
 	bootWithoutTEE(s, dist)
 
 	names := []string{"kds-a", "kds-b", "kds-c"}
-	for _, name := range append(names, "shop") {
+	for _, name := range append(names, "notes") {
 		s.address(name)
 	}
 	s.runAfter(playedCloud, project)
 	s.runAfter(playedCloud, machines)
-	if created := readFile(t, filepath.Join(s.dir, "instances")); created != "kds-a\nkds-b\nkds-c\nshop\n" {
+	if created := readFile(t, filepath.Join(s.dir, "instances")); created != "kds-a\nkds-b\nkds-c\n" {
 		t.Fatalf("the page creates %q", created)
 	}
 	img := simulatedNode(t, "1")
 	var nodes []*machine
 	for _, name := range names {
-		nodes = append(nodes, s.boot(hardware{name: name, image: img.raw, disks: []string{emptyDisk(t, dataDiskSize)}, nvme: true}))
+		h := hardware{name: name, image: img.raw, disks: []string{emptyDisk(t, dataDiskSize)}, nvme: true}
+		if name == "kds-c" {
+			h.tdxKernel = img.efi
+		}
+		nodes = append(nodes, s.boot(h))
 	}
 	for _, m := range nodes {
 		m.waitFor(doorIsOpen)
@@ -109,14 +102,8 @@ func TestFirstRun(t *testing.T) {
 	s.pinSimulatedNode("simulated.json", "1")
 	s.runAfter(playedCloud, strings.ReplaceAll(describe, "registers.json", "simulated.json"))
 	id := find(t, s.runAfter(playedCloud+"\n"+typesYes, sign), clusterMatches)
-
-	s.mustTry("mount -t tmpfs tmpfs /run") // of the site, for the key's file
-	const keyHash = `([0-9a-f]{64})  /run/claviger/keys/db.key`
-	_, lastCommand, _ := strings.Cut(key, "shop:\n")
-	if first, again := find(t, s.runAfter(playedCloud, key), keyHash), find(t, s.runAfter(playedCloud, lastCommand), keyHash); first != again {
-		t.Errorf("the key's hash is %s, and then %s", first, again)
-	}
 	checkReport(s, report, id)
+	nodes[2].stopAsTheTDXUnitDoes()
 }
 
 // buildAsThePageSays runs the page's first block in a copy of the last commit, and returns its folder dist. The block needs Debian's

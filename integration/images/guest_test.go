@@ -67,7 +67,7 @@ func (g *guest) firstBoots() {
 	if strings.Contains(readFile(g.t, g.disk), "lost+found") {
 		g.t.Error("the guest's disk is not encrypted")
 	}
-	g.bootAndCheck("second boot").cutPower()
+	g.bootAndCheckOn("second boot, with the devices of deploy/tdx", hardware{tdxKernel: g.image.efi}).stopAsTheTDXUnitDoes()
 }
 
 func (g *guest) bootAfterRecovery() {
@@ -106,7 +106,9 @@ func (g *guest) bootAndCheckOn(occasion string, h hardware) *machine {
 	}
 	g.key = key
 	g.transcribe("# shop: has its disk, its key, the secret, and a certificate for shop.example")
-	m.checkRegisters(g.image)
+	if m.tpm != nil {
+		m.checkRegisters(g.image)
+	}
 	return m
 }
 

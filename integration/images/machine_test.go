@@ -31,6 +31,7 @@ type hardware struct {
 	bios      string   // a firmware for -bios, in place of code and variables in flash memory
 	nvme      bool     // the disks are NVMe, as on Google's C3, and not virtio
 	ec2       bool     // as on EC2: NVMe disks with volume ids, a TPM with CRB and SHA-384, and the DHCP answers of a VPC
+	tdxKernel string   // if set, the machine is that of deploy/tdx, and starts this unified kernel image
 	memoryMiB int      // 0 means 1024
 	args      []string // more arguments of QEMU
 }
@@ -55,20 +56,43 @@ func (s *site) boot(h hardware) *machine {
 	s.mu.Unlock()
 	dir, tap := filepath.Join(s.private, strconv.Itoa(boot)), fmt.Sprintf("tap%d", boot)
 	check(s.t, os.Mkdir(dir, 0o700))
-	disk, serialPrefix, tpmDevice, bank, mac, mtu := "virtio-blk-pci", "", "tpm-tis", "sha256", macAddress(n), 1460
+	bank, mac, mtu := "sha256", macAddress(n), 1460
 	if h.ec2 {
-		disk, serialPrefix, tpmDevice, bank, mac, mtu = "nvme", "vol0", "tpm-crb", "sha384", ec2MACAddress(n), ec2MTU
-	} else if h.nvme {
-		disk = "nvme"
+		bank, mac, mtu = "sha384", ec2MACAddress(n), ec2MTU
 	}
 	s.mustTry(fmt.Sprintf("ip tuntap add %s mode tap\nip link set %[1]s mtu %d master site up", tap, mtu))
 
-	m := &machine{hardware: h, site: s, tpm: startTPM(s.t, dir, bank), monitors: filepath.Join(dir, "qmp")}
+	m := &machine{hardware: h, site: s, monitors: filepath.Join(dir, "qmp")}
 	args := []string{
 		// An emulated AVX is slower than none.
-		"-accel", "tcg", "-cpu", "Westmere,+rdrand", "-machine", "q35", "-m", strconv.Itoa(cmp.Or(h.memoryMiB, 1024)),
-		"-nodefaults", "-display", "none", "-no-reboot", "-serial", "stdio", "-qmp", "unix:" + m.monitors + ",server=on,wait=off",
-		"-smbios", "type=1,serial=" + h.name,
+		"-accel", "tcg", "-cpu", "Westmere,+rdrand", "-qmp", "unix:" + m.monitors + ",server=on,wait=off", "-smbios", "type=1,serial=" + h.name,
+	}
+	if h.tdxKernel != "" {
+		args = append(args, readTDXDevices(s.t, h, dir, tap, mac)...)
+	} else {
+		m.tpm = startTPM(s.t, dir, bank)
+		args = append(args, m.listDevices(tap, mac)...)
+	}
+	cmd := s.command("qemu-system-x86_64", append(args, h.args...)...)
+	var err error
+	m.keyboard, err = cmd.StdinPipe()
+	check(s.t, err)
+	m.began = time.Now()
+	m.process = start(s.t, cmd, filepath.Join(s.logs(), fmt.Sprintf("%s-%d.log", h.name, boot)))
+	return m
+}
+
+// listDevices returns QEMU's arguments for the machine's hardware.
+func (m *machine) listDevices(tap, mac string) []string {
+	h := m.hardware
+	disk, serialPrefix, tpmDevice := "virtio-blk-pci", "", "tpm-tis"
+	if h.ec2 {
+		disk, serialPrefix, tpmDevice = "nvme", "vol0", "tpm-crb"
+	} else if h.nvme {
+		disk = "nvme"
+	}
+	args := []string{
+		"-machine", "q35", "-m", strconv.Itoa(cmp.Or(h.memoryMiB, 1024)), "-nodefaults", "-display", "none", "-no-reboot", "-serial", "stdio",
 		"-chardev", "socket,id=tpm,path=" + m.tpm.socket, "-tpmdev", "emulator,id=tpm,chardev=tpm", "-device", tpmDevice + ",tpmdev=tpm",
 		"-netdev", "tap,id=net,script=no,downscript=no,ifname=" + tap, "-device", "virtio-net-pci,netdev=net,romfile=,mac=" + mac,
 		"-drive", "if=none,id=image,format=raw,snapshot=on,file=" + h.image, "-device", disk + ",drive=image,bootindex=1,serial=" + serialPrefix + "image",
@@ -87,17 +111,11 @@ func (s *site) boot(h hardware) *machine {
 		args = append(args, "-bios", h.bios)
 	} else {
 		if h.variables == "" {
-			h.variables = copyFile(s.t, firmwareVariables)
+			h.variables = copyFile(m.site.t, firmwareVariables)
 		}
 		args = append(args, "-drive", "if=pflash,format=raw,readonly=on,file="+firmwareCode, "-drive", "if=pflash,format=raw,file="+h.variables)
 	}
-	cmd := s.command("qemu-system-x86_64", append(args, h.args...)...)
-	var err error
-	m.keyboard, err = cmd.StdinPipe()
-	check(s.t, err)
-	m.began = time.Now()
-	m.process = start(s.t, cmd, filepath.Join(s.logs(), fmt.Sprintf("%s-%d.log", h.name, boot)))
-	return m
+	return args
 }
 
 // console returns what the first serial port has printed.
