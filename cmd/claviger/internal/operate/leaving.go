@@ -70,7 +70,7 @@ func (a *applier) warnOfLeavingEndpoints() error {
 	leaving := slices.DeleteFunc(file.Endpoints, func(address string) bool { return a.isListed(api.Member{APIAddr: address}) })
 	if len(leaving) > 0 {
 		a.Streams.Notice(fmt.Sprintf("WARNING: %s will no longer list %s. Guest images contain that file, and a guest cannot boot unless "+
-			"a node answers at one of the addresses in its image. After this change, give each guest a new image with 'claviger guest publish'. "+
+			"a node answers at one of the addresses in its image. After this change, give each guest a new image, as docs/how-to/nodes.md describes. "+
 			"To avoid that, move the old address or DNS name to the new machine", manageapi.ClusterFile, strings.Join(leaving, ", ")))
 	}
 	return nil
