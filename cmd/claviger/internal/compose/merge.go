@@ -1,6 +1,9 @@
 package compose
 
 import (
+	"errors"
+	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -71,6 +74,9 @@ func (p *Project) readDocuments(first string) error {
 			file = p.localPath(name)
 		}
 		content, err := readDocument(file)
+		if errors.Is(err, fs.ErrNotExist) && i > 0 && !p.options.FilesNamed {
+			return fmt.Errorf("%s lists the Compose file %q, which is missing; restore it, or name the files with --file", p.lock.path, name)
+		}
 		if err != nil {
 			return err
 		}

@@ -96,6 +96,8 @@ func TestSecondFileReplacesWhatIsRefused(t *testing.T) {
 	wantText(t, f.refusal(), `no service has the profile "stie"`)
 	f.options = withoutFlags
 	wantEqual(t, stagedFiles(t, f.pull()), staged)
+	must(t, os.Remove(f.path("own/mine.yaml")))
+	wantText(t, f.refusal(), `lists the Compose file "own/mine.yaml"`)
 }
 
 func TestUpdateOfOneService(t *testing.T) {

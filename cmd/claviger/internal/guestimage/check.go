@@ -19,7 +19,7 @@ func checkCommand(s *cli.Streams) *cobra.Command {
 	var f folder
 	var offline, update bool
 	cmd := &cobra.Command{
-		Use: "check [FOLDER] [--update [SERVICE...]]", Short: "Check a Compose file or an image folder, and lock its container images",
+		Use: "check [FOLDER] [SERVICE...]", Short: "Check a Compose file or an image folder, and lock its container images",
 		Long: `Reports what a production build would refuse or ignore in the folder, and lists what the image will be: its container images, public
 values, ports and secrets, and the settings that weaken it. It records the digests of new images in compose.lock, and downloads the
 images to check them. It needs neither root nor Linux nor a cluster. Only a build checks the contents of Debian packages.
