@@ -36,6 +36,10 @@ func (f *folder) readPlatforms(anyRTMR0Unsafe bool) ([]platform, error) {
 			return nil, cli.Usagef("%s: without RTMR0, the owner of any TDX machine could obtain the keys.\n"+
 				"Add --rtmr0 or --machine-log to that line, as 'claviger measure --help' explains. To accept the risk, build with --%s", where, anyRTMR0Flag)
 		}
+		if plan.IsForGoogleOrAzure() && f.settings["disk"] == nil {
+			f.warn(settingsFile + " has no 'disk', so on Google Cloud or Azure the guest will not find its data disk. " +
+				"Add 'disk = /dev/disk/by-id/google-DEVICE_NAME' or 'disk = /dev/disk/azure/data/by-lun/0'")
+		}
 		platforms = append(platforms, platform{flags, plan})
 	}
 	return platforms, nil

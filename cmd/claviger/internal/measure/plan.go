@@ -78,6 +78,11 @@ func (p *Plan) LacksRTMR0() bool {
 	return p.flags.kind == tdx && p.flags.givenRTMR0 == "" && p.flags.machineLog == ""
 }
 
+// IsForGoogleOrAzure reports whether the flags describe a VM of these clouds. On TDX, a boot from a disk is safe only on Google Cloud.
+func (p *Plan) IsForGoogleOrAzure() bool {
+	return p.flags.kind == azure || (p.flags.kind == tdx && p.flags.disk != "")
+}
+
 // Prediction is the result of a Plan. It has the JSON form of 'claviger measure'.
 type Prediction struct{ view }
 
