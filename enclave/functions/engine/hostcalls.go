@@ -51,6 +51,8 @@ const (
 	opPast // returns the bundle's legacyFlags
 	opKeyVersion
 	opCause // returns why the last operation was refused
+	opClass // returns the number of an object's class in QuickJS, which no script can change
+	opOrder
 )
 
 // refusal is the negative number that an operation returns when it fails. prelude/start.js turns each into an exception.
@@ -109,6 +111,7 @@ func (c *hostCall) performOperation() (v value) {
 	st := c.st
 	op := c.intArg(0)
 	c.op = op
+	st.operations++
 	if st.task != nil && blockingOps[op] {
 		st.task.pause()
 		if isKVOp(op) {
@@ -169,6 +172,10 @@ func (c *hostCall) dispatchOperation(op int32) value {
 		return c.setURL()
 	case opLocale:
 		return c.runLocale()
+	case opOrder:
+		return c.compareCommonTexts()
+	case opClass:
+		return mkInt(int32(c.in.reenter(c.ctx, fnClassID, c.arg(1))))
 	case opWorker:
 		return c.convertWorkerBody()
 	case opCause:

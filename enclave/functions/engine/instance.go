@@ -42,6 +42,7 @@ const (
 	fnSetRejectionTracker
 	fnSetGCThreshold
 	fnIsJobPending
+	fnClassID
 	fnCount
 )
 
@@ -51,7 +52,7 @@ var exportNames = [fnCount]string{
 	"JS_GetException", "JS_FreeValue", "JS_RunGC", "JS_NewStringLen", "JS_ToCStringLen2", "JS_FreeCString",
 	"JS_PromiseState", "JS_PromiseResult", "JS_ExecutePendingJob", "JS_GetTypedArrayType", "JS_GetUint8Array",
 	"JS_NewUint8ArrayCopy", "JS_HasException", "JS_DupValue", "JS_SetHostPromiseRejectionTracker", "JS_SetGCThreshold",
-	"JS_IsJobPending",
+	"JS_IsJobPending", "JS_GetClassID",
 }
 
 // value is a JSValue of the 32-bit engine. The upper 32 bits are the tag, and the lower 32 bits are a pointer or an

@@ -1,7 +1,13 @@
 package engine
 
 import (
+	"bytes"
+	"cmp"
+	"slices"
 	"time"
+	"unicode/utf8"
+
+	"golang.org/x/text/unicode/norm"
 
 	"github.com/claviger/claviger/enclave/functions/engine/locale"
 )
@@ -77,4 +83,46 @@ func (c *hostCall) compareInLocale(name string, options []byte) value {
 		return c.newValue(fnNewStringLen, []byte("!"+err.Error()))
 	}
 	return mkInt(int32(order + 1))
+}
+
+// compareCommonTexts implements opOrder, which is localeCompare without a locale for the strings in arguments 1 and 2. A sort
+// makes many comparisons, so this one operation decides the usual cases. It returns -1, 0 or 1, or undefined to leave the
+// comparison to prelude/locale.js.
+func (c *hostCall) compareCommonTexts() value {
+	if c.st.legacy&legacyOrder != 0 {
+		return jsUndefined
+	}
+	a := c.textArg(1, maxCodec)
+	b := c.textArg(2, maxCodec)
+	if c.badArgs {
+		return cmp.Or(c.exception, jsUndefined)
+	}
+	if isASCIIWord(a) && isASCIIWord(b) {
+		return mkInt(int32(compareASCIIWords(a, b)))
+	}
+	if !isShortNormalText(a) || !isShortNormalText(b) {
+		return jsUndefined
+	}
+	order, err := c.st.collator.Compare("", []byte("{}"), string(a), string(b))
+	if err != nil {
+		return jsUndefined
+	}
+	return mkInt(int32(order))
+}
+
+func isShortNormalText(text []byte) bool {
+	const maxBytes = 4 << 10
+	return len(text) <= maxBytes && utf8.Valid(text) && norm.NFC.IsNormal(text)
+}
+
+// isASCIIWord reports whether text has only ASCII letters and digits.
+func isASCIIWord(text []byte) bool {
+	return !slices.ContainsFunc(text, func(c byte) bool { return !isIdentifierByte(c) || c == '_' || c == '$' })
+}
+
+// compareASCIIWords compares by letters, and then puts lower case first.
+func compareASCIIWords(a, b []byte) int {
+	const lowerCase = 0x20 // digits have this bit already
+	byLetters := slices.CompareFunc(a, b, func(x, y byte) int { return cmp.Compare(x|lowerCase, y|lowerCase) })
+	return cmp.Or(byLetters, bytes.Compare(b, a))
 }

@@ -21,6 +21,7 @@ var partGlobals = map[string][]string{
 	"subtle":       {"CryptoKey"},
 	"compression":  {"CompressionStream", "DecompressionStream"},
 	"locale":       {}, // implements methods of built-in objects
+	"fields":       {},
 	"later":        {},
 	"worker":       {"ClavigerWorker"},
 	"namespace":    {},

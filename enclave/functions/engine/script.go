@@ -275,14 +275,14 @@ func (st *callState) parseScriptError(description []byte) error {
 }
 
 // ownFrames keeps the script's own frames of a stack trace. It removes the prelude's frames, and also any frame of the
-// built-in function "apply" that the prelude called.
+// built-in functions "apply" and "call" that the prelude called.
 func ownFrames(stack string) string {
 	lines := strings.Split(strings.TrimRight(stack, "\n"), "\n")
 	inPrelude := func(line string) bool { return strings.Contains(line, "(prelude:") }
 	var own []string
 	for i, line := range lines {
 		calledByPrelude := i+1 < len(lines) && inPrelude(lines[i+1])
-		isPreludeApply := calledByPrelude && line == "    at apply (native)"
+		isPreludeApply := calledByPrelude && (line == "    at apply (native)" || line == "    at call (native)")
 		if !inPrelude(line) && !isPreludeApply {
 			own = append(own, line)
 		}

@@ -27,9 +27,10 @@ type callState struct {
 	now          time.Time     // the last result of Host.Now; the epoch while a bundle loads
 	clockSkip    time.Duration // how far timers have advanced the script's clock
 	waited       time.Duration // time spent waiting for the network; it counts for timers, and st.now already includes it
-	hostCalls    int
-	hostBytes    int  // bytes that host calls have transferred
-	inHost       bool // a host function is running
+	operations   int           // all calls of the host primitive
+	hostCalls    int           // the calls that count against Limits.HostCalls
+	hostBytes    int           // bytes that host calls have transferred
+	inHost       bool          // a host function is running
 	rejected     rejections
 	haltErr      error       // why the instance was halted
 	hostErr      error       // the first error of the Host

@@ -139,7 +139,7 @@ func (m *parsedModule) applyCorrections(corrections []Correction) error {
 	found := make([]int, len(corrections))
 	r := &reader{b: m.raw[secCode]}
 	n := r.u32()
-	const roomForPatches = 1 << 10 // bytes
+	const roomForPatches = 2 << 10 // bytes
 	out := appendU32(make([]byte, 0, len(r.b)+roomForPatches), n)
 	for i := uint32(0); i < n && r.err == nil; i++ {
 		body := r.readBytes(int(r.u32()))

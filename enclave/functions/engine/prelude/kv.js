@@ -31,9 +31,9 @@ const read = (key, type) => {
 	return v === undefined ? null : value(v, type);
 };
 
-// updates are those whose function is still at work, so that each learns of a change under it.
-const updates = [];
-const changed = (key) => { for (let i = 0; i < updates.length; i++) if (updates[i].key === key) updates[i].stale = true; };
+// updates has the keys for which a function of kv.update is at work, so that each learns of a change under it.
+const updates = new Map(); // key → { active, changes }
+const changed = (key) => { if (mapHas(updates, key)) mapGet(updates, key).changes++; };
 const write = (key, v, until) => { call(KV_PUT, key, v, until); changed(key); };
 const remove = (key) => { call(KV_DELETE, key); changed(key); };
 
@@ -148,8 +148,9 @@ hide(kv, {
 		const k = keyText(key), expires = until('kv.update', options);
 		if (typeof f !== 'function') throw new TypeError('kv.update takes a function of the value');
 		for (let tries = 0; tries < 100; tries++) {
-			const u = { key: k, stale: false };
-			push(updates, u);
+			const u = mapGet(updates, k) ?? { active: 0, changes: 0 }, { changes } = u;
+			u.active++;
+			mapSet(updates, k, u);
 			let v, json;
 			try {
 				v = f(read(k, 'json'));
@@ -157,9 +158,9 @@ hide(kv, {
 				json = jsonOf(v);
 				if (typeof json === 'object') json = await json;
 			} finally {
-				for (let i = 0; i < updates.length; i++) if (updates[i] === u) { splice(updates, i, 1); break; }
+				if (--u.active === 0) mapDelete(updates, k);
 			}
-			if (u.stale) continue;
+			if (u.changes !== changes) continue;
 			if (json === undefined) throw new TypeError('the function of kv.update returns the new value, or null to delete the entry');
 			if (v === null) remove(k);
 			else write(k, encode(json), expires);

@@ -1,6 +1,6 @@
 // --- parts: what most functions do not need is built when its first name is used ---------------------------------
 hide(G, { self: G, reportError(e) { console.error(e); }, navigator: define({}, 'userAgent', { value: 'claviger', enumerable: true }) });
-const usv = (v) => wellFormed(`${v}`);
+const usv = (v) => wellFormed(typeof v === 'string' ? v : `${v}`);
 // fromHex gives the bytes of a text in which %XX stands for one.
 const fromHex = (s) => {
 	const from = encode(s), to = new Uint8Array(taLength(from));
@@ -20,7 +20,7 @@ const tag = (classes) => {
 // report tells the log of an exception that nobody can catch.
 const report = (e) => console.error(e);
 // In a worker, lib.isWorker is true. The parts then follow Cloudflare's workerd where it leaves the standards.
-const lib = { isWorker: false, call, decode, encode, bytes, buffer, joined, dom, hide, usv, fromHex, tag, report, setTimeout, outside, giveUp,
+const lib = { isWorker: false, call, decode, encode, bytes, buffer, joined, withoutBOM, dom, hide, usv, fromHex, tag, report, setTimeout, outside, giveUp,
 	envOf, kv: { read, write, remove, until, pageOf, known, unicode },
 	lenient, URL_PARSE, URL_SET, FETCH, READ, CANCEL, RANDOM, DIGEST, HMAC, SEAL, OPEN, WEB_CRYPTO, CODEC };
 const built = create(null);

@@ -2,13 +2,12 @@
 let pool = null, poolNext = 0;
 const random = () => {
 	if (pool === null || poolNext >= 64) {
-		pool = new DataView(buffer(call(RANDOM, 64 * 8)));
+		pool = new Uint32Array(buffer(call(RANDOM, 64 * 8)));
 		poolNext = 0;
 	}
-	const at = 8 * poolNext++;
-	return (dvU32(pool, at) >>> 5) / 134217728 + (dvU32(pool, at + 4) >>> 6) / 9007199254740992;
+	const at = 2 * poolNext++;
+	return (pool[at] >>> 5) / 134217728 + (pool[at + 1] >>> 6) / 9007199254740992;
 };
-const dvU32 = uncurry(DataView.prototype.getUint32);
 hide(Math, { random });
 
 const integers = { __proto__: null, Int8Array: 1, Uint8Array: 1, Uint8ClampedArray: 1, Int16Array: 1, Uint16Array: 1,
@@ -19,15 +18,11 @@ const getRandomValues = (view) => {
 	if (taBytes(view) > 0) taSet(bytes(view), call(RANDOM, taBytes(view)));
 	return view;
 };
-const hex = '0123456789abcdef';
+const toHex = uncurry(Uint8Array.prototype.toHex);
 const randomUUID = () => {
 	const b = call(RANDOM, 16);
 	b[6] = b[6] & 0x0f | 0x40;
 	b[8] = b[8] & 0x3f | 0x80;
-	let s = '';
-	for (let i = 0; i < 16; i++) {
-		if (i === 4 || i === 6 || i === 8 || i === 10) s += '-';
-		s += hex[b[i] >> 4] + hex[b[i] & 15];
-	}
-	return s;
+	const s = toHex(b);
+	return `${slice(s, 0, 8)}-${slice(s, 8, 12)}-${slice(s, 12, 16)}-${slice(s, 16, 20)}-${slice(s, 20)}`;
 };

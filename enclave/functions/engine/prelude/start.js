@@ -2,16 +2,16 @@
 // anything. The files of this folder are the body of one function (prelude.go).
 const G = globalThis;
 const { Object, Array, Error, TypeError, RangeError, Promise, Map, Set, WeakMap, Date, RegExp, String, Number, Boolean,
-	BigInt, Symbol, ArrayBuffer, Uint8Array, DataView, Math, JSON, Reflect, DOMException } = G;
+	BigInt, Symbol, ArrayBuffer, Uint8Array, Uint32Array, DataView, Math, JSON, Reflect, DOMException } = G;
 const apply = Reflect.apply, Math_min = Math.min;
-const uncurry = (f) => (self, ...args) => apply(f, self, args);
+const uncurry = (f) => Function.prototype.call.bind(f);
 const getter = (proto, name) => uncurry(Object.getOwnPropertyDescriptor(proto, name).get);
 const parse = JSON.parse, stringify = JSON.stringify;
 const define = Object.defineProperty, protoOf = Object.getPrototypeOf, create = Object.create;
 const push = uncurry(Array.prototype.push), splice = uncurry(Array.prototype.splice);
 const join = uncurry(Array.prototype.join);
 const slice = uncurry(String.prototype.slice), wellFormed = uncurry(String.prototype.toWellFormed);
-const includes = Function.prototype.call.bind(String.prototype.includes); // for each result: faster, and never in a stack
+const includes = uncurry(String.prototype.includes);
 const lower = uncurry(String.prototype.toLowerCase), upper = uncurry(String.prototype.toUpperCase);
 const objectTag = uncurry(Object.prototype.toString);
 const TypedArray = protoOf(Uint8Array);
@@ -20,7 +20,7 @@ const taBuffer = getter(TypedArray.prototype, 'buffer');
 const taOffset = getter(TypedArray.prototype, 'byteOffset'), taBytes = getter(TypedArray.prototype, 'byteLength');
 const taLength = getter(TypedArray.prototype, 'length');
 const taSet = uncurry(TypedArray.prototype.set), taSlice = uncurry(TypedArray.prototype.slice);
-const dvBuffer = getter(DataView.prototype, 'buffer');
+const dvBuffer = getter(DataView.prototype, 'buffer'), dvU32 = uncurry(DataView.prototype.getUint32);
 const dvOffset = getter(DataView.prototype, 'byteOffset'), dvBytes = getter(DataView.prototype, 'byteLength');
 const abBytes = getter(ArrayBuffer.prototype, 'byteLength'), abSlice = uncurry(ArrayBuffer.prototype.slice);
 const isView = ArrayBuffer.isView;
@@ -35,7 +35,7 @@ const LOG = 0, RANDOM = 1, TIMER = 2, ADVANCE = 3, KV_GET = 4, KV_PUT = 5, KV_DE
 	PROJECT_KEY = 8, DIGEST = 9, HMAC = 10, SEAL = 11, OPEN = 12, ENCODE = 13, DECODE = 14,
 	CODE_KEY = 15, KV_RELEASE = 16, PART = 17, URL_PARSE = 18, URL_SET = 19,
 	FETCH = 20, READ = 21, CANCEL = 22, WAIT = 23, RESULT = 24, CALLER = 25, WEB_CRYPTO = 26, CODEC = 27, ENCODING = 28, KV_ENTRIES = 29, PAST = 30,
-	KEY_VERSION = 31, CAUSE = 32;
+	KEY_VERSION = 31, CAUSE = 32, CLASS = 33, ORDER = 34;
 
 const dom = (message, name) => new DOMException(message, name);
 // Where a refusal has several causes, the host says which.

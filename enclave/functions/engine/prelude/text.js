@@ -1,16 +1,24 @@
 // --- text --------------------------------------------------------------------------------------------------------
+const codePointAt = uncurry(String.prototype.codePointAt);
+const withoutBOM = (s) => s[0] === '\uFEFF' ? slice(s, 1) : s;
 class TextEncoder {
 	get encoding() { return 'utf-8'; }
 	encode(s = '') { return encode(`${s}`); }
 	encodeInto(s, target) {
 		if (taName(target) !== 'Uint8Array') throw new TypeError('want a Uint8Array');
+		const text = `${s}`, room = taLength(target), most = 1 << 20; // code units for one call of the host
 		let read = 0, written = 0;
-		for (const c of `${s}`) {
-			const b = encode(c);
-			if (written + taLength(b) > taLength(target)) break;
-			taSet(target, b, written);
-			written += taLength(b);
-			read += c.length;
+		while (read < text.length && written < room) {
+			let end = read + Math_min(room - written, most); // a code unit takes at least one byte
+			if (codePointAt(text, end - 1) > 0xffff) end++;
+			const piece = slice(text, read, end), all = encode(piece);
+			let size = Math_min(room - written, taLength(all));
+			while ((all[size] & 0xc0) === 0x80) size--; // back to the start of a code point
+			const isCut = size < taLength(all), fitting = isCut ? taSlice(all, 0, size) : all;
+			taSet(target, fitting, written);
+			written += size;
+			read += isCut ? decode(fitting).length : piece.length;
+			if (isCut) break;
 		}
 		return { read, written };
 	}
@@ -33,7 +41,7 @@ class TextDecoder {
 		this.#rest = half > 0 ? taSlice(b, end) : null;
 		this.#begun = more && (begun || end > 0);
 		const s = decode(half > 0 ? taSlice(b, 0, end) : b, this.#fatal, this.#encoding);
-		return !this.#bom && !begun && s[0] === '\uFEFF' ? slice(s, 1) : s;
+		return this.#bom || begun ? s : withoutBOM(s);
 	}
 }
 // encodingOf gives the name of the encoding that a label means; that of UTF-8 is undefined.

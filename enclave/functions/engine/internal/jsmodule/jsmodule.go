@@ -3,6 +3,8 @@
 package jsmodule
 
 import (
+	"slices"
+
 	quickjs "github.com/aperturerobotics/go-quickjs-wasi-reactor"
 
 	"github.com/claviger/claviger/enclave/functions/engine/meter"
@@ -10,5 +12,5 @@ import (
 
 // Metered returns the module that the engine runs.
 func Metered() (*meter.Result, error) {
-	return meter.RewriteCorrected(quickjs.QuickJSWASM, corrections)
+	return meter.RewriteCorrected(quickjs.QuickJSWASM, slices.Concat(corrections, collectionCorrections))
 }

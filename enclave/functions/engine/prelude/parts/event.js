@@ -52,31 +52,39 @@ class CustomEvent extends Event {
 	get detail() { return this.#detail; }
 }
 
+const groupOf = (type, capture) => (capture ? 'capture ' : 'bubble ').concat(type);
 class EventTarget {
-	#listeners = [];
+	#listeners = new Map(); // group → callback → listener
 	addEventListener(type, callback, options = {}) {
 		need(arguments, 2);
 		if (callback === null || callback === undefined) return;
 		if (typeof callback !== 'function' && typeof callback !== 'object') throw new TypeError('a listener is a function or an object');
 		const o = typeof options === 'object' && options !== null ? options : { capture: options };
-		const l = { type: `${type}`, callback, capture: !!o.capture, once: !!o.once, passive: !!o.passive, removed: false };
-		if (o.signal?.aborted || this.#find(l) >= 0) return;
+		const l = { group: groupOf(type, o.capture), callback, once: !!o.once, passive: !!o.passive, removed: false };
+		if (o.signal?.aborted || this.#listeners.get(l.group)?.has(callback)) return;
 		o.signal?.addEventListener('abort', () => this.#remove(l));
-		this.#listeners = [...this.#listeners, l];
+		this.#listeners.set(l.group, (this.#listeners.get(l.group) ?? new Map()).set(callback, l));
 	}
 	removeEventListener(type, callback, options = {}) {
 		need(arguments, 2);
-		const i = this.#find({ type: `${type}`, callback, capture: !!(typeof options === 'object' ? options?.capture : options) });
-		if (i >= 0) this.#remove(this.#listeners[i]);
+		const l = this.#listeners.get(groupOf(type, typeof options === 'object' ? options?.capture : options))?.get(callback);
+		if (l !== undefined) this.#remove(l);
 	}
-	#find(l) { return this.#listeners.findIndex((k) => k.type === l.type && k.callback === l.callback && k.capture === l.capture); }
-	#remove(l) { l.removed = true; this.#listeners = this.#listeners.filter((k) => k !== l); }
+	#remove(l) {
+		if (l.removed) return; // its callback may have been added again
+		l.removed = true;
+		const group = this.#listeners.get(l.group);
+		group?.delete(l.callback);
+		if (group?.size === 0) this.#listeners.delete(l.group);
+	}
 	dispatchEvent(event) {
 		need(arguments, 1);
 		begin(event, this);
 		for (const capture of [true, false]) {
-			for (const l of this.#listeners) {
-				if (l.type !== event.type || l.capture !== capture || l.removed) continue;
+			const group = this.#listeners.get(groupOf(event.type, capture));
+			if (group === undefined) continue;
+			for (const l of [...group.values()]) {
+				if (l.removed) continue;
 				if (stopped(event, l.passive)) break;
 				if (l.once) this.#remove(l);
 				try {
@@ -95,8 +103,8 @@ class AbortSignal extends EventTarget {
 	static {
 		abort = (s, reason) => {
 			if (s.#aborted) return;
-			const all = [s];
-			for (const t of all) for (const d of t.#dependent) if (!d.#aborted && !all.includes(d)) all.push(d);
+			const all = new Set([s]);
+			for (const t of all) for (const d of t.#dependent) if (!d.#aborted) all.add(d);
 			for (const t of all) {
 				t.#aborted = true;
 				t.#reason = reason === undefined ? dom('the operation was aborted', 'AbortError') : reason;

@@ -1,25 +1,28 @@
 // fetch, by the Fetch Standard of the WHATWG, as far as there is no page and no user: no origins, cookies, caches and modes.
-const { call, dom, tag, usv, encode, decode, bytes, buffer, joined, fromHex, outside, giveUp, FETCH, READ } = lib;
+const { call, dom, tag, usv, encode, decode, bytes, buffer, joined, withoutBOM, fromHex, outside, giveUp, FETCH, READ } = lib;
+const { Fields } = lib.part('fields');
 
 // --- headers -----------------------------------------------------------------------------------------------------
-const token = /^[!#$%&'*+\-.^_`|~0-9A-Za-z]+$/, badValue = /[\0\r\n]|[^\0-\xff]/;
+const badValue = /[\0\r\n]|[^\0-\xff]/;
 // In a list of headers, a code point stands for one byte. Workers read and write these bytes as UTF-8.
 const isUTF8 = (s) => lib.isWorker && /[^\0-\x7f]/.test(s), bytesOfCodes = (s) => Uint8Array.from(s, (c) => c.charCodeAt(0));
 const toWire = (s) => isUTF8(s) ? Array.from(encode(s), (b) => String.fromCharCode(b)).join('') : s;
 const fromWire = (s) => isUTF8(s) ? decode(bytesOfCodes(s), false) : s;
+const notInToken = /[^!#$%&'*+\-.^_`|~0-9A-Za-z]/, isToken = (s) => s !== '' && notInToken.exec(s) === null; // builds no match for a valid name
 const nameOf = (v) => {
-	const s = `${v}`;
-	if (!token.test(s)) throw new TypeError(`${JSON.stringify(s)} is no name of a header`);
+	const s = typeof v === 'string' ? v : `${v}`;
+	if (!isToken(s)) throw new TypeError(`${JSON.stringify(s)} is no name of a header`);
 	return s.toLowerCase();
 };
 const valueOf = (v) => {
-	const s = toWire(`${v}`).replace(/^[\t\n\r ]+|[\t\n\r ]+$/g, '');
+	let s = toWire(typeof v === 'string' ? v : `${v}`);
+	if (s.trim() !== s) s = s.match(/[^\t\n\r ](?:.*[^\t\n\r ])?/s)?.[0] ?? ''; // trim itself removes more kinds of space
 	if (badValue.test(s)) throw new TypeError('a value of a header has characters that do not belong there');
 	return s;
 };
 let listOf, sortedOf, freeze;
 class Headers {
-	#list = []; #fixed = false; #view = null; // sorted, until something changes
+	#list = new Fields(); #fixed = false; #view = null; // sorted, until something changes
 	static {
 		listOf = (h) => h.#list;
 		sortedOf = (h) => h.#sorted();
@@ -28,7 +31,7 @@ class Headers {
 	constructor(init = undefined) {
 		if (init === undefined) return;
 		if (Object(init) !== init) throw new TypeError('headers are an object or a list of pairs');
-		if (init instanceof Headers) { this.#list = init.#list.map((f) => [...f]); return; }
+		if (init instanceof Headers) { this.#list = new Fields(init.#list.pairs.map((f) => [f[0], f[1]])); return; }
 		if (typeof init[Symbol.iterator] === 'function') {
 			for (const pair of init) {
 				const both = Object(pair) === pair ? [...pair] : [];
@@ -45,27 +48,25 @@ class Headers {
 		if (this.#fixed) throw new TypeError('the headers of this object do not change');
 		this.#view = null;
 	}
-	append(name, value) { name = nameOf(name); value = valueOf(value); this.#change(); this.#list.push([name, value]); }
-	delete(name) { name = nameOf(name); this.#change(); this.#list = this.#list.filter((f) => f[0] !== name); }
+	append(name, value) { name = nameOf(name); value = valueOf(value); this.#change(); this.#list.append([name, value]); }
+	delete(name) { name = nameOf(name); this.#change(); this.#list.delete(name); }
 	get(name) {
 		name = nameOf(name);
-		const all = this.#list.filter((f) => f[0] === name);
-		return all.length === 0 ? null : fromWire(all.map((f) => f[1]).join(', '));
+		const all = this.#list.named(name);
+		return all.length === 0 ? null : fromWire(all.length === 1 ? all[0][1] : all.map((f) => f[1]).join(', '));
 	}
-	getSetCookie() { return this.#list.filter((f) => f[0] === 'set-cookie').map((f) => fromWire(f[1])); }
-	has(name) { name = nameOf(name); return this.#list.some((f) => f[0] === name); }
+	getSetCookie() { return this.#list.named('set-cookie').map((f) => fromWire(f[1])); }
+	has(name) { name = nameOf(name); return this.#list.named(name).length > 0; }
 	set(name, value) {
 		name = nameOf(name);
 		value = valueOf(value);
 		this.#change();
-		const at = this.#list.findIndex((f) => f[0] === name), list = this.#list.filter((f, i) => f[0] !== name || i === at);
-		if (at < 0) list.push([name, value]); else list[at] = [name, value];
-		this.#list = list;
+		this.#list.set([name, value]);
 	}
 	#sorted() {
 		if (this.#view !== null) return this.#view;
 		const all = new Map();
-		for (const [name, value] of this.#list) {
+		for (const [name, value] of this.#list.pairs) {
 			if (all.has(name)) all.get(name).push(value); else all.set(name, [value]);
 		}
 		return this.#view = [...all.keys()].sort().flatMap((name) => {
@@ -165,7 +166,7 @@ const withBody = (Class) => {
 		get bodyUsed() { return used(bodies.get(this)); },
 		async arrayBuffer() { const b = await consume(bodies.get(this)); return buffer(b.length === b.buffer.byteLength ? b : b.slice()); },
 		async bytes() { return consume(bodies.get(this)); },
-		async text() { return decode(await consume(bodies.get(this)), false).replace(/^\uFEFF/, ''); },
+		async text() { return withoutBOM(decode(await consume(bodies.get(this)), false)); },
 		async json() { return JSON.parse(await this.text()); },
 		async blob() {
 			const data = await consume(bodies.get(this)), type = this.headers.get('content-type') ?? '', { Blob, withType } = lib.part('form');
@@ -189,7 +190,7 @@ const withBody = (Class) => {
 // --- requests ----------------------------------------------------------------------------------------------------
 const methodOf = (v) => {
 	const s = `${v}`, up = s.toUpperCase();
-	if (!token.test(s)) throw new TypeError(`${JSON.stringify(s)} is no method`);
+	if (!isToken(s)) throw new TypeError(`${JSON.stringify(s)} is no method`);
 	if (lib.isWorker && up !== 'CONNECT') return up; // the host still refuses to send TRACE
 	if (up === 'CONNECT' || up === 'TRACE' || up === 'TRACK') throw new TypeError(`the method ${up} is not possible`);
 	return ['DELETE', 'GET', 'HEAD', 'OPTIONS', 'POST', 'PUT'].includes(up) ? up : s;
@@ -257,7 +258,7 @@ class Request {
 		bodies.set(r, body);
 		return r;
 	}
-	static { sent = (r) => ({ url: r.#url, method: r.#method, header: listOf(r.#headers), redirect: r.#redirect, signal: r.#signal }); }
+	static { sent = (r) => ({ url: r.#url, method: r.#method, header: listOf(r.#headers).pairs, redirect: r.#redirect, signal: r.#signal }); }
 }
 
 // --- responses ---------------------------------------------------------------------------------------------------
@@ -274,7 +275,7 @@ class Response {
 			r.#redirected = head.redirected;
 			r.#type = head.type;
 			r.#headers = new Headers();
-			for (const f of head.header ?? []) listOf(r.#headers).push(f);
+			for (const f of head.header ?? []) listOf(r.#headers).append(f);
 			freeze(r.#headers);
 			bodies.set(r, body);
 			return r;
@@ -380,7 +381,7 @@ const streamIn = (response) => bodies.get(response)?.data === undefined ? respon
 // appendRaw adds a header whose value is bytes.
 const appendRaw = (headers, name, value) => {
 	headers.append(name, value); // checks both
-	const field = listOf(headers).at(-1);
+	const field = listOf(headers).pairs.at(-1);
 	field[1] = fromWire(field[1]);
 	if (badValue.test(field[1])) throw new TypeError('a header has a code point that is no byte');
 };

@@ -1,5 +1,6 @@
 // Blob, File and FormData: data that is all in memory.
-const { bytes, buffer, joined, decode, encode, dom, tag, usv } = lib;
+const { bytes, buffer, joined, withoutBOM, decode, encode, dom, tag, usv } = lib;
+const { Fields } = lib.part('fields');
 
 const blobs = new WeakMap(); // Blob → its bytes, which never change
 let withType;
@@ -27,12 +28,12 @@ class Blob {
 	}
 	async arrayBuffer() { return buffer(blobs.get(this).slice()); }
 	async bytes() { return blobs.get(this).slice(); }
-	async text() { return decode(blobs.get(this), false).replace(/^\uFEFF/, lib.isWorker ? '$&' : ''); }
+	async text() { const text = decode(blobs.get(this), false); return lib.isWorker ? text : withoutBOM(text); }
 	stream() {
-		let left = blobs.get(this).slice();
+		let left = blobs.get(this);
 		return lib.part('stream').readable((controller) => {
 			if (left.length > 0) controller.enqueue(left.slice(0, 65536));
-			left = left.slice(65536);
+			left = left.subarray(65536);
 			if (left.length === 0) controller.close();
 		}, () => {});
 	}
@@ -50,11 +51,11 @@ class File extends Blob {
 }
 
 class FormData {
-	#list = [];
+	#list = new Fields();
 	constructor(form = undefined) { if (form !== undefined) throw new TypeError('there are no forms here: append the fields'); }
 	#entry(args) {
 		if (args.length < 2) throw new TypeError('want a name and a value');
-		const [name, value, file] = args;
+		const name = args[0], value = args[1], file = args[2];
 		if (!(value instanceof Blob)) {
 			if (args.length > 2 && !lib.isWorker) throw new TypeError('only a Blob has a file name');
 			return [usv(name), usv(value)];
@@ -63,19 +64,14 @@ class FormData {
 		const unnamed = lib.isWorker ? name : 'blob';
 		return [usv(name), new File([value], file === undefined ? unnamed : file, { type: value.type, lastModified: value.lastModified })];
 	}
-	append(name, value, file) { this.#list.push(this.#entry([...arguments])); }
-	set(name, value, file) {
-		const entry = this.#entry([...arguments]), at = this.#list.findIndex((e) => e[0] === entry[0]);
-		const list = this.#list.filter((e, i) => e[0] !== entry[0] || i === at);
-		if (at < 0) list.push(entry); else list[at] = entry;
-		this.#list = list;
-	}
-	delete(name) { name = usv(name); this.#list = this.#list.filter((e) => e[0] !== name); }
-	get(name) { name = usv(name); return this.#list.find((e) => e[0] === name)?.[1] ?? null; }
-	getAll(name) { name = usv(name); return this.#list.filter((e) => e[0] === name).map((e) => e[1]); }
-	has(name) { name = usv(name); return this.#list.some((e) => e[0] === name); }
+	append(name, value, file) { this.#list.append(this.#entry(arguments)); }
+	set(name, value, file) { this.#list.set(this.#entry(arguments)); }
+	delete(name) { this.#list.delete(usv(name)); }
+	get(name) { return this.#list.named(usv(name))[0]?.[1] ?? null; }
+	getAll(name) { return this.#list.named(usv(name)).map((e) => e[1]); }
+	has(name) { return this.#list.named(usv(name)).length > 0; }
 	forEach(f, self) { for (const [name, value] of this) f.call(self, value, name, this); }
-	* entries() { for (let i = 0; i < this.#list.length; i++) yield [...this.#list[i]]; }
+	* entries() { for (let i = 0, pair; (pair = this.#list.pairs[i]) !== undefined; i++) yield [pair[0], pair[1]]; }
 	* keys() { for (const [name] of this.entries()) yield name; }
 	* values() { for (const [, value] of this.entries()) yield value; }
 }
@@ -102,20 +98,20 @@ const write = (form) => {
 const partOf = (fields) => {
 	const get = (re) => fields.match(re)?.[1].replace(/%22/g, '"').replace(/%0D/gi, '\r').replace(/%0A/gi, '\n');
 	return { name: get(/^content-disposition:\s*form-data;.*?\bname="([^"]*)"/im), file: get(/^content-disposition:.*?\bfilename="([^"]*)"/im),
-		type: get(/^content-type:\s*(.*?)\s*$/im) ?? 'text/plain' };
+		type: get(/^content-type:\s*(.*\S|)/im) ?? 'text/plain' };
 };
 // workerPartOf knows backslashes in place of percent signs. A file input that was left empty is a text.
 const workerPartOf = (fields) => {
 	const parameters = fields.match(/^content-disposition:\s*form-data(;.*)/im)?.[1].matchAll(/;\s*(\w+)="((?:\\.|[^"\\])*)"/g) ?? [];
 	const { name, filename } = Object.fromEntries(Array.from(parameters, ([, key, value]) => [key.toLowerCase(), value.replace(/\\(.)/g, '$1')]));
-	return { name, file: filename || undefined, type: fields.match(/^content-type:\s*(.*?)\s*$/im)?.[1] ?? '' };
+	return { name, file: filename || undefined, type: fields.match(/^content-type:\s*(.*\S|)/im)?.[1] ?? '' };
 };
 
 // read is the inverse of write. Bytes are looked through as text in which each character is one of them.
 const read = (body, boundary) => {
 	const form = new FormData(), bad = () => new TypeError('the body is no multipart/form-data');
 	let s = '';
-	for (let i = 0; i < body.length; i += 4096) s += String.fromCharCode(...body.subarray(i, i + 4096));
+	for (let i = 0; i < body.length; i += 4096) s += String.fromCharCode.apply(null, body.subarray(i, i + 4096));
 	const line = `--${boundary}`, text = (a, b) => decode(body.slice(a, b), false);
 	const eol = lib.isWorker && s[s.indexOf(line) + line.length] === '\n' ? '\n' : '\r\n', gap = eol + eol, next = eol + line;
 	let at = s.startsWith(line) ? line.length : s.indexOf(next) + next.length;
@@ -125,7 +121,7 @@ const read = (body, boundary) => {
 		if (head < eol.length || data < gap.length || end < 0) throw bad();
 		const { name, file, type } = (lib.isWorker ? workerPartOf : partOf)(text(head, data));
 		if (name === undefined) throw bad();
-		if (file === undefined) form.append(name, text(data, end).replace(/^\uFEFF/, ''));
+		if (file === undefined) form.append(name, withoutBOM(text(data, end)));
 		else form.append(name, lib.isWorker ? withType(new File([body.slice(data, end)], file), type) : new File([body.slice(data, end)], file, { type }));
 		at = end + next.length;
 	}

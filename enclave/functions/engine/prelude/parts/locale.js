@@ -2,19 +2,19 @@
 const { call, usv } = lib, LOCALE = 64;
 const localized = (which, locales, options, a, b) => {
 	const name = locales === undefined ? '' : `${Array.isArray(locales) ? locales[0] ?? '' : locales}`;
-	const r = call(LOCALE, which, usv(name), usv(JSON.stringify(options === undefined ? {} : Object(options))), a, b);
+	const r = call(LOCALE, which, usv(name), options === undefined ? '{}' : usv(JSON.stringify(Object(options))), a, b);
 	if (typeof r === 'string' && r[0] === '!') throw new RangeError(r.slice(1));
 	return r;
 };
 const day = 86400000, dates = ['toLocaleString', 'toLocaleDateString', 'toLocaleTimeString'];
 return {
-	compare(self, locales, options, name, other) {
+	compare(self, locales, options, other) {
 		if (self === undefined || self === null) throw new TypeError('not a string');
 		return localized(0, locales, options, usv(self), usv(other)) - 1; // negative answers are refusals
 	},
 	letters(self, locales, options, name) {
 		if (/^(?:tr|az|lt)\b/i.test(locales)) throw new RangeError(`${name} does not know ${locales}`);
-		return String.prototype[name.replace('Locale', '')].call(self);
+		return String.prototype[name === 'toLocaleUpperCase' ? 'toUpperCase' : 'toLowerCase'].call(self);
 	},
 	number(self, locales, options) {
 		const n = (typeof Object(self).valueOf() === 'bigint' ? BigInt : Number).prototype.valueOf.call(self);

@@ -1,10 +1,10 @@
 // URL and URLSearchParams. The host parses, changes and writes URLs (package weburl).
 const { call, decode, fromHex, usv, tag, URL_PARSE, URL_SET } = lib;
+const { Fields } = lib.part('fields');
 const [HREF, ORIGIN, PROTOCOL, USERNAME, PASSWORD, HOST, HOSTNAME, PORT, PATHNAME, SEARCH, HASH] = Array(11).keys();
 
 // application/x-www-form-urlencoded
-const escapes = { '!': '%21', "'": '%27', '(': '%28', ')': '%29', '~': '%7E', '%20': '+' };
-const write = (s) => encodeURIComponent(s).replace(/[!'()~]|%20/g, (c) => escapes[c]);
+const escapes = Object.entries({ '!': '%21', "'": '%27', '(': '%28', ')': '%29', '~': '%7E', '%20': '+' });
 const read = (s) => {
 	s = s.replaceAll('+', ' ');
 	if (!s.includes('%')) return s;
@@ -17,32 +17,34 @@ const readAll = (s) => {
 		const at = pair.indexOf('=');
 		list.push(at < 0 ? [read(pair), ''] : [read(pair.slice(0, at)), read(pair.slice(at + 1))]);
 	}
-	return list;
+	return new Fields(list);
 };
-const writeAll = (list) => list.map(([name, value]) => `${write(name)}=${write(value)}`).join('&');
+const writeAll = (pairs) => {
+	const text = pairs.map((pair) => encodeURIComponent(pair[0]) + '=' + encodeURIComponent(pair[1])).join('&');
+	return escapes.reduce((s, escape) => s.replaceAll(escape[0], escape[1]), text);
+};
 
 let connect, refresh; // what URL does with the parameters that belong to it
 class URLSearchParams {
-	#list = [];
-	#url = null;
+	#list;
+	#onChange = null;
 	static {
-		connect = (p, url) => { p.#url = url; };
+		connect = (p, onChange) => { p.#onChange = onChange; };
 		refresh = (p, search) => { p.#list = readAll(search.slice(1)); };
 	}
 	constructor(init = '') {
 		if (typeof init === 'object' && init !== null || typeof init === 'function') {
+			this.#list = new Fields();
 			if (typeof init[Symbol.iterator] === 'function') {
 				for (const pair of init) {
 					const both = Object(pair) === pair ? [...pair] : [];
 					if (both.length !== 2) throw new TypeError('URLSearchParams takes pairs of a name and a value');
-					this.#list.push([usv(both[0]), usv(both[1])]);
+					this.#list.append([usv(both[0]), usv(both[1])]);
 				}
 			} else {
 				for (const name of Reflect.ownKeys(init)) {
 					if (!Object.getOwnPropertyDescriptor(init, name)?.enumerable) continue;
-					const key = usv(name), value = usv(init[name]), old = this.#list.find((pair) => pair[0] === key);
-					if (old === undefined) this.#list.push([key, value]);
-					else old[1] = value;
+					this.#list.set([usv(name), usv(init[name])]);
 				}
 			}
 		} else {
@@ -50,42 +52,34 @@ class URLSearchParams {
 			this.#list = readAll(s[0] === '?' ? s.slice(1) : s);
 		}
 	}
-	#changed(list) {
-		if (list !== undefined) this.#list = list;
-		if (this.#url !== null) this.#url(writeAll(this.#list));
+	get size() { return this.#list.size; }
+	append(name, value) {
+		if (value === undefined) need(arguments, 2);
+		this.#list.append([usv(name), usv(value)]);
+		this.#onChange?.(this.#list);
 	}
-	get size() { return this.#list.length; }
-	append(name, value) { need(arguments, 2); this.#list.push([usv(name), usv(value)]); this.#changed(); }
 	delete(name, value = undefined) {
 		need(arguments, 1);
 		name = usv(name);
 		if (value !== undefined) value = usv(value);
-		this.#changed(this.#list.filter((pair) => pair[0] !== name || value !== undefined && pair[1] !== value));
+		this.#list.delete(name, (pair) => value !== undefined && pair[1] !== value);
+		this.#onChange?.(this.#list);
 	}
-	get(name) { need(arguments, 1); name = usv(name); return this.#list.find((pair) => pair[0] === name)?.[1] ?? null; }
-	getAll(name) { need(arguments, 1); name = usv(name); return this.#list.filter((pair) => pair[0] === name).map((pair) => pair[1]); }
+	get(name) { need(arguments, 1); return this.#list.named(usv(name))[0]?.[1] ?? null; }
+	getAll(name) { need(arguments, 1); return this.#list.named(usv(name)).map((pair) => pair[1]); }
 	has(name, value = undefined) {
 		need(arguments, 1);
 		name = usv(name);
 		if (value !== undefined) value = usv(value);
-		return this.#list.some((pair) => pair[0] === name && (value === undefined || pair[1] === value));
+		return this.#list.named(name).some((pair) => value === undefined || pair[1] === value);
 	}
-	set(name, value) {
-		need(arguments, 2);
-		name = usv(name);
-		value = usv(value);
-		let found = false;
-		const list = this.#list.filter((pair) => pair[0] !== name || !found && (found = true));
-		if (found) list[list.findIndex((pair) => pair[0] === name)] = [name, value];
-		else list.push([name, value]);
-		this.#changed(list);
-	}
-	sort() { this.#list.sort(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0)); this.#changed(); }
-	forEach(f, self) { for (const [name, value] of this) f.call(self, value, name, this); }
-	* entries() { for (let i = 0; i < this.#list.length; i++) yield [...this.#list[i]]; }
-	* keys() { for (let i = 0; i < this.#list.length; i++) yield this.#list[i][0]; }
-	* values() { for (let i = 0; i < this.#list.length; i++) yield this.#list[i][1]; }
-	toString() { return writeAll(this.#list); }
+	set(name, value) { need(arguments, 2); this.#list.set([usv(name), usv(value)]); this.#onChange?.(this.#list); }
+	sort() { this.#list.pairs.sort((a, b) => (a[0] < b[0] ? -1 : a[0] > b[0] ? 1 : 0)); this.#onChange?.(this.#list); }
+	forEach(f, self) { for (const pair of this) f.call(self, pair[1], pair[0], this); }
+	* entries() { for (let i = 0, pair; (pair = this.#list.pairs[i]) !== undefined; i++) yield [pair[0], pair[1]]; }
+	* keys() { for (let i = 0, pair; (pair = this.#list.pairs[i]) !== undefined; i++) yield pair[0]; }
+	* values() { for (let i = 0, pair; (pair = this.#list.pairs[i]) !== undefined; i++) yield pair[1]; }
+	toString() { return writeAll(this.#list.pairs); }
 }
 const need = (args, n) => { if (args.length < n) throw new TypeError(`${n} arguments are needed, there are ${args.length}`); };
 Object.defineProperty(URLSearchParams.prototype, Symbol.iterator, { value: URLSearchParams.prototype.entries, writable: true, configurable: true });
@@ -99,8 +93,15 @@ const partsOf = (answer) => {
 const parse = (url, base) => partsOf(call(URL_PARSE, usv(url), base === undefined ? undefined : usv(base)));
 let make = false;
 class URL {
-	#parts;
+	#written;
 	#params = null;
+	#newQuery = null; // changed parameters, which are written only when the URL is read
+	get #parts() {
+		if (this.#newQuery !== null) this.#writeQuery();
+		return this.#written;
+	}
+	set #parts(parts) { this.#written = parts; this.#newQuery = null; }
+	#writeQuery() { this.#parts = call(URL_SET, this.#written[HREF], SEARCH, writeAll(this.#newQuery.pairs)).split('\n'); }
 	constructor(url, base = undefined) {
 		need(arguments, 1);
 		this.#parts = make ? url : parse(url, base);
@@ -147,7 +148,10 @@ class URL {
 	get searchParams() {
 		if (this.#params === null) {
 			this.#params = new URLSearchParams(this.#parts[SEARCH]);
-			connect(this.#params, (query) => { this.#parts = call(URL_SET, this.#parts[HREF], SEARCH, query).split('\n'); });
+			connect(this.#params, (list) => {
+				this.#newQuery = list;
+				if (list.size === 0) this.#writeQuery(); // removing the query can change an opaque path
+			});
 		}
 		return this.#params;
 	}
