@@ -96,7 +96,7 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 	if cfg.Table == nil {
 		const createName = true
 		h.startRotation(func() (string, error) { return files.Disk.Holder(createName) })
-		h.resumeJobs(files)
+		h.pool.Worker.Resume(files.Disk.Projects())
 	}
 	return h, nil
 }
@@ -117,23 +117,6 @@ func (h *Host) newPool() *project.Pool {
 		Local:    h.local,
 		Calls:    h.calls,
 		Opened:   func(store string, needs uint64) { h.rotation.Load().Opened(store, needs) },
-	})
-}
-
-// resumeJobs wakes the worker for each project in files that may have jobs or schedules. It reads their catalog entries in
-// the background, because there may be very many.
-func (h *Host) resumeJobs(files *catalog.Files) {
-	ids := files.Disk.Projects()
-	h.pool.Worker.Go(func(ctx context.Context) {
-		for _, id := range ids {
-			if ctx.Err() != nil {
-				return
-			}
-			// Works means that the project has schedules or jobs. Without an entry, that is unknown.
-			if entry := files.Read(id); entry == nil || entry.Works {
-				h.pool.Worker.Wake(id)
-			}
-		}
 	})
 }
 

@@ -15,17 +15,19 @@ import (
 
 // Worker does the background work of all projects: it runs jobs and schedules, and writes the owners' logs. Each
 // project runs one job at a time, and all jobs together use at most half of the engine's instances. A project whose
-// work is not due yet costs only a timer.
+// work is not due yet costs only an alarm in memory.
 type Worker struct {
 	pool           *Pool
 	ctx            context.Context
 	stop           context.CancelFunc
 	slots          chan struct{} // one slot for each project that is being worked on
+	resuming       chan struct{} // one slot for each project that Resume has woken, until its first round ends
 	running        sync.WaitGroup
 	catalogRetries sync.Map // the projects for which updateCatalogLater has a retry pending
 
-	mu     sync.Mutex // guards alarms and their fields
-	alarms map[wire.ProjectID]*alarm
+	mu         sync.Mutex // guards the fields below, and those of the alarms
+	alarms     map[wire.ProjectID]*alarm
+	clockCheck *time.Timer // the next call of checkClock; nil if no alarm needs one
 }
 
 // alarm is the scheduling state of a project that has work.
@@ -41,12 +43,14 @@ type alarm struct {
 
 func newWorker(pl *Pool) *Worker {
 	ctx, stop := context.WithCancel(context.Background())
+	slots := max(1, pl.Runner.Concurrency()/2)
 	return &Worker{
-		pool:   pl,
-		ctx:    ctx,
-		stop:   stop,
-		slots:  make(chan struct{}, max(1, pl.Runner.Concurrency()/2)),
-		alarms: map[wire.ProjectID]*alarm{},
+		pool:     pl,
+		ctx:      ctx,
+		stop:     stop,
+		slots:    make(chan struct{}, slots),
+		resuming: make(chan struct{}, max(minResuming, slots)),
+		alarms:   map[wire.ProjectID]*alarm{},
 	}
 }
 
@@ -54,6 +58,9 @@ func newWorker(pl *Pool) *Worker {
 func (w *Worker) Close() {
 	w.mu.Lock()
 	w.stop()
+	if w.clockCheck != nil {
+		w.clockCheck.Stop()
+	}
 	for _, a := range w.alarms {
 		if a.timer != nil {
 			a.timer.Stop()
@@ -73,11 +80,14 @@ func (w *Worker) Go(f func(context.Context)) {
 }
 
 // Wake makes the worker look for work in a project soon.
-func (w *Worker) Wake(id wire.ProjectID) {
+func (w *Worker) Wake(id wire.ProjectID) { w.startRound(id, func() {}) }
+
+// startRound implements Wake. It reports whether it has started a goroutine, which calls afterRound after each round.
+func (w *Worker) startRound(id wire.ProjectID, afterRound func()) (started bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.ctx.Err() != nil {
-		return
+		return false
 	}
 	a := cmp.Or(w.alarms[id], &alarm{})
 	w.alarms[id] = a
@@ -86,18 +96,20 @@ func (w *Worker) Wake(id wire.ProjectID) {
 	}
 	if a.active {
 		a.wokenAgain = true
-		return
+		return false
 	}
 	a.wokenAgain = false
 	a.active = true
-	w.running.Go(func() { w.workUntilIdle(id, a) })
+	w.running.Go(func() { w.workUntilIdle(id, a, afterRound) })
+	return true
 }
 
 // workUntilIdle does a round of work on a project, and repeats that as long as the project is woken again meanwhile.
-func (w *Worker) workUntilIdle(id wire.ProjectID, a *alarm) {
+func (w *Worker) workUntilIdle(id wire.ProjectID, a *alarm, afterRound func()) {
 	for {
 		roundStart := w.pool.clock()
 		due, stuck := w.workOnce(id)
+		afterRound()
 		if stuck {
 			a.backoff = min(max(2*a.backoff, RetryAfter), maxRetryDelay) // double the delay, within these bounds
 			due = w.pool.clock().Add(a.backoff)
@@ -130,26 +142,60 @@ func (w *Worker) scheduleNext(id wire.ProjectID, a *alarm, roundStart, due time.
 	a.active = false
 	a.roundStart = roundStart
 	a.due = due
-	w.setTimer(id, a)
+	w.setTimer(id, a, w.pool.clock())
 	return false
 }
 
-// setTimer arranges for the project to be woken at a.due. The host's clock can be changed, so the timer checks the clock at
-// least once a minute. It also wakes the project if the clock was turned back to before a.roundStart. The caller holds w.mu.
-func (w *Worker) setTimer(id wire.ProjectID, a *alarm) {
-	delay := min(max(0, a.due.Sub(w.pool.clock())), time.Minute)
+// clockCheckInterval is how soon the worker notices that the host's clock was changed.
+const clockCheckInterval = time.Minute
+
+// timeLeft returns how long the project may still sleep. That is zero if the clock was turned back to before a.roundStart.
+func (a *alarm) timeLeft(now time.Time) time.Duration {
+	if now.Before(a.roundStart) {
+		return 0
+	}
+	return max(0, a.due.Sub(now))
+}
+
+// setTimer arranges for the project to be woken at a.due. The host's clock can be changed, so only an alarm that is due soon
+// gets its own timer. All others share the timer of checkClock. The caller holds w.mu.
+func (w *Worker) setTimer(id wire.ProjectID, a *alarm, now time.Time) {
+	delay := a.timeLeft(now)
+	if delay > clockCheckInterval {
+		a.timer = nil
+		if w.clockCheck == nil {
+			w.clockCheck = time.AfterFunc(clockCheckInterval, w.checkClock)
+		}
+		return
+	}
 	a.timer = time.AfterFunc(delay, func() {
 		w.mu.Lock()
 		now := w.pool.clock()
-		tooEarly := !a.active && now.Before(a.due) && !now.Before(a.roundStart)
+		tooEarly := !a.active && a.timeLeft(now) > 0
 		if tooEarly && w.ctx.Err() == nil {
-			w.setTimer(id, a)
+			w.setTimer(id, a, now)
 		}
 		w.mu.Unlock()
 		if !tooEarly {
 			w.Wake(id)
 		}
 	})
+}
+
+// checkClock gives timers to the alarms that have come near.
+func (w *Worker) checkClock() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.clockCheck = nil
+	if w.ctx.Err() != nil {
+		return
+	}
+	now := w.pool.clock()
+	for id, a := range w.alarms {
+		if !a.active && a.timer == nil {
+			w.setTimer(id, a, now)
+		}
+	}
 }
 
 // workOnce waits for a slot, and calls doDueWork for the project.

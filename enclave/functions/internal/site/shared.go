@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -93,10 +95,10 @@ func Join(ctx context.Context, cfg Config) (*Shared, error) {
 	return s, nil
 }
 
-// Start sends heartbeats until Close or Stop. It calls wake for each project that has background work and is assigned to
-// this host.
-func (s *Shared) Start(wake func(wire.ProjectID)) {
-	s.work.start(wake)
+// Start sends heartbeats until Close or Stop. It passes the projects that have background work to resume, when they are
+// assigned to this host or their work may have changed. That function must not block.
+func (s *Shared) Start(resume func([]wire.ProjectID)) {
+	s.work.start(resume)
 	s.members.announceSelf()
 	s.members.runInBackground(func(ctx context.Context) {
 		ticks := time.NewTicker(Pulse)
@@ -341,27 +343,28 @@ func (s *Shared) Leave(ctx context.Context) {
 // workShare tracks which of the projects with background work are assigned to this host.
 type workShare struct {
 	mu        sync.Mutex
-	wake      func(wire.ProjectID)                // nil before start
+	resume    func([]wire.ProjectID)              // nil before start
 	all, mine [catalog.WorkParts]catalog.WorkPart // by partition: the whole work index, and the projects assigned to this host
 }
 
-func (w *workShare) start(wake func(wire.ProjectID)) {
+func (w *workShare) start(resume func([]wire.ProjectID)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.wake = wake
+	w.resume = resume
+	var ids []wire.ProjectID
 	for _, part := range w.mine {
-		for id := range part {
-			wake(id)
-		}
+		ids = slices.AppendSeq(ids, maps.Keys(part))
 	}
+	resume(ids)
 }
 
 // update recomputes the assignment for the partitions in parts, which are those that have changed, or for all partitions if
-// the set of hosts has changed. It wakes the projects that are newly assigned to this host, or have a new deployment. After a
-// host has left, it wakes all assigned projects, because any of them may have jobs of that host.
+// the set of hosts has changed. It resumes the projects that are newly assigned to this host, or have a new deployment. After a
+// host has left, it resumes all assigned projects, because any of them may have jobs of that host.
 func (w *workShare) update(parts map[int]catalog.WorkPart, hostsChanged, hostLeft bool, owns func(wire.ProjectID) bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	var ids []wire.ProjectID
 	for n := range catalog.WorkParts {
 		if part, partChanged := parts[n]; partChanged {
 			w.all[n] = part
@@ -377,9 +380,12 @@ func (w *workShare) update(parts map[int]catalog.WorkPart, hostsChanged, hostLef
 			w.mine[n][id] = sequence
 			previousSequence, wasMine := before[id]
 			isNew := !wasMine || previousSequence != sequence
-			if w.wake != nil && (hostLeft || isNew) {
-				w.wake(id)
+			if hostLeft || isNew {
+				ids = append(ids, id)
 			}
 		}
+	}
+	if w.resume != nil && len(ids) > 0 {
+		w.resume(ids)
 	}
 }
