@@ -48,7 +48,7 @@ export class CallError extends Error {
 		const hadNoEffect = finalCodes.includes(code) && !fetched && !inconclusive;
 		this.outcome = hadNoEffect ? 'not_happened' : 'unknown';
 		if (/\bbundle:\d/.test(functionStack)) {
-			this.hint = "bundle:LINE:COLUMN is a position in the deployed code; in the project's folder, 'claviger fn call' and 'claviger fn logs' show source lines";
+			this.hint = "bundle:LINE:COLUMN is a position in the deployed code; for source lines, pipe this error into 'claviger fn trace' in the project's folder";
 		}
 	}
 

@@ -42,7 +42,7 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	const back = await honest.call<{ password: string }>('get', token, 'long');
 	check('a long value', back.password === long, back.password.length);
 	await refused('an exception', (e) => e instanceof CallError && e.code === 'script_error' && e.message.includes('wrong token') && e.functionStack.includes('bundle:'), honest.call('list', 'another token'));
-	await refused('a hint at the source lines', (e) => e instanceof CallError && e.hint?.includes('claviger fn call') === true, honest.call('list', 'another token'));
+	await refused('a hint at the source lines', (e) => e instanceof CallError && e.hint?.includes('claviger fn trace') === true, honest.call('list', 'another token'));
 	const wrongOptions: [string, unknown][] = [
 		['key', new Uint8Array(65)], ['cluster', { cluster_id: cluster }],
 		['deployment', JSON.stringify(deployment)], ['deployment', new Uint8Array(9)], ['deployment', undefined],

@@ -30,7 +30,7 @@ func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("fn", "Create, test, deploy and call confidential functions",
 		fnInitCommand(s), fnBuildCommand(s), fnTestCommand(s), fnHashCommand(s), fnDeployCommand(s), fnMoveCommand(s),
 		fnCallCommand(s), fnFetchCommand(s), fnProxyCommand(s), fnResultCommand(s),
-		fnKeyCommand(s), fnSecretCommand(s), fnListCommand(s), fnLogsCommand(s), fnDeleteCommand(s))
+		fnKeyCommand(s), fnSecretCommand(s), fnListCommand(s), fnLogsCommand(s), fnTraceCommand(s), fnDeleteCommand(s))
 }
 
 // The files of a project directory.
