@@ -41,8 +41,8 @@ func (f *fnFlags) printWithSourcePositions(s *cli.Streams, file string) error {
 	}
 	trace := f.findSourceMap(s, deployed.Code)
 	if trace == nil {
-		return fmt.Errorf("the project has no source map for the deployed code %.12s: check out the deployed sources and run 'claviger fn build%s'\n"+
-			"If the project is one file that needs no build, the positions already refer to that file", deployed.Code, f.repeatFlags())
+		return fmt.Errorf("the project has no source map for the deployed code: check out the deployed sources and run 'claviger fn build%s'\n"+
+			"If the project is one file that needs no build, the positions already refer to that file", f.repeatFlags())
 	}
 	raw, err := s.ReadFile(file, maxTraceInput)
 	if err != nil {
