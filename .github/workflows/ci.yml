@@ -19,7 +19,7 @@ jobs:
     outputs:
       jobs: ${{ steps.select.outputs.jobs }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
         with:
           persist-credentials: false
       - id: select
@@ -50,20 +50,20 @@ jobs:
       GOTOOLCHAIN: auto # deploy/release names its compiler
       RELEASE_TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
         with:
           fetch-depth: 0 # tests build earlier releases
           persist-credentials: false
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@49933ea5288caeca8642d1e84afbd3f7d6820020 # v4.4.0
         with:
           node-version: 22
-      - uses: mamba-org/setup-micromamba@v2 # for Vault, Rust, OpenTofu and the linters
+      - uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7, for Vault, Rust, OpenTofu and the linters
         with:
           micromamba-version: 2.9.0-0
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
           generate-run-shell: false
-      - uses: actions/cache@v4
+      - uses: actions/cache@0057852bfaa89a56745cba8c7296529d2fc39830 # v4.3.0
         if: matrix.job != 'release downloads' # published files must not depend on a cache
         with:
           path: |
@@ -78,7 +78,7 @@ jobs:
       - run: echo ".ci/$JOB" | xargs bash
         env:
           JOB: ${{ matrix.job }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         if: matrix.job == 'release downloads' && github.ref_type == 'tag'
         with:
           name: downloads
@@ -95,11 +95,11 @@ jobs:
       id-token: write # GitHub signs that this workflow has made the files
       attestations: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
         with:
           name: downloads
           path: downloads
-      - uses: actions/attest-build-provenance@v2
+      - uses: actions/attest-build-provenance@e8998f949152b193b063cb0ec769d69d929409be # v2.4.0
         with:
           subject-path: downloads/*
       - run: gh release create "$GITHUB_REF_NAME" downloads/* --verify-tag --notes 'CHANGELOG.md has the changes, and deploy/README.md explains the files.'
