@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// releases are the folders in data/, in the order in which they were recorded, and the commits that made them.
+// releases are the recordings in data/, in the order in which they were recorded, and the commits that made them.
 func (c *checker) releases() (names, commits []string, err error) {
 	lines, err := readLines(filepath.Join(c.here, "data", "releases.txt"))
 	for _, l := range lines {
@@ -28,7 +28,7 @@ func (c *checker) newestData(name string) (string, error) {
 	if err != nil || len(all) == 0 {
 		return "", fmt.Errorf("no release is recorded: %w", err)
 	}
-	return filepath.Join(c.here, "data", all[len(all)-1], name), nil
+	return filepath.Join(c.recordingDir(all[len(all)-1]), name), nil
 }
 
 // partsOfData open what every release has stored, and run its programs beside the new ones.
@@ -61,7 +61,7 @@ func (c *checker) compareAnswers() {
 }
 
 func (c *checker) checkRelease(release string, newest bool) {
-	dir := filepath.Join(c.here, "data", release)
+	dir := c.recordingDir(release)
 	item := func(what string, check func() []string) {
 		if name := "data " + release + " " + what; c.wants(name) {
 			c.item(name, check)

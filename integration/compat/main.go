@@ -86,6 +86,9 @@ func run(ctx context.Context, root, here, tmp, record string, only *regexp.Regex
 	if err := c.readAccepted(); err != nil {
 		return 0, err
 	}
+	if err := c.unpackRecordings(); err != nil {
+		return 0, err
+	}
 	c.only = only
 	if record != "" && only != nil {
 		return 0, c.recordMissing(record)

@@ -24,8 +24,8 @@ func (c *checker) record(release string) error {
 	if !releaseName.MatchString(release) {
 		return fmt.Errorf("-record %q: use 1 to 41 of a-z, 0-9, '.' and '-'", release)
 	}
-	dir := filepath.Join(c.here, "data", release)
-	if _, err := os.Stat(dir); err == nil {
+	dir := c.recordingDir(release)
+	if c.isRecorded(release) {
 		return fmt.Errorf("%s is recorded already", release)
 	}
 	if c.postgres == "" {
@@ -47,7 +47,7 @@ func (c *checker) record(release string) error {
 	if err := c.recordMemory(dir); err != nil {
 		return err
 	}
-	if err := c.noLocalPaths(dir); err != nil {
+	if err := c.saveRecording(release); err != nil {
 		return err
 	}
 	commit, err := c.output(c.root, nil, "git", "rev-parse", "HEAD")
@@ -60,7 +60,7 @@ func (c *checker) record(release string) error {
 		return err
 	}
 	all = append(all, release+" "+strings.TrimSpace(string(commit)))
-	if err := os.WriteFile(list, []byte("# Folders beside this file and their commits, oldest release first.\n"+strings.Join(all, "\n")+"\n"), 0o644); err != nil {
+	if err := os.WriteFile(list, []byte("# Recordings beside this file and their commits, oldest release first.\n"+strings.Join(all, "\n")+"\n"), 0o644); err != nil {
 		return err
 	}
 	// What commands and servers answer is what they answer to the check itself.
@@ -170,8 +170,10 @@ func (c *checker) recordMissing(release string) error {
 	if breaks := c.build(); len(breaks) > 0 {
 		return errors.New(breaks[0])
 	}
-	dir := filepath.Join(c.here, "data", release)
-	return errors.Join(c.recordClusters(dir), c.noLocalPaths(dir))
+	if err := c.recordClusters(c.recordingDir(release)); err != nil {
+		return err
+	}
+	return c.saveRecording(release)
 }
 
 // recordMemory keeps the file in which an operator's key remembers what it has signed: recovering one cluster writes it, and
