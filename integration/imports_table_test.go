@@ -91,6 +91,7 @@ var importTable = map[string]rule{
 	"internal/threads/threadstest":   {},
 	"internal/buildinfo":             {pure: true},
 	"internal/httpserver":            {},
+	"internal/testing/evidence":      {},
 	"internal/testing/testtier":      {},
 	"internal/testing/testtier/tier": {may: []string{"internal/testing/testtier"}},
 	"internal/testing/podtest":       {may: []string{"enclave"}},
