@@ -1,4 +1,4 @@
-// Package integration holds the tests that look at the project as a whole: the import rules of the house, the
+// Package integration holds the tests that look at the project as a whole: the rules for imports, the
 // simulated cluster, the faults it must survive, and the reference vectors run through the command line.
 //
 // Process chaos (TestProcessChaos) starts real clavigerd-sim processes, each in a network namespace on a switch of the test's

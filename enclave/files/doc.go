@@ -46,5 +46,5 @@
 //   - Only one process at a time can use a file system. On hosts that share a Map, the second one gets [ErrTaken].
 //   - [FS.WriteFile] replaces a file instead of writing into it. [FS.RemoveAll] removes a tree atomically.
 //
-// DESIGN.md in the parent directory describes the storage format and the reasons for it.
+// DESIGN.md beside this file describes the storage format and the reasons for it.
 package files

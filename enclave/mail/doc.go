@@ -37,7 +37,7 @@
 // that is replayed, missing or out of order. The receiver stores the Order's state. The receiver can also store a
 // [ReturnAddress], and the sender its [Answers], until there is an answer.
 //
-// Each key belongs to a [Suite]: X25519, P-256, or ML-KEM-768 with X25519. DESIGN.md in the parent directory describes the
+// Each key belongs to a [Suite]: X25519, P-256, or ML-KEM-768 with X25519. DESIGN.md beside this file describes the
 // format, and testdata/v2.json has test vectors.
 //
 // # Requests

@@ -10,7 +10,7 @@ import (
 )
 
 // TestNobodyWaitsForABootThatIsNoMember: until it serves, a boot's addresses send everybody away, instead of letting them wait
-// in the kernel's queue. A leader that came back at once used to be redirected to itself and waited there for ten seconds.
+// in the kernel's queue. Otherwise a leader that restarts quickly would be redirected to itself, and wait there for ten seconds.
 func TestNobodyWaitsForABootThatIsNoMember(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)

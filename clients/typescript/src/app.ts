@@ -1,5 +1,5 @@
 // The client for apps. It sends messages to the mailbox in the app's enclave, and polls that mailbox for posts, which are the messages
-// from the app to this client. enclave/DESIGN.md describes the protocol, and the Go package enclave/mailbox/wire defines its fields.
+// from the app to this client. enclave/mailbox/DESIGN.md describes the protocol, and the Go package enclave/mailbox/wire defines its fields.
 
 import { unlessAborted } from './abort.js';
 import type { Claims } from './attest/claims.js';

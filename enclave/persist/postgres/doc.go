@@ -22,7 +22,7 @@
 //
 // # Further reading
 //
-// enclave/DESIGN.md describes the tables and the reasons for them. docs/reference/configuration.md explains how to set up
+// DESIGN.md describes the tables and the reasons for them. docs/reference/configuration.md explains how to set up
 // the database. The package connects with pgx, whose URL parameters and environment variables apply, including those for
 // TLS.
 package postgres
