@@ -80,6 +80,7 @@ var flows = []flow{
 	{"outgoing traffic", "web", "host", "", "192.0.2.1:7", true},
 	{"a published port, from its own container", "web", "web", "", "192.0.2.2:5000", true},
 	{"a published port, from another network", "other", "web", "", "192.0.2.2:5000", true},
+	{"a published port, at host-gateway", "other", "web", "", "172.17.2.1:5000", true},
 	{"the number of a published port, on another machine", "other", "host", "", "192.0.2.1:5000", true},
 	{"a container, from the guest", "guest", "db", "", "172.17.1.3:7", true},
 	{"a route to the bridge", "host", "web", "", "172.17.0.2:7", false},
@@ -148,6 +149,9 @@ func TestNetworkIsolation(t *testing.T) {
 	for _, f := range flows {
 		f.check(t, namespaces, f.allowed)
 	}
+	// DHCP can give the guest a container's address. Packets for that container must not go to the one that publishes their port.
+	shell(t, "ip address add 172.17.2.9/32 dev uplink")
+	flow{name: "a container's address that the guest has too", from: "other", to: "web", address: "172.17.2.9:5000"}.check(t, namespaces, false)
 	// Without the rules every refused packet arrives, so it is the firewall that stopped it.
 	shell(t, "nft delete table inet claviger")
 	for _, f := range flows {
