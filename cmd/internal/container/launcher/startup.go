@@ -53,7 +53,8 @@ func awaitServices(ctx context.Context, app *container.Application, meets func(s
 		var pending []string
 		for _, s := range app.Services {
 			works := meets(s.Name, container.Running) && (s.HealthCheck == nil || meets(s.Name, container.Healthy))
-			if !works && !meets(s.Name, container.Completed) {
+			isDone := s.Restart != container.RestartAlways && meets(s.Name, container.Completed)
+			if !works && !isDone {
 				pending = append(pending, s.Name)
 			}
 		}

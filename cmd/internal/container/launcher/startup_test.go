@@ -3,6 +3,7 @@
 package launcher
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -31,6 +32,22 @@ func TestServicesAreUpOnlyWhenHealthyAndSteady(t *testing.T) {
 		var got []string
 		awaitServices(t.Context(), app, meets, func(message string) { got = append(got, fmt.Sprint(time.Since(began), " ", message)) })
 		want := []string{"1m0s these services are not up yet: db, web", "2m0s these services are not up yet: web", "5m5s all services are up"}
+		if !slices.Equal(got, want) {
+			t.Errorf("reports = %q, want %q", got, want)
+		}
+	})
+}
+
+// A server that moves to the background, or prints only its usage, exits with code 0 at each start.
+func TestServiceThatKeepsExitingIsNotUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		app := &container.Application{Services: []container.Service{{Name: "web", Restart: container.RestartAlways}}}
+		meets := func(_ string, condition container.Condition) bool { return condition == container.Completed }
+		var got []string
+		awaitServices(ctx, app, meets, func(message string) { got = append(got, message) })
+		want := []string{"these services are not up yet: web"}
 		if !slices.Equal(got, want) {
 			t.Errorf("reports = %q, want %q", got, want)
 		}
