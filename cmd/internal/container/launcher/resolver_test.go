@@ -15,8 +15,9 @@ import (
 // outsideZone is what the host's name server claims.
 func outsideZone() zone {
 	z := zone{}
-	for _, name := range []string{"outside.example", "db", "apart"} {
+	for _, name := range []string{"outside.example", "both.example", "db", "apart"} {
 		z.add(name, dnsmessage.TypeA, &dnsmessage.AResource{A: [4]byte{192, 0, 2, 9}})
+		z.add(name, dnsmessage.TypeTXT, &dnsmessage.TXTResource{TXT: []string{"public"}})
 	}
 	return z
 }
@@ -57,6 +58,8 @@ func describeResponse(t *testing.T, response []byte) string {
 		switch body := record.Body.(type) {
 		case *dnsmessage.AResource:
 			text += fmt.Sprint(" ", net.IP(body.A[:]))
+		case *dnsmessage.TXTResource:
+			text += " " + body.TXT[0]
 		case *dnsmessage.PTRResource:
 			text += " " + body.PTR.String()
 		}
@@ -85,6 +88,9 @@ func TestResolverForwardsNoServiceName(t *testing.T) {
 			{"dB.", dnsmessage.TypeA, "RCodeSuccess 172.17.0.3"},
 			{"db.", dnsmessage.TypeAAAA, "RCodeSuccess"},
 			{"both.example.", dnsmessage.TypeA, "RCodeSuccess 172.17.0.2 172.17.0.3"},
+			{"both.example.", dnsmessage.TypeALL, "RCodeSuccess 172.17.0.2 172.17.0.3"},
+			{"both.example.", dnsmessage.TypeTXT, "RCodeSuccess public"},
+			{"db.", dnsmessage.TypeTXT, "RCodeSuccess"},
 			{"3.0.17.172.in-addr.arpa.", dnsmessage.TypePTR, "RCodeSuccess db."},
 			{"apart.", dnsmessage.TypeA, "RCodeNameError"},
 			{"outside.example.", dnsmessage.TypeA, "RCodeSuccess 192.0.2.9"},

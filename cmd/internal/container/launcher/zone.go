@@ -11,10 +11,13 @@ import (
 	"github.com/claviger/claviger/cmd/internal/container"
 )
 
-const recordTTL = 600 // seconds, as with Docker
+const (
+	recordTTL = 600                  // seconds, as with Docker
+	typeCAA   = dnsmessage.Type(257) // RFC 8659
+)
 
-// zone has the DNS records that one service sees, by their fully qualified names in lower case. Queries for these names never leave
-// the guest, because the host would choose the answer. A name without records does not exist for this service.
+// zone has the DNS records that one service sees, by their fully qualified names in lower case. Queries for their addresses never
+// leave the guest, because the host would choose the answer. A name without records does not exist for this service.
 type zone map[string][]dnsmessage.Resource
 
 func newZone(app *container.Application, s *container.Service) (zone, error) {
@@ -43,7 +46,7 @@ func (z zone) add(name string, kind dnsmessage.Type, body dnsmessage.ResourceBod
 	z[qualify(name)] = append(z[qualify(name)], dnsmessage.Resource{Header: header, Body: body})
 }
 
-// answer returns the response to a query, or nil if the query is malformed. If the name is not in the zone, isForeign is set, and
+// answer returns the response to a query, or nil if the query is malformed. If the query is not for the zone, isForeign is set, and
 // the response is the failure to send if no other server answers.
 func (z zone) answer(query []byte, maxSize int) (response []byte, isForeign bool) {
 	header, question, valid := parseQuery(query)
@@ -55,17 +58,18 @@ func (z zone) answer(query []byte, maxSize int) (response []byte, isForeign bool
 		Questions: []dnsmessage.Question{question},
 	}
 	records, known := z[qualify(question.Name.String())]
-	if !known {
-		message.RCode = dnsmessage.RCodeServerFailure
-	} else if len(records) == 0 {
-		message.RCode = dnsmessage.RCodeNameError
-	}
 	// Another type gets an empty answer. If AAAA got an error, nginx and musl would also discard the IPv4 address.
 	for _, record := range records {
 		if question.Type == record.Header.Type || question.Type == dnsmessage.TypeALL {
 			record.Header.Name = question.Name
 			message.Answers = append(message.Answers, record)
 		}
+	}
+	isForeign = !known || (len(message.Answers) == 0 && asksAboutDomain(question))
+	if isForeign {
+		message.RCode = dnsmessage.RCodeServerFailure
+	} else if len(records) == 0 {
+		message.RCode = dnsmessage.RCodeNameError
 	}
 	response, err := message.Pack()
 	if len(response) > maxSize {
@@ -76,7 +80,17 @@ func (z zone) answer(query []byte, maxSize int) (response []byte, isForeign bool
 	if err != nil {
 		return nil, false
 	}
-	return response, !known
+	return response, isForeign
+}
+
+// asksAboutDomain reports whether a question is for the public records of a domain. A mail server or an ACME client needs them even if
+// that domain is its own host name or alias.
+func asksAboutDomain(question dnsmessage.Question) bool {
+	switch question.Type {
+	case dnsmessage.TypeTXT, dnsmessage.TypeSOA, dnsmessage.TypeNS, typeCAA:
+		return strings.Count(question.Name.String(), ".") > 1
+	}
+	return false
 }
 
 // parseQuery accepts a standard query with exactly one question (RFC 9619).
