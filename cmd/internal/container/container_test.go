@@ -77,6 +77,17 @@ func TestGeneratedFiles(t *testing.T) {
 	}
 }
 
+func TestMountedSecretOverridesNoVariable(t *testing.T) {
+	app := example()
+	app.Services[0].Files[0].Secret = "env.TOKEN"
+	app.Services[1].Args = []Text{{{Variable: "web.MODE", Operator: "-", Operand: Text{{Variable: "MODE"}}}}}
+	got := app.OverridableVariables()
+	want := []string{"MODE", "web.MODE"}
+	if !slices.Equal(got, want) {
+		t.Errorf("db mounts env.TOKEN, and web uses TOKEN: secrets may override %q, want %q", got, want)
+	}
+}
+
 func TestCredentialsDropInExtendsTheUnit(t *testing.T) {
 	unit, err := os.ReadFile("../../../deploy/systemd/guest/claviger-credentials.service")
 	must(t, err)

@@ -80,6 +80,7 @@ func (a *Application) generateFiles(dev bool) (map[string]string, error) {
 	}
 	if len(a.Secrets()) > 0 {
 		files[unitsDir+"claviger-credentials.service.d/containers.conf"] = a.credentialsDropIn()
+		files[overridableFile] = strings.Join(a.OverridableVariables(), "\n") + "\n"
 	}
 	if a.servesLogs() {
 		files[unitsDir+logsUnitName] = logsUnit

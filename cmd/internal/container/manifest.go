@@ -23,6 +23,8 @@ const (
 	VolumesDir = "/srv/volumes"
 	// FirewallFile contains the rules for nft.
 	FirewallFile = "/usr/lib/claviger/containers/firewall.nft"
+	// overridableFile lists the variables that a secret env.NAME may replace, one on each line.
+	overridableFile = "/usr/lib/claviger/containers/overridable-variables"
 	// AgentDir is where an agent keeps the certificate for the services with TLS.
 	AgentDir = "/run/claviger-container-tls"
 )
@@ -260,7 +262,10 @@ func (s *Service) Secrets() []string {
 }
 
 // HasVariables reports whether the service refers to a secret variable.
-func (s *Service) HasVariables() bool {
+func (s *Service) HasVariables() bool { return slices.ContainsFunc(s.texts(), Text.HasVariables) }
+
+// texts returns all settings of the service that may refer to secret variables.
+func (s *Service) texts() []Text {
 	texts := slices.Clone(s.Args)
 	for _, v := range s.Env {
 		texts = append(texts, v.Value)
@@ -271,7 +276,20 @@ func (s *Service) HasVariables() bool {
 	if s.HealthCheck != nil {
 		texts = append(texts, s.HealthCheck.Args...)
 	}
-	return slices.ContainsFunc(texts, Text.HasVariables)
+	return texts
+}
+
+// OverridableVariables returns the sorted names of the variables that a secret env.NAME replaces. A secret that a service mounts as a
+// file replaces none, because other services would then receive it.
+func (a *Application) OverridableVariables() []string {
+	var names []string
+	for _, s := range a.Services {
+		for _, text := range s.texts() {
+			names = text.appendVariables(names)
+		}
+	}
+	mounted := a.Secrets()
+	return slices.DeleteFunc(sortedSet(names), func(name string) bool { return slices.Contains(mounted, VariablesSecret+"."+name) })
 }
 
 // GracePeriod returns how long the service may take to stop before it is killed.

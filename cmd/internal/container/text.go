@@ -32,6 +32,16 @@ func (t Text) HasVariables() bool {
 	return slices.ContainsFunc(t, func(p Part) bool { return p.Variable != "" })
 }
 
+// appendVariables appends the names of the variables that the text refers to, including those in defaults.
+func (t Text) appendVariables(names []string) []string {
+	for _, part := range t {
+		if part.Variable != "" {
+			names = part.Operand.appendVariables(append(names, part.Variable))
+		}
+	}
+	return names
+}
+
 // Expand returns the text with the values of its variables. A value is never expanded again, and never appears in an error.
 func (t Text) Expand(variables map[string]string) (string, error) {
 	var expanded strings.Builder

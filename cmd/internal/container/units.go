@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"path"
-	"slices"
 	"strings"
 	"time"
 )
@@ -90,8 +89,8 @@ func (a *Application) credentialsDropIn() string {
 	command := "claviger credentials --require-policy --timeout 15m $OPTIONS"
 	for _, secret := range a.Secrets() {
 		command += " --secret " + secret + "=" + a.CredentialID(secret)
-		if secret == VariablesSecret && slices.ContainsFunc(a.Services, func(s Service) bool { return s.HasVariables() }) {
-			command += ",merge"
+		if secret == VariablesSecret {
+			command += ",merge=" + overridableFile
 		}
 	}
 	return "[Service]\nExecStart=\nExecStart=" + command + "\n"

@@ -18,16 +18,16 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// secretSpec describes a stored secret for a program. Its syntax is NAME=DESTINATION[,field=FIELD|,merge].
+// secretSpec describes a stored secret for a program. Its syntax is NAME=DESTINATION[,field=FIELD|,merge=LIST].
 type secretSpec struct {
 	name        string
 	destination string // a file name, an environment variable or a credential ID
 	field       string // if empty, the whole value, which is JSON for a secret with fields
-	merge       bool   // see fetchMergedSecret
+	mergeList   string // a file with names of fields; see fetchMergedSecret
 }
 
 const secretHelp = "NAME omits the team and policy; ',field=NAME' selects one field of a .env file; " +
-	"for a file, ',merge' lets each secret NAME.FIELD replace that field; may be repeated"
+	"for a file, ',merge=LIST' lets a secret NAME.FIELD replace each field that the file LIST names; may be repeated"
 
 // variableName matches the name of an environment variable. It allows dots and hyphens, which .env files and Java settings use.
 var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]{0,255}$`)
@@ -46,6 +46,7 @@ func parseSecrets(flag string, values []string, asVariables bool) (all []secretS
 		name, destination, hasDestination := strings.Cut(target, "=")
 		field, isField := strings.CutPrefix(setting, "field=")
 		fields, isList := strings.CutPrefix(setting, "fields=")
+		mergeList, isMerge := strings.CutPrefix(setting, "merge=")
 		if err := api.CheckSecretName(name); err != nil {
 			return nil, cli.Usagef("%s %q: %w", flag, value, err)
 		}
@@ -60,10 +61,10 @@ func parseSecrets(flag string, values []string, asVariables bool) (all []secretS
 			return nil, cli.Usagef("%s %q: name the variables, as in %s=PASSWORD or %s,fields=DB_USER,DB_PASSWORD", flag, value, name, name)
 		case destination == "":
 			return nil, cli.Usagef("%s %q: the destination is missing; add it, as in %s=password", flag, value, name)
-		case setting == "merge" && !asVariables:
-			all = append(all, secretSpec{name: name, destination: destination, merge: true})
+		case isMerge && mergeList != "" && !asVariables:
+			all = append(all, secretSpec{name: name, destination: destination, mergeList: mergeList})
 		case hasSetting && !isSingleField:
-			return nil, cli.Usagef("%s %q: the only setting of a secret is field=NAME, or merge for a file; a program always gets the newest version", flag, value)
+			return nil, cli.Usagef("%s %q: the only setting of a secret is field=NAME, or merge=LIST for a file; a program always gets the newest version", flag, value)
 		default:
 			all = append(all, secretSpec{name: name, destination: destination, field: field})
 		}
@@ -133,8 +134,8 @@ func (sess *session) fetchSecret(ctx context.Context, name string) (s *client.Se
 
 // fetchSecretValue reads a secret, and returns the part that spec selects.
 func (sess *session) fetchSecretValue(ctx context.Context, spec secretSpec) ([]byte, error) {
-	if spec.merge {
-		return sess.fetchMergedSecret(ctx, spec.name)
+	if spec.mergeList != "" {
+		return sess.fetchMergedSecret(ctx, spec.name, spec.mergeList)
 	}
 	s, err := sess.fetchSecret(ctx, spec.name)
 	if err != nil {
@@ -149,7 +150,7 @@ func (sess *session) fetchSecretValue(ctx context.Context, spec secretSpec) ([]b
 func (sess *session) fillSecrets(ctx context.Context, d *delivery, files, variables []secretSpec) (err error) {
 	fetched := map[string]*client.Secret{}
 	for _, spec := range slices.Concat(files, variables) {
-		if spec.merge || fetched[spec.name] != nil {
+		if spec.mergeList != "" || fetched[spec.name] != nil {
 			continue
 		}
 		fetched[spec.name], err = sess.fetchSecret(ctx, spec.name)
@@ -160,8 +161,8 @@ func (sess *session) fillSecrets(ctx context.Context, d *delivery, files, variab
 	}
 	for _, spec := range files {
 		var value []byte
-		if spec.merge {
-			value, err = sess.fetchMergedSecret(ctx, spec.name)
+		if spec.mergeList != "" {
+			value, err = sess.fetchMergedSecret(ctx, spec.name, spec.mergeList)
 		} else {
 			value, err = spec.extractValue(fetched[spec.name])
 		}

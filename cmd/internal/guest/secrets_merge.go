@@ -10,27 +10,30 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/kds/api"
 )
 
+const maxMergeList = 16 << 20
+
 // fetchMergedSecret reads a secret with fields, in which each plain secret NAME.FIELD adds or replaces one field. No person can read
 // a secret, so this is the only way to change one field without knowing the others.
-func (sess *session) fetchMergedSecret(ctx context.Context, name string) ([]byte, error) {
-	var list api.SecretList
-	err := sess.withTimeout(ctx, func(ctx context.Context) (err error) {
-		list, err = sess.client.Secrets(ctx, api.SecretListRequest{Constraint: sess.policy})
-		return err
-	})
+//
+// Only the fields that listFile names are merged, so an unrelated secret such as env.gpg is never read. The names are in a file because
+// those of a large Compose project would not fit into an argument.
+func (sess *session) fetchMergedSecret(ctx context.Context, name, listFile string) ([]byte, error) {
+	listed, err := durable.Read(listFile, maxMergeList)
 	if err != nil {
-		return nil, fmt.Errorf("secret %s: %w", name, err)
+		return nil, fmt.Errorf("secret %s: the list of fields to merge: %w", name, err)
 	}
-	if list.Unconfirmed { // the list may lack a secret that the approvers restore before the following reads
-		return nil, fmt.Errorf("secret %s: a recovery has lost entries, perhaps a change of a secret; ask the approvers to run 'claviger repair'", name)
+	isListed := map[string]bool{}
+	for field := range strings.FieldsSeq(strings.TrimPrefix(string(listed), "\ufeff")) {
+		isListed[name+"."+field] = true
 	}
-	hasBase := slices.ContainsFunc(list.Secrets, func(info api.SecretInfo) bool { return info.Name == name && !info.Deleted })
-	singles := slices.DeleteFunc(list.Secrets, func(info api.SecretInfo) bool {
-		return !strings.HasPrefix(info.Name, name+".") || info.Format != api.SecretBytes
-	})
+	hasBase, singles, err := sess.findMergedSecrets(ctx, name, isListed)
+	if err != nil {
+		return nil, err
+	}
 	if len(singles) == 0 {
 		return sess.fetchSecretValue(ctx, secretSpec{name: name})
 	}
@@ -48,6 +51,26 @@ func (sess *session) fetchMergedSecret(ctx context.Context, name string) ([]byte
 		}
 	}
 	return json.Marshal(fields)
+}
+
+// findMergedSecrets reports whether the named secret exists, and returns the listed secrets that have a plain value.
+func (sess *session) findMergedSecrets(ctx context.Context, name string, isListed map[string]bool) (hasBase bool, singles []api.SecretInfo, err error) {
+	var list api.SecretList
+	err = sess.withTimeout(ctx, func(ctx context.Context) (err error) {
+		list, err = sess.client.Secrets(ctx, api.SecretListRequest{Constraint: sess.policy})
+		return err
+	})
+	if err != nil {
+		return false, nil, fmt.Errorf("secret %s: %w", name, err)
+	}
+	if list.Unconfirmed { // the list may lack a secret that the approvers restore before the following reads
+		return false, nil, fmt.Errorf("secret %s: a recovery has lost entries, perhaps a change of a secret; ask the approvers to run 'claviger repair'", name)
+	}
+	hasBase = slices.ContainsFunc(list.Secrets, func(info api.SecretInfo) bool { return info.Name == name && !info.Deleted })
+	singles = slices.DeleteFunc(list.Secrets, func(info api.SecretInfo) bool {
+		return !isListed[info.Name] || info.Format != api.SecretBytes
+	})
+	return hasBase, singles, nil
 }
 
 func (sess *session) fetchFields(ctx context.Context, name string) (map[string]string, error) {
