@@ -62,16 +62,22 @@ func reportRatioToVault(b *testing.B, ours, theirs []func() error) {
 func startKeysWithPolicy(b *testing.B) *keyNodes {
 	w := newWorld(b)
 	leader, _ := w.startFileCluster(binary(b, "clavigerd-sim"))
+	request, err := json.Marshal(w.createAppPolicy())
+	if err != nil {
+		b.Fatal(err)
+	}
+	return &keyNodes{url: "https://" + leader.APIAddr + "/v1/keys", config: appChannelConfig(b, w.dir), request: request}
+}
+
+// createAppPolicy creates a policy with an audit trail that allows the image "app", and returns a request for one of its keys.
+func (w *world) createAppPolicy() api.KeyRequest {
 	approver := governtest.New(1)
 	w.claviger("cluster", "team", "ops", "--sim", "world.json", "--member", approver.Text(), "--key", "operator.key")
 	w.claviger("sim", "quote", "--sim", "world.json", "--machine", "app", "--image", "app", "--out", "app.bin")
 	document := w.claviger("policy", "new", "ops/app", "--approver", approver.Text(), "--from-quote", "app.bin")
-	request, err := json.Marshal(api.KeyRequest{Constraint: w.approved(approver, document), Name: "db", Purpose: "aes-256"})
-	if err != nil {
-		b.Fatal(err)
-	}
-	eventually(b, w.checkHasAuditTrail)
-	return &keyNodes{url: "https://" + leader.APIAddr + "/v1/keys", config: appChannelConfig(b, w.dir), request: request}
+	constraint := w.approved(approver, document)
+	eventually(w.t, w.checkHasAuditTrail)
+	return api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"}
 }
 
 func (w *world) checkHasAuditTrail() error {
