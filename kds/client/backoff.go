@@ -96,11 +96,12 @@ func (b *refusalBackoff) noteFinalRefusal(errs []error) (anyRemembered bool) {
 
 // raceWithBackoff runs raceEndpoints. If remembered refusals would fail the call, and its deadline allows, it waits for the end of
 // the backoff and asks the nodes again. A revoked machine does not wait, because that refusal does not go away.
-func (c *Client) raceWithBackoff(ctx context.Context, cl call, onFailure func(error)) error {
+func (c *Client) raceWithBackoff(ctx context.Context, cl call, first string, onFailure func(error)) error {
 	backoffEnd := c.backoff.end() // a later backoff comes from refusals that are newer than this call
 	for {
 		duringBackoff := !backoffEnd.IsZero() && time.Until(backoffEnd) > 0
 		picker := newEndpointPicker(c.endpoints.orderForCall())
+		picker.startWith(first)
 		picker.majority = c.endpoints.majoritySize()
 		err := c.raceEndpoints(ctx, cl, picker, onFailure)
 		kind := refusal.KindOf(err)

@@ -27,6 +27,7 @@ type Client struct {
 	cancel       context.CancelFunc
 	revision     uint64 // the API revision that this client understands
 	endpoints    *endpoints
+	leader       leaderRoute
 	memberPoller memberPoller
 	backoff      refusalBackoff
 
@@ -105,7 +106,7 @@ func (c *Client) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.K
 		return secret.Key{}, api.KeyReply{}, err
 	}
 	var reply api.KeyReply
-	err = c.runCall(ctx, call{http.MethodPost, "/v1/keys", req, &reply, func(epoch uint64) error {
+	err = c.runCall(ctx, call{http.MethodPost, pathKeys, req, &reply, func(epoch uint64) error {
 		if err := c.checkKey(&reply, constraint, epoch); err != nil {
 			return err
 		}

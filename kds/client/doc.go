@@ -63,6 +63,10 @@
 // cluster when the nodes are replaced one by one. [Config].MembersFile keeps the addresses over a restart. The addresses are only hints.
 // The client verifies a node at a learned address like any other node.
 //
+// Clients spread over the endpoints at random. A client that keeps asking for keys, secrets or registers, about twice a second or more,
+// sends these calls to the leader's advertised address, where they share commits. It returns to its own node if the leader fails or is
+// slow. [Config].NoMembers turns this off.
+//
 // # What the client cannot see
 //
 //   - a newer collateral set that the host withholds, while the old one is valid

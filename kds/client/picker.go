@@ -47,6 +47,15 @@ func newEndpointPicker(endpoints, spare []string) *endpointPicker {
 	}
 }
 
+// startWith moves an endpoint to the start of the first round. It ignores the empty string.
+func (t *endpointPicker) startWith(endpoint string) {
+	if endpoint == "" {
+		return
+	}
+	others := slices.DeleteFunc(t.round, func(e string) bool { return e == endpoint })
+	t.round = slices.Insert(others, 0, endpoint)
+}
+
 // nextEndpoint returns the next endpoint, and how long to wait before asking it. It returns false if all endpoints are excluded or
 // already being asked.
 func (t *endpointPicker) nextEndpoint() (endpoint string, pause time.Duration, ok bool) {

@@ -117,6 +117,7 @@ func (c *Client) handleAnswer(ctx context.Context, cl call, picker *endpointPick
 	if err == nil {
 		for _, slow := range overtaken {
 			c.endpoints.putLast(slow)
+			c.leader.noteFailure(slow)
 		}
 		if len(picker.running) > 0 {
 			onFailure(errOvertaken)
@@ -124,6 +125,7 @@ func (c *Client) handleAnswer(ctx context.Context, cl call, picker *endpointPick
 		c.endpoints.noteSuccess(a.endpoint)
 		return true, nil
 	}
+	c.leader.noteFailure(a.endpoint)
 	class := classifyError(err)
 	if class == endsCall {
 		return true, err

@@ -132,7 +132,7 @@ func (c *Client) askEndpoints(ctx context.Context, cl call, onFailure func(error
 		return errAnyMember
 	}
 	c.renewPoolIfOld()
-	return c.raceWithBackoff(ctx, cl, onFailure)
+	return c.routeCall(cl, func(first string) error { return c.raceWithBackoff(ctx, cl, first, onFailure) })
 }
 
 // contextError is the error of a call whose context has ended. It includes the errors of the attempts.

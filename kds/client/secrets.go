@@ -65,7 +65,7 @@ func (c *Client) Secret(ctx context.Context, constraint, name string) (*Secret, 
 	}
 	var reply api.SecretReply
 	defer func() { clear(reply.Key) }()
-	err = c.runCall(ctx, call{http.MethodPost, "/v1/secrets/read", req, &reply, func(epoch uint64) error {
+	err = c.runCall(ctx, call{http.MethodPost, pathReadSecret, req, &reply, func(epoch uint64) error {
 		record, err := c.checkRecord(&reply.Receipt, parsed, api.RecordSecret, name, epoch)
 		if err != nil {
 			return err

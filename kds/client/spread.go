@@ -4,11 +4,8 @@ import (
 	"cmp"
 	"hash/maphash"
 	"math/rand/v2"
-	"net/http"
 	"slices"
 	"time"
-
-	"github.com/claviger/claviger/kds/api"
 )
 
 // A client that has failed over from its first choice of endpoint tries to fail back in the background, so that the load spreads
@@ -65,11 +62,7 @@ func (e *endpoints) dueForFailback() []string {
 // the channel before any call uses it, so no call waits for a dead node.
 func (c *Client) failBackToFirstHealthy(endpoints []string) {
 	for _, endpoint := range endpoints {
-		var cluster api.Cluster
-		cl := call{http.MethodGet, pathCluster, nil, &cluster, func(uint64) error { return nil }}
-		err := c.fetchAnswer(c.ctx, endpoint, cl).decodeAndCheck(c.ctx, cl)
-		diskHealthy := cluster.Node.Disk == ""
-		if err == nil && hasLeader(&cluster) && diskHealthy {
+		if _, _, healthy := c.askForLeader(endpoint); healthy {
 			c.endpoints.putFirst(endpoint)
 			return
 		}
