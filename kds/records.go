@@ -2,6 +2,7 @@ package kds
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 
 	"github.com/claviger/claviger/kds/api"
@@ -30,7 +31,16 @@ type pendingRelease struct {
 	trailRecord     []byte        // for the audit trail; nil for a constraint, and below state.LevelAudit
 	clusterID       api.ID
 	epoch           uint64
-	usesSharedQuota bool // the release counts against the quota that all constraints share; from state.LevelQuotas on
+	caller          uint64 // see callerOf
+	usesSharedQuota bool   // the release counts against the quota that all constraints share; from state.LevelQuotas on
+}
+
+// callerOf tells clients apart by the hash that binds their evidence. It affects only the timing of batches, so a collision is harmless.
+func callerOf(ev *api.Evidence) uint64 {
+	if ev.KeyBound() {
+		return binary.BigEndian.Uint64(ev.KeyBinding[:])
+	}
+	return binary.BigEndian.Uint64(ev.Binding[:])
 }
 
 // sizeInEntry bounds the bytes that the release adds to an entry. It assumes that the release shares its decision with no other.
@@ -70,7 +80,7 @@ func decideRelease[T any](ctx context.Context, s *Service, decide func() (T, err
 }
 
 // commitRecord puts the record of a release into the log. From state.LevelBatches on, concurrent releases share an entry.
-func (s *Service) commitRecord(ctx context.Context, view state.View, e state.Entry, record []byte) (logPosition, error) {
+func (s *Service) commitRecord(ctx context.Context, view state.View, caller uint64, e state.Entry, record []byte) (logPosition, error) {
 	release, err := state.Join(e)
 	if err != nil {
 		return logPosition{}, err
@@ -81,6 +91,7 @@ func (s *Service) commitRecord(ctx context.Context, view state.View, e state.Ent
 		release:         release,
 		clusterID:       view.ClusterID,
 		epoch:           view.Epoch,
+		caller:          caller,
 		usesSharedQuota: forConstraint && s.slot != "" && view.Level >= state.LevelQuotas,
 	}
 	if !forConstraint && view.Level >= state.LevelAudit {

@@ -126,6 +126,7 @@ type grant struct {
 	realm      derive.Realm
 	version    api.Version // for the record; the caller of release sets it
 	requestID  [16]byte    // of the record
+	caller     uint64      // see callerOf
 	receipt    *api.Receipt
 }
 
@@ -173,7 +174,7 @@ func (s *Service) release(
 	}
 	// 3. Find the requested value. The evidence determines the realm, which keeps the keys of simulated and debug enclaves apart.
 	realm := derive.RealmOf(claims.Root.Simulated, claims.Debug)
-	g := &grant{view: view, manifest: manifest, assessment: a, condition: condition, realm: realm}
+	g := &grant{view: view, manifest: manifest, assessment: a, condition: condition, realm: realm, caller: callerOf(&ev)}
 	if err := find(g); err != nil {
 		return nil, err
 	}
@@ -286,7 +287,7 @@ func (s *Service) recordRelease(ctx context.Context, g *grant, request releaseRe
 		CollateralVersion: collateralVersion,
 		Leaf:              api.Commitment(opening, raw),
 	}
-	position, err := s.commitRecord(ctx, g.view, g.condition.releaseEntry(release, g.assessment, usedCounter), raw)
+	position, err := s.commitRecord(ctx, g.view, g.caller, g.condition.releaseEntry(release, g.assessment, usedCounter), raw)
 	if err != nil {
 		return err
 	}

@@ -194,6 +194,7 @@ func New(c Config) (*Service, error) {
 		Most:     releasesPerEntry,
 		Size:     (*pendingRelease).sizeInEntry,
 		MaxSize:  releaseBytesPerEntry,
+		Caller:   func(r *pendingRelease) uint64 { return r.caller },
 		Width:    releaseEntriesInFlight,
 		Patience: batchStallTimeout,
 	}

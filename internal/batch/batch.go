@@ -26,6 +26,9 @@ type Group[Q, A any] struct {
 	// Size, if set, returns the size of a request. A call then joins a batch only if their sizes add up to at most MaxSize.
 	Size    func(Q) int
 	MaxSize int
+	// Caller, if set, identifies the sender of a request. A batch then waits briefly for senders that call in a loop; see gather.go.
+	// It is meant for a Width of 1.
+	Caller func(Q) uint64
 
 	mu         sync.Mutex // guards the fields below, and every call and batch
 	waiting    []*call[Q, A]
@@ -33,6 +36,7 @@ type Group[Q, A any] struct {
 	started    uint64 // number of batches that were started from the queue
 	watching   bool   // a stall check is scheduled
 	extraSlots uint64 // number of slots ever added beyond Width; each replaces a slot that was stuck at the time
+	gather     gatherer
 }
 
 // call is a queued call. Its requests are never split across batches, because the call could then fail in part.
@@ -42,6 +46,7 @@ type call[Q, A any] struct {
 	err       error
 	done      chan struct{}
 	batch     *batch // nil while the call is queued
+	returning bool   // see gatherer
 }
 
 // batch is a running batch of queued calls.
@@ -68,14 +73,15 @@ func (g *Group[Q, A]) Call(ctx context.Context, requests ...Q) ([]A, error) {
 	}
 
 	g.mu.Lock()
+	returning := g.noteArrival(requests[0])
 	if g.running < g.Width {
 		extraSlotsAtStart := g.extraSlots
 		g.running++
 		g.mu.Unlock()
-		defer g.releaseSlot(extraSlotsAtStart)
+		defer g.releaseSlot(requests, extraSlotsAtStart)
 		return g.runBatch(ctx, requests)
 	}
-	c := &call[Q, A]{requests: slices.Clone(requests), done: make(chan struct{})}
+	c := &call[Q, A]{requests: slices.Clone(requests), done: make(chan struct{}), returning: returning}
 	g.waiting = append(g.waiting, c)
 	if !g.watching && g.Patience > 0 {
 		g.watching = true
@@ -120,9 +126,10 @@ func (g *Group[Q, A]) slotWasReplaced(extraSlotsAtStart uint64) bool {
 }
 
 // releaseSlot frees the slot of a caller that ran its own batch, or passes the slot on to the queued calls.
-func (g *Group[Q, A]) releaseSlot(extraSlotsAtStart uint64) {
+func (g *Group[Q, A]) releaseSlot(requests []Q, extraSlotsAtStart uint64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	g.noteAnswered(requests)
 	if len(g.waiting) > 0 && !g.slotWasReplaced(extraSlotsAtStart) {
 		go g.runQueuedBatches()
 	} else {
@@ -144,6 +151,10 @@ func (g *Group[Q, A]) runQueuedBatches() {
 
 		responses, err := g.runBatch(ctx, requests)
 		cancel()
+		var returned <-chan struct{}
+		if err == nil && g.Caller != nil {
+			returned = g.expectReturns(calls, requests)
+		}
 		for _, c := range calls {
 			c.err = err
 			if err == nil {
@@ -154,6 +165,7 @@ func (g *Group[Q, A]) runQueuedBatches() {
 			close(c.done)
 		}
 		extraSlotsAtStart = b.extraSlotsAtStart
+		g.awaitReturns(returned)
 	}
 }
 
