@@ -20,7 +20,7 @@ import (
 const (
 	anyCallEvent = "raw_syscalls:sys_enter"
 	clockEvent   = "syscalls:sys_enter_clock_gettime"
-	fsyncEvent   = "syscalls:sys_enter_fsync"
+	fsyncEvent   = "syscalls:sys_enter_fdatasync"
 )
 
 // BenchmarkHostCalls counts what can leave an enclave under EGo: system calls, and readings of the clock. It counts them for a key

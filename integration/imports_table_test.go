@@ -30,6 +30,7 @@ var ground = []string{
 	"internal/batch", "internal/buildinfo", "internal/cache", "internal/canonical", "internal/cors",
 	"internal/durable", "internal/exchange", "internal/framing", "internal/gateway", "internal/handover",
 	"internal/heappace", "internal/httpserver", "internal/interrupt", "internal/logqueue", "internal/monotonic", "internal/pause",
+	"internal/padded",
 	"internal/redact", "internal/register", "internal/remedy", "internal/revision", "internal/startcheck", "internal/statefile",
 	"internal/strictjson", "internal/tcp", "internal/tdattributes", "internal/textfile", "internal/threads", "internal/tsm",
 }
@@ -83,6 +84,7 @@ var importTable = map[string]rule{
 	"internal/python/pythontest":     {may: []string{"internal/python"}},
 	"internal/interrupt":             {},
 	"internal/monotonic":             {},
+	"internal/padded":                {},
 	"internal/pause":                 {},
 	"internal/redact":                {},
 	"internal/register":              {pure: true},

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/padded"
 	"github.com/claviger/claviger/internal/threads"
 )
 
@@ -61,7 +62,7 @@ func (f osFile) WriteAt(b []byte, at int64) (int, error) {
 	return threads.Hold(func() (int, error) { return f.File.WriteAt(b, at) })
 }
 
-func (f osFile) Sync() error { return threads.HoldFor(func() error { return syncData(f.File) }) }
+func (f osFile) Sync() error { return threads.HoldFor(func() error { return padded.SyncData(f.File) }) }
 
 func (f osFile) Truncate(size int64) error {
 	return threads.HoldFor(func() error { return f.File.Truncate(size) })

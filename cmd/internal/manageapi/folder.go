@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/padded"
 )
 
 // Folder is a directory with a node's files, or with copies of them. File names are slash-separated, and the caller must
@@ -107,10 +108,24 @@ func (f Folder) List() (list []Entry, err error) {
 		if err != nil {
 			return err
 		}
-		list = append(list, Entry{Name: name, Size: info.Size(), Modified: info.ModTime()})
+		list = append(list, Entry{Name: name, Size: f.contentLength(name, info.Size()), Modified: info.ModTime()})
 		return nil
 	})
 	return list, err
+}
+
+// contentLength returns a file's size, without the padding of an archive segment. Clients of all releases compare sizes to see
+// whether their copy is current, and a padded segment gains records without growing.
+func (f Folder) contentLength(name string, size int64) int64 {
+	if !strings.HasSuffix(name, ".records") {
+		return size
+	}
+	file, err := f.Open(name)
+	if err != nil {
+		return size // a download reports the error
+	}
+	defer file.Close()
+	return padded.Length(file, size)
 }
 
 // mayContainReadable reports whether a directory is the folder itself, or is in the data directory.

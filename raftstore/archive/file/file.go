@@ -16,6 +16,7 @@ import (
 
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/framing"
+	"github.com/claviger/claviger/internal/padded"
 	"github.com/claviger/claviger/raftstore"
 )
 
@@ -48,11 +49,11 @@ type Archive struct {
 	OnFull func(bytes int) bool
 
 	dir     string
-	f       *os.File
+	f       *padded.Writer
 	segment int   // number of the current segment
 	cut     int   // number of the segment that the last Cut started
 	oldest  int   // number of the oldest segment that has not been dropped
-	off     int64 // offset of the next write in f
+	limit   int64 // SegmentSize; tests lower it
 	buf     []byte
 	err     error     // the first failure is final
 	hash    hash.Hash // hash of the current segment so far
@@ -72,7 +73,7 @@ func Create(root string, id raftstore.ServerID) (*Archive, error) {
 	if err := durable.MkdirAll(root, 0o700); err != nil {
 		return nil, fmt.Errorf("archive/file: %w", err)
 	}
-	a := &Archive{dir: filepath.Join(root, id.String())}
+	a := &Archive{dir: filepath.Join(root, id.String()), limit: SegmentSize}
 	err := durable.Mkdir(a.dir, 0o700)
 	if errors.Is(err, os.ErrExist) {
 		return nil, ErrExists
@@ -93,6 +94,7 @@ func segmentName(n int) string { return fmt.Sprintf("%08d.records", n) }
 // startSegment syncs and closes the current segment, if there is one, and creates the next.
 func (a *Archive) startSegment() error {
 	if a.f != nil {
+		a.f.Trim()
 		if err := errors.Join(a.f.Sync(), a.f.Close()); err != nil {
 			return err
 		}
@@ -106,8 +108,7 @@ func (a *Archive) startSegment() error {
 	if err != nil {
 		return err
 	}
-	a.f = f
-	a.off = 0
+	a.f = &padded.Writer{File: f}
 	a.hash = sha256.New()
 	a.recordWritten(nil)
 	return durable.SyncDir(a.dir)
@@ -156,19 +157,15 @@ func (a *Archive) flush() error {
 	if len(a.buf) == 0 {
 		return nil
 	}
-	if a.off >= SegmentSize {
+	if a.f.Length() >= a.limit {
 		if err := a.startSegment(); err != nil {
 			return a.fail(err)
 		}
 	}
-	err := a.retryWhileFull(len(a.buf), func() error {
-		_, err := a.f.WriteAt(a.buf, a.off)
-		return err
-	})
+	err := a.retryWhileFull(len(a.buf), func() error { return a.f.Append(a.buf) })
 	if err != nil {
 		return a.fail(err)
 	}
-	a.off += int64(len(a.buf))
 	a.recordWritten(a.buf)
 	a.buf = a.buf[:0]
 	return nil
@@ -182,7 +179,7 @@ func (a *Archive) Sync() error {
 	if err := a.flush(); err != nil {
 		return err
 	}
-	if err := a.f.Sync(); err != nil {
+	if err := padded.SyncData(a.f.File); err != nil {
 		return a.fail(err)
 	}
 	return nil
@@ -261,6 +258,9 @@ func (a *Archive) Close() error {
 	if a.f == nil {
 		return nil
 	}
+	if a.err == nil {
+		a.f.Trim()
+	}
 	err := a.f.Close()
 	a.f = nil
 	a.fail(ErrClosed)
@@ -287,7 +287,7 @@ func Records(dir string) iter.Seq2[[]byte, error] {
 				return
 			}
 			more := true
-			for record, err := range Frames(bufio.NewReader(f)) {
+			for record, err := range Frames(bufio.NewReader(withoutPadding(f))) {
 				if !yield(record, err) || err != nil {
 					more = false
 					break
@@ -301,8 +301,17 @@ func Records(dir string) iter.Seq2[[]byte, error] {
 	}
 }
 
-// Frames iterates over the length-prefixed records in r, which has the format of a segment. It holds one record in memory at a
-// time. The iteration ends after an error, which matches ErrTorn and the cause.
+// withoutPadding omits the padding that a segment has while it is written, and keeps after a crash.
+func withoutPadding(f *os.File) io.Reader {
+	info, err := f.Stat()
+	if err != nil || !info.Mode().IsRegular() {
+		return f // any padding is then reported as a torn record
+	}
+	return io.LimitReader(f, padded.Length(f, info.Size()))
+}
+
+// Frames iterates over the length-prefixed records in r, which has the format of a closed segment. It holds one record in
+// memory at a time. The iteration ends after an error, which matches ErrTorn and the cause.
 func Frames(r io.Reader) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		for {

@@ -62,7 +62,7 @@ func TestRecordsComeBackInOrder(t *testing.T) {
 func TestSegmentsRollOver(t *testing.T) {
 	t.Parallel()
 	a, dir := create(t)
-	a.off = SegmentSize // as if the first file were full
+	a.limit = 0 // as if the first file were full
 	if err := a.Append([]byte("in the second file")); err != nil {
 		t.Fatal(err)
 	}
@@ -142,7 +142,7 @@ func TestDamagedFilesEndWithAnError(t *testing.T) {
 		"empty record": func(b []byte) []byte { return append(b, 0, 0, 0, 0) },
 	} {
 		a, dir := create(t)
-		if err := errors.Join(a.Append([]byte("one")), a.Append([]byte("two")), a.Sync()); err != nil {
+		if err := errors.Join(a.Append([]byte("one")), a.Append([]byte("two")), a.Sync(), a.Close()); err != nil {
 			t.Fatal(err)
 		}
 		path := filepath.Join(dir, segmentName(1))

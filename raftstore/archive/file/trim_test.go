@@ -143,7 +143,7 @@ func TestFullDisk(t *testing.T) {
 	}
 	a, _ := create(t)
 	a.f.Close()
-	a.f = full
+	a.f.File = full
 	if err := a.Append([]byte("x")); err != nil {
 		t.Fatal(err)
 	}

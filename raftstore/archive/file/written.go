@@ -35,7 +35,7 @@ func (a *Archive) recordWritten(p []byte) {
 		a.segments = append(a.segments, Written{Path: a.f.Name()})
 	}
 	last := &a.segments[len(a.segments)-1]
-	last.Size = a.off
+	last.Size = a.f.Length()
 	a.hash.Sum(last.SHA256[:0])
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path"
@@ -191,7 +192,7 @@ func (r *recoveryRun) uploadFile(ctx context.Context, from manageapi.Folder, e m
 		return err
 	}
 	defer file.Close()
-	return r.target.putFile(ctx, name, file, e.Size)
+	return r.target.putFile(ctx, name, io.LimitReader(file, e.Size), e.Size) // the listed size omits a segment's padding
 }
 
 // receiptName returns the name of a receipt on the recovering node.

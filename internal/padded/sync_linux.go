@@ -1,4 +1,4 @@
-package persist
+package padded
 
 import (
 	"os"
@@ -6,9 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// syncData uses fdatasync, which skips metadata that is not needed to read the file. Syncing the modification time
+// SyncData uses fdatasync, which skips metadata that is not needed to read the file. Syncing the modification time
 // would double the cost.
-func syncData(f *os.File) error {
+func SyncData(f *os.File) error {
 	for {
 		if err := unix.Fdatasync(int(f.Fd())); err != unix.EINTR {
 			return os.NewSyscallError("fdatasync", err)
