@@ -72,3 +72,25 @@ later('timers that are due together', () => new Promise((resolve) => {
 	for (const i of [4, 0, 8, 4]) clearTimeout(ids[i]);
 	setTimeout(resolve, 1, fired);
 }));
+
+// An object that only looks like an array takes the engine's general path, so it shows what a dense array must give.
+each('every small move equals that of a plain object', (move) => range(6 ** 4).every((n) => {
+	const [length, ...args] = [1, 6, 36, 216].map((unit) => Math.floor(n / unit) % 6);
+	const make = () => range(length).map((i) => [i]), dense = make(), plain = { ...make(), length };
+	move(dense, ...args);
+	move(plain, ...args);
+	return JSON.stringify(dense) === JSON.stringify(Array.from(plain));
+}), [(a, at, drop, add) => [].splice.call(a, at, drop, ...range(add)), (a, to, from, end) => [].copyWithin.call(a, to, from, end)]);
+each('a setter on a standard prototype', (proto) => {
+	const a = range(300);
+	let seen;
+	Object.defineProperty(proto, 300, { set(v) { seen = v; }, configurable: true });
+	try { a.unshift(-1); } finally { delete proto[300]; Array.prototype.length = 0; }
+	return [seen, a.length, Object.hasOwn(a, 300)];
+}, [Object.prototype, Array.prototype]);
+each('a query with unusual escapes', (query) => `${new URLSearchParams(query)}`,
+	['a=%EF%BB%BFb', 'a=%ED%A0%80', 'a=%C0%80', 'a=%2520+%2B', 'a=%', 'a=%F4%90%80%80', '%00=%7e']);
+let heard = '';
+const listeners = range(3).map((i) => () => { heard += i; });
+walk('EventTarget', () => new EventTarget(), [(t) => t.addEventListener(pick('ab'), pick(listeners), { once: draw(2) === 0 }),
+	(t) => t.removeEventListener(pick('ab'), pick(listeners)), (t) => { heard = ''; t.dispatchEvent(new Event(pick('ab'))); return heard; }], () => null);
