@@ -191,6 +191,7 @@ func (c *releaseCluster) readCounters(b *testing.B) map[string]float64 {
 		counters[role+"-µs"] += float64(cpuOf(b, node.Cmd.Process.Pid).Microseconds())
 		metrics := c.fetchMetrics(b, slot)
 		counters["fsyncs"] += parseHistogramCount(b, metrics, "claviger_raft_archive_write_seconds")
+		counters["forwards"] += parseHistogramCount(b, metrics, "claviger_raft_submit_seconds")
 	}
 	return counters
 }
