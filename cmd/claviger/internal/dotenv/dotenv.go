@@ -205,7 +205,7 @@ func compatibilityNotes(written string, quote byte) (notes []string) {
 	ambiguousInSingle := quote == '\'' && strings.Contains(written, `\\`)
 	ambiguousInDouble := quote == '"' && pythonEscape.MatchString(written)
 	if ambiguousInSingle || ambiguousInDouble {
-		notes = append(notes, "has a backslash that tools read in different ways; backticks keep every character")
+		notes = append(notes, "has a backslash that tools read in different ways; use double quotes, and write each backslash twice")
 	}
 	if strings.ContainsFunc(written, func(r rune) bool { return unicode.Is(unicode.Cf, r) }) {
 		notes = append(notes, "has an invisible character, which is kept")

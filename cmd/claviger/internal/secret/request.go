@@ -358,8 +358,12 @@ func (r *report) printText(w, notes io.Writer) {
 		table.Add("signed by", "NOBODY: anybody can make such a request, so compare the statement's hash with its author")
 	}
 	fmt.Fprintf(w, "\n%s\n", r.Next)
-	for _, note := range r.Notes {
-		fmt.Fprintf(notes, "note: %s\n", cli.Plain(note))
+	printNotes(notes, r.Notes)
+}
+
+func printNotes(w io.Writer, notes []string) {
+	for _, note := range notes {
+		fmt.Fprintf(w, "note: %s\n", cli.Plain(note))
 	}
 }
 

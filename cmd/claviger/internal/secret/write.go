@@ -37,6 +37,7 @@ type writeFlags struct {
 	id      string // the policy's ID; if empty, the policy is looked up by name
 
 	withoutFiles bool // skips compareWithStored
+	notesFirst   bool // prints the notes before signing, while a passphrase or a hardware key still lets the user stop
 }
 
 func (f *writeFlags) registerFlags(s *cli.Streams, cmd *cobra.Command) {
@@ -97,6 +98,10 @@ func (f *writeFlags) startRequest(ctx context.Context, p path, notes []string, d
 	})
 	if err != nil {
 		return nil, err
+	}
+	if f.notesFirst {
+		printNotes(f.s.Err, r.notes)
+		r.notes = nil
 	}
 	const submit = true
 	return f.signAndSend(ctx, r, submit)
@@ -187,6 +192,7 @@ The new value replaces the old one with all its fields. To change one variable o
 				return err
 			}
 			defer clear(v.bytes)
+			f.notesFirst = !s.JSON // the JSON report has a field for them
 			return f.printReport(f.putValue(cmd.Context(), p, v))
 		},
 	}
