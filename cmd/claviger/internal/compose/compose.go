@@ -139,6 +139,9 @@ func newProject(file string, options Options) (*Project, error) {
 	if err := p.selectFiles(file); err != nil {
 		return nil, err
 	}
+	if err := p.checkRecordedChoices(); err != nil {
+		return nil, err
+	}
 	p.variables, err = newVariables(p.localPath(".env"), options.LookupEnv, p.lock, p.report)
 	if err != nil {
 		return nil, err

@@ -67,6 +67,7 @@ func (f *folder) compareWithDocker(files ...string) *comparison {
 	c := &comparison{folder: f, project: project, docker: f.loadAsDocker(files), partners: map[string]string{}}
 	c.fields, err = project.variables.readSecretFields()
 	must(f.t, err)
+	c.fields = keepListedFields(project, c.fields)
 	var names []string
 	for _, s := range project.Manifest().Services {
 		names = append(names, s.Name)
@@ -76,6 +77,19 @@ func (f *folder) compareWithDocker(files ...string) *comparison {
 	}
 	c.expect("services", names, c.docker.ServiceNames())
 	return c
+}
+
+// keepListedFields returns the secret of a user who stores only the variables that the commands list.
+func keepListedFields(project *Project, fields map[string]string) map[string]string {
+	stored := map[string]string{}
+	for _, secret := range project.Secrets() {
+		for _, name := range slices.Concat(secret.Fields, secret.Optional) {
+			if value, isSet := fields[name]; isSet {
+				stored[name] = value
+			}
+		}
+	}
+	return stored
 }
 
 // expect accepts a difference only if one message has all the given phrases.
@@ -113,8 +127,20 @@ func (c *comparison) compareProcess(s container.Service, docker types.ServiceCon
 	c.expect(s.Name+"'s environment", expandEnvironment(c.t, s, c.fields), docker.Environment.ToMapping())
 	args, err := container.ExpandArgs(s.Args, c.fields)
 	must(c.t, err)
-	c.expect(s.Name+"'s command", args, slices.Concat(docker.Entrypoint, docker.Command), "services."+s.Name+".", "passed as one argument")
+	inDocker := slices.Concat(docker.Entrypoint, docker.Command)
+	var excuse []string
+	if differsOnlyInSplitting(args, inDocker) {
+		excuse = []string{"services." + s.Name + ".", "passed as one argument"}
+	}
+	c.expect(s.Name+"'s command", args, inDocker, excuse...)
 	c.expect(s.Name+"'s user", s.User, docker.User)
+}
+
+// differsOnlyInSplitting ignores spaces and quotes, and what follows a shell operator at which Docker's command ends.
+func differsOnlyInSplitting(inGuest, inDocker []string) bool {
+	strip := strings.NewReplacer(" ", "", "\t", "", "\n", "", `"`, "", "'", "", `\`, "").Replace
+	rest, found := strings.CutPrefix(strip(strings.Join(inGuest, "")), strip(strings.Join(inDocker, "")))
+	return found && (rest == "" || strings.ContainsAny(rest[:1], ";&|<>"))
 }
 
 func (c *comparison) comparePorts(s container.Service, docker types.ServiceConfig) {

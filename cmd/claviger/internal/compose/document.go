@@ -45,11 +45,11 @@ func readDocument(file string) (map[string]any, error) {
 	if err != nil {
 		return nil, err
 	}
-	var root yaml.Node
-	if err := decodeYAML(text, &root); err != nil {
+	root, err := parseYAML(text)
+	if err != nil {
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
-	if err := normalizeTags(&root); err != nil {
+	if err := normalizeTags(root); err != nil {
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
 	var value any
@@ -80,6 +80,43 @@ func textSize(value any) (size int64) {
 		}
 	}
 	return size
+}
+
+// parseYAML returns the syntax tree of a file, if decoding it takes bounded time and memory.
+func parseYAML(text []byte) (*yaml.Node, error) {
+	var root yaml.Node
+	if err := decodeYAML(text, &root); err != nil {
+		return nil, err
+	}
+	if err := checkMappings(&root); err != nil {
+		return nil, err
+	}
+	return &root, nil
+}
+
+// checkMappings stops at the first repeated key, because the YAML library would keep a message for each pair of them.
+func checkMappings(node *yaml.Node) error {
+	isMapping := node.Kind == yaml.MappingNode
+	if isMapping && len(node.Content) > 2*maxKeys {
+		return fmt.Errorf("line %d: a mapping has more than %d keys", node.Line, maxKeys)
+	}
+	lineOf := map[string]int{}
+	for i, child := range node.Content {
+		isKey := isMapping && i%2 == 0
+		switch {
+		case !isKey:
+			if err := checkMappings(child); err != nil {
+				return err
+			}
+		case child.Kind != yaml.ScalarNode:
+			return fmt.Errorf("line %d: a key must be plain text", child.Line)
+		case lineOf[child.Value] != 0:
+			return fmt.Errorf("line %d: the key %q is already defined in line %d", child.Line, child.Value, lineOf[child.Value])
+		default:
+			lineOf[child.Value] = child.Line
+		}
+	}
+	return nil
 }
 
 // decodeYAML decodes a file that has exactly one document.
@@ -114,9 +151,6 @@ func normalizeTags(node *yaml.Node) error {
 	if node.Tag != "" && !strings.HasPrefix(node.Tag, "!!") {
 		return fmt.Errorf("line %d: YAML tags are not supported, except !reset and !override after a key; put a value that begins with ! in quotes", node.Line)
 	}
-	if node.Kind == yaml.MappingNode && len(node.Content) > 2*maxKeys {
-		return fmt.Errorf("line %d: a mapping has more than %d keys", node.Line, maxKeys)
-	}
 	for i, child := range node.Content {
 		isValue := node.Kind == yaml.MappingNode && i%2 == 1
 		if key := marker + child.Tag; isValue && (key == resetKey || key == overrideKey) {
@@ -128,9 +162,6 @@ func normalizeTags(node *yaml.Node) error {
 			return err
 		}
 		isKey := node.Kind == yaml.MappingNode && i%2 == 0
-		if isKey && child.Kind != yaml.ScalarNode {
-			return fmt.Errorf("line %d: a key must be plain text", child.Line)
-		}
 		if (isKey && child.Tag != "!!merge") || child.Tag == "!!timestamp" {
 			child.Tag = "!!str"
 		}
@@ -215,8 +246,7 @@ func (p *Project) filterMapping(mapping map[string]any, parent position) map[str
 		at := position{joinPath(parent.where, key), pattern, rule.treatment}
 		switch rule.treatment {
 		case refused:
-			switchedOff := mapping[key] == false && rule.reason != notSupported // as in "privileged: false"
-			if !switchedOff {
+			if rule.reason == notSupported || !asksForNothing(pattern, mapping[key]) {
 				p.report.refuse(at.where, "%s", rule.reason)
 			}
 		case ignored:

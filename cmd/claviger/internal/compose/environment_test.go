@@ -87,6 +87,14 @@ func TestVariableInATagAndAnEnvFile(t *testing.T) {
 	wantText(t, f.messages, "VERSION: public")
 }
 
+// Here, the empty value makes the service run as its image's user, who is usually root.
+func TestEmptyPublicValueIsReported(t *testing.T) {
+	f := newFolder(t, webWith("user: ${RUN_AS-nobody}"))
+	f.write(".env", "RUN_AS=")
+	wantEqual(t, f.load().Manifest().Services[0].User, "")
+	wantText(t, f.messages, "web.user: the image is built with an empty value of RUN_AS")
+}
+
 func TestExpansionIsBounded(t *testing.T) {
 	for _, c := range []struct{ keys, dotenv, want string }{
 		{"", "A=xxxxxxxx\n" + strings.Repeat("A=$A$A\n", 40), ".env: its variables expand to more than"},
@@ -94,10 +102,22 @@ func TestExpansionIsBounded(t *testing.T) {
 		{"user: " + strings.Repeat("$A", 1000), "A=" + strings.Repeat("x", 100_000), "expand to more than"},
 		{"user: " + strings.Repeat("${B:-", 9) + strings.Repeat("}", 9), "", "more than 8 deep"},
 		{"environment: {" + strings.Repeat("a: b,", maxKeys+1) + "}", "", "more than 5000 keys"},
+		{"environment: {" + strings.Repeat("a: b,", maxKeys) + "}", "", `the key "a" is already defined in line 4`},
 	} {
 		f := newFolder(t, webWith(c.keys))
 		f.write(".env", c.dotenv)
 		wantText(t, f.refusal(), c.want)
+	}
+}
+
+func TestLockFileIsBounded(t *testing.T) {
+	for reason, text := range map[string]string{
+		"more than 5000 keys":        "public_variables: {" + strings.Repeat("a: b,", maxKeys+1) + "}",
+		"more than 32 Compose files": "merged_files: [" + strings.Repeat("compose.yaml,", maxComposeFiles) + "]",
+	} {
+		f := newFolder(t, webWith(""))
+		f.write("compose.lock", "version: 2\n"+text)
+		wantText(t, f.refusal(), reason)
 	}
 }
 

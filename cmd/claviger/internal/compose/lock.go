@@ -46,6 +46,8 @@ type lockFile struct {
 	DataFolders      map[string]string `yaml:"data_folders,omitempty"`      // the volume of each
 	ServiceVariables []string          `yaml:"service_variables,omitempty"` // the fields SERVICE.NAME; they do not affect the image
 	AbandonedVolumes map[string]string `yaml:"abandoned_volumes,omitempty"` // the last mount of each, as SERVICE:PATH
+	// ChosenInDevelopment has choiceOfFiles and choiceOfProfiles, if a development command was the last to change them.
+	ChosenInDevelopment []string `yaml:"chosen_in_development,omitempty"`
 }
 
 type lockedService struct {
@@ -86,6 +88,9 @@ func (l *lockFile) decode(text []byte) error {
 	if bytes.Contains(text, []byte("\n>>>>>>> ")) {
 		return errors.New("it has a merge conflict")
 	}
+	if _, err := parseYAML(text); err != nil {
+		return err
+	}
 	if err := decodeYAML(text, l); err != nil {
 		return err
 	}
@@ -102,7 +107,7 @@ func (l *lockFile) decode(text []byte) error {
 
 func (l *lockFile) write() error {
 	l.Version = 1
-	if len(l.MergedFiles)+len(l.Profiles)+len(l.DataFolders)+len(l.ServiceVariables)+len(l.AbandonedVolumes) > 0 {
+	if len(l.MergedFiles)+len(l.Profiles)+len(l.DataFolders)+len(l.ServiceVariables)+len(l.AbandonedVolumes)+len(l.ChosenInDevelopment) > 0 {
 		l.Version = lockVersion
 	}
 	text := bytes.NewBufferString(lockHeader)
@@ -167,6 +172,8 @@ func (p *Project) newLock() *lockFile {
 		DataFolders:      p.dataFolders,
 		ServiceVariables: p.variables.ownFields,
 		AbandonedVolumes: map[string]string{},
+
+		ChosenInDevelopment: p.listDevelopmentChoices(),
 	}
 }
 
@@ -212,7 +219,8 @@ func (p *Project) Lock(ctx context.Context, update bool, only ...string) error {
 	p.trackVolumes(next)
 	sameVolumes := maps.EqualFunc(p.lock.Services, next.Services, func(a, b lockedService) bool { return maps.Equal(a.Volumes, b.Volumes) })
 	sameRecords := maps.Equal(p.lock.AbandonedVolumes, next.AbandonedVolumes) && slices.Equal(p.lock.ServiceVariables, next.ServiceVariables)
-	if sameVolumes && sameRecords && p.lock.difference(next) == "" {
+	sameOrigin := slices.Equal(p.lock.ChosenInDevelopment, next.ChosenInDevelopment)
+	if sameVolumes && sameRecords && sameOrigin && p.lock.difference(next) == "" {
 		return nil
 	}
 	if err := next.write(); err != nil {

@@ -16,6 +16,15 @@ const (
 	overrideKey = marker + "!override"
 )
 
+// maxComposeFiles bounds a merge, which compares each file with all earlier ones.
+const maxComposeFiles = 32
+
+// The values of lockFile.ChosenInDevelopment.
+const (
+	choiceOfFiles    = "files"
+	choiceOfProfiles = "profiles"
+)
+
 // document is one Compose file.
 type document struct {
 	file    string
@@ -65,9 +74,48 @@ func (p *Project) selectFiles(first string) error {
 	return nil
 }
 
+// listDevelopmentChoices returns the choices that a production command must not take from the new lock file. Dropping a file counts
+// too, because it may be the one that closes a port.
+func (p *Project) listDevelopmentChoices() []string {
+	if !p.options.Development {
+		return nil
+	}
+	choices := slices.Clone(p.lock.ChosenInDevelopment)
+	if !slices.Equal(p.files[1:], p.lock.MergedFiles) {
+		choices = append(choices, choiceOfFiles)
+	}
+	if !slices.Equal(p.profiles, p.lock.Profiles) {
+		choices = append(choices, choiceOfProfiles)
+	}
+	slices.Sort(choices)
+	return slices.Compact(choices)
+}
+
+// checkRecordedChoices keeps a command such as 'guest up --profile debug' from deciding the next production image.
+func (p *Project) checkRecordedChoices() error {
+	if p.options.Development || p.options.FilesNamed {
+		return nil
+	}
+	for _, choice := range p.lock.ChosenInDevelopment {
+		if choice == choiceOfProfiles && len(p.options.Profiles) > 0 {
+			continue
+		}
+		recorded := "-f " + strings.Join(p.files, " -f ")
+		for _, profile := range p.lock.Profiles {
+			recorded += " --profile " + profile
+		}
+		return fmt.Errorf("the %s in %s were chosen in development (%s); run 'claviger guest check' once "+
+			"with -f for each Compose file of production, and --profile for any profile that it needs", choice, p.lock.path, recorded)
+	}
+	return nil
+}
+
 // readDocuments reads the files, and removes from each what a later one replaces. A key that the user has replaced thus causes
 // no refusal, and its variables need no values. compose-go does the rest of the merge.
 func (p *Project) readDocuments(first string) error {
+	if len(p.files) > maxComposeFiles {
+		return fmt.Errorf("cannot merge more than %d Compose files", maxComposeFiles)
+	}
 	for i, name := range p.files {
 		file := first
 		if i > 0 {

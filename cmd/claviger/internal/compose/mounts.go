@@ -55,6 +55,9 @@ func (p *Project) addVolume(s *service, mount types.ServiceVolumeConfig) {
 		config := p.model.Volumes[mount.Source]
 		name = strings.TrimPrefix(config.Name, projectName+"_")
 		exec = p.allowsExec(config.Extensions, "volumes."+mount.Source) || exec
+		if config.External {
+			p.report.warn("volumes."+mount.Source+".external", "the guest creates the volume %s on its encrypted disk, without the data that Docker has in it", name)
+		}
 		if config.Driver != "" && config.Driver != "local" {
 			p.report.refuse("volumes."+mount.Source+".driver", "each volume is a directory that the guest creates on its encrypted disk")
 		}

@@ -39,9 +39,78 @@ volumes: {repos: {x-claviger: {exec: true}}}`)).load().Manifest().Services
 		"depends_on: [web]":                         "cycle",
 		"volumes: [./app.yml:/etc/app.yml]":         "does not exist",
 		"volumes: [/proc:/host]":                    "outside",
+
+		"cap_drop: [ALL]\n    cap_add: [DAC_READ_SEARCH]": "no container gets DAC_READ_SEARCH",
+		"sysctls: [net.ipv4.ip_forward=1]":                "remove net.ipv4.ip_forward",
+		"ipc: host":                                       "weaken the isolation",
+		"deploy: {restart_policy: {condition: often}}":    "expected none, on-failure or any",
+
+		"\nnetworks: {a: {ipam: {config: [{subnet: 192.0.2.0/24}]}}}":                   "assigns the addresses",
+		"\nnetworks: {a: {driver_opts: {com.docker.network.bridge.enable_icc: false}}}": "plain bridge",
+		"volumes: [db:/a, old:/b]\nvolumes: {db: {}, old: {external: true, name: db}}":  "Docker keeps it apart",
 	} {
 		wantText(t, newFolder(t, webWith(keys)).refusal(), reason)
 	}
+}
+
+func TestHarmlessKeysAreAccepted(t *testing.T) {
+	f := newFolder(t, webWith(`ipc: private
+    runtime: runc
+    devices: []
+    sysctls: {net.core.somaxconn: 1024}
+    volumes: [rows:/rows]
+volumes: {rows: {external: true}}
+networks: {default: {ipam: {driver: default}, driver_opts: {com.docker.network.bridge.name: shop}}}`))
+	wantEqual(t, f.load().Manifest().Services[0].Volumes, []container.Volume{{Name: "rows", Target: "/rows"}})
+	wantText(t, f.messages, "somaxconn is ignored", "without the data that Docker has", "bridge.name: ignored")
+}
+
+func TestRestartPolicyOverridesRestart(t *testing.T) {
+	for policy, want := range map[string]container.Service{
+		"condition: none":                        {Restart: container.RestartNever},
+		"condition: any, delay: 5s":              {Restart: container.RestartAlways},
+		"condition: on-failure, max_attempts: 3": {Restart: container.RestartOnFailure, MaxRestarts: 3},
+	} {
+		web := newFolder(t, webWith("restart: on-failure:9\n    deploy: {restart_policy: {"+policy+"}}")).load().Manifest().Services[0]
+		wantEqual(t, container.Service{Restart: web.Restart, MaxRestarts: web.MaxRestarts}, want)
+	}
+}
+
+func TestDevelopmentDoesNotChooseForProduction(t *testing.T) {
+	r := newRegistry(t)
+	r.push(newImage(t, runnable))
+	f := newFolder(t, r.webWith("ports: ['80:80']\n  shell: {image: "+r.tag+", profiles: [debug]}"))
+	f.write("closed.yaml", "services: {web: {ports: !reset []}}")
+	production := f.options
+	development := production
+	development.Development = true
+	withBothFiles := production
+	withBothFiles.FilesNamed = true
+	withBothFiles.MergedFiles = []string{f.path("closed.yaml")}
+	withProfile := development
+	withProfile.Profiles = []string{"debug"}
+	withFirstFile := development
+	withFirstFile.FilesNamed = true
+	runCommands := func(commands ...Options) {
+		for _, options := range commands {
+			f.options = options
+			f.pull()
+		}
+		f.options = production
+	}
+
+	runCommands(withBothFiles, withProfile, development)
+	wantText(t, f.refusal(), "chosen in development (-f compose.yaml -f closed.yaml --profile debug)")
+	// Production can confirm the profile, and later commands then need no flags.
+	withProfile.Development = false
+	runCommands(withProfile, development)
+	wantEqual(t, f.load().Summarize().Profiles, []string{"debug"})
+
+	// Leaving out the second file would open the port.
+	runCommands(withFirstFile)
+	wantText(t, f.refusal(), "chosen in development (-f compose.yaml)")
+	runCommands(withBothFiles, development)
+	wantEqual(t, f.load().Manifest().Services[0].Ports, nil)
 }
 
 func TestDataFolderStaysAVolume(t *testing.T) {

@@ -40,7 +40,7 @@ func (p *Project) translateService(config types.ServiceConfig) *service {
 		ReadOnly:   config.ReadOnly,
 		Init:       valueOrZero(config.Init),
 		CapDrop:    config.CapDrop,
-		CapAdd:     p.translateAddedCapabilities(config.CapAdd, s.where+".cap_add"),
+		CapAdd:     p.translateAddedCapabilities(config, s.where+".cap_add"),
 		GroupAdd:   config.GroupAdd,
 		ExtraHosts: p.translateHosts(config.ExtraHosts, s.where+".extra_hosts"),
 		TLS:        p.translateTLS(config.Extensions["x-claviger"], s.where+".x-claviger"),
@@ -52,6 +52,9 @@ func (p *Project) translateService(config types.ServiceConfig) *service {
 		Limits:     translateLimits(config),
 	}
 	s.base.Restart, s.base.MaxRestarts = p.translateRestart(config.Restart, s.where+".restart")
+	if policy := valueOrZero(config.Deploy).RestartPolicy; policy != nil { // which takes precedence in Docker too
+		s.base.Restart, s.base.MaxRestarts = p.translateRestartPolicy(policy, s.where+".deploy.restart_policy")
+	}
 	s.entrypoint = p.translateCommand(config.Entrypoint, s.where+".entrypoint")
 	s.command = p.translateCommand(config.Command, s.where+".command")
 	s.health = p.translateHealthCheck(valueOrZero(config.HealthCheck), s.where+".healthcheck")
@@ -72,11 +75,22 @@ func (p *Project) translateService(config types.ServiceConfig) *service {
 // harmlessSecurityOption matches what holds for every container anyway. A guest has neither AppArmor nor SELinux.
 var harmlessSecurityOption = regexp.MustCompile(`^(no-new-privileges([:=]true)?|apparmor[:=]unconfined|label[:=]disable)$`)
 
+// tuningSysctl matches the settings that only affect performance, IPv6, or low ports, which any user of a container may bind.
+var tuningSysctl = regexp.MustCompile(`^net\.(core\.somaxconn|ipv6\.conf\.\w+\.disable_ipv6|` +
+	`ipv4\.(ip_unprivileged_port_start|ip_local_port_range|tcp_(keepalive_\w+|max_syn_backlog|syncookies|tw_reuse|fin_timeout)))$`)
+
 // checkValues judges the keys that a guest supports only with some values.
 func (p *Project) checkValues(s *service, config types.ServiceConfig) {
 	for _, option := range config.SecurityOpt {
 		if !harmlessSecurityOption.MatchString(option) {
 			p.report.refuse(s.where+".security_opt", "every container has no-new-privileges and a fixed seccomp filter; remove %s", option)
+		}
+	}
+	for _, name := range sortedKeys(config.Sysctls) {
+		if tuningSysctl.MatchString(name) {
+			p.report.warn(s.where+".sysctls", "%s is ignored, because all containers have the same kernel settings", name)
+		} else {
+			p.report.refuse(s.where+".sysctls", "all containers have the same kernel settings; remove %s", name)
 		}
 	}
 	if config.NetworkMode != "" && config.NetworkMode != "none" {
@@ -92,12 +106,16 @@ func (p *Project) checkValues(s *service, config types.ServiceConfig) {
 
 // translateAddedCapabilities handles those that files often add, but that a service can do without. Application.Check refuses all
 // others that containers do not have by default.
-func (p *Project) translateAddedCapabilities(names []string, where string) []string {
+func (p *Project) translateAddedCapabilities(config types.ServiceConfig, where string) []string {
 	var added []string
-	for _, name := range names {
+	for _, name := range config.CapAdd {
 		switch strings.TrimPrefix(strings.ToUpper(name), "CAP_") {
 		case "DAC_READ_SEARCH": // with open_by_handle_at(2), it would reach the volumes of other services
-			p.report.warn(where, "instead of %s, the service keeps the default DAC_OVERRIDE, with which root can read and also write the container's files", name)
+			if !canWriteAnyFile(config) {
+				p.report.refuse(where, "no container gets %s; remove it, or replace it with DAC_OVERRIDE if root may also write all of the container's files", name)
+				continue
+			}
+			p.report.warn(where, "instead of %s, the service gets DAC_OVERRIDE, with which root can read and also write the container's files", name)
 			added = append(added, "DAC_OVERRIDE")
 		case "AUDIT_WRITE", "IPC_LOCK", "MKNOD", "NET_RAW", "SYS_NICE":
 			p.report.warn(where, "%s is ignored, because no container gets it; check that the service works without it", name)
@@ -106,6 +124,16 @@ func (p *Project) translateAddedCapabilities(names []string, where string) []str
 		}
 	}
 	return added
+}
+
+// canWriteAnyFile reports whether root keeps a capability with which it can get write access to other users' files.
+func canWriteAnyFile(config types.ServiceConfig) bool {
+	withheld := func(name string) bool { return !container.IsGrantedCapability(name) }
+	s := container.Service{CapDrop: config.CapDrop, CapAdd: slices.DeleteFunc(slices.Clone(config.CapAdd), withheld)}
+	kept, _ := s.Capabilities() // Application.Check reports an unknown name
+	return slices.ContainsFunc(kept, func(name string) bool {
+		return slices.Contains([]string{"CAP_DAC_OVERRIDE", "CAP_CHOWN", "CAP_FOWNER", "CAP_SETUID"}, name)
+	})
 }
 
 func valueOrZero[T any](pointer *T) (value T) {
@@ -147,6 +175,23 @@ func (p *Project) translateRestart(policy, where string) (restart container.Rest
 		p.report.refuse(where, "expected no, always, unless-stopped, on-failure or on-failure:COUNT")
 	}
 	return container.RestartOnFailure, int(limit)
+}
+
+func (p *Project) translateRestartPolicy(policy *types.RestartPolicy, where string) (restart container.Restart, maxRestarts int) {
+	attempts := int(min(valueOrZero(policy.MaxAttempts), math.MaxUint16))
+	switch policy.Condition {
+	case "none", "no":
+		return container.RestartNever, 0
+	case "on-failure":
+		return container.RestartOnFailure, attempts
+	case "", "any", "always", "unless-stopped":
+		if attempts > 0 {
+			p.report.warn(where+".max_attempts", "ignored, because it applies only to the condition on-failure")
+		}
+	default:
+		p.report.refuse(where+".condition", "expected none, on-failure or any")
+	}
+	return container.RestartAlways, 0
 }
 
 func translateLimits(config types.ServiceConfig) container.Limits {
@@ -257,7 +302,7 @@ func (p *Project) translateNetworks() []container.Network {
 	for _, name := range sortedKeys(p.model.Networks) {
 		config := p.model.Networks[name]
 		if config.Driver != "" && config.Driver != "bridge" {
-			p.report.refuse("networks."+name+".driver", "each network is a plain bridge inside the guest")
+			p.report.refuse("networks."+name+".driver", plainBridge)
 		}
 		networks = append(networks, container.Network{Name: name, Internal: config.Internal})
 	}

@@ -161,6 +161,9 @@ func (v *variables) usePublic(name, where string) (string, bool) {
 		}
 		v.report.warn(name, "not set, so it keeps its value from %s; to unset it, delete it there", v.lock.path)
 	}
+	if value == "" && !v.report.development { // the list of public values leaves it out
+		v.report.warn(where, "the image is built with an empty value of %s", name)
+	}
 	v.publicValues[name] = value
 	return value, true
 }
