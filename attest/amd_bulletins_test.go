@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 )
 
-// reportWith is the report of a machine that has had one firmware all the time.
+// reportWith returns the report of a machine whose current, reported, committed and launch firmware are the same.
 func reportWith(p snp.Product, cpu snp.CPU, c snp.Components, mitigated uint64, info snp.PlatformInfo) *snp.Report {
 	tcb := c.TCB(p)
 	return &snp.Report{
@@ -17,7 +17,7 @@ func reportWith(p snp.Product, cpu snp.CPU, c snp.Components, mitigated uint64, 
 	}
 }
 
-// Each machine lacks one thing, and is far ahead in the others.
+// Each machine lacks the fix of one AMD bulletin and has all others. It becomes OutOfDate at the deadline, and not before.
 func TestFirmwareThatLacksALaterBulletin(t *testing.T) {
 	t.Parallel()
 	milan, genoa, turin := snp.CPU{Family: 0x19, Model: 1, Stepping: 1}, snp.CPU{Family: 0x19, Model: 0x11, Stepping: 1}, snp.CPU{Family: 0x1A, Model: 2, Stepping: 1}
@@ -57,18 +57,19 @@ func TestFirmwareThatLacksALaterBulletin(t *testing.T) {
 	}
 }
 
-// Both vectors must show a mitigation. The verdict has the date of the newest bulletin that was compared.
+// A mitigation counts only if both the launch vector and the current vector show it. The verdict has the date of the
+// newest bulletin that was compared.
 func TestMitigationsAndDates(t *testing.T) {
 	t.Parallel()
 	late := time.Date(2028, time.January, 1, 0, 0, 0, 0, time.UTC)
 	for product, want := range map[snp.Product]string{snp.Milan: "2026-01-15", snp.Genoa: "2026-11-10", snp.Turin: "2026-01-15"} {
 		r := reportWith(product, snp.CPU{}, snp.MinimumOf(product, nil), 3, snp.PlatformAliasCheck)
 		if got := amdTCB(r, product, late); got.Status != StatusUpToDate || got.Date.Format(time.DateOnly) != want {
-			t.Errorf("%s: %+v", product, got)
+			t.Errorf("%s with the minimum firmware: TCB = %+v, want UpToDate as of %s", product, got, want)
 		}
 		for _, r.Mitigations = range []*snp.Mitigations{nil, {Launch: 3}, {Current: 3}} {
 			if got := amdTCB(r, product, late); !slices.Equal(got.Advisories, []string{"AMD-SB-3020"}) {
-				t.Errorf("%s with %+v: %+v", product, r.Mitigations, got)
+				t.Errorf("%s with mitigations %+v: TCB = %+v, want the advisory AMD-SB-3020", product, r.Mitigations, got)
 			}
 		}
 	}

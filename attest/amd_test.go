@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/attest/vectortest"
 )
 
-// other is a simulated machine of AMD's or Azure's, in a world with a verifier.
+// vendorFixture is a simulated PKI and a verifier that trusts it, for tests with evidence from AMD, Azure and Intel.
 type other struct {
 	pki      *simpki.PKI
 	verifier *attest.Verifier
@@ -80,11 +80,11 @@ func TestSimulatedSNP(t *testing.T) {
 		!c.Root.Simulated || c.TCB.Status != attest.StatusUpToDate || c.Platform.ID() == (attest.Platform{}).ID() {
 		t.Fatalf("claims: %+v", c)
 	}
-	// Old firmware launched the guest with what the host wanted, and was updated below it.
+	// Vulnerable firmware lets the host tamper with the launch, so updating it under the running guest does not help.
 	updated := r
 	updated.LaunchTCB = snp.Components{BootLoader: 1}.TCB(snp.Genoa)
 	if c := must[attest.Claims](t)(o.verify(t, must[[]byte](t)(o.machine(t, "a", "").QuoteSNP(updated)), o.now)); c.TCB.Status != attest.StatusOutOfDate {
-		t.Errorf("launched by old firmware: %s", c.TCB.Status)
+		t.Errorf("launched by old firmware: status = %s, want OutOfDate", c.TCB.Status)
 	}
 	old := must[[]byte](t)(o.machine(t, "a", attest.StatusOutOfDate).QuoteSNP(r))
 	if c := must[attest.Claims](t)(o.verify(t, old, o.now)); c.TCB.Status != attest.StatusOutOfDate || len(c.TCB.Advisories) == 0 {
@@ -92,7 +92,7 @@ func TestSimulatedSNP(t *testing.T) {
 	}
 	r.Policy = snp.PolicyDebug
 	if c := must[attest.Claims](t)(o.verify(t, must[[]byte](t)(o.machine(t, "a", "").QuoteSNP(r)), o.now)); !c.Debug {
-		t.Error("a debug guest passes as one of production")
+		t.Error("a debug guest is reported as a production guest")
 	}
 }
 
@@ -104,17 +104,17 @@ func TestAMDRefusals(t *testing.T) {
 		t.Helper()
 		_, err := o.verify(t, raw, at)
 		if e, ok := errors.AsType[*attest.Error](err); !ok || e.Stage != stage || e.Hint == "" {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want a refusal at stage %s with a hint", name, err, stage)
 		}
 	}
-	for i := range raw { // every byte counts; ends and lengths are parsed, all else is signed
+	for i := range raw { // delimiters and lengths are parsed, and every other byte is signed
 		if i%97 != 0 {
 			continue
 		}
 		changed := append([]byte(nil), raw...)
 		changed[i] ^= 0x40
 		if _, err := o.verify(t, changed, o.now); err == nil {
-			t.Errorf("byte %d was changed, and nothing noticed", i)
+			t.Errorf("the evidence was accepted with byte %d changed", i)
 		}
 	}
 	refused("truncated", raw[:len(raw)-1], o.now, attest.StageParse)
@@ -127,7 +127,7 @@ func TestAMDRefusals(t *testing.T) {
 	m := must[*simpki.Platform](t)(stranger.Platform(simpki.PlatformConfig{Name: "a"}))
 	refused("another root", must[[]byte](t)(m.QuoteSNP(snp.Report{})), o.now, attest.StageChain)
 
-	// Collateral of the other maker says nothing about this machine.
+	// Intel's collateral cannot verify an AMD machine.
 	q := must[*attest.Quote](t)(attest.ParseEvidence(raw))
 	intel := must[*attest.Collateral](t)(o.pki.Collateral(attest.TDX, simpki.DefaultFMSPC, o.now))
 	if _, err := o.verifier.Verify(q, intel, o.now); !errors.Is(err, attest.ErrMismatch) {
@@ -163,13 +163,13 @@ func TestSimulatedAzure(t *testing.T) {
 		c := must[attest.Claims](t)(o.verify(t, raw, o.now))
 		if c.TEE != tee || c.ReportData != reportData || c.Azure.PCRs[4] != vm.PCRs[4] || len(c.Azure.PCRs) != azure.PCRs ||
 			(c.SNP != nil) == (c.TDX != nil) {
-			t.Errorf("%s: %+v", tee, c)
+			t.Errorf("%s: claims = %+v, want those of the quoted VM", tee, c)
 		}
 		if text := string(must[[]byte](t)(json.Marshal(c))); !json.Valid([]byte(text)) {
-			t.Errorf("%s: %s", tee, text)
+			t.Errorf("%s: the claims marshal to invalid JSON: %s", tee, text)
 		}
 	}
-	// The guest's own system asks for a report at a lower level, and vouches for a virtual TPM that it plays.
+	// Attack: the guest OS requests a report at a less privileged VMPL, to vouch for a virtual TPM that it emulates itself.
 	vm.SNP = &snp.Report{VMPL: 1}
 	raw := must[[]byte](t)(m.QuoteAzure(vm, reportData))
 	if _, err := o.verify(t, raw, o.now); !errors.Is(err, azure.ErrVMPL) {
@@ -177,7 +177,7 @@ func TestSimulatedAzure(t *testing.T) {
 	}
 }
 
-// Genuine reports go through the same door as simulated ones.
+// Genuine reports verify through the same API as simulated ones, under AMD's root for their product.
 func TestReferenceSNP(t *testing.T) {
 	t.Parallel()
 	v := must[*attest.Verifier](t)(attest.NewVerifier(attest.Config{Root: attest.IntelRoot()}))
@@ -203,6 +203,6 @@ func TestReferenceSNP(t *testing.T) {
 		judged++
 	}
 	if judged < 5 {
-		t.Fatalf("only %d genuine reports were judged", judged)
+		t.Fatalf("verified %d genuine reports, want at least 5", judged)
 	}
 }

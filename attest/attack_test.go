@@ -17,7 +17,7 @@ import (
 // simNow is the time of the simulated tests.
 var simNow = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// world is a simulated Intel and a verifier that trusts it: the production path under another root.
+// intelFixture is a simulated Intel PKI and a verifier that trusts it. Only the root differs from production.
 type world struct {
 	pki      *simpki.PKI
 	verifier *attest.Verifier
@@ -110,7 +110,7 @@ func TestDebugIsAClaim(t *testing.T) {
 	debug.Attributes[0] |= 2
 	verified, err := w.verifier.Verify(mustParse(t, sgxQuote(t, m, debug).Append(nil)), w.collateral(t, attest.SGX, m.FMSPC()), simNow)
 	if err != nil || !verified.Claims().Debug {
-		t.Errorf("debug enclave: %v", err)
+		t.Errorf("a debug enclave did not verify with Debug set (error: %v)", err)
 	}
 	raw, err := m.QuoteTDX(tdx.Body{TDAttributes: [8]byte{1}})
 	if err != nil {
@@ -118,11 +118,11 @@ func TestDebugIsAClaim(t *testing.T) {
 	}
 	verified, err = w.verifier.Verify(mustParse(t, raw), w.collateral(t, attest.TDX, m.FMSPC()), simNow)
 	if err != nil || !verified.Claims().Debug {
-		t.Errorf("debug TD: %v", err)
+		t.Errorf("a debug TD did not verify with Debug set (error: %v)", err)
 	}
 }
 
-// TestForgedQuotes plays a host that owns genuine machines and wants claims that no enclave made.
+// A host that owns genuine machines cannot forge claims that no enclave made. Each forgery fails at its expected stage.
 func TestForgedQuotes(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -193,7 +193,7 @@ func TestForgedQuotes(t *testing.T) {
 	}
 }
 
-// TestWrongCollateral plays a host that picks collateral which says what it likes.
+// A host cannot substitute collateral that is stale, incomplete, or meant for another root, CA, TEE or platform family.
 func TestWrongCollateral(t *testing.T) {
 	t.Parallel()
 	w, other := newWorld(t, 1), newWorld(t, 2)
@@ -268,7 +268,7 @@ func TestRoots(t *testing.T) {
 	checkStage(t, "one simulation under another", verified, err, attest.StageChain)
 }
 
-// TestRevokedInGrace: grace extends lists in time and never what they say.
+// A grace period extends the validity of revocation lists. It never lifts a revocation.
 func TestRevokedInGrace(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -282,7 +282,7 @@ func TestRevokedInGrace(t *testing.T) {
 	}
 }
 
-// TestVerifyChain: who fetches collateral for a platform asks first whether there can be one.
+// VerifyChain needs no collateral, so a caller can check that a platform is genuine before it fetches any.
 func TestVerifyChain(t *testing.T) {
 	t.Parallel()
 	w, other := newWorld(t, 1), newWorld(t, 2)

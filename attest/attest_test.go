@@ -34,7 +34,7 @@ func TestConfigRefused(t *testing.T) {
 		"nil of sim": attest.SimulatedRoot(nil),
 	} {
 		if v, err := attest.NewVerifier(attest.Config{Root: root}); !errors.Is(err, attest.ErrConfig) || v != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("NewVerifier with root %q: got %v, want ErrConfig and no verifier", name, err)
 		}
 		if root.ID() != [32]byte{} {
 			t.Errorf("%s: has an id", name)
@@ -46,7 +46,7 @@ func TestIntelRoot(t *testing.T) {
 	t.Parallel()
 	root := attest.IntelRoot()
 	if root.Name != "intel" || root.Simulated || root.ID() == [32]byte{} || root.ID() != attest.IntelRoot().ID() {
-		t.Fatalf("%+v", root)
+		t.Fatalf("IntelRoot() = %+v, want a genuine root named intel with a stable, non-zero ID", root)
 	}
 	// What a caller does to a returned root must not reach the verifier.
 	v := intelVerifier(t)
@@ -114,7 +114,7 @@ func TestQuoteSize(t *testing.T) {
 		}
 	}
 	if _, err := attest.QuoteSize(bytes.Repeat([]byte{0xff}, 1000)); err == nil {
-		t.Error("size of noise")
+		t.Error("QuoteSize accepted 1000 bytes of 0xff")
 	}
 }
 
@@ -189,12 +189,12 @@ func TestClaimsJSON(t *testing.T) {
 		`"ca":"platform"`, `"latest_issue":"2023-06-18T08:42:58Z"`, `"simulated":false`, `"root_crl_number":"1"`, `"tee_tcb_svn":"030004`, `"advisories":[]`,
 	} {
 		if !bytes.Contains(out, []byte(want)) {
-			t.Errorf("no %s in %s", want, out)
+			t.Errorf("the JSON lacks %s: %s", want, out)
 		}
 	}
 	for _, not := range []string{`"sgx"`, `mrservicetd`, `null`, `0001-01-01`} {
 		if bytes.Contains(out, []byte(not)) {
-			t.Errorf("%s in %s", not, out)
+			t.Errorf("the JSON must not contain %s: %s", not, out)
 		}
 	}
 	w := newWorld(t, 1)
@@ -249,7 +249,7 @@ func TestBundle(t *testing.T) {
 		}
 		c, err := attest.ParseCollateral([]byte(bad))
 		if !errors.Is(err, attest.ErrBundle) || c != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("ParseCollateral, %s: got %v, want ErrBundle and no collateral", name, err)
 		}
 		checkStage(t, name, nil, err, attest.StageParse)
 	}
@@ -272,7 +272,7 @@ func TestCollateralHashFramesItsParts(t *testing.T) {
 	a := &attest.Collateral{TCBInfo: []byte("ab"), QEIdentity: []byte("c")}
 	b := &attest.Collateral{TCBInfo: []byte("a"), QEIdentity: []byte("bc")}
 	if a.Hash() == b.Hash() {
-		t.Fatal("equal hashes")
+		t.Fatal("moving a byte between parts did not change the hash")
 	}
 	if a.Hash() != (&attest.Collateral{TCBInfo: []byte("ab"), QEIdentity: []byte("c")}).Hash() {
 		t.Fatal("the hash is not a function of the parts")
@@ -283,7 +283,7 @@ func TestPlatformID(t *testing.T) {
 	t.Parallel()
 	p := attest.Platform{PPID: [16]byte{1}}
 	if p.ID() != sha256.Sum256(append([]byte("claviger/platform/v1"), p.PPID[:]...)) || p.ID() == (attest.Platform{}).ID() {
-		t.Fatal("wrong id")
+		t.Fatal("the platform ID is not the labelled hash of the PPID, or equals that of the zero platform")
 	}
 }
 
@@ -300,7 +300,7 @@ func FuzzParse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		q, err := attest.Parse(raw)
 		if (q == nil) != (err != nil) {
-			t.Fatal("a quote beside an error")
+			t.Fatalf("Parse must return either a quote or an error (error: %v)", err)
 		}
 		size, sizeErr := attest.QuoteSize(raw)
 		if err != nil {
@@ -327,7 +327,7 @@ func FuzzParseCollateral(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		c, err := attest.ParseCollateral(raw)
 		if (c == nil) != (err != nil) {
-			t.Fatal("collateral beside an error")
+			t.Fatalf("ParseCollateral must return either collateral or an error (error: %v)", err)
 		}
 		if err != nil {
 			return
@@ -338,7 +338,7 @@ func FuzzParseCollateral(f *testing.F) {
 	})
 }
 
-// TestDesignListsDifferencesFromIntel keeps DESIGN.md and the exceptions of TestNegatives together.
+// DESIGN.md must mention each case in which TestNegatives allows us to be stricter than Intel's library.
 func TestDesignListsDifferencesFromIntel(t *testing.T) {
 	t.Parallel()
 	raw, err := os.ReadFile("DESIGN.md")

@@ -42,7 +42,7 @@ func newAWSBed() awsBed {
 	return awsBed{orPanic(attest.NewVerifier(attest.Config{Root: pki.Root()})), pki, orPanic(pki.Platform(simpki.PlatformConfig{Name: "m"}))}
 }
 
-// quote returns a document whose register n is filled with n+1.
+// quote returns a Nitro document in which every byte of PCR n is n+1. If edit is set, it runs before signing.
 func (b awsBed) quote(tee attest.TEE, edit func(*simpki.NitroDocument)) *attest.Quote {
 	d := simpki.NitroDocument{TPM: tee == attest.NitroTPM, At: simNow, PCRs: map[int][]byte{}, UserData: bytes.Repeat([]byte{7}, 64)}
 	for n := range 16 {
@@ -59,13 +59,13 @@ func TestAWSClaims(t *testing.T) {
 	b := newAWSBed()
 	for tee, registers := range map[attest.TEE][]byte{attest.Nitro: {1, 2, 3}, attest.NitroTPM: {3, 5, 9, 10, 12, 13}} {
 		q := b.quote(tee, nil)
-		q.Nitro().PCRs[2][0]++ // the caller's copy
+		q.Nitro().PCRs[2][0]++ // changing a returned copy must not affect the claims
 		v := orPanic(b.Verify(q, nil, simNow))
 		v.Claims().Nitro.UserData[0]++
 		c := v.Claims()
 		if q.TEE() != tee || c.TEE != tee || c.Debug || !c.Root.Simulated || c.TCB.Status != attest.StatusUpToDate || q.CheckReportData() != nil ||
 			c.ReportData != [64]byte(c.Nitro.UserData) || c.ReportData[0] != 7 || c.Nitro.NotAfter.Sub(simNow) > 3*time.Hour {
-			t.Errorf("%+v", c)
+			t.Errorf("claims = %+v, want those of the document", c)
 		}
 		if code := c.Code(); len(code) != 48*len(registers) || !bytes.Equal(slices.Compact(code), registers) {
 			t.Errorf("%s: code %x", tee, c.Code())
@@ -75,7 +75,7 @@ func TestAWSClaims(t *testing.T) {
 		}
 		p, revocable, err := b.VerifyPlatform(q, simNow)
 		if err != nil || p != c.Platform || revocable != p.ID() || p.ID() != sha256.Sum256([]byte("claviger/platform/aws/v1"+b.machine.InstanceID())) {
-			t.Errorf("%s: %+v, %v", tee, p, err)
+			t.Errorf("%s: VerifyPlatform = %+v, %v; want %+v, identified by its instance ID", tee, p, err, c.Platform)
 		}
 		text := orPanic(json.Marshal(c))
 		var back struct {
@@ -84,7 +84,7 @@ func TestAWSClaims(t *testing.T) {
 		}
 		if err := json.Unmarshal(text, &back); err != nil || len(back.Nitro) != 5 || back.Nitro["user_data"] != strings.Repeat("07", 64) ||
 			back.Nitro["pcrs"].(map[string]any)["11"] != strings.Repeat("0c", 48) || back.Platform["instance_id"] != p.InstanceID {
-			t.Errorf("%s, %v", text, err)
+			t.Errorf("JSON = %s, %v; want the fields of the document", text, err)
 		}
 		zero := b.quote(tee, func(d *simpki.NitroDocument) { clear(d.PCRs[0]) })
 		if debug := orPanic(b.Verify(zero, nil, simNow)).Claims().Debug; debug != (tee == attest.Nitro) || debug != zero.Debug() {
@@ -129,12 +129,13 @@ func TestAWSRefusals(t *testing.T) {
 		_, err := c.verifier.Verify(c.quote, nil, at, attest.WithGrace(24*time.Hour))
 		for _, err := range []error{err, c.verifier.VerifyChain(c.quote, at)} {
 			if e, ok := errors.AsType[*attest.Error](err); !ok || e.Stage != c.stage || !errors.Is(err, c.want) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: got %v, want %v at stage %s", name, err, c.want, c.stage)
 			}
 		}
 	}
 }
 
+// AWS collateral is a Nitro document. Even an old one is accepted, and its timestamp becomes the collateral's issue date.
 func TestAWSCollateral(t *testing.T) {
 	t.Parallel()
 	b := newAWSBed()
@@ -144,7 +145,7 @@ func TestAWSCollateral(t *testing.T) {
 	for _, c := range []*attest.Collateral{orPanic(attest.ParseCollateral(bundle)), orPanic(paste.Bundle(bundle))} {
 		set, report := orPanic(b.Verify(q, c, simNow)).Claims().Collateral, orPanic(b.VerifyCollateral(c, nil, simNow))
 		if !set.LatestIssue.Equal(made) || set.Hash != old.Hash() || set.EarliestExpiry.Year() != 2049 || report.Set != set || report.TEE != attest.Nitro {
-			t.Errorf("%+v, %+v", set, report)
+			t.Errorf("claims %+v and report %+v do not both describe the collateral", set, report)
 		}
 	}
 	forged := bytes.Clone(old.Nitro)
@@ -177,7 +178,7 @@ func TestAWSPasted(t *testing.T) {
 	raw := newAWSBed().quote(attest.Nitro, nil).Raw()
 	for _, file := range [][]byte{raw, fmt.Appendf(nil, "%x\n", raw), orPanic(json.Marshal(raw))} {
 		if got, err := paste.Quote(file); err != nil || !bytes.Equal(got, raw) {
-			t.Errorf("%.20q: %v", file, err)
+			t.Errorf("pasting %.20q did not return the document (error: %v)", file, err)
 		}
 	}
 }
@@ -191,7 +192,7 @@ func TestGenuineAWSDocuments(t *testing.T) {
 		at, _ := q.Timestamp()
 		c := orPanic(v.Verify(q, nil, at)).Claims()
 		if c.Root.Name != "aws" || c.Root.Simulated || !attest.TrustCovers(attest.IntelRoot().ID(), c.Root.ID()) || len(c.Platform.InstanceID) != len("i-016a52105bfeb18a2") {
-			t.Errorf("%s: %+v", name, c)
+			t.Errorf("%s: claims = %+v, want AWS's genuine root and an instance ID", name, c)
 		}
 		if _, err := newAWSBed().Verify(q, nil, at); !errors.Is(err, nitro.ErrChain) {
 			t.Errorf("%s under a simulated root: %v", name, err)

@@ -71,7 +71,8 @@ func rawRSA(b *testing.B, bits int, pss bool) func() error {
 	return func() error { return rsa.VerifyPSS(&key.PublicKey, crypto.SHA384, long[:], signature, nil) }
 }
 
-// genuineSNP are scenes with a genuine report: ours, and an independent verifier, which gets the revocation list from memory.
+// genuineSNP returns scenarios that verify a genuine report, with our verifier and with go-sev-guest. The latter gets the
+// revocation list from memory.
 func genuineSNP(b *testing.B) []scene {
 	b.Helper()
 	for _, c := range vectortest.Platforms(b, "snp") {
@@ -121,7 +122,7 @@ func genuineSNP(b *testing.B) []scene {
 	return nil
 }
 
-// inMemory serves one file at once.
+// inMemory answers every request with the same file, without network access.
 type inMemory []byte
 
 func (m inMemory) Get(string) ([]byte, error) { return m, nil }
@@ -147,7 +148,7 @@ func peerSNP(b *testing.B, files map[string][]byte, at time.Time, crl bool) func
 		if err != nil {
 			return err
 		}
-		roots := trust.AMDRootCertsProduct("Milan") // it remembers the list, which ours does not do in its cold scene either
+		roots := trust.AMDRootCertsProduct("Milan") // created on every run because it caches the CRL, which our cold scenario does not
 		roots.ProductCerts = &trust.ProductCerts{Ask: ask, Ark: ark}
 		return verify.SnpAttestation(&spb.Attestation{Report: report, CertificateChain: &spb.CertificateChain{
 			VcekCert: der("leaf"), AskCert: der("intermediate"), ArkCert: der("root")}},
@@ -156,7 +157,7 @@ func peerSNP(b *testing.B, files map[string][]byte, at time.Time, crl bool) func
 	}
 }
 
-// simulatedAzure are scenes with a VM whose platform is known.
+// simulatedAzure returns scenarios that verify an Azure VM whose platform is already cached.
 func simulatedAzure(b *testing.B) []scene {
 	b.Helper()
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{7}, Now: simNow})
@@ -199,7 +200,7 @@ func simulatedAzure(b *testing.B) []scene {
 	return out
 }
 
-// genuineNitro are scenes with the genuine document of a NitroTPM. The new chain is verified with all caches switched off.
+// genuineNitro returns scenarios that verify a genuine NitroTPM document. The new-chain scenario has the caches switched off.
 func genuineNitro(b *testing.B) (out []scene) {
 	b.Helper()
 	raw := vectortest.Read(b, genuineNitroTPM)
@@ -253,7 +254,7 @@ func BenchmarkMakers(b *testing.B) {
 		}
 	}
 	b.Log(text)
-	for b.Loop() { // the measuring is above: a benchmark has to run b.N times as well
+	for b.Loop() { // the measurement is done, but a benchmark must still run its loop
 		if err := list[0].run(); err != nil {
 			b.Fatal(err)
 		}

@@ -23,14 +23,14 @@ import (
 // scene is one way of verifying, ready to run. Each call of run does one operation on one core.
 type scene struct {
 	name string
-	unit float64 // signature checks that cannot be avoided: what the ratio is over; 0 for none
+	unit float64 // number of unavoidable signature checks, the denominator of the ratio; 0 for none
 	run  func() error
 }
 
-// platforms is how many platforms the scenes with a new one go through. It is more than their caches hold.
+// platforms is the number of platforms that the new-platform scenarios cycle through. It exceeds the size of their caches.
 const platforms = 32
 
-// scenes makes all that the benchmarks compare, from simulated evidence: its formats and sizes are Intel's.
+// scenes builds the scenarios that the benchmarks compare. The evidence is simulated, with Intel's formats and sizes.
 func scenes(b *testing.B) []scene {
 	b.Helper()
 	list := []scene{{"p256", 1, rawP256(b)}}
@@ -57,7 +57,7 @@ func scenes(b *testing.B) []scene {
 	return list
 }
 
-// rawP256 is the unit of the others: one signature check by crypto/ecdsa over the hash of a report.
+// rawP256 is the baseline: one signature check by crypto/ecdsa over the hash of a report.
 func rawP256(b *testing.B) func() error {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -76,7 +76,7 @@ func rawP256(b *testing.B) func() error {
 	}
 }
 
-// verifyRaw is what every scene of ours does: parse and verify.
+// verifyRaw parses and verifies a quote at simNow.
 func verifyRaw(v *attest.Verifier, raw []byte, c *attest.Collateral) error {
 	q, err := attest.Parse(raw)
 	if err != nil {
@@ -86,7 +86,7 @@ func verifyRaw(v *attest.Verifier, raw []byte, c *attest.Collateral) error {
 	return err
 }
 
-// cold verifies with a verifier that has seen nothing, which it makes too (with small caches).
+// cold creates a new verifier, with small caches, for each verification.
 func (w world) cold(b *testing.B, quotes [][]byte, c *attest.Collateral) func() error {
 	root, i := w.pki.Root(), 0
 	return func() error {
@@ -99,7 +99,7 @@ func (w world) cold(b *testing.B, quotes [][]byte, c *attest.Collateral) func() 
 	}
 }
 
-// newPlatforms verifies quotes of platforms that the verifier does not know (any more), with collateral that it does.
+// newPlatforms verifies quotes of platforms that are not cached, with collateral that is.
 func (w world) newPlatforms(b *testing.B, quotes [][]byte, c *attest.Collateral) func() error {
 	v, err := attest.NewVerifier(attest.Config{Root: w.pki.Root(), Caches: attest.Caches{Chains: 1, QE: 1, Quotes: -1}})
 	if err != nil {
@@ -121,7 +121,7 @@ func (w world) newPlatforms(b *testing.B, quotes [][]byte, c *attest.Collateral)
 	}
 }
 
-// warm verifies one quote again and again. Without a cache of quotes it stands for others of the same platform.
+// warm verifies one quote repeatedly. With the quote cache off, that costs as much as a new quote from the same platform.
 func (w world) warm(b *testing.B, raw []byte, c *attest.Collateral, caches attest.Caches) func() error {
 	v, err := attest.NewVerifier(attest.Config{Root: w.pki.Root(), Caches: caches})
 	if err != nil {
@@ -147,7 +147,7 @@ func (w world) oracle(b *testing.B, raw []byte, c *attest.Collateral, crl bool) 
 	}
 }
 
-// BenchmarkVerify runs each scene by itself.
+// BenchmarkVerify runs each scenario by itself.
 func BenchmarkVerify(b *testing.B) {
 	for _, s := range scenes(b) {
 		b.Run(s.name, func(b *testing.B) {
@@ -161,7 +161,7 @@ func BenchmarkVerify(b *testing.B) {
 	}
 }
 
-// BenchmarkRatios prints the medians of the scenes as ratios: to raw signature checks, and to the independent verifier.
+// BenchmarkRatios prints the medians of the scenarios as ratios: to raw signature checks, and to the independent verifier.
 func BenchmarkRatios(b *testing.B) {
 	list := scenes(b)
 	median := medians(b, list)
@@ -184,7 +184,7 @@ func BenchmarkRatios(b *testing.B) {
 		text += fmt.Sprintf("\n%-22s %12v %8.2f  %s", s.name, m, float64(m)/float64(unit), over)
 	}
 	b.Log(text)
-	for b.Loop() { // the measuring is above: a benchmark has to run b.N times as well
+	for b.Loop() { // the measurement is done, but a benchmark must still run its loop
 		if err := list[0].run(); err != nil {
 			b.Fatal(err)
 		}
@@ -196,7 +196,7 @@ func BenchmarkRatios(b *testing.B) {
 
 const benchRounds = 60
 
-// medians runs the scenes in turns, so that a noisy machine disturbs all of them alike.
+// medians returns the median time of each scenario. It interleaves them, so that noise affects all of them alike.
 func medians(b *testing.B, list []scene) map[string]time.Duration {
 	const long = 4 * time.Millisecond
 	times := make([][]time.Duration, len(list))
@@ -206,7 +206,7 @@ func medians(b *testing.B, list []scene) map[string]time.Duration {
 	for range benchRounds {
 		for i, s := range list {
 			batch := int(long/times[i][len(times[i])/2]) + 1
-			runtime.GC() // nobody pays for the garbage of another
+			runtime.GC() // so that no scenario pays for the garbage of the previous one
 			times[i] = append(times[i], timeOf(b, s, batch))
 		}
 	}
@@ -223,7 +223,7 @@ func timeOf(b *testing.B, s scene, n int) time.Duration {
 	start := time.Now()
 	for range n {
 		if err := s.run(); err != nil {
-			b.Fatal(s.name, err)
+			b.Fatalf("run scenario %s: %v", s.name, err)
 		}
 	}
 	return time.Since(start) / time.Duration(n)

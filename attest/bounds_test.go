@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/attest/simpki"
 )
 
-// What is as large as its limit is read, and one byte more is refused.
+// A quote of exactly MaxQuote bytes is accepted, and one byte more is refused.
 
 func TestQuoteOfTheLargestSize(t *testing.T) {
 	t.Parallel()
@@ -72,7 +72,7 @@ func TestCollateralOfTheLargestSize(t *testing.T) {
 			}
 		}
 	}
-	// Parts within their limits, and all of them together beyond that of a bundle.
+	// Each part is within its limit, but together they exceed the limit of a bundle.
 	c := *good
 	c.TCBInfo, c.PCKCRL, c.RootCRL = bytes.Repeat([]byte{'1'}, attest.MaxTCBInfo), make([]byte, attest.MaxCRL), make([]byte, attest.MaxCRL)
 	if _, err := c.Marshal(); !errors.Is(err, attest.ErrBundle) {
@@ -80,7 +80,7 @@ func TestCollateralOfTheLargestSize(t *testing.T) {
 	}
 }
 
-// TestHintsAtTheirBounds: a hint needs as many bytes as tell one mistake from another, and no more.
+// The hint about text needs 16 printable bytes, and the hint about Open Enclave needs 4 bytes. Less gets the general hint.
 func TestHintsAtTheirBounds(t *testing.T) {
 	t.Parallel()
 	for raw, want := range map[string]string{

@@ -11,11 +11,11 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestAttestationKeyOffTheCurveIsRefused: a quoting enclave that vouches for bytes which are no key vouches for no report.
+// If the quoting enclave certified an attestation key that is not a point on the curve, no report verifies.
 func TestAttestationKeyOffTheCurveIsRefused(t *testing.T) {
 	t.Parallel()
 	if err := new(Verifier).verifyReport(nil, nil, new(verifiedQE)); !errors.Is(err, ErrSignature) {
-		t.Error(err)
+		t.Errorf("verifyReport without a valid key: got %v, want ErrSignature", err)
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 
 var collateralBirth = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// collateralBed is a simulated Intel, the verifier under its root, and a machine.
+// collateralBed returns a simulated Intel PKI, a verifier that trusts it, and one of its machines.
 func collateralBed(t *testing.T) (*simpki.PKI, *attest.Verifier, *simpki.Platform) {
 	t.Helper()
 	p, err := simpki.New(simpki.Config{Seed: [32]byte{9}, Now: collateralBirth})

@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// guestVerdict asks the independent verifier. It has one good outcome: all of it up to date.
+// guestVerdict verifies a quote with go-tdx-guest, which succeeds only if every part of the TCB is up to date.
 func guestVerdict(raw []byte, s *service, pool *x509.CertPool, at time.Time) error {
 	return verify.RawTdxQuote(raw, &verify.Options{CheckRevocations: true, GetCollateral: true, Getter: s, Now: at, TrustedRoots: pool})
 }
@@ -30,8 +30,8 @@ type differences struct {
 	counts map[string]int
 }
 
-// compare holds the two verdicts against each other. Ours is up to date exactly when the other accepts, except for a class of
-// difference that the caller names because of what it did, or that the errors show.
+// compare requires our verdict to be UpToDate exactly when go-tdx-guest accepts. The exceptions are an expected difference
+// that the caller names in class, and a known difference that the error message identifies.
 func (d *differences) compare(what string, ours string, err error, theirs error, class string) {
 	d.t.Helper()
 	upToDate := err == nil && ours == string(attest.StatusUpToDate)
@@ -50,6 +50,7 @@ func (d *differences) compare(what string, ours string, err error, theirs error,
 	}
 }
 
+// done logs the counts, and fails unless there were enough comparisons, with both acceptances and refusals.
 func (d *differences) done(least int) {
 	total := 0
 	for _, name := range slices.Sorted(maps.Keys(d.counts)) {
@@ -170,7 +171,7 @@ func TestDifferentialSimulated(t *testing.T) {
 		}
 		compare(name, raw, &changed, simNow, "")
 	}
-	// What the other takes and we refuse on purpose, each for its reason in DESIGN.md.
+	// go-tdx-guest accepts these inputs, and we refuse them on purpose. DESIGN.md gives the reasons.
 	for class, edit := range map[string]func(c *attest.Collateral){
 		"unsigned keys beside the signed document": func(c *attest.Collateral) {
 			c.TCBInfo = bytes.Replace(c.TCBInfo, []byte(`{"tcbInfo":`), []byte(`{"note":1,"tcbInfo":`), 1)
@@ -191,7 +192,7 @@ func boolInt(b bool) int {
 }
 
 // TestCaseVariantOfASignedKey performs an attack on lenient decoders: a second, unsigned member whose key differs in case from
-// the signed one's. The signature covers the first; whoever matches keys without regard to case reads the second.
+// the signed one's. The signature covers the first; a decoder that matches keys without regard to case reads the second.
 func TestCaseVariantOfASignedKey(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)

@@ -18,7 +18,7 @@ func TestSizesOfAzureParts(t *testing.T) {
 	for _, size := range [][2]int{{pcrs - 1, 64}, {pcrs, 63}} {
 		_, err := parseAzure([][]byte{nil, nil, nil, make([]byte, size[0]), make([]byte, size[1]), nil})
 		if !errors.Is(err, ErrUnsupported) || !strings.Contains(err.Error(), "bytes of PCRs") {
-			t.Errorf("%v: %v", size, err)
+			t.Errorf("PCRs and report data of sizes %v: got %v, want ErrUnsupported about the sizes", size, err)
 		}
 	}
 }
@@ -36,7 +36,7 @@ func TestSizesAtTheLimits(t *testing.T) {
 	}
 }
 
-// A caller who changes its claims changes those of nobody else.
+// Cloned claims do not share the CPU pointer with the original.
 func TestCloneCopiesSNPCPU(t *testing.T) {
 	t.Parallel()
 	c := Claims{SNP: &SNPClaims{Report: snp.Report{CPU: new(snp.CPU)}}}
@@ -45,7 +45,7 @@ func TestCloneCopiesSNPCPU(t *testing.T) {
 	}
 }
 
-// Firmware is as old as the oldest that the host can go back to.
+// Both the reported and the committed firmware must be up to date, because the host can roll back to the committed version.
 func TestAMDFirmware(t *testing.T) {
 	t.Parallel()
 	r := snp.Report{}

@@ -10,9 +10,9 @@ import (
 	"github.com/claviger/claviger/attest/tdx"
 )
 
-// TestFaultClasses performs end to end what verifiers were found to forget. Those of evaluation alone are in package tcb, the
-// case variants of signed keys in TestCaseVariantOfASignedKey, the root pinned by its certificate in package pck and, with
-// both of Intel's, in TestVectors.
+// TestFaultClasses exercises, end to end, checks that other verifiers have been found to omit. Related cases are
+// elsewhere: TCB evaluation in package tcb, case variants of signed keys in TestCaseVariantOfASignedKey, and pinning of
+// the root in package pck and, with both of Intel's root certificates, in TestVectors.
 func TestFaultClasses(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -54,9 +54,9 @@ func TestFaultClasses(t *testing.T) {
 	}
 }
 
-// TestQEIsNotAnyEnclave: a host that gets the PCK key to sign the report of an enclave of its own, which vouches for a key of its
-// own, is refused by the QE identity. Here a platform stands in for it whose quoting enclaves change places: the report of the
-// TD quoting enclave, genuine in every bit, in an SGX quote.
+// A host might get the PCK key to sign the report of its own enclave, which vouches for the host's attestation key. The QE
+// identity check refuses that. The test simulates the attack by putting the genuine report of the TD quoting enclave into
+// an SGX quote.
 func TestQEIsNotAnyEnclave(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -76,7 +76,7 @@ func TestQEIsNotAnyEnclave(t *testing.T) {
 	checkStage(t, "TD quoting enclave in an SGX quote", verified, err, attest.StageQE)
 }
 
-// malleated returns the other signature (r, n − s) of the same meaning.
+// malleated turns the ECDSA signature (r, s) into (r, n − s), which is equally valid.
 func malleated(signature [64]byte) [64]byte {
 	order, _ := new(big.Int).SetString("ffffffff00000000ffffffffffffffffbce6faada7179e84f3b9cac2fc632551", 16)
 	s := new(big.Int).SetBytes(signature[32:])
@@ -84,7 +84,7 @@ func malleated(signature [64]byte) [64]byte {
 	return signature
 }
 
-// TestMalleability: the one change of a quote that is accepted. Nothing may therefore be named by a quote's hash.
+// A quote still verifies with s replaced by n − s in a signature, so a quote's hash must never serve as an identifier.
 func TestMalleability(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)

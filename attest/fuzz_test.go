@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/attest/tdx"
 )
 
-// exhibit is genuine evidence, and what is said about it.
+// exhibit is a valid quote with its collateral and expected status.
 type exhibit struct {
 	raw    []byte
 	c      *attest.Collateral
@@ -26,7 +26,7 @@ type exhibit struct {
 	status attest.Status
 }
 
-// exhibits are one quote of each form, of platforms of different statuses.
+// exhibits returns one quote of each format, from platforms with different statuses.
 func (w world) exhibits(t testing.TB) (list []exhibit) {
 	t.Helper()
 	for i, tc := range []struct {
@@ -61,9 +61,9 @@ func signedPart(q *attest.Quote) string {
 	return string(q.SGX().AppendSigned(nil))
 }
 
-// FuzzVerify changes a quote and all five parts of its collateral. Whatever comes of it: no panic, no value beside an error, a
-// typed refusal; and what is accepted is what a quoting enclave signed, with the status that Intel gave it. The two verifiers
-// live as long as the fuzzing, so their caches are attacked as well.
+// FuzzVerify mutates a quote and all five parts of its collateral. Verify must not panic, and must return either a result
+// or a typed error. It may accept only what a quoting enclave signed, with the status that Intel gave it. Both verifiers
+// are shared by all inputs, so their caches are fuzzed as well.
 func FuzzVerify(f *testing.F) {
 	w := newWorld(f, 1)
 	known := map[string]attest.Status{}
@@ -78,7 +78,7 @@ func FuzzVerify(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw, info, identity, chain, pckCRL, rootCRL []byte) {
 		q, err := attest.Parse(raw)
 		if (q == nil) != (err != nil) {
-			t.Fatal("a quote beside an error")
+			t.Fatalf("Parse must return either a quote or an error (error: %v)", err)
 		}
 		if err != nil {
 			return
@@ -87,7 +87,7 @@ func FuzzVerify(f *testing.F) {
 		for _, v := range []*attest.Verifier{w.verifier, relaxed} {
 			verified, err := v.Verify(q, c, simNow)
 			if (verified == nil) != (err != nil) {
-				t.Fatal("a proof beside an error")
+				t.Fatalf("Verify must return either a result or an error (error: %v)", err)
 			}
 			if err != nil {
 				if !errors.As(err, new(*attest.Error)) {
@@ -164,9 +164,9 @@ func pemBits(raw []byte) (bits int) {
 	}
 }
 
-// TestNoBitMayFlip: Intel's signatures cover every bit of a quote and of its collateral, the encodings of certificates and the
-// white space around documents aside. No bit that they cover can change, in any order and mixture of attempts, whether the
-// verifier knows the genuine evidence or not.
+// Signatures cover every bit of a quote and its collateral, except the PEM encoding of certificates and the white space
+// around documents. Flipping any covered bit causes a refusal, in any sequence of attempts, with or without the genuine
+// evidence cached.
 func TestNoBitMayFlip(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -175,7 +175,7 @@ func TestNoBitMayFlip(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, e := range list { // w.verifier knows all of it
+	for _, e := range list { // fill the caches of w.verifier
 		if err := verifyRaw(w.verifier, e.raw, e.c); err != nil {
 			t.Fatal(err)
 		}
@@ -250,8 +250,8 @@ func withChain(raw []byte, edit func([]byte) []byte) []byte {
 	return q.Append(nil)
 }
 
-// TestHexCaseOfSignatures: the hexadecimal digits of a document's signature are outside of it, so their case means nothing. It is
-// the one freedom that an envelope leaves besides white space.
+// The hexadecimal text of a document's signature is not itself signed, so upper case is accepted. Apart from white space,
+// that is the only variation that an envelope allows.
 func TestHexCaseOfSignatures(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -263,7 +263,7 @@ func TestHexCaseOfSignatures(t *testing.T) {
 	checkStage(t, "capitals", verified, err, "")
 }
 
-// FuzzParseEvidence feeds evidence of the machines that have no DCAP quote of their own. What is read is for Verify, which must not fall over it.
+// FuzzParseEvidence mutates SEV-SNP and Azure evidence. Verify must not panic on anything that parses, or accept changed claims.
 func FuzzParseEvidence(f *testing.F) {
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{7}, Now: simNow})
 	if err != nil {
@@ -295,18 +295,18 @@ func FuzzParseEvidence(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		q, err := attest.ParseEvidence(raw)
 		if (q == nil) != (err != nil) {
-			t.Fatal("evidence beside an error")
+			t.Fatalf("ParseEvidence must return either evidence or an error (error: %v)", err)
 		}
 		if q == nil {
 			return
 		}
 		if !bytes.Equal(q.Raw(), raw) {
-			t.Fatal("it is not what was given")
+			t.Fatal("Raw() differs from the parsed input")
 		}
 		if verified, err := v.Verify(q, collateral[q.TEE()], simNow); err == nil {
 			c := verified.Claims()
 			if bound, ok := map[attest.TEE]byte{attest.SNP: 0, attest.AzureSNP: 1, attest.AzureTDX: 2}[c.TEE]; !ok || c.ReportData != [64]byte{bound} || c.Debug {
-				t.Fatalf("no machine says this: %+v", c)
+				t.Fatalf("accepted claims that no machine signed: %+v", c)
 			}
 		}
 	})

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/attest/simpki"
 )
 
-// TestParseHints: what most often stands in place of a quote is named.
+// The error names the inputs that are most often mistaken for a quote.
 func TestParseHints(t *testing.T) {
 	t.Parallel()
 	raw, _ := realEvidence(t)
@@ -33,12 +33,12 @@ func TestParseHints(t *testing.T) {
 	} {
 		_, err := attest.Parse(tc.raw)
 		if err == nil || !strings.Contains(err.Error(), tc.says) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("Parse, %s: got %v, want a hint with %q", name, err, tc.says)
 		}
 	}
 }
 
-// TestHintsNameTheCause: the same stage has several causes, each with something else to do.
+// One stage can fail for several reasons, and the hint gives the remedy for the actual one.
 func TestHintsNameTheCause(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -67,7 +67,7 @@ func TestHintsNameTheCause(t *testing.T) {
 			t.Errorf("%s: ErrClock is %v", name, !behind)
 		}
 		if err == nil || !strings.Contains(err.Error(), tc.says) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("Verify with %s: got %v, want a hint with %q", name, err, tc.says)
 		}
 	}
 }

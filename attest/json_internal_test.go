@@ -15,8 +15,8 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 )
 
-// The structs below say by their tags what the JSON of claims is. Encoding them with encoding/json gives the text that the
-// writers of json.go must give.
+// The struct tags below define the JSON form of claims. The hand-written encoders in json.go must produce the same text as
+// encoding/json does from these structs.
 
 type byTags[T any] struct {
 	v    T
@@ -266,13 +266,13 @@ func TestMalformedBundleNamesTheCause(t *testing.T) {
 	}
 }
 
-// The provider stands in the claims of a machine that has one, and in no others.
+// The JSON has a provider field only if the machine has a provider.
 func TestProviderInJSON(t *testing.T) {
 	t.Parallel()
 	for _, provider := range []string{"", "AWS"} {
 		raw, err := json.Marshal(SNPClaims{Provider: provider})
 		if err != nil || bytes.Contains(raw, []byte(`"provider"`)) != (provider != "") {
-			t.Errorf("%q: %s, %v", provider, raw, err)
+			t.Errorf("provider %q: JSON = %s, %v; want the field only if it is not empty", provider, raw, err)
 		}
 	}
 }

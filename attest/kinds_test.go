@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/attest/tdx"
 )
 
-// Every kind of evidence says which it is, and shows its own parts alone.
+// Each kind of evidence reports its TEE, and only the accessors for that TEE return a value.
 func TestKindsOfQuotes(t *testing.T) {
 	t.Parallel()
 	o := newOther(t)
@@ -36,14 +36,14 @@ func TestKindsOfQuotes(t *testing.T) {
 	}
 	platform := func(tee attest.TEE) [32]byte { return must[attest.Platform](t)(attest.PlatformOf(parsed[tee])).ID() }
 	if platform(attest.SNP) != platform(attest.AzureSNP) || platform(attest.SGX) != platform(attest.AzureTDX) || platform(attest.SNP) == platform(attest.SGX) {
-		t.Error("Azure's evidence is of another machine than the one below it")
+		t.Error("Azure evidence must have the platform ID of its hardware, and the IDs for AMD and Intel must differ")
 	}
 	if _, err := attest.PlatformOf(&attest.Quote{}); !errors.Is(err, attest.ErrInput) {
 		t.Errorf("the platform of nothing: %v", err)
 	}
 }
 
-// A host that can read a guest's memory shows, whoever made the machine.
+// Debug mode, in which the host can read the guest's memory, is reported for Intel, AMD and Azure evidence.
 func TestDebugOfEveryKind(t *testing.T) {
 	t.Parallel()
 	m := newOther(t).machine(t, "a", "")
@@ -54,12 +54,12 @@ func TestDebugOfEveryKind(t *testing.T) {
 		"Azure with SNP": must[[]byte](t)(m.QuoteAzure(simpki.AzureVM{SNP: &guest}, [64]byte{})), "Azure with TDX": must[[]byte](t)(m.QuoteAzure(simpki.AzureVM{TD: &td}, [64]byte{})),
 	} {
 		if !must[*attest.Quote](t)(attest.ParseEvidence(raw)).Debug() {
-			t.Errorf("%s: a debug guest passes as one of production", name)
+			t.Errorf("%s: a debug guest is reported as a production guest", name)
 		}
 	}
 }
 
-// A root of trust that is neither Intel's nor simulated stands for its own machines, and not for those of AMD's own.
+// With a root that is neither Intel's nor simulated, SEV-SNP chains are verified against that root instead of AMD's roots.
 func TestAnotherRootOfTrust(t *testing.T) {
 	t.Parallel()
 	o := newOther(t)
@@ -71,7 +71,7 @@ func TestAnotherRootOfTrust(t *testing.T) {
 	}
 }
 
-// Nothing is left out behind a quote that ends where it says, or behind other makers' evidence.
+// QuoteSize returns the full length of an unpadded quote, and of another vendor's evidence. It needs at least a header.
 func TestSizes(t *testing.T) {
 	t.Parallel()
 	kinds := newOther(t).kinds(t, "a")
@@ -85,7 +85,7 @@ func TestSizes(t *testing.T) {
 		}
 	}
 	inside := bytes.Clone(kinds[attest.SGX])
-	authData := sgx.HeaderSize + sgx.ReportSize + 4 + 64 + 64 + sgx.ReportSize + 64 // behind it: its size
+	authData := sgx.HeaderSize + sgx.ReportSize + 4 + 64 + 64 + sgx.ReportSize + 64 // offset of the size of the QE authentication data
 	binary.LittleEndian.PutUint16(inside[authData:], 0xffff)
 	if _, err := attest.Parse(inside); err == nil || !strings.Contains(err.Error(), "ask the enclave") {
 		t.Errorf("malformed inside: %v", err)
@@ -98,6 +98,6 @@ func TestHintOfAnExpiredChain(t *testing.T) {
 	o := newOther(t)
 	q := must[*attest.Quote](t)(attest.ParseEvidence(o.kinds(t, "a")[attest.SGX]))
 	if err := o.verifier.VerifyChain(q, o.now.AddDate(100, 0, 0)); err == nil || !strings.Contains(err.Error(), "get a new quote") {
-		t.Error(err)
+		t.Errorf("VerifyChain after a century: got %v, want the advice to get a new quote", err)
 	}
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// kinds is evidence of every kind that one machine can make.
+// kinds returns SGX, TDX, SEV-SNP and Azure evidence from one simulated machine.
 func (o *other) kinds(t *testing.T, machine string) map[attest.TEE][]byte {
 	t.Helper()
 	m := o.machine(t, machine, "")
@@ -38,7 +38,7 @@ func (o *other) kinds(t *testing.T, machine string) map[attest.TEE][]byte {
 	}
 }
 
-// Code is told apart by all that identifies it, for every kind of machine.
+// Claims.Code concatenates all measurements that identify the code, for each kind of TEE.
 func TestCode(t *testing.T) {
 	t.Parallel()
 	o := newOther(t)
@@ -49,7 +49,7 @@ func TestCode(t *testing.T) {
 		}
 		return code
 	}
-	pcrs := 48 // behind the measurement of the paravisor
+	pcrs := 48 // offset of the PCRs, which follow the paravisor's measurement
 	want := map[attest.TEE][]byte{
 		attest.SGX: at(32, map[int]byte{0: 1}), attest.TDX: at(240, map[int]byte{0: 2, 4 * 48: 3}), attest.SNP: at(80, map[int]byte{0: 3, 48: 4}),
 		attest.AzureSNP: at(240, map[int]byte{0: 5, pcrs: 4, pcrs + 5*32: 12}), attest.AzureTDX: at(240, map[int]byte{0: 6, pcrs: 4, pcrs + 5*32: 12}),
@@ -64,7 +64,7 @@ func TestCode(t *testing.T) {
 	}
 }
 
-// What a list can revoke is the machine's provisioning key with Intel, and the authority over it with AMD.
+// Revocable identifies what a CRL can revoke: the machine's provisioning key for Intel, and the issuing CA for AMD.
 func TestRevocable(t *testing.T) {
 	t.Parallel()
 	o := newOther(t)
@@ -80,14 +80,14 @@ func TestRevocable(t *testing.T) {
 		}
 	}
 	if of(b[attest.SGX]) == intel || of(b[attest.SNP]) != amd || intel == amd {
-		t.Error("machines of Intel's have one key, or those of AMD's have two authorities")
+		t.Error("want a different ID for each Intel machine, and another ID shared by the AMD machines")
 	}
-	for tee, raw := range a { // read once, it is the same
+	for tee, raw := range a { // VerifyPlatform gives the same answers, also from its cache
 		q := must[*attest.Quote](t)(attest.ParseEvidence(raw))
 		for range 2 {
 			p, revocable, err := o.verifier.VerifyPlatform(q, o.now)
 			if err != nil || revocable != of(raw) || p != must[attest.Platform](t)(attest.PlatformOf(q)) {
-				t.Errorf("%s: %+v, %x, %v", tee, p, revocable, err)
+				t.Errorf("%s: VerifyPlatform = %+v, %x, %v; want the results of PlatformOf and Revocable", tee, p, revocable, err)
 			}
 		}
 		if p, revocable, err := o.verifier.VerifyPlatform(q, o.now.AddDate(100, 0, 0)); err == nil || p != (attest.Platform{}) || revocable != [32]byte{} {
@@ -116,12 +116,12 @@ func TestPCKIssuerOfAzureEvidence(t *testing.T) {
 	}
 	for _, tee := range []attest.TEE{attest.SNP, attest.AzureSNP} {
 		if got, err := issuer(tee); !errors.Is(err, attest.ErrInput) || got != nil {
-			t.Errorf("%s: %v", tee, err)
+			t.Errorf("PCKIssuer of %s evidence: got %v, want ErrInput and no chain", tee, err)
 		}
 	}
 }
 
-// Whoever trusts Intel's root trusts genuine machines of AMD's, and nobody else does.
+// Trust in Intel's root also covers AMD's genuine roots. Trust in a simulated root does not.
 func TestTrustCovers(t *testing.T) {
 	t.Parallel()
 	intel, simulated := attest.IntelRoot().ID(), newOther(t).pki.Root().ID()
@@ -131,15 +131,15 @@ func TestTrustCovers(t *testing.T) {
 	for product, key := range snp.AMDRoots() {
 		amd := sha256.Sum256(must[[]byte](t)(x509.MarshalPKIXPublicKey(key)))
 		if !attest.TrustCovers(intel, amd) || !attest.TrustCovers(amd, amd) || attest.TrustCovers(simulated, amd) || attest.TrustCovers(amd, intel) {
-			t.Errorf("%s: another decision", product)
+			t.Errorf("%s: AMD's root must be covered only by itself and by Intel's, and must not cover Intel's", product)
 		}
 	}
 	if !attest.TrustCovers(simulated, simulated) || attest.TrustCovers(intel, simulated) || attest.TrustCovers(simulated, intel) {
-		t.Error("genuine and simulated machines stand for each other")
+		t.Error("a simulated root must cover itself, and neither cover nor be covered by Intel's")
 	}
 }
 
-// The chain and the list of AMD's are verified without each other, too.
+// An AMD chain can be verified without a CRL, and a CRL without a chain.
 func TestAMDChainAndCRLVerifySeparately(t *testing.T) {
 	t.Parallel()
 	o := newOther(t)
@@ -172,7 +172,7 @@ func TestAMDChainAndCRLVerifySeparately(t *testing.T) {
 	}
 }
 
-// A list of AMD's travels as a bundle, up to its limit.
+// An AMD CRL round-trips through a collateral bundle, up to its size limit.
 func TestAMDBundle(t *testing.T) {
 	t.Parallel()
 	for size, good := range map[int]bool{1: true, snp.MaxCRL: true, snp.MaxCRL + 1: false} {
@@ -190,13 +190,13 @@ func TestAMDBundle(t *testing.T) {
 	}
 }
 
-// An envelope has the parts of its kind: none is left out, and nothing travels beside them.
+// An evidence envelope must have exactly the parts of its kind.
 func TestEnvelopes(t *testing.T) {
 	t.Parallel()
 	kinds := newOther(t).kinds(t, "a")
-	kind := slices.Index(kinds[attest.SNP], 1) // behind the label, which is text
+	kind := slices.Index(kinds[attest.SNP], 1) // offset of the kind byte, which follows the text label
 	if kind != slices.Index(kinds[attest.AzureSNP], 2) {
-		t.Fatal("the kinds stand elsewhere")
+		t.Fatal("the kind byte has different offsets in the two envelopes")
 	}
 	as := func(tee attest.TEE, n byte) []byte {
 		raw := bytes.Clone(kinds[tee])
@@ -210,12 +210,12 @@ func TestEnvelopes(t *testing.T) {
 		"Azure with TDX and more": framing.Append(kinds[attest.AzureTDX], nil), "Azure with SNP and more": framing.Append(kinds[attest.AzureSNP], nil),
 	} {
 		if q, err := attest.ParseEvidence(raw); !errors.Is(err, attest.ErrUnsupported) || q != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("ParseEvidence, %s: got %v, want ErrUnsupported and no quote", name, err)
 		}
 	}
 }
 
-// Only zeros behind a quote are left out.
+// Unpadded removes the bytes after a quote only if they are all zero.
 func TestUnpadded(t *testing.T) {
 	t.Parallel()
 	quote := newOther(t).kinds(t, "a")[attest.TDX]
@@ -229,7 +229,7 @@ func TestUnpadded(t *testing.T) {
 	}
 }
 
-// A revoked machine has to be left. A revoked signer of collateral has not.
+// For a revoked machine, the hint says to move the enclave. For a revoked collateral signer, it says to fetch new collateral.
 func TestHintsOfRevocations(t *testing.T) {
 	t.Parallel()
 	for want, revoke := range map[string]func(*simpki.PKI, *simpki.Platform){

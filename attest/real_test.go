@@ -77,7 +77,7 @@ func TestRealQuote(t *testing.T) {
 	}
 }
 
-// TestRealQuoteInTime walks over the ends of the collateral's validity.
+// TestRealQuoteInTime verifies on both sides of each boundary of the collateral's validity.
 func TestRealQuoteInTime(t *testing.T) {
 	t.Parallel()
 	raw, collateral := realEvidence(t)
@@ -118,7 +118,7 @@ func checkStage(t *testing.T, name string, verified *attest.Verified, err error,
 	t.Helper()
 	if want == "" {
 		if err != nil || verified == nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: want a verified result, got none (error: %v)", name, err)
 		}
 		return
 	}

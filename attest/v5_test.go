@@ -53,7 +53,7 @@ func TestVersion5SGX(t *testing.T) {
 	checkStage(t, "version 5 rewritten as 3", verified, err, attest.StageSignature)
 }
 
-// TestVersion5Bodies: which TEE a version 5 quote is of must agree with its body.
+// The TEE type in the header of a version 5 quote must match its body type.
 func TestVersion5Bodies(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -76,7 +76,7 @@ func TestVersion5Bodies(t *testing.T) {
 	}
 }
 
-// TestVersion5TDX: types 2 and 3 are verified, with relaunch for type 3 only.
+// Body types 2 (TDX 1.0) and 3 (TDX 1.5) verify. Only type 3 can get a status that advises a relaunch.
 func TestVersion5TDX(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -119,7 +119,7 @@ func TestVersion5TDX(t *testing.T) {
 	}
 }
 
-// TestVersion5Extended: body type 4 is read, and refused by name before anything is verified.
+// Body type 4 parses, but Verify refuses it at once with a message that names the type.
 func TestVersion5Extended(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -130,17 +130,17 @@ func TestVersion5Extended(t *testing.T) {
 	}
 	q := mustParse(t, raw)
 	if q.TDX().Body15Ex.TDID != [32]byte{2} || q.ReportData() != [64]byte{1} {
-		t.Errorf("%+v", q.TDX().Body15Ex)
+		t.Errorf("extended body = %+v, report data = %x; want the quoted TD ID and report data", q.TDX().Body15Ex, q.ReportData())
 	}
 	verified, err := w.verifier.Verify(q, w.collateral(t, attest.TDX, m.FMSPC()), simNow)
 	checkStage(t, "body type 4", verified, err, attest.StageParse)
 	if !errors.Is(err, attest.ErrUnsupported) || !strings.Contains(err.Error(), "body type 4") {
-		t.Error(err)
+		t.Errorf("Verify: got %v, want ErrUnsupported that names body type 4", err)
 	}
 }
 
-// TestNoPCKChain: quotes that name their platform without a certificate say what is missing and where it comes from, and not
-// which machine it is.
+// For a quote without a PCK chain, the error says what the quote holds instead and where to get the certificate. It must
+// not reveal the PPID, which identifies the machine.
 func TestNoPCKChain(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -184,11 +184,11 @@ func TestNoPCKChain(t *testing.T) {
 			}
 		}
 	}
-	// A length that does not fit is not read from.
+	// Certification data of the wrong length is not decoded.
 	q := sgxQuote(t, m, report)
 	q.Auth.CertType, q.Auth.CertData = 3, []byte{1}
 	if _, err := attest.Parse(q.Append(nil)); !errors.Is(err, attest.ErrNoPCKChain) || strings.Contains(err.Error(), "CPUSVN 0") {
-		t.Error(err)
+		t.Errorf("one byte of certification data: got %v, want ErrNoPCKChain without a CPUSVN", err)
 	}
 }
 
@@ -208,7 +208,7 @@ func TestModuleVersions(t *testing.T) {
 	}
 }
 
-// TestVersion5JSON: what only a TDX 1.5 body says is in the claims' JSON.
+// The JSON of the claims includes the fields that only a TDX 1.5 body has.
 func TestVersion5JSON(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -227,7 +227,7 @@ func TestVersion5JSON(t *testing.T) {
 	}
 	for _, want := range []string{`"quote_version":5`, `"mrservicetd":"ab00`, `"tee_tcb_svn_2":"0b01`, `"advisories":["INTEL-SA-`} {
 		if !strings.Contains(string(out), want) {
-			t.Errorf("no %s in %s", want, out)
+			t.Errorf("the JSON lacks %s: %s", want, out)
 		}
 	}
 }

@@ -39,9 +39,10 @@ func intelVerifier(t testing.TB) *attest.Verifier {
 	return v
 }
 
-// mustRefuse says whether Intel's library refuses the PCK chain for more than the age of its root certificate. Its
-// "untrusted" compares root certificates; the key in them is the same, so those chains are good. The two others are chains
-// with a changed byte (a subject attribute's type in the PCK CA, the key in the root), whose signatures do not verify.
+// mustRefuse reports whether the case's PCK chain is really invalid. Intel's library also reports "untrusted" for a chain
+// with an older root certificate, but that certificate has the same key, so we accept it. The two remaining refusals are
+// chains with a changed byte (a subject attribute's type in the PCK CA, the key in the root), whose signatures do not
+// verify.
 func mustRefuse(c *vectortest.Case) bool {
 	return c.Expect.PCKChain != "OK" && c.Expect.PCKChain != "SGX_PCK_CERT_CHAIN_UNTRUSTED"
 }
@@ -146,8 +147,9 @@ func stricter(n *vectortest.Negative) string {
 	return ""
 }
 
-// TestNegativesReserialized applies the mutations that are other encodings of what Intel signed. Intel's library, which writes
-// documents again before it verifies them, accepts them, and so does a verifier that is told to; the status is Intel's.
+// Intel's library re-serialises documents before it verifies them, so it accepts other encodings of what Intel signed.
+// With ReserializedCollateralUnsafe we accept them too, with the same status, and still refuse everything that Intel
+// refuses.
 func TestNegativesReserialized(t *testing.T) {
 	t.Parallel()
 	relaxed, err := attest.NewVerifier(attest.Config{Root: attest.IntelRoot(), ReserializedCollateralUnsafe: true})
@@ -178,8 +180,8 @@ func TestNegativesReserialized(t *testing.T) {
 	t.Logf("relaxed: %d re-serialised documents accepted as by Intel, %d refusals of Intel's refused", accepted, refused)
 }
 
-// TestReserializedCollateral: what a caching service wrote again is refused unless the verifier was told otherwise, and then it
-// still says only what was signed.
+// Collateral that a caching service has re-serialised is accepted only with ReserializedCollateralUnsafe. Even then,
+// changed values are refused.
 func TestReserializedCollateral(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -201,7 +203,7 @@ func TestReserializedCollateral(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		for range 2 { // the second time the relaxed one knows it
+		for range 2 { // the second round uses the relaxed verifier's cache
 			verified, err := w.verifier.Verify(q, &again, simNow)
 			checkStage(t, "strict", verified, err, attest.StageCollateral)
 			verified, err = relaxed.Verify(q, &again, simNow)
@@ -211,7 +213,7 @@ func TestReserializedCollateral(t *testing.T) {
 			}
 		}
 		if s := relaxed.Stats().Collateral; s.Hits == 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("collateral cache = %+v, want a hit", s)
 		}
 		forged := again
 		forged.TCBInfo = bytes.ReplaceAll(again.TCBInfo, []byte(`"OutOfDate"`), []byte(`"UpToDate"`))

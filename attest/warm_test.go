@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/attest/simpki"
 )
 
-// warmed returns a verifier that knows the platform of raw and the collateral.
+// warmed returns a verifier that has cached the platform of raw and the collateral.
 func (w world) warmed(t testing.TB, raw []byte, c *attest.Collateral) *attest.Verifier {
 	t.Helper()
 	v, err := attest.NewVerifier(attest.Config{Root: w.pki.Root()})
@@ -34,7 +34,7 @@ func (w world) warmed(t testing.TB, raw []byte, c *attest.Collateral) *attest.Ve
 	return v
 }
 
-// verdict is everything a caller sees of a verification.
+// verdict verifies a quote, and returns the claims as JSON or the text of the error.
 func verdict(v *attest.Verifier, raw []byte, c *attest.Collateral, at time.Time, opts ...attest.Option) string {
 	q, err := attest.Parse(raw)
 	if err != nil {
@@ -53,8 +53,8 @@ func verdict(v *attest.Verifier, raw []byte, c *attest.Collateral, at time.Time,
 	return string(text)
 }
 
-// TestWarmIsCold: whatever an attacker changes, a verifier that knows the genuine evidence says, word for word, what one says
-// that knows nothing.
+// Caching never changes a verdict: for mutated evidence, a verifier that has cached the genuine evidence returns exactly
+// the same claims or error as one without caches.
 func TestWarmIsCold(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -104,7 +104,7 @@ func TestWarmIsCold(t *testing.T) {
 	}
 }
 
-// TestWarmHalvesDoNotMix: pieces that are known, each from a genuine quote, do not make a quote together.
+// Parts of two genuine quotes cannot be combined into a valid quote, even if both quotes are cached.
 func TestWarmHalvesDoNotMix(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -137,7 +137,7 @@ func TestWarmHalvesDoNotMix(t *testing.T) {
 	}
 }
 
-// TestWarmInputsAreCopied: a caller that reuses its buffers cannot change what is known, nor pass as it.
+// A caller that changes its buffers neither corrupts the cache nor gets a cache hit for the changed input.
 func TestWarmInputsAreCopied(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -154,7 +154,7 @@ func TestWarmInputsAreCopied(t *testing.T) {
 	checkStage(t, "report changed after parsing", verified, err, attest.StageSignature)
 }
 
-// TestWarmExpires: time passes between hits.
+// Validity periods are checked again on every cache hit.
 func TestWarmExpires(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -181,11 +181,11 @@ func TestWarmExpires(t *testing.T) {
 		checkStage(t, tc.name, verified, err, tc.stage)
 	}
 	if s := v.Stats(); s.Collateral.Misses != 1 || s.Chains.Misses != 1 {
-		t.Errorf("the test is about hits: %+v", s)
+		t.Errorf("stats = %+v, want one miss each for collateral and chains", s)
 	}
 }
 
-// TestWarmRevocation: a newer list revokes what a verifier knows: the platform, its CA, the signer of collateral.
+// A newer CRL revokes a platform, its CA or the collateral signer even if the verifier has cached them.
 func TestWarmRevocation(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
@@ -208,20 +208,20 @@ func TestWarmRevocation(t *testing.T) {
 		if !bytes.Equal(fresh.TCBInfo, old.TCBInfo) || fresh.Hash() == old.Hash() {
 			t.Fatalf("%s: the collateral should differ in its lists only", name)
 		}
-		for range 2 { // the second time the lists are known
+		for range 2 { // the second round uses the cached CRLs
 			verified, err := v.Verify(mustParse(t, raw), fresh, simNow)
 			checkStage(t, name, verified, err, tc.stage)
 			if !errors.Is(err, pck.ErrRevoked) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("revoked %s: got %v, want ErrRevoked", name, err)
 			}
 		}
-		// With the list of before the verdict is that of before: which list counts is for the caller, who sees its number.
+		// The old CRL still gives the old verdict. Rollback protection is up to the caller, who sees the CRL number.
 		verified, err := v.Verify(mustParse(t, raw), old, simNow)
 		checkStage(t, name+", old list", verified, err, "")
 	}
 }
 
-// TestOnlyVerifiedInputIsCached: nothing that an attacker can make by himself takes room.
+// Only input with a valid signature enters a cache, so an attacker cannot fill the caches with forgeries.
 func TestOnlyVerifiedInputIsCached(t *testing.T) {
 	t.Parallel()
 	w, other := newWorld(t, 1), newWorld(t, 2)
@@ -236,7 +236,7 @@ func TestOnlyVerifiedInputIsCached(t *testing.T) {
 		s := v.Stats()
 		if s.Collateral.Entries != want.Collateral.Entries || s.Lists.Entries != want.Lists.Entries || s.Chains.Entries != want.Chains.Entries ||
 			s.QE.Entries != want.QE.Entries || s.Quotes.Entries != want.Quotes.Entries || s.Certificates != want.Certificates {
-			t.Errorf("%s: %+v", what, s)
+			t.Errorf("%s: stats = %+v, want %+v", what, s, want)
 		}
 	}
 	if err := verifyRaw(v, quoteOf(t, other.machine(t, simpki.PlatformConfig{Name: "a"}), attest.SGX), foreign); err == nil {
@@ -274,8 +274,8 @@ func TestOnlyVerifiedInputIsCached(t *testing.T) {
 	check("changed quotes", after)
 }
 
-// TestHostileVariants: genuine content has many encodings that verify (white space around certificates, signatures with
-// n − s). They take room, but never more than there is, and large ones none.
+// Genuine content has many encodings that verify (white space around certificates, signatures with n − s). They never grow
+// a cache beyond its capacity, and oversized ones are not cached at all.
 func TestHostileVariants(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -304,11 +304,11 @@ func TestHostileVariants(t *testing.T) {
 	s := v.Stats()
 	for name, one := range map[string]attest.CacheStats{"collateral": s.Collateral, "lists": s.Lists, "chains": s.Chains, "QE": s.QE} {
 		if one.Entries > one.Capacity || one.Capacity > 16 {
-			t.Errorf("%s: %+v", name, one)
+			t.Errorf("%s cache = %+v, want entries within a capacity of at most 16", name, one)
 		}
 	}
 	if s.Chains.Evictions == 0 || s.Collateral.Evictions == 0 || s.QE.Entries != 2 || s.Certificates != 3 {
-		t.Errorf("%+v", s)
+		t.Errorf("stats = %+v, want evicted chains and collateral, 2 QE entries and 3 certificates", s)
 	}
 	before := v.Stats().Chains.Entries + int(v.Stats().Chains.Evictions)
 	q := *genuine
@@ -321,7 +321,7 @@ func TestHostileVariants(t *testing.T) {
 	}
 }
 
-// TestConcurrentVerify: many goroutines, more platforms than there is room for, some of them revoked; for the race detector.
+// Several goroutines verify more platforms than the caches hold, some of them revoked. This is meant for the race detector.
 func TestConcurrentVerify(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -352,7 +352,7 @@ func TestConcurrentVerify(t *testing.T) {
 	wg.Wait()
 }
 
-// TestWarmAllocations holds the target of DESIGN.md.
+// TestWarmAllocations enforces the allocation target in DESIGN.md.
 func TestWarmAllocations(t *testing.T) {
 	w := newWorld(t, 1)
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
@@ -374,7 +374,7 @@ func TestWarmAllocations(t *testing.T) {
 func TestStatsOfNilAndZeroVerifier(t *testing.T) {
 	t.Parallel()
 	if (*attest.Verifier)(nil).Stats() != (attest.Stats{}) || new(attest.Verifier).Stats() != (attest.Stats{}) {
-		t.Error("a verifier that is none has counters")
+		t.Error("a nil or zero verifier has non-zero counters")
 	}
 }
 
@@ -393,11 +393,11 @@ func TestWarmSignerExpires(t *testing.T) {
 		checkStage(t, tc.at.String(), verified, err, tc.stage)
 	}
 	if s := v.Stats().Collateral; s.Hits != 2 {
-		t.Errorf("%+v", s)
+		t.Errorf("collateral cache = %+v, want 2 hits", s)
 	}
 }
 
-// TestStoreServesCollateral: VerifyCollateral knows what Verify knows, and checks it as strictly.
+// VerifyCollateral shares its caches with Verify, and still checks the issuer, validity and CRLs of a cached set.
 func TestStoreServesCollateral(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
@@ -426,7 +426,7 @@ func TestStoreServesCollateral(t *testing.T) {
 		changed := *c
 		change(&changed)
 		if r, err := v.VerifyCollateral(&changed, issuer, simNow); !errors.Is(err, pck.ErrCRL) || r != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("malformed %s: got %v, want ErrCRL and no report", name, err)
 		}
 	}
 }

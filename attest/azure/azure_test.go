@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/attest/tdx"
 )
 
-// vm is a simulated VM: its attestation key, and the paravisor's report for either maker.
+// vm is a simulated Azure VM: its attestation key, and the paravisor's reports on SEV-SNP and on TDX.
 type vm struct {
 	ak       *rsa.PrivateKey
 	snp, tdx []byte
@@ -53,7 +53,7 @@ func newVM(t testing.TB) *vm {
 	return v
 }
 
-const runtimeAt = 32 + snp.ReportSize // of the header of the runtime data
+const runtimeAt = 32 + snp.ReportSize // offset of the header of the runtime data
 
 func TestParseReport(t *testing.T) {
 	t.Parallel()
@@ -64,7 +64,7 @@ func TestParseReport(t *testing.T) {
 			t.Fatalf("%s: %v", name, err)
 		}
 		if !r.AK.Equal(&v.ak.PublicKey) || (r.SNP != nil) == (r.TDReport != nil) || string(r.VM["secure-boot"]) != "true" || len(r.UserData) != 64 {
-			t.Errorf("%s: %+v", name, r)
+			t.Errorf("%s: report = %+v, want the VM's key, one hardware report, Secure Boot and 64 bytes of user data", name, r)
 		}
 	}
 	put := func(at int, value uint32) []byte {
@@ -72,7 +72,7 @@ func TestParseReport(t *testing.T) {
 		binary.LittleEndian.PutUint32(raw[at:], value)
 		return raw
 	}
-	// with has other runtime data, which the hardware would have to vouch for.
+	// with replaces text in the runtime data and adjusts the lengths. It leaves the hardware report unchanged.
 	with := func(old, new string) []byte {
 		text := strings.Replace(string(v.snp[runtimeAt+20:]), old, new, 1)
 		raw := append(bytes.Clone(v.snp[:runtimeAt+20]), text...)
@@ -109,7 +109,7 @@ func TestParseReport(t *testing.T) {
 	}
 }
 
-// What a caller does to a report does not reach the next one of the same VM, whose runtime data are not read again.
+// Parsed runtime data are cached. Changing one report must not affect the next report of the same VM.
 func TestReportsShareNothing(t *testing.T) {
 	t.Parallel()
 	v := newVM(t)
@@ -119,7 +119,7 @@ func TestReportsShareNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !r.AK.Equal(&v.ak.PublicKey) || string(r.VM["secure-boot"]) != "true" || r.VM["more"] != nil || r.UserData[0] != 0 {
-			t.Fatalf("%+v", r)
+			t.Fatalf("report = %+v, want it unaffected by changes to an earlier report", r)
 		}
 		r.AK.N.SetInt64(3)
 		copy(r.VM["secure-boot"], "nope")
@@ -128,14 +128,14 @@ func TestReportsShareNothing(t *testing.T) {
 	}
 }
 
-// firstKey is the attestation key as the runtime data name it.
+// firstKey returns the JSON of the attestation key in the runtime data.
 func firstKey(raw []byte) string {
 	text := string(raw[runtimeAt+20:])
 	return text[strings.Index(text, "[")+1 : strings.Index(text, "}]")+1]
 }
 
-// The hardware vouches for runtime data by their hash, and on SEV-SNP only at the paravisor's privilege level: the system of the guest asks
-// at a lower one, with any data.
+// The hardware report must contain the hash of the runtime data. On SEV-SNP it must also come from the paravisor's VMPL,
+// because the guest OS can request a report with any data at a less privileged one.
 func TestVouched(t *testing.T) {
 	t.Parallel()
 	v := newVM(t)
@@ -175,7 +175,7 @@ func TestVerifyQuote(t *testing.T) {
 	}
 	q, quoted, err := r.VerifyQuote(message, signature, map[azure.Algorithm]azure.Bank{azure.SHA256: bank, azure.SHA1: {0: make([]byte, 20)}})
 	if err != nil || string(q.ExtraData) != "challenge" || !bytes.Equal(quoted[azure.SHA256][11], values[11][:]) || len(quoted) != 1 {
-		t.Fatalf("%+v, %v, %v", q, quoted, err)
+		t.Fatalf("VerifyQuote = %+v, %v, %v; want the challenge and only the quoted SHA-256 bank", q, quoted, err)
 	}
 
 	with := func(n int, value []byte) azure.Bank {
@@ -224,7 +224,7 @@ func FuzzParseReport(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		r, err := azure.ParseReport(raw)
 		if (r == nil) != (err != nil) || r != nil && (r.AK == nil || !bytes.Contains(raw, r.RuntimeData)) {
-			t.Fatalf("%+v, %v", r, err)
+			t.Fatalf("ParseReport = %+v, %v; want a complete report or an error", r, err)
 		}
 	})
 }
@@ -238,7 +238,7 @@ func FuzzParseQuote(f *testing.F) {
 	f.Add(message)
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if q, err := azure.ParseQuote(raw); (q == nil) != (err != nil) || q != nil && len(q.Digest)+len(q.ExtraData)+len(q.Signer) > len(raw) {
-			t.Fatalf("%+v, %v", q, err)
+			t.Fatalf("ParseQuote = %+v, %v; want a quote within the input or an error", q, err)
 		}
 	})
 }

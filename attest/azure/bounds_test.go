@@ -25,7 +25,7 @@ func tdxReport(version, hash uint32, runtime string) []byte {
 	return append(raw, runtime...)
 }
 
-// runtimeData names a key of this size and first byte. More is JSON that begins with a comma, or empty.
+// runtimeData returns JSON with an RSA modulus of the given size and first byte. more is empty, or a comma and further members.
 func runtimeData(size int, first byte, more string) string {
 	modulus := append([]byte{first}, make([]byte, size-1)...)
 	return fmt.Sprintf(`{"keys":[{"kid":"HCLAkPub","kty":"RSA","e":"AQAB","n":%q}]%s}`, base64.RawURLEncoding.EncodeToString(modulus), more)
@@ -86,7 +86,7 @@ func TestStatelessTPM(t *testing.T) {
 	} {
 		r, err := azure.ParseReport(tdxReport(2, 1, runtimeData(256, 0x80, `,"vm-configuration":`+configuration)))
 		if err != nil || r.StatelessTPM() != want {
-			t.Errorf("%s: %v, or not %t", configuration, err, want)
+			t.Errorf("configuration %s: error = %v, want none and StatelessTPM() = %t", configuration, err, want)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// TestMapping is the table of DESIGN.md in AR4SI's numbers, which are written out here so that a changed constant shows.
+// TestMapping checks how claims map to AR4SI values, as in the table in DESIGN.md. Literal numbers catch a changed constant.
 func TestMapping(t *testing.T) {
 	t.Parallel()
 	advisory := func(c *attest.Claims) { c.TCB.Advisories = []string{"INTEL-SA-00334"} }
@@ -85,7 +85,7 @@ func TestMapping(t *testing.T) {
 		}
 	}
 	if len(tcbValues) != 10 {
-		t.Errorf("%d TCB statuses", len(tcbValues))
+		t.Errorf("the table has %d TCB statuses, want 10", len(tcbValues))
 	}
 }
 
@@ -107,7 +107,7 @@ func TestRejections(t *testing.T) {
 	} {
 		a := Reject(stage).Refused(Refusal{Code: "evidence_refused", Stage: string(stage), Detail: "no"})
 		if a.Vector != tc.vector || a.Status != tc.status || a.Verdict.OK || a.Label != LabelUnverified || a.Claims != nil {
-			t.Errorf("%s: %+v", stage, a)
+			t.Errorf("stage %q: appraisal = %+v, want a rejection", stage, a)
 		}
 		if err := a.checkConsistency(); err != nil {
 			t.Errorf("%s: %v", stage, err)
@@ -133,12 +133,12 @@ func TestAppraiseRefuses(t *testing.T) {
 		"odd executables": {good, Policy{ID: "p", Executables: 2}},
 	} {
 		if a, err := Appraise(tc.claims, tc.policy); !errors.Is(err, ErrInput) || a.Status != None || a.Claims != nil {
-			t.Errorf("%s: %+v %v", name, a, err)
+			t.Errorf("%s: Appraise = %+v, %v; want an empty appraisal and ErrInput", name, a, err)
 		}
 	}
 }
 
-// The ranges of AR4SI, at their ends.
+// The first and last value of each AR4SI range belong to its tier.
 func TestTiers(t *testing.T) {
 	t.Parallel()
 	for want, values := range map[Status][]Value{
@@ -157,7 +157,7 @@ func TestTiers(t *testing.T) {
 	var s Status
 	for _, bad := range []string{"", "Affirming", "2", "affirming "} {
 		if err := s.UnmarshalText([]byte(bad)); !errors.Is(err, ErrMalformed) || s != None {
-			t.Errorf("%q: %v", bad, err)
+			t.Errorf("UnmarshalText(%q): got %v, want ErrMalformed and an unchanged status", bad, err)
 		}
 	}
 	if _, err := Status(3).MarshalText(); !errors.Is(err, ErrInput) {
@@ -171,7 +171,7 @@ func TestVectorJSON(t *testing.T) {
 	raw := must[[]byte](t)(json.Marshal(full))
 	var back Vector
 	if err := json.Unmarshal(raw, &back); err != nil || back != full {
-		t.Errorf("%s: %+v %v", raw, back, err)
+		t.Errorf("unmarshal %s = %+v, %v; want %+v", raw, back, err, full)
 	}
 	if raw := must[[]byte](t)(json.Marshal(Vector{})); string(raw) != `{"hardware":0}` {
 		t.Errorf("empty vector: %s", raw)
@@ -184,7 +184,7 @@ func TestVectorJSON(t *testing.T) {
 	for _, bad := range []string{`{}`, `null`, `[]`, `{"hardware":128}`, `{"hardware":-129}`, `{"hardware":2.5}`, `{"hardware":"2"}`, `{"later-claim":96}`, `{"Hardware":96}`} {
 		v := full
 		if err := v.UnmarshalJSON([]byte(bad)); !errors.Is(err, ErrMalformed) || v != full {
-			t.Errorf("%s: %v", bad, err)
+			t.Errorf("unmarshal %s: got %v, want ErrMalformed and an unchanged vector", bad, err)
 		}
 	}
 }

@@ -25,7 +25,7 @@ func forge(s signer, header, payload string) string {
 	return input + "." + b64(string(sig))
 }
 
-// refuse demands an error and no result, whatever the caller says about the nonce.
+// refuse checks that Verify fails with want and no result. VerifyAnyNonce must fail too, unless only the nonce is wrong.
 func refuse(t *testing.T, name, token string, k Keys, at time.Time, want error) {
 	t.Helper()
 	if r, err := Verify(token, k, at, nonce); !errors.Is(err, want) || r != nil {
@@ -36,7 +36,7 @@ func refuse(t *testing.T, name, token string, k Keys, at time.Time, want error) 
 	}
 }
 
-// The header chooses nothing: not the algorithm, not the key, not the type.
+// An attacker cannot use the JWT header to choose another algorithm, key or token type.
 func TestHeaderAttacks(t *testing.T) {
 	t.Parallel()
 	for _, name := range []Algorithm{EdDSA, Ed25519} {
@@ -54,7 +54,7 @@ func headerAttacks(t *testing.T, name Algorithm) {
 	payload, kid := string(raw), k.keys[0].id
 	good := `{"alg":"` + string(name) + `","kid":"` + kid + `","typ":"eat+jwt"}`
 	if forge(s, good, payload) != token {
-		t.Fatal("the header is not what this test believes")
+		t.Fatalf("the issued token does not have the expected header %s", good)
 	}
 
 	for _, alg := range []string{"none", "None", "NONE", "", "eddsa", "ED25519", "Ed448", "ES256"} {
@@ -105,13 +105,13 @@ func headerAttacks(t *testing.T, name Algorithm) {
 	refuse(t, "no time", token, k, time.Time{}, ErrInput)
 }
 
-// One token, one spelling.
+// Only the canonical compact encoding of a token is accepted.
 func TestEncodingAttacks(t *testing.T) {
 	t.Parallel()
 	s, k := newSigner(1), keys(t, newSigner(1))
 	token := must[string](t)(Issue(s, statement(t, sgxClaims(attest.StatusUpToDate), accepted)))
 	parts := strings.Split(token, ".")
-	trailing := func(part string) string { // the unused bits of the last character set
+	trailing := func(part string) string { // sets an unused bit of the last character
 		const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 		last := strings.IndexByte(alphabet, part[len(part)-1])
 		return part[:len(part)-1] + string(alphabet[last|1])
@@ -152,7 +152,7 @@ func TestTimeAndNonce(t *testing.T) {
 		"at expiry": {st.Expires, ErrExpired}, "long after": {now.AddDate(1, 0, 0), ErrExpired}, "too early": {now.Add(-Leeway - time.Second), ErrNotYetValid},
 	} {
 		if r, err := Verify(token, k, tc.at, nonce); !errors.Is(err, tc.want) || (r == nil) != (tc.want != nil) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("Verify, %s: got %v, want %v, and a result only on success", name, err, tc.want)
 		}
 	}
 	st.Nonce = nil
@@ -172,7 +172,7 @@ func TestTimeAndNonce(t *testing.T) {
 	}
 }
 
-// Payloads that the key did sign, and that are refused all the same.
+// Malformed or inconsistent payloads are refused even with a valid signature.
 func TestPayloadAttacks(t *testing.T) {
 	t.Parallel()
 	s, k := newSigner(1), keys(t, newSigner(1))
@@ -247,7 +247,7 @@ func TestPayloadAttacks(t *testing.T) {
 	}
 }
 
-// The same for claims about a TD.
+// Malformed TDX claims are refused even with a valid signature.
 func TestPayloadAttacksTDX(t *testing.T) {
 	t.Parallel()
 	s, k := newSigner(1), keys(t, newSigner(1))
@@ -286,10 +286,10 @@ func TestDebugPresentedAsProduction(t *testing.T) {
 	c := sgxClaims(attest.StatusUpToDate)
 	c.Debug = true
 	c.SGX.Attributes[0] |= 2
-	st := statement(t, c, accepted) // the policy is one for debug enclaves, or at fault
+	st := statement(t, c, accepted) // the policy allows debug enclaves, on purpose or by mistake
 	r := must[*Result](t)(Verify(must[string](t)(Issue(s, st)), k, now, nonce))
 	if r.Affirms(accepted.ID) || r.Appraisal.Status != Contraindicated || !r.Evidence.Debug || r.Appraisal.Vector.RuntimeOpaque != 96 {
-		t.Errorf("%+v", r.Appraisal)
+		t.Errorf("debug enclave: appraisal = %+v, want contraindicated with runtime-opaque 96", r.Appraisal)
 	}
 	st.Appraisal.Status = Affirming
 	if token, err := Issue(s, st); !errors.Is(err, ErrInconsistent) || token != "" {
@@ -314,12 +314,12 @@ func FuzzVerify(f *testing.F) {
 		f.Add(payload)
 	}
 	header, _ := base64.RawURLEncoding.DecodeString(k.keys[0].encodedHeader(EdDSA))
-	// Everything behind the signature: what is accepted must be consistent, and must sign and verify again to the same.
+	// Each payload gets a valid signature. If it is accepted, issuing and verifying it again must give the same appraisal.
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		r, err := VerifyAnyNonce(forge(s, string(header), string(payload)), k, now)
 		if err != nil {
 			if r != nil {
-				t.Fatal("a result beside an error")
+				t.Fatal("got a result together with an error")
 			}
 			return
 		}
@@ -328,12 +328,13 @@ func FuzzVerify(f *testing.F) {
 			t.Fatal(err)
 		}
 		if back, err := VerifyAnyNonce(again, k, now); err != nil || back.Appraisal.Status != r.Appraisal.Status || back.Appraisal.Vector != r.Appraisal.Vector {
-			t.Fatalf("%v", err)
+			t.Fatalf("reissued token = %+v, %v; want the appraisal %+v", back, err, r.Appraisal)
 		}
 	})
 }
 
-// Who gets a result of a later draft is told so first, whatever else that draft has changed, such as the tier "none".
+// A result in a later draft of EAR gets an error about its profile, before any error about what else that draft has
+// changed, such as the tier "none".
 func TestLaterDraft(t *testing.T) {
 	t.Parallel()
 	payload := []byte(`{"eat_profile":"tag:ietf.org,2026:rats/ear#05","iss":"x","submods":{}}`)
@@ -342,6 +343,6 @@ func TestLaterDraft(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := new(Result).readClaims(o); !errors.Is(err, ErrMalformed) || !strings.Contains(err.Error(), "rats/ear#05") || !strings.Contains(err.Error(), "update this program") {
-		t.Error(err)
+		t.Errorf("later draft: got %v, want ErrMalformed that names the draft and advises an update", err)
 	}
 }

@@ -16,6 +16,7 @@ func awsClaims(tee attest.TEE, left time.Duration) attest.Claims {
 	return c
 }
 
+// A result for AWS evidence expires with the document, and does not reveal the instance ID.
 func TestResultsOfAWS(t *testing.T) {
 	t.Parallel()
 	s := newSigner(1)
@@ -41,7 +42,7 @@ func TestResultsOfAWS(t *testing.T) {
 		both := awsClaims(tee, time.Hour)
 		both.SGX = new(attest.SGXClaims)
 		if _, err := Issue(s, statement(t, both, accepted)); !errors.Is(err, ErrMalformed) {
-			t.Errorf("%s with claims of two makers: %v", tee, err)
+			t.Errorf("%s with claims of two vendors: got %v, want ErrMalformed", tee, err)
 		}
 	}
 }

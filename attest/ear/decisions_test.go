@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// The times of a token: each bound by itself, and one second beyond it.
+// Each limit on a token's iat, nbf and exp is tested at the boundary and one second beyond it.
 func TestTimes(t *testing.T) {
 	t.Parallel()
 	const at, day, far = 2_000_000_000, int64(MaxLifetime / time.Second), 1 << 40
@@ -49,7 +49,7 @@ func TestTimes(t *testing.T) {
 	}
 }
 
-// A null is not a value: where it stands for "false", a relying party would read that nothing is wrong.
+// A required field must not be null or missing. If that were read as false, a debug enclave could pass as a production one.
 func TestNullIsNoValue(t *testing.T) {
 	t.Parallel()
 	for text, good := range map[string]bool{`{"debug":false}`: true, `{"debug":null}`: false, `{}`: false, `{"Debug":false}`: false} {
@@ -59,12 +59,12 @@ func TestNullIsNoValue(t *testing.T) {
 		}
 		var debug bool
 		if err := o.readRequired("debug", &debug); (err == nil) != good || err != nil && !errors.Is(err, ErrMalformed) {
-			t.Errorf("%s: %v", text, err)
+			t.Errorf("read debug from %s: error = %v, want success: %t", text, err, good)
 		}
 	}
 }
 
-// A statement is issued with its bounds just kept, and not beyond.
+// Issue accepts a statement at each of its limits, and refuses one beyond them.
 func TestStatementBounds(t *testing.T) {
 	t.Parallel()
 	s := newSigner(1)
@@ -93,7 +93,7 @@ func TestStatementBounds(t *testing.T) {
 		tt.change(&st)
 		token, err := Issue(s, st)
 		if (err == nil) != tt.good || (token == "") == tt.good || err != nil && !errors.Is(err, ErrInput) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("Issue, %s: error = %v, want success: %t", name, err, tt.good)
 			continue
 		}
 		if !tt.good {
@@ -105,7 +105,7 @@ func TestStatementBounds(t *testing.T) {
 	}
 }
 
-// Both sides refuse an appraisal that contradicts itself, whichever of its parts does.
+// checkConsistency, which both the issuer and the verifier use, refuses an appraisal whose parts contradict each other.
 func TestAppraisalContradictions(t *testing.T) {
 	t.Parallel()
 	good := func(c attest.Claims, p Policy) Appraisal { return must[Appraisal](t)(Appraise(c, p)) }
@@ -148,7 +148,7 @@ func TestAppraisalContradictions(t *testing.T) {
 	}
 }
 
-// Only claims of one TEE, with its part there, and a policy with a name are appraised.
+// Appraise requires the report of the claimed TEE, and a policy ID for any policy decision.
 func TestAppraiseRequiresCompleteClaims(t *testing.T) {
 	t.Parallel()
 	sgx, tdx := sgxClaims(attest.StatusUpToDate), tdxClaims(attest.StatusUpToDate)
@@ -173,7 +173,7 @@ func TestAppraiseRequiresCompleteClaims(t *testing.T) {
 		tt.claims(&c)
 		a, err := Appraise(c, tt.policy)
 		if (err == nil) != tt.good || err != nil && (!errors.Is(err, ErrInput) || a.Label != "") {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("Appraise, %s: error = %v, want success: %t", name, err, tt.good)
 		}
 	}
 }
@@ -185,7 +185,7 @@ func TestLargestDocuments(t *testing.T) {
 	k := keys(t, s)
 	parts := strings.Split(must[string](t)(Issue(s, statement(t, sgxClaims(attest.StatusUpToDate), accepted))), ".")
 	header, payload := must[[]byte](t)(base64.RawURLEncoding.DecodeString(parts[0])), must[[]byte](t)(base64.RawURLEncoding.DecodeString(parts[1]))
-	// For the payload in Base64, whose length is never one more than a multiple of four: no token has just MaxToken bytes.
+	// The length of Base64 text is never 1 modulo 4, so the largest token here has MaxToken-1 bytes.
 	room := MaxToken - 1 - len(parts[0]) - len(parts[2]) - 2
 	const member = `{"x":"",`
 	filler := strings.Repeat("x", room*3/4-len(payload)-len(member)+1)

@@ -20,7 +20,7 @@ var now = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
 var nonce = []byte("a nonce of this relying party")
 
-// signer holds a key as the service's identity key is held.
+// signer is an Ed25519 key with the same methods as the service's identity key.
 type signer struct{ key ed25519.PrivateKey }
 
 func newSigner(seed byte) signer {
@@ -106,26 +106,26 @@ func TestRoundTrip(t *testing.T) {
 		token := must[string](t)(Issue(s, st))
 		r := must[*Result](t)(Verify(token, keys(t, newSigner(2), s), now, nonce))
 		if !r.Affirms(accepted.ID) || r.Affirms("") || r.Affirms("urn:test:other") || r.Appraisal.Label != name || r.Issuer != st.Issuer || r.Verifier != st.Verifier || r.Appraisal.Verdict.Epoch != 9 {
-			t.Errorf("%s: %+v", name, r)
+			t.Errorf("%s: result = %+v, want the issued statement", name, r)
 		}
 		if !r.IssuedAt.Equal(now) || !r.Expires.Equal(now.Add(DefaultLifetime)) || !bytes.Equal(r.Nonce, nonce) {
-			t.Errorf("%s: %s %s %q", name, r.IssuedAt, r.Expires, r.Nonce)
+			t.Errorf("%s: issued %s, expires %s, nonce %q; want %s, %s, %q", name, r.IssuedAt, r.Expires, r.Nonce, now, st.Expires, nonce)
 		}
 		if r.Appraisal.Vector != st.Appraisal.Vector || r.Appraisal.PolicyIDs[0] != accepted.ID {
-			t.Errorf("%s: %+v", name, r.Appraisal)
+			t.Errorf("%s: appraisal = %+v, want the vector and policy of %+v", name, r.Appraisal, st.Appraisal)
 		}
 		e := r.Evidence
 		if string(e.TEE) != name || e.Debug || e.Simulated || e.Root != attest.IntelRoot().ID() || e.ReportData != c.ReportData || e.Platform != c.Platform.ID() {
-			t.Errorf("%s: %+v", name, e)
+			t.Errorf("%s: evidence = %+v, want the issued claims", name, e)
 		}
 		if name == LabelSGX && *e.SGX != (SGXEvidence{c.SGX.MREnclave, c.SGX.MRSigner, 7, 3}) {
-			t.Errorf("%+v", e.SGX)
+			t.Errorf("SGX evidence = %+v, want the values of %+v", e.SGX, c.SGX)
 		}
 		if name == LabelTDX && *e.TDX != (TDXEvidence{c.TDX.MRTD, c.TDX.RTMR, c.TDX.TDAttributes}) {
-			t.Errorf("%+v", e.TDX)
+			t.Errorf("TDX evidence = %+v, want the values of %+v", e.TDX, c.TDX)
 		}
 		if c.SNP != nil && (e.SNP.Measurement != c.SNP.Measurement || e.SNP.VMPL != 1) || (len(e.PCRs) == 1) != (c.Azure != nil) {
-			t.Errorf("%s: %+v", name, e)
+			t.Errorf("%s: evidence = %+v, want the issued measurements", name, e)
 		}
 		if strings.Contains(string(r.Appraisal.Claims), "chip_id") || strings.Contains(string(r.Appraisal.Claims), "abcdef") || strings.Contains(string(r.Appraisal.Claims), "ppid") {
 			t.Errorf("%s: the result shows the PPID", name)
@@ -136,7 +136,7 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// The claims set has the names and forms of the draft, read by a library that knows nothing of ours.
+// A generic JOSE library verifies a token, and reads the claim names and formats that the EAR draft specifies.
 func TestGenericLibraryReads(t *testing.T) {
 	t.Parallel()
 	s := newSigner(1)
@@ -144,7 +144,7 @@ func TestGenericLibraryReads(t *testing.T) {
 	var set jose.JSONWebKeySet
 	raw := must[[]byte](t)(json.Marshal(map[string]any{"keys": keys(t, s).JWKs()}))
 	if err := json.Unmarshal(raw, &set); err != nil || len(set.Keys) != 1 || !set.Keys[0].Valid() || !set.Keys[0].IsPublic() {
-		t.Fatalf("%s: %v", raw, err)
+		t.Fatalf("key set %s: want one valid public key (error: %v)", raw, err)
 	}
 	parsed := must[*jwt.JSONWebToken](t)(jwt.ParseSigned(token, []jose.SignatureAlgorithm{jose.EdDSA}))
 	var standard jwt.Claims
@@ -163,11 +163,11 @@ func TestGenericLibraryReads(t *testing.T) {
 	if claims["eat_profile"] != "tag:ietf.org,2026:rats/ear#04" || claims["ear_status"] != "warning" || sub["ear_status"] != "warning" ||
 		vector["hardware"] != 32. || vector["executables"] != 3. || vector["runtime-opaque"] != 2. || len(vector) != 3 ||
 		claims["ear_verifier_id"].(map[string]any)["build"] != "build 1" || claims["eat_nonce"] != "YSBub25jZSBvZiB0aGlzIHJlbHlpbmcgcGFydHk=" {
-		t.Errorf("%v", claims)
+		t.Errorf("claims = %v, want those of the draft", claims)
 	}
 }
 
-// What the identity key signs otherwise is CBOR arrays; no such message begins like the signing input of a token.
+// The identity key also signs CBOR arrays. A token's signing input starts differently, so neither can pass as the other.
 func TestSigningInputDiffersFromCBORStatements(t *testing.T) {
 	t.Parallel()
 	spy := &spySigner{signer: newSigner(1)}
@@ -231,7 +231,7 @@ func TestIssueRefuses(t *testing.T) {
 	if token, err := Issue(nil, good); !errors.Is(err, ErrInput) || token != "" {
 		t.Errorf("no signer: %v", err)
 	}
-	// A signer that a fault hits must not leak its fault: Ed25519 signatures with an error in them can reveal the key.
+	// Issue must not publish a faulty signature, because faulty Ed25519 signatures can reveal the key.
 	for name, fault := range map[string]func([]byte) ([]byte, error){
 		"flipped": func(sig []byte) ([]byte, error) { sig[40] ^= 1; return sig, nil },
 		"short":   func(sig []byte) ([]byte, error) { return sig[:63], nil },
@@ -287,7 +287,7 @@ func TestKeys(t *testing.T) {
 		"none": nil, "nil key": {nil}, "short": {make([]byte, 31)}, "low order": {make([]byte, 32)}, "twice": {one.Public(), one.Public()}, "many": make([]ed25519.PublicKey, MaxKeys+1),
 	} {
 		if k, err := NewKeys(list...); !errors.Is(err, ErrInput) || !k.IsZero() {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("NewKeys, %s: got %v, want ErrInput and no keys", name, err)
 		}
 	}
 }

@@ -33,7 +33,8 @@ func parts(t *testing.T, token string) (header, payload string) {
 	return string(h), string(must[[]byte](t)(base64.RawURLEncoding.DecodeString(p[1])))
 }
 
-// Who asks for nothing gets what the first release reads, and who asks for Ed25519 what the readers of DESIGN.md read.
+// The default and EdDSA give tokens that the first software release can read. Ed25519 gives tokens for the third-party
+// libraries that DESIGN.md lists.
 func TestReadersOfEachAlgorithmName(t *testing.T) {
 	t.Parallel()
 	s := newSigner(1)
@@ -56,12 +57,12 @@ func TestReadersOfEachAlgorithmName(t *testing.T) {
 			// veraison/eat reads a nonce with base64.StdEncoding; veraison/ear takes any text of 8 to 88 characters.
 			n, err := base64.StdEncoding.DecodeString(text)
 			if reads := err == nil && bytes.HasPrefix(n, awkward); reads != (name == Ed25519) || len(text) < 8 || len(text) > 88 {
-				t.Errorf("%q: %s: %v", name, text, err)
+				t.Errorf("algorithm %q: nonce %s (decoding error: %v), want 8 to 88 characters, in standard Base64 only for Ed25519", name, text, err)
 			}
 		}
 		r, err := Verify(token, keys(t, s), now, awkward)
 		if err != nil || !r.Affirms(accepted.ID) || (r.Algorithm == Ed25519) != (name == Ed25519) {
-			t.Errorf("%q: %v", name, err)
+			t.Errorf("algorithm %q: Verify = %+v, %v; want an affirming result with that algorithm", name, r, err)
 		}
 	}
 	st := statement(t, sgxClaims(attest.StatusUpToDate), accepted)
@@ -73,7 +74,7 @@ func TestReadersOfEachAlgorithmName(t *testing.T) {
 	}
 }
 
-// Both names of the algorithm go with both spellings of nonces, each in one canonical text.
+// With either algorithm name, a nonce may be in base64 or base64url, but its encoding must be canonical.
 func TestNonceSpellings(t *testing.T) {
 	t.Parallel()
 	s, k := newSigner(1), keys(t, newSigner(1))
@@ -87,13 +88,13 @@ func TestNonceSpellings(t *testing.T) {
 			own := `"eat_nonce":` + string(must[[]byte](t)(json.Marshal(name.encodeNonce(awkward))))
 			changed := strings.Replace(payload, own+`,"ear_status"`, `"eat_nonce":`+string(must[[]byte](t)(json.Marshal(text)))+`,"ear_status"`, 1)
 			if !strings.Contains(payload, own+`,"ear_status"`) {
-				t.Fatalf("no %s in %s", own, payload)
+				t.Fatalf("cannot find %s before ear_status in the payload %s", own, payload)
 			}
 			return forge(s, header, changed)
 		}
 		for _, text := range []string{standard, url} {
 			if r, err := Verify(with(text), k, now, awkward); err != nil || !bytes.Equal(r.Nonce, awkward) {
-				t.Errorf("%s, %s: %v", name, text, err)
+				t.Errorf("algorithm %s: the nonce %s did not verify to the original bytes (error: %v)", name, text, err)
 			}
 		}
 		last := len(standard) - 2 // the character with two unused bits
@@ -120,7 +121,7 @@ func TestNonceSpellings(t *testing.T) {
 	}
 }
 
-// A key set names one of the two, too, and its key checks tokens with either: it is one key and one algorithm.
+// EdDSA and Ed25519 name the same algorithm, so a key set with either name verifies tokens with either name.
 func TestKeySetNamesTheAlgorithm(t *testing.T) {
 	t.Parallel()
 	set := func(alg string) []byte {

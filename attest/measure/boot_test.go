@@ -17,7 +17,8 @@ type part = firmwaretest.Section
 
 const bootCmdline = "console=ttyS0 panic=-1 quiet"
 
-// image is a unified kernel image with the sections of the one that made testdata/boot/events.bin, but for its code and kernel.
+// image builds a unified kernel image. Except for its code and kernel, it has the sections of the image that produced
+// testdata/boot/events.bin.
 func image(t testing.TB, more ...part) []byte {
 	t.Helper()
 	file := func(name string) []byte { return readLog(t, "boot/"+name) }
@@ -27,7 +28,7 @@ func image(t testing.TB, more ...part) []byte {
 	}, more...)...)
 }
 
-// digests are those of the events of a register.
+// digests returns the digests of a measurement register's events, in hexadecimal.
 func digests(l *Log, register int) (list []string) {
 	for _, e := range l.eventsOf(register) {
 		list = append(list, hex.EncodeToString(e.Digest))
@@ -35,15 +36,16 @@ func digests(l *Log, register int) (list []string) {
 	return list
 }
 
-// The log is of a virtual machine that first started app.efi from one disk, and then a unified kernel image from another.
+// The predicted events match the recorded log of a VM that started app.efi from one disk, and then a unified kernel image
+// from another.
 func TestBootAsRecorded(t *testing.T) {
 	t.Parallel()
 	recorded := mustParse(t, readLog(t, "boot/events.bin"))
 	i := slices.IndexFunc(recorded.Events, func(e Event) bool { return e.Type == evGPT })
 	table := recorded.Events[i].Data
-	disk := make([]byte, 40*512) // the one that the event is about
+	disk := make([]byte, 40*512) // rebuild the disk that the GPT event describes
 	copy(disk[512:], table[:92])
-	copy(disk[512*2+128*3:], table[100:]) // some place in the table
+	copy(disk[512*2+128*3:], table[100:]) // the position of the entry in the table is arbitrary
 	b := &Boot{Kind: PCR, Kernel: image(t), Disk: disk}
 	l, err := b.Log()
 	if err != nil {
@@ -83,19 +85,19 @@ func TestBootPhasesMatchSystemdMeasure(t *testing.T) {
 		}
 		l.Start(phase)
 		if got := hex.EncodeToString(l.Replay()[11]); got != want {
-			t.Errorf("%s: %s", phase, got)
+			t.Errorf("phase %s: PCR 11 = %s, want %s", phase, got, want)
 		}
 	}
 }
 
-// In a TDX guest the same events go to other registers, in the order that the recorded log of one has.
+// In a TDX guest the same events go to RTMRs, in the same order as in a recorded TDX log.
 func TestBootOfTDXGuest(t *testing.T) {
 	t.Parallel()
 	recorded := mustParse(t, readLog(t, "cos-113-tdx.bin"))
 	find := func(subject string) string {
 		i := slices.IndexFunc(recorded.Events, func(e Event) bool { return e.Subject() == subject })
 		if i < 0 {
-			t.Fatal(subject)
+			t.Fatalf("the recorded log has no event about %q", subject)
 		}
 		return hex.EncodeToString(recorded.Events[i].Digest)
 	}
@@ -110,7 +112,7 @@ func TestBootOfTDXGuest(t *testing.T) {
 	}
 }
 
-// A TDX guest under QEMU got its kernel from the host. Its firmware is an old one.
+// The prediction matches the log of a TDX guest with old firmware, whose kernel QEMU loaded directly.
 func TestBootOfOldFirmware(t *testing.T) {
 	t.Parallel()
 	recorded := mustParse(t, readLog(t, "qemu-tdx.bin"))
@@ -123,7 +125,7 @@ func TestBootOfOldFirmware(t *testing.T) {
 	}
 }
 
-// A command line from the host shows, unless Secure Boot makes the stub ignore it.
+// A command line from the host changes the measurements, unless Secure Boot makes the stub ignore it.
 func TestCommandLineFromTheHost(t *testing.T) {
 	t.Parallel()
 	boot := func(b Boot) map[int][]byte {
@@ -136,7 +138,7 @@ func TestCommandLineFromTheHost(t *testing.T) {
 	}
 	own, other := boot(Boot{}), boot(Boot{Cmdline: "init=/bin/sh"})
 	if own[12] != nil || other[12] == nil || bytes.Equal(own[9], other[9]) || !bytes.Equal(own[11], other[11]) || !bytes.Equal(own[4], other[4]) {
-		t.Errorf("%x, %x", own, other)
+		t.Errorf("PCRs = %x, and %x with the host's command line; want only 9 and 12 to differ", own, other)
 	}
 	own, other = boot(Boot{SecureBoot: true}), boot(Boot{SecureBoot: true, Cmdline: "init=/bin/sh"})
 	if other[12] != nil || !bytes.Equal(own[9], other[9]) {
@@ -153,11 +155,11 @@ func TestStubWithItsOwnLoader(t *testing.T) {
 	}
 	before, err := boot("257")
 	if err != nil || before.Unchecked != nil {
-		t.Fatal(err, before.Unchecked)
+		t.Fatalf("stub 257: Log = %+v, %v; want nothing unchecked", before, err)
 	}
 	after, err := boot("260")
 	if err != nil || len(after.Unchecked) != 1 {
-		t.Fatal(err, after)
+		t.Fatalf("stub 260: Log = %+v, %v; want one unchecked item", after, err)
 	}
 	if got, want := digests(after, 4), digests(before, 4); len(want) != 4 || !slices.Equal(got[1:], want[1:3]) {
 		t.Errorf("PCR 4: %q, want %q without the last", got, want)
@@ -166,9 +168,9 @@ func TestStubWithItsOwnLoader(t *testing.T) {
 	if got := digests(after, 11); len(got) != len(digests(before, 11))+2 || got[len(got)-1] != section {
 		t.Errorf("PCR 11: %q", got)
 	}
-	// Later ones give each machine a secret of its own, which goes into a register.
+	// Later stubs measure a per-machine secret, so their boot cannot be predicted.
 	if l, err := boot("261"); !errors.Is(err, ErrImage) || !strings.Contains(err.Error(), "secret") || l != nil {
-		t.Error(err)
+		t.Errorf("stub 261: got %v, want ErrImage about the secret and no log", err)
 	}
 }
 
@@ -201,7 +203,7 @@ func TestBadBoots(t *testing.T) {
 			c.boot.Kind = PCR
 		}
 		if l, err := c.boot.Log(); !errors.Is(err, c.want) || l != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want %v and no log", name, err, c.want)
 		}
 	}
 }
@@ -219,7 +221,7 @@ func FuzzBoot(f *testing.F) {
 	f.Fuzz(func(t *testing.T, kernel, disk []byte) {
 		l, err := (&Boot{Kind: PCR, Kernel: kernel, Disk: disk}).Log()
 		if (l == nil) != (err != nil) {
-			t.Fatal(l, err)
+			t.Fatalf("Log = %v, %v; want either a log or an error", l, err)
 		}
 	})
 }

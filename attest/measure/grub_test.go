@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/firmwaretest"
 )
 
-// modules are those that the GRUB of distributions has inside, as far as the configurations here need them.
+// modules lists the built-in modules of a distribution's GRUB that these configurations need.
 var modules = []string{"normal", "tpm", "test", "true", "configfile", "search", "search_fs_uuid", "echo", "loadenv", "linux", "gzio", "part_gpt", "ext2", "all_video",
 	"minicmd", "efifwsetup", "terminal", "gptpriority"}
 
@@ -36,7 +36,8 @@ func files(names map[string]string) fstest.MapFS {
 	return files
 }
 
-// same reports events that differ, but for those that are about a subject that the test does not have.
+// same compares a measurement register's predicted and recorded events. It skips the digests of the subjects in without,
+// whose original contents the test lacks.
 func same(t *testing.T, l, recorded *Log, register int, without ...string) {
 	t.Helper()
 	got, want := l.eventsOf(register), recorded.eventsOf(register)
@@ -50,7 +51,7 @@ func same(t *testing.T, l, recorded *Log, register int, without ...string) {
 	}
 }
 
-// commands are those of a log that begin with a word.
+// recordedCommand returns the rest of the first GRUB command in the log that begins with word.
 func recordedCommand(t *testing.T, l *Log, word string) string {
 	t.Helper()
 	for _, e := range l.Events {
@@ -58,11 +59,11 @@ func recordedCommand(t *testing.T, l *Log, word string) string {
 			return command
 		}
 	}
-	t.Fatal(word)
+	t.Fatalf("the log has no GRUB command that begins with %q", word)
 	return ""
 }
 
-// A virtual machine with Secure Boot wrote the log: Debian's shim, GRUB 2.12 and kernel.
+// The prediction matches the recorded log of a VM with Secure Boot and Debian's shim, GRUB 2.12 and kernel.
 func TestGRUBAsRecorded(t *testing.T) {
 	t.Parallel()
 	recorded := mustParse(t, readLog(t, "grub/events.bin"))
@@ -91,11 +92,11 @@ func TestGRUBAsRecorded(t *testing.T) {
 	}
 }
 
-// The configurations are written after the logs. They have the same commands, and the entries of the menu are those of the logs.
+// The predictions match logs from cloud VMs. The configurations are reconstructed from the commands and menu entries in those logs.
 func TestGRUBOfClouds(t *testing.T) {
 	t.Parallel()
 	ubuntu := mustParse(t, readLog(t, "ubuntu-1804-sev.bin"))
-	entry := func(l *Log, word string) string { // with its title and options quoted, as nothing in the log is
+	entry := func(l *Log, word string) string { // returns only the body: the log drops the quotes of the title and options
 		_, block, _ := strings.Cut(recordedCommand(t, l, word), "{")
 		return " {" + block + "\n"
 	}
@@ -170,7 +171,7 @@ if [ -f $config_directory/custom.cfg ]; then true; elif [ -z "$config_directory"
 	same(t, l, cos, 1, "partition table", `\EFI\BOOT\BOOTX64.EFI`, `\EFI\BOOT\grub-lakitu.efi`)
 }
 
-// The GRUB of Fedora and Red Hat makes its menu from files.
+// The GRUB of Fedora and Red Hat builds its menu from Boot Loader Specification files. The prediction matches a CoreOS log.
 func TestGRUBOfFedora(t *testing.T) {
 	t.Parallel()
 	recorded := mustParse(t, readLog(t, "coreos-36.bin"))
@@ -246,7 +247,7 @@ func TestBadGRUBBoots(t *testing.T) {
 	} {
 		b := &GRUBBoot{Kind: PCR, Disk: c.disk, Partitions: []grub.Partition{{Name: "hd0,gpt1", Files: files(c.files)}}}
 		if l, err := b.Log(); !errors.Is(err, c.want) || l != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want %v and no log", name, err, c.want)
 		}
 	}
 	device := files(map[string]string{"EFI/BOOT/BOOTX64.EFI": loader})

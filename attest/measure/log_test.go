@@ -13,7 +13,7 @@ import (
 	"testing"
 )
 
-// recorded are the logs in testdata, with the registers that their machines had.
+// recorded maps the name of each log in testdata to the measurement registers that its machine reported.
 func recorded(t testing.TB) map[string]map[int][]byte {
 	t.Helper()
 	raw, err := os.ReadFile("testdata/registers.json")
@@ -34,7 +34,7 @@ func recorded(t testing.TB) map[string]map[int][]byte {
 		}
 	}
 	if len(logs) < 3 {
-		t.Fatalf("%d logs", len(logs))
+		t.Fatalf("registers.json lists %d logs, want at least 3", len(logs))
 	}
 	return logs
 }
@@ -65,12 +65,12 @@ func TestRecordedLogsLeadToTheirRegisters(t *testing.T) {
 			t.Errorf("%s: %s %x, want %x", name, l.Kind, got, want)
 		}
 		if d, err := l.Explain(want, nil); err != nil || d != nil {
-			t.Errorf("%s: %+v, %v", name, d, err)
+			t.Errorf("%s: Explain = %+v, %v; want no differences", name, d, err)
 		}
 	}
 }
 
-// A log that names other events than the machine had leads to other registers, and the event is named.
+// If a log does not replay to the machine's measurement registers, Explain names the event that differs.
 func TestExplainNamesTheEvent(t *testing.T) {
 	t.Parallel()
 	const pcr = 9
@@ -78,7 +78,7 @@ func TestExplainNamesTheEvent(t *testing.T) {
 	want, good := recorded(t)[name], mustParse(t, readLog(t, name))
 	events := good.eventsOf(pcr)
 	if len(events) < 4 {
-		t.Fatalf("%d events", len(events))
+		t.Fatalf("PCR 9 has %d events, want at least 4", len(events))
 	}
 	third := events[2]
 	edit := func(change func([]Event) []Event) *Log {
@@ -98,7 +98,7 @@ func TestExplainNamesTheEvent(t *testing.T) {
 	for _, c := range []struct {
 		name           string
 		log, other     *Log
-		event, instead int // number; 0 for none
+		event, instead int // event numbers; 0 for none
 		reason         string
 	}{
 		{"replaced", replaced, good, third.Number, third.Number, "in its place"},
@@ -113,11 +113,11 @@ func TestExplainNamesTheEvent(t *testing.T) {
 	} {
 		w := want
 		if c.name == "shorter" {
-			w = nil // the other log says what was to be expected
+			w = nil // the expected values come from the other log
 		}
 		d, err := c.log.Explain(w, c.other)
 		if err != nil || len(d) != 1 {
-			t.Errorf("%s: %+v, %v", c.name, d, err)
+			t.Errorf("%s: Explain = %+v, %v; want one difference", c.name, d, err)
 			continue
 		}
 		number := func(e *Event) int {
@@ -127,16 +127,16 @@ func TestExplainNamesTheEvent(t *testing.T) {
 			return e.Number
 		}
 		if number(d[0].Event) != c.event || number(d[0].Instead) != c.instead || !strings.Contains(d[0].Reason, c.reason) {
-			t.Errorf("%s: event %d, instead %d, %s", c.name, number(d[0].Event), number(d[0].Instead), d[0].Reason)
+			t.Errorf("%s: got event %d instead of %d (%s), want %d instead of %d (%s)", c.name, number(d[0].Event), number(d[0].Instead), d[0].Reason, c.event, c.instead, c.reason)
 		}
 	}
-	// systemd goes on measuring into PCR 11, which is no difference between boots.
+	// systemd extends PCR 11 with its boot phases after the log ends. Explain reports the phase, not a changed boot.
 	var pcr11 []byte
 	for _, word := range []string{"enter-initrd", "leave-initrd"} {
 		pcr11 = PCR.sum(append(pcr11, make([]byte, 32-len(pcr11))...), PCR.sum([]byte(word)))
 	}
 	if d, err := good.Explain(map[int][]byte{11: pcr11}, nil); err != nil || len(d) != 1 || d[0].Phase != "leave-initrd" {
-		t.Errorf("%+v, %v", d, err)
+		t.Errorf("Explain = %+v, %v; want only the phase leave-initrd", d, err)
 	}
 	if _, err := good.Explain(nil, mustParse(t, readLog(t, "cos-113-tdx.bin"))); !errors.Is(err, ErrAlgorithm) {
 		t.Errorf("logs of two kinds: %v", err)
@@ -167,10 +167,10 @@ func TestBadLogs(t *testing.T) {
 		}
 	}
 	if _, err := ParseLog(make([]byte, MaxLog+1)); !errors.Is(err, ErrLogSize) {
-		t.Error(err)
+		t.Errorf("oversized log: got %v, want ErrLogSize", err)
 	}
 	if _, err := ParseLog([]byte("no log at all, but text that is long enough")); !errors.Is(err, ErrLogFormat) {
-		t.Error(err)
+		t.Errorf("plain text: got %v, want ErrLogFormat", err)
 	}
 }
 
@@ -185,7 +185,7 @@ func FuzzParseLog(f *testing.F) {
 		}
 		for register, value := range l.Replay() {
 			if register < 0 || register >= l.Kind.registerCount() || len(value) != l.Kind.digestSize() {
-				t.Fatalf("%s %d is %x", l.Kind, register, value)
+				t.Fatalf("replay gave %s %d = %x, want a valid index and digest size", l.Kind, register, value)
 			}
 		}
 		for _, e := range l.Events {

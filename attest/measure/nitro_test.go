@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// The recorded log has a SHA-384 bank too. Its machine ran no driver.
+// The NitroTPM prediction matches the SHA-384 bank of the recorded log, whose machine ran no UEFI driver.
 func TestNitroBootAsRecorded(t *testing.T) {
 	t.Parallel()
 	recorded, err := ParseNitroLog(readLog(t, "boot/events.bin"))
@@ -22,7 +22,7 @@ func TestNitroBootAsRecorded(t *testing.T) {
 	}
 	values := l.Replay()
 	if got := slices.Sorted(maps.Keys(values)); !slices.Equal(got, []int{2, 4, 9, 11}) {
-		t.Errorf("registers %v", got)
+		t.Errorf("predicted PCRs %v, want 2, 4, 9 and 11", got)
 	}
 	for _, n := range []int{2, 9} {
 		if want := recorded.Replay()[n]; len(want) != 48 || !bytes.Equal(values[n], want) {
@@ -63,7 +63,7 @@ func TestNitroEventsOfPCR4(t *testing.T) {
 			got = append(got, e.Subject())
 		}
 		if !slices.Equal(got, c.want) || len(l.eventsOf(12)) != 0 {
-			t.Errorf("%s: %q, and %d events of PCR 12", name, got, len(l.eventsOf(12)))
+			t.Errorf("%s: PCR 4 has %q and PCR 12 has %d events, want %q and none", name, got, len(l.eventsOf(12)), c.want)
 		}
 	}
 }

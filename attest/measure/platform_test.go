@@ -17,7 +17,7 @@ func tdxFirmware(t *testing.T) []byte {
 	const volumeSize = 0x84000
 	volume := bytes.Repeat([]byte{0xFF}, volumeSize)
 	for at, text := range map[int]string{
-		// Headers of the firmware volume and of the variables in it, and then of the place for their updates.
+		// The headers of the firmware volume and its variable store, then that of the area for variable updates.
 		0: "000000000000000000000000000000008d2bf1ff96768b4ca9852747075b4f5000400800000000005f465648fffe04004800afb80000000284000000001000000000000000000000" +
 			"782cf3aa7b949a43a1802e144ec37792b8ff03005afe000000000000",
 		0x41000: "2b29589e687c7d49a0ce6500fd9f1b952caf2c64feffffffe00f000000000000",
@@ -44,7 +44,7 @@ func tdxFirmware(t *testing.T) []byte {
 	return raw
 }
 
-// The log is of a TDX guest with 8 GiB under QEMU.
+// The predicted RTMR0 matches the recorded log of a TDX guest with 8 GiB under QEMU.
 func TestRTMR0AsRecorded(t *testing.T) {
 	t.Parallel()
 	recorded := mustParse(t, readLog(t, "qemu-tdx.bin"))
@@ -54,20 +54,20 @@ func TestRTMR0AsRecorded(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, want := digests(l, 0), digests(recorded, 0); !slices.Equal(got, want) || len(want) != 14 || len(taken) != 8 {
-		t.Errorf("%q, want %q; %d taken", got, want, len(taken))
+		t.Errorf("digests = %q, want %q; %d events copied from the log, want 8 of 14", got, want, len(taken))
 	}
 	if got, want := l.Replay()[0], recorded.Replay()[0]; !bytes.Equal(got, want) {
 		t.Errorf("%x, want %x", got, want)
 	}
-	// With the files of the tables only boot variables and separators are left.
+	// Given the ACPI files, only boot variables and separators are still copied from the log.
 	p.ACPI = [][]byte{[]byte("loader"), []byte("rsdp"), []byte("tables")}
 	other, taken, err := p.RTMR0()
 	if err != nil || len(taken) != 5 || len(other.Unchecked) != 1 || hex.EncodeToString(other.Events[10].Digest) != hex.EncodeToString(RTMR.sum([]byte("tables"))) {
-		t.Errorf("%v, %v, %+v", err, taken, other)
+		t.Errorf("RTMR0 with ACPI files: error %v, copied %v, log %+v; want 5 copied events, 1 unchecked item and the tables' digest", err, taken, other)
 	}
 	p.ACPI, p.Memory = nil, 2<<30
 	if other, _, err := p.RTMR0(); err != nil || bytes.Equal(other.Replay()[0], l.Replay()[0]) {
-		t.Errorf("less memory: %v", err)
+		t.Errorf("a smaller memory size did not give another RTMR0 (error: %v)", err)
 	}
 }
 
@@ -114,7 +114,7 @@ func TestBadPlatforms(t *testing.T) {
 		p := good
 		c.change(&p)
 		if l, taken, err := p.RTMR0(); !errors.Is(err, c.want) || l != nil || taken != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want %v and no results", name, err, c.want)
 		}
 	}
 }

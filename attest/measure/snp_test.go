@@ -51,13 +51,13 @@ func TestSNPMeasurement(t *testing.T) {
 			g.Kernel, g.Initrd = []byte("a kernel"), []byte("an initial file system")
 		}
 		if got, err := g.Measurement(); err != nil || hex.EncodeToString(got) != c.want {
-			t.Errorf("%s: %x, %v", c.name, got, err)
+			t.Errorf("%s: Measurement = %x, %v; want %s", c.name, got, err, c.want)
 		}
 	}
 	// A measurement that covers no kernel must not look like one that does.
 	g := SNPGuest{Firmware: ovmf, Hypervisor: QEMU, CPU: "EPYC", CPUs: 1, Hashes: true}
 	if got, err := g.Measurement(); !errors.Is(err, ErrUnsupported) || got != nil {
-		t.Errorf("hashes without a place: %x, %v", got, err)
+		t.Errorf("kernel hashes with firmware that has no section for them: got %x, %v; want ErrUnsupported", got, err)
 	}
 }
 
@@ -83,7 +83,7 @@ func TestBadFirmware(t *testing.T) {
 	} {
 		g := SNPGuest{Firmware: raw, Hypervisor: QEMU, CPU: "EPYC", CPUs: 1}
 		if got, err := g.Measurement(); err == nil || got != nil {
-			t.Errorf("%s: %x, %v", name, got, err)
+			t.Errorf("%s: Measurement = %x, %v; want only an error", name, got, err)
 		}
 	}
 	for _, g := range []SNPGuest{
@@ -93,7 +93,7 @@ func TestBadFirmware(t *testing.T) {
 		{Firmware: good, Hypervisor: "xen", CPU: "EPYC", CPUs: 1},
 	} {
 		if got, err := g.Measurement(); !errors.Is(err, ErrBoot) || got != nil {
-			t.Errorf("%d %s on %s: %x, %v", g.CPUs, g.CPU, g.Hypervisor, got, err)
+			t.Errorf("%d %s on %s: Measurement = %x, %v; want ErrBoot", g.CPUs, g.CPU, g.Hypervisor, got, err)
 		}
 	}
 }

@@ -30,7 +30,7 @@ func TestMRTD(t *testing.T) {
 		{"memory that is added later", later, false, "f77d109e7cbd9584a0c5a1219238e130e8229e0bbb21e35d4ba8fd57131d72aa864dc83fc3551f02c2f851f36217360b"},
 	} {
 		if got, err := MRTD(c.firmware, c.sections); err != nil || hex.EncodeToString(got) != c.want {
-			t.Errorf("%s: %x, %v", c.name, got, err)
+			t.Errorf("%s: MRTD = %x, %v; want %s", c.name, got, err, c.want)
 		}
 	}
 }
@@ -57,7 +57,7 @@ func TestBadMRTD(t *testing.T) {
 		"nothing measured":  {edit(28, 0), ErrUnsupported},
 	} {
 		if got, err := MRTD(c.raw, false); !errors.Is(err, c.want) || got != nil {
-			t.Errorf("%s: %x, %v", name, got, err)
+			t.Errorf("%s: MRTD = %x, %v; want %v", name, got, err, c.want)
 		}
 	}
 }

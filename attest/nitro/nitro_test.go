@@ -36,7 +36,7 @@ type (
 	field   = simpki.NitroField
 )
 
-// bed is a simulated AWS, and a verifier that knows its faultless document already.
+// bed is a simulated AWS machine, a valid document from it, and a verifier that has cached that document.
 type bed struct {
 	machine  *simpki.Platform
 	root     *x509.Certificate
@@ -81,7 +81,7 @@ func (b *bed) withCertificate(depth int, edit func(*x509.Certificate)) []byte {
 	}})
 }
 
-// withPart returns the faultless document with another member in its COSE structure.
+// withPart returns the valid document with element i of its COSE array replaced.
 func (b *bed) withPart(i int, value any) []byte {
 	var parts []any
 	if err := cbor.Unmarshal(b.good, &parts); err != nil {
@@ -104,7 +104,7 @@ type verdicts map[string]struct {
 	want error
 }
 
-// check judges each document twice, because the second verdict comes from the caches.
+// check verifies each document twice, so that the cached verdict is checked too.
 func (b *bed) check(t *testing.T, cases verdicts) {
 	t.Helper()
 	for name, c := range cases {
@@ -240,12 +240,12 @@ func TestChain(t *testing.T) {
 		root := *b.root
 		c.edit(&root)
 		if err := verify(must(nitro.NewVerifier(&root, nitro.Caches{})), b.good, now); !errors.Is(err, c.want) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want %v", name, err, c.want)
 		}
 	}
 }
 
-// The verifier knows each document after its first row, and still checks all times.
+// Each document is verified at a time limit and just beyond it. The second check must fail although the document is cached.
 func TestTimes(t *testing.T) {
 	t.Parallel()
 	b := newBed(1)
@@ -269,26 +269,26 @@ func TestTimes(t *testing.T) {
 	}
 	d := must(nitro.Parse(shortIssuer))
 	if p := must(b.verifier.Verify(d, now)); !p.NotAfter.Equal(now.Add(time.Hour)) || !d.NotAfter().Equal(p.NotAfter) || !p.LeafNotAfter.Equal(now.Add(3*time.Hour)) {
-		t.Errorf("%+v, and the document says %v", p, d.NotAfter())
+		t.Errorf("proof = %+v, document expires %v; want the chain to expire after one hour and the leaf after three", p, d.NotAfter())
 	}
 }
 
 func TestAWSRoot(t *testing.T) {
 	t.Parallel()
 	if got := fmt.Sprintf("%x", sha256.Sum256(nitro.AWSRoot().Raw)); got != "641a0321a3e244efe456463195d606317ed7cdcc3c1756e09893f3c68f79bb5b" {
-		t.Error(got)
+		t.Errorf("SHA-256 of the root = %s, want AWS's published fingerprint", got)
 	}
 	if _, err := nitro.NewVerifier(nil, nitro.Caches{}); !errors.Is(err, nitro.ErrChain) {
-		t.Error(err)
+		t.Errorf("NewVerifier without a root: got %v, want ErrChain", err)
 	}
 	if _, err := newBed(1).verifier.Verify(new(nitro.Document), now); !errors.Is(err, nitro.ErrPayload) {
-		t.Error(err)
+		t.Errorf("Verify of the zero document: got %v, want ErrPayload", err)
 	}
 }
 
 func TestVectors(t *testing.T) {
 	t.Parallel()
-	// The other reasons are demands of the caller: such documents verify.
+	// The vectors' other refusal reasons are for the caller to check, so those documents must verify here.
 	reasons := map[string]error{
 		"truncated": nitro.ErrTruncated, "trailing_bytes": nitro.ErrTrailing, "algorithm": nitro.ErrAlgorithm, "payload": nitro.ErrPayload,
 		"chain": nitro.ErrChain, "expired": nitro.ErrExpired, "not_yet_valid": nitro.ErrEarly, "signature": nitro.ErrSignature,
@@ -337,7 +337,7 @@ func describe(d *nitro.Document, p *nitro.Proof) map[string]any {
 	return claims
 }
 
-// A changed document has a named refusal, or says what a signed one says.
+// A mutated document is either refused with a known error, or has the same content as a signed one.
 func FuzzDocument(f *testing.F) {
 	b := newBed(1)
 	signed := map[string]bool{}

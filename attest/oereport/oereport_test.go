@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/attest/oereport"
 )
 
-// quote stands for one: no quote is parsed here. Its first bytes are those of a version 3 quote.
+// quote returns placeholder bytes that begin like a version 3 quote. This package does not parse quotes.
 func quote() []byte { return append([]byte{3, 0, 2, 0}, make([]byte, 300)...) }
 
 // TestReport states the format: version 1, type 2 and the size of the quote, little endian, then the quote.
@@ -17,11 +17,11 @@ func TestReport(t *testing.T) {
 	t.Parallel()
 	report := oereport.Append([]byte("before"), quote())[len("before"):]
 	if header := hex.EncodeToString(report[:oereport.HeaderSize]); header != "01000000"+"02000000"+"3001000000000000" {
-		t.Errorf("header %s", header)
+		t.Errorf("header = %s, want version 1, type 2 and size 304", header)
 	}
 	for name, read := range map[string]func([]byte) ([]byte, error){"Parse": oereport.Parse, "Unwrap": oereport.Unwrap} {
 		if got, err := read(report); err != nil || !bytes.Equal(got, quote()) {
-			t.Errorf("%s: %x, %v", name, got, err)
+			t.Errorf("%s = %x, %v; want the wrapped quote", name, got, err)
 		}
 	}
 }
@@ -36,7 +36,7 @@ func TestMalformedReports(t *testing.T) {
 	good := oereport.Append(nil, quote())
 	for name, tc := range map[string]struct {
 		raw    []byte
-		report bool // by its first four bytes
+		report bool // whether the first four bytes are those of a report
 	}{
 		"nil":             {nil, false},
 		"header alone":    {oereport.Append(nil, nil), true},
@@ -57,9 +57,9 @@ func TestMalformedReports(t *testing.T) {
 		"a bare quote":    {quote(), false},
 	} {
 		if got, err := oereport.Parse(tc.raw); !errors.Is(err, oereport.ErrMalformed) || got != nil {
-			t.Errorf("%s: %d bytes, %v", name, len(got), err)
+			t.Errorf("Parse, %s: got %d bytes, %v; want only ErrMalformed", name, len(got), err)
 		}
-		// What does not begin as a report is for the parser of quotes to judge.
+		// Unwrap passes on unchanged whatever does not begin like a report, for the quote parser to check.
 		got, err := oereport.Unwrap(tc.raw)
 		if tc.report && (!errors.Is(err, oereport.ErrMalformed) || got != nil) || !tc.report && (err != nil || !bytes.Equal(got, tc.raw)) {
 			t.Errorf("%s, unwrapped: %d bytes, %v", name, len(got), err)
@@ -74,7 +74,7 @@ func FuzzParse(f *testing.F) {
 		got, err := oereport.Parse(raw)
 		if err != nil {
 			if got != nil {
-				t.Fatal("a quote beside an error")
+				t.Fatal("got a quote together with an error")
 			}
 			return
 		}

@@ -118,7 +118,7 @@ func TestQuote(t *testing.T) {
 		}
 		for name, file := range files {
 			if got, err := paste.Quote(file); err != nil || !bytes.Equal(got, raw) {
-				t.Errorf("%s, %s: %d bytes, %v", kind, name, len(got), err)
+				t.Errorf("%s, %s: got %d bytes, %v; want the original quote", kind, name, len(got), err)
 			}
 		}
 	}
@@ -145,12 +145,12 @@ func TestQuoteRefusesOtherContent(t *testing.T) {
 	} {
 		got, err := paste.Quote(tc.file)
 		if !errors.Is(err, paste.ErrForm) || got != nil || !strings.Contains(err.Error(), tc.says) {
-			t.Errorf("%s: %d bytes, %v", name, len(got), err)
+			t.Errorf("%s: got %d bytes, %v; want ErrForm with %q", name, len(got), err, tc.says)
 		}
 	}
-	// Something behind the quote that is not blank may mean something: the strict parser says what.
+	// Non-blank bytes after a quote are kept, so that the strict parser can report them.
 	if got, err := paste.Quote(append(bytes.Clone(raw), 'x')); err != nil || len(got) != len(raw)+1 {
-		t.Errorf("a letter behind it: %d bytes, %v", len(got), err)
+		t.Errorf("quote followed by x: got %d bytes, %v; want all of the input", len(got), err)
 	}
 }
 
@@ -169,7 +169,7 @@ func TestDumps(t *testing.T) {
 		"od -Ax -tx2":  "000000 4348 414c 3120 2032 7c20 013e 0302 0504\n000010 0000 0000 0000 0000 0000 0000 0000 0000\n*\n000040 6e65 0064\n000043\n",
 	} {
 		if got, err := paste.Binary([]byte(text), "report", "HCLA"); err != nil || !bytes.Equal(got, want) {
-			t.Errorf("%s: %q, %v", tool, got, err)
+			t.Errorf("output of %s: got %q, %v; want %q", tool, got, err, want)
 		}
 		_, withoutSecond, _ := strings.Cut(text[strings.IndexByte(text, '\n')+1:], "\n")
 		if got, _ := paste.Binary([]byte(text[:strings.IndexByte(text, '\n')+1]+withoutSecond), "report", "HCLA"); bytes.Equal(got, want) {
@@ -201,7 +201,7 @@ func TestCRL(t *testing.T) {
 	}
 	for name, file := range files {
 		if got, err := paste.CRL(file); err != nil || !bytes.Equal(got, der) {
-			t.Errorf("%s: %d bytes, %v", name, len(got), err)
+			t.Errorf("%s: got %d bytes, %v; want the CRL in DER", name, len(got), err)
 		}
 	}
 	for name, file := range map[string]string{
@@ -209,12 +209,12 @@ func TestCRL(t *testing.T) {
 		"not Base64": strings.Replace(inPEM, "\nMII", "\n!II", 1),
 	} {
 		if got, err := paste.CRL([]byte(file)); !errors.Is(err, paste.ErrForm) || got != nil {
-			t.Errorf("%s: %d bytes, %v", name, len(got), err)
+			t.Errorf("%s: got %d bytes, %v; want only ErrForm", name, len(got), err)
 		}
 	}
 }
 
-// TestChain: what openssl, browsers and the headers of collateral services make of a chain is that chain.
+// A chain is recovered from the forms that openssl, browsers and the headers of collateral services produce.
 func TestChain(t *testing.T) {
 	t.Parallel()
 	_, _, c := evidence(t)
@@ -244,7 +244,7 @@ func TestChain(t *testing.T) {
 	}
 	for name, file := range files {
 		if got, err := paste.Chain(file); err != nil || string(got) != chain {
-			t.Errorf("%s: %v\n%s", name, err, got)
+			t.Errorf("%s: want the original PEM chain, got error %v and\n%s", name, err, got)
 		}
 	}
 	for name, file := range map[string][]byte{
@@ -253,7 +253,7 @@ func TestChain(t *testing.T) {
 		"many": []byte(strings.Repeat(signer, 17)), "beyond all bounds": bytes.Repeat([]byte("-----BEGIN CERTIFICATE-----\n"), 50_000),
 	} {
 		if got, err := paste.Chain(file); !errors.Is(err, paste.ErrForm) || got != nil {
-			t.Errorf("%s: %d bytes, %v", name, len(got), err)
+			t.Errorf("%s: got %d bytes, %v; want only ErrForm", name, len(got), err)
 		}
 	}
 }
@@ -264,14 +264,14 @@ func TestDocument(t *testing.T) {
 	_, _, c := evidence(t)
 	for saved, file := range savedText(string(c.TCBInfo)) {
 		if got, err := paste.Document(file); err != nil || !bytes.Equal(got, c.TCBInfo) {
-			t.Errorf("%s: %d bytes, %v", saved, len(got), err)
+			t.Errorf("%s: got %d bytes, %v; want the original document", saved, len(got), err)
 		}
 	}
 	for name, file := range map[string]string{
 		"nothing": "", "a page": "<html>Please log in</html>", "headers": "HTTP/1.1 200 OK\r\n\r\n" + string(c.TCBInfo), "too much": strings.Repeat("{", paste.MaxFile+1),
 	} {
 		if got, err := paste.Document([]byte(file)); !errors.Is(err, paste.ErrForm) || got != nil {
-			t.Errorf("%s: %d bytes, %v", name, len(got), err)
+			t.Errorf("%s: got %d bytes, %v; want only ErrForm", name, len(got), err)
 		}
 	}
 }
@@ -306,7 +306,7 @@ func TestBundle(t *testing.T) {
 	}
 	for name, file := range files {
 		if got, err := paste.Bundle(file); err != nil || !reflect.DeepEqual(got, c) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: did not get the original collateral (error: %v)", name, err)
 		}
 	}
 	for name, file := range map[string]string{
@@ -319,7 +319,7 @@ func TestBundle(t *testing.T) {
 		"a part is null":      `{"claviger_collateral":1,"tcb_info":null,"qe_identity":null,"tcb_signing_chain":null,"pck_crl":null,"root_crl":null}`,
 	} {
 		if got, err := paste.Bundle([]byte(file)); err == nil || got != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: want an error and no collateral (error: %v)", name, err)
 		}
 	}
 	for name, document := range map[string][]byte{"TCB info": c.TCBInfo, "QE identity": c.QEIdentity} {
@@ -355,7 +355,7 @@ func TestToken(t *testing.T) {
 	}
 	for name, file := range files {
 		if got, err := paste.Token(file); err != nil || got != token {
-			t.Errorf("%s: %q, %v", name, got, err)
+			t.Errorf("%s: Token = %q, %v; want %q", name, got, err, token)
 		}
 	}
 	if got, err := paste.Token([]byte{'a', 'b', 0, 'c'}); !errors.Is(err, paste.ErrForm) || got != "" {
@@ -363,7 +363,7 @@ func TestToken(t *testing.T) {
 	}
 }
 
-// FuzzForms: no file makes a reader panic or hand out something beside an error.
+// No input makes a reader panic, or return a value together with an error.
 func FuzzForms(f *testing.F) {
 	inSGX, _, c := evidence(f)
 	bundle, err := c.Marshal()
@@ -388,8 +388,8 @@ func FuzzForms(f *testing.F) {
 	})
 }
 
-// Authorities for a TLS client come as a system's store, as a PCCS writes its own, or as a browser saves one. A key beside
-// them does not matter; one alone is said.
+// CA certificates for a TLS client may come from a system store, a PCCS or a browser. A private key in the same file is
+// ignored, but a file with only a key gets an error.
 func TestAuthorities(t *testing.T) {
 	t.Parallel()
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{1}, Now: now})
@@ -417,7 +417,7 @@ func TestAuthorities(t *testing.T) {
 		"a large store":     strings.Repeat(string(chain), 100),
 	} {
 		if got, err := paste.Authorities([]byte(raw)); err != nil || !got.Equal(want) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: did not get a pool with both certificates (error: %v)", name, err)
 		}
 	}
 	for name, c := range map[string]struct{ raw, says string }{
@@ -429,7 +429,7 @@ func TestAuthorities(t *testing.T) {
 		"something else": {"{}", "no certificate"},
 	} {
 		if got, err := paste.Authorities([]byte(c.raw)); got != nil || !errors.Is(err, paste.ErrForm) || !strings.Contains(err.Error(), c.says) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrForm with %q", name, err, c.says)
 		}
 	}
 }

@@ -29,7 +29,7 @@ func chainWith(t *testing.T, edit func(parts, tcb []part) ([]part, []part)) []by
 	return p.pem(leaf, ca, root)
 }
 
-// followed encodes a value with two bytes behind it, where only one value belongs.
+// followed encodes a value and appends an ASN.1 NULL.
 func followed(t *testing.T, value any) asn1.RawValue {
 	t.Helper()
 	der, err := asn1.Marshal(value)
@@ -62,12 +62,12 @@ func TestExtensionRanges(t *testing.T) {
 		"component 1.1": {func(p, tcb []part) ([]part, []part) { return p, append(tcb, part{sub(2, 1, 1), 1}) }, false},
 	} {
 		if c, err := pck.ParseChain(chainWith(t, tc.edit)); (err == nil) != tc.ok || err != nil && (!errors.Is(err, pck.ErrExtensions) || c != nil) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("ParseChain with %s: error = %v, want success: %t", name, err, tc.ok)
 		}
 	}
 }
 
-// TestExtensionHoldsOneValue: a part with a second value behind the first could be read in two ways.
+// An element of the SGX extension with two values is ambiguous, and is refused.
 func TestExtensionHoldsOneValue(t *testing.T) {
 	t.Parallel()
 	tcbOf := func(tcb []part) []part { return slices.Clone(tcb) }
@@ -83,12 +83,12 @@ func TestExtensionHoldsOneValue(t *testing.T) {
 		},
 	} {
 		if c, err := pck.ParseChain(chainWith(t, e)); !errors.Is(err, pck.ErrExtensions) || c != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("extra value after %s: got %v, want ErrExtensions and no chain", name, err)
 		}
 	}
 }
 
-// TestForeignKeys: certificates that a genuine authority signed for keys of another kind.
+// A certificate for a key other than P-256 is refused, even if the trusted root signed it.
 func TestForeignKeys(t *testing.T) {
 	t.Parallel()
 	p := newPKI(t)
@@ -108,12 +108,12 @@ func TestForeignKeys(t *testing.T) {
 		}
 		raw := append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), p.pem(root)...)
 		if c, err := pck.ParseSigningChain(raw); !errors.Is(err, pck.ErrFormat) || c != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s key: got %v, want ErrFormat and no chain", name, err)
 		}
 	}
 }
 
-// TestRootNames: a certificate for the trusted key is a root only by its name, and only if it names itself as the issuer.
+// A certificate for the trusted key counts as the root only if both its subject and its issuer have the root's name.
 func TestRootNames(t *testing.T) {
 	t.Parallel()
 	p := newPKI(t)
@@ -151,7 +151,7 @@ func TestRootNames(t *testing.T) {
 	}
 }
 
-// TestSizeLimits: what is exactly as large as the limit is read.
+// A chain or CRL of exactly the size limit parses, and one byte more is refused.
 func TestSizeLimits(t *testing.T) {
 	t.Parallel()
 	const limit = 64 << 10
@@ -171,13 +171,13 @@ func TestSizeLimits(t *testing.T) {
 	}
 }
 
-// TestCRLNumbers: a list has a number, from 0 on.
+// A CRL must have a number, which may be zero but not negative.
 func TestCRLNumbers(t *testing.T) {
 	t.Parallel()
 	p := newPKI(t)
 	zero := p.crl(t, root, func(c *x509.RevocationList) { c.Number = new(big.Int) })
 	if got := parseCRL(t, zero).Number(); got.Sign() != 0 {
-		t.Errorf("number %v", got)
+		t.Errorf("CRL number = %v, want 0", got)
 	}
 	// The number is the value 7 of the extension 2.5.29.20. The library writes neither a negative one nor none, so the
 	// encoding is changed.
@@ -187,7 +187,7 @@ func TestCRLNumbers(t *testing.T) {
 			t.Fatalf("%s: not a list: %v", name, err)
 		}
 		if c, err := pck.ParseCRL(der); !errors.Is(err, pck.ErrCRL) || c != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("CRL number %s: got %v, want ErrCRL and no list", name, err)
 		}
 	}
 }

@@ -37,14 +37,14 @@ func TestIssuerChain(t *testing.T) {
 		t.Fatal(err)
 	}
 	if c.CA() != pck.ProcessorCA || !c.NotAfter().Equal(notAfter) || !bytes.Equal(c.PEM(), p.pem(ca, root)) {
-		t.Errorf("CA %s to %v", c.CA(), c.NotAfter())
+		t.Errorf("issuer chain: CA %s, expires %v; want the processor CA, %v and unchanged PEM", c.CA(), c.NotAfter(), notAfter)
 	}
 	if got := p.chain(t).Issuer().PEM(); !bytes.Equal(got, p.pem(ca, root)) {
-		t.Error("the chain's issuer is another")
+		t.Error("Issuer() of a PCK chain is not its CA and root")
 	}
 	pckList := list(p, ca, 1, 2)
 	if pckList.Signed() {
-		t.Error("a list counts as signed that nobody verified")
+		t.Error("a CRL reports Signed before it was verified")
 	}
 	if err := c.CheckCRL(pckList, now, 0); err != nil || !pckList.Signed() {
 		t.Errorf("its own list: %v", err)
@@ -67,14 +67,14 @@ func TestIssuerChain(t *testing.T) {
 		"CA that signs itself": {parse(p.pem(ca, ca)).Verify(p.trusted(), list(p, root), now, 0), pck.ErrName},
 	} {
 		if !errors.Is(tc.err, tc.want) {
-			t.Errorf("%s: %v", name, tc.err)
+			t.Errorf("%s: got %v, want %v", name, tc.err, tc.want)
 		}
 	}
 	for name, raw := range map[string][]byte{
 		"empty": nil, "signer": p.pem(signing, root), "leaf": p.pem(leaf, root), "reversed": p.pem(root, ca), "one": p.pem(ca), "three": p.pem(leaf, ca, root),
 	} {
 		if c, err := pck.ParseIssuerChain(raw); err == nil || c != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("ParseIssuerChain, %s: want an error and no chain (error: %v)", name, err)
 		}
 	}
 	platform := newPKI(t, func(role int, template *x509.Certificate) {
@@ -83,7 +83,7 @@ func TestIssuerChain(t *testing.T) {
 		}
 	})
 	if got := parse(platform.pem(ca, root)).CA(); got != pck.PlatformCA {
-		t.Errorf("platform CA told as %s", got)
+		t.Errorf("CA() = %s, want the platform CA", got)
 	}
 	noCA := newPKI(t, func(role int, template *x509.Certificate) {
 		if role == ca {
@@ -119,18 +119,18 @@ func TestPlatformExtensions(t *testing.T) {
 		})
 		c, err := pck.ParseChain(p.pem(leaf, ca, root))
 		if (err == nil) != tc.ok || err != nil && !errors.Is(err, pck.ErrExtensions) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("ParseChain, %s: error = %v, want success: %t", name, err, tc.ok)
 		}
 		if err != nil {
 			continue
 		}
 		if e := c.Extensions(); e.InstanceID == nil || !bytes.Equal(e.InstanceID[:], instance) || len(e.Configuration) == 0 {
-			t.Errorf("%s: %+v", name, e)
+			t.Errorf("%s: extensions = %+v, want the instance ID and a configuration", name, e)
 		}
 	}
 }
 
-// TestExtensionTypes: parts of the right number and the wrong ASN.1 type.
+// An element of the SGX extension with the right OID but the wrong ASN.1 type is refused.
 func TestExtensionTypes(t *testing.T) {
 	t.Parallel()
 	type edit = func(parts, tcb []part) ([]part, []part)
@@ -149,12 +149,12 @@ func TestExtensionTypes(t *testing.T) {
 			}
 		})
 		if c, err := pck.ParseChain(p.pem(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) || c != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrExtensions and no chain", name, err)
 		}
 	}
 }
 
-// TestForeignAlgorithms: certificates and lists under keys and signatures that Intel's PKI does not have.
+// Certificates and CRLs are refused if they use algorithms or formats that Intel's PKI does not.
 func TestForeignAlgorithms(t *testing.T) {
 	t.Parallel()
 	p384, err := ecdsa.GenerateKey(elliptic.P384(), rand.Reader)
@@ -182,7 +182,7 @@ func TestForeignAlgorithms(t *testing.T) {
 		"SHA-512":   encode(sha512, p.keys[root], p.keys[root]),
 	} {
 		if c, err := pck.ParseChain(append(p.pem(leaf, ca), raw...)); !errors.Is(err, pck.ErrFormat) || c != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("root with %s: got %v, want ErrFormat and no chain", name, err)
 		}
 	}
 	if c, err := pck.ParseChain(append(p.pem(leaf, ca), version1(t, p)...)); !errors.Is(err, pck.ErrFormat) || c != nil {
@@ -255,7 +255,7 @@ func TestChainExpiresWithItsFirstCertificate(t *testing.T) {
 	}
 }
 
-// TestExtensionTrailing: bytes after the SGX extension's sequence.
+// Bytes after the SGX extension's sequence are refused.
 func TestExtensionTrailing(t *testing.T) {
 	t.Parallel()
 	p := newPKI(t, func(role int, template *x509.Certificate) {
@@ -264,11 +264,11 @@ func TestExtensionTrailing(t *testing.T) {
 		}
 	})
 	if c, err := pck.ParseChain(p.pem(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) || c != nil {
-		t.Error(err)
+		t.Errorf("trailing bytes: got %v, want ErrExtensions and no chain", err)
 	}
 }
 
-// TestExtensionWithoutPartsIsRefused: a sequence of something other than parts.
+// The SGX extension must be a sequence of OID and value pairs.
 func TestExtensionWithoutPartsIsRefused(t *testing.T) {
 	t.Parallel()
 	value, err := asn1.Marshal([]int{1, 2, 3})
@@ -281,16 +281,16 @@ func TestExtensionWithoutPartsIsRefused(t *testing.T) {
 		}
 	})
 	if c, err := pck.ParseChain(p.pem(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) || c != nil {
-		t.Error(err)
+		t.Errorf("sequence of integers: got %v, want ErrExtensions and no chain", err)
 	}
 }
 
-// TestIssuerNames: a certificate under the right key and the wrong name of the issuer.
+// A certificate that the right key signed is refused if its issuer name differs from the parent's subject.
 func TestIssuerNames(t *testing.T) {
 	t.Parallel()
 	p := newPKI(t)
 	other := *p
-	// The same keys; the root's certificate has one more attribute, so the names of its issue are not the root's of p.
+	// other has the same keys, but its root's subject has one more attribute. Its certificates therefore name a different issuer.
 	other.issue(t, root, pck.RootCN, func(_ int, template *x509.Certificate) { template.Subject.Country = []string{"US"} })
 	other.issue(t, signing, pck.TCBSigningCN)
 	other.issue(t, ca, pck.ProcessorCN)
@@ -302,7 +302,7 @@ func TestIssuerNames(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := c.Verify(p.trusted(), parseCRL(t, p.crl(t, root, nil)), now, 0); !errors.Is(err, pck.ErrName) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrName", name, err)
 		}
 	}
 	c, err := pck.ParseIssuerChain(append(other.pem(ca), p.pem(root)...))
@@ -310,6 +310,6 @@ func TestIssuerNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := c.Verify(p.trusted(), parseCRL(t, p.crl(t, root, nil)), now, 0); !errors.Is(err, pck.ErrName) {
-		t.Errorf("CA of another name's issue: %v", err)
+		t.Errorf("CA with another issuer name: got %v, want ErrName", err)
 	}
 }

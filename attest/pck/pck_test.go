@@ -88,7 +88,7 @@ func TestPEM(t *testing.T) {
 	}
 }
 
-// TestRootByKey is the difference between pinning a root key and pinning a root certificate: Intel reissued its root.
+// The root's key is pinned, not its certificate, because Intel has reissued that certificate.
 func TestRootByKey(t *testing.T) {
 	t.Parallel()
 	p := newPKI(t)
@@ -161,7 +161,7 @@ func TestChainRefused(t *testing.T) {
 		spliced := *p
 		spliced.certs[role] = q.certs[role]
 		if err := spliced.chain(t).Verify(p.trusted(), now); !errors.Is(err, pck.ErrSignature) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrSignature", name, err)
 		}
 	}
 	// A leaf that the right key signed under another issuer name.
@@ -181,7 +181,7 @@ func TestBoundaries(t *testing.T) {
 		notBefore: true, notAfter: true, notBefore.Add(-time.Second): false, notAfter.Add(time.Second): false,
 	} {
 		if err := c.Verify(p.trusted(), at); (err == nil) != ok {
-			t.Errorf("at %v: %v", at, err)
+			t.Errorf("Verify at %v: error = %v, want success: %t", at, err, ok)
 		}
 	}
 }
@@ -214,7 +214,7 @@ func TestExtensionsRefused(t *testing.T) {
 			}
 		})
 		if c, err := pck.ParseChain(p.pem(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) || c != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrExtensions and no chain", name, err)
 		}
 	}
 	whole := sgxExtension(t, nil)
@@ -242,7 +242,7 @@ func TestUnknownCriticalExtension(t *testing.T) {
 		}
 	})
 	if _, err := pck.ParseChain(p.pem(leaf, ca, root)); !errors.Is(err, pck.ErrFormat) {
-		t.Errorf("accepted: %v", err)
+		t.Errorf("unknown critical extension: got %v, want ErrFormat", err)
 	}
 }
 
@@ -287,7 +287,7 @@ func TestRevocation(t *testing.T) {
 	}
 }
 
-// TestVerifiedCRLIsCheckedAgain: a list that was verified under one PKI is still refused under another, and after its time.
+// A CRL that has been verified once is still refused under another PKI, and after it expires.
 func TestVerifiedCRLIsCheckedAgain(t *testing.T) {
 	t.Parallel()
 	p, other := newPKI(t), newPKI(t)
@@ -333,7 +333,7 @@ func TestParseCRL(t *testing.T) {
 		"hexadecimal instead of DER": []byte("3082011b"),
 	} {
 		if c, err := pck.ParseCRL(raw); !errors.Is(err, pck.ErrCRL) || c != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("ParseCRL, %s: got %v, want ErrCRL and no list", name, err)
 		}
 	}
 	for n := range der {
@@ -396,7 +396,7 @@ func FuzzParseChain(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		c, err := pck.ParseChain(raw)
 		if (c == nil) != (err != nil) {
-			t.Fatal("a chain beside an error")
+			t.Fatal("want either a chain or an error, got both or neither")
 		}
 		if err == nil && c.Verify(&newKey(t).PublicKey, now) == nil {
 			t.Fatal("verified under a fresh key")
@@ -411,7 +411,7 @@ func FuzzParseCRL(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		c, err := pck.ParseCRL(raw)
 		if (c == nil) != (err != nil) {
-			t.Fatal("a list beside an error")
+			t.Fatal("want either a list or an error, got both or neither")
 		}
 		if err == nil && (c.Number() == nil || c.NextUpdate().IsZero()) {
 			t.Fatal("accepted a list without number or end")

@@ -28,15 +28,15 @@ func FuzzStore(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		chain, err := s.Chain(raw)
 		if (chain == nil) != (err != nil) {
-			t.Fatal("a chain beside an error")
+			t.Fatal("want either a chain or an error, got both or neither")
 		}
 		signing, err := s.SigningChain(raw)
 		if (signing == nil) != (err != nil) {
-			t.Fatal("a signing chain beside an error")
+			t.Fatal("want either a signing chain or an error, got both or neither")
 		}
 		issuer, err := s.IssuerChain(raw)
 		if (issuer == nil) != (err != nil) {
-			t.Fatal("an issuer chain beside an error")
+			t.Fatal("want either an issuer chain or an error, got both or neither")
 		}
 		if chain != nil && !bytes.Equal(chain.KeyBytes(), want.KeyBytes()) {
 			t.Fatal("accepted another PCK certificate")
@@ -47,7 +47,7 @@ func FuzzStore(f *testing.F) {
 	})
 }
 
-// TestStore: what the root key signed is remembered, byte for byte, and nothing else is.
+// The store caches exactly the certificates that the root key signed.
 func TestStore(t *testing.T) {
 	t.Parallel()
 	p, foreign := newPKI(t), newPKI(t)
@@ -66,7 +66,7 @@ func TestStore(t *testing.T) {
 	if s.Len() != 3 {
 		t.Errorf("%d certificates are remembered, not root, PCK CA and signer", s.Len())
 	}
-	mixed := func(roles ...int) []byte { // of the foreign PKI, the root of the trusted one
+	mixed := func(roles ...int) []byte { // foreign certificates, followed by the trusted root
 		return append(foreign.pem(roles...), p.pem(root)...)
 	}
 	for name, err := range map[string]error{
@@ -90,13 +90,13 @@ func TestStore(t *testing.T) {
 		}
 	}
 	if s.Len() != 3 {
-		t.Errorf("%d certificates are remembered after the refusals", s.Len())
+		t.Errorf("%d certificates are cached after the refusals, want still 3", s.Len())
 	}
 }
 
 func second[T any](_ T, err error) error { return err }
 
-// TestStoreBounds: more certificates than there is room for, all of them the root key's, displace the oldest and verify still.
+// A full store evicts its oldest certificates, and chains still verify.
 func TestStoreBounds(t *testing.T) {
 	t.Parallel()
 	p := newPKI(t)
@@ -110,7 +110,7 @@ func TestStoreBounds(t *testing.T) {
 		}
 	}
 	if s.Len() != 32 {
-		t.Errorf("%d certificates are remembered", s.Len())
+		t.Errorf("%d certificates are cached, want 32", s.Len())
 	}
 	if _, err := s.Chain(p.pem(leaf, ca, root)); err != nil {
 		t.Error(err)

@@ -19,13 +19,13 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 )
 
-// amdService plays AMD's service for one machine. It refuses certificates of chips that are asked for too early.
+// amdService simulates AMD's key distribution service for one machine. It serves at most one VCEK every ten seconds.
 type amdService struct {
 	chain, vcek, list []byte
 	providerList      []byte // nil: not found
 	asked             []string
 	last              time.Time
-	stubborn          int // refusals, whatever the pace
+	stubborn          int // number of VCEK requests to refuse regardless of their rate
 }
 
 func (s *amdService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -89,7 +89,8 @@ func amdClient(t *testing.T, pki *simpki.PKI, service http.Handler) *pcs.Client 
 	return c
 }
 
-// AMD's service gives one certificate in ten seconds, and may refuse for longer. Each is asked for once, and kept for ever.
+// AMD's service issues one certificate every ten seconds, and may refuse for longer. The endorser retries at that rate,
+// and caches each certificate permanently.
 func TestEndorserRespectsAMDRateLimit(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
@@ -103,16 +104,17 @@ func TestEndorserRespectsAMDRateLimit(t *testing.T) {
 		begun := time.Now()
 		leaf, issuer, err := e.Endorse(t.Context(), report)
 		if err != nil || string(leaf) != string(service.vcek) || len(issuer) == 0 {
-			t.Fatalf("%d bytes, %v", len(leaf), err)
+			t.Fatalf("Endorse returned a leaf of %d bytes, %v; want the VCEK and its issuer", len(leaf), err)
 		}
 		if took := time.Since(begun); took != 2*time.Minute || len(service.asked) != 14 {
-			t.Errorf("%d requests in %v", len(service.asked), took)
+			t.Errorf("%d requests in %v, want 14 in two minutes", len(service.asked), took)
 		}
 		for _, e := range []*pcs.Endorser{e, pcs.NewEndorser(pcs.EndorserConfig{Dir: dir})} { // the second one has no network
 			if again, _, err := e.Endorse(t.Context(), report); err != nil || string(again) != string(leaf) || len(service.asked) != 14 {
-				t.Errorf("again: %v after %d requests", err, len(service.asked))
+				t.Errorf("cached endorsement: error %v after %d requests, want the same VCEK and still 14", err, len(service.asked))
 			}
 		}
+		// A caller's deadline applies both while it waits for the rate limit and while it waits behind another caller.
 		short, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		other, otherReport := newAMD(t, pki, "two")
@@ -127,12 +129,12 @@ func TestEndorserRespectsAMDRateLimit(t *testing.T) {
 		short, cancel = context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, _, err := e.Endorse(short, otherReport); !errors.Is(err, pcs.ErrTimeout) || time.Since(begun) != time.Second {
-			t.Errorf("behind one who waits for the service: %v after %v", err, time.Since(begun))
+			t.Errorf("queued caller: got %v after %v, want ErrTimeout after a second", err, time.Since(begun))
 		}
 	})
 }
 
-// A service, or who plays it, that answers with another machine's certificate fills no cache.
+// If the service, or an impostor, returns another machine's certificate, the endorser refuses it and caches nothing.
 func TestEndorserChecks(t *testing.T) {
 	t.Parallel()
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{9}, Now: time.Now()})
@@ -145,17 +147,17 @@ func TestEndorserChecks(t *testing.T) {
 	dir := t.TempDir()
 	e := pcs.NewEndorser(pcs.EndorserConfig{Client: amdClient(t, pki, service), Dir: dir})
 	if _, _, err := e.Endorse(t.Context(), report); !errors.Is(err, pcs.ErrVerify) {
-		t.Errorf("%v", err)
+		t.Errorf("another machine's VCEK: got %v, want ErrVerify", err)
 	}
 	if files, err := os.ReadDir(dir); err != nil || len(files) != 0 {
-		t.Errorf("%v, %v", files, err)
+		t.Errorf("cache directory = %v, %v; want it empty", files, err)
 	}
 	if _, _, err := e.Endorse(t.Context(), &snp.Report{SigningKey: snp.VLEK}); !errors.Is(err, pcs.ErrRequest) {
 		t.Errorf("a VLEK, which only the guest has: %v", err)
 	}
 }
 
-// AMD's lists come from a Source like Intel's collateral, also from a directory that people carry.
+// A Source provides AMD's CRLs as it does Intel's collateral, and its directory then works offline.
 func TestAMDListFromASource(t *testing.T) {
 	t.Parallel()
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{9}, Now: time.Now()})
@@ -184,7 +186,7 @@ func TestAMDListFromASource(t *testing.T) {
 	defer source.Close()
 	c, err := source.Collateral(t.Context(), evidence)
 	if err != nil || string(c.AMDCRL) != string(service.list) {
-		t.Fatal(err)
+		t.Fatalf("Collateral did not return the service's CRL (error: %v)", err)
 	}
 	if err := source.Close(); err != nil {
 		t.Error(err)
@@ -198,7 +200,7 @@ func TestAMDListFromASource(t *testing.T) {
 	}
 }
 
-// AMD serves one list for the issuers of chips' keys, and one for those of providers' keys. A revocation in either counts.
+// AMD serves one CRL for VCEK issuers and one for VLEK issuers. A revocation in either counts.
 func TestRevocationInEitherAMDListCounts(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
@@ -229,7 +231,7 @@ func TestRevocationInEitherAMDListCounts(t *testing.T) {
 	}
 }
 
-// Sources and clusters refuse a list that is older than theirs. So an older list of providers must not hide the new list of chips.
+// Sources and clusters refuse a CRL that is older than theirs, so an older VLEK list must not replace a newer VCEK list.
 func TestOlderVLEKListDoesNotBlockRenewal(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
@@ -246,11 +248,12 @@ func TestOlderVLEKListDoesNotBlockRenewal(t *testing.T) {
 	service.providerList = older.AMDCRL
 	set, err := amdClient(t, pki, service).Fetch(t.Context(), pcs.Request{TEE: attest.SNP, CA: "Genoa"})
 	if err != nil || string(set.Collateral.AMDCRL) != string(service.list) {
-		t.Errorf("the older list, or %v", err)
+		t.Errorf("Fetch did not return the newer VCEK list (error: %v)", err)
 	}
 }
 
-// The host gives a certificate that does not fit the report. The issuer's chain stays, for the time when AMD's service is away.
+// A certificate from the host that does not match the report must not evict the cached issuer, which is needed when AMD's
+// service is down.
 func TestBadLeafKeepsTheIssuer(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
@@ -287,7 +290,7 @@ func TestBadLeafKeepsTheIssuer(t *testing.T) {
 		service.chain = nil
 		for _, e := range []*pcs.Endorser{online, pcs.NewEndorser(pcs.EndorserConfig{Dir: dir})} {
 			if issuer, err := e.Issuer(t.Context(), report, good.Leaf); err != nil || string(issuer) != string(good.Issuer) {
-				t.Errorf("afterwards: %v", err)
+				t.Errorf("the issuer is no longer cached after a bad leaf (error: %v)", err)
 			}
 		}
 	})

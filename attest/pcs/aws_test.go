@@ -50,7 +50,7 @@ func TestAWSNeedsNoService(t *testing.T) {
 		r, err := pcs.RequestFor(raw)
 		check(err)
 		if _, err := source.Get(t.Context(), r); r != (pcs.Request{TEE: attest.Nitro}) || !errors.Is(err, pcs.ErrRequest) {
-			t.Errorf("%v: %v", r, err)
+			t.Errorf("request = %v, Get returned %v; want a bare Nitro request and ErrRequest", r, err)
 		}
 	}
 }

@@ -24,7 +24,7 @@ const day = 24 * time.Hour
 
 var birth = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// bed is a simulated Intel with its service, and the verifier under its root.
+// bed is a simulated Intel PKI, its PCS, and a verifier that trusts its root.
 type bed struct {
 	pki      *simpki.PKI
 	verifier *attest.Verifier
@@ -34,7 +34,7 @@ type bed struct {
 	base     func() time.Time
 }
 
-// newBed starts at birth and stands still; nothing moves its clock but skew.
+// newBed returns a fixture whose clock is fixed at startTime plus skew.
 func newBed(t testing.TB, change func(*pcsserver.Config)) *bed {
 	t.Helper()
 	return newBedAt(t, func() time.Time { return birth }, change)
@@ -74,7 +74,7 @@ func (m memory) RoundTrip(r *http.Request) (*http.Response, error) {
 	return recorder.Result(), nil
 }
 
-// client returns a client without a network, made of the bed's service.
+// client returns a client that calls the simulated PCS in memory.
 func (b *bed) client(t testing.TB, change func(*pcs.Config)) *pcs.Client {
 	t.Helper()
 	config := pcs.Config{
@@ -91,7 +91,7 @@ func (b *bed) client(t testing.TB, change func(*pcs.Config)) *pcs.Client {
 	return c
 }
 
-// online returns a client to the bed's service on a loopback port, over TLS, that tries once.
+// online serves the simulated PCS over TLS on a loopback port, and returns a client for it that does not retry.
 func (b *bed) online(t testing.TB, change func(*pcs.Config)) (*pcs.Client, *httptest.Server) {
 	t.Helper()
 	server := httptest.NewUnstartedServer(b.server)
@@ -148,7 +148,7 @@ func (b *bed) quote(t testing.TB, tee attest.TEE, ca simpki.CA) []byte {
 	return raw
 }
 
-// request is the usual one.
+// request asks for SGX collateral with the default FMSPC and the platform CA.
 func request() pcs.Request {
 	return pcs.Request{TEE: attest.SGX, FMSPC: simpki.DefaultFMSPC, CA: pcs.PlatformCA}
 }
@@ -168,7 +168,7 @@ type fetcherFunc func(context.Context, pcs.Request) (*pcs.Set, error)
 
 func (f fetcherFunc) Fetch(ctx context.Context, r pcs.Request) (*pcs.Set, error) { return f(ctx, r) }
 
-// wants checks an error: its sentinel, that nothing came beside it, and that it says what to do.
+// wants checks that err is a *pcs.Error with the sentinel and a hint, and that no result came with it.
 func wants(t *testing.T, name string, got any, err, sentinel error) {
 	t.Helper()
 	e, ok := errors.AsType[*pcs.Error](err)
@@ -181,11 +181,11 @@ func wants(t *testing.T, name string, got any, err, sentinel error) {
 	switch got := got.(type) {
 	case *pcs.Set:
 		if got != nil {
-			t.Errorf("%s: a set beside the error", name)
+			t.Errorf("%s: got a set together with the error", name)
 		}
 	case *attest.Collateral:
 		if got != nil {
-			t.Errorf("%s: collateral beside the error", name)
+			t.Errorf("%s: got collateral together with the error", name)
 		}
 	}
 }

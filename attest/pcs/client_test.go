@@ -101,7 +101,7 @@ func TestQueries(t *testing.T) {
 	}
 }
 
-// TestEvaluationNumbers asks for the current, a past and a future one, and for an answer that ignores the question.
+// Only the current TCB evaluation number can be fetched, and a response with another number than the requested one is refused.
 func TestEvaluationNumbers(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -158,7 +158,7 @@ func TestLargestAnswer(t *testing.T) {
 	}
 }
 
-// TestFaults breaks each document in each way and looks at the error.
+// Each kind of faulty response gives its own error and hint, and the client works again once the fault is gone.
 func TestFaults(t *testing.T) {
 	t.Parallel()
 	elsewhere := httptest.NewServer(http.NotFoundHandler())
@@ -228,7 +228,7 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// TestOtherFailures has the faults that a handler cannot make.
+// TestOtherFailures covers failures of TLS and the network, and valid collateral with the wrong root, platform or signer.
 func TestOtherFailures(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -256,7 +256,7 @@ func TestOtherFailures(t *testing.T) {
 		t.Errorf("the refusal of attest is not inside: %v", err)
 	}
 
-	// A service that answers every question about one platform.
+	// The service always returns the collateral of one other platform.
 	b = newBed(t, nil)
 	stubborn := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r.URL.RawQuery = strings.ReplaceAll(r.URL.RawQuery, "518060000000", "AABBCCDDEEFF")
@@ -297,7 +297,7 @@ func TestAPIKeyIsNotSentToOtherHosts(t *testing.T) {
 	}
 }
 
-// TestHTTPClientHook checks that a client of the caller's works under our rules and stays as it was.
+// With a caller's HTTP client, we ignore its timeout and cookie jar, and do not modify it.
 func TestHTTPClientHook(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -313,14 +313,14 @@ func TestHTTPClientHook(t *testing.T) {
 	b.server.Inject(pcsserver.TCBInfo, -1, pcsserver.Header("Set-Cookie", "track=me"))
 	client := b.client(t, func(c *pcs.Config) { c.HTTPClient = hook })
 	if _, err := client.Fetch(t.Context(), request()); err != nil || cookies != 0 {
-		t.Errorf("%v, %d cookies", err, cookies)
+		t.Errorf("Fetch: error %v with %d cookies sent, want neither", err, cookies)
 	}
 	if hook.Timeout != time.Nanosecond || hook.Jar == nil || hook.CheckRedirect != nil {
 		t.Error("the caller's client was changed")
 	}
 }
 
-// TestLenientContentType takes the right body under a wrong label.
+// A correct body is accepted even with the wrong Content-Type.
 func TestLenientContentType(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -407,7 +407,7 @@ func TestRequests(t *testing.T) {
 	}
 }
 
-// TestResponseHeadersAreSanitized lets the service speak in headers that end up in errors and logs.
+// Response headers that reach errors and logs are shortened, and their control characters are replaced.
 func TestResponseHeadersAreSanitized(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -425,12 +425,12 @@ func TestResponseHeadersAreSanitized(t *testing.T) {
 	wants(t, "foreign text", set, err, pcs.ErrRefused)
 	for _, text := range []string{out.String(), err.Error()} {
 		if !strings.Contains(text, "?[2Jdeprecated?") || strings.ContainsAny(text, "\x1b\u202e") || strings.Count(text, "x") > 600 {
-			t.Errorf("%q", text)
+			t.Errorf("text = %q, want the header shortened and without control characters", text)
 		}
 	}
 }
 
-// TestErrorsTruncateServiceText: a service that answers with anything but HTTP fills nobody's log.
+// A long response that is not HTTP gives a short error, so that it cannot flood a log.
 func TestErrorsTruncateServiceText(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -454,6 +454,6 @@ func TestErrorsTruncateServiceText(t *testing.T) {
 	set, err := c.Fetch(t.Context(), request())
 	wants(t, "garbage", set, err, pcs.ErrUnreachable)
 	if n := len(err.Error()); n > 1024 || !strings.Contains(err.Error(), "malformed HTTP response") {
-		t.Errorf("%d bytes: %.300s", n, err)
+		t.Errorf("error of %d bytes: %.300s; want at most 1024 about a malformed response", n, err)
 	}
 }

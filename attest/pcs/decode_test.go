@@ -21,7 +21,7 @@ import (
 
 var instant = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// sample is a genuine set of a simulated Intel.
+// sample returns valid collateral from a simulated Intel PKI.
 func sample(t testing.TB) *attest.Collateral {
 	t.Helper()
 	p, err := simpki.New(simpki.Config{Seed: [32]byte{7}, Now: instant})
@@ -53,7 +53,7 @@ func TestDecodeChain(t *testing.T) {
 	} {
 		got, err := decodeChain(value)
 		if err != nil || string(got) != chain {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: did not decode to the original chain (error: %v)", name, err)
 		}
 	}
 	long := strings.Repeat("A", attest.MaxSigningChain)
@@ -111,7 +111,7 @@ func TestChainFromHeader(t *testing.T) {
 	} {
 		got, err := chainFromHeader(tc.header, "First", "Second")
 		if tc.ok != (err == nil) || tc.ok != bytes.Equal(got, chain) || !tc.ok && !errors.Is(err, ErrHeader) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: error = %v, want success: %t", name, err, tc.ok)
 		}
 	}
 }
@@ -125,7 +125,7 @@ func TestDecodeCRL(t *testing.T) {
 		"DER": der, "PEM": armoured, "hex": []byte(text), "upper-case hex": []byte(strings.ToUpper(text) + "\r\n"), "PEM in space": append([]byte(" \n"), armoured...),
 	} {
 		if got, err := decodeCRL(body); err != nil || !bytes.Equal(got, der) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: did not decode to the original CRL (error: %v)", name, err)
 		}
 	}
 	for name, tc := range map[string]struct {
@@ -139,7 +139,7 @@ func TestDecodeCRL(t *testing.T) {
 		"large hex":           {bytes.Repeat([]byte("30"), attest.MaxCRL+1), ErrTooLarge},
 	} {
 		if got, err := decodeCRL(tc.body); !errors.Is(err, tc.is) || got != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want %v and no CRL", name, err, tc.is)
 		}
 	}
 }
@@ -165,7 +165,7 @@ func TestAPIKeyIsRedacted(t *testing.T) {
 	const text = "hunter2-0123456789"
 	key, err := NewAPIKey(text)
 	if err != nil || key.IsZero() || !(APIKey{}).IsZero() {
-		t.Fatal(err)
+		t.Fatalf("want a non-zero key from NewAPIKey, and IsZero for the zero value (error: %v)", err)
 	}
 	config := Config{APIKey: key}
 	var log bytes.Buffer
@@ -187,16 +187,16 @@ func TestAPIKeyIsRedacted(t *testing.T) {
 		}
 	}
 	if strings.Count(out, redacted) < 10 {
-		t.Errorf("not much was printed: %s", out)
+		t.Errorf("want at least 10 redaction marks in %s", out)
 	}
 	for _, bad := range []string{"", " ", "a b", "a\n", "a\r\nX: y", "ä", strings.Repeat("a", 257), "hunter2\x00"} {
 		if key, err := NewAPIKey(bad); !errors.Is(err, ErrConfig) || !key.IsZero() || strings.Contains(err.Error(), "hunter2") {
-			t.Errorf("%q: %v", bad, err)
+			t.Errorf("NewAPIKey(%q): got %v, want no key and an ErrConfig that does not repeat it", bad, err)
 		}
 	}
 }
 
-// TestNamesAreDistinct makes file names for all kinds of request.
+// Different requests never share a cache file name.
 func TestNamesAreDistinct(t *testing.T) {
 	t.Parallel()
 	seen := map[string]Request{}
@@ -217,7 +217,7 @@ func TestNamesAreDistinct(t *testing.T) {
 		}
 	}
 	if len(seen) != 60 {
-		t.Errorf("%d names", len(seen))
+		t.Errorf("%d distinct names, want 60", len(seen))
 	}
 }
 
@@ -263,12 +263,12 @@ func FuzzDecodeCRL(f *testing.F) {
 		got, err := decodeCRL(body)
 		if err != nil {
 			if got != nil {
-				t.Fatalf("%v beside %d bytes", err, len(got))
+				t.Fatalf("decodeCRL returned the error %v together with %d bytes", err, len(got))
 			}
 			return
 		}
 		if len(got) > attest.MaxCRL {
-			t.Fatalf("%d bytes", len(got))
+			t.Fatalf("decoded %d bytes, want at most MaxCRL", len(got))
 		}
 		if _, err := x509.ParseRevocationList(got); err == nil {
 			if again, err := decodeCRL(got); err != nil || !bytes.Equal(again, got) {

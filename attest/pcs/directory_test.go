@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/attest/simpki"
 )
 
-// open returns a directory in dir.
+// open opens dir as a pcs.Directory.
 func (b *bed) open(t *testing.T, dir string, change func(*pcs.DirectoryConfig)) *pcs.Directory {
 	t.Helper()
 	config := pcs.DirectoryConfig{Path: dir, Verifier: b.verifier, Clock: b.now}
@@ -31,7 +31,7 @@ func (b *bed) open(t *testing.T, dir string, change func(*pcs.DirectoryConfig)) 
 	return d
 }
 
-// bundle fetches a set and returns it with its one-file form.
+// bundle fetches a collateral set, and also returns it as a marshalled bundle.
 func (b *bed) bundle(t *testing.T, r pcs.Request) (*pcs.Set, []byte) {
 	t.Helper()
 	set, err := b.client(t, nil).Fetch(t.Context(), r)
@@ -63,7 +63,7 @@ func TestOfflineSite(t *testing.T) {
 			set, raw := b.bundle(t, r)
 			imported, err := site.Import(raw, set.PCKIssuer)
 			if err != nil || imported.Request != r {
-				t.Fatalf("%s: %v", r, err)
+				t.Fatalf("Import for %s = %+v, %v; want a set for that request", r, imported, err)
 			}
 			q, err := attest.Parse(quote)
 			if err != nil {
@@ -76,24 +76,24 @@ func TestOfflineSite(t *testing.T) {
 				t.Error(err)
 			}
 			if loaded, err := site.Load(r); err != nil || loaded.Report.Set != set.Report.Set || !loaded.Fetched.Equal(b.now()) {
-				t.Errorf("%s: %v", r, err)
+				t.Errorf("Load(%s) = %+v, %v; want the imported set, fetched now", r, loaded, err)
 			}
 		}
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil || len(entries) == 0 {
-		t.Fatal(err)
+		t.Fatalf("the directory has %d files (error: %v), want the imported bundles", len(entries), err)
 	}
 	for _, e := range entries {
 		if info, err := e.Info(); err != nil || info.Mode() != 0o644 {
-			t.Errorf("%s is not for every user to read: %v, %v", e.Name(), info, err)
+			t.Errorf("%s: file info = %v, %v; want mode 0644", e.Name(), info, err)
 		}
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	c, err := site.Collateral(ctx, b.quote(t, attest.SGX, ""))
 	wants(t, "cancelled", c, err, pcs.ErrTimeout)
-	// The day comes when the bundles are too old.
+	// After a month the bundles have expired.
 	b.skew.Store(int64(31 * day))
 	c, err = site.Collateral(t.Context(), b.quote(t, attest.SGX, ""))
 	wants(t, "expired", c, err, pcs.ErrExpired)
@@ -101,7 +101,7 @@ func TestOfflineSite(t *testing.T) {
 	wants(t, "expired", set, err, pcs.ErrExpired)
 }
 
-// TestBareBundle puts a bundle where it belongs by hand, without the chain of the CA: a quote brings that along.
+// A bundle that was copied into the directory without the CA's chain still serves quotes, because they contain that chain.
 func TestBareBundle(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -131,7 +131,7 @@ func TestBareBundle(t *testing.T) {
 		t.Fatal(err)
 	}
 	if set, err = site.Load(request()); err != nil || set.Report.Set != want.Report.Set {
-		t.Error(err)
+		t.Errorf("Load = %+v, %v; want the imported set", set, err)
 	}
 	// From now on the directory has the chain of that CA, and of that one only.
 	if _, err := site.Import(raw, nil); err != nil {
@@ -144,7 +144,7 @@ func TestBareBundle(t *testing.T) {
 	wants(t, "other CA", set, err, pcs.ErrVerify)
 }
 
-// TestImportRefuses carries in what must not come in.
+// Import refuses corrupt, forged, outdated and expired bundles, and keeps the stored one.
 func TestImportRefuses(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -207,7 +207,7 @@ func TestImportRefuses(t *testing.T) {
 	wants(t, "another root", got, err, pcs.ErrVerify)
 }
 
-// TestSaveRefuses saves what was not fetched.
+// Save verifies a set again, and writes nothing if it is incomplete or does not match its request.
 func TestSaveRefuses(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -240,7 +240,7 @@ func TestSaveRefuses(t *testing.T) {
 	}
 }
 
-// TestRenamedFile gives the bundle of one platform the name of another.
+// A TDX bundle under the file name of an SGX bundle is refused, and the error names the file.
 func TestRenamedFile(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -262,7 +262,7 @@ func TestRenamedFile(t *testing.T) {
 	}
 }
 
-// TestDirectorySeparatesUpdatesAndEvaluations keeps sets of one platform by update and number.
+// Each update channel and evaluation number of a platform has its own file.
 func TestDirectorySeparatesUpdatesAndEvaluations(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -296,7 +296,7 @@ func TestDirectorySeparatesUpdatesAndEvaluations(t *testing.T) {
 	wants(t, "another number", got, err, pcs.ErrMismatch)
 }
 
-// TestBadFiles loads what a disk or a person may leave there.
+// Load refuses damaged files, but tolerates the changes that an editor makes.
 func TestBadFiles(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -328,12 +328,12 @@ func TestBadFiles(t *testing.T) {
 		if tc.is != nil {
 			wants(t, name, got, err, tc.is)
 		} else if err != nil || got.Report.Set != set.Report.Set {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Load did not return the original set (error: %v)", name, err)
 		}
 	}
 }
 
-// TestExpiredFileIsNamed: who has many files learns which one to renew.
+// The error for an expired bundle names its file, so that the operator knows which one to renew.
 func TestExpiredFileIsNamed(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -351,7 +351,7 @@ func TestExpiredFileIsNamed(t *testing.T) {
 	}
 }
 
-// TestPipe must not wait for a writer.
+// A named pipe in place of a bundle gives an error instead of blocking.
 func TestPipe(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -363,7 +363,7 @@ func TestPipe(t *testing.T) {
 	wants(t, "pipe", set, err, pcs.ErrDisk)
 }
 
-// TestDirectoryIsBounded fills a directory beyond its bound: the oldest bundles go, other people's files stay.
+// Beyond 512 bundles, Save deletes the oldest. It also deletes stale temporary files, but nothing unrelated.
 func TestDirectoryIsBounded(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -375,7 +375,7 @@ func TestDirectoryIsBounded(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	folder := filepath.Join(dir, "sgx-folder.json") // a bundle by its name, and older than all
+	folder := filepath.Join(dir, "sgx-folder.json") // a directory that is named like a bundle, and older than all of them
 	if err := errors.Join(os.Mkdir(folder, 0o700), os.Chtimes(folder, birth.AddDate(-1, 0, 0), birth.AddDate(-1, 0, 0))); err != nil {
 		t.Fatal(err)
 	}
@@ -400,18 +400,18 @@ func TestDirectoryIsBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	entries, err := os.ReadDir(dir)
-	if err != nil || len(entries) != 512+6 { // two foreign files, a folder, the chain, and two files that may be in the making
-		t.Errorf("%d files (%v)", len(entries), err)
+	if err != nil || len(entries) != 512+6 { // two unrelated files, a folder, the chain, and two recent temporary files
+		t.Errorf("%d files (error: %v), want 518", len(entries), err)
 	}
 	for i, name := range names {
 		_, err := os.Stat(filepath.Join(dir, name))
 		if gone := i >= 2 && i < 2+520-511; gone != os.IsNotExist(err) {
-			t.Errorf("file %d: %v", i, err)
+			t.Errorf("stat file %d: %v, want deleted: %t", i, err, gone)
 		}
 	}
 }
 
-// TestAtomicWrites reads while another process, as it were, writes: a reader sees a whole file.
+// A reader always sees a complete file while a second Directory, like another process, writes it.
 func TestAtomicWrites(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -469,7 +469,7 @@ func TestDirectoryConfig(t *testing.T) {
 		d, err := pcs.OpenDirectory(tc.config)
 		wants(t, name, nil, err, tc.is)
 		if d != nil {
-			t.Errorf("%s: a directory beside the error", name)
+			t.Errorf("%s: got a directory together with the error", name)
 		}
 	}
 	set, err := b.open(t, t.TempDir(), nil).Load(pcs.Request{})
@@ -478,7 +478,7 @@ func TestDirectoryConfig(t *testing.T) {
 	wants(t, "no quote", c, err, pcs.ErrRequest)
 }
 
-// TestUnrelatedFilesAreKept keeps a set in a directory that has other things in it, as the one in which a command is given may.
+// Pruning keeps a user's files with similar names. The directory may be a command's working directory.
 func TestUnrelatedFilesAreKept(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)

@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/internal/threads/threadstest"
 )
 
-// TestErrorText: an error says what there is to say, and has no empty places for the rest.
+// The text of an error includes the fields that are set, without separators for those that are not.
 func TestErrorText(t *testing.T) {
 	t.Parallel()
 	for want, e := range map[string]*Error{
@@ -30,10 +30,10 @@ func TestErrorText(t *testing.T) {
 			t.Errorf("%q, want %q", e, want)
 		}
 	}
-	// A service that says neither why nor how long leaves no trace of either.
+	// Without a reason or Retry-After from the service, the error mentions neither.
 	silent := (&Error{Status: http.StatusTooManyRequests}).setStatusCause(http.Header{}, time.Time{})
 	if silent.Err != ErrRateLimited || strings.Contains(silent.Hint, "asks to wait") {
-		t.Errorf("%v", silent)
+		t.Errorf("bare status 429: got %v, want ErrRateLimited without a waiting time", silent)
 	}
 }
 
@@ -41,11 +41,11 @@ func TestErrorText(t *testing.T) {
 func TestSanitize(t *testing.T) {
 	t.Parallel()
 	if got := sanitize(" !}~\x1f\x7f", 6); got != " !}~??" {
-		t.Errorf("%q", got)
+		t.Errorf("sanitize = %q, want only the two control characters replaced", got)
 	}
 }
 
-// TestLimits: what is exactly as large as a limit is read.
+// Input of exactly a size limit is accepted, and larger input is refused.
 func TestLimits(t *testing.T) {
 	t.Parallel()
 	for text, ok := range map[string]bool{
@@ -114,13 +114,12 @@ func TestRedirectsAreLimited(t *testing.T) {
 			via[i] = first
 		}
 		if err := checkRedirect(request(tc.to), via); (err == nil) != tc.ok || err != nil && !errors.Is(err, ErrRedirect) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("redirect, %s: error = %v, want success: %t", name, err, tc.ok)
 		}
 	}
 }
 
-// TestEviction: there is room for maxEntries. Beyond that the oldest of the remembered failures goes, and the oldest set
-// only where there is none. What was just put stays.
+// A full cache evicts its oldest cached failure, or its oldest set if it has no failure. It never evicts the entry being added.
 func TestEviction(t *testing.T) {
 	t.Parallel()
 	start := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
@@ -154,7 +153,7 @@ func TestEviction(t *testing.T) {
 	}
 }
 
-// A crowd of platforms that a node does not know yet reads as many files: they wait with all others for a thread.
+// Many new platforms at once cause as many file operations, so these count against the shared limit on threads.
 func TestFilesWaitForThreads(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "file")
 	threadstest.Bounded(t, "writing", func() error { return writeFile(name, []byte("x"), time.Now()) })

@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
 )
 
-// TestRedirects goes along with what stays in place, and not with what leaves it by scheme, host or port. The transport
-// would answer anywhere, so only the rule stands between.
+// The client follows a redirect only to the same scheme, host and port. The test's transport answers for any host, so only
+// that rule can stop it.
 func TestRedirects(t *testing.T) {
 	t.Parallel()
 	const path = "/sgx/certification/v4/tcb?fmspc=518060000000"
@@ -31,7 +31,7 @@ func TestRedirects(t *testing.T) {
 		b.server.Inject(pcsserver.TCBInfo, 1, pcsserver.Redirect(target))
 		set, err := client.Fetch(t.Context(), request())
 		if ok && err != nil {
-			t.Errorf("%s: %v", target, err)
+			t.Errorf("redirect to %s: got %v, want success", target, err)
 		}
 		if !ok {
 			wants(t, target, set, err, pcs.ErrRedirect)

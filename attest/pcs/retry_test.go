@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
 )
 
-// TestSlow: one request has AttemptTimeout, and the error says what to do. Another request is not worse off for it.
+// A slow request fails after AttemptTimeout with a hint, and does not affect the next request.
 func TestSlow(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -90,7 +90,8 @@ func TestRetries(t *testing.T) {
 	}
 }
 
-// TestNotFound: Intel's own service knows what it does not have, and is not asked again. This client has no network.
+// A 404 from Intel's service is final. One from a PCCS is retried, since it may only have failed to reach Intel. The
+// transport is in memory.
 func TestNotFound(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -100,10 +101,10 @@ func TestNotFound(t *testing.T) {
 			before := b.count(pcsserver.TCBInfo)
 			_, err := b.client(t, func(c *pcs.Config) { c.BaseURL = url }).Fetch(t.Context(), request())
 			if !errors.Is(err, pcs.ErrNotFound) || b.count(pcsserver.TCBInfo)-before != attempts {
-				t.Errorf("%s: %d attempts, %v", url, b.count(pcsserver.TCBInfo)-before, err)
+				t.Errorf("%s: %d attempts, %v; want %d and ErrNotFound", url, b.count(pcsserver.TCBInfo)-before, err, attempts)
 			}
 			if said := strings.Contains(err.Error(), "cannot reach Intel's service"); said != (attempts > 1) {
-				t.Errorf("%s: %v", url, err)
+				t.Errorf("%s: got %v, want the hint about reaching Intel only for a PCCS", url, err)
 			}
 		}
 	})
@@ -129,7 +130,7 @@ func TestCancel(t *testing.T) {
 	}
 }
 
-// TestTimeoutOfSet bounds the whole set, not each part.
+// Config.Timeout limits the fetch of the whole set, not of each document.
 func TestTimeoutOfSet(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -142,12 +143,12 @@ func TestTimeoutOfSet(t *testing.T) {
 		set, err := client.Fetch(t.Context(), request())
 		wants(t, "slow set", set, err, pcs.ErrTimeout)
 		if took := time.Since(start); took != 10*time.Second {
-			t.Errorf("took %v", took)
+			t.Errorf("Fetch took %v, want 10s", took)
 		}
 	})
 }
 
-// TestBrokenTransport counts attempts over a connection that never comes about.
+// A failure to connect is retried up to Config.Attempts.
 func TestBrokenTransport(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -163,7 +164,7 @@ func TestBrokenTransport(t *testing.T) {
 		set, err := client.Fetch(t.Context(), request())
 		wants(t, "no route", set, err, pcs.ErrUnreachable)
 		if n != 3 {
-			t.Errorf("%d attempts", n)
+			t.Errorf("%d attempts, want 3", n)
 		}
 	})
 }

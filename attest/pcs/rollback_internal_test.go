@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// Every part of a set has an order of its own. Intel numbers all lists 1, but a number that falls is a rollback all the same.
+// A rollback of any one part of a set is refused. Intel gives every CRL the number 1, but a lower number would still count.
 func TestNotOlderInEveryPart(t *testing.T) {
 	t.Parallel()
 	day := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
@@ -41,7 +41,7 @@ func TestNotOlderInEveryPart(t *testing.T) {
 		got := base()
 		age(got)
 		if err := checkNotOlder(base(), got); !errors.Is(err, ErrRollback) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("older set (%s): got %v, want ErrRollback", name, err)
 		}
 	}
 }
@@ -55,7 +55,7 @@ func TestListIsOlderByDateOrNumber(t *testing.T) {
 		want        bool
 	}{{5, 5, false}, {6, 6, false}, {4, 6, true}, {6, 4, true}} {
 		if got := isOlderList(list(c.day, c.number), list(5, 5)); got != c.want {
-			t.Errorf("day %d, number %d: behind is %t", c.day, c.number, got)
+			t.Errorf("day %d, number %d: isOlderList = %t, want %t", c.day, c.number, got, c.want)
 		}
 	}
 }

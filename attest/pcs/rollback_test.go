@@ -10,7 +10,8 @@ import (
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
 )
 
-// TestRollback performs the attack: a service, or who stands before it, answers with older sets that are genuine and valid.
+// The service, or a proxy in front of it, returns older documents that are genuine and still valid. The source refuses
+// them, also after a restart.
 func TestRollback(t *testing.T) {
 	t.Parallel()
 	older := pcsserver.AsOf(birth.Add(-2 * day))
@@ -39,11 +40,11 @@ func TestRollback(t *testing.T) {
 			set, err := source.Refresh(t.Context(), request())
 			wants(t, tc.what, set, err, pcs.ErrRollback)
 			if e, ok := errors.AsType[*pcs.RollbackError](err); !ok || e.What != tc.what || !strings.Contains(err.Error(), "refresh the cache") {
-				t.Errorf("%s: %v", tc.what, err)
+				t.Errorf("older %s: got %v, want a RollbackError that names it and advises a refresh", tc.what, err)
 			}
-			// What was there still serves, and still renews.
+			// The cached set is still served, and can still be refreshed.
 			if set, err = source.Get(t.Context(), request()); err != nil || set.Report.Set != good.Report.Set {
-				t.Errorf("%s: %v", tc.what, err)
+				t.Errorf("after a rollback of the %s, Get did not return the cached set (error: %v)", tc.what, err)
 			}
 			b.server.Inject(tc.document, 0, older)
 			if _, err = source.Refresh(t.Context(), request()); err != nil {
@@ -53,8 +54,7 @@ func TestRollback(t *testing.T) {
 	}
 }
 
-// TestRollbackOfRecovery hides a TCB recovery, the first number that counts. The old set has expired meanwhile: even then
-// it is what the answer is compared with.
+// Collateral that hides a TCB recovery is refused for its lower evaluation number, even after the cached set has expired.
 func TestRollbackOfRecovery(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -78,6 +78,6 @@ func TestRollbackOfRecovery(t *testing.T) {
 	set, err := b.source(t, b.client(t, nil), with).Get(t.Context(), request())
 	wants(t, "hidden recovery", set, err, pcs.ErrRollback)
 	if e, ok := errors.AsType[*pcs.RollbackError](err); !ok || !strings.Contains(e.What, "evaluation number") {
-		t.Error(err)
+		t.Errorf("got %v, want a RollbackError about the evaluation number", err)
 	}
 }

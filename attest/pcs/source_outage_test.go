@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
 )
 
-// TestFloodKeepsNobodyFromRenewing: somebody asks without an end for platforms that there are none of, at a service that is slow to say
-// so. Sets that are known are renewed all the same, also when they have expired meanwhile.
+// An attacker floods the source with requests for nonexistent platforms, on which the service hangs. Cached sets are still
+// renewed, even after they have expired.
 func TestFloodKeepsNobodyFromRenewing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -46,7 +46,7 @@ func TestFloodKeepsNobodyFromRenewing(t *testing.T) {
 		other := request()
 		other.FMSPC[5] = 99
 		if _, err := source.Get(t.Context(), other); !errors.Is(err, pcs.ErrBusy) {
-			t.Errorf("one more platform that nobody knows: %v", err)
+			t.Errorf("another unknown platform: got %v, want ErrBusy", err)
 		}
 		before := b.now()
 		time.Sleep(2 * day)
@@ -62,8 +62,7 @@ func TestFloodKeepsNobodyFromRenewing(t *testing.T) {
 	})
 }
 
-// TestBadFileIsLoggedOnce: a file that cannot be used is worth a line, one that is not there is not, and one line is enough
-// while the service cannot be reached.
+// During an outage, a damaged cache file is logged only once, and a missing file not at all.
 func TestBadFileIsLoggedOnce(t *testing.T) {
 	t.Parallel()
 	for content, want := range map[string]int{"": 0, "damaged": 1} {
@@ -82,7 +81,7 @@ func TestBadFileIsLoggedOnce(t *testing.T) {
 			wants(t, content, set, err, pcs.ErrGone)
 		}
 		if n := strings.Count(log.String(), "file not used"); n != want {
-			t.Errorf("%q: %d lines\n%s", content, n, &log)
+			t.Errorf("cache file %q: %d log lines, want %d:\n%s", content, n, want, &log)
 		}
 	}
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
 )
 
-// TestSourceCollateralForQuotes uses the method by the type that nodes and attesters take.
+// Source.Collateral has the signature that nodes and attesters need, fetches each set once, and returns copies.
 func TestSourceCollateralForQuotes(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -48,8 +48,7 @@ func TestSourceCollateralForQuotes(t *testing.T) {
 	wants(t, "no quote", c, err, pcs.ErrRequest)
 }
 
-// TestSingleFlight lets many callers ask for the same, and some for something else, while the service is slow. One of
-// them gives up, which must not disturb the others.
+// Concurrent callers with the same request share one fetch. A caller that gives up does not disturb the others.
 func TestSingleFlight(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -65,7 +64,7 @@ func TestSingleFlight(t *testing.T) {
 			}
 			wg.Go(func() {
 				if set, err := source.Get(t.Context(), r); err != nil || set.Request != r {
-					t.Error(err)
+					t.Errorf("Get(%s) = %+v, %v; want a set for that request", r, set, err)
 				}
 			})
 		}
@@ -82,7 +81,7 @@ func TestSingleFlight(t *testing.T) {
 	})
 }
 
-// TestTooManyFlights asks for more platforms at once than a source will fetch for. Unverified quotes can do that.
+// A source runs at most 32 fetches at once, because unverified quotes can name any number of platforms.
 func TestTooManyFlights(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -109,12 +108,12 @@ func TestTooManyFlights(t *testing.T) {
 		}
 		wg.Wait()
 		if n := b.count(pcsserver.TCBInfo); n != 32 || busy != 68 {
-			t.Errorf("%d fetches, %d refused", n, busy)
+			t.Errorf("%d fetches and %d refusals, want 32 and 68", n, busy)
 		}
 	})
 }
 
-// TestRenewal follows a set through a month: renewed in the background each day, served while the service is away, and
+// TestRenewal follows a set through a month: renewed in the background each day, served while the service is down, and
 // refused once it has expired.
 func TestRenewal(t *testing.T) {
 	t.Parallel()
@@ -144,7 +143,7 @@ func TestRenewal(t *testing.T) {
 		if fresh := get(); !fresh.Equal(first.Add(day)) {
 			t.Fatalf("after the renewal: issued %v", fresh)
 		}
-		// The service goes away. The old set serves; attempts are some minutes apart, not one for each call.
+		// During an outage the old set is served, and renewal is attempted every few minutes instead of on each call.
 		b.server.Inject(pcsserver.TCBInfo, -1, pcsserver.Status(503))
 		time.Sleep(25 * time.Hour)
 		before := b.count(pcsserver.TCBInfo)
@@ -154,17 +153,17 @@ func TestRenewal(t *testing.T) {
 		}
 		time.Sleep(time.Minute) // an attempt is four requests, and the last attempt may have just begun
 		if n := b.count(pcsserver.TCBInfo) - before; n < 4 || n > 12 || n%4 != 0 {
-			t.Errorf("%d requests in ten minutes", n)
+			t.Errorf("%d requests in ten minutes, want 4, 8 or 12", n)
 		}
 		if !strings.Contains(log.String(), "using the previous set until it expires") {
-			t.Error("nothing in the log")
+			t.Error("the log does not say that the previous set is used")
 		}
 		time.Sleep(27 * day)
 		get()
 		time.Sleep(3 * day)
 		set, err := source.Get(t.Context(), request())
 		wants(t, "expired and away", set, err, pcs.ErrServer)
-		// Back again: what was the failure is forgotten after some seconds.
+		// The service recovers. The cached failure expires after a few seconds.
 		b.server.Inject(pcsserver.TCBInfo, 0, pcsserver.Fault{})
 		set, err = source.Get(t.Context(), request())
 		wants(t, "at once", set, err, pcs.ErrServer)
@@ -173,7 +172,7 @@ func TestRenewal(t *testing.T) {
 	})
 }
 
-// TestRetryAfterIsRemembered asks again and again after a 429, and sees that the service is left alone as it asked.
+// After a 429, the source sends no request until Retry-After has passed.
 func TestRetryAfterIsRemembered(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -197,12 +196,13 @@ func TestRetryAfterIsRemembered(t *testing.T) {
 	})
 }
 
-// TestDiskCache restarts a source, and damages its file in every way a disk can.
+// The disk cache survives a restart, and a damaged file is replaced by one new fetch.
 func TestDiskCache(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
 	dir := t.TempDir()
 	with := func(c *pcs.SourceConfig) { c.Dir = dir }
+	// fetch gets the set from a new source, and returns how often that asked the service.
 	fetch := func() int {
 		t.Helper()
 		before := b.count(pcsserver.TCBInfo)
@@ -251,13 +251,13 @@ func TestDiskCache(t *testing.T) {
 		t.Fatal(err)
 	}
 	if fetch() != 1 {
-		t.Error("directory in place of the file")
+		t.Error("want one fetch when a directory has the file's name")
 	}
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
 	}
 	if fetch() != 1 || fetch() != 0 {
-		t.Error("file gone and back")
+		t.Error("want one fetch after the file was removed, and then none")
 	}
 	chain := filepath.Join(dir, "pck-platform.pem")
 	for name, raw := range map[string][]byte{"no chain": nil, "other chain": other.TCBSigningChain} {
@@ -296,7 +296,7 @@ func TestExpiredCache(t *testing.T) {
 	if _, err := b.source(t, b.client(t, nil), with).Get(t.Context(), request()); err != nil {
 		t.Error(err)
 	}
-	// A failure is remembered beside the expired set, which does not push it out when it is read again.
+	// Reading the expired set from disk again must not evict the cached failure.
 	b.skew.Store(int64(70 * day))
 	b.server.Inject(pcsserver.TCBInfo, -1, pcsserver.Status(410))
 	source, before := b.source(t, b.client(t, nil), with), b.count(pcsserver.TCBInfo)
@@ -305,11 +305,11 @@ func TestExpiredCache(t *testing.T) {
 		wants(t, "expired again", set, err, pcs.ErrGone)
 	}
 	if n := b.count(pcsserver.TCBInfo) - before; n != 1 {
-		t.Errorf("%d requests", n)
+		t.Errorf("%d requests for five calls, want 1", n)
 	}
 }
 
-// TestDiskFails lets the disk refuse: the caller has its collateral all the same.
+// If the disk cache cannot be written, the source logs that and still returns the collateral.
 func TestDiskFails(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -332,7 +332,7 @@ func TestDiskFails(t *testing.T) {
 	}
 }
 
-// TestFetcherIsNotTrusted has fetchers that return what nobody verified.
+// A source verifies the set that its Fetcher returns, and computes the report itself.
 func TestFetcherIsNotTrusted(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -363,7 +363,7 @@ func TestFetcherIsNotTrusted(t *testing.T) {
 		if tc.is != nil {
 			wants(t, name, set, err, tc.is)
 		} else if err != nil || set.Report == nil || set.Report.Set != good.Report.Set {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Get = %+v, %v; want a recomputed report", name, set, err)
 		}
 	}
 }
@@ -387,7 +387,7 @@ func TestClose(t *testing.T) {
 		}
 		wg.Wait()
 		if time.Since(start) != 0 {
-			t.Errorf("took %v", time.Since(start))
+			t.Errorf("Close took %v, want no delay", time.Since(start))
 		}
 		set, err := source.Get(t.Context(), request())
 		wants(t, "after Close", set, err, pcs.ErrClosed)
@@ -399,7 +399,7 @@ func TestClose(t *testing.T) {
 	})
 }
 
-// TestMemoryIsBounded fills a source with more than it keeps, and with failures, which make room first.
+// A flood of failing requests evicts earlier failures from memory, but not a valid set.
 func TestMemoryIsBounded(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -422,7 +422,7 @@ func TestMemoryIsBounded(t *testing.T) {
 		}
 		r.FMSPC = [6]byte{1, byte(i), byte(i >> 8)}
 		if _, err := source.Get(t.Context(), r); !errors.Is(err, pcs.ErrNotFound) {
-			t.Fatal(err)
+			t.Fatalf("unknown platform: got %v, want ErrNotFound", err)
 		}
 	}
 	if n := fetches[request()]; n != 1 {
@@ -453,12 +453,12 @@ func TestSourceConfig(t *testing.T) {
 		source, err := pcs.NewSource(tc.config)
 		wants(t, name, nil, err, tc.is)
 		if source != nil {
-			t.Errorf("%s: a source beside the error", name)
+			t.Errorf("%s: got a source together with the error", name)
 		}
 	}
 }
 
-// TestImportWhileRunning imports a bundle into the directory of a source whose service is away.
+// During an outage, a running source picks up a bundle that is imported into its directory.
 func TestImportWhileRunning(t *testing.T) {
 	t.Parallel()
 	for _, expired := range []bool{false, true} {
@@ -490,8 +490,8 @@ func TestImportWhileRunning(t *testing.T) {
 	}
 }
 
-// TestNewerSetOnDisk: another process has kept a newer set in the directory, with a revocation in it, and the service of this one is
-// behind. What the directory has is handed out.
+// Another process has saved a newer set than this source's service offers. The source returns that one, since it may
+// contain a revocation.
 func TestNewerSetOnDisk(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
@@ -509,7 +509,7 @@ func TestNewerSetOnDisk(t *testing.T) {
 	for i, get := range []func(context.Context, pcs.Request) (*pcs.Set, error){source.Refresh, source.Get} {
 		set, err := get(t.Context(), request())
 		if err != nil || set.Report.Set.TCBInfoIssueDate.Before(newest.Report.Set.TCBInfoIssueDate) {
-			t.Errorf("question %d: an older set, or %v", i, err)
+			t.Errorf("call %d did not return the newer set from the disk (error: %v)", i, err)
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/attest/pcs"
 )
 
-// issue signs a certificate by another, or by itself.
+// issue creates a certificate that is signed by the given issuer, or self-signed if that is nil.
 func issue(t *testing.T, template *x509.Certificate, by *tls.Certificate) tls.Certificate {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -40,8 +40,8 @@ func issue(t *testing.T, template *x509.Certificate, by *tls.Certificate) tls.Ce
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}
 }
 
-// TestOwnCertificate: the installation of a PCCS makes a certificate that names no host, signed by itself. Whoever names that
-// very certificate gets through. Everything else is as strict as it always is.
+// A default PCCS installation has a self-signed certificate without a host name. It is accepted if exactly that
+// certificate is trusted. All other certificates get the usual checks.
 func TestOwnCertificate(t *testing.T) {
 	t.Parallel()
 	template := func(name string, change func(*x509.Certificate)) *x509.Certificate {
@@ -66,7 +66,7 @@ func TestOwnCertificate(t *testing.T) {
 	for _, c := range []struct {
 		name            string
 		serves, trusted tls.Certificate
-		wrong           string // "": accepted
+		wrong           string // expected text of the error; empty if accepted
 	}{
 		{"the service's own certificate", stock, stock, ""},
 		{"another with the same name", stock, twin, "signed by unknown authority"},

@@ -48,6 +48,7 @@ func TestReplayOfOldEvidence(t *testing.T)        { perform(t, attackReplay) }
 func TestReflection(t *testing.T)                 { perform(t, attackReflection) }
 func TestSameKeyOnBothSides(t *testing.T)         { perform(t, attackSameKey) }
 
+// perform runs an attack, and checks that each side refuses it as expected.
 func perform(t *testing.T, run func(*testing.T, *bed) []refusal) {
 	t.Helper()
 	t.Parallel()
@@ -78,14 +79,14 @@ func TestEveryFieldIsBound(t *testing.T) {
 		t.Run(field.Name, func(t *testing.T) {
 			change := changes[field.Name]
 			if change == nil {
-				t.Fatal("a field that nobody attacks")
+				t.Fatal("this field of the binding has no attack in the table")
 			}
 			perform(t, attackBinding(change))
 		})
 	}
 }
 
-// Were it to work, the host would read everything.
+// attackMiddle puts a TLS-terminating proxy between client and server. If it worked, the host could read everything.
 func attackMiddle(t *testing.T, b *bed) []refusal {
 	serverAddr, server := serve(t, serverConfig(b, "node"))
 	l := loopback(t)
@@ -110,8 +111,7 @@ func proxy(t *testing.T, l net.Listener, to string, change func(*tls.Config)) {
 	out.Close()
 }
 
-// stolen attests with what another channel to a genuine enclave yielded: the host asks the enclave on its own connection
-// and passes the answer on.
+// stolen returns an Attest function that fetches evidence from the genuine enclave at addr, over the host's own connection.
 func stolen(t *testing.T, addr string) func(context.Context, [64]byte) (Evidence, error) {
 	return func(context.Context, [64]byte) (Evidence, error) {
 		conn, _ := rawTLS(t, addr, nil)
@@ -139,7 +139,7 @@ func attackRelayServer(t *testing.T, b *bed) []refusal {
 	return both("client", "host", c, s, ErrUnbound, CodeUnbound)
 }
 
-// The host's own enclave is genuine too: the client does accept it.
+// attackRelayClient lures a client to the host's own genuine enclave, and presents the client's evidence to a node.
 func attackRelayClient(t *testing.T, b *bed) []refusal {
 	lured := make(chan Evidence, 1)
 	lure := serverConfig(b, "host")
@@ -153,7 +153,8 @@ func attackRelayClient(t *testing.T, b *bed) []refusal {
 	return both("server", "host", s, c, ErrUnbound, CodeUnbound)
 }
 
-// The other enclave is on a machine where the host is strong; the client names the key that it means.
+// attackDiversion redirects a client to an identical enclave on a machine that the host can attack more easily. The client
+// has pinned the key of the intended server.
 func attackDiversion(t *testing.T, b *bed) []refusal {
 	hash := must(KeyHash(must(NewKey()).Public()))
 	client := clientConfig(b, "app")
@@ -162,7 +163,8 @@ func attackDiversion(t *testing.T, b *bed) []refusal {
 	return []refusal{found("client", c.err, ErrPeerKey), found("other enclave", s.err, ErrTLS)}
 }
 
-// An enclave that attests whatever it is asked to would let the host hold its leaf key.
+// attackDivertEvidence presents evidence for one node to another. The host has the leaf key, as it could with an enclave
+// that attests any report data on request.
 func attackDivertEvidence(t *testing.T, b *bed) []refusal {
 	seen := make(chan Evidence, 1)
 	first := serverConfig(b, "node")
@@ -170,21 +172,21 @@ func attackDivertEvidence(t *testing.T, b *bed) []refusal {
 	client := clientConfig(b, "app")
 	client.Key = must(NewKey())
 	if c, s := meet(t, client, first); c.err != nil || s.err != nil {
-		t.Fatalf("client %v, server %v", c.err, s.err)
+		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
 	client.Attest = func(context.Context, [64]byte) (Evidence, error) { return <-seen, nil }
 	c, s := meet(t, client, serverConfig(b, "node"))
 	return both("second node", "host", s, c, ErrUnbound, CodeUnbound)
 }
 
-// Same keys, same machines: only the exporter differs.
+// attackReplay reuses evidence from an earlier connection with the same keys, so only the TLS exporter value differs.
 func attackReplay(t *testing.T, b *bed) []refusal {
 	client, server := clientConfig(b, "app"), serverConfig(b, "node")
 	client.Key, server.Key = must(NewKey()), must(NewKey())
 	old := make(chan Evidence, 1)
 	server.Verify = capture(b, old)
 	if c, s := meet(t, client, server); c.err != nil || s.err != nil {
-		t.Fatalf("client %v, server %v", c.err, s.err)
+		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
 	client.Attest = func(context.Context, [64]byte) (Evidence, error) { return <-old, nil }
 	server.Verify = b.verify
@@ -256,16 +258,16 @@ func attestBy(t *testing.T, b *bed, change func(*binding)) (client, server outco
 	return client, server
 }
 
-// The attacks above mean something only because the binding unchanged is accepted.
+// This is the control case for the attacks above: the unchanged binding is accepted.
 func TestUnchangedBindingPasses(t *testing.T) {
 	t.Parallel()
 	if c, s := attestBy(t, newBed(t), func(*binding) {}); c.err != nil || s.err != nil {
-		t.Fatalf("client %v, server %v", c.err, s.err)
+		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
 }
 
-// attackResumption breaks this side's own precautions first, since against them there is nothing to resume: tickets are
-// switched on, and the client gets a session cache. What is left is the check in VerifyConnection.
+// attackResumption enables session tickets and a session cache, which our configuration disables. That leaves the check in
+// VerifyConnection as the only defence.
 func attackResumption(t *testing.T, b *bed) []refusal {
 	client, server := must(newLeaf(nil)), must(newLeaf(nil))
 	careless := client.tlsConfig(&Config{})
@@ -282,7 +284,7 @@ func attackResumption(t *testing.T, b *bed) []refusal {
 	return []refusal{found("client", byClient, ErrTLS), found("server", byServer, ErrTLS)}
 }
 
-// twice connects two times, the second time with the first one's ticket, and returns what both sides end with then.
+// twice connects, reconnects with the session ticket, and returns both sides' errors from the second connection.
 func twice(t *testing.T, client, server *tls.Config) (cerr, serr error) {
 	t.Helper()
 	l := loopback(t)
@@ -337,7 +339,7 @@ func TestNoTickets(t *testing.T) {
 	}
 }
 
-// through is a proxy that changes the first bytes from the client.
+// through starts a proxy to addr that edits the client's first bytes, and returns the proxy's address.
 func through(t *testing.T, addr string, change func([]byte) []byte) string {
 	t.Helper()
 	l := loopback(t)
@@ -364,7 +366,7 @@ func through(t *testing.T, addr string, change func([]byte) []byte) string {
 	return l.Addr().String()
 }
 
-// Both ends refuse what they do not know; were the host to write a name that the server knows, the transcript would differ.
+// Both sides refuse an unknown ALPN name. Rewriting it to a known one would fail too, because it changes the TLS transcript.
 func attackALPNRewritten(t *testing.T, b *bed) []refusal {
 	addr, server := serve(t, serverConfig(b, "node"))
 	proxy := through(t, addr, func(hello []byte) []byte {
@@ -415,16 +417,20 @@ type refusal struct {
 	side string
 	err  error
 	want error // matched with errors.Is
-	code Code  // of the *RefusedError that this side was told, where want is nil
+	code Code  // code of the *RefusedError from the peer; used if want is nil
 }
 
-// found is the refusal on the side that saw through the attack, told the one on the side that heard of it.
+// found expects that a side detected the attack itself, and failed with want.
 func found(side string, err, want error) refusal { return refusal{side: side, err: err, want: want} }
+
+// told expects that a side received a refusal with this code from its peer.
 func told(side string, err error, code Code) refusal {
 	return refusal{side: side, err: err, code: code}
 }
-func both(by, to string, f, o outcome, w error, c Code) []refusal {
-	return []refusal{found(by, f.err, w), told(to, o.err, c)}
+
+// both expects that one side detected the attack, and sent a refusal to the other.
+func both(detector, peer string, detected, notified outcome, want error, code Code) []refusal {
+	return []refusal{found(detector, detected.err, want), told(peer, notified.err, code)}
 }
 
 func (r refusal) check() error {
@@ -444,10 +450,10 @@ func (r refusal) check() error {
 	return nil
 }
 
-// attack is the host at work: it owns the network, and may run genuine enclaves of its own.
+// attack is performed by the host, which controls the network and may run genuine enclaves of its own.
 type attack struct {
 	name string // of the attack
-	does string // by the host
+	does string // what the host does
 	run  func(*testing.T, *bed) []refusal
 }
 

@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// Evidence is a quote over what was asked for, with its collateral or alone. Without a quote there is none.
+// Attester returns a quote over the report data, with collateral if there is any. If either step fails, it returns no evidence.
 func TestAttester(t *testing.T) {
 	t.Parallel()
 	failure := errors.New("no")
@@ -36,12 +36,12 @@ func TestAttester(t *testing.T) {
 			})
 		ev, err := make(t.Context(), [64]byte{7, 7, 7})
 		if (err != nil) != (c.quoting != nil || c.fetching != nil) || !bytes.Equal(ev.Quote, c.want.Quote) || !bytes.Equal(ev.Collateral, c.want.Collateral) {
-			t.Errorf("%s: %+v, %v", name, ev, err)
+			t.Errorf("%s: evidence = %+v, %v; want %+v, and an error only if a step failed", name, ev, err, c.want)
 		}
 	}
 }
 
-// A program is shown the evidence that its peers get, and none where the machine makes none.
+// Boot.Evidence returns the completed evidence that peers get, or the error from quoting.
 func TestEvidenceOfABoot(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -51,12 +51,12 @@ func TestEvidenceOfABoot(t *testing.T) {
 		return ev, nil
 	}
 	if ev, err := boot.Evidence(t.Context()); err != nil || len(ev.Quote) == 0 || len(ev.Attachment) != 1 {
-		t.Errorf("%+v, %v", ev, err)
+		t.Errorf("Evidence = %+v, %v; want a quote with the attachment", ev, err)
 	}
 	failure := errors.New("no")
 	broken := b.boot("node")
 	broken.Attest = func(context.Context, [64]byte) (Evidence, error) { return Evidence{}, failure }
 	if ev, err := broken.Evidence(t.Context()); !errors.Is(err, failure) || ev.Quote != nil {
-		t.Errorf("%+v, %v", ev, err)
+		t.Errorf("Evidence = %+v, %v; want only the error from Attest", ev, err)
 	}
 }

@@ -50,7 +50,7 @@ func TestChannelWantsExactUserData(t *testing.T) {
 	}
 }
 
-// A boot never shows a document that has ended, however little time AWS leaves it, and however seldom it is asked.
+// A Boot never presents an expired Nitro document, however short its lifetime and however rarely the Boot is used.
 func TestBootRenewsAWSDocumentsInTime(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)

@@ -12,10 +12,10 @@ import (
 	"github.com/claviger/claviger/attest/tdx"
 )
 
-// instant is the time that the tests' evidence is made and judged at.
+// instant is the time at which the tests create and verify evidence.
 var instant = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
-// bed is a simulated Intel with a verifier: evidence here takes the production path from quote to proof.
+// bed is a simulated Intel PKI with the production verifier.
 type bed struct {
 	pki        *simpki.PKI
 	verifier   *attest.Verifier
@@ -67,8 +67,8 @@ func (b *bed) platform(name string) (*simpki.Platform, error) {
 	return p, err
 }
 
-// attester is a genuine enclave on the named machine. All of them have one measurement: what tells them apart is not who
-// they are but what their evidence is bound to.
+// attester returns the Attest function of a genuine enclave on the named machine. All these enclaves have the same
+// measurement, so only the binding of their evidence distinguishes them.
 func (b *bed) attester(machine string) func(context.Context, [64]byte) (Evidence, error) {
 	return func(_ context.Context, reportData [64]byte) (Evidence, error) {
 		p, err := b.platform(machine)
@@ -101,7 +101,7 @@ func (b *bed) verify(_ context.Context, _ Hello, ev Evidence) (*attest.Verified,
 	return b.verifier.Verify(quote, collateral, instant)
 }
 
-// capture verifies as usual and keeps what it saw.
+// capture returns a Verify function that also sends the evidence to out.
 func capture(b *bed, out chan<- Evidence) func(context.Context, Hello, Evidence) (*attest.Verified, error) {
 	return func(ctx context.Context, h Hello, ev Evidence) (*attest.Verified, error) {
 		out <- ev

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// counted is a boot whose quotes are counted.
+// counted returns a Boot that counts its quotes in n.
 func (b *bed) counted(machine string, n *atomic.Int64) *Boot {
 	boot, attest := b.boot(machine), b.attester(machine)
 	boot.Attest = func(ctx context.Context, reportData [64]byte) (Evidence, error) {
@@ -24,8 +24,7 @@ func (b *bed) counted(machine string, n *atomic.Int64) *Boot {
 	return boot
 }
 
-// One quote of each side serves all channels, and both learn who the other is. What changes from channel to channel goes
-// along.
+// With a Boot, each side needs one quote for all its channels. Complete still adds a new attachment for each channel.
 func TestBootServesAllChannels(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -39,23 +38,23 @@ func TestBootServesAllChannels(t *testing.T) {
 	for i := range byte(3) {
 		c, s := meet(t, client, server)
 		if c.err != nil || s.err != nil {
-			t.Fatalf("client %v, server %v", c.err, s.err)
+			t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 		}
 		for _, conn := range []*Conn{c.conn, s.conn} {
 			if p := conn.Peer(); p.Verified == nil || p.Verified.Claims().ReportData != p.ReportData {
-				t.Errorf("%+v", p)
+				t.Errorf("peer = %+v, want verified claims with its report data", p)
 			}
 		}
 		if got := c.conn.Peer().Evidence.Attachment; len(got) != 1 || got[0] != i+1 {
-			t.Errorf("attachment %x", got)
+			t.Errorf("attachment = %x, want %02x", got, i+1)
 		}
 	}
 	if ofClient.Load() != 1 || ofServer.Load() != 1 {
-		t.Errorf("%d quotes of the client, %d of the server", ofClient.Load(), ofServer.Load())
+		t.Errorf("the client made %d quotes and the server %d, want one each", ofClient.Load(), ofServer.Load())
 	}
 }
 
-// Whoever does not speak claviger/2, and whoever has another time, gets evidence for the channel.
+// A peer that does not speak claviger/2, or whose clock differs too much, gets a fresh quote for each channel.
 func TestEvidenceForTheChannel(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -68,7 +67,7 @@ func TestEvidenceForTheChannel(t *testing.T) {
 		var quotes atomic.Int64
 		server, client := booted(b, serverConfig(b, "node"), "node"), booted(b, clientConfig(b, "app"), "app")
 		server.Boot, server.PeerOptional = b.counted("node", &quotes), true
-		client.Boot.Clock = nil // it dates by the clock of its own, which the change may move
+		client.Boot.Clock = nil // set below, because the change may replace the client's clock
 		change(client)
 		if client.Boot != nil {
 			client.Boot.Clock = client.Clock
@@ -79,12 +78,12 @@ func TestEvidenceForTheChannel(t *testing.T) {
 			}
 		}
 		if n := quotes.Load(); n < 2 {
-			t.Errorf("%s: %d quotes", name, n)
+			t.Errorf("%s: %d quotes for two channels, want at least 2", name, n)
 		}
 	}
 }
 
-// A quote is renewed before it is too old, and nobody waits for that; after a long silence everybody waits for one quote.
+// A boot quote is renewed in the background before it gets too old. After a long idle period, all callers wait for one new quote.
 func TestBootIsRenewed(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -93,13 +92,14 @@ func TestBootIsRenewed(t *testing.T) {
 		var fails atomic.Bool
 		attest := b.attester("app")
 		boot := &Boot{Attest: func(ctx context.Context, reportData [64]byte) (Evidence, error) {
-			time.Sleep(time.Second) // a TDX guest under Linux
+			time.Sleep(time.Second) // the time that a quote takes in a Linux TDX guest
 			quotes.Add(1)
 			if fails.Load() {
 				return Evidence{}, errors.New("no quotes today")
 			}
 			return attest(ctx, reportData)
 		}}
+		// This signs for five channels at once, and checks the delay and the total number of quotes.
 		show := func(waits time.Duration, made int64) {
 			t.Helper()
 			start := time.Now()
@@ -107,7 +107,7 @@ func TestBootIsRenewed(t *testing.T) {
 			for range 5 {
 				wg.Go(func() {
 					if _, ok, err := boot.signForChannel(t.Context(), [64]byte{}, time.Now()); err != nil || !ok {
-						t.Error(ok, err)
+						t.Errorf("signForChannel = %t, %v; want a signature", ok, err)
 					}
 				})
 			}
@@ -128,7 +128,7 @@ func TestBootIsRenewed(t *testing.T) {
 		fails.Store(true)
 		time.Sleep(renewAfter)
 		show(0, 3)
-		show(0, 3) // not at every channel
+		show(0, 3) // a failed renewal is not retried for every channel
 		time.Sleep(renewBackoff)
 		show(0, 4)
 		fails.Store(false)
@@ -137,18 +137,19 @@ func TestBootIsRenewed(t *testing.T) {
 		fails.Store(true)
 		time.Sleep(maxReuseAge)
 		if _, _, err := boot.signForChannel(t.Context(), [64]byte{}, time.Now()); err == nil {
-			t.Error("shown without a quote")
+			t.Error("signForChannel succeeded without a current quote")
 		}
 		hurried, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
 		if _, _, err := boot.signForChannel(hurried, [64]byte{}, time.Now()); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("waits for longer than it may: %v", err)
+			t.Errorf("signForChannel with a short deadline: got %v, want DeadlineExceeded", err)
 		}
-		time.Sleep(time.Minute) // what has begun ends
+		time.Sleep(time.Minute) // let the background renewal finish
 	})
 }
 
-// How old a boot's quote may be, to the second: for the enclave that shows it, by its peer's clock, and for the peer.
+// A boot quote has three age limits, each tested to the second: whether the enclave keeps it (by its own clock), whether
+// it shows it (by the peer's clock), and whether the peer takes it.
 func TestAgeOfABootsQuote(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -165,26 +166,26 @@ func TestAgeOfABootsQuote(t *testing.T) {
 		digest := [64]byte{1}
 		f, ok, err := boot.signForChannel(t.Context(), digest, now)
 		if err != nil || !ok {
-			t.Fatal(ok, err)
+			t.Fatalf("signForChannel = %t, %v; want a signature", ok, err)
 		}
 		if _, err := f.checkBoot(digest, instant.Add(age)); (err == nil) != want.taken {
-			t.Errorf("age %v: a peer says %v", age, err)
+			t.Errorf("age %v: checkBoot = %v, want success: %t", age, err, want.taken)
 		}
 		if _, ok, err := boot.signForChannel(t.Context(), digest, instant.Add(age)); err != nil || ok != want.shown {
-			t.Errorf("age %v by the peer's clock: shown %t, %v", age, ok, err)
+			t.Errorf("age %v by the peer's clock: shown = %t, %v; want %t", age, ok, err, want.shown)
 		}
-		if age > renewAfter { // then the next quote is made in the background, too
+		if age > renewAfter { // a recent failure suppresses the background renewal
 			boot.failedAt = instant.Add(age)
 		}
 		now = instant.Add(age)
 		d, err := boot.currentEvidence(t.Context())
 		if err != nil || d.made.Equal(instant) != want.kept {
-			t.Errorf("age %v by its own clock: the quote of %v, %v", age, d.made, err)
+			t.Errorf("age %v by its own clock: got the quote of %v, %v; want the first one kept: %t", age, d.made, err, want.kept)
 		}
 	}
 }
 
-// Evidence for one channel is completed like that of a boot.
+// Boot.Complete also applies to a quote that is made for a single channel.
 func TestEvidenceForTheChannelIsCompleted(t *testing.T) {
 	t.Parallel()
 	gone := errors.New("quoting enclave is gone")
@@ -192,12 +193,12 @@ func TestEvidenceForTheChannelIsCompleted(t *testing.T) {
 		boot := &Boot{Attest: func(context.Context, [64]byte) (Evidence, error) { return Evidence{Quote: []byte{1}}, fails },
 			Complete: func(_ context.Context, ev Evidence) (Evidence, error) { ev.Attachment = []byte{2}; return ev, nil }}
 		if ev, err := boot.attestChannel(t.Context(), [64]byte{}); !errors.Is(err, fails) || err == nil && len(ev.Attachment) != 1 {
-			t.Errorf("%+v, %v", ev, err)
+			t.Errorf("attestChannel = %+v, %v; want an attachment or the error from Attest", ev, err)
 		}
 	}
 }
 
-// Each part of a boot's signature is malformed without a quote, also where nobody has to attest.
+// A frame with a boot's key, date or signature but no quote is malformed, even if the peer need not attest.
 func TestBootsSignatureNeedsAQuote(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -216,11 +217,11 @@ func TestBootNeedsAttest(t *testing.T) {
 	c := booted(b, clientConfig(b, "app"), "app")
 	c.Boot = &Boot{}
 	if _, err := Client(t.Context(), dial(t, loopback(t).Addr().String()), c); !errors.Is(err, ErrConfig) {
-		t.Error(err)
+		t.Errorf("Boot without Attest: got %v, want ErrConfig", err)
 	}
 }
 
-// A server whose quotes are in demand says so, and says it in a way that clients of every release take for passing trouble.
+// A server that is too busy to make a quote refuses with CodeInternal, which clients of every version treat as temporary.
 func TestBusyServerTellsClientToRetry(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -235,8 +236,7 @@ func TestBusyServerTellsClientToRetry(t *testing.T) {
 	}
 }
 
-// bootAttacks are aimed at channels over which one quote serves for many: those of the channel-bound mode, and what the
-// boot's key adds.
+// bootAttacks target channels that reuse a boot quote. They repeat the channel-bound attacks, and add attacks on the boot's key.
 var bootAttacks = []attack{
 	{"proxy in the middle", "ends both TLS sessions with keys of its own and passes on the frames, evidence included", attackMiddle2},
 	{"relay of a server", "poses as a server, with what a genuine one has signed for the host's own connection", attackPosing},
@@ -264,7 +264,7 @@ var bootAttacks = []attack{
 	{"where roots are handed over", "asks for roots with a quote that was not made for the channel", attackFresh},
 }
 
-// boot is a genuine enclave that shows one quote for all channels.
+// boot returns a genuine enclave's Boot, which reuses one quote for all channels.
 func (b *bed) boot(machine string) *Boot {
 	return &Boot{Attest: b.attester(machine), Clock: func() time.Time { return instant }}
 }
@@ -275,7 +275,7 @@ func booted(b *bed, c *Config, machine string) *Config {
 	return c
 }
 
-// byHand is this side of a channel over claviger/2, up to the frames.
+// byHand completes TLS with claviger/2, and returns a handshake whose frames the test sends itself.
 func byHand(t *testing.T, conn *tls.Conn, own [32]byte, cfg *Config, role Role) *handshake {
 	t.Helper()
 	if err := conn.Handshake(); err != nil {
@@ -290,7 +290,7 @@ func byHand(t *testing.T, conn *tls.Conn, own [32]byte, cfg *Config, role Role) 
 
 func second(c *tls.Config) { c.NextProtos = []string{alpn2} }
 
-// forging speaks the client's part, with evidence of the host's making.
+// forging runs a client handshake that sends the evidence returned by forge.
 func forging(t *testing.T, b *bed, forge func(*handshake, serverHello2) evidenceFrame2) (client, server outcome) {
 	t.Helper()
 	addr, out := serve(t, booted(b, serverConfig(b, "node"), "node"))
@@ -315,6 +315,7 @@ func forging(t *testing.T, b *bed, forge func(*handshake, serverHello2) evidence
 	return client, server
 }
 
+// byClient returns an attack in which a client sends forged evidence, which the server must refuse as unbound.
 func byClient(forge func(*testing.T, *bed, *handshake, serverHello2) evidenceFrame2) func(*testing.T, *bed) []refusal {
 	return func(t *testing.T, b *bed) []refusal {
 		c, s := forging(t, b, func(h *handshake, hello serverHello2) evidenceFrame2 { return forge(t, b, h, hello) })
@@ -322,13 +323,13 @@ func byClient(forge func(*testing.T, *bed, *handshake, serverHello2) evidenceFra
 	}
 }
 
-// signing changes what a genuine boot shows for this very channel.
+// signing returns a forger that edits the evidence which a genuine Boot signed for this channel.
 func signing(change func(f *evidenceFrame2, digest [64]byte)) func(*testing.T, *bed, *handshake, serverHello2) evidenceFrame2 {
 	return func(t *testing.T, _ *bed, h *handshake, _ serverHello2) evidenceFrame2 {
 		digest := h.reportData(RoleClient)
 		f, ok, err := h.cfg.Boot.signForChannel(t.Context(), digest, instant)
 		if err != nil || !ok {
-			t.Fatal(ok, err)
+			t.Fatalf("signForChannel = %t, %v; want a signature", ok, err)
 		}
 		change(&f, digest)
 		return f
@@ -352,7 +353,7 @@ func attackBoot(change func(*binding)) func(*testing.T, *bed) []refusal {
 	})
 }
 
-// hosting lets one client in at an address and speaks the server's part by hand, from the frames on.
+// hosting accepts one client at the returned address. After TLS, speak sends the server's frames.
 func hosting(t *testing.T, b *bed, speak func(*handshake)) string {
 	t.Helper()
 	l, own := loopback(t), must(newLeaf(nil))
@@ -369,7 +370,7 @@ func hosting(t *testing.T, b *bed, speak func(*handshake)) string {
 	return l.Addr().String()
 }
 
-// lured is what a client showed to a genuine enclave of the host.
+// lured lures a client to the host's own genuine enclave, and returns the evidence that the client presented.
 func lured(t *testing.T, b *bed, _ *handshake, _ serverHello2) evidenceFrame2 {
 	seen := make(chan evidenceFrame2, 1)
 	addr := hosting(t, b, func(h *handshake) {
@@ -388,7 +389,7 @@ func lured(t *testing.T, b *bed, _ *handshake, _ serverHello2) evidenceFrame2 {
 	return f
 }
 
-// attackPosing is a server of the host's with the evidence that a genuine one gave on another connection.
+// attackPosing impersonates a server with the evidence that it sent on another connection.
 func attackPosing(t *testing.T, b *bed) []refusal {
 	genuine, _ := serve(t, booted(b, serverConfig(b, "node"), "node"))
 	told := make(chan error, 1)
@@ -414,7 +415,7 @@ func attackMiddle2(t *testing.T, b *bed) []refusal {
 	return both("client", "server", outcome{conn, err}, <-server, ErrUnbound, CodeUnbound)
 }
 
-// attackDated presents the evidence of a boot whose quote is so old.
+// attackDated presents a boot quote of the given age.
 func attackDated(age time.Duration, want error, code Code) func(*testing.T, *bed) []refusal {
 	return func(t *testing.T, b *bed) []refusal {
 		c, s := dated2(t, b, age)
@@ -429,13 +430,13 @@ func dated2(t *testing.T, b *bed, age time.Duration) (client, server outcome) {
 		old.Clock = func() time.Time { return instant.Add(-age) }
 		f, ok, err := old.signForChannel(t.Context(), h.reportData(RoleClient), old.Clock())
 		if err != nil || !ok {
-			t.Fatal(ok, err)
+			t.Fatalf("signForChannel = %t, %v; want a signature", ok, err)
 		}
 		return f
 	})
 }
 
-// The attacks with a date mean something only because the same evidence passes up to the bounds.
+// This is the control case for attackDated: the same evidence is accepted up to the age limits.
 func TestBootAgeBounds(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -446,7 +447,7 @@ func TestBootAgeBounds(t *testing.T) {
 	}
 }
 
-// attackFresh asks for roots over claviger/2, which knows evidence that was not made for the channel.
+// attackFresh asks for root keys over claviger/2, which allows reused quotes. The join protocol requires a fresh one.
 func attackFresh(t *testing.T, b *bed) []refusal {
 	server := booted(b, serverConfig(b, "node"), "node")
 	server.Fresh = []string{"join/1"}

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// TestBootKeyAndDateBounds: what cannot be the key or the date of a boot is refused before anybody calculates with it.
+// A boot key of the wrong length, or a date out of range, is refused before it is used.
 func TestBootKeyAndDateBounds(t *testing.T) {
 	t.Parallel()
 	const latest = 1 << 40
@@ -28,13 +28,13 @@ func TestBootKeyAndDateBounds(t *testing.T) {
 		"the latest, forged": {evidenceFrame2{Key: key, Made: latest}, ErrUnbound},
 	} {
 		if got, err := c.frame.checkBoot([64]byte{1}, instant); !errors.Is(err, c.want) || got != [64]byte{} {
-			t.Errorf("%s: %x, %v", name, got, err)
+			t.Errorf("%s: checkBoot = %x, %v; want zeros and %v", name, got, err, c.want)
 		}
 	}
 }
 
-// TestKeyBoundHandshakeFinishedAfterTimeoutFails: the last message of a client without evidence comes after its time. The handshake has succeeded, and the
-// connection is refused: it may have a deadline that ends the next read.
+// The last message of a client without evidence arrives after the timeout. TLS succeeds, but the connection is refused,
+// because it may have an expired deadline that would fail the next read.
 func TestKeyBoundHandshakeFinishedAfterTimeoutFails(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)

@@ -22,8 +22,9 @@ func (c *countingConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// TestClientWritesThreeTimes: TLS begins, TLS ends together with the hello, and evidence of two records follows. A write that
-// was held back still reports its failure, as ErrTLS if it has a part of TLS's handshake. No record follows the gap.
+// A client's handshake needs three writes: the TLS ClientHello, the end of TLS together with our hello, and two records of
+// evidence. A buffered write still reports its failure, as ErrTLS if it includes TLS handshake data. Nothing is written
+// after a failure.
 func TestClientWritesThreeTimes(t *testing.T) {
 	b := newBed(t)
 	for failing := range 4 {
@@ -41,7 +42,7 @@ func TestClientWritesThreeTimes(t *testing.T) {
 			continue
 		}
 		if err != nil || s.err != nil || counted.writes != 3 {
-			t.Fatalf("%d writes: client %v, server %v", counted.writes, err, s.err)
+			t.Fatalf("%d writes, client %v, server %v; want 3 and no errors", counted.writes, err, s.err)
 		}
 		echo(t, conn, s.conn)
 	}
@@ -53,11 +54,11 @@ func TestClientSendsItsAlert(t *testing.T) {
 	client := clientConfig(b, "app")
 	client.PeerKey = &[32]byte{1}
 	if c, s := meet(t, client, serverConfig(b, "node")); !errors.Is(c.err, ErrPeerKey) || s.err == nil || !strings.Contains(s.err.Error(), "remote error") {
-		t.Errorf("client %v, server %v", c.err, s.err)
+		t.Errorf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
 }
 
-// TestServerWritesThreeTimes: TLS, the hello with evidence of two records, and the acceptance.
+// A server's handshake needs three writes: TLS, our hello with two records of evidence, and the accept frame.
 func TestServerWritesThreeTimes(t *testing.T) {
 	b, l := newBed(t), loopback(t)
 	near := dial(t, l.Addr().String())
@@ -70,13 +71,13 @@ func TestServerWritesThreeTimes(t *testing.T) {
 	}()
 	conn, err := Server(t.Context(), counted, serverConfig(b, "node"))
 	if err := errors.Join(err, <-dialed); err != nil || counted.writes != 3 {
-		t.Fatalf("%d writes: %v", counted.writes, err)
+		t.Fatalf("%d writes, error %v; want 3 and no error", counted.writes, err)
 	}
 	var below net.Conn = conn
-	for range 3 { // the channel, TLS and the gathering
+	for range 3 { // unwrap the channel, TLS and the coalescing layer
 		below = below.(interface{ NetConn() net.Conn }).NetConn()
 	}
 	if below != counted {
-		t.Errorf("a room would close a %T", below)
+		t.Errorf("NetConn leads to a %T, want the raw connection, which eviction closes", below)
 	}
 }

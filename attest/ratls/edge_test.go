@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// TestSanitizeText: a peer's words are cut between characters, and only where they are too long.
+// A peer's text is truncated at a character boundary, and its control characters become spaces.
 func TestSanitizeText(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
@@ -32,7 +32,7 @@ func TestSanitizeCode(t *testing.T) {
 		"a": true, "z_0_9_a": true, longest: true, longest + "z": false, "": false, "A": false, "a-b": false, "a b": false, "`": false, "{": false, "/": false, ":": false, "é": false,
 	} {
 		if got := sanitizeCode(Code(code)); (got == Code(code)) != ok || !ok && got != CodeInternal {
-			t.Errorf("%q: %q", code, got)
+			t.Errorf("sanitizeCode(%q) = %q, want unchanged: %t", code, got, ok)
 		}
 	}
 }

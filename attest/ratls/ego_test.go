@@ -21,7 +21,7 @@ import (
 
 // These tests run EGo's own code against ours.
 
-// ego is the runtime below an app in EGo.
+// ego returns a simulated EGo runtime on the named machine.
 func (b *bed) ego(machine string) egotest.Runtime {
 	return egotest.Runtime{Quote: b.keyQuote(machine), Verify: func(ctx context.Context, quote []byte) (*attest.Verified, error) {
 		return b.keyVerify(ctx, KeyBoundHello{}, quote)
@@ -84,7 +84,7 @@ func TestEGoClientRefuses(t *testing.T) {
 	t.Cleanup(func() { server.Close() })
 	cfg := b.ego("app").ClientConfig(anyReport)
 	if _, err := tls.Dial("tcp", l.Addr().String(), cfg); err == nil || err.Error() != "certificate hash does not match report data" {
-		t.Errorf("got %v", err)
+		t.Errorf("report for another key: got %v, want EGo's error about the certificate hash", err)
 	}
 }
 
@@ -114,8 +114,7 @@ func TestEGoServer(t *testing.T) {
 	}
 }
 
-// An EGo app attests itself as a client: EGo's client configuration with a certificate that EGo made, over our key-bound
-// listener, mutual.
+// Mutual attestation works between our key-bound listener and an EGo client with a certificate that EGo made.
 func TestEGoMutual(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -137,7 +136,7 @@ func TestEGoMutual(t *testing.T) {
 		if got := get(t, &http.Transport{TLSClientConfig: cfg}, "https://"+l.Addr().String()); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
-		// Its policy is its own, and so is its refusal.
+		// The EGo client's own policy callback can refuse our server.
 		cfg = b.ego("app").ClientConfig(func(attestation.Report) error { return errors.New("another unique ID") })
 		if _, err := tls.Dial("tcp", l.Addr().String(), cfg); err == nil {
 			t.Error("EGo's callback was not asked")

@@ -13,8 +13,7 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// deaf is a connection on which deadlines have no effect, as when they fall between the last byte and its reader. It waits
-// before one read or write.
+// deaf can delay reads and writes, and ignores deadlines. It simulates a deadline that expires just after the last byte has arrived.
 type deaf struct {
 	net.Conn
 	reads       int // the read to wait before, counted from 1
@@ -38,8 +37,8 @@ func (d *deaf) Write(p []byte) (int, error) {
 	return d.Conn.Write(p)
 }
 
-// TestHandshakeFinishedAfterTimeoutFails: a handshake that succeeds after its time is one that failed. Its connection may have a deadline
-// that ends the next read.
+// A handshake that completes after its timeout counts as failed, because the connection may have an expired deadline that
+// would fail the next read.
 func TestHandshakeFinishedAfterTimeoutFails(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -74,13 +73,13 @@ func TestHandshakeFinishedAfterTimeoutFails(t *testing.T) {
 				far.Close()
 			}()
 			if conn, err := Server(context.Background(), ours, cfg); !errors.Is(err, ErrTimeout) || conn != nil {
-				t.Errorf("%s: %v, %v", name, conn, err)
+				t.Errorf("after the timeout %s: Server = %v, %v; want only ErrTimeout", name, conn, err)
 			}
 		})
 	}
 }
 
-// TestRefusalEndsTheConversation: after a refusal there is an orderly end, and who was refused does not answer.
+// The side that refuses closes the connection cleanly, and the side that is refused sends nothing back.
 func TestRefusalEndsTheConversation(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
@@ -95,20 +94,20 @@ func TestRefusalEndsTheConversation(t *testing.T) {
 		if _, err := conn.Write(tc.send); err != nil {
 			t.Fatal(err)
 		}
-		said, err := io.ReadAll(conn) // an error if the connection ends without saying so
+		said, err := io.ReadAll(conn) // fails unless the connection is closed cleanly
 		if s := <-out; s.err == nil || tc.answers != (len(said) != 0) || tc.answers && (err != nil || !bytes.HasPrefix(said, []byte{byte(kindRefuse)})) {
 			t.Errorf("%s: the server said %x, %v, and found %v", name, said, err, s.err)
 		}
 	}
 }
 
-// TestOwnEvidence: nothing at all is evidence of nobody; collateral for no quote is a mistake.
+// Empty evidence is valid for a side that does not attest, but collateral without a quote is an error.
 func TestOwnEvidence(t *testing.T) {
 	t.Parallel()
 	if _, err := frameOf(Evidence{}); err != nil {
 		t.Error(err)
 	}
 	if _, err := frameOf(Evidence{Collateral: []byte{1}}); !errors.Is(err, ErrAttest) {
-		t.Error(err)
+		t.Errorf("collateral without a quote: got %v, want ErrAttest", err)
 	}
 }

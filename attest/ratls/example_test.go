@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/attest/simpki"
 )
 
-// enclave stands for what a program inside a TEE has: a quote for the asking, and a verifier with current collateral.
+// enclave simulates what a program in a TEE has: quotes on request, and a verifier with current collateral.
 type enclave struct {
 	platform   *simpki.Platform
 	verifier   *attest.Verifier
@@ -99,8 +99,8 @@ func Example() {
 	// Output: HTTP/2.0 from enclave aa00
 }
 
-// A server that plain EGo apps reach with enclave.CreateAttestationClientTLSConfig or eclient's, and which asks those that
-// have evidence for it.
+// This server is compatible with EGo apps that use CreateAttestationClientTLSConfig from package enclave or eclient. It
+// also verifies the evidence of clients that present some.
 func ExampleNewKeyBoundListener() {
 	e := newEnclave()
 	listener, err := ratls.NewKeyBoundListener(context.Background(), listen(), &ratls.KeyBoundConfig{
@@ -138,7 +138,7 @@ func ExampleKeyBoundClientTLS() {
 	defer client.CloseIdleConnections()
 }
 
-// A dialer keeps hold of the proof.
+// A connection from a dialer gives access to the server's verified claims.
 func ExampleKeyBoundDialer() {
 	e := newEnclave()
 	server := must(ratls.KeyBoundServerTLS(context.Background(), &ratls.KeyBoundConfig{Attest: e.Quote}))

@@ -27,7 +27,7 @@ func serveFrames(t *testing.T, l net.Listener, protocol string) {
 	t.Cleanup(func() { both.Close(); l.Close() })
 }
 
-// Requests go in frames where the server takes them, and in HTTP/2 where it does not, or where frames have no room.
+// Requests use frames if the server supports them. Otherwise they use HTTP/2, as do streams and bodies that exceed a frame.
 func TestFramesTransport(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -76,7 +76,7 @@ func TestFramesTransport(t *testing.T) {
 			}
 			for range 2 {
 				if got := send(strings.NewReader("body")); got != want {
-					t.Error(got)
+					t.Errorf("response = %q, want %q", got, want)
 				}
 			}
 			if got := map[bool]int{true: 1, false: 2}[knows]; conns != got {
@@ -97,7 +97,7 @@ func TestFramesTransport(t *testing.T) {
 	}
 }
 
-// What cannot be sent is not sent, and says why.
+// A plain HTTP URL, and a body shorter than its Content-Length, each give an error that names the cause.
 func TestFramesTransportRefuses(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)

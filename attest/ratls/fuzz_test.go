@@ -52,8 +52,8 @@ func FuzzFrame(f *testing.F) {
 	})
 }
 
-// FuzzKeyBoundCertificate changes a genuine certificate. Whatever of it is still accepted is about the same key, and the
-// report in it is the same: no other bytes lead to a proof.
+// FuzzKeyBoundCertificate mutates a genuine certificate. Any certificate that is accepted must have the same key and the
+// same signed report.
 func FuzzKeyBoundCertificate(f *testing.F) {
 	b, err := sharedBed()
 	if err != nil {
@@ -80,7 +80,7 @@ func FuzzKeyBoundCertificate(f *testing.F) {
 		peer, err := client.verifyConnection(t.Context(), tls.ConnectionState{Version: tls.VersionTLS13, PeerCertificates: []*x509.Certificate{cert}})
 		if err != nil {
 			if peer.Verified != nil {
-				t.Fatal("a proof beside an error")
+				t.Fatal("got a proof together with an error")
 			}
 			return
 		}

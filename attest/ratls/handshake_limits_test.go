@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// fromAddress is a connection that says where it comes from.
+// fromAddress is a connection with a chosen remote address.
 type fromAddress struct {
 	net.Conn
 	remote string
@@ -55,7 +55,7 @@ func (r *refusals) count(target error) (n int) {
 	return n
 }
 
-// inTime lets certificates be valid in a bubble, whose clock begins in the year 2000.
+// inTime sets a clock at which the certificates are valid, since synctest's clock starts in the year 2000.
 func inTime(c *KeyBoundConfig) *KeyBoundConfig {
 	c.Time = func() time.Time { return time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC) }
 	return c
@@ -72,8 +72,7 @@ func accepting(l net.Listener) {
 	}
 }
 
-// The attack: one address opens as many silent connections as it can, and again as soon as they are closed. Others must not
-// notice, in either mode.
+// One address floods the listener with silent connections. In both modes, a client at another address is served without delay.
 func TestOneAddressCannotTakeAllHandshakes(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -99,7 +98,7 @@ func TestOneAddressCannotTakeAllHandshakes(t *testing.T) {
 			}
 			synctest.Wait()
 			if got, want := r.count(ErrCrowded), flood-4*8; got != want {
-				t.Errorf("%s: %d of %d connections were turned away at once, want %d", mode, got, flood, want)
+				t.Errorf("%s: %d of %d connections were refused at once, want %d", mode, got, flood, want)
 			}
 			begin := time.Now()
 			far := inner.connectFrom("198.51.100.1:4000")
@@ -112,23 +111,23 @@ func TestOneAddressCannotTakeAllHandshakes(t *testing.T) {
 			if err != nil || time.Since(begin) != 0 {
 				t.Errorf("%s: an honest peer at another address, after %v: %v", mode, time.Since(begin), err)
 			}
-			// Two at a time are let go after the time for TLS, the rest when their patience is over.
+			// The address has two handshake slots. Those connections end after the TLS timeout, and the queued ones time out later.
 			time.Sleep(DefaultTLSTimeout)
 			synctest.Wait()
 			if got := r.count(ErrTimeout); got != 2 {
-				t.Errorf("%s: %d silent connections were let go after %v, want the 2 of one address", mode, got, DefaultTLSTimeout)
+				t.Errorf("%s: %d silent connections timed out after %v, want the 2 of one address", mode, got, DefaultTLSTimeout)
 			}
 			time.Sleep(DefaultHandshakeTimeout + DefaultTLSTimeout)
 			synctest.Wait()
 			if got := r.count(ErrTimeout); got != 4*8 {
-				t.Errorf("%s: %d silent connections were let go in the end, want %d", mode, got, 4*8)
+				t.Errorf("%s: %d silent connections timed out in the end, want %d", mode, got, 4*8)
 			}
 			l.Close()
 		})
 	}
 }
 
-// A peer that sends a byte now and then is no better than a silent one.
+// Sending the ClientHello byte by byte does not extend the TLS timeout.
 func TestSlowClientHello(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -148,14 +147,14 @@ func TestSlowClientHello(t *testing.T) {
 		cfg.TLSTimeout = 3 * time.Second
 		start := time.Now()
 		if _, err := Server(context.Background(), near, cfg); !errors.Is(err, ErrTimeout) || time.Since(start) != cfg.TLSTimeout {
-			t.Errorf("after %v: %v", time.Since(start), err)
+			t.Errorf("after %v: got %v, want ErrTimeout after %v", time.Since(start), err, cfg.TLSTimeout)
 		}
 		far.Close()
 		peer.Wait()
 	})
 }
 
-// What takes long on our side, fetching collateral for example, is not the peer's to answer for.
+// The time that our Verify takes, for example to fetch collateral, does not count against the peer's TLS timeout.
 func TestVerifyMayTakeLongerThanTLS(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -235,14 +234,14 @@ func TestSourceLimiterForgetsIdleAddresses(t *testing.T) {
 	c := newSourceLimiter(newHandshakeLimits(1, 0, time.Second))
 	for range 4 {
 		if _, ok := c.addConn("a"); !ok {
-			t.Fatal("turned away too early")
+			t.Fatal("one of the first four connections of an address was refused")
 		}
 	}
 	if _, ok := c.addConn("a"); ok {
-		t.Fatal("one address has all places")
+		t.Fatal("a fifth connection of the same address was accepted")
 	}
 	if _, ok := c.addConn("b"); !ok {
-		t.Fatal("another address is turned away")
+		t.Fatal("the first connection of another address was refused")
 	}
 	for range 4 {
 		c.removeConn("a")

@@ -35,7 +35,7 @@ func whoAsks(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// serveHTTP serves whoAsks on l, and bigger things below /.
+// serveHTTP serves describeClient on l, and routes that require a channel, send a large header, or echo the body.
 func serveHTTP(t *testing.T, l net.Listener) *http.Server {
 	t.Helper()
 	mux := http.NewServeMux()
@@ -68,7 +68,7 @@ func counted(d *Dialer) *atomic.Int32 {
 	return n
 }
 
-// Both HTTP versions over channels of one server; HTTP/2 needs one connection for many requests at a time.
+// One server speaks both HTTP versions over attested channels. With HTTP/2, concurrent requests share one connection.
 func TestHTTPVersions(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -77,11 +77,11 @@ func TestHTTPVersions(t *testing.T) {
 	url := "https://" + l.Addr().String()
 	d1, d2 := &Dialer{Config: clientConfig(b, "app")}, &Dialer{Config: clientConfig(b, "app")}
 	if got := get(t, d1.HTTP1Transport(), url); got != "HTTP/1.1 channel-bound for app/1" {
-		t.Error(got)
+		t.Errorf("response = %q, want HTTP/1.1 over a channel for app/1", got)
 	}
 	conns, transport := counted(d2), d2.HTTP2Transport()
 	if got := get(t, transport, url+"/required"); got != "HTTP/2.0 channel-bound for app/1" {
-		t.Error(got)
+		t.Errorf("response = %q, want HTTP/2 over a channel for app/1", got)
 	}
 	payload := bytes.Repeat([]byte("claviger"), 32<<10) // four stream windows
 	var wg sync.WaitGroup
@@ -104,7 +104,7 @@ func TestHTTPVersions(t *testing.T) {
 	}
 }
 
-// A channel alone is no proof: its client may have shown nothing.
+// RequireChannelBound needs a verified peer. A channel is not enough, since its client may have sent no evidence.
 func TestChannelWithoutEvidenceIsRefused(t *testing.T) {
 	t.Parallel()
 	h := RequireChannelBound(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
@@ -124,8 +124,7 @@ func TestChannelWithoutEvidenceIsRefused(t *testing.T) {
 	}
 }
 
-// After Renew every request goes over a connection that was proved since, even while the old one is busy; and what is under
-// way finishes.
+// After Renew, new requests use a newly attested connection, and requests in progress finish on the old one.
 func TestRenew(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -152,7 +151,7 @@ func TestRenew(t *testing.T) {
 	}
 }
 
-// A URL without https names no attested connection, whatever the version.
+// Every transport refuses an http:// URL, which would bypass attestation.
 func TestPlainURLs(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -161,7 +160,7 @@ func TestPlainURLs(t *testing.T) {
 	plain := loopback(t)
 	for name, transport := range map[string]*Transport{"HTTP/1.1": d.HTTP1Transport(), "HTTP/2": d.HTTP2Transport(), "key-bound": k.HTTPTransport()} {
 		if _, err := (&http.Client{Transport: transport}).Get("http://" + plain.Addr().String()); !errors.Is(err, ErrPlainHTTP) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrPlainHTTP", name, err)
 		}
 	}
 }
@@ -200,8 +199,8 @@ func h2Frame(kind, flags byte, stream uint32, payload []byte) []byte {
 	return append(binary.BigEndian.AppendUint32(out, stream), payload...)
 }
 
-// A client that ignores the server's bound on streams has those beyond it refused: 100 requests at once, to a handler that
-// answers none, speaking HTTP/2 by hand.
+// A hand-written HTTP/2 client ignores the server's stream limit, and sends 100 requests to a handler that blocks. The
+// server resets the streams beyond the limit.
 func TestHTTP2StreamBound(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -268,11 +267,11 @@ func TestConfigureServerKeepsExistingSettings(t *testing.T) {
 	zero := new(http.Server)
 	ConfigureServer(zero)
 	if zero.HTTP2.MaxConcurrentStreams != MaxHTTPStreams || zero.MaxHeaderBytes != MaxHTTPHeader || zero.ReadHeaderTimeout == 0 || zero.IdleTimeout == 0 {
-		t.Error("a server without bounds")
+		t.Error("ConfigureServer did not set all default limits and timeouts")
 	}
 }
 
-// A caller finds out who answered it, in both versions, as the standard library lets it.
+// With httptrace, a caller can get the verified peer of a response, in both HTTP versions.
 func TestHTTPTrace(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)

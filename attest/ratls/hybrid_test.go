@@ -37,6 +37,6 @@ func TestChannelsNeedAHybridKeyExchange(t *testing.T) {
 
 	t.Setenv("GODEBUG", "tlsmlkem=0") // people set it for middleboxes
 	if group, ok := open(); ok && group != tls.X25519MLKEM768 {
-		t.Errorf("with GODEBUG=tlsmlkem=0, a channel for roots opens over %v without a word", group)
+		t.Errorf("with GODEBUG=tlsmlkem=0, a join channel opened with %v, want X25519MLKEM768 or a failure", group)
 	}
 }

@@ -99,7 +99,7 @@ func attackCopiedClient(t *testing.T, b *bed) []refusal {
 	return []refusal{found("server", hostClient(t, addr, refused, own.cert), ErrUnbound)}
 }
 
-// hostClient presents cert to a server of ours and returns what the server makes of it.
+// hostClient presents cert to our server, and returns the error with which the server refused it.
 func hostClient(t *testing.T, addr string, refused <-chan error, cert tls.Certificate) error {
 	t.Helper()
 	conn, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{cert}})
@@ -112,7 +112,7 @@ func hostClient(t *testing.T, addr string, refused <-chan error, cert tls.Certif
 	return <-refused
 }
 
-// The client's secrets would pass through the host in clear.
+// attackKeyMiddle terminates TLS under a copy of the server's evidence. If it worked, the host could read the client's secrets.
 func attackKeyMiddle(t *testing.T, b *bed) []refusal {
 	node, _, _ := keyServe(t, &KeyBoundConfig{Attest: b.keyQuote("node")})
 	l := loopback(t)
@@ -168,7 +168,7 @@ func attackKeySame(t *testing.T, b *bed) []refusal {
 	return []refusal{found("client", err, ErrSameKey), found("server", <-refused, ErrTLS)}
 }
 
-// As on a channel, the precautions are broken first, and the check in VerifyConnection is what is left.
+// Like attackResumption, this enables session tickets, so that the check in VerifyConnection is the only defence.
 func attackKeyResumption(t *testing.T, b *bed) []refusal {
 	client := must(KeyBoundClientTLS(t.Context(), keyConfig(b, "app")))
 	client.ClientSessionCache, client.ServerName = tls.NewLRUClientSessionCache(4), "node"
@@ -240,7 +240,7 @@ func attackKeyForChannel(t *testing.T, b *bed) []refusal {
 		found("client, server with ALPN", errHTTP, ErrTLS), found("server with ALPN", <-refusedHTTP, ErrTLS)}
 }
 
-// The client's own check refuses such a server as well; a client without it gets no further.
+// Our key-bound client refuses a channel-bound server. A client that skips that check is refused by the server.
 func attackChannelFromKey(t *testing.T, b *bed) []refusal {
 	addr, server := serve(t, serverConfig(b, "node"))
 	_, err := keyDial(t, keyConfig(b, "app"), addr)
@@ -256,7 +256,7 @@ func attackChannelFromKey(t *testing.T, b *bed) []refusal {
 	return []refusal{found("client", err, ErrNoEvidence), found("server", (<-server).err, ErrALPN)}
 }
 
-// keyLeaf is a genuine key-bound identity, in the hands of the enclave that made it.
+// keyLeaf returns a genuine key-bound certificate with its private key.
 func keyLeaf(t *testing.T, b *bed) *leaf {
 	t.Helper()
 	return must(newKeyBound(t.Context(), keyConfig(b, "app"), RoleClient)).leaf
@@ -292,7 +292,7 @@ func attackChannelQuote(t *testing.T, b *bed) []refusal {
 	client.Key, client.Verify = must(NewKey()), capture(b, seen)
 	server.Key = must(NewKey())
 	if c, s := meet(t, client, server); c.err != nil || s.err != nil {
-		t.Fatalf("client %v, server %v", c.err, s.err)
+		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
 	own := must(newLeaf(server.Key, oeExtension(oereport.Append(nil, (<-seen).Quote))))
 	_, err := keyDial(t, &KeyBoundConfig{Verify: b.keyVerify}, hostServer(t, own.cert))
@@ -301,7 +301,7 @@ func attackChannelQuote(t *testing.T, b *bed) []refusal {
 
 func attackALPNOffered(t *testing.T, b *bed) []refusal {
 	careless := must(KeyBoundServerTLS(t.Context(), keyConfig(b, "node")))
-	careless.NextProtos = []string{alpn} // added by a caller who did not read on
+	careless.NextProtos = []string{alpn} // a caller's mistake, against the documentation
 	l := loopback(t)
 	done := make(chan error, 1)
 	go func() {
@@ -316,7 +316,8 @@ func attackALPNOffered(t *testing.T, b *bed) []refusal {
 	return []refusal{found("server", <-done, ErrALPN), found("client", err, ErrTLS)}
 }
 
-// One server, one set of handlers, both listeners.
+// attackHandler reaches a handler that requires a channel through a key-bound listener, as is possible when both listeners
+// share handlers.
 func attackHandler(t *testing.T, b *bed) []refusal {
 	l, err := NewKeyBoundListener(t.Context(), loopback(t), keyConfig(b, "node"))
 	if err != nil {
@@ -344,8 +345,8 @@ func attackHandler(t *testing.T, b *bed) []refusal {
 
 var errForbidden = errors.New("403 Forbidden")
 
-// What the key-bound mode does not stop, so that nobody believes it does: its evidence says that a genuine enclave made this
-// key at some time, and the same evidence serves every connection, in either role, with any peer.
+// This documents a limit of the key-bound mode: its evidence proves only that a genuine enclave once made the key. The
+// same evidence serves every connection, in either role, with any peer.
 func TestKeyBoundLimits(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -369,7 +370,7 @@ func TestKeyBoundLimits(t *testing.T) {
 	if made != 1 {
 		t.Errorf("%d quotes were made for one key", made)
 	}
-	// And it never passes for more than it is.
+	// An unrelated TLS connection has no key-bound peer.
 	var conn net.Conn = &tls.Conn{}
 	if _, ok := KeyBoundPeerOf(conn); ok {
 		t.Error("a foreign *tls.Conn has a peer")

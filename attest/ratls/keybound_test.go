@@ -24,7 +24,7 @@ import (
 	"github.com/claviger/claviger/attest/oereport"
 )
 
-// keyQuote is a genuine enclave that quotes what its own program asks for.
+// keyQuote returns the quote function of a genuine enclave on the named machine.
 func (b *bed) keyQuote(machine string) func(context.Context, [64]byte) ([]byte, error) {
 	return func(ctx context.Context, reportData [64]byte) ([]byte, error) {
 		ev, err := b.attester(machine)(ctx, reportData)
@@ -41,7 +41,7 @@ func keyConfig(b *bed, machine string) *KeyBoundConfig {
 	return &KeyBoundConfig{Attest: b.keyQuote(machine), Verify: b.keyVerify, HandshakeTimeout: 10 * time.Second}
 }
 
-// keyServe listens with cfg and passes on what it accepts and refuses.
+// keyServe starts a key-bound listener, and returns its address and channels of accepted connections and refusals.
 func keyServe(t *testing.T, cfg *KeyBoundConfig) (addr string, accepted <-chan net.Conn, refused <-chan error) {
 	t.Helper()
 	bad := make(chan error, 8)
@@ -65,7 +65,7 @@ func keyServe(t *testing.T, cfg *KeyBoundConfig) (addr string, accepted <-chan n
 	return l.Addr().String(), good, bad
 }
 
-// keyDial connects and reads what a refusal by the server leaves to be read.
+// keyDial connects with a key-bound dialer, and closes the connection when the test ends.
 func keyDial(t *testing.T, cfg *KeyBoundConfig, addr string) (net.Conn, error) {
 	t.Helper()
 	d, err := NewKeyBoundDialer(t.Context(), cfg)
@@ -107,7 +107,7 @@ func TestKeyBoundMutual(t *testing.T) {
 	}
 }
 
-// Who judges evidence is told whose it is, and which key came with it.
+// Verify receives the role and the key of the peer whose evidence it checks.
 func TestKeyBoundHello(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -166,7 +166,7 @@ func TestKeyBoundOneSided(t *testing.T) {
 	}
 }
 
-// An optional client may show nothing, or a key without evidence; evidence that it does show is judged.
+// With PeerOptional, a client may present nothing, or a key without evidence. Evidence that it does present must verify.
 func TestKeyBoundOptional(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -235,7 +235,7 @@ func TestKeyBoundConfigDenies(t *testing.T) {
 	}
 }
 
-// What a peer would refuse is not made: the operator hears of it at once, not from every peer.
+// A quote that peers would refuse fails when the configuration is built, so that the operator sees the error at once.
 func TestKeyBoundAttestFails(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -250,12 +250,12 @@ func TestKeyBoundAttestFails(t *testing.T) {
 	} {
 		_, err := KeyBoundServerTLS(t.Context(), &KeyBoundConfig{Attest: attester})
 		if !errors.Is(err, ErrAttest) || name == "error" && !errors.Is(err, inner) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrAttest with its cause", name, err)
 		}
 	}
 }
 
-// Refusals of the verifier reach the side that made them, and no proof is not a proof.
+// Dialling fails if Verify returns an error, returns no result, returns the result for another quote, or hangs.
 func TestKeyBoundVerifyRefuses(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -289,7 +289,7 @@ func TestKeyBoundVerifyRefuses(t *testing.T) {
 	}
 }
 
-// The dates in a certificate are the peer's own wish, and honoured.
+// The peer chooses its certificate's validity period, and we enforce it.
 func TestKeyBoundDates(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -297,12 +297,12 @@ func TestKeyBoundDates(t *testing.T) {
 	for _, year := range []int{2019, 2050} {
 		cfg := &KeyBoundConfig{Verify: b.keyVerify, Time: func() time.Time { return time.Date(year, 6, 1, 0, 0, 0, 0, time.UTC) }}
 		if _, err := keyDial(t, cfg, addr); !errors.Is(err, ErrLeaf) || !strings.Contains(err.Error(), "but the local time is") {
-			t.Errorf("%d: %v", year, err)
+			t.Errorf("dial in the year %d: got %v, want ErrLeaf that mentions the local time", year, err)
 		}
 	}
 }
 
-// The configurations alone, in the hands of crypto/tls and net/http.
+// The TLS configurations work directly with crypto/tls and net/http, without our listener and dialer.
 func TestKeyBoundTLSConfigs(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -352,8 +352,7 @@ func TestOEReportIsBounded(t *testing.T) {
 	}
 }
 
-// A peer that connects and says nothing is let go when the handshake's time is over, and Close ends everything: synctest
-// fails the test if a goroutine remains.
+// A peer that connects and sends nothing times out. Close stops all goroutines, or synctest would fail the test.
 func TestKeyBoundSilentPeer(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -367,7 +366,7 @@ func TestKeyBoundSilentPeer(t *testing.T) {
 		go io.Copy(io.Discard, inner.connect())
 		start := time.Now()
 		if err := <-refused; !errors.Is(err, ErrTimeout) || time.Since(start) != DefaultTLSTimeout {
-			t.Errorf("after %v: %v", time.Since(start), err)
+			t.Errorf("server, after %v: got %v, want ErrTimeout after %v", time.Since(start), err, DefaultTLSTimeout)
 		}
 		client := must(newKeyBound(context.Background(), keyConfig(b, "app"), RoleClient))
 		l.Close()
@@ -385,7 +384,7 @@ func TestKeyBoundSilentPeer(t *testing.T) {
 	})
 }
 
-// A verifier that panics over a peer's bytes costs that peer its connection.
+// A panic in Verify is recovered, and reported as the refusal of that connection.
 func TestKeyBoundVerifierPanics(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -400,7 +399,7 @@ func TestKeyBoundVerifierPanics(t *testing.T) {
 	}
 }
 
-// Keys and certificates of other kinds are refused for what they are, before their evidence is looked at.
+// Unsupported key types and certificate chains are refused before their evidence is checked.
 func TestKeyBoundForeignCertificates(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -410,14 +409,14 @@ func TestKeyBoundForeignCertificates(t *testing.T) {
 	chain.Certificate = append(chain.Certificate, chain.Certificate[0])
 	for name, cert := range map[string]tls.Certificate{"P-384": certificateFor(p384, p384.Public()), "chain": chain} {
 		if err := hostClient(t, addr, refused, cert); !errors.Is(err, ErrLeaf) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("client certificate, %s: got %v, want ErrLeaf", name, err)
 		}
 	}
 	if err := hostClient(t, addr, refused, tls.Certificate{}); !errors.Is(err, ErrTLS) {
 		t.Errorf("no certificate: %v", err)
 	}
 	if _, err := KeyBoundReportData(p384.Public(), FormatEGo); !errors.Is(err, ErrLeaf) {
-		t.Errorf("P-384: %v", err)
+		t.Errorf("report data for a P-384 key: got %v, want ErrLeaf", err)
 	}
 	if _, err := KeyBoundReportData(must(NewKey()).Public(), ""); !errors.Is(err, ErrConfig) {
 		t.Errorf("no format: %v", err)

@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// TestLeafIsThatOfX509: released peers get the bytes that package x509 makes, with a valid signature.
+// Our hand-encoded certificate has the same bytes as one from crypto/x509, and a valid signature, as older versions expect.
 func TestLeafIsThatOfX509(t *testing.T) {
 	critical := oeExtension([]byte{1})
 	critical.Critical = true
@@ -37,19 +37,19 @@ func TestLeafIsThatOfX509(t *testing.T) {
 	}
 }
 
-// TestKeyHashIsThatOfX509: server ids and membership statements keep their names for keys.
+// KeyHash is the hash of crypto/x509's encoding of the key, because server IDs and membership statements depend on it.
 func TestKeyHashIsThatOfX509(t *testing.T) {
 	for range 600 { // some coordinates begin with a zero byte
 		edwards, _, _ := ed25519.GenerateKey(nil)
 		for _, key := range []crypto.PublicKey{must(NewKey()).Public(), edwards} {
 			if got, err := KeyHash(key); err != nil || got != sha256.Sum256(must(x509.MarshalPKIXPublicKey(key))) {
-				t.Fatalf("%v: %x, %v", key, got, err)
+				t.Fatalf("KeyHash(%v) = %x, %v; want the SHA-256 of its PKIX encoding", key, got, err)
 			}
 		}
 	}
 }
 
-// TestKeyHashRejectsInvalidKeys: an attacker shows keys that are none, or that are weaker than the channel demands.
+// Malformed keys, and keys that are weaker than the channel requires, are refused.
 func TestKeyHashRejectsInvalidKeys(t *testing.T) {
 	for name, key := range map[string]crypto.PublicKey{
 		"a point beside the curve": &ecdsa.PublicKey{Curve: elliptic.P256(), X: big.NewInt(1), Y: big.NewInt(1)},
@@ -63,12 +63,12 @@ func TestKeyHashRejectsInvalidKeys(t *testing.T) {
 			t.Errorf("%s in a certificate: %v", name, err)
 		}
 		if hash, err := KeyHash(key); !errors.Is(err, ErrLeaf) || hash != [32]byte{} {
-			t.Errorf("%s: %x, %v", name, hash, err)
+			t.Errorf("KeyHash of %s = %x, %v; want zeros and ErrLeaf", name, hash, err)
 		}
 	}
 }
 
-// TestUnsignedClientLeafStillNeedsItsKey: anybody can write a client's leaf for a victim's key, since it has no signature. TLS still demands the key.
+// A client's certificate is unsigned, so anybody can create one for a victim's public key. TLS still requires the private key.
 func TestUnsignedClientLeafStillNeedsItsKey(t *testing.T) {
 	b, victim := newBed(t), must(NewKey())
 	for name, holder := range map[string]*ecdsa.PrivateKey{"the victim": victim, "an attacker": must(NewKey())} {
@@ -85,7 +85,7 @@ func TestUnsignedClientLeafStillNeedsItsKey(t *testing.T) {
 	}
 }
 
-// TestMismatchedKeyIsRefusedAtOnce: a key whose halves do not match is a fault of the Config. No peer is blamed for it.
+// A private key that does not match its public key gives ErrConfig, instead of an error that blames the peer.
 func TestMismatchedKeyIsRefusedAtOnce(t *testing.T) {
 	b, key := newBed(t), must(NewKey())
 	key.PublicKey = must(NewKey()).PublicKey

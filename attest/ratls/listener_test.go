@@ -56,8 +56,8 @@ func (p *pipes) connect() net.Conn {
 	return far
 }
 
-// Silent peers occupy every permit: the listener runs no handshake more, lets them go when their time is over, and then serves
-// an honest one that has waited. Close ends everything: synctest fails the test if a goroutine remains.
+// Silent peers occupy every handshake slot. The listener serves a waiting honest client as soon as they time out. Close
+// stops all goroutines, or synctest would fail the test.
 func TestListenerBoundsHandshakes(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -93,7 +93,7 @@ func TestListenerBoundsHandshakes(t *testing.T) {
 			t.Fatal(err)
 		}
 		if d := time.Since(start); d != DefaultTLSTimeout {
-			t.Errorf("permits were freed after %v", d)
+			t.Errorf("the client waited %v for a slot, want %v", d, DefaultTLSTimeout)
 		}
 		if _, err := io.ReadFull(client, make([]byte, 1)); err != nil {
 			t.Error(err)
@@ -106,7 +106,7 @@ func TestListenerBoundsHandshakes(t *testing.T) {
 	})
 }
 
-// Close with everything in flight: a blocked Accept, a handshake under way, a finished channel that nobody accepted.
+// Close ends a blocked Accept, a handshake in progress, and a finished channel that was never accepted.
 func TestListenerClose(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -149,7 +149,7 @@ type temporary struct{ error }
 
 func (temporary) Temporary() bool { return true }
 
-// A shortage of descriptors passes; a listener that fails for good says so in Accept.
+// The listener retries after temporary errors, such as a shortage of file descriptors. Accept returns a permanent error.
 func TestListenerAcceptErrors(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -161,13 +161,13 @@ func TestListenerAcceptErrors(t *testing.T) {
 		broken := errors.New("broken")
 		inner.errs <- broken
 		if _, err := l.Accept(); !errors.Is(err, broken) {
-			t.Errorf("got %v", err)
+			t.Errorf("Accept: got %v, want %v", err, broken)
 		}
 		l.Close()
 	})
 }
 
-// A panic while judging one peer's bytes costs that peer its connection and nobody else anything.
+// A panic in Verify ends only that peer's connection.
 func TestListenerSurvivesPanic(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -194,7 +194,7 @@ func TestListenerSurvivesPanic(t *testing.T) {
 	}
 }
 
-// HTTP over the channel: the handler sees who asks, connections are reused, and each of them attested.
+// An HTTP handler sees the verified peer. Connections are reused, and each new one is attested again.
 func TestHTTP(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -227,7 +227,7 @@ func TestHTTP(t *testing.T) {
 		body, err := io.ReadAll(res.Body)
 		res.Body.Close()
 		if err != nil || res.StatusCode != http.StatusOK || len(body) != 128 {
-			t.Fatalf("%s %q %v", res.Status, body, err)
+			t.Fatalf("response = %s %q, %v; want 200 with the report data in hexadecimal", res.Status, body, err)
 		}
 		answers = append(answers, string(body))
 	}
@@ -252,18 +252,19 @@ func TestContextWithoutChannel(t *testing.T) {
 	if _, ok := FromContext(ConnContext(context.Background(), near)); ok {
 		t.Error("a plain connection has a peer")
 	}
-	// A refused server must not look like a connection through the interface.
+	// A failed dial must return a nil net.Conn, not an interface that holds a nil pointer.
 	d := &Dialer{Config: clientConfig(newBed(t), "app"), Net: func(context.Context, string, string) (net.Conn, error) {
 		c, far := net.Pipe()
 		far.Close()
 		return c, nil
 	}}
 	if c, err := d.DialContext(t.Context(), "tcp", "nowhere"); c != nil || err == nil {
-		t.Errorf("got %v, %v", c, err)
+		t.Errorf("dial a closed pipe = %v, %v; want nil and an error", c, err)
 	}
 }
 
-// A room evicts within the server's accept loop. A peer that does not read must not hold up that loop.
+// The connection limiter (httpserver.Room) evicts connections in the server's accept loop. A peer that does not read must
+// not block it.
 func TestEvictionDoesNotWaitForThePeer(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -285,7 +286,7 @@ func TestEvictionDoesNotWaitForThePeer(t *testing.T) {
 			start := time.Now()
 			room.Enter(conn)
 			if waited := time.Since(start); waited > 0 {
-				t.Errorf("the newcomer waited %v", waited)
+				t.Errorf("admitting a connection took %v, want no delay", waited)
 			}
 		}
 	})

@@ -13,7 +13,7 @@ import (
 // cluster is the id that tests pin.
 var cluster = [32]byte{0xc1, 0xa7}
 
-// clientConfig and serverConfig attest both ways; tests break what they attack.
+// clientConfig and serverConfig set up mutual attestation. Tests change the fields that they attack.
 func clientConfig(b *bed, machine string) *Config {
 	return &Config{
 		Protocols: []string{"app/1"}, ClusterID: cluster, Epoch: 3,
@@ -27,7 +27,7 @@ func serverConfig(b *bed, machine string) *Config {
 	return c
 }
 
-// outcome is one side's end of a handshake.
+// outcome is the result of a handshake on one side.
 type outcome struct {
 	conn *Conn
 	err  error
@@ -70,7 +70,7 @@ func dial(t *testing.T, addr string) net.Conn {
 	return raw
 }
 
-// meetings runs a client against a server and returns both ends.
+// meet runs a client against a server and returns both outcomes.
 func meet(t *testing.T, client, server *Config) (c, s outcome) {
 	t.Helper()
 	addr, out := serve(t, server)
@@ -87,18 +87,18 @@ func meet(t *testing.T, client, server *Config) (c, s outcome) {
 	return c, s
 }
 
-// wantRefusal checks that this side found cause, and that the peer was told code.
+// wantRefusal checks that finder failed with cause, and that its peer received a refusal with code.
 func wantRefusal(t *testing.T, finder, told outcome, cause error, code Code) {
 	t.Helper()
 	if !errors.Is(finder.err, cause) {
-		t.Errorf("finder: got %v, want %v", finder.err, cause)
+		t.Errorf("refusing side: got %v, want %v", finder.err, cause)
 	}
 	r, ok := errors.AsType[*RefusedError](told.err)
 	if !ok {
-		t.Fatalf("told: got %v, want a refusal", told.err)
+		t.Fatalf("refused side: got %v, want a refusal", told.err)
 	}
 	if r.Code != code || r.Message == "" {
-		t.Errorf("told: got %q %q, want code %q and a message", r.Code, r.Message, code)
+		t.Errorf("refused side: got %q %q, want code %q and a message", r.Code, r.Message, code)
 	}
 }
 
@@ -107,7 +107,7 @@ func TestMutual(t *testing.T) {
 	b := newBed(t)
 	c, s := meet(t, clientConfig(b, "app"), serverConfig(b, "node"))
 	if c.err != nil || s.err != nil {
-		t.Fatalf("client %v, server %v", c.err, s.err)
+		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
 	cp, sp := c.conn.Peer(), s.conn.Peer()
 	if cp.Verified == nil || sp.Verified == nil {
@@ -123,7 +123,7 @@ func TestMutual(t *testing.T) {
 		t.Errorf("protocol and epoch: client sees %q %d, server %q %d", cp.Protocol, cp.Epoch, sp.Protocol, sp.Epoch)
 	}
 	if cp.Key == sp.Key || cp.Key == [32]byte{} {
-		t.Error("peer keys are not two keys")
+		t.Error("the two peer keys are equal, or the server's is zero")
 	}
 	echo(t, c.conn, s.conn)
 }
@@ -155,7 +155,7 @@ func TestOneSided(t *testing.T) {
 	client.Attest, server.PeerOptional = nil, true
 	c, s := meet(t, client, server)
 	if c.err != nil || s.err != nil {
-		t.Fatalf("client %v, server %v", c.err, s.err)
+		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
 	if c.conn.Peer().Verified == nil {
 		t.Error("client accepted a server without proof")
@@ -185,10 +185,10 @@ func TestKeyOnly(t *testing.T) {
 	client.Attest, client.Verify, client.PeerKey = nil, nil, &hash
 	c, s := meet(t, client, server)
 	if c.err != nil || s.err != nil {
-		t.Fatalf("client %v, server %v", c.err, s.err)
+		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
 	if c.conn.Peer().Key != hash || c.conn.Peer().Verified != nil {
-		t.Error("the client does not know its peer by key alone")
+		t.Error("the client's peer must have the pinned key and no verified evidence")
 	}
 }
 
@@ -317,7 +317,7 @@ func TestAttestFails(t *testing.T) {
 	c, s := meet(t, clientConfig(b, "app"), server)
 	wantRefusal(t, s, c, inner, CodeInternal)
 	if r, _ := errors.AsType[*RefusedError](c.err); r != nil && r.Message != "the peer could not complete the handshake; try again" {
-		t.Errorf("this side's own trouble was told to the peer: %q", r.Message)
+		t.Errorf("the peer received %q, want the generic message without internal details", r.Message)
 	}
 
 	server.Attest = func(context.Context, [64]byte) (Evidence, error) {
@@ -342,11 +342,11 @@ func TestLargestEvidencePasses(t *testing.T) {
 	}
 	c, s := meet(t, clientConfig(b, "app"), server)
 	if c.err != nil || s.err != nil || c.conn.Peer().Evidence.size() != size {
-		t.Fatalf("client %v, server %v", c.err, s.err)
+		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
 }
 
-// rawTLS is a client that speaks our TLS but not necessarily our frames: the attacker's own enclave-less program.
+// rawTLS returns an attacker's TLS client and its key hash. It has our TLS settings, but the test writes its frames.
 func rawTLS(t *testing.T, addr string, change func(*tls.Config)) (*tls.Conn, [32]byte) {
 	t.Helper()
 	l, err := newLeaf(nil)

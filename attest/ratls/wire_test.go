@@ -230,7 +230,7 @@ func TestHostileClientEvidence(t *testing.T) {
 	}
 }
 
-// Evidence that nobody asked for has no reader: it must not end up in a Peer unverified.
+// Evidence that was not requested is refused. Nothing would verify it, so it must not end up in a Peer.
 func TestUnaskedEvidence(t *testing.T) {
 	t.Parallel()
 	server := serverConfig(newBed(t), "node")
@@ -247,7 +247,7 @@ func TestUnaskedEvidence(t *testing.T) {
 	wantRefusal(t, <-out, outcome{err: err}, ErrFrame, CodeFrame)
 }
 
-// A server's words reach logs and terminals: they are bounded and printable, and its code is a word.
+// A peer's refusal reaches logs and terminals, so its message is shortened and made printable, and an invalid code is replaced.
 func TestRefusalIsSanitized(t *testing.T) {
 	t.Parallel()
 	var wire bytes.Buffer
@@ -258,7 +258,7 @@ func TestRefusalIsSanitized(t *testing.T) {
 	err := readFrame(&wire, kindAccept, &acceptFrame{})
 	r, ok := errors.AsType[*RefusedError](err)
 	if !ok || r.Code != CodeInternal || len(r.Message) != maxMessage || strings.ContainsAny(r.Message, "\x1b\a\n") {
-		t.Fatalf("got %#v", err)
+		t.Fatalf("got %#v, want a refusal with CodeInternal and a shortened, printable message", err)
 	}
 	if got := sanitizeText(strings.Repeat("é", 10), 5); got != "éé" {
 		t.Errorf("a bounded message is cut inside a character: %q", got)
@@ -291,7 +291,7 @@ func TestReportDataKnownAnswer(t *testing.T) {
 	}
 }
 
-// A peer that connects and says nothing is let go when the handshake's time is over, in every phase.
+// Both client and server time out if the peer sends nothing.
 func TestSilentPeer(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
@@ -302,7 +302,7 @@ func TestSilentPeer(t *testing.T) {
 			cfg := clientConfig(b, "app")
 			cfg.HandshakeTimeout = 3 * time.Second
 			want := 3 * time.Second
-			if role == RoleServer { // to connect costs a client nothing
+			if role == RoleServer { // servers wait less, because opening connections is cheap for an attacker
 				want = DefaultTLSTimeout
 			}
 			start := time.Now()
@@ -311,14 +311,14 @@ func TestSilentPeer(t *testing.T) {
 				t.Errorf("%s: got %v, want ErrTimeout", role, err)
 			}
 			if d := time.Since(start); d != want {
-				t.Errorf("%s: gave up after %v", role, d)
+				t.Errorf("%s: gave up after %v, want %v", role, d, want)
 			}
 			far.Close()
 		})
 	}
 }
 
-// Silence after TLS: the peer has shown a key and holds its evidence back.
+// A peer that completes TLS but withholds its evidence hits the handshake timeout.
 func TestSilentAfterTLS(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)

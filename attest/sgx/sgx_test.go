@@ -182,7 +182,7 @@ func FuzzParseQuote(f *testing.F) {
 		q, err := sgx.ParseQuote(raw)
 		if err != nil {
 			if q != nil {
-				t.Fatal("a quote beside an error")
+				t.Fatal("got a quote together with an error")
 			}
 			return
 		}
@@ -198,7 +198,7 @@ func TestTruncationIsNamed(t *testing.T) {
 	const signed = sgx.HeaderSize + sgx.ReportSize
 	for size, says := range map[int]string{signed - 1: "are left", signed: "no signature data"} {
 		if _, err := sgx.ParseQuote(sample().Append(nil)[:size]); !errors.Is(err, sgx.ErrShort) || !strings.Contains(err.Error(), says) {
-			t.Errorf("%d bytes: %v", size, err)
+			t.Errorf("%d bytes: got %v, want ErrShort with %q", size, err, says)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// A recovery that is published and not in force is in the early answers only.
+// A TCB recovery that is announced but not yet in force appears only in early collateral.
 func TestAnnounce(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
@@ -35,7 +35,7 @@ func TestAnnounce(t *testing.T) {
 	} {
 		set, err := c.serve(attest.TDX, [6]byte{1}, PlatformCA, c.at)
 		if err != nil || bytes.Contains(set.TCBInfo, next) != c.want || bytes.Contains(set.QEIdentity, next) != c.want {
-			t.Errorf("%s: %v", c.name, err)
+			t.Errorf("%s: error = %v, want none, and evaluation number 18 in both documents: %t", c.name, err, c.want)
 		}
 	}
 	if err := p.Announce(inForce, now); !errors.Is(err, ErrConfig) {

@@ -99,8 +99,7 @@ func TestDeterministic(t *testing.T) {
 	}
 }
 
-// The seed mints evidence: no formatting of the PKI may show it. And collateral once served must not change under a
-// caller's hands.
+// The seed can forge evidence, so no formatting of the PKI may reveal it. Callers get copies of collateral, and its cache is bounded.
 func TestNoSeedAndNoAliasing(t *testing.T) {
 	p, err := New(Config{Seed: [32]byte(bytes.Repeat([]byte{0xab}, 32)), Now: now})
 	if err != nil {
@@ -191,7 +190,7 @@ func TestConfigRefused(t *testing.T) {
 	}
 }
 
-// The chains hold under the standard library's own rules, which are not ours.
+// The simulated chains have Intel's structure, and pass the independent checks of crypto/x509.
 func TestChains(t *testing.T) {
 	p := newPKI(t)
 	for ca, name := range map[CA]string{PlatformCA: platformName, ProcessorCA: processorName} {
@@ -259,7 +258,7 @@ func TestRevocationLists(t *testing.T) {
 		if e := c.new.RevokedCertificateEntries; len(e) != 1 || e[0].SerialNumber.Cmp(c.serial) != 0 || e[0].ReasonCode != 1 {
 			t.Errorf("%s: entries %v", name, e)
 		}
-		// As Intel's: the number says nothing, the date does.
+		// As in Intel's CRLs, the number stays the same and only the date advances.
 		if c.new.Number.Cmp(c.old.Number) != 0 || !c.new.ThisUpdate.After(c.old.ThisUpdate) {
 			t.Errorf("%s: number %v after %v, of %v after %v", name, c.new.Number, c.old.Number, c.new.ThisUpdate, c.old.ThisUpdate)
 		}
@@ -270,7 +269,7 @@ func TestRevocationLists(t *testing.T) {
 	}
 }
 
-// Answers are remembered; a script that reaches behind one that was already served must still show.
+// Collateral is cached, but a revocation dated before collateral that was already served must still appear in it.
 func TestScriptOutOfOrder(t *testing.T) {
 	p := newPKI(t)
 	late, early := newPlatform(t, p, PlatformConfig{Name: "late"}), newPlatform(t, p, PlatformConfig{Name: "early"})
@@ -318,10 +317,10 @@ func TestExtension(t *testing.T) {
 	}
 	ppid, fmspc := m.PPID(), m.FMSPC()
 	if !list[0].ID.Equal(sgxOID(1)) || !bytes.Equal(list[0].Value.Bytes, ppid[:]) {
-		t.Error("PPID")
+		t.Errorf("first entry = %+v, want PPID %x", list[0], ppid)
 	}
 	if !list[3].ID.Equal(sgxOID(4)) || !bytes.Equal(list[3].Value.Bytes, fmspc[:]) {
-		t.Error("FMSPC")
+		t.Errorf("fourth entry = %+v, want FMSPC %x", list[3], fmspc)
 	}
 	var tcb []struct {
 		ID    asn1.ObjectIdentifier
@@ -332,7 +331,7 @@ func TestExtension(t *testing.T) {
 	}
 	comps := m.versions.sgxComponents()
 	if !bytes.Equal(tcb[17].Value.Bytes, comps[:]) || tcb[17].Value.Tag != asn1.TagOctetString {
-		t.Error("CPUSVN")
+		t.Errorf("CPUSVN = %+v, want the octet string %x", tcb[17].Value, comps)
 	}
 	for i := range 16 {
 		if b := tcb[i].Value.Bytes; b[len(b)-1] != comps[i] || tcb[i].Value.Tag != asn1.TagInteger {
@@ -392,7 +391,7 @@ func TestQuoteSignatures(t *testing.T) {
 		}
 	}
 	if s.Report.ISVProdID != 7 || s.Report.CPUSVN != m.versions.sgxComponents() || d.Body.MRTD[0] != 9 || d.Body.TEETCBSVN[1] != 1 {
-		t.Error("report fields")
+		t.Errorf("the quotes lack the requested fields or the platform's SVNs: SGX %+v, TDX %+v", s.Report, d.Body)
 	}
 	if s.Auth.AttestationKey == d.Auth.AttestationKey {
 		t.Error("the two quoting enclaves share a key")
@@ -412,7 +411,7 @@ func TestEnvelopes(t *testing.T) {
 		for name, raw := range map[string][]byte{"tcbInfo": c.TCBInfo, "enclaveIdentity": c.QEIdentity} {
 			var e map[string]json.RawMessage
 			if err := json.Unmarshal(raw, &e); err != nil || len(e) != 2 {
-				t.Fatalf("%s: %v", name, err)
+				t.Fatalf("the %s envelope has %d members (error: %v), want 2", name, len(e), err)
 			}
 			signature, err := hex.DecodeString(strings.Trim(string(e["signature"]), `"`))
 			if err != nil || len(signature) != 64 || !verify(t, key[:], e[name], signature) {
@@ -472,7 +471,7 @@ func TestJSONKeysMatchIntelsCollateral(t *testing.T) {
 	}
 }
 
-// TestConfigurationIsShown: where configuration is needed, the PCK certificate says why: SMT, its last entry, is on.
+// The PCK certificate of a ConfigurationNeeded platform shows the reason: SMT, the last configuration entry, is enabled.
 func TestConfigurationIsShown(t *testing.T) {
 	p := newPKI(t)
 	for status, last := range map[attest.Status]byte{attest.StatusUpToDate: 0, attest.StatusConfigurationNeeded: 0xff} {
@@ -481,7 +480,7 @@ func TestConfigurationIsShown(t *testing.T) {
 			t.Fatal(err)
 		}
 		if c := chain.Extensions().Configuration; c[len(c)-1] != last {
-			t.Errorf("%s: %x", status, c)
+			t.Errorf("%s: configuration = %x, want the last byte %02x", status, c, last)
 		}
 	}
 }

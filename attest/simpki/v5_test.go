@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/attest/tdx"
 )
 
-// TestVersion5 checks that each version 5 quote is what it says, and that the relaunch script shows where it should.
+// Each version 5 quote has the requested body type. TDX 1.5 bodies report the module's SVN both at launch and now.
 func TestVersion5(t *testing.T) {
 	p := newPKI(t)
 	m := newPlatform(t, p, PlatformConfig{Name: "v5", Module: attest.StatusOutOfDate, ModuleNow: attest.StatusUpToDate, ModuleMajor: 3})
@@ -43,7 +43,7 @@ func TestVersion5(t *testing.T) {
 			t.Errorf("body type %d: %+v, from %+v", want, q.Body15, b15)
 		}
 	}
-	// An extended body is one of TDX 1.5: without that it is not made.
+	// The extended body needs a TDX 1.5 body. Without one, the quote has a TDX 1.0 body.
 	if raw, err = m.QuoteTDX5(tdx.Body{}, nil, extended); err != nil {
 		t.Fatal(err)
 	}
@@ -71,7 +71,7 @@ func TestIssuerChain(t *testing.T) {
 func TestPlatformNameAndInvalidModuleStatus(t *testing.T) {
 	m := newPlatform(t, newPKI(t), PlatformConfig{Name: "v5"})
 	if m.String() != `simulated platform "v5" (FMSPC 518060000000)` || m.Name() != "v5" {
-		t.Error(m.String())
+		t.Errorf("String() = %q, Name() = %q; want platform v5 with the default FMSPC", m.String(), m.Name())
 	}
 	if _, err := newPKI(t).Platform(PlatformConfig{Name: "x", ModuleNow: attest.StatusSWHardeningNeeded}); !errors.Is(err, ErrConfig) {
 		t.Errorf("impossible status of the module in force: %v", err)

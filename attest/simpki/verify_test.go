@@ -74,7 +74,7 @@ func quote(t *testing.T, m *simpki.Platform, tee attest.TEE, debug byte) *attest
 	return q
 }
 
-// claims verifies a fresh quote of m with the collateral of at and of m's CA, at the time now.
+// verify checks a fresh quote of m at the time now, with the collateral that ca had at the time at.
 func (b bench) verify(t *testing.T, m *simpki.Platform, tee attest.TEE, ca simpki.CA, at, now time.Time) (attest.Claims, error) {
 	t.Helper()
 	c, err := b.CollateralFor(tee, m.FMSPC(), ca, at)
@@ -90,7 +90,7 @@ func (b bench) verify(t *testing.T, m *simpki.Platform, tee attest.TEE, ca simpk
 
 var tees = []attest.TEE{attest.SGX, attest.TDX}
 
-// Every scripted state evaluates on the production path to what was asked for.
+// The production verifier gives each simulated platform the status that it was configured with.
 func TestEveryStatus(t *testing.T) {
 	b := newBench(t, 1)
 	ran := 0
@@ -160,7 +160,7 @@ func TestClaims(t *testing.T) {
 			t.Fatal(err)
 		}
 		if c.TEE != tee || c.Debug || c.ReportData != [64]byte{7} || !c.Root.Simulated || c.Root.ID() != b.PKI.Root().ID() {
-			t.Errorf("%s: %+v", tee, c)
+			t.Errorf("%s: claims = %+v, want those of the quote", tee, c)
 		}
 		if c.Platform.PPID != m.PPID() || c.Platform.FMSPC != m.FMSPC() || c.Platform.CA != string(simpki.PlatformCA) {
 			t.Errorf("%s: platform %+v", tee, c.Platform)
@@ -202,9 +202,9 @@ func TestRevocations(t *testing.T) {
 		if _, err := b.verify(t, other, tee, simpki.PlatformCA, now, now); err != nil {
 			t.Errorf("another machine: %v", err)
 		}
-		// The host keeps the list of the day before: the quote passes with it, which is why lists must never go back.
+		// The quote still verifies with the previous day's CRL. That is why callers need rollback protection.
 		if _, err := b.verify(t, m, tee, simpki.PlatformCA, now.Add(-day), now); err != nil {
-			t.Errorf("the script reaches into the past: %v", err)
+			t.Errorf("verify with the CRL from before the revocation: %v", err)
 		}
 		b.RevokeTCBSigning(now.Add(day))
 		_, err = b.verify(t, other, tee, simpki.PlatformCA, now.Add(day), now.Add(day))
@@ -253,7 +253,7 @@ func TestExpiredAndForeign(t *testing.T) {
 	}
 }
 
-// A TCB recovery leaves a machine behind until it installs the update.
+// After a TCB recovery, a machine is OutOfDate until it installs the update.
 func TestRecovery(t *testing.T) {
 	b := newBench(t, 1)
 	m := b.machine(t, simpki.PlatformConfig{})
@@ -370,7 +370,7 @@ func TestIndependentVerifier(t *testing.T) {
 			CheckRevocations: true, GetCollateral: true, Getter: s, Now: now, TrustedRoots: pool,
 		})
 		if c.ok != (err == nil) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: go-tdx-guest returned %v, want success: %t", name, err, c.ok)
 		}
 		if len(s.asked) < 4 {
 			t.Errorf("%s: only %v was fetched", name, s.asked)

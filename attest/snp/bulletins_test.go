@@ -8,7 +8,8 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 )
 
-// Each demand of a bulletin is missed by the smallest step, before and on the day from which it counts.
+// A report that misses a requirement of an AMD bulletin by the smallest step lacks that bulletin, from the day on which it
+// is enforced.
 func TestLacks(t *testing.T) {
 	t.Parallel()
 	march, november := time.Date(2027, 3, 1, 0, 0, 0, 0, time.UTC), time.Date(2027, 11, 10, 0, 0, 0, 0, time.UTC)
@@ -52,7 +53,7 @@ func TestLacks(t *testing.T) {
 	}
 }
 
-// Genoa's three processors share models and steppings in pairs. Only both together choose the microcode.
+// Genoa processors can share a model or a stepping, so the minimum microcode depends on both.
 func TestMicrocodeNeedsModelAndStepping(t *testing.T) {
 	t.Parallel()
 	for cpu, want := range map[snp.CPU]uint8{

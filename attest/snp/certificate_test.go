@@ -94,7 +94,7 @@ func TestTableBoundaries(t *testing.T) {
 		"a provider's certificate":      {table(vlekID, "provider"), ""},
 	} {
 		if leaf, issuer := snp.ParseTable(c.table, snp.VCEK); string(leaf) != c.leaf || issuer != nil {
-			t.Errorf("%s: %.20q, %.20q", name, leaf, issuer)
+			t.Errorf("%s: leaf = %.20q, issuer = %.20q; want %.20q and none", name, leaf, issuer, c.leaf)
 		}
 	}
 	if leaf, _ := snp.ParseTable(whole, snp.VLEK); leaf != nil {

@@ -30,7 +30,7 @@ func TestDescribeFlags(t *testing.T) {
 	}
 }
 
-// The report's own processor comes before the given product. Fields of later versions are left out.
+// Describe prefers the product from the report's CPUID to the given one, and omits fields that the report's version lacks.
 func TestDescribeVersions(t *testing.T) {
 	t.Parallel()
 	turin := report(5)
@@ -39,7 +39,7 @@ func TestDescribeVersions(t *testing.T) {
 		m, later := snp.Describe(r, snp.Genoa), r == turin
 		_, fmc := m["reported_tcb"].(map[string]any)["fmc"]
 		if m["product"] != want || fmc != later || (m["cpuid"] != nil) != later || (m["current_mit_vector"] == "0000000000000003") != later {
-			t.Errorf("%s: %v", want, m)
+			t.Errorf("want product %s, with FMC, CPUID and mitigations only for Turin; Describe = %v", want, m)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 )
 
-// report has a value in every field that its version knows.
+// report returns a report with a value in every field that its version defines.
 func report(version uint32) *snp.Report {
 	r := &snp.Report{
 		Version: version, GuestSVN: 3, Policy: 1<<17 | snp.PolicySMT | 0x0137, VMPL: 1, PlatformInfo: snp.PlatformSMT | snp.PlatformECC,
@@ -46,7 +46,7 @@ func TestReportRoundTrip(t *testing.T) {
 	}
 }
 
-// What a report may not say is refused with its reason: else a field that this version does not know would be signed and not read.
+// Malformed reports and reserved bits are refused. Otherwise a signed field that we do not know would be silently ignored.
 func TestReportRefusals(t *testing.T) {
 	t.Parallel()
 	good := report(2).Append(nil)
@@ -88,7 +88,7 @@ func FuzzParseReport(f *testing.F) {
 	})
 }
 
-// table is how a host gives certificates to its guests.
+// table encodes the certificate table that a host gives to its guests, from pairs of GUID and certificate.
 func table(entries ...string) []byte {
 	at := 24 * (len(entries)/2 + 1)
 	var head, body []byte
@@ -112,7 +112,7 @@ func TestParseTable(t *testing.T) {
 	both := table(vlekID, "provider", askID, "issuer", vcekID, "chip")
 	for key, want := range map[snp.SigningKey]string{snp.VCEK: "chip", snp.VLEK: "provider"} {
 		if leaf, issuer := snp.ParseTable(both, key); string(leaf) != want || string(issuer) != "issuer" {
-			t.Errorf("%s: %q, %q", key, leaf, issuer)
+			t.Errorf("%s: ParseTable = %q, %q; want %q and the issuer", key, leaf, issuer, want)
 		}
 	}
 	far := table(vcekID, "chip")
@@ -138,12 +138,12 @@ func TestTCB(t *testing.T) {
 	t.Parallel()
 	c := snp.Components{FMC: 1, BootLoader: 2, TEE: 3, SNP: 4, Microcode: 5}
 	if got := c.TCB(snp.Turin).Components(snp.Turin); got != c {
-		t.Errorf("Turin: %+v", got)
+		t.Errorf("Turin: round trip = %+v, want %+v", got, c)
 	}
 	c.FMC = 0
 	for _, p := range []snp.Product{snp.Milan, snp.Genoa} {
 		if got := c.TCB(p).Components(p); got != c {
-			t.Errorf("%s: %+v", p, got)
+			t.Errorf("%s: round trip = %+v, want %+v", p, got, c)
 		}
 	}
 	least := c
@@ -152,7 +152,7 @@ func TestTCB(t *testing.T) {
 	}
 	least.SNP++ // a higher version elsewhere does not make up for it
 	if c.Microcode = 0xFF; c.Below(least) != "snp 4, minimum is 5" {
-		t.Errorf("%q", c.Below(least))
+		t.Errorf("Below = %q, want it to name SNP version 4 and the minimum 5", c.Below(least))
 	}
 	for _, cpu := range []struct {
 		snp.CPU
@@ -160,12 +160,12 @@ func TestTCB(t *testing.T) {
 	}{{snp.CPU{Family: 0x19, Model: 0x0F}, snp.Milan}, {snp.CPU{Family: 0x19, Model: 0x10}, snp.Genoa}, {snp.CPU{Family: 0x19, Model: 0xAF}, snp.Genoa},
 		{snp.CPU{Family: 0x1A, Model: 0x1F}, snp.Turin}, {snp.CPU{Family: 0x19, Model: 0x20}, ""}, {snp.CPU{Family: 0x1A, Model: 0x20}, ""}, {snp.CPU{Family: 0x17}, ""}} {
 		if p, err := cpu.Product(); p != cpu.want || (err == nil) != (cpu.want != "") {
-			t.Errorf("%+v: %s, %v", cpu.CPU, p, err)
+			t.Errorf("product of %+v = %q, %v; want %q, or an error if that is empty", cpu.CPU, p, err, cpu.want)
 		}
 	}
 }
 
-// A stepping with demands of its own has these; another one has what all of its product share.
+// A known stepping has its own minimum microcode. Any other gets the lowest minimum of its product.
 func TestMinimums(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -181,7 +181,7 @@ func TestMinimums(t *testing.T) {
 		{snp.Genoa, &snp.CPU{Family: 0x19, Model: 0x11, Stepping: 1}, 0x56},
 	} {
 		if got := snp.MinimumOf(c.p, c.cpu); got.Microcode != c.microcode || got.SNP == 0 {
-			t.Errorf("%s %+v: %+v", c.p, c.cpu, got)
+			t.Errorf("MinimumOf(%s, %+v) = %+v, want microcode %#x and an SNP version", c.p, c.cpu, got, c.microcode)
 		}
 	}
 }

@@ -67,7 +67,7 @@ func (a *amd) sign(t testing.TB, c, parent *x509.Certificate, public, private an
 	return der
 }
 
-// list is the root's revocation list.
+// list returns a CRL that the root signs under the given issuer name.
 func (a *amd) list(t testing.TB, name string, revoked ...int64) []byte {
 	t.Helper()
 	l := &x509.RevocationList{Number: big.NewInt(3), ThisUpdate: birth, NextUpdate: birth.AddDate(0, 1, 0)}
@@ -81,7 +81,7 @@ func (a *amd) list(t testing.TB, name string, revoked ...int64) []byte {
 	return der
 }
 
-// chip is what the certificate of a signing key says, and its key.
+// chip describes a VCEK or VLEK certificate, and holds its private key.
 type chip struct {
 	product  string
 	version  int
@@ -89,7 +89,7 @@ type chip struct {
 	provider string // of a VLEK
 	tcb      snp.Components
 	key      *ecdsa.PrivateKey
-	without  int // the extension of a security version that is left out
+	without  int // last OID arc of a security version extension to omit
 	more     []pkix.Extension
 }
 
@@ -142,7 +142,7 @@ func (c *chip) signed(t testing.TB, r *snp.Report) *snp.Report {
 	return r
 }
 
-// Each certificate below is signed as AMD signs, and each report by the key that it names: only what they say is wrong.
+// All certificates and reports here have valid signatures, so each refusal is due to their content, the time or the CRL.
 func TestVerify(t *testing.T) {
 	t.Parallel()
 	a := newAMD(t)
@@ -151,8 +151,8 @@ func TestVerify(t *testing.T) {
 	for name, c := range map[string]struct {
 		change  func(*chip)
 		issuer  func(*x509.Certificate) // another intermediate
-		subject string                  // of the intermediate; SEV-Milan
-		root    string                  // ARK-Milan
+		subject string                  // of the intermediate; the default is SEV-Milan
+		root    string                  // the default is ARK-Milan
 		report  func(*snp.Report)
 		late    time.Duration
 		grace   time.Duration
@@ -214,7 +214,7 @@ func TestVerify(t *testing.T) {
 			continue
 		}
 		if proof.Product != snp.Milan || proof.TCB != say.tcb || proof.Provider != say.provider || proof.CRLIssued.IsZero() != (c.crl == nil) {
-			t.Errorf("%s: %+v", name, proof)
+			t.Errorf("%s: proof = %+v, want Milan, the certificate's TCB and provider, and a CRL date only with a CRL", name, proof)
 		}
 		r.Measurement[0]++ // the same chip, the same signature, another guest
 		if _, err := a.verifier.Verify(r, e, birth.Add(c.late), c.grace); !errors.Is(err, snp.ErrSignature) {
@@ -230,7 +230,7 @@ func TestNewVerifierWantsKeys(t *testing.T) {
 	t.Parallel()
 	for name, roots := range map[string]snp.Roots{"none": {}, "another kind": {snp.Milan: "key"}} {
 		if v, err := snp.NewVerifier(roots, snp.Caches{}); !errors.Is(err, snp.ErrConfig) || v != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("NewVerifier with roots %q: got %v, want ErrConfig and no verifier", name, err)
 		}
 	}
 }
@@ -298,14 +298,14 @@ func TestSignatureOfAReport(t *testing.T) {
 	e := snp.Endorsement{Leaf: a.certify(t, say), Issuer: a.issuer(t, "SEV-Milan", "ARK-Milan", nil)}
 	good := say.signed(t, &snp.Report{Version: 2})
 	if !good.SignedBy(e.Leaf) || good.SignedBy(e.Issuer) || good.SignedBy(nil) {
-		t.Error("the report is not signed by its chip alone")
+		t.Error("SignedBy must accept only the chip's certificate")
 	}
 	changed := *good
 	changed.VMPL++
 	for r, masked := range map[*snp.Report]bool{&changed: false, {Version: 2}: true} {
 		_, err := a.verifier.Verify(r, e, birth, 0)
 		if !errors.Is(err, snp.ErrSignature) || strings.Contains(err.Error(), "masks") != masked || r.SignedBy(e.Leaf) {
-			t.Errorf("masked is %t: %v", masked, err)
+			t.Errorf("invalid signature (masked: %t): got %v, want ErrSignature that mentions masking only then, and SignedBy false", masked, err)
 		}
 	}
 }

@@ -96,7 +96,7 @@ func TestVerifyInfo(t *testing.T) {
 	}
 	if info.ID != SGX || info.Version != 3 || info.EvaluationNumber != 17 || info.FMSPC != [6]byte{0x50, 0x80, 0x6f} || len(info.Levels) != 2 ||
 		info.Levels[0].Status != UpToDate || info.Levels[1].Advisories[0] != "INTEL-SA-00001" || info.Levels[1].SGX != [16]byte{4, 4} {
-		t.Fatalf("%+v", info)
+		t.Fatalf("TCB info = %+v, want the values of sgxBody", info)
 	}
 	if info, err = VerifyInfo(seal(t, "tcbInfo", v2Body), &signer.PublicKey); err != nil {
 		t.Fatal(err)
@@ -115,11 +115,11 @@ func TestVerifyInfo(t *testing.T) {
 		t.Fatal(err)
 	}
 	if id.ID != QE || id.ISVProdID != 1 || id.Attributes[0] != 0x11 || len(id.Levels) != 2 || id.MRSigner[31] != 0xcd {
-		t.Fatalf("%+v", id)
+		t.Fatalf("identity = %+v, want the values of qeBody", id)
 	}
 }
 
-// TestSignatureCoversRawBytes: any other bytes of the same meaning are not what was signed.
+// The signature covers the exact bytes, so even an equivalent JSON encoding is refused.
 func TestSignatureCoversRawBytes(t *testing.T) {
 	t.Parallel()
 	good := string(seal(t, "tcbInfo", sgxBody))
@@ -138,7 +138,7 @@ func TestSignatureCoversRawBytes(t *testing.T) {
 			t.Errorf("%s: nothing changed", name)
 		}
 		if info, err := VerifyInfo([]byte(changed), &signer.PublicKey); !errors.Is(err, ErrSignature) || info != nil {
-			t.Errorf("%s: got %v", name, err)
+			t.Errorf("changed %s: got %v, want ErrSignature and no result", name, err)
 		}
 	}
 	// White space around the signed object is outside the signature and harmless.
@@ -151,7 +151,7 @@ func TestSignatureCoversRawBytes(t *testing.T) {
 	}
 	for name, key := range map[string]*ecdsa.PublicKey{"another key": &other.PublicKey, "no key": nil} {
 		if info, err := VerifyInfo([]byte(good), key); !errors.Is(err, ErrSignature) || info != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("VerifyInfo with %s: got %v, want ErrSignature and no result", name, err)
 		}
 	}
 }
@@ -266,7 +266,7 @@ func TestEnvelopeFaults(t *testing.T) {
 		"comma at the end":    `{"a":1,}`,
 	} {
 		if info, err := VerifyInfo([]byte(raw), &signer.PublicKey); !errors.Is(err, ErrFormat) || info != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("envelope, %s: got %v, want ErrFormat and no result", name, err)
 		}
 	}
 	for n := range good {
@@ -284,7 +284,7 @@ func manyKeys(n int) string {
 	return strings.Join(keys, ",")
 }
 
-// TestUnknownSignedKeysAreIgnored: Intel may add keys; they are signed, known readers ignore them.
+// Intel may add keys to a document. Unknown keys inside the signed object are ignored.
 func TestUnknownSignedKeysAreIgnored(t *testing.T) {
 	t.Parallel()
 	body := strings.Replace(sgxBody, `"tcbType":0`, `"tcbType":0,"note":{"a":[true,false,null,-1.5e3,"\u00e9\n"]}`, 1)
@@ -336,7 +336,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// FuzzDocuments reads bodies as if they had been signed: no panic, and nothing beside an error.
+// FuzzDocuments parses bodies as if they were signed. Parsing must not panic, and returns either a value or an error.
 func FuzzDocuments(f *testing.F) {
 	for _, seed := range []string{sgxBody, tdxBody, qeBody, v2Body} {
 		f.Add([]byte(seed))
@@ -348,11 +348,11 @@ func FuzzDocuments(f *testing.F) {
 		}
 		identity, identityErr := parseIdentity(v)
 		if (identity == nil) != (identityErr != nil) {
-			t.Fatal("an identity beside an error")
+			t.Fatal("want either an identity or an error, got both or neither")
 		}
 		info, err := parseInfo(v)
 		if (info == nil) != (err != nil) {
-			t.Fatal("TCB info beside an error")
+			t.Fatal("want either TCB info or an error, got both or neither")
 		}
 		if err == nil {
 			if len(info.Levels) == 0 || (info.ID == TDX) != (info.Module != nil) {
@@ -365,7 +365,7 @@ func FuzzDocuments(f *testing.F) {
 	})
 }
 
-// TestMoreSignedFaults: members of the wrong type that are signed all the same.
+// Missing or malformed members are refused even with a valid signature.
 func TestMoreSignedFaults(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string][2]string{
@@ -387,7 +387,7 @@ func TestMoreSignedFaults(t *testing.T) {
 			continue
 		}
 		if info, err := VerifyInfo(seal(t, "tcbInfo", body), &signer.PublicKey); !errors.Is(err, ErrFormat) || info != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrFormat and no result", name, err)
 		}
 	}
 }

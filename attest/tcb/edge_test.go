@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// TestBounds: what is exactly as large as a limit is read.
+// Input of exactly a limit is accepted, and anything beyond it is refused.
 func TestBounds(t *testing.T) {
 	t.Parallel()
 	nested := func(depth int) string { return strings.Repeat("[", depth) + strings.Repeat("]", depth) }
@@ -28,7 +28,7 @@ func TestBounds(t *testing.T) {
 		"a sign in front":   {`[+1]`, false},
 	} {
 		if _, err := new(decoder).decode([]byte(tc.text)); (err == nil) != tc.ok || err != nil && !errors.Is(err, ErrFormat) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("decode, %s: error = %v, want success: %t", name, err, tc.ok)
 		}
 	}
 	good := seal(t, "tcbInfo", sgxBody)
@@ -47,7 +47,7 @@ func TestBounds(t *testing.T) {
 	}
 }
 
-// TestIntegers: numbers of a document go up to their limit.
+// asUint accepts only plain integers from zero to its limit.
 func TestIntegers(t *testing.T) {
 	t.Parallel()
 	for text, ok := range map[string]bool{"0": true, "255": true, "256": false, "-1": false, "1.0": false, "18446744073709551616": false} {
@@ -57,7 +57,7 @@ func TestIntegers(t *testing.T) {
 	}
 }
 
-// TestErrorsNameThePlace: an error leads to the value in the document.
+// An error gives the JSON path of the invalid value.
 func TestErrorsNameThePlace(t *testing.T) {
 	t.Parallel()
 	for old, tc := range map[string]struct{ with, says string }{
@@ -68,7 +68,7 @@ func TestErrorsNameThePlace(t *testing.T) {
 	} {
 		_, err := VerifyInfo(seal(t, "tcbInfo", strings.Replace(sgxBody, old, tc.with, 1)), &signer.PublicKey)
 		if !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), tc.says) {
-			t.Errorf("%s: %v", tc.with, err)
+			t.Errorf("document with %s: got %v, want ErrFormat with %q", tc.with, err, tc.says)
 		}
 	}
 }

@@ -96,7 +96,7 @@ func TestLevelSelection(t *testing.T) {
 	}
 }
 
-// TestLevelsAreSorted: the first matching level counts, so the order of the document must not.
+// Evaluation takes the first matching level, so levels are sorted regardless of their order in the document.
 func TestLevelsAreSorted(t *testing.T) {
 	t.Parallel()
 	levels := []Level{
@@ -192,7 +192,7 @@ func TestModuleRefused(t *testing.T) {
 		info, p := tdxInfo(), tdPlatform([16]byte{7, 0, 6})
 		edit(info, p.TD)
 		if r, err := Evaluate(info, identity(), p); !errors.Is(err, ErrModule) || r.Status != "" {
-			t.Errorf("%s: %+v, %v", name, r, err)
+			t.Errorf("%s: Evaluate = %+v, %v; want no status and ErrModule", name, r, err)
 		}
 		if err := info.CheckModule(p.TD); !errors.Is(err, ErrModule) {
 			t.Errorf("%s: CheckModule: %v", name, err)
@@ -266,7 +266,7 @@ func TestQEIdentity(t *testing.T) {
 		r := good
 		edit(&r)
 		if err := id.Check(r); !errors.Is(err, ErrQE) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("changed %s: got %v, want ErrQE", name, err)
 		}
 	}
 }
@@ -280,7 +280,7 @@ func TestVectors(t *testing.T) {
 		raw := vectortest.Read(t, name)
 		outer, err := new(decoder).decode(raw)
 		if err != nil || !json.Valid(raw) {
-			t.Fatalf("%s: %v", filepath.Base(name), err)
+			t.Fatalf("%s is not valid JSON for both decoders (our error: %v)", filepath.Base(name), err)
 		}
 		r := newObjectReader(outer, rootPath("envelope"))
 		if body, ok := r.lookup("tcbInfo"); ok {

@@ -8,8 +8,7 @@ import (
 	"testing"
 )
 
-// TestFaultClasses performs, one by one, what goes wrong in verifiers: each case is an input on which the faulty way of
-// evaluating gives another answer than the right one.
+// Each case is named after a mistake that verifiers make, and has an input on which that mistake would change the status.
 func TestFaultClasses(t *testing.T) {
 	t.Parallel()
 	td := func(svn ...byte) *TD { d := new(TD); copy(d.TEETCBSVN[:], svn); return d }
@@ -34,7 +33,7 @@ func TestFaultClasses(t *testing.T) {
 			&Info{Levels: []Level{{Status: UpToDate}}, Module: new(Module), Modules: []ModuleLevel{{ID: "TDX_01", Levels: good}}},
 			Platform{TD: td(4, 1), QEISVSVN: 1}, NotSupported,
 		},
-		// As one number the platform's 9, 0 is more than 5, 5; one by one it is not.
+		// Compared as one number, the platform's (9, 0) exceeds (5, 5). Compared component by component, it does not.
 		"SGX components compared as one number": {
 			&Info{Levels: []Level{{SGX: [16]byte{5, 5}, Status: UpToDate}, {Status: Revoked}}},
 			Platform{Components: [16]byte{9, 0}, QEISVSVN: 1}, Revoked,
@@ -44,7 +43,7 @@ func TestFaultClasses(t *testing.T) {
 				Modules: []ModuleLevel{{ID: "TDX_01", Levels: good}}},
 			Platform{TD: td(9, 1, 9, 0), QEISVSVN: 1}, OutOfDate,
 		},
-		// A level asks for module SVN 20, which is of another major version's counting.
+		// The level requires module SVN 20, but that number belongs to another major version.
 		"TEE_TCB_SVN[0] and [1] compared as ordinary components": {
 			&Info{Levels: []Level{{TDX: [16]byte{20, 5, 6}, Status: UpToDate}, {Status: OutOfDate}}, Module: new(Module),
 				Modules: []ModuleLevel{{ID: "TDX_01", Levels: good}}},
@@ -83,8 +82,8 @@ func TestFaultClasses(t *testing.T) {
 	}
 }
 
-// TestUnknownStatusRefusesItsLevelOnly: Intel may invent a status, and a level may have one that only evaluation gives.
-// Machines at that level are refused; those at another level are what they would be without it.
+// A level may have a status that Intel introduces later, or one that only evaluation should produce. Machines at that
+// level are NotSupported, and machines at other levels are unaffected.
 func TestUnknownStatusRefusesItsLevelOnly(t *testing.T) {
 	t.Parallel()
 	for _, unknown := range []string{"Fine", "upToDate", "TDRelaunchAdvised", "NotSupported", strings.Repeat("a", 64)} {
@@ -136,8 +135,8 @@ func TestUnknownStatusRefusesItsLevelOnly(t *testing.T) {
 	}
 }
 
-// TestComponentStatuses: of the statuses of platforms, enclaves and modules have three. Merge ignores the others, so a level
-// that has one of those must not count.
+// A quoting enclave or TDX module can only be UpToDate, OutOfDate or Revoked. Merge would ignore the other platform
+// statuses, so a level with one of them must give NotSupported.
 func TestComponentStatuses(t *testing.T) {
 	t.Parallel()
 	for _, s := range []Status{SWHardeningNeeded, ConfigurationNeeded, ConfigurationAndSWHardeningNeeded, OutOfDateConfigurationNeeded} {

@@ -29,7 +29,7 @@ func rewrite(t testing.TB, raw []byte) []byte {
 	return out
 }
 
-// TestRewrittenIsNamed: a document that something has only written again is told from one that was forged.
+// ErrRewritten distinguishes a document that was only re-serialised from one that was forged.
 func TestRewrittenIsNamed(t *testing.T) {
 	t.Parallel()
 	for name, body := range map[string]string{"tcbInfo": sgxBody, "enclaveIdentity": qeBody} {
@@ -54,20 +54,20 @@ func TestRewrittenIsNamed(t *testing.T) {
 				_, err = VerifyIdentity([]byte(tc.raw), &signer.PublicKey)
 			}
 			if !errors.Is(err, ErrSignature) || errors.Is(err, ErrRewritten) != tc.rewritten {
-				t.Errorf("%s, %s: %v", name, kind, err)
+				t.Errorf("%s, %s: got %v, want ErrSignature (with ErrRewritten: %t)", name, kind, err, tc.rewritten)
 			}
 		}
 	}
 }
 
-// TestReserialized: strictly such documents are refused, and in the relaxed form they say what they said.
+// Strict verification refuses a re-serialised document. Relaxed verification returns the same content as for the original.
 func TestReserialized(t *testing.T) {
 	t.Parallel()
 	for _, body := range []string{sgxBody, tdxBody, v2Body} {
 		good := seal(t, "tcbInfo", body)
 		again := rewrite(t, good)
 		if _, err := VerifyInfo(again, &signer.PublicKey); err == nil {
-			t.Error("strict reading took a document that was written again")
+			t.Error("strict verification accepted a re-serialised document")
 		}
 		want, err := VerifyInfo(good, &signer.PublicKey)
 		if err != nil {
@@ -83,7 +83,7 @@ func TestReserialized(t *testing.T) {
 			}
 			got, err := VerifyInfoReserialized(raw, &signer.PublicKey)
 			if err != nil || !reflect.DeepEqual(got, want) {
-				t.Errorf("%s: %v\n%+v\n%+v", name, err, got, want)
+				t.Errorf("%s: error = %v\n got %+v\nwant %+v", name, err, got, want)
 			}
 		}
 	}
@@ -97,7 +97,7 @@ func TestReserialized(t *testing.T) {
 	}
 }
 
-// TestReserializedRefuses: writing again is all that is forgiven.
+// Relaxed verification tolerates only a different serialisation, not changed content.
 func TestReserializedRefuses(t *testing.T) {
 	t.Parallel()
 	good := string(rewrite(t, seal(t, "tcbInfo", sgxBody)))
@@ -125,7 +125,7 @@ func TestReserializedRefuses(t *testing.T) {
 			t.Errorf("%s: nothing changed", name)
 		}
 		if info, err := VerifyInfoReserialized([]byte(raw), &signer.PublicKey); !errors.Is(err, tc.want) || info != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want %v and no result", name, err, tc.want)
 		}
 		if id, err := VerifyIdentityReserialized([]byte(raw), &signer.PublicKey); err == nil || id != nil {
 			t.Errorf("%s: taken as an identity", name)
@@ -139,8 +139,7 @@ func TestReserializedRefuses(t *testing.T) {
 	}
 }
 
-// TestReserializedVectors writes every real document again and finds Intel's bytes in it: the canonical form is the one that
-// Intel signs.
+// For every real document, the canonical form of a re-serialised copy is exactly the bytes that Intel signed.
 func TestReserializedVectors(t *testing.T) {
 	t.Parallel()
 	names := vectortest.Glob(t, "collateral/*.json")
@@ -162,14 +161,13 @@ func TestReserializedVectors(t *testing.T) {
 			t.Errorf("%s: the canonical form is not Intel's", filepath.Base(name))
 		}
 		if got := again.appendCompact(nil, false); bytes.Equal(got, original.text) && key == "tcbInfo" {
-			t.Errorf("%s: the order of the alphabet is Intel's?", filepath.Base(name))
+			t.Errorf("%s: alphabetical key order already gives Intel's bytes, so reordering was not tested", filepath.Base(name))
 		}
 	}
 	t.Logf("%d documents written again are found to be Intel's", len(names))
 }
 
-// FuzzReserialized: a document that nobody signed is not accepted, whatever its form; and the form that a value is written in
-// reads as that value.
+// An unsigned document is never accepted, and the compact form of a value is unchanged by decoding and encoding it again.
 func FuzzReserialized(f *testing.F) {
 	for _, body := range []string{sgxBody, tdxBody, v2Body, qeBody} {
 		f.Add([]byte(body))

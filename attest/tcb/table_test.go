@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// The rules of the design document, stated a second time and in another way: what the code under test computes with
-// conditions stands here as a table. Rows are the platform's statuses; columns those of a component. "=" is the row's own.
+// mergeTable restates the merge rules of DESIGN.md independently of the code. Rows are the platform's statuses, and
+// columns are a component's. "=" means that the platform's status is unchanged.
 const mergeTable = `
                                    UpToDate  OutOfDate                     Revoked  NotSupported
 UpToDate                           =         OutOfDate                     Revoked  NotSupported
@@ -46,8 +46,8 @@ func table(t *testing.T, text string) (rows, columns []Status, cell map[[2]Statu
 	return rows, columns, cell
 }
 
-// launches are the ways in which a quote tells of the module in force: not at all, or by TEE_TCB_SVN_2, which reaches the
-// newest level of the platform, the other one or none, and a level of the module.
+// launches lists what a quote can say about the currently loaded TDX module: nothing, or TEE_TCB_SVN_2. level is the index
+// of the platform level that this SVN reaches (2 for none), and module is the module's resulting status.
 var launches = map[string]struct {
 	svn2   *[16]byte
 	level  int
@@ -64,14 +64,14 @@ var launches = map[string]struct {
 	"version 0, old firmware": {&[16]byte{4, 0, 5}, 1, UpToDate},
 }
 
-// relaunchTable has the TCB at launch in rows and that in force in columns.
+// relaunchTable has the status at launch in its rows, and the current status in its columns.
 const relaunchTable = `
                               UpToDate                              SWHardeningNeeded                     ConfigurationNeeded                   ConfigurationAndSWHardeningNeeded
 OutOfDate                     TDRelaunchAdvised                     TDRelaunchAdvised                     TDRelaunchAdvisedConfigurationNeeded  TDRelaunchAdvisedConfigurationNeeded
 OutOfDateConfigurationNeeded  TDRelaunchAdvisedConfigurationNeeded  TDRelaunchAdvisedConfigurationNeeded  TDRelaunchAdvisedConfigurationNeeded  TDRelaunchAdvisedConfigurationNeeded
 `
 
-// expect states what DESIGN.md says: the platform is judged with what the TD was launched with, and with what is in force.
+// expect computes the status from the tables. As DESIGN.md specifies, it evaluates both the TCB at launch and the current one.
 func expect(cell, again map[[2]Status]Status, launch, now, module, moduleNow, qe Status) Status {
 	whole := func(platform, module Status) Status { return cell[[2]Status{cell[[2]Status{platform, module}], qe}] }
 	first := whole(launch, module)

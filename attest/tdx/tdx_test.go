@@ -50,7 +50,7 @@ func TestRealQuote(t *testing.T) {
 		t.Fatal("signed part is not header and body")
 	}
 	if q.BodyType != 0 || q.Body15 != nil || q.Auth.CertType != tdx.CertTypePCKChain || q.Body.Debug() {
-		t.Fatalf("unexpected %d %v %d %v", q.BodyType, q.Body15, q.Auth.CertType, q.Body.Debug())
+		t.Fatalf("body type %d, 1.5 body %v, certification type %d, debug %v; want 0, nil, a PCK chain and false", q.BodyType, q.Body15, q.Auth.CertType, q.Body.Debug())
 	}
 	if !bytes.Equal(q.Body.ReportData[:], raw[48+520:48+584]) || !bytes.Equal(q.Body.MRTD[:], raw[48+136:48+184]) {
 		t.Fatal("fields are shifted")
@@ -78,7 +78,7 @@ func TestVersion5(t *testing.T) {
 func TestBody15Ex(t *testing.T) {
 	t.Parallel()
 	if tdx.BodySize15Ex != 885 {
-		t.Fatalf("%d bytes", tdx.BodySize15Ex)
+		t.Fatalf("BodySize15Ex = %d, want 885", tdx.BodySize15Ex)
 	}
 	raw := sample5(tdx.BodyTD15Ex)
 	body := raw[54:]
@@ -92,7 +92,7 @@ func TestBody15Ex(t *testing.T) {
 		t.Fatal(err)
 	}
 	if q.Body15Ex.VMID != 1 || q.Body15Ex.TDID[0] != 2 || q.Body15Ex.InitTEEFMSPC[0] != 8 || q.Body15Ex.ServiceTDAttributes[0] != 10 {
-		t.Errorf("%+v", q.Body15Ex)
+		t.Errorf("extended body = %+v, want the sample's values", q.Body15Ex)
 	}
 	if signed := q.AppendSigned(nil); !bytes.Equal(signed, raw[:54+885]) {
 		t.Error("signed part is not header, descriptor and body")
@@ -153,7 +153,7 @@ func TestTruncationIsNamed(t *testing.T) {
 	const signed = tdx.HeaderSize + tdx.BodySize10
 	for size, says := range map[int]string{signed - 1: "are left", signed: "no signature data"} {
 		if _, err := tdx.ParseQuote(realQuote()[:size]); !errors.Is(err, tdx.ErrShort) || !strings.Contains(err.Error(), says) {
-			t.Errorf("%d bytes: %v", size, err)
+			t.Errorf("%d bytes: got %v, want ErrShort with %q", size, err, says)
 		}
 	}
 }
@@ -179,7 +179,7 @@ func FuzzParseQuote(f *testing.F) {
 		q, err := tdx.ParseQuote(raw)
 		if err != nil {
 			if q != nil {
-				t.Fatal("a quote beside an error")
+				t.Fatal("got a quote together with an error")
 			}
 			return
 		}

@@ -42,8 +42,8 @@ func run(t *testing.T, f func(testing.TB)) string {
 	return r.ended
 }
 
-// TestAbsentIsSkippedAndEmptyFails: a machine without vectors is no fault; a folder without vectors is, because every test
-// that reads them would pass for ever.
+// Tests are skipped if the vectors folder is absent. An empty folder fails, because otherwise they would pass without
+// checking anything.
 func TestAbsentIsSkippedAndEmptyFails(t *testing.T) {
 	readers := map[string]func(testing.TB){
 		"Cases": func(t testing.TB) { vectortest.Cases(t) }, "Negatives": func(t testing.TB) { vectortest.Negatives(t) },

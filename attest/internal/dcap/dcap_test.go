@@ -11,7 +11,7 @@ import (
 
 const tee = 0x81
 
-// header has another byte in every field.
+// header returns a header with a distinct value in every field.
 func header() dcap.Header {
 	h := dcap.Header{Version: 4, AttestationKeyType: 2, TEEType: tee, QESVN: 0x0102, PCESVN: 0x0304, QEVendorID: [16]byte{5, 15: 6}, UserData: [20]byte{7, 19: 8}}
 	return h
@@ -23,7 +23,7 @@ func TestHeader(t *testing.T) {
 	raw := append(h.Append(nil), "rest"...)
 	got, rest, err := dcap.Open(raw, tee, 4, 5)
 	if err != nil || got != h || string(rest) != "rest" || len(raw) != dcap.HeaderSize+4 {
-		t.Errorf("%+v %q %v", got, rest, err)
+		t.Errorf("Open = %+v, %q, %v; want %+v and the four bytes after it", got, rest, err, h)
 	}
 	change := func(edit func(*dcap.Header)) []byte {
 		h := header()
@@ -54,7 +54,7 @@ func TestDescriptor(t *testing.T) {
 	t.Parallel()
 	raw := dcap.AppendDescriptor(nil, 3, 0x01020304)
 	if kind, size, rest, err := dcap.Descriptor(append(raw, 9)); kind != 3 || size != 0x01020304 || !bytes.Equal(rest, []byte{9}) || err != nil {
-		t.Errorf("%d %d %x %v", kind, size, rest, err)
+		t.Errorf("Descriptor = type %d, size %#x, rest %x, %v; want 3, 0x1020304, 09", kind, size, rest, err)
 	}
 	if _, _, rest, err := dcap.Descriptor(raw); len(rest) != 0 || err != nil {
 		t.Errorf("nothing after it: %v", err)
@@ -97,13 +97,13 @@ func TestAuth(t *testing.T) {
 	}
 }
 
-// TestLengths: every length must agree with what is there, in both directions.
+// A length field that is too large or too small is refused.
 func TestLengths(t *testing.T) {
 	t.Parallel()
 	const inner = 4 + 128 // after the length: signature and key
 	for name, tc := range map[string]struct {
 		version uint16
-		at      int // of a 32-bit number, or for size 2 a 16-bit one
+		at      int // offset of the field, which has size bytes
 		size    int
 		delta   int
 		want    error
@@ -132,7 +132,7 @@ func TestLengths(t *testing.T) {
 			t.Errorf("%d zeros: %v, want %v", size, err, want)
 		}
 	}
-	// Authentication data that takes the place of the certification data's head.
+	// The authentication data overlaps the header of the certification data.
 	raw := auth("data", "").Append(nil, 3)
 	binary.LittleEndian.PutUint16(raw[inner+448:], 5)
 	if err := new(dcap.Auth).Parse(3, raw); !errors.Is(err, dcap.ErrLength) {

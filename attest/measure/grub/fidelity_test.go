@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// GRUB does something here that the files do not decide, or that is not followed. A guess would give registers that no machine has.
+// Boot fails if GRUB's behaviour does not follow from the files, or is not modelled. A guess would predict measurements
+// that no machine has.
 func TestNoGuesses(t *testing.T) {
 	t.Parallel()
 	for config, want := range map[string]error{
@@ -39,7 +40,7 @@ func TestNoGuesses(t *testing.T) {
 		m := machine(config+start, "boot/grub/grubenv", "# GRUB Environment Block\n", "boot/grub/locale/de.mo.gz", "messages")
 		m.Program.Modules = append(m.Program.Modules, "regexp")
 		if b, err := m.Boot(); !errors.Is(err, want) || b != nil {
-			t.Errorf("%s: %v", config, err)
+			t.Errorf("boot with %q: got %v, want %v and no result", config, err, want)
 		}
 	}
 	m := machine("if cpuid -l; then true; fi" + start)
@@ -49,7 +50,7 @@ func TestNoGuesses(t *testing.T) {
 	}
 }
 
-// The commands are those that GRUB runs. The rules of the language were compared with grub-emu 2.06.
+// Each configuration runs the same command as in real GRUB. The language rules were compared with grub-emu 2.06.
 func TestAsGRUBDoes(t *testing.T) {
 	t.Parallel()
 	for config, want := range map[string]string{
@@ -77,22 +78,22 @@ func TestAsGRUBDoes(t *testing.T) {
 	}
 }
 
-// The number that chose a submenu does not choose within it, also where the submenu sees all variables.
+// The default index that selects a submenu does not apply inside it, even with blscfg, where submenus inherit all variables.
 func TestDefaultEndsAtItsMenu(t *testing.T) {
 	t.Parallel()
 	m := machine("set default=1\nmenuentry a { true; }\nsubmenu b { menuentry c { linux /boot/vmlinuz c; }; menuentry d { linux /boot/vmlinuz d; }; }\n")
 	m.Program.Modules = append(m.Program.Modules, "blscfg")
 	if b := must(t, m); b.Cmdline != "BOOT_IMAGE=/boot/vmlinuz c" {
-		t.Error(b.Cmdline)
+		t.Errorf("command line = %q, want that of entry c", b.Cmdline)
 	}
 }
 
-// These configurations must not keep the command busy.
+// An empty loop and exponential growth of a variable are refused instead of hanging the prediction.
 func TestConfigurationsEnd(t *testing.T) {
 	t.Parallel()
 	for _, config := range []string{"true; while do done", "x='a '\n" + strings.Repeat("x=\"$x$x\"\n", 20) + "echo $x"} {
 		if _, err := machine(config + start).Boot(); !errors.Is(err, ErrScript) {
-			t.Errorf("%.30s: %v", config, err)
+			t.Errorf("boot with %.30q: got %v, want ErrScript", config, err)
 		}
 	}
 }

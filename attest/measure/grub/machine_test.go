@@ -9,17 +9,17 @@ import (
 	"testing/fstest"
 )
 
-// A pipe has no end, and a device may have none. GRUB reads neither.
+// Special files are refused: reading a pipe or device may never end, and GRUB reads neither.
 func TestSpecialFiles(t *testing.T) {
 	t.Parallel()
 	m := machine(start)
 	m.Partitions[1].Files.(fstest.MapFS)["boot/initrd.img"].Mode = fs.ModeNamedPipe
 	if b, err := m.Boot(); !errors.Is(err, ErrUnsupported) || b != nil {
-		t.Errorf("%+v, %v", b, err)
+		t.Errorf("named pipe as initrd: Boot = %+v, %v; want ErrUnsupported", b, err)
 	}
 }
 
-// A file that GRUB finds, and that cannot be looked at here, is not taken for missing.
+// A symbolic link that leaves the partition's directory is an error. GRUB would find the file, so it must not count as missing.
 func TestLinksThatLeaveThePartition(t *testing.T) {
 	t.Parallel()
 	directory := t.TempDir()
@@ -35,11 +35,11 @@ func TestLinksThatLeaveThePartition(t *testing.T) {
 	m.Partitions = append(m.Partitions, Partition{"hd0,gpt3", root.FS()})
 	m.Known = map[string]string{"1234": "hd0,gpt2"}
 	if b, err := m.Boot(); err == nil {
-		t.Errorf("%+v", b.Events)
+		t.Errorf("Boot succeeded with the events %+v, want an error about the link", b.Events)
 	}
 }
 
-// The files of a volume that nobody has given are not missing.
+// Files on a volume that the caller did not supply are unknown, not missing.
 func TestVolumesThatAreNotGiven(t *testing.T) {
 	t.Parallel()
 	for _, config := range []string{
@@ -48,7 +48,7 @@ func TestVolumesThatAreNotGiven(t *testing.T) {
 		"search --fs-uuid --set=x ABCD-1234\n", // GRUB's own partition has FAT, too
 	} {
 		if b, err := machine(config + start).Boot(); !errors.Is(err, ErrUnknown) || b != nil {
-			t.Errorf("%s: %+v, %v", config, b, err)
+			t.Errorf("boot with %q = %+v, %v; want ErrUnknown", config, b, err)
 		}
 	}
 }

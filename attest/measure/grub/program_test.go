@@ -20,18 +20,18 @@ func TestParseProgram(t *testing.T) {
 			t.Fatal(err)
 		}
 		if p.Prefix != "/EFI/debian" || !slices.Equal(p.Modules, []string{"normal", "tpm", "peimage"}) || p.Twice != search || !p.Stub() {
-			t.Errorf("%+v", p)
+			t.Errorf("program = %+v, want the given prefix and modules, Stub() and Twice = %t", p, search)
 		}
 	}
 	good := firmwaretest.GRUB("/EFI/debian", false, "normal", "tpm")
-	// A section that grows when it is read: as long as it says, from a few bytes.
+	// A compressed ELF section could expand from a few bytes to any size that it declares.
 	var packed bytes.Buffer
 	if err := binary.Write(&packed, binary.LittleEndian, elf.Chdr64{Type: uint32(elf.COMPRESS_ZLIB), Size: 4, Addralign: 1}); err != nil {
 		t.Fatal(err)
 	}
 	w := zlib.NewWriter(&packed)
 	if _, err := w.Write([]byte("tpm\x00")); err != nil || w.Close() != nil {
-		t.Fatal(err)
+		t.Fatalf("could not write or close the compressed section (write error: %v)", err)
 	}
 	section := append(make([]byte, 64), 1, 0, 0, 0, 1, 0, 0, 0, 0, 0)
 	compressed := slices.Concat(section[:len(section)-1], []byte{byte(elf.SHF_COMPRESSED >> 8)})
@@ -47,7 +47,7 @@ func TestParseProgram(t *testing.T) {
 		"module too long": bytes.Replace(good, []byte("\x03\x00\x00\x00\x14\x00"), []byte("\x03\x00\x00\x00\x14\xFF"), 1),
 	} {
 		if p, err := ParseProgram(raw); !errors.Is(err, ErrProgram) && !errors.Is(err, ErrUnsupported) || p != nil {
-			t.Errorf("%s: %+v, %v", name, p, err)
+			t.Errorf("%s: ParseProgram = %+v, %v; want a refusal", name, p, err)
 		}
 	}
 }
@@ -56,7 +56,7 @@ func FuzzParseProgram(f *testing.F) {
 	f.Add(firmwaretest.GRUB("/EFI/debian", true, "normal", "tpm"))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if p, err := ParseProgram(raw); (p == nil) != (err != nil) {
-			t.Fatal(p, err)
+			t.Fatalf("ParseProgram = %v, %v; want either a program or an error", p, err)
 		}
 	})
 }

@@ -10,7 +10,8 @@ import (
 	"testing/fstest"
 )
 
-// machine has two partitions: GRUB's own, with a configuration that leads to the other one, and the one with the system.
+// machine returns a machine whose EFI partition loads config from the system partition. more holds pairs of path and
+// content for further files on the system partition.
 func machine(config string, more ...string) *Machine {
 	system := fstest.MapFS{"boot/grub/grub.cfg": {Data: []byte(config)}, "boot/vmlinuz": {Data: []byte("kernel")}, "boot/initrd.img": {Data: []byte("initrd")}}
 	for i := 0; i+1 < len(more); i += 2 {
@@ -30,7 +31,7 @@ menuentry 'A system' --class x --id first {
 }
 `
 
-// measured are the commands that the configuration of the system leads to, and the files that GRUB reads, in their order.
+// measured boots m, and returns the commands of the system's configuration and the files that GRUB reads, in order.
 func measured(t *testing.T, m *Machine) (commands, files []string) {
 	t.Helper()
 	b, err := m.Boot()
@@ -44,7 +45,7 @@ func measured(t *testing.T, m *Machine) (commands, files []string) {
 			files = append(files, e.Subject)
 		}
 	}
-	const own = 3 // of the first configuration
+	const own = 3 // commands in the EFI partition's configuration
 	return commands[own:], files
 }
 
@@ -57,17 +58,17 @@ func TestBoot(t *testing.T) {
 	}
 	cmdline := `/boot/vmlinuz root=/dev/sda2 "quoted word"`
 	if string(b.Kernel) != "kernel" || string(b.Initrd) != "initrd" || b.Cmdline != "BOOT_IMAGE="+cmdline || b.Events[b.Before].Subject != "/boot/vmlinuz" {
-		t.Errorf("%+v", b)
+		t.Errorf("boot = %+v, want the kernel, initrd and command line of the menu entry", b)
 	}
 	commands, files := measured(t, m)
 	entry := strings.TrimSuffix(strings.TrimPrefix(start, "\nmenuentry 'A system' "), "\n")
 	want := []string{"menuentry A system " + entry, "setparams A system", `linux /boot/vmlinuz root=/dev/sda2 quoted word`, cmdline, "initrd /boot/initrd.img"}
 	if !slices.Equal(commands, want) {
-		t.Errorf("%q", commands)
+		t.Errorf("commands = %q, want %q", commands, want)
 	}
 	want = []string{"(hd0,gpt1)/EFI/debian/grub.cfg", "(hd0,gpt2)/boot/grub/x86_64-efi/command.lst", "(hd0,gpt2)/boot/grub/grub.cfg", "/boot/vmlinuz", "/boot/initrd.img"}
 	if !slices.Equal(files, want) {
-		t.Errorf("%q", files)
+		t.Errorf("files = %q, want %q", files, want)
 	}
 	if m.Program.Twice = true; len(b.Events)+1 != len(must(t, m).Events) {
 		t.Error("the first configuration is not measured twice")
@@ -83,7 +84,7 @@ func must(t *testing.T, m *Machine) *Boot {
 	return b
 }
 
-// The commands that a configuration leads to, without its entry and what that does.
+// Each script measures the expected commands, separated here by "|". The final menu entry is not compared.
 func TestLanguage(t *testing.T) {
 	t.Parallel()
 	env := "# GRUB Environment Block\nsaved_entry=first\nempty=\n" + strings.Repeat("#", 900)
@@ -115,12 +116,12 @@ func TestLanguage(t *testing.T) {
 	}
 }
 
-// Another configuration and a submenu see exported variables alone.
+// A submenu sees only exported variables, except in a GRUB with blscfg, where it sees all.
 func TestExportedVariables(t *testing.T) {
 	t.Parallel()
 	config := "set kept=1\nexport kept\nset lost=1\nset default=1\nmenuentry x { true; }\nsubmenu more { menuentry y { linux /boot/vmlinuz $kept $lost $root; }; }\n"
 	if b := must(t, machine(config)); b.Cmdline != "BOOT_IMAGE=/boot/vmlinuz 1 hd0,gpt2" {
-		t.Error(b.Cmdline)
+		t.Errorf("command line = %q, want $kept and $root, but not $lost", b.Cmdline)
 	}
 	if b := must(t, machine("export lost\nunset lost\n"+config)); b.Cmdline != "BOOT_IMAGE=/boot/vmlinuz 1 hd0,gpt2" {
 		t.Errorf("a variable that was exported before: %s", b.Cmdline)
@@ -128,7 +129,7 @@ func TestExportedVariables(t *testing.T) {
 	m := machine(config)
 	m.Program.Modules = append(m.Program.Modules, "blscfg")
 	if b := must(t, m); b.Cmdline != "BOOT_IMAGE=/boot/vmlinuz 1 1 hd0,gpt2" {
-		t.Error(b.Cmdline)
+		t.Errorf("with blscfg: command line = %q, want $kept, $lost and $root", b.Cmdline)
 	}
 }
 
@@ -149,7 +150,7 @@ submenu More --id more {
 	}
 }
 
-// What is not known before the boot is named with its line, and can be answered.
+// A value that is known only at boot time gives ErrUnknown with its line. The caller can supply it in Known.
 func TestUnknown(t *testing.T) {
 	t.Parallel()
 	firmware := "# comment\nfwsetup --is-supported\nif [ \"$?\" = 0 ]; then\n  echo yes\nfi\n"
@@ -165,14 +166,14 @@ func TestUnknown(t *testing.T) {
 		m := machine(c.config + start)
 		m.Program.Disk = true
 		if b, err := m.Boot(); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), c.line) || b != nil {
-			t.Errorf("%s: %v", c.config, err)
+			t.Errorf("boot with %q: got %v, want ErrUnknown at %s", c.config, err, c.line)
 		}
 		m.Known = map[string]string{c.key: c.value}
 		if commands, _ := measured(t, m); !slices.Contains(commands, c.want) {
-			t.Errorf("%s: %q", c.config, commands)
+			t.Errorf("boot with %q: commands = %q, want %q among them", c.config, commands, c.want)
 		}
 	}
-	// People copy the questions into a shell.
+	// Users copy these messages into a shell, so the commands in them must be quoted.
 	for config, want := range map[string]string{
 		`if loadfont "x'; y; '"; then true; fi`: `'loadfont x'\''; y; '\''=0'`,
 		"if cpuid '$(y)'; then true; fi":        "'cpuid $(y)'",
@@ -180,20 +181,20 @@ func TestUnknown(t *testing.T) {
 		m := machine(config + "\n" + start)
 		m.Program.Disk = true
 		if _, err := m.Boot(); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v", config, err)
+			t.Errorf("boot with %q: got %v, want ErrUnknown with %s", config, err, want)
 		}
 	}
 	// A font that GRUB's program lacks comes from the disk.
 	m := machine("loadfont unicode; echo $?\n"+start, "boot/grub/fonts/unicode.pf2", "font")
 	m.Program.Disk, m.Known = true, map[string]string{"loadfont unicode": "1"}
 	if commands, files := measured(t, m); !slices.Contains(commands, "echo 0") || !slices.Contains(files, "(hd0,gpt2)/boot/grub/fonts/unicode.pf2") {
-		t.Errorf("%q, %q", commands, files)
+		t.Errorf("commands = %q, files = %q; want the font loaded from the disk", commands, files)
 	}
 	// Two partitions can have the file system that GRUB looks for.
 	m = machine(start)
 	m.Partitions = append(m.Partitions, Partition{"hd0,gpt3", fstest.MapFS{}})
 	if _, err := m.Boot(); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), "1234") {
-		t.Error(err)
+		t.Errorf("ambiguous search: got %v, want ErrUnknown that names UUID 1234", err)
 	}
 	m.Known = map[string]string{"1234": "hd0,gpt2"}
 	must(t, m)
@@ -207,16 +208,16 @@ func TestBootLoaderSpecification(t *testing.T) {
 	linux := "linux (hd0,gpt2)/boot/vmlinuz root=UUID=x a b ro a b"
 	want := []string{"set opts=a b", "set default=one", "blscfg", "load_video", "true", "set gfxpayload=keep", "insmod gzio", linux, linux[6:], "initrd (hd0,gpt2)/boot/initrd.img"}
 	if !slices.Equal(commands, want) || !slices.Contains(files, "(hd0,gpt2)/loader/entries/one.conf") {
-		t.Errorf("%q, %q", commands, files)
+		t.Errorf("commands = %q, files = %q; want %q and one.conf", commands, files, want)
 	}
 	if _, err := machine(config, "loader/entries/one.conf", file, "loader/entries/two.conf", file).Boot(); !errors.Is(err, ErrUnsupported) || !strings.Contains(err.Error(), "order") {
-		t.Error(err)
+		t.Errorf("two entries: got %v, want ErrUnsupported about their order", err)
 	}
 	if _, err := machine("smbios --set opts\n"+strings.Replace(config, "set opts", "set none", 1), "loader/entries/one.conf", file).Boot(); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), "$opts") {
-		t.Error(err)
+		t.Errorf("options from SMBIOS: got %v, want ErrUnknown that names $opts", err)
 	}
 	if _, err := machine(config, "loader/entries/one.conf", "title no kernel\n").Boot(); !errors.Is(err, ErrNoKernel) {
-		t.Error(err)
+		t.Errorf("entry without a kernel: got %v, want ErrNoKernel", err)
 	}
 }
 
@@ -246,12 +247,12 @@ func TestRefusedConfigurations(t *testing.T) {
 		"linux (hd1,gpt1)/vmlinuz":                            ErrUnknown,
 	} {
 		if b, err := machine(config+"\n", "boot/grub/x86_64-efi/gfxterm.mod", "module").Boot(); !errors.Is(err, want) || b != nil {
-			t.Errorf("%.60s: %v", config, err)
+			t.Errorf("boot with %.60q: got %v, want %v and no result", config, err, want)
 		}
 	}
 }
 
-// A configuration of a stranger takes no more memory than its own text allows.
+// A hostile configuration is refused before it allocates more than 256 MiB.
 func TestMemoryOfConfigurations(t *testing.T) {
 	const most = 256 << 20
 	for name, config := range map[string]string{
@@ -265,7 +266,7 @@ func TestMemoryOfConfigurations(t *testing.T) {
 		_, err := machine(config, "boot/none.cfg", "").Boot()
 		runtime.ReadMemStats(&after)
 		if n := after.TotalAlloc - before.TotalAlloc; !errors.Is(err, ErrScript) || n > most {
-			t.Errorf("%s: %d MiB, %v", name, n>>20, err)
+			t.Errorf("%s: allocated %d MiB and got %v, want ErrScript within 256 MiB", name, n>>20, err)
 		}
 	}
 }
@@ -280,7 +281,7 @@ func FuzzBoot(f *testing.F) {
 	f.Fuzz(func(t *testing.T, config, entry string) {
 		b, err := machine(config, "loader/entries/one.conf", entry).Boot()
 		if (b == nil) != (err != nil) {
-			t.Fatal(b, err)
+			t.Fatalf("Boot = %v, %v; want either a result or an error", b, err)
 		}
 	})
 }

@@ -114,7 +114,7 @@ func TestPCCS(t *testing.T) {
 	}
 }
 
-// TestRefusals asks for what is not there.
+// Invalid requests, unknown documents and a missing API key each get the expected HTTP status.
 func TestRefusals(t *testing.T) {
 	t.Parallel()
 	_, s := serve(t, func(c *pcsserver.Config) { c.APIKey, c.FMSPCs = "secret", [][6]byte{{1}} })
@@ -148,7 +148,7 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// TestInjection counts faulty answers. That each fault is what it says, package pcs's tests show from the other side.
+// An injected fault affects one document for the given number of requests. The tests of package pcs check each kind of fault.
 func TestInjection(t *testing.T) {
 	t.Parallel()
 	_, s := serve(t, nil)
@@ -160,18 +160,18 @@ func TestInjection(t *testing.T) {
 	}
 	s.Inject(pcsserver.QEIdentity, 2, pcsserver.Status(503))
 	if c := codes(3); c[0] != 503 || c[1] != 503 || c[2] != 200 {
-		t.Errorf("two faults: %v", c)
+		t.Errorf("two faults: statuses = %v, want 503, 503, 200", c)
 	}
 	s.Inject(pcsserver.QEIdentity, -1, pcsserver.Status(500))
 	if w := get(s, "/sgx/certification/v4/tcb?fmspc=010000000000"); w.Code != 200 {
 		t.Errorf("another document: %d", w.Code)
 	}
 	if c := codes(3); c[0] != 500 || c[2] != 500 {
-		t.Errorf("for ever: %v", c)
+		t.Errorf("permanent fault: statuses = %v, want always 500", c)
 	}
 	s.Inject(pcsserver.QEIdentity, 0, pcsserver.Fault{})
 	if c := codes(1); c[0] != 200 {
-		t.Errorf("healed: %v", c)
+		t.Errorf("fault removed: status = %v, want 200", c)
 	}
 	if n := len(s.Requests()); n != 8 {
 		t.Errorf("%d requests in the log", n)
@@ -179,7 +179,7 @@ func TestInjection(t *testing.T) {
 	good := get(s, "/sgx/certification/v4/qe/identity").Body.Bytes()
 	s.Inject(pcsserver.QEIdentity, 1, pcsserver.WrongSignature())
 	if bad := get(s, "/sgx/certification/v4/qe/identity").Body.Bytes(); len(bad) != len(good) || bytes.Equal(bad, good) {
-		t.Error("the signature is as it was")
+		t.Error("WrongSignature must change the body but not its length")
 	}
 	if again := get(s, "/sgx/certification/v4/qe/identity").Body.Bytes(); !bytes.Equal(again, good) {
 		t.Error("the fault reached the PKI's own copy")
