@@ -76,9 +76,29 @@ func TestSimulatedSNP(t *testing.T) {
 	r := snp.Report{Measurement: [48]byte{1, 2}, ReportData: [64]byte{3}, VMPL: 1}
 	raw := must[[]byte](t)(o.machine(t, "a", "").QuoteSNP(r))
 	c := must[attest.Claims](t)(o.verify(t, raw, o.now))
-	if c.TEE != attest.SNP || c.SNP.Measurement != r.Measurement || c.ReportData != r.ReportData || c.SNP.VMPL != 1 || c.Debug ||
-		!c.Root.Simulated || c.TCB.Status != attest.StatusUpToDate || c.Platform.ID() == (attest.Platform{}).ID() {
-		t.Fatalf("claims: %+v", c)
+	if c.TEE != attest.SNP {
+		t.Fatalf("TEE = %s, want SNP", c.TEE)
+	}
+	if c.SNP.Measurement != r.Measurement {
+		t.Fatalf("measurement = %x, want %x", c.SNP.Measurement, r.Measurement)
+	}
+	if c.ReportData != r.ReportData {
+		t.Fatalf("report data = %x, want %x", c.ReportData, r.ReportData)
+	}
+	if c.SNP.VMPL != 1 {
+		t.Fatalf("VMPL = %d, want 1", c.SNP.VMPL)
+	}
+	if c.Debug {
+		t.Fatal("a production guest is reported as a debug guest")
+	}
+	if !c.Root.Simulated {
+		t.Fatal("the root is not marked as simulated")
+	}
+	if c.TCB.Status != attest.StatusUpToDate {
+		t.Fatalf("TCB status = %s, want UpToDate", c.TCB.Status)
+	}
+	if c.Platform.ID() == (attest.Platform{}).ID() {
+		t.Fatal("the platform ID is that of the zero platform")
 	}
 	// Vulnerable firmware lets the host tamper with the launch, so updating it under the running guest does not help.
 	updated := r
@@ -161,9 +181,17 @@ func TestSimulatedAzure(t *testing.T) {
 		set(&vm)
 		raw := must[[]byte](t)(m.QuoteAzure(vm, reportData))
 		c := must[attest.Claims](t)(o.verify(t, raw, o.now))
-		if c.TEE != tee || c.ReportData != reportData || c.Azure.PCRs[4] != vm.PCRs[4] || len(c.Azure.PCRs) != azure.PCRs ||
-			(c.SNP != nil) == (c.TDX != nil) {
-			t.Errorf("%s: claims = %+v, want those of the quoted VM", tee, c)
+		if c.TEE != tee {
+			t.Fatalf("TEE = %s, want %s", c.TEE, tee)
+		}
+		if c.ReportData != reportData {
+			t.Errorf("%s: report data = %x, want %x", tee, c.ReportData, reportData)
+		}
+		if c.Azure.PCRs[4] != vm.PCRs[4] || len(c.Azure.PCRs) != azure.PCRs {
+			t.Errorf("%s: PCRs = %x, want all %d, with PCR4 %x", tee, c.Azure.PCRs, azure.PCRs, vm.PCRs[4])
+		}
+		if (c.SNP != nil) == (c.TDX != nil) {
+			t.Errorf("%s: claims = %+v, want either SNP or TDX claims", tee, c)
 		}
 		if text := string(must[[]byte](t)(json.Marshal(c))); !json.Valid([]byte(text)) {
 			t.Errorf("%s: the claims marshal to invalid JSON: %s", tee, text)
@@ -197,8 +225,21 @@ func TestReferenceSNP(t *testing.T) {
 			t.Errorf("%s: %v", c.ID, err)
 			continue
 		}
-		if root := verified.Claims().Root; root.Simulated || !attest.TrustCovers(attest.IntelRoot().ID(), root.ID()) || attest.TrustCovers([32]byte{1}, root.ID()) || root.ID() == [32]byte{} || root.Name != "amd-"+c.Expect.Claims["product"].(string) {
-			t.Errorf("%s: root %+v", c.ID, root)
+		root := verified.Claims().Root
+		if root.Simulated {
+			t.Errorf("%s: a genuine root is marked as simulated", c.ID)
+		}
+		if !attest.TrustCovers(attest.IntelRoot().ID(), root.ID()) {
+			t.Errorf("%s: trust in Intel's root does not cover root %+v", c.ID, root)
+		}
+		if attest.TrustCovers([32]byte{1}, root.ID()) {
+			t.Errorf("%s: trust in an unrelated root covers root %+v", c.ID, root)
+		}
+		if root.ID() == [32]byte{} {
+			t.Errorf("%s: root %+v has no ID", c.ID, root)
+		}
+		if root.Name != "amd-"+c.Expect.Claims["product"].(string) {
+			t.Errorf("%s: root name = %q, want amd-%v", c.ID, root.Name, c.Expect.Claims["product"])
 		}
 		judged++
 	}

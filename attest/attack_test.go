@@ -90,15 +90,44 @@ func TestSGXClaims(t *testing.T) {
 	}
 	c := verified.Claims()
 	s := c.SGX
-	if c.TEE != attest.SGX || c.QuoteVersion != 3 || c.TDX != nil || c.Debug || c.ReportData != report.ReportData || !c.Root.Simulated || c.Root.Name != "simulated" {
-		t.Errorf("claims %+v", c)
+	if c.TEE != attest.SGX || c.QuoteVersion != 3 || c.TDX != nil {
+		t.Errorf("claims = %+v, want only SGX claims, of quote version 3", c)
 	}
-	if s == nil || s.MREnclave != report.MREnclave || s.MRSigner != report.MRSigner || s.ISVProdID != 5 || s.ISVSVN != 6 ||
-		s.ConfigID != report.ConfigID || s.ConfigSVN != 8 || s.ISVFamilyID != report.ISVFamilyID || s.ISVExtProdID != report.ISVExtProdID {
-		t.Errorf("SGX claims %+v", s)
+	if c.Debug {
+		t.Error("a production enclave is reported as a debug enclave")
 	}
-	if c.TCB.Status != attest.StatusUpToDate || c.TCB.Module != nil || c.TCB.Date.IsZero() || c.Platform.PPID != m.PPID() || c.Platform.ID() == [32]byte{} {
-		t.Errorf("TCB %+v, platform %+v", c.TCB, c.Platform)
+	if c.ReportData != report.ReportData {
+		t.Errorf("report data = %x, want %x", c.ReportData, report.ReportData)
+	}
+	if !c.Root.Simulated || c.Root.Name != "simulated" {
+		t.Errorf("root = %+v, want the simulated root", c.Root)
+	}
+	if s == nil {
+		t.Fatal("the SGX claims are missing")
+	}
+	if s.MREnclave != report.MREnclave {
+		t.Errorf("MRENCLAVE = %x, want %x", s.MREnclave, report.MREnclave)
+	}
+	if s.MRSigner != report.MRSigner {
+		t.Errorf("MRSIGNER = %x, want %x", s.MRSigner, report.MRSigner)
+	}
+	if s.ISVProdID != 5 || s.ISVSVN != 6 {
+		t.Errorf("product ID and SVN = %d and %d, want 5 and 6", s.ISVProdID, s.ISVSVN)
+	}
+	if s.ConfigID != report.ConfigID || s.ConfigSVN != 8 {
+		t.Errorf("config ID and SVN = %x and %d, want %x and 8", s.ConfigID, s.ConfigSVN, report.ConfigID)
+	}
+	if s.ISVFamilyID != report.ISVFamilyID {
+		t.Errorf("family ID = %x, want %x", s.ISVFamilyID, report.ISVFamilyID)
+	}
+	if s.ISVExtProdID != report.ISVExtProdID {
+		t.Errorf("extended product ID = %x, want %x", s.ISVExtProdID, report.ISVExtProdID)
+	}
+	if c.TCB.Status != attest.StatusUpToDate || c.TCB.Module != nil || c.TCB.Date.IsZero() {
+		t.Errorf("TCB = %+v, want UpToDate with a date and no TDX module", c.TCB)
+	}
+	if c.Platform.PPID != m.PPID() || c.Platform.ID() == [32]byte{} {
+		t.Errorf("platform = %+v, want PPID %x and a non-zero ID", c.Platform, m.PPID())
 	}
 }
 

@@ -136,8 +136,18 @@ func TestPlatformOfRefused(t *testing.T) {
 func TestZeroVerified(t *testing.T) {
 	t.Parallel()
 	for _, v := range []*attest.Verified{nil, {}} {
-		if c := v.Claims(); c.TEE != "" || c.TCB.Status != "" || c.SGX != nil || c.TDX != nil || c.Root.Key != nil {
-			t.Errorf("zero Verified claims %+v", c)
+		c := v.Claims()
+		if c.TEE != "" {
+			t.Errorf("zero Verified: TEE = %q, want none", c.TEE)
+		}
+		if c.TCB.Status != "" {
+			t.Errorf("zero Verified: status = %q, want none", c.TCB.Status)
+		}
+		if c.SGX != nil || c.TDX != nil {
+			t.Errorf("zero Verified: claims = %+v, want no report", c)
+		}
+		if c.Root.Key != nil {
+			t.Error("zero Verified has a root key")
 		}
 	}
 }

@@ -63,9 +63,26 @@ func TestAWSClaims(t *testing.T) {
 		v := orPanic(b.Verify(q, nil, simNow))
 		v.Claims().Nitro.UserData[0]++
 		c := v.Claims()
-		if q.TEE() != tee || c.TEE != tee || c.Debug || !c.Root.Simulated || c.TCB.Status != attest.StatusUpToDate || q.CheckReportData() != nil ||
-			c.ReportData != [64]byte(c.Nitro.UserData) || c.ReportData[0] != 7 || c.Nitro.NotAfter.Sub(simNow) > 3*time.Hour {
-			t.Errorf("claims = %+v, want those of the document", c)
+		if q.TEE() != tee || c.TEE != tee {
+			t.Fatalf("TEE = %s in the quote and %s in the claims, want %s", q.TEE(), c.TEE, tee)
+		}
+		if c.Debug {
+			t.Errorf("%s: a production document is reported as debug", tee)
+		}
+		if !c.Root.Simulated {
+			t.Errorf("%s: the root is not marked as simulated", tee)
+		}
+		if c.TCB.Status != attest.StatusUpToDate {
+			t.Errorf("%s: status = %s, want UpToDate", tee, c.TCB.Status)
+		}
+		if q.CheckReportData() != nil {
+			t.Errorf("%s: CheckReportData refused 64 bytes of user data", tee)
+		}
+		if c.ReportData != [64]byte(c.Nitro.UserData) || c.ReportData[0] != 7 {
+			t.Errorf("%s: report data = %x, user data = %x, want both filled with 07", tee, c.ReportData, c.Nitro.UserData)
+		}
+		if c.Nitro.NotAfter.Sub(simNow) > 3*time.Hour {
+			t.Errorf("%s: valid until %v, want at most three hours after %v", tee, c.Nitro.NotAfter, simNow)
 		}
 		if code := c.Code(); len(code) != 48*len(registers) || !bytes.Equal(slices.Compact(code), registers) {
 			t.Errorf("%s: code %x", tee, c.Code())
@@ -82,9 +99,21 @@ func TestAWSClaims(t *testing.T) {
 			Nitro    map[string]any
 			Platform map[string]string
 		}
-		if err := json.Unmarshal(text, &back); err != nil || len(back.Nitro) != 5 || back.Nitro["user_data"] != strings.Repeat("07", 64) ||
-			back.Nitro["pcrs"].(map[string]any)["11"] != strings.Repeat("0c", 48) || back.Platform["instance_id"] != p.InstanceID {
-			t.Errorf("JSON = %s, %v; want the fields of the document", text, err)
+		err = json.Unmarshal(text, &back)
+		if err != nil {
+			t.Fatalf("unmarshal %s: %v", text, err)
+		}
+		if len(back.Nitro) != 5 {
+			t.Errorf("the JSON has %d Nitro fields, want 5: %s", len(back.Nitro), text)
+		}
+		if back.Nitro["user_data"] != strings.Repeat("07", 64) {
+			t.Errorf("user_data = %v, want 64 bytes of 07", back.Nitro["user_data"])
+		}
+		if back.Nitro["pcrs"].(map[string]any)["11"] != strings.Repeat("0c", 48) {
+			t.Errorf("pcrs = %v, want 48 bytes of 0c in PCR11", back.Nitro["pcrs"])
+		}
+		if back.Platform["instance_id"] != p.InstanceID {
+			t.Errorf("instance_id = %q, want %q", back.Platform["instance_id"], p.InstanceID)
 		}
 		zero := b.quote(tee, func(d *simpki.NitroDocument) { clear(d.PCRs[0]) })
 		if debug := orPanic(b.Verify(zero, nil, simNow)).Claims().Debug; debug != (tee == attest.Nitro) || debug != zero.Debug() {
@@ -144,8 +173,17 @@ func TestAWSCollateral(t *testing.T) {
 	bundle := orPanic(old.Marshal())
 	for _, c := range []*attest.Collateral{orPanic(attest.ParseCollateral(bundle)), orPanic(paste.Bundle(bundle))} {
 		set, report := orPanic(b.Verify(q, c, simNow)).Claims().Collateral, orPanic(b.VerifyCollateral(c, nil, simNow))
-		if !set.LatestIssue.Equal(made) || set.Hash != old.Hash() || set.EarliestExpiry.Year() != 2049 || report.Set != set || report.TEE != attest.Nitro {
-			t.Errorf("claims %+v and report %+v do not both describe the collateral", set, report)
+		if !set.LatestIssue.Equal(made) {
+			t.Errorf("latest issue = %v, want %v", set.LatestIssue, made)
+		}
+		if set.Hash != old.Hash() {
+			t.Errorf("collateral hash = %x, want %x", set.Hash, old.Hash())
+		}
+		if set.EarliestExpiry.Year() != 2049 {
+			t.Errorf("earliest expiry = %v, want the year 2049", set.EarliestExpiry)
+		}
+		if report.Set != set || report.TEE != attest.Nitro {
+			t.Errorf("VerifyCollateral = %+v, want Nitro with the set %+v", report, set)
 		}
 	}
 	forged := bytes.Clone(old.Nitro)

@@ -67,8 +67,12 @@ func TestCollateralOfTheLargestSize(t *testing.T) {
 			c := *good
 			*part.of(&c) = bytes.Repeat([]byte{'1'}, part.limit+more)
 			_, err := c.Marshal()
-			if says := fmt.Sprintf("%s is %d bytes, the limit is %d", name, part.limit+more, part.limit); (err == nil) != want || err != nil && !strings.Contains(err.Error(), says) {
-				t.Errorf("%s with %d bytes: %v", name, part.limit+more, err)
+			says := fmt.Sprintf("%s is %d bytes, the limit is %d", name, part.limit+more, part.limit)
+			if (err == nil) != want {
+				t.Errorf("Marshal with %[2]d bytes of %[1]s: error = %[3]v, want success: %[4]t", name, part.limit+more, err, want)
+			}
+			if err != nil && !strings.Contains(err.Error(), says) {
+				t.Errorf("Marshal: got %v, want a message with %q", err, says)
 			}
 		}
 	}

@@ -132,8 +132,14 @@ func TestVerifyCollateralRefuses(t *testing.T) {
 	} {
 		report, err := v.VerifyCollateral(tc.c, tc.issuer, tc.at)
 		var refusal *attest.Error
-		if !errors.As(err, &refusal) || refusal.Stage != tc.stage || refusal.Hint == "" || tc.is != nil && !errors.Is(err, tc.is) || report != nil {
-			t.Errorf("%s: %v, want stage %s and %v", name, err, tc.stage, tc.is)
+		if !errors.As(err, &refusal) || refusal.Stage != tc.stage || refusal.Hint == "" {
+			t.Errorf("%s: got %v, want a refusal at stage %s with a hint", name, err, tc.stage)
+		}
+		if tc.is != nil && !errors.Is(err, tc.is) {
+			t.Errorf("%s: got %v, want %v", name, err, tc.is)
+		}
+		if report != nil {
+			t.Errorf("%s: got the report %+v, want none", name, report)
 		}
 	}
 	if _, err := v.VerifyCollateral(good, platform, collateralBirth.Add(31*24*time.Hour), nil, attest.WithGrace(48*time.Hour)); err != nil {

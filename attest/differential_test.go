@@ -216,8 +216,11 @@ func TestCaseVariantOfASignedKey(t *testing.T) {
 			t.Fatal(configErr)
 		}
 		verified, err = relaxed.Verify(mustParse(t, quoteOf(t, m, attest.TDX)), &changed, simNow)
-		if err == nil && status(verified) != string(attest.StatusOutOfDate) || err != nil && !errors.As(err, new(*attest.Error)) {
-			t.Errorf("%s, relaxed: %v %s", name, err, status(verified))
+		if err == nil && status(verified) != string(attest.StatusOutOfDate) {
+			t.Errorf("%s, relaxed verifier: status = %s, want the signed status OutOfDate", name, status(verified))
+		}
+		if err != nil && !errors.As(err, new(*attest.Error)) {
+			t.Errorf("%s, relaxed verifier: got %v, want an *attest.Error", name, err)
 		}
 	}
 }

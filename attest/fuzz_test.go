@@ -117,8 +117,11 @@ func FuzzVerifyCollateral(f *testing.F) {
 	f.Fuzz(func(t *testing.T, issuer, info, identity, chain, pckCRL, rootCRL []byte) {
 		c := &attest.Collateral{TCBInfo: info, QEIdentity: identity, TCBSigningChain: chain, PCKCRL: pckCRL, RootCRL: rootCRL}
 		r, err := w.verifier.VerifyCollateral(c, issuer, simNow)
-		if (r == nil) != (err != nil) || err != nil && !errors.As(err, new(*attest.Error)) {
-			t.Fatalf("%v beside %v", r, err)
+		if (r == nil) != (err != nil) {
+			t.Fatalf("VerifyCollateral = %v, %v; want either a report or an error", r, err)
+		}
+		if err != nil && !errors.As(err, new(*attest.Error)) {
+			t.Fatalf("VerifyCollateral: got %v, want an *attest.Error", err)
 		}
 		if err == nil && (r.FMSPC != simpki.DefaultFMSPC || r.Set.LatestIssue.After(simNow) || r.Set.EarliestExpiry.Before(simNow)) {
 			t.Fatalf("accepted %+v", r)

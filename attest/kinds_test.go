@@ -23,12 +23,27 @@ func TestKindsOfQuotes(t *testing.T) {
 		q := must[*attest.Quote](t)(attest.ParseEvidence(raw))
 		parsed[tee] = q
 		paravisor, pcrs := q.Azure()
-		if q.TEE() != tee || q.Debug() || (q.SGX() != nil) != (tee == attest.SGX) || (q.TDX() != nil) != (tee == attest.TDX) || (q.SNP() != nil) != (tee == attest.SNP) {
-			t.Errorf("%s: taken for %s", tee, q.TEE())
+		if q.TEE() != tee {
+			t.Errorf("%s evidence was parsed as %s", tee, q.TEE())
+		}
+		if q.Debug() {
+			t.Errorf("%s: production evidence is reported as debug", tee)
+		}
+		if (q.SGX() != nil) != (tee == attest.SGX) {
+			t.Errorf("%s: SGX() = %p, want a quote only for SGX", tee, q.SGX())
+		}
+		if (q.TDX() != nil) != (tee == attest.TDX) {
+			t.Errorf("%s: TDX() = %p, want a quote only for TDX", tee, q.TDX())
+		}
+		if (q.SNP() != nil) != (tee == attest.SNP) {
+			t.Errorf("%s: SNP() = %p, want a report only for SNP", tee, q.SNP())
 		}
 		measured := map[attest.TEE]byte{attest.AzureSNP: 5, attest.AzureTDX: 6}[tee]
-		if (measured != 0) != (len(paravisor) == 48 && len(pcrs) > 0) || measured != 0 && paravisor[0] != measured {
-			t.Errorf("%s: paravisor %x, %d PCRs", tee, paravisor, len(pcrs))
+		if (measured != 0) != (len(paravisor) == 48 && len(pcrs) > 0) {
+			t.Fatalf("%s: got paravisor %x and %d PCRs, want them on Azure only", tee, paravisor, len(pcrs))
+		}
+		if measured != 0 && paravisor[0] != measured {
+			t.Errorf("%s: paravisor = %x, want the first byte %d", tee, paravisor, measured)
 		}
 		if err := o.verifier.VerifyChain(q, o.now); err != nil {
 			t.Errorf("%s: the chain: %v", tee, err)

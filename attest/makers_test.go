@@ -178,11 +178,18 @@ func TestAMDBundle(t *testing.T) {
 	for size, good := range map[int]bool{1: true, snp.MaxCRL: true, snp.MaxCRL + 1: false} {
 		c := &attest.Collateral{AMDCRL: make([]byte, size)}
 		raw, err := c.Marshal()
-		if (err == nil) != good || !good && !errors.Is(err, attest.ErrBundle) {
-			t.Errorf("%d bytes: %v", size, err)
+		if (err == nil) != good {
+			t.Errorf("Marshal with a CRL of %d bytes: error = %v, want success: %t", size, err, good)
 		}
-		if again, err := attest.ParseCollateral(raw); (err == nil) != good || good && !bytes.Equal(again.AMDCRL, c.AMDCRL) {
-			t.Errorf("%d bytes are read: %v", size, err)
+		if !good && !errors.Is(err, attest.ErrBundle) {
+			t.Errorf("Marshal with a CRL of %d bytes: got %v, want ErrBundle", size, err)
+		}
+		again, err := attest.ParseCollateral(raw)
+		if (err == nil) != good {
+			t.Fatalf("parse a bundle with a CRL of %d bytes: error = %v, want success: %t", size, err, good)
+		}
+		if good && !bytes.Equal(again.AMDCRL, c.AMDCRL) {
+			t.Errorf("a CRL of %d bytes changed in the round trip", size)
 		}
 	}
 	if _, err := attest.ParseCollateral([]byte(`{"version":2,"amd_crl":7}`)); !errors.Is(err, attest.ErrBundle) {

@@ -48,8 +48,14 @@ func TestRealQuote(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if q.TEE() != attest.TDX || q.Version() != 4 || q.TDX() == nil || q.SGX() != nil || !bytes.Equal(q.Raw(), raw) {
-		t.Fatalf("parsed as %s version %d", q.TEE(), q.Version())
+	if q.TEE() != attest.TDX || q.Version() != 4 {
+		t.Fatalf("parsed as %s version %d, want TDX version 4", q.TEE(), q.Version())
+	}
+	if q.TDX() == nil || q.SGX() != nil {
+		t.Fatal("want a TDX quote and no SGX quote from the accessors")
+	}
+	if !bytes.Equal(q.Raw(), raw) {
+		t.Fatal("Raw() differs from the parsed input")
 	}
 	platform, err := attest.PlatformOf(q)
 	if err != nil {
@@ -63,9 +69,26 @@ func TestRealQuote(t *testing.T) {
 	if c.Platform != platform || c.Platform.FMSPC != [6]byte{0x50, 0x80, 0x6f} || c.Platform.CA != "platform" || c.Platform.PCESVN != 11 {
 		t.Errorf("platform %+v, before verification %+v", c.Platform, platform)
 	}
-	if c.TEE != attest.TDX || c.Debug || c.SGX != nil || c.TDX == nil || c.Root.Simulated || c.ReportData != q.ReportData() ||
-		hex.EncodeToString(c.TDX.MRTD[:4]) != hex.EncodeToString(raw[184:188]) || c.TDX.MRServiceTD != nil {
-		t.Errorf("claims %+v", c)
+	if c.TEE != attest.TDX {
+		t.Errorf("TEE = %s, want TDX", c.TEE)
+	}
+	if c.Debug {
+		t.Error("a production TD is reported as a debug TD")
+	}
+	if c.SGX != nil || c.TDX == nil {
+		t.Fatalf("claims = %+v, want TDX claims only", c)
+	}
+	if c.Root.Simulated {
+		t.Error("Intel's root is marked as simulated")
+	}
+	if c.ReportData != q.ReportData() {
+		t.Errorf("report data = %x, want %x", c.ReportData, q.ReportData())
+	}
+	if hex.EncodeToString(c.TDX.MRTD[:4]) != hex.EncodeToString(raw[184:188]) {
+		t.Errorf("MRTD = %x, want the prefix %x", c.TDX.MRTD, raw[184:188])
+	}
+	if c.TDX.MRServiceTD != nil {
+		t.Error("a version 4 quote has an MRSERVICETD claim")
 	}
 	if c.TCB.Status != attest.StatusNotSupported || c.TCB.QE.Status != attest.StatusUpToDate || c.TCB.EvaluationNumber != 15 || c.TCB.Module == nil {
 		t.Errorf("TCB %+v", c.TCB)

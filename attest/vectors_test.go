@@ -78,7 +78,8 @@ func TestVectors(t *testing.T) {
 	}
 	agree, total := 0, 0
 	for outcome, n := range counts {
-		if total += n; strings.HasSuffix(outcome, "equal status") {
+		total += n
+		if strings.HasSuffix(outcome, "equal status") {
 			agree += n
 		}
 	}

@@ -234,9 +234,23 @@ func TestOnlyVerifiedInputIsCached(t *testing.T) {
 	check := func(what string, want attest.Stats) {
 		t.Helper()
 		s := v.Stats()
-		if s.Collateral.Entries != want.Collateral.Entries || s.Lists.Entries != want.Lists.Entries || s.Chains.Entries != want.Chains.Entries ||
-			s.QE.Entries != want.QE.Entries || s.Quotes.Entries != want.Quotes.Entries || s.Certificates != want.Certificates {
-			t.Errorf("%s: stats = %+v, want %+v", what, s, want)
+		if s.Collateral.Entries != want.Collateral.Entries {
+			t.Errorf("%s: %d cached collateral sets, want %d", what, s.Collateral.Entries, want.Collateral.Entries)
+		}
+		if s.Lists.Entries != want.Lists.Entries {
+			t.Errorf("%s: %d cached CRLs, want %d", what, s.Lists.Entries, want.Lists.Entries)
+		}
+		if s.Chains.Entries != want.Chains.Entries {
+			t.Errorf("%s: %d cached chains, want %d", what, s.Chains.Entries, want.Chains.Entries)
+		}
+		if s.QE.Entries != want.QE.Entries {
+			t.Errorf("%s: %d cached QE reports, want %d", what, s.QE.Entries, want.QE.Entries)
+		}
+		if s.Quotes.Entries != want.Quotes.Entries {
+			t.Errorf("%s: %d cached quotes, want %d", what, s.Quotes.Entries, want.Quotes.Entries)
+		}
+		if s.Certificates != want.Certificates {
+			t.Errorf("%s: %d cached certificates, want %d", what, s.Certificates, want.Certificates)
 		}
 	}
 	if err := verifyRaw(v, quoteOf(t, other.machine(t, simpki.PlatformConfig{Name: "a"}), attest.SGX), foreign); err == nil {

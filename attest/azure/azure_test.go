@@ -180,7 +180,8 @@ func TestVerifyQuote(t *testing.T) {
 
 	with := func(n int, value []byte) azure.Bank {
 		b := maps.Clone(bank)
-		if b[n] = value; value == nil {
+		b[n] = value
+		if value == nil {
 			delete(b, n)
 		}
 		return b
@@ -223,8 +224,11 @@ func FuzzParseReport(f *testing.F) {
 	f.Add(v.tdx)
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		r, err := azure.ParseReport(raw)
-		if (r == nil) != (err != nil) || r != nil && (r.AK == nil || !bytes.Contains(raw, r.RuntimeData)) {
-			t.Fatalf("ParseReport = %+v, %v; want a complete report or an error", r, err)
+		if (r == nil) != (err != nil) {
+			t.Fatalf("ParseReport = %+v, %v; want either a report or an error", r, err)
+		}
+		if r != nil && (r.AK == nil || !bytes.Contains(raw, r.RuntimeData)) {
+			t.Fatalf("report = %+v, want an attestation key and runtime data from the input", r)
 		}
 	})
 }
@@ -237,8 +241,12 @@ func FuzzParseQuote(f *testing.F) {
 	}
 	f.Add(message)
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		if q, err := azure.ParseQuote(raw); (q == nil) != (err != nil) || q != nil && len(q.Digest)+len(q.ExtraData)+len(q.Signer) > len(raw) {
-			t.Fatalf("ParseQuote = %+v, %v; want a quote within the input or an error", q, err)
+		q, err := azure.ParseQuote(raw)
+		if (q == nil) != (err != nil) {
+			t.Fatalf("ParseQuote = %+v, %v; want either a quote or an error", q, err)
+		}
+		if q != nil && len(q.Digest)+len(q.ExtraData)+len(q.Signer) > len(raw) {
+			t.Fatalf("the fields of %+v are longer than the %d bytes of input", q, len(raw))
 		}
 	})
 }

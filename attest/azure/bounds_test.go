@@ -51,8 +51,12 @@ func TestReportBoundaries(t *testing.T) {
 		"a key of 4104 bits":    {tdxReport(2, 1, runtimeData(513, 0x80, "")), azure.ErrRuntimeData},
 		"half a byte more":      {tdxReport(2, 1, runtimeData(256, 0x80, fmt.Sprintf(`,"user-data":"%x0"`, [64]byte{}))), azure.ErrRuntimeData},
 	} {
-		if r, err := azure.ParseReport(c.raw); !errors.Is(err, c.want) || err == nil && (r.VM != nil || r.UserData != nil) {
-			t.Errorf("%s: %v, want %v", name, err, c.want)
+		r, err := azure.ParseReport(c.raw)
+		if !errors.Is(err, c.want) {
+			t.Errorf("%s: got %v, want %v", name, err, c.want)
+		}
+		if err == nil && (r.VM != nil || r.UserData != nil) {
+			t.Errorf("%s: report = %+v, want no VM configuration or user data", name, r)
 		}
 	}
 	for number, hash := range map[uint32]crypto.Hash{1: crypto.SHA256, 2: crypto.SHA384, 3: crypto.SHA512} {

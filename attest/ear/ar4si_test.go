@@ -106,8 +106,17 @@ func TestRejections(t *testing.T) {
 		"":                     {uniformVector(99), 96},
 	} {
 		a := Reject(stage).Refused(Refusal{Code: "evidence_refused", Stage: string(stage), Detail: "no"})
-		if a.Vector != tc.vector || a.Status != tc.status || a.Verdict.OK || a.Label != LabelUnverified || a.Claims != nil {
-			t.Errorf("stage %q: appraisal = %+v, want a rejection", stage, a)
+		if a.Vector != tc.vector {
+			t.Errorf("stage %q: vector = %+v, want %+v", stage, a.Vector, tc.vector)
+		}
+		if a.Status != tc.status {
+			t.Errorf("stage %q: status = %s, want %s", stage, a.Status, tc.status)
+		}
+		if a.Verdict.OK {
+			t.Errorf("stage %q: the verdict of a rejection is OK", stage)
+		}
+		if a.Label != LabelUnverified || a.Claims != nil {
+			t.Errorf("stage %q: appraisal = %+v, want it unverified and without claims", stage, a)
 		}
 		if err := a.checkConsistency(); err != nil {
 			t.Errorf("%s: %v", stage, err)

@@ -31,8 +31,12 @@ func refuse(t *testing.T, name, token string, k Keys, at time.Time, want error) 
 	if r, err := Verify(token, k, at, nonce); !errors.Is(err, want) || r != nil {
 		t.Errorf("%s: %v, want %v", name, err, want)
 	}
-	if r, err := VerifyAnyNonce(token, k, at); err == nil && !errors.Is(want, ErrNonce) || err != nil && r != nil {
-		t.Errorf("%s, any nonce: %v", name, err)
+	r, err := VerifyAnyNonce(token, k, at)
+	if err == nil && !errors.Is(want, ErrNonce) {
+		t.Errorf("%s: VerifyAnyNonce accepted the token, want %v", name, want)
+	}
+	if err != nil && r != nil {
+		t.Errorf("%s: VerifyAnyNonce returned a result with the error %v", name, err)
 	}
 }
 

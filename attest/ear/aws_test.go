@@ -24,9 +24,27 @@ func TestResultsOfAWS(t *testing.T) {
 		for left, life := range map[time.Duration]time.Duration{time.Hour: DefaultLifetime, time.Minute: time.Minute, 0: time.Second} {
 			c := awsClaims(tee, left)
 			r := must[*Result](t)(Verify(must[string](t)(Issue(s, statement(t, c, accepted))), keys(t, s), now, nonce))
-			if e := r.Evidence; !r.Affirms(accepted.ID) || e.TEE != tee || e.Nitro.PCRs[2] != c.Nitro.PCRs[2] || e.Platform != c.Platform.ID() ||
-				r.Appraisal.Vector.RuntimeOpaque != IsolatedByAWS || r.Expires.Sub(now) != life || bytes.Contains(r.Appraisal.Claims, []byte("i-0abcdef")) {
-				t.Errorf("%s with %v left: %+v, %s", tee, left, r, r.Appraisal.Claims)
+			e := r.Evidence
+			if !r.Affirms(accepted.ID) {
+				t.Errorf("%s: appraisal = %+v, want it to affirm the policy", tee, r.Appraisal)
+			}
+			if e.TEE != tee {
+				t.Fatalf("TEE = %s, want %s", e.TEE, tee)
+			}
+			if e.Nitro.PCRs[2] != c.Nitro.PCRs[2] {
+				t.Errorf("%s: PCR2 = %x, want %x", tee, e.Nitro.PCRs[2], c.Nitro.PCRs[2])
+			}
+			if e.Platform != c.Platform.ID() {
+				t.Errorf("%s: platform = %x, want %x", tee, e.Platform, c.Platform.ID())
+			}
+			if r.Appraisal.Vector.RuntimeOpaque != IsolatedByAWS {
+				t.Errorf("%s: runtime-opaque = %d, want IsolatedByAWS", tee, r.Appraisal.Vector.RuntimeOpaque)
+			}
+			if r.Expires.Sub(now) != life {
+				t.Errorf("%s with %v left: lifetime = %v, want %v", tee, left, r.Expires.Sub(now), life)
+			}
+			if bytes.Contains(r.Appraisal.Claims, []byte("i-0abcdef")) {
+				t.Errorf("%s: the claims reveal the instance ID: %s", tee, r.Appraisal.Claims)
 			}
 		}
 	}

@@ -58,8 +58,12 @@ func TestNullIsNoValue(t *testing.T) {
 			t.Fatal(err)
 		}
 		var debug bool
-		if err := o.readRequired("debug", &debug); (err == nil) != good || err != nil && !errors.Is(err, ErrMalformed) {
+		err = o.readRequired("debug", &debug)
+		if (err == nil) != good {
 			t.Errorf("read debug from %s: error = %v, want success: %t", text, err, good)
+		}
+		if err != nil && !errors.Is(err, ErrMalformed) {
+			t.Errorf("read debug from %s: got %v, want ErrMalformed", text, err)
 		}
 	}
 }
@@ -92,8 +96,12 @@ func TestStatementBounds(t *testing.T) {
 		st := statement(t, sgxClaims(attest.StatusUpToDate), accepted)
 		tt.change(&st)
 		token, err := Issue(s, st)
-		if (err == nil) != tt.good || (token == "") == tt.good || err != nil && !errors.Is(err, ErrInput) {
-			t.Errorf("Issue, %s: error = %v, want success: %t", name, err, tt.good)
+		if (err == nil) != tt.good || (token == "") == tt.good {
+			t.Errorf("Issue, %s: got %q, %v; want success: %t", name, token, err, tt.good)
+			continue
+		}
+		if err != nil && !errors.Is(err, ErrInput) {
+			t.Errorf("Issue, %s: got %v, want ErrInput", name, err)
 			continue
 		}
 		if !tt.good {
@@ -172,8 +180,11 @@ func TestAppraiseRequiresCompleteClaims(t *testing.T) {
 		c := tt.from
 		tt.claims(&c)
 		a, err := Appraise(c, tt.policy)
-		if (err == nil) != tt.good || err != nil && (!errors.Is(err, ErrInput) || a.Label != "") {
+		if (err == nil) != tt.good {
 			t.Errorf("Appraise, %s: error = %v, want success: %t", name, err, tt.good)
+		}
+		if err != nil && (!errors.Is(err, ErrInput) || a.Label != "") {
+			t.Errorf("Appraise, %s: got %+v, %v; want no appraisal and ErrInput", name, a, err)
 		}
 	}
 }
@@ -192,8 +203,11 @@ func TestLargestDocuments(t *testing.T) {
 	for _, more := range []int{0, 1} {
 		token := forge(s, string(header), `{"x":"`+filler+strings.Repeat("x", more)+`",`+string(payload[1:]))
 		_, err := Verify(token, k, now, nonce)
-		if more == 0 && (len(token) != MaxToken-1 || err != nil) || more == 1 && !errors.Is(err, ErrTooLarge) {
-			t.Errorf("%d bytes: %v", len(token), err)
+		if more == 0 && (len(token) != MaxToken-1 || err != nil) {
+			t.Errorf("token of %d bytes: error = %v, want %d bytes and success", len(token), err, MaxToken-1)
+		}
+		if more == 1 && !errors.Is(err, ErrTooLarge) {
+			t.Errorf("token of %d bytes: got %v, want ErrTooLarge", len(token), err)
 		}
 	}
 	var many []signer

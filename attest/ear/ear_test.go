@@ -105,8 +105,20 @@ func TestRoundTrip(t *testing.T) {
 		st.Appraisal.Verdict.Epoch = 9
 		token := must[string](t)(Issue(s, st))
 		r := must[*Result](t)(Verify(token, keys(t, newSigner(2), s), now, nonce))
-		if !r.Affirms(accepted.ID) || r.Affirms("") || r.Affirms("urn:test:other") || r.Appraisal.Label != name || r.Issuer != st.Issuer || r.Verifier != st.Verifier || r.Appraisal.Verdict.Epoch != 9 {
-			t.Errorf("%s: result = %+v, want the issued statement", name, r)
+		if !r.Affirms(accepted.ID) || r.Affirms("") || r.Affirms("urn:test:other") {
+			t.Errorf("%s: appraisal = %+v, want it to affirm only %s", name, r.Appraisal, accepted.ID)
+		}
+		if r.Appraisal.Label != name {
+			t.Errorf("label = %s, want %s", r.Appraisal.Label, name)
+		}
+		if r.Issuer != st.Issuer {
+			t.Errorf("%s: issuer = %q, want %q", name, r.Issuer, st.Issuer)
+		}
+		if r.Verifier != st.Verifier {
+			t.Errorf("%s: verifier = %+v, want %+v", name, r.Verifier, st.Verifier)
+		}
+		if r.Appraisal.Verdict.Epoch != 9 {
+			t.Errorf("%s: epoch = %d, want 9", name, r.Appraisal.Verdict.Epoch)
 		}
 		if !r.IssuedAt.Equal(now) || !r.Expires.Equal(now.Add(DefaultLifetime)) || !bytes.Equal(r.Nonce, nonce) {
 			t.Errorf("%s: issued %s, expires %s, nonce %q; want %s, %s, %q", name, r.IssuedAt, r.Expires, r.Nonce, now, st.Expires, nonce)
@@ -115,8 +127,20 @@ func TestRoundTrip(t *testing.T) {
 			t.Errorf("%s: appraisal = %+v, want the vector and policy of %+v", name, r.Appraisal, st.Appraisal)
 		}
 		e := r.Evidence
-		if string(e.TEE) != name || e.Debug || e.Simulated || e.Root != attest.IntelRoot().ID() || e.ReportData != c.ReportData || e.Platform != c.Platform.ID() {
-			t.Errorf("%s: evidence = %+v, want the issued claims", name, e)
+		if string(e.TEE) != name {
+			t.Errorf("TEE = %s, want %s", e.TEE, name)
+		}
+		if e.Debug {
+			t.Errorf("%s: production evidence is reported as debug", name)
+		}
+		if e.Simulated || e.Root != attest.IntelRoot().ID() {
+			t.Errorf("%s: root = %x (simulated: %t), want Intel's", name, e.Root, e.Simulated)
+		}
+		if e.ReportData != c.ReportData {
+			t.Errorf("%s: report data = %x, want %x", name, e.ReportData, c.ReportData)
+		}
+		if e.Platform != c.Platform.ID() {
+			t.Errorf("%s: platform = %x, want %x", name, e.Platform, c.Platform.ID())
 		}
 		if name == LabelSGX && *e.SGX != (SGXEvidence{c.SGX.MREnclave, c.SGX.MRSigner, 7, 3}) {
 			t.Errorf("SGX evidence = %+v, want the values of %+v", e.SGX, c.SGX)
@@ -124,8 +148,11 @@ func TestRoundTrip(t *testing.T) {
 		if name == LabelTDX && *e.TDX != (TDXEvidence{c.TDX.MRTD, c.TDX.RTMR, c.TDX.TDAttributes}) {
 			t.Errorf("TDX evidence = %+v, want the values of %+v", e.TDX, c.TDX)
 		}
-		if c.SNP != nil && (e.SNP.Measurement != c.SNP.Measurement || e.SNP.VMPL != 1) || (len(e.PCRs) == 1) != (c.Azure != nil) {
-			t.Errorf("%s: evidence = %+v, want the issued measurements", name, e)
+		if c.SNP != nil && (e.SNP.Measurement != c.SNP.Measurement || e.SNP.VMPL != 1) {
+			t.Errorf("%s: SNP evidence = %+v, want measurement %x and VMPL 1", name, e.SNP, c.SNP.Measurement)
+		}
+		if (len(e.PCRs) == 1) != (c.Azure != nil) {
+			t.Errorf("%s: got %d PCRs, want one on Azure only", name, len(e.PCRs))
 		}
 		if strings.Contains(string(r.Appraisal.Claims), "chip_id") || strings.Contains(string(r.Appraisal.Claims), "abcdef") || strings.Contains(string(r.Appraisal.Claims), "ppid") {
 			t.Errorf("%s: the result shows the PPID", name)
@@ -160,10 +187,20 @@ func TestGenericLibraryReads(t *testing.T) {
 	}
 	sub, _ := claims["submods"].(map[string]any)["sgx"].(map[string]any)
 	vector, _ := sub["ear_trustworthiness_vector"].(map[string]any)
-	if claims["eat_profile"] != "tag:ietf.org,2026:rats/ear#04" || claims["ear_status"] != "warning" || sub["ear_status"] != "warning" ||
-		vector["hardware"] != 32. || vector["executables"] != 3. || vector["runtime-opaque"] != 2. || len(vector) != 3 ||
-		claims["ear_verifier_id"].(map[string]any)["build"] != "build 1" || claims["eat_nonce"] != "YSBub25jZSBvZiB0aGlzIHJlbHlpbmcgcGFydHk=" {
-		t.Errorf("claims = %v, want those of the draft", claims)
+	if claims["eat_profile"] != "tag:ietf.org,2026:rats/ear#04" {
+		t.Errorf("eat_profile = %v, want draft 04", claims["eat_profile"])
+	}
+	if claims["ear_status"] != "warning" || sub["ear_status"] != "warning" {
+		t.Errorf("ear_status = %v, and %v in the submodule; want warning", claims["ear_status"], sub["ear_status"])
+	}
+	if vector["hardware"] != 32. || vector["executables"] != 3. || vector["runtime-opaque"] != 2. || len(vector) != 3 {
+		t.Errorf("vector = %v, want only hardware 32, executables 3 and runtime-opaque 2", vector)
+	}
+	if claims["ear_verifier_id"].(map[string]any)["build"] != "build 1" {
+		t.Errorf("ear_verifier_id = %v, want build 1", claims["ear_verifier_id"])
+	}
+	if claims["eat_nonce"] != "YSBub25jZSBvZiB0aGlzIHJlbHlpbmcgcGFydHk=" {
+		t.Errorf("eat_nonce = %v, want %q in padded Base64", claims["eat_nonce"], nonce)
 	}
 }
 
@@ -223,8 +260,12 @@ func TestIssueRefuses(t *testing.T) {
 	} {
 		st := statement(t, sgxClaims(attest.StatusUpToDate), accepted)
 		tc.change(&st)
-		if token, err := Issue(newSigner(1), st); !errors.Is(err, tc.want) || token != "" && !errors.Is(err, ErrTooLarge) {
-			t.Errorf("%s: %v, want %v", name, err, tc.want)
+		token, err := Issue(newSigner(1), st)
+		if !errors.Is(err, tc.want) {
+			t.Errorf("%s: got %v, want %v", name, err, tc.want)
+		}
+		if token != "" && !errors.Is(err, ErrTooLarge) {
+			t.Errorf("%s: Issue returned a token, want none (error: %v)", name, err)
 		}
 	}
 	good := statement(t, sgxClaims(attest.StatusUpToDate), accepted)

@@ -137,8 +137,17 @@ func TestCommandLineFromTheHost(t *testing.T) {
 		return l.Replay()
 	}
 	own, other := boot(Boot{}), boot(Boot{Cmdline: "init=/bin/sh"})
-	if own[12] != nil || other[12] == nil || bytes.Equal(own[9], other[9]) || !bytes.Equal(own[11], other[11]) || !bytes.Equal(own[4], other[4]) {
-		t.Errorf("PCRs = %x, and %x with the host's command line; want only 9 and 12 to differ", own, other)
+	if own[12] != nil || other[12] == nil {
+		t.Errorf("PCR 12 = %x, and %x with the host's command line; want only the latter set", own[12], other[12])
+	}
+	if bytes.Equal(own[9], other[9]) {
+		t.Error("the host's command line did not change PCR 9")
+	}
+	if !bytes.Equal(own[11], other[11]) {
+		t.Error("the host's command line changed PCR 11")
+	}
+	if !bytes.Equal(own[4], other[4]) {
+		t.Error("the host's command line changed PCR 4")
 	}
 	own, other = boot(Boot{SecureBoot: true}), boot(Boot{SecureBoot: true, Cmdline: "init=/bin/sh"})
 	if other[12] != nil || !bytes.Equal(own[9], other[9]) {

@@ -61,8 +61,11 @@ func TestMalformedReports(t *testing.T) {
 		}
 		// Unwrap passes on unchanged whatever does not begin like a report, for the quote parser to check.
 		got, err := oereport.Unwrap(tc.raw)
-		if tc.report && (!errors.Is(err, oereport.ErrMalformed) || got != nil) || !tc.report && (err != nil || !bytes.Equal(got, tc.raw)) {
-			t.Errorf("%s, unwrapped: %d bytes, %v", name, len(got), err)
+		if tc.report && (!errors.Is(err, oereport.ErrMalformed) || got != nil) {
+			t.Errorf("Unwrap, %s: got %d bytes, %v; want only ErrMalformed", name, len(got), err)
+		}
+		if !tc.report && (err != nil || !bytes.Equal(got, tc.raw)) {
+			t.Errorf("Unwrap, %s: got %d bytes, %v; want the input unchanged", name, len(got), err)
 		}
 	}
 }

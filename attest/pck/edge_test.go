@@ -61,8 +61,12 @@ func TestExtensionRanges(t *testing.T) {
 		"component 19":  {func(p, tcb []part) ([]part, []part) { return p, append(tcb, part{sub(2, 19), 1}) }, false},
 		"component 1.1": {func(p, tcb []part) ([]part, []part) { return p, append(tcb, part{sub(2, 1, 1), 1}) }, false},
 	} {
-		if c, err := pck.ParseChain(chainWith(t, tc.edit)); (err == nil) != tc.ok || err != nil && (!errors.Is(err, pck.ErrExtensions) || c != nil) {
+		c, err := pck.ParseChain(chainWith(t, tc.edit))
+		if (err == nil) != tc.ok {
 			t.Errorf("ParseChain with %s: error = %v, want success: %t", name, err, tc.ok)
+		}
+		if err != nil && (!errors.Is(err, pck.ErrExtensions) || c != nil) {
+			t.Errorf("ParseChain with %s: got %v, want ErrExtensions and no chain", name, err)
 		}
 	}
 }

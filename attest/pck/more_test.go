@@ -118,8 +118,11 @@ func TestPlatformExtensions(t *testing.T) {
 			}
 		})
 		c, err := pck.ParseChain(p.pem(leaf, ca, root))
-		if (err == nil) != tc.ok || err != nil && !errors.Is(err, pck.ErrExtensions) {
+		if (err == nil) != tc.ok {
 			t.Errorf("ParseChain, %s: error = %v, want success: %t", name, err, tc.ok)
+		}
+		if err != nil && !errors.Is(err, pck.ErrExtensions) {
+			t.Errorf("ParseChain, %s: got %v, want ErrExtensions", name, err)
 		}
 		if err != nil {
 			continue

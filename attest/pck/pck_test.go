@@ -25,9 +25,29 @@ func TestChain(t *testing.T) {
 	}
 	e := c.Extensions()
 	want := [16]byte{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16}
-	if e.Components != want || e.PCESVN != 13 || e.FMSPC != [6]byte{1, 2, 3, 4, 5, 6} || e.PCEID != [2]byte{0, 1} ||
-		e.PPID[0] != 0xaa || e.CPUSVN[0] != 0xcc || e.Type != pck.TypeScalable || c.CA() != pck.ProcessorCA {
-		t.Fatalf("extensions %+v, CA %s", e, c.CA())
+	if e.Components != want {
+		t.Fatalf("components = %v, want %v", e.Components, want)
+	}
+	if e.PCESVN != 13 {
+		t.Fatalf("PCESVN = %d, want 13", e.PCESVN)
+	}
+	if e.FMSPC != [6]byte{1, 2, 3, 4, 5, 6} {
+		t.Fatalf("FMSPC = %x, want 010203040506", e.FMSPC)
+	}
+	if e.PCEID != [2]byte{0, 1} {
+		t.Fatalf("PCEID = %x, want 0001", e.PCEID)
+	}
+	if e.PPID[0] != 0xaa {
+		t.Fatalf("PPID = %x, want the first byte aa", e.PPID)
+	}
+	if e.CPUSVN[0] != 0xcc {
+		t.Fatalf("CPUSVN = %x, want the first byte cc", e.CPUSVN)
+	}
+	if e.Type != pck.TypeScalable {
+		t.Fatalf("SGX type = %v, want scalable", e.Type)
+	}
+	if c.CA() != pck.ProcessorCA {
+		t.Fatalf("CA = %s, want the processor CA", c.CA())
 	}
 	if !c.Key().Equal(&p.keys[leaf].PublicKey) || !c.NotAfter().Equal(notAfter) {
 		t.Fatal("wrong key or expiry")

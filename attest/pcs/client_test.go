@@ -216,8 +216,12 @@ func TestFaults(t *testing.T) {
 			if !strings.Contains(err.Error(), tc.says) {
 				t.Errorf("%v\ndoes not say %q", err, tc.says)
 			}
-			if n := b.count(tc.document); n != 1 && tc.name != "redirect in circles" || n > 4 {
-				t.Errorf("%d requests", n)
+			n := b.count(tc.document)
+			if n != 1 && tc.name != "redirect in circles" {
+				t.Errorf("%d requests, want 1", n)
+			}
+			if n > 4 {
+				t.Errorf("%d requests, want at most 4", n)
 			}
 			t.Log(err)
 			b.server.Inject(tc.document, 0, pcsserver.Fault{})
@@ -362,8 +366,11 @@ func TestClientConfig(t *testing.T) {
 		change(&config)
 		c, err := pcs.NewClient(config)
 		wants(t, name, nil, err, pcs.ErrConfig)
-		if c != nil || err != nil && strings.Contains(err.Error(), "hunter2") {
-			t.Errorf("%s: client %v, error %v", name, c, err)
+		if c != nil {
+			t.Errorf("%s: NewClient returned a client, want none", name)
+		}
+		if err != nil && strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("%s: the error reveals the password: %v", name, err)
 		}
 	}
 	if _, err := pcs.NewClient(pcs.Config{Verifier: b.verifier, Attempts: 10}); err != nil {

@@ -110,8 +110,14 @@ func TestChainFromHeader(t *testing.T) {
 		"contradictory":  {header("First", value, "First", value+"%0A"), false},
 	} {
 		got, err := chainFromHeader(tc.header, "First", "Second")
-		if tc.ok != (err == nil) || tc.ok != bytes.Equal(got, chain) || !tc.ok && !errors.Is(err, ErrHeader) {
+		if tc.ok != (err == nil) {
 			t.Errorf("%s: error = %v, want success: %t", name, err, tc.ok)
+		}
+		if tc.ok != bytes.Equal(got, chain) {
+			t.Errorf("%s: got %q, want the chain: %t", name, got, tc.ok)
+		}
+		if !tc.ok && !errors.Is(err, ErrHeader) {
+			t.Errorf("%s: got %v, want ErrHeader", name, err)
 		}
 	}
 }
@@ -234,8 +240,11 @@ func FuzzDecodeChain(f *testing.F) {
 	f.Fuzz(func(t *testing.T, value string) {
 		got, err := decodeChain(value)
 		if err != nil {
-			if got != nil || !errors.Is(err, ErrHeader) && !errors.Is(err, ErrTooLarge) {
-				t.Fatalf("%v beside %d bytes", err, len(got))
+			if got != nil {
+				t.Fatalf("decodeChain returned %d bytes with the error %v", len(got), err)
+			}
+			if !errors.Is(err, ErrHeader) && !errors.Is(err, ErrTooLarge) {
+				t.Fatalf("decodeChain: got %v, want ErrHeader or ErrTooLarge", err)
 			}
 			return
 		}

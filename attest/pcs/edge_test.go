@@ -113,8 +113,12 @@ func TestRedirectsAreLimited(t *testing.T) {
 		for i := range via {
 			via[i] = first
 		}
-		if err := checkRedirect(request(tc.to), via); (err == nil) != tc.ok || err != nil && !errors.Is(err, ErrRedirect) {
+		err := checkRedirect(request(tc.to), via)
+		if (err == nil) != tc.ok {
 			t.Errorf("redirect, %s: error = %v, want success: %t", name, err, tc.ok)
+		}
+		if err != nil && !errors.Is(err, ErrRedirect) {
+			t.Errorf("redirect, %s: got %v, want ErrRedirect", name, err)
 		}
 	}
 }

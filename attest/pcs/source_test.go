@@ -133,7 +133,8 @@ func TestRenewal(t *testing.T) {
 		}
 		first := get()
 		time.Sleep(17 * time.Hour)
-		if get(); b.count(pcsserver.TCBInfo) != 1 {
+		get()
+		if b.count(pcsserver.TCBInfo) != 1 {
 			t.Fatal("renewed long before MaxAge")
 		}
 		time.Sleep(8 * time.Hour)

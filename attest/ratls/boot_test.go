@@ -192,8 +192,12 @@ func TestEvidenceForTheChannelIsCompleted(t *testing.T) {
 	for _, fails := range []error{nil, gone} {
 		boot := &Boot{Attest: func(context.Context, [64]byte) (Evidence, error) { return Evidence{Quote: []byte{1}}, fails },
 			Complete: func(_ context.Context, ev Evidence) (Evidence, error) { ev.Attachment = []byte{2}; return ev, nil }}
-		if ev, err := boot.attestChannel(t.Context(), [64]byte{}); !errors.Is(err, fails) || err == nil && len(ev.Attachment) != 1 {
-			t.Errorf("attestChannel = %+v, %v; want an attachment or the error from Attest", ev, err)
+		ev, err := boot.attestChannel(t.Context(), [64]byte{})
+		if !errors.Is(err, fails) {
+			t.Errorf("attestChannel: got %v, want %v", err, fails)
+		}
+		if err == nil && len(ev.Attachment) != 1 {
+			t.Errorf("evidence = %+v, want the attachment from Complete", ev)
 		}
 	}
 }

@@ -46,7 +46,8 @@ func TestKeyBoundHandshakeFinishedAfterTimeoutFails(t *testing.T) {
 			slow := &deaf{Conn: far}
 			writes := 0
 			slow.beforeWrite = func() time.Duration {
-				if writes++; writes == 1 || !late {
+				writes++
+				if writes == 1 || !late {
 					return 0 // the client's hello is in time
 				}
 				return DefaultTLSTimeout + time.Second
@@ -56,8 +57,11 @@ func TestKeyBoundHandshakeFinishedAfterTimeoutFails(t *testing.T) {
 				far.Close()
 			}()
 			conn, err := server.runHandshake(context.Background(), &deaf{Conn: near})
-			if late && (!errors.Is(err, ErrTimeout) || conn != nil) || !late && err != nil {
-				t.Errorf("late %t: %v, %v", late, conn, err)
+			if late && (!errors.Is(err, ErrTimeout) || conn != nil) {
+				t.Errorf("late handshake = %v, %v; want only ErrTimeout", conn, err)
+			}
+			if !late && err != nil {
+				t.Errorf("handshake in time: %v", err)
 			}
 			near.Close()
 		})

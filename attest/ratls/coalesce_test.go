@@ -16,7 +16,8 @@ type countingConn struct {
 var errCut = errors.New("cut")
 
 func (c *countingConn) Write(b []byte) (int, error) {
-	if c.writes++; c.writes == c.failing {
+	c.writes++
+	if c.writes == c.failing {
 		return 0, errCut
 	}
 	return c.Conn.Write(b)

@@ -31,8 +31,12 @@ func TestSanitizeCode(t *testing.T) {
 	for code, ok := range map[string]bool{
 		"a": true, "z_0_9_a": true, longest: true, longest + "z": false, "": false, "A": false, "a-b": false, "a b": false, "`": false, "{": false, "/": false, ":": false, "é": false,
 	} {
-		if got := sanitizeCode(Code(code)); (got == Code(code)) != ok || !ok && got != CodeInternal {
+		got := sanitizeCode(Code(code))
+		if (got == Code(code)) != ok {
 			t.Errorf("sanitizeCode(%q) = %q, want unchanged: %t", code, got, ok)
+		}
+		if !ok && got != CodeInternal {
+			t.Errorf("sanitizeCode(%q) = %q, want CodeInternal", code, got)
 		}
 	}
 }

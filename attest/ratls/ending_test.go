@@ -24,7 +24,8 @@ type deaf struct {
 func (d *deaf) SetDeadline(time.Time) error { return nil }
 
 func (d *deaf) Read(p []byte) (int, error) {
-	if d.reads--; d.reads == 0 {
+	d.reads--
+	if d.reads == 0 {
 		time.Sleep(d.beforeRead)
 	}
 	return d.Conn.Read(p)
@@ -95,8 +96,15 @@ func TestRefusalEndsTheConversation(t *testing.T) {
 			t.Fatal(err)
 		}
 		said, err := io.ReadAll(conn) // fails unless the connection is closed cleanly
-		if s := <-out; s.err == nil || tc.answers != (len(said) != 0) || tc.answers && (err != nil || !bytes.HasPrefix(said, []byte{byte(kindRefuse)})) {
-			t.Errorf("%s: the server said %x, %v, and found %v", name, said, err, s.err)
+		s := <-out
+		if s.err == nil {
+			t.Errorf("%s: the server's handshake succeeded, want an error", name)
+		}
+		if tc.answers != (len(said) != 0) {
+			t.Errorf("%s: the server sent %x, want an answer: %t", name, said, tc.answers)
+		}
+		if tc.answers && (err != nil || !bytes.HasPrefix(said, []byte{byte(kindRefuse)})) {
+			t.Errorf("%s: read %x, %v; want a refusal frame and a clean close", name, said, err)
 		}
 	}
 }

@@ -140,7 +140,8 @@ func TestRenew(t *testing.T) {
 			t.Fatal(err)
 		}
 		transport.Renew()
-		if get(t, transport, url); conns.Load() != 2 {
+		get(t, transport, url)
+		if conns.Load() != 2 {
 			t.Errorf("%s: %d connections after Renew, want a second", name, conns.Load())
 		}
 		go func() { feed.Write([]byte("late")); feed.Close() }()

@@ -249,8 +249,11 @@ func TestKeyBoundAttestFails(t *testing.T) {
 		"another quote": func(ctx context.Context, _ [64]byte) ([]byte, error) { return b.keyQuote("node")(ctx, [64]byte{1}) },
 	} {
 		_, err := KeyBoundServerTLS(t.Context(), &KeyBoundConfig{Attest: attester})
-		if !errors.Is(err, ErrAttest) || name == "error" && !errors.Is(err, inner) {
-			t.Errorf("%s: got %v, want ErrAttest with its cause", name, err)
+		if !errors.Is(err, ErrAttest) {
+			t.Errorf("%s: got %v, want ErrAttest", name, err)
+		}
+		if name == "error" && !errors.Is(err, inner) {
+			t.Errorf("got %v, want it to wrap %v", err, inner)
 		}
 	}
 }

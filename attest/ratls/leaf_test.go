@@ -79,8 +79,11 @@ func TestUnsignedClientLeafStillNeedsItsKey(t *testing.T) {
 		addr, served := serve(t, server)
 		conn, err := runHandshake(t.Context(), dial(t, addr), clientConfig(b, "app"), RoleClient, shown)
 		s := <-served
-		if holder == victim && (err != nil || s.err != nil) || holder != victim && (conn != nil || !errors.Is(s.err, ErrTLS)) {
-			t.Errorf("%s: client %v, server %v", name, err, s.err)
+		if holder == victim && (err != nil || s.err != nil) {
+			t.Errorf("%s: client %v, server %v; want success", name, err, s.err)
+		}
+		if holder != victim && (conn != nil || !errors.Is(s.err, ErrTLS)) {
+			t.Errorf("%s: client %v, server %v; want no connection, and ErrTLS at the server", name, err, s.err)
 		}
 	}
 }

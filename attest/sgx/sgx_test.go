@@ -76,9 +76,20 @@ func TestVersion5(t *testing.T) {
 		t.Errorf("body descriptor %x", raw[48:54])
 	}
 	want := sample()
-	if q.Report != want.Report || q.Auth.Signature != want.Auth.Signature || q.Auth.QEReport != want.Auth.QEReport ||
-		string(q.Auth.QEAuthData) != "auth data" || q.Auth.CertType != 5 || string(q.Auth.CertData) != "certificates" {
-		t.Errorf("content differs: %+v", q)
+	if q.Report != want.Report {
+		t.Errorf("report = %+v, want %+v", q.Report, want.Report)
+	}
+	if q.Auth.Signature != want.Auth.Signature {
+		t.Errorf("signature = %x, want %x", q.Auth.Signature, want.Auth.Signature)
+	}
+	if q.Auth.QEReport != want.Auth.QEReport {
+		t.Errorf("QE report = %x, want %x", q.Auth.QEReport, want.Auth.QEReport)
+	}
+	if string(q.Auth.QEAuthData) != "auth data" {
+		t.Errorf("authentication data = %q, want %q", q.Auth.QEAuthData, want.Auth.QEAuthData)
+	}
+	if q.Auth.CertType != 5 || string(q.Auth.CertData) != "certificates" {
+		t.Errorf("certification data = %q of type %d, want %q of type 5", q.Auth.CertData, q.Auth.CertType, want.Auth.CertData)
 	}
 }
 
@@ -169,7 +180,8 @@ func TestReport(t *testing.T) {
 	if r.Debug() {
 		t.Error("zero report is debug")
 	}
-	if r.Attributes[0] = 2; !r.Debug() {
+	r.Attributes[0] = 2
+	if !r.Debug() {
 		t.Error("ATTRIBUTES.DEBUG not seen")
 	}
 }

@@ -159,8 +159,17 @@ func TestClaims(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if c.TEE != tee || c.Debug || c.ReportData != [64]byte{7} || !c.Root.Simulated || c.Root.ID() != b.PKI.Root().ID() {
-			t.Errorf("%s: claims = %+v, want those of the quote", tee, c)
+		if c.TEE != tee {
+			t.Errorf("TEE = %s, want %s", c.TEE, tee)
+		}
+		if c.Debug {
+			t.Errorf("%s: a production quote is reported as debug", tee)
+		}
+		if c.ReportData != [64]byte{7} {
+			t.Errorf("%s: report data = %x, want 07 and zeros", tee, c.ReportData)
+		}
+		if !c.Root.Simulated || c.Root.ID() != b.PKI.Root().ID() {
+			t.Errorf("%s: root = %+v, want that of the simulated PKI", tee, c.Root)
 		}
 		if c.Platform.PPID != m.PPID() || c.Platform.FMSPC != m.FMSPC() || c.Platform.CA != string(simpki.PlatformCA) {
 			t.Errorf("%s: platform %+v", tee, c.Platform)

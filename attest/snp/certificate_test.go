@@ -49,8 +49,11 @@ func TestLeafBoundaries(t *testing.T) {
 		say := chip{product: "Milan", chip: slices.Repeat([]byte{5}, 64), key: key}
 		c.change(&say)
 		product, id, err := snp.ReadEndorsement(snp.Endorsement{Leaf: a.certify(t, say)})
-		if !errors.Is(err, c.want) || err == nil && (string(product) != say.product || id[7] != 5) {
-			t.Errorf("%s: %s, %v; want %v", name, product, err, c.want)
+		if !errors.Is(err, c.want) {
+			t.Errorf("%s: got %v, want %v", name, err, c.want)
+		}
+		if err == nil && (string(product) != say.product || id[7] != 5) {
+			t.Errorf("%s: product = %s, chip ID = %x; want %s and %x", name, product, id, say.product, say.chip)
 		}
 	}
 }

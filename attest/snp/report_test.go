@@ -40,8 +40,20 @@ func TestReportRoundTrip(t *testing.T) {
 		if err != nil {
 			t.Fatalf("version %d: %v", version, err)
 		}
-		if !bytes.Equal(r.Append(nil), raw) || r.VMPL != 1 || r.SigningKey != snp.VLEK || (r.CPU != nil) != (version >= 3) || (r.Mitigations != nil) != (version >= 5) {
-			t.Errorf("version %d: read as %+v", version, r)
+		if !bytes.Equal(r.Append(nil), raw) {
+			t.Errorf("version %d: the report does not round-trip: %+v", version, r)
+		}
+		if r.VMPL != 1 {
+			t.Errorf("version %d: VMPL = %d, want 1", version, r.VMPL)
+		}
+		if r.SigningKey != snp.VLEK {
+			t.Errorf("version %d: signing key = %s, want VLEK", version, r.SigningKey)
+		}
+		if (r.CPU != nil) != (version >= 3) {
+			t.Errorf("version %d: CPU = %+v, want one only from version 3 on", version, r.CPU)
+		}
+		if (r.Mitigations != nil) != (version >= 5) {
+			t.Errorf("version %d: mitigations = %+v, want them only from version 5 on", version, r.Mitigations)
 		}
 	}
 }
@@ -151,7 +163,8 @@ func TestTCB(t *testing.T) {
 		t.Errorf("equal firmware is older: %s", below)
 	}
 	least.SNP++ // a higher version elsewhere does not make up for it
-	if c.Microcode = 0xFF; c.Below(least) != "snp 4, minimum is 5" {
+	c.Microcode = 0xFF
+	if c.Below(least) != "snp 4, minimum is 5" {
 		t.Errorf("Below = %q, want it to name SNP version 4 and the minimum 5", c.Below(least))
 	}
 	for _, cpu := range []struct {

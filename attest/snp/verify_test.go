@@ -285,8 +285,12 @@ func TestVerifyIssuerAndList(t *testing.T) {
 		if product, err := a.verifier.VerifyIssuer(c.issuer, c.list, c.at, 0); !errors.Is(err, c.want) || (product == snp.Milan) != (err == nil) {
 			t.Errorf("%s: %q, %v; want %v", name, product, err, c.want)
 		}
-		if product, _, err := a.verifier.VerifyCRL(c.list, c.at, 0); !errors.Is(err, c.alone) || err == nil && product != snp.Milan {
-			t.Errorf("%s, the list alone: %q, %v; want %v", name, product, err, c.alone)
+		product, _, err := a.verifier.VerifyCRL(c.list, c.at, 0)
+		if !errors.Is(err, c.alone) {
+			t.Errorf("%s: VerifyCRL returned %v, want %v", name, err, c.alone)
+		}
+		if err == nil && product != snp.Milan {
+			t.Errorf("%s: VerifyCRL returned product %q, want Milan", name, product)
 		}
 	}
 }

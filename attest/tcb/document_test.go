@@ -94,9 +94,23 @@ func TestVerifyInfo(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if info.ID != SGX || info.Version != 3 || info.EvaluationNumber != 17 || info.FMSPC != [6]byte{0x50, 0x80, 0x6f} || len(info.Levels) != 2 ||
-		info.Levels[0].Status != UpToDate || info.Levels[1].Advisories[0] != "INTEL-SA-00001" || info.Levels[1].SGX != [16]byte{4, 4} {
-		t.Fatalf("TCB info = %+v, want the values of sgxBody", info)
+	if info.ID != SGX || info.Version != 3 {
+		t.Fatalf("document = %s version %d, want SGX version 3", info.ID, info.Version)
+	}
+	if info.EvaluationNumber != 17 {
+		t.Fatalf("evaluation number = %d, want 17", info.EvaluationNumber)
+	}
+	if info.FMSPC != [6]byte{0x50, 0x80, 0x6f} {
+		t.Fatalf("FMSPC = %x, want 50806f000000", info.FMSPC)
+	}
+	if len(info.Levels) != 2 {
+		t.Fatalf("%d levels, want 2", len(info.Levels))
+	}
+	if info.Levels[0].Status != UpToDate {
+		t.Fatalf("status of the first level = %s, want UpToDate", info.Levels[0].Status)
+	}
+	if info.Levels[1].Advisories[0] != "INTEL-SA-00001" || info.Levels[1].SGX != [16]byte{4, 4} {
+		t.Fatalf("second level = %+v, want INTEL-SA-00001 and the SVNs 4, 4", info.Levels[1])
 	}
 	if info, err = VerifyInfo(seal(t, "tcbInfo", v2Body), &signer.PublicKey); err != nil {
 		t.Fatal(err)
@@ -107,15 +121,36 @@ func TestVerifyInfo(t *testing.T) {
 	if info, err = VerifyInfo(seal(t, "tcbInfo", tdxBody), &signer.PublicKey); err != nil {
 		t.Fatal(err)
 	}
-	if info.ID != TDX || info.Module == nil || len(info.Modules) != 1 || info.Modules[0].Levels[1].ISVSVN != 2 || info.Levels[0].TDX != [16]byte{5, 0, 6} {
-		t.Fatalf("TDX: %+v", info)
+	if info.ID != TDX {
+		t.Fatalf("ID = %s, want TDX", info.ID)
+	}
+	if info.Module == nil {
+		t.Fatal("the TDX module is missing")
+	}
+	if len(info.Modules) != 1 || info.Modules[0].Levels[1].ISVSVN != 2 {
+		t.Fatalf("module identities = %+v, want one whose second level has SVN 2", info.Modules)
+	}
+	if info.Levels[0].TDX != [16]byte{5, 0, 6} {
+		t.Fatalf("TDX components = %v, want 5, 0, 6", info.Levels[0].TDX)
 	}
 	id, err := VerifyIdentity(seal(t, "enclaveIdentity", qeBody), &signer.PublicKey)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if id.ID != QE || id.ISVProdID != 1 || id.Attributes[0] != 0x11 || len(id.Levels) != 2 || id.MRSigner[31] != 0xcd {
-		t.Fatalf("identity = %+v, want the values of qeBody", id)
+	if id.ID != QE {
+		t.Fatalf("ID = %s, want QE", id.ID)
+	}
+	if id.ISVProdID != 1 {
+		t.Fatalf("product ID = %d, want 1", id.ISVProdID)
+	}
+	if id.Attributes[0] != 0x11 {
+		t.Fatalf("attributes = %x, want the first byte 11", id.Attributes)
+	}
+	if len(id.Levels) != 2 {
+		t.Fatalf("%d QE levels, want 2", len(id.Levels))
+	}
+	if id.MRSigner[31] != 0xcd {
+		t.Fatalf("MRSIGNER = %x, want the last byte cd", id.MRSigner)
 	}
 }
 
@@ -313,8 +348,11 @@ func TestValidity(t *testing.T) {
 		{to.Add(time.Hour), time.Hour, true}, {to.Add(time.Hour + 1), time.Hour, false}, {from.Add(-time.Second), time.Hour, false},
 	} {
 		for name, err := range map[string]error{"info": info.CheckValidity(tc.at, tc.grace), "identity": id.CheckValidity(tc.at, tc.grace)} {
-			if (err == nil) != tc.ok || err != nil && !errors.Is(err, ErrValidity) {
-				t.Errorf("%s at %v, grace %v: %v", name, tc.at, tc.grace, err)
+			if (err == nil) != tc.ok {
+				t.Errorf("%s at %v, grace %v: error = %v, want success: %t", name, tc.at, tc.grace, err, tc.ok)
+			}
+			if err != nil && !errors.Is(err, ErrValidity) {
+				t.Errorf("%s at %v, grace %v: got %v, want ErrValidity", name, tc.at, tc.grace, err)
 			}
 		}
 	}

@@ -27,8 +27,12 @@ func TestBounds(t *testing.T) {
 		"a sign alone":      {`[+]`, false},
 		"a sign in front":   {`[+1]`, false},
 	} {
-		if _, err := new(decoder).decode([]byte(tc.text)); (err == nil) != tc.ok || err != nil && !errors.Is(err, ErrFormat) {
+		_, err := new(decoder).decode([]byte(tc.text))
+		if (err == nil) != tc.ok {
 			t.Errorf("decode, %s: error = %v, want success: %t", name, err, tc.ok)
+		}
+		if err != nil && !errors.Is(err, ErrFormat) {
+			t.Errorf("decode, %s: got %v, want ErrFormat", name, err)
 		}
 	}
 	good := seal(t, "tcbInfo", sgxBody)
@@ -51,8 +55,12 @@ func TestBounds(t *testing.T) {
 func TestIntegers(t *testing.T) {
 	t.Parallel()
 	for text, ok := range map[string]bool{"0": true, "255": true, "256": false, "-1": false, "1.0": false, "18446744073709551616": false} {
-		if n, got := (jsonValue{kind: '0', text: []byte(text)}).asUint(255); got != ok || ok && fmt.Sprint(n) != text {
-			t.Errorf("%s is read as %d, %t", text, n, got)
+		n, got := (jsonValue{kind: '0', text: []byte(text)}).asUint(255)
+		if got != ok {
+			t.Errorf("asUint of %s: ok = %t, want %t", text, got, ok)
+		}
+		if ok && fmt.Sprint(n) != text {
+			t.Errorf("asUint = %d, want %s", n, text)
 		}
 	}
 }

@@ -81,9 +81,20 @@ func TestLevelSelection(t *testing.T) {
 		}
 	}
 	r, err := Evaluate(info, identity(), Platform{Components: [16]byte{5, 5, 2}, PCESVN: 11, QEISVSVN: 6})
-	if err != nil || r.Status != OutOfDateConfigurationNeeded || r.QE.Status != OutOfDate || !r.Date.Equal(date(2023)) ||
-		!slices.Equal(r.Advisories, []string{"INTEL-SA-A", "INTEL-SA-B", "INTEL-SA-QE"}) {
-		t.Errorf("merged: %+v, %v", r, err)
+	if err != nil {
+		t.Fatalf("evaluate with an outdated QE: %v", err)
+	}
+	if r.Status != OutOfDateConfigurationNeeded {
+		t.Errorf("merged status = %s, want OutOfDateConfigurationNeeded", r.Status)
+	}
+	if r.QE.Status != OutOfDate {
+		t.Errorf("QE status = %s, want OutOfDate", r.QE.Status)
+	}
+	if !r.Date.Equal(date(2023)) {
+		t.Errorf("merged date = %v, want the QE's, of 2023", r.Date)
+	}
+	if !slices.Equal(r.Advisories, []string{"INTEL-SA-A", "INTEL-SA-B", "INTEL-SA-QE"}) {
+		t.Errorf("advisories = %v, want the platform's and the QE's, sorted", r.Advisories)
 	}
 	for svn, want := range map[uint16]Status{9: UpToDate, 8: UpToDate, 7: OutOfDate, 6: OutOfDate, 5: Revoked, 3: NotSupported} {
 		r, err := Evaluate(info, identity(), Platform{Components: [16]byte{5, 5, 2}, PCESVN: 13, QEISVSVN: svn})

@@ -128,8 +128,12 @@ func TestUnknownStatusRefusesItsLevelOnly(t *testing.T) {
 			if err != nil || r.Status != tc.want {
 				t.Errorf("%s, %s: %s %v, want %s", unknown, name, r.Status, err, tc.want)
 			}
-			if named := tc.want == NotSupported && unknown != "NotSupported"; named != (string(r.Unknown) == unknown) || !named && r.Unknown != "" {
-				t.Errorf("%s, %s: the unknown status is named %q", unknown, name, r.Unknown)
+			named := tc.want == NotSupported && unknown != "NotSupported"
+			if named != (string(r.Unknown) == unknown) {
+				t.Errorf("%s, %s: Unknown = %q, want it to name the status: %t", unknown, name, r.Unknown, named)
+			}
+			if !named && r.Unknown != "" {
+				t.Errorf("%s, %s: Unknown = %q, want it empty", unknown, name, r.Unknown)
 			}
 		}
 	}

@@ -164,7 +164,8 @@ func TestDebug(t *testing.T) {
 	if !b.Debug() {
 		t.Error("TDATTRIBUTES.DEBUG not seen")
 	}
-	if b.TDAttributes[0] = 0; b.Debug() {
+	b.TDAttributes[0] = 0
+	if b.Debug() {
 		t.Error("zero attributes are debug")
 	}
 }

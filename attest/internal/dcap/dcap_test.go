@@ -44,8 +44,11 @@ func TestHeader(t *testing.T) {
 		"the other version": {change(func(h *dcap.Header) { h.Version = 5 }), nil},
 	} {
 		h, rest, err := dcap.Open(tc.raw, tee, 4, 5)
-		if !errors.Is(err, tc.want) || err != nil && (h != dcap.Header{} || rest != nil) {
-			t.Errorf("%s: %v, want %v", name, err, tc.want)
+		if !errors.Is(err, tc.want) {
+			t.Errorf("%s: got %v, want %v", name, err, tc.want)
+		}
+		if err != nil && (h != dcap.Header{} || rest != nil) {
+			t.Errorf("%s: Open returned %+v and %d bytes with an error, want zero values", name, h, len(rest))
 		}
 	}
 }
@@ -80,9 +83,26 @@ func TestAuth(t *testing.T) {
 			if err := got.Parse(version, raw); err != nil {
 				t.Fatalf("version %d: %v", version, err)
 			}
-			if got.Signature != want.Signature || got.AttestationKey != want.AttestationKey || got.QEReport != want.QEReport || got.CertType != 5 ||
-				got.QEReportSignature != want.QEReportSignature || !bytes.Equal(got.QEAuthData, want.QEAuthData) || !bytes.Equal(got.CertData, want.CertData) {
-				t.Errorf("version %d: %+v", version, got)
+			if got.Signature != want.Signature {
+				t.Errorf("version %d: signature = %x, want %x", version, got.Signature, want.Signature)
+			}
+			if got.AttestationKey != want.AttestationKey {
+				t.Errorf("version %d: attestation key = %x, want %x", version, got.AttestationKey, want.AttestationKey)
+			}
+			if got.QEReport != want.QEReport {
+				t.Errorf("version %d: QE report = %x, want %x", version, got.QEReport, want.QEReport)
+			}
+			if got.CertType != 5 {
+				t.Errorf("version %d: certification data type = %d, want 5", version, got.CertType)
+			}
+			if got.QEReportSignature != want.QEReportSignature {
+				t.Errorf("version %d: QE signature = %x, want %x", version, got.QEReportSignature, want.QEReportSignature)
+			}
+			if !bytes.Equal(got.QEAuthData, want.QEAuthData) {
+				t.Errorf("version %d: authentication data = %q, want %q", version, got.QEAuthData, want.QEAuthData)
+			}
+			if !bytes.Equal(got.CertData, want.CertData) {
+				t.Errorf("version %d: certification data = %q, want %q", version, got.CertData, want.CertData)
 			}
 			for n := range raw {
 				if new(dcap.Auth).Parse(version, raw[:n]) == nil {

@@ -46,8 +46,12 @@ func TestParseProgram(t *testing.T) {
 		"broken module":   bytes.Replace(good, []byte("\x7FELF"), []byte("none"), 1),
 		"module too long": bytes.Replace(good, []byte("\x03\x00\x00\x00\x14\x00"), []byte("\x03\x00\x00\x00\x14\xFF"), 1),
 	} {
-		if p, err := ParseProgram(raw); !errors.Is(err, ErrProgram) && !errors.Is(err, ErrUnsupported) || p != nil {
-			t.Errorf("%s: ParseProgram = %+v, %v; want a refusal", name, p, err)
+		p, err := ParseProgram(raw)
+		if !errors.Is(err, ErrProgram) && !errors.Is(err, ErrUnsupported) {
+			t.Errorf("%s: got %v, want ErrProgram or ErrUnsupported", name, err)
+		}
+		if p != nil {
+			t.Errorf("%s: got the program %+v, want none", name, p)
 		}
 	}
 }

@@ -70,7 +70,8 @@ func TestBoot(t *testing.T) {
 	if !slices.Equal(files, want) {
 		t.Errorf("files = %q, want %q", files, want)
 	}
-	if m.Program.Twice = true; len(b.Events)+1 != len(must(t, m).Events) {
+	m.Program.Twice = true
+	if len(b.Events)+1 != len(must(t, m).Events) {
 		t.Error("the first configuration is not measured twice")
 	}
 }
